@@ -201,7 +201,7 @@ fn transfers(ranges: u64, limit: Duration) -> serde_json::Value {
     let mut ipam = Ipam::new(config, None, known, [7; 32], Time::START).unwrap();
     let pools = vec![RawPool { start: first, prefix_len: 12 }];
     let record = AllocatorRecord { pools, ring: Some(founding), ..AllocatorRecord::default() };
-    ipam.handle_record(names[0], Some(record), Time::START).unwrap();
+    ipam.handle_record(names[0], Some(record.into()), Time::START).unwrap();
     assert!(ipam.routes().len() as u64 >= ranges.min(2), "the ring is complete");
     let started = Instant::now();
     let mut times = Vec::new();

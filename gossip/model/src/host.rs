@@ -266,7 +266,8 @@ impl Host {
             }
             if records.allocator.version > held.allocator.version {
                 held.allocator = records.allocator.clone();
-                let taken = self.ipam.handle_record(from, records.allocator.value(), now);
+                let taken =
+                    self.ipam.handle_record(from, records.allocator.value().map(Into::into), now);
                 taken.expect("an honest record");
             }
             if records.request.version > held.request.version {

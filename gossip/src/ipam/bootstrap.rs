@@ -7,7 +7,7 @@ use weft_crypto::PeerName;
 
 use super::{
     Init, Ipam,
-    consensus::VoteContext,
+    consensus::{Consensus, VoteContext},
     wire::{Founding, RawName, RingId},
 };
 use crate::Time;
@@ -95,6 +95,9 @@ impl Ipam {
         if self.founded || self.departure.is_some() && !self.has_promised() {
             return;
         }
+        if self.own_ring.is_some() {
+            return self.consensus.iter_mut().for_each(Consensus::end);
+        }
         let ring_known = self.current_ring().is_some();
         let nonce = self.new_nonce();
         let rings = self.rings();
@@ -102,13 +105,15 @@ impl Ipam {
         if consensus.is_paused() {
             return;
         }
+        if ring_known && consensus.mine().promised.round == 0 {
+            // Only nodes that made a promise can be founders.
+            return consensus.stop_calling();
+        }
         let synced = self.synced.iter().any(|name| self.reachable.contains(name));
         let context = VoteContext { reachable: &self.reachable, ring_known, synced };
         let changed = consensus.step(&context, nonce, now);
         let decided = consensus.decided(&rings).cloned();
-        // A node that finds a ring does not publish a register, unless it already did.
-        let voted = consensus.mine().promised.round > 0;
-        if changed || (!self.publish.paxos_known && (voted || !ring_known)) {
+        if changed || !self.publish.paxos_known {
             self.publish.paxos_known = true;
             self.publish.paxos = true;
             self.dirty = true;
@@ -134,7 +139,7 @@ impl Ipam {
 
     /// Returns the IDs of all rings in the records of other nodes.
     fn rings(&self) -> BTreeSet<RingId> {
-        self.peers.values().filter_map(|peer| peer.ring).collect()
+        self.peers.rings().map(|(id, _)| id).collect()
     }
 
     /// Returns the ring that the configured seeds create, if there are any.
@@ -156,6 +161,7 @@ impl Ipam {
         tracing::info!(founders = founding.founders.len(), "founded the ring");
         self.own_ring = Some(founding.into());
         self.founded = true;
+        self.outdated = true;
         self.publish.record = true;
         true
     }

@@ -20,7 +20,7 @@ impl Ipam {
     pub(super) fn revoke_refused(&mut self, now: Time) {
         let me = *self.config.name.as_bytes();
         let mut clashes: BTreeMap<String, (PeerName, String)> = BTreeMap::new();
-        for (name, peer) in self.peers.iter().filter(|_| !self.carried.is_empty()) {
+        for (name, peer) in self.peers.iter().take_while(|_| !self.carried.is_empty()) {
             let to_me = |refusal: &&Refusal| refusal.to == me && refusal.seq == 0;
             for refusal in peer.record.refused.iter().filter(to_me) {
                 let number = refusal.range.start;
@@ -98,7 +98,7 @@ impl Ipam {
     fn carriers(&self) -> impl Iterator<Item = (PeerName, &[AddressRange])> {
         let ring = self.own_ring.as_ref().map(|ring| ring.id);
         let was_merged = ring.is_some_and(|ring| self.orders.has_merged_into(ring));
-        let carriers = self.peers.iter().filter(move |_| was_merged);
+        let carriers = self.peers.in_transition().take_while(move |_| was_merged);
         let carriers = carriers.filter(|(_, peer)| self.is_in_ring(peer));
         carriers.map(|(name, peer)| (*name, peer.record.carried.as_slice()))
     }

@@ -101,6 +101,17 @@ impl Consensus {
         };
     }
 
+    /// Starts no further ballot until the next [`Consensus::step`].
+    pub(super) fn stop_calling(&mut self) {
+        self.before.1 = false;
+    }
+
+    /// Forgets the registers of the others, because this node is in a ring.
+    pub(super) fn end(&mut self) {
+        self.before = Default::default();
+        self.others.clear();
+    }
+
     /// Returns the number of votes needed: a majority of all voters that any register reports.
     pub(super) fn quorum(&self) -> usize {
         let configured = self.registers().map(|(_, paxos)| paxos.electorate).max().unwrap_or(1);
@@ -124,7 +135,7 @@ impl Consensus {
         if context.ring_known || self.paused {
             // There is nothing to vote on, or a ring may exist that is not known yet. This node must not help to found
             // a second ring.
-            self.before.1 = false;
+            self.stop_calling();
             return false;
         }
         let before = self.mine.clone();

@@ -77,13 +77,10 @@ impl Ipam {
         if self.own_ring.is_none() || self.removed_by().is_some() || self.has_left() {
             return;
         }
-        let me = *self.config.name.as_bytes();
         let mut open: Vec<(bool, PeerName, RangeRequest)> = self
             .requests
             .iter()
-            .filter(|(requester, request)| {
-                request.granter == me && self.served.get(*requester) != Some(&request.seq)
-            })
+            .filter(|(requester, request)| self.served.get(*requester) != Some(&request.seq))
             .map(|(requester, request)| {
                 (!request.pools.iter().any(|pool| pool.urgent), *requester, request.clone())
             })
@@ -289,8 +286,9 @@ impl Ipam {
     /// last time come last. The lower name wins between equals.
     fn choose_granter(&self, needs: &[PoolRequest]) -> Option<PeerName> {
         let first = most_needed(needs)?;
-        self.peers
+        self.reachable
             .iter()
+            .filter_map(|name| Some((name, self.peers.get(name)?)))
             .filter(|(name, _)| {
                 !self.outgoing.tried.contains(*name) && self.can_grant(**name, needs)
             })

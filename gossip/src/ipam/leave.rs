@@ -27,10 +27,9 @@ impl Ipam {
             self.departure = Some(Departure::default());
             return;
         }
-        let me = *self.config.name.as_bytes();
         let agreed = asked.filter(|name| {
             let request = self.requests.get(name);
-            request.is_some_and(|request| request.granter == me && request.pools.is_empty())
+            request.is_some_and(|request| request.pools.is_empty())
         });
         if let Some(to) = agreed {
             tracing::info!(successor = %to.short(), "left the ring");
@@ -49,7 +48,9 @@ impl Ipam {
     /// Returns whether a removal waits for this node to complete it. The successor must not get this duty, because it could
     /// declare all grants of the removed node void.
     fn must_close(&self) -> bool {
-        self.removals.iter().any(|(_, progress)| *progress == Progress::ClosedBy(self.config.name))
+        self.open_removals
+            .iter()
+            .any(|(_, progress)| *progress == Progress::ClosedBy(self.config.name))
     }
 
     /// Returns whether an address is in use or cooling down.
@@ -84,7 +85,7 @@ impl Ipam {
                 && self.reachable.contains(*name)
                 && self.ring.as_ref().is_some_and(|ring| !ring.has_heir(**name))
         };
-        self.peers.iter().find(asks).map(|(name, _)| *name)
+        self.peers.in_transition().find(asks).map(|(name, _)| *name)
     }
 
     /// Returns whether this node has left its ring for good.

@@ -1,6 +1,6 @@
 //! The ledgers of all nodes: who granted which range to whom.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weft_crypto::PeerName;
 
@@ -10,6 +10,8 @@ use super::wire::{OrderId, RingId, Transfer, TransferKind};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Ledgers {
     nodes: BTreeMap<PeerName, Ledger>,
+    /// The nodes with new transfers since [`Ledgers::take_grown`].
+    grown: BTreeSet<PeerName>,
 }
 
 /// The transfers of one node.
@@ -49,7 +51,13 @@ impl Ledgers {
         while let Some(next) = ledger.ahead.remove(&ledger.len().saturating_add(1)) {
             ledger.push(next);
         }
+        self.grown.insert(writer);
         Ok(true)
+    }
+
+    /// Returns the nodes with new transfers since the last call.
+    pub(super) fn take_grown(&mut self) -> BTreeSet<PeerName> {
+        std::mem::take(&mut self.grown)
     }
 
     /// Replaces a known transfer.

@@ -40,7 +40,8 @@ impl Ipam {
     /// Returns the size of a ring, for comparison: its nodes, then its addresses in use. The ID decides between equals.
     fn size_of(&self, ring: RingId) -> (usize, u64, Reverse<RingId>) {
         let is_own = self.own_ring.as_ref().is_some_and(|own| own.id == ring);
-        let others = || self.peers.values().filter(|peer| peer.ring == Some(ring));
+        let others =
+            || self.peers.iter().map(|(_, peer)| peer).filter(|peer| peer.ring == Some(ring));
         let active: u64 = others().map(|peer| peer.record.active).sum();
         let own = if is_own { self.active() } else { 0 };
         (others().count() + usize::from(is_own), active.saturating_add(own), Reverse(ring))

@@ -16,6 +16,7 @@ mod limits;
 mod merge;
 mod orders;
 mod output;
+mod peers;
 mod range_set;
 mod removal;
 mod request;
@@ -32,6 +33,7 @@ mod wire;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     net::IpAddr,
+    sync::Arc,
 };
 
 use ipnet::IpNet;
@@ -46,6 +48,7 @@ use self::{
     leave::Departure,
     ledger::Ledgers,
     orders::{Orders, Removal},
+    peers::{Peer, Peers},
     removal::Progress,
     request::PendingRequest,
     ring::{Change, Ring},
@@ -94,12 +97,16 @@ pub struct Ipam {
     orders: Orders,
     /// The removals from the ring with their progress, the latest first.
     removals: Vec<(Removal, Progress)>,
+    /// Those of them that are not complete.
+    open_removals: Vec<(Removal, Progress)>,
     /// This node's acknowledgements of removals that are not complete.
     acks: Vec<Ack>,
     /// The ring that follows from the ledgers: the own one, or the one that this node would join.
     ring: Option<Ring>,
     /// Whether the ring must be computed anew, because more than grants have changed.
     outdated: bool,
+    /// Whether inputs are only collected. See [`Ipam::begin_batch`].
+    in_batch: bool,
     /// The ranges that this node owns in its ring.
     owned: range_set::RangeSet,
     local: Allocations,
@@ -111,7 +118,8 @@ pub struct Ipam {
     outgoing: OutgoingRequest,
     specific: SpecificRequests,
     consensus: Option<Consensus>,
-    peers: BTreeMap<PeerName, Peer>,
+    peers: Peers,
+    /// The requests to this node.
     requests: BTreeMap<PeerName, RangeRequest>,
     /// Nodes that are configured with another address space, with that space as text.
     other_address_spaces: BTreeMap<PeerName, String>,
@@ -135,15 +143,6 @@ pub struct Ipam {
     /// The orders that [`Ipam::change`] has not returned yet.
     new_orders: Vec<Order>,
     stats: IpamStats,
-}
-
-/// The published state of another node.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Peer {
-    record: AllocatorRecord,
-    /// The ID of the ring in the record.
-    ring: Option<RingId>,
-    acks: Vec<Ack>,
 }
 
 /// The records of this node that have changed since they were last published.
@@ -195,8 +194,8 @@ impl Ipam {
             }
         }
         self.dirty = true;
-        // An acknowledgement may refer to this transfer.
-        self.outdated |= !self.acks.is_empty();
+        // A transfer of a removed node may complete another removal, even if it does not count for the ring yet.
+        self.outdated |= self.is_removed(writer);
         self.settle(now);
         Ok(())
     }
@@ -224,14 +223,14 @@ impl Ipam {
     pub fn handle_record(
         &mut self,
         origin: PeerName,
-        record: Option<AllocatorRecord>,
+        record: Option<Arc<AllocatorRecord>>,
         now: Time,
     ) -> Result<(), InvalidRecord> {
         if origin == self.config.name {
             return Ok(());
         }
         let Some(record) = record else {
-            self.peers.remove(&origin);
+            self.peers.set_record(origin, None);
             self.other_address_spaces.remove(&origin);
             self.settle(now);
             return Ok(());
@@ -243,12 +242,10 @@ impl Ipam {
         self.stats.invalid_records += u64::from(checked.is_err());
         checked?;
         self.other_address_spaces.remove(&origin);
-        let peer = self.peers.entry(origin).or_default();
-        if peer.record.free != record.free {
+        if self.peers.get(&origin).is_none_or(|peer| peer.record.free != record.free) {
             self.outgoing.tried.remove(&origin);
         }
-        peer.ring = record.ring.as_ref().map(Founding::id);
-        peer.record = record;
+        self.peers.set_record(origin, Some(record));
         self.yield_tentative_ring(origin);
         self.settle(now);
         Ok(())
@@ -267,17 +264,14 @@ impl Ipam {
         if origin == self.config.name {
             return Ok(());
         }
-        match request {
-            None => {
-                self.requests.remove(&origin);
-            }
-            Some(request) => {
-                let checked = validate::request(origin, &request, &self.address_space);
-                self.stats.invalid_records += u64::from(checked.is_err());
-                checked?;
-                self.requests.insert(origin, request);
-            }
-        }
+        let check = |request| validate::request(origin, request, &self.address_space);
+        let checked = request.as_ref().map_or(Ok(()), check);
+        self.stats.invalid_records += u64::from(checked.is_err());
+        checked?;
+        match request.filter(|request| request.granter == *self.config.name.as_bytes()) {
+            Some(request) => self.requests.insert(origin, request),
+            None => self.requests.remove(&origin),
+        };
         self.settle(now);
         Ok(())
     }
@@ -285,9 +279,7 @@ impl Ipam {
     /// Handles another node's acknowledgements of removals that are not complete.
     pub fn handle_acks(&mut self, origin: PeerName, acks: Vec<Ack>, now: Time) {
         if origin != self.config.name {
-            self.peers.entry(origin).or_default().acks = acks;
-            // They may confirm further transfers of a removed node.
-            self.outdated = true;
+            self.peers.set_acks(origin, acks);
             self.settle(now);
         }
     }
@@ -361,7 +353,7 @@ impl Ipam {
         let checked = paxos.as_ref().map_or(Ok(()), |paxos| validate::paxos(origin, paxos));
         self.stats.invalid_records += u64::from(checked.is_err());
         checked?;
-        if let Some(consensus) = &mut self.consensus {
+        if let Some(consensus) = self.consensus.as_mut().filter(|_| self.own_ring.is_none()) {
             consensus.handle(origin, paxos);
         }
         self.settle(now);
@@ -379,9 +371,33 @@ impl Ipam {
 
     /// Sets the other nodes with which records can be exchanged, directly or through others.
     pub fn handle_reachable(&mut self, reachable: &BTreeSet<PeerName>, now: Time) {
-        self.reachable.clone_from(reachable);
+        let changed = &self.reachable ^ reachable;
+        self.change_reachable(changed.iter().map(|name| (*name, reachable.contains(name))), now);
+    }
+
+    /// Like [`Ipam::handle_reachable`], but takes only the nodes that changed, each with whether it is reachable.
+    pub fn change_reachable(&mut self, changes: impl Iterator<Item = (PeerName, bool)>, now: Time) {
+        for (name, is_reachable) in changes {
+            if is_reachable {
+                self.reachable.insert(name);
+            } else {
+                self.reachable.remove(&name);
+            }
+        }
         // A node that was away may know a ring by now.
-        self.synced.retain(|name| reachable.contains(name));
+        self.synced.retain(|name| self.reachable.contains(name));
+        self.settle(now);
+    }
+
+    /// Collects the following inputs until [`Ipam::end_batch`]. A new node receives the whole history of the ring, and
+    /// must not compute the ring again for each removal in it.
+    pub(crate) fn begin_batch(&mut self) {
+        self.in_batch = true;
+    }
+
+    /// Acts on all inputs since [`Ipam::begin_batch`].
+    pub(crate) fn end_batch(&mut self, now: Time) {
+        self.in_batch = false;
         self.settle(now);
     }
 
@@ -438,6 +454,10 @@ impl Ipam {
     /// Updates all dependent state. Every public input method ends with this call. A second call at the same time
     /// changes nothing.
     fn settle(&mut self, now: Time) {
+        if self.in_batch {
+            return;
+        }
+        self.orders.evaluate();
         self.local.finish_cooling(now);
         self.tentative &= !self.is_confirmed();
         self.found_with_others(now);
@@ -457,24 +477,33 @@ impl Ipam {
 
     /// Computes the ring from the ledgers, if anything has changed.
     fn update_ring(&mut self, now: Time) {
+        let grown = self.ledgers.take_grown();
         let Some(known) = self.current_ring() else {
             if self.ring.take().is_some() {
                 self.generation += 1;
             }
             return self.update_owned(now);
         };
-        let outdated = std::mem::take(&mut self.outdated);
+        let outdated = std::mem::take(&mut self.outdated) || self.have_closings_changed();
         let change = match &mut self.ring {
             Some(ring) if ring.id == known.id && !outdated => {
-                ring.update(&self.address_space, &self.ledgers)
+                ring.update(&self.address_space, &self.ledgers, grown)
             }
             Some(_) | None => Change::Outdated,
         };
         match change {
             Change::Nothing => return,
-            Change::Grants => self.generation += 1,
+            Change::Grants(owners) => {
+                self.generation += 1;
+                if !owners.contains(&self.config.name) {
+                    return;
+                }
+            }
             Change::Outdated => {
                 self.removals = self.follow_removals(known.id);
+                let open =
+                    self.removals.iter().filter(|(_, it)| !matches!(it, Progress::Closed(_)));
+                self.open_removals = open.copied().collect();
                 let closings = self.closings();
                 let ring = Ring::new(&known, &self.address_space, &self.ledgers, closings);
                 if self.ring.as_ref().is_none_or(|old| !old.has_same_owners(&ring)) {

@@ -15,6 +15,10 @@ pub(super) struct Orders {
     all: BTreeMap<OrderId, Order>,
     /// The removals in force, in order.
     removals: Vec<Removal>,
+    /// The position of each removed node in `removals`.
+    removed: BTreeMap<(RingId, PeerName), usize>,
+    /// The number of orders at the last evaluation.
+    evaluated: usize,
     /// The ring into which each merged ring moved.
     merged: BTreeMap<RingId, RingId>,
     /// The ring that was confirmed first.
@@ -33,16 +37,13 @@ pub(super) struct Removal {
 }
 
 impl Orders {
-    /// Adds orders. Returns those that are new.
+    /// Adds orders. Returns those that are new. They take effect in [`Orders::evaluate`].
     pub(super) fn add(&mut self, orders: impl IntoIterator<Item = Order>) -> Vec<Order> {
         let mut new: Vec<Order> = Vec::new();
         for order in orders {
             if self.all.insert(order.id, order.clone()).is_none() {
                 new.push(order);
             }
-        }
-        if !new.is_empty() {
-            self.evaluate();
         }
         new
     }
@@ -87,16 +88,21 @@ impl Orders {
 
     /// Determines which orders are in force. An order is void if it was given on a node that an earlier order had
     /// removed. So if operators in two parts of the mesh remove each other's nodes, the larger part remains.
-    fn evaluate(&mut self) {
+    pub(super) fn evaluate(&mut self) {
+        if std::mem::replace(&mut self.evaluated, self.all.len()) == self.all.len() {
+            return;
+        }
         let mut removals = Vec::new();
         let mut merged = BTreeMap::new();
         let mut confirmed = None;
-        let mut gone: BTreeSet<(RingId, PeerName)> = BTreeSet::new();
+        let mut removed = BTreeMap::new();
         for order in self.sorted() {
             match order.content.kind {
                 OrderKind::Remove { ring, node, heir, forced } => {
                     let (node, heir) = (PeerName::from_bytes(node), PeerName::from_bytes(heir));
-                    if node != heir && !gone.contains(&(ring, heir)) && gone.insert((ring, node)) {
+                    let is_removed = |name| removed.contains_key(&(ring, name));
+                    if node != heir && !is_removed(heir) && !is_removed(node) {
+                        removed.insert((ring, node), removals.len());
                         let (order, at) = (order.id, order.at);
                         removals.push(Removal { order, ring, node, heir, forced, at });
                     }
@@ -111,6 +117,7 @@ impl Orders {
                 }
             }
         }
+        self.removed = removed;
         (self.removals, self.merged, self.confirmed) = (removals, merged, confirmed);
     }
 
@@ -126,7 +133,7 @@ impl Orders {
 
     /// Returns the removal of a node from `ring`.
     pub(super) fn removal_of(&self, ring: RingId, node: PeerName) -> Option<&Removal> {
-        self.removals(ring).find(|removal| removal.node == node)
+        self.removals.get(*self.removed.get(&(ring, node))?)
     }
 
     /// Returns whether another ring was merged into `ring`.

@@ -8,7 +8,7 @@ use weft_crypto::PeerName;
 use super::{
     AllocateError, CarriedAddresses, Conflict, Ipam, IpamChange, IpamSnapshot, IpamStats,
     LeaveProgress, OwnerView, Publish, RemovalView, RequestId, Revocation, RingId, Route,
-    address_space, consensus::Consensus, orders::Removal, removal::Progress, ring::Ring,
+    address_space, consensus::Consensus, orders::Removal, ring::Ring,
 };
 use crate::Time;
 
@@ -82,9 +82,7 @@ impl Ipam {
 
     /// Returns the number of complete removals in this ring.
     pub fn completed_removals(&self) -> usize {
-        let is_closed =
-            |(_, progress): &&(Removal, Progress)| matches!(progress, Progress::Closed(_));
-        self.removals.iter().filter(is_closed).count()
+        self.removals.len() - self.open_removals.len()
     }
 
     /// Returns the node on which this node's removal was requested, if it was removed.

@@ -43,8 +43,8 @@ impl Ipam {
         }
         let known = self.removals.iter().find(|(removal, _)| removal.node == node);
         let open = known.filter(|(_, progress)| !matches!(progress, Progress::Closed(_)));
-        let missing = open.map(|(removal, _)| self.missing_acks(removal)).unwrap_or_default();
-        let missing = missing.into_iter().filter(|name| force && *name != self.config.name);
+        let missing = open.into_iter().flat_map(|(removal, _)| self.missing_acks(removal));
+        let missing = missing.filter(|name| force && *name != self.config.name);
         let nodes = known.is_none().then_some((node, false)).into_iter();
         let order = |(node, forced): (PeerName, bool)| {
             let (node, heir) = (*node.as_bytes(), *self.config.name.as_bytes());
@@ -75,16 +75,13 @@ impl Ipam {
             return false;
         }
         let (me, own) = (self.config.name, self.ledgers.len(self.config.name));
-        let is_open =
-            |(_, progress): &&(Removal, Progress)| !matches!(progress, Progress::Closed(_));
-        let open: Vec<(Removal, Progress)> =
-            self.removals.iter().filter(is_open).copied().collect();
+        let open = self.open_removals.clone();
         let ack = |(removal, _): &(Removal, Progress)| {
             match self.acks.iter().find(|ack| ack.order == removal.order) {
                 None => Ack { order: removal.order, known: self.ledgers.len(removal.node), own },
                 // This node may rely on whatever another one has acknowledged.
                 Some(given) => {
-                    let known = self.acks_of(removal).map(|(_, ack)| ack.known).max();
+                    let known = self.acknowledged(removal);
                     Ack { known: given.known.max(known.unwrap_or(0)), ..*given }
                 }
             }
@@ -94,12 +91,11 @@ impl Ipam {
             self.acks = acks;
             self.publish.acks = true;
             self.dirty = true;
-            self.outdated = true;
             return true;
         }
         for (removal, progress) in open {
-            if progress == Progress::ClosedBy(me) && self.missing_acks(&removal).is_empty() {
-                let last = self.acks_of(&removal).map(|(_, ack)| ack.known).max().unwrap_or(0);
+            if progress == Progress::ClosedBy(me) && self.missing_acks(&removal).next().is_none() {
+                let last = self.acknowledged(&removal).unwrap_or(0);
                 let (node, order) = (*removal.node.as_bytes(), removal.order);
                 tracing::info!(node = %removal.node.short(), "removal completed");
                 return self.write(TransferKind::Close { node, order, last });
@@ -146,52 +142,68 @@ impl Ipam {
         states
     }
 
-    /// Returns which transfers of removed nodes count. While a removal is not complete, those count that any node has
-    /// acknowledged.
+    /// Returns which transfers of removed nodes count.
     pub(super) fn closings(&self) -> BTreeMap<PeerName, Closing> {
-        let closing = |(removal, progress): &(Removal, Progress)| {
-            let closing = match progress {
-                Progress::Closed(last) => Closing { last: *last, heir: Some(removal.heir) },
-                Progress::ClosedBy(_) | Progress::After(_) => {
-                    self.acks.iter().find(|ack| ack.order == removal.order)?;
-                    let last = self.acks_of(removal).map(|(_, ack)| ack.known).max()?;
-                    Closing { last, heir: None }
-                }
-            };
-            Some((removal.node, closing))
-        };
-        self.removals.iter().filter_map(closing).collect()
+        let all = self.removals.iter();
+        all.filter_map(|(removal, progress)| {
+            Some((removal.node, self.closing(removal, *progress)?))
+        })
+        .collect()
     }
 
-    /// Returns the acknowledgements of a removal, this node's own included. Those that refer to transfers which have not
-    /// arrived here do not count yet.
-    fn acks_of(&self, removal: &Removal) -> impl Iterator<Item = (PeerName, &Ack)> {
-        let (order, known) = (removal.order, self.ledgers.len(removal.node));
-        let own = self.acks.iter().map(|ack| (self.config.name, ack));
-        let others =
-            self.peers.iter().flat_map(|(name, peer)| peer.acks.iter().map(|ack| (*name, ack)));
-        own.chain(others).filter(move |(name, ack)| {
-            ack.order == order && ack.known <= known && ack.own <= self.ledgers.len(*name)
+    /// Returns which transfers of a removed node count. While the removal is not complete, those count that any node has
+    /// acknowledged.
+    fn closing(&self, removal: &Removal, progress: Progress) -> Option<Closing> {
+        if let Progress::Closed(last) = progress {
+            return Some(Closing { last, heir: Some(removal.heir) });
+        }
+        self.acks.iter().find(|ack| ack.order == removal.order)?;
+        Some(Closing { last: self.acknowledged(removal)?, heir: None })
+    }
+
+    /// Returns whether other transfers count than when the ring was computed. Nearly all acknowledgements of a removal
+    /// name the same number, and change nothing.
+    pub(super) fn have_closings_changed(&self) -> bool {
+        let Some(ring) = &self.ring else { return false };
+        let mut open = self.open_removals.iter();
+        open.any(|(removal, progress)| {
+            ring.closing_of(removal.node) != self.closing(removal, *progress)
         })
+    }
+
+    /// Returns whether an acknowledgement counts for a removal. It does not until the transfers to which it refers have
+    /// arrived here.
+    fn counts(&self, removal: &Removal, writer: PeerName, ack: &Ack) -> bool {
+        ack.order == removal.order
+            && ack.known <= self.ledgers.len(removal.node)
+            && ack.own <= self.ledgers.len(writer)
+    }
+
+    /// Returns the highest number of a removed node's transfers that any node has acknowledged.
+    fn acknowledged(&self, removal: &Removal) -> Option<u32> {
+        let own = self.acks.iter().find(|ack| self.counts(removal, self.config.name, ack));
+        let other =
+            self.peers.acks_of(removal.order).find(|(name, ack)| self.counts(removal, *name, ack));
+        own.map(|ack| ack.known).max(other.map(|(_, ack)| ack.known))
     }
 
     /// Returns the nodes whose acknowledgements of a removal are missing: all that may know transfers of the removed node
     /// which this node has never seen.
-    fn missing_acks(&self, removal: &Removal) -> Vec<PeerName> {
-        let Some(ring) = &self.ring else { return Vec::new() };
-        let acks: BTreeSet<PeerName> = self.acks_of(removal).map(|(name, _)| name).collect();
-        let elsewhere = |name: &PeerName| {
-            let peer = self.peers.get(name);
-            peer.is_some_and(|peer| peer.ring.is_some_and(|id| id != ring.id))
-        };
-        ring.participants()
-            .filter(|name| {
-                !acks.contains(name)
-                    && self.orders.removal_of(ring.id, *name).is_none()
-                    && !ring.has_heir(*name)
-                    && !elsewhere(name)
+    fn missing_acks(&self, removal: &Removal) -> impl Iterator<Item = PeerName> {
+        self.ring.iter().flat_map(move |ring| {
+            ring.participants().filter(move |&name| {
+                let acks =
+                    if name == self.config.name { &self.acks } else { self.peers.acks_from(name) };
+                !ring.has_heir(name)
+                    && !acks.iter().any(|ack| self.counts(removal, name, ack))
+                    && self.orders.removal_of(ring.id, name).is_none()
+                    && self
+                        .peers
+                        .get(&name)
+                        .and_then(|peer| peer.ring)
+                        .is_none_or(|id| id == ring.id)
             })
-            .collect()
+        })
     }
 
     /// See [`Ipam::removals`].
@@ -200,7 +212,7 @@ impl Ipam {
             let waits_for = match progress {
                 Progress::Closed(_) => None,
                 Progress::ClosedBy(heir) | Progress::After(heir) => {
-                    let missing = self.missing_acks(removal);
+                    let missing: Vec<_> = self.missing_acks(removal).collect();
                     Some(if missing.is_empty() { vec![*heir] } else { missing })
                 }
             };

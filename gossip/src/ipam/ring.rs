@@ -24,12 +24,12 @@ pub(super) struct RingEntry {
 }
 
 /// The result of [`Ring::update`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Change {
     /// There are no new transfers in this ring.
     Nothing,
-    /// Grants were applied.
-    Grants,
+    /// Grants were applied. These nodes gained or lost addresses.
+    Grants(BTreeSet<PeerName>),
     /// There are other new transfers, so the ring must be computed anew.
     Outdated,
 }
@@ -58,6 +58,8 @@ pub(super) struct Ring {
     participants: BTreeSet<PeerName>,
     /// The nodes on whose transfers the owners depend: all that have owned addresses, and the heirs.
     needed: BTreeSet<PeerName>,
+    /// The nodes that gained or lost addresses in the current update.
+    changed: BTreeSet<PeerName>,
 }
 
 impl Ring {
@@ -78,18 +80,23 @@ impl Ring {
             .filter_map(|(node, closing)| Some((*node, closing.heir?)))
             .collect();
         ring.needed = ring.heirs.values().copied().collect();
+        let mut later = Vec::new();
         for (node, ledger) in ledgers.iter() {
             let last = ring.last_of(node, ledger);
             ring.applied.insert(node, last);
             let grants = grants_in(ledger.between(0, last, id), space);
             let grants: Vec<_> = grants.filter(|(_, to)| *to != node).collect();
             ring.participants.extend(grants.iter().map(|(_, to)| *to));
-            if !grants.is_empty() {
-                ring.early.insert(node, grants);
-            }
             if let Some(to) = ledger.successor(id, last) {
                 ring.heirs.insert(node, to);
                 ring.participants.insert(to);
+            }
+            // The grants of a node must take effect before its heir gets the rest. Those of other nodes need not wait,
+            // which keeps the lists of waiting grants short.
+            if !ring.heirs.contains_key(&node) {
+                later.extend(grants.into_iter().map(|(range, to)| (node, range, to)));
+            } else if !grants.is_empty() {
+                ring.early.insert(node, grants);
             }
         }
         let count = known.founding.founders.len() as u128;
@@ -103,13 +110,23 @@ impl Ring {
                 }
             }
         }
+        for (node, range, to) in later {
+            ring.grant(node, range, to);
+        }
+        ring.changed.clear();
         ring
     }
 
-    /// Applies new grants.
-    pub(super) fn update(&mut self, space: &AddressSpace, ledgers: &Ledgers) -> Change {
-        let mut change = Change::Nothing;
-        for (node, ledger) in ledgers.iter() {
+    /// Applies the new grants of the nodes in `grown`.
+    pub(super) fn update(
+        &mut self,
+        space: &AddressSpace,
+        ledgers: &Ledgers,
+        grown: BTreeSet<PeerName>,
+    ) -> Change {
+        let mut has_grants = false;
+        for node in grown {
+            let Some(ledger) = ledgers.get(node) else { continue };
             let first = self.applied.get(&node).copied().unwrap_or(0);
             let last = self.last_of(node, ledger);
             if first >= last {
@@ -126,10 +143,15 @@ impl Ring {
             for (range, to) in grants {
                 self.participants.insert(to);
                 self.grant(node, range, to);
-                change = Change::Grants;
+                has_grants = true;
             }
         }
-        change
+        if has_grants { Change::Grants(std::mem::take(&mut self.changed)) } else { Change::Nothing }
+    }
+
+    /// Returns the closing of a removed node with which the ring was computed.
+    pub(super) fn closing_of(&self, node: PeerName) -> Option<Closing> {
+        self.closings.get(&node).copied()
     }
 
     /// Returns the number of a node's last transfer that counts.
@@ -232,7 +254,9 @@ impl Ring {
     fn set(&mut self, range: AddressRange, owner: PeerName) {
         let AddressRange { mut start, mut end } = range;
         let old: Vec<RingEntry> = self.overlapping(start, end).collect();
+        self.changed.insert(owner);
         for entry in old {
+            self.changed.insert(entry.owner);
             self.owners.remove(&entry.start);
             if entry.start < start {
                 self.owners.insert(entry.start, (start - 1, entry.owner));

@@ -42,6 +42,7 @@ impl Ipam {
         }
         let mut orders = Orders::default();
         orders.add(saved.orders);
+        orders.evaluate();
         let in_ring = saved.ring.is_some() || saved.leaving;
         let mut ipam = Self {
             own_ring: saved.ring.map(KnownRing::from),
@@ -51,6 +52,8 @@ impl Ipam {
             ledgers,
             orders,
             removals: Vec::new(),
+            open_removals: Vec::new(),
+            in_batch: false,
             acks: saved.acks,
             ring: None,
             outdated: true,
@@ -66,7 +69,7 @@ impl Ipam {
             outgoing: OutgoingRequest { seq: saved.request_seq, ..OutgoingRequest::default() },
             specific: SpecificRequests::default(),
             consensus,
-            peers: BTreeMap::new(),
+            peers: super::Peers::default(),
             requests: BTreeMap::new(),
             other_address_spaces: BTreeMap::new(),
             reachable: BTreeSet::new(),

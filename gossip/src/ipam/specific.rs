@@ -205,11 +205,8 @@ impl Ipam {
     /// Publishes the current refusals of requests for specific addresses.
     pub(super) fn publish_refusals(&mut self) {
         let mut refused = self.refuse_carried();
-        let me = *self.config.name.as_bytes();
         let asked = self.requests.iter().filter(|(requester, request)| {
-            request.granter == me
-                && self.served.get(*requester) != Some(&request.seq)
-                && self.may_grant_to(**requester)
+            self.served.get(*requester) != Some(&request.seq) && self.may_grant_to(**requester)
         });
         for (requester, request) in asked {
             for part in &request.pools {

@@ -22,18 +22,19 @@ impl Ipam {
         if self.own_ring.is_some() {
             return self.own_ring.clone();
         }
-        let mut rings: BTreeMap<RingId, (usize, &Founding)> = BTreeMap::new();
-        for (name, peer) in &self.peers {
-            let (Some(id), Some(founding)) = (peer.ring, &peer.record.ring) else { continue };
-            if !self.may_join(id) {
-                continue;
-            }
+        let allowed = self.peers.rings().filter(|(id, _)| self.may_join(*id));
+        let mut rings: BTreeMap<RingId, (usize, &Founding)> =
+            allowed.map(|(id, founding)| (id, (0, founding))).collect();
+        // Usually there is one ring, and its nodes need not be counted.
+        let is_contested = rings.len() > 1;
+        for (name, peer) in self.peers.iter().take_while(|_| is_contested) {
+            let Some(id) = peer.ring else { continue };
             let removed = |name| self.orders.removal_of(id, name).is_some();
             let stays = self.reachable.contains(name)
                 && !peer.record.leaving
                 && !removed(*name)
                 && !removed(self.config.name);
-            rings.entry(id).or_insert((0, founding)).0 += usize::from(stays);
+            rings.entry(id).and_modify(|(nodes, _)| *nodes += usize::from(stays));
         }
         let largest = rings.iter().max_by_key(|(id, (nodes, _))| (*nodes, Reverse(**id)))?;
         let remaining = self.orders.remaining_ring(*largest.0);
@@ -73,7 +74,7 @@ impl Ipam {
     }
 
     /// Returns whether a node was removed from the ring that this node is in or would join.
-    pub(crate) fn is_removed(&self, name: PeerName) -> bool {
+    pub fn is_removed(&self, name: PeerName) -> bool {
         self.ring.as_ref().is_some_and(|ring| self.orders.removal_of(ring.id, name).is_some())
     }
 

@@ -182,7 +182,7 @@ impl World {
             host.received.insert((writer, number), transfer);
         }
         if records.allocator.is_some() {
-            host.ipam.handle_record(origin, records.allocator, now).unwrap();
+            host.ipam.handle_record(origin, records.allocator.map(Into::into), now).unwrap();
         }
         host.ipam.handle_request(origin, records.request, now).unwrap();
         host.ipam.handle_paxos(origin, records.paxos, now).unwrap();

@@ -113,7 +113,7 @@ impl Node {
             Kind::ALLOCATOR => {
                 let allocator = read::<AllocatorRecord>(record)?;
                 self.ipam
-                    .handle_record(origin, allocator, now)
+                    .handle_record(origin, allocator.map(Into::into), now)
                     .map_err(|error| error.to_string())?;
             }
             Kind::REQUEST => {

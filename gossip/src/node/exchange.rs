@@ -331,6 +331,7 @@ impl Node {
         let mut merged = Vec::new();
         // The version after which the next record comes. It is unknown after a record that was refused.
         let mut previous = Some(run.from);
+        self.ipam.begin_batch();
         for signed in run.records {
             match self.merge_record(signed, now) {
                 Ok((record, is_new)) => {
@@ -352,6 +353,7 @@ impl Node {
                 }
             }
         }
+        self.ipam.end_batch(now);
         merged
     }
 

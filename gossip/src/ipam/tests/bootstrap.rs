@@ -164,7 +164,7 @@ fn node_with_another_address_space_is_reported_and_ignored() {
     let mut ipam = world.hosts[0].ipam.clone();
     let routes = ipam.routes();
     let record = world.hosts[1].records.allocator.clone();
-    let result = ipam.handle_record(name(1), record, Time::START);
+    let result = ipam.handle_record(name(1), record.map(Into::into), Time::START);
     assert!(matches!(result, Err(InvalidRecord::OtherAddressSpace { .. })));
     assert_eq!(ipam.routes(), routes);
     let theirs = "10.99.0.0/24".into();

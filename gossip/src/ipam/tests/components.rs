@@ -83,7 +83,7 @@ proptest! {
         let asked = RangeRequest { seq: request.1, granter: raw(0), pools: vec![pool] };
         ipam.handle_reachable(&BTreeSet::from([name(1)]), Time::START);
         for _ in 0..2 {
-            let _ = ipam.handle_record(name(1), Some(record.clone()), Time::START);
+            let _ = ipam.handle_record(name(1), Some(record.clone().into()), Time::START);
             let _ = ipam.handle_paxos(name(1), Some(paxos.clone()), Time::START);
             let _ = ipam.handle_request(name(1), Some(asked.clone()), Time::START);
             for (number, range) in numbers.iter().zip(&all) {

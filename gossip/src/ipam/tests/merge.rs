@@ -145,7 +145,7 @@ fn new_node_joins_the_larger_ring() {
     let now = world.now;
     for host in &world.hosts {
         let record = host.records.allocator.clone();
-        newcomer.handle_record(host.config.name, record, now).unwrap();
+        newcomer.handle_record(host.config.name, record.map(Into::into), now).unwrap();
     }
     let names = |hosts: &[usize]| hosts.iter().map(|at| world.hosts[*at].config.name).collect();
     let chosen = |ipam: &Ipam| ipam.current_ring().map(|ring| ring.id);
@@ -255,7 +255,7 @@ fn carried_addresses_are_granted_only_after_a_merge() {
     let before = world.hosts[0].ipam.owned();
     let mut record = world.hosts[1].records.allocator.clone().unwrap();
     record.carried = world.hosts[0].ipam.owned.iter().collect();
-    world.hosts[0].ipam.handle_record(name(1), Some(record), world.now).unwrap();
+    world.hosts[0].ipam.handle_record(name(1), Some(record.into()), world.now).unwrap();
     assert_eq!(world.hosts[0].ipam.owned(), before);
 }
 

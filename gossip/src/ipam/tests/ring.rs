@@ -147,7 +147,8 @@ proptest! {
         for at in order {
             let Some((writer, number, transfer)) = all.0.get(at) else { continue };
             ledgers.insert(name(*writer), *number, *transfer).unwrap();
-            if ring.update(&space(), &ledgers) == Change::Outdated {
+            let grown = ledgers.take_grown();
+            if ring.update(&space(), &ledgers, grown) == Change::Outdated {
                 ring = Ring::new(&known(), &space(), &ledgers, BTreeMap::new());
             }
             ring.check_invariants();
