@@ -1,5 +1,6 @@
 //! Node identities: an Ed25519 key pair, the name that is its public key, and signatures.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
@@ -18,8 +19,24 @@ const LOCAL_KEY_SALT: &[u8] = b"weft local key v1";
 ///
 /// A name can be any 32 bytes. Only the verification of a signature shows whether they are a usable key. Names sort by
 /// their bytes, so the order is the same on every node.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct PeerName([u8; 32]);
+
+impl Ord for PeerName {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        // Names are the keys of most maps. The first bytes nearly always decide, without a call of `memcmp`.
+        let start = |name: &Self| name.0.first_chunk().copied().map(u64::from_be_bytes);
+        start(self).cmp(&start(other)).then_with(|| self.0.cmp(&other.0))
+    }
+}
+
+impl PartialOrd for PeerName {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 impl PeerName {
     /// Wraps 32 bytes without checking that they are a usable key.

@@ -69,7 +69,7 @@ fn check_still_works(node: &mut Node) {
     let held: usize = node.allocations().map(|(_, addresses)| addresses.len()).sum();
     assert_eq!(held, 2, "a peer's message removed a Pod's addresses");
     // These must not panic, whatever the node received.
-    let _ = (node.members(), node.candidates(), node.routes(), node.removals());
+    let _ = (node.members(), node.candidates().count(), node.routes(), node.removals());
 }
 
 /// Handles the bytes as a message.
@@ -118,6 +118,6 @@ pub(crate) fn restore(data: &[u8]) {
         let now = Time::from_start(Duration::from_secs(1));
         node.handle_timeout(now);
         drain(&mut node, now);
-        let _ = (node.members(), node.candidates(), node.routes(), node.removals());
+        let _ = (node.members(), node.candidates().count(), node.routes(), node.removals());
     }
 }

@@ -65,8 +65,10 @@ pub enum Event {
         /// The addresses, with the prefix length of their range.
         result: Result<Vec<IpNet>, AllocateError>,
     },
-    /// The results of [`crate::Node::members`] or [`crate::Node::candidates`] may have changed.
-    MembersChanged,
+    /// A node has become reachable or unreachable, or its record about itself has changed.
+    MemberChanged(PeerName),
+    /// The links in [`crate::Node::topology`] have changed.
+    LinksChanged,
     /// The result of [`crate::Node::routes`] may have changed.
     RoutesChanged,
     /// The result of [`crate::Node::groups`] may have changed.

@@ -54,10 +54,10 @@ pub use crate::{
     objects::types::{
         ObjectError, ObjectKey, ObjectView, PodChange, PodInfo, PodPort, Stamp, WriteId,
     },
-    record::{Key, Kind, Record, RecordError, SignedRecord},
+    record::{Key, Kind, Record, RecordError, RecordPool, SignedRecord},
     statement::{LogEntry, Statement, sign_order_again},
     stats::Stats,
     time::Time,
-    topology::reachable,
+    topology::Topology,
     trust::{MAX_CERTIFICATES_LEN, NotMember, Trust, decode_certificates, encode_certificates},
 };

@@ -1,14 +1,16 @@
 //! Membership and links as nodes report them, for display and for the connector.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, SocketAddr},
-};
+use std::net::{IpAddr, SocketAddr};
 
 use bincode::{Decode, Encode};
 use weft_crypto::PeerName;
 
-use crate::limits::{MAX_CANDIDATES, MAX_COPIES, MAX_LINKS, MAX_TEXT};
+use crate::{
+    codec,
+    limits::{MAX_COPIES, MAX_LINKS, MAX_TEXT},
+    record::Content,
+    trust::{self, Shown},
+};
 
 /// A node that is or was part of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,17 +83,32 @@ pub(crate) struct NodeInfo {
     pub(crate) copies: Vec<u64>,
 }
 
-/// The value of a record of [`crate::Kind::LINKS`], sorted by peer.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct Links(pub(crate) Vec<LinkInfo>);
+/// The content of a record of [`crate::Kind::NODE`].
+#[derive(Debug)]
+pub(crate) struct NodeRecord {
+    /// The value, or the reason why it is invalid.
+    pub(crate) info: Result<NodeInfo, &'static str>,
+    /// The certificates. They count even if the rest is invalid.
+    pub(crate) shown: Vec<Shown>,
+}
 
-/// One link of [`Links`].
+impl Content for NodeRecord {
+    fn read(value: &[u8], origin: PeerName) -> Result<Self, String> {
+        let info: NodeInfo = codec::decode(value).map_err(|error| error.to_string())?;
+        let certificates = trust::unpack(&info.certificates).ok_or("malformed certificates")?;
+        let shown = certificates.iter().map(|it| Shown::new(it, origin)).collect();
+        let info = info.check().map(|()| NodeInfo { nickname: pasteable(&info.nickname), ..info });
+        Ok(Self { info, shown })
+    }
+}
+
+/// A link in a record of [`crate::Kind::LINKS`]. The record's value is a list of them, sorted by peer.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct LinkInfo {
-    pub(crate) peer: [u8; 32],
-    pub(crate) address: SocketAddr,
-    pub(crate) outbound: bool,
-    pub(crate) state: LinkState,
+struct LinkInfo {
+    peer: [u8; 32],
+    address: SocketAddr,
+    outbound: bool,
+    state: LinkState,
 }
 
 impl NodeInfo {
@@ -113,38 +130,37 @@ impl NodeInfo {
     }
 }
 
-impl Links {
-    /// Rejects values that no honest node publishes.
-    pub(crate) fn check(&self, origin: PeerName) -> Result<(), &'static str> {
-        if self.0.len() > MAX_LINKS {
-            return Err("too many links");
+impl Content for Vec<LinkView> {
+    fn read(value: &[u8], origin: PeerName) -> Result<Self, String> {
+        let links: Vec<LinkInfo> = codec::decode(value).map_err(|error| error.to_string())?;
+        if links.len() > MAX_LINKS {
+            return Err("too many links".into());
         }
-        if !self.0.is_sorted_by(|a, b| a.peer < b.peer) {
-            return Err("links out of order");
+        if !links.is_sorted_by(|a, b| a.peer < b.peer) {
+            return Err("links out of order".into());
         }
-        if self.0.iter().any(|link| link.peer == *origin.as_bytes()) {
-            return Err("a link to itself");
+        if links.iter().any(|link| link.peer == *origin.as_bytes()) {
+            return Err("a link to itself".into());
         }
-        Ok(())
+        let view = |LinkInfo { peer, address, outbound, state }| LinkView {
+            peer: PeerName::from_bytes(peer),
+            address,
+            outbound,
+            state,
+        };
+        Ok(links.into_iter().map(view).collect())
     }
+}
 
-    /// Returns the peers to which data packets may arrive.
-    pub(crate) fn live(&self) -> BTreeSet<PeerName> {
-        let live = self.0.iter().filter(|link| link.state != LinkState::Dead);
-        live.map(|link| PeerName::from_bytes(link.peer)).collect()
-    }
-
-    pub(crate) fn view(&self) -> Vec<LinkView> {
-        self.0
-            .iter()
-            .map(|link| LinkView {
-                peer: PeerName::from_bytes(link.peer),
-                address: link.address,
-                outbound: link.outbound,
-                state: link.state,
-            })
-            .collect()
-    }
+/// Returns the value of a record of [`crate::Kind::LINKS`].
+pub(crate) fn encode_links(links: &[LinkView]) -> Vec<u8> {
+    let info = |&LinkView { peer, address, outbound, state }| LinkInfo {
+        peer: *peer.as_bytes(),
+        address,
+        outbound,
+        state,
+    };
+    codec::encode(&links.iter().take(MAX_LINKS).map(info).collect::<Vec<_>>())
 }
 
 /// Replaces the characters of a nickname that have a meaning for a shell. Any node can choose its own nickname, and
@@ -167,47 +183,8 @@ pub(crate) fn cut_text(text: &str) -> String {
     cut
 }
 
-/// Returns the addresses at which the `reachable` nodes see each other and that `me` may dial. Each node uses one UDP
-/// port in both directions, so the source address of an incoming link can also be dialled.
-pub(crate) fn candidates(
-    me: PeerName,
-    links: &BTreeMap<PeerName, Links>,
-    reachable: &BTreeSet<PeerName>,
-) -> BTreeMap<PeerName, BTreeSet<SocketAddr>> {
-    let mut found: BTreeMap<PeerName, BTreeSet<SocketAddr>> = BTreeMap::new();
-    for (_, links) in links.iter().filter(|(origin, _)| reachable.contains(origin)) {
-        for link in &links.0 {
-            let peer = PeerName::from_bytes(link.peer);
-            if peer == me || !reachable.contains(&peer) || !is_dialable(&link.address) {
-                continue;
-            }
-            let addresses = found.entry(peer).or_default();
-            if addresses.len() < MAX_CANDIDATES {
-                addresses.insert(link.address);
-            }
-        }
-    }
-    found
-}
-
-/// Returns the addresses at which the `reachable` nodes see `me`, each with the number of nodes that do.
-pub(crate) fn observed(
-    me: PeerName,
-    links: &BTreeMap<PeerName, Links>,
-    reachable: &BTreeSet<PeerName>,
-) -> BTreeMap<SocketAddr, usize> {
-    let mut found = BTreeMap::new();
-    let others = links.iter().filter(|(origin, _)| **origin != me && reachable.contains(origin));
-    for link in others.flat_map(|(_, links)| &links.0) {
-        if link.peer == *me.as_bytes() && is_dialable(&link.address) {
-            *found.entry(link.address).or_default() += 1;
-        }
-    }
-    found
-}
-
 /// Returns whether a datagram can be sent to this address.
-fn is_dialable(address: &SocketAddr) -> bool {
+pub(crate) fn is_dialable(address: &SocketAddr) -> bool {
     let unusable = match address.ip() {
         IpAddr::V4(ip) => ip.is_unspecified() || ip.is_multicast() || ip.is_broadcast(),
         IpAddr::V6(ip) => ip.is_unspecified() || ip.is_multicast(),

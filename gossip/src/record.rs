@@ -1,6 +1,11 @@
 //! Signed records, with which a node publishes statements about itself. Other nodes can pass them on.
 
-use std::fmt;
+use std::{
+    any::Any,
+    collections::HashMap,
+    fmt,
+    sync::{Arc, Mutex, OnceLock, PoisonError},
+};
 
 use bincode::{Decode, Encode};
 use sha2::{Digest, Sha256};
@@ -132,14 +137,50 @@ struct Body {
 
 /// A decoded record. [`Record::sign`] creates valid records. A record from [`Record::decode`] must still pass
 /// [`Record::verify`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Record {
     origin: PeerName,
     key: Key,
     version: u64,
-    value: Option<Vec<u8>>,
+    /// The length of the value, which is the end of the signed body.
+    value_len: Option<usize>,
     digest: [u8; 32],
     signed: SignedRecord,
+    /// The results of [`Record::verify`] and [`Record::content`].
+    is_authentic: OnceLock<bool>,
+    content: OnceLock<Arc<dyn Any + Send + Sync>>,
+}
+
+impl PartialEq for Record {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.signed, self.value_len) == (&other.signed, other.value_len)
+    }
+}
+
+impl Eq for Record {}
+
+/// The value of a record in the form in which a node keeps it.
+pub(crate) trait Content: Any + Send + Sync + Sized {
+    /// Decodes and checks a value that `origin` wrote.
+    fn read(value: &[u8], origin: PeerName) -> Result<Self, String>;
+}
+
+/// Records that several nodes in one process share, for simulations. Each record is then decoded, verified and stored
+/// once instead of thousands of times. The pool never forgets a record.
+#[derive(Clone, Debug, Default)]
+pub struct RecordPool(Arc<Mutex<HashMap<[u8; 64], Arc<Record>>>>);
+
+impl RecordPool {
+    /// Like [`Record::decode`], but returns the same record for the same bytes.
+    pub(crate) fn decode(&self, signed: SignedRecord) -> Result<Arc<Record>, RecordError> {
+        let mut records = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = records.get(&signed.signature).filter(|it| it.signed == signed) {
+            return Ok(Arc::clone(known));
+        }
+        let record = Arc::new(Record::decode(signed)?);
+        records.insert(record.signed.signature, Arc::clone(&record));
+        Ok(record)
+    }
 }
 
 /// The reason why a record was refused. Nothing was changed.
@@ -171,16 +212,23 @@ pub enum RecordError {
 impl Record {
     /// Creates and signs a record of `identity`.
     pub fn sign(identity: &Identity, key: Key, version: u64, value: Option<Vec<u8>>) -> Self {
-        let origin = identity.name();
-        let body = codec::encode(&Body {
-            origin: *origin.as_bytes(),
-            key: key.clone(),
-            version,
-            value: value.clone(),
-        });
+        let content = Body { origin: *identity.name().as_bytes(), key, version, value };
+        let body = codec::encode(&content);
         let signature = *identity.sign(SIGNATURE_CONTEXT, &body).as_bytes();
-        let digest = Sha256::digest(&body).into();
-        Self { origin, key, version, value, digest, signed: SignedRecord { body, signature } }
+        Self::new(content, SignedRecord { body, signature })
+    }
+
+    fn new(body: Body, signed: SignedRecord) -> Self {
+        Self {
+            origin: PeerName::from_bytes(body.origin),
+            key: body.key,
+            version: body.version,
+            value_len: body.value.map(|value| value.len()),
+            digest: Sha256::digest(&signed.body).into(),
+            signed,
+            is_authentic: OnceLock::new(),
+            content: OnceLock::new(),
+        }
     }
 
     /// Decodes a record without verifying its signature.
@@ -199,15 +247,7 @@ impl Record {
         if body.version == 0 {
             return Err(RecordError::Version);
         }
-        let digest = Sha256::digest(&signed.body).into();
-        Ok(Self {
-            origin: PeerName::from_bytes(body.origin),
-            key: body.key,
-            version: body.version,
-            value: body.value,
-            digest,
-            signed,
-        })
+        Ok(Self::new(body, signed))
     }
 
     /// Verifies that the origin signed the record.
@@ -216,14 +256,28 @@ impl Record {
     /// [`RecordError::Signature`] if it did not.
     pub fn verify(&self) -> Result<(), RecordError> {
         let signature = Signature::from_bytes(self.signed.signature);
-        self.origin
-            .verify(SIGNATURE_CONTEXT, &self.signed.body, &signature)
-            .map_err(|_| RecordError::Signature(self.origin))
+        let verify =
+            || self.origin.verify(SIGNATURE_CONTEXT, &self.signed.body, &signature).is_ok();
+        self.is_authentic
+            .get_or_init(verify)
+            .then_some(())
+            .ok_or(RecordError::Signature(self.origin))
+    }
+
+    /// Returns the decoded value, or `None` for a tombstone. A valid value is decoded only once.
+    pub(crate) fn content<T: Content>(&self) -> Result<Option<Arc<T>>, String> {
+        let Some(value) = self.value() else { return Ok(None) };
+        if let Some(known) = self.content.get().and_then(|it| Arc::clone(it).downcast().ok()) {
+            return Ok(Some(known));
+        }
+        let content = Arc::new(T::read(value, self.origin)?);
+        self.content.get_or_init(|| content.clone());
+        Ok(Some(content))
     }
 
     /// Returns the record without its value, to apply its removal here. It has no valid signature.
     pub(crate) fn removed(&self) -> Self {
-        Self { value: None, ..self.clone() }
+        Self { value_len: None, ..self.clone() }
     }
 
     /// Returns the node that wrote the record.
@@ -243,7 +297,7 @@ impl Record {
 
     /// Returns the value, or `None` for a tombstone.
     pub fn value(&self) -> Option<&[u8]> {
-        self.value.as_deref()
+        self.signed.body.get(self.signed.body.len().checked_sub(self.value_len?)?..)
     }
 
     /// Returns the signed bytes, for sending.

@@ -1,86 +1,264 @@
-//! Reachability over the links that nodes report.
+//! The graph of the links that nodes report: which nodes are reachable, and at which addresses.
+//!
+//! A link counts if both ends report it, and neither as dead. The reachable nodes form a tree of such links, with this
+//! node as its root. A lost link matters only if it is in the tree, and then only to the nodes below it. So the work for
+//! a change does not grow with the mesh.
 
-use std::collections::{BTreeMap, BTreeSet};
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    net::SocketAddr,
+    sync::Arc,
+};
 
 use weft_crypto::PeerName;
 
-/// The live links that all nodes report, and the nodes that are reachable over them.
+use crate::{LinkState, LinkView, limits::MAX_CANDIDATES, membership::is_dialable};
+
+/// The links that all nodes report, and the nodes that are reachable over them.
 #[derive(Debug)]
-pub(crate) struct Topology {
+pub struct Topology {
     us: PeerName,
-    links: BTreeMap<PeerName, BTreeSet<PeerName>>,
-    reachable: BTreeSet<PeerName>,
-    is_stale: bool,
+    /// This node, and all others that report any link.
+    nodes: BTreeMap<PeerName, Vertex>,
+    /// The nodes whose reachability differs from that at the last [`Self::take_changed`].
+    changed: BTreeSet<PeerName>,
+    generation: u64,
+}
+
+#[derive(Debug, Default)]
+struct Vertex {
+    /// The reported links, sorted by peer.
+    links: Arc<Vec<LinkView>>,
+    /// The node's depth in the tree, and its parent; `None` if it is not reachable.
+    place: Option<(u32, PeerName)>,
+}
+
+impl Vertex {
+    fn link_to(&self, peer: PeerName) -> Option<&LinkView> {
+        self.links.get(self.links.binary_search_by(|link| link.peer.cmp(&peer)).ok()?)
+    }
+
+    fn reaches(&self, peer: PeerName) -> bool {
+        self.link_to(peer).is_some_and(|link| link.state != LinkState::Dead)
+    }
+
+    /// Returns the peers whose links this node does not report as dead.
+    fn live(&self) -> impl Iterator<Item = PeerName> {
+        self.links.iter().filter(|link| link.state != LinkState::Dead).map(|link| link.peer)
+    }
 }
 
 impl Topology {
-    pub(crate) fn new(us: PeerName) -> Self {
-        let reachable = BTreeSet::from([us]);
-        Self { us, links: BTreeMap::new(), reachable, is_stale: false }
+    /// Creates the view of the node `us`, without any link.
+    pub fn new(us: PeerName) -> Self {
+        let root = Vertex { place: Some((0, us)), ..Vertex::default() };
+        Self { us, nodes: [(us, root)].into(), changed: BTreeSet::new(), generation: 0 }
     }
 
-    /// Returns the reachable nodes, this one included. They are those of the last call of [`Self::update`].
-    pub(crate) fn reachable(&self) -> &BTreeSet<PeerName> {
-        &self.reachable
+    /// Returns a number that changes with any link.
+    pub fn generation(&self) -> u64 {
+        self.generation
     }
 
-    /// Replaces the links that a node reports. Most changes do not matter: the ends of a new link were already reachable,
-    /// those of a lost link still reach each other, or only a round-trip time has changed.
-    pub(crate) fn set_links(&mut self, from: PeerName, to: BTreeSet<PeerName>) {
-        let before = self.links.insert(from, to).unwrap_or_default();
-        let after = &self.links[&from];
-        let is_mutual =
-            |to: &&PeerName| self.links.get(to).is_some_and(|back| back.contains(&from));
-        let is_reachable = |node: &PeerName| self.reachable.contains(node);
-        let mut lost = before.difference(after).filter(is_mutual);
-        let mut new = after.difference(&before).filter(is_mutual);
-        self.is_stale |= new.any(|to| is_reachable(&from) != is_reachable(to))
-            || is_reachable(&from) && lost.any(|to| is_reachable(to) && !self.connects(from, *to));
+    /// Returns whether a chain of links leads to a node. That is true for this node itself.
+    pub fn is_reachable(&self, node: PeerName) -> bool {
+        self.place(node).is_some()
     }
 
-    /// Returns the nodes at the other end of a node's links. Both ends report these links.
-    fn peers_of(&self, node: PeerName) -> impl Iterator<Item = PeerName> {
-        let reported = self.links.get(&node).into_iter().flatten().copied();
-        reported.filter(move |peer| self.links.get(peer).is_some_and(|back| back.contains(&node)))
+    /// Returns the other reachable nodes, sorted.
+    pub fn reachable(&self) -> impl Iterator<Item = PeerName> {
+        let reachable = self.nodes.iter().filter(|(_, node)| node.place.is_some());
+        reachable.map(|(name, _)| *name).filter(|name| *name != self.us)
     }
 
-    /// Returns whether two nodes reach each other. The search begins at both. In a mesh, the two parts soon meet, long
-    /// before they have seen all nodes.
-    fn connects(&self, one: PeerName, other: PeerName) -> bool {
-        let start = |node| (BTreeSet::from([node]), vec![node]);
-        let ((mut seen, mut frontier), (mut far_seen, mut far_frontier)) =
-            (start(one), start(other));
-        while !frontier.is_empty() {
-            let mut next = Vec::new();
-            for peer in frontier.iter().flat_map(|node| self.peers_of(*node)) {
-                if far_seen.contains(&peer) {
-                    return true;
-                }
-                if seen.insert(peer) {
-                    next.push(peer);
+    /// Returns this node and all others that report links, sorted, each with its links.
+    pub fn nodes(&self) -> impl ExactSizeIterator<Item = (PeerName, &[LinkView])> {
+        self.nodes.iter().map(|(name, node)| (*name, node.links.as_slice()))
+    }
+
+    /// Returns those of [`Self::nodes`] whose names start with these bytes.
+    pub fn names_with(&self, prefix: &[u8]) -> impl Iterator<Item = PeerName> {
+        let first = std::array::from_fn(|at| prefix.get(at).copied().unwrap_or(0));
+        let names = self.nodes.range(PeerName::from_bytes(first)..).map(|(name, _)| *name);
+        names.take_while(|name| name.as_bytes().starts_with(prefix))
+    }
+
+    /// Returns the links that a node reports, sorted by peer.
+    pub fn links_of(&self, node: PeerName) -> &[LinkView] {
+        self.nodes.get(&node).map_or(&[], |node| &node.links)
+    }
+
+    /// Returns the link that `from` reports to `to`.
+    pub fn link(&self, from: PeerName, to: PeerName) -> Option<&LinkView> {
+        self.nodes.get(&from)?.link_to(to)
+    }
+
+    /// Returns the address at which each reachable neighbour sees a node. Nodes that it does not name as its neighbours
+    /// have no say. Each node uses one UDP port in both directions, so the source of an incoming link can be dialled.
+    pub(crate) fn sightings(&self, node: PeerName) -> impl Iterator<Item = SocketAddr> {
+        let neighbours = self.links_of(node).iter().filter_map(|link| self.nodes.get(&link.peer));
+        let links =
+            neighbours.filter(|it| it.place.is_some()).filter_map(move |it| it.link_to(node));
+        links.map(|link| link.address).filter(is_dialable)
+    }
+
+    /// Returns the addresses at which a reachable node can be dialled.
+    pub fn addresses_of(&self, node: PeerName) -> BTreeSet<SocketAddr> {
+        let mut addresses = BTreeSet::new();
+        if self.is_reachable(node) {
+            for address in self.sightings(node) {
+                if addresses.len() < MAX_CANDIDATES {
+                    addresses.insert(address);
                 }
             }
-            (frontier, far_frontier) = (far_frontier, next);
-            std::mem::swap(&mut seen, &mut far_seen);
         }
-        false
+        addresses
     }
 
-    /// Updates the reachable nodes. Returns whether they have changed.
-    pub(crate) fn update(&mut self) -> bool {
-        if !std::mem::take(&mut self.is_stale) {
-            return false;
+    /// Returns the other reachable nodes that their neighbours see at some addresses. It reads all links if an address
+    /// has no node.
+    pub fn nodes_at(&self, mut addresses: BTreeSet<SocketAddr>) -> BTreeMap<SocketAddr, PeerName> {
+        let mut found = BTreeMap::new();
+        for (name, node) in self.nodes.iter().filter(|(_, node)| node.place.is_some()) {
+            if addresses.is_empty() {
+                break;
+            }
+            for link in node.links.iter() {
+                if addresses.contains(&link.address)
+                    && link.peer != self.us
+                    && self.is_reachable(link.peer)
+                    && self.link(link.peer, *name).is_some()
+                {
+                    addresses.remove(&link.address);
+                    found.insert(link.address, link.peer);
+                }
+            }
         }
-        let reachable = reachable(self.us, &self.links);
-        let has_changed = reachable != self.reachable;
-        self.reachable = reachable;
-        has_changed
+        found
+    }
+
+    /// Returns whether `count` chains of direct links lead to a peer, which share no node and do not use the own link to
+    /// it. The search takes the shortest chains first, so it can miss a combination that exists.
+    pub fn has_detours(&self, peer: PeerName, count: usize) -> bool {
+        let mut used = BTreeSet::new();
+        (0..count).all(|_| self.detour(peer, &used).map(|nodes| used.extend(nodes)).is_some())
+    }
+
+    /// Returns the nodes on a chain of direct links between this one and a peer. The search begins at both. In a mesh, the
+    /// two parts meet long before they have seen all nodes.
+    fn detour(&self, peer: PeerName, used: &BTreeSet<PeerName>) -> Option<Vec<PeerName>> {
+        let is_direct = |link: &LinkView| matches!(link.state, LinkState::Direct(_));
+        let is_end = |node: &PeerName| [self.us, peer].contains(node);
+        // Each side has the nodes that it has seen with their predecessors, and those that it has yet to visit.
+        let [mut near, mut far] =
+            [peer, self.us].map(|end| (BTreeMap::from([(end, end)]), VecDeque::from([end])));
+        loop {
+            let (seen, queue) = &mut near;
+            let node = queue.pop_front()?;
+            for next in self.links_of(node).iter().filter(|it| is_direct(it)).map(|it| it.peer) {
+                let is_new = !seen.contains_key(&next) && !used.contains(&next);
+                if !is_new
+                    || is_end(&node) && is_end(&next)
+                    || !self.link(next, node).is_some_and(is_direct)
+                {
+                    continue;
+                }
+                if far.0.contains_key(&next) {
+                    let halves = [(node, &*seen), (next, &far.0)].map(|(from, seen)| {
+                        std::iter::successors(Some(from), |at| seen.get(at).copied())
+                            .take_while(|at| !is_end(at))
+                    });
+                    return Some(halves.into_iter().flatten().collect());
+                }
+                seen.insert(next, node);
+                queue.push_back(next);
+            }
+            if far.0.len() < near.0.len() {
+                std::mem::swap(&mut near, &mut far);
+            }
+        }
+    }
+
+    /// Replaces the links that a node reports. They must be sorted by peer, and not lead to the node itself.
+    pub fn set_links(&mut self, name: PeerName, links: Arc<Vec<LinkView>>) {
+        self.generation += 1;
+        let is_empty = links.is_empty();
+        let node = self.nodes.entry(name).or_default();
+        let before = Vertex { links: std::mem::replace(&mut node.links, links), place: node.place };
+        let lost: Vec<PeerName> = before.live().filter(|peer| !node.reaches(*peer)).collect();
+        let mut loose = vec![name];
+        if before.place.is_some() {
+            loose.extend(node.live().filter(|peer| !before.reaches(*peer)));
+        }
+        for peer in lost {
+            self.detach(name, peer, &mut loose);
+            self.detach(peer, name, &mut loose);
+        }
+        self.attach(loose.into());
+        if is_empty && name != self.us {
+            self.nodes.remove(&name);
+        }
+    }
+
+    /// Removes `child` and all nodes below it from the tree if it has this parent, and adds them to `loose`.
+    fn detach(&mut self, parent: PeerName, child: PeerName, loose: &mut Vec<PeerName>) {
+        let mut links = VecDeque::from([(parent, child)]);
+        while let Some((parent, child)) = links.pop_front() {
+            if let Some(node) = self.nodes.get_mut(&child)
+                && node.place.take_if(|(_, above)| *above == parent).is_some()
+            {
+                links.extend(node.live().map(|peer| (child, peer)));
+                loose.push(child);
+                self.note_change(child);
+            }
+        }
+    }
+
+    /// Adds those of the nodes to the tree that have a link to it, and all nodes that become reachable through them.
+    fn attach(&mut self, mut loose: VecDeque<PeerName>) {
+        while let Some(name) = loose.pop_front() {
+            let Some(node) = self.nodes.get(&name).filter(|it| it.place.is_none()) else {
+                continue;
+            };
+            let peers = node.live().filter_map(|peer| {
+                Some((peer, self.nodes.get(&peer).filter(|it| it.reaches(name))?.place))
+            });
+            let peers: Vec<_> = peers.collect();
+            let places =
+                peers.iter().filter_map(|&(peer, place)| Some((place?.0.saturating_add(1), peer)));
+            if let Some(place) = places.min() {
+                loose.extend(
+                    peers.iter().filter(|(_, place)| place.is_none()).map(|(peer, _)| *peer),
+                );
+                self.nodes.entry(name).and_modify(|node| node.place = Some(place));
+                self.note_change(name);
+            }
+        }
+    }
+
+    fn place(&self, node: PeerName) -> Option<(u32, PeerName)> {
+        self.nodes.get(&node)?.place
+    }
+
+    fn note_change(&mut self, node: PeerName) {
+        if !self.changed.remove(&node) {
+            self.changed.insert(node);
+        }
+    }
+
+    /// Returns the nodes that became reachable or unreachable since the last call.
+    pub(crate) fn take_changed(&mut self) -> BTreeSet<PeerName> {
+        std::mem::take(&mut self.changed)
     }
 }
 
 /// Returns the nodes that `from` can reach, itself included: its connected component over links that both ends report.
 /// If only one end reports a link, the other has lost it, or the report is false.
-pub fn reachable(
+#[cfg(test)]
+pub(crate) fn reachable(
     from: PeerName,
     links: &BTreeMap<PeerName, BTreeSet<PeerName>>,
 ) -> BTreeSet<PeerName> {
@@ -95,63 +273,4 @@ pub fn reachable(
         }
     }
     reached
-}
-
-#[cfg(test)]
-mod tests {
-    use rand_chacha::ChaCha8Rng;
-    use rand_core::{Rng, SeedableRng};
-
-    use super::*;
-
-    #[test]
-    fn only_links_that_both_ends_report_count() {
-        // Each case has the links as "reporter: reported", and the nodes that node 1 reaches.
-        type Case = (&'static [(u8, &'static [u8])], &'static [u8]);
-        let cases: &[Case] = &[
-            (&[], &[1]),
-            (&[(1, &[2])], &[1]),
-            (&[(2, &[1])], &[1]),
-            (&[(1, &[2]), (2, &[1])], &[1, 2]),
-            (&[(1, &[1])], &[1]),
-            (&[(1, &[2]), (2, &[1, 3]), (3, &[2])], &[1, 2, 3]),
-            (&[(1, &[2]), (2, &[1, 3]), (3, &[])], &[1, 2]),
-            (&[(1, &[2]), (2, &[3]), (3, &[2])], &[1]),
-            (&[(1, &[2, 4]), (2, &[1, 3]), (3, &[2, 4]), (4, &[3])], &[1, 2, 3, 4]),
-            (&[(1, &[2]), (2, &[1]), (3, &[4]), (4, &[3])], &[1, 2]),
-        ];
-        for (links, expected) in cases {
-            let links = links
-                .iter()
-                .map(|(from, to)| (name(*from), to.iter().copied().map(name).collect()))
-                .collect();
-            let expected: BTreeSet<_> = expected.iter().copied().map(name).collect();
-            assert_eq!(reachable(name(1), &links), expected, "{links:?}");
-        }
-    }
-
-    #[test]
-    fn changes_lead_to_the_same_nodes_as_a_new_computation() {
-        let mut rng = ChaCha8Rng::from_seed([1; 32]);
-        let mut below = |bound: u32| u8::try_from(rng.next_u32() % bound).unwrap();
-        let mut topology = Topology::new(name(0));
-        let (mut changes, mut computed) = (0, 0);
-        for _ in 0..20_000 {
-            let from = name(below(12));
-            let mut links = topology.links.get(&from).cloned().unwrap_or_default();
-            let to = name(below(12));
-            if to != from && !links.remove(&to) {
-                links.insert(to);
-            }
-            topology.set_links(from, links);
-            computed += u32::from(topology.is_stale);
-            changes += u32::from(topology.update());
-            assert_eq!(topology.reachable, reachable(name(0), &topology.links));
-        }
-        assert!(changes > 500 && computed < 2 * changes, "{changes} {computed}");
-    }
-
-    fn name(n: u8) -> PeerName {
-        PeerName::from_bytes([n; 32])
-    }
 }

@@ -52,6 +52,22 @@ pub enum NotMember {
     Receiver,
 }
 
+/// A certificate that a node has shown, after the check of its signatures.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shown {
+    pub(crate) authority: AuthorityKey,
+    /// The rights that it gives; `None` if it is invalid.
+    rights: Option<Rights>,
+}
+
+impl Shown {
+    pub(crate) fn new(certificate: &Certificate, node: PeerName) -> Self {
+        let permit = certificate.permit();
+        let rights = certificate.verify(node).is_ok().then(|| permit.terms().rights);
+        Self { authority: permit.authority(), rights }
+    }
+}
+
 impl Trust {
     /// Returns the trust of a node with these certificates.
     pub fn new(authorities: BTreeSet<AuthorityKey>, certificates: Vec<Certificate>) -> Self {
@@ -121,6 +137,17 @@ impl Trust {
         node: PeerName,
         certificates: &[Certificate],
     ) -> Result<Rights, NotMember> {
+        let accepted =
+            certificates.iter().filter(|it| self.authorities.contains(&it.permit().authority()));
+        self.rights_from(node, accepted.map(|certificate| Shown::new(certificate, node)))
+    }
+
+    /// Like [`Self::rights`], for certificates whose signatures were checked.
+    pub(crate) fn rights_from(
+        &self,
+        node: PeerName,
+        shown: impl Iterator<Item = Shown>,
+    ) -> Result<Rights, NotMember> {
         if self.revoked.contains(&node) {
             return Err(NotMember::Revoked);
         }
@@ -128,12 +155,10 @@ impl Trust {
             return Ok(*rights);
         }
         let mut why = NotMember::OtherAuthority;
-        for certificate in certificates {
-            if self.authorities.contains(&certificate.permit().authority()) {
-                if certificate.verify(node).is_ok() {
-                    return Ok(certificate.permit().terms().rights);
-                }
-                why = NotMember::Invalid;
+        for shown in shown.filter(|it| self.authorities.contains(&it.authority)) {
+            match shown.rights {
+                Some(rights) => return Ok(rights),
+                None => why = NotMember::Invalid,
             }
         }
         Err(why)

@@ -232,7 +232,7 @@ impl Host {
     /// Passes the candidate addresses to the connector, as the real daemon does.
     pub(crate) fn update_candidates(&mut self, now: Time) {
         let Some(daemon) = self.daemon.as_mut() else { return };
-        let mut candidates = daemon.node.candidates();
+        let mut candidates: BTreeMap<_, _> = daemon.node.candidates().collect();
         if !candidates.is_empty() {
             self.remembered.clone_from(&candidates);
         }

@@ -53,7 +53,8 @@ pub struct Candidates {
     pub wanted: BTreeMap<PeerName, BTreeSet<SocketAddr>>,
     /// The nodes for which packets are waiting.
     pub urgent: BTreeSet<PeerName>,
-    /// The nodes that need no connection. Targets that lead to them are not dialled either.
+    /// Reachable nodes that need no connection. Targets that lead to them are not dialled either. Only those of
+    /// [`Connector::target_ends`] matter.
     pub others: BTreeMap<PeerName, BTreeSet<SocketAddr>>,
 }
 
@@ -123,6 +124,8 @@ struct Entry {
     error: Option<String>,
     since: Option<Time>,
     peer: Option<PeerName>,
+    /// The address of a target: the one at which it last connected, or else its text.
+    address: Option<SocketAddr>,
 }
 
 #[derive(Debug)]
@@ -147,9 +150,9 @@ pub struct Connector {
     /// Discovered targets that are not also in `targets`.
     discovered: BTreeSet<String>,
     entries: BTreeMap<Endpoint, Entry>,
-    /// The address at which each target last connected.
-    target_addresses: BTreeMap<String, SocketAddr>,
     connected: BTreeMap<PeerName, Connected>,
+    /// The addresses of the connected peers.
+    connected_addresses: BTreeSet<SocketAddr>,
     /// The nodes that need no connection, and all their addresses.
     others: BTreeSet<PeerName>,
     other_addresses: BTreeSet<SocketAddr>,
@@ -172,7 +175,7 @@ impl Connector {
             targets: BTreeSet::new(),
             discovered: BTreeSet::new(),
             entries: BTreeMap::new(),
-            target_addresses: BTreeMap::new(),
+            connected_addresses: BTreeSet::new(),
             connected: BTreeMap::new(),
             others: BTreeSet::new(),
             other_addresses: BTreeSet::new(),
@@ -185,12 +188,12 @@ impl Connector {
         self.due.take();
         let discovered = &self.discovered;
         let kept = |target: &String| targets.contains(target) || discovered.contains(target);
-        forget_targets(&mut self.entries, &mut self.target_addresses, kept);
+        forget_targets(&mut self.entries, kept);
         for target in &targets {
             let entry = self
                 .entries
                 .entry(Endpoint::Target(target.clone()))
-                .or_insert_with(|| Entry::new(now, None));
+                .or_insert_with(|| Entry::target(now, target));
             if !matches!(entry.state, AttemptState::Connecting) {
                 entry.retry_at_once(now);
             }
@@ -218,7 +221,7 @@ impl Connector {
         self.due.take();
         let given = &self.targets;
         let kept = |target: &String| discovered.contains(target) || given.contains(target);
-        forget_targets(&mut self.entries, &mut self.target_addresses, kept);
+        forget_targets(&mut self.entries, kept);
         let discovered = &discovered - &self.targets;
         let new = discovered.difference(&self.discovered);
         let mut new: Vec<(u32, &String)> =
@@ -228,7 +231,7 @@ impl Connector {
         for (place, (_, target)) in new.into_iter().enumerate() {
             self.entries
                 .entry(Endpoint::Target(target.clone()))
-                .or_insert_with(|| Entry::new(due, None));
+                .or_insert_with(|| Entry::target(due, target));
             due += if place < FULL_MESH { PAUSE } else { LONG_PAUSE };
         }
         self.discovered = discovered;
@@ -242,6 +245,15 @@ impl Connector {
     /// Returns the operator's targets.
     pub fn targets(&self) -> &BTreeSet<String> {
         &self.targets
+    }
+
+    /// Returns for each target the node that was last found there, and its address, as far as they are known.
+    pub fn target_ends(&self) -> impl Iterator<Item = (Option<PeerName>, Option<SocketAddr>)> {
+        let targets = self.entries.iter().filter(|(endpoint, entry)| {
+            matches!(endpoint, Endpoint::Target(_))
+                && entry.state != AttemptState::Failed { retry_at: None }
+        });
+        targets.map(|(_, entry)| (entry.peer, entry.address))
     }
 
     /// Replaces the nodes that may be dialled.
@@ -294,19 +306,15 @@ impl Connector {
     ) {
         self.due.take();
         self.connected.insert(peer, Connected { address, since: now });
-        if let Some(target) = target {
-            self.target_addresses.insert(target.to_owned(), address);
-        }
+        self.index_connected();
         for (endpoint, entry) in &mut self.entries {
             match endpoint {
                 Endpoint::Target(text) if target == Some(text.as_str()) => {
-                    entry.peer = Some(peer);
+                    (entry.peer, entry.address) = (Some(peer), Some(address));
                     entry.succeeded(now);
                 }
                 // The peer may have dialled this node first.
-                Endpoint::Target(text)
-                    if target_address(&self.target_addresses, text) == Some(address) =>
-                {
+                Endpoint::Target(_) if entry.address == Some(address) => {
                     entry.peer = Some(peer);
                 }
                 Endpoint::Address(_, expected) if *expected == peer => {
@@ -321,16 +329,11 @@ impl Connector {
     pub fn handle_disconnected(&mut self, peer: PeerName, now: Time) {
         self.due.take();
         let Some(was) = self.connected.remove(&peer) else { return };
+        self.index_connected();
         let lived = now.since(was.since);
         let rng = &mut self.rng;
-        for (endpoint, entry) in &mut self.entries {
-            let leads_there = match endpoint {
-                Endpoint::Target(text) => {
-                    entry.peer == Some(peer)
-                        || target_address(&self.target_addresses, text) == Some(was.address)
-                }
-                Endpoint::Address(_, expected) => *expected == peer,
-            };
+        for entry in self.entries.values_mut() {
+            let leads_there = entry.peer == Some(peer) || entry.address == Some(was.address);
             if leads_there && entry.state != AttemptState::Connecting {
                 entry.state = AttemptState::Retrying;
                 entry.due = now + entry.backoff.after_loss(lived, unit_of(rng));
@@ -419,17 +422,20 @@ impl Connector {
     fn is_connected(&self, endpoint: &Endpoint, entry: &Entry) -> bool {
         match endpoint {
             Endpoint::Address(_, peer) => self.connected.contains_key(peer),
-            Endpoint::Target(text) => {
+            Endpoint::Target(_) => {
                 // The text may be the address of a peer that connected to this node, or that gossip reported.
-                let address = target_address(&self.target_addresses, text);
                 entry.peer.is_some_and(|peer| {
                     self.connected.contains_key(&peer) || self.others.contains(&peer)
-                }) || address.is_some_and(|address| {
-                    self.connected.values().any(|connected| connected.address == address)
+                }) || entry.address.is_some_and(|address| {
+                    self.connected_addresses.contains(&address)
                         || self.other_addresses.contains(&address)
                 })
             }
         }
+    }
+
+    fn index_connected(&mut self) {
+        self.connected_addresses = self.connected.values().map(|it| it.address).collect();
     }
 
     fn dialled(&self) -> Dialled {
@@ -438,7 +444,7 @@ impl Connector {
         for (endpoint, entry) in entries.filter(|(_, it)| it.state == AttemptState::Connecting) {
             dialled.peers.extend(entry.peer);
             dialled.addresses.extend(match endpoint {
-                Endpoint::Target(text) => text.parse().ok(),
+                Endpoint::Target(_) => entry.address,
                 Endpoint::Address(address, _) => Some(*address),
             });
         }
@@ -459,7 +465,12 @@ impl Entry {
             error: None,
             since: None,
             peer,
+            address: None,
         }
+    }
+
+    fn target(due: Time, text: &str) -> Self {
+        Self { address: text.parse().ok(), ..Self::new(due, None) }
     }
 
     fn retry_at_once(&mut self, now: Time) {
@@ -477,24 +488,11 @@ impl Entry {
 }
 
 /// Removes all targets except those for which `kept` returns true.
-fn forget_targets(
-    entries: &mut BTreeMap<Endpoint, Entry>,
-    target_addresses: &mut BTreeMap<String, SocketAddr>,
-    kept: impl Fn(&String) -> bool,
-) {
+fn forget_targets(entries: &mut BTreeMap<Endpoint, Entry>, kept: impl Fn(&String) -> bool) {
     entries.retain(|endpoint, _| match endpoint {
         Endpoint::Target(target) => kept(target),
         Endpoint::Address(..) => true,
     });
-    target_addresses.retain(|target, _| kept(target));
-}
-
-/// Returns a target's address, if it is known without resolving a name.
-fn target_address(
-    target_addresses: &BTreeMap<String, SocketAddr>,
-    target: &str,
-) -> Option<SocketAddr> {
-    target_addresses.get(target).copied().or_else(|| target.parse().ok())
 }
 
 /// Returns a random number in `0..1`.

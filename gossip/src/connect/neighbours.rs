@@ -21,6 +21,10 @@ pub const FULL_MESH: usize = 30;
 /// not cause hundreds of new connections each time.
 const FULL_AGAIN: usize = 25;
 
+/// The number of nodes among which a node looks for neighbours. If it can reach none of them, it is behind a firewall,
+/// and must not try the whole mesh again and again.
+const MAX_TRIED: usize = 30;
+
 /// The nodes with which a node wants to exchange gossip.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Neighbours {
@@ -44,27 +48,30 @@ impl Neighbours {
     /// mesh is small. `limit` is the maximum number of connections of a node.
     pub fn update(
         &mut self,
-        others: &BTreeSet<PeerName>,
+        others: impl IntoIterator<Item = PeerName>,
         avoided: impl Fn(&PeerName) -> bool,
         limit: usize,
         seed: u64,
     ) {
-        let full = if *self == Self::All { FULL_MESH } else { FULL_AGAIN };
-        *self = if others.len() < full && others.len() <= limit {
-            Self::All
-        } else {
-            let rank = |peer: &PeerName| {
-                let mut hasher = DefaultHasher::new();
-                (seed, peer.as_bytes()).hash(&mut hasher);
-                hasher.finish()
-            };
-            let candidates = others.iter().filter(|peer| !avoided(peer));
-            let mut ranked: Vec<(u64, PeerName)> =
-                candidates.map(|peer| (rank(peer), *peer)).collect();
-            ranked.sort_unstable();
-            let count = chosen_count(others.len() + 1, limit);
-            Self::Chosen(ranked.into_iter().take(count).map(|(_, peer)| peer).collect())
+        let rank = |peer: PeerName| {
+            let mut hasher = DefaultHasher::new();
+            (seed, peer.as_bytes()).hash(&mut hasher);
+            (hasher.finish(), peer)
         };
+        let mut ranked: Vec<(u64, PeerName)> = others.into_iter().map(rank).collect();
+        let full = if *self == Self::All { FULL_MESH } else { FULL_AGAIN };
+        if ranked.len() < full && ranked.len() <= limit {
+            *self = Self::All;
+            return;
+        }
+        let count = chosen_count(ranked.len() + 1, limit);
+        if ranked.len() > MAX_TRIED {
+            ranked.select_nth_unstable(MAX_TRIED);
+            ranked.truncate(MAX_TRIED);
+        }
+        ranked.sort_unstable();
+        let candidates = ranked.into_iter().map(|(_, peer)| peer).filter(|peer| !avoided(peer));
+        *self = Self::Chosen(candidates.take(count).collect());
     }
 }
 
@@ -102,7 +109,7 @@ mod tests {
             let mut others = nodes.clone();
             others.remove(node);
             let mut neighbours = Neighbours::default();
-            neighbours.update(&others, |_| false, limit, seed);
+            neighbours.update(others.clone(), |_| false, limit, seed);
             for peer in others.iter().filter(|peer| neighbours.contains(peer)) {
                 links.entry(*node).or_default().insert(*peer);
                 links.entry(*peer).or_default().insert(*node);
@@ -136,7 +143,7 @@ mod tests {
     fn small_mesh_is_complete_and_the_boundary_is_not_crossed_often() {
         let mut neighbours = Neighbours::default();
         let mut update = |others, limit| {
-            neighbours.update(&names(others), |_| false, limit, 1);
+            neighbours.update(names(others), |_| false, limit, 1);
             neighbours == Neighbours::All
         };
         let sizes = [5, 29, 30, 29, 25, 24, 29, 30].map(|others| update(others, 200));
@@ -149,8 +156,8 @@ mod tests {
         let (before, mut after) = (names(500), names(501));
         after.remove(names(1).first().unwrap());
         let [mut one, mut two] = [Neighbours::default(), Neighbours::default()];
-        one.update(&before, |_| false, 200, 9);
-        two.update(&after, |_| false, 200, 9);
+        one.update(before, |_| false, 200, 9);
+        two.update(after, |_| false, 200, 9);
         let (Neighbours::Chosen(one), Neighbours::Chosen(two)) = (one, two) else { panic!() };
         assert_eq!(one.len(), 7);
         assert!(one.intersection(&two).count() >= 5);

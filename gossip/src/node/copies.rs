@@ -28,7 +28,7 @@ pub(super) struct Copies {
 
 impl Node {
     /// Returns whether this node's identity belongs to another daemon, which started earlier and still runs. Then this
-    /// daemon runs on a copy of its data directory, and must stop. [`Event::MembersChanged`] announces a change.
+    /// daemon runs on a copy of its data directory, and must stop. [`Event::MemberChanged`] announces a change.
     pub fn is_copy(&self) -> bool {
         self.copies.is_copy
     }
@@ -54,7 +54,7 @@ impl Node {
         let Copies { found, is_copy } = &mut self.copies;
         if boot_id < self.config.boot_id && is_alive {
             *is_copy = true;
-            self.events.push_back(Event::MembersChanged);
+            self.events.push_back(Event::MemberChanged(self.name));
         }
         // Each copy is named once, so a repeated old record has no effect.
         if boot_id > self.config.boot_id && !found.contains(&boot_id) {

@@ -1,6 +1,6 @@
 //! The decoded content of other nodes' records, and the records that were rejected.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bincode::Decode;
 use weft_crypto::PeerName;
@@ -9,18 +9,30 @@ use super::{Node, own_records::read_transfer};
 use crate::{
     Event, Groups, Time, codec,
     ipam::{Ack, AllocatorRecord, PaxosRegister, RangeRequest},
-    membership::{Links, NodeInfo, pasteable},
-    record::{Key, Kind, Record},
+    membership::{NodeInfo, NodeRecord},
+    record::{Content, Key, Kind, Record},
 };
 
 /// The decoded records of each origin.
 #[derive(Debug, Default)]
 pub(super) struct DecodedRecords {
-    pub(super) nodes: BTreeMap<PeerName, NodeInfo>,
-    pub(super) links: BTreeMap<PeerName, Links>,
+    pub(super) nodes: BTreeMap<PeerName, Arc<NodeRecord>>,
     pub(super) groups: BTreeMap<PeerName, Groups>,
     /// Records with a valid signature but invalid content, with the reason.
     pub(super) quarantined: BTreeMap<(PeerName, Key), String>,
+}
+
+impl DecodedRecords {
+    /// Returns a node's record about itself.
+    pub(super) fn info(&self, node: PeerName) -> Option<&NodeInfo> {
+        self.nodes.get(&node)?.info.as_ref().ok()
+    }
+}
+
+impl Content for AllocatorRecord {
+    fn read(value: &[u8], _: PeerName) -> Result<Self, String> {
+        codec::decode(value).map_err(|error| error.to_string())
+    }
 }
 
 impl Node {
@@ -70,34 +82,25 @@ impl Node {
         match key.kind {
             Kind::NODE => {
                 let before = self.decoded.nodes.remove(&origin);
-                self.events.push_back(Event::MembersChanged);
-                if let Some(mut info) = read::<NodeInfo>(record)? {
-                    info.check()?;
-                    info.nickname = pasteable(&info.nickname);
+                self.events.push_back(Event::MemberChanged(origin));
+                if let Some(node) = record.content::<NodeRecord>()? {
+                    let info = node.info.as_ref().map_err(|why| *why)?;
                     let differs = |before: &NodeInfo| {
                         (before.boot_id, &before.copies) != (info.boot_id, &info.copies)
                     };
-                    if before.as_ref().is_some_and(differs) {
+                    if before.is_some_and(|it| it.info.as_ref().is_ok_and(differs)) {
                         // Another daemon with the same identity may have written one of them, and must see the other.
                         self.resync_with(origin, now);
                     }
-                    self.decoded.nodes.insert(origin, info);
+                    self.decoded.nodes.insert(origin, node);
                 }
             }
+            // The published record of this node's links may be older than its state.
+            Kind::LINKS if origin == self.name => {}
             Kind::LINKS => {
-                self.decoded.links.remove(&origin);
-                self.topology_changed = true;
-                let links = read::<Links>(record).and_then(|links| {
-                    links.iter().try_for_each(|links| links.check(origin))?;
-                    Ok(links)
-                });
-                if origin != self.name {
-                    let valid = links.as_ref().ok().and_then(Option::as_ref);
-                    self.topology.set_links(origin, valid.map(Links::live).unwrap_or_default());
-                }
-                if let Some(links) = links? {
-                    self.decoded.links.insert(origin, links);
-                }
+                let links = record.content();
+                self.topology.set_links(origin, links.clone().ok().flatten().unwrap_or_default());
+                links?;
             }
             Kind::GROUPS => {
                 self.decoded.groups.remove(&origin);
@@ -111,9 +114,8 @@ impl Node {
             // This node's own records come from `ipam`, so there is nothing to apply.
             kind if kind.is_durable() && origin == self.name => {}
             Kind::ALLOCATOR => {
-                let allocator = read::<AllocatorRecord>(record)?;
                 self.ipam
-                    .handle_record(origin, allocator.map(Into::into), now)
+                    .handle_record(origin, record.content()?, now)
                     .map_err(|error| error.to_string())?;
             }
             Kind::REQUEST => {

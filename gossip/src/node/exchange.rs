@@ -12,7 +12,9 @@ use crate::{
         FEW_NEIGHBOURS, LONG_RESYNC_DELAY, MAX_DIGEST_ENTRIES, MAX_MESSAGE, MAX_REPLY_MESSAGES,
         MESSAGE_BUDGET, REPLIES, RESYNC_DELAY,
     },
-    message::{Delta, Digest, DigestEntry, Message, Run, Summary, bucket_of},
+    message::{
+        BUCKETS, Delta, Digest, DigestEntry, Message, Run, Summary, bucket_of, names_in_bucket,
+    },
     record::{Key, Kind, Record, SignedRecord},
 };
 
@@ -154,7 +156,11 @@ impl Node {
     fn entries(&self, covered: &Digest) -> Vec<DigestEntry> {
         let low = PeerName::from_bytes(covered.low);
         let high = PeerName::from_bytes(covered.high);
-        let held = self.store.origins_between(low, high).map(|(name, origin)| DigestEntry {
+        let buckets = (0..).take(BUCKETS).filter(|bucket| covered.mask >> bucket & 1 == 1);
+        let held = buckets
+            .map(names_in_bucket)
+            .flat_map(|names| self.store.origins_between(*names.start(), *names.end()));
+        let held = held.map(|(name, origin)| DigestEntry {
             origin: *name.as_bytes(),
             watermark: origin.watermark(),
             fingerprint: origin.fingerprint(),
@@ -433,7 +439,11 @@ impl Node {
     }
 
     fn check(&mut self, signed: SignedRecord) -> Result<Arc<Record>, MessageError> {
-        Record::decode(signed).map(Arc::new).map_err(|error| {
+        let record = match &self.pool {
+            Some(pool) => pool.decode(signed),
+            None => Record::decode(signed).map(Arc::new),
+        };
+        record.map_err(|error| {
             self.stats.records_refused += 1;
             error.into()
         })

@@ -4,13 +4,13 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use weft_crypto::{AuthorityKey, PeerName, Rights};
 
-use super::{Node, decoded::read, own_records::read_transfer};
+use super::{Node, own_records::read_transfer};
 use crate::{
     Event, LogEntry, MessageError, NotMember, RecordError, Statement, Time, Trust,
     ipam::Transfer,
-    membership::NodeInfo,
+    membership::NodeRecord,
     record::{Kind, Record},
-    statement, trust,
+    statement,
 };
 
 impl Node {
@@ -179,10 +179,8 @@ impl Node {
 
     /// Returns the rights of a record's origin, according to the certificates in the record.
     fn rights_in(&self, record: &Record) -> Result<Rights, NotMember> {
-        let info = read::<NodeInfo>(record).map_err(|_| NotMember::Invalid)?;
-        let shown = info.map(|info| info.certificates).unwrap_or_default();
-        let certificates = trust::unpack(&shown).ok_or(NotMember::Invalid)?;
-        self.trust.rights(record.origin(), &certificates)
+        let node = record.content::<NodeRecord>().map_err(|_| NotMember::Invalid)?;
+        self.trust.rights_from(record.origin(), node.iter().flat_map(|node| &node.shown).copied())
     }
 
     /// Updates the rights of a node from its record of [`Kind::NODE`].

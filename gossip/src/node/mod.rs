@@ -35,7 +35,8 @@ use self::{
     own_records::OwnRecords, spread::Spread,
 };
 use crate::{
-    Config, Event, MessageError, Persist, RestoreError, Saved, Stats, Time, Transmit, Trust,
+    Config, Event, MessageError, Persist, RecordPool, RestoreError, Saved, Stats, Time, Transmit,
+    Trust,
     allowance::Allowance,
     ipam::{AllocateError, Ipam, IpamConfig, Request, RequestId},
     limits::{
@@ -86,8 +87,11 @@ pub struct Node {
     shared: SharedState,
     neighbours: BTreeMap<PeerName, Neighbour>,
     topology: Topology,
-    /// Whether links or neighbours have changed since the last [`Event::MembersChanged`].
-    topology_changed: bool,
+    /// The generation of `topology` at the last [`Event::LinksChanged`].
+    links_generation: u64,
+    /// The number of live links that this node has published.
+    published_links: usize,
+    pool: Option<RecordPool>,
     spread: Spread,
     /// Results of allocations, each with the token of the write that it depends on.
     outcomes: VecDeque<(u64, RequestId, Result<Vec<IpNet>, AllocateError>)>,
@@ -180,7 +184,9 @@ impl Node {
             shared: SharedState::new(ceiling),
             neighbours: BTreeMap::new(),
             topology: Topology::new(name),
-            topology_changed: false,
+            links_generation: 0,
+            published_links: 0,
+            pool: None,
             spread: Spread::default(),
             outcomes: VecDeque::new(),
             transmits: VecDeque::new(),
@@ -208,6 +214,11 @@ impl Node {
         node.timers.sync = now + node.sync_pause();
         node.settle(now);
         Ok(node)
+    }
+
+    /// Shares all records that arrive from now on with other nodes in this process.
+    pub fn share_records(&mut self, pool: RecordPool) {
+        self.pool = Some(pool);
     }
 
     /// Handles a new control connection to `peer`. A second call for the same peer means that a new connection has
@@ -387,7 +398,19 @@ impl Node {
 
     /// Returns the next event.
     pub fn poll_event(&mut self) -> Option<Event> {
-        self.events.pop_front()
+        let event = self.events.pop_front()?;
+        // Repetitions of these events carry no information.
+        if matches!(
+            event,
+            Event::LinksChanged
+                | Event::RoutesChanged
+                | Event::GroupsChanged
+                | Event::ObjectsChanged
+                | Event::PodsChanged
+        ) {
+            self.events.retain(|later| *later != event);
+        }
+        Some(event)
     }
 
     /// Requests addresses for `key`. The result arrives as an [`Event::Allocated`], at `deadline` at the latest. A key
@@ -458,18 +481,16 @@ impl Node {
     /// a moment.
     fn link_delay(&self, now: Time) -> Duration {
         let members = u32::try_from(self.decoded.nodes.len()).unwrap_or(u32::MAX);
-        match self.decoded.links.get(&self.name) {
-            Some(published) if published.live().len() > FEW_LINKS => {
-                let is_calm = now.since(self.timers.links_published) > CALM_TIME;
-                let delay = if is_calm { NEW_LINK_DELAY } else { RESTLESS_LINK_DELAY };
-                delay * members.min(LARGE_MESH)
-            }
-            _ => LOST_LINK_DELAY,
+        if self.published_links <= FEW_LINKS {
+            return LOST_LINK_DELAY;
         }
+        let is_calm = now.since(self.timers.links_published) > CALM_TIME;
+        let delay = if is_calm { NEW_LINK_DELAY } else { RESTLESS_LINK_DELAY };
+        delay * members.min(LARGE_MESH)
     }
 
     fn publish_links_after(&mut self, delay: Duration, now: Time) {
-        self.topology_changed = true;
+        self.topology.set_links(self.name, self.own_links().into());
         let due = now + delay;
         self.timers.links = Some(self.timers.links.map_or(due, |other| other.min(due)));
     }

@@ -13,7 +13,7 @@ use crate::{
     DecodeError, DiskWrite, Event, Groups, Persist, RestoreError, Saved, Time, codec,
     ipam::{Ipam, IpamChange, IpamSnapshot, Publish, Transfer},
     limits::{MAX_STAGED, VERSION_BLOCK},
-    membership::{LinkInfo, Links, NodeInfo, cut_text},
+    membership::{NodeInfo, cut_text, encode_links},
     record::{Key, Kind, Record, SignedRecord},
     store::Store,
     trust,
@@ -371,18 +371,10 @@ impl Node {
     }
 
     pub(super) fn publish_links(&mut self) {
-        let links = self.neighbours.iter().take(crate::limits::MAX_LINKS);
-        let links = Links(
-            links
-                .map(|(peer, neighbour)| LinkInfo {
-                    peer: *peer.as_bytes(),
-                    address: neighbour.address,
-                    outbound: neighbour.outbound,
-                    state: neighbour.state,
-                })
-                .collect(),
-        );
-        self.stage_if_new(Key::of(Kind::LINKS), Some(codec::encode(&links)));
+        let links = self.own_links();
+        self.published_links =
+            links.iter().filter(|link| link.state != crate::LinkState::Dead).count();
+        self.stage_if_new(Key::of(Kind::LINKS), Some(encode_links(&links)));
     }
 
     /// Announces the broadcast and multicast that this node receives. Announcing the same value again has no effect.

@@ -10,10 +10,9 @@ use weft_crypto::PeerName;
 
 use super::Node;
 use crate::{
-    Groups, Stats,
+    Groups, Stats, Topology,
     ipam::{Ipam, IpamStats, LeaveProgress, OwnerView, RemovalView, Route},
-    membership::{self, LinkState, LinkView, Member, NodeInfo},
-    trust::unpack,
+    membership::{LinkState, LinkView, Member, NodeRecord},
 };
 
 impl Node {
@@ -31,12 +30,7 @@ impl Node {
     }
 
     fn member(&self, name: PeerName) -> Member {
-        let info = self.decoded.nodes.get(&name);
-        let links = if name == self.name {
-            self.own_links()
-        } else {
-            self.decoded.links.get(&name).map(|links| links.view()).unwrap_or_default()
-        };
+        let info = self.decoded.info(name);
         Member {
             name,
             nickname: info.map(|info| info.nickname.clone()).unwrap_or_default(),
@@ -44,12 +38,22 @@ impl Node {
             port: info.map_or(0, |info| info.port),
             boot_id: info.map_or(0, |info| info.boot_id),
             copies: info.map(|info| info.copies.clone()).unwrap_or_default(),
-            reachable: self.topology.reachable().contains(&name),
-            links,
+            reachable: self.topology.is_reachable(name),
+            links: self.topology.links_of(name).to_vec(),
         }
     }
 
-    fn own_links(&self) -> Vec<LinkView> {
+    /// Returns the links of all nodes.
+    pub fn topology(&self) -> &Topology {
+        &self.topology
+    }
+
+    /// Returns the boot ID of the latest copy of its data directory that a node has found.
+    pub fn last_copy_of(&self, node: PeerName) -> Option<u64> {
+        self.decoded.info(node)?.copies.last().copied()
+    }
+
+    pub(super) fn own_links(&self) -> Vec<LinkView> {
         self.neighbours
             .iter()
             .map(|(peer, neighbour)| LinkView {
@@ -64,35 +68,31 @@ impl Node {
     /// Returns the reachable nodes that have no certificate of one of the accepted authorities. If two secrets are
     /// accepted, these nodes know only one of them.
     pub fn without_all_certificates(&self) -> Vec<PeerName> {
-        let lacks = |info: &NodeInfo| {
-            let shown = unpack(&info.certificates).unwrap_or_default();
-            let shows = |authority| shown.iter().any(|it| it.permit().authority() == authority);
+        let lacks = |node: &NodeRecord| {
+            let shows = |authority| node.shown.iter().any(|it| it.authority == authority);
             !self.trust.authorities.iter().all(|authority| shows(*authority))
         };
         let nodes = self.decoded.nodes.iter();
         nodes
-            .filter(|(name, info)| self.topology.reachable().contains(name) && lacks(info))
+            .filter(|(name, info)| self.topology.is_reachable(**name) && lacks(info))
             .map(|(name, _)| *name)
             .collect()
     }
 
     /// Returns whether both ends have published the link between this node and `peer`.
     pub fn is_neighbour(&self, peer: PeerName) -> bool {
-        let links = self.decoded.links.get(&peer).into_iter().flat_map(|links| &links.0);
-        let us = self.name.as_bytes();
         self.neighbours.contains_key(&peer)
-            && links.clone().any(|link| link.peer == *us && link.state != LinkState::Dead)
+            && self.topology.link(peer, self.name).is_some_and(|link| link.state != LinkState::Dead)
     }
 
     /// Returns the number of working links that `peer` reports.
     pub fn link_count(&self, peer: PeerName) -> usize {
-        let links = self.decoded.links.get(&peer).into_iter().flat_map(|links| &links.0);
-        links.filter(|link| link.state.is_established()).count()
+        self.topology.links_of(peer).iter().filter(|link| link.state.is_established()).count()
     }
 
     /// Returns the nickname of `peer`, if its record has arrived.
     pub fn nickname(&self, peer: PeerName) -> Option<&str> {
-        self.decoded.nodes.get(&peer).map(|info| info.nickname.as_str())
+        self.decoded.info(peer).map(|info| info.nickname.as_str())
     }
 
     /// Returns a node's name for people, `a1b2c3d4e5(nickname)`, or only the short name if no nickname is known.
@@ -108,15 +108,20 @@ impl Node {
         self.decoded.groups.get(&peer).unwrap_or(&Groups::All)
     }
 
-    /// Returns the addresses at which reachable nodes see each other reachable node.
-    pub fn candidates(&self) -> BTreeMap<PeerName, BTreeSet<SocketAddr>> {
-        membership::candidates(self.name, &self.decoded.links, self.topology.reachable())
+    /// Returns the other reachable nodes that can be dialled, sorted, each with its addresses.
+    pub fn candidates(&self) -> impl Iterator<Item = (PeerName, BTreeSet<SocketAddr>)> {
+        let all = self.topology.reachable().map(|node| (node, self.topology.addresses_of(node)));
+        all.filter(|(_, addresses)| !addresses.is_empty())
     }
 
     /// Returns the addresses at which other reachable nodes see this one, each with the number of nodes that do. Behind
     /// a NAT these are the reflexive addresses, which the NAT assigned.
     pub fn observed(&self) -> BTreeMap<SocketAddr, usize> {
-        membership::observed(self.name, &self.decoded.links, self.topology.reachable())
+        let mut found = BTreeMap::new();
+        for address in self.topology.sightings(self.name) {
+            *found.entry(address).or_default() += 1;
+        }
+        found
     }
 
     /// Returns the address ring.
@@ -221,11 +226,10 @@ impl Node {
                     .into(),
             );
         }
-        for (name, origin) in self.store.origins().filter(|(_, origin)| origin.refused() > 0) {
+        for (name, count) in self.store.refusals() {
             warnings.insert(format!(
-                "refused {} records of {}, which writes more than its share: check that node, and revoke it if it was \
+                "refused {count} records of {}, which writes more than its share: check that node, and revoke it if it was \
                  captured",
-                origin.refused(),
                 self.label(name)
             ));
         }
@@ -255,7 +259,7 @@ impl Node {
         self.store.check_invariants();
         self.ipam.check_invariants();
         self.shared.objects.check_invariants();
-        assert!(self.topology.reachable().contains(&self.name));
+        assert!(self.topology.is_reachable(self.name));
         assert!(!self.neighbours.contains_key(&self.name));
         assert!(self.timers.resync.iter().all(|peer| self.neighbours.contains_key(peer)));
     }

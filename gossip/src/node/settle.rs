@@ -4,16 +4,13 @@ use super::Node;
 use crate::{
     Event, Time,
     ipam::{AllocateError, Revocation},
-    membership::LinkState,
 };
 
 impl Node {
     /// Updates all dependent state. Every public input method ends with this call.
     pub(super) fn settle(&mut self, now: Time) {
         self.commit_own(now);
-        if std::mem::take(&mut self.topology_changed) {
-            self.update_reachable(now);
-        }
+        self.update_reachable(now);
         self.drain_ipam();
         let completed = self.ipam.completed_removals();
         if std::mem::replace(&mut self.completed_removals, completed) != completed {
@@ -29,31 +26,19 @@ impl Node {
             self.events.push_back(Event::RoutesChanged);
             self.recheck_pods();
         }
-        // Repetitions of these events carry no information.
-        let mut last: Option<Event> = None;
-        self.events.retain(|event| {
-            let repeated = matches!(
-                event,
-                Event::MembersChanged
-                    | Event::RoutesChanged
-                    | Event::GroupsChanged
-                    | Event::ObjectsChanged
-                    | Event::PodsChanged
-            ) && last.as_ref() == Some(event);
-            last = Some(event.clone());
-            !repeated
-        });
     }
 
     fn update_reachable(&mut self, now: Time) {
-        // The published record of this node's links may be older than its state.
-        let live = self.neighbours.iter().filter(|(_, link)| link.state != LinkState::Dead);
-        self.topology.set_links(self.name, live.map(|(name, _)| *name).collect());
-        self.events.push_back(Event::MembersChanged);
-        if self.topology.update() {
-            let mut others = self.topology.reachable().clone();
-            others.remove(&self.name);
-            self.ipam.handle_reachable(&others, now);
+        let generation = self.topology.generation();
+        if std::mem::replace(&mut self.links_generation, generation) == generation {
+            return;
+        }
+        self.events.push_back(Event::LinksChanged);
+        let changed = self.topology.take_changed();
+        if !changed.is_empty() {
+            self.events.extend(changed.iter().copied().map(Event::MemberChanged));
+            let changes = changed.into_iter().map(|node| (node, self.topology.is_reachable(node)));
+            self.ipam.change_reachable(changes, now);
         }
     }
 

@@ -120,12 +120,12 @@ fn nodes_in_a_chain_learn_all_members_and_addresses() {
         assert_eq!(members.len(), 3, "h{at}");
         assert!(members.iter().all(|member| member.reachable), "h{at}: {members:?}");
         assert!(members.windows(2).all(|pair| pair[0].name < pair[1].name));
-        assert!(mesh.events[at].contains(&Event::MembersChanged));
+        assert!(mesh.events[at].contains(&Event::LinksChanged));
     }
     let (first, last) = (&mesh.nodes[0], &mesh.nodes[2]);
-    assert_eq!(first.candidates()[&last.name], BTreeSet::from([address(2)]));
+    assert_eq!(first.topology().addresses_of(last.name), BTreeSet::from([address(2)]));
     assert_eq!(first.nickname(last.name), Some("h3"));
-    assert!(!first.candidates().contains_key(&first.name));
+    assert!(first.candidates().all(|(name, _)| name != first.name));
 
     mesh.disconnect(1, 2);
     mesh.pass(Duration::from_secs(1));

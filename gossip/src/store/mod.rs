@@ -5,7 +5,6 @@ mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::Bound,
     sync::Arc,
 };
 
@@ -33,6 +32,8 @@ pub(crate) struct Store {
     /// The origins whose records were dropped because the store was full. Invariant: at most [`MAX_ORIGINS`], and none
     /// of them is in `origins`.
     declined: BTreeSet<PeerName>,
+    /// For each origin that exceeded a limit, the number of refused records, and the time of the last one.
+    refused: BTreeMap<PeerName, (u64, Time)>,
     /// The hash of each bucket's content. `None` if it has changed since the last [`Self::summary`].
     hashes: [Option<u64>; BUCKETS],
 }
@@ -40,9 +41,10 @@ pub(crate) struct Store {
 /// The records of one origin.
 #[derive(Debug, Default)]
 pub(crate) struct Origin {
-    records: BTreeMap<Key, Arc<Record>>,
-    /// The keys of the same records, sorted by version.
-    by_version: BTreeSet<(u64, Key)>,
+    /// The records, sorted by key. Most origins have few, for which a tree would take several times the memory.
+    records: Vec<Arc<Record>>,
+    /// The same records, sorted by version and key.
+    by_version: Vec<Arc<Record>>,
     /// The highest version up to which all live records are stored.
     ///
     /// Invariant: at most the highest version in `by_version`. A peer therefore cannot raise it above what the origin
@@ -54,8 +56,6 @@ pub(crate) struct Origin {
     /// The position of this origin in the order in which origins were added.
     added: u64,
     changes: Allowance,
-    /// The number of records that were refused because the origin exceeded a limit, and the time of the last one.
-    refused: (u64, Time),
 }
 
 /// A record does not fit into the store, with the reason.
@@ -65,7 +65,8 @@ pub(crate) struct NoRoom(pub(crate) &'static str);
 impl Store {
     /// Returns the record with this origin and key.
     pub(crate) fn get(&self, origin: PeerName, key: &Key) -> Option<&Arc<Record>> {
-        self.origins.get(&origin)?.records.get(key)
+        let origin = self.origins.get(&origin)?;
+        origin.records.get(origin.position(key).ok()?)
     }
 
     /// Returns the records of an origin.
@@ -169,18 +170,20 @@ impl Store {
 
     /// Counts a record that was refused because its origin exceeded a limit.
     pub(crate) fn note_refused(&mut self, origin: PeerName, now: Time) {
-        if let Some(origin) = self.origins.get_mut(&origin) {
-            origin.refused = (origin.refused.0 + 1, now);
+        if self.origins.contains_key(&origin) {
+            let refused = self.refused.entry(origin).or_default();
+            *refused = (refused.0 + 1, now);
         }
+    }
+
+    /// Returns the origins that exceeded a limit, each with the number of refused records.
+    pub(crate) fn refusals(&self) -> impl Iterator<Item = (PeerName, u64)> {
+        self.refused.iter().map(|(origin, (count, _))| (*origin, *count))
     }
 
     /// Forgets refusals after [`REFUSALS_TIME`] without a new one.
     pub(crate) fn forget_refusals(&mut self, now: Time) {
-        for origin in self.origins.values_mut().filter(|origin| origin.refused.0 > 0) {
-            if now.since(origin.refused.1) > REFUSALS_TIME {
-                origin.refused.0 = 0;
-            }
-        }
+        self.refused.retain(|_, (_, last)| now.since(*last) <= REFUSALS_TIME);
     }
 
     /// Merges a record with a valid signature. Returns false if the stored record is at least as new.
@@ -235,6 +238,7 @@ impl Store {
     /// Removes all records of an origin.
     pub(crate) fn remove_origin(&mut self, origin: PeerName) {
         self.forget_hash(origin);
+        self.refused.remove(&origin);
         if let Some(removed) = self.origins.remove(&origin) {
             self.bytes -= removed.bytes;
         }
@@ -283,21 +287,18 @@ impl Store {
     pub(crate) fn check_invariants(&self) {
         let mut bytes = 0;
         for (name, origin) in self.origins() {
-            assert!(origin.records.values().all(|record| record.origin() == name));
-            assert!(origin.records.iter().all(|(key, record)| record.key() == key));
-            let by_version: BTreeSet<_> = origin
-                .records
-                .iter()
-                .map(|(key, record)| (record.version(), key.clone()))
-                .collect();
+            assert!(origin.records.iter().all(|record| record.origin() == name));
+            assert!(origin.records.is_sorted_by(|a, b| a.key() < b.key()));
+            let mut by_version = origin.records.clone();
+            by_version.sort_by_key(|record| record.version());
             assert_eq!(origin.by_version, by_version);
             assert!(origin.watermark <= origin.newest());
             let sum = origin
                 .records
-                .values()
+                .iter()
                 .fold(0, |sum: u64, record| sum.wrapping_add(record.fingerprint()));
             assert_eq!(origin.fingerprint, sum);
-            assert_eq!(origin.bytes, origin.records.values().map(|record| record.size()).sum());
+            assert_eq!(origin.bytes, origin.records.iter().map(|record| record.size()).sum());
             assert!(origin.bytes <= MAX_ORIGIN_BYTES);
             bytes += origin.bytes;
         }
@@ -347,14 +348,9 @@ impl Origin {
         self.added
     }
 
-    /// Returns the number of records that were refused because the origin exceeded a limit.
-    pub(crate) fn refused(&self) -> u64 {
-        self.refused.0
-    }
-
     /// Returns the highest stored version.
     pub(crate) fn newest(&self) -> u64 {
-        self.by_version.last().map_or(0, |(version, _)| *version)
+        self.by_version.last().map_or(0, |record| record.version())
     }
 
     /// Returns whether a live record has this version.
@@ -364,21 +360,12 @@ impl Origin {
 
     /// Returns the records, sorted by key.
     pub(crate) fn records(&self) -> impl Iterator<Item = &Arc<Record>> {
-        self.records.values()
+        self.records.iter()
     }
 
     /// Returns the records above a version, sorted by version.
     pub(crate) fn after(&self, version: u64) -> impl Iterator<Item = &Arc<Record>> {
-        let lowest = Key { kind: crate::record::Kind(0), name: Vec::new() };
-        let range = match version.checked_add(1) {
-            Some(first) => (Bound::Included((first, lowest)), Bound::Unbounded),
-            // No version is above `u64::MAX`.
-            None => {
-                let end = (u64::MAX, lowest);
-                (Bound::Excluded(end.clone()), Bound::Included(end))
-            }
-        };
-        self.by_version.range(range).filter_map(|(_, key)| self.records.get(key))
+        self.by_version.iter().skip(self.by_version.partition_point(|it| it.version() <= version))
     }
 
     /// Returns the version of the live record before this version, or 0 if there is none. If this node may lack a record
@@ -387,22 +374,34 @@ impl Origin {
         if version > self.watermark {
             return version;
         }
-        let lowest = Key { kind: crate::record::Kind(0), name: Vec::new() };
-        self.by_version.range(..(version, lowest)).next_back().map_or(0, |(previous, _)| *previous)
+        let older = self.by_version.partition_point(|record| record.version() < version);
+        self.by_version.iter().take(older).next_back().map_or(0, |record| record.version())
+    }
+
+    /// Returns the position of a key in `records`, or that at which it belongs.
+    fn position(&self, key: &Key) -> Result<usize, usize> {
+        self.records.binary_search_by(|record| record.key().cmp(key))
+    }
+
+    /// Returns the position in `by_version` at which a record is or belongs.
+    fn position_by_version(&self, record: &Record) -> usize {
+        self.by_version
+            .partition_point(|it| (it.version(), it.key()) < (record.version(), record.key()))
     }
 
     fn insert(&mut self, record: Arc<Record>) {
         let version = record.version();
-        self.bytes += record.size();
-        self.fingerprint = self.fingerprint.wrapping_add(record.fingerprint());
-        self.by_version.insert((version, record.key().clone()));
-        if let Some(old) = self.records.insert(record.key().clone(), record) {
+        let found = self.position(record.key());
+        if let Ok(at) = found {
+            let old = self.records.remove(at);
+            self.by_version.remove(self.position_by_version(&old));
             self.bytes -= old.size();
             self.fingerprint = self.fingerprint.wrapping_sub(old.fingerprint());
-            if old.version() != version {
-                self.by_version.remove(&(old.version(), old.key().clone()));
-            }
         }
+        self.bytes += record.size();
+        self.fingerprint = self.fingerprint.wrapping_add(record.fingerprint());
+        self.by_version.insert(self.position_by_version(&record), Arc::clone(&record));
+        self.records.insert(found.unwrap_or_else(|at| at), record);
         // All records up to the previous version are stored, so now all up to this one are.
         if version == self.watermark.saturating_add(1) {
             self.watermark = version;

@@ -285,14 +285,14 @@ impl Running {
                 engine.handle_probe_reply(peer, token, now);
                 let link = engine.link_to(peer).map(|link| link.id);
                 if let Some(epochs) = link.and_then(|link| self.parts.links.epochs(link)) {
-                    engine.handle_report(peer, epochs.used(), missing, now);
+                    engine.handle_report(peer, epochs.used(), missing);
                 }
             }
             DataEvent::ProbeRequest { peer, via, urgent } => {
                 engine.handle_probe(peer, via, urgent, now);
             }
             DataEvent::Datagram { origin, datagram } => {
-                if let Some(peer) = engine.paths().peer_of_id(origin) {
+                if let Some(peer) = engine.peer_of_id(origin) {
                     engine.handle_caller(peer, now);
                     self.parts.links.deliver(&peer, datagram);
                 }

@@ -259,7 +259,8 @@ impl World {
         let Some(machine) = self.hosts.get_mut(host) else { return Ok(()) };
         let Some(daemon) = machine.daemon.as_mut() else { return Ok(()) };
         match event {
-            Event::MembersChanged => machine.update_candidates(self.now),
+            Event::LinksChanged => machine.update_candidates(self.now),
+            Event::MemberChanged(_) => {}
             Event::RoutesChanged
             | Event::GroupsChanged
             | Event::ObjectsChanged

@@ -14,7 +14,7 @@ use tracing::{info, warn};
 use weft_api::attach::AttachmentQuery;
 use weft_api::error::ErrorCode;
 use weft_crypto::PeerName;
-use weft_gossip::{Member, Time};
+use weft_gossip::Time;
 
 use super::output::{Reset, ResetCause};
 use super::pods::AttachCall;
@@ -159,17 +159,16 @@ impl Engine {
         self.outputs.extend(cancelled.map(AttachCall::cancel));
     }
 
-    /// Reacts to copies that other nodes and this one have found.
-    pub(super) fn handle_copies(&mut self, members: &[Member], now: Time) {
+    /// Reacts to copies that a member has found. It may be this node.
+    pub(super) fn handle_copies(&mut self, member: PeerName, now: Time) {
         if self.node.is_copy() && !self.copies.is_stopping {
             self.give_way(now);
         }
-        for member in members {
-            let Some(copy) = member.copies.last() else { continue };
-            if self.copies.found.get(&member.name).is_none_or(|(known, _)| known != copy) {
-                warn!("{}", self.describe_copy(member.name));
-                self.copies.found.insert(member.name, (*copy, now));
-            }
+        if let Some(copy) = self.node.last_copy_of(member)
+            && self.copies.found.get(&member).is_none_or(|(known, _)| *known != copy)
+        {
+            warn!("{}", self.describe_copy(member));
+            self.copies.found.insert(member, (copy, now));
         }
     }
 

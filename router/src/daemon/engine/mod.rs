@@ -223,7 +223,7 @@ impl Engine {
         self.end_quarantines(now);
         self.save_peers(now);
         self.handle_neighbours_timeout(now);
-        self.paths.handle_timeout(now);
+        self.paths.handle_timeout(self.node.topology(), now);
         self.end_pings(now);
         self.pods.handle_timeout(&mut self.node, now);
         if let Some(kubernetes) = &mut self.kubernetes {
@@ -244,6 +244,7 @@ impl Engine {
     pub(super) fn settle(&mut self, now: Time) {
         loop {
             let before = self.outputs.len();
+            self.paths.settle(self.node.topology(), now);
             while let Some((peer, event)) = self.paths.poll_event() {
                 self.handle_path_event(peer, event, now);
             }
@@ -271,7 +272,7 @@ impl Engine {
                 }
                 self.outputs.push_back(output);
             }
-            if !again && !self.paths.has_events() && self.outputs.len() == before {
+            if !again && !self.paths.is_unsettled() && self.outputs.len() == before {
                 self.checkpoint_if_due();
                 return;
             }
@@ -292,7 +293,13 @@ impl Engine {
                 Event::Allocated { id, result } => {
                     self.pods.handle_allocated(id, result, &mut self.node, now);
                 }
-                Event::MembersChanged => self.neighbourhood.handle_members_changed(),
+                Event::MemberChanged(node) => {
+                    if self.reachability.update(&self.node, node, now) {
+                        self.neighbourhood.handle_reachable_changed();
+                    }
+                    self.handle_copies(node, now);
+                }
+                Event::LinksChanged => self.neighbourhood.handle_links_changed(),
                 Event::RoutesChanged | Event::GroupsChanged => self.tables_changed = true,
                 Event::TrustChanged => self.handle_trust_changed(now),
                 Event::ObjectsChanged => self.policy.handle_objects_changed(&self.node, now),

@@ -4,14 +4,15 @@
 //! a small mesh, all nodes are neighbours. In a large one, each node chooses a few ([`weft_gossip::Neighbours`]). All
 //! other links are *sessions*: they are opened when Pods talk, and closed when they have been idle for a while.
 //!
-//! A link carries gossip if one of its ends wants it. Each end tells the other when that changes.
+//! A link carries gossip if one of its ends wants it. Each end tells the other when that changes. Besides its chosen
+//! neighbours, a node keeps the links that hold the mesh together, such as those between the gateways of two sites.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tracing::debug;
 use weft_crypto::PeerName;
-use weft_gossip::{Candidates, LinkState, Neighbours, Time};
+use weft_gossip::{LinkState, Neighbours, Time, Topology};
 
 use super::paths::PeerPaths;
 use super::peers::PeerLink;
@@ -30,11 +31,13 @@ const WANTED_TIME: Duration = Duration::from_secs(10);
 /// The time for which a call waits for a session.
 const CALL_TIME: Duration = Duration::from_secs(3);
 
-/// The time in which a chosen neighbour must be connected. Otherwise another one is chosen.
+/// The time in which a chosen neighbour must have a direct path. Otherwise another one is chosen.
 const CONNECT_TIME: Duration = Duration::from_secs(15);
 
-/// The time for which a node is not chosen again after it could not be connected or has refused a connection.
-const AVOID_TIME: Duration = Duration::from_secs(300);
+/// The time for which a node is not chosen again after it has refused a connection, and after no direct path to it was
+/// found.
+const AVOID_FULL_TIME: Duration = Duration::from_secs(300);
+const AVOID_INDIRECT_TIME: Duration = Duration::from_secs(1800);
 
 /// A peer may change its mind about gossip this often at once. After that, its wishes take effect at this interval. Each
 /// one changes the published links of this node, which all others must read.
@@ -44,8 +47,8 @@ const WISH_INTERVAL: Duration = Duration::from_secs(30);
 /// The time after its last packet for which a session counts as busy.
 const BUSY_TIME: Duration = Duration::from_secs(1);
 
-/// The time for which changes of members are collected, for each member, and its maximum. On one processor core, a
-/// change costs about 10 µs for each member, so this limits the work to a few thousandths of the core.
+/// The time for which changes of members are collected, for each member, and its maximum. While many nodes join, each
+/// new choice of neighbours causes handshakes and gossip.
 const MEMBER_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_MEMBERS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -54,6 +57,13 @@ const SETTLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The number of chosen neighbours that must be connected before other links give up their gossip.
 const ENOUGH: usize = 2;
+
+/// The number of independent chains of links that must lead to a peer before the link to it gives up its gossip. So two
+/// sites keep up to three links between them, and none is lost if two nodes decide at the same moment.
+const DETOURS: usize = 3;
+
+/// The minimum time between two requests for sessions that are passed on. A Pod may send to all nodes at once.
+const SESSION_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The need for a link, from the greatest to the least. When there are too many links, the last ones give way first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,10 +83,8 @@ pub(super) enum Need {
 pub(super) struct Neighbourhood {
     seed: u64,
     limit: usize,
-    /// The other nodes that are reachable through gossip.
-    reachable: BTreeSet<PeerName>,
     chosen: Neighbours,
-    /// The time since which each chosen neighbour has had no link.
+    /// The time since which each chosen neighbour has had no direct path.
     missing: BTreeMap<PeerName, Time>,
     /// The nodes that are not chosen, and the time until which.
     avoided: BTreeMap<PeerName, Time>,
@@ -84,7 +92,10 @@ pub(super) struct Neighbourhood {
     wanted: BTreeMap<PeerName, Time>,
     /// The calls that wait for a session, each with its deadline.
     callers: Vec<(PeerName, Time, Caller<()>)>,
-    have_members_changed: bool,
+    /// The changes of other nodes that were not acted on yet.
+    have_links_changed: bool,
+    has_reachable_changed: bool,
+    must_choose: bool,
     /// Whether other nodes may have to be dialled.
     must_dial: bool,
     /// The time of the last choice, and that of the next one if anything has changed since.
@@ -99,6 +110,8 @@ pub(super) struct LinkUse {
     /// Whether this node wants to exchange gossip on the link, and whether the peer does.
     ours: bool,
     theirs: bool,
+    /// The importance of the link for the connectivity of the mesh.
+    role: Role,
     /// The latest wish of the peer. If it changes its mind all the time, it has no effect at once.
     wish: bool,
     /// The number of effective wishes, and the time of the last one.
@@ -109,9 +122,24 @@ pub(super) struct LinkUse {
     used: Time,
 }
 
+/// The importance of a link for the connectivity of the mesh.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// The mesh may need it.
+    Unknown,
+    /// There were too few detours at the last check.
+    Bridge,
+    /// There were enough detours, or the link was only opened for Pods.
+    Redundant,
+    /// It seemed redundant, but then its peer became unreachable. It stays a bridge until this time.
+    Restored(Time),
+}
+
 impl LinkUse {
-    pub(super) fn new(now: Time) -> Self {
+    /// Creates the state of a new link. `is_entrance` is whether it leads to a target, or to a node outside the mesh.
+    pub(super) fn new(is_entrance: bool, now: Time) -> Self {
         Self {
+            role: if is_entrance { Role::Unknown } else { Role::Redundant },
             ours: false,
             theirs: false,
             wish: false,
@@ -145,13 +173,14 @@ impl Neighbourhood {
         Self {
             seed: u64::from_le_bytes([a, b, c, d, e, f, g, h]),
             limit,
-            reachable: BTreeSet::new(),
             chosen: Neighbours::All,
             missing: BTreeMap::new(),
             avoided: BTreeMap::new(),
             wanted: BTreeMap::new(),
             callers: Vec::new(),
-            have_members_changed: true,
+            have_links_changed: true,
+            has_reachable_changed: false,
+            must_choose: false,
             must_dial: true,
             settled: Time::START,
             members_settled: Time::START,
@@ -167,15 +196,21 @@ impl Neighbourhood {
     }
 
     /// Returns the earliest time at which changed members are passed on.
-    fn members_due(&self) -> Time {
-        let count = u32::try_from(self.reachable.len()).unwrap_or(u32::MAX);
+    fn members_due(&self, topology: &Topology) -> Time {
+        let count = u32::try_from(topology.nodes().len() - 1).unwrap_or(u32::MAX);
         self.members_settled + MEMBER_INTERVAL.saturating_mul(count).min(MAX_MEMBERS_INTERVAL)
     }
 
-    /// Handles a change of the members or their links.
-    pub(super) fn handle_members_changed(&mut self) {
-        self.have_members_changed = true;
+    /// Handles a change of the links of any node.
+    pub(super) fn handle_links_changed(&mut self) {
+        self.have_links_changed = true;
         self.reconsider();
+    }
+
+    /// Handles a change of the reachable nodes.
+    pub(super) fn handle_reachable_changed(&mut self) {
+        self.has_reachable_changed = true;
+        self.handle_links_changed();
     }
 
     /// Requests a new choice.
@@ -183,21 +218,23 @@ impl Neighbourhood {
         self.due.get_or_insert(self.settled + SETTLE_INTERVAL);
     }
 
-    /// Returns whether this node must be connected to a peer. Nodes that are not reachable through others are always
-    /// dialled: perhaps they are in another part of a mesh that has fallen apart.
-    fn needs(&self, peer: &PeerName) -> bool {
-        self.chosen.contains(peer)
-            || self.wanted.contains_key(peer)
-            || !self.reachable.contains(peer)
+    /// Returns the chosen neighbours.
+    pub(super) fn chosen(&self, topology: &Topology) -> BTreeSet<PeerName> {
+        match &self.chosen {
+            // The mesh may have grown since the choice.
+            Neighbours::All => topology.reachable().take(weft_gossip::FULL_MESH).collect(),
+            Neighbours::Chosen(chosen) => chosen.clone(),
+        }
     }
 
-    /// Divides all candidates by whether they must be connected.
-    pub(super) fn divide(
-        &self,
-        all: BTreeMap<PeerName, BTreeSet<std::net::SocketAddr>>,
-    ) -> Candidates {
-        let (wanted, others) = all.into_iter().partition(|(peer, _)| self.needs(peer));
-        Candidates { wanted, urgent: self.wanted.keys().copied().collect(), others }
+    /// Returns the nodes for which packets are waiting.
+    pub(super) fn urgent(&self) -> BTreeSet<PeerName> {
+        self.wanted.keys().copied().collect()
+    }
+
+    /// Returns the nodes of the mesh to which this one must be connected.
+    pub(super) fn needed(&self, topology: &Topology) -> BTreeSet<PeerName> {
+        &self.chosen(topology) | &self.urgent()
     }
 }
 
@@ -206,13 +243,10 @@ impl Engine {
     pub(in crate::daemon) fn want_session(&mut self, peer: PeerName, now: Time) {
         if let Some(link) = self.peers.link_mut(peer) {
             link.purpose.used = now;
-        } else if self.neighbourhood.reachable.contains(&peer) {
+        } else if self.is_in_mesh(peer) {
             self.neighbourhood.wanted.insert(peer, now + WANTED_TIME);
             self.neighbourhood.must_dial = true;
-            // A Pod may send packets to all nodes of a large mesh at the same time.
-            let count = u32::try_from(self.neighbourhood.reachable.len()).unwrap_or(u32::MAX);
-            let pause = MEMBER_INTERVAL.saturating_mul(count) / 100;
-            let due = now.max(self.neighbourhood.settled + pause);
+            let due = now.max(self.neighbourhood.settled + SESSION_INTERVAL);
             self.neighbourhood.due = Some(self.neighbourhood.due.map_or(due, |at| at.min(due)));
         }
     }
@@ -241,6 +275,11 @@ impl Engine {
         }
     }
 
+    /// Returns whether another node is reachable through gossip.
+    pub(super) fn is_in_mesh(&self, peer: PeerName) -> bool {
+        peer != self.settings.name && self.node.topology().is_reachable(peer)
+    }
+
     /// Returns whether gossip is exchanged with a peer.
     pub(super) fn is_neighbour(&self, peer: PeerName) -> bool {
         self.peers.link_to(peer).is_some_and(|link| link.purpose.is_neighbour())
@@ -250,7 +289,7 @@ impl Engine {
     pub(in crate::daemon) fn is_awaited(&self, peer: PeerName) -> bool {
         match self.paths.get(peer) {
             Some(paths) => paths.published_state() == LinkState::Pending && !paths.is_established(),
-            None => self.neighbourhood.reachable.contains(&peer),
+            None => self.is_in_mesh(peer),
         }
     }
 
@@ -267,7 +306,8 @@ impl Engine {
     /// Handles the refusal of a link by a peer that has too many.
     pub(in crate::daemon) fn handle_full_peer(&mut self, link: LinkId, now: Time) {
         if let Some(peer) = self.peers.peer_of_link(link) {
-            self.neighbourhood.avoided.insert(peer, now + AVOID_TIME);
+            self.neighbourhood.avoided.insert(peer, now + AVOID_FULL_TIME);
+            self.neighbourhood.must_choose = true;
             self.neighbourhood.reconsider();
         }
     }
@@ -276,7 +316,7 @@ impl Engine {
     /// Pods. For any other node, the link may be its only one.
     pub(super) fn need_for_new(&self, peer: PeerName) -> Need {
         let is_chosen = self.neighbourhood.chosen.contains(&peer);
-        let is_inside = self.neighbourhood.reachable.contains(&peer);
+        let is_inside = self.is_in_mesh(peer);
         if is_inside && !is_chosen { Need::Busy } else { Need::Required }
     }
 
@@ -287,7 +327,7 @@ impl Engine {
             Neighbours::Chosen(chosen) => chosen.contains(&peer),
         };
         match link.purpose.is_neighbour() {
-            true if is_chosen => Need::Required,
+            true if is_chosen || link.purpose.role == Role::Bridge => Need::Required,
             true if self.node.link_count(peer) > ENOUGH => Need::Replaceable,
             true => Need::Required,
             false if now.since(link.purpose.used) < BUSY_TIME => Need::Busy,
@@ -331,66 +371,90 @@ impl Engine {
     pub(super) fn handle_neighbours_timeout(&mut self, now: Time) {
         let hood = &mut self.neighbourhood;
         let late = hood.missing.extract_if(.., |_, since| *since + CONNECT_TIME <= now);
-        let late: Vec<_> = late.map(|(peer, _)| (peer, now + AVOID_TIME)).collect();
+        let late: Vec<_> = late.map(|(peer, _)| (peer, now + AVOID_INDIRECT_TIME)).collect();
         let before = hood.wanted.len();
         hood.wanted.retain(|_, until| *until > now);
         if !late.is_empty() || hood.wanted.len() != before {
             hood.must_dial = true;
+            hood.must_choose |= !late.is_empty();
             hood.reconsider();
         }
         hood.avoided.extend(late);
         self.release_callers(now);
     }
 
-    /// Passes changed members and links to the parts that need them, and chooses the neighbours again. Returns whether
-    /// anything may have changed. In a large mesh, many changes arrive one after another, and each costs work for all
-    /// members, so they are collected.
+    /// Chooses the neighbours again, and the use of each link. Returns whether anything may have changed.
     pub(super) fn settle_members(&mut self, now: Time) -> bool {
-        let hood = &mut self.neighbourhood;
+        let (hood, topology) = (&mut self.neighbourhood, self.node.topology());
         if hood.due.is_none_or(|due| due > now) {
             return false;
         }
         (hood.settled, hood.due) = (now, None);
-        if hood.have_members_changed && hood.members_due() > now {
-            hood.due = Some(hood.members_due());
-        } else if std::mem::take(&mut hood.have_members_changed) {
-            (hood.members_settled, hood.must_dial) = (now, true);
-            let members = self.node.members();
-            let others = members.iter().filter(|it| it.reachable && it.name != self.settings.name);
-            hood.reachable = others.map(|member| member.name).collect();
-            self.reachability.handle_members(&members, now);
-            self.handle_copies(&members, now);
-            self.paths.handle_members(members, self.node.candidates(), now);
+        let has_news = hood.have_links_changed && hood.members_due(topology) <= now;
+        if has_news {
+            (hood.members_settled, hood.must_dial, hood.have_links_changed) = (now, true, false);
+            // Packets are held only for reachable nodes.
+            self.tables_changed |= hood.has_reachable_changed;
+            hood.must_choose |= std::mem::take(&mut hood.has_reachable_changed);
+            self.paths.handle_links_changed(now);
+        } else if hood.have_links_changed {
+            hood.due = Some(hood.members_due(topology));
         }
-        let hood = &mut self.neighbourhood;
-        hood.avoided.retain(|_, until| *until > now);
+        hood.must_choose |= hood.avoided.extract_if(.., |_, until| *until <= now).count() > 0;
         // A peer with too many links may close this one at once.
-        hood.wanted.retain(|peer, _| !self.paths.is_established(*peer));
-        let before = hood.chosen.clone();
-        let is_avoided = |peer: &PeerName| hood.avoided.contains_key(peer);
-        hood.chosen.update(&hood.reachable, is_avoided, hood.limit, hood.seed);
+        hood.must_dial |=
+            hood.wanted.extract_if(.., |peer, _| self.paths.is_established(*peer)).count() > 0;
+        // A node that has just found a large mesh must not dial everybody.
+        if std::mem::take(&mut hood.must_choose) || hood.chosen == Neighbours::All {
+            let before = hood.chosen.clone();
+            let is_avoided = |peer: &PeerName| hood.avoided.contains_key(peer);
+            hood.chosen.update(topology.reachable(), is_avoided, hood.limit, hood.seed);
+            hood.must_dial |= hood.chosen != before;
+        }
         match &hood.chosen {
             Neighbours::All => hood.missing.clear(),
             Neighbours::Chosen(chosen) => {
-                let missing = chosen.iter().filter(|peer| self.peers.link_to(**peer).is_none());
+                let missing = chosen
+                    .iter()
+                    .filter(|peer| self.paths.get(**peer).is_none_or(PeerPaths::is_relayed));
                 let since =
                     |peer: &PeerName| (*peer, hood.missing.get(peer).copied().unwrap_or(now));
                 hood.missing = missing.map(since).collect();
             }
         }
-        let must_dial = std::mem::take(&mut hood.must_dial) || hood.chosen != before;
         let links: Vec<PeerName> = self.peers.iter().map(|(peer, _)| peer).collect();
         for peer in links {
+            if has_news {
+                self.update_role(peer, now);
+            }
             self.choose_use(peer, now);
         }
-        if !must_dial {
-            return true;
+        if std::mem::take(&mut self.neighbourhood.must_dial) {
+            self.update_candidates(now);
         }
-        self.update_candidates(now);
-        let hood = &self.neighbourhood;
-        let unneeded = hood.reachable.iter().filter(|peer| !hood.needs(peer));
-        self.paths.set_unneeded(unneeded.copied().collect(), now);
         true
+    }
+
+    /// Determines whether the mesh needs the link to a peer that this node has not chosen.
+    fn update_role(&mut self, peer: PeerName, now: Time) {
+        let Some(link) = self.peers.link_to(peer) else { return };
+        let hood = &self.neighbourhood;
+        let role = match link.purpose.role {
+            _ if hood.chosen.contains(&peer) => Role::Unknown,
+            Role::Redundant if !self.is_in_mesh(peer) && self.paths.is_established(peer) => {
+                // Each node waits for another time, so that they do not give up their links together again.
+                let part = u32::try_from(hood.seed % 64).unwrap_or(0);
+                Role::Restored(now + IDLE_TIME + IDLE_TIME * part / 8)
+            }
+            Role::Redundant => return,
+            Role::Restored(until) if until > now => return,
+            _ if !self.has_enough_neighbours() => Role::Unknown,
+            _ if self.node.topology().has_detours(peer, DETOURS.min(hood.limit / 3)) => {
+                Role::Redundant
+            }
+            _ => Role::Bridge,
+        };
+        self.change_use(peer, now, |purpose| purpose.role = role);
     }
 
     /// Returns whether enough of the chosen neighbours are connected, so that other links can do without gossip.
@@ -413,7 +477,17 @@ impl Engine {
 
     /// Decides whether this node wants to exchange gossip with a connected peer.
     pub(super) fn choose_use(&mut self, peer: PeerName, now: Time) {
-        let is_wanted = self.neighbourhood.chosen.contains(&peer) || !self.has_enough_neighbours();
+        let Some(link) = self.peers.link_to(peer) else { return };
+        let is_wanted = match &self.neighbourhood.chosen {
+            Neighbours::All => true,
+            // The links between the relays carry gossip already.
+            Neighbours::Chosen(_) if self.paths.get(peer).is_some_and(PeerPaths::is_relayed) => {
+                false
+            }
+            Neighbours::Chosen(chosen) => {
+                chosen.contains(&peer) || link.purpose.role != Role::Redundant
+            }
+        };
         self.change_use(peer, now, |purpose| purpose.ours = is_wanted);
     }
 

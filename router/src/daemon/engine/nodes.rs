@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use weft_api::nodes::{NodeState, NodeStatus};
 use weft_crypto::PeerName;
-use weft_gossip::{Attempt, AttemptState, Endpoint, Member, Time};
+use weft_gossip::{Attempt, AttemptState, Endpoint, Member, Node, Time};
 
 use super::Engine;
 use super::status::{RttLookup, dialled_address};
@@ -18,13 +18,18 @@ const USUAL_TIME: Duration = Duration::from_secs(3);
 pub(super) struct Reachability(BTreeMap<PeerName, (bool, Time)>);
 
 impl Reachability {
-    /// Handles a change of the members.
-    pub(super) fn handle_members(&mut self, members: &[Member], now: Time) {
-        let state = |member: &Member| {
-            let known = self.0.get(&member.name).filter(|(was, _)| *was == member.reachable);
-            (member.name, known.copied().unwrap_or((member.reachable, now)))
-        };
-        self.0 = members.iter().map(state).collect();
+    /// Handles a change of a member. Returns whether it has become reachable or unreachable.
+    pub(super) fn update(&mut self, node: &Node, member: PeerName, now: Time) -> bool {
+        let is_reachable = node.topology().is_reachable(member);
+        let known = self.0.entry(member).or_insert((false, now));
+        let has_changed = known.0 != is_reachable;
+        if has_changed {
+            *known = (is_reachable, now);
+        }
+        if !is_reachable && node.nickname(member).is_none() {
+            self.0.remove(&member);
+        }
+        has_changed
     }
 }
 

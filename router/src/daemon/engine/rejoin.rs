@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use weft_crypto::PeerName;
-use weft_gossip::Time;
+use weft_gossip::{Candidates, Time};
 
 use super::{Engine, Kind, SavedPeers};
 
@@ -33,8 +33,8 @@ pub(super) struct Rejoin {
     /// The last addresses of peers that were lost since the restart, and when. Invariant: at most [`MAX_SAVED`].
     lost: BTreeMap<PeerName, (Time, SocketAddr)>,
     saved: Addresses,
-    /// The peers that must still be saved, and the time from which that is allowed.
-    unsaved: Option<Addresses>,
+    /// Whether the peers may differ from the saved ones, and the time from which they may be saved again.
+    is_unsaved: bool,
     save_at: Time,
 }
 
@@ -44,12 +44,12 @@ impl Rejoin {
         let parsed = saved.into_iter().filter_map(|(name, at)| Some((name.parse().ok()?, at)));
         let saved: Addresses = parsed.take(MAX_SAVED).collect();
         let restored = saved.clone();
-        Self { restored, lost: BTreeMap::new(), saved, unsaved: None, save_at: Time::START }
+        Self { restored, lost: BTreeMap::new(), saved, is_unsaved: false, save_at: Time::START }
     }
 
     /// Returns the time at which [`Engine::save_peers`] is due.
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.unsaved.as_ref().map(|_| self.save_at)
+        self.is_unsaved.then_some(self.save_at)
     }
 
     /// Returns whether no peer is known that could be found again.
@@ -75,35 +75,55 @@ impl Rejoin {
 }
 
 impl Engine {
-    /// Updates the addresses that the connector may dial, and saves them if they have changed.
+    /// Updates the addresses that the connector may dial, and saves those of the peers if they have changed.
     pub(super) fn update_candidates(&mut self, now: Time) {
-        let mut candidates = self.paths.addresses().clone();
-        let current = || candidates.iter().take(MAX_SAVED);
-        // Right after a restart no peers are known. The saved addresses must not be overwritten then.
-        if !candidates.is_empty() {
-            let has_changed = !current().eq(&self.rejoin.saved);
-            let copy = || current().map(|(name, addresses)| (*name, addresses.clone())).collect();
-            self.rejoin.unsaved = has_changed.then(copy);
+        let (topology, ipam) = (self.node.topology(), self.node.ipam());
+        let hood = &self.neighbourhood;
+        let mut needed = hood.needed(topology);
+        let mut wanted: Addresses =
+            needed.iter().map(|peer| (*peer, topology.addresses_of(*peer))).collect();
+        let is_unneeded = |peer: &PeerName| !needed.contains(peer) && topology.is_reachable(*peer);
+        // Unreachable nodes are always dialled: perhaps they are in another part of a mesh that has fallen apart.
+        let Rejoin { restored, lost, .. } = &mut self.rejoin;
+        restored.retain(|name, _| !ipam.is_removed(*name));
+        lost.retain(|name, _| !ipam.is_removed(*name));
+        let restored = restored.iter().flat_map(|(name, all)| all.iter().map(move |at| (name, at)));
+        let lost = lost.iter().map(|(name, (_, address))| (name, address));
+        for (name, address) in restored.chain(lost).filter(|(name, _)| !is_unneeded(name)) {
+            wanted.entry(*name).or_default().insert(*address);
         }
-        let removed: BTreeSet<PeerName> =
-            self.node.removals().iter().map(|removal| removal.name).collect();
-        self.rejoin.restored.retain(|name, _| !removed.contains(name));
-        self.rejoin.lost.retain(|name, _| !removed.contains(name));
-        for (name, addresses) in &self.rejoin.restored {
-            candidates.entry(*name).or_default().extend(addresses);
+        let (mut others, mut unknown) = (Addresses::new(), BTreeSet::new());
+        for (peer, address) in self.connector.target_ends() {
+            match peer.filter(|peer| topology.is_reachable(*peer)) {
+                Some(peer) => others.extend([(peer, BTreeSet::new())]),
+                None => unknown.extend(address),
+            }
         }
-        for (name, (_, address)) in &self.rejoin.lost {
-            candidates.entry(*name).or_default().insert(*address);
+        for (address, peer) in topology.nodes_at(unknown) {
+            others.entry(peer).or_default().insert(address);
         }
-        self.connector.handle_candidates(self.neighbourhood.divide(candidates), now);
+        others.retain(|peer, _| is_unneeded(peer));
+        self.connector.handle_candidates(Candidates { wanted, urgent: hood.urgent(), others }, now);
+        needed.retain(|peer| self.peers.link_to(*peer).is_none());
+        self.paths.set_unlinked(&needed, now);
+        self.rejoin.is_unsaved = true;
         self.save_peers(now);
     }
 
-    /// Saves the addresses of the peers if that is due.
+    /// Saves the addresses of the neighbours if that is due. If all nodes of a large mesh restart, they then dial
+    /// different nodes, and not all the same few.
     pub(super) fn save_peers(&mut self, now: Time) {
-        if self.rejoin.save_at <= now
-            && let Some(peers) = self.rejoin.unsaved.take()
-        {
+        if self.rejoin.save_at > now || !std::mem::take(&mut self.rejoin.is_unsaved) {
+            return;
+        }
+        let topology = self.node.topology();
+        let linked = topology.links_of(self.settings.name).iter().map(|link| link.peer);
+        let mut peers = self.neighbourhood.chosen(topology);
+        peers.extend(linked);
+        let peers = peers.into_iter().map(|peer| (peer, topology.addresses_of(peer)));
+        let peers: Addresses = peers.filter(|(_, at)| !at.is_empty()).take(MAX_SAVED).collect();
+        // Right after a restart no peers are known. The saved addresses must not be overwritten then.
+        if !peers.is_empty() && peers != self.rejoin.saved {
             self.rejoin.save_at = now + SAVE_INTERVAL;
             let named: SavedPeers =
                 peers.iter().map(|(name, at)| (name.to_string(), at.clone())).collect();

@@ -107,8 +107,7 @@ impl ApiMode {
             self.nodes.unreachable_peers.clear();
             return false;
         }
-        let members = gossip.members();
-        let reachable = |peer: PeerName| members.iter().any(|m| m.name == peer && m.reachable);
+        let reachable = |peer| gossip.topology().is_reachable(peer);
         let own = self.node_settings.name;
         let unreachable_peers: Vec<(PeerName, String)> = self
             .named_peers()

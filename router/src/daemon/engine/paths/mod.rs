@@ -27,7 +27,7 @@ use tracing::field::display;
 use tracing::{debug, info, warn};
 use weft_crypto::PeerName;
 use weft_dataplane::{Arrival, Path, ProbeKind, RelayRoute, ShortId, datagram_len, relayed_within};
-use weft_gossip::{Endpoint, LinkState, Member, Time};
+use weft_gossip::{Endpoint, LinkState, Time, Topology};
 
 use super::{Engine, LinkInfo, Output, Settings};
 use crate::config::Tunnel;
@@ -115,19 +115,17 @@ struct PathConfig {
 
 /// The state machine of the paths to all connected peers.
 ///
-/// After each call that changes it, collect all events from [`Paths::poll_event`]. Call [`Paths::handle_timeout`] at
-/// the time that [`Paths::poll_timeout`] returns.
+/// After calls that change it, call [`Paths::settle`], and collect all events from [`Paths::poll_event`]. Call
+/// [`Paths::handle_timeout`] at the time that [`Paths::poll_timeout`] returns.
 #[derive(Debug)]
 pub(in crate::daemon) struct Paths {
     config: Arc<PathConfig>,
     peers: BTreeMap<PeerName, PeerPaths>,
     relays: Relays,
-    /// The nodes that need no connection. There are no routes to them.
-    unneeded: BTreeSet<PeerName>,
+    /// The peers whose paths have changed since the last [`Paths::settle`].
+    unsettled: BTreeSet<PeerName>,
     /// The nodes without a link that have sent datagrams through relays, and the time until which they get replies.
     callers: BTreeMap<PeerName, Time>,
-    /// The addresses at which other nodes see each member.
-    addresses: BTreeMap<PeerName, BTreeSet<SocketAddr>>,
     /// The token of the next probe.
     next_token: u32,
     /// The time of the last check of the traffic, and the recent delay of these checks. It shows how busy this host is.
@@ -153,9 +151,8 @@ impl Paths {
             config: Arc::new(config),
             peers: BTreeMap::new(),
             relays: Relays::default(),
-            unneeded: BTreeSet::new(),
+            unsettled: BTreeSet::new(),
             callers: BTreeMap::new(),
-            addresses: BTreeMap::new(),
             next_token: 0,
             checked: None,
             lag: Duration::ZERO,
@@ -208,11 +205,6 @@ impl Paths {
         self.relays.routes().keys().filter(|peer| !self.peers.contains_key(peer))
     }
 
-    /// Returns the member with this ID. Returns `None` if there is none, or more than one.
-    pub(in crate::daemon) fn peer_of_id(&self, id: ShortId) -> Option<PeerName> {
-        self.relays.peer_of_id(id)
-    }
-
     /// Returns whether the forwarding tables must be built again, and resets this flag.
     pub(super) fn take_tables_changed(&mut self) -> bool {
         std::mem::take(&mut self.tables_changed)
@@ -223,9 +215,9 @@ impl Paths {
         self.events.pop_front()
     }
 
-    /// Returns whether [`Paths::poll_event`] has an event.
-    pub(super) fn has_events(&self) -> bool {
-        !self.events.is_empty()
+    /// Returns whether [`Paths::settle`] has work to do.
+    pub(super) fn is_unsettled(&self) -> bool {
+        !self.unsettled.is_empty()
     }
 
     /// Returns the time at which [`Paths::handle_timeout`] is due.
@@ -235,7 +227,7 @@ impl Paths {
     }
 
     /// Handles everything that is due at `now`.
-    pub(super) fn handle_timeout(&mut self, now: Time) {
+    pub(super) fn handle_timeout(&mut self, topology: &Topology, now: Time) {
         let suspected = self.peers.values().filter(|paths| paths.is_suspected()).count();
         let many = suspected > MANY_SUSPECTED && 2 * suspected > self.peers.len();
         let pace = if many { PATIENT_INTERVAL } else { Duration::ZERO };
@@ -248,7 +240,8 @@ impl Paths {
                 due.push(*peer);
             }
         }
-        self.settle(due.clone(), now);
+        self.unsettled.extend(&due);
+        self.settle(topology, now);
         for peer in due {
             let Some(paths) = self.peers.get_mut(&peer) else { continue };
             while let Some((path, kind)) = paths.poll_probe(self.next_token, now) {
@@ -273,71 +266,58 @@ impl Paths {
         self.peers.insert(link.peer, PeerPaths::new(&self.config, link, now));
         self.tables_changed = true;
         self.relays.handle_change(now);
-        self.settle(vec![link.peer], now);
+        self.unsettled.insert(link.peer);
+        self.due.take();
     }
 
     /// Handles the end of the link to a peer. Returns the peer's last address.
     pub(super) fn handle_disconnected(&mut self, peer: PeerName, now: Time) -> Option<SocketAddr> {
         let lost = self.peers.remove(&peer);
+        self.due.take();
         self.tables_changed = true;
         self.relays.handle_change(now);
-        self.settle(Vec::new(), now);
+        self.unsettled.insert(peer);
         lost?.direct_address()
     }
 
-    /// Handles a change of the members or their links. `addresses` are those at which they see each other.
-    pub(super) fn handle_members(
-        &mut self,
-        members: Vec<Member>,
-        addresses: BTreeMap<PeerName, BTreeSet<SocketAddr>>,
-        now: Time,
-    ) {
-        self.addresses = addresses;
-        self.relays.handle_members(self.config.name, members, now);
-        self.settle(Vec::new(), now);
+    /// Handles a change of other nodes' links.
+    pub(super) fn handle_links_changed(&mut self, now: Time) {
+        self.relays.handle_links_changed(now);
     }
 
-    /// Returns the addresses at which other nodes see each member.
-    pub(super) fn addresses(&self) -> &BTreeMap<PeerName, BTreeSet<SocketAddr>> {
-        &self.addresses
-    }
-
-    /// Replaces the nodes that need no connection.
-    pub(super) fn set_unneeded(&mut self, unneeded: BTreeSet<PeerName>, now: Time) {
-        if unneeded != self.unneeded {
-            self.unneeded = unneeded;
-            self.relays.handle_change(now);
-            self.settle(Vec::new(), now);
-        }
+    /// Replaces the reachable nodes that need a link and have none.
+    pub(super) fn set_unlinked(&mut self, peers: &BTreeSet<PeerName>, now: Time) {
+        self.relays.set_unlinked(self.config.name, peers, now);
     }
 
     /// Handles a datagram that a peer sent through relays.
     fn handle_caller(&mut self, peer: PeerName, now: Time) {
-        let is_new = self.callers.insert(peer, now + CALLER_TIME).is_none();
-        if is_new && self.unneeded.contains(&peer) && !self.peers.contains_key(&peer) {
+        let before = self.callers.insert(peer, now + CALLER_TIME);
+        if before.is_none_or(|until| until <= now) && self.relays.route_to(peer).is_none() {
             self.relays.handle_change(now);
-            self.settle(Vec::new(), now);
         }
     }
 
-    /// Changes the paths to one peer, and handles the consequences.
-    fn change(&mut self, peer: PeerName, now: Time, change: impl FnOnce(&mut PeerPaths)) {
+    /// Changes the paths to one peer.
+    fn change(&mut self, peer: PeerName, change: impl FnOnce(&mut PeerPaths)) {
         if let Some(paths) = self.peers.get_mut(&peer) {
             change(paths);
-            self.settle(vec![peer], now);
+            self.due.take();
+            self.unsettled.insert(peer);
         }
     }
 
-    fn handle_punch(&mut self, peer: PeerName, now: Time) {
-        let addresses = self.addresses.get(&peer);
+    fn handle_punch(&mut self, peer: PeerName, topology: &Topology, now: Time) {
+        let addresses = || topology.addresses_of(peer);
         let Some(paths) = self.peers.get_mut(&peer) else { return };
         let punch = paths.punch(addresses, true, now).map(PathEvent::Output);
         self.events.extend(punch.map(|punch| (peer, punch)));
-        self.settle(vec![peer], now);
+        self.unsettled.insert(peer);
     }
 
-    /// Collects the events of these peers, and updates the relay routes if that is due.
-    fn settle(&mut self, mut peers: Vec<PeerName>, now: Time) {
+    /// Collects the events of changed paths, and updates the relay routes if that is due.
+    pub(super) fn settle(&mut self, topology: &Topology, now: Time) {
+        let mut peers = std::mem::take(&mut self.unsettled);
         loop {
             for peer in &peers {
                 let events = self.peers.get_mut(peer).map(PeerPaths::take_events);
@@ -365,39 +345,36 @@ impl Paths {
             if self.relays.poll_timeout().is_none_or(|at| at > now) {
                 break;
             }
-            self.update_relays(now);
+            self.update_relays(topology, now);
             peers = self.peers.keys().copied().collect();
         }
         for peer in peers {
+            self.due.take();
             let Some(paths) = self.peers.get_mut(&peer) else { continue };
             let state = paths.poll_link_state(now).map(PathEvent::LinkState);
             self.events.extend(state.map(|state| (peer, state)));
         }
-        self.due.take();
     }
 
     /// Updates the relay routes, and continues the search for peers without a direct path.
-    fn update_relays(&mut self, now: Time) {
+    fn update_relays(&mut self, topology: &Topology, now: Time) {
         let us = self.config.name;
         let own = self.peers.iter().filter_map(|(peer, paths)| {
             Some((*peer, paths.unrelayed()?.monitor.quality().rtt().unwrap_or_default()))
         });
         self.callers.retain(|_, until| *until > now);
-        let is_needed = |peer: &PeerName| {
-            !self.unneeded.contains(peer)
-                || self.peers.contains_key(peer)
-                || self.callers.contains_key(peer)
-        };
-        self.tables_changed |= self.relays.update(us, own.collect(), is_needed, now);
+        let linked = self.peers.iter().map(|(peer, paths)| (*peer, paths.needs_discovery(now)));
+        let others = linked.chain(self.callers.keys().map(|peer| (*peer, true)));
+        self.tables_changed |= self.relays.update(us, topology, own.collect(), others, now);
         for (peer, paths) in &mut self.peers {
             self.tables_changed |= paths.set_relay(self.relays.route_to(*peer), now);
-            let punch = paths.punch(self.addresses.get(peer), false, now).map(PathEvent::Output);
+            let punch =
+                paths.punch(|| topology.addresses_of(*peer), false, now).map(PathEvent::Output);
             self.events.extend(punch.map(|punch| (*peer, punch)));
         }
         if self.config.discovery {
-            let is_dialled =
-                |peer: &PeerName| !self.unneeded.contains(peer) && !self.peers.contains_key(peer);
-            for peer in self.relays.poll_dials(us, is_dialled, now) {
+            let due = self.relays.poll_dials(now).into_iter();
+            for peer in due.filter(|peer| !self.peers.contains_key(peer)) {
                 let dial = Output::Dial(Endpoint::Address(virtual_address(&peer), peer));
                 self.events.push_back((peer, PathEvent::Output(dial)));
             }
@@ -411,6 +388,12 @@ impl Engine {
         self.paths.handle_caller(peer, now);
     }
 
+    /// Returns the member with this ID. Returns `None` if there is none, or more than one.
+    pub(in crate::daemon) fn peer_of_id(&self, id: ShortId) -> Option<PeerName> {
+        let mut names = self.node.topology().names_with(&id.0);
+        names.next().filter(|_| names.next().is_none())
+    }
+
     /// Returns the paths to all peers.
     pub(in crate::daemon) fn paths(&self) -> &Paths {
         &self.paths
@@ -420,7 +403,7 @@ impl Engine {
     /// sent it.
     pub(in crate::daemon) fn handle_probe_reply(&mut self, peer: PeerName, token: u32, now: Time) {
         self.handle_ping_reply(peer, token, now);
-        self.paths.change(peer, now, |paths| paths.handle_reply(token, now));
+        self.paths.change(peer, |paths| paths.handle_reply(token, now));
     }
 
     /// Handles a probe that the data plane has already answered.
@@ -431,7 +414,7 @@ impl Engine {
         urgent: bool,
         now: Time,
     ) {
-        self.paths.change(peer, now, |paths| paths.handle_probe(via, urgent, now));
+        self.paths.change(peer, |paths| paths.handle_probe(via, urgent, now));
     }
 
     /// Handles an authentic packet from a new source address.
@@ -441,19 +424,13 @@ impl Engine {
         from: SocketAddr,
         now: Time,
     ) {
-        self.paths.change(peer, now, |paths| paths.handle_source_address(from, now));
+        self.paths.change(peer, |paths| paths.handle_source_address(from, now));
     }
 
     /// Handles a peer's report of missing packets. `sent` is the number of packets sent to the peer so far, without
     /// probes and replies.
-    pub(in crate::daemon) fn handle_report(
-        &mut self,
-        peer: PeerName,
-        sent: u64,
-        missing: u32,
-        now: Time,
-    ) {
-        self.paths.change(peer, now, |paths| paths.handle_report(sent, missing));
+    pub(in crate::daemon) fn handle_report(&mut self, peer: PeerName, sent: u64, missing: u32) {
+        self.paths.change(peer, |paths| paths.handle_report(sent, missing));
     }
 
     /// Handles the traffic since the last call. Call this every [`TRAFFIC_INTERVAL`]. For each peer, `sent` contains the
@@ -467,14 +444,14 @@ impl Engine {
     ) {
         self.paths.handle_check(now);
         for (peer, sent, long) in sent {
-            self.paths.change(peer, now, |paths| paths.handle_traffic(sent, long, vxlan, now));
+            self.paths.change(peer, |paths| paths.handle_traffic(sent, long, vxlan, now));
         }
     }
 
     /// Handles the request of a peer to join a round of hole punching.
     pub(in crate::daemon) fn handle_punch(&mut self, link: LinkId, now: Time) {
         if let Some(peer) = self.peers.peer_of_link(link) {
-            self.paths.handle_punch(peer, now);
+            self.paths.handle_punch(peer, self.node.topology(), now);
         }
     }
 

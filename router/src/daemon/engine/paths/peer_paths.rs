@@ -200,7 +200,7 @@ impl PeerPaths {
     }
 
     /// Returns whether relays and other addresses are needed, because no path works without them.
-    fn needs_discovery(&self, now: Time) -> bool {
+    pub(super) fn needs_discovery(&self, now: Time) -> bool {
         self.unrelayed().is_none()
             && self.direct().is_none_or(|direct| direct.monitor.is_unreliable(DIRECT_TIMEOUT, now))
     }
@@ -216,6 +216,11 @@ impl PeerPaths {
                     .direct()
                     .is_some_and(|direct| direct.monitor.is_unreliable(TUNNEL_DELAY, now)),
             }
+    }
+
+    /// Returns whether the peer is reached only through relays.
+    pub(in crate::daemon::engine) fn is_relayed(&self) -> bool {
+        self.direct().is_none() || self.relay().is_some_and(MonitoredPath::is_alive)
     }
 
     /// Returns whether the selected path may have failed.
@@ -382,12 +387,12 @@ impl PeerPaths {
         true
     }
 
-    /// Continues hole punching if the peer has no direct path. `addresses` are those that other nodes report, and
+    /// Continues hole punching if the peer has no direct path. `addresses` returns those that other nodes report, and
     /// `requested` is whether the peer has asked this node to join a round. Returns the request to the peer, if it must
     /// join one.
     pub(super) fn punch(
         &mut self,
-        addresses: Option<&BTreeSet<SocketAddr>>,
+        addresses: impl FnOnce() -> BTreeSet<SocketAddr>,
         requested: bool,
         now: Time,
     ) -> Option<Output> {
@@ -397,8 +402,8 @@ impl PeerPaths {
         }
         // The address of the direct path is probed anyway.
         let direct = self.direct_address();
-        let others = addresses.into_iter().flatten().filter(|address| Some(**address) != direct);
-        let must_ask = self.punch.update(others.copied().collect(), self.end, requested, now);
+        let others = addresses().into_iter().filter(|address| Some(*address) != direct);
+        let must_ask = self.punch.update(others.collect(), self.end, requested, now);
         if self.candidate.is_none()
             && let Some(address) = self.punch.next_address()
         {

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_crypto::PeerName;
-use weft_dataplane::{RelayRoute, ShortId};
-use weft_gossip::{Member, Time};
+use weft_dataplane::RelayRoute;
+use weft_gossip::{Time, Topology};
 
 use super::routes::{DirectLinks, relays_of};
 
@@ -64,21 +64,17 @@ impl Failure {
 /// The routes through other nodes.
 #[derive(Debug, Default)]
 pub(super) struct Relays {
+    /// The links of the mesh, while any route is needed.
     links: DirectLinks,
-    /// The members whose links are not in `links` yet. Most nodes need no relay, so this work is often unnecessary.
-    new_members: Option<Vec<Member>>,
-    updated: Time,
-    /// The other members, each with whether it is reachable.
-    members: BTreeMap<PeerName, bool>,
-    /// The member with each ID; `None` if several members have the same ID.
-    ids: BTreeMap<ShortId, Option<PeerName>>,
+    /// The earliest time of the next update that is not urgent.
+    paused_until: Time,
     /// The route to each member without a direct path, even if there is no link to it yet.
     routes: BTreeMap<PeerName, Arc<RelayRoute>>,
     /// A second route to each of these members, through another relay. Only the control connection uses it.
     spares: BTreeMap<PeerName, Arc<RelayRoute>>,
     failures: BTreeMap<(PeerName, RelayRoute), Failure>,
-    /// The time at which each member without a link may be dialled through relays.
-    dial_at: BTreeMap<PeerName, Time>,
+    /// The members that need a link and have none: since when, and the time of the next dial through relays.
+    unlinked: BTreeMap<PeerName, (Time, Time)>,
     update_at: Option<Time>,
 }
 
@@ -99,11 +95,6 @@ impl Relays {
         routes.map(|(peer, route)| (*peer, Arc::clone(route)))
     }
 
-    /// Returns the member with this ID. Returns `None` if there is none, or more than one.
-    pub(super) fn peer_of_id(&self, id: ShortId) -> Option<PeerName> {
-        self.ids.get(&id).copied().flatten()
-    }
-
     /// Returns the time at which [`Relays::update`] is due.
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         self.update_at
@@ -111,27 +102,27 @@ impl Relays {
 
     /// Requests an update of the routes, because a path of this node has changed.
     pub(super) fn handle_change(&mut self, now: Time) {
-        // In a large mesh, an update is expensive.
-        let count = u32::try_from(self.members.len()).unwrap_or(u32::MAX);
-        let interval = match count {
-            0..=MANY => Duration::ZERO,
-            _ => MEMBER_INTERVAL.saturating_mul(count).min(UPDATE_INTERVAL),
-        };
-        let due = now.max(self.updated + interval);
+        let due = now.max(self.paused_until);
         self.update_at = Some(self.update_at.map_or(due, |at| at.min(due)));
     }
 
-    /// Handles a change of the members or their links.
-    pub(super) fn handle_members(&mut self, us: PeerName, members: Vec<Member>, now: Time) {
-        let others = members.iter().filter(|member| member.name != us);
-        self.members = others.map(|member| (member.name, member.reachable)).collect();
-        self.ids.clear();
-        for member in &members {
-            let id = self.ids.entry(ShortId::from(&member.name));
-            id.and_modify(|held| *held = None).or_insert(Some(member.name));
+    /// Handles a change of other nodes' links.
+    pub(super) fn handle_links_changed(&mut self, now: Time) {
+        if self.update_at.is_some() {
+            self.handle_change(now);
         }
-        self.new_members = Some(members);
-        self.handle_change(now);
+    }
+
+    /// Replaces the members that need a link and have none.
+    pub(super) fn set_unlinked(&mut self, us: PeerName, peers: &BTreeSet<PeerName>, now: Time) {
+        if !self.unlinked.keys().eq(peers) {
+            self.unlinked.retain(|peer, _| peers.contains(peer));
+            for peer in peers {
+                let wait = if us < *peer { DIAL_DELAY } else { DIAL_DELAY + TIE_BREAK_DELAY };
+                self.unlinked.entry(*peer).or_insert((now, now + wait));
+            }
+            self.handle_change(now);
+        }
     }
 
     /// Handles the failure of a relayed path: its probes get no replies.
@@ -180,24 +171,38 @@ impl Relays {
     }
 
     /// Computes the routes again. `own` contains the peers with a path that needs no relay, and their round-trip times.
-    /// Of the other members, only those for which `is_needed` is true get a route. Returns whether any route has changed.
+    /// `others` contains the other peers, each with whether it needs a route now. Returns whether any route has changed.
     pub(super) fn update(
         &mut self,
         us: PeerName,
+        topology: &Topology,
         own: BTreeMap<PeerName, Duration>,
-        is_needed: impl Fn(&PeerName) -> bool,
+        others: impl Iterator<Item = (PeerName, bool)>,
         now: Time,
     ) -> bool {
         self.failures.retain(|_, failure| now.since(failure.at) < failure.avoid_time + FORGET_TIME);
-        let members = self.members.keys().copied();
-        let wanted: BTreeSet<PeerName> =
-            members.filter(|peer| !own.contains_key(peer) && is_needed(peer)).collect();
-        self.update_at = (!wanted.is_empty()).then(|| now + UPDATE_INTERVAL);
+        // Most dials succeed before a route is needed.
+        let unlinked =
+            self.unlinked.iter().map(|(peer, (since, _))| (*peer, *since + DIAL_DELAY <= now));
+        let others: Vec<_> =
+            others.chain(unlinked).filter(|(peer, _)| !own.contains_key(peer)).collect();
+        let dials = self.unlinked.values().map(|(_, at)| *at).filter(|at| *at > now);
+        self.update_at = dials.chain((!others.is_empty()).then(|| now + UPDATE_INTERVAL)).min();
+        let wanted =
+            others.into_iter().filter(|(peer, is_due)| *is_due || self.routes.contains_key(peer));
+        let wanted: BTreeSet<PeerName> = wanted.map(|(peer, _)| peer).collect();
         let (mut routes, mut spares) = (BTreeMap::new(), BTreeMap::new());
-        self.updated = now;
-        if !wanted.is_empty() {
-            if let Some(members) = self.new_members.take() {
-                self.links = DirectLinks::new(us, &members);
+        if wanted.is_empty() {
+            self.links = DirectLinks::default();
+        } else {
+            let count = u32::try_from(topology.nodes().len()).unwrap_or(u32::MAX);
+            if count > MANY {
+                self.paused_until =
+                    now + MEMBER_INTERVAL.saturating_mul(count).min(UPDATE_INTERVAL);
+                self.update_at = self.update_at.max(Some(self.paused_until));
+            }
+            if self.links.generation != topology.generation() {
+                self.links = DirectLinks::new(us, topology);
             }
             self.links.set_own(us, &own);
             let blocked = self.failures.iter().filter(|(_, failure)| failure.is_blocked(now));
@@ -273,27 +278,13 @@ impl Relays {
         self.links.detour(us, peer, rank).map(Arc::new)
     }
 
-    /// Returns the members that must be dialled through relays now, because they cannot be dialled directly. `is_wanted`
-    /// says which members need a link and have none.
-    pub(super) fn poll_dials(
-        &mut self,
-        us: PeerName,
-        is_wanted: impl Fn(&PeerName) -> bool,
-        now: Time,
-    ) -> Vec<PeerName> {
-        let reachable = self.members.iter().filter(|(_, reachable)| **reachable);
-        let wanted: BTreeSet<PeerName> = reachable
-            .map(|(peer, _)| *peer)
-            .filter(|peer| is_wanted(peer) && self.routes.contains_key(peer))
-            .collect();
-        self.dial_at.retain(|peer, _| wanted.contains(peer));
+    /// Returns the members that must be dialled through relays now, because they cannot be dialled directly.
+    pub(super) fn poll_dials(&mut self, now: Time) -> Vec<PeerName> {
         let mut dials = Vec::new();
-        for peer in wanted {
-            let wait = if us < peer { DIAL_DELAY } else { DIAL_DELAY + TIE_BREAK_DELAY };
-            let due = self.dial_at.entry(peer).or_insert(now + wait);
-            if *due <= now {
+        for (peer, (_, due)) in &mut self.unlinked {
+            if *due <= now && self.routes.contains_key(peer) {
                 *due = now + DIAL_INTERVAL;
-                dials.push(peer);
+                dials.push(*peer);
             }
         }
         dials
@@ -302,24 +293,15 @@ impl Relays {
 
 #[cfg(test)]
 mod tests {
-    use super::super::routes::tests::{member, name};
+    use super::super::routes::tests::{name, topology};
     use super::*;
 
-    /// Creates the routes of node 1 to node 4, which has no direct path. Node 2 claims to be a faster relay than node 3.
-    fn relays() -> Relays {
-        let mut relays = Relays::default();
-        let members = [
-            member(2, &[(4, 0), (1, 0)]),
-            member(3, &[(4, 9), (1, 9)]),
-            member(4, &[(2, 0), (3, 9)]),
-        ];
-        relays.handle_members(name(1), members.into(), Time::START);
-        relays
-    }
-
+    /// Updates the routes of node 1 to node 4, which has no direct path. Node 2 claims to be a faster relay than node 3.
     fn update(relays: &mut Relays, seconds: u64) {
+        let topology =
+            topology(&[(2, &[(4, 0), (1, 0)]), (3, &[(4, 9), (1, 9)]), (4, &[(2, 0), (3, 9)])]);
         let own = [(2, 1), (3, 100)].map(|(n, ms)| (name(n), Duration::from_millis(ms)));
-        relays.update(name(1), own.into(), |_| true, at(seconds));
+        relays.update(name(1), &topology, own.into(), [(name(4), true)].into_iter(), at(seconds));
     }
 
     /// Returns the relay for packets to node 4 at this time, and the other one for the control connection.
@@ -340,7 +322,7 @@ mod tests {
 
     #[test]
     fn relay_that_drops_packets_is_avoided_for_longer_each_time() {
-        let mut relays = relays();
+        let mut relays = Relays::default();
         let mut now = 0;
         for avoid_time in [10, 20, 40, 80, 160, 320, 640, 640] {
             assert_eq!(first_relays(&mut relays, now), [2, 3]);
@@ -359,7 +341,7 @@ mod tests {
 
     #[test]
     fn relay_that_failed_first_is_used_if_all_have_failed() {
-        let mut relays = relays();
+        let mut relays = Relays::default();
         assert_eq!(first_relays(&mut relays, 0), [2, 3]);
         for (now, failed, next) in [(1, 2, 3), (2, 3, 2), (3, 2, 3)] {
             relays.handle_loss(name(4), &via(failed), at(now));
@@ -369,7 +351,7 @@ mod tests {
 
     #[test]
     fn route_whose_probes_get_no_reply_is_not_used_for_ten_seconds() {
-        let mut relays = relays();
+        let mut relays = Relays::default();
         for (now, relay) in [(0, 2), (1, 3)] {
             assert_eq!(first_relays(&mut relays, now)[0], relay);
             relays.handle_silence(name(4), &via(relay), at(now));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use weft_crypto::PeerName;
 use weft_dataplane::{MAX_RELAYS, RelayRoute};
-use weft_gossip::{LinkState, Member};
+use weft_gossip::{LinkState, Topology};
 
 use super::rtt_class;
 
@@ -21,6 +21,8 @@ pub(super) fn relays_of(route: &RelayRoute) -> impl Iterator<Item = &PeerName> {
 /// The direct links between all nodes, with their round-trip times. Nodes are numbered in the order of their names.
 #[derive(Debug, Default)]
 pub(super) struct DirectLinks {
+    /// The generation of the topology that they were taken from.
+    pub(super) generation: u64,
     names: Vec<PeerName>,
     /// The links of each node, sorted by the other end.
     links: Vec<Vec<(usize, Duration)>>,
@@ -36,24 +38,18 @@ struct Found {
 
 impl DirectLinks {
     /// Collects the direct links that both ends have published, except those of this node, `us`.
-    pub(super) fn new(us: PeerName, members: &[Member]) -> Self {
-        let mut names: Vec<PeerName> = members.iter().map(|member| member.name).collect();
-        names.push(us);
-        names.sort_unstable();
-        names.dedup();
-        let mut all = Self { links: vec![Vec::new(); names.len()], names };
-        let mut reported = all.links.clone();
-        for member in members.iter().filter(|member| member.name != us) {
-            let direct = member.links.iter().filter_map(|link| match link.state {
+    pub(super) fn new(us: PeerName, topology: &Topology) -> Self {
+        let names = topology.nodes().map(|(name, _)| name).collect();
+        let mut all = Self { generation: topology.generation(), names, links: Vec::new() };
+        let mut reported: Vec<Vec<_>> = Vec::new();
+        for (name, links) in topology.nodes() {
+            let direct = links.iter().filter(|_| name != us).filter_map(|link| match link.state {
                 LinkState::Direct(class) => {
                     Some((all.number(link.peer)?, rtt_class::to_rtt(class)))
                 }
                 LinkState::Pending | LinkState::Relayed | LinkState::Dead => None,
             });
-            if let Some(links) = all.number(member.name).and_then(|at| reported.get_mut(at)) {
-                links.extend(direct);
-                links.sort_unstable();
-            }
+            reported.push(direct.collect());
         }
         let links = reported.iter().enumerate().map(|(from, to)| {
             let is_mutual =
@@ -144,7 +140,10 @@ impl DirectLinks {
                 for (to, time) in self.links_of(relay) {
                     let cost = found.cost + *time + RELAY_COST;
                     let found = Found { cost, relays, count: count + 1 };
-                    if *to != start && !used.contains(to) && !is_avoided(*to, &found) {
+                    // A path that is no faster than one with fewer relays need not be continued.
+                    let is_faster =
+                        best.get(*to).is_some_and(|best| best.is_none_or(|it| cost < it.cost));
+                    if is_faster && *to != start && !used.contains(to) && !is_avoided(*to, &found) {
                         keep_faster(&mut best, *to, found);
                         keep_faster(&mut next, *to, found);
                     }
@@ -201,30 +200,27 @@ pub(super) mod tests {
             }
             members.entry(from).or_default().push((to, class));
         }
-        let members: Vec<Member> = members.iter().map(|(n, links)| member(*n, links)).collect();
-        let mut links = DirectLinks::new(name(1), &members);
+        let members: Vec<_> = members.iter().map(|(n, links)| (*n, links.as_slice())).collect();
+        let mut links = DirectLinks::new(name(1), &topology(&members));
         links.set_own(name(1), &own);
         links
     }
 
-    /// Creates a member that has published direct links to these nodes, each with a class.
-    pub(in super::super) fn member(n: u8, links: &[(u8, u8)]) -> Member {
-        let links = links.iter().map(|(to, class)| LinkView {
-            peer: name(*to),
-            address: "192.0.2.1:1".parse().unwrap(),
-            outbound: true,
-            state: LinkState::Direct(*class),
-        });
-        Member {
-            name: name(n),
-            nickname: String::new(),
-            version: String::new(),
-            port: 0,
-            boot_id: 0,
-            copies: Vec::new(),
-            reachable: true,
-            links: links.collect(),
+    /// Creates the view of node 1. Each node has published direct links to some others, each with a class.
+    pub(in super::super) fn topology(nodes: &[(u8, &[(u8, u8)])]) -> Topology {
+        let mut topology = Topology::new(name(1));
+        for (node, links) in nodes {
+            let links = links.iter().map(|(to, class)| LinkView {
+                peer: name(*to),
+                address: "192.0.2.1:1".parse().unwrap(),
+                outbound: true,
+                state: LinkState::Direct(*class),
+            });
+            let mut links: Vec<_> = links.collect();
+            links.sort_by_key(|link| link.peer);
+            topology.set_links(name(*node), links.into());
         }
+        topology
     }
 
     fn relays(links: &DirectLinks, to: u8) -> Option<Vec<u8>> {
@@ -253,7 +249,7 @@ pub(super) mod tests {
 
     #[test]
     fn link_published_by_only_one_end_is_not_used() {
-        let mut links = DirectLinks::new(name(1), &[member(2, &[(3, 0)]), member(3, &[])]);
+        let mut links = DirectLinks::new(name(1), &topology(&[(2, &[(3, 0)]), (3, &[(4, 0)])]));
         links.set_own(name(1), &BTreeMap::from([(name(2), Duration::ZERO)]));
         assert_eq!(relays(&links, 3), None);
     }

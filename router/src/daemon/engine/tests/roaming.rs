@@ -27,7 +27,7 @@ fn new_address_of_a_peer_is_used_and_published() {
     assert!(took < Duration::from_secs(4), "{took:?}");
     mesh.run_for(WORKING, Duration::from_secs(2));
     let name = mesh.name(1);
-    assert_eq!(mesh.engines[0].node.candidates()[&name], BTreeSet::from([new]));
+    assert_eq!(mesh.engines[0].node.topology().addresses_of(name), BTreeSet::from([new]));
     // With traffic, the first packet reveals the new address.
     let newer: SocketAddr = "198.51.100.9:40001".parse().unwrap();
     mesh.addresses[1] = newer;
