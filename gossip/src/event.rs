@@ -67,7 +67,7 @@ pub enum Event {
     },
     /// A node has become reachable or unreachable, or its record about itself has changed.
     MemberChanged(PeerName),
-    /// The links in [`crate::Node::topology`] have changed.
+    /// The links in [`crate::Node::topology`] have changed, or this node has published its own.
     LinksChanged,
     /// The result of [`crate::Node::routes`] may have changed.
     RoutesChanged,

@@ -140,40 +140,42 @@ impl Topology {
         found
     }
 
-    /// Returns whether `count` chains of direct links lead to a peer, which share no node and do not use the own link to
-    /// it. The search takes the shortest chains first, so it can miss a combination that exists.
-    pub fn has_detours(&self, peer: PeerName, count: usize) -> bool {
-        let mut used = BTreeSet::new();
-        (0..count).all(|_| self.detour(peer, &used).map(|nodes| used.extend(nodes)).is_some())
+    /// Returns whether `count` chains of direct links lead to a peer which share no node. They begin at the neighbours
+    /// in `firm`, other than the peer. The search takes short chains first, so it can miss a combination that exists.
+    pub fn has_detours(&self, peer: PeerName, count: usize, firm: &BTreeSet<PeerName>) -> bool {
+        let mut used = BTreeSet::from([self.us]);
+        (0..count).all(|_| self.detour(peer, firm, &used).map(|nodes| used.extend(nodes)).is_some())
     }
 
-    /// Returns the nodes on a chain of direct links between this one and a peer. The search begins at both. In a mesh, the
-    /// two parts meet long before they have seen all nodes.
-    fn detour(&self, peer: PeerName, used: &BTreeSet<PeerName>) -> Option<Vec<PeerName>> {
+    /// Returns the nodes on a chain of direct links from one of `firm` to a peer. The search begins at both ends. In a
+    /// mesh, the two parts meet long before they have seen all nodes.
+    fn detour(
+        &self,
+        peer: PeerName,
+        firm: &BTreeSet<PeerName>,
+        used: &BTreeSet<PeerName>,
+    ) -> Option<Vec<PeerName>> {
         let is_direct = |link: &LinkView| matches!(link.state, LinkState::Direct(_));
-        let is_end = |node: &PeerName| [self.us, peer].contains(node);
+        let first = firm.difference(used).copied().filter(|node| *node != peer).collect();
         // Each side has the nodes that it has seen with their predecessors, and those that it has yet to visit.
-        let [mut near, mut far] =
-            [peer, self.us].map(|end| (BTreeMap::from([(end, end)]), VecDeque::from([end])));
+        let [mut near, mut far] = [VecDeque::from([peer]), first].map(|queue| {
+            (queue.iter().map(|node| (*node, None)).collect::<BTreeMap<_, _>>(), queue)
+        });
         loop {
             let (seen, queue) = &mut near;
             let node = queue.pop_front()?;
             for next in self.links_of(node).iter().filter(|it| is_direct(it)).map(|it| it.peer) {
                 let is_new = !seen.contains_key(&next) && !used.contains(&next);
-                if !is_new
-                    || is_end(&node) && is_end(&next)
-                    || !self.link(next, node).is_some_and(is_direct)
-                {
+                if !is_new || !self.link(next, node).is_some_and(is_direct) {
                     continue;
                 }
                 if far.0.contains_key(&next) {
                     let halves = [(node, &*seen), (next, &far.0)].map(|(from, seen)| {
-                        std::iter::successors(Some(from), |at| seen.get(at).copied())
-                            .take_while(|at| !is_end(at))
+                        std::iter::successors(Some(from), |at| *seen.get(at)?)
                     });
-                    return Some(halves.into_iter().flatten().collect());
+                    return Some(halves.into_iter().flatten().filter(|it| *it != peer).collect());
                 }
-                seen.insert(next, node);
+                seen.insert(next, Some(node));
                 queue.push_back(next);
             }
             if far.0.len() < near.0.len() {

@@ -89,8 +89,8 @@ pub struct Node {
     topology: Topology,
     /// The generation of `topology` at the last [`Event::LinksChanged`].
     links_generation: u64,
-    /// The number of live links that this node has published.
-    published_links: usize,
+    /// The peers to which this node has published a working link.
+    published_links: BTreeSet<PeerName>,
     pool: Option<RecordPool>,
     spread: Spread,
     /// Results of allocations, each with the token of the write that it depends on.
@@ -185,7 +185,7 @@ impl Node {
             neighbours: BTreeMap::new(),
             topology: Topology::new(name),
             links_generation: 0,
-            published_links: 0,
+            published_links: BTreeSet::new(),
             pool: None,
             spread: Spread::default(),
             outcomes: VecDeque::new(),
@@ -481,7 +481,7 @@ impl Node {
     /// a moment.
     fn link_delay(&self, now: Time) -> Duration {
         let members = u32::try_from(self.decoded.nodes.len()).unwrap_or(u32::MAX);
-        if self.published_links <= FEW_LINKS {
+        if self.published_links.len() <= FEW_LINKS {
             return LOST_LINK_DELAY;
         }
         let is_calm = now.since(self.timers.links_published) > CALM_TIME;

@@ -372,8 +372,9 @@ impl Node {
 
     pub(super) fn publish_links(&mut self) {
         let links = self.own_links();
-        self.published_links =
-            links.iter().filter(|link| link.state != crate::LinkState::Dead).count();
+        let working = links.iter().filter(|link| link.state.is_established());
+        self.published_links = working.map(|link| link.peer).collect();
+        self.events.push_back(Event::LinksChanged);
         self.stage_if_new(Key::of(Kind::LINKS), Some(encode_links(&links)));
     }
 

@@ -79,10 +79,16 @@ impl Node {
             .collect()
     }
 
-    /// Returns whether both ends have published the link between this node and `peer`.
-    pub fn is_neighbour(&self, peer: PeerName) -> bool {
-        self.neighbours.contains_key(&peer)
-            && self.topology.link(peer, self.name).is_some_and(|link| link.state != LinkState::Dead)
+    /// Returns whether the link to `peer` is direct, and both ends have published it.
+    pub fn has_published_link(&self, peer: PeerName) -> bool {
+        let is_direct = |from, to| {
+            self.topology
+                .link(from, to)
+                .is_some_and(|link| matches!(link.state, LinkState::Direct(_)))
+        };
+        self.published_links.contains(&peer)
+            && is_direct(self.name, peer)
+            && is_direct(peer, self.name)
     }
 
     /// Returns the number of working links that `peer` reports.

@@ -61,7 +61,8 @@ fn changes_lead_to_the_same_nodes_as_a_new_computation() {
 fn detours_share_no_node() {
     let detours = |links: &[(u8, u8)]| {
         let topology = with_links(links);
-        (1..).take_while(|count| topology.has_detours(name(2), *count)).count()
+        let firm = topology.links_of(name(1)).iter().map(|link| link.peer).collect();
+        (1..).take_while(|count| topology.has_detours(name(2), *count, &firm)).count()
     };
     assert_eq!(detours(&[(1, 2), (1, 3), (2, 4)]), 0);
     assert_eq!(detours(&[(1, 2), (1, 3), (2, 4), (3, 4)]), 1);

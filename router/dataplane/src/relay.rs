@@ -4,8 +4,9 @@ use weft_crypto::PeerName;
 
 use crate::frame::part;
 
-/// The maximum number of relays on one route.
-pub const MAX_RELAYS: usize = 3;
+/// The maximum number of relays on one route. Between two large sites, a route needs both gateways, and up to three
+/// relays in each site.
+pub const MAX_RELAYS: usize = 8;
 
 /// The maximum number of relays in a header. The first relay is not in it, because the datagram is sealed for that
 /// relay.

@@ -55,7 +55,7 @@ const MAX_MEMBERS_INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum time between two calls of [`Engine::settle_members`] that do anything.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The number of chosen neighbours that must be connected before other links give up their gossip.
+/// The number of other links that a peer must have before its link can give way to a new one.
 const ENOUGH: usize = 2;
 
 /// The number of independent chains of links that must lead to a peer before the link to it gives up its gossip. So two
@@ -125,21 +125,19 @@ pub(super) struct LinkUse {
 /// The importance of a link for the connectivity of the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Role {
-    /// The mesh may need it.
-    Unknown,
-    /// There were too few detours at the last check.
-    Bridge,
+    /// The mesh needs it, until enough detours are known.
+    Bridge { since: Time },
     /// There were enough detours, or the link was only opened for Pods.
     Redundant,
-    /// It seemed redundant, but then its peer became unreachable. It stays a bridge until this time.
-    Restored(Time),
+    /// It seemed redundant, but then its peer became unreachable. It is kept for a while in any case.
+    Restored { until: Time },
 }
 
 impl LinkUse {
     /// Creates the state of a new link. `is_entrance` is whether it leads to a target, or to a node outside the mesh.
     pub(super) fn new(is_entrance: bool, now: Time) -> Self {
         Self {
-            role: if is_entrance { Role::Unknown } else { Role::Redundant },
+            role: if is_entrance { Role::Bridge { since: now } } else { Role::Redundant },
             ours: false,
             theirs: false,
             wish: false,
@@ -230,6 +228,11 @@ impl Neighbourhood {
     /// Returns the nodes for which packets are waiting.
     pub(super) fn urgent(&self) -> BTreeSet<PeerName> {
         self.wanted.keys().copied().collect()
+    }
+
+    /// Returns whether a peer probably dials this node as well. That is so in a full mesh.
+    pub(super) fn is_mutual(&self, peer: &PeerName) -> bool {
+        self.chosen == Neighbours::All && !self.wanted.contains_key(peer)
     }
 
     /// Returns the nodes of the mesh to which this one must be connected.
@@ -326,8 +329,11 @@ impl Engine {
             Neighbours::All => false,
             Neighbours::Chosen(chosen) => chosen.contains(&peer),
         };
+        // The detours to a new node take some seconds to become known.
+        let is_bridge =
+            matches!(link.purpose.role, Role::Bridge { since } if now.since(since) > IDLE_TIME);
         match link.purpose.is_neighbour() {
-            true if is_chosen || link.purpose.role == Role::Bridge => Need::Required,
+            true if is_chosen || is_bridge => Need::Required,
             true if self.node.link_count(peer) > ENOUGH => Need::Replaceable,
             true => Need::Required,
             false if now.since(link.purpose.used) < BUSY_TIME => Need::Busy,
@@ -353,6 +359,10 @@ impl Engine {
             let time = IDLE_TIME + if us > peer { IDLE_TIE_BREAK } else { Duration::ZERO };
             if !link.purpose.is_neighbour() && now.since(link.purpose.used) >= time {
                 idle.push(link.id);
+            }
+            if matches!(link.purpose.role, Role::Restored { until } if until <= now) {
+                link.purpose.role = Role::Bridge { since: now };
+                self.neighbourhood.handle_links_changed();
             }
             if link.purpose.has_new_wish(now) {
                 wishes.push(peer);
@@ -422,11 +432,11 @@ impl Engine {
                 hood.missing = missing.map(since).collect();
             }
         }
+        if has_news {
+            self.update_roles(now);
+        }
         let links: Vec<PeerName> = self.peers.iter().map(|(peer, _)| peer).collect();
         for peer in links {
-            if has_news {
-                self.update_role(peer, now);
-            }
             self.choose_use(peer, now);
         }
         if std::mem::take(&mut self.neighbourhood.must_dial) {
@@ -435,33 +445,31 @@ impl Engine {
         true
     }
 
-    /// Determines whether the mesh needs the link to a peer that this node has not chosen.
-    fn update_role(&mut self, peer: PeerName, now: Time) {
-        let Some(link) = self.peers.link_to(peer) else { return };
-        let hood = &self.neighbourhood;
-        let role = match link.purpose.role {
-            _ if hood.chosen.contains(&peer) => Role::Unknown,
-            Role::Redundant if !self.is_in_mesh(peer) && self.paths.is_established(peer) => {
-                // Each node waits for another time, so that they do not give up their links together again.
-                let part = u32::try_from(hood.seed % 64).unwrap_or(0);
-                Role::Restored(now + IDLE_TIME + IDLE_TIME * part / 8)
-            }
-            Role::Redundant => return,
-            Role::Restored(until) if until > now => return,
-            _ if !self.has_enough_neighbours() => Role::Unknown,
-            _ if self.node.topology().has_detours(peer, DETOURS.min(hood.limit / 3)) => {
+    /// Determines which links the mesh needs although this node has not chosen them.
+    fn update_roles(&mut self, now: Time) {
+        let (hood, topology) = (&self.neighbourhood, self.node.topology());
+        // Detours may begin only with links that this node keeps, and that the others know.
+        let kept = self.peers.iter().filter(|(_, link)| link.purpose.ours).map(|(peer, _)| peer);
+        let mut firm: BTreeSet<PeerName> =
+            kept.filter(|peer| self.node.has_published_link(*peer)).collect();
+        let detours = DETOURS.min(hood.limit / 3);
+        for (peer, link) in self.peers.iter_mut() {
+            link.purpose.role = match link.purpose.role {
+                _ if hood.chosen.contains(&peer) => Role::Bridge { since: now },
                 Role::Redundant
-            }
-            _ => Role::Bridge,
-        };
-        self.change_use(peer, now, |purpose| purpose.role = role);
-    }
-
-    /// Returns whether enough of the chosen neighbours are connected, so that other links can do without gossip.
-    fn has_enough_neighbours(&self) -> bool {
-        let Neighbours::Chosen(chosen) = &self.neighbourhood.chosen else { return true };
-        let connected = chosen.iter().filter(|peer| self.node.is_neighbour(**peer));
-        connected.count() >= ENOUGH.min(chosen.len())
+                    if !topology.is_reachable(peer) && self.paths.is_established(peer) =>
+                {
+                    // Each node waits for another time, so that they do not give up their links together again.
+                    let part = u32::try_from(hood.seed % 64).unwrap_or(0);
+                    Role::Restored { until: now + IDLE_TIME * part / 32 }
+                }
+                Role::Bridge { .. } if topology.has_detours(peer, detours, &firm) => {
+                    firm.remove(&peer);
+                    Role::Redundant
+                }
+                same => same,
+            };
+        }
     }
 
     /// Requests a new choice, because a link has ended.

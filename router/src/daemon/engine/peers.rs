@@ -130,6 +130,10 @@ impl Peers {
         self.links.iter().map(|(name, link)| (*name, link))
     }
 
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (PeerName, &mut PeerLink)> {
+        self.links.iter_mut().map(|(name, link)| (*name, link))
+    }
+
     /// Returns whether `new` replaces the existing link. Both nodes reach the same decision:
     ///
     /// - A connection from a restarted peer replaces the old one.

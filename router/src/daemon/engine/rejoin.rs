@@ -105,7 +105,8 @@ impl Engine {
         others.retain(|peer, _| is_unneeded(peer));
         self.connector.handle_candidates(Candidates { wanted, urgent: hood.urgent(), others }, now);
         needed.retain(|peer| self.peers.link_to(*peer).is_none());
-        self.paths.set_unlinked(&needed, now);
+        let defers = |peer| (peer, self.settings.name > peer && hood.is_mutual(&peer));
+        self.paths.set_unlinked(&needed.into_iter().map(defers).collect(), now);
         self.rejoin.is_unsaved = true;
         self.save_peers(now);
     }

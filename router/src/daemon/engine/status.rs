@@ -124,6 +124,7 @@ impl Engine {
         let mut warnings = self.settings.warnings.clone();
         warnings.extend(shorten(self.node.warnings()));
         warnings.extend(self.data_failure.clone());
+        warnings.extend(self.paths.overload_warning());
         warnings.extend(self.route_conflict.clone());
         warnings.extend(self.vxlan_failure.clone());
         warnings.extend(self.dns_failure.clone());

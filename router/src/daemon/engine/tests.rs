@@ -66,10 +66,21 @@ fn engine_with(
     restored: Restored,
     change: impl FnOnce(&mut Settings),
 ) -> Engine {
-    engine_of(n.into(), init, restored, change)
+    engine_of(n.into(), init, restored, at(0), change)
 }
 
-fn engine_of(n: u16, init: Init, restored: Restored, change: impl FnOnce(&mut Settings)) -> Engine {
+/// Returns the boot ID of a daemon that starts at this time.
+fn boot_id(now: Time) -> u64 {
+    1 + now.since_start().as_secs()
+}
+
+fn engine_of(
+    n: u16,
+    init: Init,
+    restored: Restored,
+    now: Time,
+    change: impl FnOnce(&mut Settings),
+) -> Engine {
     let identity = identity_of(n);
     let [low, high] = n.to_le_bytes();
     let mut settings = Settings {
@@ -97,7 +108,7 @@ fn engine_of(n: u16, init: Init, restored: Restored, change: impl FnOnce(&mut Se
     let gossip = weft_gossip::Config {
         nickname: settings.nickname.clone(),
         version: "0.1.0".to_owned(),
-        boot_id: 1,
+        boot_id: boot_id(now),
         port: 6783,
         ranges: settings.ranges.clone(),
         init,
@@ -108,7 +119,8 @@ fn engine_of(n: u16, init: Init, restored: Restored, change: impl FnOnce(&mut Se
     let mut seed = [low; 32];
     seed[0] = low.wrapping_add(high);
     seed[1] = low.wrapping_sub(high);
-    Engine::new(settings, gossip, identity, seed, restored, at(0)).unwrap()
+    seed[2] ^= now.since_start().as_secs().to_le_bytes()[0];
+    Engine::new(settings, gossip, identity, seed, restored, now).unwrap()
 }
 
 /// A call to the engine.

@@ -56,6 +56,11 @@ const LAG_SLACK: u32 = 4;
 /// The maximum delay that counts, so that a host that was suspended soon notices dead paths.
 const MAX_LAG: Duration = Duration::from_secs(2);
 
+/// The mean delay of timers from which operators are warned, and the number of checks for the mean. A single pause causes
+/// no warning.
+const OVERLOAD_LAG: Duration = Duration::from_millis(300);
+const LAG_CHECKS: u32 = 64;
+
 /// The time for which a node without a link gets replies through relays after its last datagram.
 const CALLER_TIME: Duration = Duration::from_secs(15);
 
@@ -131,6 +136,8 @@ pub(in crate::daemon) struct Paths {
     /// The time of the last check of the traffic, and the recent delay of these checks. It shows how busy this host is.
     checked: Option<Time>,
     lag: Duration,
+    /// The mean delay over about [`LAG_CHECKS`] checks.
+    mean_lag: Duration,
     /// The time at which the next path of a peer must be handled. It is computed again after changes.
     due: OnceLock<Option<Time>>,
     events: VecDeque<(PeerName, PathEvent)>,
@@ -156,6 +163,7 @@ impl Paths {
             next_token: 0,
             checked: None,
             lag: Duration::ZERO,
+            mean_lag: Duration::ZERO,
             due: OnceLock::new(),
             events: VecDeque::new(),
             tables_changed: false,
@@ -258,7 +266,19 @@ impl Paths {
         if let Some(before) = self.checked.replace(now) {
             let late = now.since(before).saturating_sub(TRAFFIC_INTERVAL).min(MAX_LAG);
             self.lag = late.max(self.lag / 2);
+            self.mean_lag = (self.mean_lag * (LAG_CHECKS - 1) + late) / LAG_CHECKS;
         }
+    }
+
+    /// Returns a warning if this host has been too busy for a while.
+    pub(super) fn overload_warning(&self) -> Option<String> {
+        (self.mean_lag >= OVERLOAD_LAG).then(|| {
+            format!(
+                "this host is overloaded: the daemon's timers are {} ms late on average, so it notices failures later, \
+                 and other nodes may take it for dead: reduce the load, or raise the daemon's CPU limit",
+                self.mean_lag.as_millis()
+            )
+        })
     }
 
     /// Handles a new link. It replaces an existing one to the same peer.
@@ -285,9 +305,9 @@ impl Paths {
         self.relays.handle_links_changed(now);
     }
 
-    /// Replaces the reachable nodes that need a link and have none.
-    pub(super) fn set_unlinked(&mut self, peers: &BTreeSet<PeerName>, now: Time) {
-        self.relays.set_unlinked(self.config.name, peers, now);
+    /// Replaces the reachable nodes that need a link and have none, each with whether it gets time to dial first.
+    pub(super) fn set_unlinked(&mut self, peers: &BTreeMap<PeerName, bool>, now: Time) {
+        self.relays.set_unlinked(peers, now);
     }
 
     /// Handles a datagram that a peer sent through relays.

@@ -33,7 +33,7 @@ const DIAL_INTERVAL: Duration = Duration::from_secs(12);
 /// The number of members above which changes of paths are collected before the routes are updated, and the time for each
 /// member.
 const MANY: u32 = 30;
-const MEMBER_INTERVAL: Duration = Duration::from_millis(1);
+const MEMBER_INTERVAL: Duration = Duration::from_micros(250);
 
 /// The interval between updates of the routes while any node has no direct path.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
@@ -113,12 +113,12 @@ impl Relays {
         }
     }
 
-    /// Replaces the members that need a link and have none.
-    pub(super) fn set_unlinked(&mut self, us: PeerName, peers: &BTreeSet<PeerName>, now: Time) {
-        if !self.unlinked.keys().eq(peers) {
-            self.unlinked.retain(|peer, _| peers.contains(peer));
-            for peer in peers {
-                let wait = if us < *peer { DIAL_DELAY } else { DIAL_DELAY + TIE_BREAK_DELAY };
+    /// Replaces the members that need a link and have none, each with whether it gets time to dial first.
+    pub(super) fn set_unlinked(&mut self, peers: &BTreeMap<PeerName, bool>, now: Time) {
+        if !self.unlinked.keys().eq(peers.keys()) {
+            self.unlinked.retain(|peer, _| peers.contains_key(peer));
+            for (peer, dials_first) in peers {
+                let wait = if *dials_first { DIAL_DELAY + TIE_BREAK_DELAY } else { DIAL_DELAY };
                 self.unlinked.entry(*peer).or_insert((now, now + wait));
             }
             self.handle_change(now);

@@ -230,13 +230,13 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn fastest_route_with_at_most_three_relays_is_chosen() {
-        let line = links(&[(1, 2, 0), (2, 3, 0), (3, 4, 0), (4, 5, 0), (5, 6, 0)]);
+    fn fastest_route_with_at_most_eight_relays_is_chosen() {
+        let line = links(&(1..11).map(|n| (n, n + 1, 0)).collect::<Vec<_>>());
         assert_eq!(relays(&line, 2), None);
         assert_eq!(relays(&line, 3), Some(vec![2]));
         assert_eq!(relays(&line, 4), Some(vec![2, 3]));
-        assert_eq!(relays(&line, 5), Some(vec![2, 3, 4]));
-        assert_eq!(relays(&line, 6), None, "this would need four relays");
+        assert_eq!(relays(&line, 10), Some((2..10).collect()));
+        assert_eq!(relays(&line, 11), None, "this would need nine relays");
         let square = links(&[(1, 2, 0), (1, 3, 6), (2, 4, 6), (3, 4, 0), (2, 3, 0)]);
         assert_eq!(relays(&square, 4), Some(vec![2, 3]));
         let triangle = links(&[(1, 2, 9), (1, 3, 0), (3, 2, 0)]);

@@ -1,130 +1,132 @@
 //! Measures a mesh for `scripts/bench gossip`: what it costs, and how fast it is.
 
 use nix::time::{ClockId, clock_gettime};
-use weft_gossip::ObjectKey;
+use weft_gossip::{LinkState, ObjectKey};
 
 use super::*;
 
 /// Of this many nodes, one may learn of a change late.
 const MOST: usize = 1000;
 
-/// Returns the processor time of this thread so far.
-fn processor_time() -> Duration {
-    Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap())
+/// The number of changes that are measured, each from another node.
+const CHANGES: usize = 9;
+
+/// The length of a probe or reply with its IPv4 and UDP headers, in bytes.
+const PROBE: f64 = 69.0;
+
+/// Returns the processor time of this thread so far, in seconds.
+fn processor_time() -> f64 {
+    Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap()).as_secs_f64()
 }
 
-/// Returns the memory that this process uses, in bytes.
-fn memory() -> usize {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-    1024 * line.trim().trim_end_matches(" kB").parse::<usize>().unwrap()
+/// The cost of a phase for an average node.
+#[derive(Debug, serde::Serialize)]
+struct Cost {
+    /// The simulated time until the phase had reached its goal.
+    seconds: f64,
+    gossip_bytes: f64,
+    probe_bytes: f64,
+    /// The records that were new, and those that arrived although they were known.
+    new: f64,
+    repeated: f64,
+    /// The processor time, including that of the simulator.
+    processor_seconds: f64,
 }
 
 impl LargeMesh {
-    /// Returns the gossip that all nodes have sent, in bytes.
-    fn sent(&self) -> usize {
-        self.hosts.iter().map(|host| host.sent).sum()
-    }
-
-    /// Returns the number of records that arrived although they were known.
-    fn repeated(&self) -> u64 {
-        self.hosts.iter().map(|host| host.engine.gossip_stats().records_stale).sum()
-    }
-
-    /// Returns whether nearly all living nodes fulfil a condition.
-    fn most(&self, condition: impl Fn(&Engine) -> bool) -> bool {
-        let alive = self.hosts.iter().filter(|host| host.is_alive);
-        let late = alive.filter(|host| !condition(&host.engine)).count();
-        late <= self.hosts.len() / MOST
-    }
-
-    /// Returns the number of links of living nodes that count as dead.
-    fn dead_links(&self) -> usize {
-        let dead = |host: &Host| {
-            let states = host.engine.links().filter_map(|(peer, _)| host.engine.paths.get(peer));
-            states.filter(|paths| paths.published_state() == weft_gossip::LinkState::Dead).count()
+    /// Runs a phase and then some more seconds, and returns the cost of both.
+    fn measure(&mut self, tail: u64, phase: impl FnOnce(&mut Self)) -> Cost {
+        let totals = |mesh: &Self| {
+            let sum = |figure: fn(&Host) -> f64| mesh.hosts.iter().map(figure).sum::<f64>();
+            [
+                sum(|host| host.sent as f64),
+                sum(|host| host.probes as f64 * PROBE),
+                sum(|host| host.engine.gossip_stats().records_merged as f64),
+                sum(|host| host.engine.gossip_stats().records_stale as f64),
+                processor_time(),
+            ]
         };
-        self.hosts.iter().filter(|host| host.is_alive).map(dead).sum()
+        let (start, before) = (self.now, totals(self));
+        phase(self);
+        let seconds = self.now.since(start).as_secs_f64();
+        self.run(tail);
+        let after = totals(self);
+        let [gossip_bytes, probe_bytes, new, repeated, processor_seconds] =
+            std::array::from_fn(|at| (after[at] - before[at]) / self.hosts.len() as f64);
+        let cost = Cost { seconds, gossip_bytes, probe_bytes, new, repeated, processor_seconds };
+        println!("{cost:.3?}, {} dials so far", self.dials);
+        cost
+    }
+
+    /// Writes an object on a node, and runs until nearly all nodes have it.
+    fn spread_change(&mut self, number: usize) {
+        let key = ObjectKey {
+            kind: "Namespace".into(),
+            namespace: String::new(),
+            name: format!("n{number}"),
+        };
+        let change = vec![(key.clone(), Some(vec![1; 300]))];
+        let writer = (1 + number * 37) % self.hosts.len();
+        self.command(writer, |engine, now| engine.node.write_objects(change, now)).unwrap();
+        self.await_that(60, |mesh| {
+            let late =
+                mesh.living().filter(|host| host.engine.node.object(&key, mesh.now).is_none());
+            late.count() <= mesh.hosts.len() / MOST
+        });
+    }
+
+    /// Returns the number of links whose direct path counts as failed.
+    fn failed_links(&self) -> usize {
+        self.sum(|Host { engine, .. }| {
+            let links = engine.node.topology().links_of(engine.name()).iter();
+            links.filter(|link| matches!(link.state, LinkState::Relayed | LinkState::Dead)).count()
+        })
     }
 }
 
-/// Prints the figures as one line of JSON. `WEFT_MESH_NODES` changes the number of nodes.
+/// Prints the figures as one line of JSON.
 #[test]
 fn figures_of_a_mesh() {
-    let given = std::env::var("WEFT_MESH_NODES").ok();
-    let count: u16 = given.map_or(12, |text| text.parse().unwrap());
-    let per_node = |bytes: usize| bytes / usize::from(count);
-    let before = memory();
-    let network = Network { latency: Duration::from_millis(50), loss: 0.01 };
-    let mut mesh = LargeMesh::on(network, count, 200);
-    let start = mesh.run_while(300, |mesh| !mesh.is_complete());
+    let nodes = setting("WEFT_MESH_NODES", 12);
+    let mut mesh = LargeMesh::new(nodes, CONN_LIMIT);
+    mesh.has_disks = false;
     // The links that were needed at the start end after a minute.
-    mesh.run_until(mesh.now + Duration::from_secs(120));
-    let start_bytes = per_node(mesh.sent());
+    let start = mesh.measure(120, |mesh| {
+        mesh.await_that(600, LargeMesh::is_complete);
+    });
+    let idle = mesh.measure(0, |mesh| mesh.run(60));
+    let links = mesh.sum(|host| host.engine.links().count()) / 2;
+    let changes: Vec<Cost> =
+        (0..CHANGES).map(|n| mesh.measure(2, |mesh| mesh.spread_change(n))).collect();
 
-    let (sent, worked) = (mesh.sent(), processor_time());
-    mesh.run_until(mesh.now + Duration::from_secs(60));
-    let idle_bytes = per_node(mesh.sent() - sent) / 60;
-    let idle_processor = (processor_time() - worked).as_secs_f64() / 0.6 / f64::from(count);
-    let memory = per_node(memory() - before);
+    let new = mesh.add(Place::default(), &[0]);
+    let name = mesh.name(new);
+    let join = mesh.measure(20, |mesh| {
+        mesh.await_that(60, LargeMesh::is_complete);
+    });
+    mesh.hosts[new].is_alive = false;
+    let death = mesh.measure(20, |mesh| {
+        mesh.await_that(60, |mesh| mesh.all(|engine| !engine.is_in_mesh(name)));
+    });
+    mesh.remove(new, 1);
+    let removal = mesh.measure(10, |mesh| {
+        mesh.await_that(120, |mesh| mesh.all(|engine| engine.node.ipam().is_gone(name)));
+    });
 
-    let (sent, repeated, now) = (mesh.sent(), mesh.repeated(), mesh.now);
-    let key = ObjectKey { kind: "Namespace".into(), namespace: String::new(), name: "x".into() };
-    let written = mesh.hosts[1].engine.node.write_objects(vec![(key, Some(vec![1; 300]))], now);
-    written.expect("there is room");
-    mesh.execute(1);
-    let knows = |engine: &Engine| engine.node.objects(now).next().is_some();
-    let change = mesh.run_while(60, |mesh| !mesh.most(knows));
-    let change_bytes =
-        per_node((mesh.sent() - sent).saturating_sub(usize::from(count) * idle_bytes));
-
-    mesh.run_until(mesh.now + Duration::from_secs(1));
-    let repeated = (mesh.repeated() - repeated) as f64 / f64::from(count);
-
-    let newcomer = usize::from(count);
-    mesh.start_node();
-    mesh.execute(newcomer);
-    let join = mesh.run_while(60, |mesh| !mesh.is_complete());
-    let join_bytes = mesh.hosts[newcomer].received;
-
-    // QUIC, which is not simulated here, ends links that never worked.
-    mesh.run_until(mesh.now + Duration::from_secs(10));
-    mesh.hosts[newcomer].is_alive = false;
-    let name = mesh.hosts[newcomer].engine.name();
-    let misses = |engine: &Engine| {
-        engine.members().iter().all(|member| member.name != name || !member.reachable)
-    };
-    let death = mesh.run_while(60, |mesh| !mesh.most(misses));
-
-    mesh.network.loss = 0.05;
-    let (mut false_alarms, mut watched) = (0, Duration::ZERO);
-    for _ in 0..(6000 / count).clamp(20, 300) {
-        mesh.run_until(mesh.now + Duration::from_secs(1));
-        watched +=
-            Duration::from_secs(1) * u32::try_from(mesh.links().iter().sum::<usize>()).unwrap();
-        // The links to the dead node really are dead.
-        let real = mesh.hosts.iter().filter(|host| host.is_alive);
-        let real = real.filter(|host| host.engine.link_to(name).is_some()).count();
-        false_alarms += mesh.dead_links().saturating_sub(real);
-    }
-    println!(
-        "{}",
-        serde_json::json!({
-            "nodes": count,
-            "start_s": start.as_secs_f64(),
-            "start_bytes": start_bytes,
-            "idle_bytes": idle_bytes,
-            "idle_processor": idle_processor,
-            "memory": memory,
-            "change_s": change.as_secs_f64(),
-            "change_bytes": change_bytes,
-            "repeated": repeated,
-            "join_s": join.as_secs_f64(),
-            "join_bytes": join_bytes,
-            "death_s": death.as_secs_f64(),
-            "false_alarms": false_alarms,
-            "watched_h": watched.as_secs_f64() / 3600.0,
-        })
-    );
+    // A failed path needs at least a second to return.
+    mesh.underlay.loss = 0.05;
+    let mut false_alarms = 0;
+    let lossy = mesh.measure(0, |mesh| {
+        for _ in 0..60 * setting("WEFT_MESH_MINUTES", 2) {
+            mesh.run(1);
+            false_alarms += mesh.failed_links();
+        }
+    });
+    let figures = serde_json::json!({
+        "nodes": nodes, "links": links, "start": start, "idle": idle, "changes": changes, "join": join,
+        "newcomer_bytes": mesh.hosts[new].received, "death": death, "removal": removal, "lossy": lossy,
+        "false_alarms": false_alarms,
+    });
+    println!("{figures}");
     assert_eq!(false_alarms, 0);
 }
