@@ -23,7 +23,7 @@ mod verifier;
 use verifier::RawKeyVerifier;
 
 /// The application protocol that both sides must offer in the handshake.
-pub const ALPN: &[u8] = b"weft/4";
+pub const ALPN: &[u8] = b"weft/5";
 
 /// The server name for dialling. It is neither sent nor checked, because peers are identified by their keys.
 pub const SERVER_NAME: &str = "weft.invalid";

@@ -11,8 +11,8 @@ pub const MAX_MESSAGE: usize = 64 * 1024;
 /// The maximum length of a message's records, in bytes: [`MAX_MESSAGE`] minus room for the other fields.
 pub(crate) const MESSAGE_BUDGET: usize = MAX_MESSAGE - 4 * 1024;
 
-/// The maximum number of messages in reply to one digest. The next round sends the rest. This limits the work and
-/// memory that an empty digest can cause. It is enough for [`MAX_ORIGIN_BYTES`].
+/// The maximum number of messages in reply to one request. The next round sends the rest. This limits the work and
+/// memory that a request can cause. It is enough for [`MAX_ORIGIN_BYTES`].
 pub(crate) const MAX_REPLY_MESSAGES: usize = 72;
 
 /// The maximum length of a key's name, in bytes. This version uses empty names, and two bytes for the numbers of
@@ -27,7 +27,7 @@ pub const MAX_VALUE: usize = 56 * 1024;
 /// one record each.
 pub const MAX_RECORDS_PER_ORIGIN: usize = 8192;
 
-/// The maximum length of one origin's live records, in bytes. The reply to one digest can carry all of them, so an
+/// The maximum length of one origin's live records, in bytes. The reply to one request can carry all of them, so an
 /// origin can always be repaired.
 pub const MAX_ORIGIN_BYTES: usize = 4 * 1024 * 1024;
 
@@ -116,7 +116,7 @@ pub(crate) const ORIGIN_WEIGHT: usize = MAX_STORE_BYTES / MAX_ORIGINS;
 /// needs it.
 pub(crate) const ABSENT_WEIGHT: usize = MAX_STORE_BYTES / 4;
 
-/// The maximum number of entries in a digest message. Each has up to 51 bytes.
+/// The maximum number of entries in a digest, an announcement or a request. Each has up to 59 bytes.
 pub(crate) const MAX_DIGEST_ENTRIES: usize = 1000;
 
 /// The maximum number of links that one node may report. Each is a control connection, and no larger full mesh is
@@ -133,25 +133,33 @@ pub(crate) const MAX_COPIES: usize = 8;
 /// The maximum number of candidate addresses kept for one member.
 pub(crate) const MAX_CANDIDATES: usize = 8;
 
-/// The number of neighbours up to which a node compares with all of them after it has learned something. In a larger mesh,
-/// the others wait for their turn.
+/// The number of neighbours up to which a node requests at once what a comparison shows to be missing, and then compares
+/// again. With more neighbours, the records are probably on their way.
 pub(crate) const FEW_NEIGHBOURS: usize = 8;
 
-/// The number of neighbours that get new records at once until it is known which of these links are needed.
-pub(crate) const MAX_EAGER: usize = 8;
-
-/// The delay before new records are announced on the other links, so that one message can announce many.
+/// The delay before new records are announced, so that one message can announce many.
 pub(crate) const ANNOUNCE_DELAY: Duration = Duration::from_millis(100);
 
 /// The delay before an announced record is requested. Usually, it arrives in this time.
 pub(crate) const REQUEST_DELAY: Duration = Duration::from_millis(200);
 
-/// The maximum number of records in an announcement, and of origins for which a node waits because of one neighbour. Each
-/// takes up to 41 bytes in a message.
-pub(crate) const MAX_ANNOUNCED: usize = 1000;
+/// The time for a reply, after which a record is requested from another neighbour.
+pub(crate) const REPLY_TIME: Duration = Duration::from_millis(400);
 
-/// The number of neighbours that a node asks for an announced record, one after another.
-pub(crate) const MAX_ASKED: usize = 3;
+/// The time that each origin in a message adds to these three, and the maximum. While many records change, all nodes are
+/// busy, and haste would only cause copies.
+pub(crate) const ORIGIN_DELAY: Duration = Duration::from_millis(10);
+pub(crate) const MAX_BUSY_DELAY: Duration = Duration::from_secs(1);
+
+/// The time after which an offered record is requested even if another neighbour was asked for it. So neighbours that
+/// offer records and withhold them can delay them only this long.
+pub(crate) const MAX_OFFER_TIME: Duration = Duration::from_secs(5);
+
+/// The maximum number of offers of one neighbour that wait. Each takes 56 bytes.
+pub(crate) const MAX_OFFERS: usize = 2 * MAX_DIGEST_ENTRIES;
+
+/// The delay before a node chooses its parent again after links have changed.
+pub(crate) const PARENT_DELAY: Duration = Duration::from_millis(100);
 
 /// The number of records waiting for the disk above which a newer record replaces a waiting one of the same key. The
 /// queue therefore holds at most this many records plus one for each key, however long the disk is stuck. The number is
@@ -188,9 +196,5 @@ pub(crate) const FEW_LINKS: usize = 3;
 /// host it changes often.
 pub(crate) const RTT_DELAY: Duration = Duration::from_secs(30);
 
-/// The delay between learning records through anti-entropy and comparing with the other neighbours.
+/// The delay before a comparison out of turn.
 pub(crate) const RESYNC_DELAY: Duration = Duration::from_millis(100);
-
-/// The same delay with more than [`FEW_NEIGHBOURS`]. There, many changes are on their way at any time, and would be sent
-/// again.
-pub(crate) const LONG_RESYNC_DELAY: Duration = Duration::from_millis(500);

@@ -144,44 +144,64 @@ impl Topology {
     /// in `firm`, other than the peer. The search takes short chains first, so it can miss a combination that exists.
     pub fn has_detours(&self, peer: PeerName, count: usize, firm: &BTreeSet<PeerName>) -> bool {
         let mut used = BTreeSet::from([self.us]);
-        (0..count).all(|_| self.detour(peer, firm, &used).map(|nodes| used.extend(nodes)).is_some())
+        (0..count).all(|_| {
+            let first = firm.difference(&used).copied().filter(|node| *node != peer).collect();
+            let is_usable = |link: &LinkView| {
+                matches!(link.state, LinkState::Direct(_)) && !used.contains(&link.peer)
+            };
+            let chain = self.shortest_chain(first, peer, is_usable);
+            used.extend(chain.iter().flatten().filter(|node| **node != peer));
+            chain.is_some()
+        })
     }
 
-    /// Returns the nodes on a chain of direct links from one of `firm` to a peer. The search begins at both ends. In a
-    /// mesh, the two parts meet long before they have seen all nodes.
-    fn detour(
+    /// Returns the first node on a shortest way to the reachable node with the lowest name, unless that is this node. The
+    /// choices of all nodes together form a tree.
+    pub(crate) fn towards_lowest(&self) -> Option<PeerName> {
+        let root = self.reachable().next().filter(|lowest| *lowest < self.us)?;
+        self.shortest_chain(vec![self.us], root, |link| link.state != LinkState::Dead)?
+            .get(1)
+            .copied()
+    }
+
+    /// Returns the nodes on a shortest chain of usable links from one of `first` to another node. The search begins at
+    /// both ends. In a mesh, the two parts meet long before they have seen all nodes.
+    fn shortest_chain(
         &self,
-        peer: PeerName,
-        firm: &BTreeSet<PeerName>,
-        used: &BTreeSet<PeerName>,
+        first: Vec<PeerName>,
+        last: PeerName,
+        is_usable: impl Fn(&LinkView) -> bool,
     ) -> Option<Vec<PeerName>> {
-        let is_direct = |link: &LinkView| matches!(link.state, LinkState::Direct(_));
-        let first = firm.difference(used).copied().filter(|node| *node != peer).collect();
         // Each side has the nodes that it has seen with their predecessors, and those that it has yet to visit.
-        let [mut near, mut far] = [VecDeque::from([peer]), first].map(|queue| {
-            (queue.iter().map(|node| (*node, None)).collect::<BTreeMap<_, _>>(), queue)
+        let [mut near, mut far] = [vec![last], first].map(|nodes| {
+            (nodes.iter().map(|node| (*node, None)).collect::<BTreeMap<_, _>>(), nodes)
         });
-        loop {
-            let (seen, queue) = &mut near;
-            let node = queue.pop_front()?;
-            for next in self.links_of(node).iter().filter(|it| is_direct(it)).map(|it| it.peer) {
-                let is_new = !seen.contains_key(&next) && !used.contains(&next);
-                if !is_new || !self.link(next, node).is_some_and(is_direct) {
-                    continue;
+        while !near.1.is_empty() {
+            let (seen, frontier) = &mut near;
+            for node in std::mem::take(frontier) {
+                for next in self.links_of(node).iter().filter(|it| is_usable(it)).map(|it| it.peer)
+                {
+                    if seen.contains_key(&next) || !self.link(next, node).is_some_and(&is_usable) {
+                        continue;
+                    }
+                    if far.0.contains_key(&next) {
+                        let mut halves = [(node, &*seen), (next, &far.0)].map(|(from, seen)| {
+                            std::iter::successors(Some(from), |at| *seen.get(at)?)
+                                .collect::<Vec<_>>()
+                        });
+                        halves.sort_by_key(|half| half.last() == Some(&last));
+                        let [to_first, to_last] = halves;
+                        return Some(to_first.into_iter().rev().chain(to_last).collect());
+                    }
+                    seen.insert(next, Some(node));
+                    frontier.push(next);
                 }
-                if far.0.contains_key(&next) {
-                    let halves = [(node, &*seen), (next, &far.0)].map(|(from, seen)| {
-                        std::iter::successors(Some(from), |at| *seen.get(at)?)
-                    });
-                    return Some(halves.into_iter().flatten().filter(|it| *it != peer).collect());
-                }
-                seen.insert(next, Some(node));
-                queue.push_back(next);
             }
-            if far.0.len() < near.0.len() {
+            if far.1.len() < near.1.len() {
                 std::mem::swap(&mut near, &mut far);
             }
         }
+        None
     }
 
     /// Replaces the links that a node reports. They must be sorted by peer, and not lead to the node itself.

@@ -26,7 +26,7 @@ mod kind {
     pub(super) const CLOCK: u8 = 5;
     pub(super) const ANNOUNCEMENT: u8 = 6;
     pub(super) const REQUEST: u8 = 7;
-    pub(super) const ENOUGH: u8 = 8;
+    pub(super) const PARENT: u8 = 8;
 }
 
 /// A message between neighbours.
@@ -39,12 +39,12 @@ pub(crate) enum Message {
     Push(Vec<Run>),
     /// The sender's time of day, in milliseconds since the Unix epoch.
     Clock(u64),
-    /// New records that the sender has.
-    Announcement(Vec<Version>),
-    /// A request for the records of some origins, each from a version on, and for later ones at once.
+    /// The origins of which the sender has new records.
+    Announcement(Vec<DigestEntry>),
+    /// A request for the records of some origins, each above a version.
     Request(Vec<Version>),
-    /// The receiver's new records have arrived before. It should only announce them.
-    Enough,
+    /// Whether the receiver is the sender's parent in the tree along which records are pushed.
+    Parent(bool),
     /// A message of an unknown type.
     Unknown(u8),
 }
@@ -67,7 +67,7 @@ pub(crate) struct Digest {
     pub(crate) low: [u8; 32],
     /// The highest covered name.
     pub(crate) high: [u8; 32],
-    /// Whether the receiver should reply with its own digest if it lacks records.
+    /// Whether the receiver should reply with its own digest if anything differs.
     pub(crate) answer: bool,
     /// The origins, sorted by name.
     pub(crate) entries: Vec<DigestEntry>,
@@ -79,11 +79,13 @@ pub(crate) struct DigestEntry {
     pub(crate) origin: [u8; 32],
     /// The highest version up to which the sender has all live records.
     pub(crate) watermark: u64,
+    /// The highest version that the sender has.
+    pub(crate) newest: u64,
     /// The sum of the live records' fingerprints.
     pub(crate) fingerprint: u64,
 }
 
-/// Records that the receiver lacks, according to its digest.
+/// Records that the receiver has requested.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Delta {
     /// Whether more records did not fit, so that the receiver should compare again at once.
@@ -119,7 +121,7 @@ impl Message {
             Self::Clock(millis) => codec::encode(&(kind::CLOCK, millis)),
             Self::Announcement(records) => codec::encode(&(kind::ANNOUNCEMENT, records)),
             Self::Request(records) => codec::encode(&(kind::REQUEST, records)),
-            Self::Enough => codec::encode(&kind::ENOUGH),
+            Self::Parent(is_parent) => codec::encode(&(kind::PARENT, is_parent)),
             Self::Unknown(kind) => codec::encode(kind),
         };
         debug_assert!(bytes.len() <= MAX_MESSAGE, "{} bytes", bytes.len());
@@ -143,7 +145,7 @@ impl Message {
             kind::CLOCK => Self::Clock(codec::decode::<(u8, _)>(bytes)?.1),
             kind::ANNOUNCEMENT => Self::Announcement(codec::decode::<(u8, _)>(bytes)?.1),
             kind::REQUEST => Self::Request(codec::decode::<(u8, _)>(bytes)?.1),
-            kind::ENOUGH => codec::decode::<u8>(bytes).map(|_| Self::Enough)?,
+            kind::PARENT => Self::Parent(codec::decode::<(u8, _)>(bytes)?.1),
             other => Self::Unknown(other),
         })
     }
@@ -162,7 +164,12 @@ impl Run {
 impl DigestEntry {
     /// Returns the entry for an origin whose records the sender does not want, because it has no room for them.
     pub(crate) fn declined(origin: &PeerName) -> Self {
-        Self { origin: *origin.as_bytes(), watermark: u64::MAX, fingerprint: 0 }
+        Self { watermark: u64::MAX, ..Self::nothing(origin) }
+    }
+
+    /// Returns the entry for an origin of which the sender has no records.
+    pub(crate) fn nothing(origin: &PeerName) -> Self {
+        Self { origin: *origin.as_bytes(), watermark: 0, newest: 0, fingerprint: 0 }
     }
 
     /// Returns whether the sender does not want the origin's records.

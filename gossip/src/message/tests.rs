@@ -36,9 +36,10 @@ fn wire_format_is_stable() {
     assert_eq!(hex(&Message::Clock(300).encode()), "0105fb2c01");
     let version = Version { origin: [9; 32], version: 300 };
     let list = format!("01{}fb2c01", "09".repeat(32));
-    assert_eq!(hex(&Message::Announcement(vec![version]).encode()), format!("0106{list}"));
+    let entry = DigestEntry { origin: [9; 32], watermark: 300, newest: 7, fingerprint: 8 };
+    assert_eq!(hex(&Message::Announcement(vec![entry]).encode()), format!("0106{list}0708"));
     assert_eq!(hex(&Message::Request(vec![version]).encode()), format!("0107{list}"));
-    assert_eq!(hex(&Message::Enough.encode()), "0108");
+    assert_eq!(hex(&Message::Parent(true).encode()), "010801");
 }
 
 #[test]
@@ -57,7 +58,8 @@ fn invalid_messages_are_rejected_with_the_matching_error() {
 
 #[test]
 fn unsorted_and_uncovered_digest_entries_are_rejected() {
-    let entry = |origin| DigestEntry { origin: [origin; 32], watermark: 1, fingerprint: 1 };
+    let entry =
+        |origin| DigestEntry { origin: [origin; 32], watermark: 1, newest: 1, fingerprint: 1 };
     let digest = |mask, entries| Digest { mask, entries, ..Digest::equal() };
     assert_eq!(digest(0b11, vec![entry(1), entry(9)]).check(), Ok(()));
     assert!(digest(0b11, vec![entry(9), entry(1)]).check().is_err());
@@ -117,7 +119,7 @@ proptest! {
     ) {
         let entries = entries
             .into_iter()
-            .map(|(origin, watermark, fingerprint)| DigestEntry { origin, watermark, fingerprint })
+            .map(|(origin, watermark, fingerprint)| DigestEntry { origin, watermark, newest: from, fingerprint })
             .collect();
         let record = SignedRecord { body, signature: [from.to_le_bytes()[0]; 64] };
         let runs = vec![Run { from, records: vec![record] }];
@@ -127,7 +129,7 @@ proptest! {
             Message::Delta(Delta { more, runs: runs.clone() }),
             Message::Push(runs),
             Message::Request(vec![Version { origin: low, version: from }]),
-            Message::Enough,
+            Message::Parent(more),
         ] {
             prop_assert_eq!(Message::decode(&message.encode()), Ok(message));
         }

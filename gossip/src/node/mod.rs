@@ -5,6 +5,7 @@ mod copies;
 mod decoded;
 mod disputes;
 mod exchange;
+mod fetch;
 mod members;
 mod objects;
 mod orders;
@@ -31,8 +32,8 @@ use weft_crypto::{Identity, PeerName, Rights};
 pub use self::orders::MergePlan;
 pub use self::room::host_of;
 use self::{
-    copies::Copies, decoded::DecodedRecords, disputes::Disputes, objects::SharedState,
-    own_records::OwnRecords, spread::Spread,
+    copies::Copies, decoded::DecodedRecords, disputes::Disputes, fetch::Fetches,
+    objects::SharedState, own_records::OwnRecords, spread::Spread,
 };
 use crate::{
     Config, Event, MessageError, Persist, RecordPool, RestoreError, Saved, Stats, Time, Transmit,
@@ -44,6 +45,7 @@ use crate::{
         RESTLESS_LINK_DELAY, RTT_DELAY, SYNC_INTERVAL,
     },
     membership::{LinkState, canonical},
+    message::Message,
     store::Store,
     topology::Topology,
 };
@@ -93,6 +95,7 @@ pub struct Node {
     published_links: BTreeSet<PeerName>,
     pool: Option<RecordPool>,
     spread: Spread,
+    fetches: Fetches,
     /// Results of allocations, each with the token of the write that it depends on.
     outcomes: VecDeque<(u64, RequestId, Result<Vec<IpNet>, AllocateError>)>,
     transmits: VecDeque<Transmit>,
@@ -110,8 +113,8 @@ struct Neighbour {
     address: SocketAddr,
     outbound: bool,
     state: LinkState,
-    /// Whether new records are sent to it without an announcement.
-    is_eager: bool,
+    /// Whether it has chosen this node as its parent in the tree.
+    is_child: bool,
     /// The records that this node sent because the neighbour lacked them.
     replies: Allowance,
     /// The number of milliseconds by which its clock is ahead of this node's, if it has told its time.
@@ -188,6 +191,7 @@ impl Node {
             published_links: BTreeSet::new(),
             pool: None,
             spread: Spread::default(),
+            fetches: Fetches::default(),
             outcomes: VecDeque::new(),
             transmits: VecDeque::new(),
             events: VecDeque::new(),
@@ -235,8 +239,9 @@ impl Node {
         }
         let address = canonical(address);
         let (state, replies) = (LinkState::Pending, Allowance::default());
-        let is_eager = self.is_eager_at_first();
-        let neighbour = Neighbour { address, outbound, state, is_eager, replies, clock: None };
+        self.spread.parent.take_if(|parent| *parent == peer);
+        let neighbour =
+            Neighbour { address, outbound, state, is_child: false, replies, clock: None };
         self.neighbours.insert(peer, neighbour);
         self.store.accept(peer);
         // It showed a certificate. Its rights follow from its record.
@@ -244,10 +249,8 @@ impl Node {
         self.link_added(state, now);
         self.send_urgent_statements(peer);
         self.send_clock(peer, now);
-        if !self.own.is_reconciled(peer) {
-            // A comparison may not mention this node for a long time if the neighbour knows thousands of others.
-            self.request_own_records(peer);
-        }
+        // A comparison may not mention this node for a long time if the neighbour knows thousands of others.
+        self.offer_own_records(peer);
         // Only one side starts, because one comparison is enough.
         if outbound {
             self.send_summary(peer);
@@ -287,6 +290,7 @@ impl Node {
     fn remove_neighbour(&mut self, peer: PeerName, delay: Duration, now: Time) {
         if self.neighbours.remove(&peer).is_some() {
             self.timers.resync.remove(&peer);
+            self.spread.parent.take_if(|parent| *parent == peer);
             self.transmits.retain(|transmit| transmit.to != peer);
             self.forget_unproven(peer, now);
             self.publish_links_after(delay, now);
@@ -328,8 +332,13 @@ impl Node {
         if self.timers.sync <= now {
             self.timers.sync = now + self.sync_pause();
             self.store.forget_refusals(now);
+            self.fetches.expire(now);
             self.store.accept_declined(|origin| self.ipam.needs_transfers_of(origin));
             if let Some(peer) = self.next_neighbour() {
+                if self.spread.parent == Some(peer) {
+                    // A full queue may have dropped the first message.
+                    self.send(peer, &Message::Parent(true));
+                }
                 self.send_summary(peer);
             }
         }
@@ -345,6 +354,7 @@ impl Node {
             }
         }
         self.spread_timeout(now);
+        self.fetch_timeout(now);
         if self.ipam.poll_timeout().is_some_and(|at| at <= now) {
             self.ipam.handle_timeout(now);
         }
@@ -362,6 +372,7 @@ impl Node {
                 self.ipam.poll_timeout(),
                 self.shared.poll_timeout(),
                 self.spread.poll_timeout(),
+                self.fetches.poll_timeout(),
             ])
             .flatten()
             .min()

@@ -34,6 +34,7 @@ impl Node {
             return;
         }
         self.events.push_back(Event::LinksChanged);
+        self.spread.handle_links_changed(now);
         let changed = self.topology.take_changed();
         if !changed.is_empty() {
             self.events.extend(changed.iter().copied().map(Event::MemberChanged));

@@ -18,7 +18,7 @@ use crate::{
         CHANGES, MAX_ORIGIN_BYTES, MAX_ORIGINS, MAX_RECORDS_PER_ORIGIN, MAX_STORE_BYTES,
         MIN_CHANGE, ORIGIN_WEIGHT, REFUSALS_TIME,
     },
-    message::{BUCKETS, bucket_of, names_in_bucket},
+    message::{BUCKETS, DigestEntry, bucket_of, names_in_bucket},
     record::{Key, Record},
 };
 
@@ -72,6 +72,15 @@ impl Store {
     /// Returns the records of an origin.
     pub(crate) fn origin(&self, origin: PeerName) -> Option<&Origin> {
         self.origins.get(&origin)
+    }
+
+    /// Describes the records of an origin for a neighbour.
+    pub(crate) fn entry(&self, name: PeerName) -> DigestEntry {
+        match self.origin(name) {
+            Some(origin) => origin.entry(name),
+            None if self.is_declined(name) => DigestEntry::declined(&name),
+            None => DigestEntry::nothing(&name),
+        }
     }
 
     /// Returns the length of all records in bytes.
@@ -328,7 +337,14 @@ fn hash_of_bucket(origins: &BTreeMap<PeerName, Origin>, bucket: u8) -> u64 {
 }
 
 impl Origin {
+    /// Describes the records for a neighbour.
+    pub(crate) fn entry(&self, name: PeerName) -> DigestEntry {
+        let Self { watermark, fingerprint, .. } = *self;
+        DigestEntry { origin: *name.as_bytes(), watermark, newest: self.newest(), fingerprint }
+    }
+
     /// Returns the highest version up to which all live records are stored.
+    #[cfg(test)]
     pub(crate) fn watermark(&self) -> u64 {
         self.watermark
     }
@@ -351,11 +367,6 @@ impl Origin {
     /// Returns the highest stored version.
     pub(crate) fn newest(&self) -> u64 {
         self.by_version.last().map_or(0, |record| record.version())
-    }
-
-    /// Returns whether a live record has this version.
-    pub(crate) fn has_version(&self, version: u64) -> bool {
-        self.after(version.saturating_sub(1)).next().is_some_and(|it| it.version() == version)
     }
 
     /// Returns the records, sorted by key.

@@ -228,8 +228,12 @@ fn neighbour_that_requests_everything_again_gets_little() {
     let held = store(&mut node, peer, &records, Time::START);
     let request = |node: &mut Node, now| {
         let sent = node.stats.bytes_sent;
-        let digest = Digest { mask: u32::MAX, ..Digest::equal() };
-        deliver(node, peer, Message::Digest(digest), now).unwrap();
+        let all = |(name, _): (PeerName, _)| crate::message::Version {
+            origin: *name.as_bytes(),
+            version: 0,
+        };
+        let wanted = node.fingerprints().into_iter().map(all).collect();
+        deliver(node, peer, Message::Request(wanted), now).unwrap();
         while node.poll_transmit().is_some() {}
         node.stats.bytes_sent - sent
     };

@@ -3,8 +3,8 @@
 use super::*;
 use crate::{
     Groups,
-    limits::{ANNOUNCE_DELAY, MAX_ANNOUNCED, REQUEST_DELAY},
-    message::Version,
+    limits::{ANNOUNCE_DELAY, MAX_DIGEST_ENTRIES, MAX_OFFER_TIME, MAX_OFFERS, REQUEST_DELAY},
+    message::DigestEntry,
 };
 
 /// The time in which announcements repair the tree at one place.
@@ -33,14 +33,22 @@ fn full_mesh(count: u8) -> Mesh {
     mesh
 }
 
+/// Returns a mesh of 40 nodes with four links each.
+fn sparse_mesh() -> Mesh {
+    let mut mesh = Mesh::new(40);
+    for (node, step) in (0..40).flat_map(|node| [(node, 1), (node, 7)]) {
+        mesh.connect(node, (node + step) % 40);
+    }
+    mesh.pass(Duration::from_secs(10));
+    mesh
+}
+
 #[test]
-fn each_record_arrives_about_once() {
-    let mut mesh = full_mesh(12);
-    publish(&mut mesh, 0, REPAIR);
-    let rounds = 10;
-    let repeated: u64 = (1..=rounds).map(|round| publish(&mut mesh, round, Duration::ZERO)).sum();
-    let useful = u64::from(rounds) * 12 * 11;
-    assert!(repeated * 10 < useful, "{repeated} of {} records were not new", repeated + useful);
+fn each_record_arrives_at_once_and_about_once() {
+    assert_eq!(publish(&mut full_mesh(12), 0, Duration::ZERO), 0);
+    // A record enters the tree at each neighbour of its origin. Copies arrive where they meet.
+    let repeated = publish(&mut sparse_mesh(), 0, Duration::ZERO);
+    assert!(repeated * 10 < 40 * 39, "{repeated} records were not new");
 }
 
 #[test]
@@ -63,61 +71,81 @@ fn nodes_know_that_they_have_all_records_though_they_never_got_those_that_were_r
 }
 
 #[test]
-fn broken_tree_is_repaired_before_the_next_comparison() {
-    let mut mesh = full_mesh(12);
-    publish(&mut mesh, 0, REPAIR);
-    for at in [3, 6, 9] {
-        let is_eager = |other: &usize| {
-            let name = mesh.nodes[*other].name;
-            mesh.nodes[at].neighbours.get(&name).is_some_and(|neighbour| neighbour.is_eager)
-        };
-        let eager: Vec<usize> = (0..at).filter(is_eager).collect();
-        eager.iter().for_each(|other| mesh.disconnect(at, *other));
-        // It may be broken in several places, one behind the other.
-        publish(&mut mesh, u8::try_from(at).unwrap(), 3 * REPAIR);
-    }
+fn announcements_bridge_a_broken_tree_until_it_is_repaired() {
+    let mut mesh = sparse_mesh();
+    let root = mesh.nodes.iter().position(|node| node.spread.parent.is_none()).unwrap();
+    let name = mesh.nodes[root].name;
+    // The root withholds all records. Comparisons must not help.
+    mesh.nodes[root].neighbours.values_mut().for_each(|neighbour| neighbour.is_child = false);
+    mesh.nodes.iter_mut().for_each(|node| node.timers.sync += Duration::from_secs(3600));
+    publish(&mut mesh, 0, 5 * REPAIR);
+    mesh.nodes.remove(root);
+    mesh.nodes.iter_mut().for_each(|node| node.handle_disconnected(name, mesh.now));
+    mesh.pass(10 * REPAIR);
+    publish(&mut mesh, 1, Duration::ZERO);
+}
+
+/// Lets a neighbour announce invented origins.
+fn announce(node: &mut Node, from: PeerName, origins: std::ops::Range<usize>, now: Time) {
+    let entry = |n: usize| DigestEntry {
+        origin: [n.to_le_bytes(); 4].concat().try_into().unwrap(),
+        watermark: 9,
+        newest: 9,
+        fingerprint: 9,
+    };
+    deliver(node, from, Message::Announcement(origins.map(entry).collect()), now).unwrap();
+}
+
+/// Returns the neighbour for each origin that a node requests at this time.
+fn asked(node: &mut Node, now: Time) -> Vec<PeerName> {
+    node.handle_timeout(now);
+    let sent = std::iter::from_fn(|| node.poll_transmit());
+    let requests = sent.flat_map(|it| match Message::decode(&it.bytes) {
+        Ok(Message::Request(wanted)) => vec![it.to; wanted.len()],
+        _ => Vec::new(),
+    });
+    requests.collect()
+}
+
+/// Returns a node and two of its neighbours.
+fn with_two_neighbours() -> (Node, [PeerName; 2]) {
+    let mut node = start(1, Init::Observer, None);
+    let names = [2, 3].map(|n| identity(n).name());
+    names.iter().for_each(|name| node.handle_connected(*name, address(1), true, Time::START));
+    (node, names)
 }
 
 #[test]
 fn invented_announcements_cause_few_requests() {
-    let mut node = start(1, Init::Observer, None);
-    let liar = identity(2).name();
-    node.handle_connected(liar, address(1), true, Time::START);
-    while node.poll_transmit().is_some() {}
-    let version = |n: usize| Version {
-        origin: [n.to_le_bytes(); 4].concat().try_into().unwrap(),
-        version: 9,
-    };
+    let (mut node, [liar, _]) = with_two_neighbours();
     for part in 0..5 {
-        let invented = (0..MAX_ANNOUNCED).map(|n| version(part * MAX_ANNOUNCED + n + 1));
-        deliver(&mut node, liar, Message::Announcement(invented.collect()), Time::START).unwrap();
+        announce(
+            &mut node,
+            liar,
+            part * MAX_DIGEST_ENTRIES..(part + 1) * MAX_DIGEST_ENTRIES,
+            Time::START,
+        );
     }
-    node.handle_timeout(Time::START + REQUEST_DELAY);
-    let sent = std::iter::from_fn(|| node.poll_transmit());
-    let requests = sent.filter_map(|it| match Message::decode(&it.bytes) {
-        Ok(Message::Request(wanted)) => Some(wanted.len()),
-        _ => None,
-    });
-    assert_eq!(requests.collect::<Vec<_>>(), [MAX_ANNOUNCED]);
-    node.handle_timeout(Time::START + 2 * REQUEST_DELAY);
-    assert!(node.spread.poll_timeout().is_none(), "each is requested once");
+    assert_eq!(asked(&mut node, Time::START + MAX_OFFER_TIME).len(), MAX_OFFERS);
+    assert!(node.fetches.poll_timeout().is_none(), "each is requested once");
 }
 
 #[test]
 fn record_that_a_neighbour_withholds_is_requested_from_the_next_one() {
-    let mut node = start(1, Init::Observer, None);
-    let (liar, honest) = (identity(2).name(), identity(3).name());
-    let version = Version { origin: [9; 32], version: 9 };
+    let (mut node, [liar, honest]) = with_two_neighbours();
     for neighbour in [liar, honest] {
-        node.handle_connected(neighbour, address(1), true, Time::START);
-        deliver(&mut node, neighbour, Message::Announcement(vec![version]), Time::START).unwrap();
+        announce(&mut node, neighbour, 0..1, Time::START);
     }
-    while node.poll_transmit().is_some() {}
-    let asked = [1, 2, 3].map(|turn| {
-        node.handle_timeout(Time::START + turn * REQUEST_DELAY);
-        let sent: Vec<_> = std::iter::from_fn(|| node.poll_transmit()).collect();
-        let request = Message::Request(vec![version]).encode();
-        sent.iter().find(|it| it.bytes == request).map(|it| it.to)
-    });
-    assert_eq!(asked, [Some(liar), Some(honest), None]);
+    let asked = [1, 2, 3, 9].map(|turn| asked(&mut node, Time::START + turn * REQUEST_DELAY));
+    assert_eq!(asked, [vec![liar], vec![], vec![honest], vec![]]);
+}
+
+#[test]
+fn repeated_offers_of_a_liar_delay_a_record_only_for_a_while() {
+    let (mut node, [liar, honest]) = with_two_neighbours();
+    for neighbour in [liar; 100].into_iter().chain([honest]) {
+        announce(&mut node, neighbour, 0..1, Time::START);
+    }
+    let times = (1..).map(|turn| turn * REQUEST_DELAY).take_while(|time| *time <= MAX_OFFER_TIME);
+    assert!(times.flat_map(|time| asked(&mut node, Time::START + time)).any(|to| to == honest));
 }
