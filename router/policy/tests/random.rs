@@ -16,9 +16,9 @@ use random::cluster::{arbitrary_cluster, arbitrary_traffic};
 use random::edit::arbitrary_edit;
 use random::table::Kernel;
 use weft_policy::nft::{
-    Packet, PacketState, PacketVerdict, Payload, Ruleset, Tightening, pod_number,
+    Packet, PacketState, PacketVerdict, Payload, Ruleset, Selections, Tightening, pod_number,
 };
-use weft_policy::{Cluster, Connection, Endpoint, Family, FlowState, Pod, Traffic};
+use weft_policy::{Cluster, Connection, Endpoint, Family, FlowState, Pod, PodGroup, Traffic};
 
 /// The bridge of the node.
 const BRIDGE: &str = "weft";
@@ -134,6 +134,27 @@ proptest! {
         // It also replaces an unknown content.
         kernel.apply(&before.transaction_from(None));
         prop_assert_eq!(&kernel, &Kernel::with(&before));
+    }
+
+    #[test]
+    fn recompiling_after_changes_gives_the_same_ruleset(
+        mut cluster in arbitrary_cluster(),
+        edits in prop::collection::vec(arbitrary_edit(), 1..8),
+    ) {
+        let (mut selections, mut groups) = (Selections::default(), Vec::<PodGroup>::new());
+        for edit in edits {
+            edit.apply(&mut cluster);
+            // Groups that have not changed stay at their place in memory, as in the daemon.
+            let group = |pods: &[Pod]| {
+                let new: PodGroup = pods.iter().cloned().map(Into::into).collect();
+                let known = groups.iter().position(|known| *known == new);
+                known.map_or(new, |at| groups.remove(at))
+            };
+            groups = cluster.pods.chunks(2).map(group).collect();
+            let grouped = Cluster { pods: Vec::new(), others: groups.clone(), ..cluster.clone() };
+            let ruleset = Ruleset::recompile(&mut selections, &grouped, BRIDGE, is_local);
+            prop_assert_eq!(ruleset, Ruleset::compile(&cluster, BRIDGE, is_local));
+        }
     }
 
     /// Only connections of the addresses that [`Tightening`] names may lose their permission, because the others are

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use sha2::{Digest, Sha256};
 
+use super::selections::{Scope, Selections, Update};
 use super::{
     Action, BASE, End, Key, Keys, Line, Match, POLICIES, Ruleset, Set, Value, pod_number, prefixes,
 };
@@ -27,29 +28,34 @@ pub(super) const UNTRACKED: &str = "untracked";
 impl Ruleset {
     /// Compiles the ruleset of a node with the bridge `bridge`. `is_local` returns whether a Pod runs on that node.
     pub fn compile(cluster: &Cluster, bridge: &str, is_local: impl Fn(&Pod) -> bool) -> Self {
+        Self::recompile(&mut Selections::default(), cluster, bridge, is_local)
+    }
+
+    /// Like [`Self::compile`], but matches only the groups of Pods that changed since the last call with `selections`.
+    pub fn recompile(
+        selections: &mut Selections,
+        cluster: &Cluster,
+        bridge: &str,
+        is_local: impl Fn(&Pod) -> bool,
+    ) -> Self {
+        let mut before = std::mem::take(selections);
         let mut compiler = Compiler {
             cluster,
-            local: cluster.all_pods().map(|pod| pod.is_selectable() && is_local(pod)).collect(),
-            by_namespace: BTreeMap::new(),
+            pods: Update::new(&mut before, cluster, is_local),
             ruleset: Self { id: &POLICIES, sets: BTreeMap::new(), chains: BTreeMap::new() },
         };
-        for pod in cluster.all_pods().filter(|pod| pod.is_selectable()) {
-            compiler.by_namespace.entry(&pod.namespace).or_default().push(pod);
-        }
         compiler.base(bridge);
         for direction in [Direction::Egress, Direction::Ingress] {
             compiler.members(direction);
         }
+        *selections = compiler.pods.next;
         compiler.ruleset
     }
 }
 
 struct Compiler<'a> {
     cluster: &'a Cluster,
-    /// Whether each Pod of the cluster runs on this node, in the order of the cluster.
-    local: Vec<bool>,
-    /// The Pods that selectors can match, by namespace.
-    by_namespace: BTreeMap<&'a str, Vec<&'a Pod>>,
+    pods: Update<'a>,
     ruleset: Ruleset,
 }
 
@@ -65,14 +71,6 @@ enum Named<'a> {
     Everywhere,
     /// The Pods that a peer selects.
     Selected(Scope<'a>),
-}
-
-/// A selector of Pods and the namespace of its policy.
-#[derive(Debug, Clone, Copy)]
-struct Scope<'a> {
-    own: Option<&'a str>,
-    namespaces: Option<&'a Selector>,
-    pods: &'a Selector,
 }
 
 impl<'a> Compiler<'a> {
@@ -123,10 +121,7 @@ impl<'a> Compiler<'a> {
     /// Adds the node's Pods to the maps of a direction, and creates the chains that these lead to.
     fn members(&mut self, direction: Direction) {
         let mut chains = BTreeMap::new();
-        for (pod, local) in self.cluster.all_pods().zip(self.local.clone()) {
-            if !local {
-                continue;
-            }
+        for pod in self.pods.local.clone() {
             let class = self.class(direction, pod);
             if class.0.is_empty() {
                 continue;
@@ -370,8 +365,9 @@ impl<'a> Compiler<'a> {
     fn pods(&mut self, scope: Scope<'_>, family: Family) -> String {
         let name = format!("pods{}_{}", digit(family), hash(&scope));
         if !self.ruleset.sets.contains_key(&name) {
-            let selected = self.selected(scope).flat_map(|pod| addresses(pod, family));
-            let keys: Vec<_> = selected.map(Key::Address).collect();
+            let keys = self
+                .pods
+                .keys(&name, scope, |pod| addresses(pod, family).map(Key::Address).collect());
             self.add_set(name.clone(), type_of(Keys::Addresses(family)).to_owned(), keys);
         }
         name
@@ -400,42 +396,25 @@ impl<'a> Compiler<'a> {
         };
         let set = format!("ports{kind}_{key}");
         if !self.ruleset.sets.contains_key(&set) {
-            let pods: Vec<&Pod> = match whose {
-                Named::Local => {
-                    let pods = self.cluster.all_pods().zip(&self.local);
-                    pods.filter(|(_, local)| **local).map(|(pod, _)| pod).collect()
-                }
-                Named::Everywhere => self.by_namespace.values().flatten().copied().collect(),
-                Named::Selected(scope) => self.selected(*scope).collect(),
-            };
-            let ports = pods.into_iter().flat_map(|pod| {
-                let numbers: Vec<_> = pod.numbers(name, protocol).collect();
-                keys_of(pod, keys).flat_map(move |key| {
+            let ports_of = |pod: &Pod| {
+                let ports = keys_of(pod, keys).flat_map(|key| {
                     let port = move |number| {
-                        let parts = [key.clone(), Key::Protocol(protocol), Key::Port(number)];
-                        Key::All(parts.into())
+                        Key::All([key.clone(), Key::Protocol(protocol), Key::Port(number)].into())
                     };
-                    numbers.clone().into_iter().map(port)
-                })
-            });
-            let ports: Vec<_> = ports.collect();
+                    pod.numbers(name, protocol).map(port)
+                });
+                ports.collect::<Vec<_>>()
+            };
+            let everywhere = Scope { own: None, namespaces: None, pods: &Selector::default() };
+            let ports = match whose {
+                Named::Local => self.pods.local.iter().copied().flat_map(ports_of).collect(),
+                Named::Everywhere => self.pods.keys(&set, everywhere, ports_of),
+                Named::Selected(scope) => self.pods.keys(&set, *scope, ports_of),
+            };
             let kind = format!("{} . inet_proto . inet_service", type_of(keys));
             self.add_set(set.clone(), kind, ports);
         }
         Match::NamedPort(keys, set)
-    }
-
-    /// Returns the Pods in a scope.
-    fn selected<'s>(&'s self, scope: Scope<'s>) -> impl Iterator<Item = &'a Pod> + 's {
-        self.by_namespace
-            .iter()
-            .filter(move |(namespace, _)| match (scope.namespaces, scope.own) {
-                (Some(selector), _) => self.cluster.selects_namespace(selector, namespace),
-                (None, Some(own)) => **namespace == own,
-                (None, None) => true,
-            })
-            .flat_map(|(_, pods)| pods.iter().copied())
-            .filter(move |pod| scope.pods.matches(&pod.labels))
     }
 }
 

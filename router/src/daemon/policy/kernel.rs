@@ -9,7 +9,7 @@ use nix::ifaddrs::getifaddrs;
 use tracing::{debug, info, warn};
 use weft_policy::nft::{
     self, Key, MASQUERADE, POLICIES, PORTS, Packet, PacketState, PacketVerdict, Port, Ruleset,
-    Table, TableId, Tightening, Transaction, VXLAN, pod_number,
+    Selections, Table, TableId, Tightening, Transaction, VXLAN, pod_number,
 };
 
 use super::compare::{self, Counts};
@@ -29,6 +29,7 @@ pub(super) struct Kernel {
     netlink: Netfilter,
     conntrack: Conntrack,
     firewall: Firewall,
+    selections: Selections,
     /// The rules in force; `None` if they are unknown, at the start and after a failure.
     installed: Option<Installed>,
     /// The tables that only exist sometimes, by name: that for masquerading, and that for VXLAN. A missing entry means
@@ -54,6 +55,7 @@ impl Kernel {
             log,
             netlink: Netfilter::default(),
             conntrack: Conntrack::default(),
+            selections: Selections::default(),
             installed: None,
             optional: BTreeMap::new(),
             intact: None,
@@ -65,7 +67,8 @@ impl Kernel {
     pub(super) fn enforce(&mut self, state: Arc<PolicyState>) -> Result<InForce, PolicyError> {
         compare::bridge_settings()?;
         let local = |pod: &weft_policy::Pod| pod.node.as_deref() == Some(state.node.as_str());
-        let mut ruleset = Ruleset::compile(&state.cluster, &self.options.bridge, local);
+        let mut ruleset =
+            Ruleset::recompile(&mut self.selections, &state.cluster, &self.options.bridge, local);
         let mut ports = nft::ports(&state.ports);
         if self.log {
             (ruleset, ports) = (ruleset.with_drop_log(), ports.with_drop_log());
@@ -95,7 +98,7 @@ impl Kernel {
         if self.options.cut {
             self.cut_flows(&tightening, &ruleset).map_err(PolicyError::Conntrack)?;
         }
-        let isolated = state.cluster.all_pods().filter(|pod| local(pod) && ruleset.isolates(pod));
+        let isolated = state.cluster.pods.iter().filter(|pod| local(pod) && ruleset.isolates(pod));
         let isolated_pods = isolated.count();
         self.installed = Some(Installed { state, ruleset, ports });
         Ok(InForce { isolated_pods })
