@@ -1,7 +1,11 @@
 //! Reads and changes sysctls.
 
-use std::fs;
-use std::io::ErrorKind;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 /// A sysctl could not be read or changed.
@@ -11,7 +15,7 @@ pub struct SysctlError {
     /// Its file.
     path: PathBuf,
     /// The reason.
-    source: std::io::Error,
+    source: io::Error,
 }
 
 /// The settings that make an interface accept router advertisements, addresses from them, and redirects.
@@ -35,8 +39,8 @@ pub(super) fn ignore_routers(interface: &str) -> Result<Vec<PathBuf>, SysctlErro
     let mut changed = Vec::new();
     for (family, name) in ROUTER_SETTINGS {
         let path: PathBuf = ["/proc/sys/net", family, "conf", interface, name].iter().collect();
-        match fs::read_to_string(&path) {
-            Ok(value) if value.trim() == "0" => {}
+        match watch(&path) {
+            Ok(0) => {}
             Ok(_) => match fs::write(&path, "0") {
                 Ok(()) => changed.push(path),
                 Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => {}
@@ -49,6 +53,31 @@ pub(super) fn ignore_routers(interface: &str) -> Result<Vec<PathBuf>, SysctlErro
     Ok(changed)
 }
 
+/// Reads a number that is checked regularly. The thread keeps the file open, because opening it takes most of the time, and
+/// longer with each network namespace on the host.
+pub(super) fn watch(path: impl AsRef<Path>) -> io::Result<i64> {
+    thread_local! {
+        static OPEN: RefCell<BTreeMap<OsString, File>> = RefCell::default();
+    }
+    let number = |file: &File| {
+        let mut bytes = [0; 24];
+        let len = file.read_at(&mut bytes, 0)?;
+        let text = String::from_utf8_lossy(bytes.get(..len).unwrap_or_default());
+        text.trim().parse().map_err(io::Error::other)
+    };
+    let path = path.as_ref().as_os_str();
+    OPEN.with_borrow_mut(|open| {
+        // Reading fails if the interface or the kernel module was removed. It may exist again by now.
+        if let Some(Ok(value)) = open.get(path).map(number) {
+            return Ok(value);
+        }
+        let file = File::open(path)?;
+        let value = number(&file);
+        open.insert(path.to_owned(), file);
+        value
+    })
+}
+
 pub(super) fn read(path: &Path) -> Result<String, SysctlError> {
     let text = fs::read_to_string(path).map_err(|source| failed(path, source))?;
     Ok(text.trim().to_owned())
@@ -58,6 +87,6 @@ pub(super) fn write(path: &Path, value: &str) -> Result<(), SysctlError> {
     fs::write(path, value).map_err(|source| failed(path, source))
 }
 
-pub(super) fn failed(path: &Path, source: std::io::Error) -> SysctlError {
+pub(super) fn failed(path: &Path, source: io::Error) -> SysctlError {
     SysctlError { path: path.to_path_buf(), source }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
 use std::process::Command;
 use std::sync::Once;
 
@@ -11,6 +10,7 @@ use weft_policy::nft::{Action, Ruleset, Table, TableId};
 
 use super::PolicyError;
 use super::netlink::{ACK, DUMP, Netfilter, Request, Subsystem, attributes, find, name};
+use crate::daemon::sysctl;
 
 /// The settings that send bridged packets through connection tracking and tables of the family `inet`.
 const SETTINGS: [&str; 2] = [
@@ -50,7 +50,7 @@ pub(super) type Counts = BTreeMap<String, (u64, u64)>;
 ///
 /// The settings belong to the kernel module `br_netfilter`, which no distribution loads by itself.
 pub(super) fn bridge_settings() -> Result<Vec<&'static str>, PolicyError> {
-    if !Path::new(SETTINGS[0]).exists() {
+    if sysctl::watch(SETTINGS[0]).is_err() {
         // If the module cannot be loaded, further attempts would not help either.
         static ATTEMPT: Once = Once::new();
         ATTEMPT.call_once(load_module);
@@ -58,7 +58,7 @@ pub(super) fn bridge_settings() -> Result<Vec<&'static str>, PolicyError> {
     let mut off = Vec::new();
     for path in SETTINGS {
         let fail = |source| PolicyError::Bridge { path, source };
-        if std::fs::read_to_string(path).map_err(fail)?.trim() != "1" {
+        if sysctl::watch(path).map_err(fail)? != 1 {
             std::fs::write(path, "1").map_err(fail)?;
             off.push(path);
         }

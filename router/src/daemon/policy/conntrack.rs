@@ -17,6 +17,7 @@ use weft_policy::nft::Payload;
 use super::Port;
 use super::netlink::{ACK, DUMP, Netfilter, Request, Subsystem, find, put, put_nested};
 use super::transaction::octets;
+use crate::daemon::sysctl;
 
 /// Messages and attributes of `linux/netfilter/nfnetlink_conntrack.h`.
 const GET: u8 = 1;
@@ -63,7 +64,7 @@ pub(super) struct Usage {
 impl Usage {
     /// Reads it; `None` if the kernel tracks no connections.
     pub(super) fn read() -> Option<Self> {
-        let number = |path| std::fs::read_to_string(path).ok()?.trim().parse().ok();
+        let number = |path| usize::try_from(sysctl::watch(path).ok()?).ok();
         Some(Self { count: number(COUNT)?, max: number(MAX)? })
     }
 

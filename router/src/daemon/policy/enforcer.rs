@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use nix::net::if_::if_nameindex;
@@ -203,15 +203,18 @@ struct Worker {
 
 impl Worker {
     fn run(mut self, queue: &mpsc::Receiver<Order>) {
-        // Pods of an earlier daemon may be waiting for it.
-        self.check_rules();
+        // Pods of an earlier daemon may be waiting for the first check.
+        let mut check_at = Instant::now();
         loop {
-            let first = match queue.recv_timeout(INTERVAL) {
+            // In a large mesh, orders may never pause.
+            if check_at <= Instant::now() {
+                self.check_rules();
+                check_at = Instant::now() + INTERVAL;
+            }
+            let first = match queue.recv_timeout(check_at.saturating_duration_since(Instant::now()))
+            {
                 Ok(first) => first,
-                Err(RecvTimeoutError::Timeout) => {
-                    self.check_rules();
-                    continue;
-                }
+                Err(RecvTimeoutError::Timeout) => continue,
                 Err(RecvTimeoutError::Disconnected) => return,
             };
             let rest: Vec<_> = std::iter::from_fn(|| queue.try_recv().ok()).collect();
