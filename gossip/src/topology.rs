@@ -98,7 +98,7 @@ impl Topology {
 
     /// Returns the address at which each reachable neighbour sees a node. Nodes that it does not name as its neighbours
     /// have no say. Each node uses one UDP port in both directions, so the source of an incoming link can be dialled.
-    pub(crate) fn sightings(&self, node: PeerName) -> impl Iterator<Item = SocketAddr> {
+    pub fn sightings(&self, node: PeerName) -> impl Iterator<Item = SocketAddr> {
         let neighbours = self.links_of(node).iter().filter_map(|link| self.nodes.get(&link.peer));
         let links =
             neighbours.filter(|it| it.place.is_some()).filter_map(move |it| it.link_to(node));

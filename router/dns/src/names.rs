@@ -1,6 +1,6 @@
 //! The table of names.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -103,8 +103,8 @@ pub struct Names<Id> {
     pub(crate) ranges: Vec<IpNet>,
     hosts: BTreeMap<Id, Host>,
     /// The hosts of each name. The keys have their labels in reverse order, so that names below another one follow it.
-    by_name: BTreeMap<String, BTreeSet<Id>>,
-    by_address: BTreeMap<IpAddr, BTreeSet<Id>>,
+    by_name: BTreeMap<String, Vec<Id>>,
+    by_address: BTreeMap<IpAddr, Vec<Id>>,
 }
 
 /// A name in a query, compared with the domain.
@@ -157,10 +157,10 @@ impl<Id: Ord + Clone> Names<Id> {
         }
         let Some(host) = host else { return };
         for name in &host.names {
-            self.by_name.entry(key_of(name)).or_default().insert(id.clone());
+            insert(&mut self.by_name, key_of(name), id);
         }
         for address in &host.addresses {
-            self.by_address.entry(*address).or_default().insert(id.clone());
+            insert(&mut self.by_address, *address, id);
         }
         self.hosts.insert(id.clone(), host);
     }
@@ -230,7 +230,7 @@ impl<Id: Ord + Clone> Names<Id> {
 
     /// Returns all addresses of the host that has this one.
     pub(crate) fn addresses_with(&self, address: IpAddr) -> Vec<IpAddr> {
-        let host = self.by_address.get(&address).and_then(BTreeSet::first);
+        let host = self.by_address.get(&address).and_then(|ids| ids.first());
         let host = host.and_then(|id| self.hosts.get(id));
         host.map_or_else(|| vec![address], |host| host.addresses.clone())
     }
@@ -245,9 +245,19 @@ impl<Id: Ord + Clone> Names<Id> {
     }
 }
 
-fn remove<K: Ord, Id: Ord>(index: &mut BTreeMap<K, BTreeSet<Id>>, key: &K, id: &Id) {
+/// Adds a host to an index. Most keys have one host, so a sorted list takes much less memory than a set.
+fn insert<K: Ord, Id: Ord + Clone>(index: &mut BTreeMap<K, Vec<Id>>, key: K, id: &Id) {
+    let ids = index.entry(key).or_insert_with(|| vec![id.clone()]);
+    if let Err(at) = ids.binary_search(id) {
+        ids.insert(at, id.clone());
+    }
+}
+
+fn remove<K: Ord, Id: Ord>(index: &mut BTreeMap<K, Vec<Id>>, key: &K, id: &Id) {
     if let Some(ids) = index.get_mut(key) {
-        ids.remove(id);
+        if let Ok(at) = ids.binary_search(id) {
+            ids.remove(at);
+        }
         if ids.is_empty() {
             index.remove(key);
         }

@@ -71,6 +71,16 @@ fn pods_of_a_sparse_mesh_reach_each_other_while_nodes_come_and_go() {
             assert_eq!(reply.code, 0, "host {from} to {to}: {}\n{}", reply.stdout, lab.log(from));
         }
     };
+    // A node has the names of all nodes and Pods, although it is connected to few of them.
+    eventually("all names", PATIENCE, || {
+        let names = lab.json(2, &["dns", "list", "--json"])?;
+        let answered =
+            names.as_array().into_iter().flatten().filter(|row| row["reachable"] == true);
+        let answered: BTreeSet<&str> = answered.filter_map(|row| row["address"].as_str()).collect();
+        let mut expected =
+            pods.iter().skip(2).flat_map(|(host, pod)| [weft_lab::address(*host), pod.clone()]);
+        expected.find(|address| !answered.contains(address.as_str())).map_or(Ok(()), Err)
+    });
     ping_others(&pods);
 
     // Commands reach nodes without a connection too.

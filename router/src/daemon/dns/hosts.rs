@@ -1,5 +1,6 @@
 //! The names of Pods and nodes.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use weft_api::dns::NAME_LABEL;
@@ -56,6 +57,20 @@ pub(in crate::daemon) fn nodes(engine: &Engine) -> Vec<(PeerName, Host)> {
         Some((peer, host(engine, peer, known.into_iter().collect())))
     });
     std::iter::once((engine.name(), host(engine, engine.name(), own))).chain(peers).collect()
+}
+
+/// Returns the names of the reachable nodes that are no neighbours. More than half of a node's own neighbours, and at least
+/// two, must see it at the same address, so no single node can claim one.
+pub(super) fn distant(engine: &Engine) -> BTreeMap<PeerName, Host> {
+    let topology = engine.node.topology();
+    let distant = topology.reachable().filter(|node| topology.link(engine.name(), *node).is_none());
+    let named = distant.map(|node| {
+        let mut seen: Vec<IpAddr> = topology.sightings(node).map(|address| address.ip()).collect();
+        seen.sort_unstable();
+        let agreed = seen.chunk_by(IpAddr::eq).filter(|same| same.len() > (seen.len() / 2).max(1));
+        (node, host(engine, node, agreed.flatten().take(1).copied().collect()))
+    });
+    named.collect()
 }
 
 fn host(engine: &Engine, node: PeerName, addresses: Vec<IpAddr>) -> Host {

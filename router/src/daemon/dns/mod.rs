@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use ipnet::IpNet;
@@ -30,19 +31,24 @@ use weft_api::dns::NamedAddress;
 use weft_crypto::PeerName;
 use weft_dataplane::{Hop, Tables};
 use weft_dns::{Domain, Host, Names};
+use weft_gossip::Time;
 use weft_policy::{Connection, Endpoint, Family, Pod, PodGroup, Protocol, Traffic};
 
+use super::engine::Engine;
 use super::policy::PolicyState;
 pub(super) use hosts::{nodes, reachable};
 
 /// The port of DNS.
 const PORT: u16 = 53;
 
+/// The minimum time between two updates of the nodes without a connection. Each reads the links of the whole mesh.
+const DISTANT_INTERVAL: Duration = Duration::from_secs(5);
+
 /// The ID of a host in the table of names.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum HostId {
     /// A Pod: its node, and its position among the Pods there.
-    Pod(String, usize),
+    Pod(Arc<str>, usize),
     Node(PeerName),
 }
 
@@ -83,11 +89,14 @@ pub(super) struct Dns {
     addresses: watch::Sender<Vec<IpAddr>>,
     /// The newest policies and Pods.
     state: Arc<PolicyState>,
-    /// The Pods of other nodes whose names are in the table.
-    groups: BTreeMap<String, PodGroup>,
-    /// The number of this node's Pods there.
+    /// The number of this node's Pods in the table of names.
     local: usize,
+    /// This node, and those to which a path works.
     nodes: Vec<(PeerName, Host)>,
+    /// The other nodes of a large mesh.
+    distant: BTreeMap<PeerName, Host>,
+    /// The generation of the topology from which they were read, and the time.
+    distant_read: (u64, Time),
 }
 
 impl Dns {
@@ -118,7 +127,8 @@ impl Dns {
             shared,
             addresses,
             state: Arc::default(),
-            groups: BTreeMap::new(),
+            distant: BTreeMap::new(),
+            distant_read: (0, Time::START),
             local: 0,
             nodes: Vec::new(),
         })
@@ -153,27 +163,23 @@ impl Dns {
     pub(super) fn set_pods(&mut self, state: Arc<PolicyState>) {
         let mut names = lock(&self.shared.names);
         let mut set = |node: &str, before: usize, pods: &mut dyn Iterator<Item = &Pod>| {
-            let mut count = 0;
+            let (node, mut count) = (Arc::<str>::from(node), 0);
             for pod in pods {
-                names.set(&HostId::Pod(node.to_owned(), count), hosts::pod(pod));
+                names.set(&HostId::Pod(node.clone(), count), hosts::pod(pod));
                 count += 1;
             }
-            (count..before).for_each(|gone| names.set(&HostId::Pod(node.to_owned(), gone), None));
+            (count..before).for_each(|gone| names.set(&HostId::Pod(node.clone(), gone), None));
             count
         };
         self.local = set(&state.node, self.local, &mut state.cluster.pods.iter());
-        let mut groups = BTreeMap::new();
-        for group in &state.cluster.others {
-            let Some(node) = group.first().and_then(|pod| pod.node.clone()) else { continue };
-            let known = self.groups.remove(&node);
-            if !known.as_ref().is_some_and(|known| Arc::ptr_eq(known, group)) {
-                let before = known.map_or(0, |known| known.len());
-                set(&node, before, &mut group.iter().map(Arc::as_ref));
-            }
-            groups.insert(node, group.clone());
+        let (before, after) = (&self.state.cluster.others, &state.cluster.others);
+        let mut gone: BTreeMap<&str, usize> =
+            only_in(before, after).map(|(node, group)| (node, group.len())).collect();
+        for (node, group) in only_in(after, before) {
+            set(node, gone.remove(node).unwrap_or(0), &mut group.iter().map(Arc::as_ref));
         }
-        for (node, gone) in std::mem::replace(&mut self.groups, groups) {
-            set(&node, gone.len(), &mut std::iter::empty());
+        for (node, count) in gone {
+            set(node, count, &mut std::iter::empty());
         }
         drop(names);
         self.state = state;
@@ -185,7 +191,7 @@ impl Dns {
         self.nodes.iter().map(|(node, _)| *node).eq(nodes)
     }
 
-    /// Replaces the names of all nodes. Pods on other nodes are left out of answers.
+    /// Replaces the names of the nodes to which a path works. Pods on other connected nodes are left out of answers.
     pub(super) fn set_nodes(&mut self, nodes: Vec<(PeerName, Host)>) {
         if nodes == self.nodes {
             return;
@@ -193,7 +199,7 @@ impl Dns {
         let mut names = lock(&self.shared.names);
         for (node, _) in &self.nodes {
             if !nodes.iter().any(|(other, _)| other == node) {
-                names.set(&HostId::Node(*node), None);
+                names.set(&HostId::Node(*node), self.distant.get(node).cloned());
             }
         }
         for (node, host) in &nodes {
@@ -202,6 +208,23 @@ impl Dns {
         drop(names);
         *lock(&self.shared.reachable) = nodes.iter().map(|(node, _)| *node).collect();
         self.nodes = nodes;
+    }
+
+    /// Updates the names of the nodes without a connection, if that is due.
+    pub(super) fn update_distant(&mut self, engine: &Engine, now: Time) {
+        let (generation, (before, at)) = (engine.node.topology().generation(), self.distant_read);
+        if generation == before || now.since(at) < DISTANT_INTERVAL {
+            return;
+        }
+        self.distant_read = (generation, now);
+        let before = std::mem::replace(&mut self.distant, hosts::distant(engine));
+        let changed = before
+            .keys()
+            .chain(self.distant.keys())
+            .filter(|node| before.get(node) != self.distant.get(node));
+        for node in changed.filter(|node| self.nodes.iter().all(|(linked, _)| linked != *node)) {
+            lock(&self.shared.names).set(&HostId::Node(*node), self.distant.get(node).cloned());
+        }
     }
 
     /// Returns all names with their addresses.
@@ -239,13 +262,22 @@ impl Shared {
             Some(Hop::Peer(slot)) => {
                 tables.peers().get(slot.0).is_some_and(|peer| reachable.contains(&peer.name))
             }
-            Some(Hop::Awaited(place)) => {
-                tables.awaited(place).is_some_and(|peer| reachable.contains(peer))
-            }
+            // The first packet opens a connection.
+            Some(Hop::Awaited(_)) => true,
             Some(Hop::Unreachable) => false,
             Some(Hop::Local) | None => true,
         }
     }
+}
+
+/// Returns those of `groups` that are not among `others`, each with the name of its node.
+fn only_in<'a>(
+    groups: &'a [PodGroup],
+    others: &[PodGroup],
+) -> impl Iterator<Item = (&'a str, &'a PodGroup)> {
+    let others: BTreeSet<usize> = others.iter().map(|group| Arc::as_ptr(group).addr()).collect();
+    let rest = groups.iter().filter(move |group| !others.contains(&Arc::as_ptr(group).addr()));
+    rest.filter_map(|group| Some((group.first()?.node.as_deref()?, group)))
 }
 
 fn count(counter: &AtomicU64) {
