@@ -20,7 +20,7 @@ use super::engine::{
 };
 use super::error::LaunchError;
 use super::host::{DisconnectDone, HostDone};
-use super::links::{Ending, LinkEvent, NewLink};
+use super::links::{CloseCode, Ending, LinkEvent, NewLink};
 use super::policy::PolicyEvent;
 use super::store::{Kind, SavedUpTo, Store, WriteRequest, WriteResult};
 use super::traffic;
@@ -253,10 +253,18 @@ impl Running {
             &mut self.parts;
         if let Some(dns) = dns {
             engine.handle_dns_failure(dns.failure());
+            dns.update_distant(engine, now);
             // A path that has failed changes no table.
             if !dns.has_nodes(dns::reachable(engine)) {
                 dns.set_nodes(dns::nodes(engine));
             }
+        }
+        let silent = engine.links().filter(|(peer, link)| {
+            links.is_silent(link.id, engine.paths().is_established(*peer), now.since_start())
+        });
+        for link in silent.map(|(_, link)| link.id).collect::<Vec<_>>() {
+            links.close(link, CloseCode::Silent);
+            engine.handle_closed(link, "connection lost: the peer does not reply", now);
         }
         let sessions: Vec<_> = engine
             .links()

@@ -17,13 +17,12 @@ use weft_dataplane::RelaySender;
 
 use super::socket::{PathSocket, SharedPaths};
 
-/// The idle timeout of a control connection.
-const IDLE: Duration = Duration::from_secs(10);
+/// The idle timeout of a control connection. It matters only if QUIC fails while probes get through. Otherwise
+/// [`super::ControlLinks::is_silent`] ends the connection much sooner.
+const IDLE: Duration = Duration::from_secs(45);
 
-/// The interval between keep-alives on an idle connection. Only the node that dialled sends them. The other one knows from
-/// them that the connection works, and replies. A longer interval saves idle nodes some work. But with 4 s, many daemons
-/// that started on one machine took longer to become one mesh (`scripts/bench mesh`).
-const KEEP_ALIVE: Duration = Duration::from_millis(2500);
+/// The interval between keep-alives on an idle connection. Only the node that dialled sends them.
+const KEEP_ALIVE: Duration = Duration::from_secs(20);
 
 /// The QUIC endpoint could not be created.
 #[derive(Debug, thiserror::Error)]
@@ -117,7 +116,7 @@ const DATAGRAMS_OUT: usize = 64 << 10;
 fn transport() -> TransportConfig {
     let mut transport = TransportConfig::default();
     transport
-        .max_idle_timeout(Some(IdleTimeout::try_from(IDLE).expect("invariant: ten seconds fit")))
+        .max_idle_timeout(Some(IdleTimeout::try_from(IDLE).expect("invariant: a minute fits")))
         // One stream carries all frames.
         .max_concurrent_bidi_streams(1u8.into())
         .max_concurrent_uni_streams(0u8.into())

@@ -26,6 +26,8 @@ pub(super) enum FrameType {
     Redeem,
     /// Whether the sender wants to exchange gossip: one byte, 0 or 1.
     Neighbour,
+    /// A frame without a body that only makes the peer's QUIC reply.
+    Ping,
     /// Any other type. Such frames are ignored and counted, so that later versions can add types.
     Unknown(u8),
 }
@@ -40,6 +42,7 @@ impl From<u8> for FrameType {
             5 => Self::Punch,
             6 => Self::Redeem,
             7 => Self::Neighbour,
+            8 => Self::Ping,
             other => Self::Unknown(other),
         }
     }
@@ -55,6 +58,7 @@ impl From<FrameType> for u8 {
             FrameType::Punch => 5,
             FrameType::Redeem => 6,
             FrameType::Neighbour => 7,
+            FrameType::Ping => 8,
             FrameType::Unknown(other) => other,
         }
     }

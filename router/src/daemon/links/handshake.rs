@@ -58,6 +58,8 @@ pub(in crate::daemon) enum CloseCode {
     Revoked = 7,
     /// No Pod has used the connection for a while.
     Idle = 8,
+    /// Nothing has arrived from the peer for a while.
+    Silent = 9,
 }
 
 impl From<CloseCode> for VarInt {
@@ -180,10 +182,11 @@ fn speaks_another_protocol(error: &quinn::ConnectionError) -> bool {
 /// Returns the code with which the peer closed the connection, if it did.
 pub(super) fn application_code(error: &quinn::ConnectionError) -> Option<CloseCode> {
     use CloseCode::{
-        Duplicate, Expired, Forgotten, Idle, Limit, Protocol, Revoked, Shutdown, WrongSecret,
+        Duplicate, Expired, Forgotten, Idle, Limit, Protocol, Revoked, Shutdown, Silent,
+        WrongSecret,
     };
     let quinn::ConnectionError::ApplicationClosed(close) = error else { return None };
-    [Shutdown, WrongSecret, Duplicate, Limit, Protocol, Forgotten, Expired, Revoked, Idle]
+    [Shutdown, WrongSecret, Duplicate, Limit, Protocol, Forgotten, Expired, Revoked, Idle, Silent]
         .into_iter()
         .find(|code| VarInt::from(*code) == close.error_code)
 }

@@ -23,11 +23,24 @@ use super::{Counters, Ending, LinkEvent, LinkId, SharedState, tunnel};
 /// dropped, and anti-entropy repairs the loss.
 const QUEUE: usize = 256;
 
+/// The interval between pings while probes get no replies, and the silence after which the connection then ends.
+const PING_INTERVAL: Duration = Duration::from_millis(2500);
+const MAX_SILENCE: Duration = Duration::from_secs(8);
+
+/// The state of a link whose peer does not reply to probes.
+struct Silence {
+    /// The number of acknowledgements that QUIC has received, and the time since which it is the same.
+    acks: u64,
+    since: Duration,
+    ping_at: Duration,
+}
+
 /// An active link. If it is dropped without [`Link::close`], the connection ends with its idle timeout.
 pub(super) struct Link {
     connection: Connection,
     queue: mpsc::Sender<(FrameType, Bytes)>,
     gossip_enabled: Arc<AtomicBool>,
+    silence: Option<Silence>,
     /// The session keys.
     pub(super) epochs: Epochs,
     /// Carries data packets inside the connection.
@@ -59,13 +72,40 @@ impl Link {
         tokio::spawn(query::serve(connection.clone(), gossip_enabled.clone(), answerer));
         tokio::spawn(read(id, recv, connection.clone(), shared.clone(), gossip_enabled.clone()));
         let (size_used, traffic) = Default::default();
-        Self { connection, queue, gossip_enabled, epochs, tunnel, size_used, traffic }
+        Self {
+            connection,
+            queue,
+            gossip_enabled,
+            silence: None,
+            epochs,
+            tunnel,
+            size_used,
+            traffic,
+        }
     }
 
     pub(super) fn send(&self, kind: FrameType, bytes: Bytes, counters: &Counters) {
         if self.queue.try_send((kind, bytes)).is_err() {
             Counters::add(&counters.queue_drops, 1);
         }
+    }
+
+    /// See [`super::ControlLinks::is_silent`].
+    pub(super) fn is_silent(&mut self, has_path: bool, counters: &Counters, now: Duration) -> bool {
+        let before = self.silence.take();
+        if has_path {
+            return false;
+        }
+        let acks = self.connection.stats().frame_rx.acks;
+        let mut silence = before.unwrap_or(Silence { acks, since: now, ping_at: now });
+        if silence.acks != acks {
+            (silence.acks, silence.since) = (acks, now);
+        }
+        if silence.ping_at <= now {
+            silence.ping_at = now + PING_INTERVAL;
+            self.send(FrameType::Ping, Bytes::new(), counters);
+        }
+        now.saturating_sub(self.silence.insert(silence).since) >= MAX_SILENCE
     }
 
     /// Sets whether gossip messages are processed or ignored, and queries answered.
@@ -150,6 +190,7 @@ async fn read(
                     return;
                 }
             }
+            Ok((FrameType::Ping, _)) => {}
             Ok((FrameType::Unknown(kind), _)) => {
                 trace!(kind, "frame of an unknown type");
                 Counters::add(&shared.counters.unknown_frames, 1);
@@ -227,6 +268,7 @@ fn describe(error: &FrameError) -> String {
         Some(CloseCode::Forgotten) => "the peer's operator closed the connection".into(),
         Some(CloseCode::Expired) => "the peer could not renew the session keys".into(),
         Some(CloseCode::Limit) => "the peer has reached its --conn-limit".into(),
+        Some(CloseCode::Silent) => "the packets of this node did not reach the peer".into(),
         Some(CloseCode::Idle) => "no Pod has used it for a while".into(),
         _ => error.to_string(),
     }

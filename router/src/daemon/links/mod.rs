@@ -254,6 +254,15 @@ impl ControlLinks {
         }
     }
 
+    /// Returns whether a link must be closed, because its peer has been silent for too long. Call this regularly.
+    /// `has_path` is whether the peer replies to probes. Only if it does not is the connection itself tested, so that idle
+    /// nodes wake up less often.
+    pub(super) fn is_silent(&mut self, id: LinkId, has_path: bool, now: Duration) -> bool {
+        self.links
+            .get_mut(&id)
+            .is_some_and(|link| link.is_silent(has_path, &self.shared.counters, now))
+    }
+
     /// Sets whether gossip messages of a link are processed or ignored.
     pub(super) fn set_gossip_enabled(&self, id: LinkId, enabled: bool) {
         if let Some(link) = self.links.get(&id) {

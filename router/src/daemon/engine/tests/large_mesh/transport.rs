@@ -9,9 +9,9 @@ use super::underlay::host_at;
 use super::*;
 use crate::daemon::links::{is_virtual, virtual_address};
 
-/// The times of `daemon::links`. A handshake has the same timeout as an idle connection.
+/// The time after which a handshake or a silent connection ends, and the interval between checks for that.
 const TIMEOUT: Duration = Duration::from_secs(10);
-const KEEP_ALIVE: Duration = Duration::from_millis(2500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(2500);
 
 /// The length of a full packet, in bytes.
 const PACKET: usize = 1400;
@@ -199,11 +199,12 @@ impl LargeMesh {
         self.hosts[at].connections.get_mut(&link).unwrap()
     }
 
-    /// Sends keep-alives and waiting frames, and ends the connections whose other end is gone or silent.
+    /// Sends waiting frames, and ends the connections whose other end is gone or silent.
     pub(super) fn check_connections(&mut self, at: usize) {
         let now = self.now;
         let all = self.hosts[at].connections.iter();
-        let due = all.filter(|(_, it)| now.since(it.heard) >= KEEP_ALIVE || !it.unsent.is_empty());
+        let due =
+            all.filter(|(_, it)| now.since(it.heard) >= CHECK_INTERVAL || !it.unsent.is_empty());
         for (link, far, heard) in
             due.map(|(link, it)| (*link, it.far, it.heard)).collect::<Vec<_>>()
         {
