@@ -3,11 +3,11 @@
 use bincode::Encode;
 use weft_crypto::{Certificate, Identity};
 
-use crate::membership::NodeInfo;
+use crate::membership::{NodeInfo, encode_links};
 use crate::message::{Delta, Message, Run};
 use crate::objects::ObjectValue;
 use crate::record::Record;
-use crate::{Key, Kind, ObjectKey, Stamp, codec, trust};
+use crate::{Key, Kind, LinkView, ObjectKey, Stamp, codec, trust};
 
 /// Returns a message with one record that `identity` signed. The value may be invalid.
 pub fn push(identity: &Identity, key: Key, version: u64, value: Option<Vec<u8>>) -> Vec<u8> {
@@ -30,6 +30,11 @@ pub fn member(identity: &Identity, version: u64, certificate: &Certificate) -> R
         copies: Vec::new(),
     };
     Record::sign(identity, Key::of(Kind::NODE), version, Some(codec::encode(&info)))
+}
+
+/// Returns a record of links, which must be sorted by peer.
+pub fn links(identity: &Identity, version: u64, links: &[LinkView]) -> Record {
+    Record::sign(identity, Key::of(Kind::LINKS), version, Some(encode_links(links)))
 }
 
 /// Returns a record with the object of a slot.

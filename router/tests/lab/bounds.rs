@@ -27,7 +27,7 @@ fn address(host: u8) -> SocketAddr {
 }
 
 /// Returns the identity of an invented member.
-fn invented(n: u16) -> Identity {
+pub(crate) fn invented(n: u16) -> Identity {
     let mut seed = [0xee; 32];
     seed[..2].copy_from_slice(&n.to_le_bytes());
     Identity::from_seed(seed)
@@ -56,7 +56,7 @@ fn written(lab: &Lab, host: usize) -> u64 {
 }
 
 /// Returns the resident memory of a host's daemon in bytes.
-fn resident(lab: &Lab, host: usize) -> u64 {
+pub(crate) fn resident(lab: &Lab, host: usize) -> u64 {
     let pid = lab.daemon(host).running().expect("it runs");
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it has memory");

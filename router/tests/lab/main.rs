@@ -55,6 +55,7 @@ mod hostile;
 mod hostile_pod;
 mod install;
 mod kubernetes;
+mod many_records;
 mod members;
 mod mesh;
 mod monitoring;
