@@ -12,8 +12,8 @@ use weft_crypto::PeerName;
 
 use crate::{DropReason, Drops, Tables};
 
-/// The time for which a frame waits. If the peer has too many connections, the next attempt follows after a second.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The time for which a frame waits. A session through several relays can take five seconds to open.
+const PATIENCE: Duration = Duration::from_secs(10);
 
 /// The minimum time between two requests for a session with the same peer.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);

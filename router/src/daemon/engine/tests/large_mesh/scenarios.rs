@@ -39,7 +39,8 @@ impl LargeMesh {
         self.command(from, |engine, now| engine.want_session(peer, now));
         self.hosts[from].talks_to.insert(peer);
         let works = |mesh: &Self, at: usize, peer| mesh.hosts[at].engine.paths.is_established(peer);
-        let time = self.await_that(30, |mesh| works(mesh, from, peer) && works(mesh, to, caller));
+        // The data plane holds the first packets for that long.
+        let time = self.await_that(10, |mesh| works(mesh, from, peer) && works(mesh, to, caller));
         self.hosts[to].talks_to.insert(caller);
         time
     }
