@@ -179,8 +179,8 @@ pub(crate) const LOST_LINK_DELAY: Duration = Duration::from_millis(50);
 /// The minimum delay before a link is published on which no reply has arrived yet.
 pub(crate) const PENDING_LINK_DELAY: Duration = Duration::from_millis(500);
 
-/// The delay before a new link is published, for each member of the mesh up to [`LARGE_MESH`]. The first links of a node
-/// do not wait.
+/// The delay before a new link is published, for each member of the mesh up to [`LARGE_MESH`]. The first link of a node
+/// does not wait.
 pub(crate) const NEW_LINK_DELAY: Duration = Duration::from_millis(5);
 
 /// The same delay if links were also published less than [`CALM_TIME`] ago. The nodes of a large mesh make many links in
@@ -189,7 +189,7 @@ pub(crate) const RESTLESS_LINK_DELAY: Duration = Duration::from_millis(50);
 pub(crate) const CALM_TIME: Duration = Duration::from_secs(15);
 pub(crate) const LARGE_MESH: u32 = 200;
 
-/// The number of published links up to which a node publishes new ones at once.
+/// The number of published links below which [`RESTLESS_LINK_DELAY`] does not apply.
 pub(crate) const FEW_LINKS: usize = 3;
 
 /// The delay before a changed round-trip time is published. It only matters for the choice between relays, and on a busy

@@ -25,12 +25,6 @@ use crate::{Time, connect::backoff::Backoff};
 /// each other at the same time, and the delay prevents a second connection.
 const TIE_BREAK_DELAY: Duration = Duration::from_millis(750);
 
-/// The number of peers that are dialled at once, and the pause before each further one. A node that has just joined a
-/// large mesh learns its size before it has dialled all the nodes that it knows, and then chooses a few of them. Nodes
-/// for which packets are waiting do not wait for their turn.
-const AT_ONCE: usize = 8;
-const TURN: Duration = Duration::from_millis(50);
-
 /// Discovered targets are first dialled in random order, with a pause between them. Otherwise all nodes of a large mesh
 /// would dial the same target at the same moment. After [`FULL_MESH`] targets, the pause is longer. Gossip then reports
 /// the other nodes, most of which need not be dialled.
@@ -274,19 +268,14 @@ impl Connector {
         if !self.config.discovery {
             return;
         }
-        let mut count = self.connected.len();
         for (peer, addresses) in candidates {
             if peer == self.config.name {
                 continue;
             }
-            count += usize::from(!self.connected.contains_key(&peer));
-            let turn = u32::try_from(count.min(FULL_MESH).saturating_sub(AT_ONCE)).unwrap_or(0);
-            let delay = if urgent.contains(&peer) {
-                Duration::ZERO
-            } else if self.config.name > peer {
-                TURN * turn + TIE_BREAK_DELAY + TIE_BREAK_DELAY.mul_f64(self.random_fraction())
+            let delay = if self.config.name > peer && !urgent.contains(&peer) {
+                TIE_BREAK_DELAY + TIE_BREAK_DELAY.mul_f64(self.random_fraction())
             } else {
-                TURN * turn
+                Duration::ZERO
             };
             for address in addresses {
                 self.entries

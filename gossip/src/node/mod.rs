@@ -488,15 +488,19 @@ impl Node {
         self.publish_links_after(self.link_delay(now).max(shortest), now);
     }
 
-    /// Returns the delay before new links are published. A node joins the mesh with its first links, so they wait only for
+    /// Returns the delay before new links are published. A node joins the mesh with its first link, so that waits only for
     /// a moment.
     fn link_delay(&self, now: Time) -> Duration {
         let members = u32::try_from(self.decoded.nodes.len()).unwrap_or(u32::MAX);
-        if self.published_links.len() <= FEW_LINKS {
+        if self.published_links.is_empty() {
             return LOST_LINK_DELAY;
         }
         let is_calm = now.since(self.timers.links_published) > CALM_TIME;
-        let delay = if is_calm { NEW_LINK_DELAY } else { RESTLESS_LINK_DELAY };
+        let delay = if is_calm || self.published_links.len() < FEW_LINKS {
+            NEW_LINK_DELAY
+        } else {
+            RESTLESS_LINK_DELAY
+        };
         delay * members.min(LARGE_MESH)
     }
 

@@ -21,6 +21,7 @@
 //! event loop has confirmed the corresponding [`Output::Save`].
 
 mod copies;
+mod growth;
 mod kubernetes;
 mod members;
 mod merge;

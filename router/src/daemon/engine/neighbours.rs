@@ -14,6 +14,7 @@ use tracing::debug;
 use weft_crypto::PeerName;
 use weft_gossip::{LinkState, Neighbours, Time, Topology};
 
+use super::growth::Growth;
 use super::paths::PeerPaths;
 use super::peers::PeerLink;
 use super::{Caller, Engine, Output};
@@ -62,6 +63,10 @@ const ENOUGH: usize = 2;
 /// sites keep up to three links between them, and none is lost if two nodes decide at the same moment.
 const DETOURS: usize = 3;
 
+/// The number of links for gossip with which a node makes do while the mesh grows quickly. It is more than [`ENOUGH`], so
+/// a node that all others dial can soon pass its link on to the next one.
+const LINKS_DURING_GROWTH: usize = ENOUGH + 1;
+
 /// The minimum time between two requests for sessions that are passed on. A Pod may send to all nodes at once.
 const SESSION_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -84,7 +89,8 @@ pub(super) struct Neighbourhood {
     seed: u64,
     limit: usize,
     chosen: Neighbours,
-    /// The time since which each chosen neighbour has had no direct path.
+    growth: Growth,
+    /// The chosen neighbours to which a direct path is sought, and since when.
     missing: BTreeMap<PeerName, Time>,
     /// The nodes that are not chosen, and the time until which.
     avoided: BTreeMap<PeerName, Time>,
@@ -134,10 +140,10 @@ enum Role {
 }
 
 impl LinkUse {
-    /// Creates the state of a new link. `is_entrance` is whether it leads to a target, or to a node outside the mesh.
-    pub(super) fn new(is_entrance: bool, now: Time) -> Self {
+    /// Creates the state of a new link. `may_be_bridge` is false if it was opened only for Pods, or by the peer.
+    pub(super) fn new(may_be_bridge: bool, now: Time) -> Self {
         Self {
-            role: if is_entrance { Role::Bridge { since: now } } else { Role::Redundant },
+            role: if may_be_bridge { Role::Bridge { since: now } } else { Role::Redundant },
             ours: false,
             theirs: false,
             wish: false,
@@ -172,6 +178,7 @@ impl Neighbourhood {
             seed: u64::from_le_bytes([a, b, c, d, e, f, g, h]),
             limit,
             chosen: Neighbours::All,
+            growth: Growth::default(),
             missing: BTreeMap::new(),
             avoided: BTreeMap::new(),
             wanted: BTreeMap::new(),
@@ -188,9 +195,18 @@ impl Neighbourhood {
 
     /// Returns the time at which [`Engine::handle_neighbours_timeout`] is due.
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        let missing = self.missing.values().map(|since| *since + CONNECT_TIME);
+        let missing = self
+            .missing
+            .values()
+            .filter(|_| self.chosen != Neighbours::All)
+            .map(|since| *since + CONNECT_TIME);
         let callers = self.callers.iter().map(|(_, until, _)| *until);
-        missing.chain(self.wanted.values().copied()).chain(callers).chain(self.due).min()
+        missing
+            .chain(self.wanted.values().copied())
+            .chain(callers)
+            .chain(self.due)
+            .chain(self.growth.until())
+            .min()
     }
 
     /// Returns the earliest time at which changed members are passed on.
@@ -230,14 +246,16 @@ impl Neighbourhood {
         self.wanted.keys().copied().collect()
     }
 
-    /// Returns whether a peer probably dials this node as well. That is so in a full mesh.
-    pub(super) fn is_mutual(&self, peer: &PeerName) -> bool {
-        self.chosen == Neighbours::All && !self.wanted.contains_key(peer)
+    /// Returns whether a direct dial to a peer gets more time before relays are tried. In a full mesh, both nodes dial,
+    /// and only the one with the lower name hurries.
+    pub(super) fn is_patient(&self, us: PeerName, peer: PeerName) -> bool {
+        let hurries = self.chosen == Neighbours::All && self.growth.until().is_none() && us < peer;
+        !hurries && !self.wanted.contains_key(&peer)
     }
 
-    /// Returns the nodes of the mesh to which this one must be connected.
-    pub(super) fn needed(&self, topology: &Topology) -> BTreeSet<PeerName> {
-        &self.chosen(topology) | &self.urgent()
+    /// Returns the nodes of the mesh to which this one must connect.
+    pub(super) fn needed(&self) -> BTreeSet<PeerName> {
+        self.missing.keys().chain(self.wanted.keys()).copied().collect()
     }
 }
 
@@ -380,7 +398,12 @@ impl Engine {
     /// Chooses other neighbours if some could not be connected, and forgets sessions that came too late.
     pub(super) fn handle_neighbours_timeout(&mut self, now: Time) {
         let hood = &mut self.neighbourhood;
-        let late = hood.missing.extract_if(.., |_, since| *since + CONNECT_TIME <= now);
+        if hood.growth.handle_timeout(now) {
+            hood.handle_reachable_changed();
+        }
+        let late = hood.missing.extract_if(.., |_, since| {
+            hood.chosen != Neighbours::All && *since + CONNECT_TIME <= now
+        });
         let late: Vec<_> = late.map(|(peer, _)| (peer, now + AVOID_INDIRECT_TIME)).collect();
         let before = hood.wanted.len();
         hood.wanted.retain(|_, until| *until > now);
@@ -416,23 +439,14 @@ impl Engine {
             hood.wanted.extract_if(.., |peer, _| self.paths.is_established(*peer)).count() > 0;
         // A node that has just found a large mesh must not dial everybody.
         if std::mem::take(&mut hood.must_choose) || hood.chosen == Neighbours::All {
+            hood.growth.handle_size(topology.reachable().count(), self.paths.slack(), now);
             let before = hood.chosen.clone();
             let is_avoided = |peer: &PeerName| hood.avoided.contains_key(peer);
             hood.chosen.update(topology.reachable(), is_avoided, hood.limit, hood.seed);
             hood.must_dial |= hood.chosen != before;
         }
-        match &hood.chosen {
-            Neighbours::All => hood.missing.clear(),
-            Neighbours::Chosen(chosen) => {
-                let missing = chosen
-                    .iter()
-                    .filter(|peer| self.paths.get(**peer).is_none_or(PeerPaths::is_relayed));
-                let since =
-                    |peer: &PeerName| (*peer, hood.missing.get(peer).copied().unwrap_or(now));
-                hood.missing = missing.map(since).collect();
-            }
-        }
-        if has_news {
+        self.update_missing(now);
+        if has_news && self.neighbourhood.growth.until().is_none() {
             self.update_roles(now);
         }
         let links: Vec<PeerName> = self.peers.iter().map(|(peer, _)| peer).collect();
@@ -443,6 +457,38 @@ impl Engine {
             self.update_candidates(now);
         }
         true
+    }
+
+    /// Determines the neighbours to dial.
+    fn update_missing(&mut self, now: Time) {
+        let (hood, topology, us) =
+            (&mut self.neighbourhood, self.node.topology(), self.settings.name);
+        let mut missing = hood.chosen(topology);
+        let mut room = usize::MAX;
+        if hood.growth.until().is_some() {
+            room = LINKS_DURING_GROWTH
+                .saturating_sub(self.peers.iter().filter(|(_, link)| link.purpose.ours).count());
+            // Dials in progress continue, even if the choice has changed.
+            missing.extend(
+                hood.missing.keys().filter(|peer| {
+                    topology.is_reachable(**peer) && !hood.avoided.contains_key(peer)
+                }),
+            );
+        }
+        missing.retain(|peer| self.paths.get(*peer).is_none_or(PeerPaths::is_relayed));
+        let since = |peer| (peer, hood.missing.get(&peer).copied().unwrap_or(now));
+        let mut missing: Vec<(PeerName, Time)> = missing.into_iter().map(since).collect();
+        // Each node begins after its own name, so that they do not all dial the same one.
+        missing.sort_by_key(|&(peer, since)| (since, peer < us));
+        let missing = missing.into_iter().take(room).collect();
+        hood.must_dial |= missing != hood.missing;
+        hood.missing = missing;
+    }
+
+    /// Returns whether a new link must carry gossip until it is known to be redundant.
+    pub(super) fn may_be_bridge(&self, peer: PeerName) -> bool {
+        let hood = &self.neighbourhood;
+        !self.is_in_mesh(peer) || hood.chosen.contains(&peer) || hood.missing.contains_key(&peer)
     }
 
     /// Determines which links the mesh needs although this node has not chosen them.

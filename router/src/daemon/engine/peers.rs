@@ -323,7 +323,7 @@ impl Engine {
             address: new.address,
             outbound: new.dialled.is_some(),
             suite: new.suite,
-            purpose: LinkUse::new(target_of(new).is_some() || !self.is_in_mesh(new.peer), now),
+            purpose: LinkUse::new(target_of(new).is_some() || self.may_be_bridge(new.peer), now),
             boot_id: new.boot_id,
             dial_number: new.dial_number,
         };

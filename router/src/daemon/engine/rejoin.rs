@@ -79,7 +79,11 @@ impl Engine {
     pub(super) fn update_candidates(&mut self, now: Time) {
         let (topology, ipam) = (self.node.topology(), self.node.ipam());
         let hood = &self.neighbourhood;
-        let mut needed = hood.needed(topology);
+        let mut needed = hood.needed();
+        // A link that ends is dialled again with the pauses that the connector has for it.
+        needed.extend(
+            hood.chosen(topology).into_iter().filter(|peer| self.peers.link_to(*peer).is_some()),
+        );
         let mut wanted: Addresses =
             needed.iter().map(|peer| (*peer, topology.addresses_of(*peer))).collect();
         let is_unneeded = |peer: &PeerName| !needed.contains(peer) && topology.is_reachable(*peer);
@@ -105,8 +109,9 @@ impl Engine {
         others.retain(|peer, _| is_unneeded(peer));
         self.connector.handle_candidates(Candidates { wanted, urgent: hood.urgent(), others }, now);
         needed.retain(|peer| self.peers.link_to(*peer).is_none());
-        let defers = |peer| (peer, self.settings.name > peer && hood.is_mutual(&peer));
-        self.paths.set_unlinked(&needed.into_iter().map(defers).collect(), now);
+        let unlinked =
+            needed.into_iter().map(|peer| (peer, hood.is_patient(self.settings.name, peer)));
+        self.paths.set_unlinked(&unlinked.collect(), now);
         self.rejoin.is_unsaved = true;
         self.save_peers(now);
     }

@@ -239,7 +239,7 @@ impl Paths {
         let suspected = self.peers.values().filter(|paths| paths.is_suspected()).count();
         let many = suspected > MANY_SUSPECTED && 2 * suspected > self.peers.len();
         let pace = if many { PATIENT_INTERVAL } else { Duration::ZERO };
-        let patience = Patience { slack: LAG_SLACK * self.lag, pace: pace.max(self.lag) };
+        let patience = Patience { slack: self.slack(), pace: pace.max(self.lag) };
         let mut due = Vec::new();
         for (peer, paths) in &mut self.peers {
             paths.set_patience(patience);
@@ -268,6 +268,11 @@ impl Paths {
             self.lag = late.max(self.lag / 2);
             self.mean_lag = (self.mean_lag * (LAG_CHECKS - 1) + late) / LAG_CHECKS;
         }
+    }
+
+    /// Returns the time that replies may take in addition, because this host is busy.
+    pub(super) fn slack(&self) -> Duration {
+        LAG_SLACK * self.lag
     }
 
     /// Returns a warning if this host has been too busy for a while.
@@ -305,7 +310,7 @@ impl Paths {
         self.relays.handle_links_changed(now);
     }
 
-    /// Replaces the reachable nodes that need a link and have none, each with whether it gets time to dial first.
+    /// Replaces the reachable nodes that need a link and have none, each with whether relays must wait longer for it.
     pub(super) fn set_unlinked(&mut self, peers: &BTreeMap<PeerName, bool>, now: Time) {
         self.relays.set_unlinked(peers, now);
     }

@@ -22,10 +22,10 @@ const MAX_AVOID_TIME: Duration = Duration::from_secs(640);
 /// The time without a failure, after the relays are used again, until earlier failures are forgotten.
 const FORGET_TIME: Duration = Duration::from_secs(1800);
 
-/// The time for direct dials to a member before it is dialled through relays, and the additional delay of the node with
-/// the higher name. The delay keeps the two nodes from dialling each other at the same time.
+/// The time for direct dials to a member before it is dialled through relays, and the additional delay if no packet waits.
+/// On a busy host, a direct dial takes seconds.
 const DIAL_DELAY: Duration = Duration::from_secs(1);
-const TIE_BREAK_DELAY: Duration = Duration::from_secs(4);
+const PATIENT_DELAY: Duration = Duration::from_secs(4);
 
 /// The interval between dials through relays to the same member. A dial never takes longer.
 const DIAL_INTERVAL: Duration = Duration::from_secs(12);
@@ -73,7 +73,7 @@ pub(super) struct Relays {
     /// A second route to each of these members, through another relay. Only the control connection uses it.
     spares: BTreeMap<PeerName, Arc<RelayRoute>>,
     failures: BTreeMap<(PeerName, RelayRoute), Failure>,
-    /// The members that need a link and have none: since when, and the time of the next dial through relays.
+    /// The members that need a link and have none, with the times of the first and the next dial through relays.
     unlinked: BTreeMap<PeerName, (Time, Time)>,
     update_at: Option<Time>,
 }
@@ -113,14 +113,16 @@ impl Relays {
         }
     }
 
-    /// Replaces the members that need a link and have none, each with whether it gets time to dial first.
+    /// Replaces the members that need a link and have none, each with whether relays must wait longer for it.
     pub(super) fn set_unlinked(&mut self, peers: &BTreeMap<PeerName, bool>, now: Time) {
-        if !self.unlinked.keys().eq(peers.keys()) {
-            self.unlinked.retain(|peer, _| peers.contains_key(peer));
-            for (peer, dials_first) in peers {
-                let wait = if *dials_first { DIAL_DELAY + TIE_BREAK_DELAY } else { DIAL_DELAY };
-                self.unlinked.entry(*peer).or_insert((now, now + wait));
-            }
+        let times = peers.iter().map(|(peer, is_patient)| {
+            let due = now + if *is_patient { DIAL_DELAY + PATIENT_DELAY } else { DIAL_DELAY };
+            let known = self.unlinked.get(peer).filter(|(first, _)| *first <= due);
+            (*peer, known.copied().unwrap_or((due, due)))
+        });
+        let times = times.collect();
+        if times != self.unlinked {
+            self.unlinked = times;
             self.handle_change(now);
         }
     }
@@ -182,8 +184,7 @@ impl Relays {
     ) -> bool {
         self.failures.retain(|_, failure| now.since(failure.at) < failure.avoid_time + FORGET_TIME);
         // Most dials succeed before a route is needed.
-        let unlinked =
-            self.unlinked.iter().map(|(peer, (since, _))| (*peer, *since + DIAL_DELAY <= now));
+        let unlinked = self.unlinked.iter().map(|(peer, (first, _))| (*peer, *first <= now));
         let others: Vec<_> =
             others.chain(unlinked).filter(|(peer, _)| !own.contains_key(peer)).collect();
         let dials = self.unlinked.values().map(|(_, at)| *at).filter(|at| *at > now);
