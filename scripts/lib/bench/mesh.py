@@ -1,6 +1,8 @@
 """the time until many daemons that start at once are one mesh, and the cost of an idle daemon"""
 
 import concurrent.futures
+import json
+import socket
 import time
 from pathlib import Path
 
@@ -37,6 +39,14 @@ def memory(lab, host):
     return 1024 * sum(int(line.split()[1]) for line in text.splitlines() if line.startswith("Private_"))
 
 
+def ask(lab, host, path):
+    """Returns an answer of a daemon's control socket. Starting `weft status` would take time from the daemons."""
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.connect(lab.socket(host))
+        connection.sendall(f"GET {path} HTTP/1.0\r\n\r\n".encode())
+        return json.loads(connection.makefile("rb").read().split(b"\r\n\r\n", 1)[1])
+
+
 def measure(nodes):
     hosts = range(1, nodes + 1)
     with Lab(f"n{nodes}", nodes) as lab:
@@ -44,8 +54,8 @@ def measure(nodes):
             return lab("launch", host, *(["--ipalloc-init", "founder"] if host == 1 else ["h1", "h2"]))
 
         def knows_all(host):
-            rows = lab.status(host, "nodes")
-            return sum(row["state"] in ("own", "reachable") for row in rows) == nodes
+            rows = ask(lab, host, "/v1/status/nodes")
+            return sum(row["state"] in ("own", "reachable") for row in rows) == nodes and ask(lab, host, "/v1/status")["ready"]
 
         say(f"Starting {nodes} daemons")
         begun = time.monotonic()
@@ -69,7 +79,7 @@ def bench(given, folder):
     results = [(nodes, measure(nodes)) for nodes in given.nodes]
     report = Report(
         "mesh", "Many daemons on one machine", "All daemons start at the same moment, each in a network namespace of its own, and share the processors. "
-        "They know the addresses of two nodes. They are one mesh when each sees all others.", busy,
+        "They know the addresses of two nodes. They are one mesh when each sees all others, and has addresses for Pods.", busy,
     )
     start = [Measure("one mesh", "s"), Measure("processor time of a daemon until then", "s", 2)]
     report.table("The start", ["daemons"], start, [([str(nodes)], row[:2]) for nodes, row in results])
