@@ -133,9 +133,9 @@ pub(crate) const MAX_COPIES: usize = 8;
 /// The maximum number of candidate addresses kept for one member.
 pub(crate) const MAX_CANDIDATES: usize = 8;
 
-/// The number of neighbours up to which a node requests at once what a comparison shows to be missing, and then compares
-/// again. With more neighbours, the records are probably on their way.
-pub(crate) const FEW_NEIGHBOURS: usize = 8;
+/// The number of known members up to which a node requests at once what a comparison shows to be missing, and then
+/// compares again. In a larger mesh, the records are probably on their way.
+pub(crate) const FEW_MEMBERS: usize = 16;
 
 /// The delay before new records are announced, so that one message can announce many.
 pub(crate) const ANNOUNCE_DELAY: Duration = Duration::from_millis(100);
@@ -157,6 +157,15 @@ pub(crate) const MAX_OFFER_TIME: Duration = Duration::from_secs(5);
 
 /// The maximum number of offers of one neighbour that wait. Each takes 56 bytes.
 pub(crate) const MAX_OFFERS: usize = 2 * MAX_DIGEST_ENTRIES;
+
+/// The number of links from which a node counts as a hub. Only nodes that many others dial have so many.
+pub(crate) const HUB_LINKS: usize = 36;
+
+/// The average time between two pushes or announcements of a node, and the length of a burst above that rate. After the
+/// burst, it collects new records for [`BATCH_DELAY`]. A message costs both nodes about as much as a record.
+pub(crate) const MESSAGE_INTERVAL: Duration = Duration::from_millis(25);
+pub(crate) const MESSAGE_BURST: Duration = Duration::from_secs(3);
+pub(crate) const BATCH_DELAY: Duration = Duration::from_millis(150);
 
 /// The delay before a node chooses its parent again after links have changed.
 pub(crate) const PARENT_DELAY: Duration = Duration::from_millis(100);

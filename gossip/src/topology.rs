@@ -15,7 +15,11 @@ use std::{
 
 use weft_crypto::PeerName;
 
-use crate::{LinkState, LinkView, limits::MAX_CANDIDATES, membership::is_dialable};
+use crate::{
+    LinkState, LinkView,
+    limits::{HUB_LINKS, MAX_CANDIDATES},
+    membership::is_dialable,
+};
 
 /// The links that all nodes report, and the nodes that are reachable over them.
 #[derive(Debug)]
@@ -156,12 +160,14 @@ impl Topology {
     }
 
     /// Returns the first node on a shortest way to the reachable node with the lowest name, unless that is this node. The
-    /// choices of all nodes together form a tree.
+    /// choices of all nodes together form a tree. It avoids hubs if it can, because they are busy with newcomers.
     pub(crate) fn towards_lowest(&self) -> Option<PeerName> {
         let root = self.reachable().next().filter(|lowest| *lowest < self.us)?;
-        self.shortest_chain(vec![self.us], root, |link| link.state != LinkState::Dead)?
-            .get(1)
-            .copied()
+        let is_live = |link: &LinkView| link.state != LinkState::Dead;
+        let avoids_hub =
+            |link: &LinkView| is_live(link) && self.links_of(link.peer).len() < HUB_LINKS;
+        let chain = self.shortest_chain(vec![self.us], root, avoids_hub);
+        chain.or_else(|| self.shortest_chain(vec![self.us], root, is_live))?.get(1).copied()
     }
 
     /// Returns the nodes on a shortest chain of usable links from one of `first` to another node. The search begins at

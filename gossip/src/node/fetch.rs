@@ -11,9 +11,8 @@ use super::Node;
 use crate::{
     MessageError, Time,
     limits::{
-        FEW_NEIGHBOURS, MAX_BUSY_DELAY, MAX_DIGEST_ENTRIES, MAX_OFFER_TIME, MAX_OFFERS,
-        MAX_ORIGINS, MAX_REPLY_MESSAGES, MESSAGE_BUDGET, ORIGIN_DELAY, REPLIES, REPLY_TIME,
-        REQUEST_DELAY,
+        FEW_MEMBERS, MAX_BUSY_DELAY, MAX_DIGEST_ENTRIES, MAX_OFFER_TIME, MAX_OFFERS, MAX_ORIGINS,
+        MAX_REPLY_MESSAGES, MESSAGE_BUDGET, ORIGIN_DELAY, REPLIES, REPLY_TIME, REQUEST_DELAY,
     },
     message::{Delta, DigestEntry, Message, Run, Version},
     record::{Key, Kind, Record},
@@ -131,7 +130,7 @@ impl Node {
         if let Some(own) = own.filter(|_| !is_digest) {
             self.request(Offers { from, since: now, entries: vec![entries.remove(own)] }, now);
         }
-        let is_urgent = is_digest && self.neighbours.len() <= FEW_NEIGHBOURS;
+        let is_urgent = is_digest && self.decoded.nodes.len() <= FEW_MEMBERS;
         let due = now + REQUEST_DELAY + busy_delay(entries.len());
         let offers = Offers { from, since: now, entries };
         if is_urgent { self.request(offers, now) } else { self.fetches.add(offers, due) }
@@ -319,7 +318,7 @@ impl Node {
                 }
             }
         }
-        if delta.more || learned && self.neighbours.len() <= FEW_NEIGHBOURS {
+        if delta.more || learned && self.decoded.nodes.len() <= FEW_MEMBERS {
             self.resync_with(from, now);
         }
         result

@@ -11,7 +11,10 @@ use weft_crypto::PeerName;
 use super::{Node, fetch::busy_delay};
 use crate::{
     LinkState, MessageError, Time,
-    limits::{ANNOUNCE_DELAY, MAX_DIGEST_ENTRIES, MESSAGE_BUDGET, PARENT_DELAY},
+    limits::{
+        ANNOUNCE_DELAY, BATCH_DELAY, MAX_BUSY_DELAY, MAX_DIGEST_ENTRIES, MESSAGE_BUDGET,
+        MESSAGE_BURST, MESSAGE_INTERVAL, PARENT_DELAY,
+    },
     message::{Message, Run},
     record::Record,
 };
@@ -26,6 +29,10 @@ pub(super) struct Spread {
     announce_at: Option<Time>,
     /// The end of the pause after the last announcement.
     paused_until: Time,
+    /// The time at which all messages so far would have been sent at the average rate.
+    busy_until: Time,
+    /// The time until which new records are collected.
+    push_at: Option<Time>,
     pub(super) parent: Option<PeerName>,
     /// The time at which the parent is chosen again.
     parent_at: Option<Time>,
@@ -55,22 +62,30 @@ impl Spread {
         self.parent_at.get_or_insert(now + PARENT_DELAY);
     }
 
-    /// Schedules the announcement of new records.
+    /// Schedules the push and the announcement of new records.
     pub(super) fn settle(&mut self, now: Time) {
+        self.busy_until = self.busy_until.clamp(now, now + MESSAGE_BURST + MAX_BUSY_DELAY);
+        let excess = self.busy_until.since(now + MESSAGE_BURST);
+        if !self.unsent.is_empty() && !excess.is_zero() {
+            self.push_at.get_or_insert(now + BATCH_DELAY);
+        }
         if !self.unsent.is_empty() || !self.unannounced.is_empty() {
-            self.announce_at.get_or_insert(self.paused_until.max(now + ANNOUNCE_DELAY));
+            self.announce_at.get_or_insert(self.paused_until.max(now + ANNOUNCE_DELAY + excess));
         }
     }
 
     /// Returns the time at which [`Node::spread_timeout`] is due.
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.announce_at.into_iter().chain(self.parent_at).min()
+        self.announce_at.into_iter().chain(self.parent_at).chain(self.push_at).min()
     }
 }
 
 impl Node {
     /// Sends the new records on the links of the tree.
     pub(super) fn push_new_records(&mut self) {
+        if self.spread.push_at.is_some() {
+            return;
+        }
         let mut batches: BTreeMap<PeerName, Vec<Arc<Record>>> = BTreeMap::new();
         for (record, source) in std::mem::take(&mut self.spread.unsent) {
             let origin = record.origin();
@@ -99,6 +114,7 @@ impl Node {
             self.spread.announce(origin, known);
         }
         for (peer, records) in batches {
+            self.spread.busy_until += MESSAGE_INTERVAL;
             self.send_records(peer, records.iter());
         }
     }
@@ -151,7 +167,7 @@ impl Node {
         }
     }
 
-    /// Chooses the parent, and announces new records, if that is due.
+    /// Chooses the parent, and pushes and announces new records, if that is due.
     pub(super) fn spread_timeout(&mut self, now: Time) {
         if self.spread.parent_at.take_if(|at| *at <= now).is_some() {
             let parent = self.topology.towards_lowest();
@@ -159,6 +175,9 @@ impl Node {
             for peer in before.into_iter().chain(parent).filter(|_| before != parent) {
                 self.send(peer, &Message::Parent(parent == Some(peer)));
             }
+        }
+        if self.spread.push_at.take_if(|at| *at <= now).is_some() {
+            self.push_new_records();
         }
         if self.spread.announce_at.take_if(|at| *at <= now).is_some() {
             let new = std::mem::take(&mut self.spread.unannounced).into_iter();
@@ -170,6 +189,7 @@ impl Node {
                 let unknown = new.iter().filter(|(_, known)| !known.contains(&peer));
                 let unknown: Vec<_> = unknown.map(|(entry, _)| *entry).collect();
                 for part in unknown.chunks(MAX_DIGEST_ENTRIES) {
+                    self.spread.busy_until += MESSAGE_INTERVAL;
                     self.send(peer, &Message::Announcement(part.to_vec()));
                 }
             }
