@@ -27,9 +27,23 @@ pub const MAX_VALUE: usize = 56 * 1024;
 /// one record each.
 pub const MAX_RECORDS_PER_ORIGIN: usize = 8192;
 
-/// The maximum length of one origin's live records, in bytes. The reply to one request can carry all of them, so an
+/// The maximum length of one origin's live records before any removal, in bytes. The reply to one request can carry all of them, so an
 /// origin can always be repaired.
 pub const MAX_ORIGIN_BYTES: usize = 4 * 1024 * 1024;
+
+/// The maximum length of an authority's statements, in bytes. It is enough for about 60,000 removals.
+pub(crate) const MAX_STATEMENT_BYTES: usize = MAX_STORE_BYTES / 4;
+
+/// The number of transfers that each removal adds to the limits of every origin, and the length of one in bytes. The heir
+/// closes the removed node's ledger, and grants its ranges again.
+pub(crate) const TRANSFERS_PER_REMOVAL: usize = 4;
+pub(crate) const TRANSFER_BYTES: usize = 256;
+
+/// The number of removed nodes whose records are kept, so that operators still see their nicknames.
+pub(crate) const REMEMBERED_REMOVALS: usize = 64;
+
+/// The number of recent orders and revocations with which a new link begins. A comparison brings the others.
+pub(crate) const URGENT_STATEMENTS: usize = 64;
 
 /// The rate at which an origin may change its records. The burst is enough to replace all of them. The rate is enough to
 /// replace 250 Pods every two seconds, or 1,000 policies every 20 seconds. It limits the work, the traffic and the disk

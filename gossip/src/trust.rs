@@ -44,6 +44,9 @@ pub enum NotMember {
     /// The authority has revoked the membership.
     #[error("its membership was revoked")]
     Revoked,
+    /// The node was removed from the address ring long ago.
+    #[error("it was removed")]
+    Forgotten,
     /// The node is a member, but has no right to write records of this kind.
     #[error("it may not write policies")]
     NoRight,

@@ -30,13 +30,22 @@ pub(super) struct OutgoingRequest {
 }
 
 impl Ipam {
+    /// Returns the number of transfers by which removals have raised the limit of each ledger.
+    pub(crate) fn extra_transfers(&self) -> usize {
+        self.orders.removal_count() * crate::limits::TRANSFERS_PER_REMOVAL
+    }
+
+    fn max_transfers(&self) -> u32 {
+        MAX_TRANSFERS.saturating_add(u32::try_from(self.extra_transfers()).unwrap_or(u32::MAX))
+    }
+
     /// Adds a transfer to this node's ledger. Returns false if the ledger is full.
     pub(super) fn write(&mut self, kind: TransferKind) -> bool {
         let Some(ring) = self.own_ring.as_ref().map(|ring| ring.id) else { return false };
         let number = self.ledgers.len(self.config.name).saturating_add(1);
         let transfer = Transfer { ring, kind };
         // A node that grants no more can still leave.
-        if number > MAX_TRANSFERS && matches!(kind, TransferKind::Grant { .. })
+        if number > self.max_transfers() && matches!(kind, TransferKind::Grant { .. })
             || self.ledgers.insert(self.config.name, number, transfer).is_err()
         {
             return false;
@@ -130,7 +139,7 @@ impl Ipam {
         // Nobody gets more grants than remain for the others.
         let ledger = self.ledgers.get(self.config.name);
         let (given, len) = ledger.map_or((0, 0), |ledger| (ledger.grants_to(to), ledger.len()));
-        if given >= MAX_TRANSFERS.saturating_sub(len) {
+        if given >= self.max_transfers().saturating_sub(len) {
             return false;
         }
         if !self.write(TransferKind::Grant { to: *to.as_bytes(), range }) {

@@ -5,8 +5,8 @@ use std::time::Duration;
 /// The maximum number of pools in the address space: one for each family.
 pub(super) const MAX_POOLS: usize = 2;
 
-/// The maximum number of grants in the life of a node. Each is a record of about 250 bytes that all nodes keep for ever.
-/// Other owners serve the requests after that.
+/// The maximum number of grants in the life of a node, unless removals raise it. Each is a record of about 250 bytes
+/// that all nodes keep for ever. Other owners serve the requests after that.
 pub(super) const MAX_TRANSFERS: u32 = 4096;
 
 /// The maximum number of carried addresses in one record. No node has more Pods.

@@ -504,6 +504,7 @@ impl Ipam {
                 let open =
                     self.removals.iter().filter(|(_, it)| !matches!(it, Progress::Closed(_)));
                 self.open_removals = open.copied().collect();
+                self.served.retain(|node, _| self.orders.removal_of(known.id, *node).is_none());
                 let closings = self.closings();
                 let ring = Ring::new(&known, &self.address_space, &self.ledgers, closings);
                 if self.ring.as_ref().is_none_or(|old| !old.has_same_owners(&ring)) {

@@ -131,6 +131,11 @@ impl Orders {
         self.removals.iter().filter(move |removal| removal.ring == ring)
     }
 
+    /// Returns the number of removals from all rings.
+    pub(super) fn removal_count(&self) -> usize {
+        self.removals.len()
+    }
+
     /// Returns the removal of a node from `ring`.
     pub(super) fn removal_of(&self, ring: RingId, node: PeerName) -> Option<&Removal> {
         self.removals.get(*self.removed.get(&(ring, node))?)

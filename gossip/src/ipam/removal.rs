@@ -93,15 +93,16 @@ impl Ipam {
             self.dirty = true;
             return true;
         }
+        let mut has_closed = false;
         for (removal, progress) in open {
             if progress == Progress::ClosedBy(me) && self.missing_acks(&removal).next().is_none() {
                 let last = self.acknowledged(&removal).unwrap_or(0);
                 let (node, order) = (*removal.node.as_bytes(), removal.order);
                 tracing::info!(node = %removal.node.short(), "removal completed");
-                return self.write(TransferKind::Close { node, order, last });
+                has_closed |= self.write(TransferKind::Close { node, order, last });
             }
         }
-        false
+        has_closed
     }
 
     /// Returns the removals from `ring` with their states, the latest first.
@@ -204,6 +205,12 @@ impl Ipam {
                         .is_none_or(|id| id == ring.id)
             })
         })
+    }
+
+    /// Returns the nodes whose removal is complete, the latest first.
+    pub(crate) fn removed_nodes(&self) -> impl Iterator<Item = PeerName> {
+        let closed = self.removals.iter().filter(|(_, it)| matches!(it, Progress::Closed(_)));
+        closed.map(|(removal, _)| removal.node)
     }
 
     /// See [`Ipam::removals`].

@@ -4,7 +4,7 @@
 //! owner takes it to the next one, and so on. If an owner gets an address for the second time, its second grant of that
 //! address counts next. The result depends only on the transfers, and not on the order in which they arrived.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use weft_crypto::PeerName;
 
@@ -48,7 +48,7 @@ pub(super) struct Ring {
     /// The last address and the owner of each range, by its first address.
     owners: BTreeMap<u128, (u128, PeerName)>,
     /// Grants of addresses that the granter did not own yet when they were applied. They arrived early, or are wrong.
-    early: BTreeMap<PeerName, Vec<(AddressRange, PeerName)>>,
+    early: BTreeMap<PeerName, VecDeque<(AddressRange, PeerName)>>,
     /// The successors of nodes that left, and the heirs of removed nodes.
     heirs: BTreeMap<PeerName, PeerName>,
     closings: BTreeMap<PeerName, Closing>,
@@ -96,7 +96,7 @@ impl Ring {
             if !ring.heirs.contains_key(&node) {
                 later.extend(grants.into_iter().map(|(range, to)| (node, range, to)));
             } else if !grants.is_empty() {
-                ring.early.insert(node, grants);
+                ring.early.insert(node, grants.into());
             }
         }
         let count = known.founding.founders.len() as u128;
@@ -235,7 +235,7 @@ impl Ring {
             part.start <= range.end && range.start <= part.end
         };
         let at = early.iter().position(meets)?;
-        let (grant, to) = early.remove(at);
+        let (grant, to) = early.remove(at)?;
         let part =
             AddressRange { start: grant.start.max(range.start), end: grant.end.min(range.end) };
         if part.end < grant.end {

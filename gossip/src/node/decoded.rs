@@ -81,6 +81,9 @@ impl Node {
         }
         match key.kind {
             Kind::NODE => {
+                if record.value().is_some() {
+                    self.forgotten.handle_certificate(origin);
+                }
                 let before = self.decoded.nodes.remove(&origin);
                 self.events.push_back(Event::MemberChanged(origin));
                 if let Some(node) = record.content::<NodeRecord>()? {

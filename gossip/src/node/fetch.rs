@@ -11,8 +11,9 @@ use super::Node;
 use crate::{
     MessageError, Time,
     limits::{
-        FEW_MEMBERS, MAX_BUSY_DELAY, MAX_DIGEST_ENTRIES, MAX_OFFER_TIME, MAX_OFFERS, MAX_ORIGINS,
-        MAX_REPLY_MESSAGES, MESSAGE_BUDGET, ORIGIN_DELAY, REPLIES, REPLY_TIME, REQUEST_DELAY,
+        FEW_MEMBERS, MAX_BUSY_DELAY, MAX_DIGEST_ENTRIES, MAX_OFFER_TIME, MAX_OFFERS,
+        MAX_ORIGIN_BYTES, MAX_ORIGINS, MAX_REPLY_MESSAGES, MESSAGE_BUDGET, ORIGIN_DELAY, REPLIES,
+        REPLY_TIME, REQUEST_DELAY,
     },
     message::{Delta, DigestEntry, Message, Run, Version},
     record::{Key, Kind, Record},
@@ -125,11 +126,13 @@ impl Node {
                     || !self.needs_repair(theirs)
                     || self.below(REPAIRS_OF_DISPUTED) == 0)
         });
-        // No other node is likely to push the neighbour's own records first.
-        let own = entries.iter().position(|entry| entry.origin == *from.as_bytes());
-        if let Some(own) = own.filter(|_| !is_digest) {
-            self.request(Offers { from, since: now, entries: vec![entries.remove(own)] }, now);
-        }
+        // No other node is likely to push the neighbour's own records first, and statements decide about all others.
+        let comes_first = |entry: &mut DigestEntry| {
+            let origin = PeerName::from_bytes(entry.origin);
+            !is_digest && (origin == from || self.accepts_statements_of(AuthorityKey(origin)))
+        };
+        let first = entries.extract_if(.., comes_first).collect();
+        self.request(Offers { from, since: now, entries: first }, now);
         let is_urgent = is_digest && self.decoded.nodes.len() <= FEW_MEMBERS;
         let due = now + REQUEST_DELAY + busy_delay(entries.len());
         let offers = Offers { from, since: now, entries };
@@ -149,8 +152,13 @@ impl Node {
             }
             self.spread.note_known(origin, from);
             None
-        } else if theirs.watermark > ours.watermark || theirs.newest > ours.newest {
+        } else if theirs.watermark > ours.watermark {
             Some(ours.watermark)
+        } else if theirs.newest > ours.newest {
+            // The reply will not raise the watermark. A long history does not fit into one, and must not start over.
+            let is_long =
+                self.store.origin(origin).is_some_and(|it| it.weight() > MAX_ORIGIN_BYTES / 2);
+            Some(if is_long { ours.newest } else { ours.watermark })
         } else {
             self.needs_repair(theirs).then_some(0)
         }
@@ -212,11 +220,12 @@ impl Node {
         self.offer_own_records(with);
     }
 
-    /// Offers this node's records to a neighbour. After a restart, it first requests those that the neighbour has, before
+    /// Offers this node's records and the statements to a neighbour. After a restart, it first requests its own, before
     /// newer versions replace them. They may contain more than this node's disk remembers.
     pub(super) fn offer_own_records(&mut self, to: PeerName) {
         let message = if self.own.is_reconciled(to) {
-            Message::Announcement(vec![self.store.entry(self.name)])
+            let origins = self.trust.authorities.iter().map(|it| it.0).chain([self.name]);
+            Message::Announcement(origins.map(|origin| self.store.entry(origin)).collect())
         } else {
             Message::Request(vec![Version { origin: *self.name.as_bytes(), version: 0 }])
         };

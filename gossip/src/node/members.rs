@@ -72,22 +72,21 @@ impl Node {
         statements: &[Vec<u8>],
         now: Time,
     ) -> Result<(), MessageError> {
-        statements.iter().try_for_each(|bytes| {
+        self.ipam.begin_batch();
+        let result = statements.iter().try_for_each(|bytes| {
             let (record, is_new) = self.merge_record(statement::decode(bytes)?, now)?;
             if is_new {
                 self.spread.add(record, None);
             }
             Ok(())
-        })
+        });
+        self.ipam.end_batch(now);
+        result
     }
 
-    /// Sends the statements that end memberships, before anything else is exchanged on a new connection.
+    /// Sends the latest statements that end memberships, before anything else is exchanged on a new connection.
     pub(super) fn send_urgent_statements(&mut self, to: PeerName) {
-        let is_urgent = |record: &&Arc<Record>| {
-            LogEntry::read(record)
-                .is_some_and(|entry| !matches!(entry.statement, Statement::Admit(..)))
-        };
-        let records: Vec<_> = self.own.statements().filter(is_urgent).cloned().collect();
+        let records: Vec<_> = self.own.urgent_statements().cloned().collect();
         self.send_records(to, records.iter());
     }
 
@@ -117,6 +116,9 @@ impl Node {
         }
         if kind == Kind::NODE {
             return self.rights_in(record).map(Some).or_else(refused);
+        }
+        if kind != Kind::OBJECT && self.forgotten.contains(origin) {
+            return refused(NotMember::Forgotten);
         }
         match self.rights.get(&origin) {
             Some(rights) if kind != Kind::OBJECT || rights.policies => Ok(None),
@@ -167,11 +169,12 @@ impl Node {
         }
     }
 
-    /// Forgets the transfers of expelled nodes that do not count. Call this when removals have been completed.
+    /// Forgets the transfers of expelled and forgotten nodes that do not count. Call this when removals have been completed.
     pub(super) fn forget_late_transfers(&mut self, now: Time) {
         let is_late = |node: &Self, record: &Record| {
             let accepts = |(number, _)| node.ipam.accepts_transfer(record.origin(), number);
-            node.trust.revoked.contains(&record.origin())
+            (node.trust.revoked.contains(&record.origin())
+                || node.forgotten.contains(record.origin()))
                 && !read_transfer(record).is_some_and(accepts)
         };
         self.forget_transfers(is_late, now);
@@ -197,7 +200,15 @@ impl Node {
 
     /// Applies a statement of an accepted authority.
     pub(super) fn apply_statement(&mut self, record: &Arc<Record>, now: Time) {
-        self.ipam.add_orders(LogEntry::read(record).and_then(|entry| entry.order()), now);
+        let Some(entry) = LogEntry::read(record) else { return };
+        // There may be thousands of these two, so they must not need the whole log.
+        match entry.statement {
+            Statement::Order(_) => return self.ipam.add_orders(entry.order(), now),
+            Statement::Revoke(node) if self.trust.authorities.contains(&entry.authority) => {
+                return self.expel(node, now);
+            }
+            Statement::Revoke(_) | Statement::Admit(..) | Statement::Succeed { .. } => {}
+        }
         let was_locked = self.trust.is_locked();
         self.update_trust(now);
         if self.trust.is_locked() && !was_locked {
@@ -207,6 +218,17 @@ impl Node {
                     || read_transfer(record).is_some_and(|(_, it)| node.is_to_stranger(&it))
             };
             self.forget_transfers(is_strange, now);
+        }
+    }
+
+    /// Ends the membership of a node, and drops its records.
+    fn expel(&mut self, node: PeerName, now: Time) {
+        self.trust.revoked.insert(node);
+        self.rights.remove(&node);
+        self.events.push_back(Event::TrustChanged);
+        if node != self.name && self.store.origin(node).is_some() {
+            self.forget_late_transfers(now);
+            self.drop_origin(node, Kind::is_permanent, now);
         }
     }
 

@@ -6,6 +6,7 @@ mod decoded;
 mod disputes;
 mod exchange;
 mod fetch;
+mod forgotten;
 mod members;
 mod objects;
 mod orders;
@@ -33,7 +34,7 @@ pub use self::orders::MergePlan;
 pub use self::room::host_of;
 use self::{
     copies::Copies, decoded::DecodedRecords, disputes::Disputes, fetch::Fetches,
-    objects::SharedState, own_records::OwnRecords, spread::Spread,
+    forgotten::Forgotten, objects::SharedState, own_records::OwnRecords, spread::Spread,
 };
 use crate::{
     Config, Event, MessageError, Persist, RecordPool, RestoreError, Saved, Stats, Time, Transmit,
@@ -103,6 +104,7 @@ pub struct Node {
     timers: Timers,
     routes_generation: u64,
     completed_removals: usize,
+    forgotten: Forgotten,
     disputes: Disputes,
     stats: Stats,
 }
@@ -205,11 +207,14 @@ impl Node {
             },
             routes_generation: 0,
             completed_removals: 0,
+            forgotten: Forgotten::default(),
             disputes: Disputes::default(),
             stats: Stats::default(),
         };
         node.completed_removals = node.ipam.completed_removals();
+        node.store.allow_transfers(node.ipam.extra_transfers());
         node.restore_own(records, now);
+        node.update_forgotten(now);
         node.update_trust(now);
         node.retire_authorities();
         node.sign_orders_again(now);
@@ -323,6 +328,7 @@ impl Node {
     ) -> Result<(), MessageError> {
         self.stats.messages_received += 1;
         let result = self.dispatch(from, bytes, now);
+        self.drop_forgotten(now);
         self.settle(now);
         result
     }

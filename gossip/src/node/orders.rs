@@ -28,13 +28,13 @@ impl Node {
     /// the present one, and need all orders to compute the address ring.
     pub(super) fn sign_orders_again(&mut self, now: Time) {
         let log = self.log();
-        let signed = |key, id| log.iter().any(|entry| entry.authority == key && entry.id == id);
+        let signed: BTreeSet<_> = log.iter().map(|entry| (entry.authority, entry.id)).collect();
         let orders = || log.iter().filter(|entry| entry.order().is_some());
         let again: Vec<_> = self
             .trust
             .signers()
             .flat_map(|signer| {
-                let missing = orders().filter(|entry| !signed(signer.key(), entry.id));
+                let missing = orders().filter(|entry| !signed.contains(&(signer.key(), entry.id)));
                 missing.map(|entry| entry.sign_again(signer))
             })
             .collect();

@@ -10,9 +10,10 @@ use weft_crypto::PeerName;
 
 use super::Node;
 use crate::{
-    DecodeError, DiskWrite, Event, Groups, Persist, RestoreError, Saved, Time, codec,
+    DecodeError, DiskWrite, Event, Groups, LogEntry, Persist, RestoreError, Saved, Statement, Time,
+    codec,
     ipam::{Ipam, IpamChange, IpamSnapshot, Publish, Transfer},
-    limits::{MAX_STAGED, VERSION_BLOCK},
+    limits::{MAX_STAGED, URGENT_STATEMENTS, VERSION_BLOCK},
     membership::{NodeInfo, cut_text, encode_links},
     record::{Key, Kind, Record, SignedRecord},
     store::Store,
@@ -115,6 +116,9 @@ pub(super) struct OwnRecords {
     permanent: BTreeMap<(Kind, PeerName, Key), Arc<Record>>,
     /// Those of them that the next write contains.
     unwritten: Vec<Arc<Record>>,
+    /// The statements that name a successor, and the latest orders and revocations.
+    successions: Vec<Arc<Record>>,
+    recent: VecDeque<Arc<Record>>,
 }
 
 #[derive(Debug)]
@@ -138,6 +142,8 @@ impl OwnRecords {
             reconciled: None,
             permanent: BTreeMap::new(),
             unwritten: Vec::new(),
+            successions: Vec::new(),
+            recent: VecDeque::new(),
         }
     }
 
@@ -148,10 +154,25 @@ impl OwnRecords {
         all.take_while(|((kind, ..), _)| *kind == Kind::STATEMENT).map(|(_, record)| record)
     }
 
+    /// Returns the statements with which a new link begins.
+    pub(super) fn urgent_statements(&self) -> impl Iterator<Item = &Arc<Record>> {
+        self.successions.iter().chain(self.recent.iter().rev())
+    }
+
     /// Adds a permanent record, which the next write contains.
     pub(super) fn add_permanent(&mut self, record: Arc<Record>) {
         let key = (record.key().kind, record.origin(), record.key().clone());
-        self.permanent.insert(key, Arc::clone(&record));
+        let is_new = self.permanent.insert(key, Arc::clone(&record)).is_none();
+        if is_new && record.key().kind == Kind::STATEMENT {
+            match LogEntry::read(&record).map(|entry| entry.statement) {
+                Some(Statement::Succeed { .. }) => self.successions.push(Arc::clone(&record)),
+                Some(Statement::Order(_) | Statement::Revoke(_)) => {
+                    self.recent.push_front(Arc::clone(&record))
+                }
+                Some(Statement::Admit(..)) | None => {}
+            }
+            self.recent.truncate(URGENT_STATEMENTS);
+        }
         self.unwritten.push(record);
         self.persist_needed = true;
     }
@@ -336,7 +357,8 @@ pub(super) fn read_transfer(record: &Record) -> Option<(u32, Transfer)> {
 
 impl Node {
     /// Restores the own records of the previous run.
-    pub(super) fn restore_own(&mut self, records: Vec<Record>, now: Time) {
+    pub(super) fn restore_own(&mut self, mut records: Vec<Record>, now: Time) {
+        records.sort_by_key(Record::version);
         for record in records {
             let version = record.version();
             let record = Arc::new(record);

@@ -12,6 +12,7 @@ use super::Node;
 use crate::{
     Groups, Stats, Topology,
     ipam::{Ipam, IpamStats, LeaveProgress, OwnerView, RemovalView, Route},
+    limits::MAX_STATEMENT_BYTES,
     membership::{LinkState, LinkView, Member, NodeRecord},
 };
 
@@ -237,6 +238,14 @@ impl Node {
                 "refused {count} records of {}, which writes more than its share: check that node, and revoke it if it was \
                  captured",
                 self.label(name)
+            ));
+        }
+        let logs =
+            self.trust.authorities.iter().filter_map(|authority| self.store.origin(authority.0));
+        let percent = logs.map(|log| log.weight() / (MAX_STATEMENT_BYTES / 100)).max().unwrap_or(0);
+        if percent >= 75 {
+            warnings.insert(format!(
+                "the log of removals and revocations is {percent} % full: move the nodes to a new mesh before it is full"
             ));
         }
         if self.stats.origins_dropped > 0 {

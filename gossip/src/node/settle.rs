@@ -10,12 +10,14 @@ impl Node {
     /// Updates all dependent state. Every public input method ends with this call.
     pub(super) fn settle(&mut self, now: Time) {
         self.commit_own(now);
-        self.update_reachable(now);
-        self.drain_ipam();
         let completed = self.ipam.completed_removals();
         if std::mem::replace(&mut self.completed_removals, completed) != completed {
+            self.update_forgotten(now);
             self.forget_late_transfers(now);
         }
+        self.store.allow_transfers(self.ipam.extra_transfers());
+        self.update_reachable(now);
+        self.drain_ipam();
         self.commit_own(now);
         self.release_outcomes();
         self.release_writes();

@@ -5,6 +5,7 @@ mod clocks;
 mod copies;
 mod disputes;
 mod groups;
+mod history;
 mod inventions;
 mod objects;
 mod removal;

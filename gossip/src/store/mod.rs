@@ -15,11 +15,11 @@ use crate::{
     Time,
     allowance::Allowance,
     limits::{
-        CHANGES, MAX_ORIGIN_BYTES, MAX_ORIGINS, MAX_RECORDS_PER_ORIGIN, MAX_STORE_BYTES,
-        MIN_CHANGE, ORIGIN_WEIGHT, REFUSALS_TIME,
+        CHANGES, MAX_ORIGIN_BYTES, MAX_ORIGINS, MAX_RECORDS_PER_ORIGIN, MAX_STATEMENT_BYTES,
+        MAX_STORE_BYTES, MIN_CHANGE, ORIGIN_WEIGHT, REFUSALS_TIME, TRANSFER_BYTES,
     },
     message::{BUCKETS, DigestEntry, bucket_of, names_in_bucket},
-    record::{Key, Record},
+    record::{Key, Kind, Record},
 };
 
 /// The records that a node has. Within the limits, merging is commutative, associative and idempotent.
@@ -27,6 +27,8 @@ use crate::{
 pub(crate) struct Store {
     origins: BTreeMap<PeerName, Origin>,
     bytes: usize,
+    /// The number of transfers that each origin may have beyond its limits.
+    extra_transfers: usize,
     /// The number of origins that were ever added.
     added: u64,
     /// The origins whose records were dropped because the store was full. Invariant: at most [`MAX_ORIGINS`], and none
@@ -158,15 +160,33 @@ impl Store {
         self.declined.retain(|origin| !is_needed(*origin));
     }
 
+    /// Raises the limits of each origin by a number of transfers.
+    pub(crate) fn allow_transfers(&mut self, count: usize) {
+        self.extra_transfers = self.extra_transfers.max(count);
+    }
+
+    /// Returns the maximum number and length of an origin's records, if it writes some of this kind.
+    fn limits(&self, kind: Kind) -> (usize, usize) {
+        let extra = self.extra_transfers;
+        match kind {
+            Kind::STATEMENT => (usize::MAX, MAX_STATEMENT_BYTES),
+            _ => (MAX_RECORDS_PER_ORIGIN + extra, MAX_ORIGIN_BYTES + extra * TRANSFER_BYTES),
+        }
+    }
+
     /// Returns whether an origin may change a record now.
     pub(crate) fn may_change(&self, origin: PeerName, now: Time) -> bool {
         self.origins.get(&origin).is_none_or(|origin| origin.changes.is_left(CHANGES, now))
     }
 
-    /// Counts a change of a record towards the rate of its origin.
+    /// Counts a change of a record towards the rate of its origin. The history of removals does not count, because a new
+    /// node needs all of it at once.
     pub(crate) fn note_change(&mut self, record: &Record, now: Time) {
-        if let Some(origin) = self.origins.get_mut(&record.origin()) {
-            origin.changes.take(CHANGES, record.size().max(MIN_CHANGE), now);
+        let Some(origin) = self.origins.get_mut(&record.origin()) else { return };
+        match record.key().kind {
+            Kind::STATEMENT => {}
+            Kind::TRANSFER if origin.records.len() <= self.extra_transfers => {}
+            _ => origin.changes.take(CHANGES, record.size().max(MIN_CHANGE), now),
         }
     }
 
@@ -212,10 +232,11 @@ impl Store {
             None if self.origins.len() >= MAX_ORIGINS => return Err(NoRoom("too many origins")),
             None => {}
             Some(origin) => {
-                if origin.bytes - freed + size > MAX_ORIGIN_BYTES {
+                let (max_records, max_bytes) = self.limits(record.key().kind);
+                if origin.bytes - freed + size > max_bytes {
                     return Err(NoRoom("the origin's records take too much"));
                 }
-                if freed == 0 && origin.records.len() >= MAX_RECORDS_PER_ORIGIN {
+                if freed == 0 && origin.records.len() >= max_records {
                     return Err(NoRoom("the origin has too many records"));
                 }
             }
@@ -308,7 +329,7 @@ impl Store {
                 .fold(0, |sum: u64, record| sum.wrapping_add(record.fingerprint()));
             assert_eq!(origin.fingerprint, sum);
             assert_eq!(origin.bytes, origin.records.iter().map(|record| record.size()).sum());
-            assert!(origin.bytes <= MAX_ORIGIN_BYTES);
+            assert!(origin.records.iter().any(|it| origin.bytes <= self.limits(it.key().kind).1));
             bytes += origin.bytes;
         }
         for (bucket, hash) in (0..).zip(&self.hashes) {
