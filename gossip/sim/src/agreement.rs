@@ -7,7 +7,7 @@ use crate::{check, host::Host};
 /// Checks that all living hosts run, have the same records and are connected. Those that were not removed must have the
 /// same member view and the same ring, which must cover the address space exactly once, and no removal may be pending.
 /// Returns the first violation.
-pub(crate) fn reached(hosts: &[Host]) -> Result<(), String> {
+pub(crate) fn reached(hosts: &[Host], is_sparse: bool) -> Result<(), String> {
     let alive = hosts.iter().filter(|host| !host.dead).count();
     let mut first: Option<(usize, _, _)> = None;
     for (index, host) in hosts.iter().enumerate().filter(|(_, host)| !host.dead) {
@@ -23,7 +23,7 @@ pub(crate) fn reached(hosts: &[Host]) -> Result<(), String> {
         if !names.is_subset(&reached) {
             return Err(format!("h{index} reaches {} of {alive}", reached.len()));
         }
-        if daemon.links.len() + 1 != alive {
+        if !is_sparse && daemon.links.len() + 1 != alive {
             return Err(format!("h{index} has {} links", daemon.links.len()));
         }
         if !host.stays() {

@@ -57,6 +57,8 @@ pub(crate) struct Setting {
     pub(crate) captured: bool,
     /// Whether each node has only the previous one as its target.
     pub(crate) chain: bool,
+    /// Whether the living nodes form a circle, in which each can connect only to the next one on either side.
+    pub(crate) sparse: bool,
     pub(crate) ranges: Vec<IpNet>,
     /// The maximum number of Pods on all hosts together.
     pub(crate) pods: usize,
@@ -101,6 +103,7 @@ impl Setting {
             latency_ms: 1 + rng.next_u64() % 80,
             crashes: rng.next_u64() % 40,
         };
+        let sparse = options.seed % 4 == 1 && !captured && ring_start != RingStart::Apart;
         Self {
             nodes,
             steps: options.steps.unwrap_or(FEWEST_STEPS + STEPS_PER_NODE * nodes),
@@ -109,6 +112,7 @@ impl Setting {
             // If hosts die, all nodes need all targets, because a restarted node knows only its targets.
             // A captured node in the chain would separate the others.
             chain: rng.next_u64().is_multiple_of(2) && !removals && !captured,
+            sparse,
             captured,
             ranges: ranges
                 .into_iter()
@@ -164,7 +168,12 @@ impl fmt::Display for Setting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { nodes, steps, ring_start, ranges, pods, .. } = self;
         let ranges: Vec<String> = ranges.iter().map(ToString::to_string).collect();
-        write!(f, "{nodes} nodes, {ring_start:?}, {} for {pods} Pods, ", ranges.join(" and "))?;
+        let shape = if self.sparse { " in a circle" } else { "" };
+        write!(
+            f,
+            "{nodes} nodes{shape}, {ring_start:?}, {} for {pods} Pods, ",
+            ranges.join(" and ")
+        )?;
         write!(f, "{steps} steps{}", if self.removals { " with removals" } else { "" })?;
         write!(f, "{}", if self.captured { " and a captured node" } else { "" })
     }

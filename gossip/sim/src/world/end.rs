@@ -56,7 +56,7 @@ impl World {
             self.stop_left_hosts();
             self.remove_dead()?;
             self.merge_rings()?;
-            match agreement::reached(&self.hosts) {
+            match agreement::reached(&self.hosts, self.setting.sparse) {
                 Ok(()) => return Ok(()),
                 Err(missing) if self.now > deadline => {
                     return Err(format!("no agreement: {missing}; {}", self.states()));

@@ -223,6 +223,13 @@ impl World {
     }
 
     fn can_talk(&self, a: usize, b: usize) -> bool {
-        a != b && self.side.get(a) == self.side.get(b)
+        let count = self.hosts.len();
+        let next = |from: usize| {
+            (1..count)
+                .map(|by| (from + by) % count)
+                .find(|at| self.hosts.get(*at).is_some_and(|it| !it.dead))
+        };
+        let is_near = !self.setting.sparse || next(a) == Some(b) || next(b) == Some(a);
+        a != b && self.side.get(a) == self.side.get(b) && is_near
     }
 }
