@@ -1,72 +1,129 @@
 """the traffic, processor time and memory of meshes of different sizes, and how fast they notice changes
 
 The nodes are simulated: the engines of the daemon, connected by an event queue instead of a network. Each packet takes 50 ms, and
-one in a hundred is lost.
+one in a hundred is lost. Memory is measured on one real daemon that receives the records of as many nodes.
 """
 
 import json
+import math
 import os
+import shutil
+import statistics
 
-from lab import percent_busy, run, say
+from lab import REPOSITORY, build, cargo, percent_busy, run, say
 from report import Measure, Report
 
-SIZES = (10, 30, 100, 300)
-
-# Without these optimisations, the simulation takes four times as long.
-OPTIMISED = {"weft-router": 2, "weft-policy": 2, "weft-crypto": 2, "sha2": 3, "ed25519-dalek": 3, "curve25519-dalek": 3}
+SIZES = (10, 30, 100, 300, 1000, 3000)
 
 
 def flags(parser, number):
     def sizes(text):
-        return [number(2, 3000)(size) for size in text.split(",")]
+        return sorted(number(10, 4000)(size) for size in text.split(","))
 
     parser.add_argument("--nodes", type=sizes, metavar="N,..", default=SIZES,
-                        help=f"sizes of the meshes (default: {','.join(map(str, SIZES))}). 300 nodes take four minutes, and the time grows with the square")
+                        help=f"sizes of the meshes (default: {','.join(map(str, SIZES))}). 1,000 nodes take 15 minutes and 2 GB of memory, "
+                        "3,000 take two hours and 18 GB")
 
 
-def measure(nodes):
-    say(f"Simulating {nodes} nodes")
-    levels = [f"--config=profile.dev.package.{crate}.opt-level={level}" for crate, level in OPTIMISED.items()]
-    command = ["cargo", "test", "--quiet", "--workspace", "--locked", "--lib", *levels, "figures_of_a_mesh", "--", "--nocapture"]
-    lines = run(*command, env={**os.environ, "WEFT_MESH_NODES": str(nodes)}).splitlines()
+def build_tests(folder, *selection):
+    """Builds tests, and returns a copy of their program."""
+    messages = map(json.loads, cargo("test", "--no-run", "--message-format=json", *selection).splitlines())
+    return shutil.copy2(next(it["executable"] for it in messages if it.get("executable") and it["profile"]["test"]), folder)
+
+
+def figures(program, test, **settings):
+    """Runs a test, and returns the figures that it prints."""
+    environment = {**os.environ, **{f"WEFT_MESH_{name.upper()}": str(value) for name, value in settings.items()}}
+    lines = run(program, test, "--quiet", "--nocapture", env=environment, cwd=REPOSITORY / "router").splitlines()
     return json.loads(next(line for line in lines if line.startswith("{")))
 
 
-def bench(given, _):
-    busy = percent_busy()
-    results = [measure(nodes) for nodes in given.nodes]
+def measure(nodes, simulator, lab_tests):
+    say(f"Measuring {nodes} nodes")
+    daemon = figures(lab_tests, "many_records::", nodes=nodes)
+    mesh = figures(simulator, "figures_of_a_mesh", nodes=nodes)
+    day = figures(simulator, "figures_of_a_lossy_day", links=mesh["links"])
+    idle = {key: value / mesh["idle"]["seconds"] for key, value in mesh["idle"].items()}
+    return {**mesh, "idle": idle, "daemon": daemon, "day": day["false_alarms"]}
+
+
+def add_tables(report, results):
+    def table(title, about, columns, plotted=0):
+        rows = [([f"{one['nodes']:,}"], [value(one) for _, value in columns]) for one in results]
+        measures = [measure for measure, _ in columns]
+        report.table(title, ["nodes"], measures, rows, about, [measure.name for measure in measures[:plotted]])
+
+    def extra(one, cost, key):
+        return max(0, cost[key] - one["idle"][key] * (cost["seconds"] + cost["tail"]))
+
+    table("An idle node", "Gossip is counted without the headers of QUIC. The processor time includes that of the simulator.", [
+        (Measure("gossip and probes per second", "B"), traffic),
+        (Measure("processor time", "% of a core", 3), lambda one: 100 * one["idle"]["processor_seconds"]),
+        (Measure("of the traffic, gossip", "B"), lambda one: one["idle"]["gossip_bytes"]),
+        (Measure("links", digits=1), lambda one: 2 * one["links"] / one["nodes"]),
+    ], 2)
+    table("Speed", "At the start, all nodes dial the same one. A start or a join is complete when all nodes reach each other, have addresses, and agree on "
+          "the ring. Nine nodes write a policy, one after another.", [
+        (Measure("all start at once", "s", 1), lambda one: one["start"]["seconds"]),
+        (Measure("one joins", "s", 1), lambda one: one["join"]["seconds"]),
+        (Measure("one dies: all know it", "s", 1), lambda one: one["death"]["seconds"]),
+        (Measure("a policy: 99.9 % know it", "s", 2), lambda one: [it["seconds"] for it in one["changes"]]),
+        (Measure("a removal: complete on all", "s", 1), lambda one: one["removal"]["seconds"]),
+    ], 4)
+    table("Cost of changes", "The gossip of an average node beyond that of an idle one, until the mesh is quiet again. The processor time is without "
+          "signatures: a removal needs two checks for each node.", [
+        (Measure("a policy of 300 bytes", "B"), lambda one: [extra(one, it, "gossip_bytes") for it in one["changes"]]),
+        *((Measure(phase, "B"), lambda one, phase=phase: extra(one, one[phase], "gossip_bytes")) for phase in ("start", "join", "death", "removal")),
+        (Measure("processor time for a removal", "ms"), lambda one: 1000 * extra(one, one["removal"], "processor_seconds")),
+        (Measure("received by the new node", "B"), lambda one: one["newcomer_bytes"]),
+    ], 1)
+    table("False alarms at 5 % loss", "The links that were taken for dead. A node counts as dead only if all its links do. The whole mesh runs for two minutes. "
+          "For the day, only the failure detectors at both ends of each link run.", [
+        (Measure("false alarms in a day", "links"), lambda one: one["day"]),
+        (Measure("in the whole mesh", "links"), lambda one: one["false_alarms"]),
+        (Measure("of", "links"), lambda one: one["links"]),
+    ], 1)
+    table("One real daemon", "It has 100 policies, and receives the records of nodes with 30 Pods each over one connection. Then it assigns addresses to 30 "
+          "Pods. Each answer waits for the disk and for the Pod's rules. One Pod in three needs new rules, and so a run of `nft`.", [
+        (Measure("resident memory of a real daemon", "MiB"), lambda one: one["daemon"]["memory"] / 2**20),
+        (Measure("a Pod is attached", "ms", 1), lambda one: one["daemon"]["attach"]),
+        (Measure("idle", "% of a core", 2), lambda one: one["daemon"]["idle"]),
+        (Measure("processor time to join", "s", 1), lambda one: one["daemon"]["join"]),
+    ], 2)
+
+
+def traffic(one):
+    return one["idle"]["gossip_bytes"] + one["idle"]["probe_bytes"]
+
+
+def add_targets(report, results):
+    by_size = {one["nodes"]: one for one in results}
+    if one := by_size.get(1000):
+        daemon = one["daemon"]
+        report.target("idle traffic of a node among 1,000", traffic(one) / 1000, 2, 1, "kB/s")
+        report.target("a change known to 99.9 % of 1,000, slowest of nine", max(it["seconds"] for it in one["changes"]), 2, 1, "s")
+        report.target("copies of a change that a node among 1,000 receives in vain", max(it["repeated"] for it in one["changes"]), 1, 0.2)
+        report.target("false alarms among 1,000 in a day", one["day"], 0, digits=0, strict=True)
+        report.target("daemon with 30,000 Pods: idle", daemon["idle"], 1, unit="% of a core")
+        report.target("daemon with 30,000 Pods: a Pod is attached, median", statistics.median(daemon["attach"]), 10, unit="ms", digits=1)
+        report.target("daemon with 30,000 Pods: memory", daemon["memory"] / 2**20, 128, unit="MiB", digits=0)
+    if one := by_size.get(300):
+        report.target("cold start of 300", one["start"]["seconds"], 30, 10, "s", 1)
+        if (largest := results[-1]) is not one:
+            for name, cost in (("traffic", traffic), ("processor time", lambda it: it["idle"]["processor_seconds"])):
+                report.target(f"idle {name} among {largest['nodes']:,}, divided by that among 300", cost(largest) / cost(one),
+                              round(math.log(largest["nodes"], 300), 2), note="the limit is the ratio of the logarithms")
+
+
+def bench(given, folder):
+    build(folder)
+    say("Building the simulator")
+    programs = build_tests(folder, "--profile=simulation", "-p", "weft-router", "--lib"), build_tests(folder, "--workspace", "--test", "lab")
     report = Report(
-        "gossip", "Cost and speed of gossip", "The nodes are simulated: the engines of the daemon, without QUIC and the kernel, on one thread. Each packet "
-        "takes 50 ms, and one in a hundred is lost.", busy,
+        "gossip", "Cost and speed of gossip", "Except in the last table, the nodes are simulated: the engines of the daemon, without QUIC and the kernel, on one "
+        "thread. Each packet takes 50 ms, and one in a hundred is lost. Bandwidth is unlimited. A node needs 60 µs for each new record.", percent_busy(),
     )
-
-    def rows(*keys):
-        return [([f"{one['nodes']:,}"], [one[key] for key in keys]) for one in results]
-
-    report.table(
-        "An idle mesh", ["nodes"],
-        [Measure("gossip of a node, per second", "B"), Measure("processor time of a node", "% of a core", 3), Measure("memory of a node", "B")],
-        rows("idle_bytes", "idle_processor", "memory"), plot=["gossip of a node, per second", "processor time of a node"],
-    )
-    report.table(
-        "Changes", ["nodes"],
-        [Measure("all start at once: one mesh", "s", 1), Measure("one joins: all know it", "s", 1), Measure("one dies: all know it", "s", 1),
-         Measure("a policy: 99.9 % know it", "s", 1)],
-        rows("start_s", "join_s", "death_s", "change_s"), "The seconds until all others have noticed.",
-        plot=["one joins: all know it", "one dies: all know it", "a policy: 99.9 % know it"],
-    )
-    report.table(
-        "Gossip of each node for a change", ["nodes"],
-        [Measure("start, and the two minutes after it", "B"), Measure("received by a new node", "B"), Measure("a policy of 300 bytes", "B")],
-        rows("start_bytes", "join_bytes", "change_bytes"),
-    )
-    hours = sum(one["watched_h"] for one in results)
-    largest = results[-1]
-    size = f"{largest['nodes']:,} nodes"
-    report.target(f"idle gossip of a node, {size}", largest["idle_bytes"] / 1000, 2, 1, "kB/s", note="1,000 nodes are the goal, but were not simulated")
-    report.target(f"a change known to 99.9 %, {size}", largest["change_s"], 2, 1, "s", 1)
-    report.target(f"cold start of {size} at once", largest["start_s"], 30, 10, "s", 1)
-    report.target(f"copies of a new record that a node receives in vain, {size}", largest["repeated"], 1, 0.2, "", 2)
-    report.target("living connections taken for dead, at 5 % loss", sum(one["false_alarms"] for one in results), 0, digits=0, strict=True,
-                  note=f"all connections together were watched for {hours:.0f} hours")
+    results = [measure(nodes, *programs) for nodes in given.nodes]
+    add_tables(report, results)
+    add_targets(report, results)
     return report

@@ -167,6 +167,22 @@ fn random_loss_does_not_fail_the_path() {
     }
 }
 
+/// Prints the false alarms of one day at 5 % loss. `scripts/bench gossip` sets `WEFT_MESH_LINKS` to the number of links in a
+/// mesh. A node counts as dead only if all its links do.
+#[test]
+fn figures_of_a_lossy_day() {
+    let links = std::env::var("WEFT_MESH_LINKS").map_or(1, |text| text.parse().unwrap());
+    let mut seed = 1;
+    let day = |_| {
+        let mut path = SimulatedPath::new(50 * MS, V4, |_, _| chance(&mut seed) >= 0.05);
+        path.run(Duration::from_secs(24 * 3600));
+        path.failures().len()
+    };
+    let false_alarms: usize = (0..links).map(day).sum();
+    println!("{}", serde_json::json!({ "false_alarms": false_alarms }));
+    assert_eq!(false_alarms, 0);
+}
+
 #[test]
 fn flapping_path_needs_longer_trials() {
     // The path is dead for 5 s out of every 25 s.

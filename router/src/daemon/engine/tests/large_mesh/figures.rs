@@ -22,8 +22,9 @@ fn processor_time() -> f64 {
 /// The cost of a phase for an average node.
 #[derive(Debug, serde::Serialize)]
 struct Cost {
-    /// The simulated time until the phase had reached its goal.
+    /// The simulated time until the phase had reached its goal, and the time after it.
     seconds: f64,
+    tail: u64,
     gossip_bytes: f64,
     probe_bytes: f64,
     /// The records that were new, and those that arrived although they were known.
@@ -53,7 +54,8 @@ impl LargeMesh {
         let after = totals(self);
         let [gossip_bytes, probe_bytes, new, repeated, processor_seconds] =
             std::array::from_fn(|at| (after[at] - before[at]) / self.hosts.len() as f64);
-        let cost = Cost { seconds, gossip_bytes, probe_bytes, new, repeated, processor_seconds };
+        let cost =
+            Cost { seconds, tail, gossip_bytes, probe_bytes, new, repeated, processor_seconds };
         println!("{cost:.3?}, {} dials so far", self.dials);
         cost
     }
