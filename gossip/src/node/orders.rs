@@ -88,12 +88,11 @@ impl Node {
             self.members().iter().map(|it| it.name).filter(|it| is_in(it, from)).collect();
         let published = || self.shared.pods.published();
         let remaining = published().filter(|(node, _)| is_in(node, into));
-        let used: BTreeSet<IpAddr> =
-            remaining.flat_map(|(_, pod)| pod.addresses.iter().copied()).collect();
+        let used: BTreeSet<IpAddr> = remaining.flat_map(|(_, pod)| pod.addresses).collect();
         let clashes = published().filter(|(node, pod)| {
             is_in(node, from) && pod.addresses.iter().any(|address| used.contains(address))
         });
-        let pods = clashes.map(|(node, pod)| (node, pod.namespace.clone(), pod.name.clone()));
+        let pods = clashes.map(|(node, pod)| (node, pod.namespace, pod.name));
         let moves = self.ipam.ring_of(self.name) == Some(from);
         Ok(MergePlan { moves, nodes, pods: pods.collect(), order })
     }

@@ -11,7 +11,10 @@ use std::{
 use weft_crypto::PeerName;
 
 use super::{RecordSlot, Slot, types::PodInfo};
-use crate::limits::{MAX_POD_ADDRESSES, MAX_PODS};
+use crate::{
+    codec,
+    limits::{MAX_POD_ADDRESSES, MAX_PODS},
+};
 
 /// All known Pods, and the slots of this node's own.
 #[derive(Debug, Default)]
@@ -25,7 +28,9 @@ pub(crate) struct Pods {
 /// A Pod as its node published it.
 #[derive(Debug, PartialEq, Eq)]
 struct PublishedPod {
-    pod: PodInfo,
+    /// The encoded [`PodInfo`]. Decoded, it takes five times the memory, and it is needed only when it changes.
+    encoded: Box<[u8]>,
+    addresses: Box<[IpAddr]>,
     accepted: AcceptedMask,
 }
 
@@ -35,29 +40,33 @@ const _: () = assert!(MAX_POD_ADDRESSES <= AcceptedMask::BITS as usize);
 
 impl PublishedPod {
     fn new(pod: PodInfo, origin: PeerName, accepts: impl Fn(PeerName, IpAddr) -> bool) -> Self {
-        let accepted = Self::recheck(&pod, origin, accepts);
-        Self { pod, accepted }
+        let accepted = Self::recheck(&pod.addresses, origin, accepts);
+        Self {
+            encoded: codec::encode(&pod).as_slice().into(),
+            addresses: pod.addresses.into(),
+            accepted,
+        }
     }
 
     fn recheck(
-        pod: &PodInfo,
+        addresses: &[IpAddr],
         origin: PeerName,
         accepts: impl Fn(PeerName, IpAddr) -> bool,
     ) -> AcceptedMask {
-        let accepted = pod.addresses.iter().map(|address| accepts(origin, *address));
+        let accepted = addresses.iter().map(|address| accepts(origin, *address));
         accepted.enumerate().fold(0, |all, (index, yes)| all | (AcceptedMask::from(yes) << index))
     }
 
     /// Returns the Pod with its accepted addresses only, or `None` if it lists addresses and none is accepted.
     fn view(&self) -> Option<PodInfo> {
-        let mut pod = self.pod.clone();
+        let mut pod: PodInfo = codec::decode(&self.encoded).ok()?;
         let mut bits = self.accepted;
         pod.addresses.retain(|_| {
             let yes = bits & 1 == 1;
             bits >>= 1;
             yes
         });
-        (self.pod.addresses.is_empty() || self.accepted != 0).then_some(pod)
+        (self.addresses.is_empty() || self.accepted != 0).then_some(pod)
     }
 }
 
@@ -88,7 +97,7 @@ impl Pods {
     pub(crate) fn recheck(&mut self, accepts: impl Fn(PeerName, IpAddr) -> bool) -> bool {
         let mut any = false;
         for (place, held) in &mut self.held {
-            let accepted = PublishedPod::recheck(&held.pod, place.0, &accepts);
+            let accepted = PublishedPod::recheck(&held.addresses, place.0, &accepts);
             if held.accepted != accepted {
                 held.accepted = accepted;
                 self.changed.insert(*place);
@@ -109,8 +118,10 @@ impl Pods {
     }
 
     /// Returns all Pods as their nodes published them, with addresses that these nodes may not own.
-    pub(crate) fn published(&self) -> impl Iterator<Item = (PeerName, &PodInfo)> {
-        self.held.iter().map(|((origin, _), held)| (*origin, &held.pod))
+    pub(crate) fn published(&self) -> impl Iterator<Item = (PeerName, PodInfo)> {
+        self.held
+            .iter()
+            .filter_map(|((origin, _), held)| Some((*origin, codec::decode(&held.encoded).ok()?)))
     }
 
     /// Returns all Pods, each with its node.
