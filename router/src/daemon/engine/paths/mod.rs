@@ -19,7 +19,7 @@ mod rtt_class;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -138,8 +138,8 @@ pub(in crate::daemon) struct Paths {
     lag: Duration,
     /// The mean delay over about [`LAG_CHECKS`] checks.
     mean_lag: Duration,
-    /// The time at which the next path of a peer must be handled. It is computed again after changes.
-    due: OnceLock<Option<Time>>,
+    /// The time at which the paths to each peer must be handled next.
+    timers: BTreeMap<PeerName, Time>,
     events: VecDeque<(PeerName, PathEvent)>,
     tables_changed: bool,
 }
@@ -164,7 +164,7 @@ impl Paths {
             checked: None,
             lag: Duration::ZERO,
             mean_lag: Duration::ZERO,
-            due: OnceLock::new(),
+            timers: BTreeMap::new(),
             events: VecDeque::new(),
             tables_changed: false,
         }
@@ -230,25 +230,32 @@ impl Paths {
 
     /// Returns the time at which [`Paths::handle_timeout`] is due.
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        let peers = || self.peers.values().filter_map(PeerPaths::poll_timeout).min();
-        (*self.due.get_or_init(peers)).into_iter().chain(self.relays.poll_timeout()).min()
+        self.timers.values().copied().chain(self.relays.poll_timeout()).min()
+    }
+
+    fn update_timer(&mut self, peer: PeerName) {
+        match self.peers.get(&peer).and_then(PeerPaths::poll_timeout) {
+            Some(due) => self.timers.insert(peer, due),
+            None => self.timers.remove(&peer),
+        };
     }
 
     /// Handles everything that is due at `now`.
     pub(super) fn handle_timeout(&mut self, topology: &Topology, now: Time) {
-        let suspected = self.peers.values().filter(|paths| paths.is_suspected()).count();
-        let many = suspected > MANY_SUSPECTED && 2 * suspected > self.peers.len();
+        let due = self.timers.iter().filter(|(_, at)| **at <= now);
+        let due: Vec<PeerName> = due.map(|(peer, _)| *peer).collect();
+        let many = due.iter().any(|peer| self.get(*peer).is_some_and(PeerPaths::is_suspected)) && {
+            let suspected = self.peers.values().filter(|paths| paths.is_suspected()).count();
+            suspected > MANY_SUSPECTED && 2 * suspected > self.peers.len()
+        };
         let pace = if many { PATIENT_INTERVAL } else { Duration::ZERO };
         let patience = Patience { slack: self.slack(), pace: pace.max(self.lag) };
-        let mut due = Vec::new();
-        for (peer, paths) in &mut self.peers {
-            paths.set_patience(patience);
-            if paths.poll_timeout().is_some_and(|at| at <= now) {
+        for peer in &due {
+            self.change(*peer, |paths| {
+                paths.set_patience(patience);
                 paths.handle_timeout(now);
-                due.push(*peer);
-            }
+            });
         }
-        self.unsettled.extend(&due);
         self.settle(topology, now);
         for peer in due {
             let Some(paths) = self.peers.get_mut(&peer) else { continue };
@@ -257,8 +264,8 @@ impl Paths {
                 self.events.push_back((peer, PathEvent::Output(probe)));
                 self.next_token = self.next_token.wrapping_add(1);
             }
+            self.update_timer(peer);
         }
-        self.due.take();
     }
 
     /// Handles a check of the traffic. Its delay shows how busy this host is.
@@ -292,13 +299,13 @@ impl Paths {
         self.tables_changed = true;
         self.relays.handle_change(now);
         self.unsettled.insert(link.peer);
-        self.due.take();
+        self.update_timer(link.peer);
     }
 
     /// Handles the end of the link to a peer. Returns the peer's last address.
     pub(super) fn handle_disconnected(&mut self, peer: PeerName, now: Time) -> Option<SocketAddr> {
         let lost = self.peers.remove(&peer);
-        self.due.take();
+        self.update_timer(peer);
         self.tables_changed = true;
         self.relays.handle_change(now);
         self.unsettled.insert(peer);
@@ -327,7 +334,7 @@ impl Paths {
     fn change(&mut self, peer: PeerName, change: impl FnOnce(&mut PeerPaths)) {
         if let Some(paths) = self.peers.get_mut(&peer) {
             change(paths);
-            self.due.take();
+            self.update_timer(peer);
             self.unsettled.insert(peer);
         }
     }
@@ -374,7 +381,7 @@ impl Paths {
             peers = self.peers.keys().copied().collect();
         }
         for peer in peers {
-            self.due.take();
+            self.update_timer(peer);
             let Some(paths) = self.peers.get_mut(&peer) else { continue };
             let state = paths.poll_link_state(now).map(PathEvent::LinkState);
             self.events.extend(state.map(|state| (peer, state)));

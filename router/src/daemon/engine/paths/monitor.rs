@@ -54,8 +54,10 @@ const SUSPECT_PROBES: usize = 10;
 /// The time that a reply may take in addition to the estimated round-trip time.
 const REPLY_MARGIN: Duration = Duration::from_millis(50);
 
-/// The maximum time to wait for a reply, however long the estimated round-trip time is.
+/// The maximum time to wait for a reply before a path is suspected, and before it counts as dead. Only peers whose recent
+/// replies were that late, such as overloaded ones, get so much time.
 const MAX_REPLY_TIMEOUT: Duration = Duration::from_millis(800);
+const MAX_FAILURE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The interval between probes on a dead path: at first, and after a longer time.
 const DEAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -216,6 +218,14 @@ impl Monitor {
         if self.next > now {
             return None;
         }
+        if self.pending.len() >= MAX_PENDING
+            && self.is_suspected()
+            && self.state_deadline().is_some()
+        {
+            // The first probes determine when the path counts as dead, so they must stay in the list.
+            self.next = now + DEAD_INTERVAL;
+            return None;
+        }
         if self.pending.len() >= MAX_PENDING {
             self.pending.pop_front();
             self.quality.record_loss();
@@ -343,9 +353,11 @@ impl Monitor {
             // On a busy host, the probes themselves may be late. Only those that were sent count.
             PathState::Suspect { since, .. } => {
                 let mut sent = self.pending.iter().map(|(_, at)| *at).filter(|at| *at >= since);
-                Some(sent.nth(SUSPECT_PROBES - 1)? + SUSPECT_INTERVAL + self.reply_timeout())
+                Some(sent.nth(SUSPECT_PROBES - 1)? + SUSPECT_INTERVAL + self.failure_timeout())
             }
-            PathState::Trial { .. } => Some(self.last_alive + MAX_TRIAL_GAP + self.reply_timeout()),
+            PathState::Trial { .. } => {
+                Some(self.last_alive + MAX_TRIAL_GAP + self.failure_timeout())
+            }
             PathState::Unconfirmed { .. } | PathState::Dead { .. } => None,
         }
     }
@@ -358,6 +370,11 @@ impl Monitor {
     /// Returns the time to wait for a reply.
     fn reply_timeout(&self) -> Duration {
         REPLY_MARGIN + self.reply_time()
+    }
+
+    /// Returns the time to wait for the last reply before the path counts as dead.
+    fn failure_timeout(&self) -> Duration {
+        REPLY_MARGIN + self.quality.reply_timeout(MAX_FAILURE_TIMEOUT) + self.patience.slack
     }
 
     fn trial_time(&self) -> Duration {

@@ -184,6 +184,15 @@ fn figures_of_a_lossy_day() {
 }
 
 #[test]
+fn path_with_very_late_replies_still_fails() {
+    let cut = Time::from_start(Duration::from_secs(60));
+    let mut path = SimulatedPath::new(700 * MS, V4, |_, now| now < cut);
+    path.run(Duration::from_secs(70));
+    assert_eq!(path.failures().len(), 2);
+    assert!(path.failures().iter().all(|(at, _)| *at > cut));
+}
+
+#[test]
 fn flapping_path_needs_longer_trials() {
     // The path is dead for 5 s out of every 25 s.
     let mut path = SimulatedPath::new(MS, V4, |_, now| now.since_start().as_secs() % 25 < 20);

@@ -8,6 +8,9 @@ const WINDOW: u32 = 32;
 /// The number of replies in each of the two periods from which the shortest round-trip time is taken.
 const PERIOD: u32 = 16;
 
+/// The time to wait for a reply before any has arrived.
+const FIRST_TIMEOUT: Duration = Duration::from_millis(100);
+
 /// The smoothed round-trip time (RFC 6298), and the losses among recent probes.
 #[derive(Debug, Clone, Default)]
 pub(in crate::daemon::engine) struct Quality {
@@ -48,7 +51,7 @@ impl Quality {
 
     /// Returns the time to wait for a reply, but at most `max`. This is the timeout of RFC 6298 without its minimum.
     pub(super) fn reply_timeout(&self, max: Duration) -> Duration {
-        self.rtt.map_or(max / 8, |rtt| (rtt.smoothed + 4 * rtt.variance).min(max))
+        self.rtt.map_or(FIRST_TIMEOUT, |rtt| (rtt.smoothed + 4 * rtt.variance).min(max))
     }
 
     pub(super) fn record_reply(&mut self, sample: Duration) {
