@@ -35,7 +35,7 @@ const CALL_TIME: Duration = Duration::from_secs(3);
 /// The time in which a chosen neighbour must have a direct path. Otherwise another one is chosen.
 const CONNECT_TIME: Duration = Duration::from_secs(15);
 
-/// The time for which a node is not chosen again after it has refused a connection, and after no direct path to it was
+/// The minimum time for which a node is not chosen again after it has refused a connection, and after no direct path to it was
 /// found.
 const AVOID_FULL_TIME: Duration = Duration::from_secs(300);
 const AVOID_INDIRECT_TIME: Duration = Duration::from_secs(1800);
@@ -433,7 +433,12 @@ impl Engine {
         } else if hood.have_links_changed {
             hood.due = Some(hood.members_due(topology));
         }
-        hood.must_choose |= hood.avoided.extract_if(.., |_, until| *until <= now).count() > 0;
+        // A node with enough neighbours does not give them up for those that failed before.
+        let has_few = hood.chosen(topology).len() < DETOURS;
+        let is_over = |peer: &PeerName, until: &mut Time| {
+            *until <= now && (has_few || !topology.is_reachable(*peer))
+        };
+        hood.must_choose |= hood.avoided.extract_if(.., is_over).count() > 0;
         // A peer with too many links may close this one at once.
         hood.must_dial |=
             hood.wanted.extract_if(.., |peer, _| self.paths.is_established(*peer)).count() > 0;

@@ -29,7 +29,9 @@ impl LargeMesh {
     fn gossip_rate(&mut self) -> usize {
         let before = self.sum(|host| host.sent);
         self.run(60);
-        (self.sum(|host| host.sent) - before) / self.living().count() / 60
+        let rate = (self.sum(|host| host.sent) - before) / self.living().count() / 60;
+        println!("{rate} bytes of gossip per second");
+        rate
     }
 
     /// Lets the Pods of two nodes talk. Returns the time until their packets get through.
@@ -77,7 +79,10 @@ impl LargeMesh {
 
 #[test]
 fn thirty_nodes_with_six_connections_each_are_one_mesh() {
-    let mesh = LargeMesh::new(30, 6).settled();
+    let mut mesh = LargeMesh::new(30, 6);
+    // At first, newcomers displace the links of others.
+    mesh.run(60);
+    mesh.stays_complete(120);
     assert!(mesh.all(|engine| engine.links().count() <= 6));
 }
 
@@ -139,6 +144,8 @@ fn nodes_behind_nats_are_one_mesh_and_reach_each_other() {
         mesh.add(Place { nat: (node % 10 != 0).then_some(nat), ..Place::default() }, &[0, 10]);
     }
     let mut mesh = mesh.settled();
+    // Most nodes try thirty others before they have their neighbours.
+    mesh.stays_complete(120);
     assert!(mesh.gossip_rate() < 500);
     mesh.slowest_session();
     mesh.hosts[0].is_alive = false;
@@ -180,8 +187,7 @@ fn overloaded_node_does_not_disturb_the_others() {
     let mut mesh = LargeMesh::new(nodes(), CONN_LIMIT).settled();
     mesh.hosts[7].stall = Duration::from_secs(2);
     mesh.run(120);
-    let rate = mesh.gossip_rate();
-    assert!(rate < 500, "{rate} bytes per second");
+    assert!(mesh.gossip_rate() < 500);
     mesh.stays_complete(60);
     mesh.add_pods("a");
     assert_eq!(mesh.addresses().len(), nodes());
