@@ -122,6 +122,12 @@ impl Topology {
         addresses
     }
 
+    /// Returns an address at which a neighbour last saw a node. Neither need be reachable.
+    pub fn last_address_of(&self, node: PeerName) -> Option<SocketAddr> {
+        let seen = self.links_of(node).iter().filter_map(|link| self.link(link.peer, node));
+        seen.map(|link| link.address).find(is_dialable)
+    }
+
     /// Returns the other reachable nodes that their neighbours see at some addresses. It reads all links if an address
     /// has no node.
     pub fn nodes_at(&self, mut addresses: BTreeSet<SocketAddr>) -> BTreeMap<SocketAddr, PeerName> {

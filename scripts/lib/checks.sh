@@ -127,8 +127,8 @@ run_tests() {
     return "$status"
 }
 
-# run_long: runs simulations with new seeds, the long model check, transfers of a gigabyte, a mesh of 100 daemons, and the
-# fuzz targets.
+# run_long: runs simulations with new seeds, the long model check, transfers of a gigabyte, meshes of 300 simulated nodes
+# and of 100 daemons, and the fuzz targets.
 run_long() {
     local base=${WEFT_SIM_SEED:-} status=0
     [[ -n $base ]] || base=$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')
@@ -137,6 +137,9 @@ run_long() {
     WEFT_MODEL_LONG=1 cargo test --quiet --locked -p weft-model --test check -- --nocapture || status=$?
     WEFT_BULK_LONG=1 cargo test --quiet --locked -p weft-dataplane --test bulk --test frames -- --test-threads 1 _byte ||
         status=$?
+    local simulate=(cargo test --quiet --locked --profile simulation -p weft-router --lib)
+    WEFT_MESH_NODES=300 "${simulate[@]}" large_mesh::scenarios || status=$?
+    WEFT_MESH_MINUTES=1440 "${simulate[@]}" halves_grow_apart || status=$?
     cargo build --release --quiet --locked -p weft-router -p weft-cni-shim || status=$?
     WEFT_MESH_LONG=1 WEFT_BIN_DIR=$(target_dir)/release cargo test --quiet --locked -p weft-router --test lab sparse:: ||
         status=$?

@@ -222,7 +222,7 @@ impl Engine {
     pub(super) fn handle_timeout(&mut self, now: Time) {
         self.node.handle_timeout(now);
         self.end_quarantines(now);
-        self.save_peers(now);
+        self.handle_rejoin_timeout(now);
         self.handle_neighbours_timeout(now);
         self.paths.handle_timeout(self.node.topology(), now);
         self.end_pings(now);

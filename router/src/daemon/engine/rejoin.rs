@@ -6,13 +6,16 @@
 //!
 //! A peer that is lost while this node runs is dialled at its last address, because no other node may know that
 //! address.
+//!
+//! When a large mesh splits, all neighbours of a node may be on the other side. So a node that has lost most of the mesh
+//! also tries the other nodes, a few at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use weft_crypto::PeerName;
-use weft_gossip::{Candidates, Time};
+use weft_gossip::{Candidates, FULL_MESH, Time};
 
 use super::{Engine, Kind, SavedPeers};
 
@@ -23,6 +26,10 @@ const MAX_SAVED: usize = 64;
 /// reports all the time must not cause as many writes.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The number of unreachable nodes that are tried together, and the time for them. It is longer than a dial.
+const SOUGHT: usize = 8;
+const SEARCH_INTERVAL: Duration = Duration::from_secs(15);
+
 type Addresses = BTreeMap<PeerName, BTreeSet<SocketAddr>>;
 
 /// The addresses at which lost peers may be found.
@@ -32,6 +39,9 @@ pub(super) struct Rejoin {
     restored: Addresses,
     /// The last addresses of peers that were lost since the restart, and when. Invariant: at most [`MAX_SAVED`].
     lost: BTreeMap<PeerName, (Time, SocketAddr)>,
+    /// The other unreachable nodes that are being tried, and the time at which the next ones follow.
+    sought: Vec<(PeerName, SocketAddr)>,
+    search_at: Option<Time>,
     saved: Addresses,
     /// Whether the peers may differ from the saved ones, and the time from which they may be saved again.
     is_unsaved: bool,
@@ -44,12 +54,20 @@ impl Rejoin {
         let parsed = saved.into_iter().filter_map(|(name, at)| Some((name.parse().ok()?, at)));
         let saved: Addresses = parsed.take(MAX_SAVED).collect();
         let restored = saved.clone();
-        Self { restored, lost: BTreeMap::new(), saved, is_unsaved: false, save_at: Time::START }
+        Self {
+            restored,
+            lost: BTreeMap::new(),
+            sought: Vec::new(),
+            search_at: None,
+            saved,
+            is_unsaved: false,
+            save_at: Time::START,
+        }
     }
 
-    /// Returns the time at which [`Engine::save_peers`] is due.
+    /// Returns the time at which [`Engine::handle_rejoin_timeout`] is due.
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.is_unsaved.then_some(self.save_at)
+        self.is_unsaved.then_some(self.save_at).into_iter().chain(self.search_at).min()
     }
 
     /// Returns whether no peer is known that could be found again.
@@ -77,6 +95,7 @@ impl Rejoin {
 impl Engine {
     /// Updates the addresses that the connector may dial, and saves those of the peers if they have changed.
     pub(super) fn update_candidates(&mut self, now: Time) {
+        self.update_search(now);
         let (topology, ipam) = (self.node.topology(), self.node.ipam());
         let hood = &self.neighbourhood;
         let mut needed = hood.needed();
@@ -88,12 +107,15 @@ impl Engine {
             needed.iter().map(|peer| (*peer, topology.addresses_of(*peer))).collect();
         let is_unneeded = |peer: &PeerName| !needed.contains(peer) && topology.is_reachable(*peer);
         // Unreachable nodes are always dialled: perhaps they are in another part of a mesh that has fallen apart.
-        let Rejoin { restored, lost, .. } = &mut self.rejoin;
+        let Rejoin { restored, lost, sought, .. } = &mut self.rejoin;
         restored.retain(|name, _| !ipam.is_removed(*name));
         lost.retain(|name, _| !ipam.is_removed(*name));
         let restored = restored.iter().flat_map(|(name, all)| all.iter().map(move |at| (name, at)));
         let lost = lost.iter().map(|(name, (_, address))| (name, address));
-        for (name, address) in restored.chain(lost).filter(|(name, _)| !is_unneeded(name)) {
+        let sought = sought.iter().map(|(name, address)| (name, address));
+        for (name, address) in
+            restored.chain(lost).chain(sought).filter(|(name, _)| !is_unneeded(name))
+        {
             wanted.entry(*name).or_default().insert(*address);
         }
         let (mut others, mut unknown) = (Addresses::new(), BTreeSet::new());
@@ -116,9 +138,43 @@ impl Engine {
         self.save_peers(now);
     }
 
+    /// Continues the search for the mesh and saves the peers, if that is due.
+    pub(super) fn handle_rejoin_timeout(&mut self, now: Time) {
+        if self.rejoin.search_at.take_if(|at| *at <= now).is_some() {
+            self.update_candidates(now);
+        }
+        self.save_peers(now);
+    }
+
+    /// Chooses the next unreachable nodes to try, if this node reaches less than half of a large mesh.
+    fn update_search(&mut self, now: Time) {
+        let (topology, ipam, rejoin) = (self.node.topology(), self.node.ipam(), &mut self.rejoin);
+        if rejoin.search_at.is_some() {
+            return;
+        }
+        let last =
+            std::mem::take(&mut rejoin.sought).pop().map_or(self.settings.name, |(name, _)| name);
+        let (known, reached) = (topology.nodes().len(), 1 + topology.reachable().count());
+        // While a new node receives the records of the mesh, most nodes only seem to be unreachable.
+        if rejoin.lost.is_empty()
+            || known <= FULL_MESH.min(self.settings.conn_limit.saturating_add(1))
+            || 2 * reached >= known
+        {
+            return;
+        }
+        let is_missed = |name: &PeerName| !topology.is_reachable(*name) && !ipam.is_gone(*name);
+        let mut missed: Vec<PeerName> =
+            topology.nodes().map(|(name, _)| name).filter(is_missed).collect();
+        missed.sort_by_key(|name| *name <= last);
+        let addresses =
+            missed.into_iter().filter_map(|name| Some((name, topology.last_address_of(name)?)));
+        rejoin.sought = addresses.take(SOUGHT).collect();
+        rejoin.search_at = Some(now + SEARCH_INTERVAL);
+    }
+
     /// Saves the addresses of the neighbours if that is due. If all nodes of a large mesh restart, they then dial
     /// different nodes, and not all the same few.
-    pub(super) fn save_peers(&mut self, now: Time) {
+    fn save_peers(&mut self, now: Time) {
         if self.rejoin.save_at > now || !std::mem::take(&mut self.rejoin.is_unsaved) {
             return;
         }

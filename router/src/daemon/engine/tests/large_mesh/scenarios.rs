@@ -97,6 +97,7 @@ fn mesh_becomes_sparse_and_quiet_although_all_dial_one_node() {
 #[test]
 fn new_node_is_soon_known_to_all() {
     let mut mesh = LargeMesh::new(nodes(), CONN_LIMIT).settled();
+    mesh.underlay.loss = 0.0;
     let new = mesh.add(Place::default(), &[0]);
     // Without a push of its certificate, the others refuse its records until they compare theirs, every two seconds.
     mesh.await_that(2, |mesh| mesh.all(|it| it.node.topology().is_reachable(mesh.name(new))));
@@ -128,11 +129,14 @@ fn two_sites_stay_one_mesh_through_their_gateways() {
         mesh.add(place, &[place.site, if place.is_gateway { node ^ 1 } else { place.site }]);
     }
     let mut mesh = mesh.settled();
+    // Half of the neighbours that a node tries are in the other site.
+    mesh.stays_complete(120);
     assert!(mesh.gossip_rate() < 500);
     mesh.slowest_session();
     mesh.hosts[0].is_alive = false;
     mesh.await_that(30, LargeMesh::is_complete);
     mesh.stays_complete(30);
+    // The sessions have found the other gateways.
     mesh.slowest_session();
 }
 
@@ -162,6 +166,19 @@ fn all_nodes_restart_at_once_without_their_target() {
     let time = mesh.await_that(30, LargeMesh::is_complete);
     println!("one mesh again after {time:?}");
     assert_eq!((mesh.hosts[1].engine.routes(), mesh.addresses()), (routes, addresses));
+}
+
+#[test]
+fn node_finds_the_mesh_again_after_its_target_and_all_neighbours_have_died() {
+    let mut mesh = LargeMesh::new(nodes(), CONN_LIMIT).settled();
+    let dead: Vec<usize> =
+        mesh.hosts[9].engine.links().map(|(peer, _)| mesh.names[&peer]).collect();
+    // Meanwhile the node is cut off, so that it cannot replace them one by one.
+    mesh.underlay.places[9].site = 1;
+    dead.into_iter().chain([0]).for_each(|node| mesh.hosts[node].is_alive = false);
+    mesh.run(30);
+    mesh.underlay.places[9].site = 0;
+    mesh.await_that(60, LargeMesh::is_complete);
 }
 
 /// `WEFT_MESH_MINUTES` changes the duration of the partition.

@@ -89,7 +89,11 @@ impl LargeMesh {
     pub(super) fn empty(conn_limit: usize) -> Self {
         let seed: u16 = setting("WEFT_MESH_SEED", 0);
         let test = std::thread::current().name().unwrap_or_default().to_owned();
-        println!("to repeat this: WEFT_MESH_SEED={seed} cargo test -p weft-router --lib {test}");
+        let given = std::env::vars().filter(|(name, _)| name.starts_with("WEFT_MESH_"));
+        let given: String = given.map(|(name, value)| format!("{name}={value} ")).collect();
+        println!(
+            "to repeat this history of seed {seed}: {given}cargo test -p weft-router --lib {test}"
+        );
         Self {
             underlay: Underlay::new(seed.into()),
             hosts: Vec::new(),
