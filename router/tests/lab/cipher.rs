@@ -10,7 +10,9 @@ fn forced_cipher_is_used_or_the_error_names_both_ciphers() {
     lab.launch(2, &["h1", "--cipher", "chacha20-poly1305"]);
     lab.launch(3, &["h1", "h2"]);
     let table = lab.await_json(3, &CONNECTIONS, "connections from h3 to both others", |table| {
-        let established = |row: &&serde_json::Value| row["state"] == "established";
+        // The nickname arrives by gossip, which may take longer than the first probe.
+        let established =
+            |row: &&serde_json::Value| row["state"] == "established" && row["nickname"].is_string();
         table.as_array().into_iter().flatten().filter(established).count() == 2
     });
     for (nickname, cipher) in [("h1", "aes-256-gcm"), ("h2", "chacha20-poly1305")] {
