@@ -9,11 +9,13 @@ import math
 import os
 import shutil
 import statistics
+from concurrent.futures import ThreadPoolExecutor
 
-from lab import REPOSITORY, build, cargo, percent_busy, run, say
+from lab import REPOSITORY, Failed, build, cargo, percent_busy, run, say
 from report import Measure, Report
 
 SIZES = (10, 30, 100, 300, 1000, 3000)
+SIMULATION = "figures_of_a_mesh"
 
 
 def flags(parser, number):
@@ -34,17 +36,27 @@ def build_tests(folder, *selection):
 def figures(program, test, **settings):
     """Runs a test, and returns the figures that it prints."""
     environment = {**os.environ, **{f"WEFT_MESH_{name.upper()}": str(value) for name, value in settings.items()}}
+    if test == SIMULATION:
+        # Huge pages make it a tenth faster.
+        environment["GLIBC_TUNABLES"] = "glibc.malloc.hugetlb=1"
     lines = run(program, test, "--quiet", "--nocapture", env=environment, cwd=REPOSITORY / "router").splitlines()
     return json.loads(next(line for line in lines if line.startswith("{")))
+
+
+def false_alarms_of_a_day(simulator, links):
+    """Simulates each link for a day, on all processors."""
+    parts = os.cpu_count()
+    with ThreadPoolExecutor(parts) as pool:
+        days = pool.map(lambda seed: figures(simulator, "figures_of_a_lossy_day", links=math.ceil(links / parts), seed=seed), range(1, parts + 1))
+        return sum(day["false_alarms"] for day in days)
 
 
 def measure(nodes, simulator, lab_tests):
     say(f"Measuring {nodes} nodes")
     daemon = figures(lab_tests, "many_records::", nodes=nodes)
-    mesh = figures(simulator, "figures_of_a_mesh", nodes=nodes)
-    day = figures(simulator, "figures_of_a_lossy_day", links=mesh["links"])
+    mesh = figures(simulator, SIMULATION, nodes=nodes, cold_seconds=30)
     idle = {key: value / mesh["idle"]["seconds"] for key, value in mesh["idle"].items()}
-    return {**mesh, "idle": idle, "daemon": daemon, "day": day["false_alarms"]}
+    return {**mesh, "idle": idle, "daemon": daemon, "day": false_alarms_of_a_day(simulator, mesh["links"])}
 
 
 def add_tables(report, results):
@@ -56,9 +68,12 @@ def add_tables(report, results):
     def extra(one, cost, key):
         return max(0, cost[key] - one["idle"][key] * (cost["seconds"] + cost["tail"]))
 
-    table("An idle node", "Gossip is counted without the headers of QUIC. The processor time includes that of the simulator.", [
+    table("An idle node", "Gossip is counted without the headers of QUIC. The processor time includes that of the simulator. "
+          "Simulated nodes share the caches of one processor, and only small meshes fit into them. So the time is also measured with caches that are "
+          "emptied every 50 simulated milliseconds, which treats all sizes alike.", [
         (Measure("gossip and probes per second", "B"), traffic),
-        (Measure("processor time", "% of a core", 3), lambda one: 100 * one["idle"]["processor_seconds"]),
+        (Measure("processor time, cold caches", "% of a core", 3), lambda one: 100 * one["cold_load"]),
+        (Measure("processor time, shared caches", "% of a core", 3), lambda one: 100 * one["idle"]["processor_seconds"]),
         (Measure("of the traffic, gossip", "B"), lambda one: one["idle"]["gossip_bytes"]),
         (Measure("links", digits=1), lambda one: 2 * one["links"] / one["nodes"]),
     ], 2)
@@ -103,14 +118,16 @@ def add_targets(report, results):
         report.target("idle traffic of a node among 1,000", traffic(one) / 1000, 2, 1, "kB/s")
         report.target("a change known to 99.9 % of 1,000, slowest of nine", max(it["seconds"] for it in one["changes"]), 2, 1, "s")
         report.target("copies of a change that a node among 1,000 receives in vain", max(it["repeated"] for it in one["changes"]), 1, 0.2)
-        report.target("false alarms among 1,000 in a day", one["day"], 0, digits=0, strict=True)
+        report.target("false alarms among 1,000 in a day", one["day"] + one["false_alarms"], 0, digits=0, strict=True)
         report.target("daemon with 30,000 Pods: idle", daemon["idle"], 1, unit="% of a core")
         report.target("daemon with 30,000 Pods: a Pod is attached, median", statistics.median(daemon["attach"]), 10, unit="ms", digits=1)
         report.target("daemon with 30,000 Pods: memory", daemon["memory"] / 2**20, 128, unit="MiB", digits=0)
     if one := by_size.get(300):
         report.target("cold start of 300", one["start"]["seconds"], 30, 10, "s", 1)
         if (largest := results[-1]) is not one:
-            for name, cost in (("traffic", traffic), ("processor time", lambda it: it["idle"]["processor_seconds"])):
+            costs = {"traffic": traffic, "processor time with cold caches": lambda it: it["cold_load"],
+                     "processor time with shared caches": lambda it: it["idle"]["processor_seconds"]}
+            for name, cost in costs.items():
                 report.target(f"idle {name} among {largest['nodes']:,}, divided by that among 300", cost(largest) / cost(one),
                               round(math.log(largest["nodes"], 300), 2), note="the limit is the ratio of the logarithms")
 
@@ -123,7 +140,14 @@ def bench(given, folder):
         "gossip", "Cost and speed of gossip", "Except in the last table, the nodes are simulated: the engines of the daemon, without QUIC and the kernel, on one "
         "thread. Each packet takes 50 ms, and one in a hundred is lost. Bandwidth is unlimited. A node needs 60 µs for each new record.", percent_busy(),
     )
-    results = [measure(nodes, *programs) for nodes in given.nodes]
+    results = []
+    # The largest mesh is first, so that a lack of memory shows early. The figures of the other sizes are kept then.
+    for nodes in reversed(given.nodes):
+        try:
+            results.insert(0, measure(nodes, *programs))
+        except Failed as failure:
+            say(failure)
+            report.target(f"failed runs of {nodes:,} nodes", 1, 0, digits=0, note=str(failure), strict=True)
     add_tables(report, results)
     add_targets(report, results)
     return report

@@ -14,6 +14,9 @@ const CHANGES: usize = 9;
 /// The length of a probe or reply with its IPv4 and UDP headers, in bytes.
 const PROBE: f64 = 69.0;
 
+/// More bytes than the caches of a processor hold.
+const EVICTED: usize = 128 << 20;
+
 /// Returns the processor time of this thread so far, in seconds.
 fn processor_time() -> f64 {
     Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap()).as_secs_f64()
@@ -60,6 +63,21 @@ impl LargeMesh {
         cost
     }
 
+    /// Returns the share of a core that an average node needs if its state is never in the processor's caches. Otherwise
+    /// only small meshes fit into them, which makes their nodes seem cheaper.
+    fn load_with_cold_caches(&mut self, seconds: u64) -> f64 {
+        let mut other_data = vec![0_u8; EVICTED];
+        let (end, mut spent) = (self.now + Duration::from_secs(seconds), 0.0);
+        while self.now < end {
+            other_data.iter_mut().step_by(64).for_each(|byte| *byte ^= 1);
+            std::hint::black_box(&mut other_data);
+            let before = processor_time();
+            self.run_until(self.now + self.underlay.latency);
+            spent += processor_time() - before;
+        }
+        spent / seconds as f64 / self.hosts.len() as f64
+    }
+
     /// Writes an object on a node, and runs until nearly all nodes have it.
     fn spread_change(&mut self, number: usize) {
         let key = ObjectKey {
@@ -97,6 +115,7 @@ fn figures_of_a_mesh() {
         mesh.await_that(600, LargeMesh::is_complete);
     });
     let idle = mesh.measure(0, |mesh| mesh.run(60));
+    let cold_load = mesh.load_with_cold_caches(setting("WEFT_MESH_COLD_SECONDS", 1));
     let links = mesh.sum(|host| host.engine.links().count()) / 2;
     let changes: Vec<Cost> =
         (0..CHANGES).map(|n| mesh.measure(2, |mesh| mesh.spread_change(n))).collect();
@@ -127,8 +146,9 @@ fn figures_of_a_mesh() {
     let figures = serde_json::json!({
         "nodes": nodes, "links": links, "start": start, "idle": idle, "changes": changes, "join": join,
         "newcomer_bytes": mesh.hosts[new].received, "death": death, "removal": removal, "lossy": lossy,
-        "false_alarms": false_alarms,
+        "false_alarms": false_alarms, "cold_load": cold_load,
     });
     println!("{figures}");
-    assert_eq!(false_alarms, 0);
+    // The benchmark judges the figures itself.
+    assert!(false_alarms == 0 || std::env::var_os("WEFT_MESH_NODES").is_some());
 }

@@ -219,7 +219,7 @@ impl LargeMesh {
         self.now.since(start)
     }
 
-    fn run_until(&mut self, end: Time) {
+    pub(super) fn run_until(&mut self, end: Time) {
         let last = self.period_of(end);
         while let Some(mut period) = self.periods.first_entry().filter(|it| *it.key() < last) {
             let Some(Reverse((at, time, position))) = period.get_mut().order.pop() else {
