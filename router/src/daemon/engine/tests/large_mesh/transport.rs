@@ -49,6 +49,8 @@ pub(super) struct Dial {
     to: usize,
     remote: SocketAddr,
     since: Time,
+    /// Whether the dialled end has tried to reply before.
+    has_arrived: bool,
 }
 
 /// A probe on its way.
@@ -263,7 +265,16 @@ impl LargeMesh {
         };
         self.dials += 1;
         let (link, boot_id, since) = (self.dials, self.hosts[from].boot_id, self.now);
-        self.attempt(Box::new(Dial { link, endpoint, from, boot_id, to, remote, since }));
+        self.attempt(Box::new(Dial {
+            link,
+            endpoint,
+            from,
+            boot_id,
+            to,
+            remote,
+            since,
+            has_arrived: false,
+        }));
     }
 
     /// Sends the first packet of a handshake. QUIC repeats it after 1, 3 and 7 seconds.
@@ -294,12 +305,22 @@ impl LargeMesh {
     /// Completes a handshake if the reply gets through.
     pub(super) fn handle_call(&mut self, at: usize, dial: &Dial) {
         let (link, from, caller) = (dial.link, dial.from, self.name(dial.from));
+        if self.hosts[at].connections.contains_key(&link) {
+            return;
+        }
         let mut source = self.underlay.seen(from, at);
         if is_virtual(&dial.remote) {
             source = virtual_address(&caller);
             self.command(at, |engine, now| engine.handle_caller(caller, now));
         }
-        let Some(hops) = self.travel_control(at, from, source, None) else { return };
+        let Some(hops) = self.travel_control(at, from, source, None) else {
+            // The first reply through relays has no route yet. QUIC repeats it after a second.
+            if is_virtual(&source) && !dial.has_arrived {
+                let dial = Dial { has_arrived: true, ..dial.clone() };
+                self.push(at, Duration::from_secs(1), Arriving::Call(dial.into()));
+            }
+            return;
+        };
         self.answered.insert(link);
         let ends =
             [(at, from, source, None, 2), (from, at, dial.remote, Some(dial.endpoint.clone()), 3)];
