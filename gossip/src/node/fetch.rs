@@ -152,23 +152,36 @@ impl Node {
             }
             self.spread.note_known(origin, from);
             None
+        } else if self.needs_repair(theirs) {
+            Some(0)
         } else if theirs.watermark > ours.watermark {
             Some(ours.watermark)
         } else if theirs.newest > ours.newest {
-            // The reply will not raise the watermark. A long history does not fit into one, and must not start over.
-            let is_long =
-                self.store.origin(origin).is_some_and(|it| it.weight() > MAX_ORIGIN_BYTES / 2);
-            Some(if is_long { ours.newest } else { ours.watermark })
+            // The reply will not raise the watermark, and a long history must not start over.
+            Some(if self.has_long_history(origin) { ours.newest } else { ours.watermark })
         } else {
-            self.needs_repair(theirs).then_some(0)
+            None
         }
     }
 
-    /// Returns whether an entry has the same versions as this node's, although the records differ. Then a record was
+    /// Returns whether the records of an origin may not fit into one reply.
+    fn has_long_history(&self, origin: PeerName) -> bool {
+        self.store.origin(origin).is_some_and(|it| it.weight() > MAX_ORIGIN_BYTES / 2)
+    }
+
+    /// Returns whether the versions in an entry cannot show why its records differ from this node's. Then a record was
     /// withheld from one of the two nodes, or arrived out of order. Both request all records of the origin.
     fn needs_repair(&self, theirs: &DigestEntry) -> bool {
-        let ours = self.store.entry(PeerName::from_bytes(theirs.origin));
-        (ours.watermark, ours.newest) == (theirs.watermark, theirs.newest)
+        let origin = PeerName::from_bytes(theirs.origin);
+        let ours = self.store.entry(origin);
+        // If the origin died before any node had all its records, the watermarks may never become equal.
+        let may_stay_incomplete = || {
+            ours.watermark.max(theirs.watermark) < ours.newest
+                && !self.topology().is_reachable(origin)
+                && !self.has_long_history(origin)
+        };
+        ours.newest == theirs.newest
+            && (ours.watermark == theirs.watermark || may_stay_incomplete())
     }
 
     /// Requests the offered records that are due and have not arrived.

@@ -149,3 +149,29 @@ fn repeated_offers_of_a_liar_delay_a_record_only_for_a_while() {
     let times = (1..).map(|turn| turn * REQUEST_DELAY).take_while(|time| *time <= MAX_OFFER_TIME);
     assert!(times.flat_map(|time| asked(&mut node, Time::START + time)).any(|to| to == honest));
 }
+
+#[test]
+fn nodes_agree_about_a_dead_node_although_none_has_all_its_records() {
+    let dead = identity(9);
+    let record = |kind, version| Record::sign(&dead, Key::of(Kind(kind)), version, Some(vec![1]));
+    let [first, replaced, rare, last] =
+        [(1001, 1), (1002, 2), (1003, 5), (1002, 7)].map(|(kind, version)| record(kind, version));
+    let mut mesh = Mesh::new(2);
+    // The node with the higher watermark lacks a record, and the other one can never reach that watermark.
+    for (at, records) in
+        [[&first, &replaced, &last], [&first, &rare, &last]].into_iter().enumerate()
+    {
+        let (other, now) = (mesh.nodes[1 - at].name, mesh.now);
+        mesh.nodes[at].handle_connected(other, address(1 - at), false, now);
+        for record in records {
+            deliver(&mut mesh.nodes[at], other, delta(record.version() - 1, &[record]), now)
+                .unwrap();
+        }
+        mesh.nodes[at].handle_disconnected(other, now);
+    }
+    let watermark = |node: &Node| node.store.entry(dead.name()).watermark;
+    assert_eq!(mesh.nodes.iter().map(watermark).collect::<Vec<_>>(), [2, 1]);
+    mesh.connect(0, 1);
+    mesh.pass(Duration::from_secs(10));
+    assert!(mesh.agree());
+}
