@@ -56,6 +56,7 @@ def measure(nodes, simulator, lab_tests):
     daemon = figures(lab_tests, "many_records::", nodes=nodes)
     mesh = figures(simulator, SIMULATION, nodes=nodes, cold_seconds=30)
     idle = {key: value / mesh["idle"]["seconds"] for key, value in mesh["idle"].items()}
+    say(f"  one mesh after {mesh['start']['seconds']:.1f} s, idle with cold caches {100 * mesh['cold_load']:.4f} % of a core")
     return {**mesh, "idle": idle, "daemon": daemon, "day": false_alarms_of_a_day(simulator, mesh["links"])}
 
 
