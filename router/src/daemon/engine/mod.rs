@@ -220,7 +220,10 @@ impl Engine {
 
     /// Handles everything that is due at `now`.
     pub(super) fn handle_timeout(&mut self, now: Time) {
-        self.node.handle_timeout(now);
+        // Most timeouts are those of probes. The gossip node's work grows with the mesh.
+        if self.node.poll_timeout().is_some_and(|due| due <= now) {
+            self.node.handle_timeout(now);
+        }
         self.end_quarantines(now);
         self.handle_rejoin_timeout(now);
         self.handle_neighbours_timeout(now);

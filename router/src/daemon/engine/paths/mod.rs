@@ -118,6 +118,34 @@ struct PathConfig {
     trusted: Vec<IpNet>,
 }
 
+/// The time at which the paths to each peer must be handled next, the earliest first.
+#[derive(Debug, Default)]
+struct Timers(BTreeSet<(Time, PeerName)>);
+
+impl Timers {
+    fn first(&self) -> Option<Time> {
+        self.0.first().map(|(at, _)| *at)
+    }
+
+    fn due(&self, now: Time) -> Vec<PeerName> {
+        self.0.iter().take_while(|(at, _)| *at <= now).map(|(_, peer)| *peer).collect()
+    }
+
+    fn update(&mut self, peer: PeerName, paths: &mut PeerPaths) {
+        self.set(peer, paths, paths.poll_timeout());
+    }
+
+    fn set(&mut self, peer: PeerName, paths: &mut PeerPaths, due: Option<Time>) {
+        if paths.timer == due {
+            return;
+        }
+        if let Some(before) = std::mem::replace(&mut paths.timer, due) {
+            self.0.remove(&(before, peer));
+        }
+        self.0.extend(due.map(|at| (at, peer)));
+    }
+}
+
 /// The state machine of the paths to all connected peers.
 ///
 /// After calls that change it, call [`Paths::settle`], and collect all events from [`Paths::poll_event`]. Call
@@ -138,8 +166,7 @@ pub(in crate::daemon) struct Paths {
     lag: Duration,
     /// The mean delay over about [`LAG_CHECKS`] checks.
     mean_lag: Duration,
-    /// The time at which the paths to each peer must be handled next.
-    timers: BTreeMap<PeerName, Time>,
+    timers: Timers,
     events: VecDeque<(PeerName, PathEvent)>,
     tables_changed: bool,
 }
@@ -164,7 +191,7 @@ impl Paths {
             checked: None,
             lag: Duration::ZERO,
             mean_lag: Duration::ZERO,
-            timers: BTreeMap::new(),
+            timers: Timers::default(),
             events: VecDeque::new(),
             tables_changed: false,
         }
@@ -230,20 +257,12 @@ impl Paths {
 
     /// Returns the time at which [`Paths::handle_timeout`] is due.
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.timers.values().copied().chain(self.relays.poll_timeout()).min()
-    }
-
-    fn update_timer(&mut self, peer: PeerName) {
-        match self.peers.get(&peer).and_then(PeerPaths::poll_timeout) {
-            Some(due) => self.timers.insert(peer, due),
-            None => self.timers.remove(&peer),
-        };
+        self.timers.first().into_iter().chain(self.relays.poll_timeout()).min()
     }
 
     /// Handles everything that is due at `now`.
     pub(super) fn handle_timeout(&mut self, topology: &Topology, now: Time) {
-        let due = self.timers.iter().filter(|(_, at)| **at <= now);
-        let due: Vec<PeerName> = due.map(|(peer, _)| *peer).collect();
+        let due = self.timers.due(now);
         let many = due.iter().any(|peer| self.get(*peer).is_some_and(PeerPaths::is_suspected)) && {
             let suspected = self.peers.values().filter(|paths| paths.is_suspected()).count();
             suspected > MANY_SUSPECTED && 2 * suspected > self.peers.len()
@@ -264,7 +283,7 @@ impl Paths {
                 self.events.push_back((peer, PathEvent::Output(probe)));
                 self.next_token = self.next_token.wrapping_add(1);
             }
-            self.update_timer(peer);
+            self.timers.update(peer, paths);
         }
     }
 
@@ -295,21 +314,24 @@ impl Paths {
 
     /// Handles a new link. It replaces an existing one to the same peer.
     pub(super) fn handle_connected(&mut self, link: &LinkInfo, now: Time) {
-        self.peers.insert(link.peer, PeerPaths::new(&self.config, link, now));
+        let mut paths = PeerPaths::new(&self.config, link, now);
+        paths.timer = self.get(link.peer).and_then(|replaced| replaced.timer);
+        self.timers.update(link.peer, &mut paths);
+        self.peers.insert(link.peer, paths);
         self.tables_changed = true;
         self.relays.handle_change(now);
         self.unsettled.insert(link.peer);
-        self.update_timer(link.peer);
     }
 
     /// Handles the end of the link to a peer. Returns the peer's last address.
     pub(super) fn handle_disconnected(&mut self, peer: PeerName, now: Time) -> Option<SocketAddr> {
         let lost = self.peers.remove(&peer);
-        self.update_timer(peer);
         self.tables_changed = true;
         self.relays.handle_change(now);
         self.unsettled.insert(peer);
-        lost?.direct_address()
+        let mut lost = lost?;
+        self.timers.set(peer, &mut lost, None);
+        lost.direct_address()
     }
 
     /// Handles a change of other nodes' links.
@@ -334,7 +356,7 @@ impl Paths {
     fn change(&mut self, peer: PeerName, change: impl FnOnce(&mut PeerPaths)) {
         if let Some(paths) = self.peers.get_mut(&peer) {
             change(paths);
-            self.update_timer(peer);
+            self.timers.update(peer, paths);
             self.unsettled.insert(peer);
         }
     }
@@ -381,8 +403,8 @@ impl Paths {
             peers = self.peers.keys().copied().collect();
         }
         for peer in peers {
-            self.update_timer(peer);
             let Some(paths) = self.peers.get_mut(&peer) else { continue };
+            self.timers.update(peer, paths);
             let state = paths.poll_link_state(now).map(PathEvent::LinkState);
             self.events.extend(state.map(|state| (peer, state)));
         }
@@ -476,7 +498,11 @@ impl Engine {
     ) {
         self.paths.handle_check(now);
         for (peer, sent, long) in sent {
-            self.paths.change(peer, |paths| paths.handle_traffic(sent, long, vxlan, now));
+            if let Some(paths) = self.paths.peers.get_mut(&peer)
+                && paths.handle_traffic(sent, long, vxlan, now)
+            {
+                self.paths.timers.update(peer, paths);
+            }
         }
     }
 

@@ -95,6 +95,10 @@ pub(in crate::daemon) struct PeerPaths {
     published: (LinkState, Time),
     /// The number of packets that had been sent at the last check of the traffic.
     sent: u64,
+    /// Whether that check found no traffic.
+    is_idle: bool,
+    /// The time of this peer's entry in [`super::Timers`].
+    pub(super) timer: Option<Time>,
     delivery: Delivery,
     events: Vec<PathEvent>,
 }
@@ -119,6 +123,8 @@ impl PeerPaths {
             punch: Punch::default(),
             published: (LinkState::Pending, now),
             sent: 0,
+            is_idle: true,
+            timer: None,
             delivery: Delivery::default(),
             events: Vec::new(),
         };
@@ -354,10 +360,15 @@ impl PeerPaths {
 
     /// Handles the traffic since the last call. `sent` is the number of packets sent so far, without probes and replies,
     /// and `long` whether there were long ones since the last call. `vxlan` is the number of packets that the
-    /// kernel has sent over VXLAN since then, to whatever peers. Paths with traffic are probed more often.
-    pub(super) fn handle_traffic(&mut self, sent: u64, long: bool, vxlan: u64, now: Time) {
+    /// kernel has sent over VXLAN since then, to whatever peers. Paths with traffic are probed more often. Returns
+    /// whether [`PeerPaths::poll_timeout`] may have changed.
+    pub(super) fn handle_traffic(&mut self, sent: u64, long: bool, vxlan: u64, now: Time) -> bool {
         let new = sent.saturating_sub(self.sent);
         self.sent = sent;
+        let was_idle = std::mem::replace(&mut self.is_idle, new == 0 && vxlan == 0 && !long);
+        if was_idle && self.is_idle {
+            return false;
+        }
         for path in self.paths.iter_mut().chain(&mut self.candidate) {
             let (new, long) = match path.path {
                 Path::Vxlan => (vxlan, vxlan > 0),
@@ -370,6 +381,7 @@ impl PeerPaths {
                 mtu.handle_long_packets(now);
             }
         }
+        true
     }
 
     /// Sets the route for a relayed path. It is used only while no other path works. Returns whether the relayed path

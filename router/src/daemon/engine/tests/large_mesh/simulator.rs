@@ -1,7 +1,7 @@
 //! The hosts of a simulated mesh, and the event queue that replaces their event loops.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BinaryHeap, HashMap};
 
 use weft_dataplane::Arrival;
 use weft_gossip::RecordPool;
@@ -70,7 +70,7 @@ struct Period {
 pub(super) struct LargeMesh {
     pub(super) underlay: Underlay,
     pub(super) hosts: Vec<Host>,
-    pub(super) names: BTreeMap<PeerName, usize>,
+    pub(super) names: HashMap<PeerName, usize>,
     /// Whether hosts keep what they write. It takes much memory, and only restarts need it.
     pub(super) has_disks: bool,
     pub(super) now: Time,
@@ -97,7 +97,7 @@ impl LargeMesh {
         Self {
             underlay: Underlay::new(seed.into()),
             hosts: Vec::new(),
-            names: BTreeMap::new(),
+            names: HashMap::new(),
             has_disks: true,
             now: at(0),
             dials: 0,
