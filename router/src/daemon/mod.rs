@@ -74,10 +74,8 @@ pub fn run(mut config: Config, mut secrets: Option<Secrets>) -> Result<(), Launc
             .enable_all()
             .build()
             .map_err(LaunchError::Runtime)?;
-        let reason = runtime.block_on(async {
-            let running = start::start(config.clone(), secrets.clone()).await?;
-            running.run_until_stopped().await
-        });
+        let started = runtime.block_on(start::start(config.clone(), secrets.clone()));
+        let reason = started.and_then(|running| running.run_until_stopped(&runtime));
         // This ends all tasks and closes their sockets.
         drop(runtime);
         match reason? {

@@ -1,9 +1,11 @@
-//! The event loop. This task owns all state: it passes events to the engine and executes the engine's outputs.
+//! The event loop. Its thread owns all state: it passes events to the engine and executes the engine's outputs.
 
+use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::runtime::Runtime;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::{error, info};
 use weft_api::error::{ErrorBody, ErrorCode};
@@ -24,9 +26,6 @@ use super::links::{CloseCode, Ending, LinkEvent, NewLink};
 use super::policy::PolicyEvent;
 use super::store::{Kind, SavedUpTo, Store, WriteRequest, WriteResult};
 use super::traffic;
-
-/// The time that the loop sleeps if no timer is set.
-const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
 
 /// The maximum number of Kubernetes events that are handled together, so that other events do not wait long.
 const MAX_BATCH: usize = 256;
@@ -67,54 +66,72 @@ pub(super) struct Running {
 
 impl Running {
     /// Runs until SIGTERM, SIGINT or a reset. Then stops everything except what attached Pods need.
-    pub(super) async fn run_until_stopped(mut self) -> Result<ExitReason, LaunchError> {
+    pub(super) fn run_until_stopped(
+        mut self,
+        runtime: &Runtime,
+    ) -> Result<ExitReason, LaunchError> {
+        let _context = runtime.enter();
         let mut terminate = signal(SignalKind::terminate()).map_err(LaunchError::Signal)?;
         let mut interrupt = signal(SignalKind::interrupt()).map_err(LaunchError::Signal)?;
         self.parts.update_wall_clock();
         self.parts.execute_outputs();
         // This fails if the daemon was not started by systemd.
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
-        let mut traffic = tokio::time::interval(TRAFFIC_INTERVAL);
-        traffic.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let clock = self.parts.clock;
+        let mut traffic_due = clock.now();
         while self.parts.reset.is_none() {
             let keys = self.parts.links.poll_timeout().map(Time::from_start);
-            let due = self.parts.engine.poll_timeout().into_iter().chain(keys).min();
-            let sleep = due.map_or(LONGEST_SLEEP, |time| self.parts.clock.until(time));
-            let inputs = &mut self.inputs;
-            tokio::select! {
-                Some(event) = inputs.links.recv() => self.on_link(event),
-                Some(saved) = inputs.saved.recv() => self.on_saved(saved),
-                Some(event) = inputs.data.recv() => self.on_data(event),
-                Some(command) = inputs.commands.recv() => {
-                    self.parts.update_wall_clock();
-                    command(&mut self.parts);
-                }
-                Some(HostDone { token, result }) = inputs.host.recv() => {
-                    self.parts.engine.pods.handle_host(token, result);
-                }
-                Some(conflict) = inputs.routes.recv() => {
-                    self.parts.engine.handle_route_conflict(conflict);
-                }
-                Some(failure) = inputs.vxlan.recv() => {
-                    self.parts.engine.handle_vxlan_failure(failure);
-                }
-                Some(event) = inputs.policy.recv() => self.parts.engine.policy.handle_event(event),
-                Some(event) = inputs.kubernetes.recv() => self.on_kubernetes(event),
-                Some(DisconnectDone { token, result }) = inputs.disconnected.recv() => {
-                    self.parts.engine.pods.handle_disconnected(token, result);
-                }
-                // `handle_due` follows.
-                () = tokio::time::sleep(sleep) => {}
-                _ = traffic.tick() => self.on_traffic(),
-                _ = terminate.recv() => break,
-                _ = interrupt.recv() => break,
+            let timeouts = self.parts.engine.poll_timeout().into_iter().chain(keys);
+            let due = timeouts.fold(traffic_due, Time::min);
+            let event = self.handle_event(&mut terminate, &mut interrupt);
+            if clock.wait_until(due, event) == Some(ControlFlow::Break(())) {
+                break;
             }
             self.handle_waiting();
+            if traffic_due <= clock.now() {
+                traffic_due = clock.now() + TRAFFIC_INTERVAL;
+                self.on_traffic();
+            }
             self.handle_due();
             self.parts.update_wall_clock();
             self.parts.execute_outputs();
         }
-        self.stop().await
+        runtime.block_on(self.stop())
+    }
+
+    /// Waits for one event, and handles it. No event is lost if the future is dropped.
+    async fn handle_event(
+        &mut self,
+        terminate: &mut Signal,
+        interrupt: &mut Signal,
+    ) -> ControlFlow<()> {
+        let inputs = &mut self.inputs;
+        tokio::select! {
+            Some(event) = inputs.links.recv() => self.on_link(event),
+            Some(saved) = inputs.saved.recv() => self.on_saved(saved),
+            Some(event) = inputs.data.recv() => self.on_data(event),
+            Some(command) = inputs.commands.recv() => {
+                self.parts.update_wall_clock();
+                command(&mut self.parts);
+            }
+            Some(HostDone { token, result }) = inputs.host.recv() => {
+                self.parts.engine.pods.handle_host(token, result);
+            }
+            Some(conflict) = inputs.routes.recv() => {
+                self.parts.engine.handle_route_conflict(conflict);
+            }
+            Some(failure) = inputs.vxlan.recv() => {
+                self.parts.engine.handle_vxlan_failure(failure);
+            }
+            Some(event) = inputs.policy.recv() => self.parts.engine.policy.handle_event(event),
+            Some(event) = inputs.kubernetes.recv() => self.on_kubernetes(event),
+            Some(DisconnectDone { token, result }) = inputs.disconnected.recv() => {
+                self.parts.engine.pods.handle_disconnected(token, result);
+            }
+            _ = terminate.recv() => return ControlFlow::Break(()),
+            _ = interrupt.recv() => return ControlFlow::Break(()),
+        }
+        ControlFlow::Continue(())
     }
 
     fn on_link(&mut self, event: LinkEvent) {
