@@ -303,6 +303,8 @@ impl Monitor {
             }
             // The path works again, at least in one direction, so it is worth a probe.
             PathState::Dead { .. } => self.next = now,
+            // The first probe may have arrived before the peer had the keys, and packets wait for this path.
+            PathState::Unconfirmed { .. } if self.pending.len() == 1 => self.next = now,
             PathState::Unconfirmed { .. } | PathState::Suspect { .. } | PathState::Trial { .. } => {
             }
         }

@@ -113,6 +113,23 @@ const V4: &str = "192.0.2.1:6783";
 const V6: &str = "[2001:db8::1]:6783";
 
 #[test]
+fn new_path_needs_no_timeout_if_one_end_had_no_keys_for_the_first_probe() {
+    let mut path = SimulatedPath::new(MS, V4, |from, now| from == 1 || now > Time::START);
+    path.run(3 * MS);
+    assert!(path.ends.iter().all(Monitor::is_alive));
+}
+
+#[test]
+fn probes_of_the_peer_cause_only_one_early_probe_on_a_new_path() {
+    let mut end = Monitor::new(PathEnd::Low, interval(V4), Time::START);
+    let sent = (0..10).filter_map(|token| {
+        end.handle_probe(false, Time::START);
+        end.poll_probe(token, Time::START)
+    });
+    assert_eq!(sent.count(), 2);
+}
+
+#[test]
 fn idle_path_costs_less_than_100_bytes_per_second() {
     for (address, headers) in [(V4, 28), (V6, 48)] {
         for delay in [MS / 10, 20 * MS, 150 * MS] {
