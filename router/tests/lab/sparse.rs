@@ -17,12 +17,14 @@ struct Size {
     changing: usize,
     /// The maximum number of connections of each node.
     connections: usize,
+    /// Whether each Pod pings all others in the end, instead of one.
+    all_pairs: bool,
 }
 
 impl Size {
-    const USUAL: Self = Self { nodes: 30, changing: 2, connections: 6 };
+    const USUAL: Self = Self { nodes: 30, changing: 2, connections: 6, all_pairs: false };
     /// `scripts/test --long` sets `WEFT_MESH_LONG`, and uses optimised daemons.
-    const LONG: Self = Self { nodes: 100, changing: 10, connections: 40 };
+    const LONG: Self = Self { nodes: 100, changing: 10, connections: 40, all_pairs: true };
 
     fn of_this_run() -> Self {
         if std::env::var_os("WEFT_MESH_LONG").is_some() { Self::LONG } else { Self::USUAL }
@@ -57,15 +59,15 @@ fn await_nodes(lab: &Lab, hosts: &BTreeSet<usize>) {
 
 #[test]
 fn pods_of_a_sparse_mesh_reach_each_other_while_nodes_come_and_go() {
-    let Size { nodes, changing, connections } = Size::of_this_run();
+    let Size { nodes, changing, connections, all_pairs } = Size::of_this_run();
     let lab = Lab::up("sparse", nodes + changing);
     let mut hosts: BTreeSet<usize> = (1..=nodes).collect();
     launch_all(&lab, hosts.iter().copied(), connections);
     await_nodes(&lab, &hosts);
     let mut pods: Vec<(usize, String)> =
         hosts.iter().map(|host| (*host, lab.pod(*host, "a"))).collect();
-    let ping_others = |pods: &[(usize, String)]| {
-        for (place, step) in (0..pods.len()).zip([1, 7, 13].into_iter().cycle()) {
+    let ping_others = |pods: &[(usize, String)], steps: &[usize]| {
+        for (place, step) in (0..pods.len()).zip(steps.iter().cycle()) {
             let (from, to) = (pods[place].0, &pods[(place + step) % pods.len()].1);
             let reply = lab.podexec(from, "a", &["ping", "-c1", "-W5", to]);
             assert_eq!(reply.code, 0, "host {from} to {to}: {}\n{}", reply.stdout, lab.log(from));
@@ -81,7 +83,7 @@ fn pods_of_a_sparse_mesh_reach_each_other_while_nodes_come_and_go() {
             pods.iter().skip(2).flat_map(|(host, pod)| [weft_lab::address(*host), pod.clone()]);
         expected.find(|address| !answered.contains(address.as_str())).map_or(Ok(()), Err)
     });
-    ping_others(&pods);
+    ping_others(&pods, &[1, 7, 13]);
 
     // Commands reach nodes without a connection too.
     for (host, node) in [(2, "h20"), (3, "h21"), (4, "h22")] {
@@ -108,7 +110,12 @@ fn pods_of_a_sparse_mesh_reach_each_other_while_nodes_come_and_go() {
     hosts.extend(new.clone());
     await_nodes(&lab, &hosts);
     pods.extend(new.map(|host| (host, lab.pod(host, "a"))));
-    ping_others(&pods);
+    ping_others(&pods, &[1, 7, 13]);
+    if all_pairs {
+        for step in 1..pods.len() {
+            ping_others(&pods, &[step]);
+        }
+    }
     let distinct: BTreeSet<&String> = pods.iter().map(|(_, address)| address).collect();
     assert_eq!(distinct.len(), pods.len(), "{pods:?}");
 }
