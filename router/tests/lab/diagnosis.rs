@@ -143,7 +143,8 @@ fn top_follows_nodes_and_pods_of_the_whole_mesh() {
     let lab = Lab::pair("top", &[]);
     pod(&lab, 1, "a", &[]);
     let address = pod(&lab, 2, "b", &[]);
-    let _pings = lab.podspawn(1, "a", &["ping", "-q", "-i", "0.002", "-s", "1000", &address]);
+    // On a busy machine, a few of these pings per second still make a megabit.
+    let _pings = lab.podspawn(1, "a", &["ping", "-q", "-i", "0.01", "-s", "10000", &address]);
     let terminal = Terminal::new(&lab, 1, &["top"]);
     terminal.await_text("Mbit/s");
     terminal.tmux(&["send-keys", "Tab"]);
