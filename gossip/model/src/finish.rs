@@ -125,15 +125,8 @@ impl State {
             .filter(|host| host.ipam.removed_by().is_none() && !host.has_left())
             .collect();
         let Some(first) = remaining.first() else {
-            // The last host died or left. Of hosts that removed each other, it may have died before it learned that it stays.
-            let stays = |dead: usize| {
-                self.hosts[dead].ipam.removed_by().is_none()
-                    || self.alive_hosts().any(|on| {
-                        let ipam = &self.hosts[on].ipam;
-                        ipam.removed_by() == Some(name(dead)) && !ipam.is_removed(name(dead))
-                    })
-            };
-            let died = (0..self.hosts.len()).any(|index| !self.hosts[index].alive && stays(index));
+            // The last host died or left.
+            let died = self.hosts.iter().any(|h| !h.alive && h.ipam.removed_by().is_none());
             return if died || self.hosts.iter().any(|host| host.has_left()) {
                 Ok(())
             } else {
