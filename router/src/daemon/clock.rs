@@ -38,7 +38,7 @@ impl Clock {
 
     /// Blocks this thread until the future is ready, and returns its result. Returns `None` at the deadline.
     ///
-    /// A timer of tokio would also wake the runtime's worker, several times. That was a third of an idle daemon's
+    /// A timer of tokio would also wake the runtime's worker, several times. That was an eighth of an idle daemon's
     /// processor time.
     pub(super) fn wait_until<T>(
         &self,

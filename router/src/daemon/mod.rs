@@ -66,7 +66,7 @@ use weft_crypto::Secrets;
 pub fn run(mut config: Config, mut secrets: Option<Secrets>) -> Result<(), LaunchError> {
     loop {
         let runtime = tokio::runtime::Builder::new_multi_thread()
-            // The runtime serves the event loop, control connections and the API. Workers of the data plane have their
+            // The runtime serves the control connections and the API. Workers of the data plane have their
             // own threads. The event loop has the main thread, so long computations do not stop the connections. A
             // second worker would mostly cost wake-ups.
             .worker_threads(1)

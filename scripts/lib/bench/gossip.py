@@ -24,7 +24,7 @@ def flags(parser, number):
 
     parser.add_argument("--nodes", type=sizes, metavar="N,..", default=SIZES,
                         help=f"sizes of the meshes (default: {','.join(map(str, SIZES))}). 1,000 nodes take 15 minutes and 2 GB of memory, "
-                        "3,000 take two hours and 20 GB")
+                        "3,000 take up to three hours and 20 GB")
 
 
 def build_tests(folder, *selection):
