@@ -12,9 +12,12 @@ use crate::paths::{longest_pause, name, pings};
 /// Copies the data directory of a host to another one, as cloning its disk does.
 pub(crate) fn copy(lab: &Lab, from: usize, to: usize) {
     let [from, to] = [from, to].map(|host| lab.host_dir(host).join("data"));
-    std::fs::remove_dir_all(&to).expect("the lab's files are ours");
-    let copied = Command::new("cp").arg("-a").args([from, to]).status().expect("cp starts");
-    assert!(copied.success());
+    // `cp` fails if the daemon renames a temporary file in the meantime.
+    eventually("a complete copy", PATIENCE, || {
+        std::fs::remove_dir_all(&to).expect("the lab's files are ours");
+        let copied = Command::new("cp").arg("-a").args([&from, &to]).output().expect("cp starts");
+        if copied.status.success() { Ok(()) } else { Err(format!("{copied:?}")) }
+    });
 }
 
 /// Gives a host the `/etc/machine-id` of another machine. Otherwise, all hosts of a lab have the same one.
