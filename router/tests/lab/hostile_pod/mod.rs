@@ -13,6 +13,8 @@ mod frames;
 mod protections;
 mod testbed;
 
+use std::time::Instant;
+
 use attacks::{
     Attack, EGRESS_BYPASSES, FLOODS, FORGED, INGRESS_BYPASSES, LOCAL_SERVICES, Protection, Target,
 };
@@ -113,12 +115,21 @@ fn attacks_arrive_without_protections(testbed: &mut Testbed, protections: &mut P
 }
 
 fn floods_are_limited(testbed: &mut Testbed, protections: &mut Protections) {
-    /// Three times the burst that a Pod may send.
-    const TIMES: usize = 3072;
+    /// The packets that a Pod may send at once, and each second after that.
+    const BURST: usize = 1000;
+    const RATE: f64 = 200.0;
+    const TIMES: usize = 3 * BURST;
     for attack in FLOODS {
         protections.remove(&[]);
-        let arrived = testbed.flood(attack, TIMES);
-        assert!(arrived < TIMES / 2, "{}: {arrived} of {TIMES} arrived", attack.name);
+        // If the machine is so slow that the Pod keeps to its limit, the attempt shows nothing.
+        eventually("a flood that exceeds the limit", PATIENCE, || {
+            let start = Instant::now();
+            let arrived = testbed.flood(attack, TIMES);
+            let allowed = BURST as f64 + RATE * start.elapsed().as_secs_f64();
+            let result = format!("{}: {arrived} arrived, {allowed:.0} allowed", attack.name);
+            assert!(arrived as f64 <= allowed.ceil(), "{result}");
+            if arrived < TIMES * 3 / 4 { Ok(()) } else { Err(result) }
+        });
         protections.remove(&attack.protections(Wrapping::Plain));
         let arrived = testbed.flood(attack, TIMES);
         assert!(arrived > TIMES * 3 / 4, "{} without limit: {arrived} of {TIMES}", attack.name);
@@ -132,7 +143,7 @@ fn node_ignores_false_router(testbed: &mut Testbed, lab: &Lab) {
     let mut routes = |accept_ra| {
         // If the daemon restored the setting since the last attempt, it also replaced the rules.
         let mut protections = Protections::new(lab.namespace(1));
-        protections.remove(&attack.protections(Wrapping::Plain));
+        protections.try_remove(&attack.protections(Wrapping::Plain))?;
         protections.set("net.ipv6.conf.weft.accept_ra", accept_ra);
         let attacks = vec![(attack, Wrapping::Plain, Target::Node)];
         let sent = testbed.send(Attacker::Unrestricted, attacks);

@@ -1,13 +1,15 @@
 //! The hostile Pod, its targets on two nodes, and the policies between them.
 
 use std::fmt::Write as _;
+use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use nix::sched::{CpuSet, sched_getcpu, sched_setaffinity};
 use nix::unistd::Pid;
+use weft_dataplane::Mac;
 
 use super::attacks::{Attack, Target};
-use super::attempt::{ALLOWED, Attempt, CONNECTED};
+use super::attempt::{ALLOWED, Attempt, CONNECTED, GROUP4, group_mac};
 use super::endpoint::{Endpoint, accepted_mark, mark, mark_in};
 use super::frames::{Content, Frame, Packet, Wrapping};
 use super::protections::run;
@@ -16,6 +18,10 @@ use crate::policies::{apply, pod, policy};
 
 /// How many frames of a flood are sent at once. Queues and sockets have room for some hundred.
 const FLOOD_STEP: usize = 64;
+
+/// The time after which an allowed packet is sent again. A queue may have been full, or the attacker's node may not have known
+/// the members of a group yet.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The host, name and role of each Pod. Policies select Pods by their role.
 const PODS: [(usize, &str, &str); 6] = [
@@ -194,21 +200,36 @@ impl Testbed {
         TARGETS.into_iter().for_each(|target| self.sync(attacker, target));
     }
 
-    /// Sends an allowed packet, and waits until it arrives.
+    /// Waits until the packets that were sent to a target have arrived or were dropped.
     fn sync(&mut self, attacker: Attacker, target: Target) {
+        let to = &self.endpoint(target).addresses;
+        self.deliver(attacker, target, to.mac, to.v4);
+        // Broadcast and multicast take the encrypted path, so packets over VXLAN overtake them.
+        if matches!(target, Target::Far | Target::FarIsolated) {
+            self.deliver(attacker, target, group_mac(GROUP4.into()), GROUP4);
+        }
+    }
+
+    /// Sends an allowed packet to these addresses until it arrives at the target.
+    fn deliver(&mut self, attacker: Attacker, target: Target, to: Mac, address: Ipv4Addr) {
         let number = self.next;
         self.next += 1;
-        let source = self.source(attacker);
-        let (own, to) = (&source.addresses, &self.endpoint(target).addresses);
-        let packet = Packet::udp(own.v4, to.v4, (10_000 + number, ALLOWED), mark(number));
-        let frame = Frame { from: own.mac, to: to.mac, content: Content::Ip(packet) };
-        source.send(&Wrapping::Plain.wrap(&frame, 0).concat());
-        let deadline = Instant::now() + PATIENCE;
-        self.receive();
-        while !self.endpoint(target).arrived.contains_key(&number) {
-            assert!(Instant::now() < deadline, "an allowed packet does not arrive: {target:?}");
-            std::thread::sleep(Duration::from_micros(100));
+        let own = &self.source(attacker).addresses;
+        let packet = Packet::udp(own.v4, address, (10_000 + number, ALLOWED), mark(number));
+        let frame = Frame { from: own.mac, to, content: Content::Ip(packet) };
+        let frame = Wrapping::Plain.wrap(&frame, 0).concat();
+        let (start, mut next_attempt) = (Instant::now(), Duration::ZERO);
+        loop {
+            if start.elapsed() >= next_attempt {
+                self.source(attacker).send(&frame);
+                next_attempt = start.elapsed() + REPEAT_INTERVAL;
+            }
             self.receive();
+            if self.endpoint(target).arrived.contains_key(&number) {
+                return;
+            }
+            assert!(start.elapsed() < PATIENCE, "no packet to {address} arrives at {target:?}");
+            std::thread::sleep(Duration::from_micros(100));
         }
     }
 
