@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use crate::{
-    host::{COOL_DOWN, name},
+    host::{COOL_DOWN, Host, name},
     state::State,
 };
 
@@ -115,6 +115,16 @@ impl State {
         }
     }
 
+    /// Returns whether there is a dead host that no living one has removed. The dead host's own view does not count,
+    /// because it may lack the order that removes it, or the one that makes its removal void.
+    fn orders_spare_a_dead_host(&self) -> bool {
+        let is_removed = |dead: &Host| {
+            let mut removals = self.alive_hosts().flat_map(|on| self.hosts[on].ipam.removals());
+            removals.any(|removal| removal.name == dead.name())
+        };
+        self.hosts.iter().any(|host| !host.alive && !is_removed(host))
+    }
+
     fn check_end(&self, last: bool) -> Result<(), String> {
         if !self.unique_anywhere() || !self.has_single_owners() || !self.unique_after_exchange() {
             return Err(format!("an address has two owners or users in the end\n{self:?}"));
@@ -126,8 +136,9 @@ impl State {
             .collect();
         let Some(first) = remaining.first() else {
             // The last host died or left.
-            let died = self.hosts.iter().any(|h| !h.alive && h.ipam.removed_by().is_none());
-            return if died || self.hosts.iter().any(|host| host.has_left()) {
+            return if self.orders_spare_a_dead_host()
+                || self.hosts.iter().any(|host| host.has_left())
+            {
                 Ok(())
             } else {
                 Err(format!("no host is left\n{self:?}"))
@@ -165,5 +176,39 @@ impl State {
             return Err(format!("different rings\n{self:?}"));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use stateright::Model;
+
+    use crate::{Action, Scenario};
+
+    /// Three hosts remove each other in a cycle. The one that stays dies while it has only the void order about itself.
+    #[test]
+    fn last_host_may_die_before_it_learns_that_it_stays() {
+        let scenario = Scenario {
+            first_group: &[0, 1, 2],
+            removal_count: 3,
+            deaths: 1,
+            ..Scenario::default()
+        };
+        let mut state = scenario.init_states().remove(0);
+        for action in [
+            Action::Remove(0, 1),
+            Action::Remove(1, 2),
+            Action::Remove(2, 0),
+            Action::Sync { from: 2, to: 0 },
+            Action::Sync { from: 2, to: 1 },
+            Action::Sync { from: 1, to: 2 },
+        ] {
+            state = state.after(action).expect("each step changes something");
+        }
+        assert!(state.hosts[2].ipam.removed_by().is_some(), "{state:?}");
+        assert_eq!(state.after(Action::Die(2)).expect("it was alive").ends_well(), Ok(()));
+        state.settle().expect("the records converge");
+        let stays: Vec<bool> = state.hosts.iter().map(|host| host.stays()).collect();
+        assert_eq!(stays, [false, false, true], "{state:?}");
     }
 }
