@@ -117,6 +117,8 @@ run_tests() {
         END { printf "%d passed, %d failed, %d ignored", passed, failed, ignored }' "$logs"/*)
     if ((status == 124)); then say "the tests did not end within $limit s" >&2; fi
     if ((status != 0)); then
+        # The reasons are repeated here, because the end of a long log is often all that is kept.
+        grep -h -A 8 "^thread .* panicked at" "$logs"/* | cut -c 1-300 >&2 || say "no test has panicked" >&2
         awk '/^test .* \.\.\. FAILED$/ { print "failed: " $2 }' "$logs"/* | sort -u >&2
         printf '\n%s\n' "$TEST_SUMMARY"
     elif [[ $TEST_SUMMARY != *" 0 ignored" ]]; then
