@@ -15,7 +15,6 @@ from lab import REPOSITORY, Failed, build, cargo, percent_busy, run, say
 from report import Measure, Report
 
 SIZES = (10, 30, 100, 300, 1000, 3000)
-SIMULATION = "figures_of_a_mesh"
 
 
 def flags(parser, number):
@@ -33,10 +32,15 @@ def build_tests(folder, *selection):
     return shutil.copy2(next(it["executable"] for it in messages if it.get("executable") and it["profile"]["test"]), folder)
 
 
+def build_simulator(folder):
+    say("Building the simulator")
+    return build_tests(folder, "--profile=simulation", "-p", "weft-router", "--lib")
+
+
 def figures(program, test, **settings):
     """Runs a test, and returns the figures that it prints."""
     environment = {**os.environ, **{f"WEFT_MESH_{name.upper()}": str(value) for name, value in settings.items()}}
-    if test == SIMULATION:
+    if test.startswith("figures_of_"):
         # Huge pages make it a tenth faster.
         environment["GLIBC_TUNABLES"] = "glibc.malloc.hugetlb=1"
     lines = run(program, test, "--quiet", "--nocapture", env=environment, cwd=REPOSITORY / "router").splitlines()
@@ -54,7 +58,7 @@ def false_alarms_of_a_day(simulator, links):
 def measure(nodes, simulator, lab_tests):
     say(f"Measuring {nodes} nodes")
     daemon = figures(lab_tests, "many_records::", nodes=nodes)
-    mesh = figures(simulator, SIMULATION, nodes=nodes, cold_seconds=30)
+    mesh = figures(simulator, "figures_of_a_mesh", nodes=nodes, cold_seconds=30)
     idle = {key: value / mesh["idle"]["seconds"] for key, value in mesh["idle"].items()}
     say(f"  one mesh after {mesh['start']['seconds']:.1f} s, idle with cold caches {100 * mesh['cold_load']:.4f} % of a core")
     return {**mesh, "idle": idle, "daemon": daemon, "day": false_alarms_of_a_day(simulator, mesh["links"])}
@@ -126,17 +130,14 @@ def add_targets(report, results):
     if one := by_size.get(300):
         report.target("cold start of 300", one["start"]["seconds"], 30, 10, "s", 1)
         if (largest := results[-1]) is not one:
-            costs = {"traffic": traffic, "processor time with cold caches": lambda it: it["cold_load"],
-                     "processor time with shared caches": lambda it: it["idle"]["processor_seconds"]}
-            for name, cost in costs.items():
-                report.target(f"idle {name} among {largest['nodes']:,}, divided by that among 300", cost(largest) / cost(one),
-                              round(math.log(largest["nodes"], 300), 2), note="the limit is the ratio of the logarithms")
+            report.target(f"idle traffic among {largest['nodes']:,}, divided by that among 300", traffic(largest) / traffic(one),
+                          round(math.log(largest["nodes"], 300), 2),
+                          note="the limit is the ratio of the logarithms. [`scripts/bench idle`](idle.md) compares the processor times")
 
 
 def bench(given, folder):
     build(folder)
-    say("Building the simulator")
-    programs = build_tests(folder, "--profile=simulation", "-p", "weft-router", "--lib"), build_tests(folder, "--workspace", "--test", "lab")
+    programs = build_simulator(folder), build_tests(folder, "--workspace", "--test", "lab")
     report = Report(
         "gossip", "Cost and speed of gossip", "Except in the last table, the nodes are simulated: the engines of the daemon, without QUIC and the kernel, on one "
         "thread. Each packet takes 50 ms, and one in a hundred is lost. Bandwidth is unlimited. A node needs 60 µs for each new record.", percent_busy(),

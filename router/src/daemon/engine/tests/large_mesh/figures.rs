@@ -1,4 +1,4 @@
-//! Measures a mesh for `scripts/bench gossip`: what it costs, and how fast it is.
+//! Measures a mesh for `scripts/bench gossip` and `scripts/bench idle`: what it costs, and how fast it is.
 
 use nix::time::{ClockId, clock_gettime};
 use weft_gossip::{LinkState, ObjectKey};
@@ -38,6 +38,17 @@ struct Cost {
 }
 
 impl LargeMesh {
+    /// Starts nodes at the same time, and runs until they are idle. Returns the mesh and the cost of its start.
+    fn started(nodes: usize) -> (Self, Cost) {
+        let mut mesh = Self::new(nodes, CONN_LIMIT);
+        mesh.has_disks = false;
+        // The links that were needed at the start end after a minute.
+        let cost = mesh.measure(120, |mesh| {
+            mesh.await_that(600, Self::is_complete);
+        });
+        (mesh, cost)
+    }
+
     /// Runs a phase and then some more seconds, and returns the cost of both.
     fn measure(&mut self, tail: u64, phase: impl FnOnce(&mut Self)) -> Cost {
         let totals = |mesh: &Self| {
@@ -108,12 +119,7 @@ impl LargeMesh {
 #[test]
 fn figures_of_a_mesh() {
     let nodes = setting("WEFT_MESH_NODES", 12);
-    let mut mesh = LargeMesh::new(nodes, CONN_LIMIT);
-    mesh.has_disks = false;
-    // The links that were needed at the start end after a minute.
-    let start = mesh.measure(120, |mesh| {
-        mesh.await_that(600, LargeMesh::is_complete);
-    });
+    let (mut mesh, start) = LargeMesh::started(nodes);
     let idle = mesh.measure(0, |mesh| mesh.run(60));
     let cold_load = mesh.load_with_cold_caches(setting("WEFT_MESH_COLD_SECONDS", 1));
     let links = mesh.sum(|host| host.engine.links().count()) / 2;
@@ -151,4 +157,37 @@ fn figures_of_a_mesh() {
     println!("{figures}");
     // The benchmark judges the figures itself.
     assert!(false_alarms == 0 || std::env::var_os("WEFT_MESH_NODES").is_some());
+}
+
+/// Returns the share of a core that an average node needs while these meshes run side by side.
+fn load_side_by_side(meshes: &mut [LargeMesh], seconds: u64) -> f64 {
+    let (before, end) = (processor_time(), meshes[0].now + Duration::from_secs(seconds));
+    while meshes[0].now < end {
+        meshes.iter_mut().for_each(|mesh| mesh.run_until(mesh.now + mesh.underlay.latency));
+    }
+    let nodes: usize = meshes.iter().map(|mesh| mesh.hosts.len()).sum();
+    (processor_time() - before) / seconds as f64 / nodes as f64
+}
+
+/// Compares idle nodes in one large mesh with as many in small meshes, and prints the figures as one line of JSON. The two
+/// groups take turns, so they have the same share of the processor's caches and of the machine's noise.
+#[test]
+fn figures_of_idle_meshes() {
+    let (small, large) = (setting("WEFT_MESH_SMALL", 6), setting("WEFT_MESH_NODES", 12));
+    let meshes = |nodes| (0..large / nodes).map(|_| LargeMesh::started(nodes).0).collect();
+    let mut groups: [Vec<LargeMesh>; 2] = [large, small].map(meshes);
+    let mut rounds = Vec::new();
+    for _ in 0..setting("WEFT_MESH_ROUNDS", 1) {
+        rounds.push(groups.each_mut().map(|meshes| {
+            let shared = load_side_by_side(meshes, 10);
+            let cold = meshes[0].load_with_cold_caches(setting("WEFT_MESH_COLD_SECONDS", 1));
+            serde_json::json!({ "shared": shared, "cold": cold })
+        }));
+    }
+    let sizes = groups.each_mut().map(|meshes| {
+        let links = meshes[0].sum(|host| host.engine.links().count());
+        let idle = meshes[0].measure(60, |_| {});
+        serde_json::json!({ "nodes": meshes[0].hosts.len(), "links": links, "idle": idle })
+    });
+    println!("{}", serde_json::json!({ "sizes": sizes, "rounds": rounds }));
 }
