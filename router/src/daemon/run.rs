@@ -21,7 +21,7 @@ use super::engine::{
     ApiMode, Fault, LinkDecision, LinkInfo, PeerLink, Reset, ResetCause, TRAFFIC_INTERVAL,
 };
 use super::error::LaunchError;
-use super::host::{DisconnectDone, HostDone};
+use super::host::{DisconnectDone, HostDone, VxlanEvent};
 use super::links::{CloseCode, Ending, LinkEvent, NewLink};
 use super::policy::PolicyEvent;
 use super::store::{Kind, SavedUpTo, Store, WriteRequest, WriteResult};
@@ -43,7 +43,7 @@ pub(super) struct Inputs {
     pub(super) disconnected: mpsc::Receiver<DisconnectDone>,
     pub(super) policy: mpsc::Receiver<PolicyEvent>,
     pub(super) routes: mpsc::Receiver<Option<String>>,
-    pub(super) vxlan: mpsc::Receiver<Option<String>>,
+    pub(super) vxlan: mpsc::Receiver<VxlanEvent>,
     pub(super) kubernetes: mpsc::Receiver<weft_kubernetes::Event>,
 }
 
@@ -120,9 +120,7 @@ impl Running {
             Some(conflict) = inputs.routes.recv() => {
                 self.parts.engine.handle_route_conflict(conflict);
             }
-            Some(failure) = inputs.vxlan.recv() => {
-                self.parts.engine.handle_vxlan_failure(failure);
-            }
+            Some(event) = inputs.vxlan.recv() => self.on_vxlan(event),
             Some(event) = inputs.policy.recv() => self.parts.engine.policy.handle_event(event),
             Some(event) = inputs.kubernetes.recv() => self.on_kubernetes(event),
             Some(DisconnectDone { token, result }) = inputs.disconnected.recv() => {
@@ -256,6 +254,16 @@ impl Running {
         self.parts.engine.pods.handle_groups(reports, self.parts.clock.now());
     }
 
+    fn on_vxlan(&mut self, event: VxlanEvent) {
+        let (now, engine) = (self.parts.clock.now(), &mut self.parts.engine);
+        match event {
+            VxlanEvent::Failure(failure) => engine.handle_vxlan_failure(failure),
+            VxlanEvent::Used(peers) => {
+                peers.into_iter().for_each(|peer| engine.handle_vxlan_use(peer, now));
+            }
+        }
+    }
+
     fn on_traffic(&mut self) {
         // systemd restarts the daemon if this event loop hangs. The call does nothing without systemd.
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Watchdog]);
@@ -290,6 +298,12 @@ impl Running {
                 Some((peer, links.epochs(link.id)?.used(), long))
             })
             .collect();
+        if let Some(vxlan) = vxlan
+            && vxlan_use.take_check(now)
+            && engine.has_vxlan_sessions()
+        {
+            vxlan.check_use();
+        }
         let vxlan = vxlan.as_ref().map_or(0, |_| vxlan_use.update(dataplane));
         engine.handle_traffic(sessions.into_iter(), vxlan, clock.now());
         // Packets that the peer relays for this node count too.

@@ -216,14 +216,14 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
     host::watch_routes(host::connect()?, ranges, name, route_events)?;
     let enforcer = Enforcer::start(options, policy_events).map_err(LaunchError::Runtime)?;
     let ranges = config.ipalloc_range.clone();
-    let (vxlan_failures, vxlan_in) = mpsc::channel(EVENTS);
+    let (vxlan_events, vxlan_in) = mpsc::channel(EVENTS);
     let tables = enforcer.optional_tables();
     // An earlier daemon may have been killed.
     bridge.end_vxlan(&tables).await;
     let vxlan_port = host::vxlan_port(config.port).filter(|_| !config.trusted_subnets.is_empty());
     let vxlan = vxlan_port.map(|port| {
         let settings = VxlanSettings { port, mtu, offload: config.vxlan_offload };
-        Vxlan::start(bridge.clone(), tables, settings, vxlan_failures)
+        Vxlan::start(bridge.clone(), tables, settings, vxlan_events)
     });
     let outbound = Outbound::start(bridge.clone(), ranges, enforcer.optional_tables(), host_events);
 

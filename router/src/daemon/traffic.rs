@@ -13,7 +13,7 @@ use weft_gossip::Time;
 
 use super::clock::Clock;
 use super::engine::Engine;
-use super::host::is_vxlan;
+use super::host::{VXLAN_USE_INTERVAL, is_vxlan};
 use super::links::ControlLinks;
 
 /// The time between two samples.
@@ -68,9 +68,20 @@ pub(super) fn sample(dataplane: &Dataplane) -> Sample {
 pub(super) struct VxlanUse {
     /// The packets that the devices had sent at the last check, and the probes among them.
     last: [u64; 2],
+    /// The time of the next check of the use of each peer.
+    due: Option<Time>,
 }
 
 impl VxlanUse {
+    /// Returns whether the use of each peer must be checked now. If so, it schedules the next check.
+    pub(super) fn take_check(&mut self, now: Time) -> bool {
+        let is_due = self.due.is_none_or(|due| due <= now);
+        if is_due {
+            self.due = Some(now + VXLAN_USE_INTERVAL);
+        }
+        is_due
+    }
+
     /// Returns the number of packets since the last call, without probes.
     pub(super) fn update(&mut self, dataplane: &Dataplane) -> u64 {
         let listing = std::fs::read_to_string(Path::new(INTERFACES)).unwrap_or_default();

@@ -7,6 +7,7 @@ use std::thread;
 use serde_json::Value;
 
 use crate::harness::{Lab, PATIENCE, eventually};
+use crate::paths::connection;
 
 /// The size of a mesh.
 #[derive(Clone, Copy)]
@@ -32,12 +33,12 @@ impl Size {
 }
 
 /// Starts the daemons of these hosts at the same time.
-fn launch_all(lab: &Lab, hosts: impl Iterator<Item = usize>, connections: usize) {
+fn launch_all(lab: &Lab, hosts: impl Iterator<Item = usize>, connections: usize, more: &[&str]) {
     let limit = connections.to_string();
     thread::scope(|scope| {
         for host in hosts {
             let role = if host == 1 { ["--ipalloc-init", "founder"] } else { ["h1", "h2"] };
-            let arguments = [role[0], role[1], "--conn-limit", &limit];
+            let arguments = [&role, &["--conn-limit", &limit], more].concat();
             scope.spawn(move || lab.launch(host, &arguments));
         }
     });
@@ -62,7 +63,7 @@ fn pods_of_a_sparse_mesh_reach_each_other_while_nodes_come_and_go() {
     let Size { nodes, changing, connections, all_pairs } = Size::of_this_run();
     let lab = Lab::up("sparse", nodes + changing);
     let mut hosts: BTreeSet<usize> = (1..=nodes).collect();
-    launch_all(&lab, hosts.iter().copied(), connections);
+    launch_all(&lab, hosts.iter().copied(), connections, &[]);
     await_nodes(&lab, &hosts);
     let mut pods: Vec<(usize, String)> =
         hosts.iter().map(|host| (*host, lab.pod(*host, "a"))).collect();
@@ -106,7 +107,7 @@ fn pods_of_a_sparse_mesh_reach_each_other_while_nodes_come_and_go() {
     await_nodes(&lab, &hosts);
     lab.weft_ok(2, &["rmpeer", "h5"], "");
     let new = nodes + 1..=nodes + changing;
-    launch_all(&lab, new.clone(), connections);
+    launch_all(&lab, new.clone(), connections, &[]);
     hosts.extend(new.clone());
     await_nodes(&lab, &hosts);
     pods.extend(new.map(|host| (host, lab.pod(host, "a"))));
@@ -118,4 +119,36 @@ fn pods_of_a_sparse_mesh_reach_each_other_while_nodes_come_and_go() {
     }
     let distinct: BTreeSet<&String> = pods.iter().map(|(_, address)| address).collect();
     assert_eq!(distinct.len(), pods.len(), "{pods:?}");
+}
+
+#[test]
+fn sessions_over_vxlan_give_way_to_new_ones_and_their_use_is_noticed() {
+    const NODES: usize = 10;
+    let lab = Lab::up("sparsevxlan", NODES);
+    let trust = ["--trusted-subnets", "10.99.0.0/24", "--log-level", "debug"];
+    launch_all(&lab, 1..=NODES, 6, &trust);
+    await_nodes(&lab, &(1..=NODES).collect());
+    let pods: Vec<String> = (1..=NODES).map(|host| lab.pod(host, "a")).collect();
+    let talk = |to: usize| {
+        eventually(&format!("a reply from h{to} over VXLAN"), 2 * PATIENCE, || {
+            let reply = lab.podexec(NODES, "a", &["ping", "-c1", "-W1", &pods[to - 1]]);
+            let row = connection(&lab, NODES, to)?;
+            let works = reply.code == 0 && row["transport"] == "vxlan";
+            if works { Ok(()) } else { Err(row.to_string()) }
+        });
+    };
+    // These are more nodes than the host has connections.
+    (1..NODES).for_each(talk);
+
+    // Packets to a node without a connection open a session, unless that node has just been chosen as a neighbour.
+    eventually("a report that a session is in use", 3 * PATIENCE, || {
+        let is_linked = |to| connection(&lab, NODES, to).is_ok_and(|row| row["cipher"].is_string());
+        let far = (1..NODES).find(|to| !is_linked(*to)).ok_or("the limit is exceeded")?;
+        let before = lab.log(NODES).len();
+        // The use is checked every 20 s.
+        lab.podexec(NODES, "a", &["ping", "-q", "-i", "0.2", "-w", "25", &pods[far - 1]]);
+        let log = lab.log(NODES).split_off(before);
+        let mut reports = log.lines().filter(|line| line.contains("session stays open"));
+        if reports.any(|line| line.contains(&format!("(h{far})"))) { Ok(()) } else { Err(log) }
+    });
 }

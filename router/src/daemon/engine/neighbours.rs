@@ -69,8 +69,8 @@ pub(super) enum Need {
     Busy,
     /// The peer has other neighbours.
     Replaceable,
-    /// No Pod uses it.
-    Idle,
+    /// No Pod has used it for this time.
+    Idle(Duration),
 }
 
 /// The choice of the nodes to connect to.
@@ -264,7 +264,10 @@ impl Engine {
     pub(in crate::daemon) fn handle_neighbour(&mut self, link: LinkId, wanted: bool, now: Time) {
         let Some(peer) = self.peers.peer_of_link(link) else { return };
         let Some(link) = self.peers.link_mut(peer).filter(|it| it.id == link) else { return };
-        link.purpose.wish = wanted;
+        // A repeated wish reports traffic that this node cannot count. See `handle_vxlan_use`.
+        if std::mem::replace(&mut link.purpose.wish, wanted) == wanted {
+            link.purpose.used = now;
+        }
         if link.purpose.has_new_wish(now) {
             self.change_use(peer, now, |purpose| purpose.grant_wish(now));
         }
@@ -301,7 +304,7 @@ impl Engine {
             true if self.node.link_count(peer) > ENOUGH => Need::Replaceable,
             true => Need::Required,
             false if now.since(link.purpose.used) < BUSY_TIME => Need::Busy,
-            false => Need::Idle,
+            false => Need::Idle(now.since(link.purpose.used)),
         }
     }
 

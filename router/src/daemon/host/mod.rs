@@ -26,7 +26,10 @@ pub(super) use disconnect::{DisconnectDone, DisconnectedPort, Disconnector};
 pub(super) use outbound::{HostDone, HostState, Outbound};
 pub(super) use route_watch::watch_routes;
 pub(super) use routes::{overlapping_route, underlay_mtu};
-pub(super) use vxlan::{Vxlan, VxlanPeer, VxlanSettings, VxlanState, is_vxlan, vxlan_port};
+pub(super) use vxlan::{
+    VXLAN_USE_INTERVAL, Vxlan, VxlanEvent, VxlanPeer, VxlanSettings, VxlanState, is_vxlan,
+    vxlan_port,
+};
 
 /// The host could not be configured.
 #[derive(Debug, thiserror::Error)]

@@ -9,14 +9,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use netlink_packet_route::AddressFamily;
 use netlink_packet_route::link::InfoBridgePort;
-use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourFlags, NeighbourState};
+use netlink_packet_route::neighbour::{
+    NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
+};
 use nix::errno::Errno;
 use rtnetlink::{Error, LinkBridgePort, LinkVxlan};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tracing::{error, info, warn};
 use weft_crypto::PeerName;
@@ -25,7 +29,7 @@ use weft_gossip::ipam::Route;
 use weft_netio::checksum::compute_in_software;
 use weft_policy::nft::{NOBODY, OwnedRange, Sender, Table, VXLAN_ID, vxlan};
 
-use super::{Bridge, HostError, link};
+use super::{Bridge, HostError, LISTING, link};
 use crate::daemon::policy::OptionalTables;
 use crate::daemon::sysctl::ignore_routers;
 
@@ -34,6 +38,13 @@ const DEVICES: [&str; 2] = ["weft-vxlan4", "weft-vxlan6"];
 
 /// The pause after a failure.
 const RETRY: Duration = Duration::from_secs(5);
+
+/// The interval between checks of the peers to which Pods send packets. It is a third of the time after which an idle
+/// session is closed.
+pub(in crate::daemon) const VXLAN_USE_INTERVAL: Duration = Duration::from_secs(20);
+
+/// The unit of the ages in forwarding tables (`USER_HZ`).
+const TICK: Duration = Duration::from_millis(10);
 
 /// The number of netlink requests that are sent before the first reply is needed.
 const PIPELINE: usize = 64;
@@ -86,58 +97,47 @@ pub(in crate::daemon) struct VxlanState {
     pub(in crate::daemon) routes: Vec<Route>,
 }
 
+/// A report of the task that configures VXLAN.
+#[derive(Debug)]
+pub(in crate::daemon) enum VxlanEvent {
+    /// The reason why VXLAN cannot be used, or `None` when it can.
+    Failure(Option<String>),
+    /// The kernel has recently sent packets to the Pods of these peers.
+    Used(Vec<PeerName>),
+}
+
 /// The handle of the task that configures VXLAN.
 #[derive(Debug)]
 pub(in crate::daemon) struct Vxlan {
     orders: mpsc::UnboundedSender<VxlanState>,
+    checks: Arc<Notify>,
     task: JoinHandle<()>,
 }
 
 impl Vxlan {
-    /// Starts the task on the current runtime. It reports on `failures` why VXLAN cannot be used, and `None` when it
-    /// can.
+    /// Starts the task on the current runtime.
     pub(in crate::daemon) fn start(
         bridge: Bridge,
         tables: OptionalTables,
         settings: VxlanSettings,
-        failures: mpsc::Sender<Option<String>>,
+        events: mpsc::Sender<VxlanEvent>,
     ) -> Self {
-        let (orders, mut queue) = mpsc::unbounded_channel();
-        let task = tokio::spawn(async move {
-            let mut worker = Worker {
-                bridge,
-                tables,
-                settings,
-                numbers: BTreeMap::new(),
-                devices: [None; 2],
-                entries: BTreeMap::new(),
-            };
-            let (mut state, mut has_failed) = (VxlanState::default(), false);
-            loop {
-                let order = if has_failed {
-                    tokio::time::timeout(RETRY, queue.recv()).await.ok()
-                } else {
-                    Some(queue.recv().await)
-                };
-                if let Some(order) = order {
-                    // Each order contains the complete state, so only the last one matters.
-                    let order = std::iter::from_fn(|| queue.try_recv().ok()).last().or(order);
-                    let Some(order) = order else { return };
-                    if !has_failed && order == state {
-                        continue;
-                    }
-                    state = order;
-                }
-                let failure = worker.carry_out(&state).await.err().map(|error| {
-                    format!("trusted-subnets has no effect, all packets are encrypted: {error}")
-                });
-                has_failed = failure.is_some();
-                if failures.send(failure).await.is_err() {
-                    return;
-                }
-            }
-        });
-        Self { orders, task }
+        let ((orders, queue), checks) = (mpsc::unbounded_channel(), Arc::new(Notify::new()));
+        let worker = Worker {
+            bridge,
+            tables,
+            settings,
+            numbers: BTreeMap::new(),
+            devices: [None; 2],
+            entries: BTreeMap::new(),
+        };
+        let task = tokio::spawn(worker.run(queue, checks.clone(), events));
+        Self { orders, checks, task }
+    }
+
+    /// Orders the task to report [`VxlanEvent::Used`]. Call this every [`VXLAN_USE_INTERVAL`] while it matters.
+    pub(in crate::daemon) fn check_use(&self) {
+        self.checks.notify_one();
     }
 
     /// Orders the task to use VXLAN like this.
@@ -174,6 +174,57 @@ struct Worker {
 }
 
 impl Worker {
+    async fn run(
+        mut self,
+        mut orders: mpsc::UnboundedReceiver<VxlanState>,
+        checks: Arc<Notify>,
+        events: mpsc::Sender<VxlanEvent>,
+    ) {
+        let (mut state, mut has_failed) = (VxlanState::default(), false);
+        loop {
+            let must_update = tokio::select! {
+                order = orders.recv() => {
+                    // Each order contains the complete state, so only the last one matters.
+                    let order = std::iter::from_fn(|| orders.try_recv().ok()).last().or(order);
+                    let Some(order) = order else { return };
+                    if !has_failed && order == state {
+                        continue;
+                    }
+                    state = order;
+                    true
+                }
+                () = tokio::time::sleep(RETRY), if has_failed => true,
+                () = checks.notified(), if !has_failed => false,
+            };
+            let event = if must_update {
+                let failure = self.carry_out(&state).await.err().map(|error| {
+                    format!("trusted-subnets has no effect, all packets are encrypted: {error}")
+                });
+                has_failed = failure.is_some();
+                VxlanEvent::Failure(failure)
+            } else {
+                VxlanEvent::Used(self.used_peers(&state).await)
+            };
+            if events.send(event).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Returns the peers to whose Pods the kernel has recently sent packets. If that is unknown, there are none: their
+    /// sessions end, and the next packets open them again.
+    async fn used_peers(&self, state: &VxlanState) -> Vec<PeerName> {
+        let used = used_entries(&self.bridge, &self.devices).await.unwrap_or_else(|error| {
+            warn!(%error, "cannot find out which sessions are in use");
+            BTreeSet::new()
+        });
+        let is_used = |(name, peer): &(&PeerName, &VxlanPeer)| {
+            let probes = Mac::of_data_plane(name);
+            peer.macs.intersection(&used).any(|mac| *mac != probes)
+        };
+        state.peers.iter().filter(is_used).map(|(name, _)| *name).collect()
+    }
+
     async fn carry_out(&mut self, state: &VxlanState) -> Result<(), HostError> {
         let outcome = self.update(state).await;
         if outcome.is_err() {
@@ -281,6 +332,33 @@ impl Worker {
         *known = Some(index);
         Ok(index)
     }
+}
+
+/// Returns the MAC addresses to which the devices have recently sent frames. The kernel notes the last use of each entry.
+async fn used_entries(
+    bridge: &Bridge,
+    devices: &[Option<u32>],
+) -> Result<BTreeSet<Mac>, HostError> {
+    // Checks can be late, so the periods overlap.
+    let recent = VXLAN_USE_INTERVAL * 3 / 2;
+    let _alone = LISTING.lock().await;
+    let request = bridge.handle().neighbours().get();
+    let entries = request.set_address_family(AddressFamily::Bridge).execute();
+    let used = |entry: NeighbourMessage| {
+        let (mut mac, mut is_recent) = (None, false);
+        for attribute in entry.attributes {
+            match attribute {
+                NeighbourAttribute::LinkLayerAddress(bytes) => mac = bytes.try_into().ok(),
+                NeighbourAttribute::CacheInfo(ages) => is_recent = TICK * ages.used <= recent,
+                _ => {}
+            }
+        }
+        let is_ours = devices.contains(&Some(entry.header.ifindex))
+            && entry.header.flags.contains(NeighbourFlags::Own);
+        std::future::ready(Ok(mac.filter(|_| is_ours && is_recent).map(Mac::new)))
+    };
+    let used = entries.try_filter_map(used).try_collect().await;
+    used.map_err(HostError::during("list the entries of the VXLAN devices"))
 }
 
 /// Adds an entry to the bridge and to the device, or replaces it.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tracing::debug;
 use weft_crypto::PeerName;
 use weft_gossip::{LinkState, Time};
 
@@ -67,6 +68,26 @@ impl Engine {
         }
     }
 
+    /// Returns whether any session uses VXLAN, so that only the kernel knows whether it is idle.
+    pub(in crate::daemon) fn has_vxlan_sessions(&self) -> bool {
+        self.peers.iter().any(|(peer, link)| {
+            !link.purpose.is_neighbour() && self.paths.get(peer).is_some_and(PeerPaths::uses_vxlan)
+        })
+    }
+
+    /// Handles the news that the kernel has recently sent packets of Pods to a peer over VXLAN.
+    ///
+    /// The receiving kernel keeps no such record. So the peer is informed, or it would close a session whose packets flow
+    /// in one direction only.
+    pub(in crate::daemon) fn handle_vxlan_use(&mut self, peer: PeerName, now: Time) {
+        let Some(link) = self.peers.link_mut(peer).filter(|it| !it.purpose.is_neighbour()) else {
+            return;
+        };
+        link.purpose.used = now;
+        self.outputs.push_back(Output::Neighbour { link: link.id, wanted: false });
+        debug!(peer = self.label(peer), "session stays open because Pods use it over VXLAN");
+    }
+
     /// Handles a number for each peer that grows with the traffic of Pods. Closes sessions that are idle.
     pub(in crate::daemon) fn handle_usage(
         &mut self,
@@ -76,10 +97,10 @@ impl Engine {
         let us = self.settings.name;
         let (mut idle, mut wishes) = (Vec::new(), Vec::new());
         for (peer, traffic) in traffic {
-            // The kernel does not count the packets of each peer over VXLAN, so such a session never counts as idle.
             let uses_vxlan = self.paths.get(peer).is_some_and(PeerPaths::uses_vxlan);
             let Some(link) = self.peers.link_mut(peer) else { continue };
-            if link.purpose.traffic != traffic || uses_vxlan {
+            // The use of VXLAN is checked only for sessions. A neighbour that becomes one must not seem idle at once.
+            if link.purpose.traffic != traffic || uses_vxlan && link.purpose.is_neighbour() {
                 (link.purpose.traffic, link.purpose.used) = (traffic, now);
             }
             let time = IDLE_TIME + if us > peer { IDLE_TIE_BREAK } else { Duration::ZERO };
