@@ -20,6 +20,7 @@ use super::growth::Growth;
 use super::paths::PeerPaths;
 use super::peers::PeerLink;
 use super::{Caller, Engine, Output};
+use crate::daemon::host::VXLAN_USE_INTERVAL;
 use crate::daemon::links::LinkId;
 
 /// The time after which an idle session is closed. A new one costs two or three round trips, and no packet.
@@ -67,6 +68,8 @@ pub(super) enum Need {
     Required,
     /// Pods use it.
     Busy,
+    /// Pods may still use it over VXLAN. They were last seen to do so this long ago.
+    Recent(Duration),
     /// The peer has other neighbours.
     Replaceable,
     /// No Pod has used it for this time.
@@ -299,12 +302,15 @@ impl Engine {
         // The detours to a new node take some seconds to become known.
         let is_bridge =
             matches!(link.purpose.role, Role::Bridge { since } if now.since(since) > IDLE_TIME);
+        let idle = now.since(link.purpose.used);
+        let uses_vxlan = || self.paths.get(peer).is_some_and(PeerPaths::uses_vxlan);
         match link.purpose.is_neighbour() {
             true if is_chosen || is_bridge => Need::Required,
             true if self.node.link_count(peer) > ENOUGH => Need::Replaceable,
             true => Need::Required,
-            false if now.since(link.purpose.used) < BUSY_TIME => Need::Busy,
-            false => Need::Idle(now.since(link.purpose.used)),
+            false if idle < BUSY_TIME => Need::Busy,
+            false if idle < VXLAN_USE_INTERVAL + BUSY_TIME && uses_vxlan() => Need::Recent(idle),
+            false => Need::Idle(idle),
         }
     }
 
