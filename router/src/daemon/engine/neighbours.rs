@@ -158,6 +158,11 @@ impl LinkUse {
         self.wishes = self.wishes.saturating_add(1);
     }
 
+    /// Returns whether any packet of a Pod has used the link.
+    pub(super) fn has_carried_packets(&self) -> bool {
+        self.traffic > 0
+    }
+
     /// Returns whether the link carries gossip.
     pub(super) fn is_neighbour(&self) -> bool {
         self.ours || self.theirs

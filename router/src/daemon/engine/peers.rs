@@ -82,6 +82,8 @@ pub(super) struct Peers {
     /// [`MAX_REFUSED`].
     mismatches: BTreeMap<PeerName, (SocketAddr, String)>,
     pub(super) over_limit: OverLimit,
+    /// The last time at which the limit took a session away from Pods, or kept them from getting one.
+    last_shortage: Option<Time>,
 }
 
 /// The number of new connections that exceeded the limit, by outcome.
@@ -105,6 +107,7 @@ impl Peers {
             dial_errors: BTreeMap::new(),
             mismatches: BTreeMap::new(),
             over_limit: OverLimit::default(),
+            last_shortage: None,
         }
     }
 
@@ -258,9 +261,17 @@ impl Engine {
             None if self.peers.links.len() >= self.peers.limit => {
                 let owners = self.node.owners().into_iter().map(|owner| owner.name).collect();
                 let need = |peer, link: &PeerLink| self.need_for(peer, link, now);
-                if let Some(link) =
-                    self.peers.gives_way(new, &owners, self.need_for_new(new.peer), need)
-                {
+                let new_need = self.need_for_new(new.peer);
+                let giving_way = self.peers.gives_way(new, &owners, new_need, need);
+                let is_shortage = |(peer, link): (PeerName, &PeerLink)| {
+                    giving_way.map_or(new_need == Need::Busy, |id| id == link.id)
+                        && link.purpose.has_carried_packets()
+                        && matches!(need(peer, link), Need::Busy | Need::Recent(_))
+                };
+                if self.peers.iter().any(is_shortage) {
+                    self.peers.last_shortage = Some(now);
+                }
+                if let Some(link) = giving_way {
                     self.peers.over_limit.replaced += 1;
                     self.outputs.push_back(Output::Close { link, code: CloseCode::Limit });
                     self.remove_link(link, "it gave way to another node, see --conn-limit", now);
@@ -385,6 +396,16 @@ impl Engine {
                 "refused a node with a different secret; further attempts are not logged"
             );
         }
+    }
+
+    /// Returns a warning if Pods have recently needed more sessions than the limit allows.
+    pub(super) fn limit_warning(&self, now: Time) -> Option<String> {
+        self.peers.last_shortage.filter(|at| now.since(*at) < REFUSAL_SHOWN)?;
+        Some(format!(
+            "this node's Pods talk with more nodes than its {} connections allow, so packets are lost: raise conn-limit \
+             on this node",
+            self.peers.limit
+        ))
     }
 
     /// Returns a warning about nodes that have tried to connect with another secret.

@@ -125,6 +125,7 @@ impl Engine {
         warnings.extend(shorten(self.node.warnings()));
         warnings.extend(self.data_failure.clone());
         warnings.extend(self.paths.overload_warning());
+        warnings.extend(self.limit_warning(now));
         warnings.extend(self.route_conflict.clone());
         warnings.extend(self.vxlan_failure.clone());
         warnings.extend(self.dns_failure.clone());

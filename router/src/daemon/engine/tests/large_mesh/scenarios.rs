@@ -88,6 +88,21 @@ fn thirty_nodes_with_six_connections_each_are_one_mesh() {
 }
 
 #[test]
+fn status_warns_while_pods_need_more_connections_than_allowed() {
+    let mut mesh = LargeMesh::new(16, 6);
+    let warns = |mesh: &LargeMesh, host: usize| {
+        mesh.hosts[host].engine.status(mesh.now).warnings.concat().contains("raise conn-limit")
+    };
+    // Newcomers displace links too, but no Pod misses them.
+    mesh.run(30);
+    assert!(!(0..16).any(|host| warns(&mesh, host)));
+    mesh.hosts[1].talks_to = (2..16).map(|host| mesh.name(host)).collect();
+    mesh.await_that(30, |mesh| warns(mesh, 1));
+    mesh.hosts[1].talks_to.clear();
+    mesh.await_that(90, |mesh| !warns(mesh, 1));
+}
+
+#[test]
 fn mesh_becomes_sparse_and_quiet_although_all_dial_one_node() {
     let mut mesh = LargeMesh::new(nodes(), CONN_LIMIT).settled();
     let most = 2 * (nodes().ilog2() as usize + 6);
