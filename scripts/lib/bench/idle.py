@@ -22,7 +22,8 @@ def flags(parser, number):
             raise argparse.ArgumentTypeError(f"must be a multiple of {SMALL}, not {text}")
         return nodes
 
-    parser.add_argument("--nodes", type=size, default=1500, help=f"size of the large mesh, a multiple of {SMALL} (default: 1500)")
+    parser.add_argument("--nodes", type=size, default=1500, help=f"size of the large mesh, a multiple of {SMALL}. The default, 1500, "
+                        "takes half an hour and 6 GB of memory")
 
 
 def bench(given, folder):
