@@ -192,6 +192,8 @@ fn nodes_behind_nats_are_one_mesh_and_reach_each_other() {
 fn all_nodes_restart_at_once_without_their_target() {
     let mut mesh = LargeMesh::new(nodes(), CONN_LIMIT).settled();
     mesh.add_pods("a");
+    // A node with few addresses requests more after its first Pod. That grant must not count as a change by the restart.
+    mesh.run(10);
     mesh.hosts[0].is_alive = false;
     let (routes, addresses) = (mesh.hosts[0].engine.routes(), mesh.addresses());
     (1..nodes()).for_each(|node| mesh.restart(node));
