@@ -11,4 +11,7 @@ pub struct Settings {
     pub bridge: String,
     /// The data directory.
     pub data_dir: PathBuf,
+    /// Whether the daemon tries plain routes in a trusted network.
+    #[serde(default)]
+    pub plain_routes: bool,
 }

@@ -214,7 +214,7 @@ pub struct Connection {
     pub peer: Option<String>,
     /// The peer's nickname.
     pub nickname: Option<String>,
-    /// `udp`, `quic` or `vxlan`.
+    /// `udp`, `quic`, `vxlan` or `route`.
     pub transport: Option<String>,
     /// `direct` or `relay`.
     pub path: Option<String>,

@@ -7,7 +7,7 @@ use crate::frame::{Content, Frame, Malformed};
 use crate::groups::{is_igmp, is_mld, is_tracked};
 use crate::mac::ring_address;
 use crate::nd::{Discovery, Solicitation, discovery};
-use crate::{DropReason, Hop, Mac, PeerSlot, Tables};
+use crate::{DropReason, Hop, KernelPath, Mac, PeerSlot, Tables};
 
 /// The action for a frame that the bridge sent to the TAP.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,8 +26,8 @@ pub enum Action {
     AnswerArp(ArpRequest),
     /// Answer an IPv6 neighbour solicitation on the TAP.
     AnswerNeighbour(Solicitation),
-    /// Open the sealed packet in the frame. A peer sent it over VXLAN.
-    Open,
+    /// Open the sealed packet in the frame. A peer sent it to probe this path.
+    Open(KernelPath),
     /// Drop the frame and count it.
     Drop(DropReason),
 }
@@ -51,6 +51,9 @@ fn decide(bytes: &[u8], tables: &Tables) -> Result<Action, DropReason> {
     let frame = Frame::parse(bytes)?;
     if frame.destination.is_link_control() {
         return Err(DropReason::LinkControl);
+    }
+    if Some(frame.destination) == tables.data_plane_mac() {
+        return probed_path(&frame, tables).map(Action::Open).ok_or(DropReason::NoRoute);
     }
     match frame.content {
         Content::Vlan => Err(DropReason::Vlan),
@@ -87,8 +90,17 @@ fn decide(bytes: &[u8], tables: &Tables) -> Result<Action, DropReason> {
             }
             forward(frame.destination, Some(destination.into()), tables)
         }
-        Content::Sealed if Some(frame.destination) == tables.data_plane_mac() => Ok(Action::Open),
         Content::Sealed | Content::Other => forward(frame.destination, None, tables),
+    }
+}
+
+/// Returns the path that a frame to the data plane probes. The table at the ports keeps Pods from sending such frames.
+fn probed_path(frame: &Frame<'_>, tables: &Tables) -> Option<KernelPath> {
+    match frame.content {
+        Content::Sealed => Some(KernelPath::Vxlan),
+        Content::Ipv4 { source, .. } => KernelPath::of_source(source.into(), tables.ranges()),
+        Content::Ipv6 { source, .. } => KernelPath::of_source(source.into(), tables.ranges()),
+        Content::Arp(_) | Content::Vlan | Content::Other => None,
     }
 }
 

@@ -20,6 +20,7 @@ pub mod fuzzing;
 #[doc(hidden)]
 pub mod gauge;
 mod groups;
+mod kernel_path;
 mod mac;
 mod mtu;
 mod nd;
@@ -35,6 +36,7 @@ pub use arp::ArpRequest;
 pub use classify::{Action, classify};
 pub use counters::{Counters, DropReason, Drops, PeerTraffic, Traffic};
 pub use groups::GroupReports;
+pub use kernel_path::KernelPath;
 pub use mac::{Mac, mac_for};
 pub use mtu::{MIN_POD_MTU, SURE_DATAGRAM, pod_mtu, pod_mtu_within};
 pub use nd::Solicitation;

@@ -11,6 +11,9 @@ const POD_PREFIX: [u8; 2] = [0x0a, 0x58];
 /// The first two bytes of [`Mac::of_data_plane`].
 const DATA_PLANE_PREFIX: [u8; 2] = [0x0a, 0x5a];
 
+/// The first two bytes of [`Mac::of_route_probes`].
+const ROUTE_PROBE_PREFIX: [u8; 2] = [0x0a, 0x5b];
+
 /// An Ethernet address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mac([u8; 6]);
@@ -24,7 +27,15 @@ impl Mac {
     /// Returns the address to which probes go that the kernel carries to a node. No interface has it, so the node's
     /// bridge passes them to the data plane.
     pub fn of_data_plane(node: &PeerName) -> Self {
-        let [p0, p1] = DATA_PLANE_PREFIX;
+        Self::of_node(DATA_PLANE_PREFIX, node)
+    }
+
+    /// Returns the address for which the bridge passes probes to the plain route to a node. It never leaves the host.
+    pub(crate) fn of_route_probes(node: &PeerName) -> Self {
+        Self::of_node(ROUTE_PROBE_PREFIX, node)
+    }
+
+    fn of_node([p0, p1]: [u8; 2], node: &PeerName) -> Self {
         let [a, b, c, d, ..] = *node.as_bytes();
         Self([p0, p1, a, b, c, d])
     }

@@ -11,7 +11,7 @@ use weft_crypto::{Opener, PeerName, ReceiverIndex, Sealer};
 use crate::ranges::{Key, RangeMap};
 use crate::relay::{RelayRoute, ShortId};
 use crate::tunnel::Tunnel;
-use crate::{Mac, PeerTraffic};
+use crate::{KernelPath, Mac, PeerTraffic};
 
 /// The index of a peer in [`TablesSpec::peers`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -100,9 +100,9 @@ pub enum Path {
     Relay(Arc<RelayRoute>),
     /// Inside the control connection to the peer, through [`TablesSpec::tunnels`].
     Tunnel,
-    /// Over VXLAN, in frames that the kernel carries from bridge to bridge. The packets of Pods take this path without
-    /// the data plane, so only probes are sealed for it.
-    Vxlan,
+    /// In frames that the kernel carries from bridge to bridge. The packets of Pods take this path without the data
+    /// plane, so only probes are sealed for it.
+    Kernel(KernelPath),
 }
 
 /// A session from which packets are accepted.
@@ -182,6 +182,7 @@ pub struct Tables {
     sessions: Vec<Session>,
     /// Invariant: sorted by address, without duplicate addresses.
     local: Vec<(IpAddr, Mac)>,
+    ranges: Vec<IpNet>,
     gateways: Vec<IpAddr>,
     us: ShortId,
     data_plane_mac: Option<Mac>,
@@ -312,6 +313,7 @@ impl Tables {
             groups: joined,
             sessions,
             local,
+            ranges,
             gateways,
             us,
             data_plane_mac,
@@ -388,12 +390,17 @@ impl Tables {
         self.gateways.iter().copied().find(|ip| ip.is_ipv6() == v6)
     }
 
+    /// Returns the address ranges of the mesh.
+    pub(crate) fn ranges(&self) -> &[IpNet] {
+        &self.ranges
+    }
+
     /// Returns the id of this node.
     pub(crate) fn us(&self) -> ShortId {
         self.us
     }
 
-    /// Returns the MAC address at which this node's data plane gets sealed packets over VXLAN.
+    /// Returns the MAC address at which this node's data plane gets the probes of kernel paths.
     pub(crate) fn data_plane_mac(&self) -> Option<Mac> {
         self.data_plane_mac
     }

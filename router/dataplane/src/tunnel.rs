@@ -1,8 +1,8 @@
 //! Sealed packets inside the control connection to a peer, for networks that block all other traffic.
 //!
 //! A packet stays sealed end to end, as on any other path, so it is encrypted twice. Each direction has a queue of
-//! limited length. If it is full, packets are dropped and counted, as with a socket's buffer. The probes that arrive
-//! over VXLAN take the same queue.
+//! limited length. If it is full, packets are dropped and counted, as with a socket's buffer. The probes of kernel
+//! paths take the same queue.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -101,7 +101,7 @@ mod tests {
         let taken = queue.take();
         assert_eq!(taken.len(), QUEUE);
         assert_eq!(taken.back(), Some(&((QUEUE - 1).to_le_bytes().to_vec(), Arrival::Tunnel)));
-        assert_eq!(queue.push(vec![1], Arrival::Vxlan), Ok(()));
-        assert_eq!(queue.take(), [(vec![1], Arrival::Vxlan)]);
+        assert_eq!(queue.push(vec![1], Arrival::Relay), Ok(()));
+        assert_eq!(queue.take(), [(vec![1], Arrival::Relay)]);
     }
 }

@@ -28,10 +28,10 @@ use weft_netio::udp::{UdpOffload, enable_offload, mapped_for};
 use weft_netio::wait::Waker;
 
 use crate::counters::SharedCounters;
-use crate::frame::{ETHERNET_LEN, ethertype};
+use crate::frame::ETHERNET_LEN;
 use crate::groups::{QUERIES, ReportQueue};
 use crate::tunnel::TunnelQueue;
-use crate::{Counters, DropReason, GroupReports, Mac, Path, PeerPath, ShortId, Tables};
+use crate::{Counters, DropReason, GroupReports, KernelPath, Path, PeerPath, ShortId, Tables};
 use egress::{Egress, Outbox};
 use held::HeldFrames;
 use ingress::Ingress;
@@ -140,8 +140,8 @@ pub enum Arrival {
     Relay,
     /// Inside the control connection.
     Tunnel,
-    /// Over VXLAN.
-    Vxlan,
+    /// On a kernel path.
+    Kernel(KernelPath),
 }
 
 /// The purpose of a probe.
@@ -206,8 +206,8 @@ struct Shared {
     reassembly: Reassembly,
     reports: ReportQueue,
     held: HeldFrames,
-    /// The number of probes and replies that were sent over VXLAN.
-    over_vxlan: AtomicU64,
+    /// The number of probes and replies that were sent on kernel paths.
+    kernel_probes: AtomicU64,
     stopping: AtomicBool,
     /// The maximum length of a packet to a relay.
     max_datagram: usize,
@@ -330,7 +330,7 @@ impl Dataplane {
             reassembly: Reassembly::default(),
             reports: ReportQueue::default(),
             held: HeldFrames::default(),
-            over_vxlan: AtomicU64::new(0),
+            kernel_probes: AtomicU64::new(0),
             stopping: AtomicBool::new(false),
             max_datagram: config.datagram,
             next_fragmented: AtomicU32::new(0),
@@ -418,9 +418,9 @@ impl Dataplane {
         TunnelReceiver(Arc::downgrade(&self.shared))
     }
 
-    /// Returns the number of probes and replies that were sent over VXLAN.
-    pub fn probes_over_vxlan(&self) -> u64 {
-        self.shared.over_vxlan.load(Ordering::Relaxed)
+    /// Returns the number of probes and replies that were sent on kernel paths.
+    pub fn kernel_probes(&self) -> u64 {
+        self.shared.kernel_probes.load(Ordering::Relaxed)
     }
 
     /// Returns the offloads that the kernel supports.
@@ -510,22 +510,22 @@ impl Shared {
                 self.send_relayed(tables, &route.first, relay::header(tables, to, route), packet)
             }
             Path::Tunnel => tables.tunnel_to(to).ok_or(DropReason::TunnelFull)?.send(packet),
-            Path::Vxlan => self.send_to_bridge(tables, to, packet),
+            Path::Kernel(path) => self.send_to_bridge(tables, to, *path, packet),
         }
     }
 
-    /// Writes a frame with a sealed packet to the bridge, which passes it to the VXLAN device.
+    /// Writes a frame with a sealed packet to the bridge, which passes it to a kernel path.
     fn send_to_bridge(
         &self,
         tables: &Tables,
         to: &PeerName,
+        path: KernelPath,
         packet: &[u8],
     ) -> Result<(), DropReason> {
         let from = tables.data_plane_mac().ok_or(DropReason::NoRoute)?;
-        let ends = [Mac::of_data_plane(to).octets(), from.octets()].concat();
-        let kind = ethertype::SEALED.to_be_bytes();
-        let frame = [&[0; VNET_HEADER_LEN][..], &ends, &kind, packet].concat();
-        self.over_vxlan.fetch_add(1, Ordering::Relaxed);
+        let frame = path.frame(from, to, tables.ranges(), packet).ok_or(DropReason::NoRoute)?;
+        let frame = [&[0; VNET_HEADER_LEN][..], &frame].concat();
+        self.kernel_probes.fetch_add(1, Ordering::Relaxed);
         self.queue_pair.tap.send(&frame).map(|_| ()).map_err(|_| DropReason::TapFailed)
     }
 

@@ -11,7 +11,7 @@ use weft_cni_shim::client::Client;
 
 use super::args::{RoutesArgs, RoutingDaemon};
 use super::{Failure, get, output};
-use crate::daemon::ROUTES_TABLE;
+use crate::daemon::{OWN_ROUTES_TABLE, ROUTES_TABLE};
 
 /// Prints the configuration.
 pub(super) fn routes(client: &Client, args: &RoutesArgs) -> Result<(), Failure> {
@@ -35,6 +35,16 @@ pub(super) fn routes(client: &Client, args: &RoutesArgs) -> Result<(), Failure> 
         }
     }
     let settings: Settings = get(client, path::SETTINGS)?;
+    if args.own && args.daemon == RoutingDaemon::Frr {
+        return Err(Failure::Failed(
+            "FRR cannot announce the routes of a separate kernel table: use bird, or leave out --own".to_owned(),
+        ));
+    }
+    if args.own && !settings.plain_routes {
+        return Err(Failure::Failed(
+            "--own needs plain routes: set trusted-subnets and keep plain-routes on, or leave out --own".to_owned(),
+        ));
+    }
     // The addresses in the mesh are unique, as IDs must be. Without IPv4, the routing daemon chooses one.
     let id = exposed.iter().flat_map(|host| &host.ips).find(|ip| ip.addr().is_ipv4());
     let id = id.map(|ip| ip.addr().to_string());
@@ -47,6 +57,7 @@ pub(super) fn routes(client: &Client, args: &RoutesArgs) -> Result<(), Failure> 
 fn bird(args: &RoutesArgs, id: Option<&str>) -> String {
     let id = id.map(|id| format!("  router id {id};\n")).unwrap_or_default();
     let RoutesArgs { local_as, neighbor_as, .. } = args;
+    let table = if args.own { OWN_ROUTES_TABLE } else { ROUTES_TABLE };
     let mut text = "\
 # BIRD 2: announces the Pods' addresses, as long as the daemon of Weft runs here.
 protocol device {
@@ -59,7 +70,7 @@ protocol device {
             "\
 {family} table weft_{family};
 protocol kernel weft_ranges_{family} {{
-  kernel table {ROUTES_TABLE};
+  kernel table {table};
   scan time 1;
   learn;
   {family} {{ table weft_{family}; import all; export none; }};

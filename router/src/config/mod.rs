@@ -127,10 +127,17 @@ pub struct Config {
 
     /// Networks on which the packets of Pods need no encryption
     ///
-    /// Between two nodes that trust their network, they take VXLAN, which is faster. It uses the
-    /// UDP port after --port.
+    /// Between two nodes that trust their network, the kernel carries them, which is faster: by
+    /// plain routes within a subnet, otherwise by VXLAN. VXLAN uses the UDP port after --port.
     #[arg(long, value_name = "CIDR,..", value_parser = value::network)]
     pub trusted_subnets: Vec<IpNet>,
+
+    /// Use plain routes instead of VXLAN within a trusted subnet: on or off
+    ///
+    /// They are used only where the network carries packets with the addresses of Pods.
+    #[arg(long, value_name = "on|off", default_value = "on", action = ArgAction::Set)]
+    #[arg(value_parser = PossibleValuesParser::new(["on", "off"]).map(|text| text == "on"))]
+    pub plain_routes: bool,
 
     /// Let network cards compute checksums within VXLAN: on or off
     ///

@@ -79,6 +79,7 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
         ("no_discovery", "true", "1"),
         ("conn_limit", "7", "7"),
         ("trusted_subnets", "[\"192.168.0.0/16\"]", "192.168.0.0/16"),
+        ("plain_routes", "\"off\"", "off"),
         ("vxlan_offload", "\"off\"", "off"),
         ("cipher", "\"chacha20-poly1305\"", "chacha20-poly1305"),
         ("tunnel", "\"quic\"", "quic"),
@@ -123,7 +124,7 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
     assert!(config.no_discovery);
     assert_eq!(config.conn_limit, 7);
     assert_eq!(shown(&config.trusted_subnets), ["192.168.0.0/16"]);
-    assert!(!config.vxlan_offload);
+    assert!(!config.plain_routes && !config.vxlan_offload);
     assert_eq!(config.cipher, SuitePolicy::Force(Suite::ChaCha20Poly1305));
     assert_eq!(config.tunnel, Tunnel::Quic);
     assert_eq!(config.rekey_interval.as_secs(), 60);

@@ -12,14 +12,14 @@ use weft_dataplane::{Dataplane, Tables};
 use super::clock::Clock;
 use super::dns::{self, Dns};
 use super::engine::{Engine, Output, Reset};
-use super::host::{Bridge, Disconnector, Outbound, Vxlan};
+use super::host::{Bridge, Disconnector, KernelPaths, Outbound};
+use super::kernel_paths;
 use super::links::ControlLinks;
 use super::permits::Permits;
 use super::policy::Enforcer;
 use super::store::{Store, WriteRequest, Writer};
 use super::tables;
-use super::traffic::{History, VxlanUse};
-use super::vxlan;
+use super::traffic::{History, KernelUse};
 
 /// The components of a running node.
 pub(super) struct Components {
@@ -35,8 +35,8 @@ pub(super) struct Components {
     pub(super) disconnector: Disconnector,
     pub(super) enforcer: Enforcer,
     /// Set if the operator trusts any network.
-    pub(super) vxlan: Option<Vxlan>,
-    pub(super) vxlan_use: VxlanUse,
+    pub(super) kernel_paths: Option<KernelPaths>,
+    pub(super) kernel_use: KernelUse,
     /// The DNS server, unless it is off.
     pub(super) dns: Option<Dns>,
     /// Set in API mode.
@@ -74,7 +74,7 @@ impl Components {
             outbound,
             disconnector,
             enforcer,
-            vxlan,
+            kernel_paths,
             dns,
             kubernetes,
             reset,
@@ -144,8 +144,8 @@ impl Components {
                 Output::Reply(reply) => reply.send(),
             }
         }
-        if let Some(vxlan) = vxlan.as_ref().filter(|_| paths_changed) {
-            vxlan.set(vxlan::build(engine));
+        if let Some(kernel_paths) = kernel_paths.as_ref().filter(|_| paths_changed) {
+            kernel_paths.set(kernel_paths::build(engine));
         }
         writer.save(writes);
     }

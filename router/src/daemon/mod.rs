@@ -8,7 +8,7 @@
 //! | `engine` | the state machine, without I/O |
 //! | `links` | QUIC control connections |
 //! | `tables` | creates the data plane's forwarding tables from the engine's state |
-//! | `vxlan` | decides which packets take VXLAN instead |
+//! | `kernel_paths` | decides which packets the kernel carries instead |
 //! | `dns` | the DNS server for the names of Pods and nodes |
 //! | `host` | the bridge, addresses, routes and masquerading |
 //! | `policy` | the enforcement of NetworkPolicies |
@@ -31,6 +31,7 @@ mod dns;
 mod engine;
 mod error;
 mod host;
+mod kernel_paths;
 pub mod links;
 mod machine;
 mod metrics;
@@ -45,11 +46,10 @@ mod store;
 mod sysctl;
 mod tables;
 mod traffic;
-mod vxlan;
 
 pub(crate) use check::{Check, Host, State, check_peer};
 pub use error::LaunchError;
-pub(crate) use host::{ROUTES_TABLE, TAP_NAME};
+pub(crate) use host::{OWN_ROUTES_TABLE, ROUTES_TABLE, TAP_NAME};
 pub use reset::{OfflineReset, ResetError, reset_data_dir};
 #[doc(hidden)]
 pub use store::SyncJournal;

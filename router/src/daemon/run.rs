@@ -21,7 +21,7 @@ use super::engine::{
     ApiMode, Fault, LinkDecision, LinkInfo, PeerLink, Reset, ResetCause, TRAFFIC_INTERVAL,
 };
 use super::error::LaunchError;
-use super::host::{DisconnectDone, HostDone, VxlanEvent};
+use super::host::{DisconnectDone, HostDone, KernelEvent};
 use super::links::{CloseCode, Ending, LinkEvent, NewLink};
 use super::policy::PolicyEvent;
 use super::store::{Kind, SavedUpTo, Store, WriteRequest, WriteResult};
@@ -43,7 +43,7 @@ pub(super) struct Inputs {
     pub(super) disconnected: mpsc::Receiver<DisconnectDone>,
     pub(super) policy: mpsc::Receiver<PolicyEvent>,
     pub(super) routes: mpsc::Receiver<Option<String>>,
-    pub(super) vxlan: mpsc::Receiver<VxlanEvent>,
+    pub(super) kernel_paths: mpsc::Receiver<KernelEvent>,
     pub(super) kubernetes: mpsc::Receiver<weft_kubernetes::Event>,
 }
 
@@ -120,7 +120,7 @@ impl Running {
             Some(conflict) = inputs.routes.recv() => {
                 self.parts.engine.handle_route_conflict(conflict);
             }
-            Some(event) = inputs.vxlan.recv() => self.on_vxlan(event),
+            Some(event) = inputs.kernel_paths.recv() => self.on_kernel_paths(event),
             Some(event) = inputs.policy.recv() => self.parts.engine.policy.handle_event(event),
             Some(event) = inputs.kubernetes.recv() => self.on_kubernetes(event),
             Some(DisconnectDone { token, result }) = inputs.disconnected.recv() => {
@@ -254,12 +254,12 @@ impl Running {
         self.parts.engine.pods.handle_groups(reports, self.parts.clock.now());
     }
 
-    fn on_vxlan(&mut self, event: VxlanEvent) {
+    fn on_kernel_paths(&mut self, event: KernelEvent) {
         let (now, engine) = (self.parts.clock.now(), &mut self.parts.engine);
         match event {
-            VxlanEvent::Failure(failure) => engine.handle_vxlan_failure(failure),
-            VxlanEvent::Used(peers) => {
-                peers.into_iter().for_each(|peer| engine.handle_vxlan_use(peer, now));
+            KernelEvent::Failures(failures) => engine.handle_kernel_failures(failures),
+            KernelEvent::Used(peers) => {
+                peers.into_iter().for_each(|peer| engine.handle_kernel_use(peer, now));
             }
         }
     }
@@ -274,7 +274,7 @@ impl Running {
             let sample = traffic::sample(&self.parts.dataplane);
             self.parts.history.add(sample, now);
         }
-        let Components { engine, links, clock, dns, dataplane, vxlan, vxlan_use, .. } =
+        let Components { engine, links, clock, dns, dataplane, kernel_paths, kernel_use, .. } =
             &mut self.parts;
         if let Some(dns) = dns {
             engine.handle_dns_failure(dns.failure());
@@ -298,14 +298,14 @@ impl Running {
                 Some((peer, links.epochs(link.id)?.used(), long))
             })
             .collect();
-        if let Some(vxlan) = vxlan
-            && vxlan_use.take_check(now)
-            && engine.has_vxlan_sessions()
+        if let Some(kernel_paths) = kernel_paths
+            && kernel_use.take_check(now)
+            && engine.has_kernel_sessions()
         {
-            vxlan.check_use();
+            kernel_paths.check_use();
         }
-        let vxlan = vxlan.as_ref().map_or(0, |_| vxlan_use.update(dataplane));
-        engine.handle_traffic(sessions.into_iter(), vxlan, clock.now());
+        let by_kernel = kernel_paths.as_ref().map_or(0, |_| kernel_use.update(dataplane));
+        engine.handle_traffic(sessions.into_iter(), by_kernel, clock.now());
         // Packets that the peer relays for this node count too.
         let traffic = |(peer, link): (_, &PeerLink)| {
             let (epochs, traffic) = (links.epochs(link.id)?, links.traffic(link.id)?);
@@ -362,7 +362,7 @@ impl Running {
             store,
             bridge,
             enforcer,
-            vxlan,
+            kernel_paths,
             reset: order,
             ..
         } = self.parts;
@@ -387,9 +387,9 @@ impl Running {
             None => Ok(ExitReason::Stopped),
         };
         drop(store);
-        if let Some(vxlan) = vxlan {
-            vxlan.stop().await;
-            bridge.end_vxlan(&enforcer.optional_tables()).await;
+        if let Some(kernel_paths) = kernel_paths {
+            kernel_paths.stop().await;
+            bridge.end_kernel_paths(&enforcer.optional_tables()).await;
         }
         let removed = bridge.remove_if_unused().await;
         enforcer.stop(matches!(removed, Ok(true)));

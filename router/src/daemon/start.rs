@@ -26,7 +26,7 @@ use super::engine::{
     Engine, KubernetesSettings, Restored, SavedMembership, Settings, read_attachments,
 };
 use super::error::LaunchError;
-use super::host::{self, Bridge, Disconnector, Outbound, TAP_NAME, Vxlan, VxlanSettings};
+use super::host::{self, Bridge, Disconnector, KernelPaths, KernelSettings, Outbound, TAP_NAME};
 use super::links::{self, ControlLinks, LocalNode};
 use super::machine::SavedStart;
 use super::permits::Permits;
@@ -34,7 +34,7 @@ use super::policy::{Enforcer, Options};
 use super::predecessor::{retry_briefly, retry_until_free};
 use super::run::{Inputs, Running};
 use super::store::{Journal, Kind, Recovered, Store, StoreError, Writer};
-use super::traffic::{History, VxlanUse};
+use super::traffic::{History, KernelUse};
 use super::{preflight, random};
 use crate::config::{Config, PolicyEstablished};
 
@@ -216,14 +216,21 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
     host::watch_routes(host::connect()?, ranges, name, route_events)?;
     let enforcer = Enforcer::start(options, policy_events).map_err(LaunchError::Runtime)?;
     let ranges = config.ipalloc_range.clone();
-    let (vxlan_events, vxlan_in) = mpsc::channel(EVENTS);
+    let (kernel_events, kernel_in) = mpsc::channel(EVENTS);
     let tables = enforcer.optional_tables();
     // An earlier daemon may have been killed.
-    bridge.end_vxlan(&tables).await;
+    bridge.end_kernel_paths(&tables).await;
     let vxlan_port = host::vxlan_port(config.port).filter(|_| !config.trusted_subnets.is_empty());
-    let vxlan = vxlan_port.map(|port| {
-        let settings = VxlanSettings { port, mtu, offload: config.vxlan_offload };
-        Vxlan::start(bridge.clone(), tables, settings, vxlan_events)
+    let kernel_paths = vxlan_port.map(|port| {
+        let settings = KernelSettings {
+            name: identity.name(),
+            ranges: ranges.clone(),
+            port,
+            mtu,
+            offload: config.vxlan_offload,
+            plain_routes: config.plain_routes,
+        };
+        KernelPaths::start(bridge.clone(), tables, settings, kernel_events)
     });
     let outbound = Outbound::start(bridge.clone(), ranges, enforcer.optional_tables(), host_events);
 
@@ -287,7 +294,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         disconnected: disconnected_in,
         policy: policy_in,
         routes: routes_in,
-        vxlan: vxlan_in,
+        kernel_paths: kernel_in,
         kubernetes: kubernetes_in,
     };
     let parts = Components {
@@ -302,8 +309,8 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         outbound,
         disconnector,
         enforcer,
-        vxlan,
-        vxlan_use: VxlanUse::default(),
+        kernel_paths,
+        kernel_use: KernelUse::default(),
         dns,
         kubernetes,
         name: identity.name(),
@@ -337,6 +344,7 @@ fn settings(
         discovery: !config.no_discovery,
         conn_limit: config.conn_limit.max(MIN_CONNECTIONS),
         trusted_subnets: config.trusted_subnets.clone(),
+        plain_routes: config.plain_routes,
         cipher: cipher(config.cipher),
         tunnel: config.tunnel,
         offload: dataplane.offload().to_string(),

@@ -84,7 +84,7 @@ pub(super) fn build(
 }
 
 /// Returns the host's own addresses on the bridge.
-fn gateways(engine: &Engine) -> Vec<IpAddr> {
+pub(super) fn gateways(engine: &Engine) -> Vec<IpAddr> {
     let host =
         |attachment: &&Attachment| attachment.container == EXPOSED && attachment.fenced.is_none();
     let attachments = engine.pods.iter().filter(host);

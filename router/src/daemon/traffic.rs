@@ -13,7 +13,7 @@ use weft_gossip::Time;
 
 use super::clock::Clock;
 use super::engine::Engine;
-use super::host::{VXLAN_USE_INTERVAL, is_vxlan};
+use super::host::{KERNEL_USE_INTERVAL, is_kernel_port};
 use super::links::ControlLinks;
 
 /// The time between two samples.
@@ -63,21 +63,21 @@ pub(super) fn sample(dataplane: &Dataplane) -> Sample {
     }
 }
 
-/// Counts the packets that the kernel sends over VXLAN.
+/// Counts the packets that are sent on kernel paths.
 #[derive(Debug, Default)]
-pub(super) struct VxlanUse {
+pub(super) struct KernelUse {
     /// The packets that the devices had sent at the last check, and the probes among them.
     last: [u64; 2],
     /// The time of the next check of the use of each peer.
     due: Option<Time>,
 }
 
-impl VxlanUse {
+impl KernelUse {
     /// Returns whether the use of each peer must be checked now. If so, it schedules the next check.
     pub(super) fn take_check(&mut self, now: Time) -> bool {
         let is_due = self.due.is_none_or(|due| due <= now);
         if is_due {
-            self.due = Some(now + VXLAN_USE_INTERVAL);
+            self.due = Some(now + KERNEL_USE_INTERVAL);
         }
         is_due
     }
@@ -86,8 +86,9 @@ impl VxlanUse {
     pub(super) fn update(&mut self, dataplane: &Dataplane) -> u64 {
         let listing = std::fs::read_to_string(Path::new(INTERFACES)).unwrap_or_default();
         let devices = parse(&listing, SENT_PACKETS);
-        let sent = devices.iter().filter(|(name, _)| is_vxlan(name)).map(|(_, [sent])| sent).sum();
-        let now = [sent, dataplane.probes_over_vxlan()];
+        let sent =
+            devices.iter().filter(|(name, _)| is_kernel_port(name)).map(|(_, [sent])| sent).sum();
+        let now = [sent, dataplane.kernel_probes()];
         let [sent, probes] = [0, 1].map(|i| now[i].saturating_sub(self.last[i]));
         self.last = now;
         sent.saturating_sub(probes)

@@ -17,7 +17,6 @@ use super::placement::Placement;
 use super::priority::Priority;
 use super::relay;
 use super::{Arrival, BUFFER_LEN, DataEvent, MAX_FRAME, QueuePair, Shared};
-use crate::frame::ETHERNET_LEN;
 use crate::offload::{GsoState, VnetHeader, gso_state, split};
 use crate::relay::RelayHeader;
 use crate::too_big::{self, Notices};
@@ -196,9 +195,9 @@ impl Outbox {
                 let answered = self.write_to_tap(&solicitation.reply());
                 self.tally.nd_answered += answered;
             }
-            Action::Open => {
-                let packet = frame.get(ETHERNET_LEN..).unwrap_or_default().to_vec();
-                self.shared.tunnel_queue.push(packet, Arrival::Vxlan)?;
+            Action::Open(path) => {
+                let packet = path.sealed(frame).to_vec();
+                self.shared.tunnel_queue.push(packet, Arrival::Kernel(path))?;
             }
             Action::Drop(reason) => return Err(reason),
         }

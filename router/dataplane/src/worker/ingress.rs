@@ -194,8 +194,8 @@ impl Ingress {
         arrived
     }
 
-    /// Opens, checks and forwards the packets that arrived inside control connections. Over VXLAN, only probes arrive
-    /// sealed.
+    /// Opens, checks and forwards the packets that arrived inside control connections. On kernel paths, only probes
+    /// arrive sealed.
     fn take_tunnelled(&mut self) {
         let (shared, queue_pair) = (&*self.shared, &*self.queue_pair);
         let mut packets = shared.tunnel_queue.take();
@@ -205,17 +205,19 @@ impl Ingress {
         let tables = shared.tables.load();
         let mut delivery = Delivery::new(shared, queue_pair, &tables, &mut self.tally);
         for (packet, via) in &mut packets {
-            let outcome = open(packet, &tables).and_then(|opened| match opened {
-                opened if *via == Arrival::Vxlan => delivery.answer(opened, &ReplyPath::Vxlan),
-                Opened { session, payload: Payload::Relay(body), .. } => {
+            let outcome = open(packet, &tables).and_then(|opened| match (opened, *via) {
+                (opened, Arrival::Kernel(path)) => {
+                    delivery.answer(opened, &ReplyPath::Kernel(path))
+                }
+                (Opened { session, payload: Payload::Relay(body), .. }, _) => {
                     delivery.unpack(body, session, &mut self.relay);
                     Ok(())
                 }
-                Opened { session, place, payload: Payload::Frame(frame) } => {
+                (Opened { session, place, payload: Payload::Frame(frame) }, _) => {
                     delivery.pass(place, session, frame);
                     Ok(())
                 }
-                opened => delivery.answer(opened, &ReplyPath::Tunnel),
+                (opened, _) => delivery.answer(opened, &ReplyPath::Tunnel),
             });
             outcome.unwrap_or_else(|reason| delivery.tally.drops.count(reason));
         }

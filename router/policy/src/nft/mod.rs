@@ -6,6 +6,7 @@
 //! | `policies` | the table of policies: [`Ruleset::compile`] makes it from a [`crate::Cluster`] |
 //! | `ports` | the table at the Pods' ports |
 //! | `vxlan` | the table that checks packets between nodes over VXLAN |
+//! | `plain_routes` | the table that carries packets between nodes over plain routes |
 //! | `masquerade` | the table that masquerades traffic that leaves the mesh |
 //! | `table` | what the tables have in common: sets, chains, and transactions |
 //! | `rule` | the rules of the table of policies |
@@ -14,6 +15,7 @@
 
 mod interpret;
 mod masquerade;
+mod plain_routes;
 mod policies;
 mod ports;
 mod prefixes;
@@ -25,6 +27,10 @@ mod vxlan;
 
 pub use interpret::{Packet, PacketState, PacketVerdict, Payload};
 pub use masquerade::{MASQUERADE, masquerade};
+pub use plain_routes::{
+    Card, NextHop, PLAIN_ROUTES, ROUTE_END, ROUTE_PORT, ROUTE_USE_SECONDS, RouteEnds, USED_ROUTES,
+    plain_routes,
+};
 pub use ports::{PORTS, Port, ports};
 pub use rule::{Action, End, Keys, Line, Match};
 pub use selections::Selections;

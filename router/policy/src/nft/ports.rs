@@ -64,15 +64,12 @@ pub fn ports(ports: &BTreeMap<String, Port>) -> Table<String> {
         add("numbers", interface.clone(), Some(Value::Pod(number)));
         add("members", with(&[Key::Pod(number)]), None);
         for &address in &port.addresses {
-            let (set, owners) = match address {
-                IpAddr::V4(_) => ("ipv4", "owners4"),
-                IpAddr::V6(_) => ("ipv6", "owners6"),
+            let (set, owners, actual) = match address {
+                IpAddr::V4(_) => ("ipv4", "owners4", "actual4"),
+                IpAddr::V6(_) => ("ipv6", "owners6", "actual6"),
             };
             add(set, with(&[Key::Mac(port.mac), Key::Address(address)]), None);
-            if port.external {
-                let actual = if address.is_ipv4() { "actual4" } else { "actual6" };
-                add(actual, Key::Address(address), Some(Value::Mac(port.mac)));
-            }
+            add(actual, Key::Address(address), Some(Value::Mac(port.mac)));
             add(owners, Key::Raw(address), Some(Value::Pod(number)));
         }
     }
@@ -125,8 +122,8 @@ const SETS: [(&str, &str); 10] = [
     ("macs", "type ifname . ether_addr"),
     ("ipv4", "type ifname . ether_addr . ipv4_addr"),
     ("ipv6", "type ifname . ether_addr . ipv6_addr"),
-    // The MAC addresses that do not follow from the IP address, because other software created the interface. Nodes
-    // that send packets over VXLAN do not know them.
+    // The Pods' MAC addresses. Plain routes do not carry them, and other nodes do not know those of interfaces that other
+    // software created.
     ("actual4", "type ipv4_addr : ether_addr"),
     ("actual6", "type ipv6_addr : ether_addr"),
     ("numbers", "type ifname : classid"),
@@ -157,18 +154,33 @@ const LIMITS: [(&str, &str); 5] = [
 
 /// The chains. `limit SET` stands for the rule that enforces a limit of [`LIMITS`]. The names of Pods' ports begin with
 /// `wv`; see `host_ifname` in `weft-cni-shim`.
-const CHAINS: [(&str, &[&str]); 21] = [
+const CHAINS: [(&str, &[&str]); 23] = [
     (
         "from_pods",
         &[
             r#"iifname "wv*" goto check"#,
-            r#"iifname "weft-vxlan*" ether daddr set ip daddr map @actual4"#,
-            r#"iifname "weft-vxlan*" ether daddr set ip6 daddr map @actual6"#,
-            r#"iifname "weft-vxlan*" ip6 nexthdr != { tcp, udp, ipv6-icmp } goto check_extended"#,
+            r#"iifname "weft-vxlan*" goto from_vxlan"#,
+            r#"iifname "weft-route" goto from_route"#,
         ],
     ),
-    // Packets with extension headers from other nodes. The table for VXLAN checks which address a neighbour
-    // advertisement claims, but cannot read one behind such headers, or in fragments.
+    (
+        "from_vxlan",
+        &[
+            "ether daddr set ip daddr map @actual4 accept",
+            "ether daddr set ip6 daddr map @actual6",
+            "ip6 nexthdr != { tcp, udp, ipv6-icmp } goto check_extended",
+        ],
+    ),
+    (
+        "from_route",
+        &[
+            "ether daddr set ip daddr map @actual4 accept",
+            "ether daddr set ip6 daddr map @actual6",
+            "ip6 nexthdr != { tcp, udp } goto check_extended",
+        ],
+    ),
+    // Packets from other nodes that may hide neighbour discovery. The table for VXLAN checks which address a neighbour
+    // advertisement claims, but cannot read one behind extension headers, or in fragments. Plain routes carry none.
     (
         "check_extended",
         &[
@@ -366,8 +378,7 @@ mod tests {
         )]);
         let [none, one] = [BTreeMap::new(), one].map(|of| ports(&of));
         let added = one.transaction_from(Some(&none));
-        // Only external ports have the two others.
-        assert_eq!(added.commands.len(), SETS.len() - 2);
+        assert_eq!(added.commands.len(), SETS.len());
         let script = added.to_string();
         let owners = "add element bridge weft_ports owners6 { 0xfd000000000000000000000000000001 : a20:1, \
                       0xfe8000000000000008580afffe200001 : a20:1 }\n";
@@ -375,6 +386,6 @@ mod tests {
         assert_eq!(one.transaction_from(Some(&one)).commands, []);
         let gone = none.transaction_from(Some(&one)).commands;
         assert!(gone.iter().all(|command| matches!(command, Command::DeleteElements(..))));
-        assert_eq!(gone.len(), SETS.len() - 2);
+        assert_eq!(gone.len(), SETS.len());
     }
 }

@@ -9,6 +9,10 @@ use ipnet::IpNet;
 use super::LOG_GROUP;
 use crate::Protocol;
 
+/// In the family `netdev`, a chain whose name begins like this gets the frames from the interface with the rest of the
+/// name.
+pub(super) const INGRESS: &str = "ingress_";
+
 /// The identity of a table.
 #[derive(Debug, PartialEq, Eq)]
 pub struct TableId {
@@ -25,6 +29,8 @@ pub struct TableId {
 pub enum TableFamily {
     /// IPv4 and IPv6.
     Inet = 1,
+    /// Frames as they arrive at an interface.
+    Netdev = 5,
     /// Frames in a bridge.
     Bridge = 7,
 }
@@ -33,6 +39,7 @@ impl fmt::Display for TableId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let family = match self.family {
             TableFamily::Inet => "inet",
+            TableFamily::Netdev => "netdev",
             TableFamily::Bridge => "bridge",
         };
         write!(f, "{family} {}", self.name)
@@ -66,6 +73,8 @@ pub enum Key {
     Address(IpAddr),
     /// An address in a set of unnamed payload, which `nft` takes for a number.
     Raw(IpAddr),
+    /// All addresses from the first to the last one.
+    Range(IpAddr, IpAddr),
     /// All addresses from the first to the last one, in a map of unnamed payload.
     RawRange(IpAddr, IpAddr),
     /// All addresses with a prefix. The prefixes of a set do not overlap.
@@ -148,6 +157,15 @@ impl TableId {
     /// Returns the transaction that deletes the table, if there is one.
     pub fn deletion(&'static self) -> Transaction {
         Transaction { table: self, commands: vec![Command::Delete] }
+    }
+
+    /// Returns the type, hook and priority of a base chain.
+    fn hook(&self, chain: &str) -> Option<String> {
+        if self.family == TableFamily::Netdev {
+            let interface = chain.strip_prefix(INGRESS)?;
+            return Some(format!("filter hook ingress device \"{interface}\" priority 0"));
+        }
+        self.hooks.iter().find(|(name, _)| *name == chain).map(|(_, hook)| (*hook).to_owned())
     }
 }
 
@@ -246,8 +264,8 @@ impl fmt::Display for Transaction {
                 }
                 Command::DeleteSet(name) => writeln!(f, "delete set {table} {name}"),
                 Command::AddChain(name) => {
-                    let hook = table.hooks.iter().find(|(chain, _)| chain == name);
-                    let hook = hook.map(|(_, hook)| format!(" {{ type {hook}; policy accept; }}"));
+                    let hook = table.hook(name);
+                    let hook = hook.map(|hook| format!(" {{ type {hook}; policy accept; }}"));
                     writeln!(f, "add chain {table} {name}{}", hook.unwrap_or_default())
                 }
                 Command::FlushChain(name) => writeln!(f, "flush chain {table} {name}"),
@@ -283,6 +301,8 @@ impl fmt::Display for Key {
             Self::Address(address) => write!(f, "{address}"),
             Self::Raw(IpAddr::V4(address)) => write!(f, "{:#010x}", u32::from(*address)),
             Self::Raw(IpAddr::V6(address)) => write!(f, "{:#034x}", u128::from(*address)),
+            Self::Range(first, last) if first == last => write!(f, "{first}"),
+            Self::Range(first, last) => write!(f, "{first}-{last}"),
             Self::RawRange(first, last) if first == last => write!(f, "{}", Self::Raw(*first)),
             Self::RawRange(first, last) => write!(f, "{}-{}", Self::Raw(*first), Self::Raw(*last)),
             Self::Prefix(prefix) => write!(f, "{prefix}"),

@@ -10,6 +10,9 @@
 //!   user of the host, could send packets in the name of any Pod of this node. The devices' packets have a priority
 //!   that only root can set.
 //!
+//! The second check also covers plain routes ([`super::plain_routes()`]): no packet between addresses of the mesh leaves
+//! through their network card by the host's own routing.
+//!
 //! The rules read the packet inside by its distance from the UDP header (`@th`, RFC 7348): the VXLAN header begins at
 //! bit 64, the frame at 128, and the IP packet at 240. A rule writes the number of the peer that owns the inner source
 //! address into the packet's priority. Then the pair of outer source address and priority must be known. `nft` 0.9.8
@@ -18,7 +21,9 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::{Key, Set, Table, TableFamily, TableId, Value};
+use ipnet::IpNet;
+
+use super::{Card, Key, Set, Table, TableFamily, TableId, Value};
 use crate::link_local;
 
 /// The table.
@@ -77,7 +82,13 @@ pub struct Sender {
 }
 
 /// Returns the content of the table. `port` is that for VXLAN, and `ranges` covers the address ranges of the mesh.
-pub fn vxlan(port: u16, peers: &[Sender], ranges: &[OwnedRange]) -> Table<String> {
+/// `routed` is the network card for plain routes, and the ranges that they carry.
+pub fn vxlan(
+    port: u16,
+    peers: &[Sender],
+    ranges: &[OwnedRange],
+    routed: Option<(&Card, &[IpNet])>,
+) -> Table<String> {
     let mut sets: BTreeMap<String, Set> = SETS
         .iter()
         .map(|(name, kind)| {
@@ -116,11 +127,17 @@ pub fn vxlan(port: u16, peers: &[Sender], ranges: &[OwnedRange]) -> Table<String
     let chains = CHAINS.iter().map(|(name, rules)| {
         ((*name).to_owned(), rules.iter().map(|rule| (*rule).to_owned()).collect())
     });
-    let sent = vec![
+    let mut sent = vec![
         // The packet inside has passed this hook before, so the priority cannot be reset here.
         format!("meta priority {SENT} accept"),
         format!("meta l4proto udp @th,64,64 {HEADER:#018x} fib saddr type local counter drop"),
     ];
+    if let Some((Card { name, .. }, ranges)) = routed {
+        sent.extend(ranges.iter().map(IpNet::trunc).map(|range| {
+            let ip = if range.addr().is_ipv4() { "ip" } else { "ip6" };
+            format!("oifname \"{name}\" {ip} saddr {range} {ip} daddr {range} counter drop")
+        }));
+    }
     let chains = chains.chain(base).chain([("postrouting".to_owned(), sent)]).collect();
     Table { id: &VXLAN, sets, chains }
 }
@@ -224,7 +241,7 @@ mod tests {
             number: 1 + u32::from(last),
             is_confirmed,
         });
-        let script = vxlan(6784, &peers, &ranges).transaction_from(None).to_string();
+        let script = vxlan(6784, &peers, &ranges, None).transaction_from(None).to_string();
         for expected in [
             "peers4 { 192.0.2.1, 192.0.2.2 }\n",
             "postrouting meta l4proto udp @th,64,64 0x08000000001a7f00 fib saddr type local counter drop\n",

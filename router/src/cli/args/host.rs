@@ -164,6 +164,10 @@ pub(in crate::cli) struct RoutesArgs {
     /// AS number of these routers
     #[arg(long, value_name = "NUMBER")]
     pub(in crate::cli) neighbor_as: u32,
+    /// Announce only the addresses that this host owns, instead of the whole mesh. Needs bird,
+    /// and plain routes
+    #[arg(long)]
+    pub(in crate::cli) own: bool,
 }
 
 /// A routing daemon.

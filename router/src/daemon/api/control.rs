@@ -36,6 +36,7 @@ use crate::config::{PeerAddr, read_secrets};
 use crate::daemon::components::Components;
 use crate::daemon::dns::Dns;
 use crate::daemon::engine::Caller;
+use crate::daemon::host::KernelPaths;
 use crate::daemon::metrics::collect;
 use crate::daemon::traffic::{self, drop_counts, read_interfaces};
 
@@ -244,7 +245,11 @@ where
 pub(super) type JsonBody<T> = Result<Json<T>, JsonRejection>;
 
 fn settings(node: &Components) -> Settings {
-    Settings { bridge: node.bridge.name().to_owned(), data_dir: node.store.dir().to_path_buf() }
+    Settings {
+        bridge: node.bridge.name().to_owned(),
+        data_dir: node.store.dir().to_path_buf(),
+        plain_routes: node.kernel_paths.as_ref().is_some_and(KernelPaths::tries_plain_routes),
+    }
 }
 
 async fn traffic(State(commands): State<CommandSender>) -> ApiResult<Traffic> {

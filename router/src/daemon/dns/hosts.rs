@@ -50,7 +50,7 @@ pub(in crate::daemon) fn nodes(engine: &Engine) -> Vec<(PeerName, Host)> {
     let peers = linked(engine).filter_map(|(peer, link)| {
         let address = match engine.paths().selected(peer)?.0 {
             Path::Direct(address) => *address,
-            Path::Relay(_) | Path::Tunnel | Path::Vxlan => link.address,
+            Path::Relay(_) | Path::Tunnel | Path::Kernel(_) => link.address,
         };
         // The address of a peer that was found through a relay may be unknown.
         let known = (!is_virtual(&address)).then(|| address.ip().to_canonical());

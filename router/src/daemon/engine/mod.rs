@@ -59,6 +59,7 @@ use weft_dataplane::{Mac, PeerGroups};
 use weft_gossip::ipam::Route;
 use weft_gossip::{Connector, ConnectorConfig, Event, Groups, Node, RestoreError, Saved, Time};
 
+use super::host::KernelFailures;
 use super::links::LinkId;
 use super::machine::SavedStart;
 use super::store::{Kind, SavedPeers, SavedTargets};
@@ -129,8 +130,8 @@ pub(super) struct Engine {
     data_failure: Option<String>,
     /// A warning about a route of the host that overlaps the mesh's ranges.
     route_conflict: Option<String>,
-    /// The reason why VXLAN cannot be used, if a network is trusted.
-    vxlan_failure: Option<String>,
+    /// The reasons why kernel paths cannot be used, if a network is trusted.
+    kernel_failures: KernelFailures,
     /// The reason why the DNS server does not listen, if it should.
     dns_failure: Option<String>,
     tables_changed: bool,
@@ -177,7 +178,7 @@ impl Engine {
             trust_changed: true,
             data_failure: None,
             route_conflict: None,
-            vxlan_failure: None,
+            kernel_failures: KernelFailures::default(),
             dns_failure: None,
             tables_changed: true,
             outputs: VecDeque::new(),

@@ -20,7 +20,7 @@ use super::growth::Growth;
 use super::paths::PeerPaths;
 use super::peers::PeerLink;
 use super::{Caller, Engine, Output};
-use crate::daemon::host::VXLAN_USE_INTERVAL;
+use crate::daemon::host::KERNEL_USE_INTERVAL;
 use crate::daemon::links::LinkId;
 
 /// The time after which an idle session is closed. A new one costs two or three round trips, and no packet.
@@ -68,7 +68,7 @@ pub(super) enum Need {
     Required,
     /// Pods use it.
     Busy,
-    /// Pods may still use it over VXLAN. They were last seen to do so this long ago.
+    /// Pods may still use it on a kernel path. They were last seen to do so this long ago.
     Recent(Duration),
     /// The peer has other neighbours.
     Replaceable,
@@ -272,7 +272,7 @@ impl Engine {
     pub(in crate::daemon) fn handle_neighbour(&mut self, link: LinkId, wanted: bool, now: Time) {
         let Some(peer) = self.peers.peer_of_link(link) else { return };
         let Some(link) = self.peers.link_mut(peer).filter(|it| it.id == link) else { return };
-        // A repeated wish reports traffic that this node cannot count. See `handle_vxlan_use`.
+        // A repeated wish reports traffic that this node cannot count. See `handle_kernel_use`.
         if std::mem::replace(&mut link.purpose.wish, wanted) == wanted {
             link.purpose.used = now;
         }
@@ -308,13 +308,13 @@ impl Engine {
         let is_bridge =
             matches!(link.purpose.role, Role::Bridge { since } if now.since(since) > IDLE_TIME);
         let idle = now.since(link.purpose.used);
-        let uses_vxlan = || self.paths.get(peer).is_some_and(PeerPaths::uses_vxlan);
+        let uses_kernel = || self.paths.get(peer).is_some_and(PeerPaths::uses_kernel);
         match link.purpose.is_neighbour() {
             true if is_chosen || is_bridge => Need::Required,
             true if self.node.link_count(peer) > ENOUGH => Need::Replaceable,
             true => Need::Required,
             false if idle < BUSY_TIME => Need::Busy,
-            false if idle < VXLAN_USE_INTERVAL + BUSY_TIME && uses_vxlan() => Need::Recent(idle),
+            false if idle < KERNEL_USE_INTERVAL + BUSY_TIME && uses_kernel() => Need::Recent(idle),
             false => Need::Idle(idle),
         }
     }

@@ -23,6 +23,8 @@ pub(in crate::daemon) struct Settings {
     pub(in crate::daemon) conn_limit: usize,
     /// The networks on which packets need no encryption.
     pub(in crate::daemon) trusted_subnets: Vec<IpNet>,
+    /// Whether plain routes are tried there.
+    pub(in crate::daemon) plain_routes: bool,
     /// The cipher suites for data packets, as text for `weft status`.
     pub(in crate::daemon) cipher: String,
     /// The transport for data packets.

@@ -15,6 +15,7 @@ use weft_gossip::{Attempt, AttemptState, Endpoint, Groups, LinkView, Member, Tim
 use super::paths::{MonitoredPath, PeerPaths, Quality, describe};
 use super::{ApiMode, Engine, PeerLink};
 use crate::config::Tunnel;
+use crate::daemon::host::KernelFailures;
 use crate::daemon::links::LinkId;
 
 /// The maximum number of warnings about other nodes' records of one kind. A member can cause thousands.
@@ -102,12 +103,14 @@ impl Engine {
         self.route_conflict = conflict;
     }
 
-    /// Handles the reason why VXLAN cannot be used, or `None` when it can.
-    pub(in crate::daemon) fn handle_vxlan_failure(&mut self, failure: Option<String>) {
-        if let Some(text) = failure.as_ref().filter(|_| self.vxlan_failure != failure) {
+    /// Handles the reasons why kernel paths cannot be used.
+    pub(in crate::daemon) fn handle_kernel_failures(&mut self, failures: KernelFailures) {
+        for text in
+            failures.iter().filter(|text| self.kernel_failures.iter().all(|old| old != *text))
+        {
             warn!("{text}");
         }
-        self.vxlan_failure = failure;
+        self.kernel_failures = failures;
     }
 
     /// Sets the reason why the DNS server does not listen.
@@ -127,7 +130,7 @@ impl Engine {
         warnings.extend(self.paths.overload_warning());
         warnings.extend(self.limit_warning(now));
         warnings.extend(self.route_conflict.clone());
-        warnings.extend(self.vxlan_failure.clone());
+        warnings.extend(self.kernel_failures.iter().cloned());
         warnings.extend(self.dns_failure.clone());
         warnings.extend(self.saving.failure().map(str::to_owned));
         warnings.extend(self.secrets_warning());
@@ -186,7 +189,7 @@ impl Engine {
         let (transport, path, via) =
             selected.map_or(("udp", "direct", None), |path| describe(&path.path));
         let quality = selected.map(|path| path.monitor.quality());
-        let sealed = self.paths.selected(peer).filter(|_| !paths.uses_vxlan());
+        let sealed = self.paths.selected(peer).filter(|_| !paths.uses_kernel());
         let limit = sealed.map_or(usize::MAX, |(_, limit)| limit.bytes);
         let mtu = self.settings.mtu.min(pod_mtu_within(limit));
         let (faults, quarantine_s) = self.quarantine().summary(peer, now);
@@ -203,7 +206,7 @@ impl Engine {
             transport: Some(transport.to_owned()),
             path: Some(path.to_owned()),
             via: via.map(|relay| relay.to_string()),
-            cipher: Some(match paths.uses_vxlan() {
+            cipher: Some(match paths.uses_kernel() {
                 true => "none".to_owned(),
                 false => link.suite.to_string(),
             }),
@@ -230,8 +233,9 @@ impl Engine {
 
     /// Explains why packets to a peer in a trusted network are encrypted.
     fn vxlan_detail(&self, paths: &PeerPaths, now: Time) -> Option<String> {
-        let vxlan =
-            paths.vxlan().filter(|_| !paths.uses_vxlan() && self.vxlan_failure.is_none())?;
+        let vxlan = paths
+            .vxlan()
+            .filter(|_| !paths.uses_kernel() && self.kernel_failures.vxlan.is_none())?;
         vxlan.monitor.is_unreliable(VXLAN_PATIENCE, now).then(|| {
             let port = u32::from(self.settings.port) + 1;
             format!("no reply over VXLAN: set trusted-subnets there too, and allow UDP port {port}")

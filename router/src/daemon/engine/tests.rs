@@ -94,6 +94,7 @@ fn engine_of(
         discovery: true,
         conn_limit: 2,
         trusted_subnets: Vec::new(),
+        plain_routes: true,
         cipher: "chacha20-poly1305".to_owned(),
         tunnel: Tunnel::Auto,
         offload: String::new(),

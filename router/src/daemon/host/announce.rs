@@ -1,8 +1,9 @@
-//! The mesh's ranges in a kernel routing table of their own, from which routing daemons announce them to other networks.
+//! The mesh's ranges in kernel routing tables of their own, from which routing daemons announce them to other networks.
 //!
-//! Nothing is routed by this table. Its routes lead to the TAP, so the kernel deletes them when the daemon ends, even if it
+//! Nothing is routed by these tables. Their routes lead to the TAP, so the kernel deletes them when the daemon ends, even if it
 //! was killed. A routing daemon then stops announcing them, and other nodes take over.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -16,14 +17,32 @@ use super::{Bridge, TAP_NAME, link};
 /// The number of the table. The kernel itself uses 253 to 255.
 pub(crate) const ROUTES_TABLE: u8 = 67;
 
-/// Sets the routes to the ranges for which the host has an address in the mesh, and deletes the others. Pods do not need
-/// them, so an error is only logged.
+/// The number of the table with only the addresses that this node owns. It is filled if the node tries plain routes.
+pub(crate) const OWN_ROUTES_TABLE: u8 = 68;
+
+/// Sets the routes to the ranges for which the host has an address in the mesh, and deletes the others.
 pub(super) async fn announce(bridge: &Bridge, ranges: &[IpNet], addresses: &[IpNet]) {
+    let has_address = |range: &IpNet| addresses.iter().any(|it| range.contains(&it.addr()));
+    let changes = ranges.iter().map(|range| (*range, has_address(range)));
+    change(bridge, ROUTES_TABLE, changes.collect()).await;
+}
+
+/// Changes the routes to this node's own addresses. New ones are added first, so that no address is without a route.
+pub(super) async fn announce_own(bridge: &Bridge, old: &BTreeSet<IpNet>, new: &BTreeSet<IpNet>) {
+    if old != new {
+        let added = new.difference(old).map(|prefix| (*prefix, true));
+        let changes = added.chain(old.difference(new).map(|prefix| (*prefix, false)));
+        change(bridge, OWN_ROUTES_TABLE, changes.collect()).await;
+    }
+}
+
+/// Adds or deletes a route for each prefix. Pods do not need them, so an error is only logged.
+async fn change(bridge: &Bridge, table: u8, changes: Vec<(IpNet, bool)>) {
     let routes = bridge.handle().route();
     let Ok(Some(tap)) = link(bridge.handle(), TAP_NAME).await else { return };
-    for range in ranges {
-        let Some(message) = route(range, tap.header.index) else { continue };
-        if addresses.iter().any(|address| range.contains(&address.addr())) {
+    for (range, is_wanted) in changes {
+        let Some(message) = route(&range, table, tap.header.index) else { continue };
+        if is_wanted {
             // An existing route is not replaced: a kernel without further tables would use the main one.
             match routes.add(message).execute().await {
                 Err(Error::NetlinkError(error)) if error.raw_code() == -(Errno::EEXIST as i32) => {}
@@ -37,10 +56,10 @@ pub(super) async fn announce(bridge: &Bridge, ranges: &[IpNet], addresses: &[IpN
     }
 }
 
-fn route(range: &IpNet, interface: u32) -> Option<RouteMessage> {
+fn route(range: &IpNet, table: u8, interface: u32) -> Option<RouteMessage> {
     let (network, length) = (range.network(), range.prefix_len());
     let route = RouteMessageBuilder::<IpAddr>::new().destination_prefix(network, length).ok()?;
     let scope = if network.is_ipv4() { RouteScope::Link } else { RouteScope::Universe };
-    let route = route.output_interface(interface).table_id(ROUTES_TABLE.into());
+    let route = route.output_interface(interface).table_id(table.into());
     Some(route.protocol(RouteProtocol::Static).scope(scope).build())
 }

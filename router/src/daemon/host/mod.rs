@@ -6,10 +6,10 @@ mod addresses;
 mod announce;
 mod bridge;
 mod disconnect;
+mod kernel_paths;
 mod outbound;
 mod route_watch;
 mod routes;
-mod vxlan;
 
 use futures_util::TryStreamExt;
 use netlink_packet_route::link::{LinkAttribute, LinkMessage};
@@ -19,17 +19,17 @@ use tokio::sync::Mutex;
 
 use super::sysctl::SysctlError;
 
-pub(crate) use announce::ROUTES_TABLE;
+pub(crate) use announce::{OWN_ROUTES_TABLE, ROUTES_TABLE};
 pub(super) use bridge::Bridge;
 pub(crate) use bridge::TAP_NAME;
 pub(super) use disconnect::{DisconnectDone, DisconnectedPort, Disconnector};
+pub(super) use kernel_paths::{
+    KERNEL_USE_INTERVAL, KernelEvent, KernelFailures, KernelPaths, KernelSettings, KernelState,
+    PathUse, TrustedPeer, is_kernel_port, vxlan_port,
+};
 pub(super) use outbound::{HostDone, HostState, Outbound};
 pub(super) use route_watch::watch_routes;
 pub(super) use routes::{overlapping_route, underlay_mtu};
-pub(super) use vxlan::{
-    VXLAN_USE_INTERVAL, Vxlan, VxlanEvent, VxlanPeer, VxlanSettings, VxlanState, is_vxlan,
-    vxlan_port,
-};
 
 /// The host could not be configured.
 #[derive(Debug, thiserror::Error)]
@@ -65,9 +65,9 @@ pub enum HostError {
     /// The nftables table for masquerading could not be changed.
     #[error("cannot masquerade traffic that leaves the mesh: {0}")]
     Masquerade(String),
-    /// VXLAN cannot be used.
+    /// A kernel path cannot be used.
     #[error("{0}")]
-    Vxlan(String),
+    KernelPath(String),
 }
 
 impl HostError {
@@ -141,7 +141,7 @@ fn mtu_of(link: &LinkMessage) -> Option<u32> {
 
 /// Returns whether an interface is one of Weft's own ports at the bridge, which lead to other nodes.
 fn is_own_port(name: &str) -> bool {
-    name == TAP_NAME || is_vxlan(name)
+    name == TAP_NAME || is_kernel_port(name)
 }
 
 /// Returns the index of the bridge that an interface is a port of.

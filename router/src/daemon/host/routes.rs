@@ -10,7 +10,7 @@ use netlink_packet_route::route::{
 };
 use rtnetlink::{Handle, RouteMessageBuilder};
 
-use super::{HostError, ROUTES_TABLE, link, links, mtu_of, name_of};
+use super::{HostError, OWN_ROUTES_TABLE, ROUTES_TABLE, link, links, mtu_of, name_of};
 
 /// A route of the host that overlaps a range of the mesh.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -128,9 +128,11 @@ async fn routes(handle: &Handle) -> Result<Vec<RouteMessage>, HostError> {
             handle.route().get(message).execute().try_collect().await;
         all.extend(found.map_err(HostError::during("list the routes"))?);
     }
-    // Weft's own table routes nothing.
-    let is_route =
-        |header: &RouteHeader| header.kind == RouteType::Unicast && header.table != ROUTES_TABLE;
+    // Weft's own tables route nothing.
+    let is_route = |header: &RouteHeader| {
+        header.kind == RouteType::Unicast
+            && ![ROUTES_TABLE, OWN_ROUTES_TABLE].contains(&header.table)
+    };
     all.retain(|route| is_route(&route.header));
     Ok(all)
 }

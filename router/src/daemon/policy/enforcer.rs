@@ -14,7 +14,7 @@ use tracing::{error, warn};
 use weft_api::attach::{Attachment, EXPOSED};
 use weft_api::enforcement::{DroppedPacket, PolicyStatus};
 use weft_cni_shim::wire::host_ifname;
-use weft_policy::nft::Table;
+use weft_policy::nft::{Key, Table, TableId};
 
 use super::conntrack::Usage;
 use super::drops::{self, Log};
@@ -45,7 +45,8 @@ pub(in crate::daemon) struct Enforcer {
 pub(super) enum Order {
     Enforce(u64, Arc<PolicyState>),
     Masquerade(Option<Vec<IpAddr>>, oneshot::Sender<Result<(), String>>),
-    CheckVxlan(Option<Table<String>>, oneshot::Sender<Result<(), String>>),
+    Replace(&'static TableId, Option<Table<String>>, oneshot::Sender<Result<(), String>>),
+    Find(&'static TableId, &'static str, Vec<Key>, oneshot::Sender<Result<Vec<Key>, String>>),
     Count(Vec<PolicyStatus>, oneshot::Sender<Vec<PolicyStatus>>),
     Check(Vec<Attachment>, oneshot::Sender<Vec<Attachment>>),
     Stop { remove: bool },
@@ -82,7 +83,7 @@ impl Enforcer {
             wanted: None,
             failed: false,
             exempt: None,
-            vxlan: None,
+            kernel_paths: BTreeMap::new(),
             warning: None,
             patience: 0,
             missing: BTreeMap::new(),
@@ -158,18 +159,29 @@ impl OptionalTables {
         self.order(|reply| Order::Masquerade(exempt, reply)).await
     }
 
-    /// Replaces the table that checks packets over VXLAN. `None` deletes it.
-    pub(in crate::daemon) async fn check_vxlan(
+    /// Replaces a table of the kernel paths. `None` deletes it.
+    pub(in crate::daemon) async fn replace(
         &self,
+        id: &'static TableId,
         table: Option<Table<String>>,
     ) -> Result<(), String> {
-        self.order(|reply| Order::CheckVxlan(table, reply)).await
+        self.order(|reply| Order::Replace(id, table, reply)).await
     }
 
-    async fn order(
+    /// Returns those of the keys that are in a set of such a table.
+    pub(in crate::daemon) async fn find(
         &self,
-        order: impl FnOnce(oneshot::Sender<Result<(), String>>) -> Order,
-    ) -> Result<(), String> {
+        id: &'static TableId,
+        set: &'static str,
+        keys: Vec<Key>,
+    ) -> Result<Vec<Key>, String> {
+        self.order(|reply| Order::Find(id, set, keys, reply)).await
+    }
+
+    async fn order<T>(
+        &self,
+        order: impl FnOnce(oneshot::Sender<Result<T, String>>) -> Order,
+    ) -> Result<T, String> {
         let (reply, done) = oneshot::channel();
         // If the thread is gone, there is no reply.
         let _ = self.0.send(order(reply));
@@ -187,8 +199,8 @@ struct Worker {
     wanted: Option<(u64, Arc<PolicyState>)>,
     /// The newest order about masquerading.
     exempt: Option<Option<Vec<IpAddr>>>,
-    /// The newest order about the table for VXLAN.
-    vxlan: Option<Option<Table<String>>>,
+    /// The ordered tables of the kernel paths, by name.
+    kernel_paths: BTreeMap<&'static str, Table<String>>,
     /// Whether the newest order has failed so far.
     failed: bool,
     /// The last warning, and the number of checks for which it stays visible.
@@ -234,10 +246,15 @@ impl Worker {
                         // The task that configures the host may have ended.
                         let _ = reply.send(result.map_err(|error| error.to_string()));
                     }
-                    Order::CheckVxlan(table, reply) => {
-                        let result = self.kernel.check_vxlan(table.clone());
-                        self.vxlan = Some(table);
-                        let _ = reply.send(result.map_err(|error| error.to_string()));
+                    Order::Replace(id, table, reply) => {
+                        let result = self.kernel.replace(id, table.clone());
+                        self.kernel_paths.remove(id.name);
+                        self.kernel_paths.extend(table.map(|table| (id.name, table)));
+                        let _ = reply.send(result.map(drop).map_err(|error| error.to_string()));
+                    }
+                    Order::Find(id, set, keys, reply) => {
+                        let found = self.kernel.find(id, set, keys);
+                        let _ = reply.send(found.map_err(|error| error.to_string()));
                     }
                     Order::Count(rows, reply) => self.count(rows, reply),
                     Order::Check(rows, reply) => checks.push((rows, reply)),
@@ -365,10 +382,10 @@ impl Worker {
         {
             warn!(%error, "cannot masquerade traffic that leaves the mesh");
         }
-        if let Some(table) = &self.vxlan
-            && let Err(error) = self.kernel.check_vxlan(table.clone())
-        {
-            warn!(%error, "cannot check packets over VXLAN");
+        for (name, table) in &self.kernel_paths {
+            if let Err(error) = self.kernel.replace(table.id, Some(table.clone())) {
+                warn!(%error, table = name, "cannot restore an nftables table");
+            }
         }
         self.enforce();
     }

@@ -32,7 +32,7 @@ pub(super) struct Kernel {
     selections: Selections,
     /// The rules in force; `None` if they are unknown, at the start and after a failure.
     installed: Option<Installed>,
-    /// The tables that only exist sometimes, by name: that for masquerading, and that for VXLAN. A missing entry means
+    /// The tables that only exist sometimes, by name: those for masquerading and for kernel paths. A missing entry means
     /// that the table is unknown, and `None` that there is none.
     optional: BTreeMap<&'static str, Option<Table<String>>>,
     /// The generation of the nftables ruleset when the tables were last known to be intact.
@@ -114,13 +114,24 @@ impl Kernel {
         Ok(())
     }
 
-    /// Replaces the table that checks packets over VXLAN. `None` deletes it.
-    pub(super) fn check_vxlan(&mut self, wanted: Option<Table<String>>) -> Result<(), NftError> {
-        self.replace(&VXLAN, wanted).map(drop)
+    /// Returns those of the keys that are in a set.
+    pub(super) fn find(
+        &mut self,
+        table: &TableId,
+        set: &str,
+        keys: Vec<Key>,
+    ) -> io::Result<Vec<Key>> {
+        let mut found = Vec::new();
+        for key in keys {
+            if transaction::has_element(&mut self.netlink, table, set, &key)? {
+                found.push(key);
+            }
+        }
+        Ok(found)
     }
 
-    /// Replaces a table that only exists sometimes. Returns whether it was created.
-    fn replace(
+    /// Replaces a table that only exists sometimes. `None` deletes it. Returns whether it was created.
+    pub(super) fn replace(
         &mut self,
         id: &'static TableId,
         wanted: Option<Table<String>>,
@@ -150,7 +161,8 @@ impl Kernel {
         self.firewall.check(&mut self.netlink, masquerades)
     }
 
-    /// Deletes all tables, and Weft's rules in the host's own firewall. Missing tables are no error.
+    /// Deletes all tables, and Weft's rules in the host's own firewall. Missing tables are no error. That for plain routes
+    /// is deleted with its interfaces, since not every kernel has its family.
     pub(super) fn remove(&mut self) -> Result<(), NftError> {
         self.firewall.restore(&mut self.netlink);
         self.doubt();

@@ -7,7 +7,8 @@
 //! - `bridge weft_ports`: the checks at the Pods' ports;
 //! - `inet weft_policy`: the connections that policies allow;
 //! - `inet weft_nat`: masquerading, as the task that configures the host orders it;
-//! - `inet weft_vxlan`: the checks of packets over VXLAN.
+//! - `inet weft_vxlan`: the checks of packets over VXLAN;
+//! - `netdev weft_routes`: plain routes.
 //!
 //! All stay in force when the daemon ends or is killed, as long as Pods are attached.
 //!

@@ -180,7 +180,7 @@ fn request(
 fn register(key: &Key) -> Option<Vec<u8>> {
     let mut bytes = match key {
         Key::Address(address) | Key::Raw(address) => octets(*address),
-        Key::Prefix(_) | Key::RawRange(..) => return None,
+        Key::Prefix(_) | Key::Range(..) | Key::RawRange(..) => return None,
         Key::Pod(number) => number.to_ne_bytes().to_vec(),
         Key::Protocol(protocol) => vec![protocol.number()],
         Key::Port(port) => port.to_be_bytes().to_vec(),

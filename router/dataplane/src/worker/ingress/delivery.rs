@@ -15,7 +15,7 @@ use crate::worker::egress::seal_error_reason;
 use crate::worker::payload::{Kind, Payload, Probe};
 use crate::worker::relay::{Relay, RelayedBytes, RelayedDatagram};
 use crate::worker::{Arrival, DataEvent, QueuePair, Shared};
-use crate::{Counters, DropReason, Path, Tables};
+use crate::{Counters, DropReason, KernelPath, Path, Tables};
 
 /// The bit that is set in the first byte of every QUIC packet (RFC 9000 section 17).
 const QUIC_BIT: u8 = 0x40;
@@ -28,8 +28,8 @@ pub(super) enum ReplyPath {
     Relay { relay: PeerName, header: RelayHeader },
     /// Inside the control connection.
     Tunnel,
-    /// Over VXLAN.
-    Vxlan,
+    /// On a kernel path.
+    Kernel(KernelPath),
 }
 
 /// Writes the frames of one batch to the TAP, and handles its other payloads.
@@ -87,7 +87,9 @@ impl<'p, 'a> Delivery<'p, 'a> {
                 shared.send_relayed(tables, &relay, header, &packet)
             }
             ReplyPath::Tunnel => shared.send(tables, &peer.name, &Path::Tunnel, &packet),
-            ReplyPath::Vxlan => shared.send(tables, &peer.name, &Path::Vxlan, &packet),
+            ReplyPath::Kernel(path) => {
+                shared.send(tables, &peer.name, &Path::Kernel(path), &packet)
+            }
         });
         match sent {
             Ok(()) => self.tally.probes_answered += 1,
@@ -208,7 +210,7 @@ impl<'p, 'a> Delivery<'p, 'a> {
             ReplyPath::Relay { relay, .. } => ReplyPath::Relay { relay, header },
             ReplyPath::Direct(from) => ReplyPath::Direct(from),
             ReplyPath::Tunnel => ReplyPath::Tunnel,
-            ReplyPath::Vxlan => ReplyPath::Vxlan,
+            ReplyPath::Kernel(path) => ReplyPath::Kernel(path),
         };
         match datagram {
             RelayedBytes::Received(datagram) => {
@@ -232,7 +234,7 @@ impl<'p, 'a> Delivery<'p, 'a> {
             ReplyPath::Direct(from) => Arrival::Direct(canonical(*from)),
             ReplyPath::Relay { .. } => Arrival::Relay,
             ReplyPath::Tunnel => Arrival::Tunnel,
-            ReplyPath::Vxlan => Arrival::Vxlan,
+            ReplyPath::Kernel(path) => Arrival::Kernel(*path),
         };
         match payload {
             Payload::ProbeRequest { probe, urgent } => {
@@ -244,7 +246,9 @@ impl<'p, 'a> Delivery<'p, 'a> {
                 (self.shared.events)(DataEvent::ProbeReply { peer, token, missing });
             }
             // MTU probes are sent only where no relay or connection limits the length of packets itself.
-            Payload::MtuProbe(probe) if matches!(path, ReplyPath::Direct(_) | ReplyPath::Vxlan) => {
+            Payload::MtuProbe(probe)
+                if matches!(path, ReplyPath::Direct(_) | ReplyPath::Kernel(_)) =>
+            {
                 self.reply(session, probe, path);
             }
             // No node puts a relayed packet into another one. Callers handle frames, because they know the lifetime of

@@ -68,24 +68,24 @@ impl Engine {
         }
     }
 
-    /// Returns whether any session uses VXLAN, so that only the kernel knows whether it is idle.
-    pub(in crate::daemon) fn has_vxlan_sessions(&self) -> bool {
+    /// Returns whether any session uses a kernel path, so that only the kernel knows whether it is idle.
+    pub(in crate::daemon) fn has_kernel_sessions(&self) -> bool {
         self.peers.iter().any(|(peer, link)| {
-            !link.purpose.is_neighbour() && self.paths.get(peer).is_some_and(PeerPaths::uses_vxlan)
+            !link.purpose.is_neighbour() && self.paths.get(peer).is_some_and(PeerPaths::uses_kernel)
         })
     }
 
-    /// Handles the news that the kernel has recently sent packets of Pods to a peer over VXLAN.
+    /// Handles the news that the kernel has recently sent packets of Pods to a peer.
     ///
     /// The receiving kernel keeps no such record. So the peer is informed, or it would close a session whose packets flow
     /// in one direction only.
-    pub(in crate::daemon) fn handle_vxlan_use(&mut self, peer: PeerName, now: Time) {
+    pub(in crate::daemon) fn handle_kernel_use(&mut self, peer: PeerName, now: Time) {
         let Some(link) = self.peers.link_mut(peer).filter(|it| !it.purpose.is_neighbour()) else {
             return;
         };
         link.purpose.used = now;
         self.outputs.push_back(Output::Neighbour { link: link.id, wanted: false });
-        debug!(peer = self.label(peer), "session stays open because Pods use it over VXLAN");
+        debug!(peer = self.label(peer), "session stays open because Pods use it on a kernel path");
     }
 
     /// Handles a number for each peer that grows with the traffic of Pods. Closes sessions that are idle.
@@ -97,10 +97,10 @@ impl Engine {
         let us = self.settings.name;
         let (mut idle, mut wishes) = (Vec::new(), Vec::new());
         for (peer, traffic) in traffic {
-            let uses_vxlan = self.paths.get(peer).is_some_and(PeerPaths::uses_vxlan);
+            let uses_kernel = self.paths.get(peer).is_some_and(PeerPaths::uses_kernel);
             let Some(link) = self.peers.link_mut(peer) else { continue };
-            // The use of VXLAN is checked only for sessions. A neighbour that becomes one must not seem idle at once.
-            if link.purpose.traffic != traffic || uses_vxlan && link.purpose.is_neighbour() {
+            // The use of kernel paths is checked only for sessions. A neighbour that becomes one must not seem idle at once.
+            if link.purpose.traffic != traffic || uses_kernel && link.purpose.is_neighbour() {
                 (link.purpose.traffic, link.purpose.used) = (traffic, now);
             }
             let time = IDLE_TIME + if us > peer { IDLE_TIE_BREAK } else { Duration::ZERO };

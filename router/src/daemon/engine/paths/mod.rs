@@ -26,7 +26,9 @@ use ipnet::IpNet;
 use tracing::field::display;
 use tracing::{debug, info, warn};
 use weft_crypto::PeerName;
-use weft_dataplane::{Arrival, Path, ProbeKind, RelayRoute, ShortId, datagram_len, relayed_within};
+use weft_dataplane::{
+    Arrival, KernelPath, Path, ProbeKind, RelayRoute, ShortId, datagram_len, relayed_within,
+};
 use weft_gossip::{Endpoint, LinkState, Time, Topology};
 
 use super::{Engine, LinkInfo, Output, Settings};
@@ -89,8 +91,8 @@ pub(super) enum PathEvent {
     Up(Path),
     /// A path that worked has failed.
     Down(Path),
-    /// The peer has replied over VXLAN for the first time.
-    VxlanConfirmed,
+    /// The peer has replied on a kernel path for the first time.
+    KernelPathConfirmed,
     /// The relays on this route forward probes, but not most other packets.
     Lossy(Arc<RelayRoute>),
     /// The peer was found at another address, and the path to it works.
@@ -116,6 +118,8 @@ struct PathConfig {
     discovery: bool,
     /// The networks on which packets need no encryption.
     trusted: Vec<IpNet>,
+    /// The paths that are probed there.
+    kernel_paths: Vec<KernelPath>,
 }
 
 /// The time at which the paths to each peer must be handled next, the earliest first.
@@ -173,6 +177,7 @@ pub(in crate::daemon) struct Paths {
 
 impl Paths {
     pub(super) fn new(settings: &Settings) -> Self {
+        let routed = settings.ranges.iter().filter(|_| settings.plain_routes);
         let config = PathConfig {
             name: settings.name,
             transport: settings.tunnel,
@@ -180,6 +185,7 @@ impl Paths {
             pod_mtu: usize::try_from(settings.mtu).unwrap_or(usize::MAX),
             discovery: settings.discovery,
             trusted: settings.trusted_subnets.clone(),
+            kernel_paths: routed.map(KernelPath::route_for).chain([KernelPath::Vxlan]).collect(),
         };
         Self {
             config: Arc::new(config),
@@ -379,9 +385,9 @@ impl Paths {
                     self.tables_changed = true;
                     match &event {
                         PathEvent::MtuChanged { .. }
-                        | PathEvent::VxlanConfirmed
-                        | PathEvent::Up(Path::Vxlan)
-                        | PathEvent::Down(Path::Vxlan) => {}
+                        | PathEvent::KernelPathConfirmed
+                        | PathEvent::Up(Path::Kernel(_))
+                        | PathEvent::Down(Path::Kernel(_)) => {}
                         PathEvent::Lossy(route) => {
                             if !self.relays.handle_loss(*peer, route, now) {
                                 continue;
@@ -489,17 +495,17 @@ impl Engine {
 
     /// Handles the traffic since the last call. Call this every [`TRAFFIC_INTERVAL`]. For each peer, `sent` contains the
     /// number of packets sent so far, without probes and replies, and whether there were long ones since the last call.
-    /// `vxlan` is the number of packets that the kernel has sent over VXLAN since then, without probes.
+    /// `kernel` is the number of packets that the kernel paths have sent since then, without probes.
     pub(in crate::daemon) fn handle_traffic(
         &mut self,
         sent: impl Iterator<Item = (PeerName, u64, bool)>,
-        vxlan: u64,
+        kernel: u64,
         now: Time,
     ) {
         self.paths.handle_check(now);
         for (peer, sent, long) in sent {
             if let Some(paths) = self.paths.peers.get_mut(&peer)
-                && paths.handle_traffic(sent, long, vxlan, now)
+                && paths.handle_traffic(sent, long, kernel, now)
             {
                 self.paths.timers.update(peer, paths);
             }
@@ -527,7 +533,7 @@ impl Engine {
                 warn!(peer = label(), transport, path, "data path failed, no reply to probes");
             }
             // Only the tables change.
-            PathEvent::VxlanConfirmed => {}
+            PathEvent::KernelPathConfirmed => {}
             PathEvent::Lossy(route) => {
                 let relays: Vec<_> = relays_of(&route).map(|relay| self.label(*relay)).collect();
                 warn!(

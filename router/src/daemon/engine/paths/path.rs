@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use weft_crypto::PeerName;
-use weft_dataplane::{Arrival, Path, ProbeKind, pod_mtu_within};
+use weft_dataplane::{Arrival, KernelPath, Path, ProbeKind, pod_mtu_within};
 use weft_gossip::Time;
 
 use super::monitor::{Monitor, PathChange, PathEnd};
@@ -17,9 +17,9 @@ use crate::config::Tunnel;
 /// The maximum cost of an idle path, in bytes per second: the probes and replies of both ends, with all headers.
 const BUDGET: u32 = 90;
 
-/// The interval between probes over VXLAN without traffic. Only trusted networks pay for it, so it need not keep to
+/// The interval between probes on a kernel path without traffic. Only trusted networks pay for it, so it need not keep to
 /// [`BUDGET`].
-const VXLAN_INTERVAL: Duration = Duration::from_millis(1500);
+const KERNEL_INTERVAL: Duration = Duration::from_millis(1500);
 
 /// The length of a sealed probe in bytes (`docs/dev/protocol/data.md`).
 pub(super) const PROBE_LEN: u32 = 41;
@@ -31,7 +31,7 @@ pub(super) fn idle_interval(path: &Path) -> Duration {
         Path::Direct(_) => 28,
         // The cost is limited on each link that the path uses. Two relays add 63 bytes, and a QUIC packet fewer.
         Path::Relay(_) | Path::Tunnel => 28 + 63,
-        Path::Vxlan => return VXLAN_INTERVAL,
+        Path::Kernel(_) => return KERNEL_INTERVAL,
     };
     Duration::from_secs(1) * (2 * (PROBE_LEN + headers)) / BUDGET
 }
@@ -44,7 +44,8 @@ pub(in crate::daemon::engine) fn describe(
         Path::Direct(_) => ("udp", "direct", None),
         Path::Relay(route) => ("udp", "relay", Some(route.first)),
         Path::Tunnel => ("quic", "direct", None),
-        Path::Vxlan => ("vxlan", "direct", None),
+        Path::Kernel(KernelPath::Vxlan) => ("vxlan", "direct", None),
+        Path::Kernel(KernelPath::Route4 | KernelPath::Route6) => ("route", "direct", None),
     }
 }
 
@@ -54,7 +55,7 @@ pub(super) fn select<'a>(
     paths: impl IntoIterator<Item = &'a MonitoredPath>,
     transport: Tunnel,
 ) -> Option<&'a MonitoredPath> {
-    let sealed = paths.into_iter().filter(|path| path.path != Path::Vxlan);
+    let sealed = paths.into_iter().filter(|path| path.kernel().is_none());
     sealed.min_by_key(|path| match (&path.path, path.is_alive(), transport) {
         (Path::Tunnel, true, Tunnel::Quic) => 0,
         (Path::Direct(_), true, Tunnel::Auto | Tunnel::Udp) => 1,
@@ -64,8 +65,20 @@ pub(super) fn select<'a>(
         (Path::Tunnel, false, Tunnel::Quic) => 4,
         (Path::Direct(_), ..) => 5,
         (Path::Tunnel, false, _) => 6,
-        (Path::Vxlan, ..) => 7,
+        (Path::Kernel(_), ..) => 7,
     })
+}
+
+/// Selects the kernel path for the packets of Pods, if one works. Plain routes are preferred. A Pod has one entry in the
+/// bridge for all its addresses, so they must work for all address families.
+pub(super) fn select_kernel(paths: &[MonitoredPath]) -> Option<&MonitoredPath> {
+    let mut routes = paths.iter().filter(|path| path.kernel().is_some_and(KernelPath::is_route));
+    if routes.clone().all(MonitoredPath::carries_pods)
+        && let Some(route) = routes.next()
+    {
+        return Some(route);
+    }
+    paths.iter().find(|path| path.kernel() == Some(KernelPath::Vxlan) && path.carries_pods())
 }
 
 /// A path with its state.
@@ -73,7 +86,7 @@ pub(super) fn select<'a>(
 pub(in crate::daemon::engine) struct MonitoredPath {
     pub(in crate::daemon::engine) path: Path,
     pub(in crate::daemon::engine) monitor: Monitor,
-    /// The path MTU. It is measured while a direct path or VXLAN works.
+    /// The path MTU. It is measured while a direct path or a kernel path works.
     pub(super) mtu: Option<PathMtu>,
     /// The validation of a candidate path; `None` for other paths.
     pub(super) validation: Option<Validation>,
@@ -98,20 +111,23 @@ impl MonitoredPath {
         self.monitor.is_alive()
     }
 
-    /// Returns whether the kernel can carry all packets of Pods on this path.
-    pub(super) fn carries_pods(&self) -> bool {
-        self.path == Path::Vxlan
-            && self.is_alive()
-            && self.mtu.as_ref().is_some_and(PathMtu::is_confirmed)
+    /// Returns the kind of a kernel path, and `None` for other paths.
+    pub(in crate::daemon::engine) fn kernel(&self) -> Option<KernelPath> {
+        let Path::Kernel(path) = self.path else { return None };
+        Some(path)
+    }
+
+    /// Returns whether the path carries packets of full size.
+    fn carries_pods(&self) -> bool {
+        self.is_alive() && self.mtu.as_ref().is_some_and(PathMtu::is_confirmed)
     }
 
     /// Returns whether a probe from the peer belongs to this path, given the way in which it arrived.
     pub(super) fn carries(&self, via: Arrival) -> bool {
         match (&self.path, via) {
             (Path::Direct(address), Arrival::Direct(from)) => *address == from,
-            (Path::Relay(_), Arrival::Relay)
-            | (Path::Tunnel, Arrival::Tunnel)
-            | (Path::Vxlan, Arrival::Vxlan) => true,
+            (Path::Kernel(path), Arrival::Kernel(via)) => *path == via,
+            (Path::Relay(_), Arrival::Relay) | (Path::Tunnel, Arrival::Tunnel) => true,
             _ => false,
         }
     }
@@ -160,7 +176,7 @@ impl MonitoredPath {
     fn event(&self, change: Option<PathChange>, mtu_changed: bool) -> Option<PathEvent> {
         match (change, &self.mtu) {
             // The event follows when the path also carries long packets.
-            _ if self.validation.is_some() || self.path == Path::Vxlan => None,
+            _ if self.validation.is_some() || self.kernel().is_some() => None,
             (Some(PathChange::Up), _) => Some(PathEvent::Up(self.path.clone())),
             (Some(PathChange::Down), _) => Some(PathEvent::Down(self.path.clone())),
             (None, Some(mtu)) if mtu_changed => Some(PathEvent::MtuChanged {

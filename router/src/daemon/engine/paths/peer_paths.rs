@@ -8,11 +8,11 @@
 //! | direct | always, except to a peer whose address is not known yet |
 //! | relayed | while no other path works, if [`super::relays`] knows a route |
 //! | tunnelled | if the operator has configured it, or while the direct path is unreliable |
-//! | VXLAN | if the operator trusts the network of the peer's address |
+//! | kernel: VXLAN and plain routes | if the operator trusts the network of the peer's address |
 //!
-//! **VXLAN** is not selected for sealed packets. While it works, the kernel carries the packets of Pods
-//! ([`PeerPaths::uses_vxlan`]), and everything else takes the selected path. The peer answers probes over VXLAN only if
-//! it trusts this node's network as well.
+//! **Kernel paths** are not selected for sealed packets. While one works, the kernel carries the packets of Pods
+//! ([`PeerPaths::kernel_path`]), and everything else takes the selected path. The peer answers their probes only if it
+//! trusts this node's network as well. Probes over plain routes arrive only within a subnet.
 //!
 //! **The control connection takes the same path as the packets.** So a tunnelled path cannot be probed while the peer
 //! is reached through relays.
@@ -29,13 +29,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_dataplane::{Arrival, Path, ProbeKind, RelayRoute};
+use weft_dataplane::{Arrival, KernelPath, Path, ProbeKind, RelayRoute};
 use weft_gossip::{LinkState, Time};
 
 use super::delivery::Delivery;
 use super::monitor::{PathEnd, Patience};
 use super::mtu::PathMtu;
-use super::path::{MonitoredPath, Validation, select};
+use super::path::{MonitoredPath, Validation, select, select_kernel};
 use super::punch::Punch;
 use super::{PathConfig, PathEvent, rtt_class};
 use crate::config::Tunnel;
@@ -48,12 +48,12 @@ const TUNNEL_DELAY: Duration = Duration::from_secs(1);
 /// The time to wait for the first reply on a direct path before relays and other addresses are tried.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The time until the first probe over VXLAN. Until then, the kernel is configured.
-const VXLAN_SETUP_TIME: Duration = Duration::from_millis(200);
+/// The time until the first probe on a kernel path. Until then, the kernel is configured.
+const KERNEL_SETUP_TIME: Duration = Duration::from_millis(200);
 
-/// The time from the first reply over VXLAN to the probe that fills the MTU. Then the peer has had a reply as well, and
-/// accepts the packets of Pods.
-const VXLAN_ACCEPT_TIME: Duration = Duration::from_secs(1);
+/// The time from the first reply on a kernel path to the probe that fills the MTU. Then the peer has had a reply as well,
+/// and accepts the packets of Pods.
+const KERNEL_ACCEPT_TIME: Duration = Duration::from_secs(1);
 
 /// The time in which a candidate path must be validated. It is longer than the time until a failed direct path is
 /// recognised as dead.
@@ -84,9 +84,10 @@ pub(in crate::daemon) struct PeerPaths {
     can_tunnel: bool,
     /// Invariant: at most one path of each kind.
     paths: Vec<MonitoredPath>,
-    /// The results of [`Self::is_vxlan_confirmed`] and [`Self::uses_vxlan`] after the last change.
-    vxlan_confirmed: bool,
-    used_vxlan: bool,
+    /// The number of [`Self::confirmed_kernel_paths`] after the last change.
+    confirmed: usize,
+    /// The kernel path that carries the packets of Pods.
+    kernel_path: Option<KernelPath>,
     candidate: Option<MonitoredPath>,
     /// An address whose validation failed, and the time until which it is ignored.
     ignored: Option<(SocketAddr, Time)>,
@@ -116,8 +117,8 @@ impl PeerPaths {
             config: config.clone(),
             can_tunnel: link.carries_packets && !is_relayed,
             paths: direct.into_iter().collect(),
-            vxlan_confirmed: false,
-            used_vxlan: false,
+            confirmed: 0,
+            kernel_path: None,
             candidate: None,
             ignored: None,
             punch: Punch::default(),
@@ -174,27 +175,33 @@ impl PeerPaths {
 
     /// Returns the path over VXLAN, whether or not it works. There is one if this node trusts the peer's network.
     pub(in crate::daemon::engine) fn vxlan(&self) -> Option<&MonitoredPath> {
-        self.find(|path| *path == Path::Vxlan)
+        self.find(|path| *path == Path::Kernel(KernelPath::Vxlan))
     }
 
-    /// Returns whether the peer has ever replied over VXLAN.
-    pub(in crate::daemon) fn is_vxlan_confirmed(&self) -> bool {
-        self.vxlan().is_some_and(|path| path.monitor.is_confirmed())
+    /// Returns the kernel paths on which the peer has ever replied.
+    pub(in crate::daemon) fn confirmed_kernel_paths(&self) -> impl Iterator<Item = KernelPath> {
+        let confirmed = self.paths.iter().filter(|path| path.monitor.is_confirmed());
+        confirmed.filter_map(MonitoredPath::kernel)
     }
 
-    /// Returns whether the kernel carries the packets between Pods over VXLAN.
-    pub(in crate::daemon) fn uses_vxlan(&self) -> bool {
-        self.vxlan().is_some_and(MonitoredPath::carries_pods)
+    /// Returns the path on which the kernel carries the packets of Pods. One plain route stands for all of them.
+    pub(in crate::daemon) fn kernel_path(&self) -> Option<KernelPath> {
+        self.kernel_path
+    }
+
+    /// Returns whether the kernel carries the packets of Pods.
+    pub(in crate::daemon::engine) fn uses_kernel(&self) -> bool {
+        self.kernel_path.is_some()
     }
 
     /// Returns the path for the packets of Pods.
     pub(in crate::daemon::engine) fn for_pods(&self) -> Option<&MonitoredPath> {
-        self.vxlan().filter(|path| path.carries_pods()).or_else(|| self.selected())
+        select_kernel(&self.paths).or_else(|| self.selected())
     }
 
     /// Returns whether any path for sealed packets works.
     pub(in crate::daemon::engine) fn is_established(&self) -> bool {
-        self.paths.iter().any(|path| path.is_alive() && path.path != Path::Vxlan)
+        self.paths.iter().any(|path| path.is_alive() && path.kernel().is_none())
     }
 
     /// Returns the address and port of the peer if its network is trusted.
@@ -359,19 +366,21 @@ impl PeerPaths {
     }
 
     /// Handles the traffic since the last call. `sent` is the number of packets sent so far, without probes and replies,
-    /// and `long` whether there were long ones since the last call. `vxlan` is the number of packets that the
-    /// kernel has sent over VXLAN since then, to whatever peers. Paths with traffic are probed more often. Returns
+    /// and `long` whether there were long ones since the last call. `kernel` is the number of packets that the
+    /// kernel paths have sent since then, to whatever peers. Paths with traffic are probed more often. Returns
     /// whether [`PeerPaths::poll_timeout`] may have changed.
-    pub(super) fn handle_traffic(&mut self, sent: u64, long: bool, vxlan: u64, now: Time) -> bool {
+    pub(super) fn handle_traffic(&mut self, sent: u64, long: bool, kernel: u64, now: Time) -> bool {
         let new = sent.saturating_sub(self.sent);
         self.sent = sent;
-        let was_idle = std::mem::replace(&mut self.is_idle, new == 0 && vxlan == 0 && !long);
+        let was_idle = std::mem::replace(&mut self.is_idle, new == 0 && kernel == 0 && !long);
         if was_idle && self.is_idle {
             return false;
         }
+        let is_routed = self.kernel_path.is_some_and(KernelPath::is_route);
         for path in self.paths.iter_mut().chain(&mut self.candidate) {
             let (new, long) = match path.path {
-                Path::Vxlan => (vxlan, vxlan > 0),
+                Path::Kernel(path) if path.is_route() == is_routed => (kernel, kernel > 0),
+                Path::Kernel(_) => (0, false),
                 _ => (new, long),
             };
             // A relay may drop packets on purpose, so it is watched even if there are only a few.
@@ -446,17 +455,19 @@ impl PeerPaths {
         }
         match (self.trusted_address().is_some(), self.vxlan().is_some()) {
             (true, false) => {
-                let start = now + VXLAN_SETUP_TIME;
-                self.paths.push(MonitoredPath::new(Path::Vxlan, self.end, start));
+                let (end, start) = (self.end, now + KERNEL_SETUP_TIME);
+                let paths = self.config.kernel_paths.iter().copied().map(Path::Kernel);
+                self.paths.extend(paths.map(|path| MonitoredPath::new(path, end, start)));
             }
-            (false, true) => self.paths.retain(|path| path.path != Path::Vxlan),
+            (false, true) => self.paths.retain(|path| path.kernel().is_none()),
             (true, true) | (false, false) => {}
         }
         for path in &mut self.paths {
             let measured = match path.path {
                 Path::Direct(_) if path.is_alive() => Some((self.config.max_datagram, now)),
-                Path::Vxlan if path.is_alive() => {
-                    Some((self.config.pod_mtu, now + VXLAN_ACCEPT_TIME))
+                Path::Kernel(kernel) if path.is_alive() => {
+                    let longest = self.config.pod_mtu.saturating_sub(kernel.header_len());
+                    Some((longest, now + KERNEL_ACCEPT_TIME))
                 }
                 _ => None,
             };
@@ -464,14 +475,22 @@ impl PeerPaths {
                 path.mtu = measured.map(|(longest, start)| PathMtu::new(longest, start));
             }
         }
-        let vxlan_confirmed = self.is_vxlan_confirmed();
-        if std::mem::replace(&mut self.vxlan_confirmed, vxlan_confirmed) != vxlan_confirmed {
-            self.events.push(PathEvent::VxlanConfirmed);
+        self.update_kernel_path();
+    }
+
+    /// Selects the kernel path, and reports changes.
+    fn update_kernel_path(&mut self) {
+        let confirmed = self.confirmed_kernel_paths().count();
+        if std::mem::replace(&mut self.confirmed, confirmed) != confirmed {
+            self.events.push(PathEvent::KernelPathConfirmed);
         }
-        let uses_vxlan = self.uses_vxlan();
-        if std::mem::replace(&mut self.used_vxlan, uses_vxlan) != uses_vxlan {
-            let event = if uses_vxlan { PathEvent::Up } else { PathEvent::Down };
-            self.events.push(event(Path::Vxlan));
+        let path = select_kernel(&self.paths).and_then(MonitoredPath::kernel);
+        let before = std::mem::replace(&mut self.kernel_path, path);
+        if before != path {
+            // VXLAN has not failed if it gives way to plain routes.
+            let failed = before.filter(|_| !path.is_some_and(KernelPath::is_route));
+            self.events.extend(failed.map(Path::Kernel).map(PathEvent::Down));
+            self.events.extend(path.map(Path::Kernel).map(PathEvent::Up));
         }
     }
 

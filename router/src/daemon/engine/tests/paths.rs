@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use weft_dataplane::{Arrival, Path, ProbeKind, RelayRoute};
+use weft_dataplane::{Arrival, KernelPath, Path, ProbeKind, RelayRoute};
 
 use super::*;
 
@@ -20,10 +20,12 @@ pub(super) struct Network {
     pub(super) quic: fn(usize, usize) -> bool,
     /// The length of the longest packet that arrives over VXLAN; 0 if none does.
     pub(super) vxlan: usize,
+    /// The plain routes that work.
+    pub(super) routes: &'static [KernelPath],
 }
 
 pub(super) const WORKING: Network =
-    Network { data: |_, _| true, quic: |_, _| true, vxlan: usize::MAX };
+    Network { data: |_, _| true, quic: |_, _| true, vxlan: usize::MAX, routes: &[] };
 
 pub(super) struct Mesh {
     pub(super) engines: Vec<Engine>,
@@ -155,7 +157,8 @@ impl Mesh {
                     Output::Probe { peer, path, token, kind: ProbeKind::Mtu(len) } => {
                         let to = self.index_of(peer);
                         let arrives = match path {
-                            Path::Vxlan => len <= network.vxlan,
+                            Path::Kernel(KernelPath::Vxlan) => len <= network.vxlan,
+                            Path::Kernel(route) => network.routes.contains(&route),
                             _ => (network.data)(from, to),
                         };
                         if arrives {
@@ -196,7 +199,11 @@ impl Mesh {
                 self.relayed(network, [from, to], route).then_some(Arrival::Relay)
             }
             Path::Tunnel => (network.quic)(from, to).then_some(Arrival::Tunnel),
-            Path::Vxlan => (network.vxlan > 0).then_some(Arrival::Vxlan),
+            Path::Kernel(path) => {
+                let arrives =
+                    if path.is_route() { network.routes.contains(path) } else { network.vxlan > 0 };
+                arrives.then_some(Arrival::Kernel(*path))
+            }
         };
         if let Some(via) = via {
             let (sender, receiver, now) = (self.name(from), self.name(to), self.now);
@@ -235,9 +242,37 @@ impl Mesh {
     pub(super) fn via(&self, from: usize, to: usize) -> Option<usize> {
         match self.path(from, to) {
             Some(Path::Relay(route)) => Some(self.index_of(route.first)),
-            Some(Path::Direct(_) | Path::Tunnel | Path::Vxlan) | None => None,
+            Some(Path::Direct(_) | Path::Tunnel | Path::Kernel(_)) | None => None,
         }
     }
+}
+
+#[test]
+fn plain_routes_are_preferred_while_they_work_for_all_address_families() {
+    use KernelPath::{Route4, Route6, Vxlan};
+    let trust = |settings: &mut Settings| {
+        settings.trusted_subnets = vec!["192.0.2.0/24".parse().unwrap()];
+        settings.ranges.push("fd00:77::/48".parse().unwrap());
+    };
+    let mut mesh = Mesh::with(2, |_, other| initial_address(other), trust);
+    let both_use = |wanted| {
+        move |mesh: &Mesh| {
+            let paths = |from: usize| mesh.engines[from].paths.get(mesh.name(1 - from)).unwrap();
+            paths(0).kernel_path() == wanted && paths(1).kernel_path() == wanted
+        }
+    };
+    let routed = Network { routes: &[Route4, Route6], ..WORKING };
+    let failures = [
+        (Network { routes: &[Route4], ..WORKING }, Some(Vxlan)),
+        (Network { routes: &[Route6], ..WORKING }, Some(Vxlan)),
+        (Network { vxlan: 0, ..WORKING }, None),
+    ];
+    for (failed, instead) in failures {
+        mesh.run_until(routed, "plain routes", both_use(Some(Route4)));
+        let silence = mesh.run_until(failed, "another path", both_use(instead));
+        assert!(silence < Duration::from_secs(3), "{instead:?} after {silence:?}");
+    }
+    mesh.run_until(Network { vxlan: 0, ..routed }, "routes without VXLAN", both_use(Some(Route4)));
 }
 
 #[test]
@@ -249,7 +284,7 @@ fn vxlan_carries_the_packets_of_pods_while_it_works() {
     let uses = |mesh: &Mesh, from: usize| {
         let paths = mesh.engines[from].paths.get(mesh.name(1 - from)).unwrap();
         assert!(matches!(paths.selected().unwrap().path, Path::Direct(_)), "for sealed packets");
-        paths.uses_vxlan()
+        paths.uses_kernel()
     };
     let both_use = |mesh: &Mesh| uses(mesh, 0) && uses(mesh, 1);
     let none_uses = |mesh: &Mesh| !uses(mesh, 0) && !uses(mesh, 1);
@@ -392,6 +427,7 @@ fn relay_is_used_only_without_a_tunnel() {
         data: |a, b| !matches!((a, b), (0, 1) | (1, 0)),
         quic: |a, b| !matches!((a, b), (0, 1) | (1, 0)),
         vxlan: 0,
+        routes: &[],
     };
     mesh.run_until(cut, "relayed path", |mesh| mesh.via(0, 1) == Some(2));
     mesh.run_for(cut, Duration::from_secs(5));

@@ -1,7 +1,7 @@
 //! Networks and faults that a large mesh must survive.
 
 use super::*;
-use crate::daemon::host::VXLAN_USE_INTERVAL;
+use crate::daemon::host::KERNEL_USE_INTERVAL;
 
 /// Returns the number of nodes. Even half of them are too many for a full mesh.
 fn nodes() -> usize {
@@ -137,7 +137,7 @@ fn session_is_opened_for_packets_and_closed_when_idle() {
 }
 
 #[test]
-fn session_stays_open_while_one_end_sends_over_vxlan() {
+fn session_stays_open_while_one_end_sends_on_a_kernel_path() {
     let mut mesh = LargeMesh::new(40, CONN_LIMIT).settled();
     let link = |mesh: &LargeMesh, to| mesh.hosts[1].engine.link_to(mesh.name(to)).map(|it| it.id);
     let far = (2..).find(|to| link(&mesh, *to).is_none()).unwrap();
@@ -145,8 +145,8 @@ fn session_stays_open_while_one_end_sends_over_vxlan() {
     mesh.hosts.iter_mut().for_each(|host| host.talks_to.clear());
     let (session, peer) = (link(&mesh, far), mesh.name(far));
     for _ in 0..8 {
-        mesh.run(VXLAN_USE_INTERVAL.as_secs());
-        mesh.command(1, |engine, now| engine.handle_vxlan_use(peer, now));
+        mesh.run(KERNEL_USE_INTERVAL.as_secs());
+        mesh.command(1, |engine, now| engine.handle_kernel_use(peer, now));
     }
     assert_eq!(link(&mesh, far), session);
     mesh.await_that(80, |mesh| link(mesh, far).is_none());

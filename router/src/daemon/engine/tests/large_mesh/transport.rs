@@ -86,7 +86,7 @@ impl LargeMesh {
                 };
                 nodes.windows(2).map(hop).sum()
             }
-            Path::Vxlan => None,
+            Path::Kernel(_) => None,
         }
     }
 
@@ -143,7 +143,7 @@ impl LargeMesh {
                     Path::Direct(_) => Arrival::Direct(self.underlay.seen(at, to)),
                     Path::Relay(_) => Arrival::Relay,
                     Path::Tunnel => Arrival::Tunnel,
-                    Path::Vxlan => Arrival::Vxlan,
+                    Path::Kernel(path) => Arrival::Kernel(path),
                 };
                 let probe = Probe { from: at, via, hops, token, kind };
                 self.push(to, self.underlay.latency * hops, Arriving::Probe(probe));
