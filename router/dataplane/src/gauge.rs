@@ -30,6 +30,8 @@ pub enum Step {
     Route,
     /// Decides on a frame to a Pod on another node.
     Classify,
+    /// Selects the lane of the same frame.
+    Lane,
     /// Seals a packet of 1,334 bytes with AES-256-GCM.
     SealAes,
     /// Opens the same packet.
@@ -46,9 +48,10 @@ pub enum Step {
 
 impl Step {
     /// All steps with their names. `scripts/lib/gauge.tsv` uses the names.
-    pub const ALL: [(&'static str, Step); 8] = [
+    pub const ALL: [(&'static str, Step); 9] = [
         ("route", Step::Route),
         ("classify", Step::Classify),
+        ("lane", Step::Lane),
         ("seal-aes-256-gcm", Step::SealAes),
         ("open-aes-256-gcm", Step::OpenAes),
         ("seal-chacha20-poly1305", Step::SealChaCha),
@@ -124,6 +127,10 @@ impl Gauge {
                 let frame = self.segments.first().and_then(|s| s.get(VNET_HEADER_LEN..));
                 let action = classify(black_box(frame.unwrap_or_default()), &self.tables);
                 assert!(matches!(black_box(action), crate::Action::Send(_)));
+            }
+            Step::Lane => {
+                let frame = black_box(&self.gso_frame);
+                assert!(black_box(crate::lane::lane(frame, black_box(8))) < 8);
             }
             Step::SealAes => assert!(self.aes.0.seal(black_box(&mut self.packet)).is_ok()),
             Step::SealChaCha => assert!(self.chacha.0.seal(black_box(&mut self.packet)).is_ok()),

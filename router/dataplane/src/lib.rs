@@ -21,6 +21,7 @@ pub mod fuzzing;
 pub mod gauge;
 mod groups;
 mod kernel_path;
+mod lane;
 mod mac;
 mod mtu;
 mod nd;

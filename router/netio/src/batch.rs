@@ -4,10 +4,12 @@
 //! Both batches allocate their buffers once. Filling, sending and receiving allocate nothing. A
 //! buffer occupies physical memory only as far as datagrams have filled it.
 
+mod lanes;
 mod name;
 mod recv;
 mod send;
 
+pub use lanes::Lanes;
 pub use recv::RecvBatch;
 pub use send::SendBatch;
 
@@ -41,3 +43,12 @@ const CONTROL_HEADER: usize = 16;
 
 // The layout of `Control` is only valid on 64-bit machines.
 const _: () = assert!(size_of::<libc::cmsghdr>() == CONTROL_HEADER);
+
+/// Creates a control message. Only the first eight bytes of the value count.
+fn control(level: libc::c_int, kind: libc::c_int, value: &[u8]) -> Control {
+    let word = |bytes: &mut dyn Iterator<Item = u8>| {
+        u64::from_ne_bytes(std::array::from_fn(|_| bytes.next().unwrap_or(0)))
+    };
+    let level_and_kind = word(&mut level.to_ne_bytes().into_iter().chain(kind.to_ne_bytes()));
+    [(CONTROL_HEADER + value.len().min(8)) as u64, level_and_kind, word(&mut value.iter().copied())]
+}

@@ -12,10 +12,14 @@ const QUIC_BIT: u32 = 0x40;
 /// The offset of the session index in a data packet: 32 bits that the receiver chose at random.
 const SESSION: u32 = 4;
 
+/// The bit of an IP packet's first byte that is set in version 6 and clear in version 4.
+const IPV6_BIT: u32 = 0x20;
+
 /// The criterion by which a socket is selected for a data packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Steering {
-    /// All packets of a session go to one socket.
+    /// All packets of a session with the same hop limit go to one socket. The sender marks lanes by
+    /// the hop limit ([`crate::batch::Lanes`]), and neighbouring ones go to different sockets.
     BySession,
     /// Packets go to a socket according to the processor that receives them. The socket's index is
     /// the processor's number modulo the number of sockets.
@@ -32,11 +36,25 @@ pub enum Steering {
 /// # Errors
 /// The kernel's error; then the previous program stays in force.
 pub fn steer(socket: &impl AsFd, data: NonZeroU8, steering: Steering) -> io::Result<()> {
-    let chosen_by = match steering {
-        Steering::BySession => SESSION,
-        Steering::ByProcessor => (libc::SKF_AD_OFF + libc::SKF_AD_CPU).cast_unsigned(),
+    let load = |size, offset: i32| {
+        instruction(libc::BPF_LD | size | libc::BPF_ABS, 0, 0, offset.cast_unsigned())
     };
-    let mut program = [
+    let choice = match steering {
+        Steering::BySession => vec![
+            // A = the hop limit (RFC 791, section 3.1; RFC 8200, section 3). The version tells where it is.
+            load(libc::BPF_B, libc::SKF_NET_OFF)?,
+            instruction(libc::BPF_JMP | libc::BPF_JSET | libc::BPF_K, 2, 0, IPV6_BIT)?,
+            load(libc::BPF_B, libc::SKF_NET_OFF + 8)?,
+            instruction(libc::BPF_JMP | libc::BPF_JA, 0, 0, 1)?,
+            load(libc::BPF_B, libc::SKF_NET_OFF + 7)?,
+            // A += session
+            instruction(libc::BPF_MISC | libc::BPF_TAX, 0, 0, 0)?,
+            load(libc::BPF_W, SESSION.cast_signed())?,
+            instruction(libc::BPF_ALU | libc::BPF_ADD | libc::BPF_X, 0, 0, 0)?,
+        ],
+        Steering::ByProcessor => vec![load(libc::BPF_W, libc::SKF_AD_OFF + libc::SKF_AD_CPU)?],
+    };
+    let checks = [
         // A = payload[0]. The UDP header has already been removed.
         instruction(libc::BPF_LD | libc::BPF_B | libc::BPF_ABS, 0, 0, 0)?,
         // if A & QUIC_BIT, continue, else skip 1
@@ -46,13 +64,14 @@ pub fn steer(socket: &impl AsFd, data: NonZeroU8, steering: Steering) -> io::Res
         instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_LEN, 0, 0, 0)?,
         instruction(libc::BPF_JMP | libc::BPF_JGE | libc::BPF_K, 1, 0, SESSION + 4)?,
         instruction(libc::BPF_RET | libc::BPF_K, 0, 0, 1)?,
-        // A = session or processor; return A % data + 1
-        instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0, chosen_by)?,
+    ];
+    let result = [
+        // return A % data + 1
         instruction(libc::BPF_ALU | libc::BPF_MOD | libc::BPF_K, 0, 0, data.get().into())?,
         instruction(libc::BPF_ALU | libc::BPF_ADD | libc::BPF_K, 0, 0, 1)?,
         instruction(libc::BPF_RET | libc::BPF_A, 0, 0, 0)?,
     ];
-    attach(socket, &mut program)
+    attach(socket, &mut [&checks[..], &choice, &result].concat())
 }
 
 /// Attaches a classic BPF program to the `SO_REUSEPORT` group of `socket`, which has `sockets` sockets.

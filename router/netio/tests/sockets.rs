@@ -3,18 +3,18 @@
 #![allow(clippy::unwrap_used)]
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::num::NonZeroU8;
 use std::time::{Duration, Instant};
 
-use weft_netio::batch::{MAX_BATCH, RecvBatch, SendBatch};
+use weft_netio::batch::{Lanes, MAX_BATCH, RecvBatch, SendBatch};
 use weft_netio::processors::Processors;
 use weft_netio::steer::{Steering, steer};
 use weft_netio::udp::{
     BindError, MESSAGE_TOO_LONG, PortGroup, bind_by_source, bind_group, enable_offload, mapped_for,
 };
 
-const ANY: SocketAddr = SocketAddr::new(std::net::IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0);
+const ANY: SocketAddr = SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0);
 
 #[test]
 fn first_byte_selects_the_socket() {
@@ -76,6 +76,31 @@ fn sessions_stay_on_one_socket_and_all_sockets_are_used() {
     let sender = UdpSocket::bind("127.0.0.1:0").unwrap();
     sender.send_to(&[1, 0, 0, 0, 9, 9, 9], to).unwrap();
     receive(&group.data[0]);
+}
+
+#[test]
+fn lanes_of_a_session_go_to_different_sockets() {
+    let three = NonZeroU8::new(3).unwrap();
+    let [sender, receiver] = [(); 2].map(|()| bind_group(ANY, three).unwrap());
+    let socket = &sender.data[0];
+    let gso = enable_offload(socket).gso;
+    let mut batch = SendBatch::new(1000, sender.local, gso).with_lanes(Lanes::new(socket, three));
+    for ip in [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()] {
+        // These are equally long, so they would all become one message without lanes.
+        for lane in [0, 0, 1, 1, 2, 0, 1, 2, 2] {
+            batch.room(10).unwrap().copy_from_slice(&[1, 0, 0, 0, 9, 9, 9, 9, lane, 0]);
+            batch.push_in_lane(10, SocketAddr::new(ip, receiver.local.port()), lane);
+        }
+        batch.send(socket, |error| panic!("{error}"));
+        // Loopback delivers at once.
+        let lanes_at = |socket: &UdpSocket| {
+            let mut packet = [0; 16];
+            std::iter::from_fn(|| socket.recv(&mut packet).ok().map(|_| packet[8])).collect()
+        };
+        let mut lanes: Vec<Vec<u8>> = receiver.data.iter().map(lanes_at).collect();
+        lanes.sort();
+        assert_eq!(lanes, [[0; 3], [1; 3], [2; 3]], "{ip}");
+    }
 }
 
 #[test]

@@ -142,19 +142,54 @@ fn tcp_streams_keep_their_order_under_light_and_heavy_load() {
     let _server = lab.podspawn(2, "a", &["iperf3", "-s"]);
     // The last rate is near the limit between the two modes of the workers.
     for rate in ["20M", "100M", "250M"] {
-        let reordered = || {
-            let counters = lab.podexec(2, "a", &["nstat", "-asz", "TcpExtTCPOFOQueue"]).stdout;
-            let line = counters.lines().find_map(|line| line.strip_prefix("TcpExtTCPOFOQueue"));
-            line.and_then(|line| line.split_whitespace().next()?.parse::<f64>().ok())
-        };
-        let before = reordered().expect("nstat prints the counter");
+        let before = reordered_segments(&lab);
         let client = ["iperf3", "-c", &to, "-t", "3", "-b", rate, "--connect-timeout", "1000"];
         await_success("a TCP stream", || lab.podexec(1, "a", &client));
-        let reordered = reordered().expect("nstat prints the counter") - before;
+        let reordered = reordered_segments(&lab) - before;
         println!("{rate}bit/s: {reordered} segments out of order");
         // A change of mode can cause a few. If two workers shared a stream, there would be hundreds.
         assert!(reordered < 20.0, "{rate}: {reordered} segments out of order");
     }
+}
+
+#[test]
+fn streams_between_two_nodes_use_all_workers_and_keep_their_order() {
+    let lab = Lab::alone("lanes", 2);
+    lab.launch(1, &["--ipalloc-init", "founder", "--workers", "2"]);
+    lab.launch(2, &["h1", "--workers", "2"]);
+    lab.await_mesh(PATIENCE);
+    let (_, to) = (lab.pod(1, "a"), lab.pod(2, "a"));
+    lab.await_ping(1, "a", &to);
+    let _server = lab.podspawn(2, "a", &["iperf3", "-s"]);
+    // With 16 streams, a lane is hardly ever empty. The rate is a heavy load, but causes no losses.
+    let client = ["iperf3", "-c", &to, "-t", "600", "-P", "16", "-b", "25M"];
+    await_success("the server", || lab.podexec(1, "a", &["iperf3", "-c", &to, "-n", "1M"]));
+    let _streams = lab.podspawn(1, "a", &client);
+    let received = || lab.metric(2, "weft_dataplane_packets_total{direction=\"in\"}");
+    let await_packets = |more: f64| {
+        let end = received().expect("it runs") + more;
+        eventually("packets", 2 * PATIENCE, || match received().ok_or("no metric")? {
+            packets if packets >= end => Ok(()),
+            packets => Err(format!("{packets} of {end}")),
+        });
+    };
+    // By then, the workers have noticed the load.
+    await_packets(30_000.0);
+    let (before, reordered) = (workers(&lab, 2), reordered_segments(&lab));
+    await_packets(100_000.0);
+    let (after, reordered) = (workers(&lab, 2), reordered_segments(&lab) - reordered);
+    let shares = ["weft-ingress", "weft-ingress-1"].map(|name| after[name].ran - before[name].ran);
+    println!("the workers ran for {shares:?} ns, and {reordered} segments were out of order");
+    assert!(shares.iter().all(|share| share * 20 > shares.iter().sum()), "{shares:?}");
+    assert!(reordered < 100.0, "{reordered} segments out of order");
+}
+
+/// Returns the number of TCP segments that have arrived out of order at the Pod of host 2.
+fn reordered_segments(lab: &Lab) -> f64 {
+    let counters = lab.podexec(2, "a", &["nstat", "-asz", "TcpExtTCPOFOQueue"]).stdout;
+    let line = counters.lines().find_map(|line| line.strip_prefix("TcpExtTCPOFOQueue"));
+    let count = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
+    count.expect("nstat prints the counter")
 }
 
 /// A worker thread.
@@ -164,6 +199,8 @@ struct Worker {
     allowed: usize,
     /// The number of its voluntary context switches. Each one ends with a wake-up.
     wakeups: u64,
+    /// Its processor time in nanoseconds.
+    ran: u64,
 }
 
 /// Returns the workers of a host's daemon by thread name.
@@ -184,8 +221,10 @@ fn workers(lab: &Lab, host: usize) -> BTreeMap<String, Worker> {
             let mask = field("Cpus_allowed:").expect("each thread has a mask");
             let bits = mask.chars().filter_map(|digit| digit.to_digit(16)).map(u32::count_ones);
             let wakeups = field("voluntary_ctxt_switches:").and_then(|count| count.parse().ok());
+            let times = std::fs::read_to_string(task.path().join("schedstat")).unwrap_or_default();
+            let ran = times.split(' ').next().and_then(|time| time.parse().ok()).unwrap_or(0);
             let worker =
-                Worker { allowed: bits.sum::<u32>() as usize, wakeups: wakeups.unwrap_or(0) };
+                Worker { allowed: bits.sum::<u32>() as usize, wakeups: wakeups.unwrap_or(0), ran };
             workers.insert(name, worker);
         }
     }

@@ -115,7 +115,7 @@ impl Ingress {
             && std::mem::take(&mut self.changes) > MAX_CHANGES
             && self.pacer.is_dense()
         {
-            // Under heavy load, the kernel assigns each session to one worker.
+            // Under heavy load, the kernel assigns each flow to one worker.
             load = Some(Load::Heavy);
         }
         if let Some(placement) = &mut self.placement {

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
 
 use super::name::{NAME_LEN, NAME_LEN_V4, Name, encode, socklen};
-use super::{CONTROL_HEADER, Control, EMPTY_CONTROL, EMPTY_IOVEC, EMPTY_MESSAGE, MAX_BATCH};
+use super::{Control, EMPTY_CONTROL, EMPTY_IOVEC, EMPTY_MESSAGE, Lanes, MAX_BATCH, control};
 use crate::udp::mapped_for;
 
 /// The maximum number of datagrams in one message (`UDP_MAX_SEGMENTS` before Linux 6.9).
@@ -27,12 +27,14 @@ pub struct SendBatch {
     len: usize,
     local: SocketAddr,
     gso: bool,
+    lanes: Lanes,
 }
 
 /// Successive datagrams to one receiver, sent as one message.
 #[derive(Clone, Copy, Debug)]
 struct GsoBatch {
     to: SocketAddr,
+    lane: u8,
     /// The total length in bytes.
     bytes: usize,
     /// The length of each datagram except the last, which may be shorter.
@@ -59,11 +61,18 @@ impl SendBatch {
             bytes: vec![0; capacity],
             used: 0,
             names: [[0; NAME_LEN]; MAX_BATCH],
-            batches: [GsoBatch { to: local, bytes: 0, each: 0, count: 0 }; MAX_BATCH],
+            batches: [GsoBatch { to: local, lane: 0, bytes: 0, each: 0, count: 0 }; MAX_BATCH],
             len: 0,
             local,
             gso,
+            lanes: Lanes::ONE,
         }
+    }
+
+    /// Sets the lanes for [`SendBatch::push_in_lane`].
+    #[must_use]
+    pub fn with_lanes(self, lanes: Lanes) -> Self {
+        Self { lanes, ..self }
     }
 
     /// Returns whether the batch is empty.
@@ -88,17 +97,22 @@ impl SendBatch {
     /// Appends the first `len` bytes of that space as a datagram to `to`. Does nothing if there is
     /// not enough room.
     pub fn push(&mut self, len: usize, to: SocketAddr) {
+        self.push_in_lane(len, to, 0);
+    }
+
+    /// Appends a datagram like [`SendBatch::push`]. A lane that does not exist counts as lane 0.
+    pub fn push_in_lane(&mut self, len: usize, to: SocketAddr, lane: u8) {
         if self.room(len).is_none() {
             return;
         }
         let last = self.len.checked_sub(1).and_then(|last| self.batches.get_mut(last));
         match last {
-            Some(batch) if self.gso && batch.accepts(len, to) => {
+            Some(batch) if self.gso && batch.lane == lane && batch.accepts(len, to) => {
                 batch.bytes += len;
                 batch.count += 1;
                 self.used += len;
             }
-            _ => self.begin(len, to, len),
+            _ => self.begin(len, to, lane, len),
         }
     }
 
@@ -108,15 +122,15 @@ impl SendBatch {
     pub fn push_alone(&mut self, len: usize, to: SocketAddr) {
         if self.room(len).is_some() {
             // No datagram has length 0, so none is appended to this message.
-            self.begin(len, to, 0);
+            self.begin(len, to, 0, 0);
         }
     }
 
-    fn begin(&mut self, len: usize, to: SocketAddr, each: usize) {
+    fn begin(&mut self, len: usize, to: SocketAddr, lane: u8, each: usize) {
         let place = (self.names.get_mut(self.len), self.batches.get_mut(self.len));
         let (Some(name), Some(batch)) = place else { return };
         *name = encode(mapped_for(self.local, to));
-        *batch = GsoBatch { to, bytes: len, each, count: 1 };
+        *batch = GsoBatch { to, lane, bytes: len, each, count: 1 };
         self.len += 1;
         self.used += len;
     }
@@ -128,12 +142,12 @@ impl SendBatch {
     pub fn send(&mut self, socket: &UdpSocket, mut failed: impl FnMut(io::Error)) {
         let mut iovecs = [EMPTY_IOVEC; MAX_BATCH];
         let mut messages = [EMPTY_MESSAGE; MAX_BATCH];
-        let mut controls = [EMPTY_CONTROL; MAX_BATCH];
+        let mut controls = [[EMPTY_CONTROL; 2]; MAX_BATCH];
         let name_len = socklen(if self.local.is_ipv6() { NAME_LEN } else { NAME_LEN_V4 });
         let mut rest = self.bytes.as_mut_slice();
         let batches = self.batches.get(..self.len).unwrap_or_default();
         let parts = batches.iter().zip(&mut self.names).zip(&mut iovecs).zip(&mut controls);
-        for ((((batch, name), iovec), control), message) in parts.zip(&mut messages) {
+        for ((((batch, name), iovec), controls), message) in parts.zip(&mut messages) {
             let Some((buffer, after)) = std::mem::take(&mut rest).split_at_mut_checked(batch.bytes)
             else {
                 break;
@@ -145,11 +159,15 @@ impl SendBatch {
             message.msg_hdr.msg_namelen = name_len;
             message.msg_hdr.msg_iov = iovec;
             message.msg_hdr.msg_iovlen = 1;
-            if batch.count > 1 {
-                *control = segment_size(batch.each);
-                message.msg_hdr.msg_control = control.as_mut_ptr().cast();
-                message.msg_hdr.msg_controllen = size_of::<Control>();
+            // The segment size comes last, so that `send_singly` can leave it out.
+            let lane = self.lanes.control(batch.lane, batch.to);
+            let needed =
+                lane.into_iter().chain((batch.count > 1).then(|| segment_size(batch.each)));
+            for (place, control) in controls.iter_mut().zip(needed) {
+                *place = control;
+                message.msg_hdr.msg_controllen += size_of::<Control>();
             }
+            message.msg_hdr.msg_control = controls.as_mut_ptr().cast();
         }
         let mut rest = messages.get_mut(..self.len).unwrap_or_default();
         let mut batches = batches;
@@ -193,8 +211,8 @@ unsafe fn send_singly(
     batch: &GsoBatch,
     failed: &mut impl FnMut(io::Error),
 ) {
-    message.msg_hdr.msg_control = std::ptr::null_mut();
-    message.msg_hdr.msg_controllen = 0;
+    let controls = &mut message.msg_hdr.msg_controllen;
+    *controls = controls.saturating_sub(size_of::<Control>());
     let iovec = message.msg_hdr.msg_iov;
     // SAFETY: the message has one vector.
     let base: *mut u8 = unsafe { (*iovec).iov_base }.cast();
@@ -234,18 +252,11 @@ unsafe fn send_messages(socket: &UdpSocket, messages: &mut [libc::mmsghdr]) -> i
 /// Creates the control message `UDP_SEGMENT`, which makes the kernel split the message into
 /// datagrams of `each` bytes.
 fn segment_size(each: usize) -> Control {
-    let each = u16::try_from(each).unwrap_or(u16::MAX).to_ne_bytes();
-    let len = CONTROL_HEADER + each.len();
-    let mut level_and_type = [0; 8];
-    let pair = libc::SOL_UDP.to_ne_bytes().into_iter().chain(libc::UDP_SEGMENT.to_ne_bytes());
-    for (place, byte) in level_and_type.iter_mut().zip(pair) {
-        *place = byte;
-    }
-    let mut value = [0; 8];
-    for (place, byte) in value.iter_mut().zip(each) {
-        *place = byte;
-    }
-    [len as u64, u64::from_ne_bytes(level_and_type), u64::from_ne_bytes(value)]
+    control(
+        libc::SOL_UDP,
+        libc::UDP_SEGMENT,
+        &u16::try_from(each).unwrap_or(u16::MAX).to_ne_bytes(),
+    )
 }
 
 #[cfg(test)]
@@ -272,7 +283,7 @@ mod tests {
     fn gso_batch_has_one_receiver_and_one_segment_length() {
         let to: SocketAddr = "192.0.2.1:1".parse().unwrap();
         let other = "192.0.2.2:1".parse().unwrap();
-        let batch = GsoBatch { to, bytes: 20, each: 10, count: 2 };
+        let batch = GsoBatch { to, lane: 0, bytes: 20, each: 10, count: 2 };
         assert!(batch.accepts(10, to) && batch.accepts(1, to));
         assert!(!batch.accepts(11, to) && !batch.accepts(0, to) && !batch.accepts(10, other));
         assert!(
@@ -280,9 +291,9 @@ mod tests {
             "a shorter datagram ends the batch"
         );
         assert!(!GsoBatch { each: 0, bytes: 20, count: 1, ..batch }.accepts(10, to), "alone");
-        let many = GsoBatch { to, bytes: 64, each: 1, count: 64 };
+        let many = GsoBatch { to, lane: 0, bytes: 64, each: 1, count: 64 };
         assert!(!many.accepts(1, to));
-        let long = GsoBatch { to, bytes: 65_000, each: 32_500, count: 2 };
+        let long = GsoBatch { to, lane: 0, bytes: 65_000, each: 32_500, count: 2 };
         assert!(long.accepts(507, to) && !long.accepts(508, to));
     }
 }
