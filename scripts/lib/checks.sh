@@ -87,11 +87,14 @@ build_tests() {
 }
 
 # run_lab_tests COMMAND...: runs the tests of whole hosts. Then it repeats those of what protects Pods, with daemons that trust
-# the lab's network, so that the packets take VXLAN.
+# the lab's network, so that the packets take VXLAN, and then plain routes.
 run_lab_tests() {
-    local status=0
+    local status=0 routes
     "$@" --test lab || status=$?
-    WEFT_TRUSTED_SUBNETS=10.99.0.0/24 "$@" --test lab -- captured:: hostile_pod:: mtu:: netpol:: policies:: ports:: || status=$?
+    for routes in off on; do
+        WEFT_TRUSTED_SUBNETS=10.99.0.0/24 WEFT_PLAIN_ROUTES=$routes \
+            "$@" --test lab -- captured:: hostile_pod:: mtu:: netpol:: policies:: ports:: || status=$?
+    done
     return "$status"
 }
 

@@ -21,9 +21,12 @@ pub(crate) const ANSWER: &str = "SYSTEM:sed -n q; echo hello";
 /// The daemon's arguments for a mesh whose Pods have an IPv4 and an IPv6 address.
 pub(crate) const DUAL_STACK: [&str; 2] = ["--ipalloc-range", "10.32.0.0/12,fd00:77::/48"];
 
-/// Returns whether the tests run over VXLAN. All daemons of a lab then have this setting.
-pub(crate) fn over_vxlan() -> bool {
-    std::env::var_os("WEFT_TRUSTED_SUBNETS").is_some()
+/// Returns the transport if the tests run over a kernel path. `scripts/test` repeats some with `WEFT_TRUSTED_SUBNETS` and
+/// `WEFT_PLAIN_ROUTES`, which all daemons of a lab take over.
+pub(crate) fn kernel_path() -> Option<&'static str> {
+    std::env::var_os("WEFT_TRUSTED_SUBNETS")?;
+    let is_off = std::env::var_os("WEFT_PLAIN_ROUTES").is_some_and(|value| value == "off");
+    Some(if is_off { "vxlan" } else { "route" })
 }
 
 /// Hosts on one underlay. Each host is a network namespace.
@@ -106,18 +109,18 @@ impl Lab {
             }
             Ok(())
         });
-        if over_vxlan() {
-            self.await_vxlan(patience);
+        if let Some(transport) = kernel_path() {
+            self.await_transport(transport, patience);
         }
     }
 
-    /// Waits until the packets of Pods take VXLAN between all hosts.
-    fn await_vxlan(&self, patience: Duration) {
-        eventually("VXLAN between all hosts", patience, || {
+    /// Waits until the packets of Pods take this transport between all hosts.
+    fn await_transport(&self, transport: &str, patience: Duration) {
+        eventually(&format!("{transport} between all hosts"), patience, || {
             for host in 1..=self.hosts {
                 let rows = self.json(host, &["status", "connections", "--json"])?;
                 let mut rows = rows.as_array().into_iter().flatten();
-                if let Some(other) = rows.find(|row| row["transport"] != "vxlan") {
+                if let Some(other) = rows.find(|row| row["transport"] != transport) {
                     return Err(format!("host {host}: {other}"));
                 }
             }

@@ -13,7 +13,7 @@
 //! - Start and stop of a mesh: [`mesh`], [`sparse`], [`starts`], [`restart`], [`shutdown`].
 //! - Membership and keys: [`secret`], [`members`], [`rotate`], [`copies`], [`cipher`], [`rekey`].
 //! - Address ring: [`removal`], [`rings`].
-//! - Paths: [`paths`], [`partition`], [`shapes`], [`tunnel`], [`vxlan`], [`nat`], [`mtu`].
+//! - Paths: [`paths`], [`partition`], [`shapes`], [`tunnel`], [`vxlan`], [`plain_routes`], [`nat`], [`mtu`].
 //! - Data plane: [`neighbours`], [`multicast`], [`workers`].
 //! - Faults and attacks: [`faults`], [`bad_input`], [`crash`], [`disk`], [`garbage`], [`flood`], [`hostile`], [`captured`],
 //!   [`bounds`], [`hostile_pod`].
@@ -68,6 +68,7 @@ mod objects;
 mod partition;
 mod paths;
 mod ping;
+mod plain_routes;
 mod podman;
 mod policies;
 mod ports;

@@ -97,3 +97,39 @@ fn router_reaches_pods_through_the_nodes_that_are_alive() {
     await_gateway(&lab, 2);
     reach(&pods[1..]);
 }
+
+#[test]
+fn router_reaches_each_pod_through_its_own_node() {
+    let lab = Lab::up("ownroutes", 3);
+    let trust = ["--trusted-subnets", "10.99.0.0/24"];
+    lab.launch(1, &[&["--ipalloc-init", "founder"][..], &trust].concat());
+    lab.ok(["ready", "1"]);
+    let flags = ["--own", "--as", "64512", "--neighbor", "10.99.0.3", "--neighbor-as", "64513"];
+    let configuration = |host, daemon| lab.weft(host, &[&["routes", daemon][..], &flags].concat());
+    let start = |host: usize| {
+        lab.ok(["weft", &host.to_string(), "expose"]);
+        (lab.pod(host, "a"), bird(&lab, host, &configuration(host, "bird").stdout))
+    };
+    let await_pod = |pod: &str, host: usize| {
+        eventually(&format!("a reply of {pod} through host {host}"), PATIENCE, || {
+            let route = lab.exec(3, &["ip", "route", "get", "fibmatch", pod]).stdout;
+            let is_alone = route.matches("via").count() == 1;
+            let works = route.contains(&format!("via 10.99.0.{host} "))
+                && lab.exec(3, &["ping", "-n", "-c", "1", "-W", "1", pod]).code == 0;
+            if is_alone && works { Ok(()) } else { Err(route) }
+        });
+    };
+    let _router = bird(&lab, 3, ROUTER);
+    let (one, _bird) = start(1);
+    await_pod(&one, 1);
+    let refused = configuration(1, "frr");
+    assert!(refused.code == 1 && refused.stderr.contains("use bird"), "{refused:?}");
+
+    // The first node gives addresses to a new one, and must stop announcing them.
+    lab.launch(2, &[&["h1"][..], &trust].concat());
+    lab.ok(["ready", "2"]);
+    let (two, _bird) = start(2);
+    await_pod(&two, 2);
+    await_pod(&one, 1);
+    assert_eq!(lab.exec(1, &["ip", "route", "show", "table", "68", "match", &two]).stdout, "");
+}

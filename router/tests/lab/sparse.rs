@@ -123,17 +123,33 @@ fn pods_of_a_sparse_mesh_reach_each_other_while_nodes_come_and_go() {
 
 #[test]
 fn sessions_over_vxlan_give_way_to_new_ones_and_their_use_is_noticed() {
+    use_more_sessions_than_allowed("vxlan", "off");
+}
+
+#[test]
+fn sessions_over_plain_routes_give_way_to_new_ones_and_their_use_is_noticed() {
+    use_more_sessions_than_allowed("route", "on");
+}
+
+fn use_more_sessions_than_allowed(transport: &str, plain_routes: &str) {
     const NODES: usize = 10;
-    let lab = Lab::up("sparsevxlan", NODES);
-    let trust = ["--trusted-subnets", "10.99.0.0/24", "--log-level", "debug"];
+    let lab = Lab::up(&format!("sparse{transport}"), NODES);
+    let trust = [
+        "--trusted-subnets",
+        "10.99.0.0/24",
+        "--plain-routes",
+        plain_routes,
+        "--log-level",
+        "debug",
+    ];
     launch_all(&lab, 1..=NODES, 6, &trust);
     await_nodes(&lab, &(1..=NODES).collect());
     let pods: Vec<String> = (1..=NODES).map(|host| lab.pod(host, "a")).collect();
     let talk = |to: usize| {
-        eventually(&format!("a reply from h{to} over VXLAN"), 2 * PATIENCE, || {
+        eventually(&format!("a reply from h{to} over {transport}"), 2 * PATIENCE, || {
             let reply = lab.podexec(NODES, "a", &["ping", "-c1", "-W1", &pods[to - 1]]);
             let row = connection(&lab, NODES, to)?;
-            let works = reply.code == 0 && row["transport"] == "vxlan";
+            let works = reply.code == 0 && row["transport"] == transport;
             if works { Ok(()) } else { Err(row.to_string()) }
         });
     };

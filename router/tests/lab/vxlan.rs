@@ -1,5 +1,5 @@
-//! VXLAN between nodes that trust their network. The tests of policies, ports and hostile Pods also run over VXLAN:
-//! `scripts/test` repeats them with `WEFT_TRUSTED_SUBNETS`, which all daemons of a lab take over.
+//! VXLAN between nodes that trust their network. The tests of policies, ports and hostile Pods also run over VXLAN;
+//! see [`crate::harness::kernel_path`].
 
 use std::net::{Ipv4Addr, UdpSocket};
 
@@ -10,11 +10,11 @@ use crate::harness::{DUAL_STACK, Lab, PATIENCE, eventually};
 use crate::paths::{connection, longest_pause, pings};
 use crate::probe::open;
 
-const TRUST: [&str; 2] = ["--trusted-subnets", "10.99.0.0/24"];
+const TRUST: [&str; 4] = ["--trusted-subnets", "10.99.0.0/24", "--plain-routes", "off"];
 
 /// Waits until both hosts use this transport for the packets of Pods to each other.
 #[track_caller]
-fn await_transport(lab: &Lab, transport: &str) {
+pub(crate) fn await_transport(lab: &Lab, transport: &str) {
     for (host, to) in [(1, 2), (2, 1)] {
         eventually(&format!("{transport} from h{host} to h{to}"), 2 * PATIENCE, || {
             let row = connection(lab, host, to)?;
@@ -24,7 +24,7 @@ fn await_transport(lab: &Lab, transport: &str) {
 }
 
 /// Returns the packets that a host has sent on an interface.
-fn sent(lab: &Lab, host: usize, interface: &str) -> u64 {
+pub(crate) fn sent(lab: &Lab, host: usize, interface: &str) -> u64 {
     let shown = lab.exec(host, &["ip", "-j", "-s", "link", "show", "dev", interface]).stdout;
     let shown: serde_json::Value = serde_json::from_str(&shown).expect("ip prints JSON");
     shown[0]["stats64"]["tx"]["packets"].as_u64().expect("the interface exists")
@@ -56,7 +56,7 @@ fn pods_talk_over_vxlan_if_both_nodes_trust_the_network() {
 #[test]
 fn pods_talk_over_vxlan_on_an_ipv6_network() {
     let lab = Lab::up("vxlansix", 2);
-    let trust = ["--trusted-subnets", "fd99::/64"];
+    let trust = ["--trusted-subnets", "fd99::/64", "--plain-routes", "off"];
     lab.launch(1, &[&["--ipalloc-init", "founder"][..], &trust].concat());
     lab.launch(2, &[&["[fd99::1]"][..], &trust].concat());
     lab.await_mesh(PATIENCE);
@@ -98,7 +98,8 @@ fn port_in_use_is_reported_and_packets_are_encrypted() {
 #[test]
 fn packets_are_encrypted_unless_both_nodes_trust_the_network() {
     let lab = Lab::up("onetrusts", 2);
-    lab.launch(1, &[&["--ipalloc-init", "founder"][..], &TRUST].concat());
+    // This node tries plain routes as well.
+    lab.launch(1, &[&["--ipalloc-init", "founder"][..], &TRUST[..2]].concat());
     lab.launch(2, &["h1"]);
     lab.await_mesh(PATIENCE);
     lab.pod(1, "a");
@@ -110,15 +111,20 @@ fn packets_are_encrypted_unless_both_nodes_trust_the_network() {
         let detail = row["detail"].as_str().unwrap_or_default();
         if detail.contains("set trusted-subnets there too") { Ok(()) } else { Err(row.to_string()) }
     });
-    assert!(!lab.links(2).iter().any(|link| link.starts_with("weft-vxlan")));
+    let is_port = |link: &String| link.starts_with("weft-vxlan") || link.starts_with("weft-route");
+    assert!(!lab.links(2).iter().any(is_port));
 }
 
 #[test]
 fn blocked_vxlan_port_interrupts_neither_pings_nor_tcp() {
-    let lab = Lab::pair("vxlancut", &TRUST);
+    survive_outage(&Lab::pair("vxlancut", &TRUST), &["--vxlan"], ["vxlan", "udp"]);
+}
+
+/// Cuts the link between the hosts 1 and 2 with these flags and heals it, while their Pods use ping and TCP.
+pub(crate) fn survive_outage(lab: &Lab, cut: &[&str], [usual, instead]: [&str; 2]) {
     lab.pod(1, "a");
     let two = lab.pod(2, "a");
-    await_transport(&lab, "vxlan");
+    await_transport(lab, usual);
     lab.await_ping(1, "a", &two);
     let _server = lab.podspawn(2, "a", &["socat", "TCP-LISTEN:8080,reuseaddr,fork", "EXEC:cat"]);
     eventually("a server", PATIENCE, || {
@@ -128,21 +134,34 @@ fn blocked_vxlan_port_interrupts_neither_pings_nor_tcp() {
     // Each line needs a reply on the same connection.
     let talk =
         format!("for i in $(seq 150); do echo $i; sleep 0.1; done | socat -t5 - TCP:{two}:8080");
-    let pings = pings(&lab, 1, "a", &two);
+    let pings = pings(lab, 1, "a", &two);
     // By then, the first of the pings have been answered too.
     lab.await_ping(1, "a", &two);
     let echoed = std::thread::scope(|scope| {
         let talk = scope.spawn(|| lab.podexec(1, "a", &["sh", "-c", &talk]));
-        lab.ok(["cut", "1", "2", "--vxlan"]);
-        await_transport(&lab, "udp");
+        lab.ok([&["cut", "1", "2"], cut].concat());
+        await_transport(lab, instead);
         lab.await_ping(1, "a", &two);
         lab.ok(["heal"]);
-        await_transport(&lab, "vxlan");
+        await_transport(lab, usual);
         lab.await_ping(1, "a", &two);
         talk.join().expect("a shell")
     });
     println!("longest pause {:.2} s", longest_pause(pings));
     assert_eq!(echoed.stdout.lines().count(), 150, "{echoed:?}");
+}
+
+/// Waits until the rules of a table have dropped exactly this number of packets.
+#[track_caller]
+pub(crate) fn await_drops(lab: &Lab, host: usize, table: &str, expected: u64) {
+    eventually(&format!("{expected} drops on h{host}"), PATIENCE, || {
+        let listed = lab.exec(host, &["nft", &format!("list table {table}")]).stdout;
+        let counted = listed.lines().filter_map(|line| line.split("counter packets ").nth(1));
+        match counted.filter_map(|rest| rest.split(' ').next()?.parse::<u64>().ok()).sum::<u64>() {
+            drops if drops == expected => Ok(()),
+            drops => Err(format!("{drops} dropped")),
+        }
+    });
 }
 
 fn mac(ip: Ipv4Addr) -> [u8; 6] {
@@ -211,17 +230,7 @@ fn forged_vxlan_packets_do_not_arrive() {
         .expect("a thread")
         .expect("a socket");
     listener.set_nonblocking(true).expect("a socket");
-    let dropped = |host| {
-        let table = lab.exec(host, &["nft", "list", "table", "inet", "weft_vxlan"]).stdout;
-        let counted = table.lines().filter_map(|line| line.split("counter packets ").nth(1));
-        counted.filter_map(|rest| rest.split(' ').next()?.parse::<u64>().ok()).sum::<u64>()
-    };
-    let await_drops = |host, expected| {
-        eventually(&format!("{expected} drops on h{host}"), PATIENCE, || match dropped(host) {
-            drops if drops == expected => Ok(()),
-            drops => Err(format!("{drops} dropped")),
-        });
-    };
+    let await_drops = |host, expected| await_drops(&lab, host, "inet weft_vxlan", expected);
 
     // A host outside of the mesh, and a captured node that uses the address of another node's Pod.
     send(&lab.namespace(3), 0, &forged(own, victim, 7000));
@@ -245,7 +254,8 @@ fn forged_vxlan_packets_do_not_arrive() {
         assert_eq!(from.ip(), own);
         Ok(())
     });
-    assert_eq!([dropped(1), dropped(2)], [2, 2]);
+    await_drops(1, 2);
+    await_drops(2, 2);
 
     // A captured node hides the claim to an address of another node behind an extension header.
     for extension in [60, 44] {

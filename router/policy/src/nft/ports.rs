@@ -46,8 +46,9 @@ pub fn ports(ports: &BTreeMap<String, Port>) -> Table<String> {
     let set = |(name, kind): (&str, &str)| {
         (name.to_owned(), Set { kind: kind.to_owned(), elements: BTreeMap::new() })
     };
-    // The kernel adds the elements. One that is unused for a minute is deleted; its burst is full again by then.
-    let limited = "type ifname; size 65535; flags dynamic,timeout; timeout 1m";
+    // The kernel adds the elements. One that is unused for a minute is deleted; its burst is full again by then. The
+    // kernel would otherwise search each set for such elements every second.
+    let limited = "type ifname; size 65535; flags dynamic,timeout; timeout 1m; gc-interval 1m";
     let limits = LIMITS.map(|(name, _)| (name, limited));
     let mut sets: BTreeMap<_, _> = SETS.into_iter().chain(limits).map(set).collect();
     let mut add = |set: &str, key, value| {

@@ -9,7 +9,7 @@ use super::attempt::{
     solicited_node,
 };
 use super::frames::{Content, Frame, Packet, Wrapping, ethertype};
-use crate::harness::over_vxlan;
+use crate::harness::kernel_path;
 
 /// The target of an attack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,9 +110,11 @@ impl Attack {
             Mesh => matches!(target, Far | FarIsolated),
             Routing => wrapping.is_tag(),
             // The other node checks these too.
-            Port("protocol") => over_vxlan() && matches!(target, Far | FarIsolated),
+            Port("protocol") => {
+                kernel_path() == Some("vxlan") && matches!(target, Far | FarIsolated)
+            }
             Port("nd") => {
-                over_vxlan()
+                kernel_path() == Some("vxlan")
                     && matches!(target, Far | FarIsolated)
                     && matches!(wrapping, Wrapping::Options | Wrapping::CutInOptions)
             }

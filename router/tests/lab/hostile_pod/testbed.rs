@@ -204,7 +204,7 @@ impl Testbed {
     fn sync(&mut self, attacker: Attacker, target: Target) {
         let to = &self.endpoint(target).addresses;
         self.deliver(attacker, target, to.mac, to.v4);
-        // Broadcast and multicast take the encrypted path, so packets over VXLAN overtake them.
+        // Broadcast and multicast take the encrypted path, so packets on kernel paths overtake them.
         if matches!(target, Target::Far | Target::FarIsolated) {
             self.deliver(attacker, target, group_mac(GROUP4.into()), GROUP4);
         }

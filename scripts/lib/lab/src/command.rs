@@ -31,10 +31,10 @@ The lab
                              anything on the host
   renumber I                 changes the outside address of the NAT, which then forgets its connections
   partition GROUP...         separates groups of hosts, for example: partition 1,2 3
-  cut I J [--one-way] [--data] [--vxlan] [--over N]
+  cut I J [--one-way] [--data] [--vxlan] [--routes] [--over N]
                              drops all packets between two hosts. With --one-way only those from I to J, with --data
-                             only UDP packets that are not QUIC, with --vxlan only VXLAN packets, with --over only those
-                             longer than N bytes
+                             only UDP packets that are not QUIC, with --vxlan only VXLAN packets, with --routes only
+                             those from the addresses of Pods, with --over only those longer than N bytes
   heal                       ends all partitions and cuts
 
 Hosts
@@ -176,6 +176,7 @@ fn cut(flags: &[&str]) -> Result<Cut> {
         [] => Cut::default(),
         ["--one-way", rest @ ..] => Cut { one_way: true, ..cut(rest)? },
         ["--data", rest @ ..] => Cut { data: true, ..cut(rest)? },
+        ["--routes", rest @ ..] => Cut { routes: true, ..cut(rest)? },
         ["--vxlan", rest @ ..] => Cut { vxlan: true, ..cut(rest)? },
         ["--over", bytes, rest @ ..] => {
             let bytes = bytes.parse().context("cut: --over takes a number of bytes")?;

@@ -65,6 +65,8 @@ pub struct Cut {
     pub data: bool,
     /// Only Weft's VXLAN packets.
     pub vxlan: bool,
+    /// Only packets from addresses in Weft's default range, as a network that allows only its own addresses.
+    pub routes: bool,
     /// Only IP packets that are longer than this number of bytes.
     pub over: Option<u32>,
 }
@@ -115,10 +117,13 @@ impl Lab {
         // A firewall can recognise QUIC by its fixed bit (RFC 9000, section 17).
         let data = if cut.data { "meta l4proto udp @th,64,8 & 0x40 == 0" } else { "" };
         let vxlan = if cut.vxlan { "udp dport 6784" } else { "" };
+        let routes = if cut.routes { "ip saddr 10.32.0.0/12" } else { "" };
         let over = cut.over.map_or(String::new(), |bytes| format!("meta length > {bytes}"));
-        let mut rules = format!("iifname h{from} oifname h{to} {data} {vxlan} {over} drop\n");
+        let mut rules =
+            format!("iifname h{from} oifname h{to} {data} {vxlan} {routes} {over} drop\n");
         if !cut.one_way {
-            rules += &format!("iifname h{to} oifname h{from} {data} {vxlan} {over} drop\n");
+            rules +=
+                &format!("iifname h{to} oifname h{from} {data} {vxlan} {routes} {over} drop\n");
         }
         self.drop_packets("weft_lab", &rules)?;
         let mut file =
