@@ -67,7 +67,7 @@ impl Mac {
     }
 
     /// Returns the IPv4 address from which this MAC address was derived, if it has the form of a Pod's address.
-    pub(crate) fn pod_ipv4(self) -> Option<Ipv4Addr> {
+    pub fn pod_ipv4(self) -> Option<Ipv4Addr> {
         let [p0, p1, a, b, c, d] = self.0;
         ([p0, p1] == POD_PREFIX).then(|| Ipv4Addr::new(a, b, c, d))
     }

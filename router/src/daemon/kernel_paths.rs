@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
 use weft_crypto::PeerName;
-use weft_dataplane::{KernelPath, Mac};
+use weft_dataplane::{KernelPath, Mac, mac_for};
 use weft_gossip::ipam::Route;
 
 use super::engine::Engine;
@@ -18,9 +18,7 @@ pub(super) fn build(engine: &Engine) -> KernelState {
     if engine.pods.has_pods_to_disconnect() {
         return KernelState::default();
     }
-    // A MAC address can follow from several IPv6 addresses. The encrypted path then delivers by the IP address.
-    let mut owners: BTreeMap<Mac, Option<(PeerName, KernelPath)>> =
-        tables::local(engine).into_iter().map(|(_, mac)| (mac, None)).collect();
+    let mut claims = Claims::new(tables::local(engine).into_iter().map(|(_, mac)| mac));
     let mut peers = BTreeMap::new();
     for (name, _) in engine.links() {
         let Some(paths) = engine.paths().get(name) else { continue };
@@ -33,14 +31,21 @@ pub(super) fn build(engine: &Engine) -> KernelState {
             macs: BTreeSet::new(),
         });
         peers.insert(name, TrustedPeer { address: (address, port), vxlan, route });
-        let pods = engine.policy.macs_of(name).filter_map(|mac| Some((mac, used?)));
-        let probes = [KernelPath::Vxlan, KernelPath::Route4];
-        for (mac, path) in pods.chain(probes.map(|path| (path.probe_mac(&name), path))) {
-            let owner = owners.entry(mac).or_insert(Some((name, path)));
-            *owner = owner.filter(|owner| *owner == (name, path));
+        for path in [KernelPath::Vxlan, KernelPath::Route4] {
+            claims.add(path.probe_mac(&name), name, path);
+        }
+        if let Some(path) = used {
+            for address in engine.policy.addresses_of(name) {
+                claims.add_pod(address, name, path, engine.ranges());
+            }
         }
     }
-    for (mac, (name, path)) in owners.into_iter().filter_map(|(mac, owner)| Some((mac, owner?))) {
+    if engine.ranges().iter().any(|range| range.addr().is_ipv6()) {
+        for node in engine.policy.nodes_with_pods() {
+            engine.policy.addresses_of(node).for_each(|address| claims.contest(address, node));
+        }
+    }
+    for (mac, (name, path)) in claims.uncontested() {
         if let Some(peer) = peers.get_mut(&name) {
             if path.is_route() { &mut peer.route } else { &mut peer.vxlan }.macs.insert(mac);
         }
@@ -48,6 +53,47 @@ pub(super) fn build(engine: &Engine) -> KernelState {
     let routes = engine.routes();
     let announced = own_prefixes(&routes, engine.name(), &tables::gateways(engine));
     KernelState { peers, routes, announced }
+}
+
+/// The node and the path for frames to each MAC address.
+///
+/// Pods send to the MAC address that follows from the destination's IP address. Several IPv6 addresses lead to the same
+/// one, and a captured node can choose its addresses accordingly. Such frames must take the encrypted path, which delivers
+/// by the IP address.
+struct Claims(BTreeMap<Mac, Option<(PeerName, KernelPath)>>);
+
+impl Claims {
+    /// Begins with the MAC addresses at this host's bridge, which no peer gets.
+    fn new(local: impl Iterator<Item = Mac>) -> Self {
+        Self(local.map(|mac| (mac, None)).collect())
+    }
+
+    fn add(&mut self, mac: Mac, node: PeerName, path: KernelPath) {
+        let owner = self.0.entry(mac).or_insert(Some((node, path)));
+        *owner = owner.filter(|owner| *owner == (node, path));
+    }
+
+    /// Adds the address of a Pod. An IPv6 address never gets the MAC address of an IPv4 address in the mesh's `ranges`.
+    fn add_pod(&mut self, address: IpAddr, node: PeerName, path: KernelPath, ranges: &[IpNet]) {
+        let mac = mac_for(address);
+        let is_in_mesh = |four: IpAddr| ranges.iter().any(|range| range.contains(&four));
+        if address.is_ipv4() || !mac.pod_ipv4().map(IpAddr::V4).is_some_and(is_in_mesh) {
+            self.add(mac, node, path);
+        }
+    }
+
+    /// Withdraws the claims of other nodes to the MAC address of an IPv6 address, whatever the path to its node is.
+    fn contest(&mut self, address: IpAddr, node: PeerName) {
+        if address.is_ipv6()
+            && let Some(owner) = self.0.get_mut(&mac_for(address))
+        {
+            *owner = owner.filter(|(owner, _)| *owner == node);
+        }
+    }
+
+    fn uncontested(self) -> impl Iterator<Item = (Mac, (PeerName, KernelPath))> {
+        self.0.into_iter().filter_map(|(mac, owner)| Some((mac, owner?)))
+    }
 }
 
 /// Returns the prefixes that cover exactly the ranges of a node. Its host forwards packets to Pods only in the address
@@ -65,4 +111,31 @@ fn own_prefixes(routes: &[Route], node: PeerName, gateways: &[IpAddr]) -> BTreeS
         _ => None,
     });
     prefixes.flatten().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn captured_node_does_not_get_the_mac_address_of_another_pod() {
+        let [captured, honest] = [1, 2].map(|byte| PeerName::from_bytes([byte; 32]));
+        // Of some hundred thousand addresses, two have the same MAC address.
+        let mut seen = BTreeMap::new();
+        let spread = |n: u128| n.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39d) & ((1 << 80) - 1);
+        let addresses = (0..).map(|n| IpAddr::V6((0xfd00_0077 << 96 | spread(n)).into()));
+        let mut pairs = addresses.filter_map(|ip| Some((seen.insert(mac_for(ip), ip)?, ip)));
+        let (chosen, victim) = pairs.next().unwrap();
+        let claimed = |ranges: &[IpNet], other: Option<IpAddr>| {
+            let mut claims = Claims::new(std::iter::empty());
+            claims.add_pod(chosen, captured, KernelPath::Vxlan, ranges);
+            claims.contest(chosen, captured);
+            other.into_iter().for_each(|address| claims.contest(address, honest));
+            claims.uncontested().count() == 1
+        };
+        assert!(claimed(&[], None));
+        assert!(!claimed(&[], Some(victim)));
+        let four = IpAddr::V4(mac_for(chosen).pod_ipv4().unwrap());
+        assert!(!claimed(&[IpNet::new(four, 12).unwrap()], None));
+    }
 }

@@ -45,12 +45,21 @@ fn pods_talk_over_vxlan_if_both_nodes_trust_the_network() {
     let row = connection(&lab, 1, 2).expect("a connection");
     assert_eq!((&row["cipher"], &row["detail"]), (&"none".into(), &serde_json::Value::Null));
 
-    let before = [sent(&lab, 1, "weft-vxlan4"), sent(&lab, 1, "weft-tap")];
-    let ping = lab.podexec(1, "a", &["ping", "-c", "50", "-i", "0.01", &addresses[0]]);
-    assert_eq!(ping.code, 0, "{}", ping.stdout);
-    let after = [sent(&lab, 1, "weft-vxlan4"), sent(&lab, 1, "weft-tap")];
-    assert!(after[0] - before[0] >= 50, "{before:?} {after:?}");
-    assert!(after[1] - before[1] < 50, "{before:?} {after:?}");
+    for address in &addresses {
+        let before = [sent(&lab, 1, "weft-vxlan4"), sent(&lab, 1, "weft-tap")];
+        let ping = lab.podexec(1, "a", &["ping", "-c", "50", "-i", "0.01", address]);
+        assert_eq!(ping.code, 0, "{}", ping.stdout);
+        let after = [sent(&lab, 1, "weft-vxlan4"), sent(&lab, 1, "weft-tap")];
+        assert!(after[0] - before[0] >= 50, "{before:?} {after:?}");
+        assert!(after[1] - before[1] < 50, "{before:?} {after:?}");
+    }
+
+    // The other node gets no packet for an IPv6 address that is not its own, even if the MAC address is that of its Pod.
+    let other = "fd00:77::99";
+    let mac = weft_dataplane::mac_for(addresses[1].parse().expect("an address")).to_string();
+    lab.podexec(1, "a", &["ip", "neighbour", "add", other, "lladdr", &mac, "dev", "eth0"]);
+    lab.podexec(1, "a", &["ping", "-c", "1", "-W", "0.1", other]);
+    await_drops(&lab, 1, "inet weft_vxlan", 1);
 }
 
 #[test]

@@ -3,6 +3,7 @@
 The function of a system starts it and returns what is running. If it raises Failed, the benchmark continues without it.
 """
 
+import functools
 import os
 import shutil
 import subprocess
@@ -253,13 +254,14 @@ def weft_aes(hosts):
     return weft(hosts, "--cipher", "aes-256-gcm")
 
 
-def weft_vxlan(hosts):
-    def uses_vxlan():
-        if any(connection["transport"] != "vxlan" for host in (1, 2) for connection in hosts.status(host, "connections")):
+def weft_trusted(hosts, transport):
+    """Starts Weft on a trusted network, and waits until it uses this kernel path."""
+    def is_used():
+        if any(connection["transport"] != transport for host in (1, 2) for connection in hosts.status(host, "connections")):
             raise Failed("not yet")
 
-    running = weft(hosts, "--trusted-subnets", "10.99.0.0/24")
-    wait_until(10, "weft does not use VXLAN", uses_vxlan)
+    running = weft(hosts, "--trusted-subnets", "10.99.0.0/24", "--plain-routes", "on" if transport == "route" else "off")
+    wait_until(10, f"weft does not use the transport {transport}", is_used)
     return running._replace(version=running.version.replace("none, ", ""))
 
 
@@ -276,5 +278,6 @@ SYSTEMS = {
     "weft": (weft, "weft", "weft"),
     "weftchacha": (weft_chacha, "weft, ChaCha20-Poly1305", "weft"),
     "weftaes": (weft_aes, "weft, AES-256-GCM", "weft"),
-    "weftvxlan": (weft_vxlan, "weft, VXLAN", "weft"),
+    "weftvxlan": (functools.partial(weft_trusted, transport="vxlan"), "weft, VXLAN", "weft"),
+    "weftroutes": (functools.partial(weft_trusted, transport="route"), "weft, plain routes", "weft"),
 }

@@ -120,10 +120,29 @@ pub fn vxlan(
             }
         }
     }
-    let base = ["input", "prerouting", "output"].map(|chain| {
-        let action = if chain == "input" { "goto check" } else { "notrack" };
-        (chain.to_owned(), vec![format!("udp dport {port} @th,96,24 {VXLAN_ID} {action}")])
-    });
+    let own = |action| format!("udp dport {port} @th,96,24 {VXLAN_ID} {action}");
+    let is_ipv6 =
+        format!("meta priority {SENT} meta l4proto udp @th,224,16 0x86dd goto check_receiver");
+    let is_owner =
+        |ip, set| format!("{ip} daddr . meta priority @{set} meta priority set {SENT} accept");
+    let base = [
+        ("input", vec![own("goto check")]),
+        ("prerouting", vec![own("notrack")]),
+        ("output", vec![own("notrack"), is_ipv6]),
+        // A captured node can choose an IPv6 address that has the MAC address of another node's host. It must not get the
+        // packets for that host.
+        (
+            "check_receiver",
+            vec![
+                "meta priority set none".to_owned(),
+                "meta priority set @th,432,128 map @owners6".to_owned(),
+                is_owner("ip", "senders4"),
+                is_owner("ip6", "senders6"),
+                "counter drop".to_owned(),
+            ],
+        ),
+    ];
+    let base = base.map(|(chain, rules)| (chain.to_owned(), rules));
     let chains = CHAINS.iter().map(|(name, rules)| {
         ((*name).to_owned(), rules.iter().map(|rule| (*rule).to_owned()).collect())
     });

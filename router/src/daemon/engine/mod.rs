@@ -536,6 +536,11 @@ impl Engine {
         self.settings.name
     }
 
+    /// Returns the address ranges of the mesh.
+    pub(super) fn ranges(&self) -> &[ipnet::IpNet] {
+        &self.settings.ranges
+    }
+
     /// Returns the bridge's MAC address. The host's own addresses use it.
     pub(super) fn bridge_mac(&self) -> Mac {
         self.settings.bridge_mac

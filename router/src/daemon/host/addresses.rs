@@ -90,6 +90,7 @@ fn keep_router_advertisements(bridge: &str) -> Result<(), HostError> {
         let name = entry.file_name();
         let ours = name == bridge
             || is_own_port(&name.to_string_lossy())
+            || name == weft_policy::nft::ROUTE_END
             || name.to_string_lossy().starts_with("wv");
         if ours || name == "all" || name == "default" || name == "lo" {
             continue;

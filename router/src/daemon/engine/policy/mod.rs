@@ -16,13 +16,13 @@ pub(super) mod parse;
 mod pods;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use tracing::warn;
 use weft_api::attach::AttachReply;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_crypto::PeerName;
-use weft_dataplane::Mac;
 use weft_gossip::{DiskWrite, Node, Saved, Time};
 use weft_policy::{Cluster, Pod};
 
@@ -193,9 +193,14 @@ impl Policy {
         self.outputs.pop_front()
     }
 
-    /// Returns the MAC addresses of another node's Pods.
-    pub(in crate::daemon) fn macs_of(&self, node: PeerName) -> impl Iterator<Item = Mac> {
-        self.remote_pods.of(node).filter_map(|pod| pod.mac).map(Mac::new)
+    /// Returns the other nodes that have Pods.
+    pub(in crate::daemon) fn nodes_with_pods(&self) -> impl Iterator<Item = PeerName> {
+        self.remote_pods.nodes()
+    }
+
+    /// Returns the addresses of another node's Pods.
+    pub(in crate::daemon) fn addresses_of(&self, node: PeerName) -> impl Iterator<Item = IpAddr> {
+        self.remote_pods.of(node).flat_map(|pod| &pod.addresses).copied()
     }
 
     /// Returns the newest state that was ordered to be enforced.

@@ -141,6 +141,11 @@ impl RemotePods {
         self.nodes.get(&node).into_iter().flat_map(|of| of.pods.values()).map(|pod| &**pod)
     }
 
+    /// Returns the nodes that have Pods.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = PeerName> {
+        self.nodes.keys().copied()
+    }
+
     /// Returns all Pods, one group for each node.
     pub(super) fn groups(&mut self) -> Vec<PodGroup> {
         let group = |node_pods: &mut RemoteNode| {
