@@ -48,6 +48,8 @@ COST = {
     "memory": Measure("memory of a daemon", "MiB", 1),
 }
 MEASURES = ("tcp", "tcp4", "reverse", "both", "udp64", "paced", "udp1200", "ping", "loaded", "idle", "relay")
+# These vary most from round to round, and most targets depend on them.
+MAIN_MEASURES = ("tcp", "ping")
 
 
 def flags(parser, number):
@@ -59,8 +61,9 @@ def flags(parser, number):
             return text.split(",")
         return parse
 
-    parser.add_argument("--quick", action="store_true", help="runs one short round, which takes a few minutes instead of 20. The results are less accurate")
+    parser.add_argument("--quick", action="store_true", help="runs one short round, which takes a few minutes instead of 35. The results are less accurate")
     parser.add_argument("--rounds", type=number(1, 99), help="number of rounds (default: 3, or 1 with --quick). The results are medians over all rounds")
+    parser.add_argument("--main-rounds", type=number(1, 99), metavar="N", help="number of rounds for one TCP stream and for ping, if it is greater (default: 10, or that of --rounds)")
     parser.add_argument("--only", type=names(systems.SYSTEMS), metavar="NAME,..", default=list(systems.SYSTEMS), help="measures only these systems: " + " ".join(systems.SYSTEMS))
     parser.add_argument("--baseline", type=Path, metavar="DIR", help="also measures another build of Weft, whose programs are in DIR, and compares the two")
     parser.add_argument("--measures", type=names(MEASURES), metavar="M,..", default=MEASURES, help="runs only these measurements: " + " ".join(MEASURES))
@@ -186,6 +189,7 @@ def start_relay(lab, folder):
 
 def bench(given, folder):
     rounds = given.rounds or (1 if given.quick else 3)
+    main_rounds = max(rounds, given.main_rounds or (rounds if given.quick or given.rounds else 10))
     if given.baseline:
         systems.SYSTEMS["baseline"] = (functools.partial(systems.weft, programs=given.baseline.resolve()), "weft, baseline", "weft")
         given.only = [*given.only, "baseline"]
@@ -214,18 +218,18 @@ def bench(given, folder):
             extra["idle"] = start_idle(stack.enter_context(Lab("idle", 3)))
         if "weft" in running and "relay" in given.measures:
             extra["relay"] = start_relay(stack.enter_context(Lab("relay", 3, "line")), folder)
-        for turn in range(1, rounds + 1):
+        for turn in range(1, main_rounds + 1):
             begun = time.monotonic()
             # Each measurement is run for all systems before the next one starts, so that results to compare are measured
             # within a minute or two.
             for measure in MEASURES[:-2]:
-                if measure in given.measures:
+                if measure in given.measures and (turn <= rounds or measure in MAIN_MEASURES):
                     for name, system in running.items():
                         measured.measure(measure, name, system)
-            for measure, target in extra.items():
+            for measure, target in extra.items() if turn <= rounds else ():
                 measured.measure(measure, "weft", target)
-            say(f"  round {turn} of {rounds} took {time.monotonic() - begun:.0f} s")
-    return page(measured, running, absent, busy, rounds, (folder / "bin/weft").stat().st_mtime)
+            say(f"  round {turn} of {main_rounds} took {time.monotonic() - begun:.0f} s")
+    return page(measured, running, absent, busy, (rounds, main_rounds), (folder / "bin/weft").stat().st_mtime)
 
 
 def page(measured, running, absent, busy, rounds, built):
@@ -235,7 +239,7 @@ def page(measured, running, absent, busy, rounds, built):
     report = Report(
         "dataplane", "Performance of the data plane",
         f"TCP with one stream ran {measured.tcp_seconds} s, other throughput {measured.seconds} s, and there were {measured.pings} pings at 2 ms, in "
-        f"{rounds} interleaved rounds. Daemons, load generator and both ends share the processors. Differences under 20 % are not significant.",
+        f"{rounds[1]} interleaved rounds for one stream and ping, and {rounds[0]} for all else. Daemons, load generator and both ends share the processors. Differences under 20 % are not significant.",
         busy, built=time.strftime("%Y-%m-%dT%H:%MZ", time.gmtime(built)), iperf3=run("iperf3", "--version").split()[1], congestion_control=own,
     )
 
@@ -295,8 +299,11 @@ def page(measured, running, absent, busy, rounds, built):
     more("TCP, 1 stream, ChaCha20-Poly1305 / wireguard-go", ratio("weftchacha", "tcp", "wggo"), 2, note=no_wireguard)
     more("TCP, 1 stream, ChaCha20-Poly1305 / raw veth", ratio("weftchacha", "tcp", "veth"), None, 0.30, digits=3)
     slack = f"up to {NOISE * 100:.0f} % less counts as equal"
-    more("TCP, 1 stream, VXLAN / raw veth", ratio("weftvxlan", "tcp", "veth"), 0.65, 0.8)
-    report.target("ping, average, VXLAN / kernel VXLAN", ratio("weftvxlan", "ping", "vxlan"), 1.3)
+    floor = ratio("bridged", "ping", "vxlan")
+    for system, path in (("weftvxlan", "VXLAN"), ("weftroutes", "plain routes")):
+        more(f"TCP, 1 stream, {path} / raw veth", ratio(system, "tcp", "veth"), 0.65, 0.8)
+        report.target(f"ping, average, {path} / kernel VXLAN", ratio(system, "ping", "vxlan"), 1.3,
+                      note=floor and f"kernel VXLAN connects hosts; between Pods without any rules, the ratio is {floor:.2f}")
     more("TCP, 4 streams / 1 stream", to_itself("tcp4"), 1 - NOISE, note=slack)
     more("TCP, reverse / forward", to_itself("reverse"), 1 - NOISE, note=slack)
     best = f"the best peer is {systems.SYSTEMS[peers('udp64')[0][1]][1]}" if peers("udp64") else None
@@ -324,7 +331,7 @@ def page(measured, running, absent, busy, rounds, built):
     report.note("\n".join([
         *(f"- {systems.SYSTEMS[name][1]}: {system.version}" for name, system in running.items()),
         *(f"- {systems.SYSTEMS[name][1]}: absent, {reason}" for name, reason in absent.items()),
-        *(f"- missing result: {error} ({count} of {rounds} rounds)" for error, count in measured.errors.items()),
+        *(f"- missing result: {error} (rounds: {count})" for error, count in measured.errors.items()),
     ]))
     report.note(
         "Each system runs between two network namespaces that are connected by a veth pair (MTU 1500), with its default settings except for addresses and "

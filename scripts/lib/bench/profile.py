@@ -24,7 +24,7 @@ THREADS = ("weft-egress", "weft-ingress", "iperf3", "ping", "swapper")
 # The tasks, with patterns for the names of functions. The first match counts. Kernel functions have no common prefix.
 TASKS = (
     ("idle", r"native_safe_halt|cpu_idle|default_idle|cpuidle"),
-    ("cipher", r"aes_gcm|gcm_|gcm128|aead|chacha|poly1305|init_IV"),
+    ("cipher", r"aes_gcm|aes_hw|aesni|gcm_|gcm128|aead|chacha|poly1305|init_IV"),
     ("copies", r"copy_from_iter|copy_to_iter|copy_from_user|copy_to_user|_copy_(to|from)|memmove|memcpy|rep_movs|copy_user|check_object_size|virt_addr_valid"),
     ("waking and switching threads", r"finish_task_switch|spin_unlock_irq|sched|try_to_wake|ttwu|wake|enqueue_task|dequeue_task|pick_next|pick_task|poll|select|hrtimer|nanosleep|update_curr|update_load"),
     ("entering the kernel and its interrupts", r"do_syscall_64|entry_SYSCALL|x64_sys|handle_softirqs|irq_exit|asm_sysvec|syscall"),

@@ -143,6 +143,23 @@ def flannel(hosts):
     return Running(Ends(hosts.namespace(1, "a"), hosts.namespace(2, "a"), "10.87.2.2"), os.uname().release)
 
 
+def bridged(hosts):
+    """Builds Weft's layout for VXLAN by hand: on each host a bridge with a Pod and a VXLAN device. No packet passes netfilter, so this is the limit of the layout."""
+    for host in (1, 2):
+        pod = hosts.namespace(host, "a")
+        run("ip", "netns", "add", pod)
+        for command in (
+            "link add br0 up type bridge", f"link add vx0 up master br0 type vxlan id 42 dev eth0 dstport 4789 remote 10.99.0.{3 - host} nolearning",
+            f"link add vetha up master br0 type veth peer name eth0 netns {pod}",
+        ):
+            hosts.ip(host, command)
+        for command in (f"address add 10.88.0.{host}/24 dev eth0", "link set eth0 mtu 1450 up"):
+            run("ip", "-n", pod, *command.split())
+        with inside(hosts.namespace(host)):
+            run("sysctl", "-qwe", "net.bridge.bridge-nf-call-iptables=0")
+    return Running(Ends(hosts.namespace(1, "a"), hosts.namespace(2, "a"), "10.88.0.2"), os.uname().release)
+
+
 def wireguard(hosts, binary, network):
     """Starts wireguard-go."""
     pids = []
@@ -269,6 +286,7 @@ def weft_trusted(hosts, transport):
 SYSTEMS = {
     "veth": (veth, "raw veth", "reference"),
     "vxlan": (vxlan, "kernel VXLAN", "reference"),
+    "bridged": (bridged, "Pods on VXLAN, no rules", "reference"),
     "flannel": (flannel, "Flannel's layout, VXLAN", "reference"),
     "wggo": (wireguard_current, "wireguard-go, current", "peer"),
     "wgdeb": (wireguard_debian, "wireguard-go, Debian", "peer"),
