@@ -266,6 +266,15 @@ fn forged_vxlan_packets_do_not_arrive() {
     await_drops(1, 2);
     await_drops(2, 2);
 
+    // A captured node sends it through the mesh, where it can use the address of any other host.
+    let exposed = lab.weft(1, &["expose"]).stdout;
+    let exposed: Ipv4Addr =
+        exposed.trim().split('/').next().expect("a word").parse().expect("an address");
+    let socket = open(&lab.namespace(2)).run(|| UdpSocket::bind("10.99.0.2:0"));
+    let socket = socket.expect("a thread").expect("a socket");
+    socket.send_to(&forged(own, victim, 7000), (exposed, 6784)).expect("a route");
+    await_drops(1, 3);
+
     // A captured node hides the claim to an address of another node behind an extension header.
     for extension in [60, 44] {
         send(&lab.namespace(2), SENT, &claim(own, victim, near, extension));

@@ -29,7 +29,7 @@ pub const ROUTE_PORT: &str = "weft-route";
 pub const ROUTE_END: &str = "weft-route-end";
 
 /// The set with the MAC addresses of the peers to which Pods have sent packets within [`ROUTE_USE_SECONDS`].
-pub const USED_ROUTES: &str = "used";
+pub const USED_ROUTES: &str = "recent";
 /// See [`USED_ROUTES`].
 pub const ROUTE_USE_SECONDS: u64 = 30;
 
@@ -109,48 +109,44 @@ fn chains(ends: RouteEnds<'_>) -> BTreeMap<String, Vec<String>> {
     let send = format!("ether saddr set {own} fwd to \"{card}\"");
     let deliver = |to: &Key| format!("ether daddr set {to} fwd to \"{ROUTE_END}\"");
     let encrypt = format!("fwd to \"{tap}\"");
-    let mut chains = BTreeMap::new();
-    let (mut from_bridge, mut from_card) = (Vec::new(), Vec::new());
+    // Each rule costs time for each packet, so the packets of Pods need only one in each direction.
+    let [mut sending, mut receiving, mut other_sending, mut other_receiving] =
+        [const { Vec::new() }; 4];
+    let mut refusing = Vec::new();
     for range in ends.ranges {
         let (ip, digit) = if range.addr().is_ipv4() { ("ip", 4) } else { ("ip6", 6) };
         let (range, probe) = (range.trunc(), range.network());
-        from_bridge.push(format!("ether type {ip} {ip} saddr {range} goto send{digit}"));
         // With a VLAN tag, the EtherType is another one. Such a frame belongs to a network that may not be trusted.
-        from_card.push(format!(
-            "ether type {ip} {ip} daddr {range} {ip} saddr {range} meta pkttype host goto receive{digit}"
-        ));
-        let mut sending = vec![
-            format!("{ip} saddr {probe} goto send_probe"),
-            format!("ether daddr set {ip} daddr map @owners{digit} goto send"),
-            encrypt.clone(),
-        ];
+        let of_pod = format!("ether type {ip} {ip} saddr {range} {ip} saddr != {probe}");
+        let to_pod = format!("{ip} daddr {range} meta pkttype host");
         if digit == 6 {
             // MLD and neighbour discovery. The data plane checks and answers them.
-            sending.insert(1, format!("icmpv6 type 130-143 {encrypt}"));
+            sending.push(format!("ether type ip6 icmpv6 type 130-143 {encrypt}"));
         }
-        let receiving = vec![
-            format!("{ip} saddr {probe} goto receive_probe"),
-            // The table at the ports replaces the bridge's MAC address if the packet is for a Pod.
-            format!(
-                "ether daddr set {ip} saddr map @owners{digit} ether saddr . ether daddr @peers {}",
-                deliver(&bridge)
-            ),
-            "counter drop".to_owned(),
-        ];
-        chains.extend([(format!("send{digit}"), sending), (format!("receive{digit}"), receiving)]);
+        // If the set is full, the packet is encrypted.
+        sending.push(format!(
+            "{of_pod} ether daddr set {ip} daddr map @owners{digit} update @{USED_ROUTES} {{ ether daddr }} {send}"
+        ));
+        other_sending.push(format!("{ip} saddr {probe} goto send_probe"));
+        // The table at the ports replaces the bridge's MAC address if the packet is for a Pod.
+        receiving.push(format!(
+            "{of_pod} {to_pod} ether daddr set {ip} saddr map @owners{digit} ether saddr . ether daddr @peers {}",
+            deliver(&bridge)
+        ));
+        other_receiving
+            .push(format!("ether type {ip} {ip} saddr {range} {to_pod} goto receive_other"));
+        refusing.push(format!("{ip} saddr {probe} goto receive_probe"));
     }
-    from_bridge.push(encrypt);
+    refusing.push("counter drop".to_owned());
     let send_probe = format!("ether daddr set ether daddr map @probes {send}");
     let receive_probe = format!("ether saddr . ether saddr @peers {}", deliver(&data_plane));
-    chains.extend([
-        (format!("{INGRESS}{ROUTE_END}"), from_bridge),
-        (format!("{INGRESS}{card}"), from_card),
-        // The first rule fails if the set is full.
-        ("send".to_owned(), vec![format!("update @{USED_ROUTES} {{ ether daddr }}"), send]),
+    BTreeMap::from([
+        (format!("{INGRESS}{ROUTE_END}"), [sending, other_sending, vec![encrypt]].concat()),
+        (format!("{INGRESS}{card}"), [receiving, other_receiving].concat()),
+        ("receive_other".to_owned(), refusing),
         ("send_probe".to_owned(), vec![send_probe, "drop".to_owned()]),
         ("receive_probe".to_owned(), vec![receive_probe, "drop".to_owned()]),
-    ]);
-    chains
+    ])
 }
 
 #[cfg(test)]

@@ -159,6 +159,9 @@ const CHAINS: [(&str, &[&str]); 23] = [
     (
         "from_pods",
         &[
+            // The fast path for nearly all packets. The first bit of a MAC address marks a group.
+            "iifname \"wv*\" ether type ip ip hdrlength 5 ip protocol != icmp th sport != 67 @ll,0,8 & 0x01 == 0 \
+             iifname . ether saddr . ip saddr @ipv4 accept",
             r#"iifname "wv*" goto check"#,
             r#"iifname "weft-vxlan*" goto from_vxlan"#,
             r#"iifname "weft-route" goto from_route"#,
@@ -195,6 +198,8 @@ const CHAINS: [(&str, &[&str]); 23] = [
     (
         "to_pods",
         &[
+            // IPv4 packets from a Pod to another node were checked at the port.
+            r#"oifname "weft-*" iifname "wv*" meta protocol ip accept"#,
             "oifname . ether daddr . ip daddr @ipv4 accept",
             "ip6 nexthdr { tcp, udp } oifname . ether daddr . ip6 daddr @ipv6 accept",
             r#"iifname "wv*" meta l4proto ipv6-icmp jump check_icmpv6"#,
@@ -244,9 +249,6 @@ const CHAINS: [(&str, &[&str]); 23] = [
     (
         "check_ipv4",
         &[
-            // The fast path for nearly all packets.
-            "ip hdrlength 5 ip protocol != icmp th sport != 67 meta pkttype { host, other } \
-             iifname . ether saddr . ip saddr @ipv4 accept",
             // Later fragments. IPv4 has no extension headers, so the first fragment contains the type of an ICMP message.
             "ip frag-off & 0x1fff != 0 meta pkttype { host, other } iifname . ether saddr . ip saddr @ipv4 accept",
             "jump check_sender",

@@ -84,6 +84,7 @@ pub struct Sender {
 /// Returns the content of the table. `port` is that for VXLAN, and `ranges` covers the address ranges of the mesh.
 /// `routed` is the network card for plain routes, and the ranges that they carry.
 pub fn vxlan(
+    bridge: &str,
     port: u16,
     peers: &[Sender],
     ranges: &[OwnedRange],
@@ -120,13 +121,15 @@ pub fn vxlan(
             }
         }
     }
-    let own = |action| format!("udp dport {port} @th,96,24 {VXLAN_ID} {action}");
+    // Through the mesh, any node can send packets from any address outside of it, also from that of a peer.
+    let from_mesh = format!("iifname \"{bridge}\" counter drop");
+    let own = |action: &str| format!("udp dport {port} @th,96,24 {VXLAN_ID} {action}");
     let is_ipv6 =
         format!("meta priority {SENT} meta l4proto udp @th,224,16 0x86dd goto check_receiver");
     let is_owner =
         |ip, set| format!("{ip} daddr . meta priority @{set} meta priority set {SENT} accept");
     let base = [
-        ("input", vec![own("goto check")]),
+        ("input", vec![own(&from_mesh), own("goto check")]),
         ("prerouting", vec![own("notrack")]),
         ("output", vec![own("notrack"), is_ipv6]),
         // A captured node can choose an IPv6 address that has the MAC address of another node's host. It must not get the
@@ -147,7 +150,7 @@ pub fn vxlan(
         ((*name).to_owned(), rules.iter().map(|rule| (*rule).to_owned()).collect())
     });
     let mut sent = vec![
-        // The packet inside has passed this hook before, so the priority cannot be reset here.
+        format!("oifname \"{bridge}\" accept"),
         format!("meta priority {SENT} accept"),
         format!("meta l4proto udp @th,64,64 {HEADER:#018x} fib saddr type local counter drop"),
     ];
@@ -260,7 +263,7 @@ mod tests {
             number: 1 + u32::from(last),
             is_confirmed,
         });
-        let script = vxlan(6784, &peers, &ranges, None).transaction_from(None).to_string();
+        let script = vxlan("weft", 6784, &peers, &ranges, None).transaction_from(None).to_string();
         for expected in [
             "peers4 { 192.0.2.1, 192.0.2.2 }\n",
             "postrouting meta l4proto udp @th,64,64 0x08000000001a7f00 fib saddr type local counter drop\n",

@@ -204,7 +204,7 @@ impl Worker {
         }
         // From here on, only current peers are heard, and nothing else on this host sends in the name of its Pods.
         let routed = subnet.card().map(|card| (card, &settings.ranges[..]));
-        let table = vxlan.table(settings.port, state, routed);
+        let table = vxlan.table(bridge, settings.port, state, routed);
         if let Err(error) = tables.replace(&VXLAN, Some(table)).await {
             log_failure(routes.remove(bridge, tables).await);
             log_failure(vxlan.remove(bridge).await);

@@ -121,6 +121,7 @@ impl Vxlan {
     /// ranges that they carry.
     pub(super) fn table(
         &mut self,
+        bridge: &Bridge,
         port: u16,
         state: &KernelState,
         routed: Option<(&Card, &[IpNet])>,
@@ -146,7 +147,7 @@ impl Vxlan {
             end: route.end,
             owner: number(&route.owner),
         });
-        vxlan(port, &peers.collect::<Vec<_>>(), &ranges.collect::<Vec<_>>(), routed)
+        vxlan(bridge.name(), port, &peers.collect::<Vec<_>>(), &ranges.collect::<Vec<_>>(), routed)
     }
 
     /// Returns the index of a device, which is created if necessary.
