@@ -30,8 +30,8 @@ pub enum Step {
     Route,
     /// Decides on a frame to a Pod on another node.
     Classify,
-    /// Selects the lane of the same frame.
-    Lane,
+    /// Selects the bucket of the same frame.
+    Bucket,
     /// Seals a packet of 1,334 bytes with AES-256-GCM.
     SealAes,
     /// Opens the same packet.
@@ -51,7 +51,7 @@ impl Step {
     pub const ALL: [(&'static str, Step); 9] = [
         ("route", Step::Route),
         ("classify", Step::Classify),
-        ("lane", Step::Lane),
+        ("bucket", Step::Bucket),
         ("seal-aes-256-gcm", Step::SealAes),
         ("open-aes-256-gcm", Step::OpenAes),
         ("seal-chacha20-poly1305", Step::SealChaCha),
@@ -128,9 +128,9 @@ impl Gauge {
                 let action = classify(black_box(frame.unwrap_or_default()), &self.tables);
                 assert!(matches!(black_box(action), crate::Action::Send(_)));
             }
-            Step::Lane => {
+            Step::Bucket => {
                 let frame = black_box(&self.gso_frame);
-                assert!(black_box(crate::lane::lane(frame, black_box(8))) < 8);
+                assert!(black_box(crate::bucket::bucket(frame, black_box(8))) < 8);
             }
             Step::SealAes => assert!(self.aes.0.seal(black_box(&mut self.packet)).is_ok()),
             Step::SealChaCha => assert!(self.chacha.0.seal(black_box(&mut self.packet)).is_ok()),

@@ -12,6 +12,7 @@
 //! Reading order: [`Tables`], [`classify()`], [`Dataplane`], [`Counters`].
 
 mod arp;
+mod bucket;
 mod classify;
 mod counters;
 mod frame;
@@ -21,7 +22,6 @@ pub mod fuzzing;
 pub mod gauge;
 mod groups;
 mod kernel_path;
-mod lane;
 mod mac;
 mod mtu;
 mod nd;

@@ -269,7 +269,7 @@ impl fmt::Debug for Shared {
 /// A running data plane. Each queue pair has two threads: one from the TAP to the socket, and one back.
 ///
 /// A flow stays with one queue pair in each direction, which keeps its packets in order: the kernel puts its frames
-/// into one queue of the TAP, and all packets of a session and a lane into one socket. Under light load, each real-time
+/// into one queue of the TAP, and all packets of a session and a bucket into one socket. Under light load, each real-time
 /// worker keeps to the processors of its queue pair, and the kernel chooses the socket by the processor that receives
 /// the packet. Only packets that are received on one processor then stay in order. Packets from control connections go
 /// to the first queue pair.

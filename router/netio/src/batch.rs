@@ -4,12 +4,12 @@
 //! Both batches allocate their buffers once. Filling, sending and receiving allocate nothing. A
 //! buffer occupies physical memory only as far as datagrams have filled it.
 
-mod lanes;
+mod buckets;
 mod name;
 mod recv;
 mod send;
 
-pub use lanes::Lanes;
+pub use buckets::Buckets;
 pub use recv::RecvBatch;
 pub use send::SendBatch;
 

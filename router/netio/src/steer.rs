@@ -18,8 +18,8 @@ const IPV6_BIT: u32 = 0x20;
 /// The criterion by which a socket is selected for a data packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Steering {
-    /// All packets of a session with the same hop limit go to one socket. The sender marks lanes by
-    /// the hop limit ([`crate::batch::Lanes`]), and neighbouring ones go to different sockets.
+    /// All packets of a session with the same hop limit go to one socket. The sender marks buckets by
+    /// the hop limit ([`crate::batch::Buckets`]), and neighbouring ones go to different sockets.
     BySession,
     /// Packets go to a socket according to the processor that receives them. The socket's index is
     /// the processor's number modulo the number of sockets.

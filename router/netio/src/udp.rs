@@ -26,7 +26,7 @@ const FREE_PORT_TRIES: usize = 8;
 pub struct PortGroup {
     /// Receives QUIC: datagrams whose first byte has the bit 0x40 set.
     pub control: UdpSocket,
-    /// Receive all other datagrams, which are data packets. All packets of a session and a lane go to
+    /// Receive all other datagrams, which are data packets. All packets of a session and a bucket go to
     /// the same socket, unless [`steer`] changes that.
     pub data: Vec<UdpSocket>,
     /// The address of all sockets. If port 0 was requested, it contains the port that was found.

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::num::NonZeroU8;
 use std::time::{Duration, Instant};
 
-use weft_netio::batch::{Lanes, MAX_BATCH, RecvBatch, SendBatch};
+use weft_netio::batch::{Buckets, MAX_BATCH, RecvBatch, SendBatch};
 use weft_netio::processors::Processors;
 use weft_netio::steer::{Steering, steer};
 use weft_netio::udp::{
@@ -79,27 +79,28 @@ fn sessions_stay_on_one_socket_and_all_sockets_are_used() {
 }
 
 #[test]
-fn lanes_of_a_session_go_to_different_sockets() {
+fn buckets_of_a_session_go_to_different_sockets() {
     let three = NonZeroU8::new(3).unwrap();
     let [sender, receiver] = [(); 2].map(|()| bind_group(ANY, three).unwrap());
     let socket = &sender.data[0];
     let gso = enable_offload(socket).gso;
-    let mut batch = SendBatch::new(1000, sender.local, gso).with_lanes(Lanes::new(socket, three));
+    let mut batch =
+        SendBatch::new(1000, sender.local, gso).with_buckets(Buckets::new(socket, three));
     for ip in [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()] {
-        // These are equally long, so they would all become one message without lanes.
-        for lane in [0, 0, 1, 1, 2, 0, 1, 2, 2] {
-            batch.room(10).unwrap().copy_from_slice(&[1, 0, 0, 0, 9, 9, 9, 9, lane, 0]);
-            batch.push_in_lane(10, SocketAddr::new(ip, receiver.local.port()), lane);
+        // These are equally long, so they would all become one message without buckets.
+        for bucket in [0, 0, 1, 1, 2, 0, 1, 2, 2] {
+            batch.room(10).unwrap().copy_from_slice(&[1, 0, 0, 0, 9, 9, 9, 9, bucket, 0]);
+            batch.push_in_bucket(10, SocketAddr::new(ip, receiver.local.port()), bucket);
         }
         batch.send(socket, |error| panic!("{error}"));
         // Loopback delivers at once.
-        let lanes_at = |socket: &UdpSocket| {
+        let buckets_at = |socket: &UdpSocket| {
             let mut packet = [0; 16];
             std::iter::from_fn(|| socket.recv(&mut packet).ok().map(|_| packet[8])).collect()
         };
-        let mut lanes: Vec<Vec<u8>> = receiver.data.iter().map(lanes_at).collect();
-        lanes.sort();
-        assert_eq!(lanes, [[0; 3], [1; 3], [2; 3]], "{ip}");
+        let mut buckets: Vec<Vec<u8>> = receiver.data.iter().map(buckets_at).collect();
+        buckets.sort();
+        assert_eq!(buckets, [[0; 3], [1; 3], [2; 3]], "{ip}");
     }
 }
 

@@ -154,14 +154,14 @@ fn tcp_streams_keep_their_order_under_light_and_heavy_load() {
 
 #[test]
 fn streams_between_two_nodes_use_all_workers_and_keep_their_order() {
-    let lab = Lab::alone("lanes", 2);
+    let lab = Lab::alone("buckets", 2);
     lab.launch(1, &["--ipalloc-init", "founder", "--workers", "2"]);
     lab.launch(2, &["h1", "--workers", "2"]);
     lab.await_mesh(PATIENCE);
     let (_, to) = (lab.pod(1, "a"), lab.pod(2, "a"));
     lab.await_ping(1, "a", &to);
     let _server = lab.podspawn(2, "a", &["iperf3", "-s"]);
-    // With 16 streams, a lane is hardly ever empty. The rate is a heavy load, but causes no losses.
+    // With 16 streams, a bucket is hardly ever empty. The rate is a heavy load, but causes no losses.
     let client = ["iperf3", "-c", &to, "-t", "600", "-P", "16", "-b", "25M"];
     await_success("the server", || lab.podexec(1, "a", &["iperf3", "-c", &to, "-n", "1M"]));
     let _streams = lab.podspawn(1, "a", &client);

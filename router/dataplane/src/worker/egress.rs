@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_crypto::{PeerName, SealError};
-use weft_netio::batch::{Lanes, SendBatch};
+use weft_netio::batch::{Buckets, SendBatch};
 use weft_netio::tap::VNET_HEADER_LEN;
 use weft_netio::udp::MESSAGE_TOO_LONG;
 use weft_netio::wait::readable_or_raised;
@@ -17,7 +17,7 @@ use super::placement::Placement;
 use super::priority::Priority;
 use super::relay;
 use super::{Arrival, BUFFER_LEN, DataEvent, MAX_FRAME, QueuePair, Shared};
-use crate::lane::lane;
+use crate::bucket::bucket;
 use crate::offload::{GsoState, VnetHeader, gso_state, split};
 use crate::relay::RelayHeader;
 use crate::too_big::{self, Notices};
@@ -51,9 +51,9 @@ pub(super) struct Outbox {
     shared: Arc<Shared>,
     queue_pair: Arc<QueuePair>,
     batch: SendBatch,
-    /// The number of lanes, and that of the current frame.
-    lanes: u8,
-    lane: u8,
+    /// The number of buckets, and that of the current frame.
+    buckets: u8,
+    bucket: u8,
     /// A buffer for packets that are sealed a second time, for a relay.
     inner: Vec<u8>,
     notices: Notices,
@@ -133,16 +133,16 @@ impl Egress {
 
 impl Outbox {
     pub(super) fn new(shared: Arc<Shared>, queue_pair: Arc<QueuePair>) -> Self {
-        let lanes = Lanes::new(&queue_pair.socket, shared.queue_pairs);
+        let buckets = Buckets::new(&queue_pair.socket, shared.queue_pairs);
         let batch =
-            SendBatch::new(BATCH_LEN, shared.local, shared.offload.udp.gso).with_lanes(lanes);
+            SendBatch::new(BATCH_LEN, shared.local, shared.offload.udp.gso).with_buckets(buckets);
         let (notices, tally) = (Notices::default(), Counters::default());
         Self {
             shared,
             queue_pair,
             batch,
-            lanes: lanes.count(),
-            lane: 0,
+            buckets: buckets.count(),
+            bucket: 0,
             inner: Vec::new(),
             notices,
             tally,
@@ -269,7 +269,7 @@ impl Outbox {
     /// Sends a frame, or all its segments, to a peer.
     fn send(&mut self, tables: &Tables, peer: &PeerPath, gso: GsoState, frame: &[u8]) {
         let before = self.tally.sent.bytes;
-        self.lane = lane(frame, self.lanes);
+        self.bucket = bucket(frame, self.buckets);
         match gso {
             GsoState::Single(header) => self.seal(tables, peer, frame.len(), |place| {
                 place.copy_from_slice(frame);
@@ -363,7 +363,7 @@ impl Outbox {
         if neighbour.size.is_limited() {
             self.batch.push_alone(len, to);
         } else {
-            self.batch.push_in_lane(len, to, self.lane);
+            self.batch.push_in_bucket(len, to, self.bucket);
         }
     }
 
@@ -376,7 +376,7 @@ impl Outbox {
         inner: &[u8],
     ) -> Result<(), DropReason> {
         // A relay shares its processors fairly among senders only within one worker.
-        self.lane = 0;
+        self.bucket = 0;
         let first = relay::next_hop(tables.peer_named(first))?;
         first.size.note(inner.len());
         let shared = Arc::clone(&self.shared);

@@ -23,7 +23,7 @@ const BUSY: Duration = Duration::from_millis(500);
 /// its own processors, and gets the packets that the kernel receives on them.
 ///
 /// Under heavy load, one processor cannot do the work of the kernel, both workers and the Pod. Workers then run on any
-/// free processor, and the kernel distributes packets among sockets by session and lane. If it chose sockets by
+/// free processor, and the kernel distributes packets among sockets by session and bucket. If it chose sockets by
 /// processor, packets of a flow could overtake each other.
 #[derive(Debug)]
 pub(super) struct SharedLoad {

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
 
 use super::name::{NAME_LEN, NAME_LEN_V4, Name, encode, socklen};
-use super::{Control, EMPTY_CONTROL, EMPTY_IOVEC, EMPTY_MESSAGE, Lanes, MAX_BATCH, control};
+use super::{Buckets, Control, EMPTY_CONTROL, EMPTY_IOVEC, EMPTY_MESSAGE, MAX_BATCH, control};
 use crate::udp::mapped_for;
 
 /// The maximum number of datagrams in one message (`UDP_MAX_SEGMENTS` before Linux 6.9).
@@ -27,14 +27,14 @@ pub struct SendBatch {
     len: usize,
     local: SocketAddr,
     gso: bool,
-    lanes: Lanes,
+    buckets: Buckets,
 }
 
 /// Successive datagrams to one receiver, sent as one message.
 #[derive(Clone, Copy, Debug)]
 struct GsoBatch {
     to: SocketAddr,
-    lane: u8,
+    bucket: u8,
     /// The total length in bytes.
     bytes: usize,
     /// The length of each datagram except the last, which may be shorter.
@@ -61,18 +61,18 @@ impl SendBatch {
             bytes: vec![0; capacity],
             used: 0,
             names: [[0; NAME_LEN]; MAX_BATCH],
-            batches: [GsoBatch { to: local, lane: 0, bytes: 0, each: 0, count: 0 }; MAX_BATCH],
+            batches: [GsoBatch { to: local, bucket: 0, bytes: 0, each: 0, count: 0 }; MAX_BATCH],
             len: 0,
             local,
             gso,
-            lanes: Lanes::ONE,
+            buckets: Buckets::ONE,
         }
     }
 
-    /// Sets the lanes for [`SendBatch::push_in_lane`].
+    /// Sets the buckets for [`SendBatch::push_in_bucket`].
     #[must_use]
-    pub fn with_lanes(self, lanes: Lanes) -> Self {
-        Self { lanes, ..self }
+    pub fn with_buckets(self, buckets: Buckets) -> Self {
+        Self { buckets, ..self }
     }
 
     /// Returns whether the batch is empty.
@@ -97,22 +97,22 @@ impl SendBatch {
     /// Appends the first `len` bytes of that space as a datagram to `to`. Does nothing if there is
     /// not enough room.
     pub fn push(&mut self, len: usize, to: SocketAddr) {
-        self.push_in_lane(len, to, 0);
+        self.push_in_bucket(len, to, 0);
     }
 
-    /// Appends a datagram like [`SendBatch::push`]. A lane that does not exist counts as lane 0.
-    pub fn push_in_lane(&mut self, len: usize, to: SocketAddr, lane: u8) {
+    /// Appends a datagram like [`SendBatch::push`]. A bucket that does not exist counts as bucket 0.
+    pub fn push_in_bucket(&mut self, len: usize, to: SocketAddr, bucket: u8) {
         if self.room(len).is_none() {
             return;
         }
         let last = self.len.checked_sub(1).and_then(|last| self.batches.get_mut(last));
         match last {
-            Some(batch) if self.gso && batch.lane == lane && batch.accepts(len, to) => {
+            Some(batch) if self.gso && batch.bucket == bucket && batch.accepts(len, to) => {
                 batch.bytes += len;
                 batch.count += 1;
                 self.used += len;
             }
-            _ => self.begin(len, to, lane, len),
+            _ => self.begin(len, to, bucket, len),
         }
     }
 
@@ -126,11 +126,11 @@ impl SendBatch {
         }
     }
 
-    fn begin(&mut self, len: usize, to: SocketAddr, lane: u8, each: usize) {
+    fn begin(&mut self, len: usize, to: SocketAddr, bucket: u8, each: usize) {
         let place = (self.names.get_mut(self.len), self.batches.get_mut(self.len));
         let (Some(name), Some(batch)) = place else { return };
         *name = encode(mapped_for(self.local, to));
-        *batch = GsoBatch { to, lane, bytes: len, each, count: 1 };
+        *batch = GsoBatch { to, bucket, bytes: len, each, count: 1 };
         self.len += 1;
         self.used += len;
     }
@@ -160,9 +160,9 @@ impl SendBatch {
             message.msg_hdr.msg_iov = iovec;
             message.msg_hdr.msg_iovlen = 1;
             // The segment size comes last, so that `send_singly` can leave it out.
-            let lane = self.lanes.control(batch.lane, batch.to);
+            let bucket = self.buckets.control(batch.bucket, batch.to);
             let needed =
-                lane.into_iter().chain((batch.count > 1).then(|| segment_size(batch.each)));
+                bucket.into_iter().chain((batch.count > 1).then(|| segment_size(batch.each)));
             for (place, control) in controls.iter_mut().zip(needed) {
                 *place = control;
                 message.msg_hdr.msg_controllen += size_of::<Control>();
@@ -283,7 +283,7 @@ mod tests {
     fn gso_batch_has_one_receiver_and_one_segment_length() {
         let to: SocketAddr = "192.0.2.1:1".parse().unwrap();
         let other = "192.0.2.2:1".parse().unwrap();
-        let batch = GsoBatch { to, lane: 0, bytes: 20, each: 10, count: 2 };
+        let batch = GsoBatch { to, bucket: 0, bytes: 20, each: 10, count: 2 };
         assert!(batch.accepts(10, to) && batch.accepts(1, to));
         assert!(!batch.accepts(11, to) && !batch.accepts(0, to) && !batch.accepts(10, other));
         assert!(
@@ -291,9 +291,9 @@ mod tests {
             "a shorter datagram ends the batch"
         );
         assert!(!GsoBatch { each: 0, bytes: 20, count: 1, ..batch }.accepts(10, to), "alone");
-        let many = GsoBatch { to, lane: 0, bytes: 64, each: 1, count: 64 };
+        let many = GsoBatch { to, bucket: 0, bytes: 64, each: 1, count: 64 };
         assert!(!many.accepts(1, to));
-        let long = GsoBatch { to, lane: 0, bytes: 65_000, each: 32_500, count: 2 };
+        let long = GsoBatch { to, bucket: 0, bytes: 65_000, each: 32_500, count: 2 };
         assert!(long.accepts(507, to) && !long.accepts(508, to));
     }
 }

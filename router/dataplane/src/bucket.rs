@@ -1,19 +1,19 @@
-//! Divides the flows to one peer into lanes, so that several of its workers can open their packets.
+//! Divides the flows to one peer into flow buckets, so that several of its workers can open their packets.
 //!
-//! The hop limit of a datagram shows its lane ([`weft_netio::batch::Lanes`]). The receiver selects a worker by session
-//! and lane, so the packets of one flow stay in order (`docs/dev/decisions/0014-queue-pairs.md`).
+//! The hop limit of a datagram shows its bucket ([`weft_netio::batch::Buckets`]). The receiver selects a worker by session
+//! and bucket, so the packets of one flow stay in order (`docs/dev/decisions/0014-queue-pairs.md`).
 
 use crate::frame::{ETHERNET_LEN, IPV6_LEN, ethertype, part};
 
 /// The IP protocols that begin with two ports: TCP, UDP and SCTP.
 const WITH_PORTS: [u8; 3] = [6, 17, 132];
 
-/// Returns the lane of a frame, which is less than `lanes`. Both directions of a flow have the same one.
-pub(crate) fn lane(frame: &[u8], lanes: u8) -> u8 {
+/// Returns the bucket of a frame, which is less than `buckets`. Both directions of a flow have the same one.
+pub(crate) fn bucket(frame: &[u8], buckets: u8) -> u8 {
     // Fibonacci hashing spreads neighbouring addresses and ports. Its upper bits are the good ones.
     let [high, ..] = flow(frame).unwrap_or(0).wrapping_mul(0x9e37_79b9).to_be_bytes();
-    let [lane, _] = (u16::from(high) * u16::from(lanes)).to_be_bytes();
-    lane
+    let [bucket, _] = (u16::from(high) * u16::from(buckets)).to_be_bytes();
+    bucket
 }
 
 /// Returns a number that follows from the addresses and ports. Fragments and packets with extension headers count by
@@ -54,13 +54,13 @@ mod tests {
     }
 
     #[test]
-    fn connections_between_two_pods_use_all_lanes_evenly() {
+    fn connections_between_two_pods_use_all_buckets_evenly() {
         for v6 in [false, true] {
             let mut counts = [0; 8];
             // Linux gives even ports to outgoing connections.
             for port in (40_000..41_600).step_by(2) {
-                let there = lane(&segment(v6, (1, port), (2, 443)), 8);
-                assert_eq!(there, lane(&segment(v6, (2, 443), (1, port)), 8));
+                let there = bucket(&segment(v6, (1, port), (2, 443)), 8);
+                assert_eq!(there, bucket(&segment(v6, (2, 443), (1, port)), 8));
                 counts[usize::from(there)] += 1;
             }
             assert!(counts.iter().all(|count| (80..120).contains(count)), "{counts:?}");
@@ -68,24 +68,24 @@ mod tests {
     }
 
     #[test]
-    fn fragments_of_a_packet_have_the_same_lane() {
-        let lanes = (0..100_u16).map(|content| {
+    fn fragments_of_a_packet_have_the_same_bucket() {
+        let buckets = (0..100_u16).map(|content| {
             let mut fragment = segment(false, (1, content), (2, 443));
             // The first one has the flag "more fragments", the others an offset.
             fragment[20..22]
                 .copy_from_slice(&if content == 0 { 0x2000 } else { content }.to_be_bytes());
-            lane(&fragment, 8)
+            bucket(&fragment, 8)
         });
-        assert_eq!(lanes.collect::<std::collections::BTreeSet<_>>().len(), 1);
+        assert_eq!(buckets.collect::<std::collections::BTreeSet<_>>().len(), 1);
     }
 
     proptest! {
         #[test]
-        fn any_frame_has_a_lane(v6: bool, len in 0..80_usize, at in 0..54_usize, byte: u8, lanes in 1..=255_u8) {
+        fn any_frame_has_a_bucket(v6: bool, len in 0..80_usize, at in 0..54_usize, byte: u8, buckets in 1..=255_u8) {
             let mut frame = segment(v6, (1, 1), (2, 2));
             frame[at] = byte;
             frame.truncate(len);
-            prop_assert!(lane(&frame, lanes) < lanes);
+            prop_assert!(bucket(&frame, buckets) < buckets);
         }
     }
 }
