@@ -86,6 +86,8 @@ data:
   peers: ""
   # The networks on which packets between Pods need no encryption, separated by commas. Open UDP port 6784 there.
   trusted-subnets: ""
+  # on: within one of these subnets, packets need no VXLAN header if the network carries them. off: they always get one.
+  plain-routes: "on"
   # The method for creating the address ring: auto, founder, consensus=N, seed=... or observer.
   ipalloc-init: "auto"
   # The MTU of the Pods' network: auto, or a number of bytes.

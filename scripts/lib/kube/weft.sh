@@ -8,6 +8,7 @@ kube_weft_up() {
     kubectl --namespace "$KUBE_WEFT_NAMESPACE" create secret generic weft --from-file="secret=$KUBE_DIR/secret" >/dev/null
     sed -e "s|^  ipalloc-range: .*|  ipalloc-range: \"$(kube_families "$KUBE_POD_RANGE" "$KUBE_POD_RANGE6")\"|" \
         -e "s|^  trusted-subnets: .*|  trusted-subnets: \"${WEFT_TRUSTED_SUBNETS:-}\"|" \
+        -e "s|^  plain-routes: .*|  plain-routes: \"${WEFT_PLAIN_ROUTES:-on}\"|" \
         "$WEFT_REPO/deploy/kubernetes/weft.yaml" | kubectl apply -f - >/dev/null
     if ! kubectl --namespace "$KUBE_WEFT_NAMESPACE" rollout status daemonset/weft --timeout=180s >/dev/null; then
         kubectl --namespace "$KUBE_WEFT_NAMESPACE" describe pods --selector app.kubernetes.io/name=weft | tail -n 40 >&2
