@@ -89,8 +89,8 @@ impl Components {
         if paths_changed {
             tables.store(Arc::new(tables::build(*name, ranges, engine, links)));
             dataplane.send_held();
-            let paths = engine.paths();
-            let linked = engine.links().map(|(peer, link)| {
+            let paths = engine.mesh.paths();
+            let linked = engine.mesh.links().map(|(peer, link)| {
                 let selected = paths.selected(peer);
                 (peer, link.id, selected.map(|(path, limit)| (path, limit.bytes)))
             });

@@ -20,8 +20,8 @@ pub(super) fn build(engine: &Engine) -> KernelState {
     }
     let mut claims = Claims::new(tables::local(engine).into_iter().map(|(_, mac)| mac));
     let mut peers = BTreeMap::new();
-    for (name, _) in engine.links() {
-        let Some(paths) = engine.paths().get(name) else { continue };
+    for (name, _) in engine.mesh.links() {
+        let Some(paths) = engine.mesh.paths().get(name) else { continue };
         let Some((address, port)) = paths.trusted_address() else { continue };
         let Some(port) = vxlan_port(port) else { continue };
         let used = paths.kernel_path();

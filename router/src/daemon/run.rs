@@ -138,16 +138,16 @@ impl Running {
         match event {
             LinkEvent::Admitted(new) => self.on_admitted(new),
             LinkEvent::DialFailed { endpoint, error } => {
-                engine.handle_dial_failed(&endpoint, error, now);
+                engine.mesh.handle_dial_failed(&endpoint, error, now);
             }
             LinkEvent::WrongSecret { peer, address } => {
-                engine.handle_wrong_secret(peer, address, now)
+                engine.mesh.handle_wrong_secret(peer, address, now)
             }
-            LinkEvent::Message { id, bytes } => engine.handle_message(id, &bytes, now),
+            LinkEvent::Message { id, bytes } => engine.mesh.handle_message(id, &bytes, now),
             LinkEvent::Rekey { id, bytes } => {
                 let error = self.parts.links.handle_rekey(id, &bytes, now.since_start());
                 if let Some(why) = error {
-                    engine.handle_fault(id, Fault::Rekey, &why, now);
+                    engine.mesh.handle_fault(id, Fault::Rekey, &why, now);
                 }
             }
             LinkEvent::Redeem { redemption } => {
@@ -161,19 +161,19 @@ impl Running {
                 });
             }
             LinkEvent::Mismatch { peer, address, why } => {
-                engine.handle_mismatch(peer, address, &why);
+                engine.mesh.handle_mismatch(peer, address, &why);
             }
-            LinkEvent::Copy { boot_id } => engine.handle_copy(boot_id, now),
-            LinkEvent::Punch { id } => engine.handle_punch(id, now),
-            LinkEvent::Neighbour { id, wanted } => engine.handle_neighbour(id, wanted, now),
+            LinkEvent::Copy { boot_id } => engine.mesh.node.handle_copy(boot_id, now),
+            LinkEvent::Punch { id } => engine.mesh.handle_punch(id, now),
+            LinkEvent::Neighbour { id, wanted } => engine.mesh.handle_neighbour(id, wanted, now),
             LinkEvent::Closed { id, reason, ending } => {
                 match ending {
                     Ending::Usual => {}
-                    Ending::Broken => engine.handle_fault(id, Fault::Frame, &reason, now),
-                    Ending::Full => engine.handle_full_peer(id, now),
+                    Ending::Broken => engine.mesh.handle_fault(id, Fault::Frame, &reason, now),
+                    Ending::Full => engine.mesh.handle_full_peer(id, now),
                 }
                 self.parts.links.remove(id);
-                engine.handle_closed(id, &reason, now);
+                engine.mesh.handle_closed(id, &reason, now);
             }
         }
     }
@@ -190,7 +190,7 @@ impl Running {
             carries_packets: new.carries_packets,
         };
         let now = self.parts.clock.now();
-        match self.parts.engine.handle_admitted(&info, now) {
+        match self.parts.engine.mesh.handle_admitted(&info, now) {
             LinkDecision::Accept => self.parts.links.open(new, now.since_start()),
             LinkDecision::Decline(code) => self.parts.links.decline(new, code),
         }
@@ -242,7 +242,11 @@ impl Running {
     fn handle_due(&mut self) {
         let now = self.parts.clock.now();
         for link in self.parts.links.handle_timeout(now.since_start()) {
-            self.parts.engine.handle_closed(link, "the peer did not renew the session keys", now);
+            self.parts.engine.mesh.handle_closed(
+                link,
+                "the peer did not renew the session keys",
+                now,
+            );
         }
         if self.parts.engine.poll_timeout().is_some_and(|due| due <= now) {
             self.parts.engine.handle_timeout(now);
@@ -257,9 +261,9 @@ impl Running {
     fn on_kernel_paths(&mut self, event: KernelEvent) {
         let (now, engine) = (self.parts.clock.now(), &mut self.parts.engine);
         match event {
-            KernelEvent::Failures(failures) => engine.handle_kernel_failures(failures),
+            KernelEvent::Failures(failures) => engine.mesh.handle_kernel_failures(failures),
             KernelEvent::Used(peers) => {
-                peers.into_iter().for_each(|peer| engine.handle_kernel_use(peer, now));
+                peers.into_iter().for_each(|peer| engine.mesh.handle_kernel_use(peer, now));
             }
         }
     }
@@ -284,14 +288,15 @@ impl Running {
                 dns.set_nodes(dns::nodes(engine));
             }
         }
-        let silent = engine.links().filter(|(peer, link)| {
-            links.is_silent(link.id, engine.paths().is_established(*peer), now.since_start())
+        let silent = engine.mesh.links().filter(|(peer, link)| {
+            links.is_silent(link.id, engine.mesh.paths().is_established(*peer), now.since_start())
         });
         for link in silent.map(|(_, link)| link.id).collect::<Vec<_>>() {
             links.close(link, CloseCode::Silent);
-            engine.handle_closed(link, "connection lost: the peer does not reply", now);
+            engine.mesh.handle_closed(link, "connection lost: the peer does not reply", now);
         }
         let sessions: Vec<_> = engine
+            .mesh
             .links()
             .filter_map(|(peer, link)| {
                 let long = links.size_used(link.id)?.swap(false, Ordering::Relaxed);
@@ -300,19 +305,19 @@ impl Running {
             .collect();
         if let Some(kernel_paths) = kernel_paths
             && kernel_use.take_check(now)
-            && engine.has_kernel_sessions()
+            && engine.mesh.has_kernel_sessions()
         {
             kernel_paths.check_use();
         }
         let by_kernel = kernel_paths.as_ref().map_or(0, |_| kernel_use.update(dataplane));
-        engine.handle_traffic(sessions.into_iter(), by_kernel, clock.now());
+        engine.mesh.handle_traffic(sessions.into_iter(), by_kernel, clock.now());
         // Packets that the peer relays for this node count too.
         let traffic = |(peer, link): (_, &PeerLink)| {
             let (epochs, traffic) = (links.epochs(link.id)?, links.traffic(link.id)?);
             Some((peer, epochs.used().wrapping_add(traffic.received())))
         };
-        let usage: Vec<_> = engine.links().filter_map(traffic).collect();
-        engine.handle_usage(usage.into_iter(), clock.now());
+        let usage: Vec<_> = engine.mesh.links().filter_map(traffic).collect();
+        engine.mesh.handle_usage(usage.into_iter(), clock.now());
         self.parts.dataplane.send_held();
     }
 
@@ -321,18 +326,18 @@ impl Running {
         let engine = &mut self.parts.engine;
         match event {
             DataEvent::ProbeReply { peer, token, missing } => {
-                engine.handle_probe_reply(peer, token, now);
-                let link = engine.link_to(peer).map(|link| link.id);
+                engine.mesh.handle_probe_reply(peer, token, now);
+                let link = engine.mesh.link_to(peer).map(|link| link.id);
                 if let Some(epochs) = link.and_then(|link| self.parts.links.epochs(link)) {
-                    engine.handle_report(peer, epochs.used(), missing);
+                    engine.mesh.handle_report(peer, epochs.used(), missing);
                 }
             }
             DataEvent::ProbeRequest { peer, via, urgent } => {
-                engine.handle_probe(peer, via, urgent, now);
+                engine.mesh.handle_probe(peer, via, urgent, now);
             }
             DataEvent::Datagram { origin, datagram } => {
-                if let Some(peer) = engine.peer_of_id(origin) {
-                    engine.handle_caller(peer, now);
+                if let Some(peer) = engine.mesh.peer_of_id(origin) {
+                    engine.mesh.handle_caller(peer, now);
                     self.parts.links.deliver(&peer, datagram);
                 }
             }
@@ -340,9 +345,9 @@ impl Running {
                 "the data plane's {direction} stopped: {error}: restart weft"
             )),
             DataEvent::SourceChanged { peer, from } => {
-                engine.handle_source_address(peer, from, now)
+                engine.mesh.handle_source_address(peer, from, now)
             }
-            DataEvent::SessionWanted { peer } => engine.want_session(peer, now),
+            DataEvent::SessionWanted { peer } => engine.mesh.want_session(peer, now),
             DataEvent::GroupsReported => self.take_group_reports(),
             _ => {}
         }

@@ -28,13 +28,13 @@ pub(super) fn build(
     let mut sessions = Vec::new();
     let mut tunnels = Vec::new();
     // While Pods with revoked addresses are still connected, no packet may go to or come from a peer.
-    for (name, link) in engine.links().filter(|_| !engine.pods.has_pods_to_disconnect()) {
+    for (name, link) in engine.mesh.links().filter(|_| !engine.pods.has_pods_to_disconnect()) {
         let Some(epochs) = links.epochs(link.id) else { continue };
         tunnels.extend(links.tunnel(link.id).map(|tunnel| (name, tunnel.clone())));
         // Without a path, this node can still receive packets from the peer.
-        if let Some((path, limit)) = engine.paths().selected(name) {
+        if let Some((path, limit)) = engine.mesh.paths().selected(name) {
             slots.insert(name, PeerSlot(peers.len()));
-            groups.insert(PeerSlot(peers.len()), engine.groups_of(name));
+            groups.insert(PeerSlot(peers.len()), engine.mesh.groups_of(name));
             let used = links.size_used(link.id).cloned().unwrap_or_default();
             let size = PathSize { limit: limit.bytes, known: limit.known, used };
             let (path, sealer) = (path.clone(), epochs.sealer().clone());
@@ -49,7 +49,7 @@ pub(super) fn build(
     // While Pods must be disconnected, nothing is held back for peers either.
     let may_hold = !engine.pods.has_pods_to_disconnect();
     let owners: BTreeSet<PeerName> = routes.iter().map(|route| route.owner).collect();
-    let is_awaited = |owner: &PeerName| may_hold && *owner != us && engine.is_awaited(*owner);
+    let is_awaited = |owner: &PeerName| may_hold && *owner != us && engine.mesh.is_awaited(*owner);
     let awaited: Vec<PeerName> = owners.into_iter().filter(is_awaited).collect();
     let hop = |owner: PeerName| match (awaited.binary_search(&owner), slots.get(&owner)) {
         _ if owner == us => Hop::Local,
@@ -62,7 +62,7 @@ pub(super) fn build(
         .map(|route| Route { start: route.start, end: route.end, to: hop(route.owner) })
         .collect();
     let unlinked = awaited.iter().filter(|peer| !slots.contains_key(peer));
-    let awaited_groups = unlinked.flat_map(|peer| match engine.groups_of(*peer) {
+    let awaited_groups = unlinked.flat_map(|peer| match engine.mesh.groups_of(*peer) {
         PeerGroups::Joined(groups) => groups.into_iter().map(|group| (group, *peer)).collect(),
         PeerGroups::NoPods | PeerGroups::All => Vec::new(),
     });
@@ -78,7 +78,7 @@ pub(super) fn build(
         ranges: ranges.to_vec(),
         gateways: gateways(engine),
         us: Some(us),
-        relays: engine.paths().relays().collect(),
+        relays: engine.mesh.paths().relays().collect(),
         tunnels,
     })
 }

@@ -126,7 +126,7 @@ pub(super) fn traffic(
     interfaces: &Interfaces,
     now: Time,
 ) -> Traffic {
-    let peers = engine.links().filter_map(|(peer, link)| {
+    let peers = engine.mesh.links().filter_map(|(peer, link)| {
         let traffic = links.traffic(link.id)?;
         Some(PeerTraffic {
             peer: peer.to_string(),

@@ -36,6 +36,7 @@ use crate::config::{PeerAddr, read_secrets};
 use crate::daemon::components::Components;
 use crate::daemon::dns::Dns;
 use crate::daemon::engine::Caller;
+use crate::daemon::engine::statement_log;
 use crate::daemon::host::KernelPaths;
 use crate::daemon::metrics::collect;
 use crate::daemon::traffic::{self, drop_counts, read_interfaces};
@@ -152,15 +153,15 @@ pub(super) fn views() -> axum::Router<CommandSender> {
         .route(path::STATUS, read(|node| node.engine.status(node.clock.now())))
         .route(
             path::NODES,
-            read(|node| node.engine.node_list(&|id| node.links.rtt(id), node.clock.now())),
+            read(|node| node.engine.mesh.node_list(&|id| node.links.rtt(id), node.clock.now())),
         )
         .route(
             path::CONNECTIONS,
-            read(|node| node.engine.connections(&|id| node.links.rtt(id), node.clock.now())),
+            read(|node| node.engine.mesh.connections(&|id| node.links.rtt(id), node.clock.now())),
         )
         .route(path::METRICS, read(|node| collect(node).encode().unwrap_or_else(|e| e.to_string())))
-        .route(path::PEERS, read(|node| node.engine.peer_list()))
-        .route(path::TARGETS, read(|node| node.engine.target_list(node.clock.now())))
+        .route(path::PEERS, read(|node| node.engine.mesh.peer_list()))
+        .route(path::TARGETS, read(|node| node.engine.mesh.target_list(node.clock.now())))
         .route(path::IPAM, read(|node| node.engine.ipam_owners()))
         .route(path::TRAFFIC, get(traffic))
         .route(path::HISTORY, read(|node| node.history.samples().copied().collect::<Vec<_>>()))
@@ -178,7 +179,7 @@ pub(super) fn views() -> axum::Router<CommandSender> {
         .route(path::DROP_COUNTS, read(|node| drop_counts(&node.dataplane)))
         .route(path::ATTACHMENTS, get(attachments))
         .route(path::OBJECTS, read(|node| node.engine.object_list(node.clock.now())))
-        .route(path::LOG, read(|node| node.engine.statement_log()))
+        .route(path::LOG, read(|node| statement_log(&node.engine.mesh.node)))
         .route(path::NAMES, get(names))
         .route(path::PING, post(ping))
 }
@@ -293,7 +294,7 @@ async fn ping(
 ) -> ApiResult<PingReply> {
     let Json(PingRequest { target }) = request.map_err(|e| invalid(e.body_text()))?;
     let name = target.clone();
-    remote::connect(&commands, move |node| node.engine.pinged_node(&name)).await?;
+    remote::connect(&commands, move |node| node.engine.mesh.pinged_node(&name)).await?;
     let ping = move |node: &mut Components, caller: Caller<PingReply>| {
         let (links, now) = (&node.links, node.clock.now());
         node.engine.ping(caller, &target, &|id| links.rtt(id), now);
@@ -370,14 +371,14 @@ async fn names(State(commands): State<CommandSender>) -> ApiResult<Vec<NamedAddr
 
 async fn expose(State(commands): State<CommandSender>) -> ApiResult<AttachReply> {
     let expose = |node: &mut Components, caller| {
-        node.engine.pods.expose(caller, &mut node.engine.node, node.clock.now());
+        node.engine.pods.expose(caller, &mut node.engine.mesh.node, node.clock.now());
     };
     commands.call(expose).await
 }
 
 async fn hide(State(commands): State<CommandSender>) -> ApiResult<DetachReply> {
     let hide = |node: &mut Components, caller| {
-        node.engine.pods.hide(caller, &mut node.engine.node, node.clock.now());
+        node.engine.pods.hide(caller, &mut node.engine.mesh.node, node.clock.now());
     };
     commands.call(hide).await
 }

@@ -8,12 +8,13 @@ use weft_api::members::{
 use crate::daemon::clock::Clock;
 use crate::daemon::components::Components;
 use crate::daemon::engine::Caller;
+use crate::daemon::engine::plan_orders;
 
 /// Returns what an operator's command needs to sign statements.
 pub(super) fn membership(node: &Components) -> Membership {
     Membership {
         // In a locked mesh, the secret of this node has no effect any more.
-        knows_secret: node.knows_secret && !node.engine.is_locked(),
+        knows_secret: node.knows_secret && !node.engine.mesh.node.trust().is_locked(),
         secret_file: node.secret_file.as_ref().map(|file| file.display().to_string()),
         ..node.engine.membership()
     }
@@ -34,7 +35,7 @@ pub(super) fn add_permit(node: &mut Components, request: PermitRequest, caller: 
 
 /// Returns orders about the address ring, for an operator who signs them.
 pub(super) fn orders(node: &mut Components, request: OrdersRequest, caller: Caller<OrdersReply>) {
-    drop(caller.send(node.engine.plan_orders(&request)));
+    drop(caller.send(plan_orders(&node.engine.mesh.node, &request)));
 }
 
 /// Publishes statements of the mesh's authority.

@@ -33,7 +33,7 @@ pub(super) async fn apply(
         objects.push((key, value));
     }
     let apply = |node: &mut Components, caller| {
-        node.engine.policy.apply(caller, objects, &mut node.engine.node, node.clock.now());
+        node.engine.policy.apply(caller, objects, &mut node.engine.mesh.node, node.clock.now());
     };
     commands.call(apply).await
 }
@@ -45,7 +45,7 @@ pub(super) fn delete(
 ) {
     let mut seen = BTreeSet::new();
     objects.retain(|object| seen.insert(object.clone()));
-    node.engine.policy.delete(caller, &objects, &mut node.engine.node, node.clock.now());
+    node.engine.policy.delete(caller, &objects, &mut node.engine.mesh.node, node.clock.now());
 }
 
 /// Validates an object as strictly as the Kubernetes API, and returns its key.

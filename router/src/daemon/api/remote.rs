@@ -13,6 +13,7 @@ use weft_crypto::PeerName;
 use super::{ApiError, CommandSender, control};
 use crate::daemon::components::Components;
 use crate::daemon::engine::Caller;
+use crate::daemon::engine::resolve;
 use crate::daemon::links::{Answerer, MAX_ANSWER, Query, QueryAnswer, QuerySender};
 
 /// A node that can be asked.
@@ -58,7 +59,9 @@ pub(super) async fn ask(
     body: Bytes,
 ) -> Response {
     let name = node.clone();
-    if let Err(error) = connect(&commands, move |parts| parts.engine.resolve(&name)).await {
+    if let Err(error) =
+        connect(&commands, move |parts| resolve(&parts.engine.mesh.node, &name)).await
+    {
         return error.into_response();
     }
     let find = move |parts: &mut Components, caller: Caller<Node>| {
@@ -92,19 +95,19 @@ pub(super) async fn connect(
     find: impl FnOnce(&Components) -> Result<PeerName, ErrorBody> + Send + 'static,
 ) -> Result<(), ApiError> {
     let connect = move |parts: &mut Components, caller: Caller<()>| match find(parts) {
-        Ok(peer) => parts.engine.await_session(caller, peer, parts.clock.now()),
+        Ok(peer) => parts.engine.mesh.await_session(caller, peer, parts.clock.now()),
         Err(error) => drop(caller.send(Err(error))),
     };
     commands.call(connect).await.map(drop)
 }
 
 fn find(parts: &Components, node: &str) -> Result<Node, ErrorBody> {
-    let peer = parts.engine.resolve(node)?;
-    let label = parts.engine.label(peer);
+    let peer = resolve(&parts.engine.mesh.node, node)?;
+    let label = parts.engine.mesh.label(peer);
     if peer == parts.name {
         return Ok(Node { label, sender: None });
     }
-    let link = parts.engine.link_to(peer);
+    let link = parts.engine.mesh.link_to(peer);
     match link.and_then(|link| parts.links.queries(link.id)) {
         sender @ Some(_) => Ok(Node { label, sender }),
         None => Err(ErrorBody {

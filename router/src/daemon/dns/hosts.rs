@@ -35,7 +35,7 @@ pub(super) fn pod(pod: &Pod) -> Option<Host> {
 
 /// Returns all nodes to which a path works, each with its link.
 fn linked(engine: &Engine) -> impl Iterator<Item = (PeerName, &PeerLink)> {
-    engine.links().filter(|(peer, _)| engine.paths().is_established(*peer))
+    engine.mesh.links().filter(|(peer, _)| engine.mesh.paths().is_established(*peer))
 }
 
 /// Returns the nodes whose names [`nodes`] returns.
@@ -48,7 +48,7 @@ pub(in crate::daemon) fn reachable(engine: &Engine) -> impl Iterator<Item = Peer
 pub(in crate::daemon) fn nodes(engine: &Engine) -> Vec<(PeerName, Host)> {
     let own = engine.pods.host_addresses();
     let peers = linked(engine).filter_map(|(peer, link)| {
-        let address = match engine.paths().selected(peer)?.0 {
+        let address = match engine.mesh.paths().selected(peer)?.0 {
             Path::Direct(address) => *address,
             Path::Relay(_) | Path::Tunnel | Path::Kernel(_) => link.address,
         };
@@ -62,7 +62,7 @@ pub(in crate::daemon) fn nodes(engine: &Engine) -> Vec<(PeerName, Host)> {
 /// Returns the names of the reachable nodes that are no neighbours. More than half of a node's own neighbours, and at least
 /// two, must see it at the same address, so no single node can claim one.
 pub(super) fn distant(engine: &Engine) -> BTreeMap<PeerName, Host> {
-    let topology = engine.node.topology();
+    let topology = engine.mesh.node.topology();
     let distant = topology.reachable().filter(|node| topology.link(engine.name(), *node).is_none());
     let named = distant.map(|node| {
         let mut seen: Vec<IpAddr> = topology.sightings(node).map(|address| address.ip()).collect();
@@ -76,7 +76,7 @@ pub(super) fn distant(engine: &Engine) -> BTreeMap<PeerName, Host> {
 fn host(engine: &Engine, node: PeerName, addresses: Vec<IpAddr>) -> Host {
     let full = node.to_string();
     let short = full.get(..10).unwrap_or(&full);
-    let names = [engine.node.nickname(node).unwrap_or(short), short];
+    let names = [engine.mesh.node.nickname(node).unwrap_or(short), short];
     let names = names.map(|name| format!("{name}.node")).into();
     Host { names, addresses, ports: Vec::new() }
 }

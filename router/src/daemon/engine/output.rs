@@ -68,9 +68,9 @@ pub(in crate::daemon) enum Output {
     Close { link: LinkId, code: CloseCode },
     /// Start or stop reading the gossip messages of a link.
     ReadGossip { link: LinkId, enabled: bool },
-    /// Dial an endpoint, then call [`super::Engine::handle_admitted`] or [`super::Engine::handle_dial_failed`].
+    /// Dial an endpoint, then call [`super::Mesh::handle_admitted`] or [`super::Mesh::handle_dial_failed`].
     Dial(Endpoint),
-    /// Send a probe to a peer on this path. When the reply arrives, call [`super::Engine::handle_probe_reply`] with the
+    /// Send a probe to a peer on this path. When the reply arrives, call [`super::Mesh::handle_probe_reply`] with the
     /// token.
     Probe { peer: PeerName, path: Path, token: u32, kind: ProbeKind },
     /// Ask the Pods for their multicast groups, then call [`super::Engine::handle_groups`] with the reports.
@@ -93,6 +93,13 @@ pub(in crate::daemon) enum Output {
 }
 
 impl Output {
+    /// Creates the write of a JSON file.
+    pub(super) fn save_json(kind: Kind, token: u64, value: &impl serde::Serialize) -> Self {
+        let bytes = serde_json::to_vec(value)
+            .expect("invariant: maps of strings and numbers are always JSON");
+        Self::Save { kind, token, what: DiskWrite::Snapshot(bytes) }
+    }
+
     /// Creates a reply.
     pub(super) fn reply<T: Send + 'static>(
         caller: Caller<T>,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use weft_api::status::NamedNode;
 use weft_crypto::PeerName;
 use weft_dataplane::Mac;
 
@@ -42,6 +43,14 @@ pub(in crate::daemon) struct Settings {
     pub(in crate::daemon) warnings: Vec<String>,
     /// The settings of API mode, in which policies and Pods come from the Kubernetes API; `None` outside of it.
     pub(in crate::daemon) kubernetes: Option<KubernetesSettings>,
+}
+
+impl Settings {
+    /// Returns this node's full name and nickname.
+    pub(super) fn own_name(&self) -> NamedNode {
+        let nickname = self.nickname.clone();
+        NamedNode { peer: self.name.to_string(), nickname }
+    }
 }
 
 /// The settings of API mode.

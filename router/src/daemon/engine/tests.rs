@@ -13,12 +13,13 @@ mod roaming;
 mod saving;
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 use weft_api::attach::{AttachReply, AttachRequest, AttachmentQuery, DetachReply};
-use weft_api::error::ErrorBody;
+use weft_api::error::{ErrorBody, ErrorCode};
 use weft_crypto::MeshSecret;
 use weft_dataplane::ProbeKind;
 use weft_gossip::ipam::Init;
@@ -27,6 +28,7 @@ use weft_gossip::{Endpoint, Trust};
 use super::*;
 use crate::config::Tunnel;
 use crate::daemon::links::CloseCode;
+use crate::daemon::links::LinkId;
 use crate::daemon::policy::{InForce, PolicyEvent};
 
 fn enforced(token: u64) -> PolicyEvent {
@@ -297,8 +299,8 @@ fn remaining_link(us: u8, first: &LinkInfo, second: &LinkInfo) -> u64 {
     let mut disk = BTreeMap::new();
     let mut engine = founder(us, Restored::default());
     drain(&mut engine, &mut disk, at(0));
-    assert_eq!(engine.handle_admitted(first, at(1)), LinkDecision::Accept);
-    let decision = engine.handle_admitted(second, at(1));
+    assert_eq!(engine.mesh.handle_admitted(first, at(1)), LinkDecision::Accept);
+    let decision = engine.mesh.handle_admitted(second, at(1));
     let closed = closes(&drain(&mut engine, &mut disk, at(1)));
     match decision {
         LinkDecision::Accept => assert_eq!(closed, [first.id]),
@@ -307,7 +309,7 @@ fn remaining_link(us: u8, first: &LinkInfo, second: &LinkInfo) -> u64 {
             assert!(closed.is_empty());
         }
     }
-    let ids: Vec<u64> = engine.links().map(|(_, link)| link.id).collect();
+    let ids: Vec<u64> = engine.mesh.links().map(|(_, link)| link.id).collect();
     assert_eq!(ids.len(), 1);
     ids[0]
 }
@@ -345,11 +347,11 @@ fn connection_limit_declines_new_peers_but_not_connected_ones() {
     let mut disk = BTreeMap::new();
     let mut engine = founder(1, Restored::default());
     drain(&mut engine, &mut disk, at(0));
-    assert_eq!(engine.handle_admitted(&link(1, 2, false, 5, 1), at(1)), LinkDecision::Accept);
-    assert_eq!(engine.handle_admitted(&link(2, 3, false, 5, 1), at(1)), LinkDecision::Accept);
-    let refused = engine.handle_admitted(&link(3, 4, false, 5, 1), at(1));
+    assert_eq!(engine.mesh.handle_admitted(&link(1, 2, false, 5, 1), at(1)), LinkDecision::Accept);
+    assert_eq!(engine.mesh.handle_admitted(&link(2, 3, false, 5, 1), at(1)), LinkDecision::Accept);
+    let refused = engine.mesh.handle_admitted(&link(3, 4, false, 5, 1), at(1));
     assert_eq!(refused, LinkDecision::Decline(CloseCode::Limit));
-    assert_eq!(engine.handle_admitted(&link(4, 3, false, 6, 1), at(1)), LinkDecision::Accept);
+    assert_eq!(engine.mesh.handle_admitted(&link(4, 3, false, 6, 1), at(1)), LinkDecision::Accept);
 }
 
 #[test]
@@ -357,14 +359,14 @@ fn data_path_is_probed_until_it_is_confirmed() {
     let mut disk = BTreeMap::new();
     let mut engine = founder(1, Restored::default());
     drain(&mut engine, &mut disk, at(0));
-    engine.handle_admitted(&link(1, 2, false, 5, 1), at(1));
+    engine.mesh.handle_admitted(&link(1, 2, false, 5, 1), at(1));
     assert_eq!(probes(&drain(&mut engine, &mut disk, at(1))).len(), 1);
     engine.handle_timeout(at(2));
     let token = probes(&drain(&mut engine, &mut disk, at(2)))[0];
     assert_eq!(engine.status(at(2)).router.connections.pending, 1);
-    engine.handle_probe_reply(identity(3).name(), token, at(2));
+    engine.mesh.handle_probe_reply(identity(3).name(), token, at(2));
     assert_eq!(engine.status(at(2)).router.connections.established, 0);
-    engine.handle_probe_reply(identity(2).name(), token, at(2));
+    engine.mesh.handle_probe_reply(identity(2).name(), token, at(2));
     assert_eq!(engine.status(at(2)).router.connections.established, 1);
     // Without a reply to the MTU probe, the path would be checked again.
     let mtu_probe =
@@ -372,7 +374,7 @@ fn data_path_is_probed_until_it_is_confirmed() {
             Output::Probe { token, kind: ProbeKind::Mtu(_), .. } => Some(token),
             _ => None,
         });
-    engine.handle_probe_reply(identity(2).name(), mtu_probe.unwrap(), at(2));
+    engine.mesh.handle_probe_reply(identity(2).name(), mtu_probe.unwrap(), at(2));
     engine.handle_timeout(at(3));
     assert!(probes(&drain(&mut engine, &mut disk, at(3))).is_empty());
 }
@@ -393,7 +395,7 @@ fn probes(outputs: &[Output]) -> Vec<u32> {
 /// Replies to the first probe on a new link.
 fn establish(engine: &mut Engine, disk: &mut BTreeMap<Kind, Saved>, peer: u8, now: Time) {
     let token = probes(&drain(engine, disk, now))[0];
-    engine.handle_probe_reply(identity(peer).name(), token, now);
+    engine.mesh.handle_probe_reply(identity(peer).name(), token, now);
     engine.settle(now);
 }
 
@@ -402,11 +404,12 @@ fn failed_path_is_shown_in_status_and_published() {
     let mut disk = BTreeMap::new();
     let mut engine = founder(1, Restored::default());
     drain(&mut engine, &mut disk, at(0));
-    engine.handle_admitted(&link(1, 2, false, 5, 1), at(1));
+    engine.mesh.handle_admitted(&link(1, 2, false, 5, 1), at(1));
     establish(&mut engine, &mut disk, 2, at(1));
     engine.take_tables_changed();
     let published = |engine: &Engine| {
-        let us = engine.node.members().into_iter().find(|m| m.name == identity(1).name()).unwrap();
+        let us =
+            engine.mesh.node.members().into_iter().find(|m| m.name == identity(1).name()).unwrap();
         (us.links[0].state, us.reachable)
     };
     assert_eq!(published(&engine).0, weft_gossip::LinkState::Direct(0));
@@ -416,7 +419,7 @@ fn failed_path_is_shown_in_status_and_published() {
         engine.handle_timeout(due);
         drain(&mut engine, &mut disk, due);
     }
-    let connection = engine.connections(&|_| None, at(4)).remove(0);
+    let connection = engine.mesh.connections(&|_| None, at(4)).remove(0);
     assert_eq!(connection.state, weft_api::status::ConnectionState::Pending);
     assert!(connection.detail.unwrap().contains("the direct path failed"));
     assert!(connection.loss_percent > Some(50));
@@ -477,8 +480,8 @@ fn unexpected_peer_at_a_saved_address_is_accepted() {
         }
     };
     let new = LinkInfo { dialled: Some(dialled), ..link(1, 3, true, 5, 1) };
-    assert_eq!(engine.handle_admitted(&new, at(now)), LinkDecision::Accept);
-    let connections = engine.connections(&|_| None, at(now));
+    assert_eq!(engine.mesh.handle_admitted(&new, at(now)), LinkDecision::Accept);
+    let connections = engine.mesh.connections(&|_| None, at(now));
     let attempt = connections.iter().find(|c| c.peer == Some(expected_peer.to_string())).unwrap();
     assert_eq!(attempt.state, weft_api::status::ConnectionState::Failed);
 }
@@ -487,9 +490,9 @@ fn unexpected_peer_at_a_saved_address_is_accepted() {
 fn lost_peer_is_dialled_at_its_last_address() {
     let mut disk = BTreeMap::new();
     let mut engine = founder(1, Restored::default());
-    engine.handle_admitted(&link(1, 2, false, 5, 1), at(1));
+    engine.mesh.handle_admitted(&link(1, 2, false, 5, 1), at(1));
     establish(&mut engine, &mut disk, 2, at(1));
-    engine.handle_closed(1, "timed out", at(2));
+    engine.mesh.handle_closed(1, "timed out", at(2));
     let mut dialled = Vec::new();
     for second in 2..10 {
         engine.handle_timeout(at(second));
@@ -525,26 +528,26 @@ fn saved_peers_are_dialled_until_each_is_found() {
     let mut engine = founder(1, restored);
     let wanted = Endpoint::Address(address(3), identity(3).name());
     assert!(dials(&mut engine, 0, 5).contains(&wanted));
-    engine.handle_admitted(&link(1, 2, false, 5, 1), at(5));
+    engine.mesh.handle_admitted(&link(1, 2, false, 5, 1), at(5));
     establish(&mut engine, &mut BTreeMap::new(), 2, at(5));
     let error =
         weft_gossip::DialError { text: "no reply".to_owned(), retry: weft_gossip::Retry::Backoff };
-    engine.handle_dial_failed(&wanted, error, at(6));
+    engine.mesh.handle_dial_failed(&wanted, error, at(6));
     assert!(dials(&mut engine, 6, 20).contains(&wanted), "the peer is not dialled again");
 }
 
 #[test]
 fn quarantined_peer_is_dialled_again_later() {
     let mut engine = founder(1, Restored::default());
-    engine.handle_admitted(&link(1, 2, false, 5, 1), at(0));
+    engine.mesh.handle_admitted(&link(1, 2, false, 5, 1), at(0));
     for _ in 0..100 {
-        engine.handle_fault(1, Fault::Frame, "why", at(0));
+        engine.mesh.handle_fault(1, Fault::Frame, "why", at(0));
     }
-    engine.handle_closed(1, "invalid frame", at(0));
+    engine.mesh.handle_closed(1, "invalid frame", at(0));
     let dialled = dials(&mut engine, 0, 10);
     let again = Endpoint::Address(link(1, 2, true, 5, 2).address, identity(2).name());
     assert!(dialled.contains(&again), "{dialled:?}");
-    let refused = engine.handle_admitted(&link(2, 2, true, 5, 2), at(10));
+    let refused = engine.mesh.handle_admitted(&link(2, 2, true, 5, 2), at(10));
     assert_eq!(refused, LinkDecision::Decline(CloseCode::Protocol));
     assert!(dials(&mut engine, 10, 120).contains(&again), "the peer is not dialled again");
 }

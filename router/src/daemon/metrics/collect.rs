@@ -35,7 +35,7 @@ pub(in crate::daemon) fn collect(node: &Components) -> Snapshot {
 }
 
 fn control(snapshot: &mut Snapshot, engine: &Engine, links: &Counters, now: Time) {
-    let states = engine.connections(&|_| None, now);
+    let states = engine.mesh.connections(&|_| None, now);
     let count = |state| {
         u64::try_from(states.iter().filter(|c| c.state == state).count()).unwrap_or(u64::MAX)
     };
@@ -78,12 +78,12 @@ fn control(snapshot: &mut Snapshot, engine: &Engine, links: &Counters, now: Time
         "peer_faults",
         "Protocol violations by members",
         "kind",
-        engine.quarantine().totals(),
+        engine.mesh.quarantine().totals(),
     );
     snapshot.gauge(
         "peers_quarantined",
         "Members whose gossip is ignored for a time because of protocol violations",
-        as_u64(engine.quarantine().quarantined()),
+        as_u64(engine.mesh.quarantine().quarantined()),
     );
     snapshot.counter(
         "gossip_ignored",
@@ -105,7 +105,7 @@ fn control(snapshot: &mut Snapshot, engine: &Engine, links: &Counters, now: Time
             ("strangers", get(&links.refused_strangers)),
         ],
     );
-    let over_limit = engine.over_limit();
+    let over_limit = engine.mesh.over_limit();
     snapshot.counters(
         "connections_over_limit",
         "New connections that exceeded --conn-limit",
@@ -136,7 +136,7 @@ fn control(snapshot: &mut Snapshot, engine: &Engine, links: &Counters, now: Time
 }
 
 fn gossip(snapshot: &mut Snapshot, engine: &Engine) {
-    let stats = engine.gossip_stats();
+    let stats = engine.mesh.gossip_stats();
     snapshot.counters(
         "gossip_records",
         "Signed records from peers by result",
@@ -188,7 +188,7 @@ fn gossip(snapshot: &mut Snapshot, engine: &Engine) {
 fn ipam(snapshot: &mut Snapshot, engine: &Engine, now: Time) {
     let status = engine.status(now);
     snapshot.gauge("peers", "Known nodes, including this one", as_u64(status.router.peers));
-    let nodes = engine.node_list(&|_| None, now);
+    let nodes = engine.mesh.node_list(&|_| None, now);
     let count = |wanted: &[NodeState]| {
         as_u64(nodes.iter().filter(|node| wanted.contains(&node.state)).count())
     };

@@ -23,7 +23,7 @@ use weft_gossip::{Node, Time};
 use weft_kubernetes::Resource;
 
 use super::ApiMode;
-use crate::daemon::engine::removal::known_nodes;
+use crate::daemon::engine::naming::known_nodes;
 
 /// The time for which a peer must have been unreachable. A daemon that restarts and a path that recovers need less. The
 /// addresses of a deleted node are not needed sooner.

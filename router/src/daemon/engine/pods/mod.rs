@@ -13,6 +13,7 @@ mod attachments;
 mod disconnected;
 mod expose;
 mod groups;
+mod names;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -20,13 +20,13 @@ fn second_daemon_of_a_peer_only_gets_gossip_while_the_first_one_answers() {
     let mut disk = BTreeMap::new();
     let mut engine = founder(1, Restored::default());
     drain(&mut engine, &mut disk, at(0));
-    engine.handle_admitted(&link(1, 2, false, 5, 1), at(1));
+    engine.mesh.handle_admitted(&link(1, 2, false, 5, 1), at(1));
     establish(&mut engine, &mut disk, 2, at(1));
 
     let address = "192.0.2.9:6783".parse().unwrap();
     let second = |id| LinkInfo { address, ..link(id, 2, false, 6, 1) };
-    let used = |engine: &Engine| engine.links().map(|(_, link)| link.id).collect::<Vec<_>>();
-    assert_eq!(engine.handle_admitted(&second(2), at(1)), LinkDecision::Accept);
+    let used = |engine: &Engine| engine.mesh.links().map(|(_, link)| link.id).collect::<Vec<_>>();
+    assert_eq!(engine.mesh.handle_admitted(&second(2), at(1)), LinkDecision::Accept);
     assert!(closes(&drain(&mut engine, &mut disk, at(1))).is_empty());
     assert_eq!(used(&engine), [1]);
 
@@ -41,7 +41,7 @@ fn second_daemon_of_a_peer_only_gets_gossip_while_the_first_one_answers() {
         .collect();
     assert_eq!(receivers, BTreeSet::from([1, 2]));
     assert_eq!(closes(&outputs), [2], "it must connect again");
-    assert_eq!(engine.handle_admitted(&second(3), at(6)), LinkDecision::Accept);
+    assert_eq!(engine.mesh.handle_admitted(&second(3), at(6)), LinkDecision::Accept);
     assert_eq!(used(&engine), [3]);
 }
 
@@ -51,7 +51,7 @@ fn node_on_another_machine_asks_the_mesh_before_it_assigns_addresses() {
     let mut disk = BTreeMap::new();
     let mut engine = founder(1, moved());
     let attached = attach(&mut engine, request("c1"), at(0));
-    engine.handle_admitted(&link(1, 2, false, 5, 1), at(1));
+    engine.mesh.handle_admitted(&link(1, 2, false, 5, 1), at(1));
     drain(&mut engine, &mut disk, at(1));
     pass(&mut engine, &mut disk, at(5));
     assert!(attached.is_waiting() && !engine.ready(at(5)));
@@ -79,7 +79,7 @@ fn copy_disconnects_its_pods_and_needs_a_new_identity() {
     attach(&mut engine, request("c1"), at(1));
     drain(&mut engine, &mut disk, at(1));
     // The other daemon started earlier.
-    engine.handle_copy(0, at(2));
+    engine.mesh.node.handle_copy(0, at(2));
     let outputs = drain(&mut engine, &mut disk, at(2));
     let mut resets = outputs.into_iter().filter_map(|output| match output {
         Output::Reset(reset) => Some(reset),

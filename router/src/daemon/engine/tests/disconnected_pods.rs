@@ -33,13 +33,13 @@ impl Pair {
     fn connect(&mut self) {
         let now = at(self.second);
         let boot = self.second;
-        self.engines[0].handle_admitted(&link(LINK, 2, true, boot, 1), now);
-        self.engines[1].handle_admitted(&link(LINK, 1, false, boot, 1), now);
+        self.engines[0].mesh.handle_admitted(&link(LINK, 2, true, boot, 1), now);
+        self.engines[1].mesh.handle_admitted(&link(LINK, 1, false, boot, 1), now);
     }
 
     fn disconnect(&mut self) {
         for engine in &mut self.engines {
-            engine.handle_closed(LINK, "cut", at(self.second));
+            engine.mesh.handle_closed(LINK, "cut", at(self.second));
         }
         self.inbox = Default::default();
     }
@@ -81,7 +81,7 @@ impl Pair {
                 }
                 let Some(to) = (0..2).find(|to| !self.inbox[*to].is_empty()) else { break };
                 let bytes = self.inbox[to].pop_front().unwrap();
-                self.engines[to].handle_message(LINK, &bytes, at(self.second));
+                self.engines[to].mesh.handle_message(LINK, &bytes, at(self.second));
             }
         }
     }
@@ -98,12 +98,12 @@ impl Pair {
                 let Some(bytes) = self.inbox[1].pop_front() else {
                     self.drain(1);
                     let Some(bytes) = self.inbox[0].pop_front() else { break };
-                    self.engines[0].handle_message(LINK, &bytes, at(self.second));
+                    self.engines[0].mesh.handle_message(LINK, &bytes, at(self.second));
                     continue;
                 };
                 self.drain(1);
                 self.engines[1].take_tables_changed();
-                self.engines[1].handle_message(LINK, &bytes, at(self.second));
+                self.engines[1].mesh.handle_message(LINK, &bytes, at(self.second));
                 self.engines[1].settle(at(self.second));
                 if self.engines[1].pods.has_pods_to_disconnect() {
                     return std::iter::from_fn(|| self.engines[1].poll_output()).collect();

@@ -85,14 +85,14 @@ fn host_stays_exposed_until_it_is_hidden() {
     assert_eq!(orders[0].1.addresses, own.ips);
     engine.pods.handle_host(orders[0].0, Ok(()));
 
-    let refused = call(|caller| engine.pods.hide(caller, &mut engine.node, at(2)));
+    let refused = call(|caller| engine.pods.hide(caller, &mut engine.mesh.node, at(2)));
     assert!(without_host(&mut engine, at(2)).is_empty());
     assert!(refused.reply().is_err(), "a Pod uses it as its gateway");
     // Detaching all Pods does not remove the host's address.
     detach(&mut engine, &AttachmentQuery::default(), at(3));
     drain(&mut engine, &mut disk, at(3));
     assert_eq!(engine.pods.host_attachment(), Some(&own));
-    let hidden = call(|caller| engine.pods.hide(caller, &mut engine.node, at(4)));
+    let hidden = call(|caller| engine.pods.hide(caller, &mut engine.mesh.node, at(4)));
     let orders = without_host(&mut engine, at(4));
     assert_eq!(orders[0].1, HostState::default());
     assert!(hidden.reply().is_ok());

@@ -49,9 +49,10 @@ impl LargeMesh {
     fn is_complete(&self) -> bool {
         let others = self.living().count() - 1;
         let routes = self.living().next().unwrap().engine.routes();
-        self.all(|engine| engine.node.ready())
+        self.all(|engine| engine.mesh.node.ready())
             && self.all(|engine| {
-                engine.node.topology().reachable().count() == others && engine.routes() == routes
+                engine.mesh.node.topology().reachable().count() == others
+                    && engine.routes() == routes
             })
     }
 
@@ -64,13 +65,13 @@ impl LargeMesh {
     /// Describes the first nodes: the reachable nodes, and the links, those of neighbours with a star.
     fn describe(&self) -> String {
         let describe = |Host { engine, .. }: &Host| {
-            let reachable = engine.node.topology().reachable().count();
-            let links = engine.links().map(|(peer, link)| {
+            let reachable = engine.mesh.node.topology().reachable().count();
+            let links = engine.mesh.links().map(|(peer, link)| {
                 let star = if link.purpose.is_neighbour() { "*" } else { "" };
                 format!("{}{star}", self.names[&peer])
             });
             let links = links.collect::<Vec<_>>().join(" ");
-            let (name, state) = (&engine.settings.nickname, engine.node.ipam_state());
+            let (name, state) = (&engine.settings.nickname, engine.mesh.node.ipam_state());
             format!("{name}: reaches {reachable}, {state}, links {links}\n")
         };
         self.living().take(100).map(describe).collect()

@@ -1,6 +1,6 @@
 //! Tests of the choice between connections when `--conn-limit` is reached.
 
-use super::super::neighbours::Need;
+use super::super::mesh::Need;
 use super::*;
 
 /// Returns a new connection of a peer on another host.
@@ -15,17 +15,21 @@ fn many_strangers_do_not_hide_a_host_with_another_secret() {
     let warning = |engine: &Engine| engine.status(at(9)).warnings.concat();
     for number in 0..=200 {
         let address = ([192, 0, 2, number], 6783).into();
-        engine.handle_wrong_secret(identity(number).name(), address, at(u64::from(number) / 50));
+        engine.mesh.handle_wrong_secret(
+            identity(number).name(),
+            address,
+            at(u64::from(number) / 50),
+        );
     }
     assert!(warning(&engine).contains("hosts with a different secret cannot connect (192.0.2.1"));
-    engine.handle_wrong_secret(identity(250).name(), ([10, 99, 0, 3], 6783).into(), at(5));
+    engine.mesh.handle_wrong_secret(identity(250).name(), ([10, 99, 0, 3], 6783).into(), at(5));
     assert!(warning(&engine).contains("(10.99.0.3,"), "{}", warning(&engine));
 }
 
 #[test]
 fn only_the_probed_node_can_answer_a_ping() {
     let mut engine = founder(1, Restored::default());
-    engine.handle_admitted(&link(1, 2, false, 5, 1), at(1));
+    engine.mesh.handle_admitted(&link(1, 2, false, 5, 1), at(1));
     let (probed, other) = (identity(2).name(), identity(3).name());
     let reply = call(|caller| engine.ping(caller, &probed.to_string(), &|_| None, at(1)));
     let probes = std::iter::from_fn(|| poll(&mut engine, at(1)));
@@ -34,10 +38,10 @@ fn only_the_probed_node_can_answer_a_ping() {
         _ => None,
     });
     let tokens: Vec<u32> = tokens.collect();
-    tokens.iter().for_each(|token| engine.handle_probe_reply(other, *token, at(1)));
+    tokens.iter().for_each(|token| engine.mesh.handle_probe_reply(other, *token, at(1)));
     while poll(&mut engine, at(1)).is_some() {}
     assert!(!tokens.is_empty() && reply.is_waiting());
-    tokens.iter().for_each(|token| engine.handle_probe_reply(probed, *token, at(1)));
+    tokens.iter().for_each(|token| engine.mesh.handle_probe_reply(probed, *token, at(1)));
     while let Some(output) = poll(&mut engine, at(1)) {
         if let Output::Reply(reply) = output {
             reply.send();
@@ -52,19 +56,19 @@ fn host_with_most_connections_gives_one_to_another_host() {
     let mut engine = founder(1, Restored::default());
     drain(&mut engine, &mut disk, at(0));
     for (id, peer) in [(1, 2), (2, 3)] {
-        let decision = engine.handle_admitted(&from_host(id, peer, 1), at(1));
+        let decision = engine.mesh.handle_admitted(&from_host(id, peer, 1), at(1));
         assert_eq!(decision, LinkDecision::Accept);
     }
     drain(&mut engine, &mut disk, at(1));
-    assert_eq!(engine.handle_admitted(&from_host(3, 4, 2), at(2)), LinkDecision::Accept);
+    assert_eq!(engine.mesh.handle_admitted(&from_host(3, 4, 2), at(2)), LinkDecision::Accept);
     assert_eq!(closes(&drain(&mut engine, &mut disk, at(2))).len(), 1);
-    assert_eq!(engine.links().count(), 2);
+    assert_eq!(engine.mesh.links().count(), 2);
     // Now both hosts have one.
     for (id, host) in [(4, 1), (5, 3)] {
-        let refused = engine.handle_admitted(&from_host(id, 5, host), at(3));
+        let refused = engine.mesh.handle_admitted(&from_host(id, 5, host), at(3));
         assert_eq!(refused, LinkDecision::Decline(CloseCode::Limit));
     }
-    let over = engine.over_limit();
+    let over = engine.mesh.over_limit();
     assert_eq!((over.replaced, over.refused), (1, 2));
 }
 
@@ -74,11 +78,12 @@ fn owner_of_addresses_replaces_a_node_without_any() {
     let mut engine = founder(1, Restored::default());
     drain(&mut engine, &mut disk, at(0));
     for (id, peer) in [(1, 2), (2, 3)] {
-        engine.handle_admitted(&from_host(id, peer, peer), at(1));
+        engine.mesh.handle_admitted(&from_host(id, peer, peer), at(1));
     }
     let gives_way = |new: u8, owners: &[u8]| {
         let owners = owners.iter().map(|owner| identity(*owner).name()).collect();
         engine
+            .mesh
             .peers
             .gives_way(&from_host(3, new, new), &owners, Need::Required, |_, _| Need::Required)
     };

@@ -21,7 +21,7 @@ fn policy(name: &str) -> (ObjectKey, Value) {
 }
 
 fn apply(engine: &mut Engine, objects: Vec<(ObjectKey, Value)>) -> Call<ChangeReply> {
-    call(|caller| engine.policy.apply(caller, objects, &mut engine.node, at(0)))
+    call(|caller| engine.policy.apply(caller, objects, &mut engine.mesh.node, at(0)))
 }
 
 /// Returns the last state that was ordered to be enforced.
@@ -76,7 +76,7 @@ fn object_changes_are_enforced_after_the_write_and_survive_a_restart() {
         namespace: Some("prod".into()),
         name: "web".into(),
     };
-    let Engine { policy, node, .. } = &mut again;
+    let Engine { policy, mesh: Mesh { node, .. }, .. } = &mut again;
     let mut delete = |name| call(|caller| policy.delete(caller, &[name], node, at(0)));
     let missing = delete(ObjectName { name: "gone".into(), ..web.clone() });
     let deleted = delete(web);
@@ -172,10 +172,10 @@ fn each_pod_change_causes_one_enforcement_order() {
         assert_eq!(ordered.len(), 1, "{container}");
         assert!(Arc::ptr_eq(&ordered[0].cluster.policies, &first.cluster.policies));
     }
-    assert_eq!(engine.node.pods().count(), 3);
+    assert_eq!(engine.mesh.node.pods().count(), 3);
     detach(&mut engine, &query("c2"), at(0));
     assert_eq!(orders(&mut engine, &mut disk).len(), 1);
-    assert_eq!(engine.node.pods().count(), 2);
+    assert_eq!(engine.mesh.node.pods().count(), 2);
     attach(&mut engine, request("c1"), at(0));
     assert_eq!(orders(&mut engine, &mut disk).len(), 0, "the Pod is already attached");
 }

@@ -79,9 +79,9 @@ impl Mesh {
                 let id = Self::link(one.into(), other.into());
                 let [near, far] = [seen(other.into(), one.into()), seen(one.into(), other.into())];
                 let dialled = LinkInfo { address: far, ..link(id, other + 1, true, 1, 1) };
-                mesh.engines[usize::from(one)].handle_admitted(&dialled, mesh.now);
+                mesh.engines[usize::from(one)].mesh.handle_admitted(&dialled, mesh.now);
                 let answered = LinkInfo { address: near, ..link(id, one + 1, false, 1, 1) };
-                mesh.engines[usize::from(other)].handle_admitted(&answered, mesh.now);
+                mesh.engines[usize::from(other)].mesh.handle_admitted(&answered, mesh.now);
             }
         }
         mesh
@@ -148,11 +148,11 @@ impl Mesh {
                 match output {
                     Output::Send { link, bytes } => {
                         let to = self.other_end(from, link);
-                        self.engines[to].handle_message(link, &bytes, self.now);
+                        self.engines[to].mesh.handle_message(link, &bytes, self.now);
                     }
                     Output::Punch { link } => {
                         let to = self.other_end(from, link);
-                        self.engines[to].handle_punch(link, self.now);
+                        self.engines[to].mesh.handle_punch(link, self.now);
                     }
                     Output::Probe { peer, path, token, kind: ProbeKind::Mtu(len) } => {
                         let to = self.index_of(peer);
@@ -162,7 +162,7 @@ impl Mesh {
                             _ => (network.data)(from, to),
                         };
                         if arrives {
-                            self.engines[from].handle_probe_reply(peer, token, self.now);
+                            self.engines[from].mesh.handle_probe_reply(peer, token, self.now);
                         }
                     }
                     Output::Probe { peer, path, token, kind } => {
@@ -207,8 +207,8 @@ impl Mesh {
         };
         if let Some(via) = via {
             let (sender, receiver, now) = (self.name(from), self.name(to), self.now);
-            self.engines[to].handle_probe(sender, via, urgent, now);
-            self.engines[from].handle_probe_reply(receiver, token, now);
+            self.engines[to].mesh.handle_probe(sender, via, urgent, now);
+            self.engines[from].mesh.handle_probe_reply(receiver, token, now);
         }
     }
 
@@ -223,12 +223,12 @@ impl Mesh {
     }
 
     pub(super) fn path(&self, from: usize, to: usize) -> Option<Path> {
-        self.engines[from].paths.selected(self.name(to)).map(|(path, _)| path.clone())
+        self.engines[from].mesh.paths().selected(self.name(to)).map(|(path, _)| path.clone())
     }
 
     pub(super) fn is_direct(&self, from: usize, to: usize) -> bool {
         matches!(self.path(from, to), Some(Path::Direct(_)))
-            && self.engines[from].paths.get(self.name(to)).unwrap().is_established()
+            && self.engines[from].mesh.paths().get(self.name(to)).unwrap().is_established()
     }
 
     fn is_tunnel(&self, from: usize, to: usize) -> bool {
@@ -236,7 +236,7 @@ impl Mesh {
     }
 
     fn probes_tunnel(&self, from: usize, to: usize) -> bool {
-        self.engines[from].paths.get(self.name(to)).unwrap().tunnel().is_some()
+        self.engines[from].mesh.paths().get(self.name(to)).unwrap().tunnel().is_some()
     }
 
     pub(super) fn via(&self, from: usize, to: usize) -> Option<usize> {
@@ -257,7 +257,8 @@ fn plain_routes_are_preferred_while_they_work_for_all_address_families() {
     let mut mesh = Mesh::with(2, |_, other| initial_address(other), trust);
     let both_use = |wanted| {
         move |mesh: &Mesh| {
-            let paths = |from: usize| mesh.engines[from].paths.get(mesh.name(1 - from)).unwrap();
+            let paths =
+                |from: usize| mesh.engines[from].mesh.paths().get(mesh.name(1 - from)).unwrap();
             paths(0).kernel_path() == wanted && paths(1).kernel_path() == wanted
         }
     };
@@ -282,7 +283,7 @@ fn vxlan_carries_the_packets_of_pods_while_it_works() {
     };
     let mut mesh = Mesh::with(2, |_, other| initial_address(other), trust);
     let uses = |mesh: &Mesh, from: usize| {
-        let paths = mesh.engines[from].paths.get(mesh.name(1 - from)).unwrap();
+        let paths = mesh.engines[from].mesh.paths().get(mesh.name(1 - from)).unwrap();
         assert!(matches!(paths.selected().unwrap().path, Path::Direct(_)), "for sealed packets");
         paths.uses_kernel()
     };
@@ -303,7 +304,7 @@ fn vxlan_carries_the_packets_of_pods_while_it_works() {
     while mesh.now < end {
         for from in [0, 1] {
             let (peer, now) = (mesh.name(1 - from), mesh.now);
-            mesh.engines[from].handle_traffic([(peer, 0, false)].into_iter(), 1, now);
+            mesh.engines[from].mesh.handle_traffic([(peer, 0, false)].into_iter(), 1, now);
         }
         mesh.run_for(short, TRAFFIC_INTERVAL);
     }
@@ -319,7 +320,7 @@ fn busy_host_waits_longer_for_replies() {
         let run = |network, end: Time, mesh: &mut Mesh| {
             while mesh.now < end && (mesh.now < at(10) || mesh.is_direct(0, 1)) {
                 let now = mesh.now;
-                mesh.engines[0].handle_traffic(std::iter::empty(), 0, now);
+                mesh.engines[0].mesh.handle_traffic(std::iter::empty(), 0, now);
                 mesh.run_for(network, TRAFFIC_INTERVAL + late);
             }
         };
@@ -365,11 +366,11 @@ fn new_relay_route_is_not_replaced_by_the_failed_one() {
     // With traffic, both paths are suspected at about the same time.
     let sealed = [first, 3].map(|index| (mesh.name(index), 100, false));
     let now = mesh.now;
-    mesh.engines[0].handle_traffic(sealed.into_iter(), 0, now);
+    mesh.engines[0].mesh.handle_traffic(sealed.into_iter(), 0, now);
     let [neighbour, beyond] = [first, 3].map(|index| mesh.name(index));
     let both_suspected = |mesh: &Mesh| {
         [neighbour, beyond].into_iter().all(|peer| {
-            let path = mesh.engines[0].paths.get(peer).unwrap().selected().unwrap();
+            let path = mesh.engines[0].mesh.paths().get(peer).unwrap().selected().unwrap();
             path.is_alive() && path.monitor.is_unreliable(Duration::ZERO, mesh.now)
         })
     };
@@ -394,7 +395,7 @@ fn tunnel_is_used_only_while_the_direct_path_fails() {
     assert!(took < Duration::from_secs(3), "{took:?}");
     mesh.run_for(quic_only, Duration::from_secs(60));
     assert!(both(&mesh), "the tunnel stays in use");
-    let row = &mesh.engines[0].connections(&|_| None, mesh.now)[0];
+    let row = &mesh.engines[0].mesh.connections(&|_| None, mesh.now)[0];
     assert_eq!((row.transport.as_deref(), row.path.as_deref()), (Some("quic"), Some("direct")));
 
     let took =

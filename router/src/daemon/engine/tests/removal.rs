@@ -15,7 +15,7 @@ fn remove(engine: &mut Engine, names: &[String], force: bool) -> Call<RemoveRepl
 fn removal_reply_waits_for_the_disk_and_repetition_changes_nothing() {
     let mut disk = BTreeMap::new();
     let mut engine = founder(1, Restored::default());
-    engine.handle_admitted(&link(1, 2, false, 5, 1), at(1));
+    engine.mesh.handle_admitted(&link(1, 2, false, 5, 1), at(1));
     drain(&mut engine, &mut disk, at(1));
     let removed = identity(2).name();
 
@@ -47,7 +47,7 @@ fn removal_reply_waits_for_the_disk_and_repetition_changes_nothing() {
 fn invalid_node_names_are_refused_without_changes() {
     let mut disk = BTreeMap::new();
     let mut engine = founder(1, Restored::default());
-    engine.handle_admitted(&link(1, 2, false, 5, 1), at(1));
+    engine.mesh.handle_admitted(&link(1, 2, false, 5, 1), at(1));
     drain(&mut engine, &mut disk, at(1));
     let (own, known) = (identity(1).name(), identity(2).name());
     for (names, code, words) in [

@@ -8,7 +8,7 @@ use super::*;
 use crate::daemon::links::virtual_address;
 
 fn direct_address(mesh: &Mesh, from: usize, to: usize) -> Option<SocketAddr> {
-    mesh.engines[from].paths.get(mesh.name(to)).unwrap().direct_address()
+    mesh.engines[from].mesh.paths().get(mesh.name(to)).unwrap().direct_address()
 }
 
 #[test]
@@ -27,12 +27,12 @@ fn new_address_of_a_peer_is_used_and_published() {
     assert!(took < Duration::from_secs(4), "{took:?}");
     mesh.run_for(WORKING, Duration::from_secs(2));
     let name = mesh.name(1);
-    assert_eq!(mesh.engines[0].node.topology().addresses_of(name), BTreeSet::from([new]));
+    assert_eq!(mesh.engines[0].mesh.node.topology().addresses_of(name), BTreeSet::from([new]));
     // With traffic, the first packet reveals the new address.
     let newer: SocketAddr = "198.51.100.9:40001".parse().unwrap();
     mesh.addresses[1] = newer;
     let started = mesh.now;
-    mesh.engines[0].handle_source_address(name, newer, started);
+    mesh.engines[0].mesh.handle_source_address(name, newer, started);
     mesh.run_until(WORKING, "the newer address", |mesh| direct_address(mesh, 0, 1) == Some(newer));
     let took = mesh.now.since(started);
     assert!(took < Duration::from_secs(1), "{took:?}");
@@ -45,7 +45,7 @@ fn forwarded_packets_do_not_change_the_peer_address() {
     let (peer, attacker) = (mesh.name(1), "203.0.113.66:6783".parse().unwrap());
     for _ in 0..100 {
         let now = mesh.now;
-        mesh.engines[0].handle_source_address(peer, attacker, now);
+        mesh.engines[0].mesh.handle_source_address(peer, attacker, now);
         mesh.run_for(WORKING, Duration::from_millis(100));
         assert_eq!(direct_address(&mesh, 0, 1), Some(initial_address(1)));
         assert!(mesh.is_direct(0, 1));
@@ -54,7 +54,11 @@ fn forwarded_packets_do_not_change_the_peer_address() {
     let before = mesh.probes;
     for n in 0..1_000_u16 {
         let now = mesh.now;
-        mesh.engines[0].handle_source_address(peer, SocketAddr::from(([203, 0, 113, 7], n)), now);
+        mesh.engines[0].mesh.handle_source_address(
+            peer,
+            SocketAddr::from(([203, 0, 113, 7], n)),
+            now,
+        );
         mesh.run_for(WORKING, Duration::from_millis(10));
     }
     assert!(mesh.is_direct(0, 1) && direct_address(&mesh, 0, 1) == Some(initial_address(1)));
@@ -68,11 +72,11 @@ fn candidate_path_does_not_replace_a_working_direct_path() {
     mesh.run_for(WORKING, Duration::from_secs(5));
     let (peer, attacker) = (mesh.name(1), "203.0.113.66:6783".parse().unwrap());
     let now = mesh.now;
-    mesh.engines[0].handle_source_address(peer, attacker, now);
+    mesh.engines[0].mesh.handle_source_address(peer, attacker, now);
     for output in drain(&mut mesh.engines[0], &mut BTreeMap::new(), now) {
         if let Output::Probe { token, .. } = output {
             // All probes get replies, also those to the attacker.
-            mesh.engines[0].handle_probe_reply(peer, token, now);
+            mesh.engines[0].mesh.handle_probe_reply(peer, token, now);
         }
     }
     assert_eq!(direct_address(&mesh, 0, 1), Some(initial_address(1)));

@@ -71,7 +71,7 @@ fn statements_are_confirmed_when_they_are_on_disk() {
     finish(&mut engine, &mut disk, writes, at(1));
     take_writes(&mut engine, at(1));
     assert!(published.reply().is_ok());
-    assert_eq!(founder(1, restored(&disk)).statement_log().len(), 1);
+    assert_eq!(statement_log(&founder(1, restored(&disk)).mesh.node).len(), 1);
 }
 
 #[test]

@@ -144,6 +144,7 @@ fn pod_data_from_the_api_is_enforced_and_published() {
     let published_labels = |engine: &Engine| {
         let labels = |(_, pod): (_, weft_gossip::PodInfo)| pod.labels;
         engine
+            .mesh
             .node
             .pods()
             .flat_map(labels)

@@ -10,7 +10,7 @@ fn start() -> (Engine, BTreeMap<Kind, Saved>) {
     handle_lists(&mut engine, Vec::new(), Vec::new());
     handle(&mut engine, Event::Nodes(all()), at(1));
     for peer in [2, 3] {
-        engine.handle_admitted(&link(u64::from(peer), peer, false, 5, 1), at(1));
+        engine.mesh.handle_admitted(&link(u64::from(peer), peer, false, 5, 1), at(1));
         reach(&mut engine, &mut disk, peer);
     }
     (engine, disk)
@@ -24,21 +24,21 @@ fn all() -> Vec<NodeInfo> {
 fn reach(engine: &mut Engine, disk: &mut BTreeMap<Kind, Saved>, peer: u8) {
     let mut other = super::super::engine(peer, Init::Auto, Restored::default());
     let mut others_disk = BTreeMap::new();
-    other.handle_admitted(&link(1, 1, true, 5, 1), at(1));
+    other.mesh.handle_admitted(&link(1, 1, true, 5, 1), at(1));
     for round in 0..20 {
         let now = at(1) + Duration::from_millis(40) * round;
         engine.handle_timeout(now);
         other.handle_timeout(now);
         for output in drain(&mut other, &mut others_disk, now) {
             if let Output::Send { bytes, .. } = output {
-                engine.handle_message(u64::from(peer), &bytes, now);
+                engine.mesh.handle_message(u64::from(peer), &bytes, now);
             }
         }
         for output in drain(engine, disk, now) {
             if let Output::Send { link, bytes } = output
                 && link == u64::from(peer)
             {
-                other.handle_message(1, &bytes, now);
+                other.mesh.handle_message(1, &bytes, now);
             }
         }
     }
@@ -46,19 +46,19 @@ fn reach(engine: &mut Engine, disk: &mut BTreeMap<Kind, Saved>, peer: u8) {
 }
 
 fn reachable(engine: &Engine) -> BTreeSet<PeerName> {
-    let members = engine.node.members().into_iter().filter(|member| member.reachable);
+    let members = engine.mesh.node.members().into_iter().filter(|member| member.reachable);
     members.map(|member| member.name).collect()
 }
 
 fn removed(engine: &Engine) -> Vec<String> {
-    engine.node.removals().into_iter().map(|removal| removal.name.to_string()).collect()
+    engine.mesh.node.removals().into_iter().map(|removal| removal.name.to_string()).collect()
 }
 
 /// A time after which every removal is complete, in seconds.
 const LONG: u64 = 200;
 
 fn lose(engine: &mut Engine, peer: u8) {
-    engine.handle_closed(u64::from(peer), "gone", at(2));
+    engine.mesh.handle_closed(u64::from(peer), "gone", at(2));
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn pass_with_probes(engine: &mut Engine, disk: &mut BTreeMap<Kind, Saved>, until
         engine.handle_timeout(due);
         for output in drain(engine, disk, due) {
             if let Output::Probe { peer, token, .. } = output {
-                engine.handle_probe_reply(peer, token, due);
+                engine.mesh.handle_probe_reply(peer, token, due);
             }
         }
     }

@@ -35,7 +35,7 @@ impl ApiMesh {
 
     fn link(&mut self, at: usize, to: usize, dialled: bool) {
         let peer = u8::try_from(to + 1).unwrap();
-        self.engines[at].handle_admitted(&link(to as u64, peer, dialled, 5, 1), self.now);
+        self.engines[at].mesh.handle_admitted(&link(to as u64, peer, dialled, 5, 1), self.now);
     }
 
     /// Delivers messages, completes writes and replies to probes until no outputs are left.
@@ -66,11 +66,11 @@ impl ApiMesh {
             Output::Send { link, bytes } => {
                 let to = usize::try_from(link).unwrap();
                 if !self.disconnected.contains(&at) && !self.disconnected.contains(&to) {
-                    self.engines[to].handle_message(at as u64, &bytes, now);
+                    self.engines[to].mesh.handle_message(at as u64, &bytes, now);
                 }
             }
             Output::Probe { peer, token, .. } => {
-                self.engines[at].handle_probe_reply(peer, token, now);
+                self.engines[at].mesh.handle_probe_reply(peer, token, now);
             }
             Output::Kubernetes(StatusUpdate::Node { .. }) => {
                 // The Node gets the name at once.
@@ -99,7 +99,7 @@ impl ApiMesh {
     }
 
     fn rings(&self) -> usize {
-        let conflicts = |engine: &Engine| engine.node.warnings();
+        let conflicts = |engine: &Engine| engine.mesh.node.warnings();
         assert!(self.engines.iter().all(|engine| conflicts(engine).is_empty()));
         let owned: u64 = self.engines.iter().map(|engine| engine.status(self.now).ipam.owned).sum();
         usize::try_from(owned).unwrap() / (1 << 20)
@@ -112,11 +112,11 @@ fn new_cluster_creates_one_ring_after_listing_nodes() {
     mesh.connect();
     mesh.run(20);
     assert_eq!(mesh.rings(), 0);
-    assert_eq!(mesh.engines[0].node.ipam_state(), "waiting to learn which nodes there are");
+    assert_eq!(mesh.engines[0].mesh.node.ipam_state(), "waiting to learn which nodes there are");
     (0..3).for_each(|at| mesh.list(at));
     mesh.run(30);
     assert_eq!(mesh.rings(), 1);
-    assert!(mesh.engines.iter().all(|engine| engine.node.ready()));
+    assert!(mesh.engines.iter().all(|engine| engine.mesh.node.ready()));
     assert!(mesh.nodes.iter().all(|node| node.peer.is_some()), "each node has published its name");
 }
 
@@ -196,7 +196,7 @@ fn nodes_are_targets_in_addition_to_configured_ones() {
     handle(&mut engine, Event::Nodes(vec![node(1, Some(1)), node(2, None), dual]), at(1));
     let targets = |engine: &Engine| engine.status(at(1)).router.targets;
     assert_eq!(targets(&engine), ["10.0.0.2:6783", "10.0.0.3:6783", "[fd00::3]:6783", "h9:6783"]);
-    assert_eq!(engine.target_list(at(1)).len(), 4);
+    assert_eq!(engine.mesh.target_list(at(1)).len(), 4);
     // Only the operator's targets are saved.
     call(|caller| engine.connect(caller, BTreeSet::from(["h8:6783".to_owned()]), true, at(1)));
     handle(&mut engine, Event::Nodes(vec![node(1, Some(1))]), at(2));

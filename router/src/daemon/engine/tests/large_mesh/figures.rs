@@ -56,8 +56,8 @@ impl LargeMesh {
             [
                 sum(|host| host.sent as f64),
                 sum(|host| host.probes as f64 * PROBE),
-                sum(|host| host.engine.gossip_stats().records_merged as f64),
-                sum(|host| host.engine.gossip_stats().records_stale as f64),
+                sum(|host| host.engine.mesh.gossip_stats().records_merged as f64),
+                sum(|host| host.engine.mesh.gossip_stats().records_stale as f64),
                 processor_time(),
             ]
         };
@@ -98,10 +98,10 @@ impl LargeMesh {
         };
         let change = vec![(key.clone(), Some(vec![1; 300]))];
         let writer = (1 + number * 37) % self.hosts.len();
-        self.command(writer, |engine, now| engine.node.write_objects(change, now)).unwrap();
+        self.command(writer, |engine, now| engine.mesh.node.write_objects(change, now)).unwrap();
         self.await_that(60, |mesh| {
             let late =
-                mesh.living().filter(|host| host.engine.node.object(&key, mesh.now).is_none());
+                mesh.living().filter(|host| host.engine.mesh.node.object(&key, mesh.now).is_none());
             late.count() <= mesh.hosts.len() / MOST
         });
     }
@@ -109,7 +109,7 @@ impl LargeMesh {
     /// Returns the number of links whose direct path counts as failed.
     fn failed_links(&self) -> usize {
         self.sum(|Host { engine, .. }| {
-            let links = engine.node.topology().links_of(engine.name()).iter();
+            let links = engine.mesh.node.topology().links_of(engine.name()).iter();
             links.filter(|link| matches!(link.state, LinkState::Relayed | LinkState::Dead)).count()
         })
     }
@@ -122,7 +122,7 @@ fn figures_of_a_mesh() {
     let (mut mesh, start) = LargeMesh::started(nodes);
     let idle = mesh.measure(0, |mesh| mesh.run(60));
     let cold_load = mesh.load_with_cold_caches(setting("WEFT_MESH_COLD_SECONDS", 1));
-    let links = mesh.sum(|host| host.engine.links().count()) / 2;
+    let links = mesh.sum(|host| host.engine.mesh.links().count()) / 2;
     let changes: Vec<Cost> =
         (0..CHANGES).map(|n| mesh.measure(2, |mesh| mesh.spread_change(n))).collect();
 
@@ -133,11 +133,11 @@ fn figures_of_a_mesh() {
     });
     mesh.hosts[new].is_alive = false;
     let death = mesh.measure(20, |mesh| {
-        mesh.await_that(60, |mesh| mesh.all(|engine| !engine.is_in_mesh(name)));
+        mesh.await_that(60, |mesh| mesh.all(|engine| !engine.mesh.is_in_mesh(name)));
     });
     mesh.remove(new, 1);
     let removal = mesh.measure(10, |mesh| {
-        mesh.await_that(120, |mesh| mesh.all(|engine| engine.node.ipam().is_gone(name)));
+        mesh.await_that(120, |mesh| mesh.all(|engine| engine.mesh.node.ipam().is_gone(name)));
     });
 
     // A failed path needs at least a second to return.
@@ -185,7 +185,7 @@ fn figures_of_idle_meshes() {
         }));
     }
     let sizes = groups.each_mut().map(|meshes| {
-        let links = meshes[0].sum(|host| host.engine.links().count());
+        let links = meshes[0].sum(|host| host.engine.mesh.links().count());
         let idle = meshes[0].measure(60, |_| {});
         serde_json::json!({ "nodes": meshes[0].hosts.len(), "links": links, "idle": idle })
     });

@@ -39,9 +39,10 @@ impl LargeMesh {
     #[track_caller]
     fn talk(&mut self, from: usize, to: usize) -> Duration {
         let (caller, peer) = (self.name(from), self.name(to));
-        self.command(from, |engine, now| engine.want_session(peer, now));
+        self.command(from, |engine, now| engine.mesh.want_session(peer, now));
         self.hosts[from].talks_to.insert(peer);
-        let works = |mesh: &Self, at: usize, peer| mesh.hosts[at].engine.paths.is_established(peer);
+        let works =
+            |mesh: &Self, at: usize, peer| mesh.hosts[at].engine.mesh.paths().is_established(peer);
         // The data plane holds the first packets for that long.
         let time = self.await_that(10, |mesh| works(mesh, from, peer) && works(mesh, to, caller));
         self.hosts[to].talks_to.insert(caller);
@@ -69,7 +70,7 @@ impl LargeMesh {
 
     /// Returns the addresses of all Pods on living nodes. None may be in use twice.
     #[track_caller]
-    fn addresses(&self) -> BTreeSet<ipnet::IpNet> {
+    fn addresses(&self) -> BTreeSet<IpNet> {
         let pods = self.living().flat_map(|host| host.engine.pods.connected());
         let all: Vec<_> = pods.flat_map(|pod| pod.ips.clone()).collect();
         let distinct: BTreeSet<_> = all.iter().copied().collect();
@@ -84,7 +85,7 @@ fn thirty_nodes_with_six_connections_each_are_one_mesh() {
     // At first, newcomers displace the links of others.
     mesh.run(60);
     mesh.stays_complete(120);
-    assert!(mesh.all(|engine| engine.links().count() <= 6));
+    assert!(mesh.all(|engine| engine.mesh.links().count() <= 6));
 }
 
 #[test]
@@ -106,7 +107,7 @@ fn status_warns_while_pods_need_more_connections_than_allowed() {
 fn mesh_becomes_sparse_and_quiet_although_all_dial_one_node() {
     let mut mesh = LargeMesh::new(nodes(), CONN_LIMIT).settled();
     let most = 2 * (nodes().ilog2() as usize + 6);
-    assert!(mesh.all(|engine| engine.links().count() <= most), "{}", mesh.describe());
+    assert!(mesh.all(|engine| engine.mesh.links().count() <= most), "{}", mesh.describe());
     assert!(mesh.gossip_rate() < 250);
 }
 
@@ -116,21 +117,22 @@ fn new_node_is_soon_known_to_all() {
     mesh.underlay.loss = 0.0;
     let new = mesh.add(Place::default(), &[0]);
     // Without a push of its certificate, the others refuse its records until they compare theirs, every two seconds.
-    mesh.await_that(2, |mesh| mesh.all(|it| it.node.topology().is_reachable(mesh.name(new))));
+    mesh.await_that(2, |mesh| mesh.all(|it| it.mesh.node.topology().is_reachable(mesh.name(new))));
 }
 
 #[test]
 fn session_is_opened_for_packets_and_closed_when_idle() {
     let mut mesh = LargeMesh::new(nodes(), CONN_LIMIT).settled();
     mesh.underlay.loss = 0.0;
-    let link = |mesh: &LargeMesh, to| mesh.hosts[1].engine.link_to(mesh.name(to)).map(|it| it.id);
+    let link =
+        |mesh: &LargeMesh, to| mesh.hosts[1].engine.mesh.link_to(mesh.name(to)).map(|it| it.id);
     let far = (2..).find(|to| link(&mesh, *to).is_none()).unwrap();
-    assert!(mesh.hosts[1].engine.is_awaited(mesh.name(far)));
+    assert!(mesh.hosts[1].engine.mesh.is_awaited(mesh.name(far)));
     assert!(mesh.talk(1, far) < Duration::from_secs(1));
     let session = link(&mesh, far);
     mesh.run(150);
     assert_eq!(link(&mesh, far), session);
-    assert!(!mesh.hosts[1].engine.is_neighbour(mesh.name(far)));
+    assert!(!mesh.hosts[1].engine.mesh.is_neighbour(mesh.name(far)));
     mesh.hosts.iter_mut().for_each(|host| host.talks_to.clear());
     mesh.await_that(80, |mesh| link(mesh, far).is_none());
     assert!(mesh.is_complete());
@@ -139,14 +141,15 @@ fn session_is_opened_for_packets_and_closed_when_idle() {
 #[test]
 fn session_stays_open_while_one_end_sends_on_a_kernel_path() {
     let mut mesh = LargeMesh::new(40, CONN_LIMIT).settled();
-    let link = |mesh: &LargeMesh, to| mesh.hosts[1].engine.link_to(mesh.name(to)).map(|it| it.id);
+    let link =
+        |mesh: &LargeMesh, to| mesh.hosts[1].engine.mesh.link_to(mesh.name(to)).map(|it| it.id);
     let far = (2..).find(|to| link(&mesh, *to).is_none()).unwrap();
     mesh.talk(1, far);
     mesh.hosts.iter_mut().for_each(|host| host.talks_to.clear());
     let (session, peer) = (link(&mesh, far), mesh.name(far));
     for _ in 0..8 {
         mesh.run(KERNEL_USE_INTERVAL.as_secs());
-        mesh.command(1, |engine, now| engine.handle_kernel_use(peer, now));
+        mesh.command(1, |engine, now| engine.mesh.handle_kernel_use(peer, now));
     }
     assert_eq!(link(&mesh, far), session);
     mesh.await_that(80, |mesh| link(mesh, far).is_none());
@@ -206,7 +209,7 @@ fn all_nodes_restart_at_once_without_their_target() {
 fn node_finds_the_mesh_again_after_its_target_and_all_neighbours_have_died() {
     let mut mesh = LargeMesh::new(nodes(), CONN_LIMIT).settled();
     let dead: Vec<usize> =
-        mesh.hosts[9].engine.links().map(|(peer, _)| mesh.names[&peer]).collect();
+        mesh.hosts[9].engine.mesh.links().map(|(peer, _)| mesh.names[&peer]).collect();
     // Meanwhile the node is cut off, so that it cannot replace them one by one.
     mesh.underlay.places[9].site = 1;
     dead.into_iter().chain([0]).for_each(|node| mesh.hosts[node].is_alive = false);
@@ -221,7 +224,8 @@ fn halves_grow_apart_and_find_each_other_again() {
     let mut mesh = LargeMesh::new(nodes(), CONN_LIMIT).settled();
     mesh.add_pods("before");
     mesh.underlay.places.iter_mut().step_by(2).for_each(|place| place.site = 1);
-    let unreachable = |engine: &Engine| engine.members().iter().filter(|it| !it.reachable).count();
+    let unreachable =
+        |engine: &Engine| engine.mesh.members().iter().filter(|it| !it.reachable).count();
     mesh.await_that(60, |mesh| mesh.all(|engine| unreachable(engine) == nodes() / 2));
     for target in [2, 3] {
         mesh.add(mesh.underlay.places[target], &[target]);
@@ -260,7 +264,7 @@ fn no_address_is_lost_or_used_twice_while_nodes_are_replaced() {
             mesh.add(Place::default(), &[nodes() - 1 - node]);
             mesh.remove(node, dead.end);
         }
-        let owners = |mesh: &LargeMesh| mesh.hosts[dead.end].engine.node.owners().len();
+        let owners = |mesh: &LargeMesh| mesh.hosts[dead.end].engine.mesh.node.owners().len();
         mesh.await_that(60, |mesh| mesh.is_complete() && owners(mesh) == nodes());
         assert_eq!(mesh.addresses(), addresses);
     }

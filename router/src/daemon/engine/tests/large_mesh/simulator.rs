@@ -151,7 +151,7 @@ impl LargeMesh {
             settings.conn_limit = self.conn_limit;
             settings.launch_peers = targets;
         });
-        engine.node.share_records(self.pool.clone());
+        engine.mesh.node.share_records(self.pool.clone());
         Host {
             engine,
             boot_id: boot_id(self.now),
@@ -267,12 +267,12 @@ impl LargeMesh {
             match report {
                 Report::Probe(_, _, ProbeKind::Mtu(_)) => {}
                 Report::Probe(peer, via, kind) => {
-                    engine.handle_probe(peer, via, kind == ProbeKind::Urgent, now)
+                    engine.mesh.handle_probe(peer, via, kind == ProbeKind::Urgent, now)
                 }
-                Report::Reply(peer, token) => engine.handle_probe_reply(peer, token, now),
+                Report::Reply(peer, token) => engine.mesh.handle_probe_reply(peer, token, now),
             }
         }
-        let merged = |mesh: &Self| mesh.hosts[at].engine.gossip_stats().records_merged;
+        let merged = |mesh: &Self| mesh.hosts[at].engine.mesh.gossip_stats().records_merged;
         let before = merged(self);
         let work = |mesh: &Self| RECORD_TIME * u32::try_from(merged(mesh) - before).unwrap();
         while work(self) < BATCH_TIME
@@ -304,11 +304,16 @@ impl LargeMesh {
         let (now, host) = (self.now, &mut self.hosts[at]);
         host.check_at = now + TRAFFIC_INTERVAL;
         let packets = |peer| u64::from(host.talks_to.contains(&peer)) * now.since_start().as_secs();
-        let traffic: Vec<_> = host.engine.links().map(|(peer, _)| (peer, packets(peer))).collect();
-        host.engine.handle_traffic(traffic.iter().map(|&(peer, sent)| (peer, sent, false)), 0, now);
-        host.engine.handle_usage(traffic.into_iter(), now);
+        let traffic: Vec<_> =
+            host.engine.mesh.links().map(|(peer, _)| (peer, packets(peer))).collect();
+        host.engine.mesh.handle_traffic(
+            traffic.iter().map(|&(peer, sent)| (peer, sent, false)),
+            0,
+            now,
+        );
+        host.engine.mesh.handle_usage(traffic.into_iter(), now);
         for peer in &host.talks_to {
-            host.engine.want_session(*peer, now);
+            host.engine.mesh.want_session(*peer, now);
         }
     }
 }

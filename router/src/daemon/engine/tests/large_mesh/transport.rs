@@ -71,14 +71,15 @@ impl LargeMesh {
                 (passes && host_at(*address) == to && self.hosts[to].is_alive).then_some(1)
             }
             Path::Tunnel => {
-                let address = self.hosts[from].engine.paths.get(self.name(to))?.direct_address()?;
+                let address =
+                    self.hosts[from].engine.mesh.paths().get(self.name(to))?.direct_address()?;
                 self.travel(from, to, &Path::Direct(address))
             }
             Path::Relay(route) => {
                 let relays = [&route.first].into_iter().chain(&route.then).map(|it| self.names[it]);
                 let nodes: Vec<usize> = [from].into_iter().chain(relays).chain([to]).collect();
                 let hop = |pair: &[usize]| {
-                    self.hosts[pair[1]].engine.link_to(self.name(pair[0]))?;
+                    self.hosts[pair[1]].engine.mesh.link_to(self.name(pair[0]))?;
                     let path = self
                         .selected(pair[0], pair[1])
                         .filter(|it| !matches!(it, Path::Relay(_)))?;
@@ -92,7 +93,7 @@ impl LargeMesh {
 
     /// Returns the path that a host has selected for packets to another.
     pub(super) fn selected(&self, from: usize, to: usize) -> Option<Path> {
-        Some(self.hosts[from].engine.paths.selected(self.name(to))?.0.clone())
+        Some(self.hosts[from].engine.mesh.paths().selected(self.name(to))?.0.clone())
     }
 
     /// Sends a packet of QUIC as `links::socket` does. `path` is the selected one, if the connection is a link.
@@ -107,7 +108,7 @@ impl LargeMesh {
             Some(path @ (Path::Direct(_) | Path::Tunnel)) => self.travel(from, to, &path),
             None if !is_virtual(&remote) => self.travel(from, to, &Path::Direct(remote)),
             _ => {
-                let routes = self.hosts[from].engine.paths.relays();
+                let routes = self.hosts[from].engine.mesh.paths().relays();
                 let routes: Vec<_> = routes.filter(|(peer, _)| *peer == self.name(to)).collect();
                 routes.into_iter().find_map(|(_, route)| self.travel(from, to, &Path::Relay(route)))
             }
@@ -155,7 +156,7 @@ impl LargeMesh {
     /// Replies to a probe after a delay, on the path by which it came.
     pub(super) fn answer_probe(&mut self, at: usize, probe: &Probe, delay: Duration) {
         let &Probe { from, via, hops, token, kind } = probe;
-        if self.hosts[at].engine.link_to(self.name(from)).is_none() {
+        if self.hosts[at].engine.mesh.link_to(self.name(from)).is_none() {
             return;
         }
         self.hosts[at].probes += 1;
@@ -230,7 +231,7 @@ impl LargeMesh {
         let engine = &mut host.engine;
         match frame {
             Frame::DialFailed(endpoint, retry) => {
-                engine.handle_dial_failed(
+                engine.mesh.handle_dial_failed(
                     &endpoint,
                     DialError { text: "no answer".to_owned(), retry },
                     now,
@@ -238,22 +239,22 @@ impl LargeMesh {
             }
             _ if !host.connections.contains_key(&link) => {}
             Frame::Admitted(info) => {
-                if let LinkDecision::Decline(code) = engine.handle_admitted(&info, now) {
+                if let LinkDecision::Decline(code) = engine.mesh.handle_admitted(&info, now) {
                     self.carry_out(at, Output::Close { link, code });
                 }
             }
             Frame::Gossip(bytes) => {
                 host.received += bytes.len();
-                engine.handle_message(link, &bytes, now);
+                engine.mesh.handle_message(link, &bytes, now);
             }
-            Frame::Neighbour(wanted) => engine.handle_neighbour(link, wanted, now),
-            Frame::Punch => engine.handle_punch(link, now),
+            Frame::Neighbour(wanted) => engine.mesh.handle_neighbour(link, wanted, now),
+            Frame::Punch => engine.mesh.handle_punch(link, now),
             Frame::Closed(code) => {
                 host.connections.remove(&link);
                 if code == Some(CloseCode::Limit) {
-                    engine.handle_full_peer(link, now);
+                    engine.mesh.handle_full_peer(link, now);
                 }
-                engine.handle_closed(link, "the connection has ended", now);
+                engine.mesh.handle_closed(link, "the connection has ended", now);
             }
         }
     }
@@ -311,7 +312,7 @@ impl LargeMesh {
         let mut source = self.underlay.seen(from, at);
         if is_virtual(&dial.remote) {
             source = virtual_address(&caller);
-            self.command(at, |engine, now| engine.handle_caller(caller, now));
+            self.command(at, |engine, now| engine.mesh.handle_caller(caller, now));
         }
         let Some(hops) = self.travel_control(at, from, source, None) else {
             // The first reply through relays has no route yet. QUIC repeats it after a second.

@@ -6,14 +6,15 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use weft_api::attach::{Attachment, EXPOSED};
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::ping::{PingReply, PingedPod};
 use weft_crypto::PeerName;
 use weft_gossip::Time;
 
-use super::status::RttLookup;
-use super::{Caller, Engine, Output};
+use super::Mesh;
+use super::connections::RttLookup;
+use crate::daemon::engine::naming::{named, resolve};
+use crate::daemon::engine::output::{Caller, Output};
 
 /// The time to wait for the reply to a probe. Monitored paths on which replies take longer count as dead.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -31,6 +32,7 @@ struct Ping {
     peer: PeerName,
     pod: Option<PingedPod>,
     control: Option<Duration>,
+    exposed: bool,
     sent: Time,
 }
 
@@ -40,12 +42,14 @@ impl Pings {
     }
 }
 
-impl Engine {
+impl Mesh {
     /// Sends a probe to a node, or to that of a Pod. Completes the call when the reply arrives, or after [`TIMEOUT`].
-    pub(in crate::daemon) fn ping(
+    /// `exposed` is whether the host has an address in the mesh.
+    pub(in crate::daemon::engine) fn ping(
         &mut self,
         caller: Caller<PingReply>,
         target: &str,
+        exposed: bool,
         rtt: RttLookup<'_>,
         now: Time,
     ) {
@@ -54,7 +58,7 @@ impl Engine {
             Err(body) => return self.outputs.push_back(Output::reply(caller, Err(body))),
         };
         let control = self.link_to(peer).and_then(|link| rtt(link.id));
-        let ping = Ping { caller, peer, pod, control, sent: now };
+        let ping = Ping { caller, peer, pod, control, exposed, sent: now };
         match self.paths.probe(peer) {
             Some((token, probe)) => {
                 self.outputs.push_back(probe);
@@ -83,29 +87,26 @@ impl Engine {
 
     /// Completes a call. `tunnel` is the time until the reply.
     fn complete_ping(&mut self, ping: Ping, tunnel: Option<Duration>, now: Time) {
-        let Ping { caller, peer, pod, control, .. } = ping;
+        let Ping { caller, peer, pod, control, exposed, .. } = ping;
         let name = peer.to_string();
         let connections = self.connections(&|_| control, now);
         let connection = connections.into_iter().find(|row| row.peer.as_ref() == Some(&name));
         let relay = connection.as_ref().and_then(|row| row.via.as_ref()?.parse().ok());
         let micros = |rtt: Duration| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX);
-        let is_host = |attachment: &Attachment| {
-            attachment.container == EXPOSED && attachment.fenced.is_none()
-        };
         let reply = PingReply {
-            node: self.named(peer),
+            node: named(&self.node, peer),
             local: peer == self.settings.name,
             pod,
-            via: relay.map(|relay| self.named(relay)),
+            via: relay.map(|relay| named(&self.node, relay)),
             connection,
             control_us: control.map(micros),
             tunnel_us: tunnel.map(micros),
-            exposed: self.pods.iter().any(is_host),
+            exposed,
         };
         self.outputs.push_back(Output::reply(caller, Ok(reply)));
     }
 
-    /// Returns the node that [`Engine::ping`] probes for this target.
+    /// Returns the node that [`Mesh::ping`] probes for this target.
     pub(in crate::daemon) fn pinged_node(&self, target: &str) -> Result<PeerName, ErrorBody> {
         self.find_target(target).map(|(peer, _)| peer)
     }
@@ -121,7 +122,7 @@ impl Engine {
                 return Ok((node, Some(PingedPod { name, address: *address })));
             }
         }
-        self.resolve(text).map(|node| (node, None)).map_err(|error| match error.code {
+        resolve(&self.node, text).map(|node| (node, None)).map_err(|error| match error.code {
             ErrorCode::NotFound => self.unknown_target(text),
             _ => error,
         })

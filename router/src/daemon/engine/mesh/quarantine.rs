@@ -15,7 +15,8 @@ use tracing::{info, warn};
 use weft_crypto::PeerName;
 use weft_gossip::{MessageError, Time};
 
-use super::{Engine, Output};
+use super::Mesh;
+use crate::daemon::engine::output::Output;
 use crate::daemon::links::LinkId;
 
 /// The number of faults that a member may commit at once, and the time after which one of them is forgiven. A member is
@@ -194,7 +195,7 @@ impl Quarantine {
     }
 }
 
-impl Engine {
+impl Mesh {
     /// Handles a gossip message that was invalid, in whole or in part.
     pub(super) fn record_invalid_message(
         &mut self,

@@ -39,7 +39,8 @@ use super::path::{MonitoredPath, Validation, select, select_kernel};
 use super::punch::Punch;
 use super::{PathConfig, PathEvent, rtt_class};
 use crate::config::Tunnel;
-use crate::daemon::engine::{LinkInfo, Output};
+use crate::daemon::engine::mesh::LinkInfo;
+use crate::daemon::engine::output::Output;
 use crate::daemon::links::{LinkId, is_virtual};
 
 /// The time to wait for the first reply on a direct path before the tunnelled path is probed.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use weft_dataplane::Path;
 
 use super::*;
-use crate::daemon::engine::paths::path::{PROBE_LEN, idle_interval};
+use crate::daemon::engine::mesh::paths::path::{PROBE_LEN, idle_interval};
 
 const MS: Duration = Duration::from_millis(1);
 

@@ -16,10 +16,11 @@ use tracing::debug;
 use weft_crypto::PeerName;
 use weft_gossip::{Neighbours, Time, Topology};
 
+use super::Mesh;
 use super::growth::Growth;
 use super::paths::PeerPaths;
 use super::peers::PeerLink;
-use super::{Caller, Engine, Output};
+use crate::daemon::engine::output::{Caller, Output};
 use crate::daemon::host::KERNEL_USE_INTERVAL;
 use crate::daemon::links::LinkId;
 
@@ -47,7 +48,7 @@ const BUSY_TIME: Duration = Duration::from_secs(1);
 const MEMBER_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_MEMBERS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The minimum time between two calls of [`Engine::settle_members`] that do anything.
+/// The minimum time between two calls of [`Mesh::settle_members`] that do anything.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The number of other links that a peer must have before its link can give way to a new one.
@@ -63,7 +64,7 @@ const LINKS_DURING_GROWTH: usize = ENOUGH + 1;
 
 /// The need for a link, from the greatest to the least. When there are too many links, the last ones give way first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Need {
+pub(in crate::daemon::engine) enum Need {
     /// It connects one of its ends to the mesh.
     Required,
     /// Pods use it.
@@ -105,7 +106,7 @@ pub(super) struct Neighbourhood {
 
 /// The use of a link.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct LinkUse {
+pub(in crate::daemon::engine) struct LinkUse {
     /// Whether this node wants to exchange gossip on the link, and whether the peer does.
     ours: bool,
     theirs: bool,
@@ -164,7 +165,7 @@ impl LinkUse {
     }
 
     /// Returns whether the link carries gossip.
-    pub(super) fn is_neighbour(&self) -> bool {
+    pub(in crate::daemon::engine) fn is_neighbour(&self) -> bool {
         self.ours || self.theirs
     }
 }
@@ -191,7 +192,7 @@ impl Neighbourhood {
         }
     }
 
-    /// Returns the time at which [`Engine::handle_neighbours_timeout`] is due.
+    /// Returns the time at which [`Mesh::handle_neighbours_timeout`] is due.
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         let missing = self
             .missing
@@ -257,14 +258,14 @@ impl Neighbourhood {
     }
 }
 
-impl Engine {
+impl Mesh {
     /// Returns whether another node is reachable through gossip.
-    pub(super) fn is_in_mesh(&self, peer: PeerName) -> bool {
+    pub(in crate::daemon::engine) fn is_in_mesh(&self, peer: PeerName) -> bool {
         peer != self.settings.name && self.node.topology().is_reachable(peer)
     }
 
     /// Returns whether gossip is exchanged with a peer.
-    pub(super) fn is_neighbour(&self, peer: PeerName) -> bool {
+    pub(in crate::daemon::engine) fn is_neighbour(&self, peer: PeerName) -> bool {
         self.peers.link_to(peer).is_some_and(|link| link.purpose.is_neighbour())
     }
 
@@ -341,7 +342,7 @@ impl Engine {
     }
 
     /// Chooses the neighbours again, and the use of each link. Returns whether anything may have changed.
-    pub(super) fn settle_members(&mut self, now: Time) -> bool {
+    pub(in crate::daemon::engine) fn settle_members(&mut self, now: Time) -> bool {
         let (hood, topology) = (&mut self.neighbourhood, self.node.topology());
         if hood.due.is_none_or(|due| due > now) {
             return false;

@@ -8,10 +8,12 @@ use std::time::Duration;
 use tracing::info;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::reset::{RESET_TIMEOUT, ResetReply};
-use weft_gossip::Time;
+use weft_gossip::{Node, Time};
 
-use super::output::{Reset, ResetCause};
-use super::{Caller, Engine, Output, list_connected_pods};
+use super::Membership;
+use crate::daemon::engine::mesh::Mesh;
+use crate::daemon::engine::output::{Caller, Output, Reset, ResetCause};
+use crate::daemon::engine::pods::{Pods, list_connected_pods};
 
 /// The interval at which a forced reset checks whether any node can receive the ranges. If there is none, the reset
 /// continues without a grant.
@@ -43,17 +45,24 @@ impl PendingReset {
     }
 }
 
-impl Engine {
+impl Membership {
     /// Starts a reset. It is refused if Pods are connected, unless `force` is set. Then the Pods are disconnected, and
     /// ranges that no node accepts in time are abandoned.
-    pub(in crate::daemon) fn reset(&mut self, caller: Caller<ResetReply>, force: bool, now: Time) {
-        if let Err(body) = self.check_reset_allowed(force) {
+    pub(in crate::daemon::engine) fn reset(
+        &mut self,
+        caller: Caller<ResetReply>,
+        force: bool,
+        pods: &mut Pods,
+        node: &mut Node,
+        now: Time,
+    ) {
+        if let Err(body) = self.check_reset_allowed(force, pods) {
             self.outputs.push_back(Output::reply(caller, Err(body)));
             return;
         }
         info!(force, "leaving the ring for a reset");
-        let disconnected = self.pods.release_all(&mut self.node, now);
-        self.node.leave(now);
+        let disconnected = pods.release_all(node, now);
+        node.leave(now);
         self.resetting = Some(PendingReset {
             caller,
             force,
@@ -64,12 +73,12 @@ impl Engine {
         });
     }
 
-    fn check_reset_allowed(&self, force: bool) -> Result<(), ErrorBody> {
+    fn check_reset_allowed(&self, force: bool, pods: &Pods) -> Result<(), ErrorBody> {
         let conflict = |message| Err(ErrorBody { code: ErrorCode::Conflict, message });
         if self.resetting.is_some() {
             return conflict("a reset is already in progress".to_owned());
         }
-        let pods = list_connected_pods(self.pods.iter());
+        let pods = list_connected_pods(pods.iter());
         if !force && !pods.is_empty() {
             return conflict(format!(
                 "Pods are attached ({}): delete them first, or use --force to disconnect them",
@@ -80,11 +89,12 @@ impl Engine {
     }
 
     /// Ends the pending reset when the node has left the ring or the time has expired.
-    pub(super) fn drive_reset(&mut self, now: Time) {
+    pub(in crate::daemon::engine) fn drive_reset(&mut self, mesh: &Mesh, pods: &Pods, now: Time) {
+        let node = &mesh.node;
         let Some(resetting) = &mut self.resetting else { return };
-        let Some(leaving) = self.node.leaving() else { return };
-        let left = leaving.done || self.node.own_removal().is_some();
-        if left && self.peers.iter().next().is_some() {
+        let Some(leaving) = node.leaving() else { return };
+        let left = leaving.done || node.own_removal().is_some();
+        if left && mesh.is_connected() {
             // The last records are still being sent.
             let until = *resetting.leave_until.get_or_insert(now + FAREWELL_TIME);
             if now < until {
@@ -105,10 +115,10 @@ impl Engine {
         if left || force {
             self.outputs.push_back(Output::Reset(Reset {
                 cause: ResetCause::Request(caller),
-                former: self.own_name(),
+                former: self.settings.own_name(),
                 left_behind: if left { 0 } else { leaving.owned },
                 cut_off: disconnected,
-                disconnected: self.pods.disconnected().cloned().collect(),
+                disconnected: pods.disconnected().cloned().collect(),
             }));
             return;
         }
@@ -117,7 +127,7 @@ impl Engine {
              again later, or with --force, which abandons {} addresses until you run `weft rmpeer` \
              on another node",
             RESET_TIMEOUT.as_secs(),
-            leaving.describe(&|name| self.label(name)),
+            leaving.describe(&|name| node.label(name)),
             leaving.owned
         );
         let result = Err(ErrorBody { code: ErrorCode::NotReady, message });
@@ -126,9 +136,9 @@ impl Engine {
 
     /// Returns a warning if this node has left the ring or is leaving it, and no reset is in progress that would
     /// continue.
-    pub(super) fn leaving_warning(&self) -> Option<String> {
-        let leaving = self.node.leaving().filter(|_| self.node.own_removal().is_none())?;
-        let progress = leaving.describe(&|name| self.label(name));
+    pub(super) fn leaving_warning(&self, node: &Node) -> Option<String> {
+        let leaving = node.leaving().filter(|_| node.own_removal().is_none())?;
+        let progress = leaving.describe(&|name| node.label(name));
         Some(match (&self.resetting, leaving.done) {
             (None, false) => format!("{progress}: run `weft reset` to continue"),
             (Some(_), _) | (None, true) => progress,

@@ -7,8 +7,8 @@ use weft_api::nodes::{NodeState, NodeStatus};
 use weft_crypto::PeerName;
 use weft_gossip::{Attempt, AttemptState, Endpoint, Member, Node, Time};
 
-use super::Engine;
-use super::status::{RttLookup, dialled_address};
+use super::Mesh;
+use super::connections::{RttLookup, dialled_address};
 
 /// The time in which a host answers if all is well.
 const USUAL_TIME: Duration = Duration::from_secs(3);
@@ -33,7 +33,7 @@ impl Reachability {
     }
 }
 
-impl Engine {
+impl Mesh {
     /// Returns the rows of `weft status nodes`: the members, and the addresses that are dialled in vain.
     pub(in crate::daemon) fn node_list(&self, rtt: RttLookup<'_>, now: Time) -> Vec<NodeStatus> {
         let active: BTreeMap<PeerName, u64> =

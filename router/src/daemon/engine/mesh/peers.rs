@@ -8,8 +8,9 @@ use tracing::{debug, info, warn};
 use weft_crypto::{PeerName, Suite};
 use weft_gossip::{DialError, Endpoint, Retry, Time};
 
+use super::Mesh;
 use super::neighbours::{LinkUse, Need};
-use super::{Engine, Output};
+use crate::daemon::engine::output::Output;
 use crate::daemon::links::{CloseCode, LinkId, host_at, is_virtual};
 
 /// The maximum number of refused nodes that are remembered and logged. Anybody can create new keys, and must not be
@@ -50,7 +51,7 @@ pub(in crate::daemon) struct PeerLink {
     pub(in crate::daemon) address: SocketAddr,
     pub(in crate::daemon) outbound: bool,
     pub(in crate::daemon) suite: Suite,
-    pub(super) purpose: LinkUse,
+    pub(in crate::daemon::engine) purpose: LinkUse,
     boot_id: u64,
     dial_number: u64,
 }
@@ -65,7 +66,7 @@ impl PeerLink {
 
 /// The links to all connected peers. Invariant: `by_link` contains exactly the IDs in `links` and `doubles`.
 #[derive(Debug)]
-pub(super) struct Peers {
+pub(in crate::daemon::engine) struct Peers {
     us: PeerName,
     limit: usize,
     links: BTreeMap<PeerName, PeerLink>,
@@ -157,7 +158,7 @@ impl Peers {
     /// Returns the link that gives way to a new one when all are taken, if there is one: a link to the host with the most
     /// links, or else the one that is needed least, or else one to a node without addresses if the new one has some. So no
     /// host can occupy all links, and owners of addresses can return.
-    pub(super) fn gives_way(
+    pub(in crate::daemon::engine) fn gives_way(
         &self,
         new: &LinkInfo,
         owners: &BTreeSet<PeerName>,
@@ -211,7 +212,7 @@ impl Peers {
     }
 }
 
-impl Engine {
+impl Mesh {
     /// Decides about a connection that has passed admission, and starts to use it if it is accepted.
     pub(in crate::daemon) fn handle_admitted(&mut self, new: &LinkInfo, now: Time) -> LinkDecision {
         self.report_unexpected_peer(new, now);

@@ -17,7 +17,9 @@ use std::time::Duration;
 use weft_crypto::PeerName;
 use weft_gossip::{Candidates, FULL_MESH, Time};
 
-use super::{Engine, Kind, SavedPeers};
+use super::Mesh;
+use crate::daemon::engine::output::Output;
+use crate::daemon::store::{Kind, SavedPeers};
 
 /// The maximum number of saved peers. A few are enough to find the mesh again, and the file stays small.
 const MAX_SAVED: usize = 64;
@@ -65,7 +67,7 @@ impl Rejoin {
         }
     }
 
-    /// Returns the time at which [`Engine::handle_rejoin_timeout`] is due.
+    /// Returns the time at which [`Mesh::handle_rejoin_timeout`] is due.
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         self.is_unsaved.then_some(self.save_at).into_iter().chain(self.search_at).min()
     }
@@ -92,9 +94,9 @@ impl Rejoin {
     }
 }
 
-impl Engine {
+impl Mesh {
     /// Updates the addresses that the connector may dial, and saves those of the peers if they have changed.
-    pub(super) fn update_candidates(&mut self, now: Time) {
+    pub(in crate::daemon::engine) fn update_candidates(&mut self, now: Time) {
         self.update_search(now);
         let (topology, ipam) = (self.node.topology(), self.node.ipam());
         let hood = &self.neighbourhood;
@@ -189,7 +191,7 @@ impl Engine {
             self.rejoin.save_at = now + SAVE_INTERVAL;
             let named: SavedPeers =
                 peers.iter().map(|(name, at)| (name.to_string(), at.clone())).collect();
-            self.save(Kind::Peers, 0, &named);
+            self.outputs.push_back(Output::save_json(Kind::Peers, 0, &named));
             self.rejoin.saved = peers;
         }
     }

@@ -31,8 +31,10 @@ use weft_dataplane::{
 };
 use weft_gossip::{Endpoint, LinkState, Time, Topology};
 
-use super::{Engine, LinkInfo, Output, Settings};
+use super::{LinkInfo, Mesh};
 use crate::config::Tunnel;
+use crate::daemon::engine::output::Output;
+use crate::daemon::engine::settings::Settings;
 use crate::daemon::links::{LinkId, virtual_address};
 use monitor::Patience;
 pub(super) use path::{MonitoredPath, describe};
@@ -442,7 +444,7 @@ impl Paths {
     }
 }
 
-impl Engine {
+impl Mesh {
     /// Handles a datagram of a control connection that came through relays.
     pub(in crate::daemon) fn handle_caller(&mut self, peer: PeerName, now: Time) {
         self.paths.handle_caller(peer, now);

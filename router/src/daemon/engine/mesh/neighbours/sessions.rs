@@ -7,8 +7,9 @@ use weft_crypto::PeerName;
 use weft_gossip::{LinkState, Time};
 
 use super::{IDLE_TIME, Role};
-use crate::daemon::engine::paths::PeerPaths;
-use crate::daemon::engine::{Caller, Engine, Output};
+use crate::daemon::engine::mesh::Mesh;
+use crate::daemon::engine::mesh::paths::PeerPaths;
+use crate::daemon::engine::output::{Caller, Output};
 use crate::daemon::links::CloseCode;
 
 /// The additional time for the node with the higher name. Otherwise both ends would close a session at the same moment.
@@ -23,7 +24,7 @@ const CALL_TIME: Duration = Duration::from_secs(3);
 /// The minimum time between two requests for sessions that are passed on. A Pod may send to all nodes at once.
 const SESSION_INTERVAL: Duration = Duration::from_millis(10);
 
-impl Engine {
+impl Mesh {
     /// Requests a session with a node, because packets to it are waiting.
     pub(in crate::daemon) fn want_session(&mut self, peer: PeerName, now: Time) {
         if let Some(link) = self.peers.link_mut(peer) {

@@ -1,0 +1,59 @@
+//! The names by which operators refer to nodes.
+
+use std::collections::BTreeSet;
+
+use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::status::NamedNode;
+use weft_crypto::PeerName;
+use weft_gossip::Node;
+
+/// Returns the node that `text` names. It can be a full name, a short name, a nickname, or the short name and
+/// nickname as the tables show them.
+pub(in crate::daemon) fn resolve(node: &Node, text: &str) -> Result<PeerName, ErrorBody> {
+    let goes_by = |name: &PeerName| {
+        let full_or_short = name.to_string() == text || name.short() == text;
+        full_or_short || node.nickname(*name) == Some(text) || node.label(*name) == text
+    };
+    let found: Vec<PeerName> = known_nodes(node).into_iter().filter(goes_by).collect();
+    match found.as_slice() {
+        [] => Err(ErrorBody {
+            code: ErrorCode::NotFound,
+            message: format!(
+                "unknown node \"{}\": `weft status peers` and `weft status ipam` list all nodes",
+                text.escape_debug()
+            ),
+        }),
+        [name] => Ok(*name),
+        several => {
+            let titles: Vec<String> = several.iter().map(|name| node.label(*name)).collect();
+            Err(ErrorBody {
+                code: ErrorCode::Conflict,
+                message: format!(
+                    "\"{}\" may mean {}: use the first ten digits of the full name",
+                    text.escape_debug(),
+                    titles.join(" or ")
+                ),
+            })
+        }
+    }
+}
+
+/// Returns a node's full name and nickname.
+pub(super) fn named(node: &Node, name: PeerName) -> NamedNode {
+    NamedNode {
+        peer: name.to_string(),
+        nickname: node.nickname(name).unwrap_or_default().to_owned(),
+    }
+}
+
+/// Returns all known nodes: members, owners, removed nodes, and nodes whose acknowledgements a removal needs.
+pub(super) fn known_nodes(node: &Node) -> BTreeSet<PeerName> {
+    let members = node.members().into_iter().map(|member| member.name);
+    let owners = node.owners().into_iter().map(|owner| owner.name);
+    let mut known: BTreeSet<PeerName> = members.chain(owners).collect();
+    for removal in node.removals() {
+        known.insert(removal.name);
+        known.extend(removal.waits_for.into_iter().flatten());
+    }
+    known
+}
