@@ -175,10 +175,10 @@ fn request(
     Some(request)
 }
 
-/// Returns a key as it is in the kernel's registers, where each part is padded to a multiple of 4 bytes; `None` for a
-/// prefix or range.
+/// Returns a key as it is in the kernel's registers; `None` for a prefix or range. In a key with several parts, each is
+/// padded to a multiple of 4 bytes.
 fn register(key: &Key) -> Option<Vec<u8>> {
-    let mut bytes = match key {
+    Some(match key {
         Key::Address(address) | Key::Raw(address) => octets(*address),
         Key::Prefix(_) | Key::Range(..) | Key::RawRange(..) => return None,
         Key::Pod(number) => number.to_ne_bytes().to_vec(),
@@ -191,15 +191,14 @@ fn register(key: &Key) -> Option<Vec<u8>> {
         }
         Key::Mac(mac) => mac.to_vec(),
         Key::All(parts) => {
-            return parts
-                .iter()
-                .map(register)
-                .collect::<Option<Vec<_>>>()
-                .map(|parts| parts.concat());
+            let mut bytes = Vec::new();
+            for part in parts {
+                bytes.extend(register(part)?);
+                bytes.resize(bytes.len().next_multiple_of(4), 0);
+            }
+            bytes
         }
-    };
-    bytes.resize(bytes.len().next_multiple_of(4), 0);
-    Some(bytes)
+    })
 }
 
 /// Returns an address as it is in a packet.
