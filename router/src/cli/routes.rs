@@ -37,7 +37,7 @@ pub(super) fn routes(client: &Client, args: &RoutesArgs) -> Result<(), Failure> 
     let settings: Settings = get(client, path::SETTINGS)?;
     if args.own && args.daemon == RoutingDaemon::Frr {
         return Err(Failure::Failed(
-            "FRR cannot announce the routes of a separate kernel table: use bird, or leave out --own".to_owned(),
+            "weft has no configuration for FRR that announces only these addresses: use bird, or leave out --own".to_owned(),
         ));
     }
     if args.own && !settings.plain_routes {
