@@ -61,7 +61,7 @@ def flags(parser, number):
             return text.split(",")
         return parse
 
-    parser.add_argument("--quick", action="store_true", help="runs one short round, which takes a few minutes instead of 35. The results are less accurate")
+    parser.add_argument("--quick", action="store_true", help="runs one short round, which takes a few minutes instead of most of an hour. The results are less accurate")
     parser.add_argument("--rounds", type=number(1, 99), help="number of rounds (default: 3, or 1 with --quick). The results are medians over all rounds")
     parser.add_argument("--main-rounds", type=number(1, 99), metavar="N", help="number of rounds for one TCP stream and for ping, if it is greater (default: 10, or that of --rounds)")
     parser.add_argument("--only", type=names(systems.SYSTEMS), metavar="NAME,..", default=list(systems.SYSTEMS), help="measures only these systems: " + " ".join(systems.SYSTEMS))

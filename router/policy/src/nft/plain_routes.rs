@@ -1,4 +1,4 @@
-//! The table that carries the packets of Pods over plain routes, `netdev weft_routes`. There is one while a peer is in
+//! The table that carries the packets of Pods over plain routes, `netdev weft_routes`. It is created when a peer is in
 //! the same trusted subnet as this node.
 //!
 //! On the wire, such a packet is what a route would make of it: the Pod's own IP packet, in a frame from one host's

@@ -46,8 +46,8 @@ pub fn ports(ports: &BTreeMap<String, Port>) -> Table<String> {
     let set = |(name, kind): (&str, &str)| {
         (name.to_owned(), Set { kind: kind.to_owned(), elements: BTreeMap::new() })
     };
-    // The kernel adds the elements. One that is unused for a minute is deleted; its burst is full again by then. The
-    // kernel would otherwise search each set for such elements every second.
+    // The kernel adds the elements. One that is unused for a minute is deleted; its burst is full again by then.
+    // Without `gc-interval`, the kernel would search each set for such elements every second.
     let limited = "type ifname; size 65535; flags dynamic,timeout; timeout 1m; gc-interval 1m";
     let limits = LIMITS.map(|(name, _)| (name, limited));
     let mut sets: BTreeMap<_, _> = SETS.into_iter().chain(limits).map(set).collect();
@@ -159,7 +159,7 @@ const CHAINS: [(&str, &[&str]); 23] = [
     (
         "from_pods",
         &[
-            // The fast path for nearly all packets. The first bit of a MAC address marks a group.
+            // The fast path for nearly all packets. The lowest bit of a MAC address's first byte marks a group.
             "iifname \"wv*\" ether type ip ip hdrlength 5 ip protocol != icmp th sport != 67 @ll,0,8 & 0x01 == 0 \
              iifname . ether saddr . ip saddr @ipv4 accept",
             r#"iifname "wv*" goto check"#,
