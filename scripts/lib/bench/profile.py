@@ -26,6 +26,8 @@ TASKS = (
     ("idle", r"native_safe_halt|cpu_idle|default_idle|cpuidle"),
     ("cipher", r"aes_gcm|aes_hw|aesni|gcm_|gcm128|aead|chacha|poly1305|init_IV"),
     ("copies", r"copy_from_iter|copy_to_iter|copy_from_user|copy_to_user|_copy_(to|from)|memmove|memcpy|rep_movs|copy_user|check_object_size|virt_addr_valid"),
+    # Kernels with init_on_alloc, such as Debian's, fill each buffer with zeros before they copy data into it.
+    ("clearing buffers", r"post_alloc_hook|prep_new_page|clear_page"),
     ("waking and switching threads", r"finish_task_switch|spin_unlock_irq|sched|try_to_wake|ttwu|wake|enqueue_task|dequeue_task|pick_next|pick_task|poll|select|hrtimer|nanosleep|update_curr|update_load"),
     ("entering the kernel and its interrupts", r"do_syscall_64|entry_SYSCALL|x64_sys|handle_softirqs|irq_exit|asm_sysvec|syscall"),
     ("bridge, netfilter and policies", r"nft_|nf_|^br_|ebt_|ct_|conntrack"),
@@ -79,9 +81,13 @@ def profile(ends, folder, before, after):
     return threads, tasks, functions[:12], " ".join(result.split())
 
 
-def bench(_, folder):
+def install_perf():
     if shutil.which("perf") is None:
         run("apt-get", "install", "-yq", "--no-install-recommends", "linux-perf")
+
+
+def bench(_, folder):
+    install_perf()
     build(folder)
     busy = percent_busy()
     with Lab("profile", 2) as lab:
