@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
 use socket2::{Domain, Socket, Type};
 
-use crate::harness::{DUAL_STACK, Lab, PATIENCE, eventually};
+use crate::harness::{DUAL_STACK, Lab, PATIENCE, eventually, repository};
 use crate::paths::connection;
 use crate::probe::open;
 use crate::vxlan::{await_drops, await_transport, sent, survive_outage};
@@ -109,6 +109,21 @@ fn plain_routes_return_after_changes_of_the_hosts() {
     lab.launch(1, &[&["h2"][..], &TRUST].concat());
     await_transport(&lab, "route");
     await_routed_pings("a restart");
+}
+
+#[test]
+fn purge_of_the_package_removes_what_a_killed_daemon_left() {
+    let lab = Lab::pair("plainpurge", &TRUST);
+    await_transport(&lab, "route");
+    lab.ok(["kill", "1", "-9"]);
+    let left = || run(&lab, 1, "ip -brief link") + &run(&lab, 1, "nft list tables");
+    assert!(left().contains("weft_routes"), "{}", left());
+    // The script must not see this machine's own settings, data and systemd.
+    let hide = "for dir in /etc /var/lib /run; do mount -t tmpfs none $dir; done; sh $0 purge";
+    let script = repository().join("deploy/package/postrm").display().to_string();
+    let purge = lab.exec(1, &["unshare", "--mount", "sh", "-ec", hide, &script]);
+    assert_eq!(purge.code, 0, "{purge:?}");
+    assert!(!left().contains("weft"), "{}", left());
 }
 
 /// Sends a datagram from a network namespace with any source address, as root can.
