@@ -286,8 +286,9 @@ def page(measured, running, absent, busy, rounds, built):
         )
 
     def to_itself(figure, base="tcp"):
-        one, other = median("weft", base), median("weft", figure)
-        return other / one if one and other is not None else None
+        """Compares only the rounds in which both were measured, because the speed of the machine changes."""
+        ratios = [other / one for one, other in zip(results.get(("weft", base), ()), results.get(("weft", figure), ())) if one]
+        return statistics.median(ratios) if ratios else None
 
     more = functools.partial(report.target, better="more")
     to_wireguard = ratio("weft", "tcp", "wggo")

@@ -91,6 +91,7 @@ def page(encrypted, routed, raw, busy):
         [Measure("processor time", "s/GB", 2), Measure("throughput", "Gbit/s", 2, "more"), Measure("of raw veth", digits=2)],
         [([name], [cost, convert(cost), convert(cost) / raw]) for name, cost in costs.items()],
         f"The raw veth pair reached {raw:.1f} Gbit/s. The second row adds what the encrypted path spends on each byte to what a plain route spends on all "
-        "else. So it assumes that TAP, UDP, the workers and their wake-ups cost nothing, and that no processor is ever idle.",
+        "else. So it assumes that TAP, UDP, the workers and their wake-ups cost nothing, and that no processor is ever idle. In both limits, "
+        "copies include the clearing of their buffers.",
     )
     return report
