@@ -160,36 +160,6 @@ impl Sealer {
         Ok(counter)
     }
 
-    /// Seals one packet whose plaintext is the concatenation of `parts`. Returns its counter and the packet, which is
-    /// the beginning of `out`.
-    ///
-    /// Use this for plaintext in other buffers, such as a segment of a larger frame behind a new header. The plaintext
-    /// is copied once.
-    ///
-    /// # Errors
-    /// [`SealError`]; nothing may be sent.
-    pub fn seal_into<'a>(
-        &self,
-        parts: &[&[u8]],
-        out: &'a mut [u8],
-    ) -> Result<(u64, &'a mut [u8]), SealError> {
-        let plaintext = parts.iter().fold(0_usize, |len, part| len.saturating_add(part.len()));
-        let needed = plaintext.saturating_add(HEADER_LEN + TAG_LEN);
-        if needed > MAX_PACKET_LEN {
-            return Err(SealError::TooLong { len: needed });
-        }
-        let too_short = SealError::TooShort { len: out.len() };
-        let packet = out.get_mut(..needed).ok_or(too_short)?;
-        let (_, mut room) = packet.split_at_mut_checked(HEADER_LEN).ok_or(too_short)?;
-        for part in parts {
-            let (to, rest) = room.split_at_mut_checked(part.len()).ok_or(too_short)?;
-            to.copy_from_slice(part);
-            room = rest;
-        }
-        let counter = self.seal(packet)?;
-        Ok((counter, packet))
-    }
-
     /// Returns the receiver index in this sealer's packets.
     pub fn receiver(&self) -> ReceiverIndex {
         self.to

@@ -16,8 +16,6 @@ impl Code {
     pub const VERSION: Self = Self(1);
     /// The configuration has a field that the plugin does not support.
     pub const FIELD: Self = Self(2);
-    /// The container is unknown, so nothing needs to be cleaned up.
-    pub const UNKNOWN_CONTAINER: Self = Self(3);
     /// An environment variable is missing or invalid.
     pub const ENVIRONMENT: Self = Self(4);
     /// The kernel or a file operation failed.

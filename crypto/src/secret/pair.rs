@@ -44,11 +44,6 @@ impl Secrets {
     pub fn iter(&self) -> impl Iterator<Item = &MeshSecret> {
         std::iter::once(&self.first).chain(&self.second)
     }
-
-    /// Returns whether two secrets are accepted.
-    pub fn is_changing(&self) -> bool {
-        self.second.is_some()
-    }
 }
 
 impl From<MeshSecret> for Secrets {
@@ -97,10 +92,8 @@ mod tests {
             secrets.iter().map(|secret| secret.to_text().to_string()).collect()
         };
         let one = Secrets::parse(&format!("\n  {a}\r\n\n")).unwrap();
-        assert!(!one.is_changing());
         assert_eq!(texts(one), std::slice::from_ref(&a));
         let two = Secrets::parse(&format!("{b}\n{a}\n")).unwrap();
-        assert!(two.is_changing());
         assert_eq!(texts(two), [b, a]);
     }
 

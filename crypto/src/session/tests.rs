@@ -123,34 +123,6 @@ fn buffer_of_invalid_length_is_left_unchanged() {
 }
 
 #[test]
-fn packet_sealed_from_parts_equals_packet_sealed_whole() {
-    for suite in Suite::ALL {
-        let keys = || SessionKeys::derive(&[9; 32], Role::Client).sealer(INDEX, suite);
-        let mut whole = packet(b"head and body");
-        keys().seal(&mut whole).unwrap();
-
-        let mut out = [0x55; HEADER_LEN + 13 + TAG_LEN + 3];
-        let sealer = keys();
-        let parts: [&[u8]; 4] = [b"head", b"", b" and ", b"body"];
-        let (counter, made) = sealer.seal_into(&parts, &mut out).unwrap();
-        assert_eq!((counter, &*made), (0, &*whole));
-        assert_eq!(out[whole.len()..], [0x55; 3]);
-
-        // A buffer that is too small is refused without using a counter.
-        for len in 0..whole.len() {
-            let refused = sealer.seal_into(&parts, &mut vec![0; len]).map(|_| ());
-            assert_eq!(refused, Err(SealError::TooShort { len }));
-        }
-        let long = vec![0; MAX_PACKET_LEN - HEADER_LEN - TAG_LEN];
-        let mut out = vec![0; MAX_PACKET_LEN + 1];
-        let refused = sealer.seal_into(&[b"x", &long], &mut out).map(|_| ());
-        assert_eq!(refused, Err(SealError::TooLong { len: MAX_PACKET_LEN + 1 }));
-        assert_eq!(sealer.seal_into(&[&long], &mut out).unwrap().0, 1);
-        assert_eq!(sealer.seal_into(&[], &mut out).unwrap().1.len(), HEADER_LEN + TAG_LEN);
-    }
-}
-
-#[test]
 fn exhausted_key_refuses_to_seal() {
     let (sealer, _) = pair();
     sealer.counts.next.store(MAX_PACKETS - 1, Ordering::Relaxed);

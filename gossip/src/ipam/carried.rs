@@ -51,7 +51,6 @@ impl Ipam {
         // Addresses that this node still owns cool down, because the Pod may use them for a moment.
         let numbers = self.release_addresses(&key, now);
         let addresses = numbers.iter().map(|n| self.address_space.with_prefix(*n)).collect();
-        self.stats.revocations += 1;
         self.dirty = true;
         self.revocations.push_back(Revocation { key, addresses, holder });
     }

@@ -66,7 +66,6 @@ impl Ipam {
             let before = std::mem::replace(&mut self.owned, owned);
             self.dirty = true;
             if self.owned.iter().any(|range| !before.covers(range)) {
-                self.stats.accepted += 1;
                 self.finish_request();
             }
             let owned = &self.owned;
@@ -146,7 +145,6 @@ impl Ipam {
             return false;
         }
         self.publish.record |= std::mem::take(&mut self.tentative);
-        self.stats.granted += 1;
         self.update_ring(now);
         true
     }
@@ -239,7 +237,6 @@ impl Ipam {
         }
         self.outgoing.seq = self.outgoing.seq.wrapping_add(1);
         self.outgoing.current = Some(RangeRequest { seq: self.outgoing.seq, granter, pools });
-        self.stats.requests += 1;
         self.publish.request = true;
         self.dirty = true;
     }

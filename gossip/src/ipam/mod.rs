@@ -57,9 +57,8 @@ use self::{
 pub use self::{
     error::{AllocateError, InvalidRecord, IpamRestoreError},
     types::{
-        AllocatorStatus, CarriedAddresses, Conflict, Init, IpamConfig, IpamStats, LeaveProgress,
-        MergeError, OwnerView, Publish, RemovalView, RemoveError, Request, RequestId, Revocation,
-        Route,
+        AllocatorStatus, CarriedAddresses, Conflict, Init, IpamConfig, LeaveProgress, MergeError,
+        OwnerView, Publish, RemovalView, RemoveError, Request, RequestId, Revocation, Route,
     },
     wire::{
         Ack, AddressRange, AllocatorRecord, Ballot, Founding, IpamChange, IpamSnapshot, Order,
@@ -142,7 +141,6 @@ pub struct Ipam {
     last_state: Vec<u8>,
     /// The orders that [`Ipam::change`] has not returned yet.
     new_orders: Vec<Order>,
-    stats: IpamStats,
 }
 
 /// The records of this node that have changed since they were last published.
@@ -188,10 +186,7 @@ impl Ipam {
         match self.ledgers.insert(writer, number, transfer) {
             Ok(false) => return Ok(()),
             Ok(true) => {}
-            Err(_) => {
-                self.stats.invalid_records += 1;
-                return Err(InvalidRecord::Contradiction(writer, number));
-            }
+            Err(_) => return Err(InvalidRecord::Contradiction(writer, number)),
         }
         self.dirty = true;
         // A transfer of a removed node may complete another removal, even if it does not count for the ring yet.
@@ -239,7 +234,6 @@ impl Ipam {
         if let Err(InvalidRecord::OtherAddressSpace { theirs, .. }) = &checked {
             self.other_address_spaces.insert(origin, theirs.clone());
         }
-        self.stats.invalid_records += u64::from(checked.is_err());
         checked?;
         self.other_address_spaces.remove(&origin);
         if self.peers.get(&origin).is_none_or(|peer| peer.record.free != record.free) {
@@ -265,9 +259,7 @@ impl Ipam {
             return Ok(());
         }
         let check = |request| validate::request(origin, request, &self.address_space);
-        let checked = request.as_ref().map_or(Ok(()), check);
-        self.stats.invalid_records += u64::from(checked.is_err());
-        checked?;
+        request.as_ref().map_or(Ok(()), check)?;
         match request.filter(|request| request.granter == *self.config.name.as_bytes()) {
             Some(request) => self.requests.insert(origin, request),
             None => self.requests.remove(&origin),
@@ -350,9 +342,7 @@ impl Ipam {
         if origin == self.config.name {
             return Ok(());
         }
-        let checked = paxos.as_ref().map_or(Ok(()), |paxos| validate::paxos(origin, paxos));
-        self.stats.invalid_records += u64::from(checked.is_err());
-        checked?;
+        paxos.as_ref().map_or(Ok(()), |paxos| validate::paxos(origin, paxos))?;
         if let Some(consensus) = self.consensus.as_mut().filter(|_| self.own_ring.is_none()) {
             consensus.handle(origin, paxos);
         }

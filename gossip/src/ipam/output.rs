@@ -6,9 +6,9 @@ use ipnet::IpNet;
 use weft_crypto::PeerName;
 
 use super::{
-    AllocateError, CarriedAddresses, Conflict, Ipam, IpamChange, IpamSnapshot, IpamStats,
-    LeaveProgress, OwnerView, Publish, RemovalView, RequestId, Revocation, RingId, Route,
-    address_space, consensus::Consensus, orders::Removal, ring::Ring,
+    AllocateError, CarriedAddresses, Conflict, Ipam, IpamChange, IpamSnapshot, LeaveProgress,
+    OwnerView, Publish, RemovalView, RequestId, Revocation, RingId, Route, address_space,
+    consensus::Consensus, orders::Removal, ring::Ring,
 };
 use crate::Time;
 
@@ -188,11 +188,6 @@ impl Ipam {
     /// Returns the number of addresses of the first pool that are in use on this node.
     pub fn active(&self) -> u64 {
         self.local.held_count(0) as u64
-    }
-
-    /// Returns the counters.
-    pub fn stats(&self) -> &IpamStats {
-        &self.stats
     }
 
     /// Returns the time at which [`Ipam::handle_timeout`] is due, or `None`.

@@ -270,15 +270,10 @@ impl Ipam {
         }
         let numbers = self.release_addresses(key, now);
         self.dirty |= !numbers.is_empty();
-        self.stats.released += numbers.len() as u64;
         numbers.into_iter().map(address).collect()
     }
 
     pub(super) fn finish(&mut self, id: RequestId, outcome: Result<Vec<IpNet>, AllocateError>) {
-        match outcome {
-            Ok(_) => self.stats.allocated += 1,
-            Err(_) => self.stats.failed += 1,
-        }
         self.outcomes.push_back((id, outcome));
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use weft_crypto::PeerName;
 
 use super::{
-    Changed, Init, Ipam, IpamChange, IpamConfig, IpamRestoreError, IpamSnapshot, IpamStats,
+    Changed, Init, Ipam, IpamChange, IpamConfig, IpamRestoreError, IpamSnapshot,
     address_space::{AddressSpace, show_pools},
     allocations::Allocations,
     bootstrap::KnownRing,
@@ -86,7 +86,6 @@ impl Ipam {
             dirty: false,
             last_state: Vec::new(),
             new_orders: Vec::new(),
-            stats: IpamStats::default(),
             address_space,
             config,
             seed,

@@ -356,24 +356,3 @@ impl LeaveProgress {
         format!("leaving the ring: {why}")
     }
 }
-
-/// Counters of the address ring. They start at zero and never decrease.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct IpamStats {
-    /// Requests that succeeded.
-    pub allocated: u64,
-    /// Released addresses.
-    pub released: u64,
-    /// Requests that failed.
-    pub failed: u64,
-    /// Grants to other nodes.
-    pub granted: u64,
-    /// Ranges received from other nodes.
-    pub accepted: u64,
-    /// Published requests for ranges.
-    pub requests: u64,
-    /// Pods on this node that lost their addresses.
-    pub revocations: u64,
-    /// Records rejected as [`super::InvalidRecord`].
-    pub invalid_records: u64,
-}

@@ -11,7 +11,7 @@ use weft_crypto::PeerName;
 use super::Node;
 use crate::{
     Groups, Stats, Topology,
-    ipam::{Ipam, IpamStats, LeaveProgress, OwnerView, RemovalView, Route},
+    ipam::{Ipam, LeaveProgress, OwnerView, RemovalView, Route},
     limits::MAX_STATEMENT_BYTES,
     membership::{LinkState, LinkView, Member, NodeRecord},
 };
@@ -207,11 +207,6 @@ impl Node {
     /// Returns the counters.
     pub fn stats(&self) -> &Stats {
         &self.stats
-    }
-
-    /// Returns the counters of the address ring.
-    pub fn ipam_stats(&self) -> &IpamStats {
-        self.ipam.stats()
     }
 
     /// Returns the current problems, one line each, sorted. Removals are reported by [`Self::removals`] and

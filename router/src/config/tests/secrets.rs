@@ -57,7 +57,7 @@ fn join_token_replaces_the_secret_and_is_never_shown() {
 /// Returns the only secret of a configuration.
 fn only(launch: &Launch) -> String {
     let secrets = launch.resolve().unwrap().1.unwrap();
-    assert!(!secrets.is_changing());
+    assert_eq!(secrets.iter().count(), 1);
     (*secrets.iter().next().unwrap().to_text()).clone()
 }
 
@@ -71,7 +71,7 @@ fn secret_file_may_contain_two_secrets() {
     let name = path.display().to_string();
     let launch = launch.flag("secret_file", &name);
     let (config, secrets) = launch.resolve().unwrap();
-    assert!(secrets.unwrap().is_changing());
+    assert_eq!(secrets.unwrap().iter().count(), 2);
     assert_eq!(config.secret_file, Some(path.clone()));
 
     std::fs::write(&path, format!("{}\npassword\n", *old)).unwrap();
