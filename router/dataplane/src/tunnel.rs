@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use weft_netio::wait::WakeEvent;
 
-use crate::{Arrival, DropReason};
+use crate::{DropReason, Path};
 
 /// The maximum number of packets that wait for the ingress worker: as many as fit into a socket buffer of about 1.5 MB.
 const QUEUE: usize = 1024;
@@ -43,7 +43,7 @@ impl fmt::Debug for Tunnel {
 /// The packets that did not arrive at the socket for data packets, and wait for the ingress worker.
 #[derive(Debug)]
 pub(crate) struct TunnelQueue {
-    packets: Mutex<VecDeque<(Vec<u8>, Arrival)>>,
+    packets: Mutex<VecDeque<(Vec<u8>, Path)>>,
     /// Whether there may be packets. While no tunnel is in use, this saves the worker the lock.
     pending: AtomicBool,
     pub(crate) wake: WakeEvent,
@@ -55,13 +55,13 @@ impl TunnelQueue {
         Ok(Self { packets, pending: AtomicBool::new(false), wake: WakeEvent::new()? })
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(Vec<u8>, Arrival)>> {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<(Vec<u8>, Path)>> {
         // No code that holds the lock can panic half-way through a change.
         self.packets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds a packet to the queue.
-    pub(crate) fn push(&self, packet: Vec<u8>, via: Arrival) -> Result<(), DropReason> {
+    pub(crate) fn push(&self, packet: Vec<u8>, via: Path) -> Result<(), DropReason> {
         {
             let mut packets = self.lock();
             if packets.len() >= QUEUE {
@@ -76,7 +76,7 @@ impl TunnelQueue {
     }
 
     /// Removes and returns all packets.
-    pub(crate) fn take(&self) -> VecDeque<(Vec<u8>, Arrival)> {
+    pub(crate) fn take(&self) -> VecDeque<(Vec<u8>, Path)> {
         if !self.pending.load(Ordering::Acquire) {
             return VecDeque::new();
         }
@@ -89,19 +89,20 @@ impl TunnelQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::KernelPath;
 
     #[test]
     fn queue_keeps_the_order_and_its_limit() {
         let queue = TunnelQueue::new().unwrap();
         assert!(queue.take().is_empty());
         for n in 0..QUEUE {
-            assert_eq!(queue.push(n.to_le_bytes().to_vec(), Arrival::Tunnel), Ok(()));
+            assert_eq!(queue.push(n.to_le_bytes().to_vec(), Path::Tunnel), Ok(()));
         }
-        assert_eq!(queue.push(vec![0], Arrival::Tunnel), Err(DropReason::TunnelFull));
+        assert_eq!(queue.push(vec![0], Path::Tunnel), Err(DropReason::TunnelFull));
         let taken = queue.take();
         assert_eq!(taken.len(), QUEUE);
-        assert_eq!(taken.back(), Some(&((QUEUE - 1).to_le_bytes().to_vec(), Arrival::Tunnel)));
-        assert_eq!(queue.push(vec![1], Arrival::Relay), Ok(()));
-        assert_eq!(queue.take(), [(vec![1], Arrival::Relay)]);
+        assert_eq!(taken.back(), Some(&((QUEUE - 1).to_le_bytes().to_vec(), Path::Tunnel)));
+        assert_eq!(queue.push(vec![1], Path::Kernel(KernelPath::Vxlan)), Ok(()));
+        assert_eq!(queue.take(), [(vec![1], Path::Kernel(KernelPath::Vxlan))]);
     }
 }

@@ -24,7 +24,7 @@ use arc_swap::ArcSwap;
 use weft_crypto::PeerName;
 use weft_netio::batch::MAX_BATCH;
 use weft_netio::tap::{Tap, TapOffload, VNET_HEADER_LEN};
-use weft_netio::udp::{UdpOffload, enable_offload, mapped_for};
+use weft_netio::udp::{UdpOffload, canonical, enable_offload, mapped_for};
 use weft_netio::wait::Waker;
 
 use crate::counters::SharedCounters;
@@ -144,6 +144,17 @@ pub enum Arrival {
     Kernel(KernelPath),
 }
 
+impl From<&Path> for Arrival {
+    fn from(path: &Path) -> Self {
+        match path {
+            Path::Direct(address) => Self::Direct(canonical(*address)),
+            Path::Relay(_) => Self::Relay,
+            Path::Tunnel => Self::Tunnel,
+            Path::Kernel(path) => Self::Kernel(*path),
+        }
+    }
+}
+
 /// The purpose of a probe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProbeKind {
@@ -252,7 +263,7 @@ impl TunnelReceiver {
     /// packet is dropped and counted.
     pub fn deliver(&self, packet: Vec<u8>) {
         let Some(shared) = self.0.upgrade() else { return };
-        if let Err(reason) = shared.tunnel_queue.push(packet, Arrival::Tunnel) {
+        if let Err(reason) = shared.tunnel_queue.push(packet, Path::Tunnel) {
             let mut tally = Counters::default();
             tally.drops.count(reason);
             shared.counters.absorb(&mut tally);

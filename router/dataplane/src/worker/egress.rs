@@ -16,7 +16,7 @@ use super::payload::{self, FramePacket};
 use super::placement::Placement;
 use super::priority::Priority;
 use super::relay;
-use super::{Arrival, BUFFER_LEN, DataEvent, MAX_FRAME, QueuePair, Shared};
+use super::{BUFFER_LEN, DataEvent, MAX_FRAME, QueuePair, Shared};
 use crate::bucket::bucket;
 use crate::offload::{GsoState, VnetHeader, gso_state, split};
 use crate::relay::RelayHeader;
@@ -212,7 +212,7 @@ impl Outbox {
             }
             Action::Open(path) => {
                 let packet = path.sealed(frame).to_vec();
-                self.shared.tunnel_queue.push(packet, Arrival::Kernel(path))?;
+                self.shared.tunnel_queue.push(packet, Path::Kernel(path))?;
             }
             Action::Drop(reason) => return Err(reason),
         }

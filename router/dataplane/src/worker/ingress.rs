@@ -17,9 +17,9 @@ use super::placement::Placement;
 use super::priority::Priority;
 use super::relay::Relay;
 use super::sources::SourceCache;
-use super::{Arrival, BUFFER_LEN, DataEvent, QueuePair, Shared};
+use super::{BUFFER_LEN, DataEvent, QueuePair, Shared};
 use crate::tables::Session;
-use crate::{Counters, DropReason, Tables, Traffic};
+use crate::{Counters, DropReason, Path, Tables, Traffic};
 pub(super) use delivery::check_frame;
 use delivery::{Delivery, ReplyPath};
 
@@ -184,7 +184,7 @@ impl Ingress {
                 Payload::Relay(body) => delivery.unpack(body, session, &mut self.relay),
                 payload => {
                     let opened = Opened { session, place, payload };
-                    let answered = delivery.answer(opened, &ReplyPath::Direct(from));
+                    let answered = delivery.answer(opened, &ReplyPath::Same(Path::Direct(from)));
                     answered.unwrap_or_else(|reason| delivery.tally.drops.count(reason));
                 }
             }
@@ -205,19 +205,16 @@ impl Ingress {
         let tables = shared.tables.load();
         let mut delivery = Delivery::new(shared, queue_pair, &tables, &mut self.tally);
         for (packet, via) in &mut packets {
-            let outcome = open(packet, &tables).and_then(|opened| match (opened, *via) {
-                (opened, Arrival::Kernel(path)) => {
-                    delivery.answer(opened, &ReplyPath::Kernel(path))
-                }
-                (Opened { session, payload: Payload::Relay(body), .. }, _) => {
+            let outcome = open(packet, &tables).and_then(|opened| match (opened, &*via) {
+                (Opened { session, payload: Payload::Relay(body), .. }, Path::Tunnel) => {
                     delivery.unpack(body, session, &mut self.relay);
                     Ok(())
                 }
-                (Opened { session, place, payload: Payload::Frame(frame) }, _) => {
+                (Opened { session, place, payload: Payload::Frame(frame) }, Path::Tunnel) => {
                     delivery.pass(place, session, frame);
                     Ok(())
                 }
-                (opened, _) => delivery.answer(opened, &ReplyPath::Tunnel),
+                (opened, path) => delivery.answer(opened, &ReplyPath::Same(path.clone())),
             });
             outcome.unwrap_or_else(|reason| delivery.tally.drops.count(reason));
         }

@@ -48,10 +48,8 @@ pub(in crate::daemon) fn reachable(engine: &Engine) -> impl Iterator<Item = Peer
 pub(in crate::daemon) fn nodes(engine: &Engine) -> Vec<(PeerName, Host)> {
     let own = engine.pods.host_addresses();
     let peers = linked(engine).filter_map(|(peer, link)| {
-        let address = match engine.mesh.paths().selected(peer)?.0 {
-            Path::Direct(address) => *address,
-            Path::Relay(_) | Path::Tunnel | Path::Kernel(_) => link.address,
-        };
+        let (path, _) = engine.mesh.paths().selected(peer)?;
+        let address = if let Path::Direct(address) = path { *address } else { link.address };
         // The address of a peer that was found through a relay may be unknown.
         let known = (!is_virtual(&address)).then(|| address.ip().to_canonical());
         Some((peer, host(engine, peer, known.into_iter().collect())))

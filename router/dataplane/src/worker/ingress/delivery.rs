@@ -1,10 +1,7 @@
 //! The contents of received packets: frames for the TAP, probes, and packets inside packets.
 
-use std::net::SocketAddr;
-
 use weft_crypto::PeerName;
 use weft_netio::tap::VNET_HEADER_LEN;
-use weft_netio::udp::canonical;
 
 use super::{Opened, open};
 use crate::classify::admit;
@@ -15,21 +12,17 @@ use crate::worker::egress::seal_error_reason;
 use crate::worker::payload::{Kind, Payload, Probe};
 use crate::worker::relay::{Relay, RelayedBytes, RelayedDatagram};
 use crate::worker::{Arrival, DataEvent, QueuePair, Shared};
-use crate::{Counters, DropReason, KernelPath, Path, Tables};
+use crate::{Counters, DropReason, Path, Tables};
 
 /// The bit that is set in the first byte of every QUIC packet (RFC 9000 section 17).
 const QUIC_BIT: u8 = 0x40;
 
 /// The path of a reply, which is the one on which the request arrived.
 pub(super) enum ReplyPath {
-    /// Directly, to this address.
-    Direct(SocketAddr),
+    /// A path without relays, which is the same in both directions.
+    Same(Path),
     /// Through relays. `relay` is the first one.
     Relay { relay: PeerName, header: RelayHeader },
-    /// Inside the control connection.
-    Tunnel,
-    /// On a kernel path.
-    Kernel(KernelPath),
 }
 
 /// Writes the frames of one batch to the TAP, and handles its other payloads.
@@ -81,14 +74,10 @@ impl<'p, 'a> Delivery<'p, 'a> {
         let Some(peer) = session.slot.and_then(|slot| tables.peer(slot)) else { return };
         let mut packet = probe.reply(session.rx.opener.used()).packet(Kind::ProbeReply);
         let sealed = peer.sealer.seal_upkeep(&mut packet).map_err(seal_error_reason);
-        let sent = sealed.and_then(|_| match *path {
-            ReplyPath::Direct(from) => shared.send_packet(&packet, from),
+        let sent = sealed.and_then(|_| match path {
+            ReplyPath::Same(path) => shared.send(tables, &peer.name, path, &packet),
             ReplyPath::Relay { relay, header } => {
-                shared.send_relayed(tables, &relay, header, &packet)
-            }
-            ReplyPath::Tunnel => shared.send(tables, &peer.name, &Path::Tunnel, &packet),
-            ReplyPath::Kernel(path) => {
-                shared.send(tables, &peer.name, &Path::Kernel(path), &packet)
+                shared.send_relayed(tables, relay, *header, &packet)
             }
         });
         match sent {
@@ -206,11 +195,9 @@ impl<'p, 'a> Delivery<'p, 'a> {
         let Some(RelayedDatagram { origin, reply_header: header, datagram }) = arrived else {
             return Ok(());
         };
-        let reply_path = match *outer {
-            ReplyPath::Relay { relay, .. } => ReplyPath::Relay { relay, header },
-            ReplyPath::Direct(from) => ReplyPath::Direct(from),
-            ReplyPath::Tunnel => ReplyPath::Tunnel,
-            ReplyPath::Kernel(path) => ReplyPath::Kernel(path),
+        let reply_path = match outer {
+            ReplyPath::Same(path) => ReplyPath::Same(path.clone()),
+            ReplyPath::Relay { relay, .. } => ReplyPath::Relay { relay: *relay, header },
         };
         match datagram {
             RelayedBytes::Received(datagram) => {
@@ -231,10 +218,8 @@ impl<'p, 'a> Delivery<'p, 'a> {
         let Opened { session, payload, .. } = opened;
         let peer = session.rx.peer;
         let via = match path {
-            ReplyPath::Direct(from) => Arrival::Direct(canonical(*from)),
+            ReplyPath::Same(path) => Arrival::from(path),
             ReplyPath::Relay { .. } => Arrival::Relay,
-            ReplyPath::Tunnel => Arrival::Tunnel,
-            ReplyPath::Kernel(path) => Arrival::Kernel(*path),
         };
         match payload {
             Payload::ProbeRequest { probe, urgent } => {
@@ -246,9 +231,7 @@ impl<'p, 'a> Delivery<'p, 'a> {
                 (self.shared.events)(DataEvent::ProbeReply { peer, token, missing });
             }
             // MTU probes are sent only where no relay or connection limits the length of packets itself.
-            Payload::MtuProbe(probe)
-                if matches!(path, ReplyPath::Direct(_) | ReplyPath::Kernel(_)) =>
-            {
+            Payload::MtuProbe(probe) if matches!(via, Arrival::Direct(_) | Arrival::Kernel(_)) => {
                 self.reply(session, probe, path);
             }
             // No node puts a relayed packet into another one. Callers handle frames, because they know the lifetime of
