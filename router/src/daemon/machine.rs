@@ -8,7 +8,7 @@ use std::fs;
 use tracing::{info, warn};
 
 use super::clock::Clock;
-use super::random;
+use super::random::random;
 use super::store::{Kind, Store};
 
 /// The IDs of a machine. Each is `None` if the host does not tell it.

@@ -18,6 +18,7 @@
 //! | `metrics` | the metrics that `/metrics` exports |
 //! | `traffic` | the traffic with each peer, that of each Pod, and the last hour |
 //! | `machine` | the number of this start, and the machine on which the data directory is used |
+//! | `clock`, `random` | the only sources of time and randomness |
 //! | `sysctl` | reads and changes kernel settings |
 //! | `preflight` | the checks before anything on the host is changed |
 //! | `reset` | `weft reset` without a running daemon |
@@ -39,6 +40,7 @@ mod permits;
 mod policy;
 mod predecessor;
 mod preflight;
+mod random;
 mod reset;
 mod run;
 mod start;
@@ -91,11 +93,4 @@ pub fn run(mut config: Config, mut secrets: Option<Secrets>) -> Result<(), Launc
             secrets = Some(reloaded);
         }
     }
-}
-
-/// Returns random bytes from the kernel, for keys, boot IDs and seeds.
-fn random<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    getrandom::fill(&mut bytes).expect("invariant: getrandom(2) works on every supported kernel");
-    bytes
 }

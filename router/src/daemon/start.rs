@@ -32,10 +32,11 @@ use super::machine::SavedStart;
 use super::permits::Permits;
 use super::policy::{Enforcer, Options};
 use super::predecessor::{retry_briefly, retry_until_free};
+use super::preflight;
+use super::random::random;
 use super::run::{Inputs, Running};
 use super::store::{Journal, Kind, Recovered, Store, StoreError, Writer};
 use super::traffic::{History, KernelUse};
-use super::{preflight, random};
 use crate::config::{Config, PolicyEstablished};
 
 /// The length of each queue to the event loop. When a queue is full, its senders wait or drop events.

@@ -1,26 +1,34 @@
 //! The control socket, and the status port with metrics and health checks.
 //!
 //! The HTTP handlers have no state. Each one sends a [`Command`] to the event loop, and returns its reply. A new request
-//! needs a method of the component that serves it, its types in `weft-api`, and a route here.
+//! needs a method of the component that serves it, its types in `weft-api`, and a route in `views` or `control`.
 
 mod control;
 mod members;
 mod objects;
 mod remote;
+mod socket;
 mod status;
+mod views;
 
 use axum::Json;
+use axum::extract::State;
+use axum::extract::rejection::JsonRejection;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, get, post};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 use weft_api::error::{ErrorBody, ErrorCode};
+use weft_crypto::PeerName;
 
 use super::components::Components;
 use super::engine::Caller;
 
-pub(super) use control::ControlSocket;
-pub use control::SocketError;
 pub(super) use remote::answerer;
+pub(super) use socket::ControlSocket;
+pub use socket::SocketError;
 pub(super) use status::serve as serve_status;
 
 /// A function that the event loop runs between two events.
@@ -81,4 +89,40 @@ impl CommandSender {
         let Json(result) = self.request(call).await?;
         result.map(Json).map_err(ApiError)
     }
+
+    /// Waits for a connection to a node. In a large mesh, there may be none yet.
+    async fn connect(
+        &self,
+        find: impl FnOnce(&Components) -> Result<PeerName, ErrorBody> + Send + 'static,
+    ) -> Result<(), ApiError> {
+        let connect = move |parts: &mut Components, caller: Caller<()>| match find(parts) {
+            Ok(peer) => parts.engine.mesh.await_session(caller, peer, parts.clock.now()),
+            Err(error) => drop(caller.send(Err(error))),
+        };
+        self.call(connect).await.map(drop)
+    }
+}
+
+/// Creates a route that returns data of the node.
+fn read<T: Serialize + Send + 'static>(read: fn(&Components) -> T) -> MethodRouter<CommandSender> {
+    get(async move |State(commands): State<CommandSender>| commands.read(read).await)
+}
+
+/// Creates a route that passes the content of a request to a call.
+fn call<R, T>(call: fn(&mut Components, R, Caller<T>)) -> MethodRouter<CommandSender>
+where
+    R: DeserializeOwned + Send + 'static,
+    T: Serialize + Send + 'static,
+{
+    post(async move |State(commands): State<CommandSender>, request: JsonBody<R>| -> ApiResult<T> {
+        let Json(request) = request.map_err(|e| invalid(e.body_text()))?;
+        commands.call(move |node, caller| call(node, request, caller)).await
+    })
+}
+
+/// The content of a request, or the reason why it is invalid.
+type JsonBody<T> = Result<Json<T>, JsonRejection>;
+
+fn invalid(message: String) -> ApiError {
+    ApiError(ErrorBody { code: ErrorCode::Invalid, message })
 }

@@ -9,8 +9,7 @@ use weft_api::policy::{ApplyRequest, ChangeReply, DeleteRequest};
 use weft_gossip::ObjectKey;
 use weft_policy::{Object, Parsed, SERVER_METADATA, parse_value};
 
-use super::control::{JsonBody, invalid};
-use super::{ApiResult, CommandSender};
+use super::{ApiResult, CommandSender, JsonBody, invalid};
 use crate::daemon::components::Components;
 use crate::daemon::engine::Caller;
 

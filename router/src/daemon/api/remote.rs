@@ -8,12 +8,11 @@ use axum::http::{Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use tower::ServiceExt;
 use weft_api::error::{ErrorBody, ErrorCode};
-use weft_crypto::PeerName;
 
-use super::{ApiError, CommandSender, control};
+use super::views::views;
+use super::{ApiError, CommandSender, invalid};
 use crate::daemon::components::Components;
-use crate::daemon::engine::Caller;
-use crate::daemon::engine::resolve;
+use crate::daemon::engine::{Caller, resolve};
 use crate::daemon::links::{Answerer, MAX_ANSWER, Query, QueryAnswer, QuerySender};
 
 /// A node that can be asked.
@@ -26,7 +25,7 @@ struct Node {
 
 /// Returns the function that answers the queries of other nodes.
 pub(in crate::daemon) fn answerer(commands: CommandSender) -> Answerer {
-    let views = control::views().fallback(refuse).method_not_allowed_fallback(refuse);
+    let views = views().fallback(refuse).method_not_allowed_fallback(refuse);
     let views = views.with_state(commands);
     Arc::new(move |query| Box::pin(answer(views.clone(), query)))
 }
@@ -38,7 +37,7 @@ async fn answer(views: axum::Router, Query { path, body }: Query) -> QueryAnswer
     let request = request.header(header::CONTENT_TYPE, "application/json").body(Body::from(body));
     let response = match request {
         Ok(request) => views.oneshot(request).await.unwrap_or_else(|never| match never {}),
-        Err(error) => control::invalid(error.to_string()).into_response(),
+        Err(error) => invalid(error.to_string()).into_response(),
     };
     let status = response.status().as_u16();
     match to_bytes(response.into_body(), MAX_ANSWER).await {
@@ -48,7 +47,7 @@ async fn answer(views: axum::Router, Query { path, body }: Query) -> QueryAnswer
 }
 
 async fn refuse() -> ApiError {
-    control::invalid("other nodes only answer requests that change nothing".to_owned())
+    invalid("other nodes only answer requests that change nothing".to_owned())
 }
 
 /// Passes a request on to another node.
@@ -59,8 +58,7 @@ pub(super) async fn ask(
     body: Bytes,
 ) -> Response {
     let name = node.clone();
-    if let Err(error) =
-        connect(&commands, move |parts| resolve(&parts.engine.mesh.node, &name)).await
+    if let Err(error) = commands.connect(move |parts| resolve(&parts.engine.mesh.node, &name)).await
     {
         return error.into_response();
     }
@@ -87,18 +85,6 @@ pub(super) async fn ask(
             ApiError(ErrorBody { code: ErrorCode::NotReady, message }).into_response()
         }
     }
-}
-
-/// Waits for a connection to a node. In a large mesh, there may be none yet.
-pub(super) async fn connect(
-    commands: &CommandSender,
-    find: impl FnOnce(&Components) -> Result<PeerName, ErrorBody> + Send + 'static,
-) -> Result<(), ApiError> {
-    let connect = move |parts: &mut Components, caller: Caller<()>| match find(parts) {
-        Ok(peer) => parts.engine.mesh.await_session(caller, peer, parts.clock.now()),
-        Err(error) => drop(caller.send(Err(error))),
-    };
-    commands.call(connect).await.map(drop)
 }
 
 fn find(parts: &Components, node: &str) -> Result<Node, ErrorBody> {

@@ -12,8 +12,9 @@ use weft_netio::udp::{self, BindError};
 
 use super::{Check, Host, State};
 use crate::daemon::host::{self, HostError};
+use crate::daemon::random::random;
 use crate::daemon::store::Store;
-use crate::daemon::{links, policy, random};
+use crate::daemon::{links, policy};
 
 /// The beginnings of the interface names of other networks for containers.
 const OTHER_NETWORKS: [(&str, &str); 10] = [

@@ -11,7 +11,7 @@ use super::{Check, Host, State};
 use crate::config::{PeerAddr, read_secrets};
 use crate::daemon::engine::SavedMembership;
 use crate::daemon::links::{self, Reached};
-use crate::daemon::random;
+use crate::daemon::random::random;
 use crate::daemon::store::{self, Kind};
 
 const NAME: &str = "peer";

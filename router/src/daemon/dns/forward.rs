@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 use weft_dns::{grow_older, is_answer, is_failure, lifetime, question};
 
 use super::lock;
-use crate::daemon::random;
+use crate::daemon::random::random;
 
 /// The file that names the host's name servers.
 pub(super) const RESOLV_CONF: &str = "/etc/resolv.conf";

@@ -18,7 +18,7 @@ use weft_netio::udp::bind_by_source;
 use super::clients::{Client, Clients};
 use super::forward::{Forwarder, RESOLV_CONF};
 use super::{PORT, Shared, count, lock, resolved};
-use crate::daemon::random;
+use crate::daemon::random::random;
 
 /// The number of sockets for UDP on each address. A Pod that floods the server can delay the answers only for those that
 /// have the same socket.

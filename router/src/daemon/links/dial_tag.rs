@@ -19,6 +19,8 @@ use aws_lc_rs::hmac::{self, HMAC_SHA256};
 use quinn::ConnectionId;
 use weft_crypto::AuthorityKey;
 
+use crate::daemon::random::random;
+
 /// The length of the random number, in bytes.
 const NUMBER: usize = 8;
 
@@ -31,7 +33,7 @@ const CONTEXT: &[u8] = b"weft dial v1";
 /// Creates a connection ID for a dial. If two authorities are accepted, it chooses one at random, because the peer may
 /// know only one of them.
 pub(super) fn connection_id(authorities: &BTreeSet<AuthorityKey>) -> ConnectionId {
-    let number: [u8; NUMBER] = super::super::random();
+    let number: [u8; NUMBER] = random();
     let [choice, ..] = number;
     let authority = authorities.iter().cycle().nth(usize::from(choice % 2));
     match authority {

@@ -20,15 +20,15 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use weft_crypto::{
-    DATA_EXPORTER_LABEL, EXPORTER_LEN, NoCommonSuite, Offer, PeerName, ReceiverIndex, RekeyTimes,
-    Role, SessionKeys, Suite, negotiate,
+    Certificate, DATA_EXPORTER_LABEL, EXPORTER_LEN, NoCommonSuite, Offer, PeerName, ReceiverIndex,
+    RekeyTimes, Role, SessionKeys, Signature, Suite, negotiate,
 };
 use weft_gossip::{NotMember, Trust, decode_certificates, encode_certificates};
 use zeroize::Zeroizing;
 
 use super::frame::{self, FrameError, FrameType, MAX_BEFORE_ADMISSION};
 use super::hello::Hello;
-use super::join::Redemption;
+use crate::daemon::random::random;
 
 /// The maximum duration of the whole handshake, including that of QUIC.
 pub(super) const DEADLINE: Duration = Duration::from_secs(10);
@@ -94,6 +94,53 @@ pub(super) struct Admitted {
     pub(super) connection: Connection,
     pub(super) send: SendStream,
     pub(super) recv: RecvStream,
+}
+
+/// A new node's request for a certificate, as its sponsor sees it.
+pub(in crate::daemon) struct Redemption {
+    /// The new node.
+    pub(in crate::daemon) node: PeerName,
+    /// The one-time key of the permit.
+    pub(in crate::daemon) key: PeerName,
+    /// The signature with that key.
+    pub(in crate::daemon) signature: Signature,
+    send: SendStream,
+    connection: Connection,
+}
+
+impl std::fmt::Debug for Redemption {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Redemption").field("node", &self.node).finish_non_exhaustive()
+    }
+}
+
+/// The sponsor's answer: a certificate, or the reason why there is none.
+pub(in crate::daemon) type Answer = Result<Certificate, String>;
+
+impl Redemption {
+    fn decode(
+        node: PeerName,
+        body: &[u8],
+        send: SendStream,
+        connection: Connection,
+    ) -> Option<Self> {
+        let (key, signature) = body.split_first_chunk::<32>()?;
+        let signature = Signature::from_bytes(signature.try_into().ok()?);
+        Some(Self { node, key: PeerName::from_bytes(*key), signature, send, connection })
+    }
+
+    /// Sends the answer, and closes the connection when the new node has received it.
+    pub(in crate::daemon) async fn answer(mut self, answer: Answer) {
+        // An empty certificate is none, so the two cases cannot be confused.
+        let body = match answer {
+            Ok(certificate) => [&[1], certificate.encode().as_slice()].concat(),
+            Err(why) => [&[0], why.as_bytes()].concat(),
+        };
+        let _ = frame::write(&mut self.send, FrameType::Certificates, &body).await;
+        let _ = self.send.finish();
+        let _ = tokio::time::timeout(Duration::from_secs(1), self.send.stopped()).await;
+        self.connection.close(CloseCode::Shutdown.into(), b"");
+    }
 }
 
 /// The reason for a failed handshake. `weft status connections` shows its text.
@@ -283,7 +330,7 @@ async fn exchange_hellos(
     mut send: SendStream,
     mut recv: RecvStream,
 ) -> Result<Admitted, HandshakeError> {
-    let receiver = ReceiverIndex(u32::from_le_bytes(super::super::random()));
+    let receiver = ReceiverIndex(u32::from_le_bytes(random()));
     let ours = Hello { boot_id: local.boot_id, dial_number, receiver, offer: local.offer };
     frame::write(&mut send, FrameType::Hello, &ours.encode()).await?;
     let (kind, body) = frame::read(&mut recv, MAX_BEFORE_ADMISSION).await?;

@@ -9,12 +9,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::{Connection, SendStream};
+use quinn::Connection;
 use tracing::info;
-use weft_crypto::{Certificate, Identity, JoinToken, PeerName, Signature};
+use weft_crypto::{Certificate, Identity, JoinToken};
 
 use super::frame::{self, FrameType, MAX_BEFORE_ADMISSION};
-use super::handshake::HandshakeError;
+use super::handshake::{Answer, HandshakeError};
 use super::{CloseCode, EndpointError, dial_tag, endpoint, handshake};
 
 /// The time after which an address that did not answer is tried again.
@@ -22,53 +22,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The time for which a new node tries to reach the members that its token names.
 const PATIENCE: Duration = Duration::from_secs(60);
-
-/// A new node's request for a certificate, as its sponsor sees it.
-pub(in crate::daemon) struct Redemption {
-    /// The new node.
-    pub(in crate::daemon) node: PeerName,
-    /// The one-time key of the permit.
-    pub(in crate::daemon) key: PeerName,
-    /// The signature with that key.
-    pub(in crate::daemon) signature: Signature,
-    send: SendStream,
-    connection: Connection,
-}
-
-impl std::fmt::Debug for Redemption {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Redemption").field("node", &self.node).finish_non_exhaustive()
-    }
-}
-
-/// The sponsor's answer: a certificate, or the reason why there is none.
-pub(in crate::daemon) type Answer = Result<Certificate, String>;
-
-impl Redemption {
-    pub(super) fn decode(
-        node: PeerName,
-        body: &[u8],
-        send: SendStream,
-        connection: Connection,
-    ) -> Option<Self> {
-        let (key, signature) = body.split_first_chunk::<32>()?;
-        let signature = Signature::from_bytes(signature.try_into().ok()?);
-        Some(Self { node, key: PeerName::from_bytes(*key), signature, send, connection })
-    }
-
-    /// Sends the answer, and closes the connection when the new node has received it.
-    pub(in crate::daemon) async fn answer(mut self, answer: Answer) {
-        // An empty certificate is none, so the two cases cannot be confused.
-        let body = match answer {
-            Ok(certificate) => [&[1], certificate.encode().as_slice()].concat(),
-            Err(why) => [&[0], why.as_bytes()].concat(),
-        };
-        let _ = frame::write(&mut self.send, FrameType::Certificates, &body).await;
-        let _ = self.send.finish();
-        let _ = tokio::time::timeout(Duration::from_secs(1), self.send.stopped()).await;
-        self.connection.close(CloseCode::Shutdown.into(), b"");
-    }
-}
 
 /// The reason why a node could not join.
 #[derive(Debug, thiserror::Error)]

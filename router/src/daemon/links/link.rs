@@ -8,16 +8,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::sync::mpsc;
-use tokio::time::Instant;
 use tracing::trace;
 use weft_crypto::{Epochs, ReceiverIndices};
 use weft_dataplane::{PeerTraffic, Tunnel};
 
-use super::super::random;
-use super::frame::{self, FrameError, FrameType, MAX_FRAME};
+use super::frame::{self, FrameError, FrameType, MAX_FRAME, RateLimit};
 use super::handshake::{Admitted, CloseCode, application_code};
 use super::query::{self, MAX_STREAMS, QuerySender};
 use super::{Counters, Ending, LinkEvent, LinkId, SharedState, tunnel};
+use crate::daemon::random::random;
 
 /// The maximum number of frames that wait to be written. A gossip round has only a few messages. Further ones are
 /// dropped, and anti-entropy repairs the loss.
@@ -212,45 +211,6 @@ async fn read(
     };
     // The receiver is gone only when the daemon stops.
     let _ = shared.events.send(LinkEvent::Closed { id, reason, ending }).await;
-}
-
-/// The minimum average time between two frames of a peer.
-///
-/// Together with [`BYTES_PER_SECOND`], this limits the load that one peer can cause. The limits are far above the needs
-/// of gossip, even after a start, and far below the capacity of a processor core. If a peer exceeds them, QUIC's flow
-/// control slows it down, and nothing is lost.
-const FRAME_TIME: Duration = Duration::from_millis(1);
-
-/// The maximum average data rate of a peer.
-const BYTES_PER_SECOND: u64 = 16 << 20;
-
-/// The length of a burst above these rates.
-const BURST: Duration = Duration::from_secs(2);
-
-/// Limits the rate of frames from a peer with a leaky bucket (the virtual scheduling algorithm of ITU-T I.371).
-pub(super) struct RateLimit {
-    /// The time at which all frames so far would have arrived at the maximum rate.
-    due: Instant,
-}
-
-impl Default for RateLimit {
-    fn default() -> Self {
-        Self { due: Instant::now() }
-    }
-}
-
-impl RateLimit {
-    /// Adds a frame of that length, in bytes. Waits while the rate exceeds the limit.
-    pub(super) async fn wait_for(&mut self, bytes: usize) {
-        let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
-        let micros = bytes.saturating_mul(1_000_000) / BYTES_PER_SECOND;
-        let now = Instant::now();
-        self.due = self.due.max(now) + FRAME_TIME + Duration::from_micros(micros);
-        let ahead = self.due.saturating_duration_since(now);
-        if let Some(wait) = ahead.checked_sub(BURST) {
-            tokio::time::sleep(wait).await;
-        }
-    }
 }
 
 /// Returns the reason that the peer gave.

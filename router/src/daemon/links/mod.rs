@@ -36,11 +36,10 @@ use weft_netio::udp::canonical;
 
 pub use endpoint::EndpointError;
 use frame::FrameType;
-pub(super) use handshake::CloseCode;
-pub(super) use handshake::LocalNode;
 use handshake::{Admitted, HandshakeError};
+pub(super) use handshake::{Answer, CloseCode, LocalNode, Redemption};
 pub use join::JoinError;
-pub(super) use join::{Answer, Redemption, redeem};
+pub(super) use join::redeem;
 use link::Link;
 pub(super) use query::{Answer as QueryAnswer, Answerer, MAX_ANSWER, Query, QuerySender};
 pub(super) use reach::{Reached, reach};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use quinn::{Connection, ReadToEndError, RecvStream, SendStream};
 use tokio::time::timeout;
 
-use super::link::RateLimit;
+use super::frame::RateLimit;
 
 /// The maximum number of streams that a peer may open: that of the frames, and one for each query at a time.
 pub(super) const MAX_STREAMS: u8 = 5;

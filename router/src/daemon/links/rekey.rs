@@ -7,9 +7,9 @@ use tracing::debug;
 use weft_crypto::{EpochSeed, KeysExpired, ReceiverIndex};
 use zeroize::Zeroizing;
 
-use super::super::random;
 use super::frame::FrameType;
 use super::{CloseCode, ControlLinks, Counters, LinkId};
+use crate::daemon::random::random;
 
 impl ControlLinks {
     /// Returns the time since the daemon's start at which [`ControlLinks::handle_timeout`] must be called.

@@ -23,6 +23,7 @@ use weft_gossip::{DiskWrite, Saved};
 
 use super::frame::{self, Entry, JournalEnd, Marker};
 use super::{Kind, StoreError, envelope};
+use crate::daemon::random::random;
 
 const JOURNAL: &str = "journal-";
 const CHECKPOINT: &str = "checkpoint-";
@@ -142,7 +143,7 @@ impl Journal {
         file.set_len(length)?;
         let mut journal = Self { dir: dir.to_path_buf(), generation, marker, file, length, number };
         if length == 0 {
-            journal.marker = crate::daemon::random();
+            journal.marker = random();
             let header = frame::header(journal.marker);
             journal.file.write_all_at(&header, 0)?;
             journal.length = header.len() as u64;

@@ -44,6 +44,7 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::{Flock, FlockArg};
 use weft_crypto::Identity;
 
+use crate::daemon::random::random;
 pub(super) use journal::{Journal, Recovered};
 pub(super) use reset::{SavedPeers, SavedTargets};
 pub use sync_journal::SyncJournal;
@@ -225,7 +226,7 @@ impl Store {
         if let Some(identity) = read_identity(&self.dir)? {
             return Ok(identity);
         }
-        let identity = Identity::from_seed(super::random());
+        let identity = Identity::from_seed(random());
         envelope::write(&self.dir, IDENTITY, identity.seed())?;
         Ok(identity)
     }

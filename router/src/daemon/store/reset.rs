@@ -14,6 +14,7 @@ use weft_crypto::{Identity, PeerName};
 
 use super::journal::{Journal, write_checkpoint};
 use super::{Kind, Store, StoreError, envelope};
+use crate::daemon::random::random;
 
 const NAME: &str = "reset";
 
@@ -59,7 +60,7 @@ impl Store {
             targets: self.load_json(Kind::Targets).unwrap_or_default(),
             peers: self.load_json(Kind::Peers).ok().flatten().unwrap_or_default(),
         };
-        let identity = Identity::from_seed(crate::daemon::random());
+        let identity = Identity::from_seed(random());
         let reset = Reset { identity: *identity.seed(), kept };
         envelope::write(&self.dir, NAME, &json(&reset))?;
         self.finish_reset()?;

@@ -6,11 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
+use weft_gossip::ObjectKey;
 use weft_kubernetes::{Object, ObjectId, Resource};
 
 use super::pods::{KnownPod, PodKey};
-use super::policies::{ApiObject, parse_object};
-use crate::daemon::engine::policy::parse::PolicySet;
+use crate::daemon::engine::policy::parse::{
+    NAMESPACE, POLICY, PolicyObject, PolicySet, read_value,
+};
 
 /// The saved state of the Kubernetes API.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -28,6 +30,34 @@ pub(in crate::daemon) struct SavedKubernetes {
 struct SavedObject {
     uid: String,
     value: Value,
+}
+
+/// A Namespace or a policy from the API.
+#[derive(Debug)]
+pub(super) struct ApiObject {
+    pub(super) uid: String,
+    pub(super) value: Value,
+    pub(super) object: Option<PolicyObject>,
+    pub(super) fault: Option<String>,
+}
+
+/// Parses an object in the same way as those from other nodes.
+fn parse_object(resource: Resource, id: &ObjectId, uid: String, value: Value) -> ApiObject {
+    let (object, fault) = read_value(&key_of(resource, id), &value);
+    if let Some(fault) = &fault {
+        tracing::warn!(
+            kind = resource.as_str(),
+            namespace = id.namespace,
+            name = id.name,
+            "{fault}"
+        );
+    }
+    ApiObject { uid, value, object: object.and_then(PolicyObject::from_object), fault }
+}
+
+pub(super) fn key_of(resource: Resource, id: &ObjectId) -> ObjectKey {
+    let kind = if resource == Resource::Namespaces { NAMESPACE } else { POLICY };
+    ObjectKey { kind: kind.to_owned(), namespace: id.namespace.clone(), name: id.name.clone() }
 }
 
 /// The last known objects.

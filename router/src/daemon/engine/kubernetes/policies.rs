@@ -1,4 +1,4 @@
-//! Policies and namespaces from the Kubernetes API. They are parsed in the same way as those from other nodes.
+//! The list of policies and namespaces from the Kubernetes API, and the warnings about invalid ones.
 //!
 //! The API server accepts policies that this version does not understand. Such a policy isolates its Pods and allows
 //! nothing. `weft status` names it, and an Event on the policy reports it.
@@ -6,15 +6,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde_json::Value;
 use weft_api::policy::StoredObject;
-use weft_gossip::{Member, Node, ObjectKey, Time};
+use weft_gossip::{Member, Node, Time};
 use weft_kubernetes::{ObjectId, Resource, StatusUpdate};
 
 use super::ApiMode;
-use super::cache::Cache;
+use super::cache::{ApiObject, Cache, key_of};
 use crate::daemon::engine::output::Output;
-use crate::daemon::engine::policy::parse::{NAMESPACE, POLICY, PolicyObject, name_of, read_value};
+use crate::daemon::engine::policy::parse::name_of;
 use crate::utc::parse_utc;
 
 /// The delay before the Event about an invalid policy is created. By then a node that has just started knows the other
@@ -26,39 +25,6 @@ const NOT_UNDERSTOOD: &str = "NotUnderstood";
 
 /// The writer of these objects in `weft policy get`.
 const WRITER: &str = "kubernetes";
-
-/// A Namespace or a policy from the API.
-#[derive(Debug)]
-pub(super) struct ApiObject {
-    pub(super) uid: String,
-    pub(super) value: Value,
-    pub(super) object: Option<PolicyObject>,
-    fault: Option<String>,
-}
-
-/// Parses an object in the same way as those from other nodes.
-pub(super) fn parse_object(
-    resource: Resource,
-    id: &ObjectId,
-    uid: String,
-    value: Value,
-) -> ApiObject {
-    let (object, fault) = read_value(&key_of(resource, id), &value);
-    if let Some(fault) = &fault {
-        tracing::warn!(
-            kind = resource.as_str(),
-            namespace = id.namespace,
-            name = id.name,
-            "{fault}"
-        );
-    }
-    ApiObject { uid, value, object: object.and_then(PolicyObject::from_object), fault }
-}
-
-fn key_of(resource: Resource, id: &ObjectId) -> ObjectKey {
-    let kind = if resource == Resource::Namespaces { NAMESPACE } else { POLICY };
-    ObjectKey { kind: kind.to_owned(), namespace: id.namespace.clone(), name: id.name.clone() }
-}
 
 /// The invalid policies, for which Events are created.
 #[derive(Debug, Default)]

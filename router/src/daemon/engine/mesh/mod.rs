@@ -2,7 +2,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `peers` | the links to connected peers |
+//! | `peers`, `link_use` | the links to connected peers, and the purpose of each |
 //! | `neighbours`, `growth` | which nodes this one is connected to, and for what |
 //! | `paths` | the paths to each peer |
 //! | `rejoin` | finds peers again |
@@ -11,6 +11,7 @@
 
 mod connections;
 mod growth;
+mod link_use;
 mod neighbours;
 mod nodes;
 pub(super) mod paths;
@@ -34,7 +35,7 @@ use crate::daemon::links::{CloseCode, LinkId};
 use crate::daemon::store::SavedPeers;
 pub(super) use connections::RttLookup;
 #[cfg(test)]
-pub(super) use neighbours::Need;
+pub(super) use link_use::Need;
 use neighbours::Neighbourhood;
 use nodes::Reachability;
 use paths::Paths;

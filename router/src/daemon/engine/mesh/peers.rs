@@ -9,7 +9,7 @@ use weft_crypto::{PeerName, Suite};
 use weft_gossip::{DialError, Endpoint, Retry, Time};
 
 use super::Mesh;
-use super::neighbours::{LinkUse, Need};
+use super::link_use::{LinkUse, Need};
 use crate::daemon::engine::output::Output;
 use crate::daemon::links::{CloseCode, LinkId, host_at, is_virtual};
 

@@ -9,54 +9,16 @@ use weft_api::attach::{
     AttachReply, AttachRequest, Attachment, AttachmentQuery, DetachReply, EXPOSED, Outbound,
 };
 use weft_api::dns::DnsSettings;
-use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::error::ErrorCode;
 use weft_dataplane::mac_for;
 use weft_gossip::ipam::{AllocateError, Request, RequestId};
 use weft_gossip::{Node, Time};
 
-use super::attachments::{AttachmentKey, allocation_key, key_of};
+use super::attachments::{allocation_key, key_of};
 use super::disconnected::{describe_pod, is_allocated, join};
 use super::expose::Waiter;
-use super::{Caller, Output, Pods};
-
-/// A request for addresses that is in progress.
-#[derive(Debug)]
-pub(crate) struct AttachCall {
-    pub(crate) caller: Caller<AttachReply>,
-    pub(crate) request: AttachRequest,
-    pub(crate) deadline: Time,
-}
-
-/// A reply that waits until the change is on disk.
-#[derive(Debug)]
-pub(super) enum WaitingReply {
-    Attach(Caller<AttachReply>, Box<AttachReply>),
-    Detach(Caller<DetachReply>, DetachReply),
-    Replace(Caller<Attachment>, Box<Attachment>),
-}
-
-impl AttachCall {
-    pub(super) fn key(&self) -> AttachmentKey {
-        (self.request.container.clone(), self.request.ifname.clone())
-    }
-
-    pub(crate) fn refuse(self, code: ErrorCode, message: String) -> Output {
-        Output::reply(self.caller, Err(ErrorBody { code, message }))
-    }
-
-    /// Returns whether a request to detach selects this interface.
-    pub(crate) fn is_selected(&self, query: &AttachmentQuery) -> bool {
-        let request = &self.request;
-        matches(query, &request.container, &request.ifname, request.network.as_deref())
-    }
-
-    /// Refuses the request because the interface was detached.
-    pub(crate) fn cancel(self) -> Output {
-        let AttachRequest { ifname, container, .. } = &self.request;
-        let message = format!("{ifname} of {container} was detached during the request");
-        self.refuse(ErrorCode::Conflict, message)
-    }
-}
+use super::request::{AttachCall, WaitingReply, code_of, selects};
+use super::{Caller, Pods};
 
 impl Pods {
     /// Returns whether the interface of a request is already attached.
@@ -237,16 +199,6 @@ impl Pods {
     }
 }
 
-fn matches(query: &AttachmentQuery, container: &str, ifname: &str, network: Option<&str>) -> bool {
-    query.container.as_deref().is_none_or(|c| c == container)
-        && query.ifname.as_deref().is_none_or(|i| i == ifname)
-        && query.network.as_deref().is_none_or(|n| Some(n) == network)
-}
-
-pub(super) fn selects(query: &AttachmentQuery, a: &Attachment) -> bool {
-    matches(query, &a.container, &a.ifname, a.network.as_deref())
-}
-
 /// Checks whether a request for an interface that is already attached can have the same addresses again. Returns the
 /// error message if not.
 fn check_repeated(existing: &Attachment, request: &AttachRequest) -> Result<(), String> {
@@ -280,22 +232,4 @@ fn masqueraded(outbound: &Outbound, ips: &[IpNet]) -> Vec<IpAddr> {
     let exempt = |ip: &IpAddr| outbound.exempt.iter().any(|range| range.contains(ip));
     let ips = ips.iter().map(IpNet::addr).filter(|_| outbound.masquerade);
     ips.filter(|ip| !exempt(ip)).collect()
-}
-
-pub(super) fn code_of(error: &AllocateError) -> ErrorCode {
-    match error {
-        AllocateError::OutsideRange { .. }
-        | AllocateError::SubnetOutside { .. }
-        | AllocateError::NotWithin { .. }
-        | AllocateError::TwoParts(_)
-        | AllocateError::Reserved(_)
-        | AllocateError::Twice(_) => ErrorCode::Invalid,
-        AllocateError::OwnedElsewhere { .. }
-        | AllocateError::InUse { .. }
-        | AllocateError::HeldOtherwise { .. }
-        | AllocateError::Released => ErrorCode::Conflict,
-        AllocateError::Deadline { .. } | AllocateError::Leaving | AllocateError::TooMany => {
-            ErrorCode::NotReady
-        }
-    }
 }

@@ -14,9 +14,9 @@ use weft_api::error::{ErrorBody, ErrorCode};
 use weft_gossip::ipam::{AllocateError, Request, RequestId};
 use weft_gossip::{Node, Time};
 
-use super::attach::{AttachCall, WaitingReply, code_of};
 use super::attachments::{AttachmentKey, allocation_key};
 use super::disconnected::{is_allocated, join};
+use super::request::{AttachCall, WaitingReply, code_of};
 use super::{ATTACH_DEADLINE, Caller, Orders, Output, Pods};
 use crate::daemon::host::HostState;
 

@@ -3,7 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | `attachments` | the interfaces of Pods, and their form on disk |
-//! | `attach` | requests for addresses |
+//! | `attach`, `request` | requests for addresses |
 //! | `expose` | the host's own addresses, which are also default gateways of Pods |
 //! | `disconnected` | Pods whose addresses were revoked |
 //! | `groups` | the multicast groups that Pods joined |
@@ -14,6 +14,7 @@ mod disconnected;
 mod expose;
 mod groups;
 mod names;
+mod request;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -29,14 +30,14 @@ use super::orders::Orders;
 use super::output::{Caller, Output};
 use super::settings::Settings;
 use crate::daemon::store::Kind;
-pub(super) use attach::AttachCall;
-use attach::{WaitingReply, selects};
 pub(in crate::daemon) use attachments::read_attachments;
 use attachments::{Attachments, allocation_key};
 use disconnected::DisconnectedPods;
 pub(in crate::daemon) use disconnected::{list_connected_pods, released_reason};
 use expose::Exposure;
 use groups::JoinedGroups;
+pub(super) use request::AttachCall;
+use request::{WaitingReply, selects};
 
 /// The maximum time that a request for an address may take. It is part of the contract of `attach` and of CNI ADD.
 pub(super) const ATTACH_DEADLINE: Duration = Duration::from_secs(30);

@@ -6,8 +6,9 @@ use tracing::debug;
 use weft_crypto::PeerName;
 use weft_gossip::{LinkState, Time};
 
-use super::{IDLE_TIME, Role};
+use super::IDLE_TIME;
 use crate::daemon::engine::mesh::Mesh;
+use crate::daemon::engine::mesh::link_use::Role;
 use crate::daemon::engine::mesh::paths::PeerPaths;
 use crate::daemon::engine::output::{Caller, Output};
 use crate::daemon::links::CloseCode;

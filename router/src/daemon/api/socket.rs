@@ -1,0 +1,116 @@
+//! The control socket: HTTP with JSON, accessible only to root.
+
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio::net::UnixListener;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+use super::CommandSender;
+use super::control::router;
+
+/// The control socket could not be created.
+#[derive(Debug, thiserror::Error)]
+pub enum SocketError {
+    /// Another process uses the socket.
+    #[error("{0} is in use by another weft daemon: stop it, or set another path with --socket")]
+    InUse(PathBuf),
+    /// The path belongs to another type of file.
+    #[error("{0} exists and is not a socket: remove it, or set another path with --socket")]
+    NotASocket(PathBuf),
+    /// An operation on a file failed.
+    #[error("cannot {action} {path}: {source}")]
+    Io {
+        /// The operation.
+        action: &'static str,
+        /// The path of the socket.
+        path: PathBuf,
+        /// The reason.
+        source: io::Error,
+    },
+}
+
+/// The bound socket. Its file is deleted when this is dropped.
+#[derive(Debug)]
+pub(in crate::daemon) struct ControlSocket {
+    path: PathBuf,
+    listener: Option<UnixListener>,
+    server: Option<Server>,
+}
+
+/// The task that serves requests. When `open` is dropped, it completes the current requests and ends.
+#[derive(Debug)]
+struct Server {
+    open: oneshot::Sender<()>,
+    task: JoinHandle<()>,
+}
+
+/// The maximum time to complete the current requests when the socket is closed. Only a client that does not read its
+/// response needs longer.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl ControlSocket {
+    /// Binds the socket with mode 0600. Replaces the socket of a daemon that was killed, but not that of a running one.
+    pub(in crate::daemon) fn bind(path: &Path) -> Result<Self, SocketError> {
+        let fail = |action, source| SocketError::Io { action, path: path.to_path_buf(), source };
+        if let Some(dir) = path.parent() {
+            std::fs::create_dir_all(dir).map_err(|e| fail("create the directory of", e))?;
+        }
+        if let Ok(found) = std::fs::symlink_metadata(path) {
+            use std::os::unix::fs::FileTypeExt;
+            if !found.file_type().is_socket() {
+                return Err(SocketError::NotASocket(path.to_path_buf()));
+            }
+            if std::os::unix::net::UnixStream::connect(path).is_ok() {
+                return Err(SocketError::InUse(path.to_path_buf()));
+            }
+            std::fs::remove_file(path).map_err(|e| fail("replace", e))?;
+        }
+        let listener = UnixListener::bind(path).map_err(|e| fail("bind", e))?;
+        // The file exists before its mode is set, but nothing accepts connections before `serve`.
+        let socket = Self { path: path.to_path_buf(), listener: Some(listener), server: None };
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))
+            .map_err(|e| fail("protect", e))?;
+        Ok(socket)
+    }
+
+    /// Serves requests until the socket is closed or the runtime ends.
+    pub(in crate::daemon) fn serve(&mut self, commands: CommandSender) {
+        if let Some(listener) = self.listener.take() {
+            let app = router().with_state(commands);
+            let (open, closed) = oneshot::channel();
+            let closed = async { drop(closed.await) };
+            let task = tokio::spawn(async move {
+                let server = axum::serve(listener, app).with_graceful_shutdown(closed);
+                if let Err(e) = server.await {
+                    tracing::error!(error = %e, "the control socket failed");
+                }
+            });
+            self.server = Some(Server { open, task });
+        }
+    }
+
+    /// Deletes the socket and accepts no more requests. The returned future waits until the current requests are
+    /// complete.
+    pub(in crate::daemon) fn close(mut self) -> impl Future<Output = ()> {
+        let task = self.server.take().map(|Server { open, task }| {
+            drop(open);
+            task
+        });
+        async move {
+            if let Some(task) = task {
+                let _ = tokio::time::timeout(CLOSE_TIMEOUT, task).await;
+            }
+        }
+    }
+}
+
+impl Drop for ControlSocket {
+    fn drop(&mut self) {
+        // It does not matter if the file is already gone.
+        let _ = std::fs::remove_file(&self.path);
+    }
+}
