@@ -3,6 +3,7 @@
 
 import concurrent.futures
 import contextlib
+import functools
 import json
 import os
 import socket
@@ -22,6 +23,8 @@ GROUP = "239.1.2.3"
 # linux/udp.h
 UDP_SEGMENT = 103
 DATAGRAMS, LENGTH = 40, 1000
+# The length of a TCP stream, in bytes.
+STREAM = 4 << 20
 # The duration of a measurement.
 SECONDS = 8
 
@@ -50,7 +53,7 @@ def remote_pods(hosts):
 
 def stream(hosts):
     """Compares the data itself, because a kernel can compute a correct checksum of damaged data."""
-    data = os.urandom(4 << 20)
+    data = os.urandom(STREAM)
 
     def send(address):
         with hosts.dial((1, "a"), address) as connection:
@@ -156,6 +159,7 @@ def control(hosts):
             changes += 1
             apply(hosts, hosts.folder, [policy(f"p{changes}", "other", {}, [], [])], changes, (1, 2))
         transfer.result()
+    hosts("weft", 1, "policy", "delete", *(f"other/p{change}" for change in range(1, changes + 1)))
     if misdirected() != before[0]:
         raise Failed(f"the kernel mixed {misdirected() - before[0]:.0f} control messages with data")
     if disconnections() != before[1]:
@@ -182,6 +186,30 @@ def throughput(hosts):
     weft = gbps(iperf(hosts.pod_ends(), SECONDS))
     wireguard = gbps(iperf(Ends(hosts.namespace(2), hosts.namespace(1), "10.81.0.1"), SECONDS))
     return f"{weft / wireguard:.1f}"
+
+
+def kernel_path(transport, port, hosts):
+    """Starts both daemons again on a trusted network. Repeats the checks of streams and policies on this kernel path."""
+    def is_used():
+        return all(row["transport"] == transport for host in (1, 2) for row in hosts.status(host, "connections")) and hosts.is_meshed()
+
+    def sent():
+        return json.loads(run("ip", "-n", hosts.namespace(1), "-json", "-stats", "link", "show", port))[0]["stats64"]["tx"]["bytes"]
+
+    with inside(hosts.namespace(2)):
+        run("ufw", "allow", "6784/udp")
+    for host in (1, 2):
+        hosts("kill", host)
+        hosts("launch", host, f"h{3 - host}", *FLAGS, "--trusted-subnets", "10.99.0.0/24", "--plain-routes", "on" if transport == "route" else "off")
+    wait_until(PATIENCE, f"the hosts do not use the transport {transport}", is_used)
+    remote_pods(hosts)
+    before = sent()
+    stream(hosts)
+    # There is a stream for each address family. If the machine is very slow, a path can fail for a moment.
+    if (carried := sent() - before) < 1.5 * STREAM:
+        raise Failed(f"{port} carried only {carried} of {2 * STREAM} bytes")
+    policies(hosts)
+    hosts.await_no_warnings()
 
 
 def stop(hosts):
@@ -215,6 +243,8 @@ CHECKS = {
     "Changes of policies reach the other host during a transfer": control,
     "TCP streams arrive with a delay of 20 ms and 1 % loss": loss,
     "TCP throughput, relative to WireGuard in the kernel": throughput,
+    "Streams and policies work over VXLAN": functools.partial(kernel_path, "vxlan", "weft-vxlan4"),
+    "Streams and policies work over plain routes": functools.partial(kernel_path, "route", "weft-route"),
     "Weft removes everything when it stops": stop,
     "The kernel logs no errors": kernel_log,
 }
