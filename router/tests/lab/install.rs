@@ -52,8 +52,10 @@ fn quick_start_works_with_the_oldest_supported_nft() {
     let downloaded = std::process::Command::new(script).args(["nft", "--version"]).output();
     let downloaded = downloaded.expect("the script starts");
     assert!(String::from_utf8_lossy(&downloaded.stdout).contains("v0.9.8"), "{downloaded:?}");
+    // The unit hides /tmp from the daemon, and the checkout may be there.
     follow_after(
-        "install -m 0755 target/old-nft/bin/nft /usr/sbin/nft
-        nft --version | grep v0.9.8",
+        r#"cp -a target/old-nft/root /opt/old-nft
+        sed "s|$PWD/target/old-nft/root|/opt/old-nft|g" target/old-nft/bin/nft >/usr/sbin/nft
+        nft --version | grep v0.9.8"#,
     );
 }
