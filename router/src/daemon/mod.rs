@@ -18,7 +18,7 @@
 //! | `metrics` | the metrics that `/metrics` exports |
 //! | `traffic` | the traffic with each peer, that of each Pod, and the last hour |
 //! | `machine` | the number of this start, and the machine on which the data directory is used |
-//! | `clock`, `random` | the only sources of time and randomness |
+//! | `clock`, `random` | the time and the seeds for the state machines |
 //! | `sysctl` | reads and changes kernel settings |
 //! | `preflight` | the checks before anything on the host is changed |
 //! | `reset` | `weft reset` without a running daemon |

@@ -1,4 +1,4 @@
-//! The daemon's only source of randomness. The state machines get seeds from it.
+//! Randomness. The state machines have none of their own, and get seeds from here.
 
 /// Returns random bytes from the kernel, for keys, boot IDs and seeds.
 pub(super) fn random<const N: usize>() -> [u8; N] {
