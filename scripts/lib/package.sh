@@ -5,8 +5,8 @@
 readonly SUMMARY='encrypted mesh network for containers'
 # Each line begins with a space, as in a Debian control file.
 readonly DESCRIPTION=' Weft connects the containers of many hosts as if they were on one Ethernet
- switch, and encrypts all traffic between the hosts. Each host needs a shared
- secret and the address of one other host, and nothing else.'
+ switch, and by default encrypts all traffic between the hosts. Each host needs
+ a shared secret and the address of one other host, and nothing else.'
 
 # The oldest nft whose syntax Weft uses.
 readonly NFT_VERSION=0.9.8
