@@ -22,7 +22,7 @@ use super::harness::{Background, Lab, PATIENCE, binaries, eventually, repository
 pub(crate) const QUICK_START: &str = "README.md";
 
 /// The valid reasons why commands cannot run in a lab.
-const NOT_RUN: [&str; 2] = ["needs a cluster", "needs a new host"];
+const NOT_RUN: [&str; 3] = ["needs a cluster", "needs a new host", "needs Rust"];
 
 /// The environment of a new login as root, the directory from which `scripts/package` takes the programs under test, and
 /// a setting that saves time: packages are not compressed.
