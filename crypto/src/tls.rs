@@ -22,7 +22,8 @@ mod verifier;
 
 use verifier::RawKeyVerifier;
 
-/// The application protocol that both sides must offer in the handshake.
+/// The application protocol that both sides must offer in the handshake. It never changes: the hello that follows says
+/// which features a node has.
 pub const ALPN: &[u8] = b"weft/5";
 
 /// The server name for dialling. It is neither sent nor checked, because peers are identified by their keys.

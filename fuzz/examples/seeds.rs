@@ -166,6 +166,7 @@ fn gossip(seeds: &mut BTreeMap<&str, Vec<Vec<u8>>>) {
             let config = Config {
                 nickname: format!("h{index}"),
                 version: "0".into(),
+                level: weft_gossip::Level::LATEST,
                 boot_id: 1,
                 port: 6783,
                 ranges: ["10.32.0.0/24", "fd00::/120"]

@@ -14,6 +14,7 @@ fn config() -> Config {
     Config {
         nickname: "own".into(),
         version: "0".into(),
+        level: weft_gossip::Level::LATEST,
         boot_id: 1,
         port: 6783,
         ranges: ["10.32.0.0/24", "fd00::/120"]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
-use crate::{Trust, ipam::Init};
+use crate::{Level, Trust, ipam::Init};
 
 /// The settings of a [`crate::Node`]. They never change during its lifetime, except `trust`.
 #[derive(Clone, Debug)]
@@ -14,6 +14,8 @@ pub struct Config {
     pub nickname: String,
     /// The software version, which peers display.
     pub version: String,
+    /// The highest feature level that the node may use: [`Level::LATEST`], or less to keep a rollback possible.
+    pub level: Level,
     /// A number that is higher after each start of the node, and that nobody can predict. It shows peers that the node
     /// has restarted, and which of two daemons with the same identity is the copy.
     pub boot_id: u64,

@@ -3,7 +3,9 @@
 use thiserror::Error;
 use weft_crypto::PeerName;
 
-use crate::{NotMember, codec::DecodeError, ipam, limits::MAX_MESSAGE, record::RecordError};
+use crate::{
+    NotMember, Writer, codec::DecodeError, ipam, limits::MAX_MESSAGE, record::RecordError,
+};
 
 /// The reason why a message was refused, in whole or in part. The error is counted, the link stays open, and valid
 /// records of the message have been stored.
@@ -25,6 +27,10 @@ pub enum MessageError {
     /// be honest, because the origin's certificate may still be on its way.
     #[error("record of {0:?} refused: {1}")]
     NotMember(PeerName, NotMember),
+    /// A record is of a newer release, and this node would go wrong if it kept the record without understanding it. The
+    /// sender may be honest.
+    #[error("record of {0:?} needs a newer version of Weft")]
+    Newer(PeerName),
     /// A record was refused. The other records were stored.
     #[error(transparent)]
     Record(#[from] RecordError),
@@ -37,6 +43,12 @@ pub enum MessageError {
 /// The reason why a node cannot start from its saved state.
 #[derive(Debug, Error)]
 pub enum RestoreError {
+    /// The state needs a higher feature level.
+    #[error(
+        "the saved state was written by Weft {} with feature level {}, and nothing is wrong with it: run that version \
+         or a later one", .0.version, .0.level
+    )]
+    Newer(Writer),
     /// The snapshot cannot be decoded.
     #[error(
         "the saved state cannot be read ({0}): move it away to start without it, which gives up the node's addresses"

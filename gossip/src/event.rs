@@ -75,6 +75,8 @@ pub enum Event {
     GroupsChanged,
     /// The result of [`crate::Node::trust`] or [`crate::Node::is_member`] has changed.
     TrustChanged,
+    /// This node uses a higher feature level. Close the links to peers that fail [`crate::Levels::check`].
+    LevelChanged,
     /// A Pod must stop using its addresses, because they belong to another node. Either this node or the one that
     /// granted the range was removed, or this node's disk lost the record of a grant. [`crate::Node::allocations`] no
     /// longer contains them.

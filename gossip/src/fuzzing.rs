@@ -28,6 +28,7 @@ pub fn member(identity: &Identity, version: u64, certificate: &Certificate) -> R
         port: 1,
         certificates: trust::pack(std::slice::from_ref(certificate)),
         copies: Vec::new(),
+        fields: codec::Fields::default(),
     };
     Record::sign(identity, Key::of(Kind::NODE), version, Some(codec::encode(&info)))
 }

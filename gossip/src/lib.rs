@@ -20,6 +20,7 @@ mod config;
 mod connect;
 mod error;
 mod event;
+mod feature;
 #[doc(hidden)]
 pub mod fuzzing;
 mod groups;
@@ -39,6 +40,8 @@ mod time;
 mod topology;
 mod trust;
 
+#[doc(hidden)]
+pub use crate::node::rehearsal;
 pub use crate::{
     codec::DecodeError,
     config::Config,
@@ -48,9 +51,10 @@ pub use crate::{
     },
     error::{MessageError, RestoreError},
     event::{DiskWrite, Event, Persist, Saved, Transmit},
+    feature::{Feature, Level, LevelMismatch, Levels},
     groups::Groups,
     membership::{LinkState, LinkView, Member},
-    node::{MergePlan, Node, host_of},
+    node::{MergePlan, Node, Writer, host_of},
     objects::types::{
         ObjectError, ObjectKey, ObjectView, PodChange, PodInfo, PodPort, Stamp, WriteId,
     },

@@ -6,7 +6,7 @@ use bincode::{Decode, Encode};
 use weft_crypto::PeerName;
 
 use crate::{
-    codec,
+    codec::{self, Fields},
     limits::{MAX_COPIES, MAX_LINKS, MAX_TEXT},
     record::Content,
     trust::{self, Shown},
@@ -81,6 +81,7 @@ pub(crate) struct NodeInfo {
     pub(crate) certificates: Vec<Vec<u8>>,
     /// The boot IDs of later daemons with the same identity.
     pub(crate) copies: Vec<u64>,
+    pub(crate) fields: Fields,
 }
 
 /// The content of a record of [`crate::Kind::NODE`].
@@ -95,7 +96,7 @@ pub(crate) struct NodeRecord {
 impl Content for NodeRecord {
     fn read(value: &[u8], origin: PeerName) -> Result<Self, String> {
         let info: NodeInfo = codec::decode(value).map_err(|error| error.to_string())?;
-        let certificates = trust::unpack(&info.certificates).ok_or("malformed certificates")?;
+        let certificates = trust::unpack(&info.certificates).ok_or("too many certificates")?;
         let shown = certificates.iter().map(|it| Shown::new(it, origin)).collect();
         let info = info.check().map(|()| NodeInfo { nickname: pasteable(&info.nickname), ..info });
         Ok(Self { info, shown })

@@ -21,7 +21,8 @@ use crate::{
 /// valid for a record.
 pub(crate) const SIGNATURE_CONTEXT: &[u8] = b"weft record v1";
 
-/// The kind of a record. Records of unknown kinds are stored and passed on, but not interpreted.
+/// The kind of a record. Records of unknown kinds are stored and passed on, but not interpreted. The number tells whether
+/// they are also kept on disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct Kind(pub u16);
 
@@ -51,6 +52,11 @@ impl Kind {
 
     /// The versions of contradictory transfers that the origin saw first.
     pub const DISPUTES: Self = Self(12);
+    /// The feature levels that the origin supports and uses.
+    pub const LEVELS: Self = Self(13);
+
+    /// The lowest number of the permanent kinds that releases after the first one add.
+    const FIRST_ADDED_PERMANENT: Self = Self(0x8000);
 
     /// Returns whether an origin may have several records of this kind, told apart by numbers.
     pub(crate) fn is_numbered(self) -> bool {
@@ -59,7 +65,13 @@ impl Kind {
 
     /// Returns whether all nodes keep records of this kind on disk, also after the origin has left.
     pub(crate) fn is_permanent(self) -> bool {
-        matches!(self, Self::TRANSFER | Self::STATEMENT)
+        matches!(self, Self::TRANSFER | Self::STATEMENT) || self.is_added_permanent()
+    }
+
+    /// Returns whether this is a permanent kind that the first release lacks. Such records end with a revocation of their
+    /// origin.
+    pub(crate) fn is_added_permanent(self) -> bool {
+        self >= Self::FIRST_ADDED_PERMANENT
     }
 
     /// Returns whether a record of this kind must be on the origin's disk before other nodes may see it.
@@ -85,6 +97,7 @@ impl fmt::Debug for Kind {
             Self::GROUPS => f.write_str("groups"),
             Self::STATEMENT => f.write_str("statement"),
             Self::DISPUTES => f.write_str("disputes"),
+            Self::LEVELS => f.write_str("feature levels"),
             Self(other) => write!(f, "kind {other}"),
         }
     }
@@ -236,7 +249,7 @@ impl Record {
     /// # Errors
     /// The content is malformed or exceeds a limit.
     pub fn decode(signed: SignedRecord) -> Result<Self, RecordError> {
-        let body: Body = codec::decode(&signed.body)?;
+        let body: Body = codec::decode_exact(&signed.body)?;
         if body.key.name.len() > MAX_NAME {
             return Err(RecordError::Name(body.key.name.len()));
         }

@@ -30,6 +30,8 @@ pub enum Statement {
         /// The number of members that the new authority has admitted.
         members: u32,
     },
+    /// A statement of a later release. It is kept and passed on, but has no effect here.
+    Unknown,
 }
 
 /// A statement with the circumstances under which an operator signed it.
@@ -65,6 +67,9 @@ enum What {
     Order(OrderContent),
 }
 
+/// The number of a variant of [`What`] that no release will have.
+const NO_VARIANT: u32 = u32::MAX;
+
 /// The maximum length of [`LogEntry::by`], in bytes.
 const MAX_BY: usize = 255;
 
@@ -77,6 +82,8 @@ impl LogEntry {
         by: &str,
         statement: &Statement,
     ) -> Vec<u8> {
+        let mut by: String = by.chars().filter(|c| !c.is_control()).collect();
+        by.truncate(by.floor_char_boundary(MAX_BY));
         let what = match statement {
             Statement::Revoke(node) => What::Revoke(*node.as_bytes()),
             Statement::Order(order) => What::Order(order.clone()),
@@ -86,28 +93,24 @@ impl LogEntry {
             Statement::Succeed { authority, members } => {
                 What::Succeed(*authority.0.as_bytes(), *members)
             }
+            Statement::Unknown => {
+                return sign_value(authority, number, codec::encode(&(at, by, NO_VARIANT)));
+            }
         };
-        let mut by: String = by.chars().filter(|c| !c.is_control()).collect();
-        by.truncate(by.floor_char_boundary(MAX_BY));
-        let value = codec::encode(&Value { at, by, what });
-        let key = Key { kind: Kind::STATEMENT, name: id_of(&value).to_vec() };
-        codec::encode(Record::sign(authority.identity(), key, number.max(1), Some(value)).signed())
+        sign_value(authority, number, codec::encode(&Value { at, by, what }))
     }
 
     /// Reads a record. Returns `None` if it is not a statement.
     pub(crate) fn read(record: &Record) -> Option<Self> {
-        let id = id_of(record.value()?);
-        let Value { at, by, what } = codec::decode(record.value()?).ok()?;
-        let statement = match what {
-            What::Revoke(node) => Statement::Revoke(PeerName::from_bytes(node)),
-            What::Order(order) => Statement::Order(order),
-            What::Admit(node, certificate) => Statement::Admit(
-                PeerName::from_bytes(node),
-                Box::new(Certificate::decode(&certificate)?),
-            ),
-            What::Succeed(key, members) => {
-                Statement::Succeed { authority: AuthorityKey(PeerName::from_bytes(key)), members }
+        let value = record.value()?;
+        let id = id_of(value);
+        let (at, by, statement) = match codec::decode(value) {
+            Ok(Value { at, by, what }) => (at, by, what.into()),
+            Err(DecodeError::Variant(_)) => {
+                let (at, by): (u64, String) = codec::decode(value).ok()?;
+                (at, by, Statement::Unknown)
             }
+            Err(_) => return None,
         };
         let is_text = by.len() <= MAX_BY && !by.chars().any(char::is_control);
         let authority = AuthorityKey(record.origin());
@@ -116,15 +119,26 @@ impl LogEntry {
         (is_named && is_text).then_some(entry)
     }
 
-    /// Signs the same statement for another authority.
-    pub(crate) fn sign_again(&self, authority: &Authority) -> Vec<u8> {
-        Self::sign(authority, self.number, self.at, &self.by, &self.statement)
-    }
-
     /// Returns the order, if this is one.
     pub(crate) fn order(&self) -> Option<Order> {
         let Statement::Order(content) = &self.statement else { return None };
         Some(Order { id: self.id, at: self.at, content: content.clone() })
+    }
+}
+
+impl From<What> for Statement {
+    fn from(what: What) -> Self {
+        match what {
+            What::Revoke(node) => Self::Revoke(PeerName::from_bytes(node)),
+            What::Order(order) => Self::Order(order),
+            What::Admit(node, certificate) => match Certificate::decode(&certificate) {
+                Some(certificate) => Self::Admit(PeerName::from_bytes(node), Box::new(certificate)),
+                None => Self::Unknown,
+            },
+            What::Succeed(key, members) => {
+                Self::Succeed { authority: AuthorityKey(PeerName::from_bytes(key)), members }
+            }
+        }
     }
 }
 
@@ -136,15 +150,27 @@ impl OrderContent {
 
     /// Decodes what [`Self::encode`] returned. Returns `None` if it is malformed.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        codec::decode(bytes).ok()
+        codec::decode_exact(bytes).ok()
     }
 }
 
 /// Signs an order again for the present authority. `signed` is the statement of a former one. Returns `None` if it is
 /// malformed.
 pub fn sign_order_again(signed: &[u8], authority: &Authority) -> Option<Vec<u8>> {
-    let entry = LogEntry::read(&Record::decode(decode(signed).ok()?).ok()?)?;
-    entry.order().is_some().then(|| entry.sign_again(authority))
+    let record = Record::decode(decode(signed).ok()?).ok()?;
+    LogEntry::read(&record)?.order()?;
+    sign_again(&record, authority)
+}
+
+/// Signs the statement in a record for another authority. The bytes stay the same, with fields that only a later release
+/// knows, and so does the ID.
+pub(crate) fn sign_again(record: &Record, authority: &Authority) -> Option<Vec<u8>> {
+    Some(sign_value(authority, record.version(), record.value()?.to_vec()))
+}
+
+fn sign_value(authority: &Authority, number: u64, value: Vec<u8>) -> Vec<u8> {
+    let key = Key { kind: Kind::STATEMENT, name: id_of(&value).to_vec() };
+    codec::encode(Record::sign(authority.identity(), key, number.max(1), Some(value)).signed())
 }
 
 fn id_of(value: &[u8]) -> OrderId {

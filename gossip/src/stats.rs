@@ -30,7 +30,7 @@ pub struct Stats {
     pub replies_shortened: u64,
     /// Records with a valid signature but invalid content. They are not used, but passed on.
     pub records_quarantined: u64,
-    /// Stored records of an unknown kind.
+    /// Received records of an unknown kind.
     pub records_unknown_kind: u64,
     /// Origins that were synchronised from the start, because two nodes had equal watermarks but different records.
     pub repairs: u64,

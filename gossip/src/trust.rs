@@ -114,7 +114,7 @@ impl Trust {
                         self.certificates.insert(0, Certificate::clone(certificate));
                     }
                 }
-                Statement::Order(_) | Statement::Succeed { .. } => {}
+                Statement::Order(_) | Statement::Succeed { .. } | Statement::Unknown => {}
             }
         }
         self
@@ -178,14 +178,17 @@ pub fn decode_certificates(bytes: &[u8]) -> Option<Vec<Certificate>> {
     unpack(&codec::decode::<Vec<Vec<u8>>>(bytes).ok()?)
 }
 
-/// The maximum length of encoded certificates, in bytes.
-pub const MAX_CERTIFICATES_LEN: usize = 2 + MAX_CERTIFICATES * (3 + Certificate::MAX_LEN);
+/// The maximum length of encoded certificates, in bytes. It leaves room for those of later releases.
+pub const MAX_CERTIFICATES_LEN: usize = 4096;
+const _: () = assert!(2 + MAX_CERTIFICATES * (3 + Certificate::MAX_LEN) <= MAX_CERTIFICATES_LEN);
 
 pub(crate) fn pack(certificates: &[Certificate]) -> Vec<Vec<u8>> {
     certificates.iter().take(MAX_CERTIFICATES).map(Certificate::encode).collect()
 }
 
+/// Decodes certificates, and leaves out those of an unknown form: a later release may show both forms. Returns `None` if
+/// there are too many.
 pub(crate) fn unpack(certificates: &[Vec<u8>]) -> Option<Vec<Certificate>> {
-    let all = certificates.iter().map(|bytes| Certificate::decode(bytes)).collect();
-    if certificates.len() <= MAX_CERTIFICATES { all } else { None }
+    let known = certificates.iter().filter_map(|bytes| Certificate::decode(bytes));
+    (certificates.len() <= MAX_CERTIFICATES).then(|| known.collect())
 }

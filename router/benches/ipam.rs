@@ -120,6 +120,7 @@ fn allocations(dir: &Path, held: u64, limit: Duration) -> serde_json::Value {
     let config = Config {
         nickname: "bench".into(),
         version: "bench".into(),
+        level: weft_gossip::Level::LATEST,
         boot_id: 1,
         port: 6783,
         ranges: vec!["10.32.0.0/12".parse().unwrap()],

@@ -10,8 +10,8 @@ use std::{
 use ipnet::IpNet;
 use weft_crypto::{Authority, Identity, MeshSecret, PeerName, Rights};
 use weft_gossip::{
-    Candidates, Config, Connector, ConnectorConfig, DiskWrite, Node, RestoreError, Saved, Time,
-    Trust,
+    Candidates, Config, Connector, ConnectorConfig, DiskWrite, Level, Node, RestoreError, Saved,
+    Time, Trust,
     ipam::{Init, IpamSnapshot, Request, RequestId, RingId, Route},
 };
 
@@ -96,6 +96,8 @@ pub(crate) struct Host {
     pub(crate) membership: Option<Trust>,
     /// Whether the host is captured, and violates the protocol.
     pub(crate) captured: bool,
+    /// The feature level of the installed release.
+    pub(crate) level: Level,
 }
 
 /// A running daemon.
@@ -166,6 +168,7 @@ impl Host {
             state: None,
             membership: None,
             captured: false,
+            level: Level::LATEST,
         }
     }
 
@@ -257,7 +260,8 @@ impl Host {
         self.incarnation += 1;
         let config = Config {
             nickname: format!("h{index}"),
-            version: "0.1.0".into(),
+            version: format!("0.{}.0", self.level),
+            level: self.level,
             boot_id: self.incarnation,
             port: self.address.port(),
             ranges: self.ranges.clone(),

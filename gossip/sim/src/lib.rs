@@ -15,7 +15,9 @@
 //! - in half of the histories: hosts that die, and operators who remove dead and living nodes, several at once and by
 //!   force. Removed hosts may return with their disk, or join again without it;
 //! - in a quarter of the histories: a captured member of a locked mesh, which signs anything with its own key, contradicts
-//!   itself, repeats old messages and withholds others. In the end, it is revoked.
+//!   itself, repeats old messages and withholds others. In the end, it is revoked;
+//! - in a third of the histories: hosts that run the first release, this one and the next one
+//!   (`weft_gossip::rehearsal`), and operators who upgrade them and roll them back.
 //!
 //! **After each event**, the simulator checks that:
 //!
@@ -27,11 +29,13 @@
 //! - each node routes exactly its own ranges to itself, and still knows all addresses that it assigned;
 //! - the internal state of each node is consistent, and no node reports a warning;
 //! - beside a captured member, no other node loses an address, sends packets for another's Pod to it, or stores more than
-//!   its share of records. The exception are addresses that it once owned, because it can grant them twice.
+//!   its share of records. The exception are addresses that it once owned, because it can grant them twice;
+//! - a node uses a feature level only if every member that it knows has announced it. Every rollback that it calls possible
+//!   succeeds, and it writes nothing that the first release refuses until it uses a higher level.
 //!
 //! **In the end** all faults stop. All nodes must then agree on one ring that covers the address space exactly once,
 //! and no removal may be pending. Each node must get an address while there are some, and any free one on request.
-//! Nodes that were told to leave must have left.
+//! Nodes that were told to leave must have left. All hosts are upgraded, and must have what the next release adds.
 
 mod agreement;
 mod check;

@@ -30,6 +30,10 @@ struct Arguments {
     /// history of four
     #[arg(long)]
     captured: Option<bool>,
+    /// Whether the hosts run releases with different features, and are upgraded and rolled back. By default, it is so in
+    /// one history of three
+    #[arg(long)]
+    releases: Option<bool>,
     /// Crash a host at this write of the history, counted from 0
     #[arg(long, requires = "crash_point")]
     crash_write: Option<u64>,
@@ -61,6 +65,7 @@ fn main() -> ExitCode {
         steps: arguments.steps,
         removals: arguments.removals,
         captured: arguments.captured,
+        releases: arguments.releases,
         crash_at: arguments.crash_write.zip(arguments.crash_point),
         verbose: arguments.verbose,
         lying_disk: arguments.lying_disk,

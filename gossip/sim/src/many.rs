@@ -41,6 +41,9 @@ impl Summary {
         total.merges += report.merges;
         total.revoked += report.revoked;
         total.forged += report.forged;
+        total.upgrades += report.upgrades;
+        total.rollbacks += report.rollbacks;
+        total.raised += report.raised;
         total.delivered += report.delivered;
         total.lost += report.lost;
         total.checks += report.checks;
@@ -75,6 +78,11 @@ impl fmt::Display for Summary {
             f,
             "{} nodes told to leave, {} of them left; {} merge orders; {} forged records",
             total.leaves, total.left, total.merges, total.forged
+        )?;
+        writeln!(
+            f,
+            "{} upgrades, {} rollbacks; nodes raised their feature level {} times during faults",
+            total.upgrades, total.rollbacks, total.raised
         )?;
         write!(
             f,

@@ -40,6 +40,8 @@ pub struct Options {
     pub removals: Option<bool>,
     /// Whether one host is a captured member of a locked mesh, which violates the protocol.
     pub captured: Option<bool>,
+    /// Whether the hosts run releases with different features, and are upgraded and rolled back.
+    pub releases: Option<bool>,
     /// An additional crash: the number of the write, counted from 0 over the whole history, and the exact moment.
     pub crash_at: Option<(u64, CrashPoint)>,
     /// Whether to print each event.
@@ -86,6 +88,12 @@ pub struct Report {
     pub revoked: u64,
     /// The number of forged records of a captured member.
     pub forged: u64,
+    /// The number of times that a host was upgraded before all faults stopped.
+    pub upgrades: u64,
+    /// The number of times that a host was rolled back.
+    pub rollbacks: u64,
+    /// The number of times that a node began to use a higher feature level before all faults stopped.
+    pub raised: u64,
     /// The number of delivered messages.
     pub delivered: u64,
     /// The number of lost messages.
@@ -118,8 +126,9 @@ impl fmt::Display for Failure {
         for line in &self.trace {
             writeln!(f, "  {line}")?;
         }
-        let Options { seed, nodes, steps, removals, captured, crash_at, lying_disk, .. } =
-            self.options;
+        let Options {
+            seed, nodes, steps, removals, captured, releases, crash_at, lying_disk, ..
+        } = self.options;
         writeln!(f, "seed {seed} ({}) failed at {:.3} s: {}", self.setting, self.at, self.reason)?;
         write!(f, "replay: cargo run -p weft-sim -- --verbose --seed {seed}")?;
         if let Some(nodes) = nodes {
@@ -133,6 +142,9 @@ impl fmt::Display for Failure {
         }
         if let Some(captured) = captured {
             write!(f, " --captured {captured}")?;
+        }
+        if let Some(releases) = releases {
+            write!(f, " --releases {releases}")?;
         }
         if let Some((write, point)) = crash_at {
             write!(f, " --crash-write {write} --crash-point {}", point.name())?;

@@ -55,6 +55,8 @@ pub(crate) struct Setting {
     pub(crate) ring_start: RingStart,
     /// Whether only operators know the secret of the mesh, and one host is captured.
     pub(crate) captured: bool,
+    /// Whether the hosts run releases with different features.
+    pub(crate) releases: bool,
     /// Whether each node has only the previous one as its target.
     pub(crate) chain: bool,
     /// Whether the living nodes form a circle, in which each can connect only to the next one on either side.
@@ -114,6 +116,7 @@ impl Setting {
             chain: rng.next_u64().is_multiple_of(2) && !removals && !captured,
             sparse,
             captured,
+            releases: options.releases.unwrap_or(options.seed % 3 == 2),
             ranges: ranges
                 .into_iter()
                 .map(|text| text.parse().expect("invariant: a range"))
@@ -175,6 +178,7 @@ impl fmt::Display for Setting {
             ranges.join(" and ")
         )?;
         write!(f, "{steps} steps{}", if self.removals { " with removals" } else { "" })?;
+        write!(f, "{}", if self.releases { " and mixed releases" } else { "" })?;
         write!(f, "{}", if self.captured { " and a captured node" } else { "" })
     }
 }

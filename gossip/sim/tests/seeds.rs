@@ -45,6 +45,14 @@ fn crash_at_every_write_is_survived() {
     }
 }
 
+/// Mixed releases are part of the two hundred histories. This shows that those cover what they are meant to.
+#[test]
+fn histories_with_mixed_releases_upgrade_roll_back_and_raise_levels() {
+    let options = Options { releases: Some(true), nodes: Some(4), ..Options::default() };
+    let total = play_all(&options, 12, |failure| panic!("{failure}")).total;
+    assert!(total.upgrades > 0 && total.rollbacks > 0 && total.raised > 0, "{total:?}");
+}
+
 #[test]
 fn same_seed_replays_the_same_history() {
     let options = Options { seed: 17, ..Options::default() };

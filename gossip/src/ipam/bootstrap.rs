@@ -38,7 +38,8 @@ impl Ipam {
     /// Founds a ring with this node as its only owner, if the configuration says so.
     pub(super) fn found_alone(&mut self) {
         match &self.config.init {
-            Init::Founder => {}
+            // An operator can name a founder even if it has had a ring, as long as it is in none now.
+            Init::Founder => self.founded &= self.own_ring.is_some() || self.departure.is_some(),
             Init::Auto if self.config.targets == 0 => {}
             Init::Auto | Init::Observer | Init::Consensus(_) | Init::Seed(_) => return,
         }
@@ -150,7 +151,7 @@ impl Ipam {
         Some(Founding { founders: names.into_iter().collect(), nonce })
     }
 
-    /// Joins a ring as one of its founders. A node does so only once in its life, and only if it is in no ring. Returns
+    /// Joins a ring as one of its founders. A node does so only once by itself, and only if it is in no ring. Returns
     /// whether it joined.
     fn found(&mut self, founding: Founding) -> bool {
         let me = self.config.name.as_bytes();

@@ -47,9 +47,18 @@ impl Ipam {
         (others().count() + usize::from(is_own), active.saturating_add(own), Reverse(ring))
     }
 
+    /// Joins the known ring if this node has addresses in use, but their ring no longer exists. Owners decide only about
+    /// the carried addresses of nodes in their ring.
+    fn bring_carried(&mut self) {
+        if !self.carried.is_empty() && self.removed_by().is_none() {
+            self.own_ring = self.current_ring().filter(|ring| self.orders.has_merged_into(ring.id));
+            self.publish.record |= self.own_ring.is_some();
+        }
+    }
+
     /// Moves this node to the ring that remains after all merges, as soon as a node there can be reached.
     pub(super) fn follow_merges(&mut self) {
-        let Some(own) = &self.own_ring else { return };
+        let Some(own) = &self.own_ring else { return self.bring_carried() };
         let remaining = self.orders.remaining_ring(own.id);
         if remaining == own.id || self.removed_by().is_some() || self.has_left() {
             return;

@@ -113,6 +113,16 @@ impl Ipam {
         self.ring.iter().flat_map(Ring::participants)
     }
 
+    /// Returns whether a node may ever have owned addresses.
+    pub(crate) fn takes_part(&self, node: PeerName) -> bool {
+        self.ring.as_ref().is_some_and(|ring| ring.takes_part(node))
+    }
+
+    /// Returns whether this node is in a ring that it would not give up for another one.
+    pub(crate) fn has_used_ring(&self) -> bool {
+        self.own_ring.is_some() && !self.tentative
+    }
+
     /// Returns the ring that a node is in.
     pub fn ring_of(&self, name: PeerName) -> Option<RingId> {
         if name == self.config.name {

@@ -239,9 +239,9 @@ impl IpamSnapshot {
     }
 }
 
-/// Checks the saved state. A node that is in no ring can start with another address space.
+/// Checks the saved state. A node that is in no ring and has no addresses can start with another address space.
 fn usable(saved: SnapshotV1, address_space: &AddressSpace) -> Result<SnapshotV1, IpamRestoreError> {
-    if saved.pools == address_space.raw() || saved.ring.is_none() {
+    if saved.pools == address_space.raw() || saved.ring.is_none() && saved.allocations.is_empty() {
         return Ok(saved);
     }
     Err(IpamRestoreError::RangeChanged {

@@ -43,14 +43,18 @@ fn wire_format_is_stable() {
 }
 
 #[test]
+fn fields_of_a_later_release_are_skipped() {
+    let mut long = Message::Digest(Digest::equal()).encode();
+    long.extend([0; 3]);
+    assert_eq!(Message::decode(&long), Ok(Message::Digest(Digest::equal())));
+}
+
+#[test]
 fn invalid_messages_are_rejected_with_the_matching_error() {
     assert_eq!(Message::decode(&[]), Err(DecodeError::Empty));
     assert_eq!(Message::decode(&[1]), Err(DecodeError::Empty));
     assert_eq!(Message::decode(&[2, 1]), Err(DecodeError::Version(2)));
     assert_eq!(Message::decode(&[1, 99, 1, 2, 3]), Ok(Message::Unknown(99)));
-    let mut long = Message::Digest(Digest::equal()).encode();
-    long.extend([0; 3]);
-    assert_eq!(Message::decode(&long), Err(DecodeError::Trailing(3)));
     // A false length must not cause an allocation.
     let greedy = [1, 4, 0xfd, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f];
     assert!(matches!(Message::decode(&greedy), Err(DecodeError::Malformed(_))));

@@ -114,6 +114,7 @@ impl Node {
                 }
             }
             Kind::DISPUTES => self.handle_votes(record, now)?,
+            Kind::LEVELS => self.apply_levels(record, now)?,
             // This node's own records come from `ipam`, so there is nothing to apply.
             kind if kind.is_durable() && origin == self.name => {}
             Kind::ALLOCATOR => {

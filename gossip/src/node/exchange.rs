@@ -72,6 +72,7 @@ impl Node {
         if mask == 0 {
             self.stats.rounds_equal += 1;
             self.ipam.handle_synced(from, now);
+            self.features.handle_synced();
             self.send(from, &Message::Digest(Digest::equal()));
             return;
         }
@@ -130,6 +131,7 @@ impl Node {
         if digest.mask == 0 {
             self.own.mark_reconciled(from);
             self.ipam.handle_synced(from, now);
+            self.features.handle_synced();
             return;
         }
         let theirs = std::mem::take(&mut digest.entries);
@@ -176,6 +178,8 @@ impl Node {
                         // Either the sender does not know yet that the origin is no longer a member, or the certificate
                         // is missing here. The next comparison asks for all records, which include it.
                         self.store.reset_watermark(origin);
+                    } else if let MessageError::Newer(_) = error {
+                        self.stats.records_unknown_kind += 1;
                     } else {
                         *result = Err(error);
                     }

@@ -6,7 +6,8 @@ use weft_crypto::{AuthorityKey, PeerName, Rights};
 
 use super::{Node, own_records::read_transfer};
 use crate::{
-    Event, LogEntry, MessageError, NotMember, RecordError, Statement, Time, Trust,
+    DecodeError, Event, LogEntry, MessageError, NotMember, RecordError, Statement, Time, Trust,
+    codec,
     ipam::Transfer,
     membership::NodeRecord,
     record::{Kind, Record},
@@ -100,8 +101,7 @@ impl Node {
             return if is_trusted { Ok(None) } else { refused(NotMember::OtherAuthority) };
         }
         if kind == Kind::TRANSFER {
-            let (number, transfer) =
-                read_transfer(record).ok_or(RecordError::Transfer(record.origin()))?;
+            let (number, transfer) = read_transfer(record).ok_or_else(|| unreadable(record))?;
             // A captured member could otherwise invent any number of owners, whose ledgers all nodes would have to keep.
             if self.is_to_stranger(&transfer) {
                 return refused(NotMember::Receiver);
@@ -116,6 +116,10 @@ impl Node {
         }
         if kind == Kind::NODE {
             return self.rights_in(record).map(Some).or_else(refused);
+        }
+        if kind.is_added_permanent() && self.ipam.takes_part(origin) {
+            // As with transfers, the origin's certificate may be gone.
+            return Ok(None);
         }
         if kind != Kind::OBJECT && self.forgotten.contains(origin) {
             return refused(NotMember::Forgotten);
@@ -158,7 +162,7 @@ impl Node {
             let held = self.store.origin(writer).into_iter().flat_map(|origin| origin.records());
             let kept: Vec<_> = held.filter(|record| !bad.contains(record)).cloned().collect();
             self.store.remove_origin(writer);
-            self.own.forget_transfers_of(writer);
+            self.own.forget(writer, |kind| kind == Kind::TRANSFER);
             self.ipam.replace_ledger(writer, kept.iter().filter_map(|it| read_transfer(it)), now);
             for record in kept {
                 if record.key().kind == Kind::TRANSFER {
@@ -206,6 +210,10 @@ impl Node {
             Statement::Order(_) => return self.ipam.add_orders(entry.order(), now),
             Statement::Revoke(node) if self.trust.authorities.contains(&entry.authority) => {
                 return self.expel(node, now);
+            }
+            Statement::Unknown => {
+                self.stats.records_unknown_kind += 1;
+                return;
             }
             Statement::Revoke(_) | Statement::Admit(..) | Statement::Succeed { .. } => {}
         }
@@ -289,6 +297,11 @@ impl Node {
         is_kept: impl Fn(Kind) -> bool,
         now: Time,
     ) {
+        let is_revoked = self.trust.revoked.contains(&origin);
+        if is_revoked && self.own.forget(origin, Kind::is_added_permanent) {
+            self.own.replace_disk();
+        }
+        let is_kept = |kind: Kind| is_kept(kind) && !(is_revoked && kind.is_added_permanent());
         let held = self.store.origin(origin).into_iter().flat_map(|origin| origin.records());
         let (kept, dropped): (Vec<_>, Vec<_>) =
             held.cloned().partition(|record| is_kept(record.key().kind));
@@ -305,11 +318,25 @@ impl Node {
     }
 }
 
+/// Returns the error for a transfer that cannot be read. One of a later release is not stored either, because the owners of
+/// addresses depend on it. It leaves a gap in the ledger, so the later transfers of its writer do not count here.
+fn unreadable(transfer: &Record) -> MessageError {
+    match transfer.value().map(codec::decode_exact::<Transfer>) {
+        Some(Err(DecodeError::Variant(_) | DecodeError::Trailing(_))) => {
+            MessageError::Newer(transfer.origin())
+        }
+        _ => RecordError::Transfer(transfer.origin()).into(),
+    }
+}
+
 /// Returns an error for a statement that cannot be read.
 pub(super) fn check_statement(record: &Record) -> Result<(), MessageError> {
     let is_valid = LogEntry::read(record).is_some_and(|entry| match &entry.statement {
         Statement::Admit(node, certificate) => certificate.verify(*node).is_ok(),
-        Statement::Revoke(_) | Statement::Order(_) | Statement::Succeed { .. } => true,
+        Statement::Revoke(_)
+        | Statement::Order(_)
+        | Statement::Succeed { .. }
+        | Statement::Unknown => true,
     });
     if is_valid { Ok(()) } else { Err(RecordError::Statement(record.origin()).into()) }
 }

@@ -7,12 +7,15 @@ mod disputes;
 mod exchange;
 mod fetch;
 mod forgotten;
+mod levels;
 mod members;
 mod objects;
 mod orders;
 mod own_records;
 mod query;
+pub mod rehearsal;
 mod room;
+mod saved;
 mod settle;
 mod spread;
 #[cfg(test)]
@@ -32,9 +35,11 @@ use weft_crypto::{Identity, PeerName, Rights};
 
 pub use self::orders::MergePlan;
 pub use self::room::host_of;
+pub use self::saved::Writer;
 use self::{
     copies::Copies, decoded::DecodedRecords, disputes::Disputes, fetch::Fetches,
-    forgotten::Forgotten, objects::SharedState, own_records::OwnRecords, spread::Spread,
+    forgotten::Forgotten, levels::Features, objects::SharedState, own_records::OwnRecords,
+    spread::Spread,
 };
 use crate::{
     Config, Event, MessageError, Persist, RecordPool, RestoreError, Saved, Stats, Time, Transmit,
@@ -85,6 +90,7 @@ pub struct Node {
     rights: BTreeMap<PeerName, Rights>,
     own: OwnRecords,
     copies: Copies,
+    features: Features,
     ipam: Ipam,
     /// The shared objects and the Pods of all nodes.
     shared: SharedState,
@@ -155,13 +161,13 @@ impl Node {
         let mut rng = ChaCha8Rng::from_seed(seed);
         let mut ipam_seed = [0; 32];
         rng.fill_bytes(&mut ipam_seed);
-        let restored = restored.map(|saved| own_records::restore(saved, name)).transpose()?;
+        let restored = restored.map(|it| saved::restore(it, name, config.level)).transpose()?;
         let (own, ceiling, records, ipam) = match restored {
             Some(restored) => {
-                let own = OwnRecords::restored(&restored);
+                let own = OwnRecords::restored(&restored, &config.version);
                 (own, restored.ceiling, restored.records, Some(restored.ipam))
             }
-            None => (OwnRecords::new(), 0, Vec::new(), None),
+            None => (OwnRecords::new(&config.version), 0, Vec::new(), None),
         };
         let transfers = own_records::transfers(&records);
         let ipam_config = IpamConfig {
@@ -186,6 +192,7 @@ impl Node {
             own,
             ipam: Ipam::new(ipam_config, ipam, transfers, ipam_seed, now)?,
             copies: Copies::default(),
+            features: Features::default(),
             shared: SharedState::new(ceiling),
             neighbours: BTreeMap::new(),
             topology: Topology::new(name),
@@ -219,6 +226,7 @@ impl Node {
         node.retire_authorities();
         node.sign_orders_again(now);
         node.publish_node();
+        node.publish_levels();
         node.publish_links();
         node.timers.sync = now + node.sync_pause();
         node.settle(now);
@@ -339,6 +347,7 @@ impl Node {
             self.timers.sync = now + self.sync_pause();
             self.store.forget_refusals(now);
             self.fetches.expire(now);
+            self.features.check_again();
             self.store.accept_declined(|origin| self.ipam.needs_transfers_of(origin));
             if let Some(peer) = self.next_neighbour() {
                 if self.spread.parent == Some(peer) {

@@ -9,7 +9,7 @@ use std::{
 use ipnet::IpNet;
 use weft_crypto::PeerName;
 
-use super::{Node, decoded::read, own_records::decode_peer_records};
+use super::{Node, decoded::read, saved::decode_peer_records};
 use crate::{
     DecodeError, Event, ObjectError, ObjectKey, ObjectView, PodChange, PodInfo, Time, WriteId,
     codec,
@@ -77,7 +77,7 @@ impl SharedState {
         self.epoch.saturating_add(since)
     }
 
-    fn schedule_cache(&mut self, kind: Kind, now: Time) {
+    pub(super) fn schedule_cache(&mut self, kind: Kind, now: Time) {
         let delay = if kind == Kind::OBJECT { CACHE_OBJECTS_DELAY } else { CACHE_PODS_DELAY };
         self.cache_at = Some(self.cache_at.map_or(now + delay, |at| at.min(now + delay)));
     }
@@ -408,7 +408,7 @@ impl Node {
 
 /// Returns whether a restarted node needs other nodes' records of this kind.
 fn is_cached(kind: Kind) -> bool {
-    kind.is_numbered() || kind == Kind::NODE
+    kind.is_numbered() || matches!(kind, Kind::NODE | Kind::LEVELS)
 }
 
 /// Returns whether a Pod on that node may have the address: it lies in the address space, and no other node owns it.

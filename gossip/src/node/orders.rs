@@ -1,13 +1,14 @@
 //! Orders of operators about the address ring. If this node knows the secret of the mesh, it signs them itself.
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
 use weft_crypto::PeerName;
 
 use super::Node;
 use crate::{
-    LogEntry, Statement, Time, codec,
+    LogEntry, Record, Statement, Time, codec,
     ipam::{MergeError, OrderContent, OrderKind, RemoveError},
+    statement,
 };
 
 /// The effect of a merge, before anybody has ordered it.
@@ -27,15 +28,18 @@ impl Node {
     /// Signs the orders of a former authority for the present one, if this node knows its secret. New nodes accept only
     /// the present one, and need all orders to compute the address ring.
     pub(super) fn sign_orders_again(&mut self, now: Time) {
-        let log = self.log();
-        let signed: BTreeSet<_> = log.iter().map(|entry| (entry.authority, entry.id)).collect();
-        let orders = || log.iter().filter(|entry| entry.order().is_some());
+        let read = |record: &'_ Arc<Record>| Some((LogEntry::read(record)?, Arc::clone(record)));
+        let mut orders: Vec<_> = self.own.statements().filter_map(read).collect();
+        orders.retain(|(entry, _)| entry.order().is_some());
+        orders.sort_by_key(|(entry, _)| (entry.number, entry.at));
+        let signed: BTreeSet<_> = orders.iter().map(|(it, _)| (it.authority, it.id)).collect();
         let again: Vec<_> = self
             .trust
             .signers()
             .flat_map(|signer| {
-                let missing = orders().filter(|entry| !signed.contains(&(signer.key(), entry.id)));
-                missing.map(|entry| entry.sign_again(signer))
+                let missing =
+                    orders.iter().filter(|(it, _)| !signed.contains(&(signer.key(), it.id)));
+                missing.filter_map(|(_, record)| statement::sign_again(record, signer))
             })
             .collect();
         // This cannot fail, because the authority is an accepted one.

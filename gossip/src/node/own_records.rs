@@ -5,90 +5,22 @@ use std::{
     sync::Arc,
 };
 
-use bincode::{Decode, Encode};
 use weft_crypto::PeerName;
 
-use super::Node;
+use super::{
+    Node,
+    saved::{Change, Restored, Snapshot, Writer},
+};
 use crate::{
-    DecodeError, DiskWrite, Event, Groups, LogEntry, Persist, RestoreError, Saved, Statement, Time,
-    codec,
-    ipam::{Ipam, IpamChange, IpamSnapshot, Publish, Transfer},
+    DiskWrite, Event, Feature, Groups, Level, LogEntry, Persist, Statement, Time,
+    codec::{self, Fields},
+    ipam::{Ipam, Publish, Transfer},
     limits::{MAX_STAGED, URGENT_STATEMENTS, VERSION_BLOCK},
     membership::{NodeInfo, cut_text, encode_links},
-    record::{Key, Kind, Record, SignedRecord},
+    record::{Key, Kind, Record},
     store::Store,
     trust,
 };
-
-/// All state that must survive a crash.
-#[derive(Debug, Encode, Decode)]
-struct Snapshot {
-    name: [u8; 32],
-    /// The version ceiling. Versions up to this one may have been used.
-    ceiling: u64,
-    /// The own records that depend on `ipam`, and the permanent records of all origins.
-    records: Vec<SignedRecord>,
-    ipam: IpamSnapshot,
-}
-
-/// A change to a [`Snapshot`].
-#[derive(Debug, Encode, Decode)]
-struct Change {
-    ceiling: u64,
-    /// Those of these records that changed since the last write.
-    records: Vec<SignedRecord>,
-    ipam: IpamChange,
-}
-
-/// The saved state of this node, decoded and checked.
-pub(super) struct Restored {
-    pub(super) ceiling: u64,
-    pub(super) records: Vec<Record>,
-    pub(super) ipam: IpamSnapshot,
-}
-
-/// Decodes a snapshot and the changes after it.
-///
-/// # Errors
-/// One of them is malformed, the snapshot belongs to another node, or a record is invalid.
-pub(super) fn restore(saved: &Saved, name: PeerName) -> Result<Restored, RestoreError> {
-    let mut snapshot: Snapshot = codec::decode_snapshot(&saved.snapshot)?;
-    let owner = PeerName::from_bytes(snapshot.name);
-    if owner != name {
-        return Err(RestoreError::OtherIdentity { saved: owner, identity: name });
-    }
-    let mut changes = Vec::new();
-    for bytes in &saved.appended {
-        let change: Change = codec::decode_snapshot(bytes)?;
-        snapshot.ceiling = snapshot.ceiling.max(change.ceiling);
-        snapshot.records.extend(change.records);
-        changes.push(change.ipam);
-    }
-    let mut records: BTreeMap<(PeerName, Key), Record> = BTreeMap::new();
-    for signed in snapshot.records {
-        let record = Record::decode(signed)?;
-        if record.key().kind != Kind::TRANSFER {
-            // There may be many transfers. They were verified before they were written.
-            record.verify()?;
-        }
-        if record.origin() != name && !record.key().kind.is_permanent() {
-            return Err(RestoreError::OtherIdentity { saved: record.origin(), identity: name });
-        }
-        // The latest record of each key comes last.
-        records.insert((record.origin(), record.key().clone()), record);
-    }
-    let ipam = snapshot.ipam.changed_by(changes);
-    Ok(Restored { ceiling: snapshot.ceiling, records: records.into_values().collect(), ipam })
-}
-
-/// Decodes the cached records of other nodes. Invalid records are left out.
-///
-/// # Errors
-/// The cache cannot be decoded.
-pub(super) fn decode_peer_records(bytes: &[u8]) -> Result<Vec<Arc<Record>>, DecodeError> {
-    let signed: Vec<SignedRecord> = codec::decode_snapshot(bytes)?;
-    Ok(signed.into_iter().filter_map(|signed| Record::decode(signed).ok()).map(Arc::new).collect())
-}
 
 /// The versions and the durability of this node's records.
 ///
@@ -119,6 +51,10 @@ pub(super) struct OwnRecords {
     /// The statements that name a successor, and the latest orders and revocations.
     successions: Vec<Arc<Record>>,
     recent: VecDeque<Arc<Record>>,
+    /// This software, and the feature level that the node uses.
+    writer: Writer,
+    /// The added fields of the snapshot. Call [`Self::replace_disk`] after a change.
+    pub(super) fields: Fields,
 }
 
 #[derive(Debug)]
@@ -129,7 +65,7 @@ struct Staged {
 }
 
 impl OwnRecords {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(version: &str) -> Self {
         Self {
             next_version: 1,
             ceiling: 0,
@@ -144,14 +80,32 @@ impl OwnRecords {
             unwritten: Vec::new(),
             successions: Vec::new(),
             recent: VecDeque::new(),
+            writer: Writer { level: Level::FIRST, version: cut_text(version) },
+            fields: Fields::default(),
         }
+    }
+
+    /// Returns the feature level that this node uses.
+    pub(super) fn level(&self) -> Level {
+        self.writer.level
+    }
+
+    /// Raises that level. The next write is a snapshot, so the disk names the level before it has anything that needs it.
+    pub(super) fn set_level(&mut self, level: Level) {
+        self.writer.level = level;
+        self.replace_disk();
+    }
+
+    /// Returns whether a permanent record may be written to disk. The first release cannot start with one that it lacks.
+    fn may_write(&self, record: &Record) -> bool {
+        self.level() >= Feature::EXTENSIONS.level || !record.key().kind.is_added_permanent()
     }
 
     /// Returns the statements of the authority.
     pub(super) fn statements(&self) -> impl Iterator<Item = &Arc<Record>> {
-        let all = self.permanent.iter().rev();
-        // Statements have the highest kind, so they come last.
-        all.take_while(|((kind, ..), _)| *kind == Kind::STATEMENT).map(|(_, record)| record)
+        let first = |kind| (kind, PeerName::from_bytes([0; 32]), Key::of(kind));
+        let keys = first(Kind::STATEMENT)..first(Kind(Kind::STATEMENT.0 + 1));
+        self.permanent.range(keys).rev().map(|(_, record)| record)
     }
 
     /// Returns the statements with which a new link begins.
@@ -169,12 +123,14 @@ impl OwnRecords {
                 Some(Statement::Order(_) | Statement::Revoke(_)) => {
                     self.recent.push_front(Arc::clone(&record))
                 }
-                Some(Statement::Admit(..)) | None => {}
+                Some(Statement::Admit(..) | Statement::Unknown) | None => {}
             }
             self.recent.truncate(URGENT_STATEMENTS);
         }
-        self.unwritten.push(record);
-        self.persist_needed = true;
+        if self.may_write(&record) {
+            self.unwritten.push(record);
+            self.persist_needed = true;
+        }
     }
 
     /// Returns the transfers of all nodes.
@@ -188,16 +144,22 @@ impl OwnRecords {
         self.persist_needed = true;
     }
 
-    /// Forgets the transfers of a node.
-    pub(super) fn forget_transfers_of(&mut self, node: PeerName) {
-        self.permanent.retain(|(kind, origin, _), _| *kind != Kind::TRANSFER || *origin != node);
-        self.unwritten.retain(|it| it.key().kind != Kind::TRANSFER || it.origin() != node);
+    /// Forgets the permanent records of a node that have one of some kinds. Returns whether there were any.
+    pub(super) fn forget(&mut self, node: PeerName, is_dropped: impl Fn(Kind) -> bool) -> bool {
+        let before = self.permanent.len();
+        self.permanent.retain(|(kind, origin, _), _| *origin != node || !is_dropped(*kind));
+        self.unwritten.retain(|it| it.origin() != node || !is_dropped(it.key().kind));
+        self.permanent.len() < before
     }
 
-    pub(super) fn restored(restored: &Restored) -> Self {
-        let next_version = restored.ceiling.saturating_add(1);
-        let reconciled = Some(BTreeSet::new());
-        Self { next_version, ceiling: restored.ceiling, reconciled, ..Self::new() }
+    pub(super) fn restored(restored: &Restored, version: &str) -> Self {
+        let mut own = Self::new(version);
+        own.next_version = restored.ceiling.saturating_add(1);
+        own.ceiling = restored.ceiling;
+        own.reconciled = Some(BTreeSet::new());
+        own.writer.level = restored.level;
+        own.fields = restored.fields.clone();
+        own
     }
 
     /// Returns whether new durable records may replace those that `peer` has.
@@ -269,13 +231,16 @@ impl OwnRecords {
     /// Returns a snapshot of all state that must survive a crash.
     pub(super) fn snapshot(&self, name: PeerName, store: &Store, ipam: &Ipam) -> Vec<u8> {
         let records = self.durable_records(name, store);
-        let records = records.into_values().chain(self.permanent.values());
-        codec::encode(&Snapshot {
+        let permanent = self.permanent.values().filter(|record| self.may_write(record));
+        let records = records.into_values().chain(permanent);
+        let snapshot = Snapshot {
             name: *name.as_bytes(),
             ceiling: self.next_ceiling(),
             records: records.map(|record| record.signed().clone()).collect(),
             ipam: ipam.snapshot(),
-        })
+            fields: self.fields.clone(),
+        };
+        snapshot.to_bytes(&self.writer)
     }
 
     fn next_ceiling(&self) -> u64 {
@@ -351,7 +316,7 @@ pub(super) fn transfers(
 pub(super) fn read_transfer(record: &Record) -> Option<(u32, Transfer)> {
     let number = <[u8; 4]>::try_from(record.key().name.as_slice()).ok()?;
     let is_transfer = record.key().kind == Kind::TRANSFER;
-    let transfer = codec::decode(record.value().filter(|_| is_transfer)?).ok()?;
+    let transfer = codec::decode_exact(record.value().filter(|_| is_transfer)?).ok()?;
     Some((u32::from_be_bytes(number), transfer))
 }
 
@@ -364,6 +329,9 @@ impl Node {
             let record = Arc::new(record);
             if record.key().kind.is_permanent() {
                 self.own.add_permanent(Arc::clone(&record));
+            }
+            if record.key().kind.is_added_permanent() {
+                self.apply(&record, now);
             }
             if record.origin() != self.name {
                 let _ = self.store.merge(record);
@@ -388,6 +356,7 @@ impl Node {
             port: self.config.port,
             certificates: trust::pack(&self.trust.certificates),
             copies: self.copies.found.clone(),
+            fields: self.features.node_fields.clone(),
         };
         self.stage(Key::of(Kind::NODE), Some(codec::encode(&info)));
     }
@@ -436,12 +405,19 @@ impl Node {
 
     /// Creates the next own record. It enters the store once the write that it depends on is durable.
     pub(super) fn stage(&mut self, key: Key, value: Option<Vec<u8>>) {
+        let token = if key.kind.is_durable() { self.own.need_persist() } else { 0 };
+        self.stage_after(token, key, value);
+    }
+
+    /// Like [`Self::stage`], for a record that is not saved itself, but depends on the state so far.
+    pub(super) fn stage_when_durable(&mut self, key: Key, value: Option<Vec<u8>>) {
+        self.stage_after(self.own.covering_token(), key, value);
+    }
+
+    fn stage_after(&mut self, token: u64, key: Key, value: Option<Vec<u8>>) {
         let version = self.own.next_version;
         self.own.next_version = version.saturating_add(1);
-        let mut token = self.own.token_for(version);
-        if key.kind.is_durable() {
-            token = token.max(self.own.need_persist());
-        }
+        let token = token.max(self.own.token_for(version));
         let record = Arc::new(Record::sign(&self.identity, key, version, value));
         if record.key().kind.is_permanent() {
             self.own.add_permanent(Arc::clone(&record));
@@ -499,6 +475,9 @@ impl Node {
         }
         match (key.kind, mine) {
             (Kind::TRANSFER, None) => self.adopt_transfer(record, now),
+            (kind, None) if kind.is_added_permanent() => {
+                self.stage(key.clone(), record.value().map(<[u8]>::to_vec));
+            }
             // The lost write stays in force, unless another node has written the object since.
             (Kind::OBJECT, mine) => self.adopt_object(record, mine.flatten().as_deref()),
             // The current value is right. Publish it again with a version above the lost one.

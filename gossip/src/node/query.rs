@@ -222,6 +222,7 @@ impl Node {
                 self.label(*origin)
             ));
         }
+        warnings.extend(self.level_warning());
         if self.stats.rollbacks > 0 {
             warnings.insert(
                 "the disk lost writes of an earlier run; they were restored from other nodes"

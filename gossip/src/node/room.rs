@@ -91,7 +91,7 @@ impl Node {
                 self.store.slow_down(origin, now);
             } else {
                 self.ipam.forget_transfers_of(origin, now);
-                self.own.forget_transfers_of(origin);
+                self.own.forget(origin, Kind::is_permanent);
                 self.store.decline(origin);
             }
         }

@@ -18,6 +18,7 @@ impl Node {
         self.store.allow_transfers(self.ipam.extra_transfers());
         self.update_reachable(now);
         self.drain_ipam();
+        self.raise_level();
         self.commit_own(now);
         self.release_outcomes();
         self.release_writes();

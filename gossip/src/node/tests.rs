@@ -7,6 +7,7 @@ mod disputes;
 mod groups;
 mod history;
 mod inventions;
+mod levels;
 mod objects;
 mod removal;
 mod rings;
@@ -277,6 +278,7 @@ fn invalid_content_is_ignored_until_a_valid_record_arrives() {
         port: 1,
         certificates: crate::trust::pack(&trust(9).certificates),
         copies: Vec::new(),
+        fields: codec::Fields::default(),
     };
     for (version, kind, value) in [
         (1, Kind::NODE, codec::encode(&info)),
@@ -547,6 +549,7 @@ fn config(n: u8, init: Init) -> Config {
     Config {
         nickname: format!("h{n}"),
         version: "0.1.0".into(),
+        level: crate::Level::LATEST,
         boot_id: u64::from(n),
         port: 6783,
         ranges: vec!["10.32.0.0/16".parse().unwrap()],

@@ -4,7 +4,10 @@
 //! renamed, because programs outside this project read this JSON. There is no I/O and no async code
 //! here: the client is in `weft-cni-shim`, the server in `weft-router`.
 //!
-//! Reading order: [`status`] and [`nodes`] (the output of `weft status --json`), [`attach`]
+//! Client and daemon may be of different releases. So an added field needs a default, and every
+//! enum in a reply has a variant for unknown values.
+//!
+//! Reading order: [`status`], [`nodes`] and [`upgrade`] (the output of `weft status --json`), [`attach`]
 //! (connecting Pods), [`peers`] (targets, removals, merges), [`reset`], [`secret`], [`policy`]
 //! (objects shared by gossip), [`enforcement`] (policies in force and dropped packets), [`error`]
 //! (the body of a failed call), [`members`] (membership), [`dns`] (names of Pods), [`ping`],
@@ -25,3 +28,25 @@ pub mod secret;
 pub mod settings;
 pub mod status;
 pub mod traffic;
+pub mod upgrade;
+
+#[cfg(test)]
+mod tests {
+    use serde::de::DeserializeOwned;
+
+    use super::*;
+
+    fn unknown<T: DeserializeOwned>() -> T {
+        serde_json::from_str(r#""of_a_newer_daemon""#).unwrap()
+    }
+
+    #[test]
+    fn new_values_of_enums_are_read() {
+        assert_eq!(unknown::<error::ErrorCode>(), error::ErrorCode::Internal);
+        assert_eq!(unknown::<nodes::NodeState>(), nodes::NodeState::Unknown);
+        assert_eq!(unknown::<policy::Outcome>(), policy::Outcome::Unknown);
+        assert_eq!(unknown::<status::ConnectionState>(), status::ConnectionState::Unknown);
+        assert_eq!(unknown::<status::Direction>(), status::Direction::Unknown);
+        assert_eq!(unknown::<status::KubernetesState>(), status::KubernetesState::Unknown);
+    }
+}

@@ -94,7 +94,8 @@ pub struct LogEntry {
     pub by: String,
     /// The first bytes of the authority's public key, in hex.
     pub authority: String,
-    /// The kind of statement: `revoke`, `remove`, `merge`, `admit` or `succeed`.
+    /// The kind of statement: `revoke`, `remove`, `merge`, `confirm`, `admit`, `succeed`, or `unknown` for one of a
+    /// newer release.
     pub action: String,
     /// The full name of the node, or the public key of the new authority.
     pub subject: String,

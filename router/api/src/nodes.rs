@@ -44,4 +44,7 @@ pub enum NodeState {
     Own,
     /// It can be reached, if necessary through other nodes.
     Reachable,
+    /// A value of a newer daemon.
+    #[serde(other)]
+    Unknown,
 }

@@ -42,6 +42,9 @@ pub enum Outcome {
     Unchanged,
     /// The object was deleted.
     Deleted,
+    /// A value of a newer daemon.
+    #[serde(other)]
+    Unknown,
 }
 
 /// One object of a [`ChangeReply`].

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::upgrade::Upgrade;
+
 /// `weft status`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
@@ -20,6 +22,9 @@ pub struct Status {
     /// The connection to the Kubernetes API; absent if this node does not use one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<Kubernetes>,
+    /// The versions and features of the mesh; absent before 0.2.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<Upgrade>,
     /// Problems that need the operator's attention, one line each.
     pub warnings: Vec<String>,
 }
@@ -172,6 +177,9 @@ pub enum KubernetesState {
     Away,
     /// The API server answers, but with errors.
     Failing,
+    /// A value of a newer daemon.
+    #[serde(other)]
+    Unknown,
 }
 
 /// The side that dialled.
@@ -182,6 +190,9 @@ pub enum Direction {
     Out,
     /// The peer dialled.
     In,
+    /// A value of a newer daemon.
+    #[serde(other)]
+    Unknown,
 }
 
 /// The state of a connection.
@@ -198,6 +209,9 @@ pub enum ConnectionState {
     Failed,
     /// The first attempt is in progress.
     Connecting,
+    /// A value of a newer daemon.
+    #[serde(other)]
+    Unknown,
 }
 
 /// A line of `weft status connections`. Unknown values are absent; for example, an attempt that

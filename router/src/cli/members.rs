@@ -213,6 +213,9 @@ pub(super) fn log(client: &Client, json: bool) -> Result<(), Failure> {
                     entry.authority
                 )
             }
+            "unknown" => {
+                format!("{} {}: a statement that needs a newer Weft\n", utc(entry.time), entry.by)
+            }
             other => format!("{} {}: {other} {subject}\n", utc(entry.time), entry.by),
         };
     }

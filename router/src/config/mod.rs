@@ -213,6 +213,14 @@ pub struct Config {
     #[arg(long, value_name = "URL", value_parser = value::url)]
     pub kubernetes_api: Option<String>,
 
+    /// Highest feature level that the mesh may use: auto or a number
+    ///
+    /// A mesh uses new features once all nodes have them, and cannot be rolled back after that. To
+    /// prevent this, set the level that `weft status` shows on at least one node before an upgrade.
+    #[arg(long, value_name = "LEVEL", default_value = "auto")]
+    #[arg(value_parser = value::auto_or(1..=u16::MAX))]
+    pub feature_level: AutoOr<u16>,
+
     /// If another daemon uses the data directory, wait until it ends and take over
     #[arg(long)]
     pub stand_by: bool,

@@ -84,6 +84,7 @@ impl Components {
         if let Some(trust) = engine.take_trust() {
             links.set_trust(trust);
         }
+        links.set_levels(engine.mesh.node.levels());
         // Both calls reset their flag, so neither may be skipped.
         let mut paths_changed = engine.take_tables_changed() | links.take_keys_changed();
         if paths_changed {

@@ -11,10 +11,7 @@ use tracing::{info, warn};
 use weft_crypto::{Certificate, Identity, PeerName, Permit};
 
 use super::links::{Answer, Redemption};
-use super::store::{self, StoreError};
-
-/// The name of the file in the data directory.
-const FILE: &str = "permits";
+use super::store::{self, PERMITS, StoreError};
 
 /// The maximum number of permits that are kept. Expired ones go first.
 const MAX_PERMITS: usize = 1000;
@@ -37,7 +34,7 @@ pub(super) struct Permits {
 impl Permits {
     /// Reads the permits in the data directory.
     pub(super) fn load(dir: PathBuf, identity: Arc<Identity>) -> Result<Self, StoreError> {
-        let entries = store::read_json(&dir, FILE)?.unwrap_or_default();
+        let entries = store::read_json(&dir, PERMITS)?.unwrap_or_default();
         Ok(Self { dir, identity, entries: Mutex::new(entries) })
     }
 
@@ -102,7 +99,7 @@ impl Permits {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         let mut changed = entries.clone();
         let result = change(&mut changed)?;
-        store::write_json(&self.dir, FILE, &changed).map_err(|error| error.to_string())?;
+        store::write_json(&self.dir, PERMITS, &changed).map_err(|error| error.to_string())?;
         *entries = changed;
         Ok(result)
     }

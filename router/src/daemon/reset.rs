@@ -6,7 +6,7 @@ use weft_api::attach::{Attachment, EXPOSED};
 use weft_crypto::PeerName;
 
 use super::engine::{list_connected_pods, read_attachments, released_reason};
-use super::store::{Kind, Store, StoreError};
+use super::store::{Kind, Store, StoreError, format0};
 
 /// The data directory was not reset. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -73,6 +73,7 @@ pub fn reset_data_dir(dir: &Path, force: bool) -> Result<OfflineReset, ResetErro
 }
 
 fn saved_attachments(store: &Store) -> Result<Vec<Attachment>, StoreError> {
+    format0::migrate(store, None)?;
     let (_, mut recovered) = store.recover()?;
     let saved = recovered.saved.remove(&Kind::Attachments).unwrap_or_default();
     read_attachments(&saved).map_err(|_| store.invalid_json(Kind::Attachments))

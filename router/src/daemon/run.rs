@@ -161,7 +161,7 @@ impl Running {
                 });
             }
             LinkEvent::Mismatch { peer, address, why } => {
-                engine.mesh.handle_mismatch(peer, address, &why);
+                engine.mesh.handle_mismatch(peer, address, &why, now);
             }
             LinkEvent::Copy { boot_id } => engine.mesh.node.handle_copy(boot_id, now),
             LinkEvent::Punch { id } => engine.mesh.handle_punch(id, now),
@@ -187,6 +187,7 @@ impl Running {
             boot_id: new.boot_id,
             dial_number: new.dial_number,
             suite: new.suite,
+            levels: new.levels,
             carries_packets: new.carries_packets,
         };
         let now = self.parts.clock.now();

@@ -11,9 +11,9 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
-use weft_crypto::{Identity, RekeyTimes, Secrets, Suite, SuitePolicy};
+use weft_crypto::{Identity, MeshSecret, RekeyTimes, Secrets, Suite, SuitePolicy};
 use weft_dataplane::{DataEvent, Dataplane, DataplaneConfig, Mac, QueuePair, Tables};
-use weft_gossip::Trust;
+use weft_gossip::{Level, Trust};
 use weft_kubernetes::{Access, Kubernetes};
 use weft_netio::tap::{Tap, TapError};
 use weft_netio::udp::{self, BindError};
@@ -35,7 +35,7 @@ use super::predecessor::{retry_briefly, retry_until_free};
 use super::preflight;
 use super::random::random;
 use super::run::{Inputs, Running};
-use super::store::{Journal, Kind, Recovered, Store, StoreError, Writer};
+use super::store::{Journal, Kind, Recovered, Store, StoreError, Writer, check_versions, format0};
 use super::traffic::{History, KernelUse};
 use crate::config::{Config, PolicyEstablished};
 
@@ -92,8 +92,11 @@ pub(super) async fn start(
     let (kubernetes_events, kubernetes_in) = mpsc::channel(EVENTS);
     let kubernetes = start_kubernetes(&config, &identity, kubernetes_events)?;
     let kubernetes = (kubernetes, kubernetes_in);
+    let secret = secrets.iter().flat_map(Secrets::iter).last();
+    format0::migrate(&store, secret.map(MeshSecret::authority).as_ref())?;
     let (journal, recovered) = store.recover()?;
     let restored = Restored { moved, ..restore(&store, recovered, config.kubernetes)? };
+    keep_used_level(&mut config, &restored);
     let mtu = overlay_mtu(&netlink, &config).await?;
     let bridge = Bridge::ensure(netlink, &config.bridge, bridge_mac(&identity), mtu).await?;
     let parts = LaunchParts {
@@ -129,6 +132,8 @@ async fn open_store(config: &Config) -> Result<Store, LaunchError> {
     if !config.stand_by {
         return Ok(retry_briefly(in_use, open).await?);
     }
+    // This must fail while the other daemon still runs, so that a rollback which cannot work stops no node.
+    check_versions(&config.data_dir)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(LaunchError::Signal)?;
     let dir = config.data_dir.display();
     let on_wait = || info!("standing by until the daemon that uses {dir} has ended");
@@ -263,6 +268,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         name: identity.name(),
         boot_id,
         trust: ArcSwap::from_pointee(trust),
+        levels: ArcSwap::from_pointee(engine.mesh.node.levels()),
         offer: config.cipher.offer(),
         rekey: RekeyTimes::with_max_age(config.rekey_interval),
     };
@@ -361,6 +367,17 @@ fn settings(
     }
 }
 
+/// Raises `--feature-level` to the level that the node already uses, with a warning.
+fn keep_used_level(config: &mut Config, restored: &Restored) {
+    let used = restored.gossip.as_ref().map_or(Level::FIRST, |saved| saved.writer().level);
+    if let Some(limit) = config.feature_level.as_mut().filter(|limit| **limit < used.0) {
+        config.warnings.push(format!(
+            "--feature-level {limit} has no effect, because this node already uses level {used}: remove the setting"
+        ));
+        *limit = used.0;
+    }
+}
+
 /// Returns a warning if the connection limit is too low to keep a mesh together.
 fn limit_warning(config: &Config) -> Option<String> {
     let given = config.conn_limit;
@@ -421,6 +438,7 @@ fn gossip_config(config: &Config, boot_id: u64, trust: Trust) -> weft_gossip::Co
     weft_gossip::Config {
         nickname: config.nickname.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        level: config.feature_level.map_or(Level::LATEST, |limit| Level(limit).min(Level::LATEST)),
         boot_id,
         port: config.port,
         ranges: config.ipalloc_range.clone(),

@@ -24,6 +24,7 @@
 //! - Other networks: [`routes`].
 //! - NetworkPolicies and port checks: [`objects`], [`kubernetes`], [`policies`], [`ports`], [`statements`],
 //!   [`netpol`].
+//! - Other releases: [`stored_data`], [`upgrade`].
 //! - Documentation and monitoring: [`docs`], [`monitoring`].
 
 mod advertisement;
@@ -85,7 +86,9 @@ mod shutdown;
 mod sparse;
 mod starts;
 mod statements;
+mod stored_data;
 mod tunnel;
+mod upgrade;
 mod vxlan;
 mod waits;
 mod workers;

@@ -22,6 +22,7 @@ const NAMED: usize = 4;
 
 impl World {
     pub(super) fn end_well(&mut self) -> Result<(), String> {
+        self.upgrade_all();
         self.expel_captured()?;
         let started = self.now;
         self.agree()?;
@@ -45,11 +46,12 @@ impl World {
         self.pass(self.now + COOL_DOWN)?;
         self.serve("last")?;
         self.check_specific_addresses()?;
+        self.finish_upgrade()?;
         self.agree()
     }
 
     /// Waits until all hosts agree.
-    fn agree(&mut self) -> Result<(), String> {
+    pub(super) fn agree(&mut self) -> Result<(), String> {
         let deadline = self.now + AGREEMENT_TIME;
         loop {
             self.pass(self.now + Duration::from_millis(500))?;

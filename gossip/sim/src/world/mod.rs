@@ -7,6 +7,7 @@ mod forgery;
 mod leave;
 mod net;
 mod pods;
+mod releases;
 mod removal;
 mod rings;
 mod steps;
@@ -23,7 +24,7 @@ use std::{
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use weft_crypto::PeerName;
-use weft_gossip::{Endpoint, Event, Time, ipam::Route};
+use weft_gossip::{Endpoint, Event, Level, Time, ipam::Route};
 
 use self::captured::Captured;
 use crate::{
@@ -81,6 +82,8 @@ pub(crate) struct World {
     captured: Option<Captured>,
     /// The short names of the captured host and its accomplices.
     attackers: Vec<String>,
+    /// The highest feature level with which each identity has run.
+    highest_levels: BTreeMap<PeerName, Level>,
     digest: DefaultHasher,
 }
 
@@ -125,8 +128,10 @@ impl World {
             clashed: BTreeSet::new(),
             tainted: BTreeSet::new(),
             lost_identities: BTreeSet::new(),
+            highest_levels: BTreeMap::new(),
             digest: DefaultHasher::new(),
         };
+        world.install_releases();
         for host in 0..world.hosts.len() {
             let delay = world.millis(1000);
             world.after(delay, ScheduledEvent::Start { host });
@@ -164,6 +169,7 @@ impl World {
             for host in self.step() {
                 self.drain(host)?;
             }
+            self.change_release()?;
             self.attack()?;
             self.check()?;
             let pause = self.millis(400);
@@ -266,6 +272,7 @@ impl World {
             | Event::ObjectsChanged
             | Event::ObjectsWritten(_)
             | Event::PodsChanged => {}
+            Event::LevelChanged => return self.handle_level_changed(host),
             Event::TrustChanged => self.handle_trust_changed(host),
             Event::AddressesRevoked { key, addresses } => {
                 let clash = addresses.iter().any(|net| self.clashed.contains(&net.addr()));

@@ -94,6 +94,7 @@ impl World {
             self.can_talk(host, *peer)
                 && self.admits(host, *peer)
                 && self.admits(*peer, host)
+                && self.have_common_level(host, *peer)
                 && self.hosts.get(*peer).is_some_and(|other| other.daemon.is_some())
         };
         let Some(peer) = peer.filter(answers) else {

@@ -84,6 +84,7 @@ impl World {
                 daemon.node.release(key, time);
             }
         }
+        self.start_release(host);
         self.changed.insert(host);
         self.note(|| format!("h{host}: start"));
         self.drain(host)

@@ -92,6 +92,7 @@ fn node_gives_way_only_to_a_record_that_names_its_start() {
         port: 1,
         certificates: Vec::new(),
         copies,
+        fields: codec::Fields::default(),
     };
     let mut version = 100;
     let mut gives_way = |signer: u8, info| {

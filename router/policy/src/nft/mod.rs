@@ -45,6 +45,12 @@ pub const POLICIES: TableId = TableId {
     // After DNAT, and before the filter rules of other software.
     hooks: &[(BASE, "filter hook forward priority -5")],
 };
+/// The tables of policies and ports under the names that they had before the first release. A host that was upgraded
+/// without a reboot still has them, with rules that nothing updates.
+pub const FORMER: &[TableId] = &[
+    TableId { family: TableFamily::Inet, name: "weft-policy", hooks: &[] },
+    TableId { family: TableFamily::Bridge, name: "weft-port", hooks: &[] },
+];
 /// The base chain.
 const BASE: &str = "forward";
 

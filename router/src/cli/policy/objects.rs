@@ -49,6 +49,7 @@ fn print_changes(reply: &ChangeReply, written: bool) -> Result<(), Failure> {
             Outcome::Configured => "configured",
             Outcome::Unchanged => "unchanged",
             Outcome::Deleted => "deleted",
+            Outcome::Unknown => "done",
         };
         text.push_str(&format!("{} {outcome}\n", title(&changed.object)));
     }

@@ -14,6 +14,7 @@ mod removals;
 pub(super) mod table;
 mod tables;
 mod trace;
+mod upgrade;
 pub(super) mod weave;
 
 use std::net::SocketAddr;

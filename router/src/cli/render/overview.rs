@@ -7,7 +7,7 @@ use weft_api::status::{KubernetesState, Status};
 
 use super::removals::sentence;
 use super::table::{Table, grouped, millis, rounded};
-use super::{clean, name};
+use super::{clean, name, upgrade};
 
 /// The maximum number of nodes that the overview lists.
 const MAX_ROWS: usize = 12;
@@ -67,6 +67,7 @@ pub(in crate::cli) fn row(node: &NodeStatus, all: &[NodeStatus], full: bool) -> 
         NodeState::Reachable => "ok",
         NodeState::Unreachable => "unreachable",
         NodeState::Failing => "not connected",
+        NodeState::Unknown => "unknown",
     };
     let relay = |via: &String| {
         let relay = all.iter().find(|node| node.peer.as_ref() == Some(via));
@@ -126,6 +127,10 @@ fn problems(status: &Status, others: &[&NodeStatus]) -> Vec<String> {
         let detail = detail.unwrap_or_else(|| "no node is connected to it".to_owned());
         problems.push(match node.state {
             NodeState::Failing => format!("no connection to {title}{since}: {detail}"),
+            NodeState::Unknown => format!(
+                "{title} is in a state that this program does not know: use the weft of version {}",
+                clean(&status.version)
+            ),
             _ => {
                 let cure =
                     if status.kubernetes.is_some() { "kubectl delete node" } else { "weft rmpeer" };
@@ -170,6 +175,7 @@ fn facts(status: &Status, nodes: &[NodeStatus]) -> Vec<(&'static str, String)> {
             ),
         ),
     ];
+    facts.extend(status.upgrade.iter().flat_map(upgrade::facts));
     // Completed removals are only shown if the node was not named by an operator.
     let removals = removals.iter().filter(|removal| !removal.complete || removal.forced);
     facts.extend(removals.map(|removal| ("Removal", sentence(removal))));
@@ -188,6 +194,7 @@ fn facts(status: &Status, nodes: &[NodeStatus]) -> Vec<(&'static str, String)> {
             KubernetesState::Watching => "connected",
             KubernetesState::Away => "API server unreachable",
             KubernetesState::Failing => "API server fails",
+            KubernetesState::Unknown => "in an unknown state",
         };
         let detail = kubernetes.detail.as_ref().map(|detail| format!(": {}", clean(detail)));
         facts.push((

@@ -23,6 +23,7 @@ pub(in crate::cli) fn connections(connections: &[Connection]) -> String {
     let direction = |row: &Connection| match row.direction {
         Direction::Out => "out",
         Direction::In => "in",
+        Direction::Unknown => "unknown",
     };
     let cells = |row: &Connection| {
         [
@@ -54,6 +55,7 @@ pub(super) fn state(state: ConnectionState) -> &'static str {
         ConnectionState::Retrying => "retrying",
         ConnectionState::Failed => "failed",
         ConnectionState::Connecting => "connecting",
+        ConnectionState::Unknown => "unknown",
     }
 }
 

@@ -124,7 +124,7 @@ impl Reading {
             let loss = node.loss_percent.map(|loss| format!("{loss} %")).unwrap_or_default();
             // Nodes with problems come first.
             let order = match node.state {
-                NodeState::Failing | NodeState::Unreachable => u64::MAX,
+                NodeState::Failing | NodeState::Unreachable | NodeState::Unknown => u64::MAX,
                 _ => known.map_or(0, |[sent, received]| sent + received),
             };
             (order, [title, state, path, rtt, loss, sent, received, detail])

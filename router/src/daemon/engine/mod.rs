@@ -36,6 +36,7 @@ mod settings;
 mod status;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
 use std::cell::LazyCell;
 use std::collections::VecDeque;
@@ -263,6 +264,7 @@ impl Engine {
                     self.membership.handle_trust_changed(&self.mesh.node);
                     self.mesh.handle_trust_changed(now);
                 }
+                Event::LevelChanged => self.mesh.handle_level_changed(now),
                 Event::ObjectsChanged => self.policy.handle_objects_changed(&self.mesh.node, now),
                 Event::PodsChanged => self.policy.handle_pods_changed(&mut self.mesh.node),
                 Event::ObjectsWritten(id) => self.policy.handle_written(id),

@@ -8,7 +8,7 @@ use weft_api::status::{
 use weft_gossip::Time;
 
 use super::membership::{describe_membership, removal_list};
-use super::{ApiMode, Engine};
+use super::{ApiMode, Engine, upgrade};
 
 /// The maximum number of warnings about other nodes' records of one kind. A member can cause thousands.
 const MAX_WARNINGS: usize = 50;
@@ -25,6 +25,7 @@ impl Engine {
                 ConnectionState::Retrying => counts.retrying += 1,
                 ConnectionState::Failed => counts.failed += 1,
                 ConnectionState::Connecting => counts.connecting += 1,
+                ConnectionState::Unknown => {}
             }
         }
         Status {
@@ -70,6 +71,7 @@ impl Engine {
             },
             policy: self.policy.status(),
             kubernetes: self.kubernetes.as_ref().map(ApiMode::status),
+            upgrade: Some(upgrade::describe(&self.mesh.node, &members)),
             warnings: self.warnings(now),
         }
     }

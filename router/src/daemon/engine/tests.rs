@@ -111,6 +111,7 @@ fn engine_of(
     let gossip = weft_gossip::Config {
         nickname: settings.nickname.clone(),
         version: "0.1.0".to_owned(),
+        level: weft_gossip::Level::LATEST,
         boot_id: boot_id(now),
         port: 6783,
         ranges: settings.ranges.clone(),
@@ -225,6 +226,7 @@ fn link(id: u64, peer: u8, dialled: bool, boot_id: u64, dial_number: u64) -> Lin
         boot_id,
         dial_number,
         suite: weft_crypto::Suite::ChaCha20Poly1305,
+        levels: weft_gossip::Levels::default(),
         carries_packets: true,
     }
 }

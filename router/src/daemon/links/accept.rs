@@ -65,7 +65,7 @@ async fn accept(incoming: Incoming, shared: Arc<SharedState>, slot: Slot) {
             LinkEvent::Redeem { redemption: *redemption }
         }
         // At this point both nodes have shown that they are members.
-        Ok((Some(peer), Err(HandshakeError::Suite(e)))) => {
+        Ok((Some(peer), Err(e @ (HandshakeError::Suite(_) | HandshakeError::Level(_))))) => {
             LinkEvent::Mismatch { peer, address, why: e.to_string() }
         }
         Ok((_, Err(e))) | Err(e) => {

@@ -23,7 +23,9 @@ use weft_crypto::{
     Certificate, DATA_EXPORTER_LABEL, EXPORTER_LEN, NoCommonSuite, Offer, PeerName, ReceiverIndex,
     RekeyTimes, Role, SessionKeys, Signature, Suite, negotiate,
 };
-use weft_gossip::{NotMember, Trust, decode_certificates, encode_certificates};
+use weft_gossip::{
+    LevelMismatch, Levels, NotMember, Trust, decode_certificates, encode_certificates,
+};
 use zeroize::Zeroizing;
 
 use super::frame::{self, FrameError, FrameType, MAX_BEFORE_ADMISSION};
@@ -60,6 +62,24 @@ pub(in crate::daemon) enum CloseCode {
     Idle = 8,
     /// Nothing has arrived from the peer for a while.
     Silent = 9,
+    /// One node uses a feature level that the other lacks.
+    Level = 10,
+}
+
+impl CloseCode {
+    const ALL: [Self; 11] = [
+        Self::Shutdown,
+        Self::WrongSecret,
+        Self::Duplicate,
+        Self::Limit,
+        Self::Protocol,
+        Self::Forgotten,
+        Self::Expired,
+        Self::Revoked,
+        Self::Idle,
+        Self::Silent,
+        Self::Level,
+    ];
 }
 
 impl From<CloseCode> for VarInt {
@@ -75,6 +95,8 @@ pub(in crate::daemon) struct LocalNode {
     pub(in crate::daemon) boot_id: u64,
     /// The accepted authorities, and this node's certificates.
     pub(in crate::daemon) trust: ArcSwap<Trust>,
+    /// This node's feature levels.
+    pub(in crate::daemon) levels: ArcSwap<Levels>,
     /// The cipher suites for data packets.
     pub(in crate::daemon) offer: Offer,
     /// The times at which session keys are changed.
@@ -171,6 +193,8 @@ pub(super) enum HandshakeError {
     Protocol(&'static str),
     #[error(transparent)]
     Suite(#[from] NoCommonSuite),
+    #[error(transparent)]
+    Level(#[from] LevelMismatch),
     #[error("invalid identity: {0}")]
     Identity(weft_crypto::TlsError),
     #[error("{0}")]
@@ -213,8 +237,8 @@ impl HandshakeError {
     }
 }
 
-/// Returns whether both sides support no common protocol. Each incompatible version of the protocol has another name in
-/// the TLS handshake.
+/// Returns whether both sides support no common protocol. Builds from before the first release offer other names in the
+/// TLS handshake.
 fn speaks_another_protocol(error: &quinn::ConnectionError) -> bool {
     /// The TLS alert `no_application_protocol` (RFC 7301).
     const ALERT: u8 = 120;
@@ -228,14 +252,8 @@ fn speaks_another_protocol(error: &quinn::ConnectionError) -> bool {
 
 /// Returns the code with which the peer closed the connection, if it did.
 pub(super) fn application_code(error: &quinn::ConnectionError) -> Option<CloseCode> {
-    use CloseCode::{
-        Duplicate, Expired, Forgotten, Idle, Limit, Protocol, Revoked, Shutdown, Silent,
-        WrongSecret,
-    };
     let quinn::ConnectionError::ApplicationClosed(close) = error else { return None };
-    [Shutdown, WrongSecret, Duplicate, Limit, Protocol, Forgotten, Expired, Revoked, Idle, Silent]
-        .into_iter()
-        .find(|code| VarInt::from(*code) == close.error_code)
+    CloseCode::ALL.into_iter().find(|code| VarInt::from(*code) == close.error_code)
 }
 
 /// Returns the name of the peer, which is its TLS key.
@@ -262,6 +280,7 @@ pub(super) async fn run(
             HandshakeError::Redemption(_) => return result,
             HandshakeError::WrongSecret { .. } => CloseCode::WrongSecret,
             HandshakeError::Revoked { .. } => CloseCode::Revoked,
+            HandshakeError::Level(_) => CloseCode::Level,
             _ => CloseCode::Protocol,
         };
         connection.close(code.into(), b"");
@@ -331,7 +350,8 @@ async fn exchange_hellos(
     mut recv: RecvStream,
 ) -> Result<Admitted, HandshakeError> {
     let receiver = ReceiverIndex(u32::from_le_bytes(random()));
-    let ours = Hello { boot_id: local.boot_id, dial_number, receiver, offer: local.offer };
+    let levels = **local.levels.load();
+    let ours = Hello { boot_id: local.boot_id, dial_number, receiver, offer: local.offer, levels };
     frame::write(&mut send, FrameType::Hello, &ours.encode()).await?;
     let (kind, body) = frame::read(&mut recv, MAX_BEFORE_ADMISSION).await?;
     let hello = match (kind, Hello::decode(&body)) {
@@ -346,11 +366,15 @@ async fn exchange_hellos(
             HandshakeError::Copy { boot_id: hello.boot_id }
         });
     }
-    let suite = match negotiate(local.offer, hello.offer) {
+    let agree = || {
+        levels.check(hello.levels)?;
+        Ok(negotiate(local.offer, hello.offer)?)
+    };
+    let suite = match agree() {
         Ok(suite) => suite,
         Err(error) => {
             flush(&mut send).await;
-            return Err(error.into());
+            return Err(error);
         }
     };
     let keys = SessionKeys::derive(&*export(connection, DATA_EXPORTER_LABEL)?, role);

@@ -230,6 +230,7 @@ fn describe(error: &FrameError) -> String {
         Some(CloseCode::Limit) => "the peer has reached its --conn-limit".into(),
         Some(CloseCode::Silent) => "the packets of this node did not reach the peer".into(),
         Some(CloseCode::Idle) => "no Pod has used it for a while".into(),
+        Some(CloseCode::Level) => "the peer uses a feature level that this node lacks".into(),
         _ => error.to_string(),
     }
 }

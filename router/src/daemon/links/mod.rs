@@ -31,7 +31,7 @@ use tokio::task::JoinHandle;
 use tracing::debug;
 use weft_crypto::{Epochs, Identity, PeerName, Role, Suite};
 use weft_dataplane::{Path, PathSize, PeerTraffic, RelaySender, Tunnel, TunnelReceiver};
-use weft_gossip::{DialError, Endpoint, Retry, Trust};
+use weft_gossip::{DialError, Endpoint, Levels, Retry, Trust};
 use weft_netio::udp::canonical;
 
 pub use endpoint::EndpointError;
@@ -63,6 +63,8 @@ pub(super) struct NewLink {
     pub(super) dial_number: u64,
     /// The cipher suite for data packets.
     pub(super) suite: Suite,
+    /// The peer's feature levels.
+    pub(super) levels: Levels,
     /// Whether the connection can also carry data packets, as a tunnelled path.
     pub(super) carries_packets: bool,
     admitted: Box<Admitted>,
@@ -78,7 +80,7 @@ pub(super) enum LinkEvent {
     WrongSecret { peer: PeerName, address: SocketAddr },
     /// A new node wants to redeem a join token.
     Redeem { redemption: Redemption },
-    /// A member dialled this node, but the two have no cipher suite in common.
+    /// A member dialled this node, but the two have no cipher suite or feature level in common.
     Mismatch { peer: PeerName, address: SocketAddr, why: String },
     /// A gossip message arrived.
     Message { id: LinkId, bytes: Bytes },
@@ -170,6 +172,7 @@ impl SharedState {
             boot_id: admitted.hello.boot_id,
             dial_number: admitted.dial_number,
             suite: admitted.suite,
+            levels: admitted.hello.levels,
             carries_packets: admitted.connection.max_datagram_size().is_some(),
             admitted: Box::new(admitted),
         }
@@ -368,6 +371,13 @@ impl ControlLinks {
     /// Sets who is accepted in new handshakes, and this node's certificates.
     pub(super) fn set_trust(&self, trust: Trust) {
         self.shared.local.trust.store(Arc::new(trust));
+    }
+
+    /// Sets the feature levels for new handshakes.
+    pub(super) fn set_levels(&self, levels: Levels) {
+        if **self.shared.local.levels.load() != levels {
+            self.shared.local.levels.store(Arc::new(levels));
+        }
     }
 
     /// Returns the round-trip time of a link.

@@ -74,10 +74,13 @@ impl Kernel {
             (ruleset, ports) = (ruleset.with_drop_log(), ports.with_drop_log());
         }
         let known = self.installed.take();
-        let changes = [
+        let mut changes = vec![
             ruleset.transaction_from(known.as_ref().map(|known| &known.ruleset)),
             ports.transaction_from(known.as_ref().map(|known| &known.ports)),
         ];
+        if known.is_none() {
+            changes.extend(nft::FORMER.iter().map(TableId::deletion));
+        }
         self.execute(&changes)?;
         // The old rules allowed all established flows, so only the flows of addresses for which the new rules may
         // deny more are checked. If the old rules are unknown, all flows are checked.

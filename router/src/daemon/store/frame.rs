@@ -12,6 +12,8 @@
 //! body:  entries, each with a kind (1 byte), an operation (1 byte), a length (4 bytes) and the content
 //! ```
 //!
+//! From version 3 on, the first line ends with the release that wrote the journal.
+//!
 //! Each frame is synced before the next one is written. So an invalid frame at the end of the file was never confirmed:
 //! a crash or a full disk interrupted it. An invalid frame with valid ones after it was confirmed, and has been damaged
 //! since. The generation in the checksum is the number in the file's name, so a frame is valid only in its own file.
@@ -22,13 +24,15 @@
 use sha2::{Digest, Sha256};
 use weft_gossip::DiskWrite;
 
-use super::Kind;
+use super::{Kind, versions};
 
 /// The bytes with which each frame of a journal begins.
 pub(super) type Marker = [u8; 8];
 
 /// The first bytes of a journal.
 const MAGIC: &[u8] = b"weft-journal 2\n";
+/// The version in them.
+const VERSION: usize = 2;
 /// The length of a journal's header, in bytes.
 const HEADER: usize = MAGIC.len() + 8 + 8;
 /// The length of a frame without its body, in bytes.
@@ -95,7 +99,7 @@ pub(super) struct Parsed<'a> {
 pub(super) fn parse(generation: u64, bytes: &[u8]) -> Parsed<'_> {
     let marker = bytes.strip_prefix(MAGIC).and_then(|rest| rest.first_chunk()).copied();
     let marker = marker.filter(|marker| bytes.starts_with(&header(*marker)));
-    let Some((marker, mut rest)) = marker.zip(bytes.get(HEADER..)) else {
+    let Some((marker, frames)) = marker.zip(bytes.get(HEADER..)) else {
         // A crash interrupted the creation of the file. Some file systems leave zeros in this case.
         let is_start = MAGIC.starts_with(bytes) || bytes.starts_with(MAGIC);
         let interrupted = bytes.len() < HEADER && is_start || bytes.iter().all(|byte| *byte == 0);
@@ -103,6 +107,23 @@ pub(super) fn parse(generation: u64, bytes: &[u8]) -> Parsed<'_> {
             if interrupted { JournalEnd::Incomplete(bytes.len()) } else { JournalEnd::Damaged(0) };
         return Parsed { marker: Marker::default(), bodies: Vec::new(), valid_len: 0, end };
     };
+    let (bodies, end) = parse_frames(&marker, generation, frames);
+    let valid_len = HEADER + bodies.iter().map(|body| PREFIX + body.len()).sum::<usize>();
+    Parsed { marker, bodies, valid_len, end }
+}
+
+/// Returns the version and the writer of a journal of a newer release. The writer is empty if it is unknown.
+pub(super) fn newer_version(bytes: &[u8]) -> Option<(usize, &str)> {
+    let (version, words) = versions::header_line("weft-journal", bytes)?;
+    (version > VERSION).then(|| (version, words.first().copied().unwrap_or_default()))
+}
+
+/// Returns the bodies of all frames before the first invalid one, and the state of the end.
+pub(super) fn parse_frames<'a>(
+    marker: &[u8],
+    generation: u64,
+    mut rest: &'a [u8],
+) -> (Vec<&'a [u8]>, JournalEnd) {
     let first_frame = |bytes| first_frame(marker, generation, bytes);
     let mut bodies = Vec::new();
     let mut number = 1;
@@ -118,7 +139,7 @@ pub(super) fn parse(generation: u64, bytes: &[u8]) -> Parsed<'_> {
         _ if later.any(|frame| frame.number > number) => JournalEnd::Damaged(number),
         lost => JournalEnd::Incomplete(lost),
     };
-    Parsed { marker, bodies, valid_len: bytes.len() - rest.len(), end }
+    (bodies, end)
 }
 
 /// A frame with a valid checksum.
@@ -130,8 +151,8 @@ struct ValidFrame<'a> {
 }
 
 /// Parses the frame at the start of `bytes`. Returns `None` if it is invalid.
-fn first_frame(marker: Marker, generation: u64, bytes: &[u8]) -> Option<ValidFrame<'_>> {
-    let rest = bytes.strip_prefix(&marker)?;
+fn first_frame<'a>(marker: &[u8], generation: u64, bytes: &'a [u8]) -> Option<ValidFrame<'a>> {
+    let rest = bytes.strip_prefix(marker)?;
     let (number, rest) = rest.split_first_chunk()?;
     let (length, rest) = rest.split_first_chunk()?;
     let (sum, rest) = rest.split_first_chunk::<16>()?;
@@ -154,22 +175,31 @@ pub(super) fn put_entry(body: &mut Vec<u8>, kind: Kind, content: &DiskWrite) -> 
     Some(())
 }
 
-/// Parses the entries of a body. Returns `None` if the format is unknown.
-pub(super) fn entries(mut body: &[u8]) -> Option<Vec<Entry>> {
+/// Parses the entries of a body.
+///
+/// # Errors
+/// An entry has an unknown format. The error contains the entries before it.
+pub(super) fn entries(mut body: &[u8]) -> Result<Vec<Entry>, Vec<Entry>> {
     let mut entries = Vec::new();
-    while let Some((&[kind, operation], rest)) = body.split_first_chunk() {
-        let (length, rest) = rest.split_first_chunk()?;
-        let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
-        let (bytes, rest) = rest.split_at_checked(length)?;
-        let content = match operation {
-            REPLACE => DiskWrite::Snapshot(bytes.to_vec()),
-            APPEND => DiskWrite::Append(bytes.to_vec()),
-            _ => return None,
-        };
-        entries.push((Kind::from_code(kind)?, content));
+    while let Some((entry, rest)) = first_entry(body) {
+        entries.push(entry);
         body = rest;
     }
-    body.is_empty().then_some(entries)
+    if body.is_empty() { Ok(entries) } else { Err(entries) }
+}
+
+/// Parses the entry at the start of `body`, and returns it with the bytes after it.
+fn first_entry(body: &[u8]) -> Option<(Entry, &[u8])> {
+    let (&[kind, operation], rest) = body.split_first_chunk()?;
+    let (length, rest) = rest.split_first_chunk()?;
+    let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
+    let (bytes, rest) = rest.split_at_checked(length)?;
+    let content = match operation {
+        REPLACE => DiskWrite::Snapshot(bytes.to_vec()),
+        APPEND => DiskWrite::Append(bytes.to_vec()),
+        _ => return None,
+    };
+    Some(((Kind::from_code(kind)?, content), rest))
 }
 
 #[cfg(test)]
@@ -222,7 +252,7 @@ mod tests {
             let with_header: Vec<u8> = header(MARKER).into_iter().chain(bytes.clone()).collect();
             parse(7, &bytes);
             parse(7, &with_header);
-            entries(&bytes);
+            let _ = entries(&bytes);
         }
     }
 
@@ -238,7 +268,7 @@ mod tests {
             put_entry(&mut body, *kind, content).unwrap();
         }
         assert_eq!(entries(&body).unwrap(), written);
-        assert!(entries(&body[..body.len() - 1]).is_none());
+        assert_eq!(entries(&body[..body.len() - 1]).unwrap_err(), written[..2]);
     }
 
     #[test]

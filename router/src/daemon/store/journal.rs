@@ -19,14 +19,14 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use weft_gossip::{DiskWrite, Saved};
+use weft_gossip::{DiskWrite, Level, Saved};
 
-use super::frame::{self, Entry, JournalEnd, Marker};
-use super::{Kind, StoreError, envelope};
+use super::frame::{self, JournalEnd, Marker};
+use super::{Kind, StoreError, envelope, versions};
 use crate::daemon::random::random;
 
-const JOURNAL: &str = "journal-";
-const CHECKPOINT: &str = "checkpoint-";
+pub(super) const JOURNAL: &str = "journal-";
+pub(super) const CHECKPOINT: &str = "checkpoint-";
 
 /// The state that was read from the journals and their checkpoint.
 #[derive(Debug, Default)]
@@ -39,11 +39,33 @@ pub(in crate::daemon) struct Recovered {
 }
 
 impl Recovered {
-    fn apply(&mut self, entries: Vec<Entry>) {
-        for (kind, content) in entries {
+    /// Applies the entries of a body from the file at `path`.
+    ///
+    /// # Errors
+    /// [`StoreError::Newer`]. The checksum of the body was right, so whatever is unknown in it is no damage.
+    fn apply(&mut self, body: &[u8], path: &Path) -> Result<(), StoreError> {
+        let entries = frame::entries(body);
+        let is_known = entries.is_ok();
+        for (kind, content) in entries.unwrap_or_else(|known| known) {
             self.saved.entry(kind).or_default().write(content);
         }
+        let writer = self.saved.get(&Kind::Gossip).map(Saved::writer).unwrap_or_default();
+        let format = match writer.level {
+            level if level > Level::LATEST => format!("feature level {level}"),
+            _ if is_known => return Ok(()),
+            _ => "a new kind of entry".to_owned(),
+        };
+        Err(versions::newer(path, &writer.version, format))
     }
+}
+
+/// The end of the valid part of the newest journal.
+struct End {
+    generation: u64,
+    marker: Marker,
+    length: u64,
+    /// The number of the next frame.
+    number: u64,
 }
 
 /// The newest journal, open for writing.
@@ -65,6 +87,15 @@ impl Journal {
     /// # Errors
     /// [`StoreError::Damaged`] if a confirmed write cannot be read.
     pub(super) fn recover(dir: &Path) -> Result<(Self, Recovered), StoreError> {
+        let (End { generation, marker, length, number }, recovered) = Self::read(dir)?;
+        let journal = Self::open(dir, generation, marker, length, number).map_err(|source| {
+            StoreError::Io { action: "open", path: dir.join(name(JOURNAL, generation)), source }
+        })?;
+        Ok((journal, recovered))
+    }
+
+    /// Reads the saved state. Changes nothing.
+    fn read(dir: &Path) -> Result<(End, Recovered), StoreError> {
         let mut recovered = Recovered::default();
         let journals = generations(dir, JOURNAL)?;
         let base = load_checkpoint(dir, &journals, &mut recovered)?;
@@ -99,7 +130,7 @@ impl Journal {
                     return Err(damaged(dir, path, "it is truncated, although newer files exist"));
                 }
                 JournalEnd::Damaged(0) => {
-                    return Err(damaged(dir, path, "not a journal of this version"));
+                    return Err(damaged(dir, path, "wrong header"));
                 }
                 JournalEnd::Damaged(_) => {
                     return Err(damaged(dir, path, "an entry has a wrong checksum"));
@@ -107,23 +138,26 @@ impl Journal {
             }
             let mut number = 1;
             for body in parsed.bodies {
-                let entries = frame::entries(body)
-                    .ok_or_else(|| damaged(dir, path.clone(), "an entry has an unknown format"))?;
-                recovered.apply(entries);
+                recovered.apply(body, &path)?;
                 number += 1;
             }
             recovered.bytes += bytes.len() as u64;
-            last = Some((generation, parsed.marker, parsed.valid_len, number));
+            let length = parsed.valid_len as u64;
+            last = Some(End { generation, marker: parsed.marker, length, number });
         }
-        let (generation, marker, valid_len, number) =
+        let end =
             last.expect("invariant: the loop runs at least once, because newest >= base.max(1)");
-        let journal = Self::open(dir, generation, marker, valid_len as u64, number);
-        let journal = journal.map_err(|source| StoreError::Io {
-            action: "open",
-            path: dir.join(name(JOURNAL, generation)),
-            source,
-        })?;
-        Ok((journal, recovered))
+        Ok((end, recovered))
+    }
+
+    /// Starts an empty journal.
+    pub(super) fn create(dir: &Path, generation: u64) -> Result<Self, StoreError> {
+        Self::open(dir, generation, Marker::default(), 0, 1).map_err(|source| {
+            let path = dir.join(name(JOURNAL, generation));
+            // An empty newer journal would turn an incomplete frame at the end of the previous one into an error.
+            let _ = fs::remove_file(&path);
+            StoreError::Io { action: "create", path, source }
+        })
     }
 
     /// Opens a journal and truncates it to `length` bytes. If that is zero, starts it anew with another marker.
@@ -182,16 +216,8 @@ impl Journal {
 
     /// Starts the next journal and returns its generation. The caller must then call [`write_checkpoint`].
     pub(super) fn rotate(&mut self) -> Result<u64, StoreError> {
-        let generation = self.generation + 1;
-        let next =
-            Self::open(&self.dir, generation, Marker::default(), 0, 1).map_err(|source| {
-                let path = self.dir.join(name(JOURNAL, generation));
-                // An empty newer journal would turn an incomplete frame at the end of this one into an error.
-                let _ = fs::remove_file(&path);
-                StoreError::Io { action: "create", path, source }
-            })?;
-        *self = next;
-        Ok(generation)
+        *self = Self::create(&self.dir, self.generation + 1)?;
+        Ok(self.generation)
     }
 
     fn path(&self) -> PathBuf {
@@ -204,6 +230,18 @@ impl Journal {
         let newest = generations(&self.dir, CHECKPOINT).ok().and_then(|all| all.last().copied());
         newest.is_some_and(|newest| remove_before(&self.dir, newest))
     }
+}
+
+/// Reads the journals and their checkpoint without changing them, to find out whether a newer release wrote them.
+pub(super) fn check_versions(dir: &Path) -> Result<(), StoreError> {
+    for generation in generations(dir, JOURNAL)? {
+        let path = dir.join(name(JOURNAL, generation));
+        if let Some((version, writer)) = frame::newer_version(&fs::read(&path).unwrap_or_default())
+        {
+            return Err(versions::newer(&path, writer, format!("journal version {version}")));
+        }
+    }
+    Journal::read(dir).map(drop)
 }
 
 /// Writes `all`, the complete state at the start of that generation's journal. Then deletes the generations that are no
@@ -239,20 +277,15 @@ fn load_checkpoint(
     let mut damage = None;
     for generation in generations(dir, CHECKPOINT)?.into_iter().rev() {
         let file = name(CHECKPOINT, generation);
-        let outcome = match envelope::read(dir, &file) {
-            Ok(body) => body
-                .and_then(|body| frame::entries(&body))
-                .ok_or_else(|| damaged(dir, dir.join(&file), "its content has an unknown format")),
-            Err(e @ StoreError::Io { .. }) => return Err(e),
-            Err(e) => Err(e),
-        };
-        match outcome {
-            Ok(entries) => {
-                recovered.apply(entries);
+        match envelope::read(dir, &file) {
+            Ok(Some(body)) => {
+                recovered.apply(&body, &dir.join(file))?;
                 recovered.notes.extend(damage.map(repaired_note));
                 return Ok(generation);
             }
-            Err(e) => damage = damage.or(Some(e)),
+            Ok(None) => {}
+            Err(e @ StoreError::Damaged { .. }) => damage = damage.or(Some(e)),
+            Err(e) => return Err(e),
         }
     }
     match damage {
@@ -291,11 +324,11 @@ fn remove_before(dir: &Path, generation: u64) -> bool {
     any
 }
 
-fn name(prefix: &str, generation: u64) -> String {
+pub(super) fn name(prefix: &str, generation: u64) -> String {
     format!("{prefix}{generation:08}")
 }
 
-fn generations(dir: &Path, prefix: &str) -> Result<BTreeSet<u64>, StoreError> {
+pub(super) fn generations(dir: &Path, prefix: &str) -> Result<BTreeSet<u64>, StoreError> {
     let fail = |source| StoreError::Io { action: "read", path: dir.to_path_buf(), source };
     let mut found = BTreeSet::new();
     for entry in fs::read_dir(dir).map_err(fail)? {

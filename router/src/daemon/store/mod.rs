@@ -18,6 +18,9 @@
 //! replaced as a whole: the new content is written to a temporary file and synced, the file is renamed, and the
 //! directory is synced. After a crash at any point, the file has either the old or the new content.
 //!
+//! Each file has a version of its own ([`versions`]). A directory with a file of a newer release is not opened, and one of
+//! format 0 is migrated ([`format0`]).
+//!
 //! State that changes often is in the [`journal`]. An allocation costs one append and one sync, however many addresses
 //! are in use, and allocations that arrive during a sync share the next one. An address and its interface are appended
 //! in one frame, so after a crash either both exist or neither does. A client that got no reply sends its request
@@ -27,10 +30,12 @@
 //! order, and are tried again every second.
 
 mod envelope;
+pub(super) mod format0;
 mod frame;
 mod journal;
 mod reset;
 mod sync_journal;
+mod versions;
 mod writer;
 
 #[cfg(test)]
@@ -48,10 +53,14 @@ use crate::daemon::random::random;
 pub(super) use journal::{Journal, Recovered};
 pub(super) use reset::{SavedPeers, SavedTargets};
 pub use sync_journal::SyncJournal;
+pub(super) use versions::check_versions;
 pub(super) use writer::{SavedUpTo, WriteRequest, WriteResult, Writer};
 
 /// The file with the seed of the node's key.
 const IDENTITY: &str = "identity";
+
+/// The file with the permits with which the node may admit others.
+pub(super) const PERMITS: &str = "permits";
 
 /// The data directory cannot be used. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -89,6 +98,20 @@ pub enum StoreError {
         problem: &'static str,
         /// The data directory.
         dir: PathBuf,
+    },
+    /// A newer release wrote a file in a form that this one cannot read.
+    #[error(
+        "{path} was written by {writer} ({format}), and this is Weft {}: nothing is wrong with the data \
+         directory, and nothing was changed; run that version or a later one",
+        env!("CARGO_PKG_VERSION")
+    )]
+    Newer {
+        /// The file.
+        path: PathBuf,
+        /// The release that wrote it.
+        writer: String,
+        /// The part of its form that is unknown here.
+        format: String,
     },
     /// An operation on a file failed.
     #[error("cannot {action} {path}: {source}")]
@@ -181,8 +204,8 @@ pub(super) struct Store {
 }
 
 impl Store {
-    /// Opens and locks the directory, and finishes an interrupted reset. Creates the directory (mode 0700) if it does
-    /// not exist.
+    /// Opens and locks the directory, checks the versions of its files, and finishes an interrupted reset. Creates the
+    /// directory (mode 0700) if it does not exist.
     pub(super) fn open(dir: &Path) -> Result<Self, StoreError> {
         let fail = |action, path: &Path, source| StoreError::Io {
             action,
@@ -212,6 +235,7 @@ impl Store {
         let lock = Flock::lock(file, FlockArg::LockExclusiveNonblock)
             .map_err(|_| StoreError::Locked { path: dir.to_path_buf() })?;
         let store = Self { dir: dir.to_path_buf(), _lock: lock };
+        check_versions(dir)?;
         store.finish_reset()?;
         Ok(store)
     }

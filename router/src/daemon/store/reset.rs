@@ -16,7 +16,7 @@ use super::journal::{Journal, write_checkpoint};
 use super::{Kind, Store, StoreError, envelope};
 use crate::daemon::random::random;
 
-const NAME: &str = "reset";
+pub(super) const NAME: &str = "reset";
 
 /// The last known addresses of other members, by their full names.
 pub(in crate::daemon) type SavedPeers = BTreeMap<String, BTreeSet<SocketAddr>>;

@@ -69,6 +69,7 @@ impl Attacker {
         let config = Config {
             nickname: "h3".to_owned(),
             version: String::new(),
+            level: weft_gossip::Level::LATEST,
             boot_id: 7,
             port: 6783,
             ranges: vec!["10.32.0.0/12".parse().expect("a range")],

@@ -35,6 +35,7 @@ pub(super) fn arrow(direction: Direction) -> &'static str {
     match direction {
         Direction::Out => "->",
         Direction::In => "<-",
+        Direction::Unknown => "--",
     }
 }
 

@@ -60,6 +60,7 @@ fn kubernetes(kubernetes: &Kubernetes) -> Vec<String> {
         KubernetesState::Watching => "watching",
         KubernetesState::Away => "unreachable",
         KubernetesState::Failing => "failing",
+        KubernetesState::Unknown => "unknown",
     };
     let mut block = vec![
         line("Service", "kubernetes"),
@@ -171,6 +172,7 @@ pub(super) mod tests {
             },
             policy: Policy::default(),
             kubernetes: None,
+            upgrade: None,
             warnings: Vec::new(),
         }
     }

@@ -130,6 +130,7 @@ pub(in crate::daemon) fn statement_log(node: &Node) -> Vec<LogEntry> {
             Statement::Succeed { authority, .. } => {
                 ("succeed", (authority.to_string(), String::new()))
             }
+            Statement::Unknown => ("unknown", (String::new(), String::new())),
         };
         LogEntry {
             time: entry.at,

@@ -180,6 +180,17 @@ impl Mesh {
         }
     }
 
+    /// Closes the links to nodes that lack the feature level which this node uses now. They were removed from the mesh.
+    pub(super) fn handle_level_changed(&mut self, now: Time) {
+        let levels = self.node.levels();
+        let mismatch =
+            |(_, link): (_, &PeerLink)| Some((link.id, levels.check(link.levels).err()?));
+        for (link, why) in self.peers.iter().filter_map(mismatch).collect::<Vec<_>>() {
+            self.outputs.push_back(Output::Close { link, code: CloseCode::Level });
+            self.remove_link(link, &why.to_string(), now);
+        }
+    }
+
     /// Handles a gossip message. An invalid message is counted, and the link stays open.
     pub(in crate::daemon) fn handle_message(&mut self, link: LinkId, bytes: &[u8], now: Time) {
         // A former neighbour may not know yet that this node has chosen others.
@@ -234,7 +245,7 @@ impl Mesh {
         warnings.extend(self.limit_warning(now));
         warnings.extend(self.kernel_failures.iter().cloned());
         warnings.extend(self.wrong_secret_warning(now));
-        warnings.extend(self.mismatch_warnings());
+        warnings.extend(self.mismatch_warnings(now));
         warnings.extend(self.quarantine_warnings(now));
         warnings
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tracing::{debug, info, warn};
 use weft_crypto::{PeerName, Suite};
-use weft_gossip::{DialError, Endpoint, Retry, Time};
+use weft_gossip::{DialError, Endpoint, Levels, Retry, Time};
 
 use super::Mesh;
 use super::link_use::{LinkUse, Need};
@@ -31,6 +31,7 @@ pub(in crate::daemon) struct LinkInfo {
     pub(in crate::daemon) boot_id: u64,
     pub(in crate::daemon) dial_number: u64,
     pub(in crate::daemon) suite: Suite,
+    pub(in crate::daemon) levels: Levels,
     /// Whether the connection can also carry data packets.
     pub(in crate::daemon) carries_packets: bool,
 }
@@ -51,6 +52,8 @@ pub(in crate::daemon) struct PeerLink {
     pub(in crate::daemon) address: SocketAddr,
     pub(in crate::daemon) outbound: bool,
     pub(in crate::daemon) suite: Suite,
+    /// The peer's feature levels when it connected.
+    pub(in crate::daemon) levels: Levels,
     pub(in crate::daemon::engine) purpose: LinkUse,
     boot_id: u64,
     dial_number: u64,
@@ -79,9 +82,9 @@ pub(in crate::daemon::engine) struct Peers {
     /// The last error of each target. An error is logged only when it changes. Invariant: there are no more entries
     /// than there have been targets.
     dial_errors: BTreeMap<String, String>,
-    /// Members that dialled this node but cannot connect, with their addresses and the reasons. Invariant: at most
-    /// [`MAX_REFUSED`].
-    mismatches: BTreeMap<PeerName, (SocketAddr, String)>,
+    /// Members that dialled this node but cannot connect, with their addresses, the reasons and the time of the last
+    /// attempt. Invariant: at most [`MAX_REFUSED`].
+    mismatches: BTreeMap<PeerName, (SocketAddr, String, Time)>,
     pub(super) over_limit: OverLimit,
     /// The last time at which the limit took a session away from Pods, or kept them from getting one.
     last_shortage: Option<Time>,
@@ -242,6 +245,14 @@ impl Mesh {
     }
 
     fn decide(&mut self, new: &LinkInfo, now: Time) -> LinkDecision {
+        // This node may have raised its level since the handshake.
+        if let Err(mismatch) = self.node.levels().check(new.levels) {
+            if let Some(endpoint) = &new.dialled {
+                let error = DialError { text: mismatch.to_string(), retry: Retry::Backoff };
+                self.connector.handle_dial_failed(endpoint, error, now);
+            }
+            return LinkDecision::Decline(CloseCode::Level);
+        }
         if self.quarantine.refuses_connections(new.peer) {
             if let Some(endpoint) = &new.dialled {
                 let error = DialError {
@@ -335,6 +346,7 @@ impl Mesh {
             address: new.address,
             outbound: new.dialled.is_some(),
             suite: new.suite,
+            levels: new.levels,
             purpose: LinkUse::new(target_of(new).is_some() || self.may_be_bridge(new.peer), now),
             boot_id: new.boot_id,
             dial_number: new.dial_number,
@@ -432,15 +444,18 @@ impl Mesh {
         peer: PeerName,
         address: SocketAddr,
         why: &str,
+        now: Time,
     ) {
         let mismatches = &mut self.peers.mismatches;
-        if self.peers.links.contains_key(&peer)
-            || mismatches.get(&peer).is_some_and(|(_, known)| known == why)
-            || mismatches.len() >= MAX_REFUSED
-        {
+        mismatches.retain(|_, (.., at)| now.since(*at) < REFUSAL_SHOWN);
+        let is_full = mismatches.len() >= MAX_REFUSED && !mismatches.contains_key(&peer);
+        if self.peers.links.contains_key(&peer) || is_full {
             return;
         }
-        mismatches.insert(peer, (address, why.to_owned()));
+        let before = mismatches.insert(peer, (address, why.to_owned(), now));
+        if before.is_some_and(|(_, known, _)| known == why) {
+            return;
+        }
         warn!(
             peer = self.label(peer),
             %address,
@@ -450,8 +465,10 @@ impl Mesh {
     }
 
     /// Returns a warning for each member that cannot connect.
-    pub(super) fn mismatch_warnings(&self) -> impl Iterator<Item = String> {
-        self.peers.mismatches.iter().map(|(peer, (address, why))| {
+    pub(super) fn mismatch_warnings(&self, now: Time) -> impl Iterator<Item = String> {
+        let all = self.peers.mismatches.iter();
+        let recent = all.filter(move |(_, (.., at))| now.since(*at) < REFUSAL_SHOWN);
+        recent.map(|(peer, (address, why, _))| {
             format!("{} at {address} cannot connect: {why}", self.label(*peer))
         })
     }

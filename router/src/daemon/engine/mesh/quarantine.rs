@@ -77,6 +77,7 @@ impl Fault {
             MessageError::Record(_) => Some(Self::Record),
             MessageError::NotConnected(_)
             | MessageError::NoRoom(..)
+            | MessageError::Newer(_)
             | MessageError::NotMember(..) => None,
         }
     }

@@ -1,4 +1,4 @@
-//! Tests of the choice between connections when `--conn-limit` is reached.
+//! Tests of connections that are refused or replaced, for example when `--conn-limit` is reached.
 
 use super::super::mesh::Need;
 use super::*;
@@ -90,4 +90,24 @@ fn owner_of_addresses_replaces_a_node_without_any() {
     assert_eq!(gives_way(4, &[2, 4]), Some(2));
     assert_eq!(gives_way(4, &[2]), None);
     assert_eq!(gives_way(4, &[2, 3, 4]), None);
+}
+
+#[test]
+fn higher_feature_level_ends_links_to_removed_nodes_that_lack_it() {
+    let mut engine = founder(1, Restored::default());
+    engine.mesh.handle_admitted(&link(1, 2, false, 5, 1), at(1));
+    engine.mesh.node.remove(identity(2).name(), false, 0, at(1)).unwrap();
+    assert!(engine.mesh.node.require(weft_gossip::Level::LATEST, at(1)));
+    assert_eq!(closes(&drain(&mut engine, &mut BTreeMap::new(), at(1))), [1]);
+    let decision = engine.mesh.handle_admitted(&link(2, 2, false, 5, 2), at(2));
+    assert_eq!(decision, LinkDecision::Decline(crate::daemon::links::CloseCode::Level));
+}
+
+#[test]
+fn warning_about_a_member_that_cannot_connect_ends_with_its_attempts() {
+    let mut engine = founder(1, Restored::default());
+    let address = ([192, 0, 2, 7], 6783).into();
+    engine.mesh.handle_mismatch(identity(2).name(), address, "too old", at(1));
+    assert!(engine.status(at(9)).warnings.concat().contains("cannot connect: too old"));
+    assert_eq!(engine.status(at(100)).warnings, [""; 0]);
 }

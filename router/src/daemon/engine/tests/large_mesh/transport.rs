@@ -338,6 +338,7 @@ impl LargeMesh {
                 boot_id: self.hosts[far].boot_id,
                 dial_number: link,
                 suite: weft_crypto::Suite::ChaCha20Poly1305,
+                levels: weft_gossip::Levels::default(),
                 carries_packets: true,
             };
             self.push(end, one_way * trips, Arriving::Frame(link, Frame::Admitted(info.into())));
