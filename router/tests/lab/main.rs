@@ -26,6 +26,7 @@
 //!   [`netpol`].
 //! - Other releases: [`stored_data`], [`upgrade`].
 //! - Documentation and monitoring: [`docs`], [`monitoring`].
+//! - Promises of earlier releases: [`contract`].
 
 mod advertisement;
 mod bad_input;
@@ -37,6 +38,7 @@ mod cipher;
 mod cli;
 mod cni;
 mod containers;
+mod contract;
 mod copies;
 mod crash;
 mod cri;
