@@ -23,16 +23,20 @@ const IMAGES: [&str; 2] = ["docker.io/library/weft-lab:1", "docker.io/library/we
 /// The time limit for the start of a runtime or a container.
 const START: Duration = Duration::from_secs(30);
 
-/// Runs containerd in its own mount namespace, with the directory `$1` in place of `/etc/cni` and `/opt/cni`.
+/// Runs containerd in its own mount namespace, with the directory `$1` in place of `/etc/cni` and `/opt/cni`. The
+/// plugins are mounted one by one before `/opt` is hidden, because the links in `$1/bin` may point to a checkout there.
 const CONTAINERD: &str = r#"
     mount -t tmpfs lab "$1/etc"
     mkdir "$1/etc/upper" "$1/etc/work"
     mount -t overlay -o "lowerdir=/etc,upperdir=$1/etc/upper,workdir=$1/etc/work" lab /etc
     mkdir -p /etc/cni
     mount --bind "$1/cni" /etc/cni
-    mount -t tmpfs -o mode=0755 lab /opt
-    mkdir -p /opt/cni/bin
-    mount --bind "$1/bin" /opt/cni/bin
+    mkdir -p "$1/opt/cni/bin"
+    for plugin in "$1"/bin/*; do
+        touch "$1/opt/cni/bin/${plugin##*/}"
+        mount --bind "$plugin" "$1/opt/cni/bin/${plugin##*/}"
+    done
+    mount --rbind "$1/opt" /opt
     exec containerd --config "$1/config.toml" --log-level warn"#;
 
 impl Lab {
@@ -261,8 +265,8 @@ default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]
         Ok(())
     }
 
-    /// Returns a docker-archive with both images, and creates it on first use. They contain only busybox-static, so
-    /// nothing is downloaded.
+    /// Returns a docker-archive with both images, and creates it on first use. They contain only the machine's
+    /// busybox, so nothing is downloaded.
     fn image(&self) -> Result<PathBuf> {
         let image = self.dir().join("image.tar");
         if image.exists() {
@@ -274,8 +278,7 @@ default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]
         for name in ["bin", "www", "tmp", "etc"] {
             fs::create_dir_all(root.join(name))?;
         }
-        fs::copy("/bin/busybox", root.join("bin/busybox"))
-            .context("apt-get install busybox-static")?;
+        copy_with_libraries("/bin/busybox", &root).context("the image needs busybox")?;
         for applet in ["sh", "ping", "nc", "httpd", "ip", "sleep", "cat", "ls"] {
             symlink("busybox", root.join("bin").join(applet))?;
         }
@@ -312,6 +315,20 @@ default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]
         fs::rename(new, &image)?;
         Ok(image)
     }
+}
+
+/// Copies a program and its shared libraries, if it has any, to the same paths below `root`.
+fn copy_with_libraries(program: &str, root: &Path) -> Result<()> {
+    // For a static program, ldd fails and prints no path.
+    let libraries = Command::new("ldd").arg(program).output().context("ldd")?.stdout;
+    let libraries = String::from_utf8_lossy(&libraries);
+    for file in libraries.split_whitespace().chain([program]) {
+        let Some(relative) = file.strip_prefix('/') else { continue };
+        let copy = root.join(relative);
+        fs::create_dir_all(copy.parent().context("a file is in a directory")?)?;
+        fs::copy(file, copy).with_context(|| format!("cannot copy {file}"))?;
+    }
+    Ok(())
 }
 
 /// Starts a command in the background that appends its output to a log. Returns its PID.
