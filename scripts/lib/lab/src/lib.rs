@@ -35,7 +35,7 @@ pub use pods::plugin_call;
 pub use process::PidFile;
 pub use underlay::{Cut, Shape};
 
-use namespace::{inside, ip};
+use namespace::{inside, ip, run};
 
 /// The directory with the state of all labs.
 const ROOT: &str = "/run/weft-lab";
@@ -81,6 +81,7 @@ impl Lab {
     }
 
     fn create(&self, hosts: usize, owner: Option<u32>) -> Result<()> {
+        self.allow_programs()?;
         if let Some(owner) = owner {
             PidFile::new(self.dir().join("owner")).write(owner)?;
         }
@@ -97,6 +98,22 @@ impl Lab {
         (1..=hosts).try_for_each(|host| self.plug(host))
     }
 
+    /// Mounts a file system on the lab's directory if `/run` is mounted with `noexec`, as it is on Debian. Containers and
+    /// tests run programs from there.
+    fn allow_programs(&self) -> Result<()> {
+        let options =
+            run(Command::new("findmnt").args(["-no", "OPTIONS", "-T"]).arg(self.dir()), "")?;
+        if options.contains("noexec") {
+            run(
+                Command::new("mount")
+                    .args(["-t", "tmpfs", "-o", "mode=0755", "weft-lab"])
+                    .arg(self.dir()),
+                "",
+            )?;
+        }
+        Ok(())
+    }
+
     /// Removes the lab and ends all processes in its namespaces, even if it is incomplete or does not exist.
     pub fn down(&self) {
         for host in self.hosts() {
@@ -110,7 +127,11 @@ impl Lab {
         let removal: String = namespaces.iter().map(|name| format!("netns del {name}\n")).collect();
         // Another process may remove the lab at the same time.
         let _ = ip(None, &removal);
-        let _ = fs::remove_dir_all(self.dir());
+        if fs::remove_dir_all(self.dir()).is_err() {
+            // The directory may be a mount point, see `allow_programs`.
+            let _ = run(Command::new("umount").arg("-l").arg(self.dir()), "");
+            let _ = fs::remove_dir(self.dir());
+        }
         let _ = fs::remove_dir(ROOT);
     }
 
