@@ -118,8 +118,9 @@ fn purge_of_the_package_removes_what_a_killed_daemon_left() {
     lab.ok(["kill", "1", "-9"]);
     let left = || run(&lab, 1, "ip -brief link") + &run(&lab, 1, "nft list tables");
     assert!(left().contains("weft_routes"), "{}", left());
-    // The script must not see this machine's own settings, data and systemd.
-    let hide = "for dir in /etc /var/lib /run; do mount -t tmpfs none $dir; done; sh $0 purge";
+    // The script must not see this machine's own settings, data and systemd. It is opened first, because the checkout
+    // may be in one of these directories.
+    let hide = r#"exec <"$0"; for dir in /etc /var/lib /run; do mount -t tmpfs none $dir; done; sh -s purge"#;
     let script = repository().join("deploy/package/postrm").display().to_string();
     let purge = lab.exec(1, &["unshare", "--mount", "sh", "-ec", hide, &script]);
     assert_eq!(purge.code, 0, "{purge:?}");
