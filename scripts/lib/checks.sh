@@ -86,54 +86,8 @@ build_tests() {
     return "$status"
 }
 
-# run_lab_tests COMMAND...: runs the tests of whole hosts. Then it repeats those of what protects Pods, with daemons that trust
-# the lab's network, so that the packets take VXLAN, and then plain routes.
-run_lab_tests() {
-    local status=0 routes
-    "$@" --test lab || status=$?
-    for routes in off on; do
-        WEFT_TRUSTED_SUBNETS=10.99.0.0/24 WEFT_PLAIN_ROUTES=$routes \
-            "$@" --test lab -- captured:: hostile_pod:: mtu:: netpol:: policies:: ports:: || status=$?
-    done
-    return "$status"
-}
-
-# run_tests: runs all tests of the workspace, and sets TEST_SUMMARY to the sum of cargo's result lines.
-run_tests() {
-    local limit=${WEFT_TEST_SECONDS:-2400} logs others status=0
-    # With --no-fail-fast, all test binaries run even if one fails.
-    local run=(timeout --foreground "$limit" cargo test --workspace --locked --no-fail-fast)
-    # Building takes minutes on a new machine, and must not count towards the timeout of the tests.
-    cargo test --workspace --locked --no-run --quiet
-    logs=$(mktemp -d)
-    mapfile -t others < <(cargo metadata --locked --no-deps --format-version 1 |
-        jq -r '.packages[].targets[] | select(.kind == ["test"] and .name != "lab") | "--test", .name')
-    # The tests of whole hosts mostly wait, and the others mostly compute, so both run at the same time. Tests that need
-    # the processors for themselves wait for the lock.
-    export WEFT_TESTS_LOCK=$logs/lock
-    {
-        flock 9
-        nice "${run[@]}" --lib --bins "${others[@]}" && nice "${run[@]}" --doc
-    } 9>"$WEFT_TESTS_LOCK" >"$logs/others" 2>&1 | run_lab_tests "${run[@]}" 2>&1 | tee "$logs/lab" || status=$?
-    cat -- "$logs/others"
-    TEST_SUMMARY=$(awk '/^test result:/ { passed += $4; failed += $6; ignored += $8 }
-        END { printf "%d passed, %d failed, %d ignored", passed, failed, ignored }' "$logs"/*)
-    if ((status == 124)); then say "the tests did not end within $limit s" >&2; fi
-    if ((status != 0)); then
-        # The reasons are repeated here, because the end of a long log is often all that is kept.
-        grep -h -A 8 "^thread .* panicked at" "$logs"/* | cut -c 1-300 >&2 || say "no test has panicked" >&2
-        awk '/^test .* \.\.\. FAILED$/ { print "failed: " $2 }' "$logs"/* | sort -u >&2
-        printf '\n%s\n' "$TEST_SUMMARY"
-    elif [[ $TEST_SUMMARY != *" 0 ignored" ]]; then
-        say "some tests are ignored, but scripts/test must run all of them" >&2
-        status=1
-    fi
-    rm -rf -- "$logs"
-    return "$status"
-}
-
 # run_long: runs simulations with new seeds, the long model check, transfers of a gigabyte, meshes of 300 simulated nodes
-# and of 100 daemons, and the fuzz targets.
+# and of 100 daemons, the tests that are marked for this step, and the fuzz targets.
 run_long() {
     local base=${WEFT_SIM_SEED:-} status=0
     [[ -n $base ]] || base=$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')
@@ -148,6 +102,7 @@ run_long() {
     cargo build --release --quiet --locked -p weft-router -p weft-cni-shim || status=$?
     WEFT_MESH_LONG=1 WEFT_BIN_DIR=$(target_dir)/release cargo test --quiet --locked -p weft-router --test lab sparse:: ||
         status=$?
+    run_marked_tests 'run by scripts/test --long' || status=$?
     "$WEFT_REPO/scripts/fuzz" --seconds 60 || status=$?
     return "$status"
 }

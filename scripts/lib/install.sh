@@ -43,6 +43,10 @@ vtysh frr
 chromium-headless-shell chromium-headless-shell
 '
 
+# The packages of conda-forge for the tests that need a Kubernetes API server, and the directory for their programs.
+readonly API_SERVER_PACKAGES=(kubernetes-server=1.34.3 kubernetes-client=1.34.3 etcd=3.4.16)
+readonly API_SERVER_DIR=$WEFT_REPO/target/apiserver
+
 # missing_tools usual|tests: prints the packages of all missing commands, one per line.
 missing_tools() {
     local tool package tools=$WEFT_TOOLS
@@ -73,6 +77,35 @@ install_tools() {
     rm -f -- "$log"
     mapfile -t packages < <(missing_tools "$@")
     ((${#packages[@]} == 0)) || die "still missing after apt-get: ${packages[*]}"
+}
+
+# missing_api_server: prints why the API server is not installed, and how to get it. Prints nothing if it is installed.
+missing_api_server() {
+    if [[ $(cat -- "$API_SERVER_DIR/packages" 2>/dev/null) == "${API_SERVER_PACKAGES[*]}" ]]; then
+        return
+    elif command -v micromamba >/dev/null; then
+        say "run scripts/test --only apiserver"
+    else
+        say "install micromamba (https://mamba.readthedocs.io) in the PATH, then run scripts/test --only apiserver"
+    fi
+}
+
+# install_api_server: installs kube-apiserver, kubectl and etcd with micromamba. Fails if that is not possible.
+install_api_server() {
+    local new=$API_SERVER_DIR.new status=0
+    [[ -n $(missing_api_server) ]] || return 0
+    command -v micromamba >/dev/null || { say "cannot install the API server: $(missing_api_server)" >&2 && return 1; }
+    say "Installing ${API_SERVER_PACKAGES[*]}"
+    rm -rf -- "$API_SERVER_DIR" "$new"
+    # The programs are static, so the rest of the environment and micromamba's cache are not kept.
+    mkdir -p -- "$new" "$API_SERVER_DIR" &&
+        CONDA_PKGS_DIRS=$new/cache micromamba create --yes --quiet --root-prefix "$new" \
+            --prefix "$new/env" --override-channels --channel conda-forge "${API_SERVER_PACKAGES[@]}" &&
+        mv -- "$new"/env/bin/{kube-apiserver,kubectl,etcd} "$API_SERVER_DIR" &&
+        say "${API_SERVER_PACKAGES[*]}" >"$API_SERVER_DIR/packages" || status=$?
+    rm -rf -- "$new"
+    ((status == 0)) || say "micromamba could not install the API server" >&2
+    return "$status"
 }
 
 # missing_capabilities: prints the requirements of the namespace tests that this machine does not meet, one per line. It

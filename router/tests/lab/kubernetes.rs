@@ -1,13 +1,11 @@
 //! Daemons that watch a real kube-apiserver, which runs on host 1.
 //!
-//! `scripts/kube-lab build` builds the API server. If it is absent, the test lists the steps that it did not run. There
-//! is no kubelet. The test writes Nodes and Pods as a kubelet would.
-
-use std::path::PathBuf;
+//! `scripts/test` installs the API server, and then runs this test. There is no kubelet. The test writes Nodes and Pods as
+//! a kubelet would.
 
 use serde_json::{Value, json};
 use weft_lab::address;
-use weft_lab::apiserver::{ApiServer, programs};
+use weft_lab::apiserver::ApiServer;
 
 use crate::harness::{Lab, PATIENCE, eventually};
 use crate::mesh::address_of;
@@ -23,14 +21,9 @@ const STEPS: [(&str, Step); 4] = [
 ];
 
 #[test]
+#[ignore = "needs an API server"]
 fn daemons_follow_a_real_api_server() {
-    let mut cluster = match programs() {
-        Ok(bin) => Cluster::start(bin),
-        Err(why) => {
-            STEPS.iter().for_each(|(name, _)| println!("not run: {name} ({why})"));
-            return;
-        }
-    };
+    let mut cluster = Cluster::start();
     for (name, step) in STEPS {
         println!("step: {name}");
         step(&mut cluster);
@@ -144,11 +137,11 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn start(bin: PathBuf) -> Self {
+    fn start() -> Self {
         let lab = Lab::up("kube", 2);
         let dir = lab.dir().join("kube");
         std::fs::create_dir_all(&dir).expect("the lab's directory can be written");
-        let server = ApiServer::start(bin, dir, Some(lab.namespace(1)), &address(1));
+        let server = ApiServer::start(dir, Some(lab.namespace(1)), &address(1));
         Self { server, lab }
     }
 

@@ -3,8 +3,8 @@
 //! outside, as an operator would.
 //!
 //! The tests need root, `/dev/net/tun` and the tools that `scripts/test` installs. They fail on a machine without
-//! them, and are not skipped. Each test has its own hosts, so several tests run at the same time. `docs/dev/testing.md`
-//! describes how to examine a lab by hand.
+//! them. Each test has its own hosts, so several tests run at the same time. `docs/dev/testing.md` describes the tests
+//! with `#[ignore]`, and how to examine a lab by hand.
 //!
 //! The modules by subject:
 //!

@@ -1,7 +1,7 @@
 //! The NetworkPolicy tests of Kubernetes, run between Pods of two nodes over TCP, UDP and SCTP.
 //!
 //! The recorded tests are not part of the project. They are read from `WEFT_CONFORMANCE_DIR`, or else from
-//! `../shared/conformance`. If they are absent, none is run, and the test says so. All tests use the same Pods. Each
+//! `../shared/conformance`. `scripts/test` runs this test if they are there. All tests use the same Pods. Each
 //! test applies its policies with `weft policy apply`, on both nodes in turn, and deletes them at the end.
 
 use std::collections::BTreeMap;
@@ -19,8 +19,9 @@ const CELLS: usize = 506;
 type Labels = BTreeMap<String, String>;
 
 #[test]
+#[ignore = "needs the conformance data"]
 fn upstream_tests_pass_between_pods_of_two_nodes() {
-    let Some(file) = recorded() else { return };
+    let file = recorded();
     let mut cluster = Cluster::up(&file);
     let tests = file["tests"].as_array().expect("tests");
     let mut cells = 0;
@@ -31,23 +32,16 @@ fn upstream_tests_pass_between_pods_of_two_nodes() {
     assert_eq!((tests.len(), cells), (48, CELLS));
 }
 
-fn recorded() -> Option<Value> {
+fn recorded() -> Value {
     let directory = std::env::var_os("WEFT_CONFORMANCE_DIR").map_or_else(
         || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../shared/conformance"),
         PathBuf::from,
     );
     let path = directory.join("upstream-netpol.json");
-    match std::fs::read(&path) {
-        Ok(bytes) => Some(serde_json::from_slice(&bytes).expect("recorded tests are JSON")),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            println!(
-                "{} is absent: {CELLS} cells were not checked; set WEFT_CONFORMANCE_DIR",
-                path.display()
-            );
-            None
-        }
-        Err(error) => panic!("cannot read {}: {error}", path.display()),
-    }
+    let bytes = std::fs::read(&path).unwrap_or_else(|error| {
+        panic!("cannot read {}: {error}: set WEFT_CONFORMANCE_DIR", path.display())
+    });
+    serde_json::from_slice(&bytes).expect("recorded tests are JSON")
 }
 
 struct Pod {

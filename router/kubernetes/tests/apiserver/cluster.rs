@@ -1,6 +1,6 @@
 //! A real etcd and kube-apiserver on loopback.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use kube::api::{
@@ -25,9 +25,9 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn start(programs: PathBuf, runtime: &tokio::runtime::Runtime) -> Self {
+    pub(crate) fn start(runtime: &tokio::runtime::Runtime) -> Self {
         let dir = tempfile::Builder::new().prefix("weft-apiserver").tempdir().unwrap();
-        let server = ApiServer::start(programs, dir.path().to_owned(), None, "127.0.0.1");
+        let server = ApiServer::start(dir.path().to_owned(), None, "127.0.0.1");
         let admin = runtime.block_on(async { client(&server.kubeconfig("admin")) });
         let cluster = Self { server, admin, _dir: dir };
         runtime.block_on(cluster.prepare());

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
@@ -124,29 +123,22 @@ pub(crate) struct CyclonusPod {
     pub(crate) labels: BTreeMap<String, String>,
 }
 
-/// Returns the Kubernetes e2e tests, if their file exists.
-pub(crate) fn upstream() -> Option<Upstream> {
+/// Returns the Kubernetes e2e tests.
+pub(crate) fn upstream() -> Upstream {
     load("upstream-netpol.json")
 }
 
-/// Returns the cases of Cyclonus, if their file exists.
-pub(crate) fn cyclonus() -> Option<Cyclonus> {
+/// Returns the cases of Cyclonus.
+pub(crate) fn cyclonus() -> Cyclonus {
     load("cyclonus.json")
 }
 
-fn load<T: DeserializeOwned>(name: &str) -> Option<T> {
+fn load<T: DeserializeOwned>(name: &str) -> T {
     let path = directory().join(name);
-    match fs::read(&path) {
-        Ok(bytes) => Some(serde_json::from_slice(&bytes).unwrap()),
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            println!(
-                "{} is absent: none of its cells was checked; set WEFT_CONFORMANCE_DIR",
-                path.display()
-            );
-            None
-        }
-        Err(error) => panic!("cannot read {}: {error}", path.display()),
-    }
+    let bytes = fs::read(&path).unwrap_or_else(|error| {
+        panic!("cannot read {}: {error}: set WEFT_CONFORMANCE_DIR", path.display())
+    });
+    serde_json::from_slice(&bytes).unwrap()
 }
 
 fn directory() -> PathBuf {

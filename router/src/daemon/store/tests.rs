@@ -321,11 +321,11 @@ fn spare_generation_is_deleted_when_the_disk_is_full() {
 /// The variable with the data directory of [`write_until_killed`].
 const WRITER_DIR: &str = "WEFT_TEST_STORE_WRITER_DIR";
 
-/// Writes numbers until the process is killed, and prints each confirmed one. Does nothing unless
-/// [`killed_process_loses_no_confirmed_write`] started the process.
+/// Writes numbers until the process is killed, and prints each confirmed one.
 #[test]
+#[ignore = "run by killed_process_loses_no_confirmed_write"]
 fn write_until_killed() {
-    let Some(dir) = std::env::var_os(WRITER_DIR) else { return };
+    let dir = std::env::var_os(WRITER_DIR).expect("another test starts this one");
     let (_store, writer, outcomes) = writer(Path::new(&dir));
     let first = words_of(&Journal::recover(Path::new(&dir)).unwrap().1).len() as u64;
     for token in first.. {
@@ -345,7 +345,8 @@ fn killed_process_loses_no_confirmed_write() {
     let dir = tempfile::tempdir().unwrap();
     for round in 0..20_usize {
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", "daemon::store::tests::write_until_killed", "--nocapture"]);
+        command.args(["--exact", "daemon::store::tests::write_until_killed"]);
+        command.args(["--ignored", "--nocapture"]);
         command.env(WRITER_DIR, dir.path()).stdout(std::process::Stdio::piped()).process_group(0);
         let mut process = command.spawn().unwrap();
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();

@@ -1,7 +1,5 @@
-//! A real etcd and kube-apiserver for tests. `scripts/kube-lab build` puts the programs into its cache
-//! (`WEFT_KUBE_CACHE`, or else `~/.cache/weft-kube`).
+//! A real etcd and kube-apiserver for tests. `scripts/test --only apiserver` installs the programs in `target/apiserver`.
 
-use std::ffi::OsStr;
 use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -13,37 +11,17 @@ use serde_json::json;
 use crate::namespace::{inside, run};
 use crate::testing::{Background, eventually};
 
-/// The Kubernetes version that `scripts/kube-lab` builds.
-const VERSION: &str = "v1.36.2";
-
 /// The time limit for the API server's start, which takes seconds on an idle machine.
 const READY: Duration = Duration::from_secs(180);
 
 /// The service account that the manifest creates for Weft.
 pub const ACCOUNT: &str = "system:serviceaccount:kube-system:weft";
 
-/// Returns the directory with the programs, or the reason why they cannot run.
-pub fn programs() -> Result<PathBuf, String> {
-    let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
-    let home = || variable("HOME").unwrap_or_default().join(".cache");
-    let cache = variable("WEFT_KUBE_CACHE")
-        .unwrap_or_else(|| variable("XDG_CACHE_HOME").unwrap_or_else(home).join("weft-kube"));
-    let bin = cache.join(VERSION).join("bin");
-    let mut programs = ["etcd", "kube-apiserver", "kubectl"].into_iter();
-    match programs.find(|program| !bin.join(program).exists()) {
-        Some(missing) => {
-            Err(format!("no {missing} in {}: run scripts/kube-lab build", bin.display()))
-        }
-        None => Ok(bin),
-    }
-}
-
 /// A cluster without nodes. The programs end when this value is dropped.
 ///
 /// Its methods panic if something fails.
 #[derive(Debug)]
 pub struct ApiServer {
-    bin: PathBuf,
     /// The directory with credentials, state and logs.
     dir: PathBuf,
     /// The network namespace of the programs, or `None` for that of the caller.
@@ -58,17 +36,21 @@ pub struct ApiServer {
 }
 
 impl ApiServer {
-    /// Starts the programs in `bin` on an address of a network namespace. `dir` must be empty, and exist for longer than
-    /// the programs.
-    pub fn start(bin: PathBuf, dir: PathBuf, namespace: Option<String>, address: &str) -> Self {
+    /// Starts the programs on an address of a network namespace. `dir` must be empty, and exist for longer than the
+    /// programs.
+    pub fn start(dir: PathBuf, namespace: Option<String>, address: &str) -> Self {
         credentials(&dir, address);
         let etcd_url = format!("http://127.0.0.1:{}", free_port());
-        let mut etcd = command(namespace.as_deref(), bin.join("etcd"));
-        etcd.arg("-data-dir").arg(dir.join("etcd")).args(["-listen", &etcd_url]);
+        let mut etcd = command(namespace.as_deref(), "etcd");
+        etcd.arg("--data-dir")
+            .arg(dir.join("etcd"))
+            .args(["--listen-client-urls", &etcd_url, "--advertise-client-urls", &etcd_url])
+            // There are no other members, so any free port will do.
+            .args(["--listen-peer-urls", "http://127.0.0.1:0"]);
         let etcd = Background::logged(&mut etcd, &dir.join("etcd.log"));
         let (address, port) = (address.to_owned(), free_port());
         let mut cluster =
-            Self { bin, dir, namespace, address, port, etcd_url, server: None, _etcd: etcd };
+            Self { dir, namespace, address, port, etcd_url, server: None, _etcd: etcd };
         cluster.serve();
         cluster
     }
@@ -81,7 +63,7 @@ impl ApiServer {
     /// Starts the API server, and waits until it is ready.
     pub fn serve(&mut self) {
         let pki = |name: &str| self.dir.join(name).display().to_string();
-        let mut server = command(self.namespace.as_deref(), self.bin.join("kube-apiserver"));
+        let mut server = command(self.namespace.as_deref(), "kube-apiserver");
         server
             .arg(format!("--etcd-servers={}", self.etcd_url))
             .arg(format!("--bind-address={}", self.address))
@@ -109,8 +91,9 @@ impl ApiServer {
     /// Runs kubectl with an administrator's permissions. Returns its output.
     /// Fails if kubectl does.
     pub fn kubectl(&self, arguments: &[&str]) -> Result<String, String> {
-        let mut kubectl = command(self.namespace.as_deref(), self.bin.join("kubectl"));
-        kubectl.arg("--kubeconfig").arg(self.kubeconfig("admin")).args(arguments);
+        let mut kubectl = command(self.namespace.as_deref(), "kubectl");
+        kubectl.arg("--kubeconfig").arg(self.kubeconfig("admin"));
+        kubectl.arg("--cache-dir").arg(self.dir.join("cache")).args(arguments);
         run(&mut kubectl, "").map_err(|error| format!("{error:#}"))
     }
 
@@ -138,7 +121,14 @@ impl ApiServer {
     }
 }
 
-fn command(namespace: Option<&str>, program: impl AsRef<OsStr>) -> Command {
+/// Returns a command that runs one of the installed programs. Panics if it is missing.
+fn command(namespace: Option<&str>, name: &str) -> Command {
+    let program =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target/apiserver").join(name);
+    assert!(
+        program.exists(),
+        "target/apiserver/{name} is missing: run scripts/test --only apiserver"
+    );
     match namespace {
         Some(namespace) => inside(namespace, program),
         None => Command::new(program),
