@@ -78,9 +78,6 @@ impl Saved {
 fn split(bytes: &[u8]) -> Result<(Writer, &[u8]), DecodeError> {
     match bytes {
         [MARK, rest @ ..] => codec::decode_prefix(rest),
-        [first, ..] if *first > MARK => {
-            Ok((Writer { level: Level(u16::MAX), version: String::new() }, bytes))
-        }
         _ => Ok((Writer::default(), bytes)),
     }
 }

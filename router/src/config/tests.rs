@@ -93,6 +93,7 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
         ("kubeconfig", "\"/k\"", "/k"),
         ("kubernetes_node", "\"n1.example\"", "n1.example"),
         ("kubernetes_api", "\"https://[fd00::1]:6443/\"", "https://[fd00::1]:6443/"),
+        ("feature_level", "1", "1"),
         ("stand_by", "true", "on"),
         ("log_level", "\"debug\"", "debug"),
     ];

@@ -100,7 +100,7 @@ fn higher_feature_level_ends_links_to_removed_nodes_that_lack_it() {
     assert!(engine.mesh.node.require(weft_gossip::Level::LATEST, at(1)));
     assert_eq!(closes(&drain(&mut engine, &mut BTreeMap::new(), at(1))), [1]);
     let decision = engine.mesh.handle_admitted(&link(2, 2, false, 5, 2), at(2));
-    assert_eq!(decision, LinkDecision::Decline(crate::daemon::links::CloseCode::Level));
+    assert_eq!(decision, LinkDecision::Decline(CloseCode::Level));
 }
 
 #[test]
