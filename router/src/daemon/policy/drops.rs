@@ -5,7 +5,9 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::IpAddr;
+use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
@@ -58,11 +60,25 @@ impl Log {
     }
 }
 
-/// Starts the thread that reads the log, which runs until the process ends. `state` is for the names of Pods.
+/// The handle of the thread. Dropping it ends the thread and frees the log group, which only one socket can read.
+#[derive(Debug)]
+pub(super) struct Reader(Option<(io::PipeWriter, JoinHandle<()>)>);
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        if let Some((running, thread)) = self.0.take() {
+            drop(running);
+            // A panic has been logged.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Starts the thread that reads the log. `state` is for the names of Pods.
 ///
 /// # Errors
 /// The kernel does not support NFLOG, or another program reads the group.
-pub(super) fn start(state: Arc<ArcSwap<PolicyState>>, log: Arc<Mutex<Log>>) -> io::Result<()> {
+pub(super) fn start(state: Arc<ArcSwap<PolicyState>>, log: Arc<Mutex<Log>>) -> io::Result<Reader> {
     let mut socket = Netfilter::default();
     let mut configure = |kind, value: &[u8]| {
         let request = Request::new(Subsystem::Log, CONFIG, ACK, 0, LOG_GROUP);
@@ -72,23 +88,27 @@ pub(super) fn start(state: Arc<ArcSwap<PolicyState>>, log: Arc<Mutex<Log>>) -> i
     let mut mode = SNAP.to_be_bytes().to_vec();
     mode.extend([COPY_PACKET, 0]);
     configure(CONFIG_MODE, &mode)?;
-    std::thread::Builder::new().name("weft-drops".to_owned()).spawn(move || {
+    let (stop, running) = io::pipe()?;
+    let thread = std::thread::Builder::new().name("weft-drops".to_owned()).spawn(move || {
         loop {
-            let read = socket.receive(|message| {
+            let read = socket.receive(stop.as_fd(), |message| {
                 let Some(packet) = describe(message, &state.load(), now_ms()) else { return };
                 log.lock().unwrap_or_else(PoisonError::into_inner).push(packet);
             });
             match read {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 // The socket's buffer has overflowed, and entries are lost.
-                Err(error) if error.raw_os_error() != Some(nix::libc::ENOBUFS) => {
+                Err(error) if error.raw_os_error() == Some(nix::libc::ENOBUFS) => {}
+                Err(error) => {
                     warn!(%error, "the log of dropped packets has failed");
                     return;
                 }
-                _ => {}
             }
         }
     })?;
-    Ok(())
+    Ok(Reader(Some((running, thread))))
 }
 
 fn now_ms() -> u64 {

@@ -38,6 +38,7 @@ pub(in crate::daemon) struct Enforcer {
     orders: mpsc::Sender<Order>,
     thread: Option<JoinHandle<()>>,
     log: Arc<Mutex<Log>>,
+    _reader: Option<drops::Reader>,
 }
 
 /// An order to the thread.
@@ -64,18 +65,15 @@ impl Enforcer {
     ) -> std::io::Result<Self> {
         let log = Arc::default();
         let named = Arc::new(ArcSwap::default());
-        let logging = match drops::start(named.clone(), Arc::clone(&log)) {
-            Ok(()) => true,
-            Err(error) => {
-                warn!(
-                    %error,
-                    "the kernel has no NFLOG: dropped packets are counted, but not logged"
-                );
-                false
-            }
-        };
+        let reader = drops::start(named.clone(), Arc::clone(&log)).inspect_err(|error| {
+            warn!(
+                %error,
+                "the kernel has no NFLOG, or another program reads weft's group: dropped packets are counted, but not \
+                 logged"
+            );
+        });
         let (orders, queue) = mpsc::channel();
-        let kernel = Kernel::new(options, logging);
+        let kernel = Kernel::new(options, reader.is_ok());
         let worker = Worker {
             kernel,
             events,
@@ -92,7 +90,7 @@ impl Enforcer {
         let thread = std::thread::Builder::new()
             .name("weft-policy".to_owned())
             .spawn(move || worker.run(&queue))?;
-        Ok(Self { orders, thread: Some(thread), log })
+        Ok(Self { orders, thread: Some(thread), log, _reader: reader.ok() })
     }
 
     fn order(&self, order: Order) {

@@ -4,9 +4,11 @@
 //! attributes are in network order.
 
 use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
 
 use netlink_sys::constants::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 /// A subsystem of netfilter (`linux/netfilter/nfnetlink.h`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,16 +124,26 @@ impl Netfilter {
         outcome
     }
 
-    /// Waits for unsolicited messages and passes the attributes of each to `each`.
-    pub(super) fn receive(&self, mut each: impl FnMut(&[u8])) -> io::Result<()> {
+    /// Waits for unsolicited messages and passes the attributes of each to `each`. Returns `false` instead if the other
+    /// end of the pipe `stop` is closed.
+    pub(super) fn receive(
+        &self,
+        stop: BorrowedFd<'_>,
+        mut each: impl FnMut(&[u8]),
+    ) -> io::Result<bool> {
         let socket = self.0.as_ref().ok_or(io::ErrorKind::NotConnected)?;
+        let mut files = [stop, socket.as_fd()].map(|file| PollFd::new(file, PollFlags::POLLIN));
+        poll(&mut files, PollTimeout::NONE)?;
+        if files[0].any() != Some(false) {
+            return Ok(false);
+        }
         let (datagram, _) = socket.recv_from_full()?;
         for (kind, body) in messages(&datagram) {
             if kind != ERROR && kind != DONE {
                 each(body.get(GENERIC..).unwrap_or_default());
             }
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Sends these messages, and reads replies until `end` returns the kernel's error code.
