@@ -13,6 +13,7 @@ pub mod checksum;
 pub mod kernel;
 pub mod names;
 pub mod netns;
+pub mod open_files;
 pub mod priority;
 pub mod processors;
 pub mod steer;

@@ -66,6 +66,9 @@ use weft_crypto::Secrets;
 ///
 /// [`LaunchError`] if the daemon cannot start. Then it leaves no bridge, TAP or socket behind.
 pub fn run(mut config: Config, mut secrets: Option<Secrets>) -> Result<(), LaunchError> {
+    if let Err(error) = weft_netio::open_files::raise_limit(crate::listener::OPEN_FILES) {
+        tracing::warn!(%error, "cannot raise the limit of open files");
+    }
     loop {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             // The runtime serves the control connections and the API. Workers of the data plane have their

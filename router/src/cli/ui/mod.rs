@@ -4,6 +4,7 @@
 //! printed address, because any local user can connect to the port, but only root to the daemon. The page can read the
 //! data of all nodes, and change nothing.
 
+use std::future::pending;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -19,6 +20,7 @@ use weft_cni_shim::client::{Client, ClientError, DEFAULT_TIMEOUT};
 
 use super::args::UiArgs;
 use super::{Failure, block_on, output};
+use crate::listener::{UI, http};
 
 /// The files of the page, with their content types.
 const FILES: [(&str, &str, &str); 6] = [
@@ -66,7 +68,8 @@ pub(super) fn ui(client: &Client, args: &UiArgs) -> Result<(), Failure> {
             "Open http://127.0.0.1:{port}/#{token}\nFrom another machine, first run there: \
              ssh -L {port}:127.0.0.1:{port} HOST\nStop with Ctrl-C.\n"
         ))?;
-        Ok(axum::serve(listener, router(server)).await?)
+        http::serve(&UI, || listener.accept(), router(server), pending::<()>()).await;
+        Ok(())
     })
 }
 

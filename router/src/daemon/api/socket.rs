@@ -11,6 +11,7 @@ use tokio::task::JoinHandle;
 
 use super::CommandSender;
 use super::control::router;
+use crate::listener::{CONTROL, http};
 
 /// The control socket could not be created.
 #[derive(Debug, thiserror::Error)]
@@ -82,12 +83,8 @@ impl ControlSocket {
         if let Some(listener) = self.listener.take() {
             let app = router().with_state(commands);
             let (open, closed) = oneshot::channel();
-            let closed = async { drop(closed.await) };
             let task = tokio::spawn(async move {
-                let server = axum::serve(listener, app).with_graceful_shutdown(closed);
-                if let Err(e) = server.await {
-                    tracing::error!(error = %e, "the control socket failed");
-                }
+                http::serve(&CONTROL, || listener.accept(), app, closed).await;
             });
             self.server = Some(Server { open, task });
         }

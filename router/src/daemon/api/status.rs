@@ -8,6 +8,7 @@ use tokio::net::TcpListener;
 
 use super::{ApiError, CommandSender};
 use crate::daemon::metrics::collect;
+use crate::listener::{STATUS, http};
 
 /// Serves the status port until the runtime ends.
 pub(in crate::daemon) fn serve(listener: TcpListener, commands: CommandSender) {
@@ -17,9 +18,7 @@ pub(in crate::daemon) fn serve(listener: TcpListener, commands: CommandSender) {
         .route("/readyz", get(readyz))
         .with_state(commands);
     tokio::spawn(async move {
-        if let Err(e) = axum::serve(listener, app).await {
-            tracing::error!(error = %e, "the status port failed");
-        }
+        http::serve(&STATUS, || listener.accept(), app, std::future::pending::<()>()).await;
     });
 }
 

@@ -61,6 +61,25 @@ struct Cached {
     lifetime: Duration,
 }
 
+/// A query in progress. Dropping it ends the query, also if the client's connection is evicted before the answer.
+struct Asking<'a> {
+    forwarder: &'a Forwarder,
+    question: String,
+    key: &'a Key,
+}
+
+impl Drop for Asking<'_> {
+    fn drop(&mut self) {
+        let mut pending = lock(&self.forwarder.pending);
+        if let Some(same) = pending.get_mut(&self.question) {
+            same.remove(self.key);
+            if same.is_empty() {
+                pending.remove(&self.question);
+            }
+        }
+    }
+}
+
 impl Forwarder {
     pub(super) fn new(file: impl Into<PathBuf>, own: Vec<IpAddr>) -> Self {
         let slots = Semaphore::new(MAX_PENDING);
@@ -100,15 +119,9 @@ impl Forwarder {
             }
             same.entry(key.clone()).or_default().clone()
         };
+        let asking = Asking { forwarder: self, question, key: &key };
         let answer = shared.get_or_init(|| self.ask_servers(query, key.0)).await.clone();
-        let mut pending = lock(&self.pending);
-        if let Some(same) = pending.get_mut(&question) {
-            same.remove(&key);
-            if same.is_empty() {
-                pending.remove(&question);
-            }
-        }
-        drop(pending);
+        drop(asking);
         if let Some(answer) = &answer {
             self.remember(key, answer);
         }
@@ -254,6 +267,18 @@ mod tests {
         }
         assert_eq!(forwarder.ask(&queries[0], true).await, Some(answer(&queries[0])));
         assert_eq!(ASKED.load(Ordering::Relaxed), 1);
+    }
+
+    #[tokio::test]
+    async fn abandoned_queries_do_not_block_their_question() {
+        serve("127.53.0.4", async |query| answer(&query)).await;
+        let (forwarder, _file) = forwarder(&["127.53.0.4"]);
+        for variant in (0..).take(MAX_SAME) {
+            // This polls the query once, and drops it.
+            futures_util::FutureExt::now_or_never(forwarder.ask(&query(b"a", 1, &[variant]), true));
+        }
+        let query = query(b"a", 1, b"");
+        assert_eq!(forwarder.ask(&query, true).await, Some(answer(&query)));
     }
 
     #[tokio::test]

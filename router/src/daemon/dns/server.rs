@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 use weft_dns::{Decision, Query, failure};
 use weft_netio::udp::bind_by_source;
@@ -19,6 +19,7 @@ use super::clients::{Client, Clients};
 use super::forward::{Forwarder, RESOLV_CONF};
 use super::{PORT, Shared, count, lock, resolved};
 use crate::daemon::random::random;
+use crate::listener::{Activity, DNS, Slots, accept};
 
 /// The number of sockets for UDP on each address. A Pod that floods the server can delay the answers only for those that
 /// have the same socket.
@@ -26,9 +27,6 @@ const UDP_SOCKETS: NonZeroU8 = NonZeroU8::new(16).expect("invariant: not zero");
 
 /// The time between two attempts to listen, for example because another name server uses the port.
 const RETRY: Duration = Duration::from_secs(5);
-
-/// The time after which an idle TCP connection is closed (RFC 7766, section 6.2.3).
-const IDLE: Duration = Duration::from_secs(10);
 
 /// The number of tasks that run before the thread looks for new datagrams. With the default of 61, a flood on one socket
 /// would delay the others by milliseconds.
@@ -146,21 +144,18 @@ async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>) {
 
 async fn serve_tcp(server: Arc<Server>, listener: TcpListener) {
     let mut connections = JoinSet::new();
+    let mut slots = Slots::new(&DNS);
     loop {
         while connections.try_join_next().is_some() {}
-        let Ok((stream, from)) = listener.accept().await else {
-            // The process has no free file descriptors.
-            sleep(Duration::from_millis(100)).await;
-            continue;
-        };
+        let (stream, from) = accept(|| listener.accept()).await;
         let Some(client) = server.admit(from.ip()) else { continue };
-        if let Some(open) = server.open(client) {
-            let server = server.clone();
-            connections.spawn(async move {
-                let _ = server.serve_connection(client, from.ip(), stream).await;
-                drop(open);
-            });
-        }
+        let Some(open) = server.open(client) else { continue };
+        let slot = slots.take().await;
+        let (server, activity) = (server.clone(), slot.activity());
+        connections.spawn(slot.run(async move {
+            let _ = server.serve_connection(client, from.ip(), stream, activity).await;
+            drop(open);
+        }));
     }
 }
 
@@ -193,6 +188,9 @@ impl Server {
 
     fn open(self: &Arc<Self>, client: Client) -> Option<Open> {
         let admitted = lock(&self.clients).open(client, Instant::now());
+        if !admitted {
+            count(&self.shared.queries.too_many);
+        }
         admitted.then(|| Open(self.clone(), client))
     }
 
@@ -238,11 +236,13 @@ impl Server {
         client: Client,
         from: IpAddr,
         mut stream: TcpStream,
+        activity: Activity,
     ) -> io::Result<()> {
         loop {
-            let length = timeout(IDLE, stream.read_u16()).await??;
+            let length = stream.read_u16().await?;
             let mut query = vec![0; length.into()];
-            timeout(IDLE, stream.read_exact(&mut query)).await??;
+            stream.read_exact(&mut query).await?;
+            activity.busy();
             if self.admit(from).is_none() {
                 return Ok(());
             }
@@ -254,7 +254,8 @@ impl Server {
             let Some(answer) = answer else { return Ok(()) };
             let length = u16::try_from(answer.len()).map_err(io::Error::other)?;
             let framed = [&length.to_be_bytes(), answer.as_slice()].concat();
-            timeout(IDLE, stream.write_all(&framed)).await??;
+            activity.idle();
+            stream.write_all(&framed).await?;
         }
     }
 }

@@ -12,6 +12,7 @@ use super::Snapshot;
 use crate::daemon::components::Components;
 use crate::daemon::engine::{ApiMode, Engine};
 use crate::daemon::links::Counters;
+use crate::listener::{CONTROL, DNS, Limits, STATUS};
 
 /// Collects the current values of all metrics.
 pub(in crate::daemon) fn collect(node: &Components) -> Snapshot {
@@ -30,8 +31,17 @@ pub(in crate::daemon) fn collect(node: &Components) -> Snapshot {
         let help = "DNS queries of Pods by result";
         snapshot.counters("dns_queries", help, "result", dns.query_counts());
     }
+    listeners(&mut snapshot);
     data(&mut snapshot, &node.dataplane);
     snapshot
+}
+
+fn listeners(snapshot: &mut Snapshot) {
+    let all = [&STATUS, &DNS, &CONTROL];
+    let help = "Connections of clients closed to make room for new ones";
+    snapshot.counters("listener_evictions", help, "listener", all.map(Limits::evictions));
+    let help = "Connections of clients closed because they were idle or slow";
+    snapshot.counters("listener_timeouts", help, "listener", all.map(Limits::timeouts));
 }
 
 fn control(snapshot: &mut Snapshot, engine: &Engine, links: &Counters, now: Time) {
