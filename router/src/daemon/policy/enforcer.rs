@@ -32,6 +32,9 @@ const PATIENCE: u32 = 60;
 /// created.
 const SETTLING: u32 = 5;
 
+/// The words with which a successful repair is reported.
+const RESTORED: &str = "weft restored it";
+
 /// The handle of the thread.
 #[derive(Debug)]
 pub(in crate::daemon) struct Enforcer {
@@ -79,9 +82,9 @@ impl Enforcer {
             events,
             named,
             wanted: None,
-            failed: false,
-            exempt: None,
-            kernel_paths: BTreeMap::new(),
+            failure: None,
+            damage: None,
+            unrepaired: None,
             warning: None,
             patience: 0,
             missing: BTreeMap::new(),
@@ -195,12 +198,12 @@ struct Worker {
     named: Arc<ArcSwap<PolicyState>>,
     /// The newest order.
     wanted: Option<(u64, Arc<PolicyState>)>,
-    /// The newest order about masquerading.
-    exempt: Option<Option<Vec<IpAddr>>>,
-    /// The ordered tables of the kernel paths, by name.
-    kernel_paths: BTreeMap<&'static str, Table<String>>,
-    /// Whether the newest order has failed so far.
-    failed: bool,
+    /// The error of the newest order, if it has failed so far.
+    failure: Option<String>,
+    /// The change by other software that is not repaired yet.
+    damage: Option<String>,
+    /// The warning about the last repair, if it failed.
+    unrepaired: Option<String>,
     /// The last warning, and the number of checks for which it stays visible.
     warning: Option<(String, u32)>,
     /// The number of checks until connection tracking is read again.
@@ -240,14 +243,11 @@ impl Worker {
                     }
                     Order::Masquerade(exempt, reply) => {
                         let result = self.kernel.masquerade(exempt.as_deref());
-                        self.exempt = Some(exempt);
                         // The task that configures the host may have ended.
                         let _ = reply.send(result.map_err(|error| error.to_string()));
                     }
                     Order::Replace(id, table, reply) => {
-                        let result = self.kernel.replace(id, table.clone());
-                        self.kernel_paths.remove(id.name);
-                        self.kernel_paths.extend(table.map(|table| (id.name, table)));
+                        let result = self.kernel.replace(id, table);
                         let _ = reply.send(result.map(drop).map_err(|error| error.to_string()));
                     }
                     Order::Find(id, set, keys, reply) => {
@@ -281,7 +281,7 @@ impl Worker {
     fn enforce(&mut self) {
         let Some((token, state)) = self.wanted.clone() else { return };
         let result = self.kernel.enforce(state).map_err(|error| error.to_string());
-        self.failed = result.is_err();
+        self.failure = result.as_ref().err().cloned();
         self.report(PolicyEvent::Done { token, result });
     }
 
@@ -289,8 +289,8 @@ impl Worker {
     fn check_rules(&mut self) {
         if let Some(wrong) = self.kernel.interference() {
             self.restore(&wrong);
-        } else if self.failed {
-            self.enforce();
+        } else {
+            self.repair(self.failure.is_some());
         }
         self.patience = self.patience.saturating_sub(1);
         if let Some(usage) = Usage::read().filter(|usage| usage.is_nearly_full())
@@ -298,7 +298,9 @@ impl Worker {
         {
             self.relieve(usage);
         }
-        let mut warnings = Warnings { firewall: self.kernel.open_firewall(), others: Vec::new() };
+        let failure = self.unrepaired.clone().or_else(|| self.kernel.unverified());
+        let mut warnings =
+            Warnings { failure, firewall: self.kernel.open_firewall(), others: Vec::new() };
         if let Some((text, left)) = &mut self.warning
             && *left > 0
         {
@@ -371,21 +373,31 @@ impl Worker {
 
     /// Restores the tables after a change by other software.
     fn restore(&mut self, wrong: &str) {
-        warn!("{wrong}; weft restored it");
-        let warning = format!("{wrong}; weft restored it: find the software that changes it");
-        self.warning = Some((warning, REMEMBERED));
+        self.damage = Some(wrong.to_owned());
         self.kernel.doubt();
-        if let Some(exempt) = &self.exempt
-            && let Err(error) = self.kernel.masquerade(exempt.as_deref())
-        {
-            warn!(%error, "cannot masquerade traffic that leaves the mesh");
+        self.repair(true);
+    }
+
+    /// Installs the optional tables whose content is unknown, and with `enforce` the other ones. Damage counts as repaired
+    /// only when all are in force.
+    fn repair(&mut self, enforce: bool) {
+        let failure = self.kernel.restore_optional();
+        if enforce {
+            self.enforce();
         }
-        for (name, table) in &self.kernel_paths {
-            if let Err(error) = self.kernel.replace(table.id, Some(table.clone())) {
-                warn!(%error, table = name, "cannot restore an nftables table");
-            }
+        self.unrepaired = match &self.damage {
+            Some(wrong) => (self.failure.clone().or(failure))
+                .map(|why| format!("{wrong}, and the repair has failed so far: {why}")),
+            None => failure,
+        };
+        if self.unrepaired.is_some() {
+            // An earlier repair no longer holds.
+            self.warning.take_if(|(text, _)| text.contains(RESTORED));
+        } else if let Some(wrong) = self.damage.take() {
+            warn!("{wrong}; {RESTORED}");
+            let warning = format!("{wrong}; {RESTORED}: find the software that changes it");
+            self.warning = Some((warning, REMEMBERED));
         }
-        self.enforce();
     }
 
     /// Checks the rules of each Pod.
@@ -400,7 +412,7 @@ impl Worker {
         let wrong = rows.iter().find_map(|row| row.unprotected.clone());
         // The caller may have gone away.
         let _ = reply.send(rows);
-        if let Some(wrong) = wrong.filter(|_| !self.failed) {
+        if let Some(wrong) = wrong.filter(|_| self.wanted.is_some() && self.failure.is_none()) {
             self.restore(&wrong);
         }
     }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use nix::ifaddrs::getifaddrs;
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 use weft_policy::nft::{
     self, Key, MASQUERADE, POLICIES, PORTS, Packet, PacketState, PacketVerdict, Port, Ruleset,
     Selections, Table, TableId, Tightening, Transaction, VXLAN, pod_number,
@@ -35,8 +35,12 @@ pub(super) struct Kernel {
     /// The tables that only exist sometimes, by name: those for masquerading and for kernel paths. A missing entry means
     /// that the table is unknown, and `None` that there is none.
     optional: BTreeMap<&'static str, Option<Table<String>>>,
+    /// The last content of these tables that the kernel accepted. A table that it never accepted needs no repair: the
+    /// sender of the order got the error, and may do without the table.
+    kept: BTreeMap<&'static str, Table<String>>,
     /// The generation of the nftables ruleset when the tables were last known to be intact.
     intact: Option<u32>,
+    unverified: Option<String>,
 }
 
 /// The tables of policies and ports, and the state that they enforce.
@@ -58,7 +62,9 @@ impl Kernel {
             selections: Selections::default(),
             installed: None,
             optional: BTreeMap::new(),
+            kept: BTreeMap::new(),
             intact: None,
+            unverified: None,
         }
     }
 
@@ -117,6 +123,24 @@ impl Kernel {
         Ok(())
     }
 
+    /// Installs those of the optional tables again whose content is unknown. Returns an error message if one fails.
+    pub(super) fn restore_optional(&mut self) -> Option<String> {
+        let unknown = self.kept.values().filter(|table| !self.optional.contains_key(table.id.name));
+        let mut failure = None;
+        for table in unknown.cloned().collect::<Vec<_>>() {
+            let id = table.id;
+            if let Err(error) = self.replace(id, Some(table)) {
+                failure = Some(format!("cannot restore table {}: {error}", id.name));
+            }
+        }
+        failure
+    }
+
+    /// Returns the reason why the last [`Self::interference`] could not check or correct something.
+    pub(super) fn unverified(&self) -> Option<String> {
+        self.unverified.clone()
+    }
+
     /// Returns those of the keys that are in a set.
     pub(super) fn find(
         &mut self,
@@ -140,6 +164,9 @@ impl Kernel {
         wanted: Option<Table<String>>,
     ) -> Result<bool, NftError> {
         let known = self.optional.remove(id.name);
+        if wanted.is_none() {
+            self.kept.remove(id.name);
+        }
         let change = match (&wanted, &known) {
             (Some(wanted), known) => {
                 wanted.transaction_from(known.as_ref().and_then(Option::as_ref))
@@ -154,6 +181,7 @@ impl Kernel {
             outcome => outcome?,
         }
         let created = wanted.is_some() && !matches!(known, Some(Some(_)));
+        self.kept.extend(wanted.clone().map(|table| (id.name, table)));
         self.optional.insert(id.name, wanted);
         Ok(created)
     }
@@ -195,8 +223,10 @@ impl Kernel {
 
     /// Returns a description of what other software changed, if it did.
     pub(super) fn interference(&mut self) -> Option<String> {
+        self.unverified = None;
         self.installed.as_ref()?;
-        if let Ok(off) = compare::bridge_settings()
+        if let Ok(off) =
+            compare::bridge_settings().inspect_err(|e| self.unverified = Some(e.to_string()))
             && let [first, ..] = off[..]
         {
             return Some(format!(
@@ -204,6 +234,7 @@ impl Kernel {
             ));
         }
         if let Ok(changed) = ignore_routers(&self.options.bridge)
+            .inspect_err(|e| self.unverified = Some(e.to_string()))
             && let [first, ..] = &changed[..]
         {
             return Some(format!(
@@ -222,7 +253,8 @@ impl Kernel {
             }
             Ok(wrong) => wrong,
             Err(error) => {
-                warn!(%error, "cannot check whether the policies are installed");
+                self.unverified =
+                    Some(format!("cannot check whether the rules are installed: {error}"));
                 None
             }
         }

@@ -88,6 +88,8 @@ pub(in crate::daemon) enum PolicyEvent {
 /// Warnings about other software.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in crate::daemon) struct Warnings {
+    /// The reason why the rules could not be checked or repaired. The thread retries, and the node is not ready.
+    pub(in crate::daemon) failure: Option<String>,
     /// The packets of Pods that the host's own firewall drops.
     pub(in crate::daemon) firewall: Vec<String>,
     /// Its changes of Weft's tables, and everything else.

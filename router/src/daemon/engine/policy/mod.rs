@@ -156,6 +156,11 @@ impl Policy {
         let (token, result) = match event {
             PolicyEvent::Done { token, result } => (token, result),
             PolicyEvent::Watched(warnings) => {
+                if let Some(why) = &warnings.failure
+                    && self.interference.failure != warnings.failure
+                {
+                    warn!("{why}");
+                }
                 self.interference = warnings;
                 return;
             }
@@ -213,21 +218,21 @@ impl Policy {
         weft_api::status::Policy {
             policies: self.ordered.cluster.policies.len(),
             isolated_pods: self.in_force.map_or(0, |in_force| in_force.isolated_pods),
-            enforcing: self.in_force.is_some() && self.failure.is_none(),
+            enforcing: self.in_force.is_some() && self.failure().is_none(),
             dropped_by_host: self.interference.firewall.clone(),
         }
     }
 
-    /// Returns the error of the last order, if it failed. No Pod can be attached then.
+    /// Returns the reason why rules may be missing: the last order, check or repair has failed.
     pub(super) fn failure(&self) -> Option<&str> {
-        self.failure.as_deref()
+        self.interference.failure.as_deref().or(self.failure.as_deref())
     }
 
     /// Returns warnings for the operator.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let Warnings { firewall, others } = &self.interference;
-        let mut warnings: Vec<String> =
-            self.failure.iter().chain(others).chain(firewall).cloned().collect();
+        let Warnings { firewall, others, .. } = &self.interference;
+        let mut warnings: Vec<String> = self.failure().into_iter().map(str::to_owned).collect();
+        warnings.extend(others.iter().chain(firewall).cloned());
         warnings.extend(self.objects.faults());
         warnings.extend(self.unpublished.iter().map(|key| {
             format!(

@@ -111,6 +111,8 @@ impl Firewall {
         self.legacy_due = match self.legacy_due.checked_sub(1) {
             Some(left) => left,
             None => {
+                // A change that failed may work now.
+                self.read.take_if(|_| !self.warnings[0].is_empty());
                 self.warnings[1] = self.open(&legacy::chains(&self.bridge), masquerades);
                 LEGACY_INTERVAL
             }
