@@ -7,6 +7,7 @@ use tracing_subscriber::EnvFilter;
 
 use super::Failure;
 use super::args::LaunchArgs;
+use super::sandbox::obstacles;
 use crate::config::{Config, Sources};
 
 /// The configuration file that is read if it exists.
@@ -14,11 +15,14 @@ const DEFAULT_FILE: &str = "/etc/weft/weft.toml";
 
 /// Runs the daemon until it is stopped.
 pub(super) fn launch(args: &LaunchArgs) -> Result<(), Failure> {
-    let (config, secrets) = Config::resolve(&sources(&|id| args.flag(id)))
-        .map_err(|problems| Failure::Usage(problems.to_string()))?;
+    let flags = |id: &str| args.flag(id);
+    let explained = |error: String| [vec![error], obstacles(&sources(&flags))].concat().join("\n");
+    let (config, secrets) = Config::resolve(&sources(&flags))
+        .map_err(|problems| Failure::Usage(explained(problems.to_string())))?;
     start_logging(config.log_level);
     log_config(&config);
-    crate::daemon::run(config, secrets).map_err(|error| Failure::Failed(error.to_string()))
+    crate::daemon::run(config, secrets)
+        .map_err(|error| Failure::Failed(explained(error.to_string())))
 }
 
 /// Returns the sources of the configuration on this host.

@@ -23,6 +23,7 @@ mod render;
 mod reset;
 mod rmpeer;
 mod routes;
+mod sandbox;
 mod setup_cni;
 mod top;
 mod trace;
