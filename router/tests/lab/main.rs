@@ -16,10 +16,10 @@
 //! - Paths: [`paths`], [`partition`], [`shapes`], [`tunnel`], [`vxlan`], [`plain_routes`], [`nat`], [`mtu`].
 //! - Data plane: [`neighbours`], [`multicast`], [`workers`].
 //! - Faults and attacks: [`faults`], [`bad_input`], [`crash`], [`disk`], [`garbage`], [`flood`], [`hostile`], [`captured`],
-//!   [`bounds`], [`hostile_pod`].
+//!   [`bounds`], [`hostile_pod`], [`starvation`].
 //! - Pods and container runtimes: [`cli`], [`cni`], [`chains`], [`containers`], [`podman`], [`cri`], [`expose`],
 //!   [`dns`].
-//! - Obstacles on the host: [`install`], [`firewall`], [`host`].
+//! - Obstacles on the host: [`install`], [`firewall`], [`host`], [`sandbox`].
 //! - Diagnosis: [`check`], [`diagnosis`], [`ping`].
 //! - Other networks: [`routes`].
 //! - NetworkPolicies and port checks: [`objects`], [`kubernetes`], [`policies`], [`ports`], [`statements`],
@@ -82,11 +82,13 @@ mod restart;
 mod rings;
 mod rotate;
 mod routes;
+mod sandbox;
 mod secret;
 mod shapes;
 mod shutdown;
 mod sparse;
 mod starts;
+mod starvation;
 mod statements;
 mod stored_data;
 mod tunnel;

@@ -1,0 +1,72 @@
+//! The sandbox of the systemd unit, on machines that followed the quick start.
+
+use crate::docs::{Machines, QUICK_START, blocks};
+
+/// Shell functions. `inside` runs a command with the daemon's view of the file system. `await` repeats a command until it
+/// succeeds. `refused` restarts the daemon, and waits for a text in its log. `allow` adds lines to the unit.
+const FUNCTIONS: &str = r#"
+inside() { nsenter --mount --target "$(systemctl show --value -p MainPID weft)" "$@"; }
+await() { until "$@"; do sleep 0.1; done; }
+logged() { journalctl -u weft | grep -F -- "$1"; }
+refused() { systemctl restart weft && exit 1; await logged "$1"; }
+allow() {
+    mkdir -p /etc/systemd/system/weft.service.d
+    printf '%s\n' '[Service]' "$@" >> /etc/systemd/system/weft.service.d/override.conf
+    systemctl daemon-reload
+    systemctl restart weft
+    weft status --wait
+}
+"#;
+
+/// Runs scripts on the first host, and reports all that fail.
+#[track_caller]
+fn check(scripts: &[&str]) {
+    let machines = Machines::up();
+    for block in blocks(QUICK_START) {
+        machines.type_in(QUICK_START, &block).unwrap_or_else(|failure| panic!("{failure}"));
+    }
+    let run = |script: &&str| machines.run(1, &format!("{FUNCTIONS}{script}")).err();
+    let failures: Vec<_> = scripts.iter().filter_map(run).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n\n").replace(FUNCTIONS, ""));
+}
+
+#[test]
+fn unit_reaches_only_its_own_files_and_network_settings() {
+    check(&[
+        // The kernel belongs to the machine that runs the test, so its settings are read-only here. A writable file
+        // stands in for one of them.
+        "touch /root/operators-secret /opt/pattern
+        mount --bind /opt/pattern /proc/sys/kernel/core_pattern
+        test -w /proc/sys/kernel/core_pattern
+        systemctl restart weft",
+        "inside test ! -e /root/operators-secret",
+        "inside test ! -w /proc/sys/kernel/core_pattern",
+        "for path in /run /run/systemd/system /dev/shm /var/lib /opt /etc/weft; do
+            inside test ! -w $path || { echo $path; exit 1; }
+        done",
+        "for path in /run/weft /var/lib/weft /proc/sys/net/ipv4/ip_forward; do inside test -w $path; done",
+        // This program needs a raw socket, and a lock in /run.
+        "iptables-legacy -P FORWARD DROP
+        opened() { iptables-legacy -w -S FORWARD | grep 'comment weft'; }
+        await opened",
+    ]);
+}
+
+#[test]
+fn paths_outside_the_sandbox_are_refused_with_a_fix_that_works() {
+    check(&[r#"cp -p /etc/weft/secret /root/secret
+        sed -i 's|^secret-file.*|secret-file = "/root/secret"|' /etc/weft/weft.toml
+        refused '`ProtectHome=tmpfs` and `BindReadOnlyPaths=/root/secret`'
+        allow ProtectHome=tmpfs BindReadOnlyPaths=/root/secret
+
+        systemctl stop weft
+        cp -a /var/lib/weft /srv/weft
+        echo 'data-dir = "/srv/weft"' >> /etc/weft/weft.toml
+        refused '`ReadWritePaths=/srv/weft`'
+        allow ReadWritePaths=/srv/weft
+
+        export WEFT_SOCKET=/run/weft.sock
+        echo 'socket = "/run/weft.sock"' >> /etc/weft/weft.toml
+        refused '`ReadOnlyPaths=` and `ReadWritePaths=/run`'
+        allow ReadOnlyPaths= ReadWritePaths=/run"#]);
+}
