@@ -97,7 +97,10 @@ impl Ipam {
 
     /// Returns whether another node has left for good, or was removed completely.
     pub fn is_gone(&self, name: PeerName) -> bool {
-        self.ring.as_ref().is_some_and(|ring| ring.has_heir(name))
+        // A node that never had addresses needs no heir, and only announces that it leaves.
+        let has_resigned = || self.peers.get(&name).is_some_and(|peer| peer.record.has_resigned());
+        let is_gone = |ring: &Ring| ring.has_heir(name) || !ring.takes_part(name) && has_resigned();
+        self.ring.as_ref().is_some_and(is_gone)
     }
 
     /// Returns whether a transfer may matter: its writer got addresses at some time, and its ledger is not closed before

@@ -164,6 +164,13 @@ pub struct AllocatorRecord {
     pub active: u64,
 }
 
+impl AllocatorRecord {
+    /// Returns whether the node leaves without being in a ring, so that it writes no transfer.
+    pub(crate) fn has_resigned(&self) -> bool {
+        self.leaving && self.ring.is_none()
+    }
+}
+
 /// A request for ranges to another node. A request without pools goes to a node that is leaving, and agrees to become
 /// its successor.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -121,6 +121,9 @@ impl Node {
                 self.ipam
                     .handle_record(origin, record.content()?, now)
                     .map_err(|error| error.to_string())?;
+                if self.ipam.is_gone(origin) {
+                    self.shared.schedule_cache(Kind::ALLOCATOR, now);
+                }
             }
             Kind::REQUEST => {
                 let request = read::<RangeRequest>(record)?;

@@ -13,7 +13,7 @@ use super::{Node, decoded::read, saved::decode_peer_records};
 use crate::{
     DecodeError, Event, ObjectError, ObjectKey, ObjectView, PodChange, PodInfo, Time, WriteId,
     codec,
-    ipam::Ipam,
+    ipam::{AllocatorRecord, Ipam},
     limits::{
         CACHE_OBJECTS_DELAY, CACHE_PAUSE, CACHE_PODS_DELAY, MAX_CACHE_WRITE, MAX_POD, MAX_SKEW,
     },
@@ -84,7 +84,7 @@ impl SharedState {
 
     /// Notes that a record of another node changed, if a restarted node needs it.
     pub(super) fn note_unsaved(&mut self, record: &Record) {
-        if is_cached(record.key().kind) {
+        if is_cached(record) {
             self.unsaved.insert((record.origin(), record.key().clone()));
         }
     }
@@ -256,7 +256,7 @@ impl Node {
         let others = self.store.origins().filter(|(name, _)| *name != self.name);
         let records = others.flat_map(|(_, origin)| origin.records());
         let records: Vec<_> = records
-            .filter(|record| is_cached(record.key().kind))
+            .filter(|record| is_cached(record))
             .map(|record| record.signed().clone())
             .collect();
         codec::encode(&records)
@@ -270,7 +270,7 @@ impl Node {
     pub fn restore_peer_records(&mut self, cache: &[u8], now: Time) -> Result<(), DecodeError> {
         for record in decode_peer_records(cache)? {
             // The record of a node's certificates comes first, because records are sorted by kind.
-            let is_foreign = record.origin() != self.name && is_cached(record.key().kind);
+            let is_foreign = record.origin() != self.name && is_cached(&record);
             if is_foreign
                 && let Ok(rights) = self.check_origin(&record)
                 && self.store.merge(std::sync::Arc::clone(&record)) == Ok(true)
@@ -406,9 +406,16 @@ impl Node {
     }
 }
 
-/// Returns whether a restarted node needs other nodes' records of this kind.
-fn is_cached(kind: Kind) -> bool {
-    kind.is_numbered() || matches!(kind, Kind::NODE | Kind::LEVELS)
+/// Returns whether a restarted node needs this record of another node.
+fn is_cached(record: &Record) -> bool {
+    match record.key().kind {
+        Kind::NODE | Kind::LEVELS => true,
+        // Nothing else shows that such a node has left.
+        Kind::ALLOCATOR => {
+            read::<AllocatorRecord>(record).ok().flatten().is_some_and(|it| it.has_resigned())
+        }
+        kind => kind.is_numbered(),
+    }
 }
 
 /// Returns whether a Pod on that node may have the address: it lies in the address space, and no other node owns it.
