@@ -43,7 +43,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "a host with another secret tries to connect to {{ $labels.instance }}"
-          description: "If it belongs to the mesh, copy the secret file there, and run `weft secret reload`."
+          description: "One of the two hosts lacks the current secret. If it was changed, give the new one to the host that missed the change, and run `weft secret reload` there."
       - alert: WeftLosesPackets
         expr: sum by (instance) (rate(weft_dataplane_drops_total{reason=~"unreachable|send_failed|tap_failed|tunnel_full|fragment_timeout"}[5m])) > 10
         for: 10m

@@ -240,11 +240,14 @@ fn secret(
             );
         }
     };
-    if let Some(Daemon { membership, .. }) = running {
+    if let Some(Daemon { membership, status, .. }) = running {
         let ours = secrets.iter().map(|secret| secret.authority().key().to_string());
         let (ours, used): (BTreeSet<_>, BTreeSet<_>) =
             (ours.collect(), membership.authorities.iter().cloned().collect());
-        if ours.is_disjoint(&used) {
+        // A daemon without connections may have missed a change of the secret, and then the file is right.
+        let router = &status.router;
+        let is_cut_off = router.connections.established == 0 && router.peers > 1;
+        if ours.is_disjoint(&used) && !is_cut_off {
             let text = format!(
                 "{name} has another secret than the daemon, so this node cannot connect after a restart"
             );

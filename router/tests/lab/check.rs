@@ -109,7 +109,7 @@ fn check_names_each_fault_with_a_command_that_repairs_it() {
     assert_eq!(names, ["secret", "peer"], "{problems:?}");
     let cure = format!("scp 10.99.0.2:{secret} {secret}");
     assert_eq!(problems[0]["cure"], cure.as_str());
-    assert_eq!(problems[1]["cure"], format!("{cure} && weft secret reload"));
+    assert_eq!(problems[1]["cure"], format!("ls -l {secret}; ssh 10.99.0.2 ls -l {secret}"));
     std::fs::write(&secret, good).expect("the lab's directory can be written");
     assert_eq!(host.problems(&["--peer", "10.99.0.2"]), [] as [Value; 0]);
 

@@ -11,7 +11,7 @@ use crate::host::launch_after;
 use crate::rotate::{launch, new_secret, write_secret};
 
 /// Returns the lines of `weft status` that need attention.
-fn problems(lab: &Lab, host: usize) -> Result<String, String> {
+pub(crate) fn problems(lab: &Lab, host: usize) -> Result<String, String> {
     let status = lab.weft(host, &["status"]);
     if status.code != 0 {
         return Err(status.stderr);
@@ -55,7 +55,7 @@ fn wrong_secret_is_named() {
     write_secret(&lab, 2, &wrong);
     launch(&lab, 1, &["--ipalloc-init", "founder"]);
     launch(&lab, 2, &["h1"]);
-    await_cause(&lab, 2, "has a different secret: use the same --secret-file on both nodes");
+    await_cause(&lab, 2, "has a different secret: one of the two hosts lacks the current secret");
     write_secret(&lab, 2, &right);
     lab.ok(["weft", "2", "secret", "reload"]);
     await_health(&lab, 2);
@@ -78,9 +78,18 @@ fn secret_that_one_node_did_not_get_is_named() {
     };
     reload(&[1, 2], &format!("{old}{new}"));
     await_cause(&lab, 1, "some nodes have only one of them (");
+    // The node that is behind must not ask for the old secret to be added to the others.
+    await_cause(&lab, 1, "if they have only the new one, remove the old one here");
     reload(&[1, 2], &new);
     await_cause(&lab, 1, "hosts with a different secret cannot connect (10.99.0.3)");
-    await_cause(&lab, 3, "has a different secret: use the same --secret-file on both nodes");
+    await_cause(&lab, 3, "has a different secret: one of the two hosts lacks the current secret");
+    lab.ok(["weft", "1", "connect", "10.99.0.3"]);
+    await_cause(&lab, 3, "either they or this host lack the current secret");
+    for (host, peer) in [(1, "10.99.0.3"), (3, "10.99.0.1")] {
+        let advice = lab.weft(host, &["check", "--peer", peer]).stdout;
+        assert!(advice.contains("missed the change"), "{advice}");
+        assert!(!advice.contains("scp") && !advice.contains("copy"), "{advice}");
+    }
     reload(&[3], &new);
     (1..=3).for_each(|host| await_health(&lab, host));
 }

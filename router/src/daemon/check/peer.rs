@@ -33,6 +33,7 @@ pub(crate) async fn check_peer(
         }
     };
     let identity = store::read_identity(&host.data_dir).ok().flatten();
+    let is_new = identity.is_none();
     let identity = identity.unwrap_or_else(|| Identity::from_seed(random()));
     let trust = trust(host, secret_file, &identity);
     let mut checks = Vec::new();
@@ -51,10 +52,12 @@ pub(crate) async fn check_peer(
             Err(error) => error,
         };
         let cure = match secret_file {
+            Some(file) if error.is_stranger && is_new => {
+                format!("scp {name}:{0} {0}", file.display())
+            }
+            // The peer may be the one that missed a change of the secret. The dates of the files tell.
             Some(file) if error.is_stranger => {
-                let file = file.display();
-                let reload = if host.is_running { " && weft secret reload" } else { "" };
-                format!("scp {name}:{file} {file}{reload}")
+                format!("ls -l {0}; ssh {name} ls -l {0}", file.display())
             }
             _ => format!("ssh {name} weft check"),
         };

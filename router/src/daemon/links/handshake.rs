@@ -172,7 +172,10 @@ pub(super) enum HandshakeError {
     Ourselves,
     #[error("another host uses the identity of this node: its data directory was copied")]
     Copy { boot_id: u64 },
-    #[error("{peer} has a different secret: use the same --secret-file on both nodes")]
+    #[error(
+        "{peer} has a different secret: one of the two hosts lacks the current secret of the mesh; if that was \
+         changed, give the new one to the host that missed the change"
+    )]
     WrongSecret { peer: String },
     #[error("the membership of {peer} was revoked")]
     Revoked { peer: String },

@@ -98,8 +98,9 @@ fn secrets_warning(node: &Node) -> Option<String> {
     } else {
         let more = if lack.next().is_some() { ", ..." } else { "" };
         format!(
-            "two secrets are accepted, but some nodes have only one of them ({named}{more}): add the other one to \
-             their secret file, and run `weft secret reload` there"
+            "two secrets are accepted, but some nodes have only one of them ({named}{more}): if they lack the new \
+             one, add it to their secret file; if they have only the new one, remove the old one here; then run \
+             `weft secret reload` where the file has changed"
         )
     })
 }

@@ -427,10 +427,16 @@ impl Mesh {
         let recent = refused.filter(|(_, at)| now.since(*at) < REFUSAL_SHOWN);
         let hosts: BTreeSet<String> = recent.map(|(address, _)| address.ip().to_string()).collect();
         let named: Vec<_> = hosts.iter().take(3).map(String::as_str).collect();
+        // No node can tell which of two secrets is the newer one.
+        let fix = if self.node.trust().is_locked() {
+            "this mesh is locked, so they need a join token from `weft token new`"
+        } else {
+            "either they or this host lack the current secret of the mesh; if that was changed, give the new one to \
+             the hosts that missed the change, and run `weft secret reload` there"
+        };
         (!hosts.is_empty()).then(|| {
             format!(
-                "hosts with a different secret cannot connect ({}{}): if they belong to this mesh, copy this host's secret \
-                 file there, and run `weft secret reload`",
+                "hosts with a different secret cannot connect ({}{}): {fix}",
                 named.join(", "),
                 if hosts.len() > named.len() { ", ..." } else { "" }
             )
