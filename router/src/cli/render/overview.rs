@@ -134,7 +134,13 @@ fn problems(status: &Status, others: &[&NodeStatus]) -> Vec<String> {
             _ => {
                 let cure =
                     if status.kubernetes.is_some() { "kubectl delete node" } else { "weft rmpeer" };
-                format!("{title} is unreachable{since}: {detail}\n  Gone for good? {cure} {title}")
+                let is_namesake =
+                    |other: &&&NodeStatus| other.state == node.state && label(other) == title;
+                let is_unique = others.iter().filter(is_namesake).count() == 1;
+                let key =
+                    node.peer.as_deref().filter(|_| !is_unique && status.kubernetes.is_none());
+                let name = key.map_or_else(|| title.clone(), short);
+                format!("{title} is unreachable{since}: {detail}\n  Gone for good? {cure} {name}")
             }
         });
     }

@@ -14,7 +14,11 @@ pub(in crate::daemon) fn resolve(node: &Node, text: &str) -> Result<PeerName, Er
         let full_or_short = name.to_string() == text || name.short() == text;
         full_or_short || node.nickname(*name) == Some(text) || node.label(*name) == text
     };
-    let found: Vec<PeerName> = known_nodes(node).into_iter().filter(goes_by).collect();
+    let mut found: Vec<PeerName> = known_nodes(node).into_iter().filter(goes_by).collect();
+    // A host keeps its nickname when it gets a new identity.
+    if found.iter().any(|name| !node.ipam().is_gone(*name)) {
+        found.retain(|name| !node.ipam().is_gone(*name));
+    }
     match found.as_slice() {
         [] => Err(ErrorBody {
             code: ErrorCode::NotFound,

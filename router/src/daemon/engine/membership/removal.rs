@@ -8,10 +8,10 @@ use weft_api::peers::{RemoveReply, RemoveRequest};
 use weft_api::status::Removal;
 use weft_crypto::PeerName;
 use weft_gossip::ipam::{OrderContent, RemovalView, RemoveError};
-use weft_gossip::{Node, Time};
+use weft_gossip::{LinkState, Node, Time};
 
 use super::Membership;
-use crate::daemon::engine::naming::{named, resolve};
+use crate::daemon::engine::naming::{known_nodes, named, resolve};
 use crate::utc::utc;
 
 impl Membership {
@@ -58,7 +58,7 @@ fn resolve_all(node: &Node, texts: &[String]) -> Result<BTreeSet<PeerName>, Erro
         });
     }
     let other = |text: &String| {
-        let name = resolve(node, text)?;
+        let name = resolve_for_removal(node, text)?;
         if name == node.name() {
             return Err(ErrorBody {
                 code: ErrorCode::Invalid,
@@ -72,6 +72,48 @@ fn resolve_all(node: &Node, texts: &[String]) -> Result<BTreeSet<PeerName>, Erro
         Ok(name)
     };
     texts.iter().map(other).collect()
+}
+
+/// Returns the node that an operator wants to remove. If several have the nickname, that is the only one that is missing,
+/// or else the one that was removed last, so that a repeated command changes nothing. It is never a reachable one.
+fn resolve_for_removal(node: &Node, text: &str) -> Result<PeerName, ErrorBody> {
+    let known = known_nodes(node);
+    let is_key = known.iter().any(|name| name.to_string() == text || name.short() == text);
+    let namesakes: Vec<PeerName> =
+        known.into_iter().filter(|name| node.nickname(*name) == Some(text)).collect();
+    if is_key || namesakes.len() < 2 {
+        return resolve(node, text);
+    }
+    // A node that has just connected is unreachable until both ends have published the link.
+    let is_running = |name: PeerName| {
+        let link = node.topology().link(node.name(), name);
+        node.topology().is_reachable(name) || link.is_some_and(|it| it.state != LinkState::Dead)
+    };
+    let state = |name: PeerName| match is_running(name) {
+        true => "is running",
+        false if node.ipam().is_gone(name) => "is gone already",
+        false => "is unreachable",
+    };
+    let is_missing = |name: &&PeerName| !is_running(**name) && !node.ipam().is_gone(**name);
+    let mut missing = namesakes.iter().filter(is_missing);
+    let found = match (missing.next(), missing.next()) {
+        (Some(name), None) => Some(*name),
+        (Some(_), Some(_)) => None,
+        (None, _) => {
+            let removed = node.removals().into_iter().filter(|it| namesakes.contains(&it.name));
+            removed.max_by_key(|removal| removal.at).map(|removal| removal.name)
+        }
+    };
+    found.ok_or_else(|| {
+        let describe = |name: &PeerName| format!("{} {}", name.short(), state(*name));
+        let states: Vec<String> = namesakes.iter().map(describe).collect();
+        let message = format!(
+            "several nodes are called \"{}\" ({}): name the one to remove by its ten digits",
+            text.escape_debug(),
+            states.join(", ")
+        );
+        ErrorBody { code: ErrorCode::Conflict, message }
+    })
 }
 
 /// Returns all removals, sorted by name.
