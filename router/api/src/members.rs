@@ -65,6 +65,9 @@ pub struct Member {
     pub nickname: String,
     /// Whether the node may write policies.
     pub policies: bool,
+    /// Whether the node has left the address ring or was removed from it.
+    #[serde(default)]
+    pub gone: bool,
 }
 
 /// Lets this node admit a new one.

@@ -19,7 +19,7 @@ pub struct ResetRequest {
     pub force: bool,
 }
 
-/// The node's old and new identity. The daemon restarts after this reply.
+/// The node's old and new identity. The daemon restarts after this reply, unless it needs a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResetReply {
     /// The node's previous name.
@@ -31,4 +31,7 @@ pub struct ResetReply {
     pub left_behind: u64,
     /// The Pods that were disconnected, as text for people.
     pub cut_off: Vec<String>,
+    /// Whether the new identity can join only with a token. Then the daemon ends.
+    #[serde(default)]
+    pub needs_token: bool,
 }

@@ -2,6 +2,7 @@
 //! settings of `weft launch`, together with those from the other sources.
 
 mod host;
+mod join;
 mod pods;
 
 use std::path::PathBuf;
@@ -21,6 +22,7 @@ pub(super) use host::{
     CheckArgs, CniDirs, PingArgs, RoutesArgs, RoutingDaemon, SetupCniArgs, Switch, TraceArgs,
     UiArgs,
 };
+pub(super) use join::{JoinArgs, ResetArgs};
 pub(super) use pods::{AttachArgs, DetachArgs, DnsArgs, DnsCommand, NameArgs};
 
 const AFTER_HELP: &str = "\
@@ -50,6 +52,7 @@ pub(super) enum Command {
     /// Run the daemon in the foreground
     #[command(after_help = AFTER_LAUNCH_HELP)]
     Launch(Box<LaunchArgs>),
+    Join(JoinArgs),
     /// Show the state of this node and of the mesh
     Status(StatusArgs),
     /// Show the output of all status commands at once
@@ -108,9 +111,10 @@ pub(super) enum Command {
     /// Give this node a new identity and an empty state
     ///
     /// The node first gives its addresses to other nodes, which takes up to a minute. Then the
-    /// daemon restarts and keeps only its targets. The command fails while Pods are attached,
-    /// unless --force is given. If no daemon is running, the command resets the data directory;
-    /// then run `weft rmpeer` on another node to release the addresses.
+    /// daemon restarts and keeps only its targets; if it is stopped before it gets a Pod, the new
+    /// node leaves too. A node that needs a join token ends instead. The command fails while Pods
+    /// are attached, unless --force is given. If no daemon is running, the command resets the data
+    /// directory; then run `weft rmpeer` on another node to release the addresses.
     Reset(ResetArgs),
     /// Connect a network namespace to the mesh
     ///
@@ -340,7 +344,7 @@ pub(super) struct RmpeerArgs {
     /// File with the secret, which a locked mesh requires
     #[arg(long, value_name = "FILE")]
     pub(super) secret_file: Option<PathBuf>,
-    /// Full name, its first ten digits, or a unique nickname
+    /// Full name, its first ten digits, or a nickname; if several nodes have it, the unreachable one
     #[arg(value_name = "NAME", required = true)]
     pub(super) names: Vec<String>,
 }
@@ -359,19 +363,6 @@ pub(super) struct MergeArgs {
     /// A node of the other mesh: full name, its first ten digits, or a unique nickname
     #[arg(value_name = "PEER")]
     pub(super) peer: String,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct ResetArgs {
-    /// Disconnect the attached Pods, and abandon addresses that no other node accepts
-    #[arg(long)]
-    pub(super) force: bool,
-    /// Directory to reset if no daemon is running [default: as for launch]
-    #[arg(long, value_name = "DIR")]
-    pub(super) data_dir: Option<String>,
-    /// Configuration file that names the directory, if no daemon is running [env: WEFT_CONFIG]
-    #[arg(long, value_name = "FILE")]
-    pub(super) config: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -515,14 +506,14 @@ pub(super) struct TokenNewArgs {
     #[arg(long, value_name = "TIME", default_value = "1h")]
     pub(super) ttl: Lifetime,
     /// Nickname of the new node
-    #[arg(long, value_name = "NICKNAME")]
+    #[arg(long, value_name = "NICKNAME", value_parser = crate::config::nickname)]
     pub(super) name: Option<String>,
     /// Let the new node write NetworkPolicies for the whole mesh
     #[arg(long)]
     pub(super) policies: bool,
-    /// Address at which the new host reaches this one (default: that of the default route)
-    #[arg(long, value_name = "HOST[:PORT]")]
-    pub(super) address: Option<String>,
+    /// Address at which the new host reaches this one (default: that of the default route, or the only one)
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = parse::peer)]
+    pub(super) address: Option<PeerAddr>,
     /// File with the secret of the mesh (default: the daemon's)
     #[arg(long, value_name = "FILE")]
     pub(super) secret_file: Option<PathBuf>,

@@ -21,7 +21,7 @@ use crate::config::{Config, Sources, read_secrets};
 use crate::daemon::{Check, Host, State, check_peer};
 
 /// The directory that exists if systemd manages the host.
-const SYSTEMD: &str = "/run/systemd/system";
+pub(super) const SYSTEMD: &str = "/run/systemd/system";
 
 /// The output of `weft check --json`.
 #[derive(Serialize)]

@@ -7,22 +7,32 @@ use tracing_subscriber::EnvFilter;
 
 use super::Failure;
 use super::args::LaunchArgs;
+use super::join::read_token;
 use super::sandbox::obstacles;
 use crate::config::{Config, Sources};
+use crate::daemon::LaunchError;
 
 /// The configuration file that is read if it exists.
-const DEFAULT_FILE: &str = "/etc/weft/weft.toml";
+pub(super) const DEFAULT_FILE: &str = "/etc/weft/weft.toml";
 
 /// Runs the daemon until it is stopped.
 pub(super) fn launch(args: &LaunchArgs) -> Result<(), Failure> {
-    let flags = |id: &str| args.flag(id);
+    let is_piped = args.flag("join").is_some_and(|text| text == "-");
+    let token = is_piped.then(|| read_token(None)).transpose()?;
+    let flags = |id: &str| match &token {
+        Some(token) if id == "join" => Some(token.to_string()),
+        _ => args.flag(id),
+    };
     let explained = |error: String| [vec![error], obstacles(&sources(&flags))].concat().join("\n");
     let (config, secrets) = Config::resolve(&sources(&flags))
         .map_err(|problems| Failure::Usage(explained(problems.to_string())))?;
     start_logging(config.log_level);
     log_config(&config);
-    crate::daemon::run(config, secrets)
-        .map_err(|error| Failure::Failed(explained(error.to_string())))
+    crate::daemon::run(config, secrets).map_err(|error| match error {
+        // systemd does not restart the daemon after this exit code.
+        LaunchError::Left => Failure::Usage(error.to_string()),
+        _ => Failure::Failed(explained(error.to_string())),
+    })
 }
 
 /// Returns the sources of the configuration on this host.

@@ -3,7 +3,6 @@
 //! Statements of the mesh's authority are signed here, with the secret. The daemon receives only the
 //! statements, so operators can keep the secret of a locked mesh away from its nodes.
 
-use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -14,11 +13,12 @@ use weft_api::members::{
 use weft_api::path;
 use weft_api::peers::RemoveRequest;
 use weft_cni_shim::client::Client;
-use weft_crypto::{Authority, JoinToken, OneTimeKey, PeerName, Rights, Terms};
+use weft_crypto::{Authority, OneTimeKey, PeerName, Rights, Terms};
 use weft_gossip::ipam::OrderContent;
 use weft_gossip::{Statement, sign_order_again};
 
 use super::args::{LockArgs, RevokeArgs, TokenNewArgs};
+use super::invitation::Invitation;
 use super::{Failure, block_on, get, output, render};
 use crate::config::read_secrets;
 use crate::utc::utc;
@@ -34,6 +34,7 @@ pub(super) fn token_new(client: &Client, args: &TokenNewArgs) -> Result<(), Fail
     block_on(async {
         let mesh: Membership = client.get(path::MEMBERS).await?;
         let authority = authority(&mesh, args.secret_file.as_deref())?;
+        let invitation = Invitation::new(client, args.address.as_ref()).await?;
         let confirmation = confirmation(&mesh)?;
         if !confirmation.is_empty() {
             publish(client, sign(&authority, mesh.next_statement, &confirmation)).await?;
@@ -52,14 +53,7 @@ pub(super) fn token_new(client: &Client, args: &TokenNewArgs) -> Result<(), Fail
         });
         let request = PermitRequest { permit: hex(&permit.encode()) };
         let _: Accepted = client.post(path::PERMITS, &request, TIMEOUT).await?;
-        let peers = match &args.address {
-            Some(address) => vec![with_port(address, mesh.port)],
-            None => own_addresses(mesh.port)?,
-        };
-        let token = JoinToken { key, authority: authority.key(), peers };
-        output::print_bytes(b"weft launch --join ")?;
-        output::print_bytes(token.to_text().as_bytes())?;
-        Ok(output::print("\n")?)
+        invitation.print(key, authority.key())
     })
 }
 
@@ -278,8 +272,12 @@ async fn publish(client: &Client, statements: Vec<Vec<u8>>) -> Result<(), Failur
 
 /// Returns the member with this full name, short name or unique nickname.
 fn find<'a>(mesh: &'a Membership, name: &str) -> Result<&'a Member, Failure> {
+    // A host keeps its nickname when it gets a new identity.
+    let is_current = |member: &Member| member.nickname == name && !member.gone;
+    let has_current = mesh.members.iter().any(is_current);
     let is_named = |member: &&Member| {
-        member.nickname == name || (name.len() >= 10 && member.peer.starts_with(name))
+        (member.nickname == name && member.gone != has_current)
+            || (name.len() >= 10 && member.peer.starts_with(name))
     };
     let mut found = mesh.members.iter().filter(is_named);
     match (found.next(), found.next()) {
@@ -295,38 +293,6 @@ fn find<'a>(mesh: &'a Membership, name: &str) -> Result<&'a Member, Failure> {
 
 fn peer(name: &str) -> Result<PeerName, Failure> {
     name.parse().map_err(|_| Failure::Failed(format!("the daemon sent an invalid name: {name}")))
-}
-
-/// Returns the addresses from which this host sends to others, as `host:port`.
-fn own_addresses(port: u16) -> Result<Vec<String>, Failure> {
-    // Connecting a UDP socket sends nothing. The kernel only chooses the source address.
-    let source = |local: &str, remote: &str| {
-        let socket = UdpSocket::bind(local).ok()?;
-        socket.connect(remote).ok()?;
-        Some(socket.local_addr().ok()?.ip())
-    };
-    let found = [source("0.0.0.0:0", "192.0.2.1:9"), source("[::]:0", "[2001:db8::1]:9")];
-    let addresses: Vec<String> = found
-        .into_iter()
-        .flatten()
-        .filter(|address| !address.is_loopback())
-        .map(|address| std::net::SocketAddr::new(address, port).to_string())
-        .collect();
-    if addresses.is_empty() {
-        return Err(Failure::Usage(
-            "this host has no default route, so its address is unknown: set --address HOST"
-                .to_owned(),
-        ));
-    }
-    Ok(addresses)
-}
-
-fn with_port(address: &str, port: u16) -> String {
-    match address.parse::<std::net::IpAddr>() {
-        Ok(ip) => std::net::SocketAddr::new(ip, port).to_string(),
-        Err(_) if address.contains(':') => address.to_owned(),
-        Err(_) => format!("{address}:{port}"),
-    }
 }
 
 fn hex(bytes: &[u8]) -> String {

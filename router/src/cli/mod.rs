@@ -10,7 +10,9 @@ mod check;
 mod dns;
 mod echo;
 mod enforcement;
+mod invitation;
 mod ipam;
+mod join;
 mod launch;
 mod members;
 mod merge;
@@ -119,6 +121,7 @@ fn dispatch(cli: Cli) -> Result<(), Failure> {
     let socket = cli.socket.as_ref();
     match cli.command {
         Command::Launch(args) => launch::launch(&args),
+        Command::Join(args) => join::join(socket, args),
         Command::Status(args) => query::status(&client_at(socket, args.node.as_ref()), &args),
         Command::Report(args) => query::report(&client(socket), args.json),
         Command::Bugreport(args) => bugreport::bugreport(&client(socket), &args),

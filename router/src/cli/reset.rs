@@ -12,7 +12,7 @@ use super::args::ResetArgs;
 use super::launch::sources;
 use super::{Failure, block_on, output, render};
 use crate::config::Config;
-use crate::daemon::{OfflineReset, reset_data_dir};
+use crate::daemon::{LaunchError, OfflineReset, reset_data_dir};
 
 /// The time to wait for the daemon's restart.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,6 +28,9 @@ pub(super) fn reset(client: &Client, args: &ResetArgs) -> Result<(), Failure> {
     match answer {
         Ok(reply) => {
             output::print(&describe(&reply))?;
+            if reply.needs_token {
+                return Ok(());
+            }
             block_on(await_restart(client, &reply.peer))
         }
         Err(error) if error.is_unreachable() && error.is_transient() => offline(client, args),
@@ -49,6 +52,9 @@ fn describe(reply: &ResetReply) -> String {
             reply.left_behind,
             render::name(former, "")
         ));
+    }
+    if reply.needs_token {
+        text.push_str(&format!("the daemon ends, because {}\n", LaunchError::Left));
     }
     text
 }

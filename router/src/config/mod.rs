@@ -27,6 +27,7 @@ pub use peer::{PeerAddr, PeerAddrError};
 pub(crate) use resolve::read_secrets;
 pub use resolve::{Problems, Sources};
 pub use value::{AutoOr, DnsMode, PolicyEstablished, Ranges, Tunnel};
+pub(crate) use value::{join_token, nickname};
 
 /// The validated settings of `weft launch`. Nothing in it was checked with the kernel.
 ///
@@ -62,7 +63,7 @@ pub struct Config {
 
     /// Join token from `weft token new` on a member, instead of a secret
     ///
-    /// Only the first start needs it. Later ones ignore it.
+    /// Only the first start needs it. Later ones ignore it. `--join -` reads it from standard input.
     #[arg(long, value_name = "TOKEN", value_parser = value::join_token)]
     pub join: Option<Arc<JoinToken>>,
 

@@ -146,7 +146,7 @@ pub(super) fn ipalloc_init(text: &str) -> Result<Init, &'static str> {
 
 /// Checks a nickname. It appears in tables and in `name(nickname)`, so it must not contain spaces
 /// or parentheses.
-pub(super) fn nickname(text: &str) -> Result<String, &'static str> {
+pub(crate) fn nickname(text: &str) -> Result<String, &'static str> {
     if text.is_empty() || text.len() > 63 {
         return Err("must have 1 to 63 characters");
     }
@@ -261,6 +261,16 @@ fn range(text: &str) -> Result<IpNet, String> {
 }
 
 /// Parses a join token.
-pub(super) fn join_token(text: &str) -> Result<Arc<JoinToken>, TokenError> {
-    JoinToken::parse(text).map(Arc::new)
+pub(crate) fn join_token(text: &str) -> Result<Arc<JoinToken>, TokenError> {
+    let mut token = JoinToken::parse(text)?;
+    // Tokens have IPv6 addresses without brackets, which a shell would take for a pattern.
+    for peer in &mut token.peers {
+        let parts = peer.rsplit_once(':');
+        if let Some((host, port)) =
+            parts.filter(|(host, _)| host.parse::<std::net::Ipv6Addr>().is_ok())
+        {
+            *peer = format!("[{host}]:{port}");
+        }
+    }
+    Ok(Arc::new(token))
 }

@@ -30,6 +30,11 @@ pub enum LaunchError {
          `weft token new` on a member"
     )]
     NotAMember,
+    /// The node was reset, and its new identity cannot become a member by itself.
+    #[error(
+        "this host has left the mesh: to join again, run `weft token new` on a member, and paste its output here"
+    )]
+    Left,
     /// The data directory was a copy of that of a running node. It has a new identity now.
     #[error(
         "the data directory was a copy of that of {former}, which runs on another host: this host is no longer a member \

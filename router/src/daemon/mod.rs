@@ -21,6 +21,7 @@
 //! | `clock`, `random` | the time and the seeds for the state machines |
 //! | `sysctl` | reads and changes kernel settings |
 //! | `preflight` | the checks before anything on the host is changed |
+//! | `enrol` | redeems a join token for a daemon that is started later |
 //! | `reset` | `weft reset` without a running daemon |
 //! | `predecessor` | waits until an earlier daemon releases its lock, port or TAP |
 
@@ -30,6 +31,7 @@ mod clock;
 mod components;
 mod dns;
 mod engine;
+mod enrol;
 mod error;
 mod host;
 mod kernel_paths;
@@ -50,6 +52,7 @@ mod tables;
 mod traffic;
 
 pub(crate) use check::{Check, Host, State, check_peer};
+pub(crate) use enrol::enrol;
 pub use error::LaunchError;
 pub(crate) use host::{OWN_ROUTES_TABLE, ROUTES_TABLE, TAP_NAME};
 pub use reset::{OfflineReset, ResetError, reset_data_dir};
@@ -59,6 +62,8 @@ pub use store::SyncJournal;
 use crate::config::{Config, read_secrets};
 use run::ExitReason;
 use weft_crypto::Secrets;
+use weft_gossip::Trust;
+use weft_gossip::ipam::Init;
 
 /// Runs the daemon until SIGTERM or SIGINT. After a reset, it starts a new node with the same configuration.
 ///
@@ -69,6 +74,7 @@ pub fn run(mut config: Config, mut secrets: Option<Secrets>) -> Result<(), Launc
     if let Err(error) = weft_netio::open_files::raise_limit(crate::listener::OPEN_FILES) {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }
+    let mut is_provisional = false;
     loop {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             // The runtime serves the control connections and the API. Workers of the data plane have their
@@ -80,14 +86,24 @@ pub fn run(mut config: Config, mut secrets: Option<Secrets>) -> Result<(), Launc
             .build()
             .map_err(LaunchError::Runtime)?;
         let started = runtime.block_on(start::start(config.clone(), secrets.clone()));
-        let reason = started.and_then(|running| running.run_until_stopped(&runtime));
+        let reason = started.and_then(|mut running| {
+            running.parts.engine.set_provisional(is_provisional);
+            running
+                .run_until_stopped(&runtime, |trust| may_rejoin(&config, secrets.as_ref(), trust))
+        });
         // This ends all tasks and closes their sockets.
         drop(runtime);
         match reason? {
             ExitReason::Stopped => return Ok(()),
-            ExitReason::Reset(warning) => {
+            ExitReason::Reset { copy_warning, was_connected } => {
                 tracing::info!("restarting with a new identity");
-                config.warnings.extend(warning);
+                // On Kubernetes, the deletion of the Node removes it from the mesh.
+                is_provisional = copy_warning.is_none() && secrets.is_some() && !config.kubernetes;
+                config.warnings.extend(copy_warning);
+                // The ring lives on with the other nodes, so there must be no second one.
+                if was_connected && config.ipalloc_init == Init::Founder {
+                    config.ipalloc_init = Init::Auto;
+                }
             }
         }
         // The operator may have reloaded other secrets since. If the file is invalid now, use the secrets of the
@@ -96,4 +112,13 @@ pub fn run(mut config: Config, mut secrets: Option<Secrets>) -> Result<(), Launc
             secrets = Some(reloaded);
         }
     }
+}
+
+/// Returns whether a new identity can become a member of the mesh with this trust: by its secret, or by an unused token.
+fn may_rejoin(config: &Config, secrets: Option<&Secrets>, trust: &Trust) -> bool {
+    let Some(secrets) = secrets else {
+        return config.join.as_ref().is_some_and(|token| !enrol::was_admitted_by(trust, token));
+    };
+    let mut authorities = secrets.iter().map(|secret| secret.authority().key());
+    !trust.is_locked() || authorities.any(|key| trust.authorities.contains(&key))
 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::reset::ResetReply;
 use weft_dataplane::DataEvent;
-use weft_gossip::{DiskWrite, Time};
+use weft_gossip::{DiskWrite, Time, Trust};
 
 use super::api::{Command, ControlSocket};
 use super::clock::Clock;
@@ -52,9 +52,13 @@ pub(super) struct Inputs {
 pub(super) enum ExitReason {
     /// A signal stopped the daemon.
     Stopped,
-    /// The node was reset. The data directory now belongs to a new node, which must be started. The text is a warning
-    /// that the new node must show.
-    Reset(Option<String>),
+    /// The node was reset. The data directory now belongs to a new node, which must be started.
+    Reset {
+        /// The warning that the new node must show, if the former one was a copy.
+        copy_warning: Option<String>,
+        /// Whether the former node was connected to others.
+        was_connected: bool,
+    },
 }
 
 /// A running node.
@@ -65,10 +69,12 @@ pub(super) struct Running {
 }
 
 impl Running {
-    /// Runs until SIGTERM, SIGINT or a reset. Then stops everything except what attached Pods need.
+    /// Runs until SIGTERM, SIGINT or a reset. Then stops everything except what attached Pods need. `may_rejoin` returns
+    /// whether a new identity could join a mesh with this trust.
     pub(super) fn run_until_stopped(
         mut self,
         runtime: &Runtime,
+        may_rejoin: impl Fn(&Trust) -> bool,
     ) -> Result<ExitReason, LaunchError> {
         let _context = runtime.enter();
         let mut terminate = signal(SignalKind::terminate()).map_err(LaunchError::Signal)?;
@@ -84,7 +90,9 @@ impl Running {
             let timeouts = self.parts.engine.poll_timeout().into_iter().chain(keys);
             let due = timeouts.fold(traffic_due, Time::min);
             let event = self.handle_event(&mut terminate, &mut interrupt);
-            if clock.wait_until(due, event) == Some(ControlFlow::Break(())) {
+            if clock.wait_until(due, event) == Some(ControlFlow::Break(()))
+                && !self.parts.engine.leave_before_stop(clock.now())
+            {
                 break;
             }
             self.handle_waiting();
@@ -96,7 +104,8 @@ impl Running {
             self.parts.update_wall_clock();
             self.parts.execute_outputs();
         }
-        runtime.block_on(self.stop())
+        let may_rejoin = may_rejoin(self.parts.engine.mesh.node.trust());
+        runtime.block_on(self.stop(may_rejoin))
     }
 
     /// Waits for one event, and handles it. No event is lost if the future is dropped.
@@ -354,7 +363,7 @@ impl Running {
         }
     }
 
-    async fn stop(self) -> Result<ExitReason, LaunchError> {
+    async fn stop(self, may_rejoin: bool) -> Result<ExitReason, LaunchError> {
         info!("stopping");
         if self.parts.reset.is_none() {
             // This fails if the daemon was not started by systemd.
@@ -379,6 +388,7 @@ impl Running {
         let kubernetes = engine.kubernetes.as_mut().and_then(ApiMode::unsaved_state);
         let unsaved =
             [(Kind::PeerRecords, records), (Kind::Kubernetes, kubernetes.map(DiskWrite::Snapshot))];
+        let was_connected = engine.mesh.links().next().is_some();
         // Clients that wait for a reply get the error that the daemon is stopping.
         drop(engine);
         links.shutdown().await;
@@ -389,7 +399,7 @@ impl Running {
         writer.save(unsaved.into_iter().filter_map(write).collect());
         writer.finish();
         let reason = match order {
-            Some(order) => reset(&store, order).map(ExitReason::Reset),
+            Some(order) => reset(&store, order, may_rejoin, was_connected),
             None => Ok(ExitReason::Stopped),
         };
         drop(store);
@@ -413,18 +423,42 @@ impl Running {
 ///
 /// # Errors
 /// The directory cannot be written, or the new node cannot join the mesh without a token.
-fn reset(store: &Store, order: Reset) -> Result<Option<String>, LaunchError> {
+fn reset(
+    store: &Store,
+    order: Reset,
+    may_rejoin: bool,
+    was_connected: bool,
+) -> Result<ExitReason, LaunchError> {
     let Reset { cause, former, left_behind, cut_off, disconnected } = order;
     let result = store.reset(disconnected);
     match cause {
         ResetCause::Request(caller) => {
             // This fails if the client has disconnected.
             let _ = caller.send(match &result {
-                Ok(name) => Ok(ResetReply { former, peer: name.to_string(), left_behind, cut_off }),
+                Ok(name) => Ok(ResetReply {
+                    former,
+                    peer: name.to_string(),
+                    left_behind,
+                    cut_off,
+                    needs_token: !may_rejoin,
+                }),
                 Err(e) => Err(ErrorBody { code: ErrorCode::Internal, message: e.to_string() }),
             });
             result?;
-            Ok(None)
+            if !may_rejoin {
+                return Err(LaunchError::Left);
+            }
+            Ok(ExitReason::Reset { copy_warning: None, was_connected })
+        }
+        ResetCause::Stop => {
+            result?;
+            if left_behind > 0 {
+                let name = &former.peer;
+                warn!(
+                    "no node took over this node's addresses: run `weft rmpeer {name}` on another node"
+                );
+            }
+            Ok(ExitReason::Stopped)
         }
         ResetCause::Copy { locked } => {
             result?;
@@ -432,10 +466,11 @@ fn reset(store: &Store, order: Reset) -> Result<Option<String>, LaunchError> {
             if locked {
                 return Err(LaunchError::Copy { former });
             }
-            Ok(Some(format!(
+            let copy_warning = Some(format!(
                 "this host started with a copy of the data directory of {former}, which runs on another host: it is a new \
                  node now"
-            )))
+            ));
+            Ok(ExitReason::Reset { copy_warning, was_connected })
         }
     }
 }

@@ -11,7 +11,8 @@
 //! - Helpers: [`harness`] manages a lab, [`waits`] waits for common states, [`probe`] finds out which connections are
 //!   allowed, [`cri_client`] talks to containerd, and [`advertisement`] makes router advertisements.
 //! - Start and stop of a mesh: [`mesh`], [`sparse`], [`starts`], [`restart`], [`shutdown`].
-//! - Membership and keys: [`secret`], [`members`], [`rotate`], [`copies`], [`cipher`], [`rekey`].
+//! - Membership and keys: [`secret`], [`members`], [`rotate`], [`copies`], [`cipher`], [`rekey`], [`joining`],
+//!   [`leaving`].
 //! - Address ring: [`removal`], [`rings`].
 //! - Paths: [`paths`], [`partition`], [`shapes`], [`tunnel`], [`vxlan`], [`plain_routes`], [`nat`], [`mtu`].
 //! - Data plane: [`neighbours`], [`multicast`], [`workers`].
@@ -57,7 +58,9 @@ mod host;
 mod hostile;
 mod hostile_pod;
 mod install;
+mod joining;
 mod kubernetes;
+mod leaving;
 mod many_records;
 mod members;
 mod mesh;

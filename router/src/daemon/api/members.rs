@@ -22,6 +22,8 @@ pub(super) fn membership(node: &Components) -> Membership {
 
 /// Adds a permit, with which this node may admit another one.
 pub(super) fn add_permit(node: &mut Components, request: PermitRequest, caller: Caller<Accepted>) {
+    // The permit names this node.
+    node.engine.set_provisional(false);
     let permits = node.permits.clone();
     // Writing to disk may block.
     tokio::task::spawn_blocking(move || {

@@ -98,6 +98,7 @@ impl Engine {
         now: Time,
     ) {
         let mut all = if replace { BTreeSet::new() } else { self.mesh.connector.targets().clone() };
+        self.mesh.vacated.retain(|target| !targets.contains(target));
         all.extend(targets);
         self.change_targets(caller, all, now);
     }
@@ -126,6 +127,7 @@ impl Engine {
     ) {
         let reply = TargetsReply { targets: targets.iter().cloned().collect() };
         self.mesh.connector.set_targets(targets, now);
+        self.mesh.update_vacated();
         self.save_targets();
         self.saving.reply_when_targets_saved(caller, reply);
     }
@@ -134,6 +136,7 @@ impl Engine {
         let saved = SavedTargets {
             launch: self.settings.launch_peers.clone(),
             targets: self.mesh.connector.targets().clone(),
+            vacated: self.mesh.vacated.clone(),
         };
         self.saving.save_targets(&saved);
     }
@@ -209,5 +212,15 @@ impl Engine {
     /// Starts a reset. It is refused if Pods are connected, unless `force` is set.
     pub(in crate::daemon) fn reset(&mut self, caller: Caller<ResetReply>, force: bool, now: Time) {
         self.membership.reset(caller, force, &mut self.pods, &mut self.mesh.node, now);
+    }
+
+    /// Sets whether this node leaves the mesh if it is stopped. The first Pod ends that.
+    pub(in crate::daemon) fn set_provisional(&mut self, is_provisional: bool) {
+        self.membership.is_provisional = is_provisional;
+    }
+
+    /// Handles a signal to stop. Returns whether the node leaves the mesh first, which ends with [`Output::Reset`].
+    pub(in crate::daemon) fn leave_before_stop(&mut self, now: Time) -> bool {
+        self.membership.leave_before_stop(&mut self.mesh, now)
     }
 }

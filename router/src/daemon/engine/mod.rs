@@ -142,7 +142,10 @@ impl Engine {
             settings,
         };
         let targets = match restored.targets {
-            Some(saved) if saved.launch == engine.settings.launch_peers => saved.targets,
+            Some(saved) if saved.launch == engine.settings.launch_peers => {
+                engine.mesh.vacated = saved.vacated;
+                saved.targets
+            }
             _ => engine.settings.launch_peers.clone(),
         };
         engine.mesh.connector.set_targets(targets, now);
@@ -247,9 +250,10 @@ impl Engine {
 
     /// Passes the events of the gossip node to the other parts. Returns whether there were any.
     fn handle_gossip_events(&mut self, now: Time) -> bool {
-        let mut any = false;
+        let (mut any, mut nodes_changed) = (false, false);
         while let Some(event) = self.mesh.node.poll_event() {
             any = true;
+            nodes_changed |= matches!(event, Event::LinksChanged | Event::RoutesChanged);
             match event {
                 Event::Allocated { id, result } => {
                     self.pods.handle_allocated(id, result, &mut self.mesh.node, now);
@@ -275,6 +279,9 @@ impl Engine {
                 Event::Warning(text) => warn!("{text}"),
             }
         }
+        if nodes_changed && self.mesh.update_vacated() {
+            self.save_targets();
+        }
         any
     }
 
@@ -284,6 +291,9 @@ impl Engine {
         let data_changed = kubernetes.is_some_and(ApiMode::take_changed);
         let pods_changed = self.pods.take_changed(now);
         self.tables_changed |= pods_changed;
+        if pods_changed && self.pods.with_prepared().any(|it| it.fenced.is_none()) {
+            self.set_provisional(false);
+        }
         let name = LazyCell::new(|| self.settings.name.to_string());
         let kubernetes = self.kubernetes.as_ref();
         let pod = |attachment: &Attachment| {

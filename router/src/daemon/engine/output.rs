@@ -114,6 +114,8 @@ impl Output {
 pub(in crate::daemon) enum ResetCause {
     /// The operator asked for it, and waits for the reply.
     Request(Caller<ResetReply>),
+    /// The daemon was stopped while its node was provisional.
+    Stop,
     /// The data directory is a copy of that of a running node. In a locked mesh, the new node needs a join token.
     Copy { locked: bool },
 }

@@ -36,13 +36,7 @@ impl Engine {
                 nickname: self.settings.nickname.clone(),
                 port: self.settings.port,
                 discovery: self.settings.discovery,
-                targets: self
-                    .mesh
-                    .connector
-                    .targets()
-                    .union(self.mesh.connector.discovered_targets())
-                    .cloned()
-                    .collect(),
+                targets: self.mesh.targets().cloned().collect(),
                 peers: members.len(),
                 connections: counts,
                 mesh_established: members

@@ -251,8 +251,13 @@ impl Store {
             return Ok(identity);
         }
         let identity = Identity::from_seed(random());
-        envelope::write(&self.dir, IDENTITY, identity.seed())?;
+        self.save_identity(&identity)?;
         Ok(identity)
+    }
+
+    /// Writes the identity of a new node. It is on disk when this returns.
+    pub(super) fn save_identity(&self, identity: &Identity) -> Result<(), StoreError> {
+        envelope::write(&self.dir, IDENTITY, identity.seed())
     }
 
     /// Reads the state from the journal, and opens the journal for writing.

@@ -27,6 +27,9 @@ pub(in crate::daemon) type SavedPeers = BTreeMap<String, BTreeSet<SocketAddr>>;
 pub(in crate::daemon) struct SavedTargets {
     pub(in crate::daemon) launch: BTreeSet<String>,
     pub(in crate::daemon) targets: BTreeSet<String>,
+    /// The targets whose node has left the mesh or was removed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(in crate::daemon) vacated: BTreeSet<String>,
 }
 
 /// The state that a reset keeps.
@@ -135,7 +138,11 @@ mod tests {
         let targets = BTreeSet::from(["h1:6783".to_owned()]);
         KeptState {
             attachments: vec![attachment],
-            targets: Some(SavedTargets { launch: targets.clone(), targets }),
+            targets: Some(SavedTargets {
+                launch: targets.clone(),
+                targets,
+                vacated: BTreeSet::new(),
+            }),
             peers: SavedPeers::from([("ab".to_owned(), BTreeSet::new())]),
         }
     }

@@ -31,6 +31,8 @@ const MAX_NAMES: usize = 5;
 pub(super) struct Membership {
     settings: Arc<Settings>,
     resetting: Option<PendingReset>,
+    /// Whether a reset has created this node, and nothing depends on its identity yet.
+    pub(super) is_provisional: bool,
     /// The time of day in seconds since the Unix epoch; 0 until it is first set.
     unix_time: u64,
     /// Whether the trust has changed since [`Membership::take_trust`].
@@ -43,6 +45,7 @@ impl Membership {
         Self {
             settings,
             resetting: None,
+            is_provisional: false,
             unix_time: 0,
             trust_changed: true,
             outputs: VecDeque::new(),

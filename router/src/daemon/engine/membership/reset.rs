@@ -2,6 +2,9 @@
 //!
 //! The engine's part ends with [`Output::Reset`]. The event loop then stops, clears the data directory and starts
 //! again.
+//!
+//! The new node joins the mesh at once. If the host is being taken out of service, the others would then miss that node
+//! for ever. So it is *provisional* until it is used: if the daemon is stopped before, this node leaves too.
 
 use std::time::Duration;
 
@@ -22,10 +25,13 @@ const RECEIVER_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The time for which the node keeps running after it has left the ring, so that its last records reach the peers.
 const FAREWELL_TIME: Duration = Duration::from_millis(500);
 
+/// The time for which a provisional node delays the end of the daemon. systemd waits for 15 s.
+const STOP_TIMEOUT: Duration = Duration::from_secs(8);
+
 /// A reset in progress.
 #[derive(Debug)]
 pub(super) struct PendingReset {
-    caller: Caller<ResetReply>,
+    cause: ResetCause,
     force: bool,
     /// The time at which the reset is abandoned, or with `force` completed anyway.
     deadline: Time,
@@ -64,13 +70,39 @@ impl Membership {
         let disconnected = pods.release_all(node, now);
         node.leave(now);
         self.resetting = Some(PendingReset {
-            caller,
+            cause: ResetCause::Request(caller),
             force,
             deadline: now + RESET_TIMEOUT,
             next_check: now + RECEIVER_CHECK_INTERVAL,
             leave_until: None,
             disconnected,
         });
+    }
+
+    /// Starts to leave if the node is provisional. Returns whether the daemon must keep running for that.
+    pub(in crate::daemon::engine) fn leave_before_stop(
+        &mut self,
+        mesh: &mut Mesh,
+        now: Time,
+    ) -> bool {
+        if let Some(resetting) = &self.resetting {
+            return matches!(resetting.cause, ResetCause::Stop);
+        }
+        // Without a connection, no node can take over the ranges. In a locked mesh, the next identity could not join.
+        if !self.is_provisional || !mesh.is_connected() || mesh.node.trust().is_locked() {
+            return false;
+        }
+        info!("leaving the mesh, because this node was not used since its reset");
+        mesh.node.leave(now);
+        self.resetting = Some(PendingReset {
+            cause: ResetCause::Stop,
+            force: true,
+            deadline: now + STOP_TIMEOUT,
+            next_check: now + STOP_TIMEOUT,
+            leave_until: None,
+            disconnected: Vec::new(),
+        });
+        true
     }
 
     fn check_reset_allowed(&self, force: bool, pods: &Pods) -> Result<(), ErrorBody> {
@@ -94,7 +126,10 @@ impl Membership {
         let Some(resetting) = &mut self.resetting else { return };
         let Some(leaving) = node.leaving() else { return };
         let left = leaving.done || node.own_removal().is_some();
-        if left && mesh.is_connected() {
+        if !left {
+            // A node without ranges has left at once, but a grant may have been on its way.
+            resetting.leave_until = None;
+        } else if mesh.is_connected() {
             // The last records are still being sent.
             let until = *resetting.leave_until.get_or_insert(now + FAREWELL_TIME);
             if now < until {
@@ -109,12 +144,12 @@ impl Membership {
         if !left && !expired {
             return;
         }
-        let Some(PendingReset { caller, force, disconnected, .. }) = self.resetting.take() else {
+        let Some(PendingReset { cause, force, disconnected, .. }) = self.resetting.take() else {
             return;
         };
         if left || force {
             self.outputs.push_back(Output::Reset(Reset {
-                cause: ResetCause::Request(caller),
+                cause,
                 former: self.settings.own_name(),
                 left_behind: if left { 0 } else { leaving.owned },
                 cut_off: disconnected,
@@ -131,7 +166,9 @@ impl Membership {
             leaving.owned
         );
         let result = Err(ErrorBody { code: ErrorCode::NotReady, message });
-        self.outputs.push_back(Output::reply(caller, result));
+        if let ResetCause::Request(caller) = cause {
+            self.outputs.push_back(Output::reply(caller, result));
+        }
     }
 
     /// Returns a warning if this node has left the ring or is leaving it, and no reset is in progress that would

@@ -73,6 +73,7 @@ pub(in crate::daemon) fn describe_membership(node: &Node, settings: &Settings) -
         Some(Member {
             peer: member.name.to_string(),
             nickname: member.nickname,
+            gone: node.ipam().is_gone(member.name),
             policies: rights.policies,
         })
     });

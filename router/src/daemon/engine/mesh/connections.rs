@@ -36,7 +36,7 @@ impl Mesh {
     pub(in crate::daemon) fn connections(&self, rtt: RttLookup<'_>, now: Time) -> Vec<Connection> {
         let links =
             self.peers.iter().filter_map(|(peer, link)| self.connection(peer, link, rtt, now));
-        let attempts = self.connector.attempts();
+        let attempts = self.attempts();
         links.chain(attempts.iter().map(|attempt| self.attempt(attempt, now))).collect()
     }
 
@@ -185,12 +185,11 @@ impl Mesh {
 
     /// Returns the rows of `weft status targets`. A target without an attempt is connected.
     pub(in crate::daemon) fn target_list(&self, now: Time) -> Vec<Target> {
-        let attempts = self.connector.attempts();
+        let attempts = self.attempts();
         let find = |target: &str| {
             attempts.iter().find(|a| matches!(&a.endpoint, Endpoint::Target(t) if t == target))
         };
-        let all = self.connector.targets().union(self.connector.discovered_targets());
-        let targets = all.map(|target| match find(target) {
+        let targets = self.targets().map(|target| match find(target) {
             Some(attempt) => Target {
                 target: target.clone(),
                 state: self.attempt(attempt, now).state,

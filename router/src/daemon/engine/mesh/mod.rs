@@ -6,6 +6,7 @@
 //! | `neighbours`, `growth` | which nodes this one is connected to, and for what |
 //! | `paths` | the paths to each peer |
 //! | `rejoin` | finds peers again |
+//! | `vacated` | targets whose node is gone |
 //! | `quarantine` | members that violate the protocol |
 //! | `connections`, `nodes`, `ping` | what operators see of all this |
 
@@ -19,8 +20,9 @@ mod peers;
 mod ping;
 mod quarantine;
 mod rejoin;
+mod vacated;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use tracing::info;
@@ -59,6 +61,8 @@ pub(in crate::daemon) struct Mesh {
     paths: Paths,
     pings: Pings,
     rejoin: Rejoin,
+    /// The targets whose node has left the mesh or was removed.
+    pub(super) vacated: BTreeSet<String>,
     quarantine: Quarantine,
     /// The reasons why kernel paths cannot be used, if a network is trusted.
     kernel_failures: KernelFailures,
@@ -83,6 +87,7 @@ impl Mesh {
             paths: Paths::new(&settings),
             pings: Pings::default(),
             rejoin: Rejoin::new(saved),
+            vacated: BTreeSet::new(),
             quarantine: Quarantine::default(),
             kernel_failures: KernelFailures::default(),
             tables_changed: false,

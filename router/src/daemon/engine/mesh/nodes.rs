@@ -39,7 +39,7 @@ impl Mesh {
         let active: BTreeMap<PeerName, u64> =
             self.node.owners().into_iter().map(|owner| (owner.name, owner.active)).collect();
         let attempts: Vec<Attempt> =
-            self.connector.attempts().into_iter().filter_map(|it| in_vain(it, now)).collect();
+            self.attempts().into_iter().filter_map(|it| in_vain(it, now)).collect();
         let members = self.members();
         let names: BTreeSet<PeerName> = members.iter().map(|member| member.name).collect();
         let rows = members.into_iter().map(|member| {

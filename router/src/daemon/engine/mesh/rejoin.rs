@@ -1,7 +1,7 @@
 //! Finding peers again after a restart or a lost connection.
 //!
 //! A node that was only dialled by others has no targets. It saves the last addresses of its peers, and dials them
-//! after a restart. It dials each one until that peer is found or removed from the ring, because the first peer that it
+//! after a restart. It dials each one until that peer is found or has left the ring, because the first peer that it
 //! finds may not know the others.
 //!
 //! A peer that is lost while this node runs is dialled at its last address, because no other node may know that
@@ -110,8 +110,9 @@ impl Mesh {
         let is_unneeded = |peer: &PeerName| !needed.contains(peer) && topology.is_reachable(*peer);
         // Unreachable nodes are always dialled: perhaps they are in another part of a mesh that has fallen apart.
         let Rejoin { restored, lost, sought, .. } = &mut self.rejoin;
-        restored.retain(|name, _| !ipam.is_removed(*name));
-        lost.retain(|name, _| !ipam.is_removed(*name));
+        let may_return = |name: &PeerName| !ipam.is_removed(*name) && !ipam.is_gone(*name);
+        restored.retain(|name, _| may_return(name));
+        lost.retain(|name, _| may_return(name));
         let restored = restored.iter().flat_map(|(name, all)| all.iter().map(move |at| (name, at)));
         let lost = lost.iter().map(|(name, (_, address))| (name, address));
         let sought = sought.iter().map(|(name, address)| (name, address));

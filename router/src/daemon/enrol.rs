@@ -1,0 +1,93 @@
+//! Redeems a join token for a daemon that is started later, so that the daemon never needs the token.
+
+use std::collections::BTreeSet;
+use std::net::{Ipv6Addr, TcpListener};
+use std::num::NonZeroU8;
+use std::path::PathBuf;
+
+use weft_crypto::{Identity, JoinToken};
+use weft_gossip::Trust;
+use weft_netio::udp;
+
+use super::engine::SavedMembership;
+use super::error::LaunchError;
+use super::random::random;
+use super::store::{Kind, SavedPeers, SavedTargets, Store, StoreError, format0, read_identity};
+use super::{host, links, preflight};
+use crate::config::Config;
+
+/// The host has not become a member.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum EnrolError {
+    /// A daemon uses the data directory. Nothing was changed.
+    #[error(
+        "weft is running, so this host is already a member of a mesh: see `weft status`; to join with the token \
+         instead, run `weft reset` and `systemctl stop weft` first"
+    )]
+    Running,
+    /// The data directory belongs to a member. Nothing was changed.
+    #[error(
+        "this host is already a member of a mesh, with its state in {0}: run `systemctl start weft`; to join with \
+         the token instead, run `weft reset` first"
+    )]
+    Member(PathBuf),
+    /// The daemon could not start on this host, or the token was not redeemed. Nothing was changed.
+    #[error(transparent)]
+    Launch(#[from] LaunchError),
+    /// The data directory cannot be used. If a write failed, the token is spent.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// Makes the data directory that of a member. `config` is the configuration with which the daemon will start. Does nothing
+/// if the token has already admitted this host.
+///
+/// # Errors
+/// See [`EnrolError`].
+pub(crate) async fn enrol(config: &Config, token: &JoinToken) -> Result<(), EnrolError> {
+    let dir = &config.data_dir;
+    let store = match dir.exists().then(|| Store::open(dir)).transpose() {
+        Err(StoreError::Locked { .. }) => return Err(EnrolError::Running),
+        store => store?,
+    };
+    let identity = read_identity(dir)?;
+    if let Some(store) = store.as_ref().filter(|_| identity.is_some()) {
+        format0::migrate(store, None)?;
+        let saved = store.load_json::<SavedMembership>(Kind::Membership)?;
+        let trust = saved.as_ref().and_then(SavedMembership::trust);
+        if trust.is_some_and(|trust| was_admitted_by(&trust, token)) {
+            return Ok(());
+        }
+        if saved.is_some() || store.recover()?.1.saved.contains_key(&Kind::Gossip) {
+            return Err(EnrolError::Member(dir.clone()));
+        }
+    }
+    check_host(config).await?;
+
+    let identity = identity.unwrap_or_else(|| Identity::from_seed(random()));
+    let certificate = links::redeem(&identity, token).await.map_err(LaunchError::from)?;
+    let store = store.map_or_else(|| Store::open(dir), Ok)?;
+    store.save_identity(&identity)?;
+    // A reset has kept the peers, which may belong to another mesh.
+    store.save_json(Kind::Peers, &SavedPeers::new())?;
+    let launch: BTreeSet<_> = config.peers.iter().map(|peer| peer.target(config.port)).collect();
+    let targets = launch.iter().chain(&token.peers).cloned().collect();
+    store.save_json(Kind::Targets, &SavedTargets { launch, targets, vacated: BTreeSet::new() })?;
+    let trust = Trust::new([token.authority].into(), vec![certificate]);
+    Ok(store.save_json(Kind::Membership, &SavedMembership::from(&trust))?)
+}
+
+/// Returns whether one of the node's certificates comes from this token.
+pub(super) fn was_admitted_by(trust: &Trust, token: &JoinToken) -> bool {
+    trust.certificates.iter().any(|it| it.permit().terms().key == token.key.public())
+}
+
+/// Checks what would keep the daemon from starting, before the token is spent.
+async fn check_host(config: &Config) -> Result<(), LaunchError> {
+    preflight::capabilities()?;
+    preflight::ranges(&host::connect()?, &config.ipalloc_range, &config.bridge, true).await?;
+    udp::bind_group((Ipv6Addr::UNSPECIFIED, config.port).into(), NonZeroU8::MIN)?;
+    let address = config.status_addr;
+    TcpListener::bind(address).map_err(|source| LaunchError::Status { address, source })?;
+    Ok(())
+}
