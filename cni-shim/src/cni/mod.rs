@@ -173,7 +173,7 @@ fn read_config() -> Result<Vec<u8>, CniError> {
 /// Prints the document. If the runtime does not read it, the plugin reports failure.
 fn print(text: &str, code: ExitCode) -> ExitCode {
     let mut stdout = std::io::stdout().lock();
-    match writeln!(stdout, "{text}").and_then(|()| stdout.flush()) {
+    match writeln!(stdout, "{}", weft_api::redact::redact(text)).and_then(|()| stdout.flush()) {
         Ok(()) => code,
         Err(_) => ExitCode::FAILURE,
     }

@@ -11,7 +11,7 @@
 //! (connecting Pods), [`peers`] (targets, removals, merges), [`reset`], [`secret`], [`policy`]
 //! (objects shared by gossip), [`enforcement`] (policies in force and dropped packets), [`error`]
 //! (the body of a failed call), [`members`] (membership), [`dns`] (names of Pods), [`ping`],
-//! [`traffic`] and [`settings`] (diagnosis), [`path`].
+//! [`traffic`] and [`settings`] (diagnosis), [`path`], [`redact`] (hides secrets in output).
 
 pub mod attach;
 pub mod dns;
@@ -23,6 +23,7 @@ pub mod path;
 pub mod peers;
 pub mod ping;
 pub mod policy;
+pub mod redact;
 pub mod reset;
 pub mod secret;
 pub mod settings;

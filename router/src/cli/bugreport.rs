@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use weft_api::enforcement::PolicyStatus;
 use weft_api::nodes::{NodeState, NodeStatus};
 use weft_api::path;
+use weft_api::redact::redact;
 use weft_cni_shim::client::Client;
 
 use super::args::BugreportArgs;
@@ -63,7 +64,8 @@ pub(super) fn bugreport(client: &Client, args: &BugreportArgs) -> Result<(), Fai
             .flat_map(|row| [row.pod.clone(), row.namespace.clone(), Some(row.container.clone())]);
         let policies: Vec<PolicyStatus> = get(client, path::POLICY_STATUS).unwrap_or_default();
         let policies = policies.into_iter().flat_map(|policy| [policy.namespace, policy.name]);
-        text = hide(&text, &names.flatten().chain(policies).collect());
+        // A number in place of a name could make a secret unrecognisable.
+        text = hide(&redact(&text), &names.flatten().chain(policies).collect());
     }
     Ok(output::print(&text)?)
 }

@@ -55,7 +55,7 @@ fn start_logging(level: Level) {
     let others = level.min(Level::WARN);
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::new(format!("{others},quinn_udp=error,weft={level}")))
-        .with_writer(io::stderr)
+        .with_writer(|| super::output::Log)
         .with_ansi(io::stderr().is_terminal())
         .finish();
     // A test that runs a node in its own process may already have set a subscriber.

@@ -1,17 +1,20 @@
 //! Writing to the terminal. A closed pipe, as in `weft status | head`, is no error.
+//!
+//! Secrets and join tokens are hidden in everything except the output of [`print_bytes`].
 
 use std::io::{self, IsTerminal, Write};
 
 use serde::Serialize;
+use weft_api::redact::redact;
 
 use super::render::clean;
 
 /// Writes text to stdout.
 pub(super) fn print(text: &str) -> io::Result<()> {
-    print_bytes(text.as_bytes())
+    print_bytes(redact(text).as_bytes())
 }
 
-/// Writes bytes to stdout.
+/// Writes bytes to stdout as they are, even a secret.
 pub(super) fn print_bytes(bytes: &[u8]) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
     ignore_closed_pipe(stdout.write_all(bytes).and_then(|()| stdout.flush()))
@@ -19,9 +22,9 @@ pub(super) fn print_bytes(bytes: &[u8]) -> io::Result<()> {
 
 /// Writes a value as indented JSON to stdout.
 pub(super) fn print_json(value: &impl Serialize) -> io::Result<()> {
-    let mut text = serde_json::to_vec_pretty(value)?;
-    text.push(b'\n');
-    print_bytes(&text)
+    let mut text = serde_json::to_string_pretty(value)?;
+    text.push('\n');
+    print(&text)
 }
 
 /// Returns whether stdout is a terminal with colours, and the user has not disabled them
@@ -36,8 +39,22 @@ pub(super) fn has_colour() -> bool {
 /// another node. Failures are ignored, because there is no other place to report them.
 pub(super) fn eprint_lines(lines: &str) {
     let mut stderr = io::stderr().lock();
-    for line in lines.lines() {
+    for line in redact(lines).lines() {
         let _ = writeln!(stderr, "weft: {}", clean(line));
+    }
+}
+
+/// The destination of the log: stderr. Each write must be a whole event, so that no secret is split.
+pub(super) struct Log;
+
+impl Write for Log {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        io::stderr().write_all(redact(&String::from_utf8_lossy(event)).as_bytes())?;
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stderr().flush()
     }
 }
 

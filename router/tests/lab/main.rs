@@ -12,7 +12,7 @@
 //!   allowed, [`cri_client`] talks to containerd, and [`advertisement`] makes router advertisements.
 //! - Start and stop of a mesh: [`mesh`], [`sparse`], [`starts`], [`restart`], [`shutdown`].
 //! - Membership and keys: [`secret`], [`members`], [`rotate`], [`copies`], [`cipher`], [`rekey`], [`joining`],
-//!   [`leaving`].
+//!   [`leaving`], [`misplaced`].
 //! - Address ring: [`removal`], [`rings`].
 //! - Paths: [`paths`], [`partition`], [`shapes`], [`tunnel`], [`vxlan`], [`plain_routes`], [`nat`], [`mtu`].
 //! - Data plane: [`neighbours`], [`multicast`], [`workers`].
@@ -64,6 +64,7 @@ mod leaving;
 mod many_records;
 mod members;
 mod mesh;
+mod misplaced;
 mod monitoring;
 mod mtu;
 mod multicast;
