@@ -38,7 +38,7 @@ impl Locked {
         let new = ["token", "new", "--address", "10.99.0.1", "--secret-file", &self.secret];
         let created = self.lab.weft(1, &new);
         assert_eq!(created.code, 0, "{}", created.stderr);
-        let token = created.stdout.trim().strip_prefix("weft join ");
+        let token = created.stdout.split_whitespace().last();
         token.expect("the output is a command").to_owned()
     }
 
