@@ -231,6 +231,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         let settings = KernelSettings {
             name: identity.name(),
             ranges: ranges.clone(),
+            trusted: config.trusted_subnets.clone(),
             port,
             mtu,
             offload: config.vxlan_offload,

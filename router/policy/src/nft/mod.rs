@@ -31,7 +31,7 @@ pub use plain_routes::{
     Card, NextHop, PLAIN_ROUTES, ROUTE_END, ROUTE_PORT, ROUTE_USE_SECONDS, RouteEnds, USED_ROUTES,
     plain_routes,
 };
-pub use ports::{PORTS, Port, ports};
+pub use ports::{PORTS, PROBED, Port, ports};
 pub use rule::{Action, End, Keys, Line, Match};
 pub use selections::Selections;
 pub use table::{Command, Elements, Key, Set, Table, TableFamily, TableId, Transaction, Value};

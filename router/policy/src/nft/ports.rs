@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::{Key, Set, Table, TableFamily, TableId, Value, pod_number};
+use super::{Key, ROUTE_PORT, Set, Table, TableFamily, TableId, Value, pod_number};
 
 /// The table at the Pods' ports.
 pub const PORTS: TableId = TableId {
@@ -28,6 +28,10 @@ pub const PORTS: TableId = TableId {
         ("to_nodes", "filter hook postrouting priority 0"),
     ],
 };
+
+/// The set with the ports of kernel paths through which the daemon has recently sent a probe. Only these carry packets of
+/// Pods, so the paths close by themselves when the daemon is killed and can no longer withdraw its trust in a peer.
+pub const PROBED: &str = "probed";
 
 /// A Pod's port in the bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,13 +53,20 @@ pub fn ports(ports: &BTreeMap<String, Port>) -> Table<String> {
     // The kernel adds the elements. One that is unused for a minute is deleted; its burst is full again by then.
     // Without `gc-interval`, the kernel would search each set for such elements every second.
     let limited = "type ifname; size 65535; flags dynamic,timeout; timeout 1m; gc-interval 1m";
+    // Twice the longest interval between probes on a kernel path.
+    let probed = "type ifname; size 4096; flags dynamic,timeout; timeout 3s; gc-interval 1m";
     let limits = LIMITS.map(|(name, _)| (name, limited));
-    let mut sets: BTreeMap<_, _> = SETS.into_iter().chain(limits).map(set).collect();
+    let mut sets: BTreeMap<_, _> =
+        SETS.into_iter().chain(limits).chain([(PROBED, probed)]).map(set).collect();
     let mut add = |set: &str, key, value| {
         if let Some(set) = sets.get_mut(set) {
             set.elements.insert(key, value);
         }
     };
+    // A table that replaces another one must not drop packets until the next probe.
+    for name in ["weft-vxlan4", "weft-vxlan6", ROUTE_PORT] {
+        add(PROBED, Key::Interface(name.to_owned()), None);
+    }
     for (name, port) in ports {
         let interface = Key::Interface(name.clone());
         let number = pod_number(port.mac);
@@ -92,7 +103,7 @@ pub fn ports(ports: &BTreeMap<String, Port>) -> Table<String> {
 }
 
 /// The reasons for drops: the suffix of the chain that drops the frame, and the text for `weft policy drops`.
-pub(super) const REASONS: [(&str, &str); 15] = [
+pub(super) const REASONS: [(&str, &str); 16] = [
     ("unknown", "the port belongs to no known Pod"),
     ("mac", "not the Pod's MAC address"),
     ("control", "a control frame between bridges, such as LLDP or 802.1X"),
@@ -111,6 +122,7 @@ pub(super) const REASONS: [(&str, &str); 15] = [
     ("route", "an IPv4 source route"),
     ("header", "a first fragment without all headers (RFC 7112), or a truncated packet"),
     ("rate", "more broadcast or multicast than a Pod may send"),
+    ("unprobed", "an unencrypted path that the daemon has stopped probing"),
 ];
 
 /// The sets and maps with an element for each port, or for each address of a port.
@@ -155,7 +167,7 @@ const LIMITS: [(&str, &str); 5] = [
 
 /// The chains. `limit SET` stands for the rule that enforces a limit of [`LIMITS`]. The names of Pods' ports begin with
 /// `wv`; see `host_ifname` in `weft-cni-shim`.
-const CHAINS: [(&str, &[&str]); 23] = [
+const CHAINS: [(&str, &[&str]); 24] = [
     (
         "from_pods",
         &[
@@ -170,6 +182,7 @@ const CHAINS: [(&str, &[&str]); 23] = [
     (
         "from_vxlan",
         &[
+            "iifname != @probed goto from_unprobed",
             "ether daddr set ip daddr map @actual4 accept",
             "ether daddr set ip6 daddr map @actual6",
             "ip6 nexthdr != { tcp, udp, ipv6-icmp } goto check_extended",
@@ -178,11 +191,14 @@ const CHAINS: [(&str, &[&str]); 23] = [
     (
         "from_route",
         &[
+            "iifname != @probed goto from_unprobed",
             "ether daddr set ip daddr map @actual4 accept",
             "ether daddr set ip6 daddr map @actual6",
             "ip6 nexthdr != { tcp, udp } goto check_extended",
         ],
     ),
+    // Probes go to the MAC address of the data plane. The replies open the port.
+    ("from_unprobed", &["@ll,0,16 0x0a5a accept", "goto drop_unprobed"]),
     // Packets from other nodes that may hide neighbour discovery. The table for VXLAN checks which address a neighbour
     // advertisement claims, but cannot read one behind extension headers, or in fragments. Plain routes carry none.
     (
@@ -206,11 +222,18 @@ const CHAINS: [(&str, &[&str]); 23] = [
             r#"oifname "wv*" goto receive"#,
             // Over VXLAN, other nodes reach only the Pods and the host. The TAP gets their probes.
             r#"iifname "weft-vxlan*" oifname "weft-*" ether type != 0x88b5 counter drop"#,
+            r#"iifname "weft-tap" oifname "weft-*" update @probed { oifname }"#,
         ],
     ),
     ("to_host", &[r#"iifname "wv*" meta l4proto ipv6-icmp jump check_icmpv6"#]),
-    // See `vxlan::SENT`.
-    ("to_nodes", &[r#"oifname "weft-vxlan*" meta priority set 1a7f:10"#]),
+    (
+        "to_nodes",
+        &[
+            // See `vxlan::SENT`.
+            r#"oifname "weft-vxlan*" meta priority set 1a7f:10 oifname != @probed goto drop_unprobed"#,
+            r#"oifname "weft-route" oifname != @probed goto drop_unprobed"#,
+        ],
+    ),
     (
         "check",
         &[

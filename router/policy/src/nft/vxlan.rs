@@ -10,6 +10,8 @@
 //!   user of the host, could send packets in the name of any Pod of this node. The devices' packets have a priority
 //!   that only root can set.
 //!
+//! In both directions, the packets must pass an interface that leads to a trusted network.
+//!
 //! The second check also covers plain routes ([`super::plain_routes()`]): no packet between addresses of the mesh leaves
 //! through their network card by the host's own routing.
 //!
@@ -24,7 +26,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 
 use super::{Card, Key, Set, Table, TableFamily, TableId, Value};
-use crate::link_local;
+use crate::{Family, link_local};
 
 /// The table.
 pub const VXLAN: TableId = TableId {
@@ -82,10 +84,12 @@ pub struct Sender {
 }
 
 /// Returns the content of the table. `port` is that for VXLAN, and `ranges` covers the address ranges of the mesh.
-/// `routed` is the network card for plain routes, and the ranges that they carry.
+/// `cards` has the names of the trusted interfaces. `routed` is the network card for plain routes, and the ranges that
+/// they carry.
 pub fn vxlan(
     bridge: &str,
     port: u16,
+    cards: &[(&str, Family)],
     peers: &[Sender],
     ranges: &[OwnedRange],
     routed: Option<(&Card, &[IpNet])>,
@@ -101,6 +105,10 @@ pub fn vxlan(
             set.elements.insert(key, value);
         }
     };
+    for (name, family) in cards {
+        let set = if *family == Family::V4 { "cards4" } else { "cards6" };
+        add(set, Key::Interface((*name).to_owned()), None);
+    }
     for Sender { address, number, is_confirmed } in peers {
         let (known, owners) = match address {
             IpAddr::V4(_) => ("peers4", "senders4"),
@@ -121,15 +129,13 @@ pub fn vxlan(
             }
         }
     }
-    // Through the mesh, any node can send packets from any address outside of it, also from that of a peer.
-    let from_mesh = format!("iifname \"{bridge}\" counter drop");
     let own = |action: &str| format!("udp dport {port} @th,96,24 {VXLAN_ID} {action}");
     let is_ipv6 =
         format!("meta priority {SENT} meta l4proto udp @th,224,16 0x86dd goto check_receiver");
     let is_owner =
         |ip, set| format!("{ip} daddr . meta priority @{set} meta priority set {SENT} accept");
     let base = [
-        ("input", vec![own(&from_mesh), own("goto check")]),
+        ("input", vec![own("goto check_card")]),
         ("prerouting", vec![own("notrack")]),
         ("output", vec![own("notrack"), is_ipv6]),
         // A captured node can choose an IPv6 address that has the MAC address of another node's host. It must not get the
@@ -151,7 +157,8 @@ pub fn vxlan(
     });
     let mut sent = vec![
         format!("oifname \"{bridge}\" accept"),
-        format!("meta priority {SENT} accept"),
+        format!("meta priority {SENT} meta nfproto ipv4 oifname @cards4 accept"),
+        format!("meta priority {SENT} meta nfproto ipv6 oifname @cards6 accept"),
         format!("meta l4proto udp @th,64,64 {HEADER:#018x} fib saddr type local counter drop"),
     ];
     if let Some((Card { name, .. }, ranges)) = routed {
@@ -178,7 +185,9 @@ fn link_local_ranges(start: Ipv4Addr, end: Ipv4Addr) -> impl Iterator<Item = (Ip
     })
 }
 
-const SETS: [(&str, &str); 6] = [
+const SETS: [(&str, &str); 8] = [
+    ("cards4", "type ifname"),
+    ("cards6", "type ifname"),
     ("peers4", "type ipv4_addr"),
     ("peers6", "type ipv6_addr"),
     ("senders4", "type ipv4_addr . classid"),
@@ -187,7 +196,16 @@ const SETS: [(&str, &str); 6] = [
     ("owners6", "typeof @th,304,128 : meta priority; flags interval"),
 ];
 
-const CHAINS: [(&str, &[&str]); 6] = [
+const CHAINS: [(&str, &[&str]); 7] = [
+    // On any other interface, the bridge included, anybody can send packets from the address of a peer.
+    (
+        "check_card",
+        &[
+            "meta nfproto ipv4 iifname @cards4 goto check",
+            "meta nfproto ipv6 iifname @cards6 goto check",
+            "counter drop",
+        ],
+    ),
     (
         "check",
         &[
@@ -263,13 +281,16 @@ mod tests {
             number: 1 + u32::from(last),
             is_confirmed,
         });
-        let script = vxlan("weft", 6784, &peers, &ranges, None).transaction_from(None).to_string();
+        let script = vxlan("weft", 6784, &[("eth0", Family::V4)], &peers, &ranges, None)
+            .transaction_from(None)
+            .to_string();
         for expected in [
             "peers4 { 192.0.2.1, 192.0.2.2 }\n",
             "postrouting meta l4proto udp @th,64,64 0x08000000001a7f00 fib saddr type local counter drop\n",
             "owners4 { 0x0a200000-0x0a2000ff : 0:1, 0x0a200107 : 0:2 }\n",
             "senders4 { 192.0.2.1 . 0:0, 192.0.2.1 . 0:2 }\n",
-            "input udp dport 6784 @th,96,24 6783 goto check\n",
+            "input udp dport 6784 @th,96,24 6783 goto check_card\n",
+            "cards4 { \"eth0\" }\n",
         ] {
             assert!(script.contains(expected), "{expected}: {script}");
         }

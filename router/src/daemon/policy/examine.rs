@@ -43,7 +43,7 @@ pub(in crate::daemon) fn try_tables(bridge: &str, ranges: &[IpNet]) -> Result<St
         Ruleset::compile(&Cluster::default(), bridge, |_| false).transaction_from(None).to_string(),
         nft::ports(&BTreeMap::new()).transaction_from(None).to_string(),
         nft::masquerade(bridge, ranges, &[]).transaction_from(None).to_string(),
-        nft::vxlan(bridge, 0, &[], &[], None).transaction_from(None).to_string(),
+        nft::vxlan(bridge, 0, &[], &[], &[], None).transaction_from(None).to_string(),
     ];
     transaction::run(&tables.concat())?;
     let version = Command::new("nft").arg("--version").output().map_err(NftError::Program)?;

@@ -281,7 +281,8 @@ impl Kernel {
         let Some(port) = state.ports.get(name) else {
             return Ok(Some(format!("the port {name} is closed")));
         };
-        let own = nft::ports(&BTreeMap::from([(name.to_owned(), port.clone())]));
+        let mut own = nft::ports(&BTreeMap::from([(name.to_owned(), port.clone())]));
+        own.sets.remove(nft::PROBED);
         let addresses = port.addresses.iter().copied().map(Key::Address);
         let pod: Vec<_> = addresses.chain([Key::Pod(pod_number(port.mac))]).collect();
         let of_port =

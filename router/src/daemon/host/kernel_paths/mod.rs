@@ -8,9 +8,11 @@
 //! | `state` | orders and reports |
 //! | `vxlan` | the VXLAN devices |
 //! | `plain_routes` | the port for plain routes |
+//! | `cards` | finds the interfaces that lead to trusted networks |
 //! | `subnet` | finds the peers that plain routes can reach |
 //! | `port` | requests that both kinds of path need |
 
+mod cards;
 mod plain_routes;
 mod port;
 mod state;
@@ -32,6 +34,7 @@ use weft_policy::nft::{ROUTE_PORT, ROUTE_USE_SECONDS, VXLAN};
 use super::announce::announce_own;
 use super::{Bridge, HostError};
 use crate::daemon::policy::OptionalTables;
+use cards::TrustedCards;
 use plain_routes::PlainRoutes;
 pub(in crate::daemon) use state::{
     KernelEvent, KernelFailures, KernelSettings, KernelState, PathUse, TrustedPeer,
@@ -40,7 +43,7 @@ use subnet::Subnet;
 use vxlan::Vxlan;
 pub(in crate::daemon) use vxlan::vxlan_port;
 
-/// The pause after a failure, and between searches for peers in the host's own subnet.
+/// The pause after a failure, and between searches for trusted interfaces and for peers in the host's own subnet.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// The interval between checks of the peers to which Pods send packets. It is a third of the time after which an idle
@@ -80,6 +83,7 @@ impl KernelPaths {
             settings,
             state: KernelState::default(),
             vxlan: Vxlan::default(),
+            cards: TrustedCards::default(),
             subnet: Subnet::default(),
             routes: PlainRoutes::default(),
             announced: BTreeSet::new(),
@@ -120,6 +124,7 @@ struct Worker {
     /// The newest order.
     state: KernelState,
     vxlan: Vxlan,
+    cards: TrustedCards,
     subnet: Subnet,
     routes: PlainRoutes,
     /// The prefixes in the table for routing daemons.
@@ -146,14 +151,18 @@ impl Worker {
                     if !has_failed && order == self.state {
                         continue;
                     }
+                    let has_other_peers = !order.peers.keys().eq(self.state.peers.keys());
                     self.state = order;
-                    if self.subnet.follow(&self.state) {
+                    let has_other_cards = has_other_peers && self.find_cards().await;
+                    if self.subnet.follow(&self.state) || has_other_cards {
                         self.search().await;
                     }
                     KernelEvent::Failures(self.update().await)
                 }
-                _ = retries.tick(), if has_failed || must_search => {
-                    if !self.search().await && !has_failed {
+                _ = retries.tick(), if has_failed || !self.state.peers.is_empty() => {
+                    let must_update = self.find_cards().await || has_failed;
+                    let has_found = (must_update || must_search) && self.search().await;
+                    if !has_found && !must_update {
                         continue;
                     }
                     KernelEvent::Failures(self.update().await)
@@ -169,12 +178,23 @@ impl Worker {
         }
     }
 
+    /// Searches for the trusted interfaces. Returns whether they have changed.
+    async fn find_cards(&mut self) -> bool {
+        match TrustedCards::find(&self.bridge, &self.settings.trusted).await {
+            Ok(cards) => std::mem::replace(&mut self.cards, cards) != self.cards,
+            Err(error) => {
+                warn!(%error, "cannot find out which interfaces lead to trusted networks");
+                false
+            }
+        }
+    }
+
     /// Searches for the peers to which no plain route works. Returns whether anything has changed.
     async fn search(&mut self) -> bool {
         if !self.settings.plain_routes {
             return false;
         }
-        let found = self.subnet.search(&self.bridge, &self.settings.ranges).await;
+        let found = self.subnet.search(&self.bridge, &self.settings.ranges, &self.cards).await;
         let is_changed = found.unwrap_or_else(|error| {
             warn!(%error, "cannot find out which peers are in this host's subnet");
             false
@@ -197,21 +217,29 @@ impl Worker {
     /// Carries out the newest order. After a failure, other software may have changed anything, so the next attempt
     /// begins with nothing.
     async fn update(&mut self) -> KernelFailures {
-        let Self { bridge, tables, settings, state, vxlan, subnet, routes, announced } = self;
+        let Self { bridge, tables, settings, state, vxlan, cards, subnet, routes, announced } =
+            self;
         if settings.plain_routes {
             announce_own(bridge, announced, &state.announced).await;
             announced.clone_from(&state.announced);
         }
         // From here on, only current peers are heard, and nothing else on this host sends in the name of its Pods.
         let routed = subnet.card().map(|card| (card, &settings.ranges[..]));
-        let table = vxlan.table(bridge, settings.port, state, routed);
+        let table = vxlan.table(bridge, settings.port, cards, state, routed);
         if let Err(error) = tables.replace(&VXLAN, Some(table)).await {
             log_failure(routes.remove(bridge, tables).await);
             log_failure(vxlan.remove(bridge).await);
             let text = format!("trusted-subnets has no effect, all packets are encrypted: {error}");
             return KernelFailures { vxlan: Some(text), routes: None };
         }
-        let mut failures = KernelFailures::default();
+        let mut addresses = state.peers.values().map(|peer| peer.address.0);
+        let unserved = addresses.find(|address| !cards.serve(*address)).map(|address| {
+            format!(
+                "packets to {address} are encrypted, because no interface of this host has an address in \
+                 trusted-subnets: add the network of the interface that leads there"
+            )
+        });
+        let mut failures = KernelFailures { vxlan: unserved, routes: None };
         if let Err(error) = vxlan.update(bridge, settings, state).await {
             log_failure(vxlan.remove(bridge).await);
             failures.vxlan = Some(if settings.plain_routes {

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use futures_util::TryStreamExt;
 use netlink_packet_route::AddressFamily;
-use netlink_packet_route::link::InfoBridgePort;
+use netlink_packet_route::link::{InfoBridgePort, LinkMessage};
 use netlink_packet_route::neighbour::{NeighbourMessage, NeighbourState};
 use rtnetlink::{Error, LinkBridgePort, LinkUnspec};
 
-use crate::daemon::host::{Bridge, HostError, LISTING, link};
+use crate::daemon::host::{Bridge, HostError, LISTING, link, name_of};
 use crate::daemon::sysctl::ignore_routers;
 
 /// The number of netlink requests that are sent before the first reply is needed.
@@ -22,6 +22,12 @@ pub(super) const STATIC: NeighbourState = NeighbourState::Other(0x42);
 pub(super) async fn index_of(bridge: &Bridge, name: &str) -> Result<u32, HostError> {
     let found = link(bridge.handle(), name).await?;
     Ok(found.ok_or_else(|| HostError::Gone { name: name.to_owned() })?.header.index)
+}
+
+/// Returns the name of an interface, if rules can contain it.
+pub(super) fn rule_name(link: &LinkMessage) -> Option<String> {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
+    name_of(link).filter(|name| name.chars().all(is_plain)).map(str::to_owned)
 }
 
 /// Brings up a port of the bridge that gets only the frames for which it has an entry.

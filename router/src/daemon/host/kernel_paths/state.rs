@@ -15,6 +15,8 @@ pub(in crate::daemon) struct KernelSettings {
     pub(in crate::daemon) name: PeerName,
     /// The address ranges of the mesh.
     pub(in crate::daemon) ranges: Vec<IpNet>,
+    /// The networks on which packets need no encryption.
+    pub(in crate::daemon) trusted: Vec<IpNet>,
     /// This node's port for VXLAN.
     pub(in crate::daemon) port: u16,
     /// The MTU of the Pods' network.

@@ -16,9 +16,10 @@ use netlink_packet_route::neighbour::{
 use weft_dataplane::Mac;
 use weft_policy::nft::Card;
 
-use super::port::neighbours;
+use super::cards::TrustedCards;
+use super::port::{neighbours, rule_name};
 use super::state::KernelState;
-use crate::daemon::host::{Bridge, HostError, mac_of, name_of};
+use crate::daemon::host::{Bridge, HostError, mac_of};
 
 /// An entry of the neighbour table. Of several for one address, a reachable one is the greatest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,15 +78,18 @@ impl Subnet {
         &mut self,
         bridge: &Bridge,
         ranges: &[IpNet],
+        cards: &TrustedCards,
     ) -> Result<bool, HostError> {
         // The rules would take the packets of a host with an address in the mesh's ranges for those of Pods.
         let is_wanted = |found: &Neighbour| {
             self.unrouted.contains(&found.address)
+                && cards.contains(found.interface, found.address)
                 && !ranges.iter().any(|range| range.contains(&found.address))
         };
         let select = |entry| neighbour(entry).filter(is_wanted);
         let found = neighbours(bridge, AddressFamily::Unspec, select).await?;
         let mut known = self.known.clone();
+        known.retain(|address, (interface, _)| cards.contains(*interface, *address));
         known.extend(found.iter().map(|found| (found.address, (found.interface, found.mac))));
         let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
         for (interface, _) in known.values() {
@@ -128,8 +132,7 @@ fn neighbour(entry: NeighbourMessage) -> Option<Neighbour> {
 async fn card(bridge: &Bridge, index: u32) -> Option<Card> {
     let mut links = bridge.handle().link().get().match_index(index).execute();
     let link = links.try_next().await.ok()??;
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
-    let name = name_of(&link).filter(|name| name.chars().all(is_plain))?.to_owned();
+    let name = rule_name(&link)?;
     let mac = mac_of(&link).filter(|_| link.header.link_layer_type == LinkLayerType::Ether)?;
     Some(Card { name, mac })
 }

@@ -22,6 +22,7 @@ use weft_policy::nft::{
     Card, NOBODY, OwnedRange, ROUTE_USE_SECONDS, Sender, Table, VXLAN_ID, vxlan,
 };
 
+use super::cards::TrustedCards;
 use super::port::{PIPELINE, STATIC, index_of, neighbours, open_port, remove_link};
 use super::state::{KernelSettings, KernelState, TrustedPeer};
 use crate::daemon::host::{Bridge, HostError};
@@ -123,6 +124,7 @@ impl Vxlan {
         &mut self,
         bridge: &Bridge,
         port: u16,
+        cards: &TrustedCards,
         state: &KernelState,
         routed: Option<(&Card, &[IpNet])>,
     ) -> Table<String> {
@@ -147,7 +149,8 @@ impl Vxlan {
             end: route.end,
             owner: number(&route.owner),
         });
-        vxlan(bridge.name(), port, &peers.collect::<Vec<_>>(), &ranges.collect::<Vec<_>>(), routed)
+        let (peers, ranges): (Vec<_>, Vec<_>) = (peers.collect(), ranges.collect());
+        vxlan(bridge.name(), port, &cards.names(), &peers, &ranges, routed)
     }
 
     /// Returns the index of a device, which is created if necessary.

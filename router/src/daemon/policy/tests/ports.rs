@@ -28,7 +28,9 @@ fn port(last: u8) -> Port {
 fn table_and_both_kinds_of_changes_agree() {
     alone(|| {
         let ports = |last: u8| tables::ports(&BTreeMap::from([(format!("wv{last}"), port(last))]));
-        let list = || shell("nft list table bridge weft_ports");
+        // The elements of this set expire.
+        let flush = "nft flush set bridge weft_ports probed";
+        let list = || shell(&format!("{flush}; nft list table bridge weft_ports"));
         let create =
             |table: &Table<String>| nft(&table.transaction_from(None).to_string()).unwrap();
         create(&ports(2));

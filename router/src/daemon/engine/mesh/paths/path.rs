@@ -18,7 +18,7 @@ use crate::config::Tunnel;
 const BUDGET: u32 = 90;
 
 /// The interval between probes on a kernel path without traffic. Only trusted networks pay for it, so it need not keep to
-/// [`BUDGET`].
+/// [`BUDGET`]. The kernel closes a path without probes after twice this time ([`weft_policy::nft::PROBED`]).
 const KERNEL_INTERVAL: Duration = Duration::from_millis(1500);
 
 /// The length of a sealed probe in bytes (`docs/dev/protocol/data.md`).
