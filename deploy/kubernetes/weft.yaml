@@ -95,6 +95,8 @@ data:
   # on: traffic from Pods to destinations outside the mesh gets the address of their node. off: it keeps the Pods'
   # addresses, so the network needs routes to them.
   ip-masq: "on"
+  # The networks outside the cluster that may open connections to the Pods' addresses, separated by commas.
+  expose-to: ""
   # The maximum number of connections of a node.
   conn-limit: "200"
   # The log level: error, warn, info, debug or trace.

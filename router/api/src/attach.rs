@@ -130,6 +130,10 @@ pub struct Attachment {
     /// kernel. Checked only if the query names the container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unprotected: Option<String>,
+    /// Only for [`EXPOSED`]: whether an operator has exposed the host, as opposed to Pods needing its
+    /// address. Weft 0.1.0 did not record this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exposed: Option<bool>,
 }
 
 impl Attachment {

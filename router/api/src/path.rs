@@ -55,10 +55,14 @@ pub const DROPS: &str = "/v1/policy/drops";
 /// `GET`: a list of [`crate::enforcement::DropCount`], one for each reason that occurred.
 pub const DROP_COUNTS: &str = "/v1/dataplane/drops";
 
-/// `POST` with an empty object: gives the host its own addresses. Returns
+/// `POST` with an empty object: gives the host its own addresses, and exposes it. Returns
 /// [`crate::attach::AttachReply`]; repeating the call returns the same addresses. `DELETE`: removes
 /// them. Returns [`crate::attach::DetachReply`].
 pub const EXPOSE: &str = "/v1/expose";
+
+/// `DELETE`: ends the exposure to other networks, and keeps the host's addresses. Returns
+/// [`crate::attach::AttachReply`].
+pub const EXPOSE_OUTSIDE: &str = "/v1/expose/outside";
 
 /// `GET`: a list of [`crate::dns::NamedAddress`]. `POST` [`crate::dns::NameRequest`]: gives a name to a Pod
 /// of this node, or removes it. Returns the changed [`crate::attach::Attachment`].

@@ -151,6 +151,9 @@ pub struct Policy {
     /// The packets of Pods that the host's own firewall drops, one text for each reason.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dropped_by_host: Vec<String>,
+    /// The networks outside the mesh that may open connections to Pods through this host.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exposed_to: Vec<ipnet::IpNet>,
 }
 
 /// The connection to the Kubernetes API.

@@ -133,17 +133,25 @@ pub(super) enum Command {
     Dns(DnsArgs),
     /// Manage and test NetworkPolicies
     Policy(PolicyArgs),
-    /// Give this host an address in the mesh
+    /// Give this host an address in the mesh, and let other machines reach Pods through it
     ///
     /// Prints the addresses, one per line. The host can then reach all Pods, and serve as their
     /// default gateway. It keeps the addresses until `weft hide`. Repeating the command prints the
     /// same addresses.
+    ///
+    /// Every machine that routes packets to this host can then open connections to all Pods, as
+    /// far as NetworkPolicies allow. The setting expose-to limits this to some networks, and
+    /// `weft hide --keep-address` ends it.
     Expose(JsonArgs),
     /// Remove this host's address from the mesh
     ///
     /// Fails while Pods use this host as their default gateway. Succeeds if the host has no
     /// address.
-    Hide,
+    Hide {
+        /// Keep the address, and only stop other machines from reaching Pods through this host
+        #[arg(long)]
+        keep_address: bool,
+    },
     /// Print a configuration with which a routing daemon announces the Pods' addresses by BGP
     ///
     /// Hosts outside the mesh can then reach Pods through this host, which needs an address in the mesh

@@ -70,8 +70,12 @@ pub(super) fn expose(client: &Client, json: bool) -> Result<(), Failure> {
     show(&block_on(exposed)?, json)
 }
 
-/// Removes the host's addresses.
-pub(super) fn hide(client: &Client) -> Result<(), Failure> {
+/// Removes the host's addresses, or only ends its exposure to other networks.
+pub(super) fn hide(client: &Client, keep_address: bool) -> Result<(), Failure> {
+    if keep_address {
+        let closed = async { Ok(client.delete::<AttachReply>(path::EXPOSE_OUTSIDE).await?) };
+        return block_on(closed).map(drop);
+    }
     block_on(async { Ok(client.delete::<DetachReply>(path::EXPOSE).await?) }).map(drop)
 }
 

@@ -155,7 +155,7 @@ fn dispatch(cli: Cli) -> Result<(), Failure> {
             PolicyCommand::Delete(args) => policy::objects::delete(&client(socket), &args),
         },
         Command::Expose(args) => attach::expose(&client(socket), args.json),
-        Command::Hide => attach::hide(&client(socket)),
+        Command::Hide { keep_address } => attach::hide(&client(socket), keep_address),
         Command::Routes(args) => routes::routes(&client(socket), &args),
         Command::SetupCni(args) => setup_cni::setup_cni(&client(socket), &args),
         Command::Secret(args) => match args.command {

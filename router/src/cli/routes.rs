@@ -45,6 +45,11 @@ pub(super) fn routes(client: &Client, args: &RoutesArgs) -> Result<(), Failure> 
             "--own needs plain routes: set trusted-subnets and keep plain-routes on, or leave out --own".to_owned(),
         ));
     }
+    if status.policy.exposed_to.is_empty() && exposed.iter().any(|host| host.exposed.is_some()) {
+        output::eprint_lines(
+            "this host drops the connections that these routes attract: run `weft expose`, or set expose-to",
+        );
+    }
     // The addresses in the mesh are unique, as IDs must be. Without IPv4, the routing daemon chooses one.
     let id = exposed.iter().flat_map(|host| &host.ips).find(|ip| ip.addr().is_ipv4());
     let id = id.map(|ip| ip.addr().to_string());

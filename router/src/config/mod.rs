@@ -126,6 +126,13 @@ pub struct Config {
     #[arg(value_parser = value::number(1..=65535_usize))]
     pub conn_limit: usize,
 
+    /// Networks outside the mesh that may open connections to Pods through this host
+    ///
+    /// Without this setting, all networks may after `weft expose`, and otherwise none. Replies,
+    /// published ports and Services always pass. The host needs an address in the mesh.
+    #[arg(long, value_name = "CIDR,..", value_parser = value::network)]
+    pub expose_to: Vec<IpNet>,
+
     /// Networks on which the packets of Pods need no encryption
     ///
     /// Between two nodes that trust their network, the kernel carries them, which is faster: by

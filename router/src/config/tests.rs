@@ -78,6 +78,7 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
         ("mtu", "1400", "1400"),
         ("no_discovery", "true", "1"),
         ("conn_limit", "7", "7"),
+        ("expose_to", "[\"192.0.2.0/24\"]", "192.0.2.0/24"),
         ("trusted_subnets", "[\"192.168.0.0/16\"]", "192.168.0.0/16"),
         ("plain_routes", "\"off\"", "off"),
         ("vxlan_offload", "\"off\"", "off"),
@@ -124,6 +125,7 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
     assert_eq!(config.mtu, Some(1400));
     assert!(config.no_discovery);
     assert_eq!(config.conn_limit, 7);
+    assert_eq!(shown(&config.expose_to), ["192.0.2.0/24"]);
     assert_eq!(shown(&config.trusted_subnets), ["192.168.0.0/16"]);
     assert!(!config.plain_routes && !config.vxlan_offload);
     assert_eq!(config.cipher, SuitePolicy::Force(Suite::ChaCha20Poly1305));

@@ -51,7 +51,9 @@ pub(super) fn build(engine: &Engine) -> KernelState {
         }
     }
     let routes = engine.routes();
-    let announced = own_prefixes(&routes, engine.name(), &tables::gateways(engine));
+    let is_exposed = !engine.pods.gateway().exposed_to.is_empty();
+    let gateways = if is_exposed { tables::gateways(engine) } else { Vec::new() };
+    let announced = own_prefixes(&routes, engine.name(), &gateways);
     KernelState { peers, routes, announced }
 }
 

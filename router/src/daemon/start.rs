@@ -351,6 +351,7 @@ fn settings(
         mtu,
         discovery: !config.no_discovery,
         conn_limit: config.conn_limit.max(MIN_CONNECTIONS),
+        expose_to: config.expose_to.clone(),
         trusted_subnets: config.trusted_subnets.clone(),
         plain_routes: config.plain_routes,
         cipher: cipher(config.cipher),

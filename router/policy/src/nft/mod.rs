@@ -4,6 +4,7 @@
 //! | module | content |
 //! |---|---|
 //! | `policies` | the table of policies: [`Ruleset::compile`] makes it from a [`crate::Cluster`] |
+//! | `outside` | its rules for packets from the host's other interfaces |
 //! | `ports` | the table at the Pods' ports |
 //! | `vxlan` | the table that checks packets between nodes over VXLAN |
 //! | `plain_routes` | the table that carries packets between nodes over plain routes |
@@ -15,6 +16,7 @@
 
 mod interpret;
 mod masquerade;
+mod outside;
 mod plain_routes;
 mod policies;
 mod ports;
@@ -27,6 +29,7 @@ mod vxlan;
 
 pub use interpret::{Packet, PacketState, PacketVerdict, Payload};
 pub use masquerade::{MASQUERADE, masquerade};
+pub use outside::Gateway;
 pub use plain_routes::{
     Card, NextHop, PLAIN_ROUTES, ROUTE_END, ROUTE_PORT, ROUTE_USE_SECONDS, RouteEnds, USED_ROUTES,
     plain_routes,
@@ -43,7 +46,7 @@ pub const POLICIES: TableId = TableId {
     family: TableFamily::Inet,
     name: "weft_policy",
     // After DNAT, and before the filter rules of other software.
-    hooks: &[(BASE, "filter hook forward priority -5")],
+    hooks: &[(BASE, "filter hook forward priority -5"), (INPUT, "filter hook input priority -5")],
 };
 /// The tables of policies and ports under the names that they had before the first release. A host that was upgraded
 /// without a reboot still has them, with rules that nothing updates.
@@ -53,6 +56,8 @@ pub const FORMER: &[TableId] = &[
 ];
 /// The base chain.
 const BASE: &str = "forward";
+/// The base chain for packets to the host. It exists while the host has an address in the mesh.
+const INPUT: &str = "input";
 
 /// The NFLOG group for dropped packets: the number of Weft's UDP port.
 pub const LOG_GROUP: u16 = 6783;
@@ -70,7 +75,7 @@ pub const fn pod_number([_, _, a, b, c, d]: [u8; 6]) -> u32 {
 /// `egress` have none, because it depends on the policies.
 pub fn drop_reason(reason: &str) -> Option<&'static str> {
     let untracked = (policies::UNTRACKED, "TCP packet does not belong to a tracked connection");
-    let mut reasons = ports::REASONS.iter().chain([&untracked]);
+    let mut reasons = ports::REASONS.iter().chain(&outside::REASONS).chain([&untracked]);
     reasons.find(|(name, _)| *name == reason).map(|(_, text)| *text)
 }
 

@@ -81,7 +81,7 @@ pub enum Action {
     Lookup(End, Family, String),
     /// Jump to the chain that the map has for the receiver. Continue if it has none.
     LookupReceiver(String),
-    /// A statement of the chains that drop packets.
+    /// A rule that does not decide about packets between Pods, in the language of `nft`.
     Statement(String),
 }
 

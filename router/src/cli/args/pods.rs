@@ -41,8 +41,8 @@ pub(in crate::cli) struct AttachArgs {
     pub(in crate::cli) names: Vec<String>,
     /// Write the settings for DNS to this file, which becomes /etc/resolv.conf of the Pod
     ///
-    /// `ip netns exec NAME` uses /etc/netns/NAME/resolv.conf. The host gets an address in the mesh, as
-    /// with `weft expose`.
+    /// `ip netns exec NAME` uses /etc/netns/NAME/resolv.conf. The host gets an address in the mesh, if
+    /// it has none.
     #[arg(long, value_name = "FILE")]
     pub(in crate::cli) write_resolv_conf: Option<PathBuf>,
     /// Named port of the Pod; repeatable

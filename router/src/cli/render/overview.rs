@@ -195,6 +195,11 @@ fn facts(status: &Status, nodes: &[NodeStatus]) -> Vec<(&'static str, String)> {
             ),
         ));
     }
+    if !status.policy.exposed_to.is_empty() {
+        let networks: Vec<_> = status.policy.exposed_to.iter().map(ToString::to_string).collect();
+        facts
+            .push(("Exposed", format!("{} may reach Pods through this host", networks.join(", "))));
+    }
     if let Some(kubernetes) = &status.kubernetes {
         let state = match kubernetes.state {
             KubernetesState::Watching => "connected",

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{DefaultBodyLimit, Json, Query, State};
-use axum::routing::{get, post};
+use axum::routing::{delete, get, post};
 use tracing::{info, warn};
 use weft_api::attach::{AttachReply, AttachRequest, AttachmentQuery, DetachReply, EXPOSED};
 use weft_api::dns::NameRequest;
@@ -65,6 +65,7 @@ pub(super) fn router() -> axum::Router<CommandSender> {
             call(|node, request: NameRequest, caller| node.engine.set_name(caller, &request)),
         )
         .route(path::EXPOSE, post(expose).delete(hide))
+        .route(path::EXPOSE_OUTSIDE, delete(unexpose))
         .fallback(unknown)
 }
 
@@ -149,6 +150,10 @@ async fn expose(State(commands): State<CommandSender>) -> ApiResult<AttachReply>
         node.engine.pods.expose(caller, &mut node.engine.mesh.node, node.clock.now());
     };
     commands.call(expose).await
+}
+
+async fn unexpose(State(commands): State<CommandSender>) -> ApiResult<AttachReply> {
+    commands.call(|node: &mut Components, caller| node.engine.pods.unexpose(caller)).await
 }
 
 async fn hide(State(commands): State<CommandSender>) -> ApiResult<DetachReply> {

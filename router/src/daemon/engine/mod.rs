@@ -309,7 +309,8 @@ impl Engine {
             let pods = self.pods.connected_or_prepared();
             let ports = self.pods.connected_or_prepared().filter_map(port);
             let policy_set = kubernetes.map(ApiMode::policy_set);
-            self.policy.enforce(pods.map(pod).collect(), ports.collect(), policy_set);
+            let gateway = self.pods.gateway();
+            self.policy.enforce(pods.map(pod).collect(), ports.collect(), gateway, policy_set);
         }
         while let Some((caller, reply)) = self.pods.poll_ready() {
             self.policy.reply_when_enforced(caller, reply);

@@ -22,6 +22,8 @@ pub(in crate::daemon) struct Settings {
     pub(in crate::daemon) mtu: u32,
     pub(in crate::daemon) discovery: bool,
     pub(in crate::daemon) conn_limit: usize,
+    /// The only networks that may reach Pods through this host. If there are none, `weft expose` decides.
+    pub(in crate::daemon) expose_to: Vec<IpNet>,
     /// The networks on which packets need no encryption.
     pub(in crate::daemon) trusted_subnets: Vec<IpNet>,
     /// Whether plain routes are tried there.

@@ -95,6 +95,7 @@ fn engine_of(
         mtu: 1395,
         discovery: true,
         conn_limit: 2,
+        expose_to: Vec::new(),
         trusted_subnets: Vec::new(),
         plain_routes: true,
         cipher: "chacha20-poly1305".to_owned(),

@@ -15,6 +15,8 @@ use crate::daemon::policy::OptionalTables;
 pub(in crate::daemon) struct HostState {
     /// The addresses of the bridge in the mesh's ranges. Any other address in these ranges is removed.
     pub(in crate::daemon) addresses: Vec<IpNet>,
+    /// Whether other networks may reach Pods through this host. Only then may routing daemons announce it.
+    pub(in crate::daemon) is_exposed: bool,
     /// Whether traffic that leaves the mesh is masqueraded.
     pub(in crate::daemon) masquerade: bool,
     /// The addresses of Pods that are not masqueraded, sorted.
@@ -77,7 +79,7 @@ async fn carry_out(
 ) -> Result<(), HostError> {
     addresses::set(bridge, ranges, &state.addresses).await?;
     addresses::forward(&state.addresses, bridge.name())?;
-    announce(bridge, ranges, &state.addresses).await;
+    announce(bridge, ranges, if state.is_exposed { &state.addresses } else { &[] }).await;
     let exempt = state.masquerade.then_some(state.exempt);
     tables.masquerade(exempt).await.map_err(HostError::Masquerade)
 }

@@ -1,13 +1,13 @@
 //! Finds out what would keep this host from enforcing policies. Nothing is changed, so this needs no daemon and does not
 //! disturb one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::process::Command;
 
 use ipnet::IpNet;
 use weft_policy::Cluster;
-use weft_policy::nft::{self, Ruleset};
+use weft_policy::nft::{self, Gateway, Ruleset};
 
 use super::compare;
 use super::firewall::Firewall;
@@ -39,8 +39,10 @@ pub(in crate::daemon) fn disabled_settings() -> io::Result<Vec<&'static str>> {
 /// # Errors
 /// `nft` is missing or too old, or the kernel refuses the tables.
 pub(in crate::daemon) fn try_tables(bridge: &str, ranges: &[IpNet]) -> Result<String, NftError> {
+    let policies = Ruleset::compile(&Cluster::default(), bridge, |_| false);
+    let policies = policies.with_gateway(bridge, ranges, &Gateway::default(), &BTreeSet::new());
     let tables = [
-        Ruleset::compile(&Cluster::default(), bridge, |_| false).transaction_from(None).to_string(),
+        policies.transaction_from(None).to_string(),
         nft::ports(&BTreeMap::new()).transaction_from(None).to_string(),
         nft::masquerade(bridge, ranges, &[]).transaction_from(None).to_string(),
         nft::vxlan(bridge, 0, &[], &[], &[], None).transaction_from(None).to_string(),

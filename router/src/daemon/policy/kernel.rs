@@ -73,8 +73,11 @@ impl Kernel {
     pub(super) fn enforce(&mut self, state: Arc<PolicyState>) -> Result<InForce, PolicyError> {
         compare::bridge_settings()?;
         let local = |pod: &weft_policy::Pod| pod.node.as_deref() == Some(state.node.as_str());
-        let mut ruleset =
-            Ruleset::recompile(&mut self.selections, &state.cluster, &self.options.bridge, local);
+        let Options { bridge, ranges, .. } = &self.options;
+        let external = state.ports.values().filter(|port| port.external);
+        let external = external.flat_map(|port| &port.addresses).copied().collect();
+        let mut ruleset = Ruleset::recompile(&mut self.selections, &state.cluster, bridge, local)
+            .with_gateway(bridge, ranges, &state.gateway, &external);
         let mut ports = nft::ports(&state.ports);
         if self.log {
             (ruleset, ports) = (ruleset.with_drop_log(), ports.with_drop_log());

@@ -5,7 +5,7 @@
 //! content:
 //!
 //! - `bridge weft_ports`: the checks at the Pods' ports;
-//! - `inet weft_policy`: the connections that policies allow;
+//! - `inet weft_policy`: the connections that policies allow, and what may enter the mesh from other interfaces;
 //! - `inet weft_nat`: masquerading, as the task that configures the host orders it;
 //! - `inet weft_vxlan`: the checks of packets over VXLAN;
 //! - `netdev weft_routes`: plain routes.
@@ -40,7 +40,7 @@ use std::collections::BTreeMap;
 
 use ipnet::IpNet;
 use weft_policy::Cluster;
-pub(in crate::daemon) use weft_policy::nft::Port;
+pub(in crate::daemon) use weft_policy::nft::{Gateway, Port};
 
 pub(in crate::daemon) use enforcer::{Enforcer, OptionalTables};
 pub(in crate::daemon) use examine::{disabled_settings, examine_firewall, try_tables};
@@ -69,6 +69,8 @@ pub(in crate::daemon) struct PolicyState {
     /// The ports of this node's Pods at the bridge, by the name of the interface. Other interfaces with the name of
     /// a Pod's port forward nothing.
     pub(in crate::daemon) ports: BTreeMap<String, Port>,
+    /// The host's addresses in the mesh, and the networks to which it is exposed.
+    pub(in crate::daemon) gateway: Gateway,
 }
 
 /// An event from the thread.

@@ -128,6 +128,7 @@ impl Pods {
             masqueraded,
             fenced: None,
             unprotected: None,
+            exposed: None,
         })
     }
 

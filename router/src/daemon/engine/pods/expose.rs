@@ -4,6 +4,8 @@
 //! These addresses are an attachment like that of a Pod, with the container name [`EXPOSED`]. So they survive a
 //! restart, and `weft ps` shows them. The daemon itself configures them on the bridge: the event loop does this on
 //! [`Output::Host`] and reports the result.
+//!
+//! An address alone does not expose the host to other networks. That needs `weft expose` or the setting `expose-to`.
 
 use std::net::IpAddr;
 
@@ -19,6 +21,7 @@ use super::disconnected::{is_allocated, join};
 use super::request::{AttachCall, WaitingReply, code_of};
 use super::{ATTACH_DEADLINE, Caller, Orders, Output, Pods};
 use crate::daemon::host::HostState;
+use crate::daemon::policy::Gateway;
 
 /// The progress of configuring the host's addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,8 +97,8 @@ impl Exposure {
 }
 
 impl Pods {
-    /// Gives the host addresses on the overlay (`weft expose`). The reply with the host's attachment follows when they
-    /// are configured.
+    /// Gives the host addresses on the overlay, and exposes it (`weft expose`). The reply with the host's attachment
+    /// follows when they are configured.
     pub(in crate::daemon) fn expose(
         &mut self,
         caller: Caller<AttachReply>,
@@ -103,6 +106,42 @@ impl Pods {
         now: Time,
     ) {
         self.when_exposed(Waiter::Expose(caller), now + ATTACH_DEADLINE, node, now);
+    }
+
+    /// Ends the exposure to other networks, and keeps the addresses (`weft hide --keep-address`).
+    pub(in crate::daemon) fn unexpose(&mut self, caller: Caller<AttachReply>) {
+        if self.settings.expose_to.is_empty() {
+            return self.set_exposed(caller, false);
+        }
+        let message =
+            "the setting expose-to exposes this host: remove it, and restart weft".to_owned();
+        let body = ErrorBody { code: ErrorCode::Conflict, message };
+        self.outputs.push_back(Output::reply(caller, Err(body)));
+    }
+
+    /// Records the operator's decision. The reply follows when it is on disk and in force.
+    fn set_exposed(&mut self, caller: Caller<AttachReply>, exposed: bool) {
+        let Some(own) = self.attachments.get_mut(&self.own_key()) else {
+            let message = "this host has no address in the mesh: run `weft expose`".to_owned();
+            let body = ErrorBody { code: ErrorCode::Conflict, message };
+            return self.outputs.push_back(Output::reply(caller, Err(body)));
+        };
+        own.exposed = Some(exposed);
+        let own = own.clone();
+        self.update_host();
+        self.reply_when_written(WaitingReply::Expose(caller, Box::new(self.reply_for(own))));
+    }
+
+    /// Returns the host's addresses, and the networks that may reach Pods through it.
+    pub(in crate::daemon) fn gateway(&self) -> Gateway {
+        let Some(own) = self.host_attachment() else { return Gateway::default() };
+        let mut exposed_to = self.settings.expose_to.clone();
+        // An address that 0.1.0 stored may be from `weft expose`, and an upgrade must not cut off its clients.
+        if exposed_to.is_empty() && own.exposed != Some(false) {
+            let everything = |ip: &IpNet| IpNet::new(ip.addr(), 0).ok().map(|all| all.trunc());
+            exposed_to.extend(own.ips.iter().filter_map(everything));
+        }
+        Gateway { addresses: own.ips.iter().map(IpNet::addr).collect(), exposed_to }
     }
 
     /// Removes and releases the host's addresses (`weft hide`). This is refused while a Pod on this host uses one of
@@ -118,7 +157,9 @@ impl Pods {
         let busy = matches!(self.exposure.stage, Stage::Allocating(_) | Stage::Saving(_));
         if users > 0 || busy || !self.exposure.waiting.is_empty() {
             let message = if users > 0 {
-                format!("{users} Pods use this host as their default gateway: remove them first")
+                format!(
+                    "{users} Pods use this host as their default gateway: remove them first, or add --keep-address"
+                )
             } else {
                 "the host is just getting its address: try again".to_owned()
             };
@@ -140,6 +181,14 @@ impl Pods {
     /// Configures the host according to the saved state. If it should have no addresses, existing ones are removed.
     pub(super) fn restore_exposure(&mut self) {
         let exposed = self.host_attachment().is_some();
+        if self.host_attachment().is_some_and(|own| own.exposed.is_none())
+            && self.settings.expose_to.is_empty()
+        {
+            warn!(
+                "other machines can reach Pods through this host, as with Weft 0.1.0: run \
+                 `weft hide --keep-address` to end this, or `weft expose` to keep it"
+            );
+        }
         let token = self.order_host();
         if exposed {
             self.exposure.stage = Stage::Configuring(token);
@@ -207,16 +256,7 @@ impl Pods {
     fn serve(&mut self, waiter: Waiter, node: &mut Node, now: Time) {
         match waiter {
             Waiter::Attach(call) => self.attach(*call, node, now),
-            Waiter::Expose(caller) => {
-                let result = match self.host_attachment().cloned() {
-                    Some(attachment) => Ok(self.reply_for(attachment)),
-                    None => Err(ErrorBody {
-                        code: ErrorCode::Conflict,
-                        message: "the host's address was removed during the request".to_owned(),
-                    }),
-                };
-                self.outputs.push_back(Output::reply(caller, result));
-            }
+            Waiter::Expose(caller) => self.set_exposed(caller, true),
         }
     }
 
@@ -251,6 +291,7 @@ impl Pods {
                     ifname: self.settings.bridge.clone(),
                     mac: self.settings.bridge_mac.to_string(),
                     ips: ips.clone(),
+                    exposed: Some(false),
                     ..Attachment::default()
                 };
                 info!(ips = join(ips), "host address assigned");
@@ -331,7 +372,8 @@ impl Pods {
             .filter(|_| masquerade)
             .collect();
         exempt.sort_unstable();
-        HostState { addresses: own.ips.clone(), masquerade, exempt }
+        let is_exposed = !self.gateway().exposed_to.is_empty();
+        HostState { addresses: own.ips.clone(), is_exposed, masquerade, exempt }
     }
 
     /// Replies to a call whose attachment is on disk. If the Pod uses the host as its gateway, the reply waits until

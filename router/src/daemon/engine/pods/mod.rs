@@ -221,7 +221,9 @@ impl Pods {
 
     fn handle_saved_reply(&mut self, reply: WaitingReply) {
         match reply {
-            WaitingReply::Attach(caller, reply) => self.reply_when_exposed(caller, *reply),
+            WaitingReply::Attach(caller, reply) | WaitingReply::Expose(caller, reply) => {
+                self.reply_when_exposed(caller, *reply);
+            }
             WaitingReply::Detach(caller, reply) => {
                 self.outputs.push_back(Output::reply(caller, Ok(reply)));
             }
@@ -262,6 +264,9 @@ impl Pods {
                 }
                 // The change is in force until a restart.
                 WaitingReply::Replace(caller, _) => {
+                    self.outputs.push_back(Output::reply(caller, Err(body.clone())));
+                }
+                WaitingReply::Expose(caller, _) => {
                     self.outputs.push_back(Output::reply(caller, Err(body.clone())));
                 }
                 detach @ WaitingReply::Detach(..) => self.handle_saved_reply(detach),

@@ -29,7 +29,7 @@ use weft_policy::{Cluster, Pod};
 use super::orders::Orders;
 use super::output::{Caller, HeldReply, Output};
 use super::settings::Settings;
-use crate::daemon::policy::{InForce, PolicyEvent, PolicyState, Port, Warnings};
+use crate::daemon::policy::{Gateway, InForce, PolicyEvent, PolicyState, Port, Warnings};
 use crate::daemon::store::Kind;
 use objects::Objects;
 use parse::PolicySet;
@@ -131,12 +131,13 @@ impl Policy {
         &mut self,
         pods: Vec<Pod>,
         ports: BTreeMap<String, Port>,
+        gateway: Gateway,
         policy_set: Option<&PolicySet>,
     ) {
         let others = self.remote_pods.groups();
         let mut cluster = Cluster { pods, others, ..Cluster::default() };
         policy_set.unwrap_or(&self.objects.policy_set).apply_to(&mut cluster);
-        let state = PolicyState { cluster, node: self.settings.name.to_string(), ports };
+        let state = PolicyState { cluster, node: self.settings.name.to_string(), ports, gateway };
         if *self.ordered != state {
             self.ordered = Arc::new(state);
             let (token, state) = (self.orders.start(), self.ordered.clone());
@@ -220,6 +221,7 @@ impl Policy {
             isolated_pods: self.in_force.map_or(0, |in_force| in_force.isolated_pods),
             enforcing: self.in_force.is_some() && self.failure().is_none(),
             dropped_by_host: self.interference.firewall.clone(),
+            exposed_to: self.ordered.gateway.exposed_to.clone(),
         }
     }
 

@@ -112,3 +112,22 @@ fn detach_cancels_a_request_that_waits_for_the_host_address() {
     without_host(&mut engine, at(1));
     assert!(engine.select(&query("c1")).is_empty());
 }
+
+#[test]
+fn address_that_the_first_release_stored_stays_exposed() {
+    let mut disk = BTreeMap::new();
+    let mut engine = founder(1, Restored::default());
+    attach(&mut engine, outbound("c1", false, &[]), at(1));
+    drain(&mut engine, &mut disk, at(1));
+    assert_eq!(engine.status(at(1)).policy.exposed_to, []);
+
+    let mut stored = restored(&disk);
+    stored.attachments.iter_mut().for_each(|attachment| attachment.exposed = None);
+    let mut engine = founder(1, stored);
+    drain(&mut engine, &mut disk, at(0));
+    assert_eq!(engine.status(at(0)).policy.exposed_to, ["0.0.0.0/0".parse().unwrap()]);
+    let closed = call(|caller| engine.pods.unexpose(caller));
+    drain(&mut engine, &mut disk, at(1));
+    assert_eq!(closed.reply().unwrap().attachment.exposed, Some(false));
+    assert_eq!(engine.status(at(1)).policy.exposed_to, []);
+}

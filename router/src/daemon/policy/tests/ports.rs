@@ -83,7 +83,7 @@ fn segment(policies: &str) {
            }
          }")
     .unwrap();
-    let state = PolicyState { cluster, node: "here".to_owned(), ports };
+    let state = PolicyState { cluster, node: "here".to_owned(), ports, ..PolicyState::default() };
     kernel().enforce(Arc::new(state)).unwrap();
 }
 

@@ -1,0 +1,97 @@
+//! The rules for packets from the host's other interfaces. docs/dev/policy.md lists what they admit.
+//!
+//! They are part of the table of policies, because every release replaces that table as a whole. So they never outlive
+//! a rollback to a release that could not change them.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+use super::policies::isolated_name;
+use super::{BASE, INPUT, Key, Line, Ruleset, Set};
+use crate::Family;
+
+/// The reasons for drops: the suffix of the chain that drops the packet, and the text for `weft policy drops`.
+pub(super) const REASONS: [(&str, &str); 2] = [
+    ("unexposed", "this host is not exposed to the sender: see `weft expose --help`"),
+    ("spoofed", "an address of the mesh, on an interface outside of it"),
+];
+
+/// The host's place between the mesh and other networks.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Gateway {
+    /// The host's own addresses in the mesh.
+    pub addresses: Vec<IpAddr>,
+    /// The networks that may open connections to Pods, and to these addresses.
+    pub exposed_to: Vec<IpNet>,
+}
+
+impl Ruleset {
+    /// Adds the rules for packets that do not come from the bridge. `external` has the addresses of Pods that other
+    /// software has connected, possibly to another interface.
+    #[must_use]
+    pub fn with_gateway(
+        mut self,
+        bridge: &str,
+        ranges: &[IpNet],
+        gateway: &Gateway,
+        external: &BTreeSet<IpAddr>,
+    ) -> Self {
+        let foreign = format!("iifname != \"{bridge}\"");
+        let elsewhere = format!("oifname != \"{bridge}\"");
+        // Another network may use the same addresses. A reply opens no connection that a Pod would have to accept.
+        let mut forwarded = vec![format!("{elsewhere} ct direction reply return")];
+        let (mut input, mut admit) = (Vec::new(), Vec::new());
+        for address in &gateway.addresses {
+            let ip = word(*address);
+            input.push(format!("{ip} daddr {address} {foreign} iifname != \"lo\" goto admit"));
+        }
+        for range in ranges.iter().map(IpNet::trunc) {
+            let (ip, family) = (word(range.addr()), Family::of(range.addr()));
+            let own = external.iter().filter(|address| range.contains(*address));
+            let elements = own.map(|address| (Key::Address(*address), None)).collect();
+            let kind = if family == Family::V4 { "type ipv4_addr" } else { "type ipv6_addr" };
+            self.sets.insert(format!("external_{ip}"), Set { kind: kind.to_owned(), elements });
+            let spoofed = format!("{foreign} {ip} saddr != @external_{ip} goto drop_spoofed");
+            // Whatever its destination is, the packet would open a connection whose replies pass the Pod's policies.
+            forwarded.push(format!("{ip} saddr {range} {spoofed}"));
+            // Pods of other nodes reach the host's other addresses through the underlay. Its own Pods never do, and the
+            // host's replies would pass their policies.
+            if !gateway.addresses.is_empty() {
+                let isolated = isolated_name(family);
+                input.push(format!("{ip} saddr {range} {ip} saddr @{isolated} {spoofed}"));
+            }
+            admit.push(format!("{ip} saddr {range} goto drop_spoofed"));
+            // ICMP errors about a connection within the mesh.
+            admit.push(format!(
+                "ct original {ip} saddr {range} ct reply {ip} saddr {range} goto drop_spoofed"
+            ));
+        }
+        forwarded.push(format!("oifname \"{bridge}\" goto admit"));
+        // Not `established`: connections from outside end when the host is no longer exposed.
+        let expected = ["ct direction reply", "ct state related", "ct status dnat"];
+        admit.extend(expected.map(|condition| format!("{condition} return")));
+        let exposed = gateway.exposed_to.iter();
+        admit.extend(exposed.map(|to| format!("{} saddr {} return", word(to.addr()), to.trunc())));
+        admit.push("goto drop_unexposed".to_owned());
+
+        // This comes before established flows, which connection tracking recognises by their addresses alone.
+        let first = format!("{foreign} jump from_outside");
+        self.chains.entry(BASE.to_owned()).or_default().insert(0, first.into());
+        let chains = [("from_outside", forwarded), ("admit", admit), (INPUT, input)];
+        let chains = chains.map(|(name, rules)| (name.to_owned(), rules));
+        let drops =
+            REASONS.map(|(reason, _)| (format!("drop_{reason}"), vec!["counter drop".to_owned()]));
+        for (name, rules) in chains.into_iter().chain(drops).filter(|(_, rules)| !rules.is_empty())
+        {
+            self.chains.insert(name, rules.into_iter().map(Line::from).collect());
+        }
+        self
+    }
+}
+
+/// Returns the name that `nft` has for the header with this address.
+fn word(address: IpAddr) -> &'static str {
+    if address.is_ipv4() { "ip" } else { "ip6" }
+}
