@@ -22,7 +22,7 @@
 //!   [`dns`].
 //! - Obstacles on the host: [`install`], [`firewall`], [`host`], [`sandbox`].
 //! - Diagnosis: [`check`], [`diagnosis`], [`ping`].
-//! - Other networks: [`routes`].
+//! - Other networks: [`routes`], [`outside`], [`trusted_interfaces`].
 //! - NetworkPolicies and port checks: [`objects`], [`kubernetes`], [`policies`], [`ports`], [`statements`],
 //!   [`netpol`].
 //! - Other releases: [`stored_data`], [`upgrade`].
@@ -72,6 +72,7 @@ mod nat;
 mod neighbours;
 mod netpol;
 mod objects;
+mod outside;
 mod partition;
 mod paths;
 mod ping;
@@ -95,6 +96,7 @@ mod starts;
 mod starvation;
 mod statements;
 mod stored_data;
+mod trusted_interfaces;
 mod tunnel;
 mod upgrade;
 mod vxlan;

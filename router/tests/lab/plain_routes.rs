@@ -14,7 +14,7 @@ const TRUST: [&str; 2] = ["--trusted-subnets", "10.99.0.0/24"];
 
 /// Runs a command on a host, which must succeed.
 #[track_caller]
-fn run(lab: &Lab, host: usize, command: &str) -> String {
+pub(crate) fn run(lab: &Lab, host: usize, command: &str) -> String {
     let outcome = lab.exec(host, &command.split(' ').collect::<Vec<_>>());
     assert_eq!(outcome.code, 0, "{command}: {outcome:?}");
     outcome.stdout

@@ -198,7 +198,7 @@ fn claim(from: Ipv4Addr, to: Ipv4Addr, other: Ipv4Addr, extension: u8) -> Vec<u8
 }
 
 /// Returns a VXLAN packet with a UDP datagram between Pods inside.
-fn forged(from: Ipv4Addr, to: Ipv4Addr, port: u16) -> Vec<u8> {
+pub(crate) fn forged(from: Ipv4Addr, to: Ipv4Addr, port: u16) -> Vec<u8> {
     let mut ip =
         [&[0x45, 0, 0, 33, 0, 0, 0, 0, 64, 17, 0, 0][..], &from.octets(), &to.octets()].concat();
     let sum =
