@@ -129,7 +129,7 @@ impl Site {
     fn publish(&self) {
         let [four, six] = [0, 1].map(|family| self.targets[0].addresses[family]);
         let rules = format!(
-            "table inet published {{ chain to {{ type nat hook prerouting priority dstnat; \
+            "table inet published {{ chain ports {{ type nat hook prerouting priority dstnat; \
              meta nfproto ipv4 udp dport 8000 dnat ip to {four}:{PORT}; \
              meta nfproto ipv6 udp dport 8000 dnat ip6 to [{six}]:{PORT}; }}; }}"
         );
