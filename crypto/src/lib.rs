@@ -49,6 +49,7 @@ mod membership;
 mod packet;
 mod rekey;
 mod replay;
+mod rights;
 mod secret;
 mod session;
 mod suite;
@@ -57,12 +58,13 @@ mod token;
 
 pub use aead::{Aead, Backend, KEY_LEN, NONCE_LEN, OpenError};
 pub use identity::{BadSignature, Identity, ParsePeerNameError, PeerName, Signature};
-pub use membership::{Authority, AuthorityKey, Certificate, OneTimeKey, Permit, Rights, Terms};
+pub use membership::{Authority, AuthorityKey, Certificate, OneTimeKey, Permit, Terms};
 pub use packet::{
     HEADER_LEN, Header, HeaderError, MAX_PACKET_LEN, MAX_PACKETS, ReceiverIndex, TAG_LEN,
 };
 pub use rekey::{EpochSeed, Epochs, KeysExpired, ReceiverIndices, RekeyError, RekeyTimes};
 pub use replay::{REPLAY_WINDOW, ReplayWindow, Replayed};
+pub use rights::Rights;
 pub use secret::{MeshSecret, SecretError, Secrets, SecretsError};
 pub use session::{
     DATA_EXPORTER_LABEL, EXPORTER_LEN, Opener, Role, SealError, Sealer, SessionKeys,

@@ -7,6 +7,7 @@
 use std::fmt;
 
 use crate::identity::{BadSignature, Identity, PeerName, Signature};
+use crate::rights::{Rights, decode_namespaces, encode_namespaces};
 
 /// The context of the authority's signature below a permit.
 const PERMIT_CONTEXT: &[u8] = b"weft permit v1";
@@ -19,6 +20,18 @@ const REDEMPTION_CONTEXT: &[u8] = b"weft redemption v1";
 const MAY_WRITE_POLICIES: u8 = 1;
 /// The flag in an encoded permit that has a sponsor.
 const HAS_SPONSOR: u8 = 2;
+
+/// The flag for [`Terms::needs_proof`].
+const NEEDS_PROOF: u8 = 4;
+
+/// The flag for a member without [`Rights::outside_sources`].
+const NO_OUTSIDE_SOURCES: u8 = 8;
+
+/// The flag in an encoded permit that ends with namespaces.
+const HAS_NAMESPACES: u8 = 16;
+
+/// All flags.
+const FLAGS: u8 = 31;
 
 /// The public key of a mesh's authority. It identifies the mesh.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -61,32 +74,17 @@ impl Authority {
 
     /// Makes a node a member.
     pub fn certify(&self, node: PeerName, rights: Rights) -> Certificate {
-        let terms = Terms { key: node, rights, name: String::new(), sponsor: None };
+        let terms = Terms { key: node, rights, sponsor: None, needs_proof: false };
         Certificate { permit: self.permit(terms), admission: None }
     }
 
     /// Signs a permit.
     pub fn permit(&self, mut terms: Terms) -> Permit {
-        terms.name.truncate(terms.name.floor_char_boundary(MAX_NAME));
+        terms.rights.shorten();
         let signature = self.identity.sign(PERMIT_CONTEXT, &terms.encode());
         Permit { authority: self.key(), terms, signature }
     }
 }
-
-/// The rights of a member beyond those that all members have.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Rights {
-    /// Whether the member may write NetworkPolicies and Namespaces for the whole mesh.
-    pub policies: bool,
-}
-
-impl Rights {
-    /// The rights of a node that knows the secret.
-    pub const ALL: Self = Self { policies: true };
-}
-
-/// The maximum length of the name in a permit, in bytes.
-const MAX_NAME: usize = 63;
 
 /// The terms of a permit.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -95,28 +93,34 @@ pub struct Terms {
     pub key: PeerName,
     /// The rights of the member.
     pub rights: Rights,
-    /// The only nickname that the member may use. If it is empty, the member may use any.
-    pub name: String,
     /// The member that may admit one node, and the time until which it may do so, in seconds since the Unix epoch.
     pub sponsor: Option<(PeerName, u64)>,
+    /// Whether a certificate is valid only with a signature of the one-time key. Otherwise the sponsor alone can make any
+    /// number of certificates. The first release cannot read such a permit.
+    pub needs_proof: bool,
 }
 
 impl Terms {
     fn encode(&self) -> Vec<u8> {
-        let mut flags = 0;
-        if self.rights.policies {
-            flags |= MAY_WRITE_POLICIES;
-        }
+        let Rights { policies, outside_sources, namespaces, nickname } = &self.rights;
+        let flags = [
+            (*policies, MAY_WRITE_POLICIES),
+            (self.sponsor.is_some(), HAS_SPONSOR),
+            (self.needs_proof, NEEDS_PROOF),
+            (!outside_sources, NO_OUTSIDE_SOURCES),
+            (namespaces.is_some(), HAS_NAMESPACES),
+        ];
         let mut bytes = self.key.as_bytes().to_vec();
+        bytes.push(flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).sum());
         if let Some((sponsor, expires)) = &self.sponsor {
-            bytes.push(flags | HAS_SPONSOR);
             bytes.extend_from_slice(sponsor.as_bytes());
             bytes.extend_from_slice(&expires.to_le_bytes());
-        } else {
-            bytes.push(flags);
         }
-        bytes.push(u8::try_from(self.name.len()).expect("invariant: at most MAX_NAME bytes"));
-        bytes.extend_from_slice(self.name.as_bytes());
+        bytes.push(u8::try_from(nickname.len()).expect("invariant: at most MAX_NICKNAME bytes"));
+        bytes.extend_from_slice(nickname.as_bytes());
+        if let Some(namespaces) = namespaces {
+            encode_namespaces(namespaces, &mut bytes);
+        }
         bytes
     }
 
@@ -132,15 +136,22 @@ impl Terms {
         }
         let (len, bytes) = bytes.split_first()?;
         let len = usize::from(*len);
-        let (name, rest) = bytes.split_at_checked(len).filter(|_| len <= MAX_NAME)?;
-        let terms = Self {
-            key: PeerName::from_bytes(*key),
-            rights: Rights { policies: flags & MAY_WRITE_POLICIES != 0 },
-            name: str::from_utf8(name).ok()?.to_owned(),
-            sponsor,
+        let (nickname, bytes) =
+            bytes.split_at_checked(len).filter(|_| len <= Rights::MAX_NICKNAME)?;
+        let (namespaces, rest) = match flags & HAS_NAMESPACES {
+            0 => (None, bytes),
+            _ => decode_namespaces(bytes).map(|(namespaces, rest)| (Some(namespaces), rest))?,
         };
+        let rights = Rights {
+            policies: flags & MAY_WRITE_POLICIES != 0,
+            outside_sources: flags & NO_OUTSIDE_SOURCES == 0,
+            namespaces,
+            nickname: str::from_utf8(nickname).ok()?.to_owned(),
+        };
+        let needs_proof = flags & NEEDS_PROOF != 0;
+        let terms = Self { key: PeerName::from_bytes(*key), rights, sponsor, needs_proof };
         // Unknown flags would be lost, and the signature would not match any more.
-        (flags & !(MAY_WRITE_POLICIES | HAS_SPONSOR) == 0).then_some((terms, rest))
+        (flags & !FLAGS == 0).then_some((terms, rest))
     }
 }
 
@@ -172,7 +183,8 @@ impl Permit {
     }
 
     /// Admits a node, as the sponsor that the permit names. The caller must have checked that the permit has not expired
-    /// and was not used before.
+    /// and was not used before. `at` is the time, in seconds since the Unix epoch. Without it, the certificate has the form
+    /// of the first release, which lacks the proof.
     ///
     /// # Errors
     /// [`BadSignature`] if `sponsor` is not the permit's sponsor, or if the node does not have the one-time key.
@@ -181,22 +193,35 @@ impl Permit {
         sponsor: &Identity,
         node: PeerName,
         redemption: &Signature,
+        at: Option<u64>,
     ) -> Result<Certificate, BadSignature> {
-        self.verify()?;
-        if self.terms.sponsor.is_none_or(|(name, _)| name != sponsor.name()) {
-            return Err(BadSignature);
-        }
         self.terms.key.verify(REDEMPTION_CONTEXT, node.as_bytes(), redemption)?;
-        let signature = sponsor.sign(ADMISSION_CONTEXT, &self.admission_of(node));
-        Ok(Certificate { permit: self.clone(), admission: Some(signature) })
+        let proof = at.map(|at| Proof { at, redemption: *redemption });
+        let certificate = self.sign_admission(sponsor, node, proof);
+        certificate.verify(node).map(|()| certificate)
+    }
+
+    /// Returns what a sponsor can sign without the one-time key. Tests use it to play a captured one.
+    #[doc(hidden)]
+    pub fn forge(&self, sponsor: &Identity, node: PeerName, at: Option<u64>) -> Certificate {
+        let redemption = sponsor.sign(REDEMPTION_CONTEXT, node.as_bytes());
+        self.sign_admission(sponsor, node, at.map(|at| Proof { at, redemption }))
+    }
+
+    fn sign_admission(
+        &self,
+        sponsor: &Identity,
+        node: PeerName,
+        proof: Option<Proof>,
+    ) -> Certificate {
+        let signature = sponsor.sign(ADMISSION_CONTEXT, &self.admission_of(node, proof));
+        Certificate { permit: self.clone(), admission: Some(Admission { signature, proof }) }
     }
 
     /// Returns what a sponsor signs when it admits a node.
-    fn admission_of(&self, node: PeerName) -> [u8; 96] {
-        let mut bytes = [0; 96];
-        bytes[..64].copy_from_slice(self.signature.as_bytes());
-        bytes[64..].copy_from_slice(node.as_bytes());
-        bytes
+    fn admission_of(&self, node: PeerName, proof: Option<Proof>) -> Vec<u8> {
+        let proof = proof.map(Proof::encode).unwrap_or_default();
+        [self.signature.as_bytes().as_slice(), node.as_bytes(), &proof].concat()
     }
 
     /// Returns the encoded permit.
@@ -222,32 +247,74 @@ impl Permit {
     }
 }
 
-/// The proof that a node is a member.
+/// The evidence that a node is a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Certificate {
     permit: Permit,
-    /// The signature of the permit's sponsor below this node's name.
-    admission: Option<Signature>,
+    admission: Option<Admission>,
+}
+
+/// The part of a certificate that the permit's sponsor adds.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Admission {
+    /// The sponsor's signature below the node's name and the proof.
+    signature: Signature,
+    proof: Option<Proof>,
+}
+
+/// The evidence that a node had the one-time key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Proof {
+    /// The time of the admission, as the sponsor states it.
+    at: u64,
+    /// The signature of the one-time key below the node's name.
+    redemption: Signature,
+}
+
+impl Proof {
+    fn encode(self) -> Vec<u8> {
+        [self.at.to_le_bytes().as_slice(), self.redemption.as_bytes()].concat()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (at, redemption) = bytes.split_first_chunk::<8>()?;
+        let redemption = Signature::from_bytes(redemption.try_into().ok()?);
+        Some(Self { at: u64::from_le_bytes(*at), redemption })
+    }
 }
 
 impl Certificate {
-    /// The maximum length of an encoded certificate, in bytes.
-    pub const MAX_LEN: usize = 32 + 64 + 32 + 1 + 40 + 1 + MAX_NAME + 64;
+    /// The maximum length of an encoded certificate, in bytes: the permit with its terms, and the admission.
+    pub const MAX_LEN: usize =
+        96 + (33 + 40 + 1 + Rights::MAX_NICKNAME + 2 + Rights::MAX_NAMESPACES) + (64 + 72);
 
     /// Returns the permit that made the node a member. Check the certificate first.
     pub fn permit(&self) -> &Permit {
         &self.permit
     }
 
+    /// Returns the time at which a sponsor admitted the node, in seconds since the Unix epoch. Only certificates with a
+    /// signature of the one-time key have one. The sponsor may have lied about it.
+    pub fn admitted_at(&self) -> Option<u64> {
+        Some(self.admission.as_ref()?.proof?.at)
+    }
+
     /// Checks that the certificate makes `node` a member.
     ///
     /// # Errors
-    /// [`BadSignature`] if it is for another node, or a signature is wrong.
+    /// [`BadSignature`] if it is for another node, or a signature is wrong or missing.
     pub fn verify(&self, node: PeerName) -> Result<(), BadSignature> {
-        match (&self.permit.terms.sponsor, &self.admission) {
-            (None, None) if self.permit.terms.key == node => {}
-            (Some((sponsor, _)), Some(signature)) => {
-                sponsor.verify(ADMISSION_CONTEXT, &self.permit.admission_of(node), signature)?;
+        let Terms { key, sponsor, needs_proof, .. } = &self.permit.terms;
+        match (sponsor, &self.admission) {
+            (None, None) if *key == node => {}
+            (Some((sponsor, _)), Some(Admission { signature, proof })) => {
+                match proof {
+                    Some(it) => key.verify(REDEMPTION_CONTEXT, node.as_bytes(), &it.redemption)?,
+                    None if *needs_proof => return Err(BadSignature),
+                    None => {}
+                }
+                let admission = self.permit.admission_of(node, *proof);
+                sponsor.verify(ADMISSION_CONTEXT, &admission, signature)?;
             }
             _ => return Err(BadSignature),
         }
@@ -257,8 +324,9 @@ impl Certificate {
     /// Returns the encoded certificate.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = self.permit.encode();
-        if let Some(signature) = &self.admission {
+        if let Some(Admission { signature, proof }) = &self.admission {
             bytes.extend_from_slice(signature.as_bytes());
+            bytes.extend(proof.map(Proof::encode).unwrap_or_default());
         }
         bytes
     }
@@ -266,11 +334,13 @@ impl Certificate {
     /// Decodes a certificate. Returns `None` if it is malformed.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (permit, rest) = Permit::decode_prefix(bytes)?;
-        let admission = match rest {
-            [] => None,
-            rest => Some(Signature::from_bytes(rest.try_into().ok()?)),
-        };
-        Some(Self { permit, admission })
+        if rest.is_empty() {
+            return Some(Self { permit, admission: None });
+        }
+        let (signature, rest) = rest.split_first_chunk::<64>()?;
+        let proof = if rest.is_empty() { None } else { Some(Proof::decode(rest)?) };
+        let signature = Signature::from_bytes(*signature);
+        Some(Self { permit, admission: Some(Admission { signature, proof }) })
     }
 }
 

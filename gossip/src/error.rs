@@ -31,6 +31,12 @@ pub enum MessageError {
     /// sender may be honest.
     #[error("record of {0:?} needs a newer version of Weft")]
     Newer(PeerName),
+    /// A statement of an operator was not published, because a member might be unable to read it.
+    #[error(
+        "this needs feature level {0} on every member: `weft status` names those that lack it, once this node has \
+         reached the others"
+    )]
+    Level(crate::Level),
     /// A record was refused. The other records were stored.
     #[error(transparent)]
     Record(#[from] RecordError),

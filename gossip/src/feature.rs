@@ -48,6 +48,7 @@ impl Feature {
     /// The formats of the first release.
     pub const BASE: Self = Self { level: Level(1), name: "base", release: "0.1.0" };
     /// Nodes skip fields that they do not know, and keep statements and permanent records that they do not know.
+    /// Certificates have proofs and limits. The authority signs objects, and vouches for certificates.
     pub const EXTENSIONS: Self = Self { level: Level(2), name: "extensions", release: "0.2.0" };
 
     /// All features, by level.

@@ -7,7 +7,7 @@ use crate::membership::{NodeInfo, encode_links};
 use crate::message::{Delta, Message, Run};
 use crate::objects::ObjectValue;
 use crate::record::Record;
-use crate::{Key, Kind, LinkView, ObjectKey, Stamp, codec, trust};
+use crate::{Key, Kind, LinkView, ObjectKey, Stamp, codec, credentials};
 
 /// Returns a message with one record that `identity` signed. The value may be invalid.
 pub fn push(identity: &Identity, key: Key, version: u64, value: Option<Vec<u8>>) -> Vec<u8> {
@@ -26,7 +26,7 @@ pub fn member(identity: &Identity, version: u64, certificate: &Certificate) -> R
         version: String::new(),
         boot_id: 1,
         port: 1,
-        certificates: trust::pack(std::slice::from_ref(certificate)),
+        certificates: credentials::pack(std::slice::from_ref(certificate)),
         copies: Vec::new(),
         fields: codec::Fields::default(),
     };

@@ -18,6 +18,7 @@ mod allowance;
 mod codec;
 mod config;
 mod connect;
+mod credentials;
 mod error;
 mod event;
 mod feature;
@@ -49,19 +50,23 @@ pub use crate::{
         Attempt, AttemptState, Candidates, Connector, ConnectorConfig, DialError, Endpoint,
         FULL_MESH, Neighbours, Retry,
     },
+    credentials::{
+        Credentials, Join, MAX_CERTIFICATES_LEN, decode_certificates, encode_certificates,
+    },
     error::{MessageError, RestoreError},
     event::{DiskWrite, Event, Persist, Saved, Transmit},
     feature::{Feature, Level, LevelMismatch, Levels},
     groups::Groups,
     membership::{LinkState, LinkView, Member},
-    node::{MergePlan, Node, Writer, host_of},
+    node::{MembershipChange, MergePlan, Node, Plan, Writer, host_of},
     objects::types::{
-        ObjectError, ObjectKey, ObjectView, PodChange, PodInfo, PodPort, Stamp, WriteId,
+        ObjectError, ObjectKey, ObjectView, ObjectWrite, PodChange, PodInfo, PodPort, Stamp,
+        WriteId,
     },
     record::{Key, Kind, Record, RecordError, RecordPool, SignedRecord},
-    statement::{LogEntry, Statement, sign_order_again},
+    statement::{LogEntry, Scope, Statement, sign_order_again},
     stats::Stats,
     time::Time,
     topology::Topology,
-    trust::{MAX_CERTIFICATES_LEN, NotMember, Trust, decode_certificates, encode_certificates},
+    trust::{NotMember, Trust},
 };

@@ -221,3 +221,12 @@ pub(crate) const RTT_DELAY: Duration = Duration::from_secs(30);
 
 /// The delay before a comparison out of turn.
 pub(crate) const RESYNC_DELAY: Duration = Duration::from_millis(100);
+
+/// The maximum number of certificates in one statement that vouches for them, so that it fits into [`MAX_VALUE`].
+pub(crate) const MAX_VOUCHED: usize = 1500;
+
+/// The maximum size of the retained versions of objects that a node saves, in bytes: as much as eight nodes can write.
+pub(crate) const MAX_RETAINED_BYTES: usize = 8 * MAX_OBJECT_BYTES;
+
+/// The time for which neighbours must enforce different objects before they warn. A change needs far less to spread.
+pub(crate) const DISAGREEMENT_TIME: Duration = Duration::from_secs(10);

@@ -7,9 +7,9 @@ use weft_crypto::PeerName;
 
 use crate::{
     codec::{self, Fields},
+    credentials::{self, Credentials},
     limits::{MAX_COPIES, MAX_LINKS, MAX_TEXT},
     record::Content,
-    trust::{self, Shown},
 };
 
 /// A node that is or was part of the mesh.
@@ -90,16 +90,17 @@ pub(crate) struct NodeRecord {
     /// The value, or the reason why it is invalid.
     pub(crate) info: Result<NodeInfo, &'static str>,
     /// The certificates. They count even if the rest is invalid.
-    pub(crate) shown: Vec<Shown>,
+    pub(crate) credentials: Credentials,
 }
 
 impl Content for NodeRecord {
     fn read(value: &[u8], origin: PeerName) -> Result<Self, String> {
         let info: NodeInfo = codec::decode(value).map_err(|error| error.to_string())?;
-        let certificates = trust::unpack(&info.certificates).ok_or("too many certificates")?;
-        let shown = certificates.iter().map(|it| Shown::new(it, origin)).collect();
+        let certificates =
+            credentials::unpack(&info.certificates).ok_or("too many certificates")?;
+        let credentials = Credentials::check(origin, &certificates);
         let info = info.check().map(|()| NodeInfo { nickname: pasteable(&info.nickname), ..info });
-        Ok(Self { info, shown })
+        Ok(Self { info, credentials })
     }
 }
 

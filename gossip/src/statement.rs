@@ -9,6 +9,7 @@ use sha2::{Digest as _, Sha256};
 use weft_crypto::{Authority, AuthorityKey, Certificate, PeerName};
 
 use crate::{
+    Feature, Level, ObjectWrite,
     codec::{self, DecodeError},
     ipam::{Order, OrderContent, OrderId},
     record::{Key, Kind, Record, RecordError, SignedRecord},
@@ -30,8 +31,26 @@ pub enum Statement {
         /// The number of members that the new authority has admitted.
         members: u32,
     },
+    /// Of a group of sponsors' certificates, only those that such statements list are valid.
+    Vouch(Scope, Vec<CertificateId>),
+    /// A version of a shared object.
+    Object(Box<ObjectWrite>),
     /// A statement of a later release. It is kept and passed on, but has no effect here.
     Unknown,
+}
+
+/// The SHA-256 of an encoded certificate.
+pub(crate) type CertificateId = [u8; 32];
+
+/// A group of certificates that sponsors signed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Scope {
+    /// Those without a signature of the one-time key.
+    WithoutProof,
+    /// Those of this sponsor.
+    Sponsor(PeerName),
+    /// Those for the permit with this one-time key.
+    Token(PeerName),
 }
 
 /// A statement with the circumstances under which an operator signed it.
@@ -65,6 +84,10 @@ enum What {
     Admit([u8; 32], Vec<u8>),
     Succeed([u8; 32], u32),
     Order(OrderContent),
+    VouchWithoutProof(Vec<CertificateId>),
+    VouchSponsor([u8; 32], Vec<CertificateId>),
+    VouchToken([u8; 32], Vec<CertificateId>),
+    Object(ObjectWrite),
 }
 
 /// The number of a variant of [`What`] that no release will have.
@@ -84,20 +107,11 @@ impl LogEntry {
     ) -> Vec<u8> {
         let mut by: String = by.chars().filter(|c| !c.is_control()).collect();
         by.truncate(by.floor_char_boundary(MAX_BY));
-        let what = match statement {
-            Statement::Revoke(node) => What::Revoke(*node.as_bytes()),
-            Statement::Order(order) => What::Order(order.clone()),
-            Statement::Admit(node, certificate) => {
-                What::Admit(*node.as_bytes(), certificate.encode())
-            }
-            Statement::Succeed { authority, members } => {
-                What::Succeed(*authority.0.as_bytes(), *members)
-            }
-            Statement::Unknown => {
-                return sign_value(authority, number, codec::encode(&(at, by, NO_VARIANT)));
-            }
+        let value = match statement.what() {
+            Some(what) => codec::encode(&Value { at, by, what }),
+            None => codec::encode(&(at, by, NO_VARIANT)),
         };
-        sign_value(authority, number, codec::encode(&Value { at, by, what }))
+        sign_value(authority, number, value)
     }
 
     /// Reads a record. Returns `None` if it is not a statement.
@@ -119,10 +133,60 @@ impl LogEntry {
         (is_named && is_text).then_some(entry)
     }
 
+    /// Returns what orders the log. Of entries with the same number and time, the same one comes last on all nodes.
+    pub(crate) fn position(&self) -> (u64, u64, std::cmp::Reverse<OrderId>) {
+        (self.number, self.at, std::cmp::Reverse(self.id))
+    }
+
     /// Returns the order, if this is one.
     pub(crate) fn order(&self) -> Option<Order> {
         let Statement::Order(content) = &self.statement else { return None };
         Some(Order { id: self.id, at: self.at, content: content.clone() })
+    }
+}
+
+impl Statement {
+    /// Returns the feature level that every member needs to read the statement.
+    pub fn level(&self) -> Level {
+        match self {
+            Self::Admit(_, it) if it.permit().terms().rights.has_limits() => {
+                Feature::EXTENSIONS.level
+            }
+            Self::Vouch(..) | Self::Object(_) => Feature::EXTENSIONS.level,
+            Self::Revoke(_)
+            | Self::Order(_)
+            | Self::Admit(..)
+            | Self::Succeed { .. }
+            | Self::Unknown => Level::FIRST,
+        }
+    }
+
+    /// Returns the encoded statement, for an operator who signs it.
+    pub fn encode(&self) -> Vec<u8> {
+        self.what().map(|what| codec::encode(&what)).unwrap_or_default()
+    }
+
+    /// Decodes what [`Self::encode`] returned. Returns `None` if it is malformed or unknown.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        codec::decode_exact::<What>(bytes).ok().map(Self::from)
+    }
+
+    fn what(&self) -> Option<What> {
+        Some(match self {
+            Self::Revoke(node) => What::Revoke(*node.as_bytes()),
+            Self::Order(order) => What::Order(order.clone()),
+            Self::Admit(node, certificate) => What::Admit(*node.as_bytes(), certificate.encode()),
+            Self::Succeed { authority, members } => {
+                What::Succeed(*authority.0.as_bytes(), *members)
+            }
+            Self::Vouch(Scope::WithoutProof, ids) => What::VouchWithoutProof(ids.clone()),
+            Self::Vouch(Scope::Sponsor(node), ids) => {
+                What::VouchSponsor(*node.as_bytes(), ids.clone())
+            }
+            Self::Vouch(Scope::Token(key), ids) => What::VouchToken(*key.as_bytes(), ids.clone()),
+            Self::Object(write) => What::Object(ObjectWrite::clone(write)),
+            Self::Unknown => return None,
+        })
     }
 }
 
@@ -131,6 +195,12 @@ impl From<What> for Statement {
         match what {
             What::Revoke(node) => Self::Revoke(PeerName::from_bytes(node)),
             What::Order(order) => Self::Order(order),
+            What::VouchWithoutProof(ids) => Self::Vouch(Scope::WithoutProof, ids),
+            What::VouchSponsor(node, ids) => {
+                Self::Vouch(Scope::Sponsor(PeerName::from_bytes(node)), ids)
+            }
+            What::VouchToken(key, ids) => Self::Vouch(Scope::Token(PeerName::from_bytes(key)), ids),
+            What::Object(write) => Self::Object(Box::new(write)),
             What::Admit(node, certificate) => match Certificate::decode(&certificate) {
                 Some(certificate) => Self::Admit(PeerName::from_bytes(node), Box::new(certificate)),
                 None => Self::Unknown,

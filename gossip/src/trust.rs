@@ -6,13 +6,10 @@ use thiserror::Error;
 use weft_crypto::{Authority, AuthorityKey, Certificate, PeerName, Rights, Secrets};
 
 use crate::{
-    codec,
-    statement::{LogEntry, Statement},
+    Credentials, Join,
+    credentials::rights_in,
+    statement::{CertificateId, LogEntry, Scope, Statement},
 };
-
-/// The maximum number of certificates that a node shows: two while the secret is being changed, and one of a former
-/// authority, for nodes that do not know its successor yet.
-const MAX_CERTIFICATES: usize = 3;
 
 /// The membership data of a node: the authorities that it accepts, the certificates that it shows, and the
 /// authority's statements about single nodes.
@@ -28,6 +25,8 @@ pub struct Trust {
     pub(crate) admitted: BTreeMap<PeerName, Rights>,
     /// Nodes whose membership was revoked.
     pub(crate) revoked: BTreeSet<PeerName>,
+    /// The groups of sponsors' certificates that are void, each with its exceptions.
+    pub(crate) vouched: BTreeMap<Scope, BTreeSet<CertificateId>>,
     /// Authorities that will replace an accepted one as soon as all their certificates have arrived.
     pub(crate) successors: BTreeSet<AuthorityKey>,
 }
@@ -41,7 +40,7 @@ pub enum NotMember {
     /// The node's certificate is for another node, or its signature is wrong.
     #[error("its certificate is invalid")]
     Invalid,
-    /// The authority has revoked the membership.
+    /// The authority has revoked the membership, or that of the sponsor before it knew of the node.
     #[error("its membership was revoked")]
     Revoked,
     /// The node was removed from the address ring long ago.
@@ -53,22 +52,6 @@ pub enum NotMember {
     /// The node is a member, but grants addresses to a node that has never shown a certificate.
     #[error("it granted addresses to an unknown node")]
     Receiver,
-}
-
-/// A certificate that a node has shown, after the check of its signatures.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Shown {
-    pub(crate) authority: AuthorityKey,
-    /// The rights that it gives; `None` if it is invalid.
-    rights: Option<Rights>,
-}
-
-impl Shown {
-    pub(crate) fn new(certificate: &Certificate, node: PeerName) -> Self {
-        let permit = certificate.permit();
-        let rights = certificate.verify(node).is_ok().then(|| permit.terms().rights);
-        Self { authority: permit.authority(), rights }
-    }
 }
 
 impl Trust {
@@ -109,12 +92,23 @@ impl Trust {
                     self.revoked.insert(*node);
                 }
                 Statement::Admit(node, certificate) => {
-                    self.admitted.insert(*node, certificate.permit().terms().rights);
-                    if *node == us && !self.certificates.contains(&**certificate) {
+                    self.admitted.insert(*node, rights_in(certificate));
+                    if *node == us {
+                        let is_replaced = |old: &Certificate| {
+                            old.permit().authority() == entry.authority
+                                && old.permit().terms().sponsor.is_none()
+                        };
+                        self.certificates.retain(|old| !is_replaced(old));
                         self.certificates.insert(0, Certificate::clone(certificate));
                     }
                 }
-                Statement::Order(_) | Statement::Succeed { .. } | Statement::Unknown => {}
+                Statement::Vouch(scope, certificates) => {
+                    self.vouched.entry(*scope).or_default().extend(certificates);
+                }
+                Statement::Order(_)
+                | Statement::Succeed { .. }
+                | Statement::Object(_)
+                | Statement::Unknown => {}
             }
         }
         self
@@ -131,64 +125,58 @@ impl Trust {
         self.signers.iter().filter(|authority| self.authorities.contains(&authority.key()))
     }
 
-    /// Returns the rights of a node that shows these certificates.
+    /// Returns the nodes whose membership was revoked.
+    pub fn revoked(&self) -> impl Iterator<Item = PeerName> {
+        self.revoked.iter().copied()
+    }
+
+    /// Returns whether a node's membership was revoked.
+    pub fn is_revoked(&self, node: PeerName) -> bool {
+        self.revoked.contains(&node)
+    }
+
+    /// Checks that a node which shows these certificates is a member. Only signatures of accepted authorities are verified.
     ///
     /// # Errors
-    /// [`NotMember`] if it is not a member.
-    pub fn rights(
+    /// [`NotMember`] if it is not.
+    pub fn admit(
         &self,
         node: PeerName,
         certificates: &[Certificate],
-    ) -> Result<Rights, NotMember> {
+    ) -> Result<Credentials, NotMember> {
         let accepted =
             certificates.iter().filter(|it| self.authorities.contains(&it.permit().authority()));
-        self.rights_from(node, accepted.map(|certificate| Shown::new(certificate, node)))
+        let credentials = Credentials::check(node, accepted);
+        self.rights(node, &credentials)?;
+        Ok(credentials)
     }
 
-    /// Like [`Self::rights`], for certificates whose signatures were checked.
-    pub(crate) fn rights_from(
-        &self,
+    /// Returns the rights of a node with these credentials.
+    pub(crate) fn rights<'a>(
+        &'a self,
         node: PeerName,
-        shown: impl Iterator<Item = Shown>,
-    ) -> Result<Rights, NotMember> {
-        if self.revoked.contains(&node) {
+        credentials: &'a Credentials,
+    ) -> Result<&'a Rights, NotMember> {
+        if self.is_revoked(node) {
             return Err(NotMember::Revoked);
         }
         if let Some(rights) = self.admitted.get(&node) {
-            return Ok(*rights);
+            return Ok(rights);
         }
         let mut why = NotMember::OtherAuthority;
-        for shown in shown.filter(|it| self.authorities.contains(&it.authority)) {
-            match shown.rights {
-                Some(rights) => return Ok(rights),
-                None => why = NotMember::Invalid,
+        for shown in credentials.0.iter().filter(|it| self.authorities.contains(&it.authority)) {
+            match (&shown.rights, &shown.join) {
+                (None, _) => why = NotMember::Invalid,
+                (_, Some(join)) if !self.accepts_join(join) => why = NotMember::Revoked,
+                (Some(rights), _) => return Ok(rights),
             }
         }
         Err(why)
     }
-}
 
-/// Encodes the certificates that a node shows to another one.
-pub fn encode_certificates(certificates: &[Certificate]) -> Vec<u8> {
-    codec::encode(&pack(certificates))
-}
-
-/// Decodes the certificates of another node. Returns `None` if they are malformed.
-pub fn decode_certificates(bytes: &[u8]) -> Option<Vec<Certificate>> {
-    unpack(&codec::decode::<Vec<Vec<u8>>>(bytes).ok()?)
-}
-
-/// The maximum length of encoded certificates, in bytes. It leaves room for those of later releases.
-pub const MAX_CERTIFICATES_LEN: usize = 4096;
-const _: () = assert!(2 + MAX_CERTIFICATES * (3 + Certificate::MAX_LEN) <= MAX_CERTIFICATES_LEN);
-
-pub(crate) fn pack(certificates: &[Certificate]) -> Vec<Vec<u8>> {
-    certificates.iter().take(MAX_CERTIFICATES).map(Certificate::encode).collect()
-}
-
-/// Decodes certificates, and leaves out those of an unknown form: a later release may show both forms. Returns `None` if
-/// there are too many.
-pub(crate) fn unpack(certificates: &[Vec<u8>]) -> Option<Vec<Certificate>> {
-    let known = certificates.iter().filter_map(|bytes| Certificate::decode(bytes));
-    (certificates.len() <= MAX_CERTIFICATES).then(|| known.collect())
+    /// Returns whether a sponsor's certificate counts.
+    pub(crate) fn accepts_join(&self, join: &Join) -> bool {
+        let is_void = |scope| self.vouched.get(&scope).is_some_and(|it| !it.contains(&join.id));
+        self.authorities.contains(&join.authority) && !join.scopes().any(is_void)
+    }
 }

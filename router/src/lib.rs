@@ -6,5 +6,6 @@
 pub mod cli;
 pub mod config;
 pub mod daemon;
+mod hex;
 mod listener;
 mod utc;

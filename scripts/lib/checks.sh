@@ -93,6 +93,7 @@ run_long() {
     [[ -n $base ]] || base=$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')
     say "1000 simulations with seeds from $base on; to repeat them, set WEFT_SIM_SEED=$base"
     cargo run --quiet --locked -p weft-sim -- --seeds 1000 --seed "$base" || status=$?
+    cargo run --quiet --locked -p weft-sim -- --operators --seeds 10000 --seed "$base" || status=$?
     WEFT_MODEL_LONG=1 cargo test --quiet --locked -p weft-model --test check -- --nocapture || status=$?
     WEFT_BULK_LONG=1 cargo test --quiet --locked -p weft-dataplane --test bulk --test frames -- --test-threads 1 _byte ||
         status=$?

@@ -5,6 +5,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::MeshSecret;
 
+const AT: Option<u64> = Some(1_799_999_000);
+
 fn authority(n: u8) -> Authority {
     MeshSecret::from_entropy([n; 32]).authority()
 }
@@ -18,9 +20,13 @@ fn permit() -> (Permit, OneTimeKey) {
     let key = OneTimeKey::from_seed([9; 32]);
     let terms = Terms {
         key: key.public(),
-        rights: Rights::default(),
-        name: "web1".to_owned(),
+        rights: Rights {
+            nickname: "web1".to_owned(),
+            namespaces: Some(["edge".to_owned(), "shop".to_owned()].into()),
+            ..Rights::NONE
+        },
         sponsor: Some((node(2).name(), 1_800_000_000)),
+        needs_proof: true,
     };
     (authority(1).permit(terms), key)
 }
@@ -37,16 +43,45 @@ fn certificate_of_the_authority_is_valid_for_one_node() {
 #[test]
 fn sponsor_admits_the_node_that_has_the_one_time_key() {
     let (permit, key) = permit();
-    let certificate = permit.admit(&node(2), node(3).name(), &key.redeem(node(3).name())).unwrap();
+    let certificate =
+        permit.admit(&node(2), node(3).name(), &key.redeem(node(3).name()), AT).unwrap();
     assert_eq!(certificate.verify(node(3).name()), Ok(()));
     assert_eq!(certificate.verify(node(4).name()), Err(BadSignature));
 
     let other_key = OneTimeKey::from_seed([8; 32]).redeem(node(3).name());
-    assert_eq!(permit.admit(&node(2), node(3).name(), &other_key), Err(BadSignature));
+    assert_eq!(permit.admit(&node(2), node(3).name(), &other_key, AT), Err(BadSignature));
     let for_another_node = key.redeem(node(4).name());
-    assert_eq!(permit.admit(&node(2), node(3).name(), &for_another_node), Err(BadSignature));
+    assert_eq!(permit.admit(&node(2), node(3).name(), &for_another_node, AT), Err(BadSignature));
     let right = key.redeem(node(3).name());
-    assert_eq!(permit.admit(&node(5), node(3).name(), &right), Err(BadSignature));
+    assert_eq!(permit.admit(&node(5), node(3).name(), &right, AT), Err(BadSignature));
+}
+
+#[test]
+fn sponsor_cannot_admit_anybody_without_the_one_time_key() {
+    let (permit, _) = permit();
+    let name = node(3).name();
+    for at in [None, AT] {
+        assert_eq!(permit.forge(&node(2), name, at).verify(name), Err(BadSignature));
+    }
+    // The members that the first release admitted have no proof.
+    let old = authority(1).permit(Terms { needs_proof: false, ..permit.terms });
+    assert_eq!(old.forge(&node(2), name, None).verify(name), Ok(()));
+    assert_eq!(old.forge(&node(2), name, AT).verify(name), Err(BadSignature));
+}
+
+#[test]
+fn longest_rights_fit_into_a_certificate() {
+    let (permit, key) = permit();
+    let rights = Rights {
+        nickname: "n".repeat(200),
+        namespaces: Some((0..500).map(|n| format!("space-{n:03}")).collect()),
+        ..Rights::NONE
+    };
+    let permit = authority(1).permit(Terms { rights, ..permit.terms });
+    let name = node(3).name();
+    let certificate = permit.admit(&node(2), name, &key.redeem(name), AT).unwrap();
+    assert_eq!(certificate.encode().len(), Certificate::MAX_LEN);
+    assert_eq!(Certificate::decode(&certificate.encode()), Some(certificate));
 }
 
 #[test]
@@ -60,7 +95,8 @@ fn permit_alone_makes_nobody_a_member() {
 #[test]
 fn changed_bytes_are_refused() {
     let (permit, key) = permit();
-    let sponsored = permit.admit(&node(2), node(3).name(), &key.redeem(node(3).name())).unwrap();
+    let sponsored =
+        permit.admit(&node(2), node(3).name(), &key.redeem(node(3).name()), AT).unwrap();
     let direct = authority(1).certify(node(3).name(), Rights::ALL);
     for certificate in [sponsored, direct] {
         let bytes = certificate.encode();

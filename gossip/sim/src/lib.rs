@@ -36,11 +36,14 @@
 //! **In the end** all faults stop. All nodes must then agree on one ring that covers the address space exactly once,
 //! and no removal may be pending. Each node must get an address while there are some, and any free one on request.
 //! Nodes that were told to leave must have left. All hosts are upgraded, and must have what the next release adds.
+//!
+//! With [`Options::operators`], a history is about membership and policies instead. `operators/mod.rs` has its invariants.
 
 mod agreement;
 mod check;
 mod host;
 mod many;
+mod operators;
 mod options;
 mod setting;
 mod world;
@@ -55,5 +58,8 @@ pub use crate::{
 /// # Errors
 /// An invariant was violated, or the mesh did not recover. The error contains the command that replays the history.
 pub fn run(options: &Options) -> Result<Report, Box<Failure>> {
+    if options.operators {
+        return operators::run(options);
+    }
     world::World::new(options.clone()).run()
 }

@@ -34,6 +34,10 @@ struct Arguments {
     /// one history of three
     #[arg(long)]
     releases: Option<bool>,
+    /// Play histories of membership: operators write policies, lock the mesh, admit, revoke and remove nodes, and change
+    /// the secret. Of the other options, only --nodes and --steps apply
+    #[arg(long)]
+    operators: bool,
     /// Crash a host at this write of the history, counted from 0
     #[arg(long, requires = "crash_point")]
     crash_write: Option<u64>,
@@ -66,6 +70,7 @@ fn main() -> ExitCode {
         removals: arguments.removals,
         captured: arguments.captured,
         releases: arguments.releases,
+        operators: arguments.operators,
         crash_at: arguments.crash_write.zip(arguments.crash_point),
         verbose: arguments.verbose,
         lying_disk: arguments.lying_disk,

@@ -44,6 +44,9 @@ impl Summary {
         total.upgrades += report.upgrades;
         total.rollbacks += report.rollbacks;
         total.raised += report.raised;
+        total.locks += report.locks;
+        total.revocations += report.revocations;
+        total.secret_changes += report.secret_changes;
         total.delivered += report.delivered;
         total.lost += report.lost;
         total.checks += report.checks;
@@ -83,6 +86,11 @@ impl fmt::Display for Summary {
             f,
             "{} upgrades, {} rollbacks; nodes raised their feature level {} times during faults",
             total.upgrades, total.rollbacks, total.raised
+        )?;
+        writeln!(
+            f,
+            "{} locks, {} revocations, {} changes of the secret",
+            total.locks, total.revocations, total.secret_changes
         )?;
         write!(
             f,

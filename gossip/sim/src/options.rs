@@ -42,6 +42,8 @@ pub struct Options {
     pub captured: Option<bool>,
     /// Whether the hosts run releases with different features, and are upgraded and rolled back.
     pub releases: Option<bool>,
+    /// Whether the history is about membership and policies, instead of addresses.
+    pub operators: bool,
     /// An additional crash: the number of the write, counted from 0 over the whole history, and the exact moment.
     pub crash_at: Option<(u64, CrashPoint)>,
     /// Whether to print each event.
@@ -94,6 +96,12 @@ pub struct Report {
     pub rollbacks: u64,
     /// The number of times that a node began to use a higher feature level before all faults stopped.
     pub raised: u64,
+    /// The number of times that operators locked the mesh.
+    pub locks: u64,
+    /// The number of nodes that they revoked.
+    pub revocations: u64,
+    /// The number of times that they changed the secret of a mesh that was not locked.
+    pub secret_changes: u64,
     /// The number of delivered messages.
     pub delivered: u64,
     /// The number of lost messages.
@@ -131,6 +139,9 @@ impl fmt::Display for Failure {
         } = self.options;
         writeln!(f, "seed {seed} ({}) failed at {:.3} s: {}", self.setting, self.at, self.reason)?;
         write!(f, "replay: cargo run -p weft-sim -- --verbose --seed {seed}")?;
+        if self.options.operators {
+            write!(f, " --operators")?;
+        }
         if let Some(nodes) = nodes {
             write!(f, " --nodes {nodes}")?;
         }

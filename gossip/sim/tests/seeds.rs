@@ -21,6 +21,17 @@ fn two_hundred_histories_keep_all_invariants() {
     assert!(failures.is_empty(), "{} failed\n{}", failures.len(), failures.join("\n"));
 }
 
+#[test]
+fn operators_change_no_verdict_and_revoked_nodes_stay_out() {
+    let options = Options { operators: true, ..Options::default() };
+    let sum = play_all(&options, 200, |failure| println!("{failure}"));
+    let total = &sum.total;
+    assert_eq!(sum.failed, 0, "{sum}");
+    let counts =
+        [total.locks, total.revocations, total.secret_changes, total.removals, total.forged];
+    assert!(counts.iter().all(|count| *count > 50), "{sum}");
+}
+
 /// Crashes a host before, at and after each write in turn, in histories with and without removals.
 #[test]
 fn crash_at_every_write_is_survived() {

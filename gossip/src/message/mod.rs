@@ -27,6 +27,7 @@ mod kind {
     pub(super) const ANNOUNCEMENT: u8 = 6;
     pub(super) const REQUEST: u8 = 7;
     pub(super) const PARENT: u8 = 8;
+    pub(super) const OBJECTS: u8 = 9;
 }
 
 /// A message between neighbours.
@@ -45,6 +46,11 @@ pub(crate) enum Message {
     Request(Vec<Version>),
     /// Whether the receiver is the sender's parent in the tree along which records are pushed.
     Parent(bool),
+    /// The hash of the objects that the sender enforces, and whether it wants to know the receiver's.
+    Objects {
+        hash: u64,
+        answer: bool,
+    },
     /// A message of an unknown type.
     Unknown(u8),
 }
@@ -122,6 +128,7 @@ impl Message {
             Self::Announcement(records) => codec::encode(&(kind::ANNOUNCEMENT, records)),
             Self::Request(records) => codec::encode(&(kind::REQUEST, records)),
             Self::Parent(is_parent) => codec::encode(&(kind::PARENT, is_parent)),
+            Self::Objects { hash, answer } => codec::encode(&(kind::OBJECTS, hash, answer)),
             Self::Unknown(kind) => codec::encode(kind),
         };
         debug_assert!(bytes.len() <= MAX_MESSAGE, "{} bytes", bytes.len());
@@ -146,6 +153,10 @@ impl Message {
             kind::ANNOUNCEMENT => Self::Announcement(codec::decode::<(u8, _)>(bytes)?.1),
             kind::REQUEST => Self::Request(codec::decode::<(u8, _)>(bytes)?.1),
             kind::PARENT => Self::Parent(codec::decode::<(u8, _)>(bytes)?.1),
+            kind::OBJECTS => {
+                let (_, hash, answer) = codec::decode::<(u8, _, _)>(bytes)?;
+                Self::Objects { hash, answer }
+            }
             other => Self::Unknown(other),
         })
     }

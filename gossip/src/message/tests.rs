@@ -34,6 +34,7 @@ fn wire_format_is_stable() {
     let delta = Delta { more: true, runs: vec![Run { from: 5, records: Vec::new() }] };
     assert_eq!(hex(&Message::Delta(delta).encode()), "010301010500");
     assert_eq!(hex(&Message::Clock(300).encode()), "0105fb2c01");
+    assert_eq!(hex(&Message::Objects { hash: 300, answer: true }.encode()), "0109fb2c0101");
     let version = Version { origin: [9; 32], version: 300 };
     let list = format!("01{}fb2c01", "09".repeat(32));
     let entry = DigestEntry { origin: [9; 32], watermark: 300, newest: 7, fingerprint: 8 };

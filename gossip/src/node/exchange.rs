@@ -29,6 +29,7 @@ impl Node {
             Ok(Message::Request(records)) => self.handle_request(from, &records, now),
             Ok(Message::Parent(is_parent)) => self.handle_parent(from, is_parent),
             Ok(Message::Clock(millis)) => self.handle_clock(from, millis, now),
+            Ok(Message::Objects { hash, answer }) => self.handle_objects_hash(from, hash, answer),
             Ok(Message::Unknown(_)) => self.stats.messages_unknown += 1,
             Err(error) => {
                 self.stats.messages_refused += 1;
@@ -230,7 +231,9 @@ impl Node {
         }
         self.store.note_change(&record, now);
         self.stats.records_merged += 1;
-        self.rights.extend(rights.map(|rights| (origin, rights)));
+        if rights.is_some() {
+            self.set_rights(origin, rights, now);
+        }
         if record.key().kind.is_permanent() {
             self.own.add_permanent(Arc::clone(&record));
         }

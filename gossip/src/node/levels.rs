@@ -4,14 +4,14 @@
 //! already uses one. In both cases it first checks for itself that every member supports the level. So no member can make
 //! the others abandon an older one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bincode::{Decode, Encode};
 use weft_crypto::PeerName;
 
 use super::{Node, decoded::read};
 use crate::{
-    Event, Level, Levels, Time,
+    Event, Feature, Level, Levels, Time,
     codec::{self, Fields},
     feature::fix,
     record::{Key, Kind, Record},
@@ -69,12 +69,18 @@ impl Node {
     /// Starts to use a level as soon as every member supports it, and returns whether that is so now. Otherwise
     /// [`Event::LevelChanged`] follows. From then on, no member can return to a release without the level.
     pub fn require(&mut self, level: Level, now: Time) -> bool {
-        if level > self.features.wanted {
-            self.features.wanted = level;
+        if !self.uses(level) {
+            self.features.wanted = self.features.wanted.max(level);
             self.features.is_due = true;
             self.settle(now);
         }
         self.uses(level)
+    }
+
+    /// Returns whether [`Self::require`] would succeed at once if some nodes were no members.
+    pub fn could_use(&self, level: Level, without: &BTreeSet<PeerName>) -> bool {
+        let supports = || self.held_back_by(level).iter().all(|node| without.contains(node));
+        self.uses(level) || supports() && self.knows_members(without)
     }
 
     /// Returns the levels that a node has announced since its last start.
@@ -141,10 +147,14 @@ impl Node {
 
     /// Raises the used level as far as it is wanted and every member supports it.
     pub(super) fn raise_level(&mut self) {
+        if self.features.has_synced && self.features.is_due && self.shared.objects.has_retained() {
+            // They cannot be saved before.
+            self.features.wanted = self.features.wanted.max(Feature::EXTENSIONS.level);
+        }
         let wanted = self.features.wanted.min(self.config.level);
         // Without neighbours there are no rounds of anti-entropy, which schedule the checks.
         let is_due = std::mem::take(&mut self.features.is_due) || self.neighbours.is_empty();
-        if self.uses(wanted) || !is_due || !self.knows_members() {
+        if self.uses(wanted) || !is_due || !self.knows_members(&BTreeSet::new()) {
             return;
         }
         let level =
@@ -158,8 +168,9 @@ impl Node {
     }
 
     /// Returns whether this node knows the members of its mesh. A new or restarted one may know only itself.
-    fn knows_members(&self) -> bool {
-        let is_alone = || self.ipam.has_used_ring() && self.others().next().is_none();
+    fn knows_members(&self, without: &BTreeSet<PeerName>) -> bool {
+        let is_alone =
+            || self.ipam.has_used_ring() && self.others().all(|it| without.contains(&it));
         self.features.has_synced && self.knows_ring() || is_alone()
     }
 

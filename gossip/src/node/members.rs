@@ -6,10 +6,11 @@ use weft_crypto::{AuthorityKey, PeerName, Rights};
 
 use super::{Node, own_records::read_transfer};
 use crate::{
-    DecodeError, Event, LogEntry, MessageError, NotMember, RecordError, Statement, Time, Trust,
-    codec,
+    Credentials, DecodeError, Event, Level, LogEntry, MessageError, NotMember, RecordError,
+    Statement, Time, Trust, codec,
     ipam::Transfer,
     membership::NodeRecord,
+    objects::Slot,
     record::{Kind, Record},
     statement,
 };
@@ -34,18 +35,31 @@ impl Node {
     }
 
     /// Returns the rights of a member, or `None` for any other node.
-    pub fn rights_of(&self, peer: PeerName) -> Option<Rights> {
-        if peer == self.name {
-            return self.trust.rights(peer, &self.trust.certificates).ok();
-        }
-        self.rights.get(&peer).copied()
+    pub fn rights_of(&self, peer: PeerName) -> Option<&Rights> {
+        if peer == self.name { self.own_rights.as_ref() } else { self.rights.get(&peer) }
+    }
+
+    /// Returns the rights of a peer that showed these credentials when it connected. Call this before a connection is used,
+    /// and again after each [`Event::TrustChanged`].
+    ///
+    /// # Errors
+    /// The peer is no member now, and the connection must be closed.
+    pub fn rights_of_peer<'a>(
+        &'a self,
+        peer: PeerName,
+        shown: &'a Credentials,
+    ) -> Result<&'a Rights, NotMember> {
+        // Its record may have a certificate that it got since.
+        let published = self.decoded.nodes.get(&peer);
+        let published = published.and_then(|it| self.trust.rights(peer, &it.credentials).ok());
+        published.map_or_else(|| self.trust.rights(peer, shown), Ok)
     }
 
     /// Returns the statements of the authority, oldest first.
     pub fn log(&self) -> Vec<LogEntry> {
         let mut log: Vec<_> =
             self.own.statements().filter_map(|record| LogEntry::read(record)).collect();
-        log.sort_by_key(|entry| (entry.number, entry.at));
+        log.sort_by_key(LogEntry::position);
         log
     }
 
@@ -57,13 +71,30 @@ impl Node {
     /// Publishes statements that [`LogEntry::sign`] returned, in this order.
     ///
     /// # Errors
-    /// A statement is malformed, or another mesh's authority signed it. Those before it were published.
+    /// A statement is malformed, another mesh's authority signed it, or a member could not read it. Those before it were
+    /// published.
     pub fn publish_statements(
         &mut self,
         statements: &[Vec<u8>],
         now: Time,
     ) -> Result<(), MessageError> {
-        let result = self.add_statements(statements, now);
+        let retained = self.shared.objects.retained().map(|write| write.key).collect();
+        let level_of = |bytes: &Vec<u8>| {
+            let record = statement::decode(bytes).ok().and_then(|it| Record::decode(it).ok());
+            record
+                .and_then(|it| LogEntry::read(&it))
+                .map_or(Level::FIRST, |it| it.statement.level())
+        };
+        // Earlier statements may revoke the members that lack the level of later ones.
+        let mut parts = statements.chunk_by(|a, b| level_of(a) == level_of(b));
+        let result = parts.try_for_each(|part| {
+            let level = part.first().map_or(Level::FIRST, level_of);
+            if !self.could_use(level, &BTreeSet::new()) || !self.require(level, now) {
+                return Err(MessageError::Level(level));
+            }
+            self.add_statements(part, now)
+        });
+        self.share_retained(&retained, now);
         self.settle(now);
         result
     }
@@ -143,7 +174,7 @@ impl Node {
         self.trust.is_locked() && transfer.receiver().is_some_and(|node| !self.was_member(node))
     }
 
-    fn was_member(&self, node: PeerName) -> bool {
+    pub(super) fn was_member(&self, node: PeerName) -> bool {
         self.is_member(node)
             || self.trust.admitted.contains_key(&node)
             || self.trust.revoked.contains(&node)
@@ -187,15 +218,37 @@ impl Node {
     /// Returns the rights of a record's origin, according to the certificates in the record.
     fn rights_in(&self, record: &Record) -> Result<Rights, NotMember> {
         let node = record.content::<NodeRecord>().map_err(|_| NotMember::Invalid)?;
-        self.trust.rights_from(record.origin(), node.iter().flat_map(|node| &node.shown).copied())
+        let none = Credentials::default();
+        let credentials = node.as_ref().map_or(&none, |node| &node.credentials);
+        self.trust.rights(record.origin(), credentials).cloned()
     }
 
-    /// Updates the rights of a node from its record of [`Kind::NODE`].
-    fn update_rights(&mut self, record: &Record) {
-        match self.rights_in(record) {
-            Ok(rights) => self.rights.insert(record.origin(), rights),
-            Err(_) => self.rights.remove(&record.origin()),
-        };
+    /// Changes the rights of another node, and checks its objects and Pods against them. `None` makes it no member.
+    pub(super) fn set_rights(&mut self, node: PeerName, rights: Option<Rights>, now: Time) {
+        if self.rights.get(&node) == rights.as_ref() {
+            return;
+        }
+        let may_write = rights.as_ref().is_some_and(|rights| rights.policies);
+        let before = self.rights.remove(&node);
+        self.rights.extend(rights.map(|rights| (node, rights)));
+        if !may_write && before.is_some_and(|rights| rights.policies) {
+            self.withdraw_objects(node, now);
+        }
+        self.check_namespaces(node, 0..=Slot::MAX);
+        // The names of Pods depend on the rights too.
+        if self.shared.pods.touch(node) {
+            self.events.push_back(Event::PodsChanged);
+        }
+        self.events.push_back(Event::MemberChanged(node));
+    }
+
+    /// Does the same for this node, after a change of the trust.
+    pub(super) fn update_own_rights(&mut self, now: Time) {
+        self.own_rights = self.trust.rights(self.name, &self.own_credentials).ok().cloned();
+        if !self.may_write_objects() {
+            self.withdraw_objects(self.name, now);
+        }
+        self.check_namespaces(self.name, 0..=Slot::MAX);
     }
 
     pub(super) fn accepts_statements_of(&self, authority: AuthorityKey) -> bool {
@@ -211,11 +264,15 @@ impl Node {
             Statement::Revoke(node) if self.trust.authorities.contains(&entry.authority) => {
                 return self.expel(node, now);
             }
+            Statement::Object(_) => return self.apply_signed_object(entry, now),
             Statement::Unknown => {
                 self.stats.records_unknown_kind += 1;
                 return;
             }
-            Statement::Revoke(_) | Statement::Admit(..) | Statement::Succeed { .. } => {}
+            Statement::Revoke(_)
+            | Statement::Admit(..)
+            | Statement::Succeed { .. }
+            | Statement::Vouch(..) => {}
         }
         let was_locked = self.trust.is_locked();
         self.update_trust(now);
@@ -232,9 +289,12 @@ impl Node {
     /// Ends the membership of a node, and drops its records.
     fn expel(&mut self, node: PeerName, now: Time) {
         self.trust.revoked.insert(node);
-        self.rights.remove(&node);
         self.events.push_back(Event::TrustChanged);
-        if node != self.name && self.store.origin(node).is_some() {
+        if node == self.name {
+            return self.update_own_rights(now);
+        }
+        self.set_rights(node, None, now);
+        if self.store.origin(node).is_some() {
             self.forget_late_transfers(now);
             self.drop_origin(node, Kind::is_permanent, now);
         }
@@ -242,20 +302,28 @@ impl Node {
 
     /// Computes the membership again, and drops the records of nodes that are no longer members.
     pub(super) fn update_trust(&mut self, now: Time) {
-        let trust = self.configured.clone().after(&self.log(), self.name);
+        let trust = self.configured.clone().after(self.own.membership(), self.name);
         if trust == self.trust {
             return;
         }
         if trust.certificates != self.trust.certificates {
             self.trust.certificates.clone_from(&trust.certificates);
+            self.own_credentials = Credentials::check(self.name, &trust.certificates);
             self.publish_node();
         }
-        self.trust = trust;
+        let former = std::mem::replace(&mut self.trust, trust).authorities;
+        if former != self.trust.authorities {
+            self.reload_signed_objects(now);
+        }
+        self.update_own_rights(now);
         self.ipam.set_confirmed_only(self.trust.signers().next().is_none());
         self.events.push_back(Event::TrustChanged);
         let us = self.name;
         let origins: Vec<PeerName> = self.store.origins().map(|(name, _)| name).collect();
-        self.rights.retain(|node, _| !self.trust.revoked.contains(node));
+        let revoked = self.rights.keys().filter(|node| self.trust.is_revoked(**node));
+        for node in revoked.copied().collect::<Vec<_>>() {
+            self.set_rights(node, None, now);
+        }
         self.retire_authorities();
         self.forget_late_transfers(now);
         for origin in origins.into_iter().filter(|origin| *origin != us) {
@@ -263,7 +331,7 @@ impl Node {
             // A captured node may have published other records only.
             let mut is_out = self.trust.revoked.contains(&origin);
             if let Some(info) = info {
-                self.update_rights(&info);
+                self.set_rights(origin, self.rights_in(&info).ok(), now);
                 is_out |= !self.rights.contains_key(&origin);
             }
             if is_out {
@@ -311,7 +379,9 @@ impl Node {
         }
         for record in dropped {
             if record.key().kind == Kind::NODE {
-                self.update_rights(&record.removed());
+                // Only a member that a statement admits needs no record.
+                self.rights.remove(&origin);
+                self.rights.extend(self.rights_in(&record.removed()).ok().map(|it| (origin, it)));
             }
             self.apply(&record.removed(), now);
         }
@@ -333,7 +403,9 @@ fn unreadable(transfer: &Record) -> MessageError {
 pub(super) fn check_statement(record: &Record) -> Result<(), MessageError> {
     let is_valid = LogEntry::read(record).is_some_and(|entry| match &entry.statement {
         Statement::Admit(node, certificate) => certificate.verify(*node).is_ok(),
+        Statement::Object(write) => write.is_valid(),
         Statement::Revoke(_)
+        | Statement::Vouch(..)
         | Statement::Order(_)
         | Statement::Succeed { .. }
         | Statement::Unknown => true,

@@ -1,17 +1,21 @@
 //! The node: its knowledge of the mesh, and its messages to neighbours.
 
+mod agreement;
 mod clocks;
 mod copies;
+mod custody;
 mod decoded;
 mod disputes;
 mod exchange;
 mod fetch;
 mod forgotten;
+mod joins;
 mod levels;
 mod members;
 mod objects;
 mod orders;
 mod own_records;
+mod plan;
 mod query;
 pub mod rehearsal;
 mod room;
@@ -34,16 +38,17 @@ use rand_core::{Rng, SeedableRng};
 use weft_crypto::{Identity, PeerName, Rights};
 
 pub use self::orders::MergePlan;
+pub use self::plan::{MembershipChange, Plan};
 pub use self::room::host_of;
 pub use self::saved::Writer;
 use self::{
-    copies::Copies, decoded::DecodedRecords, disputes::Disputes, fetch::Fetches,
-    forgotten::Forgotten, levels::Features, objects::SharedState, own_records::OwnRecords,
-    spread::Spread,
+    agreement::Agreement, copies::Copies, decoded::DecodedRecords, disputes::Disputes,
+    fetch::Fetches, forgotten::Forgotten, levels::Features, objects::SharedState,
+    own_records::OwnRecords, spread::Spread,
 };
 use crate::{
-    Config, Event, MessageError, Persist, RecordPool, RestoreError, Saved, Stats, Time, Transmit,
-    Trust,
+    Config, Credentials, Event, MessageError, Persist, RecordPool, RestoreError, Saved, Stats,
+    Time, Transmit, Trust,
     allowance::Allowance,
     ipam::{AllocateError, Ipam, IpamConfig, Request, RequestId},
     limits::{
@@ -88,6 +93,9 @@ pub struct Node {
     trust: Trust,
     /// All other members, with their rights.
     rights: BTreeMap<PeerName, Rights>,
+    /// This node's certificates, and its rights if they make it a member.
+    own_credentials: Credentials,
+    own_rights: Option<Rights>,
     own: OwnRecords,
     copies: Copies,
     features: Features,
@@ -127,6 +135,7 @@ struct Neighbour {
     replies: Allowance,
     /// The number of milliseconds by which its clock is ahead of this node's, if it has told its time.
     clock: Option<i128>,
+    agreement: Agreement,
 }
 
 #[derive(Debug)]
@@ -179,6 +188,7 @@ impl Node {
             confirmed_only: config.trust.signers().next().is_none(),
         };
         let trust = config.trust.clone();
+        let own_credentials = Credentials::check(name, &trust.certificates);
         let mut node = Self {
             name,
             identity,
@@ -186,6 +196,8 @@ impl Node {
             rng,
             store: Store::default(),
             decoded: DecodedRecords::default(),
+            own_rights: trust.rights(name, &own_credentials).ok().cloned(),
+            own_credentials,
             configured: trust.clone(),
             trust,
             rights: BTreeMap::new(),
@@ -222,7 +234,7 @@ impl Node {
         node.store.allow_transfers(node.ipam.extra_transfers());
         node.restore_own(records, now);
         node.update_forgotten(now);
-        node.update_trust(now);
+        node.restore_custody(now)?;
         node.retire_authorities();
         node.sign_orders_again(now);
         node.publish_node();
@@ -253,12 +265,22 @@ impl Node {
         let address = canonical(address);
         let (state, replies) = (LinkState::Pending, Allowance::default());
         self.spread.parent.take_if(|parent| *parent == peer);
-        let neighbour =
-            Neighbour { address, outbound, state, is_child: false, replies, clock: None };
+        let agreement = Agreement::default();
+        let neighbour = Neighbour {
+            address,
+            outbound,
+            state,
+            is_child: false,
+            replies,
+            clock: None,
+            agreement,
+        };
         self.neighbours.insert(peer, neighbour);
         self.store.accept(peer);
         // It showed a certificate. Its rights follow from its record.
-        self.rights.entry(peer).or_default();
+        if !self.trust.is_revoked(peer) {
+            self.rights.entry(peer).or_insert(Rights::NONE);
+        }
         self.link_added(state, now);
         self.send_urgent_statements(peer);
         self.send_clock(peer, now);
@@ -356,6 +378,7 @@ impl Node {
                 }
                 self.send_summary(peer);
             }
+            self.compare_objects(now);
         }
         if self.timers.links.is_some_and(|at| at <= now) {
             self.timers.links = None;

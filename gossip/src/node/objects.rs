@@ -3,16 +3,16 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     net::IpAddr,
-    ops::Bound,
+    ops::{Bound, RangeInclusive},
 };
 
 use ipnet::IpNet;
-use weft_crypto::PeerName;
+use weft_crypto::{PeerName, Rights};
 
 use super::{Node, decoded::read, saved::decode_peer_records};
 use crate::{
-    DecodeError, Event, ObjectError, ObjectKey, ObjectView, PodChange, PodInfo, Time, WriteId,
-    codec,
+    DecodeError, Event, Feature, MessageError, NotMember, ObjectError, ObjectKey, ObjectView,
+    PodChange, PodInfo, Time, WriteId, codec,
     ipam::{AllocatorRecord, Ipam},
     limits::{
         CACHE_OBJECTS_DELAY, CACHE_PAUSE, CACHE_PODS_DELAY, MAX_CACHE_WRITE, MAX_POD, MAX_SKEW,
@@ -45,6 +45,12 @@ pub(super) struct SharedState {
     /// The time at which the next write is due, and whether it is due now.
     cache_at: Option<Time>,
     cache_due: bool,
+    /// The hash of the objects in force; `None` after a change.
+    pub(super) hash: Option<u64>,
+    /// Whether objects have changed since the retained versions were checked.
+    pub(super) must_prune: bool,
+    /// Whether the retained versions may differ from those in the snapshot.
+    pub(super) retained_changed: bool,
 }
 
 impl SharedState {
@@ -99,7 +105,7 @@ impl SharedState {
         Some(next)
     }
 
-    fn schedule_acceptance(&mut self, now: Time) {
+    pub(super) fn schedule_acceptance(&mut self, now: Time) {
         let wall = self.wall(now);
         self.accept_at = self.objects.next_acceptable(wall).map(|millis| {
             let wait = millis.saturating_sub(MAX_SKEW).saturating_sub(wall);
@@ -120,7 +126,7 @@ impl Node {
             let by = i128::from(epoch) - i128::from(self.shared.epoch);
             self.shared.epoch = epoch;
             self.handle_clock_change(by, now);
-            self.events.push_back(Event::ObjectsChanged);
+            self.note_objects_changed();
             self.shared.schedule_acceptance(now);
             self.settle(now);
         }
@@ -137,24 +143,25 @@ impl Node {
         changes: Vec<(ObjectKey, Option<Vec<u8>>)>,
         now: Time,
     ) -> Result<WriteId, ObjectError> {
+        if !self.may_write_objects() {
+            return Err(ObjectError::NoRight);
+        }
         let wall = self.shared.wall(now);
         let planned = self.shared.objects.plan(self.name, changes, wall)?;
-        let encoded: Vec<_> = planned
-            .into_iter()
-            .map(|(slot, value)| {
-                let bytes = codec::encode(&value);
-                (slot, value, bytes)
-            })
-            .collect();
-        for (slot, value, bytes) in encoded {
-            self.shared.objects.set_own(slot, Some(&value), bytes.len());
-            self.stage(Key::numbered(Kind::OBJECT, slot), Some(bytes));
+        for (slot, value) in planned {
+            self.stage_object(slot, Some(value));
         }
         let id = WriteId(self.shared.next_write);
         self.shared.next_write += 1;
         self.shared.written.push_back((self.own.covering_token(), id));
         self.settle(now);
         Ok(id)
+    }
+
+    /// Reports that the objects in force may have changed.
+    pub(super) fn note_objects_changed(&mut self) {
+        (self.shared.hash, self.shared.must_prune) = (None, true);
+        self.events.push_back(Event::ObjectsChanged);
     }
 
     /// Returns all existing objects, sorted by key.
@@ -210,6 +217,32 @@ impl Node {
         }
     }
 
+    /// Checks the namespaces of a node's Pods in some slots.
+    pub(super) fn check_namespaces(&mut self, origin: PeerName, slots: RangeInclusive<Slot>) {
+        let rights =
+            if origin == self.name { self.own_rights.as_ref() } else { self.rights.get(&origin) };
+        let none = Rights::NONE;
+        if self.shared.pods.check_namespaces(origin, slots, rights.unwrap_or(&none)) {
+            self.events.push_back(Event::PodsChanged);
+        }
+    }
+
+    /// Returns a warning for each member that has Pods in a namespace which it may not use.
+    pub(super) fn namespace_warnings(&self) -> impl Iterator<Item = String> {
+        let is_known =
+            |node: &PeerName| self.decoded.info(*node).is_some() && self.rights_of(*node).is_some();
+        let refused =
+            self.shared.pods.refused().into_iter().filter(move |(node, _)| is_known(node));
+        refused.map(|(node, namespace)| {
+            format!(
+                "{} has a Pod in the namespace \"{namespace}\", which it may not use, so the policies and names of other \
+                 nodes ignore that Pod: if it belongs there, run `weft member set {} --namespaces LIST`",
+                self.label(node),
+                node.short()
+            )
+        })
+    }
+
     /// Checks the owners of all Pod addresses again after a change of the ring.
     pub(super) fn recheck_pods(&mut self) {
         let (pools, ipam) = (&self.config.ranges, &self.ipam);
@@ -262,27 +295,61 @@ impl Node {
         codec::encode(&records)
     }
 
-    /// Restores records from [`Self::poll_peer_records`] or [`Self::peer_records`]. The signatures were verified when the
-    /// records arrived. Gossip delivers newer records.
+    /// Restores the results of [`Self::peer_records`] and [`Self::poll_peer_records`], all in one call. The signatures were
+    /// verified when the records arrived. Gossip delivers newer records.
     ///
     /// # Errors
-    /// The cache cannot be decoded. Nothing was changed.
-    pub fn restore_peer_records(&mut self, cache: &[u8], now: Time) -> Result<(), DecodeError> {
-        for record in decode_peer_records(cache)? {
-            // The record of a node's certificates comes first, because records are sorted by kind.
-            let is_foreign = record.origin() != self.name && is_cached(&record);
-            if is_foreign
-                && let Ok(rights) = self.check_origin(&record)
-                && self.store.merge(std::sync::Arc::clone(&record)) == Ok(true)
-            {
-                self.rights.extend(rights.map(|rights| (record.origin(), rights)));
-                self.apply(&record, now);
+    /// A part cannot be decoded. The others were restored.
+    pub fn restore_peer_records(
+        &mut self,
+        parts: &[impl AsRef<[u8]>],
+        now: Time,
+    ) -> Result<(), DecodeError> {
+        let mut result = Ok(());
+        let mut latest = BTreeMap::new();
+        for part in parts {
+            match decode_peer_records(part.as_ref()) {
+                Ok(records) => {
+                    latest.extend(
+                        records.into_iter().map(|it| ((it.origin(), it.key().clone()), it)),
+                    );
+                }
+                Err(error) => result = Err(error),
+            }
+        }
+        latest.retain(|_, record| record.origin() != self.name && is_cached(record));
+        // The nodes whose records this node has dropped since it wrote them, or must drop now.
+        let mut refused: BTreeMap<PeerName, NotMember> = BTreeMap::new();
+        // The record of a node's certificates comes first, because records are sorted by kind.
+        for ((origin, key), record) in latest {
+            match self.check_origin(&record) {
+                Ok(rights) if self.store.merge(std::sync::Arc::clone(&record)) == Ok(true) => {
+                    rights
+                        .into_iter()
+                        .for_each(|rights| self.set_rights(origin, Some(rights), now));
+                    self.apply(&record, now);
+                }
+                Err(MessageError::NotMember(_, why)) => {
+                    // From this level on, the snapshot has what was retained because of a statement.
+                    let is_saved = *refused.entry(origin).or_insert(why)
+                        != NotMember::OtherAuthority
+                        && self.uses(Feature::EXTENSIONS.level);
+                    if key.kind == Kind::OBJECT && !is_saved {
+                        let _ = self.apply_numbered(&record, now);
+                    }
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+        for origin in refused.into_keys() {
+            if !self.rights.get(&origin).is_some_and(|rights| rights.policies) {
+                self.retain_objects_of(origin, now);
             }
         }
         self.shared.cache_at = None;
         self.shared.unsaved.clear();
         self.settle(now);
-        Ok(())
+        result
     }
 
     pub(super) fn shared_timeout(&mut self, now: Time) {
@@ -291,7 +358,7 @@ impl Node {
             self.shared.cache_due = true;
         }
         if self.shared.accept_at.is_some_and(|at| at <= now) {
-            self.events.push_back(Event::ObjectsChanged);
+            self.note_objects_changed();
             self.shared.schedule_acceptance(now);
         }
     }
@@ -316,11 +383,12 @@ impl Node {
             if changed && origin != self.name {
                 self.events.push_back(Event::PodsChanged);
             }
+            self.check_namespaces(origin, slot..=slot);
             return pod.map(drop);
         }
         let value = read_object(record);
         if self.shared.objects.set(place, value.as_ref().ok().cloned().flatten()) {
-            self.events.push_back(Event::ObjectsChanged);
+            self.note_objects_changed();
         }
         self.shared.schedule_acceptance(now);
         value.map(drop)
@@ -336,7 +404,7 @@ impl Node {
             self.shared.remembered.insert(slot, record.version());
             self.shared.objects.set_own(slot, value.as_ref(), bytes);
             self.shared.objects.set((self.name, slot), value);
-            self.events.push_back(Event::ObjectsChanged);
+            self.note_objects_changed();
         }
     }
 
@@ -368,7 +436,7 @@ impl Node {
         }
     }
 
-    fn stage_object(&mut self, slot: Slot, value: Option<ObjectValue>) {
+    pub(super) fn stage_object(&mut self, slot: Slot, value: Option<ObjectValue>) {
         let bytes = value.as_ref().map(codec::encode);
         let len = bytes.as_ref().map_or(0, Vec::len);
         self.shared.objects.set_own(slot, value.as_ref(), len);

@@ -14,12 +14,12 @@ use super::{
 use crate::{
     DiskWrite, Event, Feature, Groups, Level, LogEntry, Persist, Statement, Time,
     codec::{self, Fields},
+    credentials,
     ipam::{Ipam, Publish, Transfer},
     limits::{MAX_STAGED, URGENT_STATEMENTS, VERSION_BLOCK},
     membership::{NodeInfo, cut_text, encode_links},
     record::{Key, Kind, Record},
     store::Store,
-    trust,
 };
 
 /// The versions and the durability of this node's records.
@@ -51,6 +51,8 @@ pub(super) struct OwnRecords {
     /// The statements that name a successor, and the latest orders and revocations.
     successions: Vec<Arc<Record>>,
     recent: VecDeque<Arc<Record>>,
+    /// The statements that decide who is a member, oldest first.
+    membership: Vec<LogEntry>,
     /// This software, and the feature level that the node uses.
     writer: Writer,
     /// The added fields of the snapshot. Call [`Self::replace_disk`] after a change.
@@ -80,6 +82,7 @@ impl OwnRecords {
             unwritten: Vec::new(),
             successions: Vec::new(),
             recent: VecDeque::new(),
+            membership: Vec::new(),
             writer: Writer { level: Level::FIRST, version: cut_text(version) },
             fields: Fields::default(),
         }
@@ -117,20 +120,44 @@ impl OwnRecords {
     pub(super) fn add_permanent(&mut self, record: Arc<Record>) {
         let key = (record.key().kind, record.origin(), record.key().clone());
         let is_new = self.permanent.insert(key, Arc::clone(&record)).is_none();
-        if is_new && record.key().kind == Kind::STATEMENT {
-            match LogEntry::read(&record).map(|entry| entry.statement) {
-                Some(Statement::Succeed { .. }) => self.successions.push(Arc::clone(&record)),
-                Some(Statement::Order(_) | Statement::Revoke(_)) => {
-                    self.recent.push_front(Arc::clone(&record))
-                }
-                Some(Statement::Admit(..) | Statement::Unknown) | None => {}
-            }
-            self.recent.truncate(URGENT_STATEMENTS);
+        if is_new && let Some(entry) = LogEntry::read(&record) {
+            self.add_statement(entry, &record);
         }
         if self.may_write(&record) {
             self.unwritten.push(record);
             self.persist_needed = true;
         }
+    }
+
+    fn add_statement(&mut self, entry: LogEntry, record: &Arc<Record>) {
+        match entry.statement {
+            Statement::Succeed { .. } => self.successions.push(Arc::clone(record)),
+            Statement::Order(_) | Statement::Revoke(_) | Statement::Vouch(..) => {
+                self.recent.push_front(Arc::clone(record));
+                self.recent.truncate(URGENT_STATEMENTS);
+            }
+            Statement::Admit(..) | Statement::Object(_) | Statement::Unknown => {}
+        }
+        if !matches!(
+            entry.statement,
+            Statement::Order(_) | Statement::Object(_) | Statement::Unknown
+        ) {
+            let at = self.membership.partition_point(|it| it.position() < entry.position());
+            self.membership.insert(at, entry);
+        }
+    }
+
+    /// Returns the statements that decide who is a member, oldest first.
+    pub(super) fn membership(&self) -> &[LogEntry] {
+        &self.membership
+    }
+
+    /// Removes and returns the own records of a kind that wait for the disk.
+    pub(super) fn unstage(&mut self, kind: Kind) -> Vec<Arc<Record>> {
+        let staged = std::mem::take(&mut self.staged).into_iter();
+        let (removed, kept) = staged.partition(|it| it.record.key().kind == kind);
+        self.staged = kept;
+        removed.into_iter().map(|staged| staged.record).collect()
     }
 
     /// Returns the transfers of all nodes.
@@ -354,7 +381,7 @@ impl Node {
             version: cut_text(&self.config.version),
             boot_id: self.config.boot_id,
             port: self.config.port,
-            certificates: trust::pack(&self.trust.certificates),
+            certificates: credentials::pack(&self.trust.certificates),
             copies: self.copies.found.clone(),
             fields: self.features.node_fields.clone(),
         };
@@ -469,6 +496,10 @@ impl Node {
         let forgotten = record.version() > self.own.highest_ceiling() || key.kind.is_durable();
         if record.version() >= self.own.next_version {
             self.own.next_version = record.version().saturating_add(1);
+        }
+        if key.kind == Kind::OBJECT && !self.may_write_objects() {
+            // The neighbour does not know yet that this node has lost the right.
+            return;
         }
         if forgotten && self.copies.found.is_empty() {
             self.warn_lost_writes();

@@ -34,7 +34,7 @@ impl Node {
         let info = self.decoded.info(name);
         Member {
             name,
-            nickname: info.map(|info| info.nickname.clone()).unwrap_or_default(),
+            nickname: self.nickname(name).unwrap_or_default().to_owned(),
             version: info.map(|info| info.version.clone()).unwrap_or_default(),
             port: info.map_or(0, |info| info.port),
             boot_id: info.map_or(0, |info| info.boot_id),
@@ -70,7 +70,7 @@ impl Node {
     /// accepted, these nodes know only one of them.
     pub fn without_all_certificates(&self) -> Vec<PeerName> {
         let lacks = |node: &NodeRecord| {
-            let shows = |authority| node.shown.iter().any(|it| it.authority == authority);
+            let shows = |authority| node.credentials.0.iter().any(|it| it.authority == authority);
             !self.trust.authorities.iter().all(|authority| shows(*authority))
         };
         let nodes = self.decoded.nodes.iter();
@@ -97,9 +97,11 @@ impl Node {
         self.topology.links_of(peer).iter().filter(|link| link.state.is_established()).count()
     }
 
-    /// Returns the nickname of `peer`, if its record has arrived.
+    /// Returns the nickname of `peer`, if its record has arrived. One in its certificate wins over its own choice.
     pub fn nickname(&self, peer: PeerName) -> Option<&str> {
-        self.decoded.info(peer).map(|info| info.nickname.as_str())
+        let chosen = self.decoded.info(peer)?.nickname.as_str();
+        let certified = self.rights_of(peer).map(|rights| rights.nickname.as_str());
+        Some(certified.filter(|nickname| !nickname.is_empty()).unwrap_or(chosen))
     }
 
     /// Returns a node's name for people, `a1b2c3d4e5(nickname)`, or only the short name if no nickname is known.
@@ -223,6 +225,10 @@ impl Node {
             ));
         }
         warnings.extend(self.level_warning());
+        warnings.extend(self.retained_warning());
+        warnings.extend(self.disagreement_warning());
+        warnings.extend(self.join_warnings());
+        warnings.extend(self.namespace_warnings());
         if self.stats.rollbacks > 0 {
             warnings.insert(
                 "the disk lost writes of an earlier run; they were restored from other nodes"
@@ -236,9 +242,7 @@ impl Node {
                 self.label(name)
             ));
         }
-        let logs =
-            self.trust.authorities.iter().filter_map(|authority| self.store.origin(authority.0));
-        let percent = logs.map(|log| log.weight() / (MAX_STATEMENT_BYTES / 100)).max().unwrap_or(0);
+        let percent = self.log_size() / (MAX_STATEMENT_BYTES / 100);
         if percent >= 75 {
             warnings.insert(format!(
                 "the log of removals and revocations is {percent} % full: move the nodes to a new mesh before it is full"

@@ -20,6 +20,7 @@ impl Node {
         self.drain_ipam();
         self.raise_level();
         self.commit_own(now);
+        self.settle_retained(now);
         self.release_outcomes();
         self.release_writes();
         self.spread.settle(now);

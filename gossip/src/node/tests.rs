@@ -276,7 +276,7 @@ fn invalid_content_is_ignored_until_a_valid_record_arrives() {
         version: String::new(),
         boot_id: 1,
         port: 1,
-        certificates: crate::trust::pack(&trust(9).certificates),
+        certificates: crate::credentials::pack(&trust(9).certificates),
         copies: Vec::new(),
         fields: codec::Fields::default(),
     };

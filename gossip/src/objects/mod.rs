@@ -5,7 +5,8 @@
 //! the body decide, with the same result on every node. A deletion is a version without a body.
 //!
 //! A node's object records have **slots**, not names. When another node has overwritten an object, the slot is free for
-//! the next one. A node therefore needs only one record for each object that it wrote last.
+//! the next one. A node therefore needs only one record for each object that it wrote last. [`retained`] has the
+//! versions that are in no such record.
 //!
 //! Three rules limit the damage of wrong clocks:
 //!
@@ -16,6 +17,7 @@
 //!   the object exists. A node that starts without the correct time therefore keeps its policies.
 
 pub(crate) mod pods;
+mod retained;
 #[cfg(test)]
 mod tests;
 pub(crate) mod types;
@@ -28,9 +30,10 @@ use std::{
 use bincode::{Decode, Encode};
 use weft_crypto::PeerName;
 
-use self::types::{ObjectError, ObjectKey, ObjectView, Stamp};
+use self::types::{ObjectError, ObjectKey, ObjectView, ObjectWrite, Stamp};
 use crate::{
     codec,
+    ipam::OrderId,
     limits::{
         MAX_OBJECT, MAX_OBJECT_BYTES, MAX_OBJECTS, MAX_SKEW, MIN_DELETION_AGE, MIN_REPORTED_SKEW,
     },
@@ -52,6 +55,11 @@ pub(crate) struct ObjectValue {
 }
 
 impl ObjectValue {
+    /// Returns the version together with its writer.
+    pub(crate) fn written_on(self, writer: PeerName) -> ObjectWrite {
+        ObjectWrite { key: self.key, stamp: self.stamp, writer, body: self.body }
+    }
+
     /// Rejects values that no honest node writes.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         self.key.check()?;
@@ -70,18 +78,32 @@ pub(crate) fn slot_of(name: &[u8]) -> Option<Slot> {
 /// All known versions of all objects.
 #[derive(Debug, Default)]
 pub(crate) struct Objects {
-    held: BTreeMap<ObjectKey, BTreeMap<RecordSlot, ObjectVersion>>,
+    held: BTreeMap<ObjectKey, Versions>,
     places: BTreeMap<RecordSlot, ObjectKey>,
+    /// The objects that have a version at [`Place::Retained`].
+    retained: BTreeSet<ObjectKey>,
     /// The objects that this node wrote, including those that are not durable yet.
     own: BTreeMap<Slot, OwnObject>,
     own_slots: BTreeMap<ObjectKey, Slot>,
     own_bytes: usize,
 }
 
-/// One version of an object.
-#[derive(Debug)]
+/// The versions of one object.
+type Versions = BTreeMap<Place, ObjectVersion>;
+
+/// The place of a version. Of equal versions, that in the last place counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    Retained,
+    Record(RecordSlot),
+    Statement(OrderId),
+}
+
+/// One version of an object. The greatest one counts.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ObjectVersion {
     stamp: Stamp,
+    writer: PeerName,
     body: Option<Arc<[u8]>>,
 }
 
@@ -102,14 +124,14 @@ impl Objects {
         if let Some(key) = &gone
             && let Some(places) = self.held.get_mut(key)
         {
-            places.remove(&place);
+            places.remove(&Place::Record(place));
             if places.is_empty() {
                 self.held.remove(key);
             }
         }
         let Some(ObjectValue { key, stamp, body }) = value else { return gone.is_some() };
-        let held = ObjectVersion { stamp, body: body.map(Arc::from) };
-        self.held.entry(key.clone()).or_default().insert(place, held);
+        let held = ObjectVersion { stamp, writer: place.0, body: body.map(Arc::from) };
+        self.held.entry(key.clone()).or_default().insert(Place::Record(place), held);
         self.places.insert(place, key);
         true
     }
@@ -153,12 +175,17 @@ impl Objects {
         changes: Vec<(ObjectKey, Option<Vec<u8>>)>,
         wall: u64,
     ) -> Result<Vec<(Slot, ObjectValue)>, ObjectError> {
+        self.place(me, self.stamp(changes, wall)?, wall)
+    }
+
+    /// Checks writes, and gives each a stamp that follows the version which it replaces.
+    pub(crate) fn stamp(
+        &self,
+        changes: Vec<(ObjectKey, Option<Vec<u8>>)>,
+        wall: u64,
+    ) -> Result<Vec<ObjectValue>, ObjectError> {
         let mut seen: BTreeSet<ObjectKey> = BTreeSet::new();
-        let named: BTreeSet<Slot> =
-            changes.iter().filter_map(|(key, _)| self.own_slots.get(key)).copied().collect();
-        let mut free = self.free_slots(me, wall);
-        let mut bytes = self.own_bytes;
-        let mut planned = Vec::new();
+        let mut values = Vec::new();
         for (key, body) in changes {
             key.check().map_err(|why| ObjectError::Key { key: key.clone(), why })?;
             if let Some(body) = &body
@@ -169,18 +196,44 @@ impl Objects {
             if !seen.insert(key.clone()) {
                 return Err(ObjectError::Key { key, why: "the object is listed twice" });
             }
-            let slot = match self.own_slots.get(&key) {
+            let stamp = Stamp::next(wall, self.replaced(&key, wall));
+            values.push(ObjectValue { key, stamp, body });
+        }
+        Ok(values)
+    }
+
+    /// Finds a slot of the node `me` for each version.
+    pub(crate) fn place(
+        &self,
+        me: PeerName,
+        values: Vec<ObjectValue>,
+        wall: u64,
+    ) -> Result<Vec<(Slot, ObjectValue)>, ObjectError> {
+        if values.is_empty() {
+            return Ok(Vec::new());
+        }
+        let named: BTreeSet<Slot> =
+            values.iter().filter_map(|value| self.own_slots.get(&value.key)).copied().collect();
+        let added: usize = values.iter().map(|value| codec::encode(value).len()).sum();
+        let is_roomy = self.own_bytes + added <= MAX_OBJECT_BYTES / 2;
+        let mut free = self.free_slots(me, is_roomy, wall);
+        let mut bytes = self.own_bytes + added;
+        let mut planned = Vec::new();
+        for value in values {
+            let slot = match self.own_slots.get(&value.key) {
                 Some(slot) => *slot,
                 // A slot taken from another object must not belong to an object of this batch.
                 None => free.find(|slot| !named.contains(slot)).ok_or(ObjectError::TooMany)?,
             };
-            let stamp = Stamp::next(wall, self.replaced(&key, wall));
-            let value = ObjectValue { key, stamp, body };
-            bytes += codec::encode(&value).len();
             bytes -= self.own.get(&slot).map_or(0, |own| own.bytes);
             planned.push((slot, value));
         }
         if bytes > MAX_OBJECT_BYTES { Err(ObjectError::NoRoom) } else { Ok(planned) }
+    }
+
+    /// Returns whether an object has a version with a body, whether or not it counts.
+    pub(crate) fn hides(&self, key: &ObjectKey) -> bool {
+        self.held.get(key).is_some_and(|places| places.values().any(|it| it.body.is_some()))
     }
 
     /// Returns the stamp that a write of an object must follow.
@@ -192,16 +245,17 @@ impl Objects {
         held.map(|(_, held)| held.stamp).max(own)
     }
 
-    /// Returns the slots that can be reused without losing information, the best ones first.
-    fn free_slots(&self, me: PeerName, wall: u64) -> impl Iterator<Item = Slot> {
+    /// Returns the slots that can be reused without losing information, the best ones first. While there is room, unused
+    /// ones are best: nodes that do not get the version which overruled another one still need that.
+    fn free_slots(&self, me: PeerName, is_roomy: bool, wall: u64) -> impl Iterator<Item = Slot> {
         let rank = |stamp, name| (is_acceptable(stamp, wall), stamp, name);
         // Compare with acceptable stamps only. A stamp that was set aside may count later.
         let overruled = |slot: &Slot, own: &OwnObject| {
-            let counting = self.held.get(&own.key).and_then(|places| greatest(places, wall));
+            let counting = self.held.get(&own.key).and_then(|places| greatest_shared(places, wall));
             counting.is_some_and(|(place, held)| {
-                place != (me, *slot)
+                place != Place::Record((me, *slot))
                     && is_acceptable(held.stamp, wall)
-                    && rank(held.stamp, place.0) > rank(own.stamp, me)
+                    && rank(held.stamp, held.writer) > rank(own.stamp, me)
             })
         };
         let (overruled, kept): (Vec<_>, Vec<_>) =
@@ -213,8 +267,8 @@ impl Objects {
             .into_iter()
             .filter(|(_, own)| own.deleted && is_older(own.stamp, wall))
             .filter(|(slot, own)| {
-                let alone = |places: &BTreeMap<RecordSlot, ObjectVersion>| {
-                    places.keys().all(|place| *place == (me, **slot))
+                let alone = |places: &Versions| {
+                    places.keys().all(|place| *place == Place::Record((me, **slot)))
                 };
                 self.held.get(&own.key).is_none_or(alone)
             })
@@ -222,7 +276,8 @@ impl Objects {
             .collect();
         settled.sort_unstable();
         let overruled: Vec<Slot> = overruled.into_iter().map(|(slot, _)| *slot).collect();
-        overruled.into_iter().chain(unused).chain(settled.into_iter().map(|(_, slot)| slot))
+        let (first, second) = if is_roomy { (unused, overruled) } else { (overruled, unused) };
+        first.into_iter().chain(second).chain(settled.into_iter().map(|(_, slot)| slot))
     }
 
     /// Returns an unused slot for an object that lost its own.
@@ -241,7 +296,7 @@ impl Objects {
     pub(crate) fn ahead(&self, wall: u64) -> BTreeMap<PeerName, (u64, ObjectKey)> {
         let mut ahead: BTreeMap<PeerName, (u64, ObjectKey)> = BTreeMap::new();
         for (key, places) in &self.held {
-            for ((writer, _), held) in places {
+            for held @ ObjectVersion { writer, .. } in places.values() {
                 let by = held.stamp.millis.saturating_sub(wall);
                 let known = ahead.get(writer).map_or(0, |(known, _)| *known);
                 if held.stamp.counter > 0 && is_acceptable(held.stamp, wall) {
@@ -257,38 +312,44 @@ impl Objects {
 
     /// Panics if the indexes do not match.
     pub(crate) fn check_invariants(&self) {
-        let held: BTreeSet<(&RecordSlot, &ObjectKey)> = self
-            .held
-            .iter()
-            .flat_map(|(key, places)| places.keys().map(move |place| (place, key)))
-            .collect();
-        assert_eq!(held, self.places.iter().collect());
+        let mut records = BTreeMap::new();
+        for (key, places) in &self.held {
+            assert_eq!(places.contains_key(&Place::Retained), self.retained.contains(key));
+            for place in places.keys() {
+                if let Place::Record(place) = place {
+                    assert_eq!(records.insert(*place, key.clone()), None);
+                }
+            }
+        }
+        assert_eq!(records, self.places);
         assert!(self.held.values().all(|places| !places.is_empty()));
         assert_eq!(self.own_bytes, self.own.values().map(|own| own.bytes).sum::<usize>());
         assert!(self.own_slots.iter().all(|(key, slot)| self.own[slot].key == *key));
     }
 }
 
-/// Returns the version that counts, with the place of its record.
-fn greatest(
-    places: &BTreeMap<RecordSlot, ObjectVersion>,
-    wall: u64,
-) -> Option<(RecordSlot, &ObjectVersion)> {
-    let rank = |place: &RecordSlot, held: &ObjectVersion| {
-        (is_acceptable(held.stamp, wall), held.stamp, place.0, held.body.clone())
-    };
-    let places = places.iter().map(|(place, held)| (*place, held));
-    places.max_by_key(|(place, held)| rank(place, held))
+/// Returns the version that counts, with its place.
+fn greatest(places: &Versions, wall: u64) -> Option<(Place, &ObjectVersion)> {
+    greatest_of(places.iter(), wall)
 }
 
-fn view(
-    key: &ObjectKey,
-    places: &BTreeMap<RecordSlot, ObjectVersion>,
+/// Returns the version that counts on a node which retains none.
+fn greatest_shared(places: &Versions, wall: u64) -> Option<(Place, &ObjectVersion)> {
+    greatest_of(places.iter().filter(|(place, _)| **place != Place::Retained), wall)
+}
+
+fn greatest_of<'a>(
+    places: impl Iterator<Item = (&'a Place, &'a ObjectVersion)>,
     wall: u64,
-) -> Option<ObjectView> {
-    let ((writer, _), held) = greatest(places, wall)?;
+) -> Option<(Place, &'a ObjectVersion)> {
+    let places = places.map(|(place, held)| (*place, held));
+    places.max_by_key(|(_, held)| (is_acceptable(held.stamp, wall), *held))
+}
+
+fn view(key: &ObjectKey, places: &Versions, wall: u64) -> Option<ObjectView> {
+    let (_, held) = greatest(places, wall)?;
     let body = held.body.clone()?;
-    Some(ObjectView { key: key.clone(), body, stamp: held.stamp, writer })
+    Some(ObjectView { key: key.clone(), body, stamp: held.stamp, writer: held.writer })
 }
 
 /// Returns whether a stamp is acceptable, which means not too far ahead of this node's clock.

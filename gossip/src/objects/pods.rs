@@ -6,9 +6,10 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
+    ops::RangeInclusive,
 };
 
-use weft_crypto::PeerName;
+use weft_crypto::{PeerName, Rights};
 
 use super::{RecordSlot, Slot, types::PodInfo};
 use crate::{
@@ -23,6 +24,8 @@ pub(crate) struct Pods {
     own: BTreeMap<String, Slot>,
     /// The places for which the result of [`Self::view`] has changed since [`Self::poll_changed`] last returned them.
     changed: BTreeSet<RecordSlot>,
+    /// The Pods in namespaces that their nodes may not use, each with its namespace.
+    refused: BTreeMap<RecordSlot, String>,
 }
 
 /// A Pod as its node published it.
@@ -93,6 +96,43 @@ impl Pods {
         changed
     }
 
+    /// Checks the namespaces of a node's Pods in some slots against its rights. Returns whether any result changed.
+    pub(crate) fn check_namespaces(
+        &mut self,
+        origin: PeerName,
+        slots: RangeInclusive<Slot>,
+        rights: &Rights,
+    ) -> bool {
+        let places = (origin, *slots.start())..=(origin, *slots.end());
+        let before: Vec<_> = self.refused.extract_if(places.clone(), |_, _| true).collect();
+        let mut changed: BTreeSet<RecordSlot> =
+            before.into_iter().map(|(place, _)| place).collect();
+        for (place, held) in self.held.range(places).filter(|_| rights.namespaces.is_some()) {
+            // The namespace is the first field.
+            let namespace: String = codec::decode(&held.encoded).unwrap_or_default();
+            if !rights.allows_namespace(&namespace) {
+                self.refused.insert(*place, namespace);
+                if !changed.remove(place) {
+                    changed.insert(*place);
+                }
+            }
+        }
+        self.changed.extend(&changed);
+        !changed.is_empty()
+    }
+
+    /// Reports all Pods of a node as changed. Returns whether there are any.
+    pub(crate) fn touch(&mut self, origin: PeerName) -> bool {
+        let places = self.held.range((origin, 0)..=(origin, Slot::MAX)).map(|(place, _)| *place);
+        self.changed.extend(places.clone());
+        places.count() > 0
+    }
+
+    /// Returns the nodes that have Pods in namespaces which they may not use, each with one such namespace.
+    pub(crate) fn refused(&self) -> BTreeMap<PeerName, &str> {
+        self.refused.iter().map(|((origin, _), namespace)| (*origin, namespace.as_str())).collect()
+    }
+
     /// Checks the addresses of all Pods again. Returns whether any result changed.
     pub(crate) fn recheck(&mut self, accepts: impl Fn(PeerName, IpAddr) -> bool) -> bool {
         let mut any = false;
@@ -112,9 +152,12 @@ impl Pods {
         self.changed.pop_first()
     }
 
-    /// Returns the Pod at a place, with its accepted addresses only.
+    /// Returns the Pod at a place, with its accepted addresses only, unless its namespace is refused.
     pub(crate) fn view(&self, place: RecordSlot) -> Option<PodInfo> {
-        self.held.get(&place).and_then(PublishedPod::view)
+        self.held
+            .get(&place)
+            .filter(|_| !self.refused.contains_key(&place))
+            .and_then(PublishedPod::view)
     }
 
     /// Returns all Pods as their nodes published them, with addresses that these nodes may not own.
@@ -126,7 +169,7 @@ impl Pods {
 
     /// Returns all Pods, each with its node.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (PeerName, PodInfo)> {
-        self.held.iter().filter_map(|((origin, _), held)| Some((*origin, held.view()?)))
+        self.held.keys().filter_map(|place| Some((place.0, self.view(*place)?)))
     }
 
     /// Assigns a slot to each key. Keys that have one keep it. Returns all assignments, the slots that became free, and

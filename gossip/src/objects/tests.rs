@@ -161,8 +161,10 @@ fn overwritten_objects_free_their_slots() {
     let mut objects = Objects::default();
     write(&mut objects, me, "a", Some("1"), 10);
     write(&mut objects, me, "b", Some("1"), 10);
-    // Another node writes the same object, so the first slot is free for the next one.
+    // Another node writes the same object, so the first slot is free. It is used only when room gets short.
     objects.set((other, 0), Some(value("a", 20, 0, Some("2"))));
+    assert_eq!(objects.plan(me, vec![(key("c"), None)], 30).unwrap()[0].0, 2);
+    objects.set_own(1, Some(&value("b", 10, 0, Some("1"))), MAX_OBJECT_BYTES / 2);
     write(&mut objects, me, "c", Some("1"), 30);
     assert_eq!(objects.places.get(&(me, 0)), Some(&key("c")));
     assert_eq!(body(&objects, "a", 30).as_deref(), Some("2"));

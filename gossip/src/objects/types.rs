@@ -2,7 +2,12 @@
 
 use std::{fmt, net::IpAddr, sync::Arc};
 
-use bincode::{Decode, Encode};
+use bincode::{
+    Decode, Encode,
+    de::Decoder,
+    enc::Encoder,
+    error::{DecodeError, EncodeError},
+};
 use thiserror::Error;
 use weft_crypto::PeerName;
 
@@ -80,6 +85,47 @@ pub struct ObjectView {
     pub writer: PeerName,
 }
 
+/// A version of an object, wherever it is kept.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ObjectWrite {
+    /// The object's key.
+    pub key: ObjectKey,
+    /// The time of the write.
+    pub stamp: Stamp,
+    /// The node on which it was written.
+    pub writer: PeerName,
+    /// The content, or `None` for a deletion.
+    pub body: Option<Vec<u8>>,
+}
+
+impl ObjectWrite {
+    /// Returns about the size of a record with this version, in bytes.
+    pub(crate) fn size(&self) -> usize {
+        let ObjectKey { kind, namespace, name } = &self.key;
+        256 + kind.len() + namespace.len() + name.len() + self.body.as_ref().map_or(0, Vec::len)
+    }
+
+    /// Returns whether an honest node may have written it.
+    pub(crate) fn is_valid(&self) -> bool {
+        self.key.check().is_ok() && self.body.as_ref().is_none_or(|body| body.len() <= MAX_OBJECT)
+    }
+}
+
+impl Encode for ObjectWrite {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        (&self.key, self.stamp, self.writer.as_bytes(), &self.body).encode(encoder)
+    }
+}
+
+impl<Context> Decode<Context> for ObjectWrite {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let (key, stamp, writer, body) = Decode::decode(decoder)?;
+        Ok(Self { key, stamp, writer: PeerName::from_bytes(writer), body })
+    }
+}
+
+bincode::impl_borrow_decode!(ObjectWrite);
+
 /// The ID of a [`crate::Node::write_objects`] call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteId(pub(crate) u64);
@@ -115,6 +161,18 @@ pub enum ObjectError {
          write further ones on another node"
     )]
     NoRoom,
+    /// This node has no right to write objects.
+    #[error(
+        "this node may not write policies: repeat the command with --secret-file FILE, or give the node the right with \
+         `weft member set NODE --policies on`"
+    )]
+    NoRight,
+    /// The statements of the authority would leave too little room for revocations.
+    #[error(
+        "the log of the mesh has no more room for policies: write them on a node that has the right (`weft member set \
+         NODE --policies on`)"
+    )]
+    LogFull,
 }
 
 /// A Pod as its node publishes it, with the information that policies need.

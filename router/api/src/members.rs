@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::peers::{MergeRequest, RemoveRequest};
+use crate::policy::ObjectName;
+use crate::status::NamedNode;
 
 /// The data that an operator's command needs to sign statements.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,6 +17,12 @@ pub struct Membership {
     pub authorities: Vec<String>,
     /// Whether this node knows the secret of the mesh. Then every node can admit others.
     pub knows_secret: bool,
+    /// Whether only operators know the secret.
+    #[serde(default)]
+    pub locked: bool,
+    /// The full names of the nodes whose membership was revoked.
+    #[serde(default)]
+    pub revoked: Vec<String>,
     /// The file with the secret, if this node read it from one.
     pub secret_file: Option<String>,
     /// The number for the next statement.
@@ -47,6 +55,50 @@ pub struct OrdersRequest {
     /// The merge.
     #[serde(default)]
     pub merge: Option<MergeRequest>,
+    /// A change of the membership, for which the reply has a plan.
+    #[serde(default)]
+    pub change: Option<MembershipChange>,
+}
+
+/// A change of the membership that an operator is about to sign.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MembershipChange {
+    /// The full names of the nodes that lose their membership.
+    pub revoked: Vec<String>,
+    /// The full names of the members that lose the right to write policies.
+    pub demoted: Vec<String>,
+    /// Whether a new secret replaces the present one.
+    pub succession: bool,
+}
+
+/// What goes with a [`MembershipChange`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Plan {
+    /// Whether the mesh can use the statements, and certificates with limits. Otherwise there are no statements.
+    pub supported: bool,
+    /// The members whose release keeps it from that.
+    pub held_back_by: Vec<NamedNode>,
+    /// The statements that keep policies in force and end the power of revoked sponsors, unsigned and in hex.
+    pub statements: Vec<String>,
+    /// The changes of policies and namespaces that the affected nodes made, and that are still in force.
+    pub objects: Vec<KeptObject>,
+    /// The members that a revoked node admitted, and that stay.
+    pub staying: Vec<NamedNode>,
+    /// The members that a revoked node admitted with a token that it used several times. They lose their membership.
+    pub void: Vec<NamedNode>,
+}
+
+/// The last change of a policy or namespace.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptObject {
+    /// The object.
+    #[serde(flatten)]
+    pub id: ObjectName,
+    /// The time of the change, in milliseconds since the Unix epoch by the writer's clock.
+    pub written_ms: u64,
+    /// Whether the change deleted it.
+    pub deleted: bool,
 }
 
 /// Orders that the authority of the mesh has not signed yet, in hex.
@@ -54,10 +106,13 @@ pub struct OrdersRequest {
 pub struct OrdersReply {
     /// The encoded orders.
     pub orders: Vec<String>,
+    /// The plan for the change in the request.
+    #[serde(default)]
+    pub plan: Option<Plan>,
 }
 
 /// A member of the mesh.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// The full name.
     pub peer: String,
@@ -68,6 +123,22 @@ pub struct Member {
     /// Whether the node has left the address ring or was removed from it.
     #[serde(default)]
     pub gone: bool,
+    /// The namespaces of its Pods; null allows all.
+    #[serde(default)]
+    pub namespaces: Option<Vec<String>>,
+    /// Whether it may send packets from addresses outside the mesh.
+    #[serde(default = "unlimited")]
+    pub outside_sources: bool,
+    /// Whether its certificate prescribes the nickname.
+    #[serde(default)]
+    pub fixed_nickname: bool,
+    /// The full name of the member on which its join token was created, if it joined with one.
+    #[serde(default)]
+    pub sponsor: Option<String>,
+}
+
+fn unlimited() -> bool {
+    true
 }
 
 /// Lets this node admit a new one.
@@ -88,20 +159,23 @@ pub struct StatementsRequest {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Accepted {}
 
-/// A statement of the authority.
+/// A statement of the authority, or a join by token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEntry {
     /// The time at which an operator signed it, in seconds since the Unix epoch.
     pub time: u64,
-    /// The operator, as `user@host`.
+    /// The operator, as `user@host`. For a join, the sponsor.
     pub by: String,
     /// The first bytes of the authority's public key, in hex.
     pub authority: String,
-    /// The kind of statement: `revoke`, `remove`, `merge`, `confirm`, `admit`, `succeed`, or `unknown` for one of a
-    /// newer release.
+    /// The kind of statement: `revoke`, `remove`, `merge`, `confirm`, `admit`, `succeed`, `join`, `close-sponsor`,
+    /// `close-token`, `require-proof`, `apply`, `delete`, or `unknown` for one of a newer release.
     pub action: String,
     /// The full name of the node, or the public key of the new authority.
     pub subject: String,
     /// The nickname of the node, if it is known.
     pub nickname: String,
+    /// The rights of an admitted node, or the object that was applied or deleted; for people.
+    #[serde(default)]
+    pub detail: String,
 }

@@ -21,6 +21,9 @@ pub struct ObjectName {
 pub struct ApplyRequest {
     /// The objects in Kubernetes' format, including `kind` and `apiVersion`.
     pub objects: Vec<Value>,
+    /// Whether the caller has the secret of the mesh. If the node may not write objects, it then replies with statements.
+    #[serde(default)]
+    pub can_sign: bool,
 }
 
 /// A request to delete objects. If one of them does not exist, none is deleted.
@@ -28,6 +31,9 @@ pub struct ApplyRequest {
 pub struct DeleteRequest {
     /// The objects.
     pub objects: Vec<ObjectName>,
+    /// Whether the caller has the secret of the mesh. If the node may not write objects, it then replies with statements.
+    #[serde(default)]
+    pub can_sign: bool,
 }
 
 /// The result of a change to one object.
@@ -63,6 +69,9 @@ pub struct Changed {
 pub struct ChangeReply {
     /// The result for each object.
     pub objects: Vec<Changed>,
+    /// If there are any, nothing has changed yet: the caller must sign and publish these statements, which are in hex.
+    #[serde(default)]
+    pub statements: Vec<String>,
 }
 
 /// An object as this node has it.

@@ -15,6 +15,9 @@ pub struct Upgrade {
     pub features: Vec<FeatureStatus>,
     /// The oldest release to which this node can be rolled back; null if there is none.
     pub rollback_to: Option<String>,
+    /// What keeps a locked mesh from following all rules for tokens and revocations, for people; null if nothing does.
+    #[serde(default)]
+    pub pending: Option<String>,
 }
 
 /// The number of nodes with one version.

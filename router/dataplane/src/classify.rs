@@ -153,11 +153,16 @@ fn forward(mac: Mac, ip: Option<IpAddr>, tables: &Tables) -> Result<Action, Drop
     }
 }
 
+/// Returns whether every Pod needs this source address, although the ring does not assign it.
+fn is_link_scoped(source: IpAddr) -> bool {
+    source.is_unspecified() || matches!(source, IpAddr::V6(v6) if v6.is_unicast_link_local())
+}
+
 /// Checks a frame that the peer in `slot` sealed. Returns the actual MAC address of the destination if it is known
 /// here, because it may differ from the one in the frame.
 ///
-/// A source address within the mesh's ranges must belong to that peer. A compromised member can therefore only send
-/// packets from its own Pods' addresses.
+/// A source address within the mesh's ranges must belong to that peer, and one outside of them needs a right. So a
+/// compromised member cannot send packets from the addresses of others.
 pub(crate) fn admit(
     bytes: &[u8],
     slot: Option<PeerSlot>,
@@ -169,11 +174,11 @@ pub(crate) fn admit(
     }
     let sender = || slot.and_then(|slot| tables.peer(slot)).map(|peer| &peer.name);
     let from_its_owner = |source: IpAddr| match tables.hop(ring_address(source)) {
-        None => Ok(()),
+        None if tables.accepts_outside_sources(slot) || is_link_scoped(source) => Ok(()),
         Some(Hop::Peer(owner)) if Some(owner) == slot => Ok(()),
         // The peer may have tested the path before this node has.
         Some(Hop::Awaited(place)) if tables.awaited(place) == sender() => Ok(()),
-        Some(Hop::Local | Hop::Peer(_) | Hop::Awaited(_) | Hop::Unreachable) => {
+        None | Some(Hop::Local | Hop::Peer(_) | Hop::Awaited(_) | Hop::Unreachable) => {
             Err(DropReason::Spoofed)
         }
     };

@@ -1,6 +1,6 @@
 //! The forwarding tables: an immutable snapshot of routes, peers and sessions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -145,6 +145,8 @@ pub struct TablesSpec {
     pub groups: BTreeMap<PeerSlot, PeerGroups>,
     /// The sessions from which packets are accepted. A peer may have several, for an old and a new epoch.
     pub sessions: Vec<RxSession>,
+    /// The peers that may send packets only from their own addresses in the mesh.
+    pub confined: BTreeSet<PeerSlot>,
     /// The addresses at this host's bridge, with their actual MAC addresses.
     pub local: Vec<(IpAddr, Mac)>,
     /// The address ranges of the mesh.
@@ -180,6 +182,7 @@ pub struct Tables {
     groups: Vec<(IpAddr, PeerSlot)>,
     /// Invariant: sorted by receiver index, without duplicate indices.
     sessions: Vec<Session>,
+    confined: BTreeSet<PeerSlot>,
     /// Invariant: sorted by address, without duplicate addresses.
     local: Vec<(IpAddr, Mac)>,
     ranges: Vec<IpNet>,
@@ -237,6 +240,7 @@ impl Tables {
             mut awaited_groups,
             mut groups,
             sessions,
+            confined,
             mut local,
             ranges,
             gateways,
@@ -312,6 +316,7 @@ impl Tables {
             all_groups,
             groups: joined,
             sessions,
+            confined,
             local,
             ranges,
             gateways,
@@ -335,6 +340,11 @@ impl Tables {
             IpAddr::V4(v4) => self.v4.get(v4.to_bits()),
             IpAddr::V6(v6) => self.v6.get(v6.to_bits()),
         }
+    }
+
+    /// Returns whether a peer may send packets from addresses outside the mesh's ranges.
+    pub(crate) fn accepts_outside_sources(&self, slot: Option<PeerSlot>) -> bool {
+        slot.is_some_and(|slot| !self.confined.contains(&slot))
     }
 
     /// Returns the peers to which packets can be sent.

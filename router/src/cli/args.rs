@@ -3,6 +3,7 @@
 
 mod host;
 mod join;
+mod members;
 mod pods;
 
 use std::path::PathBuf;
@@ -23,6 +24,10 @@ pub(super) use host::{
     UiArgs,
 };
 pub(super) use join::{JoinArgs, ResetArgs};
+pub(super) use members::{
+    LockArgs, MemberArgs, MemberCommand, RevokeArgs, SecretFileArgs, SetMemberArgs, TokenArgs,
+    TokenCommand, TokenNewArgs,
+};
 pub(super) use pods::{AttachArgs, DetachArgs, DnsArgs, DnsCommand, NameArgs};
 
 const AFTER_HELP: &str = "\
@@ -169,7 +174,12 @@ pub(super) enum Command {
     /// Create a join token, with which a new host becomes a member without the secret
     Token(TokenArgs),
     /// End the membership of nodes at once, for example after they were captured
+    ///
+    /// The policies that they wrote stay in force, and the nodes that joined with their tokens stay
+    /// members. The command lists both, so that you can review them.
     Revoke(RevokeArgs),
+    /// Show and change the rights of members
+    Member(MemberArgs),
     /// Show who joined, was revoked, or locked the mesh
     Log(JsonArgs),
     /// Print the version
@@ -441,6 +451,9 @@ pub(super) struct FilesArgs {
     /// Manifests in YAML or JSON; repeatable; - is standard input
     #[arg(short = 'f', long = "file", value_name = "FILE", required = true, num_args = 1..)]
     pub(super) files: Vec<String>,
+    /// File with the secret of the mesh, on a node that may not write policies
+    #[arg(long, value_name = "FILE")]
+    pub(super) secret_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
@@ -472,6 +485,9 @@ pub(super) struct DeletePolicyArgs {
     /// Manifests of the objects to delete; repeatable; - is standard input
     #[arg(short = 'f', long = "file", value_name = "FILE", num_args = 1..)]
     pub(super) files: Vec<String>,
+    /// File with the secret of the mesh, on a node that may not write policies
+    #[arg(long, value_name = "FILE")]
+    pub(super) secret_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
@@ -491,86 +507,6 @@ pub(super) struct MatrixArgs {
 pub(super) struct SecretArgs {
     #[command(subcommand)]
     pub(super) command: SecretCommand,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct TokenArgs {
-    #[command(subcommand)]
-    pub(super) command: TokenCommand,
-}
-
-#[derive(Debug, Subcommand)]
-pub(super) enum TokenCommand {
-    /// Print the command with which one new host joins the mesh
-    ///
-    /// Paste the printed line on the new host. The token admits one node, and only this node can
-    /// redeem it, so it must be running and reachable.
-    New(TokenNewArgs),
-}
-
-#[derive(Debug, Args)]
-pub(super) struct TokenNewArgs {
-    /// Time until the token expires, such as 30m or 1d
-    #[arg(long, value_name = "TIME", default_value = "1h")]
-    pub(super) ttl: Lifetime,
-    /// Nickname of the new node
-    #[arg(long, value_name = "NICKNAME", value_parser = crate::config::nickname)]
-    pub(super) name: Option<String>,
-    /// Let the new node write NetworkPolicies for the whole mesh
-    #[arg(long)]
-    pub(super) policies: bool,
-    /// Address at which the new host reaches this one (default: that of the default route, or the only one)
-    #[arg(long, value_name = "HOST[:PORT]", value_parser = parse::peer)]
-    pub(super) address: Option<PeerAddr>,
-    /// File with the secret of the mesh (default: the daemon's)
-    #[arg(long, value_name = "FILE")]
-    pub(super) secret_file: Option<PathBuf>,
-}
-
-/// The lifetime of a join token.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Lifetime(pub(super) std::time::Duration);
-
-impl std::str::FromStr for Lifetime {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let unit = text.chars().last().and_then(|unit| match unit {
-            's' => Some(1),
-            'm' => Some(60),
-            'h' => Some(3600),
-            'd' => Some(86_400),
-            _ => None,
-        });
-        let count =
-            text.get(..text.len().saturating_sub(1)).and_then(|count| count.parse::<u64>().ok());
-        match (count, unit) {
-            (Some(count @ 1..=9999), Some(unit)) => {
-                Ok(Self(std::time::Duration::from_secs(count * unit)))
-            }
-            _ => Err("expected a number and a unit: s, m, h or d, such as 30m".to_owned()),
-        }
-    }
-}
-
-#[derive(Debug, Args)]
-pub(super) struct RevokeArgs {
-    /// Nodes: full name, short name, or unique nickname
-    #[arg(required = true, value_name = "NAME")]
-    pub(super) names: Vec<String>,
-    /// File with the secret of the mesh
-    #[arg(long, value_name = "FILE")]
-    pub(super) secret_file: Option<PathBuf>,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct LockArgs {
-    /// File with a new secret, which no node may have
-    #[arg(value_name = "NEW_SECRET_FILE")]
-    pub(super) new_secret_file: PathBuf,
-    /// File with the present secret of the mesh (default: the daemon's)
-    #[arg(long, value_name = "FILE")]
-    pub(super) secret_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]

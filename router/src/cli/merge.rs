@@ -15,7 +15,7 @@ pub(super) fn merge(client: &Client, args: &MergeArgs) -> Result<(), Failure> {
         Some(file) if !args.dry_run => {
             let effect = post(client, path::MERGE, &request(true))?;
             let merge = Some(request(false));
-            block_on(members::order(client, &OrdersRequest { merge, remove: None }, file))?;
+            block_on(members::order(client, &OrdersRequest { merge, ..Default::default() }, file))?;
             effect
         }
         _ => post(client, path::MERGE, &request(args.dry_run))?,

@@ -167,6 +167,7 @@ fn dispatch(cli: Cli) -> Result<(), Failure> {
             TokenCommand::New(args) => members::token_new(&client(socket), &args),
         },
         Command::Revoke(args) => members::revoke(&client(socket), &args),
+        Command::Member(args) => members::member(&client(socket), &args.command),
         Command::Log(args) => members::log(&client(socket), args.json),
         Command::Version => Ok(output::print(&format!("weft {}\n", env!("CARGO_PKG_VERSION")))?),
         Command::Completions { shell } => {

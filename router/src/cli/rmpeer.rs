@@ -26,7 +26,7 @@ pub(super) fn rmpeer(client: &Client, args: &RmpeerArgs) -> Result<(), Failure> 
     let removals = block_on(async {
         if let Some(file) = &args.secret_file {
             let remove = Some(request.clone());
-            members::order(client, &OrdersRequest { remove, merge: None }, file).await?;
+            members::order(client, &OrdersRequest { remove, ..Default::default() }, file).await?;
         }
         let reply: RemoveReply = client.post(path::REMOVE, &request, DEFAULT_TIMEOUT).await?;
         wait(client, reply.removals).await

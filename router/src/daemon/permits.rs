@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tracing::{info, warn};
 use weft_crypto::{Certificate, Identity, PeerName, Permit};
+use weft_gossip::{Feature, Node};
 
 use super::links::{Answer, Redemption};
 use super::store::{self, PERMITS, StoreError};
@@ -21,6 +22,32 @@ const MAX_PERMITS: usize = 1000;
 struct Entry {
     permit: Vec<u8>,
     used: Option<(String, Vec<u8>)>,
+}
+
+/// What this node knows of the mesh when a new node asks for a certificate.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Standing {
+    /// This node is no member any more.
+    SponsorRevoked,
+    /// The new node's key was revoked.
+    NodeRevoked,
+    /// The node may be admitted.
+    Good {
+        /// Whether all members can read a certificate with a proof.
+        with_proof: bool,
+    },
+}
+
+impl Standing {
+    pub(super) fn of(node: &Node, newcomer: PeerName) -> Self {
+        if node.rights_of(node.name()).is_none() {
+            Self::SponsorRevoked
+        } else if node.trust().is_revoked(newcomer) {
+            Self::NodeRevoked
+        } else {
+            Self::Good { with_proof: node.mesh_level() >= Feature::EXTENSIONS.level }
+        }
+    }
 }
 
 /// The permits of this node.
@@ -58,7 +85,24 @@ impl Permits {
     }
 
     /// Admits a new node, and sends it its certificate. Blocks while it writes to disk.
-    pub(super) fn redeem(&self, redemption: &Redemption, unix_time: u64) -> Answer {
+    pub(super) fn redeem(
+        &self,
+        redemption: &Redemption,
+        standing: Standing,
+        unix_time: u64,
+    ) -> Answer {
+        let with_proof = match standing {
+            Standing::SponsorRevoked => {
+                return Err("the node that created the token is no member any more: create a new token on another one"
+                    .to_owned());
+            }
+            Standing::NodeRevoked => {
+                return Err(
+                    "this host's identity was revoked: run `weft reset --force` first".to_owned()
+                );
+            }
+            Standing::Good { with_proof } => with_proof,
+        };
         let node = redemption.node.to_string();
         let certificate = self.change(|entries| {
             let entry = entries.iter_mut().find(|entry| entry.key() == Some(redemption.key));
@@ -79,8 +123,9 @@ impl Permits {
                     .to_owned());
             }
             let permit = Permit::decode(&entry.permit).ok_or_else(damaged)?;
+            let at = (with_proof || permit.terms().needs_proof).then_some(unix_time);
             let certificate = permit
-                .admit(&self.identity, redemption.node, &redemption.signature)
+                .admit(&self.identity, redemption.node, &redemption.signature, at)
                 .map_err(|_| "the token's signature is invalid".to_owned())?;
             entry.used = Some((node.clone(), certificate.encode()));
             Ok(certificate)

@@ -23,6 +23,7 @@ use super::engine::{
 use super::error::LaunchError;
 use super::host::{DisconnectDone, HostDone, KernelEvent};
 use super::links::{CloseCode, Ending, LinkEvent, NewLink};
+use super::permits::Standing;
 use super::policy::PolicyEvent;
 use super::store::{Kind, SavedUpTo, Store, WriteRequest, WriteResult};
 use super::traffic;
@@ -162,8 +163,10 @@ impl Running {
             LinkEvent::Redeem { redemption } => {
                 let (permits, unix_time) =
                     (self.parts.permits.clone(), Clock::millis_of_day() / 1000);
+                let standing = Standing::of(&engine.mesh.node, redemption.node);
                 tokio::spawn(async move {
-                    let work = move || (permits.redeem(&redemption, unix_time), redemption);
+                    let work =
+                        move || (permits.redeem(&redemption, standing, unix_time), redemption);
                     if let Ok((answer, redemption)) = tokio::task::spawn_blocking(work).await {
                         redemption.answer(answer).await;
                     }
@@ -197,6 +200,7 @@ impl Running {
             dial_number: new.dial_number,
             suite: new.suite,
             levels: new.levels,
+            credentials: new.credentials.clone(),
             carries_packets: new.carries_packets,
         };
         let now = self.parts.clock.now();

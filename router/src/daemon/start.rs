@@ -75,7 +75,8 @@ pub(super) async fn start(
     )
     .await?;
     let trust = trust(&config, secrets.as_ref(), &store, &identity).await?;
-    let names = trust.certificates.iter().map(|certificate| &certificate.permit().terms().name);
+    let names =
+        trust.certificates.iter().map(|certificate| &certificate.permit().terms().rights.nickname);
     if let Some(name) = names.into_iter().find(|name| !name.is_empty()) {
         config.nickname.clone_from(name);
     }

@@ -24,6 +24,7 @@ pub(super) fn build(
 ) -> Tables {
     let mut slots: BTreeMap<PeerName, PeerSlot> = BTreeMap::new();
     let mut groups = BTreeMap::new();
+    let mut confined = BTreeSet::new();
     let mut peers = Vec::new();
     let mut sessions = Vec::new();
     let mut tunnels = Vec::new();
@@ -35,6 +36,7 @@ pub(super) fn build(
         if let Some((path, limit)) = engine.mesh.paths().selected(name) {
             slots.insert(name, PeerSlot(peers.len()));
             groups.insert(PeerSlot(peers.len()), engine.mesh.groups_of(name));
+            confined.extend((!link.outside_sources).then_some(PeerSlot(peers.len())));
             let used = links.size_used(link.id).cloned().unwrap_or_default();
             let size = PathSize { limit: limit.bytes, known: limit.known, used };
             let (path, sealer) = (path.clone(), epochs.sealer().clone());
@@ -74,6 +76,7 @@ pub(super) fn build(
         awaited_groups,
         groups,
         sessions,
+        confined,
         local: local(engine),
         ranges: ranges.to_vec(),
         gateways: gateways(engine),

@@ -213,7 +213,7 @@ impl World {
     /// Returns whether the node on a host accepts another one as a member.
     pub(super) fn admits(&self, host: usize, peer: usize) -> bool {
         self.node(host).zip(self.node(peer)).is_some_and(|(node, peer)| {
-            node.trust().rights(peer.name(), &peer.trust().certificates).is_ok()
+            node.trust().admit(peer.name(), &peer.trust().certificates).is_ok()
         })
     }
 

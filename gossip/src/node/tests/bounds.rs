@@ -273,9 +273,7 @@ fn small_change_causes_a_small_write() {
     assert!(parts[before].len() < 500, "{} bytes", parts[before].len());
 
     let mut again = start(1, Init::Observer, None);
-    for part in &parts {
-        again.restore_peer_records(part, Time::START).unwrap();
-    }
+    again.restore_peer_records(&parts, Time::START).unwrap();
     assert_eq!(again.objects(Time::START).count(), 60);
     assert_eq!(again.peer_records(), node.peer_records());
 }

@@ -151,7 +151,7 @@ fn node_that_has_not_met_the_mesh_uses_no_feature() {
     // The other node may have been rolled back since this one saved its announcement.
     let cache = mesh.nodes[0].peer_records();
     let mut restarted = mesh.try_start(0, Level::LATEST).unwrap();
-    restarted.restore_peer_records(&cache, mesh.now).unwrap();
+    restarted.restore_peer_records(&[&cache], mesh.now).unwrap();
     assert_eq!(restarted.held_back_by(EXTENSIONS), []);
     assert!(!restarted.require(EXTENSIONS, mesh.now));
     assert!(mesh.nodes[0].require(EXTENSIONS, mesh.now));

@@ -141,9 +141,9 @@ fn restarted_node_knows_own_and_cached_objects() {
     again.set_clock(WALL, Time::START);
     assert_eq!(body(&again, "h2", Time::START).as_deref(), Some("x"));
     assert_eq!(body(&again, "h1", Time::START), None);
-    again.restore_peer_records(&cached, Time::START).unwrap();
+    again.restore_peer_records(&[&cached], Time::START).unwrap();
     assert_eq!(body(&again, "h1", Time::START).as_deref(), Some("x"));
-    assert!(again.restore_peer_records(&cached[1..], Time::START).is_err());
+    assert!(again.restore_peer_records(&[&cached[1..]], Time::START).is_err());
     again.check_invariants();
     // The next write follows the known version, and the slots are still correct.
     write(&mut again, "h1", None, Time::START);
@@ -161,7 +161,7 @@ fn objects_of_a_lost_writer_remain() {
     let cached = mesh.nodes[1].peer_records();
     // All nodes stop. The writer never returns, and one of the others has lost its cache.
     let mut again = Mesh::new(3);
-    again.nodes[1].restore_peer_records(&cached, again.now).unwrap();
+    again.nodes[1].restore_peer_records(&[&cached], again.now).unwrap();
     again.connect(1, 2);
     again.pass(Duration::from_secs(5));
     assert_eq!(body(&again.nodes[2], "web", again.now).as_deref(), Some("1"));
@@ -348,7 +348,7 @@ fn only_changed_pods_are_sent_and_foreign_addresses_ignored() {
     mesh.pass(Duration::from_secs(1));
     let cached = mesh.nodes[0].unsaved_peer_records().expect("there is a changed Pod");
     let mut again = start(1, Init::Observer, None);
-    again.restore_peer_records(&cached, Time::START).unwrap();
+    again.restore_peer_records(&[&cached], Time::START).unwrap();
     assert_eq!(again.pods().count(), 1);
 
     // Pods that cannot be published are returned.
@@ -404,7 +404,7 @@ fn each_pod_change_is_reported_once() {
     mesh.pass(Duration::from_secs(1));
     let cached = mesh.nodes[0].unsaved_peer_records().expect("there is a changed Pod");
     let mut later = Mesh::new(1);
-    later.nodes[0].restore_peer_records(&cached, later.now).unwrap();
+    later.nodes[0].restore_peer_records(&[&cached], later.now).unwrap();
     let before = polled(&mut later.nodes[0]);
     assert_eq!(before, [(0, Some(twofold))]);
     later.nodes.push(start(3, Init::Founder, None));

@@ -222,6 +222,23 @@ fn unsupported_and_malformed_frames_are_dropped_in_both_directions() {
 }
 
 #[test]
+fn confined_peer_cannot_send_from_addresses_outside_the_mesh() {
+    let tables = Tables::new(TablesSpec { confined: [PEER].into(), ..spec() });
+    let outcome = |frame: &[u8]| admit(frame, Some(PEER), &tables).is_ok();
+    for (source, passes) in [(REMOTE, true), (ZERO, true), (OUTSIDE, false)] {
+        assert_eq!(outcome(&ipv4(source, LOCAL, mac(LOCAL))), passes, "IP of {source:?}");
+        assert_eq!(outcome(&arp(2, source, LOCAL, mac(LOCAL))), passes, "ARP of {source:?}");
+    }
+    for (source, passes) in [(REMOTE_V6, true), (LINK_LOCAL, true), ("2001:db8::7", false)] {
+        assert_eq!(
+            outcome(&ipv6(source, LOCAL_V6, mac(LOCAL), &[17, 0], &[0; 8])),
+            passes,
+            "{source}"
+        );
+    }
+}
+
+#[test]
 fn peer_can_only_send_from_its_own_addresses() {
     let cases = [
         (REMOTE, Ok(())),

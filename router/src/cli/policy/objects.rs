@@ -1,6 +1,7 @@
 //! `weft policy apply`, `get` and `delete`: policies and namespaces that the nodes share.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -13,6 +14,7 @@ use weft_policy::{Manifest, Object, manifests};
 
 use super::{contents, shown};
 use crate::cli::args::{DeletePolicyArgs, FilesArgs, GetPolicyArgs, ObjectFormat};
+use crate::cli::members::{Operator, proposed};
 use crate::cli::{self, Failure, block_on, output, render};
 
 /// The time limit for writing, even with a busy disk and the largest allowed number of objects.
@@ -21,9 +23,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Writes the objects in the files. If one is invalid, none is written.
 pub(in crate::cli) fn apply(client: &Client, args: &FilesArgs) -> Result<(), Failure> {
     let objects = read(&args.files)?.into_iter().map(|(_, value)| value).collect();
-    let request = ApplyRequest { objects };
-    let reply: ChangeReply =
-        block_on(async { Ok(client.post(path::OBJECTS, &request, WRITE_TIMEOUT).await?) })?;
+    let request = ApplyRequest { objects, can_sign: args.secret_file.is_some() };
+    let reply = block_on(change(client, path::OBJECTS, &request, args.secret_file.as_deref()))?;
     let written = reply.objects.iter().any(|object| object.outcome != Outcome::Unchanged);
     print_changes(&reply, written)
 }
@@ -34,10 +35,27 @@ pub(in crate::cli) fn delete(client: &Client, args: &DeletePolicyArgs) -> Result
     if !args.files.is_empty() {
         objects.extend(read(&args.files)?.into_iter().map(|(name, _)| name));
     }
-    let request = DeleteRequest { objects };
-    let reply: ChangeReply =
-        block_on(async { Ok(client.post(path::DELETE_OBJECTS, &request, WRITE_TIMEOUT).await?) })?;
-    print_changes(&reply, true)
+    let request = DeleteRequest { objects, can_sign: args.secret_file.is_some() };
+    let secret_file = args.secret_file.as_deref();
+    print_changes(&block_on(change(client, path::DELETE_OBJECTS, &request, secret_file))?, true)
+}
+
+/// Sends a change to the daemon. If that may not write policies, signs the change with the secret.
+async fn change(
+    client: &Client,
+    path: &str,
+    request: &(impl serde::Serialize + Sync),
+    secret_file: Option<&Path>,
+) -> Result<ChangeReply, Failure> {
+    let operator = match secret_file {
+        Some(file) => Some(Operator::new(client, Some(file)).await?),
+        None => None,
+    };
+    let reply: ChangeReply = client.post(path, request, WRITE_TIMEOUT).await?;
+    if let Some(mut operator) = operator {
+        operator.publish(&proposed(&reply.statements)?).await?;
+    }
+    Ok(reply)
 }
 
 /// Prints the result for each object.

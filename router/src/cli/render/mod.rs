@@ -6,6 +6,7 @@
 mod checks;
 mod enforcement;
 mod matrix;
+mod members;
 mod objects;
 mod overview;
 mod ping;
@@ -22,6 +23,7 @@ use std::net::SocketAddr;
 pub(super) use checks::checks;
 pub(super) use enforcement::{drop_counts, dropped, explanation};
 pub(super) use matrix::matrix;
+pub(super) use members::{kept_objects, members, names};
 pub(super) use objects::objects;
 pub(super) use overview::{label as node_label, named, nodes, overview, row as node_row};
 pub(super) use ping::ping;

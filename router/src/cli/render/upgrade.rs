@@ -22,7 +22,9 @@ pub(super) fn facts(upgrade: &Upgrade) -> Vec<(&'static str, String)> {
     let level = upgrade.feature_level;
     let line = format!("{}; feature level {level}, {rollback}", versions.join(", "));
     let waiting = upgrade.features.iter().filter(|it| !it.in_use && !it.held_back_by.is_empty());
-    [("Versions", line)].into_iter().chain(waiting.map(|it| ("Feature", held_back(it)))).collect()
+    let waiting = waiting.map(|it| ("Feature", held_back(it)));
+    let pending = upgrade.pending.iter().map(|text| ("Members", clean(text)));
+    [("Versions", line)].into_iter().chain(waiting).chain(pending).collect()
 }
 
 fn held_back(feature: &FeatureStatus) -> String {
@@ -48,6 +50,7 @@ mod tests {
         let node = |n| NamedNode { peer: String::new(), nickname: format!("h{n}") };
         let count = |version: &str, nodes| VersionCount { version: version.into(), nodes };
         let mut upgrade = Upgrade {
+            pending: None,
             versions: vec![count("0.1.0", 7), count("0.2.0", 1)],
             feature_level: 1,
             features: vec![FeatureStatus {

@@ -4,6 +4,8 @@ use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::members::{
     Accepted, Membership, OrdersReply, OrdersRequest, PermitRequest, StatementsRequest,
 };
+use weft_crypto::Permit;
+use weft_gossip::{Feature, MessageError};
 
 use crate::daemon::clock::Clock;
 use crate::daemon::components::Components;
@@ -22,6 +24,14 @@ pub(super) fn membership(node: &Components) -> Membership {
 
 /// Adds a permit, with which this node may admit another one.
 pub(super) fn add_permit(node: &mut Components, request: PermitRequest, caller: Caller<Accepted>) {
+    let needs_proof = crate::hex::decode(&request.permit)
+        .and_then(|bytes| Permit::decode(&bytes))
+        .is_some_and(|permit| permit.terms().needs_proof);
+    let level = Feature::EXTENSIONS.level;
+    if needs_proof && !node.engine.mesh.node.require(level, node.clock.now()) {
+        let message = MessageError::Level(level).to_string();
+        return drop(caller.send(Err(ErrorBody { code: ErrorCode::Conflict, message })));
+    }
     // The permit names this node.
     node.engine.set_provisional(false);
     let permits = node.permits.clone();
@@ -37,7 +47,7 @@ pub(super) fn add_permit(node: &mut Components, request: PermitRequest, caller: 
 
 /// Returns orders about the address ring, for an operator who signs them.
 pub(super) fn orders(node: &mut Components, request: OrdersRequest, caller: Caller<OrdersReply>) {
-    drop(caller.send(plan_orders(&node.engine.mesh.node, &request)));
+    drop(caller.send(plan_orders(&node.engine.mesh.node, &request, node.clock.now())));
 }
 
 /// Publishes statements of the mesh's authority.
@@ -55,9 +65,7 @@ pub(super) fn publish(node: &mut Components, request: StatementsRequest, caller:
 
 /// Decodes hex digits.
 fn decode(text: &str) -> Result<Vec<u8>, ErrorBody> {
-    let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
-    let bytes = text.as_bytes().chunks(2).map(byte).collect::<Option<Vec<u8>>>();
-    bytes.ok_or_else(|| invalid("not hex digits".to_owned()))
+    crate::hex::decode(text).ok_or_else(|| invalid("not hex digits".to_owned()))
 }
 
 fn invalid(message: String) -> ErrorBody {

@@ -31,20 +31,33 @@ pub(super) async fn apply(
         normalize(&mut value, &key);
         objects.push((key, value));
     }
-    let apply = |node: &mut Components, caller| {
-        node.engine.policy.apply(caller, objects, &mut node.engine.mesh.node, node.clock.now());
+    let can_sign = request.can_sign;
+    let apply = move |node: &mut Components, caller| {
+        node.engine.policy.apply(
+            caller,
+            objects,
+            can_sign,
+            &mut node.engine.mesh.node,
+            node.clock.now(),
+        );
     };
     commands.call(apply).await
 }
 
 pub(super) fn delete(
     node: &mut Components,
-    DeleteRequest { mut objects }: DeleteRequest,
+    DeleteRequest { mut objects, can_sign }: DeleteRequest,
     caller: Caller<ChangeReply>,
 ) {
     let mut seen = BTreeSet::new();
     objects.retain(|object| seen.insert(object.clone()));
-    node.engine.policy.delete(caller, &objects, &mut node.engine.mesh.node, node.clock.now());
+    node.engine.policy.delete(
+        caller,
+        &objects,
+        can_sign,
+        &mut node.engine.mesh.node,
+        node.clock.now(),
+    );
 }
 
 /// Validates an object as strictly as the Kubernetes API, and returns its key.

@@ -10,10 +10,13 @@ use weft_gossip::Node;
 /// Returns the node that `text` names. It can be a full name, a short name, a nickname, or the short name and
 /// nickname as the tables show them.
 pub(in crate::daemon) fn resolve(node: &Node, text: &str) -> Result<PeerName, ErrorBody> {
-    let goes_by = |name: &PeerName| {
-        let full_or_short = name.to_string() == text || name.short() == text;
-        full_or_short || node.nickname(*name) == Some(text) || node.label(*name) == text
+    let by_key = |name: &PeerName| {
+        name.to_string() == text || name.short() == text || node.label(*name) == text
     };
+    // A node may call itself like the key of another one.
+    let is_key = text.parse::<PeerName>().is_ok() || known_nodes(node).iter().any(by_key);
+    let goes_by =
+        |name: &PeerName| if is_key { by_key(name) } else { node.nickname(*name) == Some(text) };
     let mut found: Vec<PeerName> = known_nodes(node).into_iter().filter(goes_by).collect();
     // A host keeps its nickname when it gets a new identity.
     if found.iter().any(|name| !node.ipam().is_gone(*name)) {

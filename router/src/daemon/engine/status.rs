@@ -109,7 +109,7 @@ impl Engine {
         warnings.extend(self.saving.failure().map(str::to_owned));
         warnings.extend(self.mesh.warnings(now));
         warnings.extend(shorten(node.clock_warnings(now)));
-        warnings.extend(shorten(self.policy.warnings()));
+        warnings.extend(shorten(self.policy.warnings(&self.mesh.node)));
         warnings.extend(self.kubernetes.iter().flat_map(|k| k.warnings(node)));
         warnings.extend(self.membership.warnings(node));
         warnings.extend(self.pods.warnings(node));

@@ -31,6 +31,7 @@ pub(super) fn describe(node: &Node, members: &[Member]) -> Upgrade {
     Upgrade {
         versions: counts.into_iter().map(count).collect(),
         feature_level: level.0,
+        pending: node.pending_rules(),
         features: Feature::ALL.into_iter().map(status).collect(),
         rollback_to: oldest.filter(|oldest| *oldest != env!("CARGO_PKG_VERSION")).map(Into::into),
     }

@@ -24,7 +24,7 @@ use weft_crypto::{
     RekeyTimes, Role, SessionKeys, Signature, Suite, negotiate,
 };
 use weft_gossip::{
-    LevelMismatch, Levels, NotMember, Trust, decode_certificates, encode_certificates,
+    Credentials, LevelMismatch, Levels, NotMember, Trust, decode_certificates, encode_certificates,
 };
 use zeroize::Zeroizing;
 
@@ -67,6 +67,11 @@ pub(in crate::daemon) enum CloseCode {
 }
 
 impl CloseCode {
+    /// Returns the code for a peer that is no member.
+    pub(in crate::daemon) fn of_stranger(why: NotMember) -> Self {
+        if why == NotMember::Revoked { Self::Revoked } else { Self::WrongSecret }
+    }
+
     const ALL: [Self; 11] = [
         Self::Shutdown,
         Self::WrongSecret,
@@ -107,6 +112,8 @@ pub(in crate::daemon) struct LocalNode {
 pub(super) struct Admitted {
     pub(super) peer: PeerName,
     pub(super) address: SocketAddr,
+    /// The peer's certificates. The trust may change before the connection is used, so the engine checks them again.
+    pub(super) credentials: Credentials,
     pub(super) hello: Hello,
     pub(super) dial_number: u64,
     pub(super) receiver: ReceiverIndex,
@@ -298,15 +305,13 @@ async fn admit(
     local: &LocalNode,
 ) -> Result<Admitted, HandshakeError> {
     let peer = peer_of(connection)?;
-    let trust = local.trust.load_full();
-    let ours = encode_certificates(&trust.certificates);
-    let (send, recv) = match role {
+    let ours = encode_certificates(&local.trust.load().certificates);
+    let (credentials, streams) = match role {
         Role::Client => {
             let (mut send, mut recv) = connection.open_bi().await?;
             frame::write(&mut send, FrameType::Certificates, &ours).await?;
             let (kind, body) = frame::read(&mut recv, MAX_BEFORE_ADMISSION).await?;
-            check_member(kind, &body, &trust, peer)?;
-            (send, recv)
+            (check_member(kind, &body, &local.trust.load(), peer)?, (send, recv))
         }
         Role::Server => {
             let (mut send, mut recv) = connection.accept_bi().await?;
@@ -316,12 +321,12 @@ async fn admit(
                     .ok_or(HandshakeError::Protocol("a malformed request for a certificate"))?;
                 return Err(HandshakeError::Redemption(Box::new(redemption)));
             }
-            check_member(kind, &body, &trust, peer)?;
+            let credentials = check_member(kind, &body, &local.trust.load(), peer)?;
             frame::write(&mut send, FrameType::Certificates, &ours).await?;
-            (send, recv)
+            (credentials, (send, recv))
         }
     };
-    exchange_hellos(connection, role, dial_number, local, peer, send, recv).await
+    exchange_hellos(connection, role, dial_number, local, peer, credentials, streams).await
 }
 
 /// Checks that a frame contains certificates that make the peer a member.
@@ -330,17 +335,16 @@ pub(super) fn check_member(
     body: &[u8],
     trust: &Trust,
     peer: PeerName,
-) -> Result<(), HandshakeError> {
+) -> Result<Credentials, HandshakeError> {
     if kind != FrameType::Certificates {
         return Err(HandshakeError::Protocol("a frame before the certificates"));
     }
     let certificates =
         decode_certificates(body).ok_or(HandshakeError::Protocol("malformed certificates"))?;
-    match trust.rights(peer, &certificates) {
-        Ok(_) => Ok(()),
-        Err(NotMember::Revoked) => Err(HandshakeError::Revoked { peer: peer.short() }),
-        Err(_) => Err(HandshakeError::WrongSecret { peer: peer.short() }),
-    }
+    trust.admit(peer, &certificates).map_err(|why| match why {
+        NotMember::Revoked => HandshakeError::Revoked { peer: peer.short() },
+        _ => HandshakeError::WrongSecret { peer: peer.short() },
+    })
 }
 
 async fn exchange_hellos(
@@ -349,8 +353,8 @@ async fn exchange_hellos(
     dial_number: u64,
     local: &LocalNode,
     peer: PeerName,
-    mut send: SendStream,
-    mut recv: RecvStream,
+    credentials: Credentials,
+    (mut send, mut recv): (SendStream, RecvStream),
 ) -> Result<Admitted, HandshakeError> {
     let receiver = ReceiverIndex(u32::from_le_bytes(random()));
     let levels = **local.levels.load();
@@ -384,6 +388,7 @@ async fn exchange_hellos(
     Ok(Admitted {
         peer,
         address: super::canonical(connection.remote_address()),
+        credentials,
         hello,
         // Both nodes use the number of the one that dialled.
         dial_number: if role == Role::Client { dial_number } else { hello.dial_number },

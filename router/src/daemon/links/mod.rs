@@ -31,7 +31,7 @@ use tokio::task::JoinHandle;
 use tracing::debug;
 use weft_crypto::{Epochs, Identity, PeerName, Role, Suite};
 use weft_dataplane::{Path, PathSize, PeerTraffic, RelaySender, Tunnel, TunnelReceiver};
-use weft_gossip::{DialError, Endpoint, Levels, Retry, Trust};
+use weft_gossip::{Credentials, DialError, Endpoint, Levels, Retry, Trust};
 use weft_netio::udp::canonical;
 
 pub use endpoint::EndpointError;
@@ -65,6 +65,8 @@ pub(super) struct NewLink {
     pub(super) suite: Suite,
     /// The peer's feature levels.
     pub(super) levels: Levels,
+    /// The certificates that the peer showed.
+    pub(super) credentials: Credentials,
     /// Whether the connection can also carry data packets, as a tunnelled path.
     pub(super) carries_packets: bool,
     admitted: Box<Admitted>,
@@ -173,6 +175,7 @@ impl SharedState {
             dial_number: admitted.dial_number,
             suite: admitted.suite,
             levels: admitted.hello.levels,
+            credentials: admitted.credentials.clone(),
             carries_packets: admitted.connection.max_datagram_size().is_some(),
             admitted: Box::new(admitted),
         }

@@ -85,5 +85,5 @@ async fn show_certificates(
     let ours = encode_certificates(&trust.certificates);
     frame::write(&mut send, FrameType::Certificates, &ours).await?;
     let (kind, body) = frame::read(&mut recv, MAX_BEFORE_ADMISSION).await?;
-    handshake::check_member(kind, &body, trust, peer)
+    handshake::check_member(kind, &body, trust, peer).map(drop)
 }

@@ -2,11 +2,12 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `statements` | the statements of the mesh's authority |
+//! | `statements`, `plans` | the statements of the mesh's authority: those that it has signed, and those that it should |
 //! | `removal`, `merge` | `weft rmpeer` and `weft merge` |
 //! | `reset` | `weft reset`: this node leaves |
 
 mod merge;
+mod plans;
 mod removal;
 mod reset;
 mod statements;
@@ -19,9 +20,10 @@ use weft_gossip::{Node, Time, Trust};
 use super::output::Output;
 use super::settings::Settings;
 use crate::daemon::store::Kind;
+pub(in crate::daemon) use plans::plan_orders;
 pub(super) use removal::removal_list;
 use reset::PendingReset;
-pub(in crate::daemon) use statements::{SavedMembership, plan_orders, statement_log};
+pub(in crate::daemon) use statements::{SavedMembership, statement_log};
 pub(super) use statements::{describe_membership, publish_statements};
 
 /// The maximum number of nodes that a warning names.

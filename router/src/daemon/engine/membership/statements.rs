@@ -1,14 +1,15 @@
 //! The statements of the mesh's authority, and what an operator needs to sign them.
 
-use weft_api::error::{ErrorBody, ErrorCode};
-use weft_api::members::{Accepted, LogEntry, Member, Membership, OrdersReply, OrdersRequest};
-use weft_crypto::{AuthorityKey, Certificate, PeerName};
-use weft_gossip::ipam::{OrderContent, OrderKind};
-use weft_gossip::{Node, Statement, Time, Trust};
+use std::collections::BTreeMap;
 
-use super::merge::plan_merge;
-use super::removal::removal_orders;
+use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::members::{Accepted, LogEntry, Member, Membership};
+use weft_crypto::{AuthorityKey, Certificate, PeerName, Rights};
+use weft_gossip::ipam::{OrderContent, OrderKind};
+use weft_gossip::{MessageError, Node, Scope, Statement, Time, Trust};
+
 use crate::daemon::engine::settings::Settings;
+use crate::hex;
 
 /// The file `membership`: what a node needs to start without the secret of the mesh.
 #[derive(Debug, serde::Serialize, serde::Deserialize)]
@@ -46,41 +47,38 @@ pub(in crate::daemon::engine) fn publish_statements(
     statements: &[Vec<u8>],
     now: Time,
 ) -> Result<Accepted, ErrorBody> {
-    keep_policies(node, now);
-    let refusal = |message| ErrorBody { code: ErrorCode::Invalid, message };
-    node.publish_statements(statements, now).map_err(|error| refusal(error.to_string()))?;
-    Ok(Accepted {})
-}
-
-/// Writes the policies of other nodes again, so that they stay in force when their writers lose the right to write
-/// them.
-fn keep_policies(node: &mut Node, now: Time) {
-    let may_write = node.rights_of(node.name()).is_some_and(|own| own.policies);
-    let foreign = node.objects(now).filter(|object| object.writer != node.name());
-    let foreign: Vec<_> = foreign.map(|object| (object.key, Some(object.body.to_vec()))).collect();
-    if may_write
-        && !foreign.is_empty()
-        && let Err(error) = node.write_objects(foreign, now)
-    {
-        tracing::warn!(%error, "cannot write the policies of other nodes again: apply them on this node");
-    }
+    node.publish_statements(statements, now).map(|()| Accepted {}).map_err(|error| {
+        let code = match error {
+            MessageError::Level(_) => ErrorCode::Conflict,
+            _ => ErrorCode::Invalid,
+        };
+        ErrorBody { code, message: error.to_string() }
+    })
 }
 
 /// Returns what an operator needs to sign statements. The caller adds what only it knows.
 pub(in crate::daemon) fn describe_membership(node: &Node, settings: &Settings) -> Membership {
+    let sponsors: BTreeMap<_, _> = node.joins().map(|(name, join)| (name, join.sponsor)).collect();
     let members = node.members().into_iter().filter_map(|member| {
-        let rights = node.rights_of(member.name)?;
+        // The rights of a neighbour are unknown until its record has arrived.
+        let rights = node.rights_of(member.name).filter(|rights| **rights != Rights::NONE)?;
         Some(Member {
             peer: member.name.to_string(),
             nickname: member.nickname,
             gone: node.ipam().is_gone(member.name),
             policies: rights.policies,
+            namespaces: rights.namespaces.as_ref().map(|names| names.iter().cloned().collect()),
+            outside_sources: rights.outside_sources,
+            fixed_nickname: !rights.nickname.is_empty(),
+            sponsor: sponsors.get(&member.name).map(ToString::to_string),
         })
     });
     Membership {
         name: node.name().to_string(),
         port: settings.port,
         authorities: node.trust().authorities.iter().map(ToString::to_string).collect(),
+        locked: node.trust().is_locked(),
+        revoked: node.trust().revoked().map(|name| name.to_string()).collect(),
         next_statement: node.next_statement(),
         members: members.collect(),
         on_kubernetes: settings.kubernetes.is_some(),
@@ -88,63 +86,74 @@ pub(in crate::daemon) fn describe_membership(node: &Node, settings: &Settings) -
             .ipam()
             .confirmation()
             .filter(|_| !node.ipam().is_confirmed())
-            .map(|order| hex(&order.encode())),
+            .map(|order| hex::encode(&order.encode())),
         has_ring: node.knows_ring(),
         former: node.former_owners().map(|name| name.to_string()).collect(),
-        orders: node.signed_orders().iter().map(|order| hex(order)).collect(),
+        orders: node.signed_orders().iter().map(|order| hex::encode(order)).collect(),
         ..Membership::default()
     }
 }
 
-/// Returns orders about the ring, for an operator who signs them.
-pub(in crate::daemon) fn plan_orders(
-    node: &Node,
-    request: &OrdersRequest,
-) -> Result<OrdersReply, ErrorBody> {
-    let mut orders = Vec::new();
-    if let Some(remove) = &request.remove {
-        orders.extend(removal_orders(node, remove)?);
-    }
-    if let Some(merge) = &request.merge {
-        orders.push(plan_merge(node, merge)?.order);
-    }
-    Ok(OrdersReply { orders: orders.iter().map(|order| hex(&order.encode())).collect() })
-}
-
-/// Returns the statements of the authority, oldest first.
+/// Returns the statements of the authority and the joins by token, oldest first.
 pub(in crate::daemon) fn statement_log(node: &Node) -> Vec<LogEntry> {
-    let entry = |entry: weft_gossip::LogEntry| {
-        let named =
-            |peer: PeerName| (peer.to_string(), node.nickname(peer).unwrap_or_default().to_owned());
-        let (action, (subject, nickname)) = match entry.statement {
-            Statement::Revoke(peer) => ("revoke", named(peer)),
-            Statement::Order(OrderContent { kind: OrderKind::Remove { node, .. }, .. }) => {
-                ("remove", named(PeerName::from_bytes(node)))
-            }
-            Statement::Order(OrderContent { kind: OrderKind::Merge { .. }, .. }) => {
-                ("merge", (String::new(), String::new()))
-            }
-            Statement::Order(OrderContent { kind: OrderKind::Confirm { .. }, .. }) => {
-                ("confirm", (String::new(), String::new()))
-            }
-            Statement::Admit(peer, _) => ("admit", named(peer)),
-            Statement::Succeed { authority, .. } => {
-                ("succeed", (authority.to_string(), String::new()))
-            }
-            Statement::Unknown => ("unknown", (String::new(), String::new())),
-        };
-        LogEntry {
-            time: entry.at,
-            by: entry.by,
-            authority: entry.authority.0.short(),
+    let entry =
+        |time, by, authority: AuthorityKey, (action, subject, detail): Description| LogEntry {
+            time,
+            by,
+            authority: authority.0.short(),
             action: action.to_owned(),
-            subject,
-            nickname,
-        }
-    };
-    node.log().into_iter().map(entry).collect()
+            subject: subject.map(|name| name.to_string()).unwrap_or_default(),
+            nickname: subject.and_then(|name| node.nickname(name)).unwrap_or_default().to_owned(),
+            detail,
+        };
+    let statements = node.log().into_iter();
+    let mut log: Vec<_> =
+        statements.map(|it| entry(it.at, it.by, it.authority, describe(&it.statement))).collect();
+    for (name, join) in node.joins() {
+        let Some(at) = join.at else { continue };
+        let place = log.iter().rposition(|entry| entry.time <= at).map_or(0, |before| before + 1);
+        let description = ("join", Some(name), String::new());
+        log.insert(place, entry(at, node.label(join.sponsor), join.authority, description));
+    }
+    log
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+/// The action of a [`LogEntry`], its subject and its detail.
+type Description = (&'static str, Option<PeerName>, String);
+
+fn describe(statement: &Statement) -> Description {
+    let (action, subject) = match statement {
+        Statement::Admit(peer, certificate) => {
+            return ("admit", Some(*peer), describe_rights(&certificate.permit().terms().rights));
+        }
+        Statement::Object(write) => {
+            let action = if write.body.is_some() { "apply" } else { "delete" };
+            return (action, Some(write.writer), write.key.to_string());
+        }
+        Statement::Revoke(peer) => ("revoke", Some(*peer)),
+        Statement::Order(OrderContent { kind, .. }) => match kind {
+            OrderKind::Remove { node, .. } => ("remove", Some(PeerName::from_bytes(*node))),
+            OrderKind::Merge { .. } => ("merge", None),
+            OrderKind::Confirm { .. } => ("confirm", None),
+        },
+        Statement::Succeed { authority, .. } => ("succeed", Some(authority.0)),
+        Statement::Vouch(Scope::Sponsor(peer), _) => ("close-sponsor", Some(*peer)),
+        Statement::Vouch(Scope::Token(key), _) => ("close-token", Some(*key)),
+        Statement::Vouch(Scope::WithoutProof, _) => ("require-proof", None),
+        Statement::Unknown => ("unknown", None),
+    };
+    (action, subject, String::new())
+}
+
+/// Returns how rights differ from those of an ordinary member.
+fn describe_rights(rights: &Rights) -> String {
+    let namespaces =
+        rights.namespaces.as_ref().map(|names| names.iter().cloned().collect::<Vec<_>>());
+    let parts = [
+        rights.policies.then(|| "writes policies".to_owned()),
+        namespaces.map(|names| format!("only in {}", names.join(","))),
+        (!rights.outside_sources).then(|| "no outside sources".to_owned()),
+        (!rights.nickname.is_empty()).then(|| format!("always called {}", rights.nickname)),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }

@@ -161,6 +161,7 @@ impl Mesh {
 
     /// Handles a change of a member's records.
     pub(super) fn handle_member_changed(&mut self, member: PeerName, now: Time) {
+        self.check_rights(member, now);
         if self.reachability.update(&self.node, member, now) {
             self.neighbourhood.handle_reachable_changed();
         }
@@ -171,17 +172,26 @@ impl Mesh {
         self.neighbourhood.handle_links_changed();
     }
 
-    /// Closes the links to nodes that are no longer members.
+    /// Checks all connected peers against the changed trust.
     pub(super) fn handle_trust_changed(&mut self, now: Time) {
-        let strangers: Vec<_> = self
-            .peers
-            .iter()
-            .filter(|(peer, _)| !self.node.is_member(*peer))
-            .map(|(_, link)| link.id)
-            .collect();
-        for link in strangers {
-            self.outputs.push_back(Output::Close { link, code: CloseCode::Revoked });
-            self.remove_link(link, "it is no longer a member of the mesh", now);
+        for peer in self.peers.iter().map(|(peer, _)| peer).collect::<Vec<_>>() {
+            self.check_rights(peer, now);
+        }
+    }
+
+    /// Closes the link to a peer that is no longer a member, and applies the rights of one that is.
+    fn check_rights(&mut self, peer: PeerName, now: Time) {
+        let Some(link) = self.peers.link_mut(peer) else { return };
+        match self.node.rights_of_peer(peer, &link.credentials).map(|it| it.outside_sources) {
+            Ok(allowed) => {
+                self.tables_changed |=
+                    std::mem::replace(&mut link.outside_sources, allowed) != allowed;
+            }
+            Err(why) => {
+                let link = link.id;
+                self.outputs.push_back(Output::Close { link, code: CloseCode::of_stranger(why) });
+                self.remove_link(link, "it is no longer a member of the mesh", now);
+            }
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tracing::{debug, info, warn};
 use weft_crypto::{PeerName, Suite};
-use weft_gossip::{DialError, Endpoint, Levels, Retry, Time};
+use weft_gossip::{Credentials, DialError, Endpoint, Levels, Retry, Time};
 
 use super::Mesh;
 use super::link_use::{LinkUse, Need};
@@ -32,6 +32,7 @@ pub(in crate::daemon) struct LinkInfo {
     pub(in crate::daemon) dial_number: u64,
     pub(in crate::daemon) suite: Suite,
     pub(in crate::daemon) levels: Levels,
+    pub(in crate::daemon) credentials: Credentials,
     /// Whether the connection can also carry data packets.
     pub(in crate::daemon) carries_packets: bool,
 }
@@ -54,6 +55,10 @@ pub(in crate::daemon) struct PeerLink {
     pub(in crate::daemon) suite: Suite,
     /// The peer's feature levels when it connected.
     pub(in crate::daemon) levels: Levels,
+    /// The certificates that the peer showed when it connected.
+    pub(super) credentials: Credentials,
+    /// Whether the peer may send packets from addresses outside the mesh.
+    pub(in crate::daemon) outside_sources: bool,
     pub(in crate::daemon::engine) purpose: LinkUse,
     boot_id: u64,
     dial_number: u64,
@@ -245,7 +250,14 @@ impl Mesh {
     }
 
     fn decide(&mut self, new: &LinkInfo, now: Time) -> LinkDecision {
-        // This node may have raised its level since the handshake.
+        // The trust and this node's level may have changed during the handshake.
+        if let Err(why) = self.node.rights_of_peer(new.peer, &new.credentials) {
+            if let Some(endpoint) = &new.dialled {
+                let error = DialError { text: why.to_string(), retry: Retry::Slow };
+                self.connector.handle_dial_failed(endpoint, error, now);
+            }
+            return LinkDecision::Decline(CloseCode::of_stranger(why));
+        }
         if let Err(mismatch) = self.node.levels().check(new.levels) {
             if let Some(endpoint) = &new.dialled {
                 let error = DialError { text: mismatch.to_string(), retry: Retry::Backoff };
@@ -347,6 +359,11 @@ impl Mesh {
             outbound: new.dialled.is_some(),
             suite: new.suite,
             levels: new.levels,
+            credentials: new.credentials.clone(),
+            outside_sources: self
+                .node
+                .rights_of_peer(new.peer, &new.credentials)
+                .is_ok_and(|it| it.outside_sources),
             purpose: LinkUse::new(target_of(new).is_some() || self.may_be_bridge(new.peer), now),
             boot_id: new.boot_id,
             dial_number: new.dial_number,

@@ -78,6 +78,7 @@ impl Fault {
             MessageError::NotConnected(_)
             | MessageError::NoRoom(..)
             | MessageError::Newer(_)
+            | MessageError::Level(_)
             | MessageError::NotMember(..) => None,
         }
     }

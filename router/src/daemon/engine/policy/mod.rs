@@ -5,12 +5,14 @@
 //! | `objects` | shared policies and namespaces |
 //! | `parse` | parses them, also those from the Kubernetes API |
 //! | `pods` | the Pods of all nodes, as policies see them |
+//! | `names` | the names that nodes with limited namespaces may give to Pods |
 //! | `explain` | which policy decides about a connection |
 //!
 //! The event loop updates the kernel on [`Output::Policy`] and reports the result. The reply for a new Pod waits until
 //! the Pod's rules are in force.
 
 mod explain;
+mod names;
 mod objects;
 pub(super) mod parse;
 mod pods;
@@ -69,13 +71,12 @@ impl Policy {
         now: Time,
     ) -> Self {
         let snapshot = Some(&records.snapshot).filter(|snapshot| !snapshot.is_empty());
-        for part in snapshot.into_iter().chain(&records.appended) {
-            if let Err(error) = node.restore_peer_records(part, now) {
-                warn!(
-                    %error,
-                    "cannot read the saved policies and Pods of other nodes; gossip restores them"
-                );
-            }
+        let parts: Vec<_> = snapshot.into_iter().chain(&records.appended).collect();
+        if let Err(error) = node.restore_peer_records(&parts, now) {
+            warn!(
+                %error,
+                "cannot read the saved policies and Pods of other nodes; gossip restores them"
+            );
         }
         let mut policy = Self {
             settings,
@@ -103,7 +104,10 @@ impl Policy {
 
     /// Handles a change of other nodes' Pods.
     pub(super) fn handle_pods_changed(&mut self, node: &mut Node) {
-        while let Some(change) = node.poll_pod() {
+        while let Some(mut change) = node.poll_pod() {
+            if let Some((pod, rights)) = change.pod.as_mut().zip(node.rights_of(change.node)) {
+                pod.labels.retain(|(label, _)| names::allows_label(rights, label));
+            }
             self.remote_pods.apply(change);
         }
         self.changed = true;
@@ -231,11 +235,13 @@ impl Policy {
     }
 
     /// Returns warnings for the operator.
-    pub(super) fn warnings(&self) -> Vec<String> {
+    pub(super) fn warnings(&self, node: &Node) -> Vec<String> {
         let Warnings { firewall, others, .. } = &self.interference;
         let mut warnings: Vec<String> = self.failure().into_iter().map(str::to_owned).collect();
         warnings.extend(others.iter().chain(firewall).cloned());
         warnings.extend(self.objects.faults());
+        let rights = node.rights_of(node.name());
+        warnings.extend(rights.and_then(|it| names::warning(it, &self.ordered.cluster.pods)));
         warnings.extend(self.unpublished.iter().map(|key| {
             format!(
                 "other nodes do not receive {key}, so their policies do not match it: shorten its \

@@ -7,7 +7,7 @@ use tracing::{info, warn};
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::policy::{ChangeReply, Changed, ObjectName, Outcome, StoredObject};
 use weft_crypto::PeerName;
-use weft_gossip::{Node, ObjectKey, Stamp, Time, WriteId};
+use weft_gossip::{Node, ObjectError, ObjectKey, Stamp, Statement, Time, WriteId};
 
 use super::parse::{PolicyObject, PolicySet, key_of, name_of, read_object};
 use super::{Caller, HeldReply, Output, Policy};
@@ -69,11 +69,13 @@ impl Objects {
 }
 
 impl Policy {
-    /// Writes objects that are already validated, and replies when they are on disk.
+    /// Writes objects that are already validated, and replies when they are on disk. If this node may not, but the
+    /// caller `can_sign` for the authority, it gets the statements to publish instead.
     pub(in crate::daemon) fn apply(
         &mut self,
         caller: Caller<ChangeReply>,
         objects: Vec<(ObjectKey, Value)>,
+        can_sign: bool,
         node: &mut Node,
         now: Time,
     ) {
@@ -89,7 +91,7 @@ impl Policy {
                 .expect("invariant: what was JSON can be written as JSON");
             let held = node.object(&key, now);
             let outcome = match &held {
-                Some(held) if *held.body == *body => Outcome::Unchanged,
+                Some(held) if *held.body == *body && !node.is_retained(&key) => Outcome::Unchanged,
                 Some(_) => Outcome::Configured,
                 None => Outcome::Created,
             };
@@ -98,7 +100,7 @@ impl Policy {
                 changes.push((key, Some(body)));
             }
         }
-        self.write(caller, changes, reply, node, now);
+        self.write(caller, changes, reply, can_sign, node, now);
     }
 
     /// Deletes objects, and replies when this is on disk.
@@ -106,6 +108,7 @@ impl Policy {
         &mut self,
         caller: Caller<ChangeReply>,
         names: &[ObjectName],
+        can_sign: bool,
         node: &mut Node,
         now: Time,
     ) {
@@ -116,7 +119,7 @@ impl Policy {
         let keys: Vec<ObjectKey> = names.iter().map(key_of).collect();
         let missing: Vec<String> = keys
             .iter()
-            .filter(|key| node.object(key, now).is_none())
+            .filter(|key| node.object(key, now).is_none() && !node.is_retained(key))
             .map(ToString::to_string)
             .collect();
         if !missing.is_empty() {
@@ -130,7 +133,14 @@ impl Policy {
         }
         let deleted = |key| Changed { object: name_of(key), outcome: Outcome::Deleted };
         let reply = keys.iter().map(deleted).collect();
-        self.write(caller, keys.into_iter().map(|key| (key, None)).collect(), reply, node, now);
+        self.write(
+            caller,
+            keys.into_iter().map(|key| (key, None)).collect(),
+            reply,
+            can_sign,
+            node,
+            now,
+        );
     }
 
     fn write(
@@ -138,21 +148,29 @@ impl Policy {
         caller: Caller<ChangeReply>,
         changes: Vec<(ObjectKey, Option<Vec<u8>>)>,
         objects: Vec<Changed>,
+        can_sign: bool,
         node: &mut Node,
         now: Time,
     ) {
+        let refusal = |error: ObjectError| ErrorBody {
+            code: ErrorCode::Conflict,
+            message: format!("{error}; nothing was written"),
+        };
+        if can_sign && !node.may_write_objects() {
+            let encode = |statement: &Statement| crate::hex::encode(&statement.encode());
+            let reply = node.plan_objects(changes, now).map_err(refusal).map(|statements| {
+                ChangeReply { objects, statements: statements.iter().map(encode).collect() }
+            });
+            return self.outputs.push_back(Output::reply(caller, reply));
+        }
         let count = changes.len();
         match node.write_objects(changes, now) {
             Ok(id) => {
                 info!(count, "shared objects changed");
-                let reply = HeldReply::new(caller, ChangeReply { objects });
-                self.objects.waiting.insert(id, reply);
+                let reply = ChangeReply { objects, statements: Vec::new() };
+                self.objects.waiting.insert(id, HeldReply::new(caller, reply));
             }
-            Err(error) => {
-                let message = format!("{error}; nothing was written");
-                let result = Err(ErrorBody { code: ErrorCode::Conflict, message });
-                self.outputs.push_back(Output::reply(caller, result));
-            }
+            Err(error) => self.outputs.push_back(Output::reply(caller, Err(refusal(error)))),
         }
     }
 

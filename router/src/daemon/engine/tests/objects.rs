@@ -21,7 +21,7 @@ fn policy(name: &str) -> (ObjectKey, Value) {
 }
 
 fn apply(engine: &mut Engine, objects: Vec<(ObjectKey, Value)>) -> Call<ChangeReply> {
-    call(|caller| engine.policy.apply(caller, objects, &mut engine.mesh.node, at(0)))
+    call(|caller| engine.policy.apply(caller, objects, false, &mut engine.mesh.node, at(0)))
 }
 
 /// Returns the last state that was ordered to be enforced.
@@ -77,7 +77,7 @@ fn object_changes_are_enforced_after_the_write_and_survive_a_restart() {
         name: "web".into(),
     };
     let Engine { policy, mesh: Mesh { node, .. }, .. } = &mut again;
-    let mut delete = |name| call(|caller| policy.delete(caller, &[name], node, at(0)));
+    let mut delete = |name| call(|caller| policy.delete(caller, &[name], false, node, at(0)));
     let missing = delete(ObjectName { name: "gone".into(), ..web.clone() });
     let deleted = delete(web);
     let state = last_order(&mut again, &mut disk).expect("an enforcement order");

@@ -124,11 +124,11 @@ fn object_changes_are_refused_in_api_mode() {
         name: "web".into(),
     };
     let applied = call(|caller| {
-        engine.policy.apply(caller, vec![(key, json!({}))], &mut engine.mesh.node, at(2));
+        engine.policy.apply(caller, vec![(key, json!({}))], false, &mut engine.mesh.node, at(2));
     });
     let name = ObjectName { kind: "Namespace".into(), namespace: None, name: "prod".into() };
     let deleted =
-        call(|caller| engine.policy.delete(caller, &[name], &mut engine.mesh.node, at(2)));
+        call(|caller| engine.policy.delete(caller, &[name], false, &mut engine.mesh.node, at(2)));
     collect(&mut engine, &mut disk, at(2));
     let refused = applied.reply().unwrap_err();
     assert_eq!(refused.code, ErrorCode::Conflict);

@@ -339,6 +339,7 @@ impl LargeMesh {
                 dial_number: link,
                 suite: weft_crypto::Suite::ChaCha20Poly1305,
                 levels: weft_gossip::Levels::default(),
+                credentials: rights::credentials(self.name(far)),
                 carries_packets: true,
             };
             self.push(end, one_way * trips, Arriving::Frame(link, Frame::Admitted(info.into())));

@@ -1,0 +1,176 @@
+//! Keeps objects in force when their writer loses its membership or its right to write them.
+//!
+//! Each node first retains what it enforces ([`crate::objects`]). Then the version gets a new place that all nodes accept:
+//!
+//! - The operator who changes a membership signs the versions that his node has ([`super::plan`]). If a release without such
+//!   statements is still in the mesh, his node writes them again instead.
+//! - In a mesh that is not locked, every node may write them again, and does.
+//!
+//! What the operator's node did not have stays on the nodes that retained it, and they warn. Nobody can tell it from a
+//! write of an attacker who was quicker than the revocation, so it must not spread.
+
+use std::collections::BTreeSet;
+
+use weft_crypto::PeerName;
+
+use super::Node;
+use crate::{
+    DecodeError, Feature, LogEntry, ObjectKey, ObjectWrite, Statement, Time,
+    limits::MAX_RETAINED_BYTES, record::Kind,
+};
+
+/// The number of the field in the snapshot that has the retained versions.
+const RETAINED: u16 = 1;
+
+/// The maximum number of objects that a warning names.
+const MAX_NAMES: usize = 5;
+
+impl Node {
+    /// Returns whether this node may write objects.
+    pub fn may_write_objects(&self) -> bool {
+        self.own_rights.as_ref().is_some_and(|rights| rights.policies)
+    }
+
+    /// Returns whether the other nodes may lack this node's version of an object.
+    pub fn is_retained(&self, key: &ObjectKey) -> bool {
+        self.shared.objects.is_retained(key)
+    }
+
+    /// Drops the object records of a node that may write none any more, and retains the versions in force.
+    pub(super) fn withdraw_objects(&mut self, origin: PeerName, now: Time) {
+        if origin == self.name {
+            for record in self.own.unstage(Kind::OBJECT) {
+                self.apply(&record, now);
+            }
+            self.shared.objects.clear_own();
+        }
+        self.retain_objects_of(origin, now);
+        let is_object = |kind| kind == Kind::OBJECT;
+        let records = self.store.origin(origin);
+        if records.is_some_and(|it| it.records().any(|record| is_object(record.key().kind))) {
+            self.drop_origin(origin, |kind| !is_object(kind), now);
+            if origin == self.name {
+                self.own.replace_disk();
+            }
+        }
+    }
+
+    /// Retains the versions in force that a node's records have.
+    pub(super) fn retain_objects_of(&mut self, origin: PeerName, now: Time) {
+        let wall = self.shared.wall(now);
+        if self.shared.objects.retain_records_of(origin, wall) {
+            self.shared.retained_changed = true;
+            self.note_objects_changed();
+        }
+    }
+
+    /// Applies the objects that the accepted authorities signed, in place of those of former ones.
+    pub(super) fn reload_signed_objects(&mut self, now: Time) {
+        let wall = self.shared.wall(now);
+        self.shared.objects.retain_statements(wall);
+        self.shared.retained_changed |= self.shared.objects.has_retained();
+        let entries = self.own.statements().filter_map(|record| LogEntry::read(record));
+        let is_object = |entry: &LogEntry| matches!(entry.statement, Statement::Object(_));
+        for entry in entries.filter(is_object).collect::<Vec<_>>() {
+            self.apply_signed_object(entry, now);
+        }
+    }
+
+    /// Applies a statement with an object, if its authority is in force.
+    pub(super) fn apply_signed_object(&mut self, entry: LogEntry, now: Time) {
+        if let Statement::Object(write) = entry.statement
+            && self.trust.authorities.contains(&entry.authority)
+        {
+            self.shared.objects.add_statement(entry.id, *write);
+            self.shared.schedule_acceptance(now);
+            self.note_objects_changed();
+        }
+    }
+
+    /// Drops, shares and saves retained versions, after objects have changed.
+    pub(super) fn settle_retained(&mut self, now: Time) {
+        if std::mem::take(&mut self.shared.must_prune) {
+            self.prune_retained(now);
+            if !self.trust.is_locked() {
+                self.share_retained(&BTreeSet::new(), now);
+            }
+        }
+        if self.uses(Feature::EXTENSIONS.level) && std::mem::take(&mut self.shared.retained_changed)
+        {
+            let mut bytes = 0;
+            let fits = |write: &ObjectWrite| {
+                bytes += write.size();
+                bytes <= MAX_RETAINED_BYTES
+            };
+            let retained: Vec<_> = self.shared.objects.retained().take_while(fits).collect();
+            if self.own.fields.replace(RETAINED, Some(&retained).filter(|it| !it.is_empty())) {
+                self.own.replace_disk();
+            }
+        }
+    }
+
+    fn prune_retained(&mut self, now: Time) {
+        let wall = self.shared.wall(now);
+        if self.shared.objects.prune_retained(wall) {
+            self.shared.retained_changed = true;
+            self.events.push_back(crate::Event::ObjectsChanged);
+        }
+    }
+
+    /// Writes the retained versions again, except for some, if this node may. Those that do not fit stay retained.
+    pub(super) fn share_retained(&mut self, except: &BTreeSet<ObjectKey>, now: Time) {
+        if !self.may_write_objects() {
+            return;
+        }
+        self.prune_retained(now);
+        let objects = &self.shared.objects;
+        let retained = objects.retained().filter(|write| !except.contains(&write.key));
+        let copies: Vec<_> = retained.filter_map(|write| objects.copy_of(write)).collect();
+        match objects.place(self.name, copies, self.shared.wall(now)) {
+            Ok(planned) => {
+                planned.into_iter().for_each(|(slot, it)| self.stage_object(slot, Some(it)))
+            }
+            Err(error) => tracing::debug!(%error, "cannot write retained objects again"),
+        }
+    }
+
+    /// Restores the versions that are in no record, after a start.
+    pub(super) fn restore_custody(&mut self, now: Time) -> Result<(), DecodeError> {
+        let retained: Vec<ObjectWrite> = self.own.fields.get_large(RETAINED)?.unwrap_or_default();
+        for write in retained {
+            self.shared.objects.add_retained(write);
+            self.note_objects_changed();
+        }
+        self.update_trust(now);
+        // The secret may have changed while the daemon was stopped.
+        let all = self.log().into_iter().filter(|_| !self.trust.is_locked());
+        for entry in all {
+            if let Statement::Object(write) = entry.statement {
+                self.shared.objects.add_statement(entry.id, *write);
+                self.shared.must_prune = true;
+            }
+        }
+        self.reload_signed_objects(now);
+        self.update_own_rights(now);
+        Ok(())
+    }
+
+    /// Returns a warning about objects that are in force only because this node retains them.
+    pub(super) fn retained_warning(&self) -> Option<String> {
+        let objects = &self.shared.objects;
+        let matters = |write: &ObjectWrite| write.body.is_some() || objects.hides(&write.key);
+        let describe = |write: ObjectWrite| {
+            let what = if write.body.is_some() { "" } else { "the deletion of " };
+            format!("{what}{} by {}", write.key, self.label(write.writer))
+        };
+        let mut retained = objects.retained().filter(matters).map(describe);
+        let named = retained.by_ref().take(MAX_NAMES).collect::<Vec<_>>().join(", ");
+        let more = if retained.next().is_some() { ", ..." } else { "" };
+        (!named.is_empty()).then(|| {
+            format!(
+                "other nodes may lack policies that are in force here, because their writer may write none any more \
+                 ({named}{more}): check them, and apply or delete them on this node with --secret-file"
+            )
+        })
+    }
+}

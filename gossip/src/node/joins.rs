@@ -1,0 +1,94 @@
+//! The members that joined with a token, and the signs that a token was abused.
+
+use std::collections::BTreeMap;
+
+use weft_crypto::PeerName;
+
+use super::Node;
+use crate::{Feature, Join, Scope};
+
+/// The maximum number of nodes that a warning names.
+const MAX_NAMES: usize = 5;
+
+impl Node {
+    /// Returns the members that show a valid certificate of a sponsor, sorted by name. A member cannot hide that, unless
+    /// the authority has admitted it as well.
+    pub fn joins(&self) -> impl Iterator<Item = (PeerName, &Join)> {
+        let others = self.decoded.nodes.iter().filter(|(name, _)| **name != self.name);
+        let others = others.map(|(name, node)| (*name, &node.credentials));
+        let all = others.chain([(self.name, &self.own_credentials)]);
+        let joins = all.flat_map(|(name, credentials)| {
+            credentials.0.iter().filter_map(move |shown| Some((name, shown.join.as_deref()?)))
+        });
+        let mut joins: Vec<_> = joins.filter(|(_, join)| self.trust.accepts_join(join)).collect();
+        joins.sort_by_key(|(name, _)| *name);
+        joins.into_iter()
+    }
+
+    /// Returns the tokens that several members have used, each with its sponsor and these members.
+    pub(super) fn reused_tokens(&self) -> BTreeMap<PeerName, (PeerName, Vec<PeerName>)> {
+        let mut tokens = BTreeMap::new();
+        for (name, join) in self.joins() {
+            tokens.entry(join.token).or_insert((join.sponsor, Vec::new())).1.push(name);
+        }
+        tokens.retain(|_, (_, users)| {
+            users.dedup();
+            users.len() > 1 && users.iter().any(|user| !self.trust.admitted.contains_key(user))
+        });
+        tokens
+    }
+
+    /// Returns the warnings about tokens that were used twice, and about owners of addresses that are no members.
+    pub(super) fn join_warnings(&self) -> Vec<String> {
+        let reused = self.reused_tokens().into_values().take(MAX_NAMES);
+        let mut warnings: Vec<String> = reused
+            .map(|(sponsor, users)| {
+                format!(
+                    "one join token admitted {} nodes ({}), so {} was probably captured: revoke it, and those that you do \
+                     not know",
+                    users.len(),
+                    self.labels(&users),
+                    self.label(sponsor)
+                )
+            })
+            .collect();
+        // Nodes that never knew such an owner refuse the grants to it, and all later ones of the same node.
+        if self.trust.is_locked() && !self.neighbours.is_empty() {
+            let strangers = self.ipam.participants().filter(|node| !self.was_member(*node));
+            warnings.extend(strangers.take(MAX_NAMES).map(|node| {
+                format!(
+                    "{} owns addresses, but is no member: on this node, run `weft revoke {node}`, or admit it with \
+                     `weft member set`",
+                    node.short()
+                )
+            }));
+        }
+        warnings
+    }
+
+    /// Returns what keeps a locked mesh from following all rules for tokens and revocations, if anything does.
+    pub fn pending_rules(&self) -> Option<String> {
+        if !self.trust.is_locked() || self.trust.vouched.contains_key(&Scope::WithoutProof) {
+            return None;
+        }
+        let feature = Feature::EXTENSIONS;
+        let behind = self.held_back_by(feature.level);
+        if !behind.is_empty() {
+            return Some(format!(
+                "the rules of Weft {} for tokens, revocations and the limits of members wait for {}",
+                feature.release,
+                self.labels(&behind)
+            ));
+        }
+        (self.joins().next().is_some() || !self.trust.revoked.is_empty()).then(|| {
+            "nodes that have created tokens with Weft 0.1.0 can use them again, even revoked ones: check `weft member \
+             list`, then run `weft member confirm`"
+                .to_owned()
+        })
+    }
+
+    fn labels(&self, nodes: &[PeerName]) -> String {
+        let named: Vec<_> = nodes.iter().take(MAX_NAMES).map(|node| self.label(*node)).collect();
+        named.join(", ") + if nodes.len() > MAX_NAMES { ", ..." } else { "" }
+    }
+}
