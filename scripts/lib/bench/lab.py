@@ -96,7 +96,7 @@ def build(folder):
 def cargo(*arguments):
     """Runs cargo in the repository and returns its output."""
     if shutil.which("cargo") is None:
-        raise Failed("cargo is not in the PATH: install Rust, or keep the PATH: sudo env \"PATH=$PATH\" scripts/bench")
+        raise Failed("cargo is not in the PATH: install Rust, or become root as README.md shows")
     return run("cargo", arguments[0], "--locked", "--quiet", *arguments[1:], cwd=REPOSITORY)
 
 
