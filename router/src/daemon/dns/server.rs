@@ -28,6 +28,9 @@ const UDP_SOCKETS: NonZeroU8 = NonZeroU8::new(16).expect("invariant: not zero");
 /// The time between two attempts to listen, for example because another name server uses the port.
 const RETRY: Duration = Duration::from_secs(5);
 
+/// The time after which a failure counts. A child process that is just starting holds copies of sockets that were closed here.
+const CHILD_DELAY: Duration = Duration::from_millis(200);
+
 /// The number of tasks that run before the thread looks for new datagrams. With the default of 61, a flood on one socket
 /// would delay the others by milliseconds.
 const POLL_INTERVAL: u32 = 4;
@@ -62,7 +65,12 @@ async fn run(shared: Arc<Shared>, mut wanted: watch::Receiver<Vec<IpAddr>>) {
             forwarder: Forwarder::new(RESOLV_CONF, own.clone()),
         });
         let mut tasks = JoinSet::new();
-        let listening = listen(&server, &mut tasks).await;
+        let mut listening = listen(&server, &mut tasks).await;
+        if listening.is_err() {
+            tasks.shutdown().await;
+            sleep(CHILD_DELAY).await;
+            listening = listen(&server, &mut tasks).await;
+        }
         let failed = listening.is_err();
         *lock(&shared.failure) = listening.err();
         let changed = if failed {
