@@ -91,7 +91,7 @@ build_tests() {
 run_long() {
     local base=${WEFT_SIM_SEED:-} status=0
     [[ -n $base ]] || base=$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')
-    say "1000 simulations with seeds from $base on; to repeat them, set WEFT_SIM_SEED=$base"
+    say "simulations with seeds from $base on; to repeat them, set WEFT_SIM_SEED=$base"
     cargo run --quiet --locked -p weft-sim -- --seeds 1000 --seed "$base" || status=$?
     cargo run --quiet --locked -p weft-sim -- --operators --seeds 10000 --seed "$base" || status=$?
     WEFT_MODEL_LONG=1 cargo test --quiet --locked -p weft-model --test check -- --nocapture || status=$?

@@ -120,7 +120,14 @@ impl OwnRecords {
     pub(super) fn add_permanent(&mut self, record: Arc<Record>) {
         let key = (record.key().kind, record.origin(), record.key().clone());
         let is_new = self.permanent.insert(key, Arc::clone(&record)).is_none();
-        if is_new && let Some(entry) = LogEntry::read(&record) {
+        if record.key().kind == Kind::STATEMENT
+            && let Some(entry) = LogEntry::read(&record)
+        {
+            if !is_new {
+                // An operator has signed the same again within a second. It now has a later position.
+                self.membership
+                    .retain(|old| (old.authority, old.id) != (entry.authority, entry.id));
+            }
             self.add_statement(entry, &record);
         }
         if self.may_write(&record) {

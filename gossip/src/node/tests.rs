@@ -12,6 +12,7 @@ mod objects;
 mod removal;
 mod rings;
 mod spread;
+mod tokens;
 
 use std::time::Duration;
 

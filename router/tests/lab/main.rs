@@ -84,6 +84,7 @@ mod probe;
 mod rekey;
 mod removal;
 mod restart;
+mod rights;
 mod rings;
 mod rotate;
 mod routes;

@@ -11,7 +11,7 @@ use crate::waits::CONNECTIONS;
 pub(crate) struct Locked {
     pub(crate) lab: Lab,
     /// The file with the secret.
-    secret: String,
+    pub(crate) secret: String,
 }
 
 impl Locked {
@@ -23,23 +23,42 @@ impl Locked {
             lab.pod(host, "a");
         }
         await_peers(&lab, 1, 2);
-        let secret = lab.dir().join("operators");
-        std::fs::write(&secret, lab.weft(1, &["secret", "new"]).stdout).expect("it is writable");
-        std::fs::set_permissions(&secret, PermissionsExt::from_mode(0o600)).expect("it is ours");
-        let mesh = Self { lab, secret: secret.display().to_string() };
-        let locked = mesh.lab.weft(1, &["secret", "lock", &mesh.secret]);
-        assert_eq!(locked.code, 0, "{}", locked.stderr);
-        assert!(locked.stdout.contains("locked, with 2 members"), "{}", locked.stdout);
+        Self::of(lab, 2)
+    }
+
+    /// Locks a running mesh with this number of nodes, on host 1.
+    pub(crate) fn of(lab: Lab, members: usize) -> Self {
+        let mut mesh = Self { lab, secret: String::new() };
+        mesh.secret = mesh.new_secret("operators");
+        let locked = mesh.lab.weft_ok(1, &["secret", "lock", &mesh.secret], "");
+        assert!(locked.contains(&format!("locked, with {members} members")), "{locked}");
         mesh
+    }
+
+    /// Writes a new secret into a file with this name. Returns its path.
+    pub(crate) fn new_secret(&self, name: &str) -> String {
+        let file = self.lab.dir().join(name);
+        std::fs::write(&file, self.lab.weft(1, &["secret", "new"]).stdout).expect("it is writable");
+        std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).expect("it is ours");
+        file.display().to_string()
     }
 
     /// Creates a join token on host 1.
     pub(crate) fn token(&self) -> String {
-        let new = ["token", "new", "--address", "10.99.0.1", "--secret-file", &self.secret];
-        let created = self.lab.weft(1, &new);
-        assert_eq!(created.code, 0, "{}", created.stderr);
-        let token = created.stdout.split_whitespace().last();
-        token.expect("the output is a command").to_owned()
+        self.token_on(1, &[])
+    }
+
+    /// Creates a join token on a host.
+    pub(crate) fn token_on(&self, host: usize, options: &[&str]) -> String {
+        let address = weft_lab::address(host);
+        let new = [&["token", "new", "--address", &address], options].concat();
+        let line = self.signed_on(host, &new, "");
+        line.split_whitespace().last().expect("the output is a command").to_owned()
+    }
+
+    /// Runs a command that the operators sign, and that must succeed. Returns its output.
+    pub(crate) fn signed_on(&self, host: usize, command: &[&str], input: &str) -> String {
+        self.lab.weft_ok(host, &[command, &["--secret-file", &self.secret]].concat(), input)
     }
 
     /// Runs a command on host 1 that the operators sign.

@@ -4,6 +4,8 @@
 //! of three nodes, what these nodes reported before they stopped, and a secret that nothing else uses. [`archive`] writes
 //! them.
 
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
 mod archive;
 
 use std::collections::BTreeSet;

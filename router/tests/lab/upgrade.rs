@@ -1,9 +1,11 @@
 //! Meshes of different releases: feature levels, upgrades and rollbacks.
 
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -15,6 +17,8 @@ use weft_lab::namespace::run;
 use weft_router::daemon::SyncJournal;
 
 use crate::harness::{Lab, PATIENCE, binaries, eventually, repository};
+use crate::members::{Locked, await_peers};
+use crate::policies::policy;
 use crate::stored_data::releases;
 use crate::waits::{CONNECTIONS, await_text};
 
@@ -124,15 +128,24 @@ fn build_previous_release() -> (String, PathBuf) {
         .filter(|name| releases().join(name).join("commit").exists())
         .max_by_key(numbers)
         .unwrap();
-    let commit = fs::read_to_string(releases().join(&version).join("commit")).unwrap();
-    let dir = binaries().parent().unwrap().join("releases").join(&version);
+    let programs = build_release(&version);
+    (version, programs)
+}
+
+/// Builds a release from git. Returns the directory with its programs.
+fn build_release(version: &str) -> PathBuf {
+    // Two tests must not unpack the same files at once.
+    static BUILDING: Mutex<()> = Mutex::new(());
+    let _building = BUILDING.lock();
+    let commit = fs::read_to_string(releases().join(version).join("commit")).unwrap();
+    let dir = binaries().parent().unwrap().join("releases").join(version);
     fs::create_dir_all(&dir).unwrap();
     const BUILD: &str = r#"git archive "$0" | tar -x -C "$1" && cd "$1" &&
         "$2" build --quiet --locked --target-dir target -p weft-router -p weft-cni-shim"#;
     let mut build = Command::new("bash");
     build.args(["-o", "pipefail", "-c", BUILD, commit.trim()]).arg(&dir).arg(env!("CARGO"));
     run(build.current_dir(repository()), "").expect("the history of git has the release");
-    (version, dir.join("target/debug"))
+    dir.join("target/debug")
 }
 
 #[test]
@@ -203,5 +216,54 @@ fn live_mesh_is_upgraded_from_the_previous_release_and_rolled_back() {
         }
         assert_ne!(lab.podexec(host, &name, &["ping", "-c1", "-W1", &closed]).code, 0, "{name}");
         used.push(address);
+    }
+}
+
+#[test]
+#[ignore = "run by scripts/test --long"]
+fn locked_mesh_of_the_first_release_is_upgraded_without_losing_a_member() {
+    let programs = build_release("0.1.0");
+    let mut mesh = Locked { lab: Lab::up("oldlock", 4), secret: String::new() };
+    let lab = &mesh.lab;
+    let old =
+        weft_lab::Lab::new(lab.dir().file_name().unwrap().to_str().unwrap(), &programs).unwrap();
+    let old_weft = |host, arguments: &[&str], input: &str| {
+        run(&mut old.weft_command(host, arguments).unwrap(), input).unwrap()
+    };
+    old.launch(1, &[]).unwrap();
+    old.launch(2, &["h1"]).unwrap();
+    old.pod(2, "a", None).unwrap();
+    mesh.secret = mesh.new_secret("operators");
+    old_weft(1, &["secret", "lock", &mesh.secret], "");
+    old_weft(1, &["policy", "apply", "-f", "-"], &policy("deny", "{podSelector: {}}"));
+    await_text("is a member", || lab.weft(2, &["log"]).stdout);
+    let new = ["token", "new", "--address", "10.99.0.2", "--secret-file", &mesh.secret];
+    let [used, open] =
+        [0, 1].map(|_| old_weft(2, &new, "").split_whitespace().last().unwrap().to_owned());
+    let arguments = [vec![], vec!["h1"], vec!["--join", &used]];
+    old.launch(3, &arguments[2]).unwrap();
+    // Members of 0.1.0 keep their freedom, such as that to use any namespace.
+    lab.attach(3, "free", &["--namespace", "billing", "--pod", "free"]);
+
+    for (host, notice) in [(2, "wait for"), (3, "wait for"), (1, "weft member confirm")] {
+        lab.ok(["kill", &host.to_string()]);
+        lab.launch(host, &arguments[host - 1]);
+        await_text(notice, || lab.weft(host, &["status"]).stdout);
+        for other in 1..=3 {
+            await_peers(lab, other, 3);
+            await_text("free.billing.", || lab.weft(other, &["dns", "list"]).stdout);
+            await_text("x/deny", || lab.weft(other, &["policy", "get"]).stdout);
+        }
+    }
+    mesh.signed_on(2, &["member", "confirm"], "");
+    lab.launch(4, &["--join", &open]);
+    await_peers(lab, 1, 4);
+    // The sponsor goes, and so does the writer. Their members and policies stay.
+    mesh.signed_on(3, &["revoke", "h1", "h2"], "");
+    for host in [3, 4] {
+        await_peers(lab, host, 2);
+        lab.await_status(host, "the new rules", |status| {
+            status["upgrade"]["pending"].is_null() && status["policy"]["policies"] == 1
+        });
     }
 }

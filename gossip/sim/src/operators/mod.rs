@@ -75,7 +75,7 @@ pub(crate) fn run(options: &Options) -> Result<Report, Box<Failure>> {
         trace: Vec::new(),
     };
     let nodes = options.nodes.unwrap_or(3 + mesh.pick(3));
-    match mesh.play(nodes, options.steps.unwrap_or(40)) {
+    match mesh.play(nodes, options.steps.unwrap_or(60)) {
         Ok(()) => Ok(mesh.report),
         Err(reason) => Err(Box::new(Failure {
             options: options.clone(),
@@ -129,6 +129,10 @@ impl Mesh {
             8 => self.crash(on),
             9 => self.remove(on, other),
             10 => self.lock(on),
+            11..=13 if !self.is_locked && !self.is_changing_secret() => self.lock(on),
+            _ if !self.is_locked && self.secrets.len() > 1 && !self.is_changing_secret() => {
+                self.lock(on)
+            }
             _ if !self.is_locked => self.change_secret(),
             11 | 12 => self.revoke(on, other),
             13 => self.set_right(on, other),

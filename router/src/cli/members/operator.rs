@@ -1,7 +1,7 @@
 //! Signs statements with the secret of the mesh, and publishes them on this node.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use weft_api::members::{
     Accepted, Membership, MembershipChange, OrdersReply, OrdersRequest, Plan, StatementsRequest,
@@ -18,6 +18,12 @@ use crate::hex;
 
 /// The time limit for calls that publish statements.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The time for which a command waits until a node that has just started knows all members.
+const SYNC_PATIENCE: Duration = Duration::from_secs(10);
+
+/// The time for which it waits for the feature level of a member, which follows its other records.
+const LEVEL_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The length of the statements in one call, in bytes.
 const MAX_CALL: usize = 200_000;
@@ -56,8 +62,24 @@ impl<'a> Operator<'a> {
         &self,
         request: &OrdersRequest,
     ) -> Result<(Vec<Statement>, Plan), Failure> {
-        let reply: OrdersReply = self.client.post(path::ORDERS, request, TIMEOUT).await?;
-        Ok((orders(&reply.orders)?, reply.plan.unwrap_or_default()))
+        let started = Instant::now();
+        loop {
+            let reply: OrdersReply = self.client.post(path::ORDERS, request, TIMEOUT).await?;
+            let patience = match &reply.plan {
+                None | Some(Plan { supported: true, .. }) => Duration::ZERO,
+                Some(plan) if plan.held_back_by.is_empty() => SYNC_PATIENCE,
+                Some(_) => LEVEL_PATIENCE,
+            };
+            if started.elapsed() >= patience {
+                return Ok((orders(&reply.orders)?, reply.plan.unwrap_or_default()));
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    /// Waits for a node that has just started, so that [`Self::publish`] finds the features that all members support.
+    pub(in crate::cli) async fn await_features(&self) -> Result<(), Failure> {
+        self.plan(MembershipChange::default()).await.map(drop)
     }
 
     /// Returns the daemon's plan for a change of the membership.

@@ -52,7 +52,8 @@ async fn change(
         None => None,
     };
     let reply: ChangeReply = client.post(path, request, WRITE_TIMEOUT).await?;
-    if let Some(mut operator) = operator {
+    if let Some(mut operator) = operator.filter(|_| !reply.statements.is_empty()) {
+        operator.await_features().await?;
         operator.publish(&proposed(&reply.statements)?).await?;
     }
     Ok(reply)
