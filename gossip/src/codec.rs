@@ -61,18 +61,6 @@ impl Fields {
         self.0.get(&number).map(|bytes| decode(bytes)).transpose()
     }
 
-    /// Like [`Self::get`], for a large field from this node's own disk.
-    pub(crate) fn get_large<T: Decode<()>>(&self, number: u16) -> Result<Option<T>, DecodeError> {
-        self.0.get(&number).map(|bytes| decode_snapshot(bytes)).transpose()
-    }
-
-    /// Sets or removes a field, like [`Self::set`]. Returns whether that changed it.
-    pub(crate) fn replace<T: Encode>(&mut self, number: u16, value: Option<&T>) -> bool {
-        let old = self.0.remove(&number);
-        self.0.extend(value.map(|value| (number, encode(value))));
-        self.0.get(&number) != old.as_ref()
-    }
-
     /// Sets a field. The mesh must use [`crate::Feature::EXTENSIONS`].
     pub(crate) fn set<T: Encode>(&mut self, number: u16, value: &T) {
         self.0.insert(number, encode(value));

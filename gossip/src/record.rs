@@ -54,6 +54,9 @@ impl Kind {
     pub const DISPUTES: Self = Self(12);
     /// The feature levels that the origin supports and uses.
     pub const LEVELS: Self = Self(13);
+    /// A version of an object that the origin retains. Such a record is only in its snapshot, and is never sent. Unlike a
+    /// field, it does not keep the first release from reading the snapshot.
+    pub(crate) const RETAINED: Self = Self(14);
 
     /// The lowest number of the permanent kinds that releases after the first one add.
     const FIRST_ADDED_PERMANENT: Self = Self(0x8000);

@@ -76,12 +76,16 @@ impl Trust {
                 admission.authority == authority
                     && matches!(admission.statement, Statement::Admit(..))
             });
-            if !self.authorities.contains(&entry.authority) {
+            // A node that was away for two successions never gets the members of the first one.
+            if !self.authorities.contains(&entry.authority)
+                && !self.successors.contains(&entry.authority)
+            {
                 continue;
             }
             if admitted.count() >= members as usize {
                 // Other statements of the former authority count no more.
                 self.authorities = BTreeSet::from([authority]);
+                self.successors.clear();
             } else {
                 self.successors.insert(authority);
             }

@@ -15,12 +15,10 @@ use weft_crypto::PeerName;
 
 use super::Node;
 use crate::{
-    DecodeError, Feature, LogEntry, ObjectKey, ObjectWrite, Statement, Time,
-    limits::MAX_RETAINED_BYTES, record::Kind,
+    DecodeError, LogEntry, ObjectKey, ObjectWrite, Statement, Time, codec,
+    limits::MAX_RETAINED_BYTES,
+    record::{Key, Kind, Record},
 };
-
-/// The number of the field in the snapshot that has the retained versions.
-const RETAINED: u16 = 1;
 
 /// The maximum number of objects that a warning names.
 const MAX_NAMES: usize = 5;
@@ -38,20 +36,31 @@ impl Node {
 
     /// Drops the object records of a node that may write none any more, and retains the versions in force.
     pub(super) fn withdraw_objects(&mut self, origin: PeerName, now: Time) {
+        let is_object = |kind| kind == Kind::OBJECT;
+        let held = self.store.origin(origin).into_iter().flat_map(|origin| origin.records());
+        let mut records: Vec<_> = held.filter(|it| is_object(it.key().kind)).cloned().collect();
         if origin == self.name {
             for record in self.own.unstage(Kind::OBJECT) {
                 self.apply(&record, now);
+                records.push(record);
             }
-            self.shared.objects.clear_own();
+        }
+        if records.is_empty() {
+            return;
         }
         self.retain_objects_of(origin, now);
-        let is_object = |kind| kind == Kind::OBJECT;
-        let records = self.store.origin(origin);
-        if records.is_some_and(|it| it.records().any(|record| is_object(record.key().kind))) {
-            self.drop_origin(origin, |kind| !is_object(kind), now);
-            if origin == self.name {
-                self.own.replace_disk();
-            }
+        self.drop_origin(origin, |kind| !is_object(kind), now);
+        if origin == self.name {
+            self.own.withdrawn.extend(records.into_iter().map(|it| (it.key().clone(), it)));
+            self.own.replace_disk();
+        }
+    }
+
+    /// Publishes this node's object records again, after it got the right back. Nodes that never heard of the loss still
+    /// have them, so their slots are not free.
+    pub(super) fn republish_objects(&mut self) {
+        for (key, record) in std::mem::take(&mut self.own.withdrawn) {
+            self.stage(key, record.value().map(<[u8]>::to_vec));
         }
     }
 
@@ -95,15 +104,27 @@ impl Node {
                 self.share_retained(&BTreeSet::new(), now);
             }
         }
-        if self.uses(Feature::EXTENSIONS.level) && std::mem::take(&mut self.shared.retained_changed)
-        {
+        if std::mem::take(&mut self.shared.retained_changed) {
             let mut bytes = 0;
             let fits = |write: &ObjectWrite| {
                 bytes += write.size();
                 bytes <= MAX_RETAINED_BYTES
             };
-            let retained: Vec<_> = self.shared.objects.retained().take_while(fits).collect();
-            if self.own.fields.replace(RETAINED, Some(&retained).filter(|it| !it.is_empty())) {
+            let values =
+                self.shared.objects.retained().take_while(fits).map(|it| codec::encode(&it));
+            let values: Vec<_> = values.collect();
+            if self
+                .own
+                .retained
+                .iter()
+                .map(Record::value)
+                .ne(values.iter().map(|it| Some(it.as_slice())))
+            {
+                let sign = |(number, value): (u32, _)| {
+                    let key = Key { kind: Kind::RETAINED, name: number.to_be_bytes().to_vec() };
+                    Record::sign(&self.identity, key, 1, Some(value))
+                };
+                self.own.retained = (0..).zip(values).map(sign).collect();
                 self.own.replace_disk();
             }
         }
@@ -136,8 +157,8 @@ impl Node {
 
     /// Restores the versions that are in no record, after a start.
     pub(super) fn restore_custody(&mut self, now: Time) -> Result<(), DecodeError> {
-        let retained: Vec<ObjectWrite> = self.own.fields.get_large(RETAINED)?.unwrap_or_default();
-        for write in retained {
+        let values = self.own.retained.iter().filter_map(Record::value);
+        for write in values.map(codec::decode).collect::<Result<Vec<ObjectWrite>, _>>()? {
             self.shared.objects.add_retained(write);
             self.note_objects_changed();
         }

@@ -11,7 +11,7 @@ use weft_crypto::PeerName;
 
 use super::{Node, decoded::read};
 use crate::{
-    Event, Feature, Level, Levels, Time,
+    Event, Level, Levels, Time,
     codec::{self, Fields},
     feature::fix,
     record::{Key, Kind, Record},
@@ -147,10 +147,6 @@ impl Node {
 
     /// Raises the used level as far as it is wanted and every member supports it.
     pub(super) fn raise_level(&mut self) {
-        if self.features.has_synced && self.features.is_due && self.shared.objects.has_retained() {
-            // They cannot be saved before.
-            self.features.wanted = self.features.wanted.max(Feature::EXTENSIONS.level);
-        }
         let wanted = self.features.wanted.min(self.config.level);
         // Without neighbours there are no rounds of anti-entropy, which schedule the checks.
         let is_due = std::mem::take(&mut self.features.is_due) || self.neighbours.is_empty();

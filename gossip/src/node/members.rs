@@ -245,7 +245,9 @@ impl Node {
     /// Does the same for this node, after a change of the trust.
     pub(super) fn update_own_rights(&mut self, now: Time) {
         self.own_rights = self.trust.rights(self.name, &self.own_credentials).ok().cloned();
-        if !self.may_write_objects() {
+        if self.may_write_objects() {
+            self.republish_objects();
+        } else {
             self.withdraw_objects(self.name, now);
         }
         self.check_namespaces(self.name, 0..=Slot::MAX);

@@ -11,8 +11,8 @@ use weft_crypto::{PeerName, Rights};
 
 use super::{Node, decoded::read, saved::decode_peer_records};
 use crate::{
-    DecodeError, Event, Feature, MessageError, NotMember, ObjectError, ObjectKey, ObjectView,
-    PodChange, PodInfo, Time, WriteId, codec,
+    DecodeError, Event, MessageError, NotMember, ObjectError, ObjectKey, ObjectView, PodChange,
+    PodInfo, Time, WriteId, codec,
     ipam::{AllocatorRecord, Ipam},
     limits::{
         CACHE_OBJECTS_DELAY, CACHE_PAUSE, CACHE_PODS_DELAY, MAX_CACHE_WRITE, MAX_POD, MAX_SKEW,
@@ -330,11 +330,10 @@ impl Node {
                     self.apply(&record, now);
                 }
                 Err(MessageError::NotMember(_, why)) => {
-                    // From this level on, the snapshot has what was retained because of a statement.
-                    let is_saved = *refused.entry(origin).or_insert(why)
-                        != NotMember::OtherAuthority
-                        && self.uses(Feature::EXTENSIONS.level);
-                    if key.kind == Kind::OBJECT && !is_saved {
+                    // The snapshot has what was retained because of a statement, but the secret may have changed while the
+                    // daemon was stopped.
+                    let why = *refused.entry(origin).or_insert(why);
+                    if key.kind == Kind::OBJECT && why == NotMember::OtherAuthority {
                         let _ = self.apply_numbered(&record, now);
                     }
                 }

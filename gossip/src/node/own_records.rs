@@ -57,6 +57,10 @@ pub(super) struct OwnRecords {
     writer: Writer,
     /// The added fields of the snapshot. Call [`Self::replace_disk`] after a change.
     pub(super) fields: Fields,
+    /// The records of [`Kind::RETAINED`]. Call it after a change of these too.
+    pub(super) retained: Vec<Record>,
+    /// The own object records while this node may write none. They are in the snapshot, but not in the store.
+    pub(super) withdrawn: BTreeMap<Key, Arc<Record>>,
 }
 
 #[derive(Debug)]
@@ -85,6 +89,8 @@ impl OwnRecords {
             membership: Vec::new(),
             writer: Writer { level: Level::FIRST, version: cut_text(version) },
             fields: Fields::default(),
+            retained: Vec::new(),
+            withdrawn: BTreeMap::new(),
         }
     }
 
@@ -266,7 +272,8 @@ impl OwnRecords {
     pub(super) fn snapshot(&self, name: PeerName, store: &Store, ipam: &Ipam) -> Vec<u8> {
         let records = self.durable_records(name, store);
         let permanent = self.permanent.values().filter(|record| self.may_write(record));
-        let records = records.into_values().chain(permanent);
+        let records = records.into_values().chain(permanent).chain(self.withdrawn.values());
+        let records = records.map(Arc::as_ref).chain(&self.retained);
         let snapshot = Snapshot {
             name: *name.as_bytes(),
             ceiling: self.next_ceiling(),
@@ -357,6 +364,7 @@ pub(super) fn read_transfer(record: &Record) -> Option<(u32, Transfer)> {
 impl Node {
     /// Restores the own records of the previous run.
     pub(super) fn restore_own(&mut self, mut records: Vec<Record>, now: Time) {
+        self.own.retained = records.extract_if(.., |it| it.key().kind == Kind::RETAINED).collect();
         records.sort_by_key(Record::version);
         for record in records {
             let version = record.version();

@@ -117,13 +117,6 @@ impl Objects {
         let own = self.own_slots.get(&key).and_then(|slot| self.own.get(slot));
         own.is_none_or(|own| own.stamp < stamp).then_some(ObjectValue { key, stamp, body })
     }
-
-    /// Forgets which slots this node uses, because it has dropped its records.
-    pub(crate) fn clear_own(&mut self) {
-        self.own.clear();
-        self.own_slots.clear();
-        self.own_bytes = 0;
-    }
 }
 
 fn write_of(key: &ObjectKey, version: &ObjectVersion) -> ObjectWrite {

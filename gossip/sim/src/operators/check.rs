@@ -105,6 +105,18 @@ impl Mesh {
     pub(super) fn check_end(&self) -> Result<(), String> {
         let nodes: Vec<(usize, &Node)> =
             (0..self.hosts.len()).filter_map(|on| Some((on, self.operable(on)?))).collect();
+        for host in &self.hosts {
+            let authorities =
+                |on: &usize| Some(&self.hosts[*on].node.as_ref()?.trust().authorities);
+            if let Some(peer) =
+                host.links.keys().find(|it| authorities(it) != authorities(&host.index))
+            {
+                return Err(format!(
+                    "h{} and h{peer} are connected, but accept different secrets",
+                    host.index
+                ));
+            }
+        }
         for (on, node) in nodes {
             node.check_invariants();
             self.check_reports(on, node)?;

@@ -9,7 +9,7 @@
 //!   makes a member.
 //!
 //! **In the end**, all members have the policies that were in force where an operator revoked or locked, or later ones.
-//! Neighbours that differ say so. Whom a revoked sponsor admitted in good standing is a member, whom it admitted
+//! Neighbours accept the same secret, and say so if their policies differ. Whom a revoked sponsor admitted in good standing is a member, whom it admitted
 //! afterwards is none, and all nodes report a token that was used twice.
 
 mod check;
