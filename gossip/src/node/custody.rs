@@ -2,8 +2,8 @@
 //!
 //! Each node first retains what it enforces ([`crate::objects`]). Then the version gets a new place that all nodes accept:
 //!
-//! - The operator who changes a membership signs the versions that his node has ([`super::plan`]). If a release without such
-//!   statements is still in the mesh, his node writes them again instead.
+//! - The operator who changes a membership signs the versions that the local node has ([`super::plan`]). If a release without such
+//!   statements is still in the mesh, that node writes them again instead.
 //! - In a mesh that is not locked, every node may write them again, and does.
 //!
 //! What the operator's node did not have stays on the nodes that retained it, and they warn. Nobody can tell it from a
