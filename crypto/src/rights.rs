@@ -1,4 +1,4 @@
-//! What a member may claim.
+//! The rights of members, and their encoding in permits.
 
 use std::collections::BTreeSet;
 

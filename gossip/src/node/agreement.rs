@@ -13,7 +13,7 @@ const NO_OBJECTS: u64 = 0;
 /// The maximum number of nodes that a warning names.
 const MAX_NAMES: usize = 5;
 
-/// What this node and one neighbour have told each other.
+/// The hashes that this node and one neighbour have exchanged.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Agreement {
     sent: u64,

@@ -6,7 +6,7 @@
 //!   statements is still in the mesh, that node writes them again instead.
 //! - In a mesh that is not locked, every node may write them again, and does.
 //!
-//! What the operator's node did not have stays on the nodes that retained it, and they warn. Nobody can tell it from a
+//! A version that the operator's node did not have stays on the nodes that retained it, and they warn. It could be the
 //! write of an attacker who was quicker than the revocation, so it must not spread.
 
 use std::collections::BTreeSet;

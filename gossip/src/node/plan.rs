@@ -21,7 +21,7 @@ pub struct MembershipChange {
     pub is_succession: bool,
 }
 
-/// What goes with a [`MembershipChange`].
+/// The statements that go with a [`MembershipChange`], and their effects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// Whether the mesh can use these statements, and certificates with proofs and limits. Otherwise there are none.

@@ -72,7 +72,7 @@ pub struct MembershipChange {
     pub succession: bool,
 }
 
-/// What goes with a [`MembershipChange`].
+/// The statements that go with a [`MembershipChange`], and their effects.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     /// Whether the mesh can use the statements, and certificates with limits. Otherwise there are no statements.

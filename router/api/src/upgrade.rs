@@ -15,7 +15,7 @@ pub struct Upgrade {
     pub features: Vec<FeatureStatus>,
     /// The oldest release to which this node can be rolled back; null if there is none.
     pub rollback_to: Option<String>,
-    /// What keeps a locked mesh from following all rules for tokens and revocations, for people; null if nothing does.
+    /// The reason why a locked mesh does not follow all rules for tokens and revocations, for people; null if it does.
     #[serde(default)]
     pub pending: Option<String>,
 }

@@ -24,7 +24,7 @@ struct Entry {
     used: Option<(String, Vec<u8>)>,
 }
 
-/// What this node knows of the mesh when a new node asks for a certificate.
+/// The standing of this node and of a new one that asks it for a certificate.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Standing {
     /// This node is no member any more.

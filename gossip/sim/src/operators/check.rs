@@ -9,7 +9,7 @@ use super::Mesh;
 /// The number of policies.
 pub(super) const POLICIES: usize = 4;
 
-/// What operators wrote. The body of a policy is the number of its write.
+/// The writes of operators. The body of a policy is the number of its write.
 #[derive(Default)]
 pub(super) struct Writes {
     /// The policy of each write, and whether it is a deletion.
