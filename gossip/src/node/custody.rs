@@ -165,7 +165,9 @@ impl Node {
         self.update_trust(now);
         // The secret may have changed while the daemon was stopped.
         let all = self.log().into_iter().filter(|_| !self.trust.is_locked());
-        for entry in all {
+        for entry in
+            all.filter(|it| !self.trust.successors.contains(&it.authority)).collect::<Vec<_>>()
+        {
             if let Statement::Object(write) = entry.statement {
                 self.shared.objects.add_statement(entry.id, *write);
                 self.shared.must_prune = true;
