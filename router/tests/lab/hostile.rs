@@ -9,6 +9,7 @@ use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ClientConfig, Connection, Endpoint, EndpointConfig, RecvStream, SendStream};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use weft_crypto::{Certificate, Identity, MeshSecret, Rights, SERVER_NAME};
+use weft_gossip::Level;
 
 use crate::harness::{Lab, PATIENCE, eventually};
 use crate::paths::{longest_pause, name, pings};
@@ -86,8 +87,10 @@ impl Caller {
         let certificates = weft_gossip::encode_certificates(certificates);
         caller.send_message(CERTIFICATES, &certificates).await?;
         caller.receive_message().await.filter(|(kind, _)| *kind == CERTIFICATES)?;
-        // The boot ID, the dial number and the index. The list of ciphers is left out.
-        caller.send_message(HELLO, &[1; 20]).await?;
+        // The boot ID, the dial number and the index; the ciphers; the supported and the used feature level.
+        let offer = weft_crypto::SuitePolicy::Auto.offer().encode();
+        let levels = [Level::LATEST, Level::FIRST].map(|level| level.0.to_le_bytes()).concat();
+        caller.send_message(HELLO, &[&[1; 20], &offer[..], &levels].concat()).await?;
         caller.receive_message().await.filter(|(kind, _)| *kind == HELLO)?;
         Some(caller)
     }

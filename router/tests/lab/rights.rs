@@ -268,6 +268,7 @@ fn locked_mesh_says_that_its_new_rules_wait_for_an_older_node() {
     let token = mesh.token();
     lab.launch(3, &["--join", &token]);
     await_names(lab, 3, &["deny"]);
+    lab.pod(3, "a");
     // Only the node with the right can keep the policies for the older one.
     let refused = lab.weft(3, &["revoke", "h1", "--secret-file", &mesh.secret]);
     assert!(refused.code == 1 && refused.stderr.contains("lose policies"), "{}", refused.stderr);
