@@ -156,7 +156,10 @@ impl Trust {
     }
 
     /// Returns the rights of a node with these credentials.
-    pub(crate) fn rights<'a>(
+    ///
+    /// # Errors
+    /// [`NotMember`] if it is not a member.
+    pub fn rights<'a>(
         &'a self,
         node: PeerName,
         credentials: &'a Credentials,

@@ -7,10 +7,10 @@ use std::{
     time::Duration,
 };
 
-use weft_crypto::{Identity, MeshSecret, PeerName, Secrets};
+use weft_crypto::{Certificate, Identity, MeshSecret, PeerName, Secrets};
 use weft_gossip::{
-    Config, Credentials, Event, Level, LinkState, Node, Saved, Statement, Time, Transmit, Trust,
-    ipam::Init,
+    Config, Credentials, Event, Level, LinkState, Node, RecordPool, Saved, Statement, Time,
+    Transmit, Trust, ipam::Init,
 };
 
 /// The time of day at the start of a history, in milliseconds since the Unix epoch.
@@ -37,6 +37,9 @@ pub(super) struct Host {
     pub(super) seen: BTreeMap<usize, u8>,
     /// Whether it got its certificate without the one-time key.
     pub(super) is_forged: bool,
+    /// Its certificates. Checking signatures is most of the work of a history, so all hosts use this result.
+    credentials: Credentials,
+    shown: Vec<Certificate>,
     disk: Option<Saved>,
     peer_records: Vec<Vec<u8>>,
     starts: u64,
@@ -58,6 +61,8 @@ impl Host {
             revoked: BTreeSet::new(),
             seen: BTreeMap::new(),
             is_forged: false,
+            credentials: Credentials::default(),
+            shown: Vec::new(),
             disk: None,
             peer_records: Vec::new(),
             starts: 0,
@@ -76,7 +81,7 @@ impl Host {
         self.secrets = secrets.to_vec();
     }
 
-    pub(super) fn start(&mut self, now: Time) -> Result<(), String> {
+    pub(super) fn start(&mut self, pool: &RecordPool, now: Time) -> Result<(), String> {
         self.starts += 1;
         let config = Config {
             nickname: format!("h{}", self.index),
@@ -94,6 +99,9 @@ impl Host {
         seed[..8].copy_from_slice(&self.starts.to_le_bytes());
         let started = Node::new(config, Arc::clone(&self.identity), seed, self.disk.as_ref(), now);
         let node = self.node.insert(started.map_err(|error| error.to_string())?);
+        node.share_records(pool.clone());
+        self.credentials = Credentials::check(node.name(), &node.trust().certificates);
+        self.shown.clone_from(&node.trust().certificates);
         node.restore_peer_records(&self.peer_records, now).map_err(|error| error.to_string())?;
         node.set_clock(wall(now), now);
         Ok(())
@@ -112,6 +120,10 @@ impl Host {
     pub(super) fn save_trust(&mut self) {
         let Some(node) = &self.node else { return };
         let trust = node.trust();
+        if self.shown != trust.certificates {
+            self.shown.clone_from(&trust.certificates);
+            self.credentials = Credentials::check(node.name(), &self.shown);
+        }
         if trust.is_locked() {
             self.trust = Trust::new(trust.authorities.clone(), trust.certificates.clone());
         }
@@ -125,8 +137,9 @@ impl Host {
 
     /// Checks the certificates of another host at the beginning of a handshake.
     pub(super) fn admit(&self, other: &Self) -> Option<Credentials> {
-        let certificates = &other.node.as_ref()?.trust().certificates;
-        self.node.as_ref()?.trust().admit(other.name(), certificates).ok()
+        let is_member =
+            self.node.as_ref()?.trust().rights(other.name(), &other.credentials).is_ok();
+        is_member.then(|| other.credentials.clone())
     }
 
     /// Checks them again, at its end and after each change of the trust.

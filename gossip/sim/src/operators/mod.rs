@@ -25,7 +25,7 @@ use std::{
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use weft_crypto::{MeshSecret, PeerName};
-use weft_gossip::{Credentials, Event, Time, ipam::OrderId};
+use weft_gossip::{Credentials, Event, RecordPool, Time, ipam::OrderId};
 
 use self::{check::Writes, host::Host, tokens::Token};
 use crate::{Failure, Options, Report};
@@ -45,6 +45,7 @@ struct Mesh {
     now: Time,
     hosts: Vec<Host>,
     queue: VecDeque<Delivery>,
+    pool: RecordPool,
     /// The secrets so far. Operators use the last one.
     secrets: Vec<MeshSecret>,
     is_locked: bool,
@@ -65,6 +66,7 @@ pub(crate) fn run(options: &Options) -> Result<Report, Box<Failure>> {
         now: Time::START,
         hosts: Vec::new(),
         queue: VecDeque::new(),
+        pool: RecordPool::default(),
         secrets: vec![MeshSecret::from_entropy([0; 32])],
         is_locked: false,
         signed: BTreeSet::new(),
@@ -147,7 +149,7 @@ impl Mesh {
     }
 
     fn start(&mut self, on: usize) -> Result<(), String> {
-        self.hosts[on].start(self.now)?;
+        self.hosts[on].start(&self.pool, self.now)?;
         self.drain(on)
     }
 
