@@ -222,7 +222,9 @@ fn member_that_violates_the_protocol_is_quarantined() {
     });
     assert!(lab.metric(2, "weft_peer_faults_total{kind=\"frame\"}") > Some(8.0));
 
-    lab.await_ping(1, "a", &two);
+    // The attacks may be over before the background ping has the replies that it needs.
+    let after = lab.podexec(1, "a", &["ping", "-n", "-c", "12", "-i", "0.1", "-w", "30", &two]);
+    assert_eq!(after.code, 0, "{}", after.stdout);
     longest_pause(pings);
     lab.assert_stayed_connected([1, 2]);
     for host in [1, 2] {
