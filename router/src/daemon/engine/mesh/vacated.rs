@@ -44,6 +44,8 @@ impl Mesh {
         match (&attempt.endpoint, attempt.peer) {
             // Kubernetes still lists a Node there.
             (Endpoint::Target(target), _) if !self.connector.targets().contains(target) => false,
+            // The last attempts to reach a removed node end by themselves.
+            (Endpoint::Address(..), Some(peer)) if self.node.ipam().is_removed(peer) => false,
             (_, Some(peer)) => self.node.ipam().is_gone(peer),
             (Endpoint::Target(target), None) => self.vacated.contains(target),
             (Endpoint::Address(..), None) => false,
