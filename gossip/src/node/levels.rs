@@ -173,7 +173,9 @@ impl Node {
     /// Returns a warning if some members use a level that others lack. They did not know of each other then.
     pub(super) fn level_warning(&self) -> Option<String> {
         let level = self.mesh_level();
-        let behind = self.held_back_by(level);
+        let mut behind = self.held_back_by(level);
+        // After a start, this node may know nothing of others but their addresses.
+        behind.retain(|node| *node == self.name || self.decoded.info(*node).is_some());
         let names: Vec<_> = behind.iter().take(MAX_NAMES).map(|node| self.label(*node)).collect();
         let more = if behind.len() > MAX_NAMES { ", ..." } else { "" };
         (!behind.is_empty()).then(|| {

@@ -244,3 +244,13 @@ fn certificate_of_an_unknown_form_does_not_hide_a_known_one() {
     let shown = vec![vec![0xff; 1000], known[0].encode()];
     assert_eq!(crate::decode_certificates(&codec::encode(&shown)), Some(known));
 }
+
+#[test]
+fn node_that_starts_alone_does_not_suspect_unknown_members_of_a_lower_level() {
+    let mut mesh = Mesh::of_releases(&[EXTENSIONS; 2]);
+    assert!(mesh.nodes[0].require(EXTENSIONS, mesh.now));
+    mesh.pass(A_WHILE);
+    let restarted = mesh.try_start(0, EXTENSIONS).unwrap();
+    assert_eq!(restarted.held_back_by(EXTENSIONS), [identity(2).name()]);
+    assert_eq!(restarted.level_warning(), None);
+}
