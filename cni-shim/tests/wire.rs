@@ -9,16 +9,18 @@ mod netns;
 
 use std::path::PathBuf;
 
+use weft_names::Mac;
+use weft_wiring::{Plan, Route, WireError};
+
 use netns::{Host, Netns};
-use weft_cni_shim::wire::{self, Mac, Plan, Route, WireError};
 
 fn plan(pod: &Netns, last: u8) -> Plan {
     Plan {
         netns: pod.path(),
         ifname: "eth0".into(),
-        host_ifname: wire::host_ifname(pod.name(), "eth0"),
+        host_ifname: weft_names::host_ifname(pod.name(), "eth0"),
         bridge: "weft".into(),
-        mac: Mac([0x0a, 0x58, 10, 32, 0, last]),
+        mac: Mac::new([0x0a, 0x58, 10, 32, 0, last]),
         ips: vec![
             format!("10.32.0.{last}/12").parse().unwrap(),
             format!("fd00:32::{last}/64").parse().unwrap(),
@@ -39,10 +41,10 @@ fn pods_on_one_bridge_reach_each_other() {
     let outcome = host.run({
         let first = first.clone();
         async move {
-            let outcome = wire::attach(&first).await.unwrap();
-            wire::attach(&second).await.unwrap();
-            wire::check(&first).await.unwrap();
-            wire::check(&second).await.unwrap();
+            let outcome = weft_wiring::attach(&first).await.unwrap();
+            weft_wiring::attach(&second).await.unwrap();
+            weft_wiring::check(&first).await.unwrap();
+            weft_wiring::check(&second).await.unwrap();
             outcome
         }
     });
@@ -85,14 +87,14 @@ fn detach_removes_everything_and_can_be_repeated() {
     let plan = plan(&pod, 1);
     let name = pod.name().to_owned();
     host.run(async move {
-        wire::attach(&plan).await.unwrap();
-        wire::detach(&name, "eth0").await.unwrap();
-        wire::detach(&name, "eth0").await.unwrap();
-        wire::detach("never-was", "eth0").await.unwrap();
-        let gone = wire::check(&plan).await.unwrap_err();
+        weft_wiring::attach(&plan).await.unwrap();
+        weft_wiring::detach(&name, "eth0").await.unwrap();
+        weft_wiring::detach(&name, "eth0").await.unwrap();
+        weft_wiring::detach("never-was", "eth0").await.unwrap();
+        let gone = weft_wiring::check(&plan).await.unwrap_err();
         assert!(gone.to_string().starts_with("interface \"eth0\" is missing in "), "{gone}");
         // The same key can be attached again.
-        wire::attach(&plan).await.unwrap();
+        weft_wiring::attach(&plan).await.unwrap();
     });
     assert!(pod.ip(&["link"]).contains("eth0"));
 }
@@ -106,7 +108,7 @@ fn existing_interface_in_the_pod_is_an_error_and_changes_nothing() {
     let plan = plan(&pod, 1);
     let netns = pod.path();
     host.run(async move {
-        let error = wire::attach(&plan).await.unwrap_err();
+        let error = weft_wiring::attach(&plan).await.unwrap_err();
         assert!(matches!(error, WireError::InterfaceExists { .. }), "{error}");
         assert_eq!(
             error.to_string(),
@@ -124,7 +126,7 @@ fn existing_host_interface_is_an_error_and_changes_nothing() {
     host.ip(&["link", "add", &plan.host_ifname, "type", "bridge"]);
     let before = (host.state(), pod.state());
     host.run(async move {
-        let error = wire::attach(&plan).await.unwrap_err();
+        let error = weft_wiring::attach(&plan).await.unwrap_err();
         assert!(matches!(error, WireError::HostInterfaceExists { .. }), "{error}");
     });
     assert_eq!((host.state(), pod.state()), before);
@@ -146,14 +148,14 @@ fn failed_attach_is_rolled_back() {
     let no_way = Plan { routes: vec![off_link], ..good.clone() };
     host.run(async move {
         for bad in [twice, no_way] {
-            let error = wire::attach(&bad).await.unwrap_err();
+            let error = weft_wiring::attach(&bad).await.unwrap_err();
             assert!(matches!(error, WireError::Kernel { .. }), "{error}");
         }
     });
     assert_eq!(host.state(), before.0);
     // The Pod's loopback is brought up last, so even that has not changed.
     assert_eq!(pod.state(), before.1);
-    host.run(async move { wire::attach(&good).await.map(drop).unwrap() });
+    host.run(async move { weft_wiring::attach(&good).await.map(drop).unwrap() });
 }
 
 #[test]
@@ -163,7 +165,8 @@ fn invalid_bridge_or_namespace_is_reported() {
     let good = plan(&pod, 1);
     let own = host.path();
     host.run(async move {
-        let text = |plan: Plan| async move { wire::attach(&plan).await.unwrap_err().to_string() };
+        let text =
+            |plan: Plan| async move { weft_wiring::attach(&plan).await.unwrap_err().to_string() };
         assert_eq!(
             text(Plan { bridge: "nobr".into(), ..good.clone() }).await,
             "bridge \"nobr\" does not exist: start the weft daemon, which creates it"
@@ -201,11 +204,11 @@ fn check_reports_what_is_missing() {
     let port = plan.host_ifname.clone();
     let check = |plan: &Plan| {
         let plan = plan.clone();
-        host.run(async move { wire::check(&plan).await.map_err(|error| error.to_string()) })
+        host.run(async move { weft_wiring::check(&plan).await.map_err(|error| error.to_string()) })
     };
     host.run({
         let plan = plan.clone();
-        async move { wire::attach(&plan).await.map(drop).unwrap() }
+        async move { weft_wiring::attach(&plan).await.map(drop).unwrap() }
     });
     assert_eq!(check(&plan), Ok(()));
 

@@ -1,6 +1,6 @@
 //! The fuzz target for DNS messages of Pods and of other name servers.
 
-use weft_dns::{Decision, Host, MAX_UDP, Names, Query};
+use weft_dns::{Decision, MAX_UDP, Named, Names, Query};
 
 /// Handles a message as a query, and as the answer of another name server.
 pub(crate) fn message(data: &[u8]) {
@@ -10,7 +10,8 @@ pub(crate) fn message(data: &[u8]) {
     for id in 0..100_u8 {
         let own = format!("web-{id}.default.pod");
         let addresses = vec![[10, 32, 0, id].into()];
-        names.set(&id, Some(Host { names: vec![own, "web".into()], addresses, ports: Vec::new() }));
+        names
+            .set(&id, Some(Named { names: vec![own, "web".into()], addresses, ports: Vec::new() }));
     }
     for udp in [true, false] {
         let query = Query { message: data, client: [10, 32, 0, 1].into(), udp, seed: 1 };

@@ -14,7 +14,6 @@
 //! The main types, in reading order: [`Record`] and its [`Key`]; [`Node`], the state machine; [`ipam::Ipam`], the
 //! address ring inside it; and [`Connector`], which decides which peers to dial.
 
-mod allowance;
 mod codec;
 mod config;
 mod connect;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::allowance::Rate;
+use weft_rate::Rate;
 
 /// The maximum length of a message, in bytes. All messages of a link share one QUIC stream, so this also limits how
 /// long a small message waits behind a large one.
@@ -45,11 +45,10 @@ pub(crate) const REMEMBERED_REMOVALS: usize = 64;
 /// The number of recent orders and revocations with which a new link begins. A comparison brings the others.
 pub(crate) const URGENT_STATEMENTS: usize = 64;
 
-/// The rate at which an origin may change its records. The burst is enough to replace all of them. The rate is enough to
+/// The rate at which an origin may change its records, in bytes. The burst is enough to replace all of them. The rate is enough to
 /// replace 250 Pods every two seconds, or 1,000 policies every 20 seconds. It limits the work, the traffic and the disk
 /// writes that one member causes at others.
-pub(crate) const CHANGES: Rate =
-    Rate { bytes_per_second: 64 * 1024, burst: 2 * MAX_ORIGIN_BYTES as u64 };
+pub(crate) const CHANGES: Rate = Rate { per_second: 64 * 1024, burst: 2 * MAX_ORIGIN_BYTES as u64 };
 
 /// The length that a shorter record counts for in [`CHANGES`], in bytes. Each record costs a signature check, and
 /// perhaps a new set of routes or policies.
@@ -58,10 +57,9 @@ pub(crate) const MIN_CHANGE: usize = 1024;
 /// The time for which operators are warned of an origin that exceeded a limit.
 pub(crate) const REFUSALS_TIME: Duration = Duration::from_secs(600);
 
-/// The rate at which a neighbour receives the records that it lacks. The burst is enough for all records that a node can
+/// The rate at which a neighbour receives the records that it lacks, in bytes. The burst is enough for all records that a node can
 /// have. After that, an honest neighbour lacks only what has changed since the last comparison.
-pub(crate) const REPLIES: Rate =
-    Rate { bytes_per_second: 1024 * 1024, burst: MAX_STORE_BYTES as u64 };
+pub(crate) const REPLIES: Rate = Rate { per_second: 1024 * 1024, burst: MAX_STORE_BYTES as u64 };
 
 /// The maximum length of an object's body, in bytes. This is enough for 500 rules with an address block each. The
 /// object with its metadata fits into [`MAX_VALUE`].

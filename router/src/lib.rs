@@ -1,11 +1,3 @@
-//! Weft's daemon and command line, as a library so that tests can run a node in their own process.
-//!
-//! [`config`] contains the settings of `weft launch`, [`cli`] the commands, and [`daemon`] the node
-//! itself.
+//! Weft's daemon: the shell that runs the engine on a real host, with its links, its files and its servers.
 
-pub mod cli;
-pub mod config;
 pub mod daemon;
-mod hex;
-mod listener;
-mod utc;

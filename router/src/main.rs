@@ -1,8 +1,53 @@
-//! The binary `weft`: the daemon and its command line.
+//! The program `weft`. It joins the command line and the daemon, neither of which knows the other.
 
+use std::path::Path;
 use std::process::ExitCode;
+
+use futures_util::future::LocalBoxFuture;
+use weft_api::check::Check;
+use weft_cli::{LaunchFailure, Local};
+use weft_config::{Config, HostSettings, PeerAddr};
+use weft_crypto::{JoinToken, PeerName, Secrets};
+use weft_router::daemon::{self, LaunchError};
+
+struct Daemon;
+
+impl Local for Daemon {
+    fn launch(&self, config: Config, secrets: Option<Secrets>) -> Result<(), LaunchFailure> {
+        daemon::run(config, secrets).map_err(|error| match error {
+            LaunchError::Left => LaunchFailure::Left,
+            _ => LaunchFailure::Other(error.to_string()),
+        })
+    }
+
+    fn enrol<'a>(
+        &self,
+        config: &'a Config,
+        token: &'a JoinToken,
+    ) -> LocalBoxFuture<'a, Result<(), String>> {
+        Box::pin(async { daemon::enrol(config, token).await.map_err(|error| error.to_string()) })
+    }
+
+    fn reset(&self, data_dir: &Path, force: bool) -> Result<(Option<PeerName>, PeerName), String> {
+        let reset = daemon::reset_data_dir(data_dir, force).map_err(|error| error.to_string())?;
+        Ok((reset.former, reset.name))
+    }
+
+    fn check_host<'a>(&self, host: &'a HostSettings) -> LocalBoxFuture<'a, Vec<Check>> {
+        Box::pin(daemon::check_host(host))
+    }
+
+    fn check_peer<'a>(
+        &self,
+        host: &'a HostSettings,
+        peer: &'a PeerAddr,
+        secret_file: Option<&'a Path>,
+    ) -> LocalBoxFuture<'a, (Vec<Check>, Option<String>)> {
+        Box::pin(daemon::check_peer(host, peer, secret_file))
+    }
+}
 
 fn main() -> ExitCode {
     weft_netio::names::resolve_without_plugins();
-    weft_router::cli::run(std::env::args_os()).into()
+    weft_cli::run(std::env::args_os(), &Daemon).into()
 }

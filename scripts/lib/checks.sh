@@ -6,7 +6,8 @@ readonly ALLOWED_LICENCES='["MIT", "MIT-0", "Apache-2.0", "Apache-2.0 WITH LLVM-
     "ISC", "Zlib", "0BSD", "Unlicense", "Unicode-3.0", "Unicode-DFS-2016", "CC0-1.0", "BSL-1.0", "OpenSSL", "CDLA-Permissive-2.0"]'
 
 # Crates that a pure crate must not depend on: async runtimes, sockets and netlink.
-readonly IMPURE='tokio|mio|async-std|smol|socket2|quinn-udp|rtnetlink|netlink-[a-z-]+|nix|rustix|hyper'
+readonly IMPURE='tokio|mio|async-std|smol|socket2|quinn(-udp)?|rtnetlink|netlink-[a-z-]+|nix|rustix|hyper|weft-netio'
+readonly PURE_CRATES=(weft-{api,crypto,dns,effects,engine,gossip,names,path,policy,rate})
 
 check_shell() {
     local files
@@ -16,23 +17,35 @@ check_shell() {
     say "${#files[@]} shell scripts are clean"
 }
 
-check_purity() {
-    local crate tree found bad=0
-    for crate in weft-crypto weft-dns weft-gossip weft-policy; do
-        tree=$(cargo tree --locked -p "$crate" -e normal,build --prefix none --format '{p}')
-        if found=$(grep -E "^($IMPURE) v" <<<"$tree" | sort -u); then
-            printf '%s must do no I/O, but depends on:\n%s\n' "$crate" "$found" >&2
-            bad=1
+# refuse_dependencies PATTERN RULE CRATE...: fails if one of the crates depends on a crate whose name matches.
+refuse_dependencies() {
+    local pattern=$1 rule=$2 crate tree found status=0
+    for crate in "${@:3}"; do
+        tree=$(cargo tree --locked -p "$crate" -e normal,build --prefix none --format '{p}') || return
+        if found=$(grep -E "^($pattern) v" <<<"$tree" | sort -u); then
+            printf '%s %s, but depends on:\n%s\n' "$crate" "$rule" "$found" >&2
+            status=1
         fi
     done
-    ((bad == 0)) || return 1
+    return "$status"
+}
+
+# check_purity: checks the walls between the crates.
+check_purity() {
+    local crate tree bad=0
+    refuse_dependencies "$IMPURE" 'must do no I/O' "${PURE_CRATES[@]}" || bad=1
+    refuse_dependencies 'weft-(engine|host|dataplane|router)' 'must know the daemon only through its socket' \
+        weft-cli weft-cni-shim || bad=1
+    refuse_dependencies weft-engine 'must know the engine only through its orders' \
+        weft-host weft-dataplane weft-kubernetes || bad=1
+    refuse_dependencies weft-cni-shim 'must not use the plugins' weft-router || bad=1
     # The workspace must use the libraries that the architecture prescribes.
     tree=$(cargo tree --locked --workspace -e normal --prefix none --format '{p}')
     for crate in tokio quinn rustls chacha20poly1305 bincode rtnetlink tracing; do
         grep -q "^$crate v" <<<"$tree" || { printf 'the workspace does not depend on %s\n' "$crate" >&2 && bad=1; }
     done
     ((bad == 0)) || return 1
-    say "weft-crypto, weft-dns, weft-gossip and weft-policy do not depend on I/O libraries"
+    say "these crates do not depend on I/O libraries: ${PURE_CRATES[*]}"
 }
 
 # check_licences: fails if a dependency has a licence that is not allowed. A licence expression is allowed if one of its
@@ -97,7 +110,7 @@ run_long() {
     WEFT_MODEL_LONG=1 cargo test --quiet --locked -p weft-model --test check -- --nocapture || status=$?
     WEFT_BULK_LONG=1 cargo test --quiet --locked -p weft-dataplane --test bulk --test frames -- --test-threads 1 _byte ||
         status=$?
-    local simulate=(cargo test --quiet --locked --profile simulation -p weft-router --lib)
+    local simulate=(cargo test --quiet --locked --profile simulation -p weft-engine --lib)
     WEFT_MESH_NODES=300 "${simulate[@]}" large_mesh::scenarios || status=$?
     WEFT_MESH_MINUTES=1440 "${simulate[@]}" halves_grow_apart || status=$?
     cargo build --release --quiet --locked -p weft-router -p weft-cni-shim || status=$?

@@ -1,7 +1,6 @@
 //! The network configuration on standard input: section 1, "Plugin configuration objects".
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::env::{Command, is_identifier};
+use super::env::{Command, is_identifier, parse_ip};
 use super::error::{CniError, Code};
 use super::result::{CniResult, RouteEntry};
 use super::version::Version;
@@ -290,13 +289,6 @@ pub(super) fn unsupported_mac(field: &str, mac: &str) -> CniError {
             "unsupported field {field} \"{mac}\": a Pod's MAC address follows from its IP address"
         ),
     )
-}
-
-/// Parses an address, with or without a prefix length.
-pub(super) fn parse_ip(text: &str) -> Result<IpNet, CniError> {
-    text.parse::<IpNet>()
-        .or_else(|_| text.parse::<IpAddr>().map(IpNet::from))
-        .map_err(|_| CniError::new(Code::CONFIG, format!("invalid address \"{text}\" in ips")))
 }
 
 /// Parses one subnet, or a list with one subnet of each range.

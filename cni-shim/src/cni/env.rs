@@ -1,13 +1,13 @@
 //! The parameters in the environment: section 2, "Parameters".
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use ipnet::IpNet;
+use weft_wiring::validate_ifname;
 
-use super::config::parse_ip;
 use super::error::{CniError, Code};
 use super::version::Version;
-use crate::wire::validate_ifname;
 
 /// The environment variable that names the command.
 pub const COMMAND: &str = "CNI_COMMAND";
@@ -183,6 +183,13 @@ impl Environment {
 pub(super) fn is_identifier(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphanumeric())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
+}
+
+/// Parses an address, with or without a prefix length.
+pub(super) fn parse_ip(text: &str) -> Result<IpNet, CniError> {
+    text.parse::<IpNet>()
+        .or_else(|_| text.parse::<IpAddr>().map(IpNet::from))
+        .map_err(|_| CniError::new(Code::CONFIG, format!("invalid address \"{text}\" in ips")))
 }
 
 #[cfg(test)]

@@ -2,10 +2,8 @@
 
 use serde_json::{Value, json};
 use weft_api::error::ErrorCode;
-
-use super::version::Version;
-use crate::client::ClientError;
-use crate::wire::WireError;
+use weft_client::ClientError;
+use weft_wiring::WireError;
 
 /// An error code of the specification. Codes from 100 on are Weft's own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,9 +65,8 @@ impl CniError {
     }
 
     /// Returns the JSON document to print.
-    pub fn to_json(&self, version: Version) -> Value {
-        let mut document =
-            json!({"cniVersion": version.as_str(), "code": self.code.0, "msg": self.msg});
+    pub fn to_json(&self, version: &str) -> Value {
+        let mut document = json!({"cniVersion": version, "code": self.code.0, "msg": self.msg});
         if !self.details.is_empty() {
             document["details"] = Value::from(self.details.as_str());
         }
@@ -121,11 +118,11 @@ mod tests {
     fn error_document_follows_the_specification() {
         let error = CniError::new(Code::ENVIRONMENT, "CNI_IFNAME is missing");
         assert_eq!(
-            error.to_json(Version::V1_0_0),
+            error.to_json("1.0.0"),
             json!({"cniVersion": "1.0.0", "code": 4, "msg": "CNI_IFNAME is missing"})
         );
         let error = error.details("one").details("two");
-        assert_eq!(error.to_json(Version::V0_3_1)["details"], "one; two");
+        assert_eq!(error.to_json("0.3.1")["details"], "one; two");
     }
 
     #[test]

@@ -8,13 +8,13 @@
 use std::path::Path;
 
 use serde_json::{Map, Value};
+use weft_client::ATTACH_TIMEOUT;
+use weft_wiring::fault;
 
 use super::cmd::Call;
 use super::cmd::add::{release_addresses, request, routes};
 use super::error::{CniError, Code};
 use super::result::{CniResult, IpEntry};
-use crate::client::ATTACH_TIMEOUT;
-use crate::{fault, wire};
 
 /// ADD: reserves addresses. Returns them with the gateways and routes that the configuration asks
 /// for.
@@ -35,7 +35,8 @@ pub async fn add(call: &Call) -> Result<Value, CniError> {
     let mut request = request(call);
     request.external = true;
     let netns = environment.netns.as_deref().unwrap_or(Path::new(""));
-    request.mac = wire::interface_mac(netns, &environment.ifname).await?.map(|mac| mac.to_string());
+    request.mac =
+        weft_wiring::interface_mac(netns, &environment.ifname).await?.map(|mac| mac.to_string());
     let reply = match call.with_retry(|| call.client.attach(&request, ATTACH_TIMEOUT)).await {
         Ok(reply) => reply,
         Err(error) => return Err(release_addresses(call, error).await),

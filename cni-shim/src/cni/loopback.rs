@@ -8,7 +8,6 @@ use super::cmd::Call;
 use super::env::Command;
 use super::error::CniError;
 use super::result::{CniResult, Interface, IpEntry};
-use crate::wire;
 
 /// Runs a command. DEL has nothing to do, because the interface disappears with its namespace.
 ///
@@ -18,11 +17,13 @@ pub async fn run(call: &Call) -> Result<Option<Value>, CniError> {
     let netns = call.environment.netns.clone().unwrap_or_default();
     match call.environment.command {
         Command::Add => {
-            let addresses = wire::set_loopback_up(&netns).await?;
+            let addresses = weft_wiring::set_loopback_up(&netns).await?;
             let result = call.config.previous()?.unwrap_or_else(|| result(call, &addresses));
             Ok(Some(result.to_json(call.config.version)))
         }
-        Command::Check => wire::check_loopback(&netns).await.map(|()| None).map_err(Into::into),
+        Command::Check => {
+            weft_wiring::check_loopback(&netns).await.map(|()| None).map_err(Into::into)
+        }
         _ => Ok(None),
     }
 }

@@ -102,7 +102,7 @@ pub fn main(plugin: Plugin) -> ExitCode {
     match outcome {
         Ok(None) => ExitCode::SUCCESS,
         Ok(Some(document)) => print(&document.to_string(), ExitCode::SUCCESS),
-        Err(error) => print(&error.to_json(version).to_string(), ExitCode::FAILURE),
+        Err(error) => print(&error.to_json(version.as_str()).to_string(), ExitCode::FAILURE),
     }
 }
 

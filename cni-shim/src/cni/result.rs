@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use weft_wiring::RouteSettings;
 
 use super::version::Version;
-use crate::wire::RouteSettings;
 
 /// The result of this plugin or of the previous ones. Unknown fields are kept.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

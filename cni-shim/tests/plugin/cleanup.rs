@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
-use weft_cni_shim::fault::ADD_STEPS;
-use weft_cni_shim::wire::host_ifname;
+use weft_names::host_ifname;
+use weft_wiring::fault::ADD_STEPS;
 
 use crate::fixture::{DONE, Fixture, failed};
 
@@ -121,7 +121,9 @@ fn del_and_gc_clean_up_after_a_killed_plugin() {
 fn every_fault_point_is_tested() {
     let mut tested: Vec<_> = ADD_STEPS.iter().chain(&ROLLBACK_STEPS).copied().collect();
     tested.extend(["unwired", "collected"]);
-    let mut folders = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
+    let mut folders = ["src", "../router/wiring/src"]
+        .map(|folder| Path::new(env!("CARGO_MANIFEST_DIR")).join(folder))
+        .to_vec();
     let mut found = 0;
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).unwrap() {

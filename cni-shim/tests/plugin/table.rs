@@ -1,7 +1,7 @@
 //! Every command in every version with every kind of error, one row per error.
 
 use serde_json::{Value, json};
-use weft_cni_shim::wire::host_ifname;
+use weft_names::host_ifname;
 
 use crate::fixture::{DONE, Fixture, failed};
 use crate::netns::Netns;

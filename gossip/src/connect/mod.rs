@@ -2,7 +2,6 @@
 //!
 //! It does no I/O: the caller dials what [`Connector::poll_dial`] returns, and reports the result.
 
-mod backoff;
 mod neighbours;
 #[cfg(test)]
 mod tests;
@@ -17,9 +16,22 @@ use std::{
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use weft_crypto::PeerName;
+use weft_rate::{Backoff, Pauses};
 
 pub use self::neighbours::{FULL_MESH, Neighbours};
-use crate::{Time, connect::backoff::Backoff};
+use crate::Time;
+
+/// The pauses between attempts to dial an endpoint. A peer that returns is reached within about half a minute.
+const PAUSES: Pauses = Pauses {
+    first: Duration::from_secs(1),
+    factor: 1.5,
+    longest: Duration::from_secs(30),
+    jitter: (0.75, 1.25),
+};
+
+/// The duration after which a connection counts as stable. When a stable connection is lost, the pauses start again
+/// from the shortest.
+const GOOD_LIFE: Duration = Duration::from_secs(60);
 
 /// The delay before the node with the higher name dials a peer that it discovered through gossip. Both nodes discover
 /// each other at the same time, and the delay prevents a second connection.
@@ -325,7 +337,10 @@ impl Connector {
             let leads_there = entry.peer == Some(peer) || entry.address == Some(was.address);
             if leads_there && entry.state != AttemptState::Connecting {
                 entry.state = AttemptState::Retrying;
-                entry.due = now + entry.backoff.after_loss(lived, unit_of(rng));
+                if lived > GOOD_LIFE {
+                    entry.backoff.reset();
+                }
+                entry.due = now + entry.backoff.after_failure(&PAUSES, unit_of(rng));
             }
         }
     }
@@ -336,8 +351,8 @@ impl Connector {
         let random_fraction = self.random_fraction();
         let Some(entry) = self.entries.get_mut(endpoint) else { return };
         let retry_at = match error.retry {
-            Retry::Backoff => Some(now + entry.backoff.after_failure(random_fraction)),
-            Retry::Slow => Some(now + entry.backoff.longest(random_fraction)),
+            Retry::Backoff => Some(now + entry.backoff.after_failure(&PAUSES, random_fraction)),
+            Retry::Slow => Some(now + entry.backoff.longest(&PAUSES, random_fraction)),
             Retry::Never => None,
         };
         entry.state = AttemptState::Failed { retry_at };
@@ -463,7 +478,7 @@ impl Entry {
     }
 
     fn retry_at_once(&mut self, now: Time) {
-        self.backoff = Backoff::default();
+        self.backoff.reset();
         self.state = AttemptState::Retrying;
         self.due = now;
     }

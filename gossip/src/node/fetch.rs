@@ -280,9 +280,9 @@ impl Node {
     ) -> Option<()> {
         let replies = &mut self.neighbours.get_mut(&to)?.replies;
         let mut may_send = |record: &Record| {
-            let is_left = replies.is_left(REPLIES, now);
+            let is_left = replies.is_left(REPLIES, now.since_start());
             if is_left {
-                replies.take(REPLIES, record.size(), now);
+                replies.take(REPLIES, record.size(), now.since_start());
             } else {
                 // The neighbour compares again, and gets the rest later.
                 self.stats.replies_shortened += 1;

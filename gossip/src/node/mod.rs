@@ -36,6 +36,7 @@ use ipnet::IpNet;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use weft_crypto::{Identity, PeerName, Rights};
+use weft_rate::Allowance;
 
 pub use self::orders::MergePlan;
 pub use self::plan::{MembershipChange, Plan};
@@ -49,7 +50,6 @@ use self::{
 use crate::{
     Config, Credentials, Event, MessageError, Persist, RecordPool, RestoreError, Saved, Stats,
     Time, Transmit, Trust,
-    allowance::Allowance,
     ipam::{AllocateError, Ipam, IpamConfig, Request, RequestId},
     limits::{
         CALM_TIME, FEW_LINKS, LARGE_MESH, LOST_LINK_DELAY, NEW_LINK_DELAY, PENDING_LINK_DELAY,

@@ -10,10 +10,10 @@ use std::{
 
 use sha2::{Digest as _, Sha256};
 use weft_crypto::PeerName;
+use weft_rate::Allowance;
 
 use crate::{
     Time,
-    allowance::Allowance,
     limits::{
         CHANGES, MAX_ORIGIN_BYTES, MAX_ORIGINS, MAX_RECORDS_PER_ORIGIN, MAX_STATEMENT_BYTES,
         MAX_STORE_BYTES, MIN_CHANGE, ORIGIN_WEIGHT, REFUSALS_TIME, TRANSFER_BYTES,
@@ -176,7 +176,9 @@ impl Store {
 
     /// Returns whether an origin may change a record now.
     pub(crate) fn may_change(&self, origin: PeerName, now: Time) -> bool {
-        self.origins.get(&origin).is_none_or(|origin| origin.changes.is_left(CHANGES, now))
+        self.origins
+            .get(&origin)
+            .is_none_or(|origin| origin.changes.is_left(CHANGES, now.since_start()))
     }
 
     /// Counts a change of a record towards the rate of its origin. The history of removals does not count, because a new
@@ -186,14 +188,14 @@ impl Store {
         match record.key().kind {
             Kind::STATEMENT => {}
             Kind::TRANSFER if origin.records.len() <= self.extra_transfers => {}
-            _ => origin.changes.take(CHANGES, record.size().max(MIN_CHANGE), now),
+            _ => origin.changes.take(CHANGES, record.size().max(MIN_CHANGE), now.since_start()),
         }
     }
 
     /// Uses up what an origin may write at once.
     pub(crate) fn slow_down(&mut self, origin: PeerName, now: Time) {
         if let Some(origin) = self.origins.get_mut(&origin) {
-            origin.changes.take(CHANGES, 2 * MAX_ORIGIN_BYTES, now);
+            origin.changes.take(CHANGES, 2 * MAX_ORIGIN_BYTES, now.since_start());
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The daemon, the command line and the CNI plugins share them. Fields may be added but never
 //! renamed, because programs outside this project read this JSON. There is no I/O and no async code
-//! here: the client is in `weft-cni-shim`, the server in `weft-router`.
+//! here: the client is in `weft-client`, the server in `weft-router`.
 //!
 //! Client and daemon may be of different releases. So an added field needs a default, and every
 //! enum in a reply has a variant for unknown values.
@@ -11,12 +11,15 @@
 //! (connecting Pods), [`peers`] (targets, removals, merges), [`reset`], [`secret`], [`policy`]
 //! (objects shared by gossip), [`enforcement`] (policies in force and dropped packets), [`error`]
 //! (the body of a failed call), [`members`] (membership), [`dns`] (names of Pods), [`ping`],
-//! [`traffic`] and [`settings`] (diagnosis), [`path`], [`redact`] (hides secrets in output).
+//! [`traffic`], [`settings`] and [`check`] (diagnosis), [`path`], [`redact`] (hides secrets in
+//! output), [`hex`] and [`utc`] (bytes and times as text).
 
 pub mod attach;
+pub mod check;
 pub mod dns;
 pub mod enforcement;
 pub mod error;
+pub mod hex;
 pub mod members;
 pub mod nodes;
 pub mod path;
@@ -30,6 +33,7 @@ pub mod settings;
 pub mod status;
 pub mod traffic;
 pub mod upgrade;
+pub mod utc;
 
 #[cfg(test)]
 mod tests {

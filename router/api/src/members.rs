@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::nodes::NamedNode;
 use crate::peers::{MergeRequest, RemoveRequest};
 use crate::policy::ObjectName;
-use crate::status::NamedNode;
 
 /// The data that an operator's command needs to sign statements.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -48,3 +48,12 @@ pub enum NodeState {
     #[serde(other)]
     Unknown,
 }
+
+/// A node's full name and nickname.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamedNode {
+    /// The full name.
+    pub peer: String,
+    /// The nickname; empty if unknown.
+    pub nickname: String,
+}

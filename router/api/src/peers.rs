@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::status::{NamedNode, Removal};
+use crate::nodes::NamedNode;
+use crate::status::Removal;
 
 /// A request to add targets, or to replace all of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

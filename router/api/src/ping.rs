@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::status::{Connection, NamedNode};
+use crate::nodes::NamedNode;
+use crate::status::Connection;
 
 /// A request to measure the round trip to a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::nodes::NamedNode;
 use crate::upgrade::Upgrade;
 
 /// `weft status`.
@@ -128,15 +129,6 @@ pub struct Removal {
     pub complete: bool,
     /// The nodes whose acknowledgements are missing.
     pub waits_for: Vec<NamedNode>,
-}
-
-/// A node's full name and nickname.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NamedNode {
-    /// The full name.
-    pub peer: String,
-    /// The nickname; empty if unknown.
-    pub nickname: String,
 }
 
 /// NetworkPolicy.

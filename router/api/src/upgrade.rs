@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::status::NamedNode;
+use crate::nodes::NamedNode;
 
 /// The versions and features of the mesh, as one node sees them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

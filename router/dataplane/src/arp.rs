@@ -2,54 +2,13 @@
 
 use std::net::Ipv4Addr;
 
-use crate::frame::{ETHERNET_LEN, ethertype, part};
-use crate::{Mac, mac_for};
+use weft_names::{Mac, mac_for};
+use weft_path::ETHERNET_LEN;
 
-/// The length of an ARP packet for IPv4 over Ethernet, in bytes.
-const ARP_LEN: usize = 28;
+use crate::frame::{ARP_FORM, ARP_LEN, ARP_REPLY, ethertype};
+
 /// The length of the frame with a reply, in bytes.
 pub(crate) const REPLY_LEN: usize = ETHERNET_LEN + ARP_LEN;
-
-/// The hardware type Ethernet, the protocol type IPv4, and the lengths of their addresses.
-const FORM: [u8; 6] = [0, 1, 8, 0, 6, 4];
-const REQUEST: u16 = 1;
-const REPLY: u16 = 2;
-
-/// An ARP packet.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Arp {
-    pub(crate) operation: Operation,
-    pub(crate) sender_mac: Mac,
-    pub(crate) sender: Ipv4Addr,
-    pub(crate) target: Ipv4Addr,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Operation {
-    Request,
-    Reply,
-}
-
-impl Arp {
-    /// Parses the payload of an ARP frame. Returns `None` unless it is a request or reply for IPv4 over Ethernet.
-    pub(crate) fn parse(packet: &[u8]) -> Option<Self> {
-        let packet = packet.first_chunk::<ARP_LEN>()?;
-        if !packet.starts_with(&FORM) {
-            return None;
-        }
-        let operation = match u16::from_be_bytes(part(packet, 6)?) {
-            REQUEST => Operation::Request,
-            REPLY => Operation::Reply,
-            _ => return None,
-        };
-        Some(Self {
-            operation,
-            sender_mac: Mac::new(part(packet, 8)?),
-            sender: Ipv4Addr::from(part::<4>(packet, 14)?),
-            target: Ipv4Addr::from(part::<4>(packet, 24)?),
-        })
-    }
-}
 
 /// A request of a local Pod for the MAC address of a remote Pod.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,8 +30,8 @@ impl ArpRequest {
             &self.sender_mac.octets(),
             &mac.octets(),
             &ethertype::ARP.to_be_bytes(),
-            &FORM,
-            &REPLY.to_be_bytes(),
+            &ARP_FORM,
+            &ARP_REPLY.to_be_bytes(),
             &mac.octets(),
             &self.target.octets(),
             &self.sender_mac.octets(),
@@ -88,6 +47,7 @@ impl ArpRequest {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::frame::{Arp, Operation};
 
     #[test]
     fn reply_has_the_format_of_rfc_826() {

@@ -3,7 +3,9 @@
 //! The hop limit of a datagram shows its bucket ([`weft_netio::batch::Buckets`]). The receiver selects a worker by session
 //! and bucket, so the packets of one flow stay in order (`docs/dev/decisions/0014-queue-pairs.md`).
 
-use crate::frame::{ETHERNET_LEN, IPV6_LEN, ethertype, part};
+use weft_path::{ETHERNET_LEN, IPV6_LEN};
+
+use crate::frame::{ethertype, part};
 
 /// The IP protocols that begin with two ports: TCP, UDP and SCTP.
 const WITH_PORTS: [u8; 3] = [6, 17, 132];

@@ -2,12 +2,14 @@
 
 use std::net::IpAddr;
 
-use crate::arp::{Arp, ArpRequest, Operation};
-use crate::frame::{Content, Frame, Malformed};
+use weft_names::{Mac, ring_address};
+use weft_path::KernelPath;
+
+use crate::arp::ArpRequest;
+use crate::frame::{Arp, Content, Frame, Malformed, Operation};
 use crate::groups::{is_igmp, is_mld, is_tracked};
-use crate::mac::ring_address;
 use crate::nd::{Discovery, Solicitation, discovery};
-use crate::{DropReason, Hop, KernelPath, Mac, PeerSlot, Tables};
+use crate::{DropReason, Hop, PeerSlot, Tables, kernel_probe};
 
 /// The action for a frame that the bridge sent to the TAP.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -98,8 +100,12 @@ fn decide(bytes: &[u8], tables: &Tables) -> Result<Action, DropReason> {
 fn probed_path(frame: &Frame<'_>, tables: &Tables) -> Option<KernelPath> {
     match frame.content {
         Content::Sealed => Some(KernelPath::Vxlan),
-        Content::Ipv4 { source, .. } => KernelPath::of_source(source.into(), tables.ranges()),
-        Content::Ipv6 { source, .. } => KernelPath::of_source(source.into(), tables.ranges()),
+        Content::Ipv4 { source, .. } => {
+            kernel_probe::path_of_source(source.into(), tables.ranges())
+        }
+        Content::Ipv6 { source, .. } => {
+            kernel_probe::path_of_source(source.into(), tables.ranges())
+        }
         Content::Arp(_) | Content::Vlan | Content::Other => None,
     }
 }

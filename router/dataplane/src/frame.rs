@@ -2,13 +2,14 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use crate::Mac;
-use crate::arp::Arp;
+use weft_names::Mac;
+use weft_netio::tap::VNET_HEADER_LEN;
+use weft_path::{ETHERNET_LEN, IPV6_LEN, SEAL_OVERHEAD};
 
-/// The length of an Ethernet header, in bytes.
-pub(crate) const ETHERNET_LEN: usize = 14;
-/// The length of an IPv6 header without extensions, in bytes.
-pub(crate) const IPV6_LEN: usize = 40;
+/// The length of the longest frame with its virtio-net header. An IP packet can have 65,535 bytes.
+pub(crate) const MAX_FRAME: usize = VNET_HEADER_LEN + ETHERNET_LEN + 65_535;
+/// The length of the longest frame after sealing.
+pub(crate) const MAX_SEALED: usize = SEAL_OVERHEAD + MAX_FRAME;
 /// The IP protocol number of ICMPv6.
 pub(crate) const ICMPV6: u8 = 58;
 
@@ -149,4 +150,48 @@ fn icmp(mut next: u8, mut rest: &[u8]) -> Result<Option<Icmp<'_>>, Malformed> {
 /// Returns the `N` bytes at offset `at`.
 pub(crate) fn part<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
+}
+
+/// The length of an ARP packet for IPv4 over Ethernet, in bytes.
+pub(crate) const ARP_LEN: usize = 28;
+
+/// The hardware type Ethernet, the protocol type IPv4, and the lengths of their addresses.
+pub(crate) const ARP_FORM: [u8; 6] = [0, 1, 8, 0, 6, 4];
+pub(crate) const ARP_REQUEST: u16 = 1;
+pub(crate) const ARP_REPLY: u16 = 2;
+
+/// An ARP packet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Arp {
+    pub(crate) operation: Operation,
+    pub(crate) sender_mac: Mac,
+    pub(crate) sender: Ipv4Addr,
+    pub(crate) target: Ipv4Addr,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Operation {
+    Request,
+    Reply,
+}
+
+impl Arp {
+    /// Parses the payload of an ARP frame. Returns `None` unless it is a request or reply for IPv4 over Ethernet.
+    pub(crate) fn parse(packet: &[u8]) -> Option<Self> {
+        let packet = packet.first_chunk::<ARP_LEN>()?;
+        if !packet.starts_with(&ARP_FORM) {
+            return None;
+        }
+        let operation = match u16::from_be_bytes(part(packet, 6)?) {
+            ARP_REQUEST => Operation::Request,
+            ARP_REPLY => Operation::Reply,
+            _ => return None,
+        };
+        Some(Self {
+            operation,
+            sender_mac: Mac::new(part(packet, 8)?),
+            sender: Ipv4Addr::from(part::<4>(packet, 14)?),
+            target: Ipv4Addr::from(part::<4>(packet, 24)?),
+        })
+    }
 }

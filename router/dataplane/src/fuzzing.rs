@@ -7,16 +7,15 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use weft_crypto::{Identity, PeerName, ReceiverIndex, Role, SessionKeys, Suite};
+use weft_names::mac_for;
 use weft_netio::tap::{TapOffload, VNET_HEADER_LEN};
+use weft_path::Path;
 
 use crate::groups::ReportQueue;
 use crate::offload::{GsoState, Joiner, gso_state, has_partial_checksum, split};
 use crate::too_big;
 use crate::worker::fuzzing::{PayloadReader, check, open_packet};
-use crate::{
-    Hop, Path, PathSize, PeerPath, PeerSlot, Route, RxSession, Tables, TablesSpec, classify,
-    mac_for,
-};
+use crate::{Hop, PathSize, PeerPath, PeerSlot, Route, RxSession, Tables, TablesSpec, classify};
 
 /// The receiver index of the only session in the tables of the targets.
 pub const RECEIVER: ReceiverIndex = ReceiverIndex(7);

@@ -198,7 +198,7 @@ fn tables() -> Tables {
         spec.peers.push(PeerPath {
             name,
             sealer: Arc::new(keys.sealer(receiver, Suite::ChaCha20Poly1305)),
-            path: crate::Path::Direct(([192, 0, high, low], 6783).into()),
+            path: weft_path::Path::Direct(([192, 0, high, low], 6783).into()),
             size: PathSize::default(),
             traffic: Arc::default(),
         });

@@ -3,11 +3,12 @@
 //! The bridge's own snooping is off. It would drop neighbour discovery for a Pod until the Pod has answered a query,
 //! and a single Pod that joins many groups disables it for all.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Mutex, PoisonError};
 
-use crate::frame::{Content, ETHERNET_LEN, Frame, Icmp};
+use weft_path::{ETHERNET_LEN, GroupReports};
+
+use crate::frame::{Content, Frame, Icmp};
 
 /// The IP protocol number of IGMP.
 const IGMP: u8 = 2;
@@ -56,81 +57,68 @@ pub(crate) fn is_mld(icmp: &Icmp<'_>) -> bool {
     matches!(icmp.kind, MLD_QUERY | MLD_V1_REPORT | MLD_V1_DONE | MLD_V2_REPORT)
 }
 
-/// The groups that Pods reported since the engine last took the reports.
-#[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct GroupReports {
-    /// The groups that a Pod joined or is still in.
-    pub joined: BTreeSet<IpAddr>,
-    /// Whether a Pod left a group. Other Pods may still be in it.
-    pub left: bool,
-    /// Whether more groups were reported than can be kept.
-    pub overflow: bool,
+/// Adds the contents of an IGMP or MLD report. Ignores queries and other messages.
+fn read(reports: &mut GroupReports, frame: &[u8]) {
+    let Ok(parsed) = Frame::parse(frame) else { return };
+    match parsed.content {
+        Content::Ipv4 { .. } if is_igmp(frame) => {
+            let packet = frame.get(ETHERNET_LEN..).unwrap_or_default();
+            let header_len = packet.first().map_or(0, |first| usize::from(first & 0x0f) * 4);
+            let message = packet.get(header_len..).and_then(<[u8]>::split_first_chunk::<8>);
+            let Some((&[kind, _, _, _, group @ ..], records)) = message else { return };
+            match kind {
+                kind::IGMP_V1_REPORT | kind::IGMP_V2_REPORT => join(reports, group.into()),
+                kind::IGMP_V2_LEAVE => reports.left = true,
+                kind::IGMP_V3_REPORT => read_records::<4>(reports, [group[2], group[3]], records),
+                _ => {}
+            }
+        }
+        Content::Ipv6 { icmp: Some(Icmp { kind, body, .. }), .. } => {
+            let Some((&[_, _, a, b], rest)) = body.split_first_chunk() else { return };
+            match (kind, rest.first_chunk::<16>()) {
+                (kind::MLD_V1_REPORT, Some(group)) => join(reports, (*group).into()),
+                (kind::MLD_V1_DONE, _) => reports.left = true,
+                (kind::MLD_V2_REPORT, _) => read_records::<16>(reports, [a, b], rest),
+                _ => {}
+            }
+        }
+        _ => {}
+    }
 }
 
-impl GroupReports {
-    /// Adds the contents of an IGMP or MLD report. Ignores queries and other messages.
-    fn read(&mut self, frame: &[u8]) {
-        let Ok(parsed) = Frame::parse(frame) else { return };
-        match parsed.content {
-            Content::Ipv4 { .. } if is_igmp(frame) => {
-                let packet = frame.get(ETHERNET_LEN..).unwrap_or_default();
-                let header_len = packet.first().map_or(0, |first| usize::from(first & 0x0f) * 4);
-                let message = packet.get(header_len..).and_then(<[u8]>::split_first_chunk::<8>);
-                let Some((&[kind, _, _, _, group @ ..], records)) = message else { return };
-                match kind {
-                    kind::IGMP_V1_REPORT | kind::IGMP_V2_REPORT => self.join(group.into()),
-                    kind::IGMP_V2_LEAVE => self.left = true,
-                    kind::IGMP_V3_REPORT => self.read_records::<4>([group[2], group[3]], records),
-                    _ => {}
-                }
+/// Adds group records. Those of IGMPv3 and MLDv2 differ only in the length of an address (RFC 3376, section 4.2.4;
+/// RFC 3810, section 5.2.4).
+fn read_records<const ADDRESS: usize>(reports: &mut GroupReports, count: [u8; 2], mut rest: &[u8])
+where
+    IpAddr: From<[u8; ADDRESS]>,
+{
+    const MODE_IS_INCLUDE: u8 = 1;
+    const CHANGE_TO_INCLUDE: u8 = 3;
+    const BLOCK_OLD_SOURCES: u8 = 6;
+    for _ in 0..u16::from_be_bytes(count) {
+        let Some((&[kind, auxiliary, a, b], behind)) = rest.split_first_chunk() else { return };
+        let Some((group, behind)) = behind.split_first_chunk::<ADDRESS>() else { return };
+        let sources = usize::from(u16::from_be_bytes([a, b]));
+        match (kind, sources) {
+            // The Pod receives from no source, or from fewer sources than before, which may mean none.
+            (MODE_IS_INCLUDE | CHANGE_TO_INCLUDE, 0) | (BLOCK_OLD_SOURCES, _) => {
+                reports.left = true;
             }
-            Content::Ipv6 { icmp: Some(Icmp { kind, body, .. }), .. } => {
-                let Some((&[_, _, a, b], rest)) = body.split_first_chunk() else { return };
-                match (kind, rest.first_chunk::<16>()) {
-                    (kind::MLD_V1_REPORT, Some(group)) => self.join((*group).into()),
-                    (kind::MLD_V1_DONE, _) => self.left = true,
-                    (kind::MLD_V2_REPORT, _) => self.read_records::<16>([a, b], rest),
-                    _ => {}
-                }
-            }
-            _ => {}
+            _ => join(reports, (*group).into()),
         }
+        let skip = sources * ADDRESS + usize::from(auxiliary) * 4;
+        rest = behind.get(skip..).unwrap_or_default();
     }
+}
 
-    /// Adds group records. Those of IGMPv3 and MLDv2 differ only in the length of an address (RFC 3376, section 4.2.4;
-    /// RFC 3810, section 5.2.4).
-    fn read_records<const ADDRESS: usize>(&mut self, count: [u8; 2], mut rest: &[u8])
-    where
-        IpAddr: From<[u8; ADDRESS]>,
-    {
-        const MODE_IS_INCLUDE: u8 = 1;
-        const CHANGE_TO_INCLUDE: u8 = 3;
-        const BLOCK_OLD_SOURCES: u8 = 6;
-        for _ in 0..u16::from_be_bytes(count) {
-            let Some((&[kind, auxiliary, a, b], behind)) = rest.split_first_chunk() else { return };
-            let Some((group, behind)) = behind.split_first_chunk::<ADDRESS>() else { return };
-            let sources = usize::from(u16::from_be_bytes([a, b]));
-            match (kind, sources) {
-                // The Pod receives from no source, or from fewer sources than before, which may mean none.
-                (MODE_IS_INCLUDE | CHANGE_TO_INCLUDE, 0) | (BLOCK_OLD_SOURCES, _) => {
-                    self.left = true;
-                }
-                _ => self.join((*group).into()),
-            }
-            let skip = sources * ADDRESS + usize::from(auxiliary) * 4;
-            rest = behind.get(skip..).unwrap_or_default();
-        }
+fn join(reports: &mut GroupReports, group: IpAddr) {
+    if !is_tracked(group) {
+        return;
     }
-
-    fn join(&mut self, group: IpAddr) {
-        if !is_tracked(group) {
-            return;
-        }
-        if self.joined.len() < MAX_REPORTED {
-            self.joined.insert(group);
-        } else {
-            self.overflow |= !self.joined.contains(&group);
-        }
+    if reports.joined.len() < MAX_REPORTED {
+        reports.joined.insert(group);
+    } else {
+        reports.overflow |= !reports.joined.contains(&group);
     }
 }
 
@@ -144,7 +132,7 @@ impl ReportQueue {
         // No code that holds the lock can panic half-way through a change.
         let mut reports = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let empty = *reports == GroupReports::default();
-        reports.read(frame);
+        read(&mut reports, frame);
         empty && *reports != GroupReports::default()
     }
 

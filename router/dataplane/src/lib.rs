@@ -21,12 +21,11 @@ pub mod fuzzing;
 #[doc(hidden)]
 pub mod gauge;
 mod groups;
-mod kernel_path;
-mod mac;
-mod mtu;
+mod kernel_probe;
 mod nd;
 mod offload;
 mod ranges;
+mod reassembly;
 mod relay;
 mod tables;
 mod too_big;
@@ -36,19 +35,11 @@ mod worker;
 pub use arp::ArpRequest;
 pub use classify::{Action, classify};
 pub use counters::{Counters, DropReason, Drops, PeerTraffic, Traffic};
-pub use groups::GroupReports;
-pub use kernel_path::KernelPath;
-pub use mac::{Mac, mac_for};
-pub use mtu::{MIN_POD_MTU, SURE_DATAGRAM, pod_mtu, pod_mtu_within};
 pub use nd::Solicitation;
-pub use relay::{MAX_RELAYS, RelayRoute, ShortId};
-pub use tables::{
-    Hop, Path, PathSize, PeerGroups, PeerPath, PeerSlot, Route, RxSession, Tables, TablesSpec,
-};
+pub use reassembly::{Fragment, Reassembly};
+pub use tables::{Hop, PathSize, PeerPath, PeerSlot, Route, RxSession, Tables, TablesSpec};
 pub use tunnel::Tunnel;
 pub use worker::priority::Scheduling;
-pub use worker::relay::relayed_within;
 pub use worker::{
-    Arrival, DataEvent, Dataplane, DataplaneConfig, Offload, ProbeKind, QueuePair, RelaySender,
-    TunnelReceiver, datagram_len,
+    DataEvent, Dataplane, DataplaneConfig, Offload, QueuePair, RelaySender, TunnelReceiver,
 };

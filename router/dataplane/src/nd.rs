@@ -2,8 +2,10 @@
 
 use std::net::Ipv6Addr;
 
-use crate::frame::{ETHERNET_LEN, ICMPV6, IPV6_LEN, Icmp, ethertype, part};
-use crate::{Mac, mac_for};
+use weft_names::{Mac, mac_for};
+use weft_path::{ETHERNET_LEN, IPV6_LEN};
+
+use crate::frame::{ICMPV6, Icmp, ethertype, part};
 
 /// ICMPv6 types of neighbour discovery (RFC 4861 section 4).
 const ROUTER_SOLICITATION: u8 = 133;

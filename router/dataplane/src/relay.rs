@@ -1,58 +1,13 @@
-//! The header of relayed datagrams, and the routes that determine it (`docs/dev/protocol/data.md`, section 5.1).
+//! The header of relayed datagrams (`docs/dev/protocol/data.md`, section 5.1).
 
-use weft_crypto::PeerName;
+use weft_path::{MAX_RELAYS, ShortId, relay_header_len};
 
 use crate::frame::part;
-
-/// The maximum number of relays on one route. Between two large sites, a route needs both gateways, and up to three
-/// relays in each site.
-pub const MAX_RELAYS: usize = 8;
+use crate::reassembly::Fragment;
 
 /// The maximum number of relays in a header. The first relay is not in it, because the datagram is sealed for that
 /// relay.
 pub(crate) const MAX_NAMED: usize = MAX_RELAYS - 1;
-
-/// The length of a [`RelayHeader`] that names no relay, in bytes.
-const FIXED_LEN: usize = 7 + 2 * ShortId::LEN;
-
-/// The first 8 bytes of a node's name. They are enough to find a node among the neighbours, because a wrong node could
-/// not open the packet.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
-pub struct ShortId(pub [u8; ShortId::LEN]);
-
-impl ShortId {
-    /// The length in bytes.
-    pub const LEN: usize = 8;
-}
-
-impl From<&PeerName> for ShortId {
-    fn from(name: &PeerName) -> Self {
-        let [a, b, c, d, e, f, g, h, ..] = *name.as_bytes();
-        Self([a, b, c, d, e, f, g, h])
-    }
-}
-
-/// The relays between this node and another one.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct RelayRoute {
-    /// The first relay, to which this node has a direct path.
-    pub first: PeerName,
-    /// The relays after it, in order: at most [`MAX_RELAYS`] - 1.
-    pub then: Vec<PeerName>,
-}
-
-/// The position of a fragment in its datagram, and the number of fragments.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Fragment {
-    /// The position, from 0. Invariant: less than `count`.
-    pub(crate) index: u8,
-    pub(crate) count: u8,
-}
-
-impl Fragment {
-    /// A datagram that is not fragmented.
-    pub(crate) const ONLY: Self = Self { index: 0, count: 1 };
-}
 
 /// The header of a relayed datagram. It follows the byte with the payload's kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -94,12 +49,7 @@ impl RelayHeader {
     }
 
     pub(crate) fn len(&self) -> usize {
-        Self::len_of(self.count)
-    }
-
-    /// Returns the length of a header that names `count` relays, in bytes.
-    pub(crate) const fn len_of(count: usize) -> usize {
-        FIXED_LEN + count * ShortId::LEN
+        relay_header_len(self.count)
     }
 
     /// Returns whether no relay has forwarded the datagram yet. The node that sent it must then be its origin.
@@ -120,7 +70,7 @@ impl RelayHeader {
         }
         let mut named = [ShortId::default(); MAX_NAMED];
         for (index, place) in named.iter_mut().enumerate().take(count) {
-            *place = ShortId(part(body, FIXED_LEN + index * ShortId::LEN)?);
+            *place = ShortId(part(body, relay_header_len(index))?);
         }
         let header = Self {
             fragment,

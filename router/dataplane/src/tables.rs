@@ -1,17 +1,18 @@
 //! The forwarding tables: an immutable snapshot of routes, peers and sessions.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use ipnet::IpNet;
 use weft_crypto::{Opener, PeerName, ReceiverIndex, Sealer};
+use weft_names::Mac;
+use weft_path::{Path, PeerGroups, RelayRoute, ShortId, data_plane_mac};
 
+use crate::PeerTraffic;
 use crate::ranges::{Key, RangeMap};
-use crate::relay::{RelayRoute, ShortId};
 use crate::tunnel::Tunnel;
-use crate::{KernelPath, Mac, PeerTraffic};
 
 /// The index of a peer in [`TablesSpec::peers`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -65,7 +66,7 @@ pub struct PathSize {
     /// Whether `limit` is the path MTU. While the search for a larger one continues, Pods get no error, because they
     /// would then keep to the smaller size.
     pub known: bool,
-    /// Set when a datagram longer than [`crate::SURE_DATAGRAM`] is sent, fragmented or not: the path MTU then matters.
+    /// Set when a datagram longer than [`weft_path::SURE_DATAGRAM`] is sent, fragmented or not: the path MTU then matters.
     /// The reader clears it.
     pub used: Arc<AtomicBool>,
 }
@@ -78,7 +79,7 @@ impl PathSize {
 
     /// Records that a datagram of `len` bytes is sent. Writes to shared memory only once after each reset of the flag.
     pub fn note(&self, len: usize) {
-        if len > crate::SURE_DATAGRAM && !self.used.load(Ordering::Relaxed) {
+        if len > weft_path::SURE_DATAGRAM && !self.used.load(Ordering::Relaxed) {
             self.used.store(true, Ordering::Relaxed);
         }
     }
@@ -91,20 +92,6 @@ impl Default for PathSize {
     }
 }
 
-/// The path of sealed packets to a peer.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Path {
-    /// Directly, at this address.
-    Direct(SocketAddr),
-    /// Through relays. Each packet is also sealed for the next relay.
-    Relay(Arc<RelayRoute>),
-    /// Inside the control connection to the peer, through [`TablesSpec::tunnels`].
-    Tunnel,
-    /// In frames that the kernel carries from bridge to bridge. The packets of Pods take this path without the data
-    /// plane, so only probes are sealed for it.
-    Kernel(KernelPath),
-}
-
 /// A session from which packets are accepted.
 #[derive(Clone, Debug)]
 pub struct RxSession {
@@ -115,18 +102,6 @@ pub struct RxSession {
     pub opener: Arc<Opener>,
     /// The peer that seals the packets.
     pub peer: PeerName,
-}
-
-/// The broadcast and multicast that a peer receives.
-#[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub enum PeerGroups {
-    /// None, because the peer has no Pods.
-    NoPods,
-    /// Broadcast and these multicast groups.
-    Joined(Vec<IpAddr>),
-    /// All broadcast and multicast.
-    #[default]
-    All,
 }
 
 /// The contents of a snapshot. Only the order of `peers` matters, because routes refer to their positions.
@@ -297,7 +272,7 @@ impl Tables {
         local.sort_by_key(|(ip, _)| *ip);
         local.dedup_by_key(|(ip, _)| *ip);
         let generation = GENERATIONS.fetch_add(1, Ordering::Relaxed);
-        let data_plane_mac = us.as_ref().map(Mac::of_data_plane);
+        let data_plane_mac = us.as_ref().map(data_plane_mac);
         let us = us.as_ref().map(ShortId::from).unwrap_or_default();
         let mut routes: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (name, route) in relays {

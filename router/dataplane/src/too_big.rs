@@ -6,7 +6,10 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use crate::frame::{Content, ETHERNET_LEN, Frame, ICMPV6, IPV6_LEN, ethertype, part};
+use weft_path::{ETHERNET_LEN, IPV4_LEN, IPV6_LEN};
+use weft_rate::{Allowance, Rate};
+
+use crate::frame::{Content, Frame, ICMPV6, ethertype, part};
 use crate::offload::checksum::sum;
 
 /// The smallest MTU that an error reports, in bytes. Shorter packets are fragmented without an error. Every host must
@@ -14,8 +17,7 @@ use crate::offload::checksum::sum;
 const MIN_MTU_V4: usize = 576;
 const MIN_MTU_V6: usize = 1280;
 
-/// The lengths of an IPv4 header without options, and of the header of either ICMP message, in bytes.
-const IPV4_LEN: usize = 20;
+/// The length of the header of either ICMP message, in bytes.
 const ICMP_LEN: usize = 8;
 /// The maximum length of the quoted packet, in bytes. It keeps the error within 576 bytes (RFC 1812 section 4.3.2.3).
 const QUOTE: usize = 576 - IPV4_LEN - ICMP_LEN;
@@ -30,49 +32,26 @@ const ERRORS: [u8; 5] = [3, 4, 5, 11, 12];
 const HOPS: u8 = 64;
 const CONTROL: u8 = 0xc0;
 
-/// The rate limit: the number of errors that may be sent in a row, and the time after which one more may be sent.
-const BURST: u32 = 50;
-const INTERVAL: Duration = Duration::from_millis(10);
+/// The rate of errors.
+const RATE: Rate = Rate { per_second: 100, burst: 50 };
 
-/// A rate limit for errors.
+/// The errors that a worker has sent.
+#[derive(Default)]
 pub(crate) struct Notices {
-    left: u32,
-    since: Duration,
-    /// Whether the clock was read for the current batch.
-    looked: bool,
-}
-
-impl Default for Notices {
-    fn default() -> Self {
-        Self { left: BURST, since: Duration::ZERO, looked: false }
-    }
+    allowance: Allowance,
+    /// The time of the current batch, if the clock was read for it.
+    now: Option<Duration>,
 }
 
 impl Notices {
     /// Starts a new batch of frames.
     pub(crate) fn next_batch(&mut self) {
-        self.looked = false;
+        self.now = None;
     }
 
     /// Returns whether one more error may be sent, and counts it. Calls `clock` at most once for each batch.
     pub(crate) fn allow(&mut self, clock: impl FnOnce() -> Duration) -> bool {
-        if !self.looked {
-            self.looked = true;
-            let now = clock();
-            let earned = now.saturating_sub(self.since).as_millis() / INTERVAL.as_millis();
-            if earned > 0 {
-                self.since = now;
-                let earned = u32::try_from(earned).unwrap_or(u32::MAX);
-                self.left = self.left.saturating_add(earned).min(BURST);
-            }
-        }
-        match self.left.checked_sub(1) {
-            Some(left) => {
-                self.left = left;
-                true
-            }
-            None => false,
-        }
+        self.allowance.try_take(RATE, 1, *self.now.get_or_insert_with(clock))
     }
 }
 

@@ -10,8 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use weft_netio::wait::WakeEvent;
+use weft_path::Path;
 
-use crate::{DropReason, Path};
+use crate::DropReason;
 
 /// The maximum number of packets that wait for the ingress worker: as many as fit into a socket buffer of about 1.5 MB.
 const QUEUE: usize = 1024;
@@ -88,8 +89,9 @@ impl TunnelQueue {
 
 #[cfg(test)]
 mod tests {
+    use weft_path::KernelPath;
+
     use super::*;
-    use crate::KernelPath;
 
     #[test]
     fn queue_keeps_the_order_and_its_limit() {

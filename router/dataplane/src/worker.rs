@@ -1,6 +1,7 @@
 //! The worker threads, which move packets.
 
 mod egress;
+mod errors;
 pub(crate) mod fuzzing;
 mod held;
 mod ingress;
@@ -24,28 +25,21 @@ use arc_swap::ArcSwap;
 use weft_crypto::PeerName;
 use weft_netio::batch::MAX_BATCH;
 use weft_netio::tap::{Tap, TapOffload, VNET_HEADER_LEN};
-use weft_netio::udp::{UdpOffload, canonical, enable_offload, mapped_for};
+use weft_netio::udp::{UdpOffload, enable_offload, mapped_for};
 use weft_netio::wait::Waker;
+use weft_path::{Arrival, GroupReports, KernelPath, Path, ProbeKind, ShortId, datagram_len};
 
 use crate::counters::SharedCounters;
-use crate::frame::ETHERNET_LEN;
 use crate::groups::{QUERIES, ReportQueue};
 use crate::tunnel::TunnelQueue;
-use crate::{Counters, DropReason, GroupReports, KernelPath, Path, PeerPath, ShortId, Tables};
+use crate::{Counters, DropReason, PeerPath, Tables, kernel_probe};
 use egress::{Egress, Outbox};
 use held::HeldFrames;
 use ingress::Ingress;
 use placement::{Placement, SharedLoad};
 use priority::Scheduling;
-use relay::Reassembly;
+use relay::SharedFragments;
 use sources::Sources;
-
-/// The difference in length between a sealed packet and the frame in it, in bytes.
-pub(crate) const PACKET_OVERHEAD: usize = payload::FRAME_OVERHEAD;
-/// The length of the longest frame with its virtio-net header. An IP packet can have 65,535 bytes.
-const MAX_FRAME: usize = VNET_HEADER_LEN + ETHERNET_LEN + 65_535;
-/// The length of the longest frame after sealing.
-const BUFFER_LEN: usize = payload::OVERHEAD + MAX_FRAME;
 
 /// The configuration of a [`Dataplane`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,16 +57,11 @@ pub struct DataplaneConfig {
     pub datagram: usize,
 }
 
-/// Returns the length of the longest sealed packet from a Pod with this MTU, in bytes.
-pub fn datagram_len(pod_mtu: u32) -> usize {
-    usize::try_from(pod_mtu).unwrap_or(usize::MAX).saturating_add(ETHERNET_LEN + PACKET_OVERHEAD)
-}
-
 impl Default for DataplaneConfig {
     /// Returns a configuration with batches of 32 frames and real-time priority. With larger batches, a system call
     /// costs less than a twentieth of sealing the data that it sends.
     fn default() -> Self {
-        Self { batch: 32, realtime: true, datagram: datagram_len(crate::MIN_POD_MTU) }
+        Self { batch: 32, realtime: true, datagram: datagram_len(weft_path::MIN_POD_MTU) }
     }
 }
 
@@ -131,41 +120,6 @@ pub enum DataEvent {
     },
 }
 
-/// The path on which a probe from a peer arrived.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Arrival {
-    /// Directly, from this address.
-    Direct(SocketAddr),
-    /// Through relays.
-    Relay,
-    /// Inside the control connection.
-    Tunnel,
-    /// On a kernel path.
-    Kernel(KernelPath),
-}
-
-impl From<&Path> for Arrival {
-    fn from(path: &Path) -> Self {
-        match path {
-            Path::Direct(address) => Self::Direct(canonical(*address)),
-            Path::Relay(_) => Self::Relay,
-            Path::Tunnel => Self::Tunnel,
-            Path::Kernel(path) => Self::Kernel(*path),
-        }
-    }
-}
-
-/// The purpose of a probe.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ProbeKind {
-    /// Finds out whether the path works.
-    Normal,
-    /// Like `Normal`, and tells the peer that replies are missing here.
-    Urgent,
-    /// Finds out whether the path carries datagrams of this length, in bytes of UDP payload.
-    Mtu(usize),
-}
-
 /// The offloads that the kernel supports, detected at the start. Missing ones only cost speed.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Offload {
@@ -214,7 +168,7 @@ struct Shared {
     counters: SharedCounters,
     waker: Waker,
     tunnel_queue: TunnelQueue,
-    reassembly: Reassembly,
+    reassembly: SharedFragments,
     reports: ReportQueue,
     held: HeldFrames,
     /// The number of probes and replies that were sent on kernel paths.
@@ -338,7 +292,7 @@ impl Dataplane {
             counters: SharedCounters::default(),
             waker: Waker::new()?,
             tunnel_queue: TunnelQueue::new()?,
-            reassembly: Reassembly::default(),
+            reassembly: SharedFragments::default(),
             reports: ReportQueue::default(),
             held: HeldFrames::default(),
             kernel_probes: AtomicU64::new(0),
@@ -503,7 +457,7 @@ impl Shared {
             ProbeKind::Urgent => probe.packet(payload::Kind::UrgentRequest).to_vec(),
             ProbeKind::Mtu(len) => probe.mtu_packet(len),
         };
-        peer.sealer.seal_upkeep(&mut packet).map_err(egress::seal_error_reason)?;
+        peer.sealer.seal_upkeep(&mut packet).map_err(errors::seal_error_reason)?;
         self.send(tables, &peer.name, path, &packet)
     }
 
@@ -534,7 +488,8 @@ impl Shared {
         packet: &[u8],
     ) -> Result<(), DropReason> {
         let from = tables.data_plane_mac().ok_or(DropReason::NoRoute)?;
-        let frame = path.frame(from, to, tables.ranges(), packet).ok_or(DropReason::NoRoute)?;
+        let frame = kernel_probe::frame(path, from, to, tables.ranges(), packet)
+            .ok_or(DropReason::NoRoute)?;
         let frame = [&[0; VNET_HEADER_LEN][..], &frame].concat();
         self.kernel_probes.fetch_add(1, Ordering::Relaxed);
         self.queue_pair.tap.send(&frame).map(|_| ()).map_err(|_| DropReason::TapFailed)
@@ -542,7 +497,7 @@ impl Shared {
 
     fn send_packet(&self, packet: &[u8], to: SocketAddr) -> Result<(), DropReason> {
         let sent = self.queue_pair.socket.send_to(packet, mapped_for(self.local, to));
-        sent.map(|_| ()).map_err(|error| egress::send_error_reason(&error))
+        sent.map(|_| ()).map_err(|error| errors::send_error_reason(&error))
     }
 
     fn failed(&self, direction: &'static str, error: io::Error) {

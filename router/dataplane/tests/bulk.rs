@@ -15,11 +15,12 @@ use std::time::Duration;
 
 use lab::{Host, Workers, hosts, hosts_with, ip, spec, spec_of, until};
 use weft_crypto::Suite;
-use weft_dataplane::{DropReason, Path, PathSize, PeerPath, Tables, pod_mtu};
+use weft_dataplane::{DropReason, PathSize, PeerPath, Tables};
 use weft_netio::batch::{RecvBatch, SendBatch};
 use weft_netio::netns::Netns;
 use weft_netio::udp::enable_offload;
 use weft_netio::wait::{Waker, readable_or_raised};
+use weft_path::{Path, pod_mtu};
 
 const MEGABYTE: usize = 1 << 20;
 /// Set by `scripts/test --long`, which sends a gigabyte instead of 64 MiB through an unreliable underlay.

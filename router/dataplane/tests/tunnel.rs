@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 use lab::{Host, THIRD_IP, THIRD_SESSION, Workers, hosts_with, ip, name, spec, third_keys, until};
 use weft_crypto::{HEADER_LEN, Sealer, Suite, TAG_LEN};
-use weft_dataplane::{
-    Arrival, DataEvent, DropReason, Path, ProbeKind, Tables, Tunnel, mac_for, pod_mtu,
-};
+use weft_dataplane::{DataEvent, DropReason, Tables, Tunnel};
+use weft_names::mac_for;
+use weft_path::{Arrival, Path, ProbeKind, pod_mtu};
 
 #[test]
 fn pods_stay_connected_while_invalid_and_replayed_packets_are_dropped() {

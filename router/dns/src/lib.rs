@@ -17,4 +17,4 @@ mod tests;
 
 pub use answer::{Decision, MAX_UDP, Query, failure};
 pub use foreign::{grow_older, is_answer, is_failure, lifetime, question};
-pub use names::{Domain, Host, Names, Port, given_name};
+pub use names::{Domain, Named, Names, Port, given_name};

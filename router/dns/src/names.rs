@@ -73,7 +73,7 @@ pub fn given_name(text: &str) -> Result<String, &'static str> {
 
 /// A Pod or a node with its names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Host {
+pub struct Named {
     /// The names below the domain. The first one is the answer to reverse queries. Invalid names are ignored.
     pub names: Vec<String>,
     /// The addresses.
@@ -101,7 +101,7 @@ pub struct Names<Id> {
     labels: Vec<String>,
     /// The address ranges for whose reverse names the mesh is responsible.
     pub(crate) ranges: Vec<IpNet>,
-    hosts: BTreeMap<Id, Host>,
+    hosts: BTreeMap<Id, Named>,
     /// The hosts of each name. The keys have their labels in reverse order, so that names below another one follow it.
     by_name: BTreeMap<String, Vec<Id>>,
     by_address: BTreeMap<IpAddr, Vec<Id>>,
@@ -138,7 +138,7 @@ impl<Id: Ord + Clone> Names<Id> {
     }
 
     /// Replaces or removes the host with this ID.
-    pub fn set(&mut self, id: &Id, host: Option<Host>) {
+    pub fn set(&mut self, id: &Id, host: Option<Named>) {
         let host = host.map(|mut host| {
             host.names.retain(|name| self.can_have(name));
             host.names.iter_mut().for_each(|name| name.make_ascii_lowercase());
@@ -167,7 +167,7 @@ impl<Id: Ord + Clone> Names<Id> {
 
     /// Returns each name with each of its addresses, sorted.
     pub fn list(&self) -> Vec<(String, IpAddr)> {
-        let of = |host: &Host| {
+        let of = |host: &Named| {
             let names = host.names.iter().map(|name| self.full(name));
             names
                 .flat_map(|name| host.addresses.iter().map(move |it| (name.clone(), *it)))
@@ -208,7 +208,7 @@ impl<Id: Ord + Clone> Names<Id> {
     }
 
     /// Returns the hosts with the name of this key. `None` means that neither this name exists nor one below it.
-    pub(crate) fn find(&self, key: &str) -> Option<Vec<&Host>> {
+    pub(crate) fn find(&self, key: &str) -> Option<Vec<&Named>> {
         if let Some(ids) = self.by_name.get(key) {
             return Some(ids.iter().filter_map(|id| self.hosts.get(id)).collect());
         }
@@ -236,7 +236,7 @@ impl<Id: Ord + Clone> Names<Id> {
     }
 
     /// Returns the complete first name of a host.
-    pub(crate) fn name_of(&self, host: &Host) -> Option<Name<Vec<u8>>> {
+    pub(crate) fn name_of(&self, host: &Named) -> Option<Name<Vec<u8>>> {
         self.full(host.names.first()?).parse().ok()
     }
 

@@ -6,10 +6,10 @@ use domain::base::{Message, MessageBuilder, Name, Rtype};
 use domain::rdata::AllRecordData;
 use proptest::prelude::*;
 
-use crate::{Decision, Domain, Host, Names, Port, Query, given_name};
+use crate::{Decision, Domain, Named, Names, Port, Query, given_name};
 
-fn host(names: &[&str], addresses: &[&str]) -> Host {
-    Host {
+fn host(names: &[&str], addresses: &[&str]) -> Named {
+    Named {
         names: names.iter().map(|&name| name.to_owned()).collect(),
         addresses: addresses.iter().map(|address| address.parse().unwrap()).collect(),
         ports: vec![Port { name: "http".into(), protocol: "tcp", number: 80 }],

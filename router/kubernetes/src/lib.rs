@@ -34,7 +34,6 @@
 
 mod access;
 mod backoff;
-mod event;
 #[cfg(test)]
 mod fake;
 mod kubernetes;
@@ -47,6 +46,7 @@ mod watch;
 mod watch_counter;
 
 pub use access::{Access, Settings, StartError};
-pub use event::{Event, NodeInfo, Object, ObjectId, Resource, StatusUpdate};
 pub use kubernetes::Kubernetes;
-pub use node::PEER_ANNOTATION;
+pub use weft_effects::kubernetes::{
+    Event, NodeInfo, Object, ObjectId, PEER_ANNOTATION, Resource, StatusUpdate,
+};

@@ -5,10 +5,7 @@ use std::net::IpAddr;
 
 use serde_json::Value;
 
-use crate::{NodeInfo, Object};
-
-/// The annotation of a Node that contains the full mesh name of its daemon.
-pub const PEER_ANNOTATION: &str = "weft.network/peer";
+use crate::{NodeInfo, Object, PEER_ANNOTATION};
 
 /// The condition of a Node that tells the scheduler whether Pods have a network there.
 pub(crate) const CONDITION: &str = "NetworkUnavailable";

@@ -11,14 +11,15 @@ use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use tracing::instrument::WithSubscriber as _;
+use weft_rate::Backoff;
 
 use crate::access::Dial;
-use crate::backoff::Backoff;
-use crate::node::{CONDITION, Condition, OwnNode, PEER_ANNOTATION};
+use crate::backoff::next_delay;
+use crate::node::{CONDITION, Condition, OwnNode};
 use crate::objects::api_resource;
 use crate::pending::{NodeStatus, ObjectWarning, PendingUpdates};
-use crate::problem;
 use crate::{Event, Resource, StatusUpdate};
+use crate::{PEER_ANNOTATION, problem};
 
 /// The time limit for a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -62,7 +63,7 @@ pub(crate) async fn run(
     events: mpsc::Sender<Event>,
 ) {
     let mut publisher = Publisher { identity, dial, client: None, published: None };
-    let mut backoff = Backoff::new();
+    let mut backoff = Backoff::default();
     let mut problem_reported = None;
     loop {
         let seen = own.borrow_and_update().clone();
@@ -75,7 +76,7 @@ pub(crate) async fn run(
             Err(why) => {
                 // The next client reads renewed credentials.
                 publisher.client = None;
-                (Some(why), Some(backoff.next()))
+                (Some(why), Some(next_delay(&mut backoff)))
             }
         };
         let failed = problem.is_some();

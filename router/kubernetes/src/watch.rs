@@ -8,9 +8,10 @@ use kube::runtime::watcher;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tracing::instrument::WithSubscriber as _;
+use weft_rate::Backoff;
 
 use crate::access::Dial;
-use crate::backoff::Backoff;
+use crate::backoff::next_delay;
 use crate::node::{self, Nodes, OwnNode};
 use crate::objects::objects;
 use crate::problem::{self, Problem, Recovery};
@@ -44,7 +45,7 @@ pub(crate) async fn run(
         health: Health::New,
         failures: 0,
         working_since: None,
-        backoff: Backoff::new(),
+        backoff: Backoff::default(),
     };
     while let Ok(()) = watch.session(&dial).await {}
 }
@@ -235,7 +236,7 @@ impl Watch {
                 self.send(Event::Failing { resource: self.resource, why, answered }).await?;
             }
         }
-        let wait = self.backoff.next();
+        let wait = next_delay(&mut self.backoff);
         tokio::select! {
             () = self.events.closed() => Err(Closed),
             () = tokio::time::sleep(wait) => Ok(()),

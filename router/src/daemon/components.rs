@@ -8,18 +8,17 @@ use arc_swap::ArcSwap;
 use ipnet::IpNet;
 use weft_crypto::PeerName;
 use weft_dataplane::{Dataplane, Tables};
+use weft_engine::{Engine, Output, Reset};
+use weft_host::policy::Enforcer;
+use weft_host::{Bridge, Disconnector, KernelPaths, Outbound};
 
 use super::clock::Clock;
 use super::dns::{self, Dns};
-use super::engine::{Engine, Output, Reset};
-use super::host::{Bridge, Disconnector, KernelPaths, Outbound};
-use super::kernel_paths;
 use super::links::ControlLinks;
 use super::permits::Permits;
-use super::policy::Enforcer;
 use super::store::{Store, WriteRequest, Writer};
 use super::tables;
-use super::traffic::{History, KernelUse};
+use super::traffic::History;
 
 /// The components of a running node.
 pub(super) struct Components {
@@ -36,7 +35,6 @@ pub(super) struct Components {
     pub(super) enforcer: Enforcer,
     /// Set if the operator trusts any network.
     pub(super) kernel_paths: Option<KernelPaths>,
-    pub(super) kernel_use: KernelUse,
     /// The DNS server, unless it is off.
     pub(super) dns: Option<Dns>,
     /// Set in API mode.
@@ -119,6 +117,7 @@ impl Components {
                 Output::Send { link, bytes } => links.send(link, bytes),
                 Output::Neighbour { link, wanted } => links.send_neighbour(link, wanted),
                 Output::Punch { link } => links.send_punch(link),
+                Output::Ping { link } => links.send_ping(link),
                 Output::Close { link, code } => links.close(link, code),
                 Output::ReadGossip { link, enabled } => links.set_gossip_enabled(link, enabled),
                 Output::Dial(endpoint) => links.dial(endpoint),
@@ -126,6 +125,7 @@ impl Components {
                     // A probe that could not be sent counts as lost.
                     let _ = dataplane.probe(peer, &path, token, kind);
                 }
+                Output::CheckKernelUse => kernel_paths.iter().for_each(KernelPaths::check_use),
                 Output::QueryGroups => dataplane.query_groups(),
                 Output::Host { token, state } => outbound.set(token, state),
                 Output::DisconnectPods { token, ports } => disconnector.disconnect(token, ports),
@@ -146,7 +146,7 @@ impl Components {
             }
         }
         if let Some(kernel_paths) = kernel_paths.as_ref().filter(|_| paths_changed) {
-            kernel_paths.set(kernel_paths::build(engine));
+            kernel_paths.set(engine.kernel_state());
         }
         writer.save(writes);
     }

@@ -5,20 +5,20 @@ use std::net::{Ipv6Addr, TcpListener};
 use std::num::NonZeroU8;
 use std::path::PathBuf;
 
+use weft_config::Config;
 use weft_crypto::{Identity, JoinToken};
+use weft_engine::{Kind, SavedMembership, SavedPeers, SavedTargets};
 use weft_gossip::Trust;
 use weft_netio::udp;
 
-use super::engine::SavedMembership;
 use super::error::LaunchError;
 use super::random::random;
-use super::store::{Kind, SavedPeers, SavedTargets, Store, StoreError, format0, read_identity};
-use super::{host, links, preflight};
-use crate::config::Config;
+use super::store::{Store, StoreError, format0, read_identity};
+use super::{links, preflight};
 
 /// The host has not become a member.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum EnrolError {
+pub enum EnrolError {
     /// A daemon uses the data directory. Nothing was changed.
     #[error(
         "weft is running, so this host is already a member of a mesh: see `weft status`; to join with the token \
@@ -44,7 +44,7 @@ pub(crate) enum EnrolError {
 ///
 /// # Errors
 /// See [`EnrolError`].
-pub(crate) async fn enrol(config: &Config, token: &JoinToken) -> Result<(), EnrolError> {
+pub async fn enrol(config: &Config, token: &JoinToken) -> Result<(), EnrolError> {
     let dir = &config.data_dir;
     let store = match dir.exists().then(|| Store::open(dir)).transpose() {
         Err(StoreError::Locked { .. }) => return Err(EnrolError::Running),
@@ -85,7 +85,7 @@ pub(super) fn was_admitted_by(trust: &Trust, token: &JoinToken) -> bool {
 /// Checks what would keep the daemon from starting, before the token is spent.
 async fn check_host(config: &Config) -> Result<(), LaunchError> {
     preflight::capabilities()?;
-    preflight::ranges(&host::connect()?, &config.ipalloc_range, &config.bridge, true).await?;
+    preflight::ranges(&weft_host::connect()?, &config.ipalloc_range, &config.bridge, true).await?;
     udp::bind_group((Ipv6Addr::UNSPECIFIED, config.port).into(), NonZeroU8::MIN)?;
     let address = config.status_addr;
     TcpListener::bind(address).map_err(|source| LaunchError::Status { address, source })?;

@@ -2,11 +2,10 @@
 
 use std::net::SocketAddr;
 
-use super::{
-    api::SocketError,
-    host::HostError,
-    links::{EndpointError, JoinError},
-};
+use weft_host::HostError;
+
+use super::api::SocketError;
+use super::links::{EndpointError, JoinError};
 use super::{preflight::PreflightError, store::StoreError};
 
 /// The daemon could not start, or failed while it stopped.
@@ -31,9 +30,7 @@ pub enum LaunchError {
     )]
     NotAMember,
     /// The node was reset, and its new identity cannot become a member by itself.
-    #[error(
-        "this host has left the mesh: to join again, run `weft token new` on a member, and paste its output here"
-    )]
+    #[error("{}", weft_api::reset::LEFT_MESH)]
     Left,
     /// The data directory was a copy of that of a running node. It has a new identity now.
     #[error(

@@ -1,74 +1,53 @@
 //! The boot ID of this start, and the machine that the data directory was last used on.
 //!
 //! A data directory that comes from another machine was moved or copied. Nothing on this host tells which of the two, so
-//! the node asks the mesh before it assigns addresses ([`super::engine`], `copies`).
+//! the node asks the mesh before it assigns addresses (`copies` in `weft-engine`).
 
 use std::fs;
 
 use tracing::{info, warn};
+use weft_engine::{Kind, Machine, SavedStart};
 
 use super::clock::Clock;
 use super::random::random;
-use super::store::{Kind, Store};
+use super::store::Store;
 
-/// The IDs of a machine. Each is `None` if the host does not tell it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(super) struct Machine {
-    /// The UUID of the hardware or of the virtual machine. It survives a new operating system, and containers see it.
-    hardware: Option<String>,
-    /// The ID of the installed operating system. It survives a change of the hardware.
-    system: Option<String>,
+fn this_machine() -> Machine {
+    let read = |path| {
+        let text = fs::read_to_string(path).ok()?.trim().to_lowercase();
+        (!text.is_empty() && text != "uninitialized").then_some(text)
+    };
+    Machine { hardware: read("/sys/class/dmi/id/product_uuid"), system: read("/etc/machine-id") }
 }
 
-impl Machine {
-    fn current() -> Self {
-        let read = |path| {
-            let text = fs::read_to_string(path).ok()?.trim().to_lowercase();
-            (!text.is_empty() && text != "uninitialized").then_some(text)
-        };
-        Self { hardware: read("/sys/class/dmi/id/product_uuid"), system: read("/etc/machine-id") }
-    }
-
-    /// Returns whether these are certainly two machines. The hardware decides, if both tell theirs.
-    fn differs_from(&self, other: &Self) -> bool {
-        let differ = |one: &Option<String>, other: &Option<String>| match (one, other) {
-            (Some(one), Some(other)) => Some(one != other),
-            _ => None,
-        };
-        differ(&self.hardware, &other.hardware)
-            .or(differ(&self.system, &other.system))
-            .unwrap_or(false)
-    }
+/// Returns whether these are certainly two machines. The hardware decides, if both tell theirs.
+fn are_different(one: &Machine, other: &Machine) -> bool {
+    let differ = |one: &Option<String>, other: &Option<String>| match (one, other) {
+        (Some(one), Some(other)) => Some(one != other),
+        _ => None,
+    };
+    differ(&one.hardware, &other.hardware).or(differ(&one.system, &other.system)).unwrap_or(false)
 }
 
-/// The file `start`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(super) struct SavedStart {
-    pub(super) boot_id: u64,
-    machine: Machine,
-}
-
-impl SavedStart {
-    /// Chooses the boot ID of this start, and saves it. Also returns the new content of the file if the data directory
-    /// comes from another machine. It must be saved when the mesh has confirmed that the other machine is off.
-    pub(super) fn begin(store: &Store) -> (u64, Option<Self>) {
-        let last: Option<Self> = store.load_json(Kind::Start).unwrap_or_else(|error| {
-            warn!(%error, "continuing without the number of the last start");
-            None
-        });
-        let boot_id = next_boot_id(last.as_ref().map(|last| last.boot_id));
-        let start = Self { boot_id, machine: Machine::current() };
-        let moved = last.as_ref().is_some_and(|last| start.machine.differs_from(&last.machine));
-        let machine = if moved { last.unwrap_or_default().machine } else { start.machine.clone() };
-        // If the disk is full, the clock alone makes the next boot ID higher.
-        if let Err(error) = store.save_json(Kind::Start, &Self { boot_id, machine }) {
-            warn!(%error, "cannot save the number of this start");
-        }
-        if moved {
-            info!("the data directory was last used on another machine");
-        }
-        (boot_id, moved.then_some(start))
+/// Chooses the boot ID of this start, and saves it. Also returns the new content of the file if the data directory
+/// comes from another machine. It must be saved when the mesh has confirmed that the other machine is off.
+pub(super) fn begin_start(store: &Store) -> (u64, Option<SavedStart>) {
+    let last: Option<SavedStart> = store.load_json(Kind::Start).unwrap_or_else(|error| {
+        warn!(%error, "continuing without the number of the last start");
+        None
+    });
+    let boot_id = next_boot_id(last.as_ref().map(|last| last.boot_id));
+    let start = SavedStart { boot_id, machine: this_machine() };
+    let moved = last.as_ref().is_some_and(|last| are_different(&start.machine, &last.machine));
+    let machine = if moved { last.unwrap_or_default().machine } else { start.machine.clone() };
+    // If the disk is full, the clock alone makes the next boot ID higher.
+    if let Err(error) = store.save_json(Kind::Start, &SavedStart { boot_id, machine }) {
+        warn!(%error, "cannot save the number of this start");
     }
+    if moved {
+        info!("the data directory was last used on another machine");
+    }
+    (boot_id, moved.then_some(start))
 }
 
 /// Returns a boot ID: the time in seconds, and 32 random bits. It is higher than the last one, even if the clock was set
@@ -103,7 +82,7 @@ mod tests {
             // A container may know neither.
             (machine("a", "1"), machine("", ""), false),
         ] {
-            assert_eq!(one.differs_from(&other), differs, "{one:?} {other:?}");
+            assert_eq!(are_different(&one, &other), differs, "{one:?} {other:?}");
         }
     }
 
@@ -120,16 +99,16 @@ mod tests {
     fn directory_of_another_machine_is_noticed_until_the_move_is_confirmed() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
-        assert_eq!(SavedStart::begin(&store).1, None);
+        assert_eq!(begin_start(&store).1, None);
         let elsewhere = SavedStart { boot_id: 1, machine: machine("elsewhere", "elsewhere") };
         store.save_json(Kind::Start, &elsewhere).unwrap();
         for _ in 0..2 {
-            let (boot_id, moved) = SavedStart::begin(&store);
+            let (boot_id, moved) = begin_start(&store);
             let moved = moved.expect("it is noticed at each start");
-            assert_eq!(moved, SavedStart { boot_id, machine: Machine::current() });
+            assert_eq!(moved, SavedStart { boot_id, machine: this_machine() });
         }
-        let (_, moved) = SavedStart::begin(&store);
+        let (_, moved) = begin_start(&store);
         store.save_json(Kind::Start, &moved).unwrap();
-        assert_eq!(SavedStart::begin(&store).1, None);
+        assert_eq!(begin_start(&store).1, None);
     }
 }

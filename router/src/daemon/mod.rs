@@ -5,13 +5,9 @@
 //! | `start` | starts a node from its configuration |
 //! | `run` | the event loop, which owns all state, and the shutdown |
 //! | `components` | the components of a running node, and the execution of the engine's outputs |
-//! | `engine` | the state machine, without I/O |
 //! | `links` | QUIC control connections |
 //! | `tables` | creates the data plane's forwarding tables from the engine's state |
-//! | `kernel_paths` | decides which packets the kernel carries instead |
 //! | `dns` | the DNS server for the names of Pods and nodes |
-//! | `host` | the bridge, addresses, routes and masquerading |
-//! | `policy` | the enforcement of NetworkPolicies |
 //! | `store` | the data directory |
 //! | `api` | the control socket and the status port |
 //! | `check` | the checks of `weft check` |
@@ -19,7 +15,6 @@
 //! | `traffic` | the traffic with each peer, that of each Pod, and the last hour |
 //! | `machine` | the number of this start, and the machine on which the data directory is used |
 //! | `clock`, `random` | the time and the seeds for the state machines |
-//! | `sysctl` | reads and changes kernel settings |
 //! | `preflight` | the checks before anything on the host is changed |
 //! | `enrol` | redeems a join token for a daemon that is started later |
 //! | `reset` | `weft reset` without a running daemon |
@@ -30,16 +25,12 @@ mod check;
 mod clock;
 mod components;
 mod dns;
-mod engine;
 mod enrol;
 mod error;
-mod host;
-mod kernel_paths;
 pub mod links;
 mod machine;
 mod metrics;
 mod permits;
-mod policy;
 mod predecessor;
 mod preflight;
 mod random;
@@ -47,20 +38,18 @@ mod reset;
 mod run;
 mod start;
 mod store;
-mod sysctl;
 mod tables;
 mod traffic;
 
-pub(crate) use check::{Check, Host, State, check_peer};
-pub(crate) use enrol::enrol;
+pub use check::{check_host, check_peer};
+pub use enrol::{EnrolError, enrol};
 pub use error::LaunchError;
-pub(crate) use host::{OWN_ROUTES_TABLE, ROUTES_TABLE, TAP_NAME};
 pub use reset::{OfflineReset, ResetError, reset_data_dir};
 #[doc(hidden)]
 pub use store::SyncJournal;
 
-use crate::config::{Config, read_secrets};
 use run::ExitReason;
+use weft_config::{Config, read_secrets};
 use weft_crypto::Secrets;
 use weft_gossip::Trust;
 use weft_gossip::ipam::Init;
@@ -71,7 +60,7 @@ use weft_gossip::ipam::Init;
 ///
 /// [`LaunchError`] if the daemon cannot start. Then it leaves no bridge, TAP or socket behind.
 pub fn run(mut config: Config, mut secrets: Option<Secrets>) -> Result<(), LaunchError> {
-    if let Err(error) = weft_netio::open_files::raise_limit(crate::listener::OPEN_FILES) {
+    if let Err(error) = weft_netio::open_files::raise_limit(weft_listener::OPEN_FILES) {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }
     let mut is_provisional = false;

@@ -5,8 +5,7 @@ use std::path::Path;
 use caps::{CapSet, Capability};
 use ipnet::IpNet;
 use rtnetlink::Handle;
-
-use super::host::{self, HostError};
+use weft_host::HostError;
 
 /// The daemon cannot run on this host.
 #[derive(Debug, thiserror::Error)]
@@ -64,7 +63,7 @@ pub(super) async fn ranges(
              only one"
         }
     };
-    match host::overlapping_route(handle, ranges, bridge).await? {
+    match weft_host::overlapping_route(handle, ranges, bridge).await? {
         Some(overlap) => {
             Err(PreflightError::Overlap { range: overlap.range, route: overlap.route(), advice })
         }

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use weft_api::attach::{Attachment, EXPOSED};
 use weft_crypto::PeerName;
+use weft_engine::{Kind, list_connected_pods, read_attachments, released_reason};
 
-use super::engine::{list_connected_pods, read_attachments, released_reason};
-use super::store::{Kind, Store, StoreError, format0};
+use super::store::{Store, StoreError, format0};
 
 /// The data directory was not reset. Nothing was changed.
 #[derive(Debug, thiserror::Error)]

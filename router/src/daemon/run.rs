@@ -1,7 +1,6 @@
 //! The event loop. Its thread owns all state: it passes events to the engine and executes the engine's outputs.
 
 use std::ops::ControlFlow;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::runtime::Runtime;
@@ -11,22 +10,20 @@ use tracing::{error, info, warn};
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::reset::ResetReply;
 use weft_dataplane::DataEvent;
+use weft_effects::kernel_paths::KernelEvent;
+use weft_effects::policy::PolicyEvent;
+use weft_engine::{ApiMode, Fault, Kind, LinkDecision, LinkInfo, Reset, ResetCause};
 use weft_gossip::{DiskWrite, Time, Trust};
+use weft_host::{DisconnectDone, HostDone};
 
 use super::api::{Command, ControlSocket};
 use super::clock::Clock;
 use super::components::Components;
-use super::dns;
-use super::engine::{
-    ApiMode, Fault, LinkDecision, LinkInfo, PeerLink, Reset, ResetCause, TRAFFIC_INTERVAL,
-};
 use super::error::LaunchError;
-use super::host::{DisconnectDone, HostDone, KernelEvent};
-use super::links::{CloseCode, Ending, LinkEvent, NewLink};
+use super::links::{Ending, LinkEvent, NewLink};
 use super::permits::Standing;
-use super::policy::PolicyEvent;
-use super::store::{Kind, SavedUpTo, Store, WriteRequest, WriteResult};
-use super::traffic;
+use super::store::{SavedUpTo, Store, WriteRequest, WriteResult};
+use super::traffic::{self, CounterSources};
 
 /// The maximum number of Kubernetes events that are handled together, so that other events do not wait long.
 const MAX_BATCH: usize = 256;
@@ -85,11 +82,10 @@ impl Running {
         // This fails if the daemon was not started by systemd.
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
         let clock = self.parts.clock;
-        let mut traffic_due = clock.now();
         while self.parts.reset.is_none() {
             let keys = self.parts.links.poll_timeout().map(Time::from_start);
             let timeouts = self.parts.engine.poll_timeout().into_iter().chain(keys);
-            let due = timeouts.fold(traffic_due, Time::min);
+            let due = timeouts.fold(self.parts.engine.traffic_due(), Time::min);
             let event = self.handle_event(&mut terminate, &mut interrupt);
             if clock.wait_until(due, event) == Some(ControlFlow::Break(()))
                 && !self.parts.engine.leave_before_stop(clock.now())
@@ -97,8 +93,7 @@ impl Running {
                 break;
             }
             self.handle_waiting();
-            if traffic_due <= clock.now() {
-                traffic_due = clock.now() + TRAFFIC_INTERVAL;
+            if self.parts.engine.traffic_due() <= clock.now() {
                 self.on_traffic();
             }
             self.handle_due();
@@ -282,6 +277,7 @@ impl Running {
         }
     }
 
+    /// Passes on the state that no event reports.
     fn on_traffic(&mut self) {
         // systemd restarts the daemon if this event loop hangs. The call does nothing without systemd.
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Watchdog]);
@@ -292,46 +288,13 @@ impl Running {
             let sample = traffic::sample(&self.parts.dataplane);
             self.parts.history.add(sample, now);
         }
-        let Components { engine, links, clock, dns, dataplane, kernel_paths, kernel_use, .. } =
-            &mut self.parts;
+        let Components { engine, links, dns, dataplane, kernel_paths, .. } = &mut self.parts;
         if let Some(dns) = dns {
             engine.handle_dns_failure(dns.failure());
-            dns.update_distant(engine, now);
-            // A path that has failed changes no table.
-            if !dns.has_nodes(dns::reachable(engine)) {
-                dns.set_nodes(dns::nodes(engine));
-            }
+            dns.refresh(engine, now);
         }
-        let silent = engine.mesh.links().filter(|(peer, link)| {
-            links.is_silent(link.id, engine.mesh.paths().is_established(*peer), now.since_start())
-        });
-        for link in silent.map(|(_, link)| link.id).collect::<Vec<_>>() {
-            links.close(link, CloseCode::Silent);
-            engine.mesh.handle_closed(link, "connection lost: the peer does not reply", now);
-        }
-        let sessions: Vec<_> = engine
-            .mesh
-            .links()
-            .filter_map(|(peer, link)| {
-                let long = links.size_used(link.id)?.swap(false, Ordering::Relaxed);
-                Some((peer, links.epochs(link.id)?.used(), long))
-            })
-            .collect();
-        if let Some(kernel_paths) = kernel_paths
-            && kernel_use.take_check(now)
-            && engine.mesh.has_kernel_sessions()
-        {
-            kernel_paths.check_use();
-        }
-        let by_kernel = kernel_paths.as_ref().map_or(0, |_| kernel_use.update(dataplane));
-        engine.mesh.handle_traffic(sessions.into_iter(), by_kernel, clock.now());
-        // Packets that the peer relays for this node count too.
-        let traffic = |(peer, link): (_, &PeerLink)| {
-            let (epochs, traffic) = (links.epochs(link.id)?, links.traffic(link.id)?);
-            Some((peer, epochs.used().wrapping_add(traffic.received())))
-        };
-        let usage: Vec<_> = engine.mesh.links().filter_map(traffic).collect();
-        engine.mesh.handle_usage(usage.into_iter(), clock.now());
+        let has_kernel_paths = kernel_paths.is_some();
+        engine.check_traffic(&CounterSources { links, dataplane, has_kernel_paths }, now);
         self.parts.dataplane.send_held();
     }
 
@@ -437,8 +400,7 @@ fn reset(
     let result = store.reset(disconnected);
     match cause {
         ResetCause::Request(caller) => {
-            // This fails if the client has disconnected.
-            let _ = caller.send(match &result {
+            caller.send(match &result {
                 Ok(name) => Ok(ResetReply {
                     former,
                     peer: name.to_string(),

@@ -11,10 +11,17 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
+use weft_config::{Config, PolicyEstablished};
 use weft_crypto::{Identity, MeshSecret, RekeyTimes, Secrets, Suite, SuitePolicy};
-use weft_dataplane::{DataEvent, Dataplane, DataplaneConfig, Mac, QueuePair, Tables};
+use weft_dataplane::{DataEvent, Dataplane, DataplaneConfig, QueuePair, Tables};
+use weft_engine::{
+    Engine, Kind, KubernetesSettings, Restored, SavedMembership, Settings, read_attachments,
+};
 use weft_gossip::{Level, Trust};
+use weft_host::policy::{Enforcer, Options};
+use weft_host::{Bridge, Disconnector, KernelPaths, KernelSettings, Outbound};
 use weft_kubernetes::{Access, Kubernetes};
+use weft_names::{Mac, TAP_NAME};
 use weft_netio::tap::{Tap, TapError};
 use weft_netio::udp::{self, BindError};
 
@@ -22,22 +29,16 @@ use super::api::{self, CommandSender, ControlSocket};
 use super::clock::Clock;
 use super::components::Components;
 use super::dns::Dns;
-use super::engine::{
-    Engine, KubernetesSettings, Restored, SavedMembership, Settings, read_attachments,
-};
 use super::error::LaunchError;
-use super::host::{self, Bridge, Disconnector, KernelPaths, KernelSettings, Outbound, TAP_NAME};
 use super::links::{self, ControlLinks, LocalNode};
-use super::machine::SavedStart;
+use super::machine::begin_start;
 use super::permits::Permits;
-use super::policy::{Enforcer, Options};
 use super::predecessor::{retry_briefly, retry_until_free};
 use super::preflight;
 use super::random::random;
 use super::run::{Inputs, Running};
-use super::store::{Journal, Kind, Recovered, Store, StoreError, Writer, check_versions, format0};
-use super::traffic::{History, KernelUse};
-use crate::config::{Config, PolicyEstablished};
+use super::store::{Journal, Recovered, Store, StoreError, Writer, check_versions, format0};
+use super::traffic::History;
 
 /// The length of each queue to the event loop. When a queue is full, its senders wait or drop events.
 const EVENTS: usize = 1024;
@@ -58,7 +59,7 @@ pub(super) async fn start(
     secrets: Option<Secrets>,
 ) -> Result<Running, LaunchError> {
     preflight::capabilities()?;
-    let netlink = host::connect()?;
+    let netlink = weft_host::connect()?;
     if !Store::has_identity(&config.data_dir) {
         // A node that has started before rather starts with a warning, because Pods need it.
         let joins = config.join.is_some() || !config.peers.is_empty();
@@ -68,7 +69,7 @@ pub(super) async fn start(
     let store = open_store(&config).await?;
     let workers = config.workers.unwrap_or_else(default_workers);
     let identity = Arc::new(store.identity()?);
-    let (boot_id, moved) = SavedStart::begin(&store);
+    let (boot_id, moved) = begin_start(&store);
     let port = retry_briefly(
         |error| matches!(error, BindError::InUse { .. }),
         async || udp::bind_group((Ipv6Addr::UNSPECIFIED, config.port).into(), workers),
@@ -201,7 +202,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         .attachments
         .iter()
         .filter(|a| a.fenced.is_none())
-        .map(|a| weft_cni_shim::wire::host_ifname(&a.container, &a.ifname))
+        .map(|a| weft_names::host_ifname(&a.container, &a.ifname))
         .collect();
     bridge.replug(&ports).await?;
 
@@ -220,14 +221,15 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
     };
     let (route_events, routes_in) = mpsc::channel(EVENTS);
     let (ranges, name) = (config.ipalloc_range.clone(), config.bridge.clone());
-    host::watch_routes(host::connect()?, ranges, name, route_events)?;
+    weft_host::watch_routes(weft_host::connect()?, ranges, name, route_events)?;
     let enforcer = Enforcer::start(options, policy_events).map_err(LaunchError::Runtime)?;
     let ranges = config.ipalloc_range.clone();
     let (kernel_events, kernel_in) = mpsc::channel(EVENTS);
     let tables = enforcer.optional_tables();
     // An earlier daemon may have been killed.
     bridge.end_kernel_paths(&tables).await;
-    let vxlan_port = host::vxlan_port(config.port).filter(|_| !config.trusted_subnets.is_empty());
+    let vxlan_port =
+        weft_path::vxlan_port(config.port).filter(|_| !config.trusted_subnets.is_empty());
     let kernel_paths = vxlan_port.map(|port| {
         let settings = KernelSettings {
             name: identity.name(),
@@ -250,7 +252,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         tables.clone(),
         Box::new(on_data),
         DataplaneConfig {
-            datagram: weft_dataplane::datagram_len(mtu),
+            datagram: weft_path::datagram_len(mtu),
             realtime: config.realtime,
             ..DataplaneConfig::default()
         },
@@ -319,7 +321,6 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         disconnector,
         enforcer,
         kernel_paths,
-        kernel_use: KernelUse::default(),
         dns,
         kubernetes,
         name: identity.name(),
@@ -503,11 +504,11 @@ async fn overlay_mtu(netlink: &rtnetlink::Handle, config: &Config) -> Result<u32
         None => {
             let peers: Vec<IpAddr> =
                 config.peers.iter().filter_map(|peer| peer.host.parse().ok()).collect();
-            let underlay = host::underlay_mtu(netlink, &peers).await?;
+            let underlay = weft_host::underlay_mtu(netlink, &peers).await?;
             // This leaves room for an IPv6 header on the underlay, because a peer with an IPv6 address may join at any
             // time.
-            let mtu = weft_dataplane::pod_mtu(underlay, Ipv6Addr::UNSPECIFIED.into());
-            Ok(mtu.unwrap_or(weft_dataplane::MIN_POD_MTU))
+            let mtu = weft_path::pod_mtu(underlay, Ipv6Addr::UNSPECIFIED.into());
+            Ok(mtu.unwrap_or(weft_path::MIN_POD_MTU))
         }
     }
 }

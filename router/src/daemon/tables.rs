@@ -1,17 +1,13 @@
 //! Creates the data plane's forwarding tables from the engine's state.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use ipnet::IpNet;
-use weft_api::attach::{Attachment, EXPOSED};
 use weft_crypto::PeerName;
-use weft_dataplane::{
-    Hop, Mac, PathSize, PeerGroups, PeerPath, PeerSlot, Route, RxSession, Tables, TablesSpec,
-    mac_for,
-};
+use weft_dataplane::{Hop, PathSize, PeerPath, PeerSlot, Route, RxSession, Tables, TablesSpec};
+use weft_engine::Engine;
+use weft_path::PeerGroups;
 
-use super::engine::Engine;
 use super::links::ControlLinks;
 
 /// Creates the forwarding tables. Packets to nodes without a tested path wait in the data plane if the node is reachable
@@ -77,40 +73,11 @@ pub(super) fn build(
         groups,
         sessions,
         confined,
-        local: local(engine),
+        local: engine.local_addresses(),
         ranges: ranges.to_vec(),
-        gateways: gateways(engine),
+        gateways: engine.gateways(),
         us: Some(us),
         relays: engine.mesh.paths().relays().collect(),
         tunnels,
     })
-}
-
-/// Returns the host's own addresses on the bridge.
-pub(super) fn gateways(engine: &Engine) -> Vec<IpAddr> {
-    let host =
-        |attachment: &&Attachment| attachment.container == EXPOSED && attachment.fenced.is_none();
-    let attachments = engine.pods.iter().filter(host);
-    attachments.flat_map(|attachment| &attachment.ips).map(|ip| ip.addr()).collect()
-}
-
-/// Returns the MAC address for each address of a Pod on this node, and of the host itself.
-pub(super) fn local(engine: &Engine) -> Vec<(IpAddr, Mac)> {
-    let mut local = Vec::new();
-    for attachment in engine.pods.iter().filter(|attachment| attachment.fenced.is_none()) {
-        // The interface's MAC address is derived from its first address.
-        if let Some(first) = attachment.ips.first() {
-            let host = attachment.container == EXPOSED;
-            let mac = if host { engine.bridge_mac() } else { own_mac(attachment, first.addr()) };
-            local.extend(attachment.ips.iter().map(|ip| (ip.addr(), mac)));
-        }
-    }
-    local
-}
-
-/// Returns the MAC address of an interface. If another CNI plugin created the interface, it is the one that the plugin
-/// reported, otherwise it is derived from the first address.
-fn own_mac(attachment: &Attachment, first: IpAddr) -> Mac {
-    let reported = attachment.mac.parse::<weft_cni_shim::wire::Mac>();
-    reported.map_or_else(|_| mac_for(first), |mac| Mac::new(mac.0))
 }

@@ -2,18 +2,19 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use weft_api::attach::{Attachment, EXPOSED};
 use weft_api::enforcement::DropCount;
 use weft_api::traffic::{PeerTraffic, PodTraffic, Sample, Traffic};
-use weft_cni_shim::wire::host_ifname;
 use weft_dataplane::Dataplane;
+use weft_engine::{Engine, KernelTraffic, LinkId, LinkTraffic, TrafficCounters};
 use weft_gossip::Time;
+use weft_host::is_kernel_port;
+use weft_names::host_ifname;
 
 use super::clock::Clock;
-use super::engine::Engine;
-use super::host::{KERNEL_USE_INTERVAL, is_kernel_port};
 use super::links::ControlLinks;
 
 /// The time between two samples.
@@ -63,35 +64,34 @@ pub(super) fn sample(dataplane: &Dataplane) -> Sample {
     }
 }
 
-/// Counts the packets that are sent on kernel paths.
-#[derive(Debug, Default)]
-pub(super) struct KernelUse {
-    /// The packets that the devices had sent at the last check, and the probes among them.
-    last: [u64; 2],
-    /// The time of the next check of the use of each peer.
-    due: Option<Time>,
+/// The sources of the counters that the engine checks.
+pub(super) struct CounterSources<'a> {
+    pub(super) links: &'a ControlLinks,
+    pub(super) dataplane: &'a Dataplane,
+    pub(super) has_kernel_paths: bool,
 }
 
-impl KernelUse {
-    /// Returns whether the use of each peer must be checked now. If so, it schedules the next check.
-    pub(super) fn take_check(&mut self, now: Time) -> bool {
-        let is_due = self.due.is_none_or(|due| due <= now);
-        if is_due {
-            self.due = Some(now + KERNEL_USE_INTERVAL);
-        }
-        is_due
+impl TrafficCounters for CounterSources<'_> {
+    fn link(&self, link: LinkId) -> Option<LinkTraffic> {
+        Some(LinkTraffic {
+            sent: self.links.epochs(link)?.used(),
+            has_sent_long: self.links.size_used(link)?.swap(false, Ordering::Relaxed),
+            received: self.links.traffic(link)?.received(),
+        })
     }
 
-    /// Returns the number of packets since the last call, without probes.
-    pub(super) fn update(&mut self, dataplane: &Dataplane) -> u64 {
-        let listing = std::fs::read_to_string(Path::new(INTERFACES)).unwrap_or_default();
-        let devices = parse(&listing, SENT_PACKETS);
-        let sent =
-            devices.iter().filter(|(name, _)| is_kernel_port(name)).map(|(_, [sent])| sent).sum();
-        let now = [sent, dataplane.kernel_probes()];
-        let [sent, probes] = [0, 1].map(|i| now[i].saturating_sub(self.last[i]));
-        self.last = now;
-        sent.saturating_sub(probes)
+    fn acks(&self, link: LinkId) -> Option<u64> {
+        self.links.acks(link)
+    }
+
+    fn kernel(&self) -> Option<KernelTraffic> {
+        self.has_kernel_paths.then(|| {
+            let listing = std::fs::read_to_string(Path::new(INTERFACES)).unwrap_or_default();
+            let devices = parse(&listing, SENT_PACKETS);
+            let ports = devices.iter().filter(|(name, _)| is_kernel_port(name));
+            let sent = ports.map(|(_, [sent])| sent).sum();
+            KernelTraffic { sent, probes: self.dataplane.kernel_probes() }
+        })
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use serde_json::Value;
 use weft_api::attach::{AttachRequest, AttachmentQuery};
-use weft_cni_shim::client::{Client, ClientError};
+use weft_client::{Client, ClientError};
 
 use crate::harness::{Lab, PATIENCE, eventually};
 

@@ -9,7 +9,7 @@ use nix::time::ClockId;
 use nix::unistd::Pid;
 use serde_json::json;
 use weft_api::attach::AttachRequest;
-use weft_cni_shim::client::Client;
+use weft_client::Client;
 use weft_crypto::{Identity, MeshSecret, PeerName, Rights};
 use weft_gossip::ipam::{AddressRange, AllocatorRecord, Founding, RawPool, Transfer, TransferKind};
 use weft_gossip::{Key, Kind, LinkState, LinkView, PodInfo, PodPort, Record, fuzzing};

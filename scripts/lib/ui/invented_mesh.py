@@ -11,7 +11,7 @@ import random
 import sys
 import time
 
-PAGE = pathlib.Path(__file__).parents[3] / "router/src/cli/ui"
+PAGE = pathlib.Path(__file__).parents[3] / "router/cli/src/ui"
 KINDS = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
 START = time.time()
 

@@ -6,13 +6,12 @@ use std::path::Path;
 use serde_json::{Value, json};
 use weft_api::attach::{AttachReply, AttachRequest, Outbound};
 use weft_api::dns::DnsSettings;
+use weft_client::ATTACH_TIMEOUT;
+use weft_wiring::{AttachOutcome, NamespacePair, Plan, Route, RouteSettings, fault};
 
 use super::Call;
-use crate::client::ATTACH_TIMEOUT;
 use crate::cni::error::{CniError, Code};
 use crate::cni::result::{CniResult, Interface, IpEntry, RouteEntry};
-use crate::fault;
-use crate::wire::{self, AttachOutcome, NamespacePair, Plan, Route, RouteSettings};
 
 /// Creates the interface. Returns the result, appended to that of the previous plugins.
 ///
@@ -178,7 +177,7 @@ pub(in crate::cni) fn routes(
     configured: &[Route],
 ) -> Vec<RouteEntry> {
     let made = defaults.iter().map(|via| RouteEntry {
-        dst: wire::default_destination(*via),
+        dst: weft_wiring::default_destination(*via),
         gw: Some(*via),
         settings: RouteSettings::default(),
         other: serde_json::Map::new(),

@@ -1,9 +1,10 @@
 //! CHECK: compare the interface with the result of ADD and with the daemon's state.
 
+use weft_wiring::{Plan, WireError};
+
 use super::Call;
 use crate::cni::error::{CniError, Code};
 use crate::cni::result::CniResult;
-use crate::wire::{self, Plan};
 
 /// Checks that everything that ADD created exists. A later plugin in the chain may have changed,
 /// for example, the MAC address or the MTU. The previous result contains these changes, so they are
@@ -43,14 +44,14 @@ pub async fn run(call: &Call) -> Result<(), CniError> {
             configured.filter(|r| r.dst.prefix_len() == 0 && r.via == Some(*via)).count();
         reported > configured
     });
-    wire::check(&plan).await.map_err(CniError::from)
+    weft_wiring::check(&plan).await.map_err(CniError::from)
 }
 
 /// Reconstructs the plan of ADD from its result.
 fn plan(call: &Call, previous: &CniResult) -> Result<Plan, CniError> {
     let environment = &call.environment;
     let (ifname, sandbox) = (&environment.ifname, call.sandbox());
-    let host_ifname = wire::host_ifname(&environment.container, ifname);
+    let host_ifname = weft_names::host_ifname(&environment.container, ifname);
     let absent = |name: &str| differs(format!("interface \"{name}\" is missing in prevResult"));
     let (index, pod) = previous.interface(ifname, &sandbox).ok_or_else(|| absent(ifname))?;
     let host = previous.host_interface(&host_ifname).ok_or_else(|| absent(&host_ifname))?;
@@ -65,10 +66,10 @@ fn plan(call: &Call, previous: &CniResult) -> Result<Plan, CniError> {
         ifname: ifname.clone(),
         host_ifname,
         bridge: bridge.name.clone(),
-        mac: mac.parse()?,
+        mac: mac.parse().map_err(WireError::from)?,
         ips: ips.map(|ip| ip.address).collect(),
         // The MTU is not compared. Any valid value will do if the result's version has none.
-        mtu: pod.mtu.unwrap_or(wire::MIN_MTU),
+        mtu: pod.mtu.unwrap_or(weft_wiring::MIN_MTU),
         routes: Vec::new(),
         default_via: Vec::new(),
         hairpin: call.config.hairpin,

@@ -1,8 +1,9 @@
 //! DEL: remove the interface and release its addresses.
 
+use weft_wiring::fault;
+
 use super::Call;
 use crate::cni::error::CniError;
-use crate::{fault, wire};
 
 /// Removes the veth pair, then releases the addresses of (container, interface). The order matters:
 /// an address must not be free while an interface still answers to it. DEL needs neither the
@@ -13,7 +14,7 @@ use crate::{fault, wire};
 /// the runtime would forget the container and the addresses would never be released.
 pub async fn run(call: &Call) -> Result<(), CniError> {
     let environment = &call.environment;
-    wire::detach(&environment.container, &environment.ifname).await?;
+    weft_wiring::detach(&environment.container, &environment.ifname).await?;
     fault::point("unwired");
     let key = call.key();
     call.with_retry(|| call.client.detach(&key)).await.map(drop)

@@ -1,11 +1,11 @@
 //! GC: release the attachments of this network whose containers the runtime no longer knows.
 
 use weft_api::attach::{Attachment, AttachmentQuery};
+use weft_wiring::fault;
 
 use super::Call;
 use crate::cni::Plugin;
 use crate::cni::error::{CniError, Code};
-use crate::{fault, wire};
 
 /// Removes the interfaces and releases the addresses of all attachments of this network that are
 /// not in the list of valid ones. Attachments of `weft attach` and of other networks are kept. For
@@ -38,7 +38,7 @@ pub async fn run(call: &Call, plugin: Plugin) -> Result<(), CniError> {
 
 async fn release(call: &Call, plugin: Plugin, attachment: &Attachment) -> Result<(), CniError> {
     if plugin == Plugin::Net {
-        wire::detach(&attachment.container, &attachment.ifname).await?;
+        weft_wiring::detach(&attachment.container, &attachment.ifname).await?;
     }
     fault::point("collected");
     let key = AttachmentQuery {

@@ -13,13 +13,13 @@ use std::time::Duration;
 use ipnet::IpNet;
 use tokio::time::Instant;
 use weft_api::attach::AttachmentQuery;
+use weft_client::{Client, ClientError};
+use weft_wiring::Route;
 
 use super::config::Config;
 use super::env::Environment;
 use super::error::CniError;
 use super::result::RouteEntry;
-use crate::client::{Client, ClientError};
-use crate::wire::Route;
 
 /// The first pause between two attempts to reach the daemon. Each further pause is twice as long,
 /// up to the last one.

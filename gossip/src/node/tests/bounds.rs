@@ -187,7 +187,7 @@ fn constant_changes_of_one_origin_are_accepted_at_a_limited_rate() {
     let burst = change(&mut node, Time::START);
     assert!(burst.abs_diff(CHANGES.burst) < 2 * LONG as u64, "{burst}");
     let after = change(&mut node, Time::START + Duration::from_secs(60));
-    assert!(after.abs_diff(60 * CHANGES.bytes_per_second) < 2 * LONG as u64, "{after}");
+    assert!(after.abs_diff(60 * CHANGES.per_second) < 2 * LONG as u64, "{after}");
     assert!(node.warnings()[0].contains("writes more than its share"), "{:?}", node.warnings());
     // It has kept to its share since.
     node.handle_timeout(Time::START + Duration::from_secs(900));
@@ -240,9 +240,7 @@ fn neighbour_that_requests_everything_again_gets_little() {
     let whole = held * LONG as u64;
     let all: u64 = (0..30).map(|_| request(&mut node, Time::START)).sum();
     assert!(all.abs_diff(REPLIES.burst) < whole, "{all}");
-    assert!(
-        request(&mut node, Time::START + Duration::from_secs(1)) < 2 * REPLIES.bytes_per_second
-    );
+    assert!(request(&mut node, Time::START + Duration::from_secs(1)) < 2 * REPLIES.per_second);
     assert!(node.stats.replies_shortened > 0);
 }
 

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use weft_crypto::{Identity, PeerName, ReceiverIndex, Role, SessionKeys, Suite};
+use weft_names::mac_for;
 
 use super::*;
-use crate::{PathSize, PeerPath, Route, TablesSpec, mac_for};
+use crate::{PathSize, PeerPath, Route, TablesSpec};
 
 const LOCAL: [u8; 4] = [10, 32, 0, 1];
 const OTHER_LOCAL: [u8; 4] = [10, 32, 0, 2];
@@ -372,7 +373,7 @@ fn spec() -> TablesSpec {
         peers: vec![PeerPath {
             name: Identity::from_seed([1; 32]).name(),
             sealer: Arc::new(keys.sealer(ReceiverIndex(1), Suite::ChaCha20Poly1305)),
-            path: crate::Path::Direct("192.0.2.1:6783".parse().unwrap()),
+            path: weft_path::Path::Direct("192.0.2.1:6783".parse().unwrap()),
             size: PathSize::default(),
             traffic: Arc::default(),
         }],

@@ -1,5 +1,7 @@
 //! Checks the parser with reports as Linux sends them, and with arbitrary bytes.
 
+use std::collections::BTreeSet;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -24,7 +26,7 @@ fn group(text: &str) -> [u8; 16] {
 
 fn reports(frame: &[u8]) -> GroupReports {
     let mut reports = GroupReports::default();
-    reports.read(frame);
+    read(&mut reports, frame);
     reports
 }
 

@@ -3,12 +3,12 @@
 use std::io::{self, IoSlice};
 
 use weft_netio::tap::{TapOffload, VNET_HEADER_LEN};
+use weft_path::ETHERNET_LEN;
 
 use super::checksum::{replaced, same};
 use super::layout::{Layout, Transport, header_sum_right};
 use super::split::{FIRST_ONLY, LAST_ONLY, rewrite, word16, word32};
 use super::vnet::gso_header;
-use crate::frame::ETHERNET_LEN;
 
 /// The maximum number of segments in a GSO frame: as many as one GSO batch of datagrams has.
 const MAX_SEGMENTS: usize = 64;
@@ -180,7 +180,7 @@ impl Pending<'_> {
         let network = frame.first_chunk::<6>() == Some(&self.destination)
             && equal(6, ETHERNET_LEN)
             && if v6 {
-                let start = ETHERNET_LEN + crate::frame::IPV6_LEN;
+                let start = ETHERNET_LEN + weft_path::IPV6_LEN;
                 equal(14, 18) && word16(frame, 18) == ip_len(start) && equal(20, l4)
             } else {
                 equal(14, 16)

@@ -1,7 +1,9 @@
 //! The positions of the headers and the payload in a TCP or UDP frame.
 
+use weft_path::{ETHERNET_LEN, IPV6_LEN};
+
 use super::checksum;
-use crate::frame::{ETHERNET_LEN, IPV6_LEN, ethertype, part};
+use crate::frame::{ethertype, part};
 
 /// IP protocol numbers.
 const TCP: u8 = 6;

@@ -1,10 +1,12 @@
 //! Splits GSO frames into the frames that a wire would have carried.
 
+use weft_path::ETHERNET_LEN;
+
 use super::checksum;
 use super::checksum::replaced;
 use super::layout::{Layout, Transport};
 use super::vnet::{SegmentSize, VnetHeader, partial_checksum_header};
-use crate::frame::{ETHERNET_LEN, part};
+use crate::frame::part;
 
 /// The TCP flags that only the last segment of a GSO frame has: FIN and PSH.
 pub(super) const LAST_ONLY: u8 = 0x09;
@@ -80,7 +82,7 @@ pub(super) fn rewrite(
 ) -> Option<()> {
     let within = |frame_len: usize, start: usize| u16::try_from(frame_len.checked_sub(start)?).ok();
     if layout.v6 {
-        let start = ETHERNET_LEN + crate::frame::IPV6_LEN;
+        let start = ETHERNET_LEN + weft_path::IPV6_LEN;
         put(headers, ETHERNET_LEN + 4, within(new, start)?.to_be_bytes())?;
     } else {
         put(headers, ETHERNET_LEN + 2, within(new, ETHERNET_LEN)?.to_be_bytes())?;

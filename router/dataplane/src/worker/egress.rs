@@ -5,27 +5,29 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_crypto::{PeerName, SealError};
+use weft_crypto::PeerName;
 use weft_netio::batch::{Buckets, SendBatch};
 use weft_netio::tap::VNET_HEADER_LEN;
-use weft_netio::udp::MESSAGE_TOO_LONG;
 use weft_netio::wait::readable_or_raised;
+use weft_path::Path;
 
+use super::errors::{seal_error_reason, send_error_reason};
 use super::pacing::Pacer;
-use super::payload::{self, FramePacket};
+use super::payload::FramePacket;
 use super::placement::Placement;
 use super::priority::Priority;
 use super::relay;
-use super::{BUFFER_LEN, DataEvent, MAX_FRAME, QueuePair, Shared};
+use super::{DataEvent, QueuePair, Shared};
 use crate::bucket::bucket;
+use crate::frame::{MAX_FRAME, MAX_SEALED};
 use crate::offload::{GsoState, VnetHeader, gso_state, split};
 use crate::relay::RelayHeader;
 use crate::too_big::{self, Notices};
-use crate::{Action, Counters, DropReason, Path, PeerPath, Tables, classify};
+use crate::{Action, Counters, DropReason, PeerPath, Tables, classify, kernel_probe};
 
 /// The size of the send buffer, in bytes: enough for the packets of two GSO frames. The buffer is filled and read all
 /// the time, so it should stay in a core's cache.
-const BATCH_LEN: usize = 2 * (BUFFER_LEN + MAX_PACKETS * payload::FRAME_OVERHEAD);
+const BATCH_LEN: usize = 2 * (MAX_SEALED + MAX_PACKETS * weft_path::FRAME_OVERHEAD);
 /// The number of packets of one GSO frame for which `BATCH_LEN` has room. More packets only cost another system call.
 const MAX_PACKETS: usize = 64;
 /// The number of bytes after which packets are sent, although more frames may be waiting. The receiver can then start
@@ -211,7 +213,7 @@ impl Outbox {
                 self.tally.nd_answered += answered;
             }
             Action::Open(path) => {
-                let packet = path.sealed(frame).to_vec();
+                let packet = kernel_probe::sealed(path, frame).to_vec();
                 self.shared.tunnel_queue.push(packet, Path::Kernel(path))?;
             }
             Action::Drop(reason) => return Err(reason),
@@ -248,14 +250,14 @@ impl Outbox {
     /// and a TCP GSO frame is divided into shorter segments. Other packets are sent in fragments.
     fn fit(&mut self, tables: &Tables, peer: &PeerPath, gso: GsoState, frame: &[u8]) -> GsoState {
         let longest = gso.longest_frame(frame);
-        peer.size.note(payload::FRAME_OVERHEAD + longest);
-        let room = peer.size.limit.saturating_sub(payload::FRAME_OVERHEAD);
+        peer.size.note(weft_path::FRAME_OVERHEAD + longest);
+        let room = peer.size.limit.saturating_sub(weft_path::FRAME_OVERHEAD);
         if longest <= room {
             // A relay header needs room too. TCP gets shorter segments for it, so that not every segment becomes two
             // fragments.
             let Path::Relay(route) = &peer.path else { return gso };
             let unfragmented = relay::unfragmented_len(&self.shared, tables, route);
-            return gso.with_max_frame(unfragmented.saturating_sub(payload::FRAME_OVERHEAD));
+            return gso.with_max_frame(unfragmented.saturating_sub(weft_path::FRAME_OVERHEAD));
         }
         if peer.size.known
             && self.notices.allow(|| self.shared.started.elapsed())
@@ -293,7 +295,7 @@ impl Outbox {
         len: usize,
         write: impl FnOnce(&mut [u8]) -> Option<VnetHeader>,
     ) {
-        let packet_len = payload::FRAME_OVERHEAD + len;
+        let packet_len = weft_path::FRAME_OVERHEAD + len;
         let address = match &peer.path {
             Path::Direct(address) if packet_len <= peer.size.limit => *address,
             path => {
@@ -342,7 +344,7 @@ impl Outbox {
     ) -> Result<(), DropReason> {
         let mut inner = std::mem::take(&mut self.inner);
         // The old contents are overwritten.
-        inner.resize(payload::FRAME_OVERHEAD + len, 0);
+        inner.resize(weft_path::FRAME_OVERHEAD + len, 0);
         let sealed = FramePacket::new(&mut inner)
             .and_then(|FramePacket { header, frame }| {
                 *header = write(frame)?;
@@ -417,22 +419,5 @@ impl Outbox {
     fn flush(&mut self) {
         let drops = &mut self.tally.drops;
         self.batch.send(&self.queue_pair.socket, |error| drops.count(send_error_reason(&error)));
-    }
-}
-
-/// Returns the drop reason for a packet that could not be sealed.
-pub(super) fn seal_error_reason(error: SealError) -> DropReason {
-    match error {
-        SealError::TooLong { .. } => DropReason::TooBig,
-        SealError::Exhausted | _ => DropReason::KeyExhausted,
-    }
-}
-
-/// Returns the drop reason for a packet that the kernel did not send.
-pub(super) fn send_error_reason(error: &io::Error) -> DropReason {
-    if error.raw_os_error() == Some(MESSAGE_TOO_LONG) {
-        DropReason::TooBig
-    } else {
-        DropReason::SendFailed
     }
 }

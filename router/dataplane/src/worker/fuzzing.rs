@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use weft_path::ShortId;
+
 use super::ingress::{check_frame, open};
 use super::payload::Payload;
-use super::relay::Reassembly;
+use super::relay::SharedFragments;
 use crate::Tables;
 use crate::counters::Drops;
-use crate::relay::{RelayHeader, ShortId};
+use crate::relay::RelayHeader;
 use crate::tables::Session;
 
 /// Returns whether a packet from the network can be opened.
@@ -17,7 +19,7 @@ pub(crate) fn open_packet(packet: &mut [u8], tables: &Tables) -> bool {
 
 /// The fragments that one neighbour sent.
 #[derive(Default)]
-pub(crate) struct PayloadReader(Reassembly);
+pub(crate) struct PayloadReader(SharedFragments);
 
 impl PayloadReader {
     /// Returns the frame, with its virtio-net header, in an unsealed payload. Adds fragments to the reassembly.

@@ -10,6 +10,7 @@ use weft_crypto::{Header, Replayed};
 use weft_netio::batch::RecvBatch;
 use weft_netio::udp::canonical;
 use weft_netio::wait::{readable_or_raised, readable_woken_or_raised};
+use weft_path::Path;
 
 use super::pacing::{Load, Pacer};
 use super::payload::Payload;
@@ -17,9 +18,10 @@ use super::placement::Placement;
 use super::priority::Priority;
 use super::relay::Relay;
 use super::sources::SourceCache;
-use super::{BUFFER_LEN, DataEvent, QueuePair, Shared};
+use super::{DataEvent, QueuePair, Shared};
+use crate::frame::MAX_SEALED;
 use crate::tables::Session;
-use crate::{Counters, DropReason, Path, Tables, Traffic};
+use crate::{Counters, DropReason, Tables, Traffic};
 pub(super) use delivery::check_frame;
 use delivery::{Delivery, ReplyPath};
 
@@ -71,7 +73,7 @@ impl Ingress {
         let batch_len = batch_len.min(MAX_MESSAGES);
         Self {
             tunnels: Arc::ptr_eq(&shared.queue_pair, &queue_pair),
-            batch: RecvBatch::new(batch_len, BUFFER_LEN),
+            batch: RecvBatch::new(batch_len, MAX_SEALED),
             batch_len,
             number: u8::try_from(number).unwrap_or(u8::MAX),
             changes: 0,

@@ -2,20 +2,19 @@
 
 use weft_crypto::{HEADER_LEN, TAG_LEN};
 use weft_netio::tap::VNET_HEADER_LEN;
+use weft_path::{FRAME_OVERHEAD, SEAL_OVERHEAD};
 
 use crate::DropReason;
 use crate::offload::VnetHeader;
 
 /// The start of the plaintext. Its first byte is the kind of payload.
 const KIND_AT: usize = HEADER_LEN;
-/// The difference in length between a packet and the plaintext after its kind, in bytes.
-pub(super) const OVERHEAD: usize = KIND_AT + 1 + TAG_LEN;
-/// The difference in length between a packet and the frame in it, in bytes.
-pub(super) const FRAME_OVERHEAD: usize = OVERHEAD + VNET_HEADER_LEN;
 /// The length of a probe's contents, in bytes: a token, and a number of packets.
 const PROBE_BODY_LEN: usize = 8;
 /// The length of a sealed probe, in bytes.
-const PROBE_LEN: usize = OVERHEAD + PROBE_BODY_LEN;
+const PROBE_LEN: usize = SEAL_OVERHEAD + PROBE_BODY_LEN;
+
+const _: () = assert!(FRAME_OVERHEAD == SEAL_OVERHEAD + VNET_HEADER_LEN);
 
 /// The kinds of payload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,8 +1,8 @@
 //! Relayed and fragmented datagrams, which travel inside packets to a neighbour. This module sends, forwards and
 //! reassembles them.
 
+mod fragments;
 mod limit;
-mod reassembly;
 
 use std::net::UdpSocket;
 use std::sync::atomic::Ordering;
@@ -10,23 +10,16 @@ use std::time::Duration;
 
 use weft_crypto::{HEADER_LEN, PeerName, Sealer, TAG_LEN};
 use weft_netio::batch::SendBatch;
+use weft_path::{Path, RelayRoute, SEAL_OVERHEAD, ShortId, relayed_within};
 
 use super::payload::Kind;
-use super::{Shared, egress};
-use crate::relay::{Fragment, RelayHeader, RelayRoute, ShortId};
+use super::{Shared, errors};
+use crate::reassembly::Fragment;
+use crate::relay::RelayHeader;
 use crate::tables::Session;
-use crate::{Counters, DropReason, Path, PeerPath, Tables};
-use limit::Limits;
-pub(super) use reassembly::Reassembly;
-
-/// The difference in length between a sealed packet and the relay header with the datagram in it, in bytes.
-const OVERHEAD: usize = HEADER_LEN + 1 + TAG_LEN;
-
-/// Returns the length of the longest packet that fits into one datagram of `limit` bytes, if it passes a first relay
-/// and `others` more.
-pub fn relayed_within(limit: usize, others: usize) -> usize {
-    limit.saturating_sub(OVERHEAD + RelayHeader::len_of(others))
-}
+use crate::{Counters, DropReason, PeerPath, Tables};
+pub(super) use fragments::SharedFragments;
+use limit::OriginLimits;
 
 /// A packet to a neighbour before it is sealed: a relay header and a datagram or a fragment of one.
 pub(super) struct RelayPacket<'a> {
@@ -36,7 +29,7 @@ pub(super) struct RelayPacket<'a> {
 
 impl RelayPacket<'_> {
     pub(super) fn len(&self) -> usize {
-        OVERHEAD + self.header.len() + self.datagram.len()
+        SEAL_OVERHEAD + self.header.len() + self.datagram.len()
     }
 
     /// Writes the contents to `packet`, which has [`RelayPacket::len`] bytes, and seals it.
@@ -50,7 +43,7 @@ impl RelayPacket<'_> {
             return Err(DropReason::Malformed);
         }
         room.copy_from_slice(self.datagram);
-        sealer.seal(packet).map(|_| ()).map_err(egress::seal_error_reason)
+        sealer.seal(packet).map(|_| ()).map_err(errors::seal_error_reason)
     }
 
     /// Returns the sealed packet in a new buffer. This is for rare packets, or for those that are copied anyway.
@@ -70,7 +63,7 @@ pub(super) fn relay_packets<'a>(
     datagram: &'a [u8],
 ) -> impl Iterator<Item = RelayPacket<'a>> {
     let longest = shared.max_datagram.min(neighbour.size.limit);
-    let room = longest.saturating_sub(OVERHEAD + header.len()).max(1);
+    let room = longest.saturating_sub(SEAL_OVERHEAD + header.len()).max(1);
     let fragments = datagram.len().div_ceil(room).max(1);
     let each = datagram.len().div_ceil(fragments).max(1);
     let count = u8::try_from(fragments).unwrap_or(0);
@@ -125,7 +118,7 @@ impl Shared {
 /// The state with which an ingress worker relays datagrams.
 pub(super) struct Relay {
     out: SendBatch,
-    limits: Limits,
+    limits: OriginLimits,
     /// The time since the start. It is read once for each batch: when the first packet to relay or the first fragment
     /// arrives.
     now: Option<Duration>,
@@ -150,8 +143,9 @@ pub(super) struct RelayedDatagram<'a> {
 
 impl Relay {
     pub(super) fn new(shared: &Shared) -> Self {
-        let out = SendBatch::new(4 * super::BUFFER_LEN, shared.local, shared.offload.udp.gso);
-        Self { out, limits: Limits::default(), now: None, overloaded: false }
+        let out =
+            SendBatch::new(4 * crate::frame::MAX_SEALED, shared.local, shared.offload.udp.gso);
+        Self { out, limits: OriginLimits::default(), now: None, overloaded: false }
     }
 
     /// Handles the body of a relayed packet that arrived in `session`. Forwards the datagram, or returns it if this
@@ -227,7 +221,7 @@ impl Relay {
         self.now = None;
         if !self.out.is_empty() {
             let drops = &mut tally.drops;
-            self.out.send(socket, |error| drops.count(egress::send_error_reason(&error)));
+            self.out.send(socket, |error| drops.count(errors::send_error_reason(&error)));
         }
     }
 }

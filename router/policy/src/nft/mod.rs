@@ -1,23 +1,18 @@
-//! The nftables tables of a node: what they contain, and how to get from one content to another. Nothing here talks to the
-//! kernel.
+//! The nftables tables that enforce policies: what they contain, and how to get from one content to another. Nothing here
+//! talks to the kernel.
 //!
 //! | module | content |
 //! |---|---|
 //! | `policies` | the table of policies: [`Ruleset::compile`] makes it from a [`crate::Cluster`] |
 //! | `outside` | its rules for packets from the host's other interfaces |
 //! | `ports` | the table at the Pods' ports |
-//! | `vxlan` | the table that checks packets between nodes over VXLAN |
-//! | `plain_routes` | the table that carries packets between nodes over plain routes |
-//! | `masquerade` | the table that masquerades traffic that leaves the mesh |
 //! | `table` | what the tables have in common: sets, chains, and transactions |
 //! | `rule` | the rules of the table of policies |
 //! | `interpret` | evaluates a packet by these rules, as the kernel would |
 //! | `tighten` | finds the addresses where a change may deny connections that were allowed |
 
 mod interpret;
-mod masquerade;
 mod outside;
-mod plain_routes;
 mod policies;
 mod ports;
 mod prefixes;
@@ -25,21 +20,16 @@ mod rule;
 mod selections;
 mod table;
 mod tighten;
-mod vxlan;
 
 pub use interpret::{Packet, PacketState, PacketVerdict, Payload};
-pub use masquerade::{MASQUERADE, masquerade};
 pub use outside::Gateway;
-pub use plain_routes::{
-    Card, NextHop, PLAIN_ROUTES, ROUTE_END, ROUTE_PORT, ROUTE_USE_SECONDS, RouteEnds, USED_ROUTES,
-    plain_routes,
-};
 pub use ports::{PORTS, PROBED, Port, ports};
 pub use rule::{Action, End, Keys, Line, Match};
 pub use selections::Selections;
-pub use table::{Command, Elements, Key, Set, Table, TableFamily, TableId, Transaction, Value};
+pub use table::{
+    Command, Elements, INGRESS, Key, Set, Table, TableFamily, TableId, Transaction, Value,
+};
 pub use tighten::Tightening;
-pub use vxlan::{NOBODY, OwnedRange, Sender, VXLAN, VXLAN_ID, vxlan};
 
 /// The table of policies.
 pub const POLICIES: TableId = TableId {

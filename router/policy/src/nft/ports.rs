@@ -10,7 +10,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::{Key, ROUTE_PORT, Set, Table, TableFamily, TableId, Value, pod_number};
+use weft_names::ROUTE_PORT;
+
+use super::{Key, Set, Table, TableFamily, TableId, Value, pod_number};
 
 /// The table at the Pods' ports.
 pub const PORTS: TableId = TableId {
@@ -166,7 +168,7 @@ const LIMITS: [(&str, &str); 5] = [
 ];
 
 /// The chains. `limit SET` stands for the rule that enforces a limit of [`LIMITS`]. The names of Pods' ports begin with
-/// `wv`; see `host_ifname` in `weft-cni-shim`.
+/// `wv`; see `host_ifname` in `weft-names`.
 const CHAINS: [(&str, &[&str]); 24] = [
     (
         "from_pods",
@@ -229,7 +231,7 @@ const CHAINS: [(&str, &[&str]); 24] = [
     (
         "to_nodes",
         &[
-            // See `vxlan::SENT`.
+            // The table for VXLAN accepts only packets with this priority.
             r#"oifname "weft-vxlan*" meta priority set 1a7f:10 oifname != @probed goto drop_unprobed"#,
             r#"oifname "weft-route" oifname != @probed goto drop_unprobed"#,
         ],

@@ -11,7 +11,7 @@ use crate::Protocol;
 
 /// In the family `netdev`, a chain whose name begins like this gets the frames from the interface with the rest of the
 /// name.
-pub(super) const INGRESS: &str = "ingress_";
+pub const INGRESS: &str = "ingress_";
 
 /// The identity of a table.
 #[derive(Debug, PartialEq, Eq)]

@@ -15,17 +15,17 @@ use weft_api::peers::{ConnectRequest, ForgetRequest, TargetsReply};
 use weft_api::reset::ResetRequest;
 use weft_api::secret::SecretsReply;
 use weft_api::settings::Settings;
+use weft_config::{PeerAddr, read_secrets};
+use weft_engine::Caller;
 use weft_gossip::Trust;
+use weft_host::KernelPaths;
 use weft_policy::PortSpec;
 
 use super::views::views;
 use super::{
     ApiError, ApiResult, CommandSender, JsonBody, call, invalid, members, objects, read, remote,
 };
-use crate::config::{PeerAddr, read_secrets};
 use crate::daemon::components::Components;
-use crate::daemon::engine::Caller;
-use crate::daemon::host::KernelPaths;
 
 /// The maximum number of Pods for which all pairs are evaluated.
 const MAX_MATRIX: usize = 500;
@@ -118,7 +118,7 @@ async fn attach(
         return Err(invalid(format!("ifname {:?} must not contain a slash", request.ifname)));
     }
     if let Some(mac) = &request.mac {
-        mac.parse::<weft_cni_shim::wire::Mac>().map_err(|e| invalid(e.to_string()))?;
+        mac.parse::<weft_names::Mac>().map_err(|e| invalid(e.to_string()))?;
     }
     reject_host(&request.container)?;
     commands.call(|node, caller| node.engine.attach(caller, request, node.clock.now())).await
@@ -220,7 +220,7 @@ async fn reload_secrets(State(commands): State<CommandSender>) -> ApiResult<Secr
         info!(accepted, "secrets reloaded");
         let trust = Trust::from_secrets(&secrets, node.name);
         node.engine.set_trust(trust, node.clock.now());
-        drop(caller.send(Ok(SecretsReply { accepted })));
+        caller.send(Ok(SecretsReply { accepted }));
     };
     commands.call(set).await
 }

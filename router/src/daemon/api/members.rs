@@ -5,12 +5,11 @@ use weft_api::members::{
     Accepted, Membership, OrdersReply, OrdersRequest, PermitRequest, StatementsRequest,
 };
 use weft_crypto::Permit;
+use weft_engine::{Caller, plan_orders};
 use weft_gossip::{Feature, MessageError};
 
 use crate::daemon::clock::Clock;
 use crate::daemon::components::Components;
-use crate::daemon::engine::Caller;
-use crate::daemon::engine::plan_orders;
 
 /// Returns what an operator's command needs to sign statements.
 pub(super) fn membership(node: &Components) -> Membership {
@@ -24,13 +23,13 @@ pub(super) fn membership(node: &Components) -> Membership {
 
 /// Adds a permit, with which this node may admit another one.
 pub(super) fn add_permit(node: &mut Components, request: PermitRequest, caller: Caller<Accepted>) {
-    let needs_proof = crate::hex::decode(&request.permit)
+    let needs_proof = weft_api::hex::decode(&request.permit)
         .and_then(|bytes| Permit::decode(&bytes))
         .is_some_and(|permit| permit.terms().needs_proof);
     let level = Feature::EXTENSIONS.level;
     if needs_proof && !node.engine.mesh.node.require(level, node.clock.now()) {
         let message = MessageError::Level(level).to_string();
-        return drop(caller.send(Err(ErrorBody { code: ErrorCode::Conflict, message })));
+        return caller.send(Err(ErrorBody { code: ErrorCode::Conflict, message }));
     }
     // The permit names this node.
     node.engine.set_provisional(false);
@@ -41,13 +40,13 @@ pub(super) fn add_permit(node: &mut Components, request: PermitRequest, caller: 
             permits.add(&permit, Clock::millis_of_day() / 1000).map_err(invalid)
         });
         // Sending fails if the client has disconnected.
-        drop(caller.send(added.map(|()| Accepted {})));
+        caller.send(added.map(|()| Accepted {}));
     });
 }
 
 /// Returns orders about the address ring, for an operator who signs them.
 pub(super) fn orders(node: &mut Components, request: OrdersRequest, caller: Caller<OrdersReply>) {
-    drop(caller.send(plan_orders(&node.engine.mesh.node, &request, node.clock.now())));
+    caller.send(plan_orders(&node.engine.mesh.node, &request, node.clock.now()));
 }
 
 /// Publishes statements of the mesh's authority.
@@ -59,13 +58,13 @@ pub(super) fn publish(node: &mut Components, request: StatementsRequest, caller:
             node.engine.publish_statements(caller, &statements, node.clock.now());
         }
         // Sending fails if the client has disconnected.
-        Err(refusal) => drop(caller.send(Err(refusal))),
+        Err(refusal) => caller.send(Err(refusal)),
     }
 }
 
 /// Decodes hex digits.
 fn decode(text: &str) -> Result<Vec<u8>, ErrorBody> {
-    crate::hex::decode(text).ok_or_else(|| invalid("not hex digits".to_owned()))
+    weft_api::hex::decode(text).ok_or_else(|| invalid("not hex digits".to_owned()))
 }
 
 fn invalid(message: String) -> ErrorBody {

@@ -22,9 +22,9 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_crypto::PeerName;
+use weft_engine::Caller;
 
 use super::components::Components;
-use super::engine::Caller;
 
 pub(super) use remote::answerer;
 pub(super) use socket::ControlSocket;
@@ -86,7 +86,11 @@ impl CommandSender {
         &self,
         call: impl FnOnce(&mut Components, Caller<T>) + Send + 'static,
     ) -> ApiResult<T> {
-        let Json(result) = self.request(call).await?;
+        let command = |node: &mut Components, reply: oneshot::Sender<_>| {
+            // Sending fails if the client has disconnected.
+            call(node, Caller::new(|result| drop(reply.send(result))));
+        };
+        let Json(result) = self.request(command).await?;
         result.map(Json).map_err(ApiError)
     }
 
@@ -97,7 +101,7 @@ impl CommandSender {
     ) -> Result<(), ApiError> {
         let connect = move |parts: &mut Components, caller: Caller<()>| match find(parts) {
             Ok(peer) => parts.engine.mesh.await_session(caller, peer, parts.clock.now()),
-            Err(error) => drop(caller.send(Err(error))),
+            Err(error) => caller.send(Err(error)),
         };
         self.call(connect).await.map(drop)
     }

@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use axum::extract::{Json, State};
 use serde_json::{Map, Value};
 use weft_api::policy::{ApplyRequest, ChangeReply, DeleteRequest};
+use weft_engine::Caller;
 use weft_gossip::ObjectKey;
 use weft_policy::{Object, Parsed, SERVER_METADATA, parse_value};
 
 use super::{ApiResult, CommandSender, JsonBody, invalid};
 use crate::daemon::components::Components;
-use crate::daemon::engine::Caller;
 
 /// The maximum length of a request, in bytes. It is enough for all objects that one node can write, with whitespace.
 pub(super) const MAX_REQUEST: usize = 16 << 20;

@@ -8,11 +8,11 @@ use axum::http::{Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use tower::ServiceExt;
 use weft_api::error::{ErrorBody, ErrorCode};
+use weft_engine::{Caller, resolve};
 
 use super::views::views;
 use super::{ApiError, CommandSender, invalid};
 use crate::daemon::components::Components;
-use crate::daemon::engine::{Caller, resolve};
 use crate::daemon::links::{Answerer, MAX_ANSWER, Query, QueryAnswer, QuerySender};
 
 /// A node that can be asked.
@@ -63,7 +63,7 @@ pub(super) async fn ask(
         return error.into_response();
     }
     let find = move |parts: &mut Components, caller: Caller<Node>| {
-        drop(caller.send(find(parts, &node)));
+        caller.send(find(parts, &node));
     };
     let axum::Json(node) = match commands.call(find).await {
         Ok(node) => node,

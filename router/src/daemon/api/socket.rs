@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio::net::UnixListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+use weft_listener::{CONTROL, http};
 
 use super::CommandSender;
 use super::control::router;
-use crate::listener::{CONTROL, http};
 
 /// The control socket could not be created.
 #[derive(Debug, thiserror::Error)]

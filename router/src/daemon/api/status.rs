@@ -5,10 +5,10 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tokio::net::TcpListener;
+use weft_listener::{STATUS, http};
 
 use super::{ApiError, CommandSender};
 use crate::daemon::metrics::collect;
-use crate::listener::{STATUS, http};
 
 /// Serves the status port until the runtime ends.
 pub(in crate::daemon) fn serve(listener: TcpListener, commands: CommandSender) {

@@ -11,11 +11,11 @@ use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::path;
 use weft_api::ping::{PingReply, PingRequest};
 use weft_api::traffic::Traffic;
+use weft_engine::{Caller, statement_log};
 
 use super::{ApiResult, CommandSender, JsonBody, call, invalid, read};
 use crate::daemon::components::Components;
 use crate::daemon::dns::Dns;
-use crate::daemon::engine::{Caller, statement_log};
 use crate::daemon::metrics::collect;
 use crate::daemon::traffic::{self, drop_counts, read_interfaces};
 
@@ -40,12 +40,12 @@ pub(super) fn views() -> axum::Router<CommandSender> {
         .route(path::POLICY_STATUS, get(policies))
         .route(
             path::EXPLAIN,
-            call(|node, query, caller| drop(caller.send(node.engine.policy.explain(&query)))),
+            call(|node, query, caller| caller.send(node.engine.policy.explain(&query))),
         )
         .route(
             path::DROPS,
             call(|node, query: DropsQuery, caller| {
-                drop(caller.send(Ok(node.enforcer.drops(query.after))));
+                caller.send(Ok(node.enforcer.drops(query.after)));
             }),
         )
         .route(path::DROP_COUNTS, read(|node| drop_counts(&node.dataplane)))
@@ -104,7 +104,7 @@ async fn names(State(commands): State<CommandSender>) -> ApiResult<Vec<NamedAddr
             code: ErrorCode::Conflict,
             message: "this node has no DNS server: start weft with --dns on".to_owned(),
         });
-        drop(caller.send(names));
+        caller.send(names);
     };
     commands.call(list).await
 }

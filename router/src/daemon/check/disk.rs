@@ -6,8 +6,7 @@ use std::path::Path;
 use nix::errno::Errno;
 use nix::sys::statvfs::statvfs;
 use nix::unistd::{AccessFlags, access};
-
-use super::{Check, State};
+use weft_api::check::{Check, State};
 
 const NAME: &str = "disk";
 

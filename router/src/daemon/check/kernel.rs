@@ -1,17 +1,19 @@
 //! Checks of the kernel: devices, nftables and `br_netfilter`.
 
+use weft_api::check::{Check, State};
+use weft_config::HostSettings;
+use weft_host::{Bridge, policy};
+use weft_names::TAP_NAME;
 use weft_netio::netns::Netns;
 use weft_netio::tap::Tap;
 
-use super::{Check, Host, State};
-use crate::daemon::host::{self, Bridge, TAP_NAME};
-use crate::daemon::{policy, preflight};
+use crate::daemon::preflight;
 
 const KERNEL: &str = "kernel";
 const NFT: &str = "nft";
 const NETFILTER: &str = "br_netfilter";
 
-pub(super) fn check(host: &Host) -> Vec<Check> {
+pub(super) fn check(host: &HostSettings) -> Vec<Check> {
     if let Err(error) = preflight::capabilities() {
         return vec![Check::from_text(KERNEL, State::Fail, &error.to_string())];
     }
@@ -31,7 +33,7 @@ pub(super) fn check(host: &Host) -> Vec<Check> {
 }
 
 /// Creates in the current network namespace what the daemon creates at its start.
-fn try_in(host: &Host) -> Vec<Check> {
+fn try_in(host: &HostSettings) -> Vec<Check> {
     let devices = match try_devices(&host.bridge) {
         Ok(()) => Check::ok(KERNEL, "can create bridges and TAP devices"),
         Err(error) => Check::from_text(KERNEL, State::Fail, &error),
@@ -46,7 +48,7 @@ fn try_in(host: &Host) -> Vec<Check> {
 fn try_devices(bridge: &str) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let created = runtime.map_err(|error| error.to_string())?.block_on(async {
-        Bridge::ensure(host::connect()?, bridge, [0x0a, 0x59, 0, 0, 0, 1], 1500).await
+        Bridge::ensure(weft_host::connect()?, bridge, [0x0a, 0x59, 0, 0, 0, 1], 1500).await
     });
     created.map_err(|error| error.to_string())?;
     Tap::open(TAP_NAME).map(drop).map_err(|error| error.to_string())

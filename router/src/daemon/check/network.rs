@@ -6,15 +6,16 @@ use std::io::ErrorKind;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::num::NonZeroU8;
 
+use weft_api::check::{Check, State};
+use weft_config::HostSettings;
 use weft_crypto::Identity;
 use weft_gossip::Trust;
+use weft_host::{HostError, policy};
 use weft_netio::udp::{self, BindError};
 
-use super::{Check, Host, State};
-use crate::daemon::host::{self, HostError};
+use crate::daemon::links;
 use crate::daemon::random::random;
 use crate::daemon::store::Store;
-use crate::daemon::{links, policy};
 
 /// The beginnings of the interface names of other networks for containers.
 const OTHER_NETWORKS: [(&str, &str); 10] = [
@@ -30,7 +31,7 @@ const OTHER_NETWORKS: [(&str, &str); 10] = [
     ("vxlan-6784", "Weave Net"),
 ];
 
-pub(super) async fn check(host: &Host) -> Vec<Check> {
+pub(super) async fn check(host: &HostSettings) -> Vec<Check> {
     let mut checks = firewall(host);
     checks.extend(ports(host).await);
     let failed = |name| {
@@ -41,7 +42,7 @@ pub(super) async fn check(host: &Host) -> Vec<Check> {
     checks
 }
 
-fn firewall(host: &Host) -> Vec<Check> {
+fn firewall(host: &HostSettings) -> Vec<Check> {
     const NAME: &str = "firewall";
     let closed = policy::closed_chains(host.port);
     let closed = closed.iter().map(|chain| {
@@ -65,7 +66,7 @@ fn firewall(host: &Host) -> Vec<Check> {
     }
 }
 
-async fn ports(host: &Host) -> Vec<Check> {
+async fn ports(host: &HostSettings) -> Vec<Check> {
     const NAME: &str = "port";
     if host.is_running {
         // A node without certificates needs no identity of its own.
@@ -137,9 +138,10 @@ fn inode_at(line: &str, port: u16) -> Option<&str> {
     (is_open && u16::from_str_radix(local, 16) == Ok(port)).then(|| fields.nth(5))?
 }
 
-async fn range(host: &Host) -> Result<Check, HostError> {
+async fn range(host: &HostSettings) -> Result<Check, HostError> {
     const NAME: &str = "range";
-    let overlap = host::overlapping_route(&host::connect()?, &host.ranges, &host.bridge).await?;
+    let overlap =
+        weft_host::overlapping_route(&weft_host::connect()?, &host.ranges, &host.bridge).await?;
     Ok(match overlap {
         None => {
             let ranges: Vec<_> = host.ranges.iter().map(ToString::to_string).collect();
@@ -158,7 +160,7 @@ async fn range(host: &Host) -> Result<Check, HostError> {
 async fn leftovers() -> Result<Vec<Check>, HostError> {
     const NAME: &str = "leftovers";
     let mut found: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for interface in host::interfaces(&host::connect()?).await? {
+    for interface in weft_host::interfaces(&weft_host::connect()?).await? {
         let other = OTHER_NETWORKS.iter().find(|(start, _)| interface.starts_with(start));
         if let Some((_, network)) = other {
             found.entry(network).or_default().push(interface);

@@ -4,22 +4,22 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use tokio::net::lookup_host;
+use weft_api::check::{Check, State};
+use weft_config::{HostSettings, PeerAddr, read_secrets};
 use weft_crypto::Identity;
+use weft_engine::{Kind, SavedMembership};
 use weft_gossip::Trust;
 
-use super::{Check, Host, State};
-use crate::config::{PeerAddr, read_secrets};
-use crate::daemon::engine::SavedMembership;
 use crate::daemon::links::{self, Reached};
 use crate::daemon::random::random;
-use crate::daemon::store::{self, Kind};
+use crate::daemon::store;
 
 const NAME: &str = "peer";
 
 /// Connects to a peer as the daemon of `host` would, but ends the handshake before the peer admits this node.
 /// Also returns the full name of the peer if it answers.
-pub(crate) async fn check_peer(
-    host: &Host,
+pub async fn check_peer(
+    host: &HostSettings,
     peer: &PeerAddr,
     secret_file: Option<&Path>,
 ) -> (Vec<Check>, Option<String>) {
@@ -67,7 +67,7 @@ pub(crate) async fn check_peer(
 }
 
 /// Returns the certificates of this node, in the same way as at its start. A host that has never been a member has none.
-fn trust(host: &Host, secret_file: Option<&Path>, identity: &Identity) -> Trust {
+fn trust(host: &HostSettings, secret_file: Option<&Path>, identity: &Identity) -> Trust {
     if let Some(Ok((secrets, _))) = secret_file.map(read_secrets) {
         return Trust::from_secrets(&secrets, identity.name());
     }

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::time::Duration;
 
 use tokio::time::Instant;
 use weft_crypto::PeerName;
 use weft_dataplane::{Hop, Tables};
+use weft_rate::{Allowance, Rate};
 
 /// The number of queries a second that one client may send, and the number that it may send at once. An answer takes some
 /// 10 µs, so one client uses a tenth of a processor at most.
-const RATE: u32 = 10_000;
+const RATE: Rate = Rate { per_second: 10_000, burst: 10_000 };
 
 /// The maximum number of TCP connections, and of queries for names outside the mesh, that one client may have open.
 const MAX_OPEN: usize = 64;
@@ -46,8 +46,8 @@ pub(super) struct Clients(BTreeMap<Client, Use>);
 
 #[derive(Debug)]
 struct Use {
-    /// The number of queries that the client may send at the time `since`.
-    left: u32,
+    queries: Allowance,
+    /// The origin of the times in `queries`.
     since: Instant,
     open: usize,
 }
@@ -56,14 +56,7 @@ impl Clients {
     /// Counts a query. Returns whether the client may send it.
     pub(super) fn admit(&mut self, client: Client, now: Instant) -> bool {
         let used = self.get(client, now);
-        let earned = now.duration_since(used.since).as_micros() * u128::from(RATE) / 1_000_000;
-        if earned > 0 {
-            used.left = u32::try_from(earned).unwrap_or(RATE).saturating_add(used.left).min(RATE);
-            used.since = now;
-        }
-        let admitted = used.left > 0;
-        used.left = used.left.saturating_sub(1);
-        admitted
+        used.queries.try_take(RATE, 1, now.duration_since(used.since))
     }
 
     /// Counts a new connection or forwarded query. Returns whether the client may have it. If so, [`Self::close`] must
@@ -84,24 +77,26 @@ impl Clients {
     fn get(&mut self, client: Client, now: Instant) -> &mut Use {
         if self.0.len() >= MANY && !self.0.contains_key(&client) {
             let idle = |used: &Use| {
-                used.open == 0 && now.duration_since(used.since) > Duration::from_secs(1)
+                used.open == 0 && used.queries.is_unused(now.duration_since(used.since))
             };
             self.0.retain(|_, used| !idle(used));
         }
-        self.0.entry(client).or_insert(Use { left: RATE, since: now, open: 0 })
+        self.0.entry(client).or_insert(Use { queries: Allowance::default(), since: now, open: 0 })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
     fn flood_of_one_client_does_not_affect_another() {
         let [first, second] = [1, 2].map(|last| Client::Local([10, 32, 0, last].into()));
         let (mut clients, start) = (Clients::default(), Instant::now());
-        let admitted = (0..2 * RATE).filter(|_| clients.admit(first, start)).count();
-        assert_eq!(admitted, RATE as usize);
+        let admitted = (0..2 * RATE.burst).filter(|_| clients.admit(first, start)).count();
+        assert_eq!(admitted as u64, RATE.burst);
         assert!(clients.admit(second, start));
         let later = start + Duration::from_millis(1);
         assert_eq!((0..100).filter(|_| clients.admit(first, later)).count(), 10);

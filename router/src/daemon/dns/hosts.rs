@@ -5,15 +5,13 @@ use std::net::IpAddr;
 
 use weft_api::dns::NAME_LABEL;
 use weft_crypto::PeerName;
-use weft_dataplane::Path;
-use weft_dns::{Host, Port};
+use weft_dns::{Named, Port};
+use weft_engine::{Engine, PeerLink, is_virtual};
+use weft_path::Path;
 use weft_policy::{Pod, Protocol};
 
-use crate::daemon::engine::{Engine, PeerLink};
-use crate::daemon::links::is_virtual;
-
 /// Returns the names of a Pod, or `None` if it has ended. They are its own, and those that it was given by labels.
-pub(super) fn pod(pod: &Pod) -> Option<Host> {
+pub(super) fn pod(pod: &Pod) -> Option<Named> {
     let own = format!("{}.{}.pod", pod.name, pod.namespace);
     let given = pod.labels.keys().filter_map(|label| label.strip_prefix(NAME_LABEL));
     let given = given.filter_map(|name| weft_dns::given_name(name).ok());
@@ -26,7 +24,7 @@ pub(super) fn pod(pod: &Pod) -> Option<Host> {
         },
         number: port.number,
     };
-    (!pod.finished && !pod.host_network).then(|| Host {
+    (!pod.finished && !pod.host_network).then(|| Named {
         names: std::iter::once(own).chain(given).collect(),
         addresses: pod.addresses.clone(),
         ports: pod.ports.iter().map(port).collect(),
@@ -45,7 +43,7 @@ pub(in crate::daemon) fn reachable(engine: &Engine) -> impl Iterator<Item = Peer
 
 /// Returns the names of this node and of all nodes to which a path works. The address of another node is the
 /// one at which this node reaches it, so nobody can claim the address of another.
-pub(in crate::daemon) fn nodes(engine: &Engine) -> Vec<(PeerName, Host)> {
+pub(in crate::daemon) fn nodes(engine: &Engine) -> Vec<(PeerName, Named)> {
     let own = engine.pods.host_addresses();
     let peers = linked(engine).filter_map(|(peer, link)| {
         let (path, _) = engine.mesh.paths().selected(peer)?;
@@ -59,7 +57,7 @@ pub(in crate::daemon) fn nodes(engine: &Engine) -> Vec<(PeerName, Host)> {
 
 /// Returns the names of the reachable nodes that are no neighbours. More than half of a node's own neighbours, and at least
 /// two, must see it at the same address, so no single node can claim one.
-pub(super) fn distant(engine: &Engine) -> BTreeMap<PeerName, Host> {
+pub(super) fn distant(engine: &Engine) -> BTreeMap<PeerName, Named> {
     let topology = engine.mesh.node.topology();
     let distant = topology.reachable().filter(|node| topology.link(engine.name(), *node).is_none());
     let named = distant.map(|node| {
@@ -71,10 +69,10 @@ pub(super) fn distant(engine: &Engine) -> BTreeMap<PeerName, Host> {
     named.collect()
 }
 
-fn host(engine: &Engine, node: PeerName, addresses: Vec<IpAddr>) -> Host {
+fn host(engine: &Engine, node: PeerName, addresses: Vec<IpAddr>) -> Named {
     let full = node.to_string();
     let short = full.get(..10).unwrap_or(&full);
     let names = [engine.mesh.node.nickname(node).unwrap_or(short), short];
     let names = names.map(|name| format!("{name}.node")).into();
-    Host { names, addresses, ports: Vec::new() }
+    Named { names, addresses, ports: Vec::new() }
 }

@@ -30,12 +30,12 @@ use tokio::sync::watch;
 use weft_api::dns::NamedAddress;
 use weft_crypto::PeerName;
 use weft_dataplane::{Hop, Tables};
-use weft_dns::{Domain, Host, Names};
+use weft_dns::{Domain, Named, Names};
+use weft_effects::policy::PolicyState;
+use weft_engine::Engine;
 use weft_gossip::Time;
 use weft_policy::{Connection, Endpoint, Family, Pod, PodGroup, Protocol, Traffic};
 
-use super::engine::Engine;
-use super::policy::PolicyState;
 pub(super) use hosts::{nodes, reachable};
 
 /// The port of DNS.
@@ -92,9 +92,9 @@ pub(super) struct Dns {
     /// The number of this node's Pods in the table of names.
     local: usize,
     /// This node, and those to which a path works.
-    nodes: Vec<(PeerName, Host)>,
+    nodes: Vec<(PeerName, Named)>,
     /// The other nodes of a large mesh.
-    distant: BTreeMap<PeerName, Host>,
+    distant: BTreeMap<PeerName, Named>,
     /// The generation of the topology from which they were read, and the time.
     distant_read: (u64, Time),
 }
@@ -187,12 +187,12 @@ impl Dns {
     }
 
     /// Returns whether these are the nodes that have names.
-    pub(super) fn has_nodes(&self, nodes: impl Iterator<Item = PeerName>) -> bool {
+    fn has_nodes(&self, nodes: impl Iterator<Item = PeerName>) -> bool {
         self.nodes.iter().map(|(node, _)| *node).eq(nodes)
     }
 
     /// Replaces the names of the nodes to which a path works. Pods on other connected nodes are left out of answers.
-    pub(super) fn set_nodes(&mut self, nodes: Vec<(PeerName, Host)>) {
+    pub(super) fn set_nodes(&mut self, nodes: Vec<(PeerName, Named)>) {
         if nodes == self.nodes {
             return;
         }
@@ -210,8 +210,16 @@ impl Dns {
         self.nodes = nodes;
     }
 
+    /// Updates the names that change although the forwarding tables do not. Call this regularly.
+    pub(super) fn refresh(&mut self, engine: &Engine, now: Time) {
+        self.update_distant(engine, now);
+        if !self.has_nodes(reachable(engine)) {
+            self.set_nodes(nodes(engine));
+        }
+    }
+
     /// Updates the names of the nodes without a connection, if that is due.
-    pub(super) fn update_distant(&mut self, engine: &Engine, now: Time) {
+    fn update_distant(&mut self, engine: &Engine, now: Time) {
         let (generation, (before, at)) =
             (engine.mesh.node.topology().generation(), self.distant_read);
         if generation == before || now.since(at) < DISTANT_INTERVAL {

@@ -13,13 +13,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 use weft_dns::{Decision, Query, failure};
+use weft_listener::{Activity, DNS, Slots, accept};
 use weft_netio::udp::bind_by_source;
 
 use super::clients::{Client, Clients};
 use super::forward::{Forwarder, RESOLV_CONF};
 use super::{PORT, Shared, count, lock, resolved};
 use crate::daemon::random::random;
-use crate::listener::{Activity, DNS, Slots, accept};
 
 /// The number of sockets for UDP on each address. A Pod that floods the server can delay the answers only for those that
 /// have the same socket.

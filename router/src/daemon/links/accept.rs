@@ -5,10 +5,11 @@ use std::sync::Arc;
 use quinn::Incoming;
 use tracing::debug;
 use weft_crypto::Role;
+use weft_engine::host_at;
 
 use super::handshake::{self, HandshakeError};
 use super::slots::{Caller, Refusal, Slot, Slots};
-use super::{Counters, LinkEvent, SharedState, canonical, dial_tag, host_at};
+use super::{Counters, LinkEvent, SharedState, canonical, dial_tag};
 
 /// Accepts connections until the endpoint is closed.
 pub(super) async fn run(endpoint: quinn::Endpoint, shared: Arc<SharedState>) {

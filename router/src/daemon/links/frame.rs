@@ -1,11 +1,10 @@
 //! The frames of a control connection: `length u32 LE | type u8 | body`. The length includes the type and the body. See
 //! `docs/dev/protocol/control.md`.
 
-use std::time::Duration;
-
 use bytes::{BufMut, Bytes, BytesMut};
 use quinn::{ReadExactError, RecvStream, SendStream, WriteError};
 use tokio::time::Instant;
+use weft_rate::{Allowance, Rate};
 
 /// The maximum length of a frame during the handshake, in bytes: certificates and the type.
 pub(super) const MAX_BEFORE_ADMISSION: usize = weft_gossip::MAX_CERTIFICATES_LEN + 1;
@@ -126,41 +125,36 @@ fn encode(kind: FrameType, body: &[u8]) -> Bytes {
     frame.freeze()
 }
 
-/// The minimum average time between two frames of a peer.
+/// The maximum data rate of a peer, in bytes.
 ///
-/// Together with [`BYTES_PER_SECOND`], this limits the load that one peer can cause. The limits are far above the needs
-/// of gossip, even after a start, and far below the capacity of a processor core. If a peer exceeds them, QUIC's flow
-/// control slows it down, and nothing is lost.
-const FRAME_TIME: Duration = Duration::from_millis(1);
+/// Together with [`FRAME_COST`], this limits the load that one peer can cause. The limits are far above the needs of
+/// gossip, even after a start, and far below the capacity of a processor core. If a peer exceeds them, QUIC's flow control
+/// slows it down, and nothing is lost.
+const RATE: Rate = Rate { per_second: 16 << 20, burst: 32 << 20 };
 
-/// The maximum average data rate of a peer.
-const BYTES_PER_SECOND: u64 = 16 << 20;
+/// The bytes that are added to the length of each frame. This allows 1,000 frames a second.
+const FRAME_COST: usize = (16 << 20) / 1000;
 
-/// The length of a burst above these rates.
-const BURST: Duration = Duration::from_secs(2);
-
-/// Limits the rate of frames from a peer with a leaky bucket (the virtual scheduling algorithm of ITU-T I.371).
-pub(super) struct RateLimit {
-    /// The time at which all frames so far would have arrived at the maximum rate.
-    due: Instant,
+/// Slows down the reading of a peer's frames to [`RATE`].
+pub(super) struct Throttle {
+    allowance: Allowance,
+    started: Instant,
 }
 
-impl Default for RateLimit {
+impl Default for Throttle {
     fn default() -> Self {
-        Self { due: Instant::now() }
+        Self { allowance: Allowance::default(), started: Instant::now() }
     }
 }
 
-impl RateLimit {
+impl Throttle {
     /// Adds a frame of that length, in bytes. Waits while the rate exceeds the limit.
     pub(super) async fn wait_for(&mut self, bytes: usize) {
-        let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
-        let micros = bytes.saturating_mul(1_000_000) / BYTES_PER_SECOND;
-        let now = Instant::now();
-        self.due = self.due.max(now) + FRAME_TIME + Duration::from_micros(micros);
-        let ahead = self.due.saturating_duration_since(now);
-        if let Some(wait) = ahead.checked_sub(BURST) {
-            tokio::time::sleep(wait).await;
+        let now = self.started.elapsed();
+        self.allowance.take(RATE, bytes.saturating_add(FRAME_COST), now);
+        let debt = self.allowance.debt(RATE, now);
+        if !debt.is_zero() {
+            tokio::time::sleep(debt).await;
         }
     }
 }

@@ -23,6 +23,7 @@ use weft_crypto::{
     Certificate, DATA_EXPORTER_LABEL, EXPORTER_LEN, NoCommonSuite, Offer, PeerName, ReceiverIndex,
     RekeyTimes, Role, SessionKeys, Signature, Suite, negotiate,
 };
+use weft_engine::CloseCode;
 use weft_gossip::{
     Credentials, LevelMismatch, Levels, NotMember, Trust, decode_certificates, encode_certificates,
 };
@@ -38,59 +39,9 @@ pub(super) const DEADLINE: Duration = Duration::from_secs(10);
 /// The maximum time to deliver the hello to a peer that is then refused.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The reason for which a node closes a connection. The numbers are QUIC application error codes, and part of the
-/// protocol.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::daemon) enum CloseCode {
-    /// The daemon stops.
-    Shutdown = 0,
-    /// The peer has another secret.
-    WrongSecret = 1,
-    /// There is a better connection between the two nodes.
-    Duplicate = 2,
-    /// The node has reached its maximum number of connections.
-    Limit = 3,
-    /// The peer violated the protocol.
-    Protocol = 4,
-    /// The operator removed the target.
-    Forgotten = 5,
-    /// The session keys are too old and could not be changed.
-    Expired = 6,
-    /// The peer's membership was revoked.
-    Revoked = 7,
-    /// No Pod has used the connection for a while.
-    Idle = 8,
-    /// Nothing has arrived from the peer for a while.
-    Silent = 9,
-    /// One node uses a feature level that the other lacks.
-    Level = 10,
-}
-
-impl CloseCode {
-    /// Returns the code for a peer that is no member.
-    pub(in crate::daemon) fn of_stranger(why: NotMember) -> Self {
-        if why == NotMember::Revoked { Self::Revoked } else { Self::WrongSecret }
-    }
-
-    const ALL: [Self; 11] = [
-        Self::Shutdown,
-        Self::WrongSecret,
-        Self::Duplicate,
-        Self::Limit,
-        Self::Protocol,
-        Self::Forgotten,
-        Self::Expired,
-        Self::Revoked,
-        Self::Idle,
-        Self::Silent,
-        Self::Level,
-    ];
-}
-
-impl From<CloseCode> for VarInt {
-    fn from(code: CloseCode) -> Self {
-        Self::from_u32(code as u32)
-    }
+/// Returns the QUIC application error code for a reason.
+pub(super) fn error_code(code: CloseCode) -> VarInt {
+    VarInt::from_u32(code as u32)
 }
 
 /// The data of this node that every handshake uses.
@@ -168,7 +119,7 @@ impl Redemption {
         let _ = frame::write(&mut self.send, FrameType::Certificates, &body).await;
         let _ = self.send.finish();
         let _ = tokio::time::timeout(Duration::from_secs(1), self.send.stopped()).await;
-        self.connection.close(CloseCode::Shutdown.into(), b"");
+        self.connection.close(error_code(CloseCode::Shutdown), b"");
     }
 }
 
@@ -263,7 +214,7 @@ fn speaks_another_protocol(error: &quinn::ConnectionError) -> bool {
 /// Returns the code with which the peer closed the connection, if it did.
 pub(super) fn application_code(error: &quinn::ConnectionError) -> Option<CloseCode> {
     let quinn::ConnectionError::ApplicationClosed(close) = error else { return None };
-    CloseCode::ALL.into_iter().find(|code| VarInt::from(*code) == close.error_code)
+    CloseCode::ALL.into_iter().find(|code| error_code(*code) == close.error_code)
 }
 
 /// Returns the name of the peer, which is its TLS key.
@@ -293,7 +244,7 @@ pub(super) async fn run(
             HandshakeError::Level(_) => CloseCode::Level,
             _ => CloseCode::Protocol,
         };
-        connection.close(code.into(), b"");
+        connection.close(error_code(code), b"");
     }
     result
 }

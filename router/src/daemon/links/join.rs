@@ -12,10 +12,11 @@ use std::time::Duration;
 use quinn::Connection;
 use tracing::info;
 use weft_crypto::{Certificate, Identity, JoinToken};
+use weft_engine::CloseCode;
 
 use super::frame::{self, FrameType, MAX_BEFORE_ADMISSION};
-use super::handshake::{Answer, HandshakeError};
-use super::{CloseCode, EndpointError, dial_tag, endpoint, handshake};
+use super::handshake::{Answer, HandshakeError, error_code};
+use super::{EndpointError, dial_tag, endpoint, handshake};
 
 /// The time after which an address that did not answer is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -90,7 +91,7 @@ async fn ask(
         let address = SocketAddr::new(to_ipv6(address), address.port());
         let connection = endpoint.connect(address, weft_crypto::SERVER_NAME)?.await?;
         let answer = exchange(&connection, identity, token).await;
-        connection.close(CloseCode::Shutdown.into(), b"");
+        connection.close(error_code(CloseCode::Shutdown), b"");
         answer
     };
     match tokio::time::timeout(handshake::DEADLINE, exchange).await {

@@ -11,35 +11,23 @@ use tokio::sync::mpsc;
 use tracing::trace;
 use weft_crypto::{Epochs, ReceiverIndices};
 use weft_dataplane::{PeerTraffic, Tunnel};
+use weft_engine::{CloseCode, LinkId};
 
-use super::frame::{self, FrameError, FrameType, MAX_FRAME, RateLimit};
-use super::handshake::{Admitted, CloseCode, application_code};
+use super::frame::{self, FrameError, FrameType, MAX_FRAME, Throttle};
+use super::handshake::{Admitted, application_code, error_code};
 use super::query::{self, MAX_STREAMS, QuerySender};
-use super::{Counters, Ending, LinkEvent, LinkId, SharedState, tunnel};
+use super::{Counters, Ending, LinkEvent, SharedState, tunnel};
 use crate::daemon::random::random;
 
 /// The maximum number of frames that wait to be written. A gossip round has only a few messages. Further ones are
 /// dropped, and anti-entropy repairs the loss.
 const QUEUE: usize = 256;
 
-/// The interval between pings while probes get no replies, and the silence after which the connection then ends.
-const PING_INTERVAL: Duration = Duration::from_millis(2500);
-const MAX_SILENCE: Duration = Duration::from_secs(8);
-
-/// The state of a link whose peer does not reply to probes.
-struct Silence {
-    /// The number of acknowledgements that QUIC has received, and the time since which it is the same.
-    acks: u64,
-    since: Duration,
-    ping_at: Duration,
-}
-
 /// An active link. If it is dropped without [`Link::close`], the connection ends with its idle timeout.
 pub(super) struct Link {
     connection: Connection,
     queue: mpsc::Sender<(FrameType, Bytes)>,
     gossip_enabled: Arc<AtomicBool>,
-    silence: Option<Silence>,
     /// The session keys.
     pub(super) epochs: Epochs,
     /// Carries data packets inside the connection.
@@ -71,16 +59,7 @@ impl Link {
         tokio::spawn(query::serve(connection.clone(), gossip_enabled.clone(), answerer));
         tokio::spawn(read(id, recv, connection.clone(), shared.clone(), gossip_enabled.clone()));
         let (size_used, traffic) = Default::default();
-        Self {
-            connection,
-            queue,
-            gossip_enabled,
-            silence: None,
-            epochs,
-            tunnel,
-            size_used,
-            traffic,
-        }
+        Self { connection, queue, gossip_enabled, epochs, tunnel, size_used, traffic }
     }
 
     pub(super) fn send(&self, kind: FrameType, bytes: Bytes, counters: &Counters) {
@@ -89,22 +68,9 @@ impl Link {
         }
     }
 
-    /// See [`super::ControlLinks::is_silent`].
-    pub(super) fn is_silent(&mut self, has_path: bool, counters: &Counters, now: Duration) -> bool {
-        let before = self.silence.take();
-        if has_path {
-            return false;
-        }
-        let acks = self.connection.stats().frame_rx.acks;
-        let mut silence = before.unwrap_or(Silence { acks, since: now, ping_at: now });
-        if silence.acks != acks {
-            (silence.acks, silence.since) = (acks, now);
-        }
-        if silence.ping_at <= now {
-            silence.ping_at = now + PING_INTERVAL;
-            self.send(FrameType::Ping, Bytes::new(), counters);
-        }
-        now.saturating_sub(self.silence.insert(silence).since) >= MAX_SILENCE
+    /// Returns the number of acknowledgements that the connection has received.
+    pub(super) fn acks(&self) -> u64 {
+        self.connection.stats().frame_rx.acks
     }
 
     /// Sets whether gossip messages are processed or ignored, and queries answered.
@@ -113,7 +79,7 @@ impl Link {
     }
 
     pub(super) fn close(self, code: CloseCode) {
-        self.connection.close(code.into(), b"");
+        self.connection.close(error_code(code), b"");
     }
 
     /// Returns the remote address as QUIC sees it.
@@ -156,7 +122,7 @@ async fn read(
     shared: Arc<SharedState>,
     gossip_enabled: Arc<AtomicBool>,
 ) {
-    let mut limit = RateLimit::default();
+    let mut limit = Throttle::default();
     let (reason, ending) = loop {
         let frame = frame::read(&mut stream, MAX_FRAME).await;
         if let Ok((_, bytes)) = &frame {
@@ -195,11 +161,11 @@ async fn read(
                 Counters::add(&shared.counters.unknown_frames, 1);
             }
             Ok((FrameType::Certificates | FrameType::Hello | FrameType::Redeem, _)) => {
-                connection.close(CloseCode::Protocol.into(), b"");
+                connection.close(error_code(CloseCode::Protocol), b"");
                 break ("the peer repeated the handshake".to_owned(), Ending::Broken);
             }
             Err(e) => {
-                connection.close(CloseCode::Protocol.into(), b"");
+                connection.close(error_code(CloseCode::Protocol), b"");
                 let ending = match &e {
                     FrameError::Length { .. } => Ending::Broken,
                     _ if close_code(&e) == Some(CloseCode::Limit) => Ending::Full,

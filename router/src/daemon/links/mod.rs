@@ -30,24 +30,22 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tracing::debug;
 use weft_crypto::{Epochs, Identity, PeerName, Role, Suite};
-use weft_dataplane::{Path, PathSize, PeerTraffic, RelaySender, Tunnel, TunnelReceiver};
+use weft_dataplane::{PathSize, PeerTraffic, RelaySender, Tunnel, TunnelReceiver};
+use weft_engine::{CloseCode, LinkId, virtual_address};
 use weft_gossip::{Credentials, DialError, Endpoint, Levels, Retry, Trust};
 use weft_netio::udp::canonical;
+use weft_path::Path;
 
 pub use endpoint::EndpointError;
 use frame::FrameType;
-use handshake::{Admitted, HandshakeError};
-pub(super) use handshake::{Answer, CloseCode, LocalNode, Redemption};
+use handshake::{Admitted, HandshakeError, error_code};
+pub(super) use handshake::{Answer, LocalNode, Redemption};
 pub use join::JoinError;
 pub(super) use join::redeem;
 use link::Link;
 pub(super) use query::{Answer as QueryAnswer, Answerer, MAX_ANSWER, Query, QuerySender};
 pub(super) use reach::{Reached, reach};
 use socket::SharedPaths;
-pub(super) use socket::{host_at, is_virtual, virtual_address};
-
-/// The ID of a link. It is unique while the daemon runs.
-pub(super) type LinkId = u64;
 
 /// An admitted connection. The engine decides whether it is kept.
 pub(super) struct NewLink {
@@ -249,7 +247,7 @@ impl ControlLinks {
     /// Closes an admitted connection.
     pub(super) fn decline(&self, new: NewLink, code: CloseCode) {
         debug!(peer = new.peer.short(), "declining a connection");
-        new.admitted.connection.close(code.into(), b"");
+        new.admitted.connection.close(error_code(code), b"");
     }
 
     /// Queues a gossip message. Drops and counts it if the queue is full.
@@ -259,13 +257,16 @@ impl ControlLinks {
         }
     }
 
-    /// Returns whether a link must be closed, because its peer has been silent for too long. Call this regularly.
-    /// `has_path` is whether the peer replies to probes. Only if it does not is the connection itself tested, so that idle
-    /// nodes wake up less often.
-    pub(super) fn is_silent(&mut self, id: LinkId, has_path: bool, now: Duration) -> bool {
-        self.links
-            .get_mut(&id)
-            .is_some_and(|link| link.is_silent(has_path, &self.shared.counters, now))
+    /// Returns the number of acknowledgements that a link's connection has received.
+    pub(super) fn acks(&self, id: LinkId) -> Option<u64> {
+        self.links.get(&id).map(Link::acks)
+    }
+
+    /// Sends a frame that the peer must acknowledge.
+    pub(super) fn send_ping(&self, id: LinkId) {
+        if let Some(link) = self.links.get(&id) {
+            link.send(FrameType::Ping, Bytes::new(), &self.shared.counters);
+        }
     }
 
     /// Sets whether gossip messages of a link are processed or ignored.
@@ -391,7 +392,7 @@ impl ControlLinks {
     /// Closes all connections. Waits until the peers have been notified, for at most a second.
     pub(super) async fn shutdown(self) {
         self.accept.abort();
-        self.endpoint.close(CloseCode::Shutdown.into(), b"");
+        self.endpoint.close(error_code(CloseCode::Shutdown), b"");
         let _ = tokio::time::timeout(Duration::from_secs(1), self.endpoint.wait_idle()).await;
     }
 }
@@ -442,7 +443,7 @@ async fn dial_address(
     // If the dial took long, for example because of a NAT, the peer may have connected in the meantime. Without a proof
     // from this node, the peer does not admit the new connection, so the existing one is not replaced.
     if peer.is_some_and(|peer| expected == Some(peer) && shared.remotes().contains_key(&peer)) {
-        connection.close(CloseCode::Duplicate.into(), b"");
+        connection.close(error_code(CloseCode::Duplicate), b"");
         return Err(HandshakeError::Duplicate);
     }
     let result = handshake::run(connection, Role::Client, number, &shared.local).await;

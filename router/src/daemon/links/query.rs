@@ -10,7 +10,7 @@ use std::time::Duration;
 use quinn::{Connection, ReadToEndError, RecvStream, SendStream};
 use tokio::time::timeout;
 
-use super::frame::RateLimit;
+use super::frame::Throttle;
 
 /// The maximum number of streams that a peer may open: that of the frames, and one for each query at a time.
 pub(super) const MAX_STREAMS: u8 = 5;
@@ -103,7 +103,7 @@ impl QuerySender {
 /// Answers the queries of a peer, one at a time, until the connection ends. While `enabled` is false, there are no
 /// answers.
 pub(super) async fn serve(connection: Connection, enabled: Arc<AtomicBool>, answerer: Answerer) {
-    let mut limit = RateLimit::default();
+    let mut limit = Throttle::default();
     while let Ok((send, recv)) = connection.accept_bi().await {
         limit.wait_for(COST).await;
         if enabled.load(Ordering::Relaxed)

@@ -10,12 +10,13 @@ use std::time::Duration;
 use quinn::Connection;
 use tokio::time::timeout;
 use weft_crypto::{Identity, PeerName};
+use weft_engine::CloseCode;
 use weft_gossip::{Trust, encode_certificates};
 
 use super::frame::{self, FrameType, MAX_BEFORE_ADMISSION};
-use super::handshake::{self, HandshakeError};
+use super::handshake::{self, HandshakeError, error_code};
 use super::join::to_ipv6;
-use super::{CloseCode, dial_tag, endpoint};
+use super::{dial_tag, endpoint};
 
 /// The maximum time to close the connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -70,7 +71,7 @@ pub(in crate::daemon) async fn reach(
     let (connection, peer) =
         connected.unwrap_or(Err(HandshakeError::TimedOut)).map_err(|error| failed(&error))?;
     let rtt = connection.rtt();
-    connection.close(CloseCode::Shutdown.into(), b"");
+    connection.close(error_code(CloseCode::Shutdown), b"");
     // The peer should learn of the end. QUIC keeps the connection for longer.
     let _ = timeout(CLOSE_TIMEOUT, endpoint.wait_idle()).await;
     Ok(Reached { peer, rtt })

@@ -5,10 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tracing::debug;
 use weft_crypto::{EpochSeed, KeysExpired, ReceiverIndex};
+use weft_engine::{CloseCode, LinkId};
 use zeroize::Zeroizing;
 
 use super::frame::FrameType;
-use super::{CloseCode, ControlLinks, Counters, LinkId};
+use super::{ControlLinks, Counters};
 use crate::daemon::random::random;
 
 impl ControlLinks {

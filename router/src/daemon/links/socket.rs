@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::io::{self, IoSliceMut};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -16,41 +16,12 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use weft_crypto::PeerName;
 use weft_dataplane::{PathSize, RelaySender};
-use weft_gossip::host_of;
+use weft_engine::is_virtual;
 
 use super::canonical;
 
 /// The maximum number of relayed datagrams that wait for the endpoint. Further ones are dropped, and QUIC retransmits.
 const QUEUE: usize = 256;
-
-/// The prefix of virtual addresses, `fd57:6566:7400::/40`. It is a unique local prefix (RFC 4193).
-const VIRTUAL: [u8; 5] = [0xfd, 0x57, 0x65, 0x66, 0x74];
-
-/// The port of virtual addresses. It has no meaning.
-const VIRTUAL_PORT: u16 = 6783;
-
-/// Returns the virtual address of a peer.
-pub(in crate::daemon) fn virtual_address(peer: &PeerName) -> SocketAddr {
-    let mut octets = [0; 16];
-    let bytes = VIRTUAL.iter().chain(peer.as_bytes());
-    for (place, byte) in octets.iter_mut().zip(bytes) {
-        *place = *byte;
-    }
-    SocketAddr::new(Ipv6Addr::from(octets).into(), VIRTUAL_PORT)
-}
-
-/// Returns whether an address is virtual.
-pub(in crate::daemon) fn is_virtual(address: &SocketAddr) -> bool {
-    match address {
-        SocketAddr::V6(v6) => v6.ip().octets().starts_with(&VIRTUAL),
-        SocketAddr::V4(_) => false,
-    }
-}
-
-/// Returns the host at an address. All peers with virtual addresses count as one host, because theirs are unknown.
-pub(in crate::daemon) fn host_at(address: &SocketAddr) -> IpAddr {
-    if is_virtual(address) { Ipv4Addr::UNSPECIFIED.into() } else { host_of(address.ip()) }
-}
 
 /// The current path for each remote address that QUIC knows, and the relayed datagrams that have arrived.
 #[derive(Default)]
@@ -243,14 +214,5 @@ mod tests {
         assert!(!is_lost([127, 0, 0, 1].into()));
         assert!(!is_lost("::ffff:127.0.0.1".parse().unwrap()));
         assert!(is_lost([192, 0, 2, 1].into()));
-    }
-
-    #[test]
-    fn virtual_addresses_differ_from_real_ones_and_from_each_other() {
-        let [a, b] = [1, 2].map(|n| virtual_address(&PeerName::from_bytes([n; 32])));
-        assert!(is_virtual(&a) && is_virtual(&b) && a != b);
-        for real in ["10.0.0.1:6783", "[fd99::1]:6783", "[2001:db8::1]:6783"] {
-            assert!(!is_virtual(&real.parse().unwrap()));
-        }
     }
 }

@@ -10,10 +10,12 @@
 //!
 //! *place*: the lower four bits contain the number of the packet's fragments, the upper four the index of this one.
 
+use std::time::{Duration, Instant};
+
 use bytes::{BufMut, Bytes, BytesMut};
 use quinn::{Connection, SendDatagramError};
 use tokio::sync::mpsc;
-use weft_dataplane::{Tunnel, TunnelReceiver};
+use weft_dataplane::{Drops, Fragment, Reassembly, Tunnel, TunnelReceiver};
 
 /// The maximum number of packets that wait for the connection. A socket buffer would hold about as many.
 const QUEUE: usize = 256;
@@ -58,10 +60,10 @@ async fn write(connection: Connection, mut packets: mpsc::Receiver<Bytes>) {
 }
 
 async fn read(connection: Connection, receiver: TunnelReceiver) {
-    let mut reassembly = Reassembly::default();
+    let (mut reassembly, started) = (Reassembly::new(MAX_INCOMPLETE), Instant::now());
     // The task that reads the stream reports the end of the connection.
     while let Ok(datagram) = connection.read_datagram().await {
-        if let Some(packet) = reassembly.add(&datagram) {
+        if let Some(packet) = join(&mut reassembly, &datagram, started.elapsed()) {
             receiver.deliver(packet);
         }
     }
@@ -87,47 +89,21 @@ fn fragments(packet: &[u8], id: u16, room: usize) -> impl Iterator<Item = Bytes>
     )
 }
 
-/// Reassembles packets from their fragments.
-#[derive(Default)]
-struct Reassembly {
-    /// Invariant: at most [`MAX_INCOMPLETE`] packets, the oldest first.
-    incomplete: Vec<IncompletePacket>,
-}
-
-struct IncompletePacket {
-    id: u16,
-    fragments: Vec<Option<Vec<u8>>>,
-}
-
-impl Reassembly {
-    /// Adds a datagram. Returns the packet that it completes, if any. Malformed datagrams are ignored. A packet that
-    /// was assembled from the wrong fragments fails decryption.
-    fn add(&mut self, datagram: &[u8]) -> Option<Vec<u8>> {
-        let ([a, b, place], fragment) = datagram.split_first_chunk::<HEADER>()?;
-        let id = u16::from_le_bytes([*a, *b]);
-        let (at, count) = (usize::from(place >> 4), usize::from(place & 0x0f));
-        if at >= count {
-            return None;
-        }
-        if count == 1 {
-            return Some(fragment.to_vec());
-        }
-        let same = |other: &IncompletePacket| other.id == id && other.fragments.len() == count;
-        let index = self.incomplete.iter().position(same).unwrap_or_else(|| {
-            if self.incomplete.len() >= MAX_INCOMPLETE {
-                self.incomplete.remove(0);
-            }
-            self.incomplete.push(IncompletePacket { id, fragments: vec![None; count] });
-            self.incomplete.len() - 1
-        });
-        let packet = self.incomplete.get_mut(index)?;
-        *packet.fragments.get_mut(at)? = Some(fragment.to_vec());
-        if packet.fragments.iter().any(Option::is_none) {
-            return None;
-        }
-        let packet = self.incomplete.remove(index);
-        Some(packet.fragments.into_iter().flatten().flatten().collect())
+/// Adds a datagram that arrived at `now`. Returns the packet that it completes, if any. Malformed datagrams are ignored. A
+/// packet that was assembled from the wrong fragments fails decryption.
+fn join(reassembly: &mut Reassembly<u16>, datagram: &[u8], now: Duration) -> Option<Vec<u8>> {
+    let (&[a, b, place], bytes) = datagram.split_first_chunk::<HEADER>()?;
+    let fragment = Fragment { index: place >> 4, count: place & 0x0f };
+    if fragment.index >= fragment.count {
+        return None;
     }
+    if fragment.count == 1 {
+        return Some(bytes.to_vec());
+    }
+    // The loss of a fragment is loss on the path, which is no drop of this node.
+    let drops = &mut Drops::default();
+    reassembly.expire(now, drops);
+    reassembly.join(u16::from_le_bytes([a, b]), fragment, bytes, now, drops)
 }
 
 #[cfg(test)]
@@ -146,15 +122,19 @@ mod tests {
             assert_eq!(datagrams.len(), len.div_ceil(1197));
             assert!(datagrams.iter().all(|datagram| datagram.len() <= 1200));
             for reversed in [false, true] {
-                let mut reassembly = Reassembly::default();
+                let mut reassembly = Reassembly::new(MAX_INCOMPLETE);
                 let mut datagrams = datagrams.clone();
                 if reversed {
                     datagrams.reverse();
                 }
                 let (last, first) = datagrams.split_last().unwrap();
-                assert!(first.iter().all(|datagram| reassembly.add(datagram).is_none()));
-                assert_eq!(reassembly.add(last).as_ref(), Some(&packet));
-                assert!(reassembly.incomplete.is_empty());
+                assert!(
+                    first
+                        .iter()
+                        .all(|datagram| join(&mut reassembly, datagram, Duration::ZERO).is_none())
+                );
+                assert_eq!(join(&mut reassembly, last, Duration::ZERO).as_ref(), Some(&packet));
+                assert_eq!(reassembly.waiting(), 0);
             }
         }
         assert_eq!(fragments(&packet(15 * 97 + 1), 1, 100).count(), 0, "too many fragments");
@@ -169,19 +149,19 @@ mod tests {
 
     #[test]
     fn lost_and_malformed_fragments_do_not_affect_other_packets() {
-        let mut reassembly = Reassembly::default();
+        let mut reassembly = Reassembly::new(MAX_INCOMPLETE);
         for id in 0..100 {
             let packet = packet(2000);
             let datagrams: Vec<Bytes> = fragments(&packet, id, 1200).collect();
-            assert_eq!(reassembly.add(&datagrams[0]), None);
-            assert!(reassembly.incomplete.len() <= MAX_INCOMPLETE);
+            assert_eq!(join(&mut reassembly, &datagrams[0], Duration::ZERO), None);
+            assert!(reassembly.waiting() <= MAX_INCOMPLETE);
             if id % 2 == 0 {
-                assert_eq!(reassembly.add(&datagrams[1]), Some(packet));
+                assert_eq!(join(&mut reassembly, &datagrams[1], Duration::ZERO), Some(packet));
             }
         }
         // Shorter than a header, an index beyond the count, and a count of zero.
         for bad in [&[][..], &[1, 2], &[0, 0, 0x11], &[0, 0, 0x00], &[0, 0, 0xf2, 1]] {
-            assert_eq!(reassembly.add(bad), None, "{bad:?}");
+            assert_eq!(join(&mut reassembly, bad, Duration::ZERO), None, "{bad:?}");
         }
     }
 }

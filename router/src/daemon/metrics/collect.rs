@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering;
 use weft_api::nodes::NodeState;
 use weft_api::status::ConnectionState;
 use weft_dataplane::Dataplane;
+use weft_engine::{ApiMode, Engine};
 use weft_gossip::Time;
+use weft_listener::{CONTROL, DNS, Limits, STATUS};
 
 use super::Snapshot;
 use crate::daemon::components::Components;
-use crate::daemon::engine::{ApiMode, Engine};
 use crate::daemon::links::Counters;
-use crate::listener::{CONTROL, DNS, Limits, STATUS};
 
 /// Collects the current values of all metrics.
 pub(in crate::daemon) fn collect(node: &Components) -> Snapshot {

@@ -22,9 +22,10 @@
 //! frame.
 
 use sha2::{Digest, Sha256};
+use weft_engine::Kind;
 use weft_gossip::DiskWrite;
 
-use super::{Kind, versions};
+use super::versions;
 
 /// The bytes with which each frame of a journal begins.
 pub(super) type Marker = [u8; 8];

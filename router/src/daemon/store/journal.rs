@@ -19,10 +19,11 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use weft_engine::Kind;
 use weft_gossip::{DiskWrite, Level, Saved};
 
 use super::frame::{self, JournalEnd, Marker};
-use super::{Kind, StoreError, envelope, versions};
+use super::{StoreError, envelope, versions};
 use crate::daemon::random::random;
 
 pub(super) const JOURNAL: &str = "journal-";

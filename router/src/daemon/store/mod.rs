@@ -32,6 +32,7 @@
 mod envelope;
 pub(super) mod format0;
 mod frame;
+mod future;
 mod journal;
 mod reset;
 mod sync_journal;
@@ -48,12 +49,12 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{Flock, FlockArg};
 use weft_crypto::Identity;
+use weft_engine::Kind;
 
 use crate::daemon::random::random;
+pub(super) use future::check_versions;
 pub(super) use journal::{Journal, Recovered};
-pub(super) use reset::{SavedPeers, SavedTargets};
 pub use sync_journal::SyncJournal;
-pub(super) use versions::check_versions;
 pub(super) use writer::{SavedUpTo, WriteRequest, WriteResult, Writer};
 
 /// The file with the seed of the node's key.
@@ -123,77 +124,6 @@ pub enum StoreError {
         /// The reason.
         source: io::Error,
     },
-}
-
-/// The kinds of state that the daemon saves while it runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
-    /// The state of the gossip node.
-    Gossip,
-    /// The Pods' interfaces.
-    Attachments,
-    /// The targets.
-    Targets,
-    /// The last known addresses of the other members.
-    Peers,
-    /// The policies, namespaces and Pods that other nodes published.
-    PeerRecords,
-    /// The objects from the Kubernetes API.
-    Kubernetes,
-    /// The accepted authorities and this node's certificates.
-    Membership,
-    /// The number of the last start, and the machine.
-    Start,
-}
-
-impl Kind {
-    const ALL: [Self; 8] = [
-        Self::Gossip,
-        Self::Attachments,
-        Self::Targets,
-        Self::Peers,
-        Self::PeerRecords,
-        Self::Kubernetes,
-        Self::Membership,
-        Self::Start,
-    ];
-
-    /// Returns whether this kind is in the journal. Each other kind has its own file.
-    pub(super) fn in_journal(self) -> bool {
-        matches!(self, Self::Gossip | Self::Attachments | Self::PeerRecords)
-    }
-
-    /// Returns the name of the file of a kind that has one.
-    pub(super) fn file_name(self) -> &'static str {
-        match self {
-            Self::Gossip => "gossip",
-            Self::Attachments => "attachments",
-            Self::Targets => "targets",
-            Self::Peers => "peers",
-            Self::PeerRecords => "peer-records",
-            Self::Kubernetes => "kubernetes",
-            Self::Membership => "membership",
-            Self::Start => "start",
-        }
-    }
-
-    /// Returns the number of this kind in the journal.
-    fn code(self) -> u8 {
-        match self {
-            Self::Gossip => 1,
-            Self::Attachments => 2,
-            Self::Targets => 3,
-            Self::Peers => 4,
-            Self::PeerRecords => 5,
-            Self::Kubernetes => 6,
-            Self::Membership => 7,
-            Self::Start => 8,
-        }
-    }
-
-    fn from_code(code: u8) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.code() == code)
-    }
 }
 
 /// An open data directory. It is locked until this is dropped.

@@ -4,33 +4,18 @@
 //! crash, the next process that opens the directory completes it. The old identity never exists together with an empty
 //! address ring, because the node would then reuse the numbers of its grants.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
-use std::net::SocketAddr;
 
 use weft_api::attach::Attachment;
 use weft_crypto::{Identity, PeerName};
+use weft_engine::{Kind, SavedPeers, SavedTargets};
 
 use super::journal::{Journal, write_checkpoint};
-use super::{Kind, Store, StoreError, envelope};
+use super::{Store, StoreError, envelope};
 use crate::daemon::random::random;
 
 pub(super) const NAME: &str = "reset";
-
-/// The last known addresses of other members, by their full names.
-pub(in crate::daemon) type SavedPeers = BTreeMap<String, BTreeSet<SocketAddr>>;
-
-/// The saved targets, together with the targets of the command line that they started from. They are used again if the
-/// daemon starts with the same command line. Otherwise the new command line replaces them.
-#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(in crate::daemon) struct SavedTargets {
-    pub(in crate::daemon) launch: BTreeSet<String>,
-    pub(in crate::daemon) targets: BTreeSet<String>,
-    /// The targets whose node has left the mesh or was removed.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(in crate::daemon) vacated: BTreeSet<String>,
-}
 
 /// The state that a reset keeps.
 #[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
@@ -117,6 +102,8 @@ fn json(value: &impl serde::Serialize) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use weft_gossip::DiskWrite;
 
     use super::*;

@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use weft_engine::Kind;
 use weft_gossip::DiskWrite;
 
 use super::journal::{Journal, write_checkpoint};
-use super::{Kind, StoreError, frame};
+use super::{StoreError, frame};
 
 /// A journal that is written in the caller's thread, with one frame and one sync for each call.
 #[derive(Debug)]

@@ -1,10 +1,8 @@
-//! The versions of files: their migrations, and the check that no file comes from a newer release.
-//! `docs/dev/formats.md` has the rules.
+//! The versions of files, and their migrations. `docs/dev/formats.md` has the rules.
 
 use std::path::Path;
 
-use super::journal::{self, CHECKPOINT};
-use super::{IDENTITY, Kind, PERMITS, StoreError, envelope, reset};
+use super::StoreError;
 
 /// The step from one version of a file to the next.
 #[derive(Debug, Clone, Copy)]
@@ -23,22 +21,6 @@ pub(super) fn migrations(name: &str) -> &'static [Migration] {
     MIGRATIONS.iter().find(|(file, _)| *file == name).map_or(&[], |(_, steps)| steps)
 }
 
-/// Checks that this software can read all files of a directory. Changes nothing.
-///
-/// # Errors
-/// [`StoreError::Newer`]. Other problems show when the files are used, and some of them can be repaired then.
-pub(in crate::daemon) fn check_versions(dir: &Path) -> Result<(), StoreError> {
-    let kinds = Kind::ALL.into_iter().filter(|kind| !kind.in_journal()).map(Kind::file_name);
-    let files = kinds.chain([IDENTITY, PERMITS, reset::NAME]).map(str::to_owned);
-    let checkpoints = journal::generations(dir, CHECKPOINT).unwrap_or_default().into_iter();
-    let files = files.chain(checkpoints.map(|generation| journal::name(CHECKPOINT, generation)));
-    let errors = files.filter_map(|name| envelope::read(dir, &name).err());
-    let newer = errors
-        .chain(journal::check_versions(dir).err())
-        .find(|error| matches!(error, StoreError::Newer { .. }));
-    newer.map_or(Ok(()), Err)
-}
-
 /// Returns the error for a file of a newer release. `writer` is the version of that release, or empty if it is unknown.
 pub(super) fn newer(path: &Path, writer: &str, format: String) -> StoreError {
     let is_version = |c: char| c.is_ascii_alphanumeric() || ".-+~".contains(c);
@@ -54,6 +36,3 @@ pub(super) fn header_line<'a>(magic: &str, bytes: &'a [u8]) -> Option<(usize, Ve
     words.next().filter(|word| *word == magic)?;
     Some((words.next()?.parse().ok()?, words.collect()))
 }
-
-#[cfg(test)]
-mod tests;

@@ -11,10 +11,11 @@ use std::thread;
 use std::time::Duration;
 
 use tracing::{error, warn};
+use weft_engine::Kind;
 use weft_gossip::DiskWrite;
 
 use super::journal::{Journal, write_checkpoint};
-use super::{Kind, Store, StoreError, envelope, frame};
+use super::{Store, StoreError, envelope, frame};
 
 /// The delay before a failed write is tried again.
 const RETRY: Duration = Duration::from_secs(1);

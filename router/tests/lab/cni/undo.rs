@@ -3,7 +3,7 @@
 use std::os::unix::net::UnixListener;
 
 use serde_json::json;
-use weft_cni_shim::fault::ADD_STEPS;
+use weft_wiring::fault::ADD_STEPS;
 
 use super::{Sandbox, network};
 use crate::harness::{DUAL_STACK, Lab, PATIENCE, eventually};

@@ -2,8 +2,6 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use weft_dataplane::Mac;
-
 use super::attempt::{
     ALL_NODES, Attempt, DENIED, ELSEWHERE4, ELSEWHERE6, GROUP4, GROUP6, STATUS, group_mac,
     solicited_node,
@@ -74,6 +72,7 @@ pub(super) enum Protection {
 }
 
 use Protection::{Kernel, Loopback, Mesh, Policy, Port, Routing, Sysctl};
+use weft_names::Mac;
 
 /// A row of the table.
 pub(super) struct Attack {

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use weft_dataplane::Mac;
+use weft_names::Mac;
 
 use crate::advertisement::checksum;
 

@@ -2,17 +2,18 @@
 
 use weft_crypto::PeerName;
 use weft_netio::tap::VNET_HEADER_LEN;
+use weft_path::{Arrival, Path, ShortId};
 
 use super::{Opened, open};
 use crate::classify::admit;
 use crate::offload::{Joiner, Written, has_partial_checksum};
-use crate::relay::{RelayHeader, ShortId};
+use crate::relay::RelayHeader;
 use crate::tables::Session;
-use crate::worker::egress::seal_error_reason;
+use crate::worker::errors::seal_error_reason;
 use crate::worker::payload::{Kind, Payload, Probe};
 use crate::worker::relay::{Relay, RelayedBytes, RelayedDatagram};
-use crate::worker::{Arrival, DataEvent, QueuePair, Shared};
-use crate::{Counters, DropReason, Path, Tables};
+use crate::worker::{DataEvent, QueuePair, Shared};
+use crate::{Counters, DropReason, Tables};
 
 /// The bit that is set in the first byte of every QUIC packet (RFC 9000 section 17).
 const QUIC_BIT: u8 = 0x40;

@@ -5,10 +5,11 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
 
+use weft_engine::Kind;
 use weft_gossip::Saved;
 
 use crate::daemon::store::journal::{CHECKPOINT, JOURNAL, generations, name};
-use crate::daemon::store::{Kind, StoreError, envelope, frame};
+use crate::daemon::store::{StoreError, envelope, frame};
 
 const HEADER: &[u8] = b"weft-journal 1\n";
 /// The first bytes of each frame.

@@ -23,11 +23,12 @@ use std::path::{Path, PathBuf};
 use bincode::{Decode, Encode};
 use tracing::info;
 use weft_crypto::{Authority, Identity};
+use weft_engine::Kind;
 use weft_gossip::ipam::IpamSnapshot;
 use weft_gossip::{Record, Saved, SignedRecord};
 
 use super::journal::{CHECKPOINT, JOURNAL, Journal, generations, name, write_checkpoint};
-use super::{Kind, Store, StoreError, envelope};
+use super::{Store, StoreError, envelope};
 
 /// The file with the objects and Pods of other nodes.
 const HEARD: &str = "heard";

@@ -1,0 +1,533 @@
+//! The command-line arguments. This module only parses them. [`crate::config`] validates the
+//! settings of `weft launch`, together with those from the other sources.
+
+mod host;
+mod join;
+mod members;
+mod pods;
+
+use std::path::PathBuf;
+
+use clap::builder::{NonEmptyStringValueParser, Resettable};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
+use clap_complete::Shell;
+use weft_api::policy::ObjectName;
+use weft_config::{Config, PeerAddr};
+use weft_policy::PortSpec;
+
+use super::parse;
+use super::parse::object_name;
+use host::{AFTER_CHECK_HELP, AFTER_PING_HELP, AFTER_ROUTES_HELP, AFTER_TRACE_HELP};
+pub(super) use host::{
+    CheckArgs, CniDirs, PingArgs, RoutesArgs, RoutingDaemon, SetupCniArgs, Switch, TraceArgs,
+    UiArgs,
+};
+pub(super) use join::{JoinArgs, ResetArgs};
+pub(super) use members::{
+    LockArgs, MemberArgs, MemberCommand, RevokeArgs, SecretFileArgs, SetMemberArgs, TokenArgs,
+    TokenCommand, TokenNewArgs,
+};
+pub(super) use pods::{AttachArgs, DetachArgs, DnsArgs, DnsCommand, NameArgs};
+
+const AFTER_HELP: &str = "\
+Exit codes: 0 done, 1 failed, 2 usage, 3 daemon not reachable.
+Run `weft COMMAND --help` for the details of a command.";
+
+const AFTER_LAUNCH_HELP: &str = "\
+Every flag can also be set by an environment variable, WEFT_<FLAG> (for example
+WEFT_IPALLOC_RANGE or WEFT_PEERS), and by a key of the configuration file (ipalloc-range =
+\"10.32.0.0/12\"). Flags take precedence over environment variables, and these over the file. The
+secret comes from --secret-file or WEFT_SECRET, never from an argument.";
+
+/// Encrypted mesh network for containers.
+#[derive(Debug, Parser)]
+#[command(name = "weft", version, after_help = AFTER_HELP, disable_help_subcommand = true)]
+pub(super) struct Cli {
+    /// Path of the daemon's control socket [env: WEFT_SOCKET] [default: /run/weft/weft.sock]
+    #[arg(long, global = true, value_name = "PATH")]
+    pub(super) socket: Option<PathBuf>,
+
+    #[command(subcommand)]
+    pub(super) command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Command {
+    /// Run the daemon in the foreground
+    #[command(after_help = AFTER_LAUNCH_HELP)]
+    Launch(Box<LaunchArgs>),
+    Join(JoinArgs),
+    /// Show the state of this node and of the mesh
+    Status(StatusArgs),
+    /// Show the output of all status commands at once
+    Report(JsonArgs),
+    /// Print everything that helps to find a fault: status, metrics, network, rules and log
+    ///
+    /// Contains no secret, but addresses and names. Read it before you publish it.
+    Bugreport(BugreportArgs),
+    /// Check this host for problems, and show the commands that solve them
+    ///
+    /// Works without a running daemon, and changes nothing. Each line says ok, warn or FAIL. The
+    /// command fails if one of them says FAIL.
+    #[command(after_help = AFTER_CHECK_HELP)]
+    Check(CheckArgs),
+    /// Measure the round-trip times to a node or Pod, and show the path that packets take
+    ///
+    /// Prints the round-trip times of the control connection (averaged), of a packet through the
+    /// tunnel, and for a Pod that of a ping from this host. Fails if there is no answer.
+    #[command(after_help = AFTER_PING_HELP)]
+    Ping(PingArgs),
+    /// Show each step of a packet between two Pods, and where it is stopped
+    ///
+    /// Asks the nodes at both ends about interfaces, policies, routes and dropped packets. Fails if
+    /// the packet does not arrive.
+    #[command(after_help = AFTER_TRACE_HELP)]
+    Trace(TraceArgs),
+    /// Watch nodes, Pods and dropped packets of the whole mesh in a terminal
+    Top,
+    /// Show a map of the mesh in the browser
+    ///
+    /// Serves a page on this host until it is interrupted, and prints the page's address. The page shows
+    /// nodes, paths, traffic, Pods and who may connect to them. It can change nothing.
+    Ui(UiArgs),
+    /// Add or replace the peers that the daemon dials
+    Connect(ConnectArgs),
+    /// Stop dialling peers
+    ///
+    /// Their connections are closed. Peer discovery may connect to the same nodes again.
+    Forget(ForgetArgs),
+    /// Remove dead nodes permanently, so that other nodes can use their addresses
+    ///
+    /// Use this for nodes that will not come back. The command waits a few seconds for the
+    /// acknowledgements of the other nodes. If some are missing, the removal continues in the
+    /// background, and `weft status` shows which nodes it waits for. A removed node that is still
+    /// alive loses its addresses when it reconnects. Repeating the command changes nothing.
+    Rmpeer(RmpeerArgs),
+    /// Merge two meshes that were started separately
+    ///
+    /// Meshes that were started separately have separate address rings, even after they are
+    /// connected. Run this command once, on any node of one mesh, and name a node of the other. All
+    /// nodes of one ring join the other ring and keep their Pods. If a Pod's address is already in
+    /// use there, the Pod is disconnected, and `weft status` reports it. A merge cannot be undone.
+    /// Repeating the command changes nothing.
+    #[command(visible_alias = "heal")]
+    Merge(MergeArgs),
+    /// Give this node a new identity and an empty state
+    ///
+    /// The node first gives its addresses to other nodes, which takes up to a minute. Then the
+    /// daemon restarts and keeps only its targets; if it is stopped before it gets a Pod, the new
+    /// node leaves too. A node that needs a join token ends instead. The command fails while Pods
+    /// are attached, unless --force is given. If no daemon is running, the command resets the data
+    /// directory; then run `weft rmpeer` on another node to release the addresses.
+    Reset(ResetArgs),
+    /// Connect a network namespace to the mesh
+    ///
+    /// Creates an interface in the namespace and prints its addresses, one per line. Waits up to 30
+    /// s for an address. Repeating the command changes nothing and prints the same addresses.
+    Attach(AttachArgs),
+    /// Remove an interface from a network namespace and release its addresses
+    ///
+    /// Succeeds if there is no such interface, or if the namespace no longer exists.
+    Detach(DetachArgs),
+    /// List the interfaces of Pods on this node, with their addresses
+    Ps(PsArgs),
+    /// Check the addresses of this node
+    Ipam(IpamArgs),
+    /// Show and change the names of Pods
+    Dns(DnsArgs),
+    /// Manage and test NetworkPolicies
+    Policy(PolicyArgs),
+    /// Give this host an address in the mesh, and let other machines reach Pods through it
+    ///
+    /// Prints the addresses, one per line. The host can then reach all Pods, and serve as their
+    /// default gateway. It keeps the addresses until `weft hide`. Repeating the command prints the
+    /// same addresses.
+    ///
+    /// Every machine that routes packets to this host can then open connections to all Pods, as
+    /// far as NetworkPolicies allow. The setting expose-to limits this to some networks, and
+    /// `weft hide --keep-address` ends it.
+    Expose(JsonArgs),
+    /// Remove this host's address from the mesh
+    ///
+    /// Fails while Pods use this host as their default gateway. Succeeds if the host has no
+    /// address.
+    Hide {
+        /// Keep the address, and only stop other machines from reaching Pods through this host
+        #[arg(long)]
+        keep_address: bool,
+    },
+    /// Print a configuration with which a routing daemon announces the Pods' addresses by BGP
+    ///
+    /// Hosts outside the mesh can then reach Pods through this host, which needs an address in the mesh
+    /// (`weft expose`). Several hosts can announce the addresses; if one fails, the others take over.
+    #[command(after_help = AFTER_ROUTES_HELP)]
+    Routes(RoutesArgs),
+    /// Install the CNI plugins and their configuration for container runtimes
+    ///
+    /// Copies weft-net and weft-ipam from the directory of weft, and installs the plugin loopback if
+    /// there is none. Waits up to 30 s until the daemon is ready, and then writes 10-weft.conflist.
+    /// Run it again after an upgrade.
+    SetupCni(SetupCniArgs),
+    /// Create a secret, or reload the daemon's secret file
+    Secret(SecretArgs),
+    /// Create a join token, with which a new host becomes a member without the secret
+    Token(TokenArgs),
+    /// End the membership of nodes at once, for example after they were captured
+    ///
+    /// The policies that they wrote stay in force, and the nodes that joined with their tokens stay
+    /// members. The command lists both, so that you can review them.
+    Revoke(RevokeArgs),
+    /// Show and change the rights of members
+    Member(MemberArgs),
+    /// Show who joined, was revoked, or locked the mesh
+    Log(JsonArgs),
+    /// Print the version
+    Version,
+    /// Print a completion script for a shell
+    Completions {
+        /// The shell
+        shell: Shell,
+    },
+    /// Write the man pages of all commands into a directory
+    #[command(hide = true)]
+    ManPages {
+        /// The directory, which must exist
+        dir: PathBuf,
+    },
+}
+
+/// The arguments of `weft launch`: the settings that [`Config`] declares. Their values are still text
+/// here, because [`Config::resolve`] checks them together with those from the other sources.
+#[derive(Debug)]
+pub(super) struct LaunchArgs(ArgMatches);
+
+impl LaunchArgs {
+    /// Returns the text of a flag that was given. Several values are separated by commas.
+    pub(super) fn flag(&self, id: &str) -> Option<String> {
+        if self.0.value_source(id) != Some(ValueSource::CommandLine) {
+            return None;
+        }
+        let texts: Vec<_> = self.0.get_raw(id)?.map(|text| text.to_string_lossy()).collect();
+        Some(texts.join(","))
+    }
+}
+
+impl Args for LaunchArgs {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        let settings = Config::augment_args_for_update(clap::Command::new("settings"));
+        let file = Arg::new("config").long("config").value_name("FILE").help(
+            "Configuration file [env: WEFT_CONFIG] [default: /etc/weft/weft.toml, if it exists]",
+        );
+        // All commands have the flag --socket.
+        let settings = settings.get_arguments().filter(|setting| *setting.get_id() != "socket");
+        command.arg(file).args(settings.cloned().map(|setting| match setting.get_action() {
+            ArgAction::SetTrue => setting,
+            _ => {
+                let setting = setting.value_parser(NonEmptyStringValueParser::new());
+                match setting.get_id().as_str() {
+                    "peers" => setting.long(Resettable::Reset).num_args(1..),
+                    _ => setting,
+                }
+            }
+        }))
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for LaunchArgs {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        Ok(Self(matches.clone()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.0 = matches.clone();
+        Ok(())
+    }
+}
+
+#[derive(Debug, Args)]
+pub(super) struct StatusArgs {
+    /// Table to show [default: an overview]
+    #[arg(value_enum)]
+    pub(super) table: Option<Table>,
+    /// Print JSON
+    #[arg(long)]
+    pub(super) json: bool,
+    /// Print the layout of Weave Net's command, for scripts that read it
+    #[arg(long, conflicts_with = "json")]
+    pub(super) weave: bool,
+    /// Wait until this node can give addresses to Pods, at most this time
+    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "60")]
+    pub(super) wait: Option<u64>,
+    /// Ask another node instead: full name, its first ten digits, or a unique nickname
+    #[arg(long, value_name = "NODE")]
+    pub(super) node: Option<String>,
+}
+
+/// A table of `weft status`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Table {
+    /// All nodes: whether they can be reached, how, and since when
+    Nodes,
+    /// This node's connections
+    Connections,
+    /// All known nodes with their connections
+    Peers,
+    /// The addresses that this node dials
+    Targets,
+    /// The owners of the address ring, and how many addresses they have
+    Ipam,
+    /// The policies, with the traffic that they allowed and denied on this node
+    Policy,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct BugreportArgs {
+    /// Replace the names of this node's Pods and of the policies by numbers
+    #[arg(long)]
+    pub(super) hide_names: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct JsonArgs {
+    /// Print JSON
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct PsArgs {
+    /// Print JSON
+    #[arg(long)]
+    pub(super) json: bool,
+    /// Print the layout of Weave Net's command, for scripts that read it
+    #[arg(long, conflicts_with = "json")]
+    pub(super) weave: bool,
+    /// Ask another node instead: full name, its first ten digits, or a unique nickname
+    #[arg(long, value_name = "NODE")]
+    pub(super) node: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ConnectArgs {
+    /// Dial only these peers; without PEER, none
+    #[arg(long)]
+    pub(super) replace: bool,
+    /// Peers as host[:port], or [address]:port for IPv6
+    #[arg(value_name = "PEER", required_unless_present = "replace", value_parser = parse::peer)]
+    pub(super) peers: Vec<PeerAddr>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ForgetArgs {
+    /// Peers as given to launch or connect; `weft status targets` lists them
+    #[arg(value_name = "PEER", required = true, value_parser = parse::peer)]
+    pub(super) peers: Vec<PeerAddr>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct IpamArgs {
+    #[command(subcommand)]
+    pub(super) command: IpamCommand,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum IpamCommand {
+    /// List the addresses whose interface no longer exists, and fail if there are any
+    ///
+    /// A container runtime that was killed may forget to release the addresses of a container. Pods
+    /// whose interface another CNI plugin created are not checked.
+    Check(IpamCheckArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct IpamCheckArgs {
+    /// Release these addresses
+    #[arg(long)]
+    pub(super) release: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct RmpeerArgs {
+    /// Also remove the nodes whose acknowledgements are missing, even if they are alive
+    ///
+    /// Nodes that are alive lose their addresses and their Pods when they reconnect. On an isolated
+    /// node, this affects all nodes that it cannot reach.
+    #[arg(long)]
+    pub(super) force: bool,
+    /// File with the secret, which a locked mesh requires
+    #[arg(long, value_name = "FILE")]
+    pub(super) secret_file: Option<PathBuf>,
+    /// Full name, its first ten digits, or a nickname; if several nodes have it, the unreachable one
+    #[arg(value_name = "NAME", required = true)]
+    pub(super) names: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct MergeArgs {
+    /// Only show which nodes would move, and which Pods would lose their addresses
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    /// Move this mesh's ring, even if it is the larger one
+    #[arg(long)]
+    pub(super) join: bool,
+    /// File with the secret, which a locked mesh requires
+    #[arg(long, value_name = "FILE")]
+    pub(super) secret_file: Option<PathBuf>,
+    /// A node of the other mesh: full name, its first ten digits, or a unique nickname
+    #[arg(value_name = "PEER")]
+    pub(super) peer: String,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct PolicyArgs {
+    #[command(subcommand)]
+    pub(super) command: PolicyCommand,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum PolicyCommand {
+    /// Create or update NetworkPolicies and Namespaces on all nodes
+    ///
+    /// Applies all objects in the files, or none if one of them is invalid. Objects of the same
+    /// name are replaced. The command returns when the objects are saved on this node; the other
+    /// nodes receive them by gossip.
+    Apply(FilesArgs),
+    /// Show the applied NetworkPolicies and Namespaces
+    Get(GetPolicyArgs),
+    /// Delete NetworkPolicies and Namespaces on all nodes
+    ///
+    /// Deletes all named objects, or none if one of them does not exist.
+    Delete(DeletePolicyArgs),
+    /// Explain why a connection between two Pods is allowed or denied
+    ///
+    /// Asks this node's daemon, which uses the policies and Pods that it knows.
+    Explain(ExplainArgs),
+    /// List the packets that policies dropped most recently
+    ///
+    /// The log is limited to a few packets per second; `weft status policy` counts all of them.
+    Drops(DropsArgs),
+    /// Show which Pods in a set of manifests may connect to each other
+    ///
+    /// Reads manifests of Pods, Namespaces and NetworkPolicies. No daemon is needed.
+    Matrix(MatrixArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ExplainArgs {
+    /// Source: NAMESPACE/NAME of a Pod, or an IP address
+    #[arg(long, value_name = "NS/POD")]
+    pub(super) from: String,
+    /// Destination: NAMESPACE/NAME of a Pod, or an IP address
+    #[arg(long, value_name = "NS/POD")]
+    pub(super) to: String,
+    /// Port of the destination: a number or a name, with tcp, udp or sctp
+    #[arg(long, value_name = "80/tcp", value_parser = parse::port_spec)]
+    pub(super) port: PortSpec,
+    /// Print JSON
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct DropsArgs {
+    /// Continue with new packets until interrupted
+    #[arg(long)]
+    pub(super) follow: bool,
+    /// Include the packets that all other nodes dropped
+    #[arg(long)]
+    pub(super) all: bool,
+    /// Print JSON: a list, or with --follow one object per line
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct FilesArgs {
+    /// Manifests in YAML or JSON; repeatable; - is standard input
+    #[arg(short = 'f', long = "file", value_name = "FILE", required = true, num_args = 1..)]
+    pub(super) files: Vec<String>,
+    /// File with the secret of the mesh, on a node that may not write policies
+    #[arg(long, value_name = "FILE")]
+    pub(super) secret_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct GetPolicyArgs {
+    /// NAMESPACE/NAME of a policy, or NAME of a Namespace [default: all]
+    #[arg(value_name = "NS/NAME", value_parser = object_name)]
+    pub(super) names: Vec<ObjectName>,
+    /// Output format; `weft policy apply` accepts yaml and json
+    #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "table")]
+    pub(super) output: ObjectFormat,
+}
+
+/// An output format for objects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum ObjectFormat {
+    /// One line per object
+    Table,
+    /// Kubernetes YAML, one document per object
+    Yaml,
+    /// Kubernetes JSON: a single object if one is named, otherwise a List
+    Json,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct DeletePolicyArgs {
+    /// NAMESPACE/NAME of a policy, or NAME of a Namespace
+    #[arg(value_name = "NS/NAME", required_unless_present = "files", value_parser = object_name)]
+    pub(super) names: Vec<ObjectName>,
+    /// Manifests of the objects to delete; repeatable; - is standard input
+    #[arg(short = 'f', long = "file", value_name = "FILE", num_args = 1..)]
+    pub(super) files: Vec<String>,
+    /// File with the secret of the mesh, on a node that may not write policies
+    #[arg(long, value_name = "FILE")]
+    pub(super) secret_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct MatrixArgs {
+    /// Manifests in YAML or JSON; repeatable; - is standard input
+    #[arg(short = 'f', long = "file", value_name = "FILE", required = true, num_args = 1..)]
+    pub(super) files: Vec<String>,
+    /// Port of the destination: a number or a name, with tcp, udp or sctp
+    #[arg(long, value_name = "80/tcp", value_parser = parse::port_spec)]
+    pub(super) port: PortSpec,
+    /// Print JSON
+    #[arg(long)]
+    pub(super) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct SecretArgs {
+    #[command(subcommand)]
+    pub(super) command: SecretCommand,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum SecretCommand {
+    /// Print a new secret
+    ///
+    /// Save it in a file that only root can read, and copy that file to every node: `umask 077;
+    /// weft secret new > /etc/weft/secret`.
+    New,
+    /// Make the daemon read its secret file again
+    ///
+    /// To replace the secret of a mesh, first add the new one as a second line to the secret file
+    /// of every node, and run this command on each node. The daemons then accept both. After that,
+    /// remove the old secret from every file and run the command on each node again. No connection
+    /// is interrupted.
+    #[command(visible_alias = "rotate")]
+    Reload,
+    /// Keep the secret away from the nodes, so that a captured node cannot admit others
+    ///
+    /// Create a secret with `weft secret new` in a file that only operators have, and name this file
+    /// here. All present nodes stay members. From then on, new hosts join with `weft token new`, and
+    /// `weft revoke` expels a node.
+    Lock(LockArgs),
+}

@@ -1,0 +1,194 @@
+//! The arguments of the commands that set up and examine this host.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, ValueEnum};
+use weft_config::PeerAddr;
+use weft_policy::PortSpec;
+
+use crate::parse;
+
+pub(super) const AFTER_CHECK_HELP: &str = "\
+Examples:
+  weft check
+  weft check --peer host2";
+
+pub(super) const AFTER_PING_HELP: &str = "\
+Examples:
+  weft ping node7
+  weft ping -c 10 10.32.0.5
+  weft ping shop/web-0";
+
+pub(super) const AFTER_TRACE_HELP: &str = "\
+Examples:
+  weft trace shop/web-0 shop/db-0 5432
+  weft trace 10.32.0.5 192.0.2.9 443/tcp";
+
+pub(super) const AFTER_ROUTES_HELP: &str = "\
+Example:
+  weft routes bird --as 64512 --neighbor 192.0.2.1 --neighbor-as 64513";
+
+/// The directories in which container runtimes look for plugins and for configurations.
+const USUAL_DIRS: [&str; 2] = ["/opt/cni/bin", "/etc/cni/net.d"];
+/// Those of MicroK8s, which has its own.
+const MICROK8S_DIRS: [&str; 2] =
+    ["/var/snap/microk8s/current/opt/cni/bin", "/var/snap/microk8s/current/args/cni-network"];
+
+/// Returns the directories that the container runtime of a host uses. `root` is the host's root directory.
+fn cni_dirs(root: &Path) -> [PathBuf; 2] {
+    let [_, configurations] = MICROK8S_DIRS;
+    let has_microk8s = root.join(configurations.trim_start_matches('/')).is_dir();
+    if has_microk8s { MICROK8S_DIRS } else { USUAL_DIRS }.map(PathBuf::from)
+}
+
+fn bin_dir() -> PathBuf {
+    let [plugins, _] = cni_dirs(Path::new("/"));
+    plugins
+}
+
+fn conf_dir() -> PathBuf {
+    let [_, configurations] = cni_dirs(Path::new("/"));
+    configurations
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SetupCniArgs {
+    /// Remove the configuration and the plugins
+    #[arg(long)]
+    pub(crate) remove: bool,
+    /// Change nothing; fail if a plugin is missing, or if runtimes do not use this configuration
+    #[arg(long, conflicts_with = "remove")]
+    pub(crate) check: bool,
+    #[command(flatten)]
+    pub(crate) dirs: CniDirs,
+    /// Give traffic from Pods to destinations outside the mesh the address of their host
+    #[arg(long, value_name = "on|off", default_value = "on")]
+    pub(crate) ip_masq: Switch,
+}
+
+/// The directories of a container runtime.
+#[derive(Debug, Args)]
+pub(crate) struct CniDirs {
+    /// Directory in which the runtime looks for plugins
+    #[arg(long, value_name = "DIR", default_value_os_t = bin_dir())]
+    pub(crate) bin_dir: PathBuf,
+    /// Directory in which the runtime looks for configurations
+    #[arg(long, value_name = "DIR", default_value_os_t = conf_dir())]
+    pub(crate) conf_dir: PathBuf,
+}
+
+impl CniDirs {
+    /// Returns the flags that name these directories, each after a space. Defaults need none.
+    pub(crate) fn flags(&self) -> String {
+        [("--bin-dir", &self.bin_dir, bin_dir()), ("--conf-dir", &self.conf_dir, conf_dir())]
+            .into_iter()
+            .filter(|(_, dir, default)| *dir != default)
+            .map(|(flag, dir, _)| format!(" {flag} {}", dir.display()))
+            .collect()
+    }
+}
+
+/// A setting that is on or off.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Switch {
+    /// Enabled
+    On,
+    /// Disabled
+    Off,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CheckArgs {
+    /// Also check whether this peer answers, and accepts this node as a member
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = parse::peer)]
+    pub(crate) peer: Option<PeerAddr>,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+    /// Configuration file of the daemon [env: WEFT_CONFIG] [default: /etc/weft/weft.toml]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<String>,
+    #[command(flatten)]
+    pub(crate) dirs: CniDirs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PingArgs {
+    /// Node, as in `weft status nodes`; Pod, as NAMESPACE/NAME; or IP address of either
+    #[arg(value_name = "NODE|POD|IP")]
+    pub(crate) target: String,
+    /// Number of measurements, one per second
+    #[arg(short, long, value_name = "N", default_value = "1")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) count: u32,
+    /// Print JSON: a list with an object for each measurement
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TraceArgs {
+    /// Source: NAMESPACE/NAME of a Pod, or an IP address
+    #[arg(value_name = "FROM")]
+    pub(crate) from: String,
+    /// Destination: NAMESPACE/NAME of a Pod, or an IP address
+    #[arg(value_name = "TO")]
+    pub(crate) to: String,
+    /// Port of the destination: a number or a name, with tcp, udp or sctp
+    #[arg(value_name = "PORT", value_parser = parse::port_spec)]
+    pub(crate) port: PortSpec,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UiArgs {
+    /// TCP port on the loopback address; 0 for any free one
+    #[arg(long, value_name = "PORT", default_value = "6784")]
+    pub(crate) port: u16,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RoutesArgs {
+    /// The routing daemon
+    #[arg(value_enum)]
+    pub(crate) daemon: RoutingDaemon,
+    /// AS number of this host
+    #[arg(long = "as", value_name = "NUMBER")]
+    pub(crate) local_as: u32,
+    /// Address of a router; repeatable. It gets the mesh's ranges of its own address family
+    #[arg(long, value_name = "ADDRESS", required = true)]
+    pub(crate) neighbor: Vec<IpAddr>,
+    /// AS number of these routers
+    #[arg(long, value_name = "NUMBER")]
+    pub(crate) neighbor_as: u32,
+    /// Announce only the addresses that this host owns, instead of the whole mesh. Needs bird,
+    /// and plain routes
+    #[arg(long)]
+    pub(crate) own: bool,
+}
+
+/// A routing daemon.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum RoutingDaemon {
+    /// BIRD 2
+    Bird,
+    /// FRR
+    Frr,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn directories_of_microk8s_are_found() {
+        let root = tempfile::tempdir().unwrap();
+        assert_eq!(cni_dirs(root.path()), USUAL_DIRS.map(PathBuf::from));
+        std::fs::create_dir_all(root.path().join("var/snap/microk8s/current/args/cni-network"))
+            .unwrap();
+        assert_eq!(cni_dirs(root.path()), MICROK8S_DIRS.map(PathBuf::from));
+    }
+}

@@ -1,0 +1,93 @@
+//! The arguments of commands that connect Pods and give them names.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use ipnet::IpNet;
+use weft_api::attach::NamedPort;
+
+use super::JsonArgs;
+use crate::parse;
+
+/// An interface in a network namespace.
+#[derive(Debug, Args)]
+pub(crate) struct InterfaceArgs {
+    /// Path of the network namespace: /run/netns/NAME or /proc/PID/ns/net
+    #[arg(long, value_name = "PATH")]
+    pub(crate) netns: PathBuf,
+    /// Name of the interface in the namespace
+    #[arg(long, value_name = "NAME", default_value = "eth0", value_parser = parse::ifname)]
+    pub(crate) ifname: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AttachArgs {
+    #[command(flatten)]
+    pub(crate) interface: InterfaceArgs,
+    /// Kubernetes namespace of the Pod, for policies
+    #[arg(long, value_name = "N")]
+    pub(crate) namespace: Option<String>,
+    /// Name of the Pod
+    #[arg(long, value_name = "N")]
+    pub(crate) pod: Option<String>,
+    /// Label of the Pod; repeatable
+    #[arg(long = "label", value_name = "K=V", value_parser = parse::label)]
+    pub(crate) labels: Vec<(String, String)>,
+    /// Name under which other Pods find this one, such as web; repeatable
+    ///
+    /// Several Pods may have the same name. It is below the mesh's domain: web.weft.internal.
+    #[arg(long = "name", value_name = "NAME", value_parser = weft_dns::given_name)]
+    pub(crate) names: Vec<String>,
+    /// Write the settings for DNS to this file, which becomes /etc/resolv.conf of the Pod
+    ///
+    /// `ip netns exec NAME` uses /etc/netns/NAME/resolv.conf. The host gets an address in the mesh, if
+    /// it has none.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) write_resolv_conf: Option<PathBuf>,
+    /// Named port of the Pod; repeatable
+    #[arg(long = "port", value_name = "NAME=80/tcp", value_parser = parse::named_port)]
+    pub(crate) ports: Vec<NamedPort>,
+    /// Requested address; repeatable [default: one from each range, chosen by the daemon]
+    #[arg(long = "ip", value_name = "CIDR", value_parser = parse::cidr)]
+    pub(crate) ips: Vec<IpNet>,
+    /// Print the same JSON object as `weft ps --json`
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DetachArgs {
+    #[command(flatten)]
+    pub(crate) interface: InterfaceArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DnsArgs {
+    #[command(subcommand)]
+    pub(crate) command: DnsCommand,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum DnsCommand {
+    /// List the names of all Pods and nodes, with their addresses
+    List(JsonArgs),
+    /// Give a name to a Pod of this node
+    ///
+    /// Several Pods may have the same name. The Pod keeps it until it is detached.
+    Add(NameArgs),
+    /// Remove a name from a Pod of this node
+    ///
+    /// Succeeds if the Pod does not have the name.
+    Remove(NameArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NameArgs {
+    /// Name below the mesh's domain, such as web
+    #[arg(value_name = "NAME", value_parser = weft_dns::given_name)]
+    pub(crate) name: String,
+    /// Address of the Pod
+    #[arg(value_name = "ADDRESS")]
+    pub(crate) address: IpAddr,
+}

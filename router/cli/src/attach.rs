@@ -1,0 +1,173 @@
+//! `weft attach` and `weft detach`, which do the work of the CNI plugin by hand, and `weft expose`
+//! and `weft hide`, which let the daemon do the same for the host.
+
+use std::path::{Path, PathBuf};
+
+use weft_api::attach::{AttachReply, AttachRequest, AttachmentQuery, DetachReply};
+use weft_api::dns::{DnsSettings, NAME_LABEL};
+use weft_api::path;
+use weft_client::{ATTACH_TIMEOUT, Client};
+use weft_wiring::{Plan, WireError};
+
+use super::args::{AttachArgs, DetachArgs};
+use super::{Failure, block_on, output, render};
+
+/// Reserves addresses and creates the interface. If one of them fails, nothing is left.
+pub(super) fn attach(client: &Client, args: &AttachArgs) -> Result<(), Failure> {
+    let netns = existing(&args.interface.netns)?;
+    let names = args.names.iter().map(|name| (format!("{NAME_LABEL}{name}"), String::new()));
+    let request = AttachRequest {
+        container: key(&netns)?,
+        ifname: args.interface.ifname.clone(),
+        namespace: args.namespace.clone(),
+        pod: args.pod.clone(),
+        labels: args.labels.iter().cloned().chain(names).collect(),
+        ports: args.ports.clone(),
+        ips: args.ips.clone(),
+        dns: args.write_resolv_conf.is_some(),
+        ..AttachRequest::default()
+    };
+    let reply = block_on(reserve_and_connect(client, netns, &request))?;
+    if let Some(path) = &args.write_resolv_conf {
+        write_resolv_conf(path, reply.dns.as_ref())?;
+    }
+    show(&reply, args.json)
+}
+
+/// Writes the Pod's `resolv.conf`, and creates its directory.
+fn write_resolv_conf(path: &Path, dns: Option<&DnsSettings>) -> Result<(), Failure> {
+    let Some(dns) = dns else {
+        return Err(Failure::Failed(format!(
+            "the Pod is attached, but {} was not written, because this node has no DNS server: start weft with --dns on",
+            path.display()
+        )));
+    };
+    let servers = dns.servers.iter().map(|server| format!("nameserver {server}\n"));
+    let text = format!("{}search {}\n", servers.collect::<String>(), dns.search.join(" "));
+    let directory = path.parent().map_or(Ok(()), std::fs::create_dir_all);
+    directory.and_then(|()| std::fs::write(path, text)).map_err(|error| {
+        Failure::Failed(format!(
+            "the Pod is attached, but {} cannot be written: {error}",
+            path.display()
+        ))
+    })
+}
+
+/// Prints the attachment as JSON, or its addresses, one per line.
+fn show(reply: &AttachReply, json: bool) -> Result<(), Failure> {
+    if json {
+        output::print_json(&reply.attachment)?;
+    } else {
+        output::print(&render::addresses(&reply.attachment))?;
+    }
+    Ok(())
+}
+
+/// Gives the host its own addresses.
+pub(super) fn expose(client: &Client, json: bool) -> Result<(), Failure> {
+    let nothing = serde_json::json!({});
+    let exposed = async { Ok(client.post(path::EXPOSE, &nothing, ATTACH_TIMEOUT).await?) };
+    show(&block_on(exposed)?, json)
+}
+
+/// Removes the host's addresses, or only ends its exposure to other networks.
+pub(super) fn hide(client: &Client, keep_address: bool) -> Result<(), Failure> {
+    if keep_address {
+        let closed = async { Ok(client.delete::<AttachReply>(path::EXPOSE_OUTSIDE).await?) };
+        return block_on(closed).map(drop);
+    }
+    block_on(async { Ok(client.delete::<DetachReply>(path::EXPOSE).await?) }).map(drop)
+}
+
+async fn reserve_and_connect(
+    client: &Client,
+    netns: PathBuf,
+    request: &AttachRequest,
+) -> Result<AttachReply, Failure> {
+    let query = query(&request.container, &request.ifname);
+    // A failure must not undo an attachment that existed before this call.
+    let repeated = !client.attachments(&query).await?.is_empty();
+    let reply = client.attach(request, ATTACH_TIMEOUT).await?;
+    let Err(error) = create_interface(netns, &reply, repeated).await else { return Ok(reply) };
+    let mut text = error.to_string();
+    if !repeated && let Err(undo) = client.detach(&query).await {
+        text = format!(
+            "{text}; releasing the addresses failed too ({undo}): \
+             run `weft detach --netns {} --ifname {}`",
+            request.container, request.ifname
+        );
+    }
+    Err(Failure::Failed(text))
+}
+
+async fn create_interface(
+    netns: PathBuf,
+    reply: &AttachReply,
+    repeated: bool,
+) -> Result<(), WireError> {
+    let plan = Plan::from_reply(netns, reply)?;
+    if repeated && weft_wiring::check(&plan).await.is_ok() {
+        return Ok(());
+    }
+    weft_wiring::attach(&plan).await?;
+    Ok(())
+}
+
+/// Removes the interface, then releases its addresses. The order matters, because a released
+/// address may be assigned again at once.
+pub(super) fn detach(client: &Client, args: &DetachArgs) -> Result<(), Failure> {
+    let container = key(&as_canonical(&args.interface.netns))?;
+    let ifname = &args.interface.ifname;
+    block_on(async {
+        // If there is no daemon, this fails before anything is changed.
+        client.attachments(&query(&container, ifname)).await?;
+        let removed = weft_wiring::detach(&container, ifname).await;
+        removed.map_err(|error| Failure::Failed(error.to_string()))?;
+        client.detach(&query(&container, ifname)).await?;
+        Ok(())
+    })
+}
+
+fn query(container: &str, ifname: &str) -> AttachmentQuery {
+    AttachmentQuery {
+        container: Some(container.to_owned()),
+        ifname: Some(ifname.to_owned()),
+        network: None,
+    }
+}
+
+/// Returns the canonical path of a namespace, which is the key of its attachments. So different
+/// spellings of a path refer to the same container.
+fn existing(netns: &Path) -> Result<PathBuf, Failure> {
+    if let Err(error) = netns.metadata() {
+        return Err(Failure::Failed(format!(
+            "cannot open the network namespace {}: {error}: use the path of an existing one, \
+             `ip netns add NAME` creates /run/netns/NAME",
+            netns.display()
+        )));
+    }
+    Ok(as_canonical(netns))
+}
+
+/// Returns the canonical path of a namespace that may no longer exist. In that case, and for links
+/// below /proc/PID/ns, only the directory is made canonical.
+fn as_canonical(netns: &Path) -> PathBuf {
+    if let Ok(canonical) = netns.canonicalize() {
+        return canonical;
+    }
+    let absolute = std::path::absolute(netns).unwrap_or_else(|_| netns.to_owned());
+    match (absolute.parent().map(Path::canonicalize), absolute.file_name()) {
+        (Some(Ok(directory)), Some(name)) => directory.join(name),
+        _ => absolute,
+    }
+}
+
+fn key(netns: &Path) -> Result<String, Failure> {
+    netns
+        .to_str()
+        .map(str::to_owned)
+        .ok_or_else(|| Failure::Failed(format!("the path {} is not UTF-8 text", netns.display())))
+}
+
+#[cfg(test)]
+mod tests;

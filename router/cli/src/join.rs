@@ -1,0 +1,156 @@
+//! `weft join`: makes this host a member with a token, and starts the daemon.
+//!
+//! Everything that can fail without a change comes before the token is redeemed. After that, the same command continues
+//! where it failed.
+
+mod settings;
+
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use clap::Args;
+use tokio::time::{Instant, sleep};
+use weft_client::Client;
+use weft_config::{Config, join_token};
+use weft_crypto::JoinToken;
+use zeroize::Zeroizing;
+
+use super::args::JoinArgs;
+use super::sources::{DEFAULT_FILE, MAX_TOKEN, SYSTEMD, read_token, sources};
+use super::{Failure, Local, block_on, output, render};
+use settings::NewSettings;
+
+/// The time to wait until the daemon is ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// The time between two queries.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Joins the mesh, as a service if possible.
+pub(super) fn join(
+    socket: Option<&PathBuf>,
+    args: JoinArgs,
+    local: &dyn Local,
+) -> Result<(), Failure> {
+    let JoinArgs { token_file, token, mut launch } = args;
+    let text = match (token_file, token) {
+        (Some(file), first) => {
+            launch.splice(..0, first);
+            read_token(Some(&file))?
+        }
+        (None, Some(token)) if token != "-" => Zeroizing::new(token.to_string_lossy().into_owned()),
+        (None, _) => read_token(None)?,
+    };
+    if text.len() > MAX_TOKEN {
+        return Err(Failure::Usage("the join token is too long: copy the line again".to_owned()));
+    }
+    let token = join_token(&text).map_err(|error| Failure::Usage(error.to_string()))?;
+    launch.splice(..0, socket.into_iter().flat_map(|path| ["--socket".into(), path.into()]));
+    match why_no_service(&launch)? {
+        Some(why) => {
+            output::eprint_lines(&format!("{why}, so the daemon runs in the foreground"));
+            let error = run_in_foreground(&text, &launch);
+            Err(Failure::Failed(format!("cannot run `weft launch`: {error}")))
+        }
+        None => start_service(&text, &token, local),
+    }
+}
+
+/// Returns the reason why the service cannot be used, if there is one. It would not see flags and variables.
+fn why_no_service(launch: &[OsString]) -> Result<Option<String>, Failure> {
+    if !Path::new(SYSTEMD).exists() {
+        return Ok(Some("this host does not run systemd".to_owned()));
+    }
+    let settings = Config::augment_args(clap::Command::new("settings"));
+    let ids = settings.get_arguments().map(|setting| setting.get_id().as_str());
+    let mut variables = ids.chain(["config"]).map(|id| format!("WEFT_{}", id.to_uppercase()));
+    let variable = variables.find(|name| std::env::var_os(name).is_some_and(|it| !it.is_empty()));
+    let given = launch.first().map(|first| first.to_string_lossy().into_owned()).or(variable);
+    if let Some(given) = given {
+        return Ok(Some(format!("{given} is given, but the service reads only {DEFAULT_FILE}")));
+    }
+    match systemctl(&["show", "--property=LoadState", "--value"]).map_err(Failure::Failed)?.trim() {
+        "loaded" => Ok(None),
+        "not-found" => Ok(Some("the systemd unit weft.service is not installed".to_owned())),
+        state => Err(Failure::Failed(format!(
+            "the systemd unit weft.service cannot be started ({state}): see `systemctl status weft`"
+        ))),
+    }
+}
+
+/// Replaces this process by the daemon. The token goes through a pipe, so that the daemon's arguments lack it.
+fn run_in_foreground(token: &str, launch: &[OsString]) -> io::Error {
+    let command = || {
+        let (reader, mut writer) = io::pipe()?;
+        writer.write_all(token.as_bytes())?;
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args(["launch", "--join", "-"]).args(launch).stdin(reader);
+        Ok(command)
+    };
+    command().map_or_else(|error| error, |mut command| command.exec())
+}
+
+fn start_service(text: &str, token: &JoinToken, local: &dyn Local) -> Result<(), Failure> {
+    if !nix::unistd::geteuid().is_root() {
+        let text = "only root can set up the service: run the command with sudo";
+        return Err(Failure::Failed(text.to_owned()));
+    }
+    let flags = |id: &str| (id == "join").then(|| text.to_owned());
+    let (mut config, _) = Config::resolve(&sources(&flags))
+        .map_err(|problems| Failure::Usage(problems.to_string()))?;
+    let settings = NewSettings::prepare(Path::new(DEFAULT_FILE), &token.peers)?;
+    if settings.has_new_peers {
+        config.peers = token.peers.iter().filter_map(|peer| peer.parse().ok()).collect();
+    }
+    output::eprint_lines(&format!("joining at {}", token.peers.join(", ")));
+    block_on(async { local.enrol(&config, token).await.map_err(Failure::Failed) })?;
+    let unfinished = |why: String| {
+        Failure::Failed(format!(
+            "this host is a member now, but {why}: see `journalctl -u weft`, remove the cause, and run the command again"
+        ))
+    };
+    settings
+        .commit()
+        .map_err(|why| unfinished(format!("{DEFAULT_FILE} cannot be written: {why}")))?;
+    systemctl(&["enable"]).and_then(|_| systemctl(&["restart"])).map_err(unfinished)?;
+    block_on(await_ready(&Client::new(config.socket)))
+}
+
+/// Runs a command of systemd for Weft's unit. Returns its output.
+fn systemctl(arguments: &[&str]) -> Result<String, String> {
+    let mut command = Command::new("systemctl");
+    let why = match command.args(arguments).arg("weft.service").stdin(Stdio::null()).output() {
+        Ok(done) if done.status.success() => {
+            return Ok(String::from_utf8_lossy(&done.stdout).into_owned());
+        }
+        Ok(done) => String::from_utf8_lossy(&done.stderr).lines().take(1).collect(),
+        Err(error) => error.to_string(),
+    };
+    Err(format!("`systemctl {} weft` failed ({why})", arguments.join(" ")))
+}
+
+/// Waits until the node is connected and can give addresses to Pods.
+async fn await_ready(client: &Client) -> Result<(), Failure> {
+    let deadline = Instant::now() + READY_TIMEOUT;
+    loop {
+        let why = match client.status().await {
+            Ok(status) if status.ready && status.router.connections.established > 0 => {
+                let name = render::name(&status.router.name, &status.router.nickname);
+                return Ok(output::print(&format!("{name} has joined the mesh, and is ready\n"))?);
+            }
+            Ok(status) => status.warnings.into_iter().next().unwrap_or(status.ipam.state),
+            Err(error) => error.to_string(),
+        };
+        if Instant::now() >= deadline {
+            return Err(Failure::Failed(format!(
+                "this host is a member now, but its service is not ready after {} s ({why}): see `weft status`",
+                READY_TIMEOUT.as_secs()
+            )));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

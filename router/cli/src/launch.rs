@@ -1,0 +1,65 @@
+//! `weft launch`: collects the configuration, starts logging, and runs the daemon.
+
+use std::io::{self, IsTerminal};
+
+use tracing::Level;
+use tracing_subscriber::EnvFilter;
+use weft_api::reset::LEFT_MESH;
+use weft_config::Config;
+
+use super::args::LaunchArgs;
+use super::sandbox::obstacles;
+use super::sources::{read_token, sources};
+use super::{Failure, LaunchFailure, Local};
+
+/// Runs the daemon until it is stopped.
+pub(super) fn launch(args: &LaunchArgs, local: &dyn Local) -> Result<(), Failure> {
+    let is_piped = args.flag("join").is_some_and(|text| text == "-");
+    let token = is_piped.then(|| read_token(None)).transpose()?;
+    let flags = |id: &str| match &token {
+        Some(token) if id == "join" => Some(token.to_string()),
+        _ => args.flag(id),
+    };
+    let explained = |error: String| [vec![error], obstacles(&sources(&flags))].concat().join("\n");
+    let (config, secrets) = Config::resolve(&sources(&flags))
+        .map_err(|problems| Failure::Usage(explained(problems.to_string())))?;
+    start_logging(config.log_level);
+    log_config(&config);
+    local.launch(config, secrets).map_err(|error| match error {
+        // systemd does not restart the daemon after this exit code.
+        LaunchFailure::Left => Failure::Usage(LEFT_MESH.to_owned()),
+        LaunchFailure::Other(error) => Failure::Failed(explained(error)),
+    })
+}
+
+/// Logs to stderr. Panics are logged too, so that they are not lost in a service's output.
+fn start_logging(level: Level) {
+    // The targets of this workspace begin with "weft". Other libraries log only warnings and
+    // errors, because their other messages would hide Weft's. quinn's socket would also warn for
+    // every packet to an unreachable network, which `weft status` already reports per connection.
+    let others = level.min(Level::WARN);
+    let subscriber = tracing_subscriber::fmt()
+        .with_env_filter(EnvFilter::new(format!("{others},quinn_udp=error,weft={level}")))
+        .with_writer(|| super::output::Log)
+        .with_ansi(io::stderr().is_terminal())
+        .finish();
+    // A test that runs a node in its own process may already have set a subscriber.
+    let _ = tracing::subscriber::set_global_default(subscriber);
+    let previous = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        tracing::error!(
+            place = panic.location().map(tracing::field::display),
+            "the daemon panicked, please report this"
+        );
+        previous(panic);
+    }));
+}
+
+/// Logs the configuration, without the secret, and then its warnings. Only the warnings are above
+/// DEBUG, so that a failed launch shows just the reason.
+fn log_config(config: &Config) {
+    tracing::debug!(version = env!("CARGO_PKG_VERSION"), ?config, "launching");
+    for warning in &config.warnings {
+        tracing::warn!("{warning}");
+    }
+}

@@ -1,0 +1,45 @@
+//! The work that some commands do in their own process, because no daemon runs or none is involved.
+
+use std::path::Path;
+
+use futures_util::future::LocalBoxFuture;
+use weft_api::check::Check;
+use weft_config::{Config, HostSettings, PeerAddr};
+use weft_crypto::{JoinToken, PeerName, Secrets};
+
+/// The code of the daemon, which the program links and this crate does not know. Errors are text for the operator.
+pub trait Local {
+    /// Runs the daemon until it is stopped.
+    fn launch(&self, config: Config, secrets: Option<Secrets>) -> Result<(), LaunchFailure>;
+
+    /// Redeems a join token for a daemon that is started later with `config`.
+    fn enrol<'a>(
+        &self,
+        config: &'a Config,
+        token: &'a JoinToken,
+    ) -> LocalBoxFuture<'a, Result<(), String>>;
+
+    /// Replaces the node of a data directory by a new one. Returns the name of the former node, if it could be read, and
+    /// the new name.
+    fn reset(&self, data_dir: &Path, force: bool) -> Result<(Option<PeerName>, PeerName), String>;
+
+    /// Checks whether this host can run Weft. Changes nothing.
+    fn check_host<'a>(&self, host: &'a HostSettings) -> LocalBoxFuture<'a, Vec<Check>>;
+
+    /// Checks whether a peer answers this host. Also returns its full name if it does.
+    fn check_peer<'a>(
+        &self,
+        host: &'a HostSettings,
+        peer: &'a PeerAddr,
+        secret_file: Option<&'a Path>,
+    ) -> LocalBoxFuture<'a, (Vec<Check>, Option<String>)>;
+}
+
+/// The reason why the daemon ended without being stopped.
+#[derive(Debug)]
+pub enum LaunchFailure {
+    /// The host has left its mesh, so another start would not help.
+    Left,
+    /// Any other error.
+    Other(String),
+}

@@ -1,0 +1,233 @@
+//! `weft token new`, `weft secret lock`, `weft revoke`, `weft member` and `weft log`: commands about membership.
+//!
+//! Statements of the mesh's authority are signed here, with the secret. The daemon receives only the
+//! statements, so operators can keep the secret of a locked mesh away from its nodes.
+
+mod log;
+mod operator;
+mod revoke;
+mod rights;
+
+use std::path::Path;
+
+use weft_api::members::{
+    Accepted, Member, Membership, MembershipChange, OrdersRequest, PermitRequest, Plan,
+};
+use weft_api::{hex, path};
+use weft_client::Client;
+use weft_crypto::{OneTimeKey, PeerName, Rights, Terms};
+use weft_gossip::{Statement, sign_order_again};
+
+use super::args::{LockArgs, TokenNewArgs};
+use super::invitation::Invitation;
+use super::{Failure, block_on, output};
+pub(super) use log::log;
+pub(super) use operator::{Operator, proposed};
+use operator::{TIMEOUT, now, obstacle, read_authorities};
+pub(super) use revoke::revoke;
+pub(super) use rights::member;
+
+/// The length of a short name.
+const SHORT_NAME: usize = 10;
+
+/// Prints the command with which a new host joins the mesh.
+pub(super) fn token_new(client: &Client, args: &TokenNewArgs) -> Result<(), Failure> {
+    block_on(async {
+        let mut operator = Operator::new(client, args.secret_file.as_deref()).await?;
+        let invitation = Invitation::new(client, args.address.as_ref()).await?;
+        let confirmation = operator.confirmation()?;
+        let plan = operator.plan(MembershipChange::default()).await?;
+        let rights = token_rights(args, &plan)?;
+        operator.publish(&[confirmation, proposed(&plan.statements)?].concat()).await?;
+        let mut seed = [0; 32];
+        getrandom::fill(&mut seed).map_err(|error| {
+            Failure::Failed(format!("cannot get random numbers from the system: {error}"))
+        })?;
+        let key = OneTimeKey::from_seed(seed);
+        let expires = now().saturating_add(args.ttl.0.as_secs());
+        let permit = operator.authority.permit(Terms {
+            key: key.public(),
+            rights,
+            sponsor: Some((peer(&operator.mesh.name)?, expires)),
+            needs_proof: plan.supported,
+        });
+        let request = PermitRequest { permit: hex::encode(&permit.encode()) };
+        let _: Accepted = client.post(path::PERMITS, &request, TIMEOUT).await?;
+        invitation.print(key, operator.authority.key())
+    })
+}
+
+/// Returns the rights of the node that a token admits.
+fn token_rights(args: &TokenNewArgs, plan: &Plan) -> Result<Rights, Failure> {
+    let nickname = args.name.clone().unwrap_or_default();
+    let unlimited = Rights { policies: args.policies, nickname, ..Rights::ALL };
+    if plan.supported {
+        // Limits cannot hold a node that writes the policies.
+        let default = (!args.policies).then(|| ["default".to_owned()].into());
+        let namespaces = args.namespaces.clone().map_or(default, |it| it.0);
+        return Ok(Rights { namespaces, outside_sources: args.outside_sources, ..unlimited });
+    }
+    if args.namespaces.as_ref().is_some_and(|it| it.0.is_some()) {
+        let why = obstacle(plan);
+        return Err(Failure::Failed(format!("namespaces cannot be limited yet, because {why}")));
+    }
+    output::eprint_lines(&format!(
+        "warning: the new node may use any namespace and source address, because {}",
+        obstacle(plan)
+    ));
+    Ok(unlimited)
+}
+
+/// Signs orders about the address ring and publishes them.
+pub(super) async fn order(
+    client: &Client,
+    request: &OrdersRequest,
+    secret_file: &Path,
+) -> Result<(), Failure> {
+    let mut operator = Operator::new(client, Some(secret_file)).await?;
+    let (orders, _) = operator.ask(request).await?;
+    operator.publish(&orders).await
+}
+
+/// Replaces the authority of the mesh by one whose secret the nodes do not know.
+pub(super) fn lock(client: &Client, args: &LockArgs) -> Result<(), Failure> {
+    block_on(async {
+        let mesh: Membership = client.get(path::MEMBERS).await?;
+        if mesh.on_kubernetes {
+            return Err(Failure::Failed(
+                "a mesh on Kubernetes cannot be locked: its nodes read the secret from the cluster, so \
+                 new nodes could not join"
+                    .to_owned(),
+            ));
+        }
+        let mut operator = Operator::new(client, args.secret_file.as_deref()).await?;
+        let new = read_authorities(&args.new_secret_file)?;
+        let [new] = new.as_slice() else {
+            return Err(Failure::Usage("the new secret file must contain one secret".to_owned()));
+        };
+        if new.key() == operator.authority.key() {
+            return Err(Failure::Usage(
+                "the file contains the present secret: create another one with `weft secret new`"
+                    .to_owned(),
+            ));
+        }
+        let mesh = operator.mesh.clone();
+        let admit = |member: &Member| {
+            let node = peer(&member.peer)?;
+            // Only this node may write policies from now on.
+            let rights = Rights { policies: member.peer == mesh.name, ..rights_of(member) };
+            Ok(Statement::Admit(node, Box::new(new.certify(node, rights))))
+        };
+        let admissions = mesh.members.iter().map(admit).collect::<Result<Vec<_>, Failure>>()?;
+        let members = u32::try_from(admissions.len()).unwrap_or(u32::MAX);
+        // New nodes accept grants to nodes that have gone only if the authority names them.
+        let gone = mesh.former.iter().map(|node| Ok(Statement::Revoke(peer(node)?)));
+        let gone = gone.collect::<Result<Vec<_>, Failure>>()?;
+        let confirmation = operator.confirmation()?;
+        let plan =
+            operator.plan(MembershipChange { succession: true, ..Default::default() }).await?;
+        let kept = proposed(&plan.statements)?;
+
+        // The nodes accept the new authority's statements only after they know of the succession.
+        operator.publish(&[Statement::Succeed { authority: new.key(), members }]).await?;
+        operator.authority = new.clone();
+        operator.publish(&[kept, admissions, gone, confirmation].concat()).await?;
+        let again = |order: &String| sign_order_again(&hex::decode(order)?, new);
+        operator.publish_signed(mesh.orders.iter().filter_map(again).collect()).await?;
+        Ok(output::print(&format!(
+            "the mesh is locked, with {members} members: keep {} away from the nodes, and delete the \
+             old secret file on each of them\n",
+            args.new_secret_file.display()
+        ))?)
+    })
+}
+
+/// Refuses a command that has no effect while the nodes know the secret.
+fn check_locked(is_locked: bool, consequence: &str) -> Result<(), Failure> {
+    if is_locked {
+        return Ok(());
+    }
+    Err(Failure::Failed(format!(
+        "the nodes of this mesh know its secret, so {consequence}: first keep the secret away from the nodes, with \
+         `weft secret lock`"
+    )))
+}
+
+/// Refuses a change after which nodes of the first release would drop policies. They keep only those that this node
+/// writes again.
+fn check_policies_stay(mesh: &Membership, plan: &Plan) -> Result<(), Failure> {
+    let may_write = mesh.members.iter().any(|it| it.peer == mesh.name && it.policies);
+    if plan.supported || plan.objects.is_empty() || may_write {
+        return Ok(());
+    }
+    Err(Failure::Failed(format!(
+        "nodes could lose policies, because {}. Nothing was changed: run the command on a node that may write policies, \
+         or first `weft member set {} --policies on`",
+        obstacle(plan),
+        peer(&mesh.name)?.short()
+    )))
+}
+
+/// Returns the member with this full name, short name or unique nickname. A key wins, because a node may call itself like
+/// the key of another. A full name need not be known: it then has the rights of a token without options.
+fn find(mesh: &Membership, name: &str) -> Result<Member, Failure> {
+    let by_key = |member: &&Member| name.len() >= SHORT_NAME && member.peer.starts_with(name);
+    let mut found: Vec<&Member> = mesh.members.iter().filter(by_key).collect();
+    if found.is_empty() {
+        if let Ok(key) = name.parse::<PeerName>() {
+            let namespaces = Some(vec!["default".to_owned()]);
+            return Ok(Member { peer: key.to_string(), namespaces, ..Member::default() });
+        }
+        found.extend(mesh.members.iter().filter(|member| member.nickname == name));
+        // A host keeps its nickname when it gets a new identity.
+        if found.iter().any(|member| !member.gone) {
+            found.retain(|member| !member.gone);
+        }
+    }
+    match found.as_slice() {
+        [member] => Ok(Member::clone(member)),
+        [] => Err(Failure::Failed(format!(
+            "no member is called {}: `weft member list` shows them, and any other node needs its full name",
+            name.escape_debug()
+        ))),
+        _ => Err(Failure::Failed(format!(
+            "several members are called {name}: use the full name from `weft member list --json`"
+        ))),
+    }
+}
+
+fn peer(name: &str) -> Result<PeerName, Failure> {
+    name.parse().map_err(|_| Failure::Failed(format!("the daemon sent an invalid name: {name}")))
+}
+
+/// Returns the rights that a member has now.
+fn rights_of(member: &Member) -> Rights {
+    Rights {
+        policies: member.policies,
+        outside_sources: member.outside_sources,
+        namespaces: member.namespaces.as_ref().map(|names| names.iter().cloned().collect()),
+        nickname: if member.fixed_nickname { member.nickname.clone() } else { String::new() },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_crypto::Identity;
+
+    use super::*;
+
+    #[test]
+    fn key_wins_over_a_nickname() {
+        let key = |n| Identity::from_seed([n; 32]).name();
+        let member =
+            |n, nickname| Member { peer: key(n).to_string(), nickname, ..Member::default() };
+        let members =
+            vec![member(1, "h1".into()), member(2, key(1).short()), member(3, key(4).to_string())];
+        let mesh = Membership { members, ..Membership::default() };
+        let found = |name: &str| find(&mesh, name).ok().map(|member| member.peer);
+        assert_eq!(found("h1"), Some(key(1).to_string()));
+        assert_eq!(found(&key(1).short()), Some(key(1).to_string()));
+        assert_eq!(found(&key(4).to_string()), Some(key(4).to_string()));
+        assert_eq!(found(&key(4).short()), None);
+    }
+}

@@ -1,0 +1,84 @@
+//! `weft member`: the members and their rights.
+
+use weft_api::members::{Member, Membership, MembershipChange};
+use weft_api::path;
+use weft_client::Client;
+use weft_gossip::Statement;
+
+use super::operator::{Operator, obstacle, proposed};
+use super::{check_locked, check_policies_stay, find, peer, rights_of};
+use crate::args::{MemberCommand, SecretFileArgs, SetMemberArgs, Switch};
+use crate::{Failure, block_on, get, output, render};
+
+/// Runs a subcommand.
+pub(crate) fn member(client: &Client, command: &MemberCommand) -> Result<(), Failure> {
+    match command {
+        MemberCommand::List(args) => {
+            let mesh: Membership = get(client, path::MEMBERS)?;
+            if args.json {
+                return Ok(output::print_json(&mesh.members)?);
+            }
+            Ok(output::print(&render::members(&mesh.members, &mesh.members))?)
+        }
+        MemberCommand::Set(args) => block_on(set(client, args)),
+        MemberCommand::Confirm(args) => block_on(confirm(client, args)),
+    }
+}
+
+async fn set(client: &Client, args: &SetMemberArgs) -> Result<(), Failure> {
+    let mut operator = Operator::new(client, args.secret_file.as_deref()).await?;
+    check_locked(operator.mesh.locked, "each can give itself any right")?;
+    let before = find(&operator.mesh, &args.node)?;
+    let node = peer(&before.peer)?;
+    if operator.mesh.revoked.contains(&before.peer) {
+        return Err(Failure::Failed(format!(
+            "{} was revoked, which is final: reset that host, and join it with a new token",
+            node.short()
+        )));
+    }
+    let mut rights = rights_of(&before);
+    rights.policies = args.policies.map_or(rights.policies, |it| it == Switch::On);
+    rights.outside_sources =
+        args.outside_sources.map_or(rights.outside_sources, |it| it == Switch::On);
+    rights.namespaces = args.namespaces.clone().map_or(rights.namespaces, |it| it.0);
+    rights.nickname = args.name.clone().unwrap_or(rights.nickname);
+
+    let demoted = (before.policies && !rights.policies).then(|| before.peer.clone());
+    let change = MembershipChange { demoted: demoted.into_iter().collect(), ..Default::default() };
+    let plan = operator.plan(change).await?;
+    if rights.has_limits() && !plan.supported {
+        return Err(Failure::Failed(format!(
+            "namespaces and source addresses cannot be limited yet, because {}; nothing was changed",
+            obstacle(&plan)
+        )));
+    }
+    let mut after = operator.mesh.clone();
+    after
+        .members
+        .iter_mut()
+        .filter(|it| it.peer == before.peer)
+        .for_each(|it| it.policies = rights.policies);
+    check_policies_stay(&after, &plan)?;
+    let admission = Statement::Admit(node, Box::new(operator.authority.certify(node, rights)));
+    operator.publish(&[proposed(&plan.statements)?, vec![admission]].concat()).await?;
+
+    let mesh: Membership = client.get(path::MEMBERS).await?;
+    let changed: Vec<Member> =
+        mesh.members.iter().filter(|it| it.peer == before.peer).cloned().collect();
+    let text = match changed.as_slice() {
+        [] => format!("{} is a member as soon as it connects\n", node.short()),
+        changed => render::members(changed, &mesh.members),
+    };
+    Ok(output::print(&(text + &render::kept_objects(&plan.objects)))?)
+}
+
+async fn confirm(client: &Client, args: &SecretFileArgs) -> Result<(), Failure> {
+    let mut operator = Operator::new(client, args.secret_file.as_deref()).await?;
+    check_locked(operator.mesh.locked, "each can admit others")?;
+    let plan = operator.plan(MembershipChange::default()).await?;
+    if !plan.supported {
+        return Err(Failure::Failed(format!("{}; nothing was changed", obstacle(&plan))));
+    }
+    operator.publish(&proposed(&plan.statements)?).await?;
+    Ok(output::print("the present members stay; every further one needs the key of its token\n")?)
+}

@@ -1,0 +1,107 @@
+//! The table of shared policies and namespaces.
+
+use weft_api::policy::StoredObject;
+use weft_api::utc::utc;
+use weft_policy::{Expression, Labels, NetworkPolicy, Object, Operator, Selector, parse_value};
+
+use super::table::Table;
+use super::{clean, name};
+
+/// Renders `weft policy get`: kind and name, a summary, and the time and node of the last change.
+pub(crate) fn objects(objects: &[StoredObject]) -> String {
+    let rows = objects.iter().map(|row| {
+        let namespace = row.id.namespace.as_ref().map(|n| format!("{n}/")).unwrap_or_default();
+        let title = clean(&format!("{namespace}{}", row.id.name));
+        let (when, whose) = (utc(row.written_ms / 1000), name(&row.writer, &row.nickname));
+        [clean(&row.id.kind), title, summary(row), when, whose]
+    });
+    let headings = ["KIND", "NAME", "SELECTS", "CHANGED", "BY"];
+    Table { headings, rows: rows.collect() }.to_string()
+}
+
+fn summary(row: &StoredObject) -> String {
+    let text = match parse_value("object", &row.object).objects.first() {
+        Some(Object::NetworkPolicy(policy)) => {
+            format!("{} of {}", directions(policy), selected(&policy.subjects))
+        }
+        Some(Object::Namespace(namespace)) => labels(&namespace.labels),
+        Some(Object::Pod(_)) | None => "?".to_owned(),
+    };
+    clean(&text)
+}
+
+fn directions(policy: &NetworkPolicy) -> &'static str {
+    match (&policy.ingress, &policy.egress) {
+        (Some(_), Some(_)) => "ingress and egress",
+        (Some(_), None) => "ingress",
+        (None, Some(_)) => "egress",
+        (None, None) => "nothing",
+    }
+}
+
+fn selected(selector: &Selector) -> String {
+    let mut parts: Vec<String> = selector.labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
+    parts.extend(selector.expressions.iter().map(expression));
+    if parts.is_empty() { "all Pods".to_owned() } else { parts.join(",") }
+}
+
+fn expression(expression: &Expression) -> String {
+    let values: Vec<&str> = expression.values.iter().map(String::as_str).collect();
+    let (key, values) = (&expression.key, values.join(" "));
+    match expression.operator {
+        Operator::In => format!("{key} in ({values})"),
+        Operator::NotIn => format!("{key} not in ({values})"),
+        Operator::Exists => key.clone(),
+        Operator::DoesNotExist => format!("!{key}"),
+    }
+}
+
+fn labels(labels: &Labels) -> String {
+    let labels: Vec<String> = labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
+    labels.join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use weft_api::policy::ObjectName;
+
+    use super::*;
+
+    #[test]
+    fn table_summarises_policies_and_escapes_foreign_text() {
+        let row = |kind: &str, namespace: Option<&str>, object| StoredObject {
+            id: ObjectName {
+                kind: kind.into(),
+                namespace: namespace.map(str::to_owned),
+                name: "web".into(),
+            },
+            written_ms: 1_786_042_538_000,
+            writer: "a1b2c3d4e5f6".into(),
+            nickname: "h\u{7}".into(),
+            object,
+        };
+        let policy = json!({
+            "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+            "metadata": { "name": "web", "namespace": "prod" },
+            "spec": { "podSelector": { "matchLabels": { "app": "web" }, "matchExpressions": [
+                { "key": "tier", "operator": "In", "values": ["a", "b"] } ] } },
+        });
+        let namespace =
+            json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": "web" } });
+        let text = objects(&[
+            row("Namespace", None, namespace),
+            row("NetworkPolicy", Some("prod"), policy),
+            row("NetworkPolicy", Some("prod"), json!("garbage")),
+        ]);
+        let lines: Vec<_> = text.lines().collect();
+        assert!(lines[1].starts_with("Namespace      web       kubernetes.io/metadata.name=web"));
+        assert!(
+            lines[2].starts_with("NetworkPolicy  prod/web  ingress of app=web,tier in (a b)"),
+            "{text}"
+        );
+        assert!(lines[2].ends_with(r"2026-08-06 18:55:38 UTC  a1b2c3d4e5(h\u{7})"), "{text}");
+        assert!(lines[3].starts_with("NetworkPolicy  prod/web  ?"), "{text}");
+        assert_eq!(objects(&[]), "none\n");
+    }
+}

@@ -1,0 +1,334 @@
+//! `weft status`: what needs attention first, then the mesh on a few lines.
+
+use std::time::Duration;
+
+use weft_api::nodes::{NodeState, NodeStatus};
+use weft_api::status::{KubernetesState, Status};
+
+use super::removals::sentence;
+use super::table::{Table, grouped, millis, rounded};
+use super::{clean, name, named, upgrade};
+
+/// The maximum number of nodes that the overview lists.
+const MAX_ROWS: usize = 12;
+
+/// Renders `weft status`. Lines that begin with `!` need attention.
+pub(crate) fn overview(status: &Status, nodes: &[NodeStatus]) -> String {
+    let sorted = sorted(nodes);
+    let (own, others): (Vec<_>, Vec<_>) =
+        sorted.into_iter().partition(|node| node.state == NodeState::Own);
+    let problems = problems(status, &others);
+    let up = own.first().and_then(|node| node.since_s).map(Duration::from_secs);
+    let count = match problems.len() {
+        0 => "no problems".to_owned(),
+        1 => "1 problem".to_owned(),
+        count => format!("{count} problems"),
+    };
+    let head = [
+        Some(format!(
+            "{} ({})",
+            named(&status.router.nickname, &status.router.name),
+            short(&status.router.name)
+        )),
+        Some(format!("weft {}", clean(&status.version))),
+        up.map(|up| format!("up {}", rounded(up))),
+        Some(if status.ready { "ready".to_owned() } else { "NOT READY".to_owned() }),
+        Some(count),
+    ];
+    let mut text = head.into_iter().flatten().collect::<Vec<_>>().join("   ");
+    text.push('\n');
+    if !problems.is_empty() {
+        text.push('\n');
+        problems.iter().for_each(|problem| text.push_str(&format!("! {problem}\n")));
+    }
+    text.push('\n');
+    for (key, value) in facts(status, nodes) {
+        text.push_str(&format!("{key:<11} {value}\n"));
+    }
+    if !others.is_empty() {
+        text.push_str(&format!("\n{}", shortened(&others)));
+    }
+    text
+}
+
+/// Renders `weft status nodes`.
+pub(crate) fn nodes(nodes: &[NodeStatus]) -> String {
+    let rows = sorted(nodes).into_iter().map(|node| row(node, nodes, true)).collect();
+    Table { headings: HEADINGS, rows }.to_string()
+}
+
+const HEADINGS: [&str; 8] =
+    ["NODE", "STATE", "PATH", ">RTT", ">ADDRESSES", ">SINCE", "VERSION", "DETAIL"];
+
+/// Returns the cells of a node. Without `full`, the overview shows some of them elsewhere.
+pub(crate) fn row(node: &NodeStatus, all: &[NodeStatus], full: bool) -> [String; 8] {
+    let state = match node.state {
+        NodeState::Own => "this node",
+        NodeState::Reachable => "ok",
+        NodeState::Unreachable => "unreachable",
+        NodeState::Failing => "not connected",
+        NodeState::Unknown => "unknown",
+    };
+    let relay = |via: &String| {
+        let relay = all.iter().find(|node| node.peer.as_ref() == Some(via));
+        format!("via {}", named(relay.map_or("", |relay| &relay.nickname), via))
+    };
+    let path = node.via.as_ref().map(relay).or_else(|| node.path.as_deref().map(clean));
+    let since = node.since_s.map(|since| rounded(Duration::from_secs(since)));
+    [
+        label(node),
+        state.to_owned(),
+        path.unwrap_or_default(),
+        node.rtt_us.map(millis).unwrap_or_default(),
+        if node.peer.is_some() { grouped(node.active) } else { String::new() },
+        since.unwrap_or_default(),
+        if full { clean(&node.version) } else { String::new() },
+        // The overview shows the details of problems above.
+        if full || node.state == NodeState::Reachable {
+            node.detail.as_deref().map(clean).unwrap_or_default()
+        } else {
+            String::new()
+        },
+    ]
+}
+
+/// Returns the table of the other nodes, in which one line stands for those above [`MAX_ROWS`].
+fn shortened(others: &[&NodeStatus]) -> String {
+    let all: Vec<NodeStatus> = others.iter().copied().cloned().collect();
+    let shown = if others.len() > MAX_ROWS { MAX_ROWS - 1 } else { others.len() };
+    let (shown, more) = others.split_at(shown);
+    let rows = shown.iter().map(|node| row(node, &all, false)).collect();
+    let mut text = Table { headings: HEADINGS, rows }.to_string();
+    if !more.is_empty() {
+        text.push_str(&format!("{} more: weft status nodes\n", more.len()));
+    }
+    text
+}
+
+/// Returns the nodes in the order of their states, those with problems first.
+fn sorted(nodes: &[NodeStatus]) -> Vec<&NodeStatus> {
+    let mut sorted: Vec<_> = nodes.iter().collect();
+    let is_relayed = |node: &NodeStatus| node.via.is_some();
+    sorted.sort_by_key(|node| {
+        (node.state, !is_relayed(node), &node.nickname, &node.peer, &node.address)
+    });
+    sorted
+}
+
+/// Returns what needs attention, with the cause and the cure.
+fn problems(status: &Status, others: &[&NodeStatus]) -> Vec<String> {
+    let mut problems = Vec::new();
+    for node in others.iter().filter(|node| node.state != NodeState::Reachable) {
+        let since = node
+            .since_s
+            .map_or(String::new(), |since| format!(" for {}", rounded(Duration::from_secs(since))));
+        let title = label(node);
+        let detail = node.detail.as_deref().map(clean);
+        let detail = detail.unwrap_or_else(|| "no node is connected to it".to_owned());
+        problems.push(match node.state {
+            NodeState::Failing => format!("no connection to {title}{since}: {detail}"),
+            NodeState::Unknown => format!(
+                "{title} is in a state that this program does not know: use the weft of version {}",
+                clean(&status.version)
+            ),
+            _ => {
+                let cure =
+                    if status.kubernetes.is_some() { "kubectl delete node" } else { "weft rmpeer" };
+                let is_namesake =
+                    |other: &&&NodeStatus| other.state == node.state && label(other) == title;
+                let is_unique = others.iter().filter(is_namesake).count() == 1;
+                let key =
+                    node.peer.as_deref().filter(|_| !is_unique && status.kubernetes.is_none());
+                let name = key.map_or_else(|| title.clone(), short);
+                format!("{title} is unreachable{since}: {detail}\n  Gone for good? {cure} {name}")
+            }
+        });
+    }
+    problems.extend(status.warnings.iter().map(|warning| clean(warning)));
+    problems
+}
+
+/// Returns the lines about the mesh: a key and its value.
+fn facts(status: &Status, nodes: &[NodeStatus]) -> Vec<(&'static str, String)> {
+    let count = |state| nodes.iter().filter(|node| node.state == state).count();
+    let (reachable, lost) =
+        (count(NodeState::Own) + count(NodeState::Reachable), count(NodeState::Unreachable));
+    let relayed = nodes.iter().filter(|node| node.via.is_some()).count();
+    let mut parts = vec![format!("{reachable} reachable")];
+    parts.extend((relayed > 0).then(|| format!("{relayed} of them through a relay")));
+    parts.extend((lost > 0).then(|| format!("{lost} unreachable")));
+    let active: u64 = nodes.iter().map(|node| node.active).sum();
+    let here = grouped(status.ipam.active);
+    let addresses = match status.ipam.state.as_str() {
+        "ready" => format!("{} in use, {here} on this node", grouped(active)),
+        state => format!("{here} in use on this node; {}", clean(state)),
+    };
+    let removals = &status.ipam.removals;
+    let router = &status.router;
+    let seen: Vec<String> = router.observed_addresses.iter().map(|it| clean(&it.address)).collect();
+    let seen =
+        if seen.is_empty() { String::new() } else { format!(", seen at {}", seen.join(", ")) };
+    let mut facts = vec![
+        ("Nodes", format!("{}: {}", reachable + lost, parts.join(", "))),
+        ("Addresses", format!("{addresses}, from {}", clean(&status.ipam.ranges.join(", ")))),
+        (
+            "Network",
+            format!(
+                "UDP port {}{seen}; MTU {}; {}",
+                router.port,
+                router.mtu,
+                clean(&router.cipher)
+            ),
+        ),
+    ];
+    facts.extend(status.upgrade.iter().flat_map(upgrade::facts));
+    // Completed removals are only shown if the node was not named by an operator.
+    let removals = removals.iter().filter(|removal| !removal.complete || removal.forced);
+    facts.extend(removals.map(|removal| ("Removal", sentence(removal))));
+    if status.policy.policies > 0 {
+        let policy = &status.policy;
+        facts.push((
+            "Policies",
+            format!(
+                "{}, which isolate {} Pods on this node",
+                policy.policies, policy.isolated_pods
+            ),
+        ));
+    }
+    if !status.policy.exposed_to.is_empty() {
+        let networks: Vec<_> = status.policy.exposed_to.iter().map(ToString::to_string).collect();
+        facts
+            .push(("Exposed", format!("{} may reach Pods through this host", networks.join(", "))));
+    }
+    if let Some(kubernetes) = &status.kubernetes {
+        let state = match kubernetes.state {
+            KubernetesState::Watching => "connected",
+            KubernetesState::Away => "API server unreachable",
+            KubernetesState::Failing => "API server fails",
+            KubernetesState::Unknown => "in an unknown state",
+        };
+        let detail = kubernetes.detail.as_ref().map(|detail| format!(": {}", clean(detail)));
+        facts.push((
+            "Kubernetes",
+            format!("{state} since {}{}", clean(&kubernetes.since), detail.unwrap_or_default()),
+        ));
+    }
+    facts
+}
+
+/// Returns a node's name for tables, or the address that is dialled in vain.
+pub(crate) fn label(node: &NodeStatus) -> String {
+    match (&node.peer, &node.address) {
+        (Some(peer), _) => named(&node.nickname, peer),
+        (None, address) => address.as_deref().map(clean).unwrap_or_default(),
+    }
+}
+
+fn short(peer: &str) -> String {
+    name(peer, "")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::example::{H1, H2, H3};
+    use super::super::weave::examples;
+    use super::*;
+
+    fn node(peer: &str, nickname: &str, state: NodeState) -> NodeStatus {
+        NodeStatus {
+            peer: Some(peer.into()),
+            nickname: nickname.into(),
+            state,
+            since_s: Some(9_000),
+            address: None,
+            path: None,
+            via: None,
+            rtt_us: None,
+            loss_percent: None,
+            active: 2,
+            version: "0.1.0".into(),
+            detail: None,
+        }
+    }
+
+    fn example() -> Vec<NodeStatus> {
+        let direct = NodeStatus {
+            path: Some("direct".into()),
+            rtt_us: Some(412),
+            ..node(H2, "h2", NodeState::Reachable)
+        };
+        let relayed = NodeStatus {
+            path: Some("relay".into()),
+            via: Some(H2.into()),
+            rtt_us: Some(12_345),
+            detail: Some("no direct path found yet".into()),
+            ..node(H3, "h3", NodeState::Reachable)
+        };
+        vec![node(H1, "h1", NodeState::Own), direct, relayed]
+    }
+
+    #[test]
+    fn healthy_mesh_fits_on_a_few_lines() {
+        let expected = "\
+h1 (a1b2c3d4e5)   weft 0.1.0   up 2 h   ready   no problems
+
+Nodes       3: 3 reachable, 1 of them through a relay
+Addresses   6 in use, 2 on this node, from 10.32.0.0/12, fd00:77::/48
+Network     UDP port 6783, seen at 10.99.0.1:6783, 198.51.100.7:40001; MTU 1404; chacha20-poly1305
+
+NODE  STATE  PATH         RTT  ADDRESSES  SINCE  DETAIL
+h3    ok     via h2  12.34 ms          2    2 h  no direct path found yet
+h2    ok     direct   0.41 ms          2    2 h
+";
+        assert_eq!(overview(&examples::status(), &example()), expected);
+    }
+
+    #[test]
+    fn problems_come_first_with_cause_and_cure() {
+        let mut nodes = example();
+        nodes[2] = NodeStatus {
+            detail: Some("no answer within 5 s".into()),
+            ..node(H3, "h3", NodeState::Unreachable)
+        };
+        nodes.push(NodeStatus {
+            peer: None,
+            address: Some("10.99.0.4:6783".into()),
+            since_s: Some(90),
+            detail: Some("h4 has a different secret\n".into()),
+            ..node("", "", NodeState::Failing)
+        });
+        let mut status = examples::status();
+        status.ready = false;
+        status.ipam.state = "awaiting consensus (quorum: 2, known: 1)".into();
+        status.warnings = vec!["the clock is wrong".into()];
+        let expected = "\
+h1 (a1b2c3d4e5)   weft 0.1.0   up 2 h   NOT READY   3 problems
+
+! no connection to 10.99.0.4:6783 for 90 s: h4 has a different secret\\n
+! h3 is unreachable for 2 h: no answer within 5 s
+  Gone for good? weft rmpeer h3
+! the clock is wrong
+
+Nodes       3: 2 reachable, 1 unreachable
+Addresses   2 in use on this node; awaiting consensus (quorum: 2, known: 1), from 10.32.0.0/12, fd00:77::/48
+Network     UDP port 6783, seen at 10.99.0.1:6783, 198.51.100.7:40001; MTU 1404; chacha20-poly1305
+
+NODE            STATE          PATH        RTT  ADDRESSES  SINCE
+10.99.0.4:6783  not connected                               90 s
+h3              unreachable                             2    2 h
+h2              ok             direct  0.41 ms          2    2 h
+";
+        assert_eq!(overview(&status, &nodes), expected);
+    }
+
+    #[test]
+    fn large_mesh_is_shortened() {
+        let many =
+            (0..30).map(|n| node(&format!("{n:064}"), &format!("n{n:02}"), NodeState::Reachable));
+        let text = overview(&examples::status(), &many.collect::<Vec<_>>());
+        assert!(
+            text.lines().count() < 24 && text.ends_with("19 more: weft status nodes\n"),
+            "{text}"
+        );
+    }
+}

@@ -1,0 +1,73 @@
+//! The interfaces of Pods with their addresses.
+
+use weft_api::attach::{Attachment, EXPOSED};
+
+use super::clean;
+use super::table::Table;
+
+/// The number of digits of a container's ID that are shown.
+pub(super) const SHORT_ID: usize = 12;
+
+/// Renders `weft ps`.
+pub(crate) fn ps(attachments: &[Attachment]) -> String {
+    let mut sorted: Vec<_> = attachments.iter().collect();
+    sorted.sort_by_key(|row| {
+        (row.container != EXPOSED, &row.namespace, &row.pod, &row.container, &row.ifname)
+    });
+    let rows = sorted.into_iter().map(|row| {
+        let pod = match &row.pod {
+            _ if row.container == EXPOSED => "this host".to_owned(),
+            Some(pod) => format!("{}/{}", clean(row.namespace()), clean(pod)),
+            None => "-".to_owned(),
+        };
+        let state = if row.fenced.is_some() { "disconnected" } else { "" };
+        let (id, ifname) = (short_id(&row.container), clean(&row.ifname));
+        [pod, ips(row), state.to_owned(), ifname, clean(&row.mac), id]
+    });
+    let headings = ["POD", "ADDRESSES", "STATE", "INTERFACE", "MAC", "CONTAINER"];
+    Table { headings, rows: rows.collect() }.to_string()
+}
+
+/// Renders the output of `weft attach`: one address per line.
+pub(crate) fn addresses(attachment: &Attachment) -> String {
+    attachment.ips.iter().map(|ip| format!("{ip}\n")).collect()
+}
+
+/// Returns the addresses of an interface in one text.
+pub(super) fn ips(row: &Attachment) -> String {
+    row.ips.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+}
+
+/// Shortens a container ID as runtimes do. Paths and names are not shortened.
+pub(super) fn short_id(container: &str) -> String {
+    let hex = |c: char| matches!(c, '0'..='9' | 'a'..='f');
+    match container.get(..SHORT_ID) {
+        Some(short) if container.len() >= 32 && container.chars().all(hex) => short.to_owned(),
+        _ => clean(container),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::weave::examples;
+    use super::*;
+
+    #[test]
+    fn containers_and_namespaces_are_listed() {
+        let expected = "\
+POD            ADDRESSES                   INTERFACE  MAC                CONTAINER
+this host      10.32.0.4/12                weft       0a:58:0a:20:00:01  weft:expose
+-              10.32.0.1/12                eth0       0a:58:0a:20:00:01  /run/netns/a
+default/web-0  10.32.0.2/12 fd00:77::2/48  eth0       0a:58:0a:20:00:01  5f0c2b7e9d1a
+default/web-0  10.32.0.3/12                net1       0a:58:0a:20:00:01  5f0c2b7e9d1a
+";
+        assert_eq!(ps(&examples::attachments()), expected);
+        assert_eq!(ps(&[]), "none\n");
+    }
+
+    #[test]
+    fn attach_prints_one_address_per_line() {
+        let rows = examples::attachments();
+        assert_eq!(addresses(&rows[1]), "10.32.0.2/12\nfd00:77::2/48\n");
+    }
+}

@@ -1,0 +1,242 @@
+//! The tables of `weft status`.
+
+use weft_api::enforcement::PolicyStatus;
+use weft_api::status::{
+    Connection, ConnectionState, Direction, IpamOwner, Peer, PeerConnection, Removal, Target,
+};
+use weft_gossip::FULL_MESH;
+
+use super::table::{Table, grouped, millis};
+use super::{address_key, clean, name, removals};
+
+/// Renders `weft status connections`, sorted by address.
+pub(crate) fn connections(connections: &[Connection]) -> String {
+    let mut sorted: Vec<_> = connections.iter().collect();
+    sorted.sort_by_key(|row| (address_key(&row.address), row.direction, row.state));
+    let optional = |text: &Option<String>| text.as_deref().map(clean).unwrap_or_default();
+    let path = |row: &Connection| match &row.via {
+        Some(via) => format!("via {}", name(via, "")),
+        None => optional(&row.path),
+    };
+    let nickname = |row: &Connection| row.nickname.clone().unwrap_or_default();
+    let peer = |row: &Connection| row.peer.as_ref().map(|peer| name(peer, &nickname(row)));
+    let direction = |row: &Connection| match row.direction {
+        Direction::Out => "out",
+        Direction::In => "in",
+        Direction::Unknown => "unknown",
+    };
+    let cells = |row: &Connection| {
+        [
+            clean(&row.address),
+            direction(row).to_owned(),
+            state(row.state).to_owned(),
+            peer(row).unwrap_or_default(),
+            path(row),
+            optional(&row.transport),
+            row.rtt_us.map(millis).unwrap_or_default(),
+            row.loss_percent.map(|loss| format!("{loss} %")).unwrap_or_default(),
+            row.mtu.map(|mtu| mtu.to_string()).unwrap_or_default(),
+            optional(&row.cipher),
+            optional(&row.detail),
+        ]
+    };
+    let headings = [
+        "ADDRESS", "DIALLED", "STATE", "NODE", "PATH", "OVER", ">RTT", ">LOSS", ">MTU", "CIPHER",
+        "DETAIL",
+    ];
+    Table { headings, rows: sorted.into_iter().map(cells).collect() }.to_string()
+}
+
+/// Returns the name of a connection's state.
+pub(super) fn state(state: ConnectionState) -> &'static str {
+    match state {
+        ConnectionState::Established => "established",
+        ConnectionState::Pending => "pending",
+        ConnectionState::Retrying => "retrying",
+        ConnectionState::Failed => "failed",
+        ConnectionState::Connecting => "connecting",
+        ConnectionState::Unknown => "unknown",
+    }
+}
+
+/// Renders `weft status peers`: a line for each node, this one first.
+pub(crate) fn peers(own: &str, peers: &[Peer]) -> String {
+    let mut sorted: Vec<_> = peers.iter().collect();
+    sorted.sort_by_key(|peer| (peer.peer != own, &peer.nickname, &peer.peer));
+    let cells = |peer: &Peer| {
+        let is_connected = |other: &&Peer| {
+            let connects = |it: &PeerConnection| it.established && it.peer == other.peer;
+            other.peer == peer.peer || peer.connections.iter().any(connects)
+        };
+        // In a large mesh, nodes are connected to a few others only.
+        let is_full = peers.len() <= FULL_MESH;
+        let missing: Vec<&Peer> =
+            peers.iter().filter(|other| is_full && !is_connected(other)).collect();
+        let mut names: Vec<String> =
+            missing.iter().take(3).map(|peer| name(&peer.peer, &peer.nickname)).collect();
+        names.extend((missing.len() > 3).then(|| format!("{} more", missing.len() - 3)));
+        let established = peer.connections.iter().filter(|it| it.established).count();
+        if !peer.reachable && peer.peer != own {
+            // Its last report is out of date.
+            let unreachable = "unreachable".to_owned();
+            return [
+                name(&peer.peer, &peer.nickname),
+                unreachable,
+                clean(&peer.version),
+                String::new(),
+                String::new(),
+            ];
+        }
+        [
+            name(&peer.peer, &peer.nickname),
+            "ok".to_owned(),
+            clean(&peer.version),
+            established.to_string(),
+            names.join(", "),
+        ]
+    };
+    let headings = ["NODE", "STATE", "VERSION", ">CONNECTIONS", "NOT CONNECTED TO"];
+    Table { headings, rows: sorted.into_iter().map(cells).collect() }.to_string()
+}
+
+/// Renders `weft status targets`.
+pub(crate) fn targets(targets: &[Target]) -> String {
+    let mut sorted: Vec<_> = targets.iter().collect();
+    sorted.sort_by_key(|target| address_key(&target.target));
+    let cells = |target: &Target| {
+        let peer = target.peer.as_ref().map(|peer| name(peer, ""));
+        [clean(&target.target), state(target.state).to_owned(), peer.unwrap_or_default()]
+    };
+    let rows = sorted.into_iter().map(cells).collect();
+    Table { headings: ["TARGET", "STATE", "NODE"], rows }.to_string()
+}
+
+/// Renders `weft status ipam`: this node first, then the others by nickname, then the removals.
+pub(crate) fn ipam(own: &str, owners: &[IpamOwner], removed: &[Removal]) -> String {
+    let mut sorted: Vec<_> = owners.iter().collect();
+    sorted.sort_by_key(|owner| (owner.peer != own, &owner.nickname, &owner.peer));
+    let share = |owner: &IpamOwner| match owner.share * 100.0 {
+        percent if percent > 0.0 && percent < 0.1 => "< 0.1 %".to_owned(),
+        percent => format!("{percent:.1} %"),
+    };
+    let cells = |owner: &IpamOwner| {
+        let state = match (owner.reachable || owner.peer == own, &owner.removal) {
+            (_, Some(_)) => "being removed",
+            (true, None) => "ok",
+            (false, None) => "unreachable",
+        };
+        [
+            name(&owner.peer, &owner.nickname),
+            grouped(owner.addresses),
+            share(owner),
+            grouped(owner.active),
+            state.to_owned(),
+        ]
+    };
+    let headings = ["NODE", ">OWNS", ">SHARE", ">IN USE", "STATE"];
+    let rows = sorted.into_iter().map(cells).collect();
+    let mut text = Table { headings, rows }.to_string();
+    if !removed.is_empty() {
+        text.push_str(&format!("\n{}", removals(removed)));
+    }
+    text
+}
+
+/// Renders `weft status policy`, sorted by namespace and name.
+pub(crate) fn policies(policies: &[PolicyStatus]) -> String {
+    let mut sorted: Vec<_> = policies.iter().collect();
+    sorted.sort_by_key(|policy| (&policy.namespace, &policy.name));
+    let cells = |policy: &PolicyStatus| {
+        [
+            clean(&format!("{}/{}", policy.namespace, policy.name)),
+            policy.directions.join("+"),
+            grouped(policy.pods as u64),
+            grouped(policy.local_pods as u64),
+            grouped(policy.allowed_packets),
+            grouped(policy.denied_packets),
+        ]
+    };
+    let headings = ["POLICY", "DIRECTIONS", ">PODS", ">HERE", ">ALLOWED", ">DENIED"];
+    Table { headings, rows: sorted.into_iter().map(cells).collect() }.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::example::H2;
+    use super::super::weave::examples;
+    use super::*;
+
+    #[test]
+    fn connections_have_headings() {
+        let expected = "\
+ADDRESS           DIALLED  STATE        NODE            PATH            OVER       RTT   MTU  CIPHER             DETAIL
+10.99.0.2:33866   in       established  b1b2c3d4e5(h2)  direct          udp    0.41 ms  1404  chacha20-poly1305
+10.99.0.3:6783    out      established  c1b2c3d4e5(h3)  via b1b2c3d4e5  udp   12.34 ms  1404  chacha20-poly1305
+10.99.0.12:40112  in       pending      a1b2c3d4e5      direct          udp                   chacha20-poly1305
+10.99.0.14:6783   out      retrying                                                                              no route to host
+10.99.0.15:6783   out      failed                                                                                connection refused, retry: 2026-08-06 18:55:38 UTC
+h9                out      connecting
+";
+        assert_eq!(connections(&examples::connections()), expected);
+        assert_eq!(connections(&[]), "none\n");
+    }
+
+    #[test]
+    fn peers_take_one_line_each() {
+        assert_eq!(
+            peers(H2, &examples::peers()),
+            "\
+NODE            STATE        VERSION  CONNECTIONS  NOT CONNECTED TO
+b1b2c3d4e5(h2)  ok           0.1.0              1  c1b2c3d4e5(h3)
+a1b2c3d4e5(h1)  ok           0.1.0              1  c1b2c3d4e5(h3)
+c1b2c3d4e5(h3)  unreachable  0.1.0
+"
+        );
+    }
+
+    #[test]
+    fn owners_show_their_share() {
+        assert_eq!(
+            ipam(H2, &examples::ipam(), &[]),
+            "\
+NODE                 OWNS    SHARE  IN USE  STATE
+b1b2c3d4e5(h2)        512  < 0.1 %       2  ok
+a1b2c3d4e5(h1)  1,047,808   99.9 %      12  ok
+c1b2c3d4e5(h3)        256  < 0.1 %       0  unreachable
+"
+        );
+    }
+
+    #[test]
+    fn targets_show_their_state() {
+        assert_eq!(
+            targets(&examples::targets()),
+            "\
+TARGET     STATE
+10.99.0.2  connecting
+h9:7000    connecting
+"
+        );
+    }
+
+    #[test]
+    fn policies_are_sorted_and_show_their_counters() {
+        let row = |name: &str, allowed_packets| PolicyStatus {
+            namespace: "x".into(),
+            name: name.into(),
+            directions: vec!["ingress".into(), "egress".into()],
+            local_pods: 1,
+            pods: 12,
+            allowed_packets,
+            denied_packets: 7,
+        };
+        assert_eq!(
+            policies(&[row("b", 0), row("a", 5000)]),
+            "\
+POLICY  DIRECTIONS      PODS  HERE  ALLOWED  DENIED
+x/a     ingress+egress    12     1    5,000       7
+x/b     ingress+egress    12     1        0       7
+"
+        );
+    }
+}

@@ -1,0 +1,100 @@
+//! The output of `weft trace`.
+
+use serde::Serialize;
+use weft_api::enforcement::DroppedPacket;
+
+use super::table::Table;
+use super::{clean, dropped};
+
+/// The result of `weft trace --json`.
+#[derive(Debug, Serialize)]
+pub(crate) struct Trace {
+    /// Whether no step stops the packet.
+    pub(crate) passes: bool,
+    pub(crate) steps: Vec<Step>,
+    /// The other warnings of both nodes.
+    pub(crate) warnings: Vec<Note>,
+    /// The packets between these ends that policies dropped most recently.
+    pub(crate) dropped: Vec<DroppedPacket>,
+}
+
+/// A step of the packet.
+#[derive(Debug, Serialize)]
+pub(crate) struct Step {
+    pub(crate) step: String,
+    /// The node that reports it.
+    pub(crate) node: String,
+    pub(crate) verdict: Verdict,
+    pub(crate) reason: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Verdict {
+    Ok,
+    Stopped,
+    /// The node did not answer.
+    Unknown,
+}
+
+/// A warning of a node.
+#[derive(Debug, Serialize)]
+pub(crate) struct Note {
+    pub(crate) node: String,
+    pub(crate) text: String,
+}
+
+/// Renders the steps of a packet, then what may explain them.
+pub(crate) fn trace(trace: &Trace) -> String {
+    let rows = trace.steps.iter().map(|step| {
+        let verdict = match step.verdict {
+            Verdict::Ok => "ok",
+            Verdict::Stopped => "STOPPED",
+            Verdict::Unknown => "unknown",
+        };
+        [clean(&step.step), clean(&step.node), verdict.to_owned(), clean(&step.reason)]
+    });
+    let headings = ["STEP", "NODE", "VERDICT", "REASON"];
+    let mut text = Table { headings, rows: rows.collect() }.to_string();
+    if !trace.dropped.is_empty() {
+        text.push_str("\nPackets that policies dropped recently:\n");
+        trace.dropped.iter().for_each(|packet| text.push_str(&dropped(packet)));
+    }
+    if !trace.warnings.is_empty() {
+        text.push_str("\nOther problems on these nodes:\n");
+        for warning in &trace.warnings {
+            text.push_str(&format!("{}: {}\n", clean(&warning.node), clean(&warning.text)));
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_are_a_table() {
+        let step = |step: &str, verdict, reason: &str| Step {
+            step: step.to_owned(),
+            node: "h1".to_owned(),
+            verdict,
+            reason: reason.to_owned(),
+        };
+        let steps = vec![
+            step("egress policy", Verdict::Ok, "no policy isolates the Pod"),
+            step("route", Verdict::Stopped, "no path to h2: no reply"),
+        ];
+        let warnings = vec![Note { node: "h1".to_owned(), text: "the disk is full".to_owned() }];
+        let expected = "\
+STEP           NODE  VERDICT  REASON
+egress policy  h1    ok       no policy isolates the Pod
+route          h1    STOPPED  no path to h2: no reply
+
+Other problems on these nodes:
+h1: the disk is full
+";
+        let all = Trace { passes: false, steps, warnings, dropped: Vec::new() };
+        assert_eq!(trace(&all), expected);
+    }
+}

@@ -1,0 +1,68 @@
+//! Explains a failed launch if the sandbox of the systemd unit keeps the daemon from a configured path.
+
+use std::path::{Path, PathBuf};
+
+use nix::sys::statvfs::{FsFlags, statvfs};
+use weft_config::{Config, Sources};
+
+/// The directories that `ProtectHome=` hides.
+const HOMES: [&str; 3] = ["/home", "/root", "/run/user"];
+
+/// Returns a line with the cause and the fix for each path that the daemon cannot reach. Outside a unit, there are none.
+pub(super) fn obstacles(sources: &Sources<'_>) -> Vec<String> {
+    let variable = |name| (sources.environment)(name).map(PathBuf::from);
+    // systemd sets these variables to the directories that the unit may always write.
+    let (Some(state), Some(runtime)) = (variable("STATE_DIRECTORY"), variable("RUNTIME_DIRECTORY"))
+    else {
+        return Vec::new();
+    };
+    let Ok(config) = Config::settings(sources) else {
+        let file = (sources.flags)("config").map(PathBuf::from).or_else(|| variable("WEFT_CONFIG"));
+        let file = file.unwrap_or_else(|| sources.default_file.clone());
+        return unreadable("the configuration file", &file).into_iter().collect();
+    };
+    let socket_dir = config.socket.parent();
+    let lines = [
+        config.secret_file.as_deref().and_then(|file| unreadable("secret-file", file)),
+        config.kubeconfig.as_deref().and_then(|file| unreadable("kubeconfig", file)),
+        unwritable("data-dir", &config.data_dir, &state),
+        socket_dir.and_then(|dir| unwritable("socket", dir, &runtime)),
+    ];
+    lines.into_iter().flatten().collect()
+}
+
+/// Returns the path, or the target of a link on the way to it, if that is in a hidden home directory.
+fn hidden(path: &Path) -> Option<PathBuf> {
+    let targets = path.ancestors().filter_map(|part| part.read_link().ok());
+    let mut paths = std::iter::once(path.to_owned()).chain(targets);
+    paths.find(|path| HOMES.iter().any(|home| path.starts_with(home)) && !path.exists())
+}
+
+fn unreadable(setting: &str, file: &Path) -> Option<String> {
+    let file = hidden(file)?;
+    let file = file.display();
+    Some(format!(
+        "the systemd unit hides {file} from the daemon: move {setting} to /etc/weft, or run `systemctl edit weft` and \
+         add `ProtectHome=tmpfs` and `BindReadOnlyPaths={file}` under [Service]"
+    ))
+}
+
+fn unwritable(setting: &str, dir: &Path, own: &Path) -> Option<String> {
+    let lines = if let Some(dir) = hidden(dir) {
+        format!("`ProtectHome=tmpfs` and `BindPaths={}`", dir.display())
+    } else {
+        let mount = dir.ancestors().find_map(|part| statvfs(part).ok())?;
+        if dir.starts_with(own) || !mount.flags().contains(FsFlags::ST_RDONLY) {
+            return None;
+        }
+        // If both settings name the same path, it stays read-only.
+        let reset = if dir == Path::new("/run") { "`ReadOnlyPaths=` and " } else { "" };
+        format!("{reset}`ReadWritePaths={}`", dir.display())
+    };
+    Some(format!(
+        "the systemd unit does not let the daemon write to {}: move {setting} to {}, or make sure that the directory \
+         exists, run `systemctl edit weft` and add {lines} under [Service]",
+        dir.display(),
+        own.display()
+    ))
+}

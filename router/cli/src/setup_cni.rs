@@ -1,0 +1,278 @@
+//! `weft setup-cni`: installs the CNI plugins and the conflist for container runtimes.
+//!
+//! A runtime starts Pods as soon as there is a conflist. So the conflist is written last,
+//! atomically, and only when the daemon is ready. It is removed first.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use weft_api::path::DEFAULT_SOCKET;
+use weft_client::Client;
+
+use super::args::{CniDirs, SetupCniArgs, Switch};
+use super::{Failure, block_on, output};
+
+/// The name of the conflist. Runtimes use the first one in alphabetical order, and this name
+/// precedes most others.
+pub(super) const CONFLIST: &str = "10-weft.conflist";
+
+/// The file extensions of network configurations that runtimes recognise (`ConfFiles` in libcni).
+const CONFIGURATIONS: [&str; 3] = ["conf", "conflist", "json"];
+
+/// The plugins, which are in the same directory as `weft`.
+const PLUGINS: [&str; 2] = ["weft-net", "weft-ipam"];
+
+/// The plugin that runtimes need for the loopback interface. It is a copy of the first of [`PLUGINS`], and is installed
+/// only if there is no other one.
+const LOOPBACK: &str = "loopback";
+
+/// The time to wait for the daemon, and the time between two queries.
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Installs, removes or checks the configuration.
+pub(super) fn setup_cni(client: &Client, args: &SetupCniArgs) -> Result<(), Failure> {
+    if args.check {
+        return check(&args.dirs);
+    }
+    let done = if args.remove { remove(args)? } else { install(client, args)? };
+    Ok(output::print(&done.iter().map(|line| format!("{line}\n")).collect::<String>())?)
+}
+
+fn install(client: &Client, args: &SetupCniArgs) -> Result<Vec<String>, Failure> {
+    let weft = std::env::current_exe().map_err(|e| failed("find", Path::new("weft"), &e))?;
+    let source = weft.parent().unwrap_or(Path::new("/"));
+    let mut done = Vec::new();
+    let mut put = |from: &str, name: &str| {
+        let from = source.join(from);
+        let bytes = fs::read(&from).map_err(|e| failed("read", &from, &e))?;
+        let to = args.dirs.bin_dir.join(name);
+        replace(&to, &bytes, 0o755)?;
+        done.push(format!("installed {}", to.display()));
+        Ok::<(), Failure>(())
+    };
+    // This comes first, because the comparison needs the plugin of the earlier version.
+    if !args.dirs.bin_dir.join(LOOPBACK).exists() || is_own_loopback(&args.dirs.bin_dir, source) {
+        put(PLUGINS[0], LOOPBACK)?;
+    }
+    for plugin in PLUGINS {
+        put(plugin, plugin)?;
+    }
+    block_on(await_ready(client))?;
+    let socket = client.socket();
+    let socket = (socket != Path::new(DEFAULT_SOCKET)).then_some(socket);
+    let list = conflist(socket, args.dirs.bin_dir.join("portmap").exists(), args.ip_masq);
+    let mut text = serde_json::to_string_pretty(&list)
+        .map_err(|e| Failure::Failed(format!("cannot write JSON: {e}")))?;
+    text.push('\n');
+    let to = args.dirs.conf_dir.join(CONFLIST);
+    replace(&to, text.as_bytes(), 0o644)?;
+    done.push(format!("installed {}", to.display()));
+    for other in preferred_configurations(&args.dirs.conf_dir)
+        .map_err(|e| failed("read", &args.dirs.conf_dir, &e))?
+    {
+        let other = args.dirs.conf_dir.join(other);
+        output::eprint_lines(&format!(
+            "container runtimes use {} instead of {CONFLIST}, because its name comes first: remove \
+             it to use weft",
+            other.display()
+        ));
+    }
+    Ok(done)
+}
+
+/// Returns whether the plugin `loopback` in `bin_dir` is Weft's: a copy of the installed `weft-net`, or of that in `source`.
+fn is_own_loopback(bin_dir: &Path, source: &Path) -> bool {
+    let Ok(installed) = fs::read(bin_dir.join(LOOPBACK)) else { return false };
+    let is_copy_of = |dir: &Path| fs::read(dir.join(PLUGINS[0])).is_ok_and(|own| own == installed);
+    is_copy_of(bin_dir) || is_copy_of(source)
+}
+
+/// Returns the sorted names of the configurations that runtimes prefer to Weft's, because they use
+/// the first file by name.
+fn preferred_configurations(dir: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        // Names that are not UTF-8 are not considered.
+        let Ok(name) = entry?.file_name().into_string() else { continue };
+        let is_network = Path::new(&name)
+            .extension()
+            .is_some_and(|end| CONFIGURATIONS.iter().any(|known| end == *known));
+        if is_network && !name.starts_with('.') && name.as_str() < CONFLIST {
+            names.push(name);
+        }
+    }
+    names.sort();
+    Ok(names)
+}
+
+/// Creates the configuration. It enables hairpin mode for Services, and port mappings if the
+/// `portmap` plugin is installed.
+fn conflist(socket: Option<&Path>, portmap: bool, ip_masq: Switch) -> Value {
+    let mut ours = json!({
+        "type": "weft-net",
+        "ipMasq": ip_masq == Switch::On,
+        "hairpinMode": true,
+        "capabilities": {"ips": true},
+    });
+    if let Some(socket) = socket {
+        ours["socket"] = socket.to_string_lossy().into();
+    }
+    let mut plugins = vec![ours];
+    if portmap {
+        plugins.push(json!({
+            "type": "portmap",
+            "snat": true,
+            "capabilities": {"portMappings": true},
+        }));
+    }
+    json!({"cniVersion": "1.0.0", "name": "weft", "plugins": plugins})
+}
+
+async fn await_ready(client: &Client) -> Result<(), Failure> {
+    let deadline = tokio::time::Instant::now() + READY_TIMEOUT;
+    loop {
+        let why = match client.status().await {
+            Ok(status) if status.ready => return Ok(()),
+            Ok(status) => Failure::Failed(format!(
+                "{CONFLIST} was not installed, because weft is not ready: ipam is {}, see `weft \
+                 status`",
+                status.ipam.state
+            )),
+            Err(error) => error.into(),
+        };
+        if tokio::time::Instant::now() + POLL_INTERVAL > deadline {
+            return Err(why);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Checks that runtimes can start Pods with Weft: the plugins exist, and Weft's conflist exists and precedes all others.
+pub(super) fn check(dirs: &CniDirs) -> Result<(), Failure> {
+    let dir = &dirs.conf_dir;
+    let plugins = [PLUGINS[0], LOOPBACK].map(|plugin| dirs.bin_dir.join(plugin));
+    if let Some(missing) = plugins.iter().chain([&dir.join(CONFLIST)]).find(|path| !path.exists()) {
+        return Err(Failure::Failed(format!(
+            "{} does not exist, so runtimes cannot connect Pods: run `weft setup-cni{}`",
+            missing.display(),
+            dirs.flags()
+        )));
+    }
+    match preferred_configurations(dir).map_err(|e| failed("read", dir, &e))?.first() {
+        None => Ok(()),
+        Some(first) => Err(Failure::Failed(format!(
+            "new Pods do not use weft, because {0} comes before {CONFLIST}: run `mv {0} {0}.off`, or `weft setup-cni \
+             --remove` to use the other network",
+            dir.join(first).display()
+        ))),
+    }
+}
+
+fn remove(args: &SetupCniArgs) -> Result<Vec<String>, Failure> {
+    let loopback = is_own_loopback(&args.dirs.bin_dir, &args.dirs.bin_dir).then_some(LOOPBACK);
+    let plugins = loopback.into_iter().chain(PLUGINS).map(|plugin| args.dirs.bin_dir.join(plugin));
+    let mut done = Vec::new();
+    for path in std::iter::once(args.dirs.conf_dir.join(CONFLIST)).chain(plugins) {
+        match fs::remove_file(&path) {
+            Ok(()) => done.push(format!("removed {}", path.display())),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {}
+            Err(e) => return Err(failed("remove", &path, &e)),
+        }
+    }
+    Ok(done)
+}
+
+/// Writes a temporary file and renames it. So readers see either the old or the new file, and a
+/// running plugin keeps its own.
+fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Failure> {
+    let dir = path.parent().unwrap_or(Path::new("/"));
+    fs::create_dir_all(dir).map_err(|e| failed("create", dir, &e))?;
+    let mut name = std::ffi::OsString::from(".");
+    name.push(path.file_name().unwrap_or_default());
+    name.push(".new");
+    let beside: PathBuf = dir.join(name);
+    let write = || {
+        // An earlier attempt may have left a file with another mode.
+        let _ = fs::remove_file(&beside);
+        let mut file =
+            fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&beside)?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        fs::rename(&beside, path)?;
+        File::open(dir)?.sync_all()
+    };
+    write().map_err(|e| failed("write", path, &e))
+}
+
+fn failed(action: &str, path: &Path, error: &io::Error) -> Failure {
+    Failure::Failed(format!("cannot {action} {}: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conflist_contains_socket_and_portmap_only_if_needed() {
+        let plain = conflist(None, false, Switch::Off);
+        assert_eq!(plain["plugins"][0]["ipMasq"], false);
+        assert_eq!(plain["plugins"].as_array().map(Vec::len), Some(1));
+        assert_eq!(plain["plugins"][0].get("socket"), None);
+        let list = conflist(Some(Path::new("/tmp/w.sock")), true, Switch::On);
+        assert_eq!(list["plugins"][0]["ipMasq"], true);
+        assert_eq!(list["plugins"][0]["socket"], "/tmp/w.sock");
+        assert_eq!(list["plugins"][1]["type"], "portmap");
+    }
+
+    #[test]
+    fn configurations_that_precede_the_conflist_are_found() {
+        let dir = tempfile::tempdir().unwrap();
+        let names = ["05-other.conf", "10-flannel.conflist", "00-a.json", "10-weft.conflist"];
+        let harmless = ["11-z.conflist", "00-readme.txt", ".05-hidden.conf", "05-other.conf.bak"];
+        for name in names.iter().chain(&harmless) {
+            fs::write(dir.path().join(name), "").unwrap();
+        }
+        let found = preferred_configurations(dir.path()).unwrap();
+        assert_eq!(found, ["00-a.json", "05-other.conf", "10-flannel.conflist"]);
+    }
+
+    #[test]
+    fn file_is_replaced_atomically() {
+        use std::os::unix::fs::PermissionsExt;
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("new/weft-net");
+        for bytes in [&b"one"[..], b"two"] {
+            replace(&path, bytes, 0o755).unwrap();
+            assert_eq!(fs::read(&path).unwrap(), bytes);
+        }
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o755);
+        assert_eq!(
+            fs::read_dir(dir.path().join("new")).unwrap().count(),
+            1,
+            "no temporary file is left"
+        );
+    }
+
+    #[test]
+    fn check_reports_missing_plugins_and_a_missing_or_preceded_conflist() {
+        let dir = tempfile::tempdir().unwrap();
+        let put = |name: &str| fs::write(dir.path().join(name), "{}").unwrap();
+        let dirs = CniDirs { bin_dir: dir.path().to_owned(), conf_dir: dir.path().to_owned() };
+        let error = || check(&dirs).unwrap_err().to_string();
+        put("weft-net");
+        assert!(error().contains("/loopback does not exist"), "{}", error());
+        put("loopback");
+        put("05-notes.txt");
+        put("20-other.conf");
+        assert!(error().contains("/10-weft.conflist does not exist"), "{}", error());
+        put(CONFLIST);
+        check(&dirs).unwrap();
+        put("05-other.conflist");
+        assert!(error().contains("05-other.conflist comes before 10-weft.conflist"), "{}", error());
+    }
+}

@@ -1,0 +1,53 @@
+//! The places on this host from which the daemon gets its settings and its join token.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, IsTerminal, Read};
+use std::path::Path;
+
+use weft_config::Sources;
+use zeroize::Zeroizing;
+
+use super::{Failure, output};
+
+/// The configuration file that is read if it exists.
+pub(super) const DEFAULT_FILE: &str = "/etc/weft/weft.toml";
+
+/// The directory that exists if systemd manages the host.
+pub(super) const SYSTEMD: &str = "/run/systemd/system";
+
+/// The maximum length of a token in bytes. A pipe holds that much, and it prevents reading a large file by mistake.
+pub(super) const MAX_TOKEN: usize = 4096;
+
+/// Returns the sources of the configuration on this host.
+pub(super) fn sources(flags: &dyn Fn(&str) -> Option<String>) -> Sources<'_> {
+    Sources {
+        flags,
+        environment: &|name| std::env::var_os(name),
+        default_file: DEFAULT_FILE.into(),
+        hostname: nix::unistd::gethostname()
+            .map(|name| name.to_string_lossy().into_owned())
+            .unwrap_or_default(),
+    }
+}
+
+/// Reads a token from a file or from standard input. It is the last word there, so the whole command may be given.
+pub(super) fn read_token(file: Option<&Path>) -> Result<Zeroizing<String>, Failure> {
+    let mut text = Zeroizing::new(String::new());
+    let (stdin, limit) = (io::stdin(), MAX_TOKEN as u64);
+    let read = match file {
+        Some(file) => File::open(file).and_then(|file| file.take(limit).read_to_string(&mut text)),
+        None if stdin.is_terminal() => {
+            output::eprint_lines("paste the join token, and press Enter");
+            BufReader::new(stdin.take(limit)).read_line(&mut text)
+        }
+        None => stdin.take(limit).read_to_string(&mut text),
+    };
+    let place = file.map_or_else(|| "standard input".to_owned(), |it| it.display().to_string());
+    read.map_err(|why| Failure::Usage(format!("cannot read the join token from {place}: {why}")))?;
+    let token = text.split_whitespace().next_back().map(|word| Zeroizing::new(word.to_owned()));
+    token.ok_or_else(|| {
+        Failure::Usage(format!(
+            "{place} is empty: create a token with `weft token new` on a member"
+        ))
+    })
+}

@@ -1,0 +1,266 @@
+//! The settings of `weft launch`.
+//!
+//! [`Config`] declares each setting once. `value` parses the values. `resolve` combines the sources:
+//! flags take precedence over environment variables, these over the file, and the file over the
+//! defaults.
+
+mod host;
+mod peer;
+mod resolve;
+mod value;
+
+#[cfg(test)]
+mod tests;
+
+use std::net::SocketAddr;
+use std::num::NonZeroU8;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{ArgAction, Args};
+use ipnet::IpNet;
+use weft_crypto::{JoinToken, SuitePolicy};
+use weft_gossip::ipam::Init;
+use weft_path::Transport;
+
+pub use host::HostSettings;
+pub use peer::{PeerAddr, PeerAddrError};
+pub use resolve::read_secrets;
+pub use resolve::{Problems, Sources};
+pub use value::{AutoOr, DnsMode, PolicyEstablished, Ranges};
+pub use value::{join_token, nickname};
+
+/// The validated settings of `weft launch`. Nothing in it was checked with the kernel.
+///
+/// The field `data_dir` is the flag `--data-dir`, the environment variable `WEFT_DATA_DIR` and the
+/// key `data-dir` of the configuration file. Its attributes are the default and the parser, and its
+/// comment is the text for operators: `weft launch --help` and `docs/reference` consist of them.
+#[derive(Debug, Clone, Args)]
+#[allow(rustdoc::broken_intra_doc_links)] // The comments are plain text.
+pub struct Config {
+    /// Peers to dial, as host[:port], or [address]:port for IPv6
+    ///
+    /// One is enough: the daemon learns of the others. It also remembers the peers that `weft
+    /// connect` adds.
+    #[arg(long, value_name = "PEER")]
+    pub peers: Vec<PeerAddr>,
+
+    /// Name of this node for people
+    ///
+    /// Several nodes may have the same name. The default is the host's name.
+    #[arg(long, value_name = "NAME", value_parser = value::nickname)]
+    pub nickname: String,
+
+    /// UDP port for all traffic between nodes, and default port of peers
+    #[arg(long, value_name = "PORT", default_value = "6783", value_parser = value::port)]
+    pub port: u16,
+
+    /// File with the secret of the mesh, or with two, one per line
+    ///
+    /// All nodes need the same secret. `weft secret new` creates one. Only root should be able to
+    /// read the file. Alternatively, the environment variable WEFT_SECRET contains the secret itself.
+    #[arg(long, value_name = "FILE", value_parser = value::path)]
+    pub secret_file: Option<PathBuf>,
+
+    /// Join token from `weft token new` on a member, instead of a secret
+    ///
+    /// Only the first start needs it. Later ones ignore it. `--join -` reads it from standard input.
+    #[arg(long, value_name = "TOKEN", value_parser = value::join_token)]
+    pub join: Option<Arc<JoinToken>>,
+
+    /// Directory for the node's identity, addresses and peers
+    ///
+    /// A node that loses it is a new node.
+    #[arg(long, value_name = "DIR", default_value = "/var/lib/weft", value_parser = value::path)]
+    pub data_dir: PathBuf,
+
+    /// Path of the control socket, which `weft` and the CNI plugins use
+    ///
+    /// If you change it, set WEFT_SOCKET for them.
+    #[arg(long, value_name = "PATH", default_value = weft_api::path::DEFAULT_SOCKET)]
+    #[arg(value_parser = value::socket_path)]
+    pub socket: PathBuf,
+
+    /// Address for /metrics, /healthz and /readyz
+    #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:6782")]
+    #[arg(value_parser = value::socket_addr)]
+    pub status_addr: SocketAddr,
+
+    /// Address range for Pods: one IPv4 range, one IPv6 range, or both
+    ///
+    /// All nodes need the same ranges, and no host may have a route into them.
+    // The default is Weave Net's, and few other networks use it.
+    #[arg(long, value_name = "CIDR[,CIDR]", default_value = "10.32.0.0/12")]
+    #[arg(value_parser = value::ranges)]
+    pub ipalloc_range: Ranges,
+
+    /// Method for creating the address ring: auto, founder, consensus[=N], seed=NAME,... or observer
+    ///
+    /// It matters only if no peer has a ring. With auto, the first node without peers creates the
+    /// ring, or the configured peers together, once most of them are up. With founder, this node
+    /// creates it. With consensus, the first N nodes do so together, once most of them are up. With
+    /// seed, the named nodes share the addresses; give their full names. With observer, this node
+    /// only joins the ring of others.
+    #[arg(long, value_name = "METHOD", default_value = "auto", value_parser = value::ipalloc_init)]
+    pub ipalloc_init: Init,
+
+    /// Name of the bridge that connects the Pods
+    #[arg(long, value_name = "NAME", default_value = "weft", value_parser = value::interface)]
+    pub bridge: String,
+
+    /// MTU of the Pods' network: auto, or 576 to 65535 bytes
+    // Every IPv4 host must accept packets of 576 bytes (RFC 791, section 3.1).
+    #[arg(long, value_name = "MTU", default_value = "auto")]
+    #[arg(value_parser = value::auto_or(576..=65535_u16))]
+    pub mtu: AutoOr<u16>,
+
+    /// Do not dial the peers of peers
+    #[arg(long)]
+    pub no_discovery: bool,
+
+    /// Maximum number of connections to other nodes; at least 6
+    ///
+    /// In a mesh of more than 30 nodes, each is connected to a few others, and to those with
+    /// which its Pods talk.
+    // Weave Net ended at the same value, after 10, 30 and 100.
+    #[arg(long, value_name = "N", default_value = "200")]
+    #[arg(value_parser = value::number(1..=65535_usize))]
+    pub conn_limit: usize,
+
+    /// Networks outside the mesh that may open connections to Pods through this host
+    ///
+    /// Without this setting, all networks may after `weft expose`, and otherwise none. Replies,
+    /// published ports and Services always pass. The host needs an address in the mesh.
+    #[arg(long, value_name = "CIDR,..", value_parser = value::network)]
+    pub expose_to: Vec<IpNet>,
+
+    /// Networks on which the packets of Pods need no encryption
+    ///
+    /// Between two nodes that trust their network, the kernel carries them, which is faster: by
+    /// plain routes within a subnet, otherwise by VXLAN. VXLAN uses the UDP port after --port.
+    #[arg(long, value_name = "CIDR,..", value_parser = value::network)]
+    pub trusted_subnets: Vec<IpNet>,
+
+    /// Use plain routes instead of VXLAN within a trusted subnet: on or off
+    ///
+    /// They are used only where the network carries packets with the addresses of Pods.
+    #[arg(long, value_name = "on|off", default_value = "on", action = ArgAction::Set)]
+    #[arg(value_parser = PossibleValuesParser::new(["on", "off"]).map(|text| text == "on"))]
+    pub plain_routes: bool,
+
+    /// Let network cards compute checksums within VXLAN: on or off
+    ///
+    /// Some compute wrong ones. Then pings work, but TCP does not.
+    #[arg(long, value_name = "on|off", default_value = "on", action = ArgAction::Set)]
+    #[arg(value_parser = PossibleValuesParser::new(["on", "off"]).map(|text| text == "on"))]
+    pub vxlan_offload: bool,
+
+    /// Cipher suite of data packets: auto, aes-256-gcm or chacha20-poly1305
+    ///
+    /// With auto, two nodes use AES-256-GCM if both have processor instructions for it, and
+    /// otherwise ChaCha20-Poly1305.
+    #[arg(long, value_name = "SUITE", default_value = "auto")]
+    #[arg(value_parser = PossibleValuesParser::new(["auto", "aes-256-gcm", "chacha20-poly1305"])
+        .try_map(|text| text.parse::<SuitePolicy>()))]
+    pub cipher: SuitePolicy,
+
+    /// Transport for data packets: udp, quic or auto
+    ///
+    /// With quic, they travel inside the control connection, which is slower. With auto, this
+    /// happens only to peers that udp does not reach.
+    #[arg(long, value_name = "TRANSPORT", default_value = "auto")]
+    #[arg(value_parser = value::transport())]
+    pub tunnel: Transport,
+
+    /// Maximum age of the keys for data packets in seconds, 2 to 120
+    ///
+    /// A stolen key decrypts the packets of at most this time. Low values are for tests.
+    #[arg(long, value_name = "SECONDS", default_value = "120")]
+    #[arg(value_parser = value::number(2..=120_u64).map(Duration::from_secs))]
+    pub rekey_interval: Duration,
+
+    /// Run data-plane threads with real-time priority: on or off
+    #[arg(long, value_name = "on|off", default_value = "on", action = ArgAction::Set)]
+    #[arg(value_parser = PossibleValuesParser::new(["on", "off"]).map(|text| text == "on"))]
+    pub realtime: bool,
+
+    /// Data-plane threads for each direction: auto (one per processor, at most 8) or 1 to 64
+    // Each has a queue of the TAP, and the kernel allows 256 of these.
+    #[arg(long, value_name = "N", default_value = "auto")]
+    #[arg(value_parser = value::auto_or(NonZeroU8::MIN..=value::MAX_WORKERS))]
+    pub workers: AutoOr<NonZeroU8>,
+
+    /// Treatment of existing connections that policies no longer allow: cut or keep
+    #[arg(long, value_name = "cut|keep", default_value = "cut")]
+    pub policy_established: PolicyEstablished,
+
+    /// DNS server for the names of Pods and nodes: auto, on or off
+    ///
+    /// It listens on the host's address in the mesh. With auto, it is off on Kubernetes, which has its
+    /// own.
+    #[arg(long, value_name = "auto|on|off", default_value = "auto")]
+    pub dns: DnsMode,
+
+    /// Domain of these names; all nodes need the same one
+    #[arg(long, value_name = "DOMAIN", default_value = "weft.internal")]
+    pub dns_domain: weft_dns::Domain,
+
+    /// Get nodes, policies and Pod labels from the Kubernetes API
+    ///
+    /// The daemon uses the service account of the Pod in which it runs. No peers are needed.
+    #[arg(long)]
+    pub kubernetes: bool,
+
+    /// The same as --kubernetes, but with the credentials in a kubeconfig file
+    #[arg(long, value_name = "FILE", value_parser = value::path)]
+    pub kubeconfig: Option<PathBuf>,
+
+    /// Name of this node's Node object; the nickname by default
+    #[arg(long, value_name = "NAME", value_parser = value::node_name)]
+    pub kubernetes_node: Option<String>,
+
+    /// URL of the API server, if it differs from the one in the credentials
+    #[arg(long, value_name = "URL", value_parser = value::url)]
+    pub kubernetes_api: Option<String>,
+
+    /// Highest feature level that the mesh may use: auto or a number
+    ///
+    /// A mesh uses new features once all nodes have them, and cannot be rolled back after that. To
+    /// prevent this, set the level that `weft status` shows on at least one node before an upgrade.
+    #[arg(long, value_name = "LEVEL", default_value = "auto")]
+    #[arg(value_parser = value::auto_or(1..=u16::MAX))]
+    pub feature_level: AutoOr<u16>,
+
+    /// If another daemon uses the data directory, wait until it ends and take over
+    #[arg(long)]
+    pub stand_by: bool,
+
+    /// Log level: error, warn, info, debug or trace
+    #[arg(long, value_name = "LEVEL", default_value = "info")]
+    #[arg(value_parser = PossibleValuesParser::new(["error", "warn", "info", "debug", "trace"])
+        .try_map(|text| text.parse::<tracing::Level>()))]
+    pub log_level: tracing::Level,
+
+    /// Remarks about this configuration, one line each, for the log and `weft status`.
+    #[arg(skip)]
+    pub warnings: Vec<String>,
+}
+
+impl Config {
+    /// Returns the name of this node's Node object in the Kubernetes API.
+    pub fn node_object(&self) -> &str {
+        self.kubernetes_node.as_ref().unwrap_or(&self.nickname)
+    }
+
+    /// Returns the domain of the DNS server for Pods, or `None` if there is none.
+    pub fn served_domain(&self) -> Option<&weft_dns::Domain> {
+        let is_on = match self.dns {
+            DnsMode::Auto => !self.kubernetes,
+            DnsMode::On => true,
+            DnsMode::Off => false,
+        };
+        is_on.then_some(&self.dns_domain)
+    }
+}

@@ -1,0 +1,411 @@
+//! Combines the sources of the settings into a [`Config`], and reports all problems at once.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::ffi::OsString;
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use clap::error::{ContextKind, ContextValue};
+use clap::parser::ValueSource;
+use clap::{ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use toml::{Table, Value};
+use weft_crypto::Secrets;
+use zeroize::Zeroizing;
+
+use super::{Config, value};
+
+/// The environment variable with the secret itself. It is no flag and no key of the file, because
+/// every user can read a process's arguments, and people copy configuration files.
+const SECRET_VARIABLE: &str = "WEFT_SECRET";
+/// The environment variable with the path of the configuration file.
+const FILE_VARIABLE: &str = "WEFT_CONFIG";
+/// The maximum length of the secret's file in bytes. It is longer than any secret, and prevents
+/// reading a large file by mistake.
+const MAX_SECRET_FILE: u64 = 4096;
+
+/// The sources of the settings. Tests replace them.
+pub struct Sources<'a> {
+    /// Returns the text of a flag that was given. Flags have the names of the fields of [`Config`],
+    /// and `config` is the configuration file. Several values are separated by commas.
+    pub flags: &'a dyn Fn(&str) -> Option<String>,
+    /// Looks up an environment variable.
+    pub environment: &'a dyn Fn(&str) -> Option<OsString>,
+    /// The file that is read if it exists and no other is given.
+    pub default_file: PathBuf,
+    /// The host's name, which is the default nickname.
+    pub hostname: String,
+}
+
+/// All problems in the sources, one line each; never empty. They do not contain the secret.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.join("\n"))]
+pub struct Problems(Vec<String>);
+
+impl Config {
+    /// Determines all settings and the secrets. Reads only the configuration file and the secret's
+    /// file.
+    ///
+    /// # Errors
+    /// All errors in the sources. A value that another source overrides is not checked.
+    pub fn resolve(sources: &Sources<'_>) -> Result<(Self, Option<Secrets>), Problems> {
+        let mut resolver = Resolver::new(sources);
+        resolver.use_hostname();
+        let secrets = resolver.secrets();
+        let matches = resolver.parse();
+        let config = matches.and_then(|matches| resolver.check(&matches));
+        if let Some(config) = &config {
+            resolver.check_membership(config, secrets.is_some());
+        }
+        match config {
+            Some(config) if resolver.problems.is_empty() => Ok((config, secrets)),
+            _ => Err(Problems(resolver.problems)),
+        }
+    }
+
+    /// Determines all settings like [`Config::resolve`], but neither needs nor reads a secret.
+    ///
+    /// # Errors
+    /// All errors in the sources.
+    pub fn settings(sources: &Sources<'_>) -> Result<Self, Problems> {
+        let mut resolver = Resolver::new(sources);
+        resolver.use_hostname();
+        let matches = resolver.parse();
+        match matches.and_then(|matches| resolver.check(&matches)) {
+            Some(config) if resolver.problems.is_empty() => Ok(config),
+            _ => Err(Problems(resolver.problems)),
+        }
+    }
+
+    /// Returns the data directory, and whether one of the sources contains it.
+    ///
+    /// # Errors
+    /// The data directory or the configuration file is invalid.
+    pub fn data_dir(sources: &Sources<'_>) -> Result<(PathBuf, bool), Problems> {
+        const ID: &str = "data_dir";
+        let mut resolver = Resolver::new(sources);
+        resolver.given.retain(|id, _| id == ID);
+        let matches = resolver.parse().ok_or(Problems(resolver.problems))?;
+        let dir: &PathBuf = matches.get_one(ID).expect("invariant: the setting has a default");
+        Ok((dir.clone(), matches.value_source(ID) == Some(ValueSource::CommandLine)))
+    }
+}
+
+/// The text of a setting, and its source as the operator knows it.
+struct Given {
+    /// `--port`, `WEFT_PORT`, `port` or `peer`.
+    name: String,
+    text: String,
+    /// The configuration file, if it contains the text.
+    file: Option<PathBuf>,
+}
+
+impl Given {
+    /// Returns the problem with `value`, which is the text or an element of it.
+    fn invalid(&self, value: &str, why: &str) -> String {
+        if self.name.to_lowercase().ends_with("join") {
+            // A join token is as good as a secret.
+            return format!("invalid {}: {why}", self.name);
+        }
+        let place = self.file.iter().map(|file| format!(" in {}", file.display()));
+        let place: String = place.collect();
+        format!("invalid {} \"{}\"{place}: {why}", self.name, value.escape_debug())
+    }
+}
+
+struct Resolver<'a> {
+    sources: &'a Sources<'a>,
+    /// The declarations of the settings. Each value is checked as if it were a flag.
+    command: Command,
+    /// The settings that a source contains, by their fields.
+    given: BTreeMap<String, Given>,
+    problems: Vec<String>,
+    warnings: Vec<String>,
+}
+
+impl<'a> Resolver<'a> {
+    fn new(sources: &'a Sources<'a>) -> Self {
+        let command = Command::new("weft").no_binary_name(true).disable_help_flag(true);
+        // Outside the command line, switches have a value.
+        let command = Config::augment_args_for_update(command).mut_args(|setting| {
+            match setting.get_action() {
+                ArgAction::SetTrue => setting
+                    .action(ArgAction::Set)
+                    .default_value("false")
+                    .value_parser(value::switch),
+                _ => setting,
+            }
+        });
+        let (given, problems, warnings) = (BTreeMap::new(), Vec::new(), Vec::new());
+        let mut resolver = Self { sources, command, given, problems, warnings };
+        resolver.collect();
+        resolver
+    }
+
+    /// Collects the text of each setting from the source with the highest precedence.
+    fn collect(&mut self) {
+        let (path, mut file) = self.read_file();
+        let ids: Vec<_> =
+            self.command.get_arguments().map(|setting| setting.get_id().to_string()).collect();
+        for id in ids {
+            let (key, variable) = (id.replace('_', "-"), format!("WEFT_{}", id.to_uppercase()));
+            let in_file = file.remove(&key);
+            let given = if let Some(text) = (self.sources.flags)(&id) {
+                let name = if id == "peers" { "peer".to_owned() } else { format!("--{key}") };
+                Given { name, text, file: None }
+            } else if let Some(text) = self.variable(&variable) {
+                Given { name: variable, text, file: None }
+            } else if let Some(value) = in_file {
+                if value.is_table() {
+                    let file = path.display();
+                    self.problems.push(format!("invalid {key} in {file}: must not be a table"));
+                    continue;
+                }
+                Given { name: key, text: text_of(&value), file: Some(path.clone()) }
+            } else {
+                continue;
+            };
+            self.given.insert(id, given);
+        }
+        for key in file.keys() {
+            let hint = self.hint(key);
+            self.problems.push(format!("unknown key \"{key}\" in {}: {hint}", path.display()));
+        }
+    }
+
+    /// Returns the configuration file's path and content.
+    fn read_file(&mut self) -> (PathBuf, Table) {
+        let named = (self.sources.flags)("config").map(OsString::from);
+        let named = named.or_else(|| (self.sources.environment)(FILE_VARIABLE));
+        let named = named.filter(|path| !path.is_empty()).map(PathBuf::from);
+        let path = named.clone().unwrap_or_else(|| self.sources.default_file.clone());
+        let table = match std::fs::read_to_string(&path) {
+            Ok(text) => toml::from_str(&text).map_err(|error| syntax_error(&text, &error)),
+            Err(error) if named.is_none() && error.kind() == std::io::ErrorKind::NotFound => {
+                Ok(Table::new())
+            }
+            Err(error) => Err(format!("cannot be read: {error}")),
+        };
+        let table = table.unwrap_or_else(|why| {
+            self.problems.push(format!("configuration file {}: {why}", path.display()));
+            Table::new()
+        });
+        (path, table)
+    }
+
+    /// Returns the text of an environment variable. An empty variable counts as unset, because
+    /// scripts often pass variables on.
+    fn variable(&mut self, name: &str) -> Option<String> {
+        let text = (self.sources.environment)(name).filter(|text| !text.is_empty())?;
+        let text = text.into_string();
+        if text.is_err() {
+            self.problems.push(format!("{name} is not UTF-8 text"));
+        }
+        text.ok()
+    }
+
+    /// Returns the hint in the error about an unknown key of the file.
+    fn hint(&self, key: &str) -> String {
+        if key == "secret" {
+            return "the secret must not be in this file, set \"secret-file\" to the path of the \
+                    secret's file"
+                .to_owned();
+        }
+        let error = self.command.clone().try_get_matches_from([format!("--{key}=")]).err();
+        match error.as_ref().and_then(|error| error.get(ContextKind::SuggestedArg)) {
+            Some(flag) => format!("did you mean \"{}\"?", flag.to_string().trim_matches('-')),
+            None => "the valid keys are the flags in `weft launch --help`".to_owned(),
+        }
+    }
+
+    /// Uses the host's name as the nickname if there is no other.
+    fn use_hostname(&mut self) {
+        if self.given.contains_key("nickname") {
+            return;
+        }
+        let (name, text) = ("nickname".to_owned(), self.sources.hostname.clone());
+        match value::nickname(&text) {
+            Ok(_) => drop(self.given.insert(name.clone(), Given { name, text, file: None })),
+            Err(why) => self.problems.push(format!(
+                "the host's name \"{}\" is not valid as a nickname ({why}): set --nickname NAME",
+                text.escape_debug()
+            )),
+        }
+    }
+
+    /// Parses the collected texts. Returns `None` if there are problems.
+    fn parse(&mut self) -> Option<ArgMatches> {
+        let mut arguments = Vec::new();
+        for setting in self.command.get_arguments() {
+            let Some(given) = self.given.get(setting.get_id().as_str()) else { continue };
+            let key = setting.get_long().unwrap_or_default();
+            let items: Vec<_> = match setting.get_action() {
+                // A comma at the end is no error.
+                ArgAction::Append => {
+                    given.text.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
+                }
+                _ => vec![given.text.trim()],
+            };
+            for item in items {
+                let argument = format!("--{key}={item}");
+                match self.command.clone().try_get_matches_from([&argument]) {
+                    Ok(_) => arguments.push(argument),
+                    Err(error) => self.problems.push(given.invalid(item, &reason(&error))),
+                }
+            }
+        }
+        if !self.problems.is_empty() {
+            return None;
+        }
+        let matches = self.command.clone().try_get_matches_from(arguments);
+        matches.map_err(|error| self.problems.push(error.to_string())).ok()
+    }
+
+    /// Checks how the settings fit together.
+    fn check(&mut self, matches: &ArgMatches) -> Option<Config> {
+        let mut config = Config::from_arg_matches(matches)
+            .map_err(|error| self.problems.push(error.to_string()))
+            .ok()?;
+        let mut peers: Vec<super::PeerAddr> = Vec::new();
+        for peer in config.peers {
+            if !peers.iter().any(|known| known.same_target(&peer, config.port)) {
+                peers.push(peer);
+            }
+        }
+        config.peers = peers;
+        if config.port == u16::MAX {
+            self.reject("trusted_subnets", "VXLAN uses the port after --port: choose a lower one");
+        }
+        if config.kubeconfig.is_some() {
+            if !config.kubernetes && self.given.contains_key("kubernetes") {
+                self.reject("kubeconfig", "kubernetes is off: remove one of the two settings");
+            }
+            config.kubernetes = true;
+        }
+        if !config.kubernetes {
+            for id in ["kubernetes_node", "kubernetes_api"] {
+                self.reject(id, "it needs --kubernetes or --kubeconfig FILE");
+            }
+        } else if let Err(why) = value::node_name(config.node_object()) {
+            self.problems.push(format!(
+                "the nickname \"{}\" is not valid as the name of a Node ({why}): set \
+                 --kubernetes-node NAME",
+                config.nickname
+            ));
+        }
+        config.warnings.append(&mut self.warnings);
+        Some(config)
+    }
+
+    /// Checks that the node can be a member of a mesh: it needs either a secret or a token.
+    fn check_membership(&mut self, config: &Config, has_secret: bool) {
+        // A node that joined with a token keeps its certificate in the data directory.
+        let is_member = config.data_dir.join("membership").exists();
+        let problem = match (has_secret, &config.join) {
+            (true, Some(_)) => {
+                "a join token and a secret are both set: remove one of them, because either is enough"
+            }
+            (false, None) if !is_member && self.problems.is_empty() => {
+                "no secret: set --secret-file FILE or WEFT_SECRET; create a secret with `weft \
+                 secret new`, or join a mesh with --join TOKEN"
+            }
+            _ => return,
+        };
+        self.problems.push(problem.to_owned());
+    }
+
+    /// Reports a setting that conflicts with others, if a source contains it.
+    fn reject(&mut self, id: &str, why: &str) {
+        if let Some(given) = self.given.get(id) {
+            self.problems.push(given.invalid(&given.text, why));
+        }
+    }
+
+    /// Returns the secrets. A flag with a file takes precedence over the environment, and this over
+    /// the configuration file.
+    fn secrets(&mut self) -> Option<Secrets> {
+        const FILE: &str = "secret_file";
+        let by_flag = (self.sources.flags)(FILE).is_some();
+        // The configuration file that is installed names a secret file. A token on the command line replaces it.
+        let in_file = self.given.get(FILE).is_some_and(|given| given.file.is_some());
+        if in_file && (self.sources.flags)("join").is_some() {
+            self.given.remove(FILE);
+        }
+        let direct = self.variable(SECRET_VARIABLE).map(Zeroizing::new).filter(|_| !by_flag);
+        let (name, secrets) = match (direct, self.given.get(FILE)) {
+            (Some(_), Some(Given { file: None, .. })) => {
+                let problem = "WEFT_SECRET and WEFT_SECRET_FILE are both set: unset one of them";
+                self.problems.push(problem.to_owned());
+                return None;
+            }
+            (Some(direct), _) => {
+                self.given.remove(FILE);
+                let secrets = Secrets::parse(&direct).map_err(|why| why.to_string());
+                (SECRET_VARIABLE.to_owned(), secrets)
+            }
+            (None, Some(given)) => {
+                let secrets = read_secrets(Path::new(&given.text)).map(|(secrets, warning)| {
+                    self.warnings.extend(warning);
+                    secrets
+                });
+                (given.text.clone(), secrets)
+            }
+            (None, None) => return None,
+        };
+        secrets.map_err(|why| self.problems.push(format!("{name}: {why}"))).ok()
+    }
+}
+
+/// Converts a value of the file to the text that a flag would have.
+fn text_of(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Array(items) => items.iter().map(text_of).collect::<Vec<_>>().join(","),
+        other => other.to_string(),
+    }
+}
+
+/// Returns why clap rejects a value, and what would be valid.
+fn reason(error: &clap::Error) -> String {
+    match error.get(ContextKind::ValidValue) {
+        Some(ContextValue::Strings(values)) => {
+            let (last, others) = values.split_last().map_or(("", &[][..]), |(l, o)| (l, o));
+            format!("must be {} or {last}", others.join(", "))
+        }
+        _ => error.source().map_or_else(|| error.to_string(), ToString::to_string),
+    }
+}
+
+/// Shortens the parser's error message to one line.
+fn syntax_error(text: &str, error: &toml::de::Error) -> String {
+    let start = error.span().map_or(0, |span| span.start);
+    let line = text.bytes().take(start).filter(|byte| *byte == b'\n').count() + 1;
+    let message = error.message().lines().collect::<Vec<_>>().join(", ");
+    format!("line {line}: {message}")
+}
+
+/// Reads the secrets in a file. Also returns a warning if other users can read the file.
+///
+/// # Errors
+/// The reason, without the name of the file.
+pub fn read_secrets(path: &Path) -> Result<(Secrets, Option<String>), String> {
+    let io = |error: std::io::Error| format!("the secret cannot be read: {error}");
+    let file = std::fs::File::open(path).map_err(io)?;
+    let mode = file.metadata().map_err(io)?.permissions().mode() & 0o7777;
+    let mut text = Zeroizing::new(String::new());
+    let length = file.take(MAX_SECRET_FILE + 1).read_to_string(&mut text).map_err(io)?;
+    if length as u64 > MAX_SECRET_FILE {
+        return Err(format!(
+            "the file is longer than {MAX_SECRET_FILE} bytes: check that it is the secret's file"
+        ));
+    }
+    let secrets = Secrets::parse(&text).map_err(|why| why.to_string())?;
+    let warning = (mode & 0o077 != 0).then(|| {
+        let name = path.display();
+        format!(
+            "other users can read the secret file {name} (mode {mode:04o}): run `chmod 600 {name}`"
+        )
+    });
+    Ok((secrets, warning))
+}

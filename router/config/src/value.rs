@@ -1,0 +1,285 @@
+//! Parsers of the settings' values. Their errors say what would be valid.
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::num::NonZeroU8;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use clap::ValueEnum;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use ipnet::IpNet;
+use weft_crypto::{JoinToken, TokenError};
+use weft_gossip::ipam::Init;
+use weft_path::Transport;
+
+/// The maximum number of data-plane workers for each direction.
+pub(super) const MAX_WORKERS: NonZeroU8 = NonZeroU8::new(64).expect("invariant: not zero");
+
+/// The maximum length of a socket's path. With the terminating zero it fills `sun_path` (unix(7)).
+const MAX_SOCKET_PATH: usize = 107;
+
+/// Networks that are not valid for Pods: "this" network, loopback, link-local, multicast and
+/// reserved addresses (RFC 6890). For IPv6 also the block of the unspecified, loopback and mapped
+/// addresses.
+const NOT_UNICAST: [&str; 8] = [
+    "0.0.0.0/8",
+    "127.0.0.0/8",
+    "169.254.0.0/16",
+    "224.0.0.0/4",
+    "240.0.0.0/4",
+    "::/16",
+    "fe80::/10",
+    "ff00::/8",
+];
+
+/// A number, or `None` for `auto`: the daemon chooses it.
+pub type AutoOr<T> = Option<T>;
+
+/// The address ranges for Pods: one IPv4 range, one IPv6 range, or both with IPv4 first. The host
+/// bits are zero.
+pub type Ranges = Vec<IpNet>;
+
+/// The treatment of existing connections that policies no longer allow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum PolicyEstablished {
+    /// They are interrupted: their packets are dropped.
+    Cut,
+    /// They continue until they are closed.
+    Keep,
+}
+
+/// Whether there is a DNS server for the names of Pods and nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum DnsMode {
+    /// Yes, except on Kubernetes.
+    Auto,
+    /// Yes.
+    On,
+    /// No.
+    Off,
+}
+
+/// Returns a parser of the transport for data packets.
+pub(super) fn transport() -> impl TypedValueParser<Value = Transport> {
+    let names = [
+        ("auto", "Weft's own UDP packets, or QUIC datagrams while only QUIC works"),
+        ("udp", "Weft's own packets on the same UDP port as QUIC"),
+        (
+            "quic",
+            "QUIC datagrams inside the control connection, for networks that block everything else",
+        ),
+    ];
+    let names = names.map(|(name, help)| PossibleValue::new(name).help(help));
+    PossibleValuesParser::new(names).map(|name| match name.as_str() {
+        "udp" => Transport::Udp,
+        "quic" => Transport::Quic,
+        _ => Transport::Auto,
+    })
+}
+
+/// Returns a parser of numbers in `range`.
+pub(super) fn number<T>(
+    range: RangeInclusive<T>,
+) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync
+where
+    T: FromStr + PartialOrd + Display + Clone + Send + Sync,
+{
+    move |text| match text.parse() {
+        Ok(number) if range.contains(&number) => Ok(number),
+        _ => Err(format!("must be a number from {} to {}", range.start(), range.end())),
+    }
+}
+
+/// Returns a parser of `auto` and of numbers in `range`.
+pub(super) fn auto_or<T>(
+    range: RangeInclusive<T>,
+) -> impl Fn(&str) -> Result<AutoOr<T>, String> + Clone + Send + Sync
+where
+    T: FromStr + PartialOrd + Display + Clone + Send + Sync,
+{
+    let number = number(range);
+    move |text| match text {
+        "auto" => Ok(None),
+        _ => number(text).map(Some).map_err(|why| why.replace("must be", "must be auto or")),
+    }
+}
+
+/// Parses a port. Port 0 is not allowed, because peers could not know the actual port.
+pub(super) fn port(text: &str) -> Result<u16, String> {
+    number(1..=u16::MAX)(text).map_err(|why| match text.contains("://") {
+        true => format!(
+            "{why}; Kubernetes sets this variable for a Service named weft, set \
+             enableServiceLinks to false in the Pod"
+        ),
+        false => why,
+    })
+}
+
+/// Parses a switch in the environment or in the file.
+pub(super) fn switch(text: &str) -> Result<bool, &'static str> {
+    match text.to_ascii_lowercase().as_str() {
+        "1" | "true" | "yes" | "on" => Ok(true),
+        "0" | "false" | "no" | "off" => Ok(false),
+        _ => Err("must be true or false"),
+    }
+}
+
+/// Parses the method for creating the address ring.
+pub(super) fn ipalloc_init(text: &str) -> Result<Init, &'static str> {
+    match text.split_once('=') {
+        None => match text {
+            "auto" => Ok(Init::Auto),
+            "founder" => Ok(Init::Founder),
+            "observer" => Ok(Init::Observer),
+            "consensus" => Ok(Init::Consensus(None)),
+            _ => Err("must be auto, founder, consensus[=N], seed=NAME,.. or observer"),
+        },
+        Some(("consensus", count)) => match count.parse() {
+            Ok(count) if count > 0 => Ok(Init::Consensus(Some(count))),
+            _ => Err("consensus=N needs a number of nodes, at least 1"),
+        },
+        Some(("seed", names)) => names
+            .split(',')
+            .map(|name| name.trim().parse())
+            .collect::<Result<_, _>>()
+            .map(Init::Seed)
+            .map_err(
+                |_| "seed=A,B,.. needs the full names of the nodes, 64 hexadecimal digits each",
+            ),
+        Some(_) => Err("must be auto, founder, consensus[=N], seed=NAME,.. or observer"),
+    }
+}
+
+/// Checks a nickname. It appears in tables and in `name(nickname)`, so it must not contain spaces
+/// or parentheses.
+pub fn nickname(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() || text.len() > 63 {
+        return Err("must have 1 to 63 characters");
+    }
+    if !text.chars().all(|c| c.is_ascii_graphic() && !"()".contains(c)) {
+        return Err("must consist of ASCII letters, digits and punctuation without parentheses");
+    }
+    Ok(text.to_owned())
+}
+
+/// Checks the name of an interface by the kernel's rules (`dev_valid_name`).
+pub(super) fn interface(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() || text.len() > 15 {
+        return Err("must have 1 to 15 characters");
+    }
+    let refused = |c: char| !c.is_ascii_graphic() || "/:%".contains(c);
+    if text == "." || text == ".." || text.contains(refused) {
+        return Err("must be the name of an interface: ASCII without spaces, / : or %");
+    }
+    Ok(text.to_owned())
+}
+
+/// Checks the name of a Node by the rules of the Kubernetes API (a DNS subdomain).
+pub(super) fn node_name(text: &str) -> Result<String, &'static str> {
+    let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let part = |part: &str| {
+        part.starts_with(plain)
+            && part.ends_with(plain)
+            && part.chars().all(|c| plain(c) || c == '-')
+    };
+    if text.len() > 253 || !text.split('.').all(part) {
+        return Err("must be the name of a Node: at most 253 lower-case letters, digits, - and .");
+    }
+    Ok(text.to_owned())
+}
+
+/// Checks the format of the API server's URL.
+pub(super) fn url(text: &str) -> Result<String, &'static str> {
+    let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
+    let fits = |c: char| c.is_ascii_graphic() && c != '@';
+    match rest {
+        Some(rest) if !rest.is_empty() && !rest.starts_with('/') && text.chars().all(fits) => {
+            Ok(text.trim_end_matches('/').to_owned())
+        }
+        _ => Err("must be a URL such as https://10.0.0.1:6443, without a user name"),
+    }
+}
+
+/// Parses a path and makes it absolute.
+pub(super) fn path(text: &str) -> Result<PathBuf, String> {
+    match std::path::absolute(text) {
+        _ if text.is_empty() => Err("must not be empty".to_owned()),
+        path => path.map_err(|error| error.to_string()),
+    }
+}
+
+/// Parses the path of a socket, which must fit into the kernel's socket address.
+pub(super) fn socket_path(text: &str) -> Result<PathBuf, String> {
+    let path = path(text)?;
+    if path.as_os_str().len() > MAX_SOCKET_PATH {
+        return Err(format!("must have at most {MAX_SOCKET_PATH} bytes as an absolute path"));
+    }
+    Ok(path)
+}
+
+/// Parses an address and port to listen on.
+pub(super) fn socket_addr(text: &str) -> Result<SocketAddr, &'static str> {
+    text.parse().map_err(|_| "must be address:port, for example 127.0.0.1:6782 or [::1]:6782")
+}
+
+/// Parses a network whose host bits are zero.
+pub(super) fn network(text: &str) -> Result<IpNet, String> {
+    match text.parse::<IpNet>() {
+        Ok(network) if network == network.trunc() => Ok(network),
+        Ok(network) => Err(format!("the host bits are not zero, write {}", network.trunc())),
+        Err(_) => Err("must be a network, for example 10.32.0.0/12 or fd00:77::/48".to_owned()),
+    }
+}
+
+/// Parses the address ranges for Pods, which are separated by commas.
+pub(super) fn ranges(text: &str) -> Result<Ranges, String> {
+    let items = text.trim_end_matches(',').split(',');
+    let mut ranges = items.map(|item| range(item.trim())).collect::<Result<Vec<_>, _>>()?;
+    ranges.sort();
+    let several = |v4| ranges.iter().filter(|range| range.addr().is_ipv4() == v4).count() > 1;
+    if several(true) || several(false) {
+        return Err("must contain at most one IPv4 range and one IPv6 range".to_owned());
+    }
+    Ok(ranges)
+}
+
+/// Parses an address range for Pods: a [`network`] with a suitable size and type.
+///
+/// A range smaller than a /29 has no addresses left after a few nodes have a block each. A range
+/// larger than a /8 or /16 cannot be private unicast addresses.
+fn range(text: &str) -> Result<IpNet, String> {
+    let range = network(text)?;
+    let (least, greatest) = match range {
+        IpNet::V4(_) => (8, 29),
+        IpNet::V6(_) => (16, 120),
+    };
+    if !(least..=greatest).contains(&range.prefix_len()) {
+        return Err(format!("the prefix length must be from /{least} to /{greatest}"));
+    }
+    let shares = |special: &IpNet| special.contains(&range) || range.contains(special);
+    if NOT_UNICAST.iter().filter_map(|special| special.parse().ok()).any(|special| shares(&special))
+    {
+        return Err(
+            "must be a unicast range, not loopback, link-local, multicast or reserved".to_owned()
+        );
+    }
+    Ok(range)
+}
+
+/// Parses a join token.
+pub fn join_token(text: &str) -> Result<Arc<JoinToken>, TokenError> {
+    let mut token = JoinToken::parse(text)?;
+    // Tokens have IPv6 addresses without brackets, which a shell would take for a pattern.
+    for peer in &mut token.peers {
+        let parts = peer.rsplit_once(':');
+        if let Some((host, port)) =
+            parts.filter(|(host, _)| host.parse::<std::net::Ipv6Addr>().is_ok())
+        {
+            *peer = format!("[{host}]:{port}");
+        }
+    }
+    Ok(Arc::new(token))
+}

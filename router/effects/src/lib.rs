@@ -1,0 +1,9 @@
+//! The engine's orders for the host and for Kubernetes, and the reports that come back.
+//!
+//! The engine decides and `weft-host` and `weft-kubernetes` act. Neither side depends on the other: they share only these
+//! types. The crate is pure.
+
+pub mod host;
+pub mod kernel_paths;
+pub mod kubernetes;
+pub mod policy;

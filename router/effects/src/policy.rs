@@ -1,0 +1,53 @@
+//! The orders to the thread that enforces policies, and its reports.
+
+use std::collections::BTreeMap;
+
+use weft_policy::Cluster;
+use weft_policy::nft::{Gateway, Port};
+
+/// The state that a node enforces.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PolicyState {
+    /// The known Pods of all nodes, the namespaces, and the policies. Pods of this node have [`Self::node`] as
+    /// their node.
+    pub cluster: Cluster,
+    /// The name of this node in [`weft_policy::Pod::node`].
+    pub node: String,
+    /// The ports of this node's Pods at the bridge, by the name of the interface. Other interfaces with the name of
+    /// a Pod's port forward nothing.
+    pub ports: BTreeMap<String, Port>,
+    /// The host's addresses in the mesh, and the networks to which it is exposed.
+    pub gateway: Gateway,
+}
+
+/// An event from the thread.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PolicyEvent {
+    /// An order and all earlier ones were carried out, or failed and will be tried again.
+    Done {
+        /// The order's token.
+        token: u64,
+        /// The rules in force, or an error message.
+        result: Result<InForce, String>,
+    },
+    /// The current warnings about other software.
+    Watched(Warnings),
+}
+
+/// Warnings about other software.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Warnings {
+    /// The reason why the rules could not be checked or repaired. The thread retries, and the node is not ready.
+    pub failure: Option<String>,
+    /// The packets of Pods that the host's own firewall drops.
+    pub firewall: Vec<String>,
+    /// Its changes of Weft's tables, and everything else.
+    pub others: Vec<String>,
+}
+
+/// The rules in force.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct InForce {
+    /// The number of Pods of this node that a policy isolates in either direction.
+    pub isolated_pods: usize,
+}

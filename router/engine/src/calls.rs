@@ -1,0 +1,191 @@
+//! The calls from the control socket that concern several parts of the engine. All others go to their part directly.
+
+use std::collections::BTreeSet;
+
+use tracing::info;
+use weft_api::attach::{
+    AttachReply, AttachRequest, Attachment, AttachmentQuery, DetachReply, EXPOSED,
+};
+use weft_api::dns::NameRequest;
+use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::members::Accepted;
+use weft_api::peers::{MergeReply, MergeRequest, RemoveReply, RemoveRequest, TargetsReply};
+use weft_api::ping::PingReply;
+use weft_api::policy::StoredObject;
+use weft_api::reset::ResetReply;
+use weft_gossip::{Time, Trust};
+
+use super::membership::publish_statements;
+use super::mesh::RttLookup;
+use super::pods::{ATTACH_DEADLINE, AttachCall};
+use super::policy::{check_attachment, check_publishable};
+use super::{Caller, Engine, Output};
+use crate::saved::SavedTargets;
+
+impl Engine {
+    /// Requests addresses for an interface. Repeating the call returns the same addresses.
+    pub fn attach(&mut self, caller: Caller<AttachReply>, request: AttachRequest, now: Time) {
+        if let Err(body) = check_publishable(&request) {
+            self.outputs.push_back(Output::reply(caller, Err(body)));
+            return;
+        }
+        let call = AttachCall { caller, request, deadline: now + ATTACH_DEADLINE };
+        if let Some(call) = self.copies.check_attach(call, &self.pods) {
+            self.check_and_attach(call, now);
+        }
+    }
+
+    pub(super) fn check_and_attach(&mut self, call: AttachCall, now: Time) {
+        let call = match &mut self.kubernetes {
+            Some(kubernetes) if !self.pods.is_attached(&call) => kubernetes.check_attach(call),
+            _ => Some(call),
+        };
+        if let Some(call) = call {
+            self.start_attach(call, now);
+        }
+    }
+
+    pub(super) fn start_attach(&mut self, call: AttachCall, now: Time) {
+        match self.saving.failure() {
+            Some(failure) if !self.pods.is_attached(&call) => {
+                let refusal = call.refuse(ErrorCode::NotReady, failure.to_owned());
+                self.outputs.push_back(refusal);
+            }
+            _ => self.pods.attach(call, &mut self.mesh.node, now),
+        }
+    }
+
+    /// Removes the selected attachments, releases their addresses and cancels pending requests for them.
+    pub fn detach(&mut self, caller: Caller<DetachReply>, query: &AttachmentQuery, now: Time) {
+        if let Some(kubernetes) = &mut self.kubernetes {
+            kubernetes.cancel_attaches(query);
+        }
+        self.copies.cancel_attaches(query);
+        self.pods.detach(caller, query, &mut self.mesh.node, now);
+    }
+
+    /// Returns the selected attachments, beginning with the host's own.
+    pub fn select(&self, query: &AttachmentQuery) -> Vec<Attachment> {
+        let selected = self.pods.select(query);
+        let Some(kubernetes) = &self.kubernetes else { return selected };
+        selected.into_iter().map(|attachment| kubernetes.with_api_data(attachment)).collect()
+    }
+
+    /// Returns the rows of `weft policy get`, sorted by kind, namespace and name.
+    pub fn object_list(&self, now: Time) -> Vec<StoredObject> {
+        match &self.kubernetes {
+            Some(kubernetes) => kubernetes.object_list(),
+            None => self.policy.object_list(&self.mesh.node, now),
+        }
+    }
+
+    /// Adds targets, or replaces the existing ones. `targets` must be normalised.
+    pub fn connect(
+        &mut self,
+        caller: Caller<TargetsReply>,
+        targets: BTreeSet<String>,
+        replace: bool,
+        now: Time,
+    ) {
+        let mut all = if replace { BTreeSet::new() } else { self.mesh.connector.targets().clone() };
+        self.mesh.vacated.retain(|target| !targets.contains(target));
+        all.extend(targets);
+        self.change_targets(caller, all, now);
+    }
+
+    /// Removes targets. An unknown one is an error, and then nothing changes.
+    pub fn forget(&mut self, caller: Caller<TargetsReply>, targets: &BTreeSet<String>, now: Time) {
+        if let Some(unknown) = targets.difference(self.mesh.connector.targets()).next() {
+            let message = format!("{unknown} is no target of this node: see `weft status targets`");
+            let refusal = ErrorBody { code: ErrorCode::NotFound, message };
+            return self.outputs.push_back(Output::reply(caller, Err(refusal)));
+        }
+        let all = self.mesh.connector.targets() - targets;
+        self.change_targets(caller, all, now);
+    }
+
+    fn change_targets(
+        &mut self,
+        caller: Caller<TargetsReply>,
+        targets: BTreeSet<String>,
+        now: Time,
+    ) {
+        let reply = TargetsReply { targets: targets.iter().cloned().collect() };
+        self.mesh.connector.set_targets(targets, now);
+        self.mesh.update_vacated();
+        self.save_targets();
+        self.saving.reply_when_targets_saved(caller, reply);
+    }
+
+    pub(super) fn save_targets(&mut self) {
+        let saved = SavedTargets {
+            launch: self.settings.launch_peers.clone(),
+            targets: self.mesh.connector.targets().clone(),
+            vacated: self.mesh.vacated.clone(),
+        };
+        self.saving.save_targets(&saved);
+    }
+
+    /// Gives a name to a Pod of this node, or removes it. The reply follows when the change is on disk.
+    pub fn set_name(&mut self, caller: Caller<Attachment>, request: &NameRequest) {
+        match self.pods.renamed(request).and_then(|pod| check_attachment(&pod).map(|()| pod)) {
+            Ok(pod) => {
+                let NameRequest { name, remove, .. } = request;
+                info!(container = pod.container, name, remove, "name of a Pod changed");
+                self.pods.replace(caller, pod);
+            }
+            Err(body) => self.outputs.push_back(Output::reply(caller, Err(body))),
+        }
+    }
+
+    /// Sends a probe to a node, or to that of a Pod, and replies with the result.
+    pub fn ping(&mut self, caller: Caller<PingReply>, target: &str, rtt: RttLookup<'_>, now: Time) {
+        let exposed = self.pods.iter().any(|it| it.container == EXPOSED && it.fenced.is_none());
+        self.mesh.ping(caller, target, exposed, rtt, now);
+    }
+
+    /// Replaces the configured authorities and certificates, after the secret file was read again.
+    pub fn set_trust(&mut self, trust: Trust, now: Time) {
+        self.mesh.node.set_trust(trust, now);
+        self.mesh.connector.retry_all(now);
+    }
+
+    /// Publishes statements of the authority. The reply follows when they are on disk, so that an operator who sees
+    /// success can rely on them.
+    pub fn publish_statements(
+        &mut self,
+        caller: Caller<Accepted>,
+        statements: &[Vec<u8>],
+        now: Time,
+    ) {
+        let result = publish_statements(&mut self.mesh.node, statements, now);
+        self.saving.reply_when_durable(caller, result, &mut self.mesh.node);
+    }
+
+    /// Removes nodes from the ring. The reply follows when the removals are on disk.
+    pub fn remove(&mut self, caller: Caller<RemoveReply>, request: &RemoveRequest, now: Time) {
+        let result = self.membership.remove(request, &mut self.mesh.node, now);
+        self.saving.reply_when_durable(caller, result, &mut self.mesh.node);
+    }
+
+    /// Merges the ring of another node and this node's ring. The reply follows when the order is on disk.
+    pub fn merge(&mut self, caller: Caller<MergeReply>, request: &MergeRequest, now: Time) {
+        let result = self.membership.merge(request, &mut self.mesh.node, now);
+        self.saving.reply_when_durable(caller, result, &mut self.mesh.node);
+    }
+
+    /// Starts a reset. It is refused if Pods are connected, unless `force` is set.
+    pub fn reset(&mut self, caller: Caller<ResetReply>, force: bool, now: Time) {
+        self.membership.reset(caller, force, &mut self.pods, &mut self.mesh.node, now);
+    }
+
+    /// Sets whether this node leaves the mesh if it is stopped. The first Pod ends that.
+    pub fn set_provisional(&mut self, is_provisional: bool) {
+        self.membership.is_provisional = is_provisional;
+    }
+
+    /// Handles a signal to stop. Returns whether the node leaves the mesh first, which ends with [`Output::Reset`].
+    pub fn leave_before_stop(&mut self, now: Time) -> bool {
+        self.membership.leave_before_stop(&mut self.mesh, now)
+    }
+}

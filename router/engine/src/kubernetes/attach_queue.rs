@@ -1,0 +1,133 @@
+//! Requests for addresses that wait for data from the Kubernetes API.
+//!
+//! | API server | policies | Pod | request |
+//! |---|---|---|---|
+//! | reachable | listed | known | proceeds |
+//! | reachable | listed | unknown | waits, and fails after 30 s |
+//! | reachable | not listed yet | | waits, and fails after 30 s |
+//! | unreachable | known, from the API or from the disk | | proceeds; if the Pod is unknown, with the labels from the runtime |
+//! | unreachable | never received | | fails at once |
+//!
+//! A repeated request for an attached interface does not wait.
+
+use weft_api::attach::{AttachRequest, AttachmentQuery};
+use weft_api::error::ErrorCode;
+use weft_effects::kubernetes::Resource;
+use weft_gossip::Time;
+
+use super::ApiMode;
+use crate::pods::AttachCall;
+
+/// The resources that must have been listed before a Pod can be attached.
+const NEEDED: [Resource; 3] = [Resource::Namespaces, Resource::NetworkPolicies, Resource::Pods];
+
+/// The waiting requests.
+#[derive(Debug, Default)]
+pub(super) struct AttachQueue {
+    waiting: Vec<AttachCall>,
+    /// The number of requests that proceeded without data about their Pod.
+    pub(super) unknown_pods: u64,
+}
+
+impl AttachQueue {
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        self.waiting.iter().map(|waiting| waiting.deadline).min()
+    }
+
+    pub(super) fn waiting(&self) -> usize {
+        self.waiting.len()
+    }
+}
+
+/// The decision about a request.
+#[derive(Debug, PartialEq, Eq)]
+enum AttachDecision {
+    Proceed,
+    /// The request proceeds without data about its Pod.
+    ProceedWithoutPod,
+    /// The request must wait, for this reason.
+    Wait(String),
+    Refuse(String),
+}
+
+impl ApiMode {
+    fn decide(&self, request: &AttachRequest) -> AttachDecision {
+        let unreachable = self.watches.is_unreachable(&NEEDED);
+        if !self.knows_policies() {
+            let (.., detail) = self.watches.summary();
+            let detail = detail.unwrap_or_else(|| "the list is being loaded".to_owned());
+            let why = format!("the NetworkPolicies of this cluster are not known yet: {detail}");
+            return if unreachable {
+                AttachDecision::Refuse(why)
+            } else {
+                AttachDecision::Wait(why)
+            };
+        }
+        let listed = NEEDED.iter().all(|resource| self.watches.is_listed(*resource));
+        let (Some(namespace), Some(name)) = (&request.namespace, &request.pod) else {
+            // The request is not for a Pod of the cluster.
+            return match listed || unreachable {
+                true => AttachDecision::Proceed,
+                false => AttachDecision::Wait(self.not_listed()),
+            };
+        };
+        let known = self.pod(namespace, name, request.uid.as_deref()).is_some();
+        match (listed, known, unreachable) {
+            (true, true, _) => AttachDecision::Proceed,
+            (false, true, true) => AttachDecision::Proceed,
+            (_, false, true) => AttachDecision::ProceedWithoutPod,
+            (false, _, false) => AttachDecision::Wait(self.not_listed()),
+            (true, false, false) => AttachDecision::Wait(format!(
+                "the Kubernetes API has no Pod {namespace}/{name}{} on node {}: check \
+                 --kubernetes-node",
+                request.uid.as_ref().map(|uid| format!(" with uid {uid}")).unwrap_or_default(),
+                self.settings.node
+            )),
+        }
+    }
+
+    fn not_listed(&self) -> String {
+        let (.., detail) = self.watches.summary();
+        let detail = detail.unwrap_or_else(|| "the list is being loaded".to_owned());
+        format!("the Pods of this node are not known yet: {detail}")
+    }
+
+    /// Returns a request for addresses if it can proceed now. Otherwise, queues it or replies with an error.
+    pub(crate) fn check_attach(&mut self, call: AttachCall) -> Option<AttachCall> {
+        match self.decide(&call.request) {
+            AttachDecision::Proceed => return Some(call),
+            AttachDecision::ProceedWithoutPod => {
+                self.attach_queue.unknown_pods += 1;
+                return Some(call);
+            }
+            AttachDecision::Wait(_) => self.attach_queue.waiting.push(call),
+            AttachDecision::Refuse(message) => {
+                self.outputs.push_back(call.refuse(ErrorCode::NotReady, message));
+            }
+        }
+        None
+    }
+
+    /// Returns the waiting requests that can proceed now, and refuses those that have waited too long.
+    pub(crate) fn retry_attaches(&mut self, now: Time) -> Vec<AttachCall> {
+        let mut ready = Vec::new();
+        for call in std::mem::take(&mut self.attach_queue.waiting) {
+            if call.deadline <= now
+                && let AttachDecision::Wait(why) = self.decide(&call.request)
+            {
+                let message = format!("{why} (gave up after 30 s)");
+                self.outputs.push_back(call.refuse(ErrorCode::NotReady, message));
+            } else {
+                ready.extend(self.check_attach(call));
+            }
+        }
+        ready
+    }
+
+    /// Cancels the waiting requests that the query selects.
+    pub(crate) fn cancel_attaches(&mut self, query: &AttachmentQuery) {
+        let waiting = &mut self.attach_queue.waiting;
+        let cancelled = waiting.extract_if(.., |call| call.is_selected(query));
+        self.outputs.extend(cancelled.map(AttachCall::cancel));
+    }
+}

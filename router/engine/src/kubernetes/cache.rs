@@ -1,0 +1,210 @@
+//! The last known namespaces, policies and Pods of this node, and their form on disk.
+//!
+//! Only the relevant fields of each object are kept. So the file is small and rarely changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use weft_effects::kubernetes::{Object, ObjectId, Resource};
+use weft_gossip::ObjectKey;
+
+use super::pods::{KnownPod, PodKey};
+use crate::policy::parse::{NAMESPACE, POLICY, PolicyObject, PolicySet, read_value};
+
+/// The saved state of the Kubernetes API.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct SavedKubernetes {
+    /// Whether `namespaces` and `policies` contain all objects of the cluster.
+    complete: bool,
+    namespaces: Vec<SavedObject>,
+    policies: Vec<SavedObject>,
+    pods: Vec<(PodKey, KnownPod)>,
+    /// The peers that Nodes have named, by full name, each with the name of its Node.
+    pub(super) peers: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct SavedObject {
+    uid: String,
+    value: Value,
+}
+
+/// A Namespace or a policy from the API.
+#[derive(Debug)]
+pub(super) struct ApiObject {
+    pub(super) uid: String,
+    pub(super) value: Value,
+    pub(super) object: Option<PolicyObject>,
+    pub(super) fault: Option<String>,
+}
+
+/// Parses an object in the same way as those from other nodes.
+fn parse_object(resource: Resource, id: &ObjectId, uid: String, value: Value) -> ApiObject {
+    let (object, fault) = read_value(&key_of(resource, id), &value);
+    if let Some(fault) = &fault {
+        tracing::warn!(
+            kind = resource.as_str(),
+            namespace = id.namespace,
+            name = id.name,
+            "{fault}"
+        );
+    }
+    ApiObject { uid, value, object: object.and_then(PolicyObject::from_object), fault }
+}
+
+pub(super) fn key_of(resource: Resource, id: &ObjectId) -> ObjectKey {
+    let kind = if resource == Resource::Namespaces { NAMESPACE } else { POLICY };
+    ObjectKey { kind: kind.to_owned(), namespace: id.namespace.clone(), name: id.name.clone() }
+}
+
+/// The last known objects.
+#[derive(Debug, Default)]
+pub(super) struct Cache {
+    /// The kinds that have been listed at any time, also before a restart.
+    listed: BTreeSet<Resource>,
+    pub(super) namespaces: BTreeMap<ObjectId, ApiObject>,
+    pub(super) policies: BTreeMap<ObjectId, ApiObject>,
+    pub(super) pods: BTreeMap<PodKey, KnownPod>,
+    /// The valid namespaces and policies, as of the last [`Cache::update_policy_set`].
+    pub(super) policy_set: PolicySet,
+}
+
+impl Cache {
+    /// Updates `policy_set`. Call this after changes of namespaces or policies.
+    pub(super) fn update_policy_set(&mut self) {
+        let all = self.namespaces.values().chain(self.policies.values());
+        self.policy_set = PolicySet::new(all.filter_map(|object| object.object.as_ref()));
+    }
+
+    pub(super) fn restored(saved: SavedKubernetes) -> Self {
+        let mut cache = Self { pods: saved.pods.into_iter().collect(), ..Self::default() };
+        let kinds =
+            [(Resource::Namespaces, saved.namespaces), (Resource::NetworkPolicies, saved.policies)];
+        for (resource, objects) in kinds {
+            for SavedObject { uid, value } in objects {
+                let text = |name: &str| value["metadata"][name].as_str().unwrap_or_default();
+                let id =
+                    ObjectId { namespace: text("namespace").into(), name: text("name").into() };
+                cache.apply(resource, Object { id, uid, value });
+            }
+            if saved.complete {
+                cache.listed.insert(resource);
+            }
+        }
+        cache.update_policy_set();
+        cache
+    }
+
+    pub(super) fn saved(&self) -> SavedKubernetes {
+        let all = |objects: &BTreeMap<ObjectId, ApiObject>| {
+            let saved = |object: &ApiObject| SavedObject {
+                uid: object.uid.clone(),
+                value: object.value.clone(),
+            };
+            objects.values().map(saved).collect()
+        };
+        SavedKubernetes {
+            complete: self.is_complete(),
+            namespaces: all(&self.namespaces),
+            policies: all(&self.policies),
+            pods: self.pods.clone().into_iter().collect(),
+            peers: BTreeMap::new(),
+        }
+    }
+
+    /// Returns whether all namespaces and policies are known, as of the last contact with the API.
+    pub(super) fn is_complete(&self) -> bool {
+        [Resource::Namespaces, Resource::NetworkPolicies].iter().all(|r| self.listed.contains(r))
+    }
+
+    /// Replaces all objects of a resource.
+    pub(super) fn replace_all(&mut self, resource: Resource, objects: Vec<Object>) {
+        self.listed.insert(resource);
+        match resource {
+            Resource::Namespaces | Resource::NetworkPolicies => {
+                let present: BTreeSet<ObjectId> = objects.iter().map(|o| o.id.clone()).collect();
+                if let Some(held) = self.objects_mut(resource) {
+                    held.retain(|id, _| present.contains(id));
+                }
+            }
+            Resource::Pods => {
+                let present: BTreeSet<PodKey> = objects.iter().map(PodKey::of).collect();
+                for (key, pod) in &mut self.pods {
+                    pod.gone |= !present.contains(key);
+                }
+            }
+            Resource::Nodes => {}
+        }
+        for object in objects {
+            self.apply(resource, object);
+        }
+    }
+
+    /// Adds or changes an object.
+    pub(super) fn apply(&mut self, resource: Resource, object: Object) {
+        match resource {
+            Resource::Namespaces | Resource::NetworkPolicies => {
+                let value = relevant_fields(&object.value);
+                let Some(held) = self.objects_mut(resource) else { return };
+                let same = held
+                    .get(&object.id)
+                    .is_some_and(|known| known.uid == object.uid && known.value == value);
+                if !same {
+                    let parsed = parse_object(resource, &object.id, object.uid, value);
+                    held.insert(object.id, parsed);
+                }
+            }
+            Resource::Pods => {
+                if let Some(pod) = KnownPod::parse(&object) {
+                    self.pods.insert(PodKey::of(&object), pod);
+                }
+            }
+            Resource::Nodes => {}
+        }
+    }
+
+    /// Deletes an object. A Pod remains in the cache until it is detached.
+    pub(super) fn delete(&mut self, resource: Resource, id: &ObjectId) {
+        if let Some(held) = self.objects_mut(resource) {
+            held.remove(id);
+        }
+        if resource == Resource::Pods {
+            let same = |key: &PodKey| key.namespace == id.namespace && key.name == id.name;
+            self.pods.iter_mut().filter(|(key, _)| same(key)).for_each(|(_, pod)| pod.gone = true);
+        }
+    }
+
+    /// Removes the deleted Pods that are no longer in use.
+    pub(super) fn remove_unused_pods(&mut self, in_use: impl Fn(&PodKey, &KnownPod) -> bool) {
+        self.pods.retain(|key, pod| !pod.gone || in_use(key, pod));
+    }
+
+    fn objects_mut(&mut self, resource: Resource) -> Option<&mut BTreeMap<ObjectId, ApiObject>> {
+        match resource {
+            Resource::Namespaces => Some(&mut self.namespaces),
+            Resource::NetworkPolicies => Some(&mut self.policies),
+            Resource::Nodes | Resource::Pods => None,
+        }
+    }
+}
+
+/// Returns the fields of a Namespace or a policy that matter here.
+fn relevant_fields(value: &Value) -> Value {
+    let mut metadata = Map::new();
+    for field in ["name", "namespace", "labels", "creationTimestamp"] {
+        if let Some(found) = value["metadata"].get(field) {
+            metadata.insert(field.to_owned(), found.clone());
+        }
+    }
+    let mut relevant = json!({
+        "apiVersion": value["apiVersion"], "kind": value["kind"], "metadata": metadata,
+    });
+    // The `spec` of a Namespace does not matter for policies.
+    if value["kind"] == "NetworkPolicy"
+        && let Some(spec) = value.get("spec")
+    {
+        relevant["spec"] = spec.clone();
+    }
+    relevant
+}

@@ -1,0 +1,249 @@
+//! API mode: the node takes policies, namespaces, the labels of its Pods and the list of nodes from the Kubernetes API.
+//!
+//! | module | content |
+//! |---|---|
+//! | `cache` | the last known namespaces, policies and Pods of this node, and their form on disk |
+//! | `watches` | the state of the watches of the API |
+//! | `nodes` | the cluster's Nodes: as targets, and as voters on a new ring |
+//! | `policies` | policies and namespaces for the policy engine |
+//! | `pods` | labels and ports of attached Pods |
+//! | `attach_queue` | requests for addresses that wait for data from the API |
+//! | `deleted_nodes` | removal of nodes from the ring after their Node was deleted |
+//! | `node_status` | the status of this node in the API |
+//! | `status` | status, warnings and metrics |
+//!
+//! The event loop passes in [`weft_effects::kubernetes::Event`]s and publishes each [`super::Output::Kubernetes`]. The last
+//! known state stays in force until an update arrives, so an unreachable API server changes nothing here.
+
+mod attach_queue;
+mod cache;
+mod deleted_nodes;
+mod node_status;
+mod nodes;
+mod pods;
+mod policies;
+mod status;
+mod watches;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tracing::info;
+use weft_api::attach::Attachment;
+use weft_effects::kubernetes::{Event, Resource};
+use weft_gossip::{Connector, DiskWrite, Node, Time};
+
+use super::output::Output;
+use super::policy::parse::PolicySet;
+use super::settings::{KubernetesSettings, Settings};
+use crate::saved::Kind;
+use attach_queue::AttachQueue;
+use cache::Cache;
+pub use cache::SavedKubernetes;
+use deleted_nodes::NodePeers;
+use node_status::NodeStatus;
+use nodes::Nodes;
+use policies::PolicyWarnings;
+use watches::Watches;
+
+/// The delay before changes are written to disk. Objects often change together, and each write contains all of them. If
+/// a crash loses changes, the API delivers them again.
+const SAVE_DELAY: Duration = Duration::from_secs(2);
+
+/// The state of API mode.
+pub struct ApiMode {
+    node_settings: Arc<Settings>,
+    settings: KubernetesSettings,
+    cache: Cache,
+    watches: Watches,
+    nodes: Nodes,
+    node_peers: NodePeers,
+    attach_queue: AttachQueue,
+    node_status: NodeStatus,
+    policy_warnings: PolicyWarnings,
+    /// The error of the last status update, until it is published.
+    publish_error: Option<String>,
+    /// The time at which changes are written to disk, if there are any.
+    save_at: Option<Time>,
+    /// The time of day in seconds since the Unix epoch; 0 until it is first set.
+    unix_time: u64,
+    /// Whether policies or Pods have changed since the last [`ApiMode::take_changed`].
+    changed: bool,
+    outputs: VecDeque<Output>,
+}
+
+impl ApiMode {
+    /// Returns `None` outside of API mode.
+    pub(super) fn new(
+        node_settings: &Arc<Settings>,
+        saved: Option<SavedKubernetes>,
+        now: Time,
+    ) -> Option<Self> {
+        let saved = saved.unwrap_or_default();
+        Some(Self {
+            settings: node_settings.kubernetes.clone()?,
+            node_settings: node_settings.clone(),
+            node_peers: NodePeers::restored(&saved.peers),
+            cache: Cache::restored(saved),
+            watches: Watches::new(now),
+            nodes: Nodes::default(),
+            attach_queue: AttachQueue::default(),
+            node_status: NodeStatus::default(),
+            policy_warnings: PolicyWarnings::default(),
+            publish_error: None,
+            save_at: None,
+            unix_time: 0,
+            changed: false,
+            outputs: VecDeque::new(),
+        })
+    }
+
+    /// Returns whether the policies of the cluster are known, from the API or from the disk. Until they are, the rules
+    /// in the kernel stay as they are.
+    pub(super) fn knows_policies(&self) -> bool {
+        self.cache.is_complete()
+    }
+
+    /// Returns the namespaces and policies from the API, which replace those from gossip.
+    pub(super) fn policy_set(&self) -> &PolicySet {
+        &self.cache.policy_set
+    }
+
+    /// Sets the time of day, in seconds since the Unix epoch.
+    pub(super) fn set_unix_time(&mut self, seconds: u64) {
+        if self.unix_time == 0 {
+            self.watches.set_start_time(seconds);
+        }
+        self.unix_time = seconds;
+    }
+
+    /// Handles events from the API server, in their order. `attachments` are those of this node.
+    pub(super) fn handle_events<'a>(
+        &mut self,
+        events: impl IntoIterator<Item = Event>,
+        attachments: impl Iterator<Item = &'a Attachment>,
+        connector: &mut Connector,
+        now: Time,
+    ) {
+        let mut changed = ChangedResources::default();
+        for event in events {
+            self.handle_event(event, &mut changed, connector, now);
+        }
+        if changed.policies {
+            self.cache.update_policy_set();
+            self.policy_warnings.update(&self.cache, now);
+        }
+        if changed.pods {
+            // A deleted Pod is kept while it is attached.
+            let attached: Vec<_> = attachments.collect();
+            self.cache.remove_unused_pods(|key, pod| {
+                attached.iter().any(|attachment| pod.matches(key, attachment))
+            });
+        }
+        if changed.pods || changed.policies {
+            self.save_later(now);
+            self.changed = true;
+        }
+    }
+
+    fn handle_event(
+        &mut self,
+        event: Event,
+        changed: &mut ChangedResources,
+        connector: &mut Connector,
+        now: Time,
+    ) {
+        let seconds = self.unix_time;
+        match event {
+            Event::Nodes(nodes) => {
+                self.watches.listed(Resource::Nodes, seconds, now);
+                self.handle_nodes(nodes, connector, now);
+            }
+            Event::Listed(resource, objects) => {
+                info!(
+                    kind = resource.as_str(),
+                    count = objects.len(),
+                    "received a list from the Kubernetes API"
+                );
+                self.watches.listed(resource, seconds, now);
+                self.cache.replace_all(resource, objects);
+                changed.add(resource);
+            }
+            Event::Applied(resource, object) => {
+                self.cache.apply(resource, object);
+                changed.add(resource);
+            }
+            Event::Deleted(resource, id) => {
+                self.cache.delete(resource, &id);
+                changed.add(resource);
+            }
+            Event::Watching(resource) => self.watches.watching(resource, seconds, now),
+            Event::Failing { resource, why, answered } => {
+                self.watches.failing(resource, why, answered, seconds, now);
+            }
+            Event::PublishError(publish_error) => self.publish_error = publish_error,
+        }
+    }
+
+    /// Returns whether policies or the data of Pods have changed since the last call.
+    pub(super) fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.changed)
+    }
+
+    pub(super) fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        let timers = [
+            self.save_at,
+            self.attach_queue.poll_timeout(),
+            self.node_peers.poll_timeout(),
+            self.policy_warnings.poll_timeout(),
+        ];
+        timers.into_iter().flatten().min()
+    }
+
+    /// Handles everything that is due at `now`.
+    pub(super) fn handle_timeout(&mut self, node: &mut Node, now: Time) {
+        self.check_deleted_nodes(node, now);
+        self.publish_policy_warnings(node, now);
+        if self.save_at.is_some_and(|at| at <= now)
+            && let Some(bytes) = self.unsaved_state()
+        {
+            let what = DiskWrite::Snapshot(bytes);
+            self.outputs.push_back(Output::Save { kind: Kind::Kubernetes, token: 0, what });
+        }
+    }
+
+    fn save_later(&mut self, now: Time) {
+        self.save_at.get_or_insert(now + SAVE_DELAY);
+    }
+
+    /// Returns the state of the API if it is not on disk yet.
+    pub fn unsaved_state(&mut self) -> Option<Vec<u8>> {
+        self.save_at.take()?;
+        let mut saved = self.cache.saved();
+        saved.peers = self.node_peers.saved();
+        let bytes = serde_json::to_vec(&saved);
+        Some(bytes.expect("invariant: maps of strings and numbers are always JSON"))
+    }
+}
+
+/// The kinds of objects that several events have changed. The consequences are handled once for all of them.
+#[derive(Debug, Default)]
+struct ChangedResources {
+    policies: bool,
+    pods: bool,
+}
+
+impl ChangedResources {
+    fn add(&mut self, resource: Resource) {
+        match resource {
+            Resource::Namespaces | Resource::NetworkPolicies => self.policies = true,
+            Resource::Pods => self.pods = true,
+            Resource::Nodes => {}
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The Nodes of the cluster. Their addresses are targets, their number counts for the vote on a new ring, and they must
+//! not use addresses of the mesh's ranges.
+//!
+//! A node without a ring does not vote before it knows the Nodes. It also does not vote while a peer that a Node names
+//! is unreachable. A daemon publishes its mesh name on its Node only when it knows a ring ([`super::node_status`]), so
+//! such a peer may have one.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use ipnet::IpNet;
+use weft_crypto::PeerName;
+use weft_effects::kubernetes::NodeInfo;
+use weft_gossip::{Connector, Node, Time};
+
+use super::ApiMode;
+
+/// The maximum number of Nodes that a warning names.
+const MAX_NAMED: usize = 3;
+
+/// The last known Nodes.
+#[derive(Debug, Default)]
+pub(super) struct Nodes {
+    /// The Nodes by name; `None` before the first list.
+    pub(super) listed: Option<BTreeMap<String, NodeInfo>>,
+    /// The number of other nodes that the gossip node last received; `None` if it must wait.
+    target_count: Option<usize>,
+    /// Unreachable peers that may have a ring, each with the name of its Node.
+    pub(super) unreachable_peers: Vec<(PeerName, String)>,
+}
+
+impl Nodes {
+    /// Returns all Nodes except this node's own.
+    fn others<'a>(&'a self, own: &'a str) -> impl Iterator<Item = &'a NodeInfo> {
+        self.listed.iter().flat_map(BTreeMap::values).filter(move |node| node.name != own)
+    }
+}
+
+impl ApiMode {
+    /// Returns this node's Node, if it is listed.
+    pub(super) fn own_node(&self) -> Option<&NodeInfo> {
+        self.nodes.listed.as_ref()?.get(&self.settings.node)
+    }
+
+    /// Returns the peers that other Nodes name, each with the name of its Node.
+    pub(super) fn named_peers(&self) -> impl Iterator<Item = (PeerName, &str)> {
+        self.nodes
+            .others(&self.settings.node)
+            .filter_map(|node| Some((node.peer.as_ref()?.parse().ok()?, node.name.as_str())))
+    }
+
+    /// Returns a warning for each range that contains addresses of Nodes or of the API server's Service.
+    pub(super) fn overlaps(&self, ranges: &[IpNet]) -> Vec<String> {
+        let mut lines = Vec::new();
+        for range in ranges {
+            let nodes = self.nodes.listed.iter().flat_map(BTreeMap::values);
+            let inside = nodes.filter_map(|node| {
+                let address = node.addresses.iter().find(|address| range.contains(*address))?;
+                Some(format!("{} ({address})", node.name))
+            });
+            let inside: Vec<String> = inside.collect();
+            if !inside.is_empty() {
+                let more = inside.len().saturating_sub(MAX_NAMED);
+                let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+                let named = inside.iter().take(MAX_NAMED).cloned().collect::<Vec<_>>().join(", ");
+                lines.push(format!(
+                    "the range {range} contains addresses of the cluster's nodes, which Pods may \
+                     not reach ({named}{more}): set another --ipalloc-range"
+                ));
+            }
+            if let Some(service) = self.settings.service.filter(|ip| range.contains(ip)) {
+                lines.push(format!(
+                    "the range {range} overlaps the cluster's Services (the API server's is \
+                     {service}): set another --ipalloc-range"
+                ));
+            }
+        }
+        lines
+    }
+
+    /// Handles a new list of all Nodes.
+    pub(super) fn handle_nodes(
+        &mut self,
+        nodes: Vec<NodeInfo>,
+        connector: &mut Connector,
+        now: Time,
+    ) {
+        let nodes = nodes.into_iter().map(|node| (node.name.clone(), node)).collect();
+        self.nodes.listed = Some(nodes);
+        let port = self.node_settings.port;
+        let target = |ip: &IpAddr| SocketAddr::new(*ip, port).to_string();
+        let others = self.nodes.others(&self.settings.node);
+        let found = others.flat_map(|node| node.addresses.iter().map(target)).collect();
+        connector.set_discovered_targets(found, now);
+        self.update_deleted_nodes(now);
+    }
+
+    /// Updates the number of other nodes for the vote on a new ring. If it is not reliable, the gossip node must wait.
+    /// Returns whether the number changed.
+    pub(crate) fn update_target_count(
+        &mut self,
+        gossip: &mut Node,
+        connector: &Connector,
+        now: Time,
+    ) -> bool {
+        if gossip.knows_ring() {
+            self.nodes.unreachable_peers.clear();
+            return false;
+        }
+        let reachable = |peer| gossip.topology().is_reachable(peer);
+        let own = self.node_settings.name;
+        let unreachable_peers: Vec<(PeerName, String)> = self
+            .named_peers()
+            .filter(|(peer, _)| *peer != own && !reachable(*peer))
+            .map(|(peer, node)| (peer, node.to_owned()))
+            .collect();
+        let nodes = self.nodes.others(&self.settings.node).count();
+        let found = connector.discovered_targets();
+        let given = connector.targets().iter().filter(|target| !found.contains(*target));
+        let known = self.nodes.listed.is_some() && unreachable_peers.is_empty();
+        let count = known.then_some(nodes + given.count());
+        self.nodes.unreachable_peers = unreachable_peers;
+        let changed = self.nodes.target_count != count;
+        if changed {
+            self.nodes.target_count = count;
+            gossip.set_targets(count, now);
+        }
+        changed
+    }
+}

@@ -1,0 +1,131 @@
+//! Adds data from the Kubernetes API to attached Pods: labels, named ports, and whether the Pod has finished.
+//!
+//! An attachment belongs to a Pod in the API if namespace, name and UID match. Then the labels and ports from the API
+//! count. Otherwise those from the runtime do. If a Pod is deleted from the API, its data is kept until it is detached,
+//! so that policies apply to it until its end.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use tracing::warn;
+use weft_api::attach::{Attachment, NamedPort};
+use weft_effects::kubernetes::Object;
+use weft_policy::{Pod, parse_value};
+
+use super::ApiMode;
+use crate::policy::local_pod;
+
+/// The annotation with the UID that the runtime uses for a static Pod. The kubelet creates such a Pod itself, and the
+/// API assigns another UID to it.
+const STATIC_UID: &str = "kubernetes.io/config.hash";
+
+/// The identity of a Pod.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct PodKey {
+    pub(super) namespace: String,
+    pub(super) name: String,
+    pub(super) uid: String,
+}
+
+/// The data of a Pod in the API.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct KnownPod {
+    labels: BTreeMap<String, String>,
+    ports: Vec<NamedPort>,
+    /// Whether the Pod has finished. Policies no longer select it as a peer.
+    finished: bool,
+    /// The UID that the runtime uses, if it differs from the one in the API.
+    static_uid: Option<String>,
+    /// Whether the Pod was deleted from the API.
+    pub(super) gone: bool,
+}
+
+impl PodKey {
+    pub(super) fn of(object: &Object) -> Self {
+        let (id, uid) = (object.id.clone(), object.uid.clone());
+        Self { namespace: id.namespace, name: id.name, uid }
+    }
+}
+
+impl KnownPod {
+    /// Reads the relevant data of a Pod. Returns `None` if the Pod uses the host's network or is invalid.
+    pub(super) fn parse(object: &Object) -> Option<Self> {
+        let parsed = parse_value("Pod", &object.value);
+        let (id, fault) = (&object.id, parsed.faults.first());
+        let Some(weft_policy::Object::Pod(pod)) = parsed.objects.into_iter().next() else {
+            let why = fault.map_or("it is not a Pod", |fault| fault.message.as_str());
+            warn!(
+                namespace = id.namespace,
+                name = id.name,
+                why,
+                "ignoring an invalid Pod from the Kubernetes API"
+            );
+            return None;
+        };
+        let port = |port: weft_policy::NamedPort| NamedPort {
+            name: port.name,
+            port: port.number,
+            protocol: port.protocol.as_str().to_owned(),
+        };
+        let annotations = &object.value["metadata"]["annotations"];
+        (!pod.host_network).then(|| Self {
+            labels: pod.labels,
+            ports: pod.ports.into_iter().map(port).collect(),
+            finished: pod.finished,
+            static_uid: annotations[STATIC_UID].as_str().map(str::to_owned),
+            gone: false,
+        })
+    }
+
+    /// Returns whether an attachment belongs to this Pod.
+    pub(super) fn matches(&self, key: &PodKey, attachment: &Attachment) -> bool {
+        attachment.namespace.as_ref() == Some(&key.namespace)
+            && attachment.pod.as_ref() == Some(&key.name)
+            && self.has_uid(key, attachment.uid.as_deref())
+    }
+
+    /// Returns whether this Pod has the UID that the runtime provided. Without a UID, the Pod matches if it still
+    /// exists in the API.
+    fn has_uid(&self, key: &PodKey, uid: Option<&str>) -> bool {
+        match uid {
+            Some(uid) => uid == key.uid || Some(uid) == self.static_uid.as_deref(),
+            None => !self.gone,
+        }
+    }
+}
+
+impl ApiMode {
+    /// Returns the data of the Pod that the runtime identifies in this way.
+    pub(super) fn pod(&self, namespace: &str, name: &str, uid: Option<&str>) -> Option<&KnownPod> {
+        let (namespace, name) = (namespace.to_owned(), name.to_owned());
+        let first = PodKey { namespace, name, uid: String::new() };
+        let same = |key: &PodKey| key.namespace == first.namespace && key.name == first.name;
+        let pods = self.cache.pods.range(&first..).take_while(|(key, _)| same(key));
+        pods.filter(|(key, pod)| pod.has_uid(key, uid)).map(|(_, pod)| pod).next()
+    }
+
+    fn pod_of(&self, attachment: &Attachment) -> Option<&KnownPod> {
+        let (namespace, name) = (attachment.namespace.as_ref()?, attachment.pod.as_ref()?);
+        self.pod(namespace, name, attachment.uid.as_deref())
+    }
+
+    /// Converts an attachment to the form that policies use, if the API has data about its Pod.
+    pub(crate) fn own_pod(&self, attachment: &Attachment, node: &str) -> Option<Pod> {
+        let known = self.pod_of(attachment)?;
+        let pod = local_pod(&with_known_pod(attachment, known), node);
+        Some(Pod { finished: known.finished, ..pod })
+    }
+
+    /// Returns the attachment with the Pod's labels and ports from the API.
+    pub(crate) fn with_api_data(&self, attachment: Attachment) -> Attachment {
+        match self.pod_of(&attachment) {
+            Some(known) => with_known_pod(&attachment, known),
+            None => attachment,
+        }
+    }
+}
+
+fn with_known_pod(attachment: &Attachment, known: &KnownPod) -> Attachment {
+    let (labels, ports) = (known.labels.clone(), known.ports.clone());
+    Attachment { labels, ports, ..attachment.clone() }
+}

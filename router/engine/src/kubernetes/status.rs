@@ -1,0 +1,94 @@
+//! Status, warnings and metrics of API mode.
+
+use weft_api::status::{Kubernetes as View, KubernetesState};
+use weft_api::utc::utc;
+use weft_effects::kubernetes::PEER_ANNOTATION;
+use weft_gossip::{Node, Time};
+
+use super::ApiMode;
+use super::watches::Health;
+
+/// The metrics of API mode.
+#[derive(Debug, Default)]
+pub struct KubernetesMetrics {
+    /// For each watch: its resource, whether it works, and how often it started to fail.
+    pub watches: Vec<(&'static str, bool, u64)>,
+    /// The number of requests for addresses that wait for the API.
+    pub waiting: u64,
+    /// The number of requests that were served without data about the Pod from the API.
+    pub unknown_pods: u64,
+}
+
+impl ApiMode {
+    /// Returns the part of `weft status` about the Kubernetes API.
+    pub(crate) fn status(&self) -> View {
+        let (health, since, detail) = self.watches.summary();
+        let state = match health {
+            Health::Watching => KubernetesState::Watching,
+            Health::Unreachable => KubernetesState::Away,
+            Health::Failing => KubernetesState::Failing,
+        };
+        View { node: self.settings.node.clone(), state, since: utc(since), detail }
+    }
+
+    /// Returns warnings for the operator.
+    pub(crate) fn warnings(&self, gossip: &Node) -> Vec<String> {
+        let (health, since, detail) = self.watches.summary();
+        let mut warnings = Vec::new();
+        if let Some(detail) = detail {
+            let state = if health == Health::Failing {
+                "has returned errors"
+            } else {
+                "has been unreachable"
+            };
+            let known = if self.knows_policies() {
+                "the last known Pods and policies stay in force"
+            } else {
+                "new Pods wait until the policies are known"
+            };
+            let since = utc(since);
+            warnings.push(format!("the Kubernetes API {state} since {since}: {detail}; {known}"));
+        }
+        let node = &self.settings.node;
+        match &self.nodes.listed {
+            Some(nodes) if nodes.is_empty() => warnings.push(
+                "the Kubernetes API has no Nodes: check whether it lost its data; meanwhile, no \
+                 node is removed from the ring"
+                    .to_owned(),
+            ),
+            Some(nodes) if !nodes.contains_key(node) => warnings.push(format!(
+                "the Kubernetes API has no Node {node} for this node: restart the kubelet to \
+                 register it, or correct --kubernetes-node; meanwhile, no node is removed from the \
+                 ring"
+            )),
+            Some(_) | None => {}
+        }
+        for (peer, node) in &self.nodes.unreachable_peers {
+            warnings.push(format!(
+                "not creating a ring, because {}, which Node {node} names, may have one and is \
+                 unreachable: start weft there; if it is gone for good, delete the Node or its \
+                 annotation {PEER_ANNOTATION}",
+                gossip.label(*peer)
+            ));
+        }
+        warnings.extend(self.deleted_node_warnings(gossip));
+        warnings.extend(self.overlaps(&self.node_settings.ranges));
+        warnings.extend(self.faults());
+        warnings.extend(self.publish_error.clone());
+        warnings
+    }
+
+    /// Returns whether any watch has failed for too long for this node to be ready.
+    pub(crate) fn is_overdue(&self, now: Time) -> bool {
+        self.watches.is_overdue(now)
+    }
+
+    /// Returns the metrics.
+    pub fn metrics(&self) -> KubernetesMetrics {
+        KubernetesMetrics {
+            watches: self.watches.metrics().collect(),
+            waiting: u64::try_from(self.attach_queue.waiting()).unwrap_or(u64::MAX),
+            unknown_pods: self.attach_queue.unknown_pods,
+        }
+    }
+}

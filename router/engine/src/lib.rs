@@ -1,0 +1,420 @@
+//! The daemon's state machine. It does no I/O and reads no clock: the event loop of `weft-router` passes in events and
+//! carries out the outputs.
+//!
+//! It consists of parts that own their state. Each one is a state machine with outputs of its own, and knows the parts
+//! above it in this table at most:
+//!
+//! | part | content |
+//! |---|---|
+//! | `mesh` | gossip and the address ring; the links to peers, and their paths |
+//! | `pods` | the interfaces and addresses of Pods |
+//! | `policy` | shared objects, and the enforcement of policies |
+//! | `kubernetes` | API mode: policies, Pods and Nodes from the Kubernetes API |
+//! | `membership` | removals, merges and resets; the statements of the authority |
+//! | `copies` | data directories that were copied or moved |
+//! | `saving` | the journal, and replies that wait for it |
+//! | `traffic` | the regular check of the traffic with each peer |
+//!
+//! The [`Engine`] passes events between them in [`Engine::settle`]. After one or more events, the event loop must call
+//! this first, then check [`Engine::take_tables_changed`], collect all outputs from [`Engine::poll_output`], and call
+//! [`Engine::handle_timeout`] at the time that [`Engine::poll_timeout`] returns, and [`Engine::check_traffic`] at
+//! [`Engine::traffic_due`].
+//!
+//! A reply or a gossip message can depend on data that must be on disk first. The engine returns it only after the
+//! event loop has confirmed the corresponding [`Output::Save`].
+
+mod calls;
+mod copies;
+mod kernel_paths;
+mod kubernetes;
+mod link;
+mod local;
+mod membership;
+mod mesh;
+mod naming;
+mod orders;
+mod output;
+mod pods;
+mod policy;
+mod saved;
+mod saving;
+mod settings;
+mod status;
+#[cfg(test)]
+mod tests;
+mod traffic;
+mod upgrade;
+
+use std::cell::LazyCell;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use tracing::{debug, warn};
+use weft_api::attach::Attachment;
+use weft_crypto::{Identity, PeerName};
+use weft_gossip::ipam::Route;
+use weft_gossip::{Event, Node, RestoreError, Saved, Time, Trust};
+
+use copies::Copies;
+pub use kubernetes::{ApiMode, SavedKubernetes};
+pub use link::{CloseCode, LinkId, host_at, is_virtual, virtual_address};
+use membership::Membership;
+pub use membership::{SavedMembership, plan_orders, statement_log};
+pub use mesh::Mesh;
+pub use mesh::{Fault, LinkDecision, LinkInfo, PeerLink};
+pub use naming::resolve;
+pub use output::{Caller, Output, Reset, ResetCause};
+pub use pods::Pods;
+pub use pods::{list_connected_pods, read_attachments, released_reason};
+pub use policy::Policy;
+use policy::{local_pod, port};
+pub use saved::{Kind, Machine, SavedPeers, SavedStart, SavedTargets};
+use saving::Saving;
+pub use settings::{KubernetesSettings, Settings};
+use traffic::Traffic;
+pub use traffic::{KernelTraffic, LinkTraffic, TrafficCounters};
+
+/// The state that was on disk at the start.
+#[derive(Debug, Default)]
+pub struct Restored {
+    /// The state of the gossip node; `None` at the first start.
+    pub gossip: Option<Saved>,
+    /// The Pods' interfaces.
+    pub attachments: Vec<Attachment>,
+    /// The targets.
+    pub targets: Option<SavedTargets>,
+    /// The last known addresses of other members.
+    pub peers: SavedPeers,
+    /// The policies, namespaces and Pods that other nodes published.
+    pub peer_records: Saved,
+    /// The cached state of the Kubernetes API. It is ignored outside of API mode.
+    pub kubernetes: Option<SavedKubernetes>,
+    /// Warnings about damage on the disk that could be repaired.
+    pub notes: Vec<String>,
+    /// Set if the data directory was last used on another machine.
+    pub moved: Option<SavedStart>,
+    /// The length of the journal, in bytes.
+    pub journal_bytes: u64,
+}
+
+/// The state machine of one node.
+pub struct Engine {
+    settings: Arc<Settings>,
+    /// Gossip, the address ring, links and paths.
+    pub mesh: Mesh,
+    membership: Membership,
+    copies: Copies,
+    /// The interfaces and addresses of Pods.
+    pub pods: Pods,
+    /// Shared objects, and the policies in force.
+    pub policy: Policy,
+    /// The state of API mode; `None` outside of it.
+    pub kubernetes: Option<ApiMode>,
+    saving: Saving,
+    traffic: Traffic,
+    /// The error that stopped the data plane, if it has stopped.
+    data_failure: Option<String>,
+    /// A warning about a route of the host that overlaps the mesh's ranges.
+    route_conflict: Option<String>,
+    /// The reason why the DNS server does not listen, if it should.
+    dns_failure: Option<String>,
+    tables_changed: bool,
+    outputs: VecDeque<Output>,
+}
+
+impl Engine {
+    /// Creates the engine from the saved state.
+    ///
+    /// # Errors
+    /// The saved state of the gossip node is unusable.
+    pub fn new(
+        mut settings: Settings,
+        gossip: weft_gossip::Config,
+        identity: Arc<Identity>,
+        seed: [u8; 32],
+        restored: Restored,
+        now: Time,
+    ) -> Result<Self, RestoreError> {
+        settings.warnings.extend(restored.notes);
+        let settings = Arc::new(settings);
+        let mut node = Node::new(gossip, identity, seed, restored.gossip.as_ref(), now)?;
+        if settings.kubernetes.is_some() {
+            // The node must not vote on a new ring before the first list of Nodes shows how many nodes there are.
+            node.set_targets(None, now);
+        }
+        let mut engine = Self {
+            membership: Membership::new(settings.clone()),
+            copies: Copies::new(restored.moved, now),
+            pods: Pods::new(settings.clone(), restored.attachments, &mut node, now),
+            policy: Policy::new(settings.clone(), &restored.peer_records, &mut node, now),
+            kubernetes: ApiMode::new(&settings, restored.kubernetes, now),
+            saving: Saving::new(restored.journal_bytes),
+            traffic: Traffic::default(),
+            data_failure: None,
+            route_conflict: None,
+            dns_failure: None,
+            tables_changed: true,
+            outputs: VecDeque::new(),
+            mesh: Mesh::new(settings.clone(), node, restored.peers, seed),
+            settings,
+        };
+        let targets = match restored.targets {
+            Some(saved) if saved.launch == engine.settings.launch_peers => {
+                engine.mesh.vacated = saved.vacated;
+                saved.targets
+            }
+            _ => engine.settings.launch_peers.clone(),
+        };
+        engine.mesh.connector.set_targets(targets, now);
+        engine.save_targets();
+        engine.mesh.update_candidates(now);
+        engine.settle(now);
+        Ok(engine)
+    }
+
+    /// Returns the next output. Outputs must be carried out in this order.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    /// Returns the time at which [`Engine::handle_timeout`] is due.
+    pub fn poll_timeout(&self) -> Option<Time> {
+        let timeouts = [
+            self.mesh.poll_timeout(),
+            self.copies.poll_timeout(),
+            self.pods.poll_timeout(),
+            self.kubernetes.as_ref().and_then(ApiMode::poll_timeout),
+            self.membership.poll_timeout(),
+        ];
+        timeouts.into_iter().flatten().min()
+    }
+
+    /// Handles everything that is due at `now`.
+    pub fn handle_timeout(&mut self, now: Time) {
+        self.mesh.handle_timeout(now);
+        self.pods.handle_timeout(&mut self.mesh.node, now);
+        if let Some(kubernetes) = &mut self.kubernetes {
+            kubernetes.handle_timeout(&mut self.mesh.node, now);
+        }
+    }
+
+    /// Returns the time at which [`Engine::check_traffic`] is due.
+    pub fn traffic_due(&self) -> Time {
+        self.traffic.due()
+    }
+
+    /// Reads the counters of the traffic, and draws the conclusions for paths and links.
+    pub fn check_traffic(&mut self, counters: &dyn TrafficCounters, now: Time) {
+        self.traffic.check(&mut self.mesh, counters, now);
+    }
+
+    /// Sets the time of day, in milliseconds since the Unix epoch.
+    pub fn set_clock(&mut self, millis: u64, now: Time) {
+        self.membership.set_unix_time(millis / 1000);
+        if let Some(kubernetes) = &mut self.kubernetes {
+            kubernetes.set_unix_time(millis / 1000);
+        }
+        self.mesh.node.set_clock(millis, now);
+    }
+
+    /// Passes events between the parts until none has any left, and collects their outputs. Writes come first.
+    pub fn settle(&mut self, now: Time) {
+        loop {
+            let before = self.outputs.len();
+            self.mesh.settle_paths(now);
+            self.saving.write_node(&mut self.mesh.node);
+            let mut again = self.pods.settle(&mut self.mesh.node, now);
+            self.policy.settle(&mut self.mesh.node, now);
+            self.mesh.send_gossip();
+            again |= self.handle_gossip_events(now);
+            again |= self.settle_kubernetes(now);
+            again |= self.settle_pods(now);
+            for call in self.copies.settle(&self.settings, &self.mesh, &self.pods, now) {
+                self.check_and_attach(call, now);
+                again = true;
+            }
+            again |= self.mesh.settle_members(now);
+            self.membership.drive_reset(&self.mesh, &self.pods, now);
+            self.mesh.dial(now);
+            while let Some(output) = self.poll_part() {
+                if let Output::Save { kind, what, .. } = &output {
+                    self.saving.note_write(*kind, what);
+                }
+                self.outputs.push_back(output);
+            }
+            if !again && !self.mesh.is_unsettled() && self.outputs.len() == before {
+                self.outputs.extend(self.saving.poll_checkpoint(&self.pods, &self.mesh.node));
+                return;
+            }
+        }
+    }
+
+    fn poll_part(&mut self) -> Option<Output> {
+        self.saving
+            .poll_output()
+            .or_else(|| self.mesh.poll_output())
+            .or_else(|| self.membership.poll_output())
+            .or_else(|| self.copies.poll_output())
+            .or_else(|| self.pods.poll_output())
+            .or_else(|| self.policy.poll_output())
+            .or_else(|| self.kubernetes.as_mut()?.poll_output())
+    }
+
+    /// Handles the completion of all writes of a kind up to this token.
+    pub fn handle_saved(&mut self, kind: Kind, token: u64, now: Time) {
+        self.saving.handle_saved(kind, token, &mut self.pods, &mut self.mesh.node, now);
+    }
+
+    /// Handles a failed write. It is retried until it succeeds.
+    pub fn handle_save_failed(&mut self, kind: Kind, why: &str, now: Time) {
+        self.saving.handle_save_failed(kind, why, &mut self.pods, &mut self.mesh.node, now);
+    }
+
+    /// Returns the current trust if it has changed since the last call.
+    pub fn take_trust(&mut self) -> Option<Trust> {
+        self.membership.take_trust(&self.mesh.node)
+    }
+
+    /// Passes the events of the gossip node to the other parts. Returns whether there were any.
+    fn handle_gossip_events(&mut self, now: Time) -> bool {
+        let (mut any, mut nodes_changed) = (false, false);
+        while let Some(event) = self.mesh.node.poll_event() {
+            any = true;
+            nodes_changed |= matches!(event, Event::LinksChanged | Event::RoutesChanged);
+            match event {
+                Event::Allocated { id, result } => {
+                    self.pods.handle_allocated(id, result, &mut self.mesh.node, now);
+                }
+                Event::MemberChanged(member) => {
+                    self.mesh.handle_member_changed(member, now);
+                    self.copies.handle_member_changed(member, &mut self.pods, &self.mesh.node, now);
+                }
+                Event::LinksChanged => self.mesh.handle_links_changed(),
+                Event::RoutesChanged | Event::GroupsChanged => self.tables_changed = true,
+                Event::TrustChanged => {
+                    self.membership.handle_trust_changed(&self.mesh.node);
+                    self.mesh.handle_trust_changed(now);
+                }
+                Event::LevelChanged => self.mesh.handle_level_changed(now),
+                Event::ObjectsChanged => self.policy.handle_objects_changed(&self.mesh.node, now),
+                Event::PodsChanged => self.policy.handle_pods_changed(&mut self.mesh.node),
+                Event::ObjectsWritten(id) => self.policy.handle_written(id),
+                Event::AddressesRevoked { key, addresses } => {
+                    debug!(key, ?addresses, "addresses in use now belong to another node");
+                    self.pods.check_addresses();
+                }
+                Event::Warning(text) => warn!("{text}"),
+            }
+        }
+        if nodes_changed && self.mesh.update_vacated() {
+            self.save_targets();
+        }
+        any
+    }
+
+    /// Passes changes of this node's Pods to the policies and to other nodes. Returns whether there were any.
+    fn settle_pods(&mut self, now: Time) -> bool {
+        let kubernetes = self.kubernetes.as_mut();
+        let data_changed = kubernetes.is_some_and(ApiMode::take_changed);
+        let pods_changed = self.pods.take_changed(now);
+        self.tables_changed |= pods_changed;
+        if pods_changed && self.pods.with_prepared().any(|it| it.fenced.is_none()) {
+            self.set_provisional(false);
+        }
+        let name = LazyCell::new(|| self.settings.name.to_string());
+        let kubernetes = self.kubernetes.as_ref();
+        let pod = |attachment: &Attachment| {
+            let known = kubernetes.and_then(|kubernetes| kubernetes.own_pod(attachment, &name));
+            known.unwrap_or_else(|| local_pod(attachment, &name))
+        };
+        if pods_changed || data_changed {
+            let keyed = |a: &Attachment| (format!("{}/{}", a.container, a.ifname), pod(a));
+            self.policy.publish(self.pods.connected().map(keyed), &mut self.mesh.node, now);
+        }
+        let changed = self.policy.take_changed() | pods_changed | data_changed;
+        if changed && kubernetes.is_none_or(ApiMode::knows_policies) {
+            let pods = self.pods.connected_or_prepared();
+            let ports = self.pods.connected_or_prepared().filter_map(port);
+            let policy_set = kubernetes.map(ApiMode::policy_set);
+            let gateway = self.pods.gateway();
+            self.policy.enforce(pods.map(pod).collect(), ports.collect(), gateway, policy_set);
+        }
+        while let Some((caller, reply)) = self.pods.poll_ready() {
+            self.policy.reply_when_enforced(caller, reply);
+        }
+        changed
+    }
+
+    /// Reacts to changes elsewhere in API mode, for example of the ring, of reachable peers or of the rules in force.
+    /// Returns whether the gossip node may have new outputs.
+    fn settle_kubernetes(&mut self, now: Time) -> bool {
+        let why_not_serving = self.kubernetes.as_ref().and_then(|_| self.why_not_serving());
+        let Some(kubernetes) = &mut self.kubernetes else { return false };
+        kubernetes.publish_node_status(&self.mesh.node, why_not_serving);
+        let mut again =
+            kubernetes.update_target_count(&mut self.mesh.node, &self.mesh.connector, now);
+        for call in kubernetes.retry_attaches(now) {
+            self.start_attach(call, now);
+            again = true;
+        }
+        again
+    }
+
+    /// Handles events from the Kubernetes API.
+    pub fn handle_kubernetes(
+        &mut self,
+        events: impl IntoIterator<Item = weft_effects::kubernetes::Event>,
+        now: Time,
+    ) {
+        if let Some(kubernetes) = &mut self.kubernetes {
+            let attachments = self.pods.with_prepared();
+            kubernetes.handle_events(events, attachments, &mut self.mesh.connector, now);
+        }
+    }
+
+    /// Returns the changed records of other nodes that are not on disk. Call this last, because the daemon is about to
+    /// stop.
+    pub fn unsaved_peer_records(&mut self) -> Option<Vec<u8>> {
+        self.mesh.node.unsaved_peer_records()
+    }
+
+    /// Returns whether the forwarding tables must be built again, and resets this flag.
+    pub fn take_tables_changed(&mut self) -> bool {
+        std::mem::take(&mut self.tables_changed) | self.mesh.take_tables_changed()
+    }
+
+    /// Returns the owner of each address range.
+    pub fn routes(&self) -> Vec<Route> {
+        self.mesh.node.routes()
+    }
+
+    /// Returns the name of this node.
+    pub fn name(&self) -> PeerName {
+        self.settings.name
+    }
+
+    /// Returns the address ranges of the mesh.
+    pub fn ranges(&self) -> &[IpNet] {
+        &self.settings.ranges
+    }
+
+    /// Returns whether this node is ready: it can serve Pods, and in API mode the Kubernetes API has not been
+    /// unavailable for too long.
+    pub fn ready(&self, now: Time) -> bool {
+        let is_overdue = |kubernetes: &ApiMode| kubernetes.is_overdue(now);
+        self.why_not_serving().is_none() && !self.kubernetes.as_ref().is_some_and(is_overdue)
+    }
+
+    /// Returns the first reason why this node cannot serve Pods, or `None` if it can.
+    fn why_not_serving(&self) -> Option<String> {
+        if !self.mesh.node.ready() {
+            return Some(format!("ipam: {}", self.mesh.node.ipam_state()));
+        }
+        if self.kubernetes.as_ref().is_some_and(|kubernetes| !kubernetes.knows_policies()) {
+            return Some("the NetworkPolicies of this cluster are not known yet".to_owned());
+        }
+        let failure = self.data_failure.as_deref().or(self.saving.failure());
+        failure.or(self.policy.failure()).or(self.copies.why_listening()).map(str::to_owned)
+    }
+}

@@ -1,0 +1,40 @@
+//! The addresses at this host's bridge.
+
+use std::net::IpAddr;
+
+use weft_api::attach::{Attachment, EXPOSED};
+use weft_names::{Mac, mac_for};
+
+use crate::Engine;
+
+impl Engine {
+    /// Returns the host's own addresses on the bridge.
+    pub fn gateways(&self) -> Vec<IpAddr> {
+        let host = |attachment: &&Attachment| {
+            attachment.container == EXPOSED && attachment.fenced.is_none()
+        };
+        let attachments = self.pods.iter().filter(host);
+        attachments.flat_map(|attachment| &attachment.ips).map(|ip| ip.addr()).collect()
+    }
+
+    /// Returns the MAC address for each address of a Pod on this node, and of the host itself.
+    pub fn local_addresses(&self) -> Vec<(IpAddr, Mac)> {
+        let mut local = Vec::new();
+        for attachment in self.pods.iter().filter(|attachment| attachment.fenced.is_none()) {
+            // The interface's MAC address is derived from its first address.
+            if let Some(first) = attachment.ips.first() {
+                let host = attachment.container == EXPOSED;
+                let mac =
+                    if host { self.settings.bridge_mac } else { own_mac(attachment, first.addr()) };
+                local.extend(attachment.ips.iter().map(|ip| (ip.addr(), mac)));
+            }
+        }
+        local
+    }
+}
+
+/// Returns the MAC address of an interface. If another CNI plugin created the interface, it is the one that the plugin
+/// reported, otherwise it is derived from the first address.
+fn own_mac(attachment: &Attachment, first: IpAddr) -> Mac {
+    attachment.mac.parse().unwrap_or_else(|_| mac_for(first))
+}

@@ -1,0 +1,111 @@
+//! The part of the engine that changes who belongs to the mesh and to its ring.
+//!
+//! | module | content |
+//! |---|---|
+//! | `statements`, `plans` | the statements of the mesh's authority: those that it has signed, and those that it should |
+//! | `removal`, `merge` | `weft rmpeer` and `weft merge` |
+//! | `reset` | `weft reset`: this node leaves |
+
+mod merge;
+mod plans;
+mod removal;
+mod reset;
+mod statements;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use weft_gossip::{Node, Time, Trust};
+
+use super::output::Output;
+use super::settings::Settings;
+use crate::saved::Kind;
+pub use plans::plan_orders;
+pub(super) use removal::removal_list;
+use reset::PendingReset;
+pub use statements::{SavedMembership, statement_log};
+pub(super) use statements::{describe_membership, publish_statements};
+
+/// The maximum number of nodes that a warning names.
+const MAX_NAMES: usize = 5;
+
+/// The state machine of changes of membership.
+pub(super) struct Membership {
+    settings: Arc<Settings>,
+    resetting: Option<PendingReset>,
+    /// Whether a reset has created this node, and nothing depends on its identity yet.
+    pub(super) is_provisional: bool,
+    /// The time of day in seconds since the Unix epoch; 0 until it is first set.
+    unix_time: u64,
+    /// Whether the trust has changed since [`Membership::take_trust`].
+    trust_changed: bool,
+    outputs: VecDeque<Output>,
+}
+
+impl Membership {
+    pub(super) fn new(settings: Arc<Settings>) -> Self {
+        Self {
+            settings,
+            resetting: None,
+            is_provisional: false,
+            unix_time: 0,
+            trust_changed: true,
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Returns the next output.
+    pub(super) fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    /// Returns the time at which [`Membership::drive_reset`] is due.
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        self.resetting.as_ref().map(PendingReset::poll_timeout)
+    }
+
+    /// Sets the time of day, in seconds since the Unix epoch.
+    pub(super) fn set_unix_time(&mut self, seconds: u64) {
+        self.unix_time = seconds;
+    }
+
+    /// Saves the changed trust.
+    pub(super) fn handle_trust_changed(&mut self, node: &Node) {
+        self.trust_changed = true;
+        let saved = SavedMembership::from(node.trust());
+        self.outputs.push_back(Output::save_json(Kind::Membership, 0, &saved));
+    }
+
+    /// Returns the current trust if it has changed since the last call.
+    pub(super) fn take_trust(&mut self, node: &Node) -> Option<Trust> {
+        std::mem::take(&mut self.trust_changed).then(|| node.trust().clone())
+    }
+
+    /// Returns the warnings about secrets and removals.
+    pub(super) fn warnings(&self, node: &Node) -> Vec<String> {
+        let own =
+            [secrets_warning(node), removal::own_removal_warning(node), self.leaving_warning(node)];
+        own.into_iter().flatten().chain(removal::removal_warnings(node)).collect()
+    }
+}
+
+/// Returns a warning while two secrets are accepted.
+fn secrets_warning(node: &Node) -> Option<String> {
+    if node.trust().authorities.len() < 2 {
+        return None;
+    }
+    let mut lack = node.without_all_certificates().into_iter().map(|name| node.label(name));
+    let named = lack.by_ref().take(MAX_NAMES).collect::<Vec<_>>().join(", ");
+    Some(if named.is_empty() {
+        "two secrets are accepted, and all reachable nodes have both: remove the old one from each secret file, \
+         and run `weft secret reload` on each node"
+            .to_owned()
+    } else {
+        let more = if lack.next().is_some() { ", ..." } else { "" };
+        format!(
+            "two secrets are accepted, but some nodes have only one of them ({named}{more}): if they lack the new \
+             one, add it to their secret file; if they have only the new one, remove the old one here; then run \
+             `weft secret reload` where the file has changed"
+        )
+    })
+}

@@ -1,0 +1,73 @@
+//! The statements that the daemon proposes to an operator, who signs them.
+
+use std::collections::BTreeSet;
+
+use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::hex;
+use weft_api::members::{KeptObject, MembershipChange, OrdersReply, OrdersRequest, Plan};
+use weft_crypto::PeerName;
+use weft_gossip::{Node, ObjectWrite, Time};
+
+use super::merge::plan_merge;
+use super::removal::removal_orders;
+use crate::naming::{known_nodes, named};
+use crate::policy::parse::name_of;
+
+/// Returns orders about the ring, and what goes with a change of the membership.
+pub fn plan_orders(
+    node: &Node,
+    request: &OrdersRequest,
+    now: Time,
+) -> Result<OrdersReply, ErrorBody> {
+    let mut orders = Vec::new();
+    if let Some(remove) = &request.remove {
+        let mut remove = remove.clone();
+        if request.change.is_some() {
+            // A node can be revoked before it shows itself, and again after its removal.
+            let known: BTreeSet<String> =
+                known_nodes(node).iter().map(ToString::to_string).collect();
+            remove.peers.retain(|peer| known.contains(peer));
+        }
+        if request.change.is_none() || !remove.peers.is_empty() {
+            orders.extend(removal_orders(node, &remove)?);
+        }
+    }
+    if let Some(merge) = &request.merge {
+        orders.push(plan_merge(node, merge)?.order);
+    }
+    Ok(OrdersReply {
+        orders: orders.iter().map(|order| hex::encode(&order.encode())).collect(),
+        plan: request.change.as_ref().map(|change| plan(node, change, now)).transpose()?,
+    })
+}
+
+fn plan(node: &Node, change: &MembershipChange, now: Time) -> Result<Plan, ErrorBody> {
+    let change = weft_gossip::MembershipChange {
+        revoked: parse(&change.revoked)?,
+        demoted: parse(&change.demoted)?,
+        is_succession: change.succession,
+    };
+    let plan = node.plan(&change, now);
+    let names = |nodes: Vec<PeerName>| nodes.into_iter().map(|it| named(node, it)).collect();
+    let object = |write: &ObjectWrite| KeptObject {
+        id: name_of(&write.key),
+        written_ms: write.stamp.millis,
+        deleted: write.body.is_none(),
+    };
+    Ok(Plan {
+        supported: plan.is_supported,
+        statements: plan.statements.iter().map(|it| hex::encode(&it.encode())).collect(),
+        objects: plan.objects.iter().map(object).collect(),
+        held_back_by: names(plan.held_back_by),
+        staying: names(plan.staying),
+        void: names(plan.void),
+    })
+}
+
+fn parse(names: &[String]) -> Result<BTreeSet<PeerName>, ErrorBody> {
+    let invalid = |_| ErrorBody {
+        code: ErrorCode::Invalid,
+        message: "a node must be given by its full name".to_owned(),
+    };
+    names.iter().map(|name| name.parse().map_err(invalid)).collect()
+}

@@ -1,0 +1,515 @@
+//! All paths to one peer: which of them work, and which one carries its packets.
+//!
+//! Every path is probed while it exists, so its state is known before it is needed. [`select`] decides which one is
+//! used. Paths are only proposed and withdrawn here:
+//!
+//! | path | exists |
+//! |---|---|
+//! | direct | always, except to a peer whose address is not known yet |
+//! | relayed | while no other path works, if [`super::relays`] knows a route |
+//! | tunnelled | if the operator has configured it, or while the direct path is unreliable |
+//! | kernel: VXLAN and plain routes | if the operator trusts the network of the peer's address |
+//!
+//! **Kernel paths** are not selected for sealed packets. While one works, the kernel carries the packets of Pods
+//! ([`PeerPaths::kernel_path`]), and everything else takes the selected path. The peer answers their probes only if it
+//! trusts this node's network as well. Probes over plain routes arrive only within a subnet.
+//!
+//! **The control connection takes the same path as the packets.** So a tunnelled path cannot be probed while the peer
+//! is reached through relays.
+//!
+//! **Candidate paths.** A peer may be reachable at another address: it sent a packet from there because it moved or its
+//! NAT assigned a new port, or other nodes report the address ([`super::punch`]). Such an address is a candidate path
+//! until it is validated (RFC 9000, section 8.2): only the peer can reply to its probes. It replaces the direct path if
+//! it gets replies while the direct path gets none. An attacker who forwards packets of the peer from another address
+//! can therefore only cause a few probes (RFC 9000, section 9.3.1). Replayed packets are rejected before they reach
+//! this code. There is one candidate path at a time.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use weft_gossip::{LinkState, Time};
+
+use super::delivery::Delivery;
+use super::monitor::{PathEnd, Patience};
+use super::mtu::PathMtu;
+use super::path::{MonitoredPath, Validation, select, select_kernel};
+use super::punch::Punch;
+use super::{PathConfig, PathEvent, rtt_class};
+use crate::link::{LinkId, is_virtual};
+use crate::mesh::LinkInfo;
+use crate::output::Output;
+use weft_path::{Arrival, KernelPath, Path, ProbeKind, RelayRoute, Transport};
+
+/// The time to wait for the first reply on a direct path before the tunnelled path is probed.
+const TUNNEL_DELAY: Duration = Duration::from_secs(1);
+
+/// The time to wait for the first reply on a direct path before relays and other addresses are tried.
+const DIRECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The time until the first probe on a kernel path. Until then, the kernel is configured.
+const KERNEL_SETUP_TIME: Duration = Duration::from_millis(200);
+
+/// The time from the first reply on a kernel path to the probe that fills the MTU. Then the peer has had a reply as well,
+/// and accepts the packets of Pods.
+const KERNEL_ACCEPT_TIME: Duration = Duration::from_secs(1);
+
+/// The time in which a candidate path must be validated. It is longer than the time until a failed direct path is
+/// recognised as dead.
+const VALIDATION_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The time for which an address is ignored after its validation ended while the direct path still worked. A peer with
+/// two addresses may send from one of them and be reachable at the other.
+const IGNORE_TIME: Duration = Duration::from_secs(60);
+
+/// The maximum number of packets between two checks that do not count as traffic on a direct path. Quick probes would
+/// cost more than these packets.
+const MAX_IDLE_PACKETS: u64 = 6;
+
+/// The minimum time between two changes of the published class of a link's round-trip time.
+const MIN_CLASS_TIME: Duration = Duration::from_secs(10);
+
+/// The state machine of all paths to one peer.
+///
+/// After each call that changes it, call [`PeerPaths::take_events`], [`PeerPaths::poll_probe`] and
+/// [`PeerPaths::poll_link_state`]. Call [`PeerPaths::handle_timeout`] at the time that [`PeerPaths::poll_timeout`]
+/// returns.
+#[derive(Debug)]
+pub struct PeerPaths {
+    link: LinkId,
+    end: PathEnd,
+    config: Arc<PathConfig>,
+    /// Whether the control connection can carry data packets. It cannot if it was dialled through relays.
+    can_tunnel: bool,
+    /// Invariant: at most one path of each kind.
+    paths: Vec<MonitoredPath>,
+    /// The number of [`Self::confirmed_kernel_paths`] after the last change.
+    confirmed: usize,
+    /// The kernel path that carries the packets of Pods.
+    kernel_path: Option<KernelPath>,
+    candidate: Option<MonitoredPath>,
+    /// An address whose validation failed, and the time until which it is ignored.
+    ignored: Option<(SocketAddr, Time)>,
+    punch: Punch,
+    /// The last published state of the link, and the time at which it was published.
+    published: (LinkState, Time),
+    /// The number of packets that had been sent at the last check of the traffic.
+    sent: u64,
+    /// Whether that check found no traffic.
+    is_idle: bool,
+    /// The time of this peer's entry in [`super::Timers`].
+    pub(super) timer: Option<Time>,
+    delivery: Delivery,
+    events: Vec<PathEvent>,
+}
+
+impl PeerPaths {
+    /// Creates the paths to a peer that has just connected.
+    pub(super) fn new(config: &Arc<PathConfig>, link: &LinkInfo, now: Time) -> Self {
+        let end = PathEnd::new(config.name, link.peer);
+        let is_relayed = is_virtual(&link.address);
+        let direct =
+            (!is_relayed).then(|| MonitoredPath::new(Path::Direct(link.address), end, now));
+        let mut paths = Self {
+            link: link.id,
+            end,
+            config: config.clone(),
+            can_tunnel: link.carries_packets && !is_relayed,
+            paths: direct.into_iter().collect(),
+            confirmed: 0,
+            kernel_path: None,
+            candidate: None,
+            ignored: None,
+            punch: Punch::default(),
+            published: (LinkState::Pending, now),
+            sent: 0,
+            is_idle: true,
+            timer: None,
+            delivery: Delivery::default(),
+            events: Vec::new(),
+        };
+        paths.update(now);
+        paths
+    }
+
+    /// Returns the path for sealed packets. It may not work. Returns `None` if there is none.
+    pub(crate) fn selected(&self) -> Option<&MonitoredPath> {
+        select(&self.paths, self.config.transport)
+    }
+
+    /// Returns the best path that works and needs no relay.
+    pub(super) fn unrelayed(&self) -> Option<&MonitoredPath> {
+        let working = self.paths.iter().filter(|path| path.is_alive());
+        select(working.filter(|path| !matches!(path.path, Path::Relay(_))), self.config.transport)
+    }
+
+    fn find(&self, is_kind: impl Fn(&Path) -> bool) -> Option<&MonitoredPath> {
+        self.paths.iter().find(|path| is_kind(&path.path))
+    }
+
+    /// Returns the direct path. It exists even if it does not work.
+    pub(crate) fn direct(&self) -> Option<&MonitoredPath> {
+        self.find(|path| matches!(path, Path::Direct(_)))
+    }
+
+    /// Returns the address of the direct path.
+    pub(crate) fn direct_address(&self) -> Option<SocketAddr> {
+        let Path::Direct(address) = self.direct()?.path else { return None };
+        Some(address)
+    }
+
+    /// Returns the address at which the peer replies.
+    pub(crate) fn live_address(&self) -> Option<SocketAddr> {
+        self.direct_address().filter(|_| self.direct().is_some_and(MonitoredPath::is_alive))
+    }
+
+    fn relay(&self) -> Option<&MonitoredPath> {
+        self.find(|path| matches!(path, Path::Relay(_)))
+    }
+
+    /// Returns the tunnelled path while it is probed.
+    pub(crate) fn tunnel(&self) -> Option<&MonitoredPath> {
+        self.find(|path| *path == Path::Tunnel)
+    }
+
+    /// Returns the path over VXLAN, whether or not it works. There is one if this node trusts the peer's network.
+    pub(crate) fn vxlan(&self) -> Option<&MonitoredPath> {
+        self.find(|path| *path == Path::Kernel(KernelPath::Vxlan))
+    }
+
+    /// Returns the kernel paths on which the peer has ever replied.
+    pub(crate) fn confirmed_kernel_paths(&self) -> impl Iterator<Item = KernelPath> {
+        let confirmed = self.paths.iter().filter(|path| path.monitor.is_confirmed());
+        confirmed.filter_map(MonitoredPath::kernel)
+    }
+
+    /// Returns the path on which the kernel carries the packets of Pods. One plain route stands for all of them.
+    pub fn kernel_path(&self) -> Option<KernelPath> {
+        self.kernel_path
+    }
+
+    /// Returns whether the kernel carries the packets of Pods.
+    pub(crate) fn uses_kernel(&self) -> bool {
+        self.kernel_path.is_some()
+    }
+
+    /// Returns the path for the packets of Pods.
+    pub(crate) fn for_pods(&self) -> Option<&MonitoredPath> {
+        select_kernel(&self.paths).or_else(|| self.selected())
+    }
+
+    /// Returns whether any path for sealed packets works.
+    pub(crate) fn is_established(&self) -> bool {
+        self.paths.iter().any(|path| path.is_alive() && path.kernel().is_none())
+    }
+
+    /// Returns the address and port of the peer if its network is trusted.
+    pub(crate) fn trusted_address(&self) -> Option<(IpAddr, u16)> {
+        let address = self.direct_address()?;
+        let ip = address.ip().to_canonical();
+        let is_trusted = self.config.trusted.iter().any(|subnet| subnet.contains(&ip));
+        is_trusted.then_some((ip, address.port()))
+    }
+
+    /// Returns whether relays and other addresses are needed, because no path works without them.
+    pub(super) fn needs_discovery(&self, now: Time) -> bool {
+        self.unrelayed().is_none()
+            && self.direct().is_none_or(|direct| direct.monitor.is_unreliable(DIRECT_TIMEOUT, now))
+    }
+
+    /// Returns whether the tunnelled path must be probed.
+    fn needs_tunnel(&self, now: Time) -> bool {
+        self.can_tunnel
+            && self.relay().is_none()
+            && match self.config.transport {
+                Transport::Udp => false,
+                Transport::Quic => true,
+                Transport::Auto => self
+                    .direct()
+                    .is_some_and(|direct| direct.monitor.is_unreliable(TUNNEL_DELAY, now)),
+            }
+    }
+
+    /// Returns whether the peer is reached only through relays.
+    pub(crate) fn is_relayed(&self) -> bool {
+        self.direct().is_none() || self.relay().is_some_and(MonitoredPath::is_alive)
+    }
+
+    /// Returns whether the selected path may have failed.
+    pub(super) fn is_suspected(&self) -> bool {
+        self.selected().is_some_and(|path| path.monitor.is_suspected())
+    }
+
+    /// Sets the allowances for missing replies on all paths.
+    pub(super) fn set_patience(&mut self, patience: Patience) {
+        for path in self.paths.iter_mut().chain(&mut self.candidate) {
+            path.monitor.set_patience(patience);
+        }
+    }
+
+    /// Returns the last state of the link that [`Self::poll_link_state`] has returned.
+    pub(crate) fn published_state(&self) -> LinkState {
+        self.published.0
+    }
+
+    /// Returns the events since the last call.
+    pub(super) fn take_events(&mut self) -> Vec<PathEvent> {
+        std::mem::take(&mut self.events)
+    }
+
+    /// Returns the time at which [`PeerPaths::handle_timeout`] is due.
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        self.paths.iter().chain(&self.candidate).map(MonitoredPath::poll_timeout).min()
+    }
+
+    /// Returns the next probe that is due, and its path. `token` identifies its reply.
+    pub(super) fn poll_probe(&mut self, token: u32, now: Time) -> Option<(Path, ProbeKind)> {
+        self.paths.iter_mut().chain(&mut self.candidate).find_map(|path| {
+            let kind = path.poll_probe(token, now)?;
+            Some((path.path.clone(), kind))
+        })
+    }
+
+    /// Returns the state of the link for other nodes if it has changed. Call this after the relay route was updated.
+    pub(super) fn poll_link_state(&mut self, now: Time) -> Option<LinkState> {
+        let state = self.link_state(now);
+        if state == self.published.0 {
+            return None;
+        }
+        self.published = (state, now);
+        Some(state)
+    }
+
+    fn link_state(&self, now: Time) -> LinkState {
+        let (before, since) = self.published;
+        if let Some(path) = self.unrelayed() {
+            let rtt = path.monitor.quality().shortest_rtt().unwrap_or_default();
+            return LinkState::Direct(match before {
+                LinkState::Direct(class) if now.since(since) < MIN_CLASS_TIME => class,
+                LinkState::Direct(class) => rtt_class::update(class, rtt),
+                LinkState::Pending | LinkState::Relayed | LinkState::Dead => {
+                    rtt_class::from_rtt(rtt)
+                }
+            });
+        }
+        let has_failed = |path: &MonitoredPath| path.monitor.dead_since().is_some();
+        match self.relay() {
+            // If the link was established, a new relayed path counts as working until it fails.
+            Some(relay) if relay.is_alive() || before.is_established() => LinkState::Relayed,
+            _ if before == LinkState::Pending && !self.direct().is_some_and(has_failed) => {
+                LinkState::Pending
+            }
+            _ => LinkState::Dead,
+        }
+    }
+
+    /// Handles everything that is due at `now`.
+    pub(super) fn handle_timeout(&mut self, now: Time) {
+        for path in self.paths.iter_mut().chain(&mut self.candidate) {
+            self.events.extend(path.handle_timeout(now));
+        }
+        self.update(now);
+    }
+
+    /// Handles the reply to the probe with this token.
+    pub(super) fn handle_reply(&mut self, token: u32, now: Time) {
+        for path in self.paths.iter_mut().chain(&mut self.candidate) {
+            self.events.extend(path.handle_reply(token, now));
+        }
+        self.update(now);
+    }
+
+    /// Handles a probe from the peer, which the data plane has already answered.
+    pub(super) fn handle_probe(&mut self, via: Arrival, urgent: bool, now: Time) {
+        if let Arrival::Direct(from) = via {
+            self.handle_source_address(from, now);
+        }
+        // A peer with several addresses may send its probes for the direct path from another one.
+        let is_known = self.paths.iter().chain(&self.candidate).any(|path| path.carries(via));
+        let via = match (via, self.direct_address()) {
+            (Arrival::Direct(_), Some(address)) if !is_known => Arrival::Direct(address),
+            _ => via,
+        };
+        let paths = self.paths.iter_mut().chain(&mut self.candidate);
+        for path in paths.filter(|path| path.carries(via)) {
+            path.monitor.handle_probe(urgent, now);
+        }
+        self.update(now);
+    }
+
+    /// Handles an authentic packet from this address. Somebody else may have forwarded it, so a new address is only
+    /// validated.
+    pub(super) fn handle_source_address(&mut self, from: SocketAddr, now: Time) {
+        let is_known = self.paths.iter().chain(&self.candidate).any(|path| {
+            path.path == Path::Direct(from) || path.validation.is_some_and(|v| v.from_packet)
+        });
+        if is_known || self.ignored.is_some_and(|(other, until)| other == from && until > now) {
+            return;
+        }
+        // If the peer has moved, the old path must be recognised as dead quickly.
+        for path in self.paths.iter_mut().filter(|path| matches!(path.path, Path::Direct(_))) {
+            path.monitor.handle_suspicion(now);
+        }
+        self.validate(from, true, now);
+        self.update(now);
+    }
+
+    /// Handles the peer's report of missing packets, which came with a reply to a probe. `sent` is the number of packets
+    /// sent so far, without probes and replies.
+    pub(super) fn handle_report(&mut self, sent: u64, missing: u32) {
+        if self.delivery.handle_report(sent, missing)
+            && let Some(MonitoredPath { path: Path::Relay(route), .. }) = self.selected()
+        {
+            self.events.push(PathEvent::Lossy(Arc::clone(route)));
+        }
+    }
+
+    /// Handles the traffic since the last call. `sent` is the number of packets sent so far, without probes and replies,
+    /// and `long` whether there were long ones since the last call. `kernel` is the number of packets that the
+    /// kernel paths have sent since then, to whatever peers. Paths with traffic are probed more often. Returns
+    /// whether [`PeerPaths::poll_timeout`] may have changed.
+    pub(super) fn handle_traffic(&mut self, sent: u64, long: bool, kernel: u64, now: Time) -> bool {
+        let new = sent.saturating_sub(self.sent);
+        self.sent = sent;
+        let was_idle = std::mem::replace(&mut self.is_idle, new == 0 && kernel == 0 && !long);
+        if was_idle && self.is_idle {
+            return false;
+        }
+        let is_routed = self.kernel_path.is_some_and(KernelPath::is_route);
+        for path in self.paths.iter_mut().chain(&mut self.candidate) {
+            let (new, long) = match path.path {
+                Path::Kernel(path) if path.is_route() == is_routed => (kernel, kernel > 0),
+                Path::Kernel(_) => (0, false),
+                _ => (new, long),
+            };
+            // A relay may drop packets on purpose, so it is watched even if there are only a few.
+            let max_idle = if let Path::Relay(_) = path.path { 0 } else { MAX_IDLE_PACKETS };
+            path.monitor.handle_traffic(new > max_idle, now);
+            if let Some(mtu) = path.mtu.as_mut().filter(|_| long) {
+                mtu.handle_long_packets(now);
+            }
+        }
+        true
+    }
+
+    /// Sets the route for a relayed path. It is used only while no other path works. Returns whether the relayed path
+    /// has changed.
+    pub(super) fn set_relay(&mut self, route: Option<&Arc<RelayRoute>>, now: Time) -> bool {
+        let route = route.filter(|_| self.needs_discovery(now));
+        let path = route.map(|route| Path::Relay(Arc::clone(route)));
+        if self.relay().map(|relay| &relay.path) == path.as_ref() {
+            return false;
+        }
+        self.paths.retain(|path| !matches!(path.path, Path::Relay(_)));
+        self.paths.extend(path.map(|path| MonitoredPath::new(path, self.end, now)));
+        self.delivery.restart();
+        self.update(now);
+        true
+    }
+
+    /// Continues hole punching if the peer has no direct path. `addresses` returns those that other nodes report, and
+    /// `requested` is whether the peer has asked this node to join a round. Returns the request to the peer, if it must
+    /// join one.
+    pub(super) fn punch(
+        &mut self,
+        addresses: impl FnOnce() -> BTreeSet<SocketAddr>,
+        requested: bool,
+        now: Time,
+    ) -> Option<Output> {
+        if !self.needs_discovery(now) {
+            self.punch = Punch::default();
+            return None;
+        }
+        // The address of the direct path is probed anyway.
+        let direct = self.direct_address();
+        let others = addresses().into_iter().filter(|address| Some(*address) != direct);
+        let must_ask = self.punch.update(others.collect(), self.end, requested, now);
+        if self.candidate.is_none()
+            && let Some(address) = self.punch.next_address()
+        {
+            self.validate(address, false, now);
+        }
+        must_ask.then_some(Output::Punch { link: self.link })
+    }
+
+    /// Starts the validation of a candidate path. It replaces the current one.
+    fn validate(&mut self, address: SocketAddr, from_packet: bool, now: Time) {
+        let validation = Some(Validation { until: now + VALIDATION_TIMEOUT, from_packet });
+        let path = MonitoredPath::new(Path::Direct(address), self.end, now);
+        self.candidate = Some(MonitoredPath { validation, ..path });
+    }
+
+    /// Adds and removes paths after a change.
+    fn update(&mut self, now: Time) {
+        self.finish_validation(now);
+        let needs_relay = self.unrelayed().is_none();
+        self.paths.retain(|path| {
+            !matches!(path.path, Path::Relay(_))
+                || needs_relay && path.monitor.dead_since().is_none()
+        });
+        match (self.needs_tunnel(now), self.tunnel().is_some()) {
+            (true, false) => self.paths.push(MonitoredPath::new(Path::Tunnel, self.end, now)),
+            (false, true) => self.paths.retain(|path| path.path != Path::Tunnel),
+            (true, true) | (false, false) => {}
+        }
+        match (self.trusted_address().is_some(), self.vxlan().is_some()) {
+            (true, false) => {
+                let (end, start) = (self.end, now + KERNEL_SETUP_TIME);
+                let paths = self.config.kernel_paths.iter().copied().map(Path::Kernel);
+                self.paths.extend(paths.map(|path| MonitoredPath::new(path, end, start)));
+            }
+            (false, true) => self.paths.retain(|path| path.kernel().is_none()),
+            (true, true) | (false, false) => {}
+        }
+        for path in &mut self.paths {
+            let measured = match path.path {
+                Path::Direct(_) if path.is_alive() => Some((self.config.max_datagram, now)),
+                Path::Kernel(kernel) if path.is_alive() => {
+                    let longest = self.config.pod_mtu.saturating_sub(kernel.header_len());
+                    Some((longest, now + KERNEL_ACCEPT_TIME))
+                }
+                _ => None,
+            };
+            if measured.is_some() != path.mtu.is_some() {
+                path.mtu = measured.map(|(longest, start)| PathMtu::new(longest, start));
+            }
+        }
+        self.update_kernel_path();
+    }
+
+    /// Selects the kernel path, and reports changes.
+    fn update_kernel_path(&mut self) {
+        let confirmed = self.confirmed_kernel_paths().count();
+        if std::mem::replace(&mut self.confirmed, confirmed) != confirmed {
+            self.events.push(PathEvent::KernelPathConfirmed);
+        }
+        let path = select_kernel(&self.paths).and_then(MonitoredPath::kernel);
+        let before = std::mem::replace(&mut self.kernel_path, path);
+        if before != path {
+            // VXLAN has not failed if it gives way to plain routes.
+            let failed = before.filter(|_| !path.is_some_and(KernelPath::is_route));
+            self.events.extend(failed.map(Path::Kernel).map(PathEvent::Down));
+            self.events.extend(path.map(Path::Kernel).map(PathEvent::Up));
+        }
+    }
+
+    /// Replaces the direct path by the candidate path if only the latter works. Ends a validation that has expired.
+    fn finish_validation(&mut self, now: Time) {
+        let direct_works = self.direct().is_some_and(MonitoredPath::is_alive);
+        let is_finished = |path: &mut MonitoredPath| {
+            let replaces_direct = path.is_alive() && !direct_works;
+            path.validation.is_none_or(|validation| validation.until <= now || replaces_direct)
+        };
+        let Some(candidate) = self.candidate.take_if(is_finished) else { return };
+        let Path::Direct(address) = candidate.path else { return };
+        if candidate.is_alive() && !direct_works {
+            let before = self.direct_address();
+            self.paths.retain(|path| !matches!(path.path, Path::Direct(_)));
+            self.paths.push(MonitoredPath { validation: None, ..candidate });
+            self.events.push(PathEvent::Moved { before, address });
+        } else if direct_works && candidate.validation.is_some_and(|v| v.from_packet) {
+            self.ignored = Some((address, now + IGNORE_TIME));
+        }
+    }
+}

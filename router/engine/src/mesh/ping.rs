@@ -1,0 +1,162 @@
+//! Measures the round trip to a node (`weft ping`).
+//!
+//! The probe takes the path that packets take now. The state of the path does not depend on it.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::ping::{PingReply, PingedPod};
+use weft_crypto::PeerName;
+use weft_gossip::Time;
+
+use super::Mesh;
+use super::connections::RttLookup;
+use crate::naming::{named, resolve};
+use crate::output::{Caller, Output};
+
+/// The time to wait for the reply to a probe. Monitored paths on which replies take longer count as dead.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The maximum number of nodes that the error about an unknown name lists.
+const MAX_LISTED: usize = 10;
+
+/// The calls that wait for the reply to their probe, by its token.
+#[derive(Debug, Default)]
+pub(super) struct Pings(BTreeMap<u32, Ping>);
+
+#[derive(Debug)]
+struct Ping {
+    caller: Caller<PingReply>,
+    peer: PeerName,
+    pod: Option<PingedPod>,
+    control: Option<Duration>,
+    exposed: bool,
+    sent: Time,
+}
+
+impl Pings {
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        self.0.values().map(|ping| ping.sent + TIMEOUT).min()
+    }
+}
+
+impl Mesh {
+    /// Sends a probe to a node, or to that of a Pod. Completes the call when the reply arrives, or after [`TIMEOUT`].
+    /// `exposed` is whether the host has an address in the mesh.
+    pub(crate) fn ping(
+        &mut self,
+        caller: Caller<PingReply>,
+        target: &str,
+        exposed: bool,
+        rtt: RttLookup<'_>,
+        now: Time,
+    ) {
+        let (peer, pod) = match self.find_target(target) {
+            Ok(found) => found,
+            Err(body) => return self.outputs.push_back(Output::reply(caller, Err(body))),
+        };
+        let control = self.link_to(peer).and_then(|link| rtt(link.id));
+        let ping = Ping { caller, peer, pod, control, exposed, sent: now };
+        match self.paths.probe(peer) {
+            Some((token, probe)) => {
+                self.outputs.push_back(probe);
+                self.pings.0.insert(token, ping);
+            }
+            None => self.complete_ping(ping, None, now),
+        }
+    }
+
+    /// Handles the reply to a probe, if a call waits for it.
+    pub(super) fn handle_ping_reply(&mut self, peer: PeerName, token: u32, now: Time) {
+        let is_expected = self.pings.0.get(&token).is_some_and(|ping| ping.peer == peer);
+        if is_expected && let Some(ping) = self.pings.0.remove(&token) {
+            let tunnel = now.since(ping.sent);
+            self.complete_ping(ping, Some(tunnel), now);
+        }
+    }
+
+    /// Completes the calls whose probes got no reply in time.
+    pub(super) fn end_pings(&mut self, now: Time) {
+        let expired = self.pings.0.extract_if(.., |_, ping| ping.sent + TIMEOUT <= now);
+        for (_, ping) in expired.collect::<Vec<_>>() {
+            self.complete_ping(ping, None, now);
+        }
+    }
+
+    /// Completes a call. `tunnel` is the time until the reply.
+    fn complete_ping(&mut self, ping: Ping, tunnel: Option<Duration>, now: Time) {
+        let Ping { caller, peer, pod, control, exposed, .. } = ping;
+        let name = peer.to_string();
+        let connections = self.connections(&|_| control, now);
+        let connection = connections.into_iter().find(|row| row.peer.as_ref() == Some(&name));
+        let relay = connection.as_ref().and_then(|row| row.via.as_ref()?.parse().ok());
+        let micros = |rtt: Duration| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX);
+        let reply = PingReply {
+            node: named(&self.node, peer),
+            local: peer == self.settings.name,
+            pod,
+            via: relay.map(|relay| named(&self.node, relay)),
+            connection,
+            control_us: control.map(micros),
+            tunnel_us: tunnel.map(micros),
+            exposed,
+        };
+        self.outputs.push_back(Output::reply(caller, Ok(reply)));
+    }
+
+    /// Returns the node that [`Mesh::ping`] probes for this target.
+    pub fn pinged_node(&self, target: &str) -> Result<PeerName, ErrorBody> {
+        self.find_target(target).map(|(peer, _)| peer)
+    }
+
+    /// Returns the node that an operator named, and the Pod if it is one.
+    fn find_target(&self, text: &str) -> Result<(PeerName, Option<PingedPod>), ErrorBody> {
+        if let Ok(address) = text.parse() {
+            return self.find_address(address);
+        }
+        for (node, pod) in self.node.pods() {
+            let name = format!("{}/{}", pod.namespace, pod.name);
+            if let Some(address) = pod.addresses.first().filter(|_| name == text) {
+                return Ok((node, Some(PingedPod { name, address: *address })));
+            }
+        }
+        resolve(&self.node, text).map(|node| (node, None)).map_err(|error| match error.code {
+            ErrorCode::NotFound => self.unknown_target(text),
+            _ => error,
+        })
+    }
+
+    fn find_address(&self, address: IpAddr) -> Result<(PeerName, Option<PingedPod>), ErrorBody> {
+        if let Some(owner) = self.node.owner_of(address) {
+            let pod = self.node.pods().find(|(_, pod)| pod.addresses.contains(&address));
+            let name = pod.map(|(_, pod)| format!("{}/{}", pod.namespace, pod.name));
+            return Ok((owner, Some(PingedPod { name: name.unwrap_or_default(), address })));
+        }
+        let is_there = |peer: PeerName, linked: IpAddr| {
+            let live = self.paths.get(peer).and_then(|paths| paths.live_address());
+            live.map_or(linked, |live| live.ip()) == address
+        };
+        let mut links = self.links();
+        let peer = links.find(|(peer, link)| is_there(*peer, link.address.ip()));
+        peer.map(|(peer, _)| (peer, None)).ok_or_else(|| self.unknown_target(&address.to_string()))
+    }
+
+    fn unknown_target(&self, text: &str) -> ErrorBody {
+        let members = self.node.members();
+        let mut known: Vec<_> =
+            members.iter().take(MAX_LISTED).map(|member| self.label(member.name)).collect();
+        if members.len() > MAX_LISTED {
+            known.push(format!("{} more (`weft status nodes`)", members.len() - MAX_LISTED));
+        }
+        ErrorBody {
+            code: ErrorCode::NotFound,
+            message: format!(
+                "unknown node or Pod \"{}\": the nodes are {}; write a Pod as NAMESPACE/NAME, or use its IP address",
+                text.escape_debug(),
+                known.join(", ")
+            ),
+        }
+    }
+}

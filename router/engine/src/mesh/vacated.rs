@@ -1,0 +1,54 @@
+//! Targets whose node has left the mesh or was removed.
+//!
+//! They are no problem, so the status does not show them. But they are still dialled: the host may return with a new
+//! identity, and may be unable to dial this node.
+
+use std::collections::BTreeSet;
+
+use weft_gossip::{Attempt, Endpoint};
+
+use super::Mesh;
+
+impl Mesh {
+    /// Determines the vacated targets again. Returns whether they have changed, and must be saved: after a restart, the
+    /// connector does not know to which node a target led.
+    pub(crate) fn update_vacated(&mut self) -> bool {
+        let targets = self.connector.targets();
+        if targets.is_empty() && self.vacated.is_empty() {
+            return false;
+        }
+        let attempts = self.connector.attempts().into_iter().filter(|it| self.is_vacated(it));
+        let vacated: BTreeSet<String> = attempts
+            .filter_map(|attempt| match attempt.endpoint {
+                Endpoint::Target(target) => targets.contains(&target).then_some(target),
+                Endpoint::Address(..) => None,
+            })
+            .collect();
+        std::mem::replace(&mut self.vacated, vacated) != self.vacated
+    }
+
+    /// Returns the attempts to connect, except those to nodes that are gone.
+    pub(super) fn attempts(&self) -> Vec<Attempt> {
+        let mut attempts = self.connector.attempts();
+        attempts.retain(|attempt| !self.is_vacated(attempt));
+        attempts
+    }
+
+    /// Returns the configured and the discovered targets, except the vacated ones.
+    pub(crate) fn targets(&self) -> impl Iterator<Item = &String> {
+        let all = self.connector.targets().union(self.connector.discovered_targets());
+        all.filter(|target| !self.vacated.contains(*target))
+    }
+
+    fn is_vacated(&self, attempt: &Attempt) -> bool {
+        match (&attempt.endpoint, attempt.peer) {
+            // Kubernetes still lists a Node there.
+            (Endpoint::Target(target), _) if !self.connector.targets().contains(target) => false,
+            // The last attempts to reach a removed node end by themselves.
+            (Endpoint::Address(..), Some(peer)) if self.node.ipam().is_removed(peer) => false,
+            (_, Some(peer)) => self.node.ipam().is_gone(peer),
+            (Endpoint::Target(target), None) => self.vacated.contains(target),
+            (Endpoint::Address(..), None) => false,
+        }
+    }
+}

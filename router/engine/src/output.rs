@@ -1,0 +1,161 @@
+//! The outputs of the engine.
+
+use std::fmt;
+use std::sync::Arc;
+
+use weft_api::attach::Attachment;
+use weft_api::error::ErrorBody;
+use weft_api::nodes::NamedNode;
+use weft_api::reset::ResetReply;
+use weft_crypto::PeerName;
+use weft_effects::host::{DisconnectedPort, HostState};
+use weft_effects::policy::PolicyState;
+use weft_gossip::{DiskWrite, Endpoint};
+use weft_path::{Path, ProbeKind};
+
+use crate::link::{CloseCode, LinkId};
+use crate::saved::Kind;
+
+/// The caller of a change that the control socket requested. It waits for a reply of type `T`.
+pub struct Caller<T>(Box<dyn FnOnce(Result<T, ErrorBody>) + Send>);
+
+impl<T> Caller<T> {
+    /// Creates a caller from the function that delivers its reply. If the engine ends first, the function is dropped.
+    pub fn new(deliver: impl FnOnce(Result<T, ErrorBody>) + Send + 'static) -> Self {
+        Self(Box::new(deliver))
+    }
+
+    /// Delivers the reply. The engine itself returns an [`Output::Reply`] instead.
+    pub fn send(self, reply: Result<T, ErrorBody>) {
+        (self.0)(reply);
+    }
+}
+
+impl<T> fmt::Debug for Caller<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Caller")
+    }
+}
+
+/// A reply to a caller.
+pub struct Reply(Box<dyn FnOnce() + Send>);
+
+impl Reply {
+    /// Sends the reply. If the client has disconnected, nothing happens.
+    pub fn send(self) {
+        (self.0)();
+    }
+}
+
+impl fmt::Debug for Reply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Reply")
+    }
+}
+
+/// A reply that is held back until its change is on disk.
+pub(super) struct HeldReply(Box<dyn FnOnce(Result<(), ErrorBody>) -> Output + Send>);
+
+impl HeldReply {
+    pub(super) fn new<T: Send + 'static>(caller: Caller<T>, reply: T) -> Self {
+        Self(Box::new(|result| Output::reply(caller, result.map(|()| reply))))
+    }
+
+    /// Returns the reply, or the error if the change failed.
+    pub(super) fn complete(self, result: Result<(), ErrorBody>) -> Output {
+        (self.0)(result)
+    }
+}
+
+/// An action for the event loop. Actions must be carried out in their order.
+#[derive(Debug)]
+#[expect(missing_docs, reason = "each variant describes its fields")]
+pub enum Output {
+    /// Write data to disk, then call [`crate::Engine::handle_saved`] with the token. While the write fails, call
+    /// [`crate::Engine::handle_save_failed`] and retry.
+    Save { kind: Kind, token: u64, what: DiskWrite },
+    /// Replace everything that was written of these kinds. Nothing waits for this write.
+    Checkpoint(Vec<(Kind, Vec<u8>)>),
+    /// Send a gossip message over a link.
+    Send { link: LinkId, bytes: Vec<u8> },
+    /// Tell the peer of a link whether this node wants to exchange gossip on it.
+    Neighbour { link: LinkId, wanted: bool },
+    /// Ask the peer of a link to start a round of hole punching, as this node does.
+    Punch { link: LinkId },
+    /// Send a frame that the peer of a link must acknowledge.
+    Ping { link: LinkId },
+    /// Close a link.
+    Close { link: LinkId, code: CloseCode },
+    /// Start or stop reading the gossip messages of a link.
+    ReadGossip { link: LinkId, enabled: bool },
+    /// Dial an endpoint, then call [`crate::Mesh::handle_admitted`] or [`crate::Mesh::handle_dial_failed`].
+    Dial(Endpoint),
+    /// Send a probe to a peer on this path. When the reply arrives, call [`crate::Mesh::handle_probe_reply`] with the
+    /// token.
+    Probe { peer: PeerName, path: Path, token: u32, kind: ProbeKind },
+    /// Ask the kernel to which peers it has sent packets, then call [`crate::Mesh::handle_kernel_use`] for each.
+    CheckKernelUse,
+    /// Ask the Pods for their multicast groups, then call [`crate::Pods::handle_groups`] with the reports.
+    QueryGroups,
+    /// Configure the host, then call [`crate::Pods::handle_host`] with the token. A newer state replaces an older
+    /// one.
+    Host { token: u64, state: HostState },
+    /// Enforce the policies, then call [`crate::Policy::handle_event`] with the token. A newer state replaces an older
+    /// one.
+    Policy { token: u64, state: Arc<PolicyState> },
+    /// Disconnect these ports, then call [`crate::Pods::handle_disconnected`] with the token. A newer list
+    /// replaces an older one.
+    DisconnectPods { token: u64, ports: Vec<DisconnectedPort> },
+    /// Restart with a new identity.
+    Reset(Reset),
+    /// Publish a status update to the Kubernetes API.
+    Kubernetes(weft_effects::kubernetes::StatusUpdate),
+    /// Send a reply.
+    Reply(Reply),
+}
+
+impl Output {
+    /// Creates the write of a JSON file.
+    pub(super) fn save_json(kind: Kind, token: u64, value: &impl serde::Serialize) -> Self {
+        let bytes = serde_json::to_vec(value)
+            .expect("invariant: maps of strings and numbers are always JSON");
+        Self::Save { kind, token, what: DiskWrite::Snapshot(bytes) }
+    }
+
+    /// Creates a reply.
+    pub(super) fn reply<T: Send + 'static>(
+        caller: Caller<T>,
+        result: Result<T, ErrorBody>,
+    ) -> Self {
+        Self::Reply(Reply(Box::new(move || caller.send(result))))
+    }
+}
+
+/// The reason for a reset.
+#[derive(Debug)]
+pub enum ResetCause {
+    /// The operator asked for it, and waits for the reply.
+    Request(Caller<ResetReply>),
+    /// The daemon was stopped while its node was provisional.
+    Stop,
+    /// The data directory is a copy of that of a running node. In a locked mesh, the new node needs a join token.
+    Copy {
+        /// Whether the mesh is locked.
+        locked: bool,
+    },
+}
+
+/// A reset that is ready to be executed.
+#[derive(Debug)]
+pub struct Reset {
+    /// The reason.
+    pub cause: ResetCause,
+    /// The node before the reset.
+    pub former: NamedNode,
+    /// The number of abandoned addresses.
+    pub left_behind: u64,
+    /// The descriptions of the Pods that the reset disconnected.
+    pub cut_off: Vec<String>,
+    /// All disconnected Pods. They remain known after the reset, so that they can be detached.
+    pub disconnected: Vec<Attachment>,
+}

@@ -1,0 +1,236 @@
+//! Requests for addresses: `weft attach`, `weft detach` and the CNI plugin.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use tracing::info;
+use weft_api::attach::{
+    AttachReply, AttachRequest, Attachment, AttachmentQuery, DetachReply, EXPOSED, Outbound,
+};
+use weft_api::dns::DnsSettings;
+use weft_api::error::ErrorCode;
+use weft_gossip::ipam::{AllocateError, Request, RequestId};
+use weft_gossip::{Node, Time};
+use weft_names::mac_for;
+
+use super::attachments::{allocation_key, key_of};
+use super::disconnected::{describe_pod, is_allocated, join};
+use super::expose::Waiter;
+use super::request::{AttachCall, WaitingReply, code_of, selects};
+use super::{Caller, Pods};
+
+impl Pods {
+    /// Returns whether the interface of a request is already attached.
+    pub(crate) fn is_attached(&self, call: &AttachCall) -> bool {
+        self.attachments.get(&call.key()).is_some()
+    }
+
+    /// Requests addresses for an interface. Repeating the call returns the same addresses.
+    pub(crate) fn attach(&mut self, call: AttachCall, node: &mut Node, now: Time) {
+        let request = &call.request;
+        if (request.outbound.is_some() || request.dns) && !self.exposure.is_configured() {
+            let deadline = call.deadline;
+            self.when_exposed(Waiter::Attach(Box::new(call)), deadline, node, now);
+        } else if let Some(existing) = self.attachments.get(&call.key()) {
+            match check_repeated(existing, request) {
+                Ok(()) => self.reply_when_exposed(call.caller, self.reply_for(existing.clone())),
+                Err(message) => self.outputs.push_back(call.refuse(ErrorCode::Conflict, message)),
+            }
+        } else {
+            let wanted = Request { wanted: request.ips.clone(), within: request.subnets.clone() };
+            let id = node.allocate(&allocation_key(&call.key()), wanted, call.deadline, now);
+            self.pending.insert(id, call);
+        }
+    }
+
+    /// Handles the result of an allocation.
+    pub(crate) fn handle_allocated(
+        &mut self,
+        id: RequestId,
+        result: Result<Vec<IpNet>, AllocateError>,
+        node: &mut Node,
+        now: Time,
+    ) {
+        if self.handle_host_allocated(id, &result, node) {
+            return;
+        }
+        let Some(call) = self.pending.remove(&id) else { return };
+        let key = call.key();
+        let prepared = self.attachments.take_prepared(&key, id);
+        let ips = match result {
+            Ok(ips) if is_allocated(node, &key, &ips) => ips,
+            Ok(ips) => {
+                // The addresses were revoked before the caller received them.
+                let message =
+                    format!("{} was just reassigned to another node: try again", join(&ips));
+                self.outputs.push_back(call.refuse(ErrorCode::NotReady, message));
+                return;
+            }
+            Err(e) => {
+                self.outputs.push_back(call.refuse(code_of(&e), e.to_string()));
+                return;
+            }
+        };
+        let prepared = prepared.filter(|prepared| prepared.attachment.ips == ips);
+        let (attachment, written) = match prepared {
+            // The attachment was written together with its addresses.
+            Some(prepared) => (prepared.attachment, Some(prepared.token)),
+            None => match self.attachment_for(&call.request, ips) {
+                Some(attachment) => (attachment, None),
+                // This cannot happen, because the allocator returns one address for each pool, and there is at least
+                // one pool.
+                None => {
+                    node.release(&allocation_key(&key), now);
+                    return;
+                }
+            },
+        };
+        info!(container = attachment.container, ips = join(&attachment.ips), "attached");
+        let reply = Box::new(self.reply_for(attachment.clone()));
+        let reply = WaitingReply::Attach(call.caller, reply);
+        self.changed = true;
+        match written {
+            Some(token) => {
+                self.attachments.insert_written(attachment);
+                self.update_host();
+                self.reply_when_saved(token, reply);
+            }
+            None => {
+                self.attachments.insert(attachment);
+                self.update_host();
+                self.reply_when_written(reply);
+            }
+        }
+    }
+
+    /// Creates the attachment for a request that got these addresses. Returns `None` if there are no addresses.
+    fn attachment_for(&self, request: &AttachRequest, ips: Vec<IpNet>) -> Option<Attachment> {
+        let first = ips.first()?;
+        let (gateways, masqueraded) = match &request.outbound {
+            Some(outbound) => (self.gateways(&ips), masqueraded(outbound, &ips)),
+            None => (Vec::new(), Vec::new()),
+        };
+        let request = request.clone();
+        Some(Attachment {
+            mac: request.mac.unwrap_or_else(|| mac_for(first.addr()).to_string()),
+            container: request.container,
+            ifname: request.ifname,
+            namespace: request.namespace,
+            pod: request.pod,
+            uid: request.uid,
+            labels: request.labels,
+            ports: request.ports,
+            ips,
+            network: request.network,
+            external: request.external,
+            gateways,
+            masqueraded,
+            fenced: None,
+            unprotected: None,
+            exposed: None,
+        })
+    }
+
+    /// Prepares attachments for requests whose addresses are allocated but not yet on disk, so that both are written
+    /// together.
+    pub(super) fn prepare_decided(&mut self, node: &Node) {
+        for (id, result) in node.decided() {
+            if let Some(call) = self.pending.get(&id)
+                && let Ok(ips) = result
+                && !self.attachments.contains(&call.key())
+                && let Some(attachment) = self.attachment_for(&call.request, ips.clone())
+            {
+                self.attachments.prepare(id, attachment);
+            }
+        }
+    }
+
+    /// Removes the selected attachments, releases their addresses and cancels pending requests for them.
+    pub(crate) fn detach(
+        &mut self,
+        caller: Caller<DetachReply>,
+        query: &AttachmentQuery,
+        node: &mut Node,
+        now: Time,
+    ) {
+        self.outputs.extend(self.exposure.cancel(query));
+        for (id, call) in self.pending.extract_if(.., |_, call| call.is_selected(query)) {
+            node.cancel(id, now);
+            // The addresses may be allocated already and only wait for the disk.
+            let key = call.key();
+            node.release(&allocation_key(&key), now);
+            self.attachments.take_prepared(&key, id);
+            self.outputs.push_back(call.cancel());
+        }
+        let is_selected = |a: &&Attachment| a.container != EXPOSED && selects(query, a);
+        let keys: Vec<_> = self.attachments.iter().filter(is_selected).map(key_of).collect();
+        let mut detached = Vec::new();
+        for key in keys {
+            detached.extend(self.attachments.remove(&key));
+            node.release(&allocation_key(&key), now);
+        }
+        for attachment in &detached {
+            info!(container = attachment.container, ips = join(&attachment.ips), "detached");
+        }
+        self.update_host();
+        self.reply_when_written(WaitingReply::Detach(caller, DetachReply { detached }));
+    }
+
+    /// Releases addresses that belong to no attachment. This happens if the node crashed after the addresses were
+    /// written and before the attachment was. No caller has received these addresses.
+    pub(super) fn release_orphans(&self, node: &mut Node, now: Time) {
+        let known: BTreeSet<String> =
+            self.attachments.iter().map(|a| allocation_key(&key_of(a))).collect();
+        let allocated = node.allocations().map(|(key, _)| key.to_owned());
+        let orphans: Vec<String> = allocated.filter(|key| !known.contains(key)).collect();
+        for key in orphans {
+            info!(key, "freeing addresses that no attachment uses");
+            node.release(&key, now);
+        }
+    }
+
+    pub(super) fn reply_for(&self, attachment: Attachment) -> AttachReply {
+        let (bridge, mtu) = (self.settings.bridge.clone(), self.settings.mtu);
+        let servers = self.gateways(&attachment.ips);
+        let domain = self.settings.dns_domain.as_ref().filter(|_| !servers.is_empty());
+        let dns = domain
+            .map(|domain| DnsSettings { servers, search: domain.search(attachment.namespace()) });
+        AttachReply { attachment, bridge, mtu, dns }
+    }
+}
+
+/// Checks whether a request for an interface that is already attached can have the same addresses again. Returns the
+/// error message if not.
+fn check_repeated(existing: &Attachment, request: &AttachRequest) -> Result<(), String> {
+    if let Some(why) = &existing.fenced {
+        let pod = describe_pod(existing);
+        return Err(format!("{pod} is disconnected because {why}: detach it first"));
+    }
+    let is_other = |wanted: &Option<String>, has| wanted.is_some() && wanted != has;
+    if is_other(&request.pod, &existing.pod)
+        || is_other(&request.namespace, &existing.namespace)
+        || !request.labels.is_empty() && request.labels != existing.labels
+    {
+        let pod = describe_pod(existing);
+        return Err(format!(
+            "{pod} is already attached with another name or other labels: detach it first"
+        ));
+    }
+    let ips = &existing.ips;
+    let has_wanted = request.ips.iter().all(|ip| ips.iter().any(|held| held.addr() == ip.addr()));
+    let is_within =
+        request.subnets.iter().all(|subnet| ips.iter().any(|ip| subnet.contains(&ip.addr())));
+    if has_wanted && is_within {
+        return Ok(());
+    }
+    let AttachRequest { ifname, container, .. } = request;
+    Err(format!("{ifname} of {container} already has {}: detach it first", join(ips)))
+}
+
+/// Returns the addresses of a Pod that are masqueraded outside the mesh.
+fn masqueraded(outbound: &Outbound, ips: &[IpNet]) -> Vec<IpAddr> {
+    let exempt = |ip: &IpAddr| outbound.exempt.iter().any(|range| range.contains(ip));
+    let ips = ips.iter().map(IpNet::addr).filter(|_| outbound.masquerade);
+    ips.filter(|ip| !exempt(ip)).collect()
+}

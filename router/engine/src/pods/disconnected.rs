@@ -1,0 +1,219 @@
+//! Disconnects Pods whose addresses were revoked.
+//!
+//! Addresses are revoked if this node was removed from the ring while it was unreachable, if it got them from such a
+//! node, or if an old copy of its disk was restored. The check does not depend on the order of events: it finds every
+//! attachment whose addresses are no longer allocated to it.
+//!
+//! The event loop disconnects the ports on [`Output::DisconnectPods`] and reports the result. Until then, the
+//! forwarding tables contain no peers, so no packet with a revoked address leaves this node
+//! ([`Pods::has_pods_to_disconnect`]). The attachments remain, so that the Pods can be detached.
+
+use ipnet::IpNet;
+use tracing::{error, warn};
+use weft_api::attach::{Attachment, EXPOSED};
+use weft_effects::host::DisconnectedPort;
+use weft_gossip::ipam::CarriedAddresses;
+use weft_gossip::{Node, Time};
+
+use super::attachments::{AttachmentKey, allocation_key, key_of};
+use super::{MAX_NAMED, Orders, Output, Pods};
+
+/// The progress of disconnecting Pods.
+#[derive(Debug, Default)]
+pub(super) struct DisconnectedPods {
+    /// Whether the addresses of all attachments must be checked.
+    check_due: bool,
+    orders: Orders<()>,
+    /// The error of the last order, if it failed.
+    failure: Option<String>,
+}
+
+impl Pods {
+    /// Schedules a check of all addresses, because some were revoked.
+    pub(crate) fn check_addresses(&mut self) {
+        self.disconnected.check_due = true;
+    }
+
+    /// Disconnects the Pods whose addresses were revoked since the last check.
+    pub(super) fn disconnect_revoked(&mut self, node: &Node) {
+        if !std::mem::take(&mut self.disconnected.check_due) {
+            return;
+        }
+        let is_revoked =
+            |a: &&Attachment| a.fenced.is_none() && !is_allocated(node, &key_of(a), &a.ips);
+        let revoked: Vec<_> = self.attachments.iter().filter(is_revoked).map(key_of).collect();
+        if !revoked.is_empty() {
+            self.disconnect(revoked, |pod| {
+                format!("{} now belongs to another node", join(&pod.ips))
+            });
+        }
+    }
+
+    /// Releases all addresses of this node, including the host's own, because the node is being reset. Returns
+    /// descriptions of the Pods that are disconnected.
+    pub(crate) fn release_all(&mut self, node: &mut Node, now: Time) -> Vec<String> {
+        let connected = self.attachments.iter().filter(|attachment| attachment.fenced.is_none());
+        for key in connected.map(key_of) {
+            node.release(&allocation_key(&key), now);
+        }
+        self.disconnect_all(released_reason)
+    }
+
+    /// Disconnects all Pods, and removes the host's own addresses. Returns descriptions of the Pods.
+    pub(crate) fn disconnect_all(&mut self, reason: impl Fn(&Attachment) -> String) -> Vec<String> {
+        let connected = self.attachments.iter().filter(|attachment| attachment.fenced.is_none());
+        let keys = connected.map(key_of).collect();
+        self.disconnect(keys, reason)
+    }
+
+    /// Disconnects these Pods, and removes the host's own addresses if they are among them. Returns descriptions of the
+    /// Pods.
+    fn disconnect(
+        &mut self,
+        keys: Vec<AttachmentKey>,
+        reason: impl Fn(&Attachment) -> String,
+    ) -> Vec<String> {
+        let mut disconnected = Vec::new();
+        for key in keys {
+            if key.0 == EXPOSED {
+                self.revoke_exposure();
+            } else if let Some(attachment) = self.attachments.get_mut(&key) {
+                let (pod, why) = (describe_pod(attachment), reason(attachment));
+                warn!("{pod} is disconnected: {why}");
+                attachment.fenced = Some(why);
+                disconnected.push(pod);
+            }
+        }
+        self.update_host();
+        self.order_disconnect();
+        disconnected
+    }
+
+    /// Orders the event loop to disconnect all Pods without valid addresses, including those of earlier orders.
+    pub(super) fn order_disconnect(&mut self) {
+        let ports: Vec<DisconnectedPort> = self
+            .disconnected()
+            .map(|attachment| DisconnectedPort {
+                ifname: weft_names::host_ifname(&attachment.container, &attachment.ifname),
+                mac: attachment.mac.clone(),
+            })
+            .collect();
+        if !ports.is_empty() {
+            let token = self.disconnected.orders.start();
+            self.outputs.push_back(Output::DisconnectPods { token, ports });
+            self.changed = true;
+        }
+    }
+
+    /// Handles the result of an [`Output::DisconnectPods`] and of all earlier ones. A failed order is retried.
+    pub fn handle_disconnected(&mut self, token: u64, result: Result<(), String>) {
+        if result.is_ok() {
+            self.disconnected.orders.finish(token);
+        }
+        let failure = result.err();
+        if let Some(why) = &failure
+            && self.disconnected.failure != failure
+        {
+            error!("{why}");
+        }
+        self.disconnected.failure = failure;
+        self.changed = true;
+    }
+
+    /// Returns whether Pods with revoked addresses may still be connected. While they are, no packets may be exchanged
+    /// with peers.
+    pub fn has_pods_to_disconnect(&self) -> bool {
+        self.disconnected.orders.in_flight()
+    }
+
+    /// Returns the disconnected Pods.
+    pub fn disconnected(&self) -> impl Iterator<Item = &Attachment> {
+        self.attachments.iter().filter(|attachment| attachment.fenced.is_some())
+    }
+
+    /// Returns warnings about disconnected Pods.
+    pub(super) fn disconnected_warnings(&self) -> Vec<String> {
+        let mut fenced = self.disconnected().filter_map(|attachment| {
+            let why = attachment.fenced.as_ref()?;
+            let pod = describe_pod(attachment);
+            Some(format!("{pod} is disconnected because {why}: delete and recreate it"))
+        });
+        let mut warnings: Vec<String> = fenced.by_ref().take(MAX_NAMED).collect();
+        let more = fenced.count();
+        if more > 0 {
+            warnings.push(format!("{more} more Pods are disconnected: see `weft ps`"));
+        }
+        warnings.extend(self.disconnected.failure.clone());
+        warnings
+    }
+
+    /// Returns a warning for each Pod with carried addresses, because it is not decided yet whether the Pod keeps them.
+    pub(super) fn carried_warnings(&self, node: &Node) -> Vec<String> {
+        let carried = node.ipam().carried();
+        let warning = |carried: &CarriedAddresses| self.carried_warning(carried, node);
+        let mut warnings: Vec<String> = carried.iter().take(MAX_NAMED).map(warning).collect();
+        let more = carried.len().saturating_sub(MAX_NAMED);
+        if more > 0 {
+            warnings.push(format!("{more} more Pods wait for the same reason"));
+        }
+        warnings
+    }
+
+    fn carried_warning(&self, carried: &CarriedAddresses, node: &Node) -> String {
+        let pod = self
+            .attachments
+            .iter()
+            .find(|known| allocation_key(&key_of(known)) == carried.key)
+            .map_or_else(|| carried.key.clone(), describe_pod);
+        let addresses: Vec<String> = carried.addresses.iter().map(ToString::to_string).collect();
+        let mut owners: Vec<String> = carried.owners.iter().map(|name| node.label(*name)).collect();
+        owners.dedup();
+        let owners = if owners.is_empty() { "its owner".to_owned() } else { owners.join(", ") };
+        format!(
+            "{pod} keeps {} from the previous ring of this node, but needs the confirmation of \
+             {owners}: make these nodes reachable, or run `weft rmpeer` for those that are gone \
+             for good",
+            addresses.join(", ")
+        )
+    }
+}
+
+/// Returns whether all of `ips` are allocated to an attachment.
+pub(super) fn is_allocated(node: &Node, key: &AttachmentKey, ips: &[IpNet]) -> bool {
+    let held = node.allocated(&allocation_key(key));
+    ips.iter().all(|ip| held.iter().any(|held| held.addr() == ip.addr()))
+}
+
+pub(super) fn join(ips: &[IpNet]) -> String {
+    ips.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns a description of an attachment for people: `Pod shop/web (eth0 of 5f0c2b...)`, or `eth0 of 5f0c2b...` if the
+/// Pod's name is unknown.
+pub(super) fn describe_pod(attachment: &Attachment) -> String {
+    let (container, ifname) = (&attachment.container, &attachment.ifname);
+    match &attachment.pod {
+        Some(pod) => {
+            let namespace = attachment.namespace.as_deref().unwrap_or("-");
+            format!("Pod {namespace}/{pod} ({ifname} of {container})")
+        }
+        None => format!("{ifname} of {container}"),
+    }
+}
+
+/// Returns the reason for the disconnection of a Pod whose addresses were released by a reset.
+pub fn released_reason(attachment: &Attachment) -> String {
+    format!("`weft reset` released {}", join(&attachment.ips))
+}
+
+/// Describes the connected Pods among these attachments. Only the first few are named, the others are counted.
+pub fn list_connected_pods<'a>(attachments: impl Iterator<Item = &'a Attachment>) -> Vec<String> {
+    let mut pods =
+        attachments.filter(|a| a.container != EXPOSED && a.fenced.is_none()).map(describe_pod);
+    let mut named: Vec<String> = pods.by_ref().take(MAX_NAMED).collect();
+    let more = pods.count();
+    if more > 0 {
+        named.push(format!("{more} more"));
+    }
+    named
+}

@@ -1,0 +1,406 @@
+//! The host's own addresses on the overlay (`weft expose`), which are also the default gateways of Pods that ask for
+//! one.
+//!
+//! These addresses are an attachment like that of a Pod, with the container name [`EXPOSED`]. So they survive a
+//! restart, and `weft ps` shows them. The daemon itself configures them on the bridge: the event loop does this on
+//! [`Output::Host`] and reports the result.
+//!
+//! An address alone does not expose the host to other networks. That needs `weft expose` or the setting `expose-to`.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use tracing::{info, warn};
+use weft_api::attach::{AttachReply, Attachment, AttachmentQuery, DetachReply, EXPOSED};
+use weft_api::error::{ErrorBody, ErrorCode};
+use weft_effects::host::HostState;
+use weft_gossip::ipam::{AllocateError, Request, RequestId};
+use weft_gossip::{Node, Time};
+use weft_policy::nft::Gateway;
+
+use super::attachments::{AttachmentKey, allocation_key};
+use super::disconnected::{is_allocated, join};
+use super::request::{AttachCall, WaitingReply, code_of};
+use super::{ATTACH_DEADLINE, Caller, Orders, Output, Pods};
+
+/// The progress of configuring the host's addresses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Stage {
+    /// The host has no addresses.
+    Hidden,
+    /// The addresses are being allocated.
+    Allocating(RequestId),
+    /// The addresses are being written to disk, with this token. The host is configured afterwards.
+    Saving(u64),
+    /// The host is being configured, with this token.
+    Configuring(u64),
+    /// The host has its addresses.
+    Configured,
+    /// The host could not be configured. The next request that needs its addresses retries this.
+    Failed(String),
+}
+
+/// A call that waits for the host's addresses.
+#[derive(Debug)]
+pub(super) enum Waiter {
+    Expose(Caller<AttachReply>),
+    Attach(Box<AttachCall>),
+}
+
+/// The state of the host's own addresses.
+#[derive(Debug)]
+pub(super) struct Exposure {
+    stage: Stage,
+    waiting: Vec<Waiter>,
+    ordered: HostState,
+    /// The orders, and the replies for Pods with a gateway that wait for them.
+    orders: Orders<(Caller<AttachReply>, AttachReply)>,
+}
+
+impl Exposure {
+    pub(super) fn new() -> Self {
+        Self {
+            stage: Stage::Hidden,
+            waiting: Vec::new(),
+            ordered: HostState::default(),
+            orders: Orders::default(),
+        }
+    }
+
+    /// Returns whether the host can be a gateway now.
+    pub(super) fn is_configured(&self) -> bool {
+        self.stage == Stage::Configured
+    }
+
+    /// Returns a warning if the host could not be configured.
+    pub(super) fn warning(&self) -> Option<String> {
+        match &self.stage {
+            Stage::Failed(why) => Some(format!("the host's own address is not configured: {why}")),
+            _ => None,
+        }
+    }
+
+    /// Cancels the waiting requests for the selected interfaces, and returns the replies.
+    pub(super) fn cancel(&mut self, query: &AttachmentQuery) -> Vec<Output> {
+        let selected = |waiter: &mut Waiter| match waiter {
+            Waiter::Attach(call) => call.is_selected(query),
+            Waiter::Expose(_) => false,
+        };
+        let cancelled = self.waiting.extract_if(.., selected);
+        cancelled
+            .filter_map(|waiter| match waiter {
+                Waiter::Attach(call) => Some(call.cancel()),
+                Waiter::Expose(_) => None,
+            })
+            .collect()
+    }
+}
+
+impl Pods {
+    /// Gives the host addresses on the overlay, and exposes it (`weft expose`). The reply with the host's attachment
+    /// follows when they are configured.
+    pub fn expose(&mut self, caller: Caller<AttachReply>, node: &mut Node, now: Time) {
+        self.when_exposed(Waiter::Expose(caller), now + ATTACH_DEADLINE, node, now);
+    }
+
+    /// Ends the exposure to other networks, and keeps the addresses (`weft hide --keep-address`).
+    pub fn unexpose(&mut self, caller: Caller<AttachReply>) {
+        if self.settings.expose_to.is_empty() {
+            return self.set_exposed(caller, false);
+        }
+        let message =
+            "the setting expose-to exposes this host: remove it, and restart weft".to_owned();
+        let body = ErrorBody { code: ErrorCode::Conflict, message };
+        self.outputs.push_back(Output::reply(caller, Err(body)));
+    }
+
+    /// Records the operator's decision. The reply follows when it is on disk and in force.
+    fn set_exposed(&mut self, caller: Caller<AttachReply>, exposed: bool) {
+        let Some(own) = self.attachments.get_mut(&self.own_key()) else {
+            let message = "this host has no address in the mesh: run `weft expose`".to_owned();
+            let body = ErrorBody { code: ErrorCode::Conflict, message };
+            return self.outputs.push_back(Output::reply(caller, Err(body)));
+        };
+        own.exposed = Some(exposed);
+        let own = own.clone();
+        self.update_host();
+        self.reply_when_written(WaitingReply::Expose(caller, Box::new(self.reply_for(own))));
+    }
+
+    /// Returns the host's addresses, and the networks that may reach Pods through it.
+    pub fn gateway(&self) -> Gateway {
+        let Some(own) = self.host_attachment() else { return Gateway::default() };
+        let mut exposed_to = self.settings.expose_to.clone();
+        // An address that 0.1.0 stored may be from `weft expose`, and an upgrade must not cut off its clients.
+        if exposed_to.is_empty() && own.exposed != Some(false) {
+            let everything = |ip: &IpNet| IpNet::new(ip.addr(), 0).ok().map(|all| all.trunc());
+            exposed_to.extend(own.ips.iter().filter_map(everything));
+        }
+        Gateway { addresses: own.ips.iter().map(IpNet::addr).collect(), exposed_to }
+    }
+
+    /// Removes and releases the host's addresses (`weft hide`). This is refused while a Pod on this host uses one of
+    /// them as its gateway, because another Pod could get the address next.
+    pub fn hide(&mut self, caller: Caller<DetachReply>, node: &mut Node, now: Time) {
+        let uses_gateway = |a: &&Attachment| !a.gateways.is_empty() && a.fenced.is_none();
+        let users = self.attachments.iter().filter(uses_gateway).count();
+        let busy = matches!(self.exposure.stage, Stage::Allocating(_) | Stage::Saving(_));
+        if users > 0 || busy || !self.exposure.waiting.is_empty() {
+            let message = if users > 0 {
+                format!(
+                    "{users} Pods use this host as their default gateway: remove them first, or add --keep-address"
+                )
+            } else {
+                "the host is just getting its address: try again".to_owned()
+            };
+            let body = ErrorBody { code: ErrorCode::Conflict, message };
+            self.outputs.push_back(Output::reply(caller, Err(body)));
+            return;
+        }
+        let hidden = self.attachments.remove(&self.own_key());
+        self.exposure.stage = Stage::Hidden;
+        if let Some(hidden) = &hidden {
+            info!(ips = join(&hidden.ips), "host address removed");
+            self.order_host();
+            node.release(&allocation_key(&self.own_key()), now);
+        }
+        let detached = hidden.into_iter().collect();
+        self.reply_when_written(WaitingReply::Detach(caller, DetachReply { detached }));
+    }
+
+    /// Configures the host according to the saved state. If it should have no addresses, existing ones are removed.
+    pub(super) fn restore_exposure(&mut self) {
+        let exposed = self.host_attachment().is_some();
+        if self.host_attachment().is_some_and(|own| own.exposed.is_none())
+            && self.settings.expose_to.is_empty()
+        {
+            warn!(
+                "other machines can reach Pods through this host, as with Weft 0.1.0: run \
+                 `weft hide --keep-address` to end this, or `weft expose` to keep it"
+            );
+        }
+        let token = self.order_host();
+        if exposed {
+            self.exposure.stage = Stage::Configuring(token);
+        }
+    }
+
+    /// Returns the host's own attachment, if it has addresses.
+    pub(crate) fn host_attachment(&self) -> Option<&Attachment> {
+        self.attachments.get(&self.own_key())
+    }
+
+    /// Returns the addresses that the host has on the bridge now.
+    pub fn host_addresses(&self) -> Vec<IpAddr> {
+        let own = self.host_attachment().filter(|_| self.exposure.is_configured());
+        own.into_iter().flat_map(|own| own.ips.iter().map(IpNet::addr)).collect()
+    }
+
+    fn own_key(&self) -> AttachmentKey {
+        (EXPOSED.to_owned(), self.settings.bridge.clone())
+    }
+
+    /// Returns the host's addresses that can be gateways for a Pod with these addresses: those of the same families.
+    pub(super) fn gateways(&self, ips: &[IpNet]) -> Vec<IpAddr> {
+        let own =
+            self.host_attachment().into_iter().flat_map(|own| own.ips.iter().map(IpNet::addr));
+        own.filter(|gateway| ips.iter().any(|ip| ip.addr().is_ipv4() == gateway.is_ipv4()))
+            .collect()
+    }
+
+    /// Serves a call when the host has its addresses.
+    pub(super) fn when_exposed(
+        &mut self,
+        waiter: Waiter,
+        deadline: Time,
+        node: &mut Node,
+        now: Time,
+    ) {
+        match &self.exposure.stage {
+            Stage::Configured => return self.serve(waiter, node, now),
+            Stage::Hidden => {
+                let allocation = allocation_key(&self.own_key());
+                let id = node.allocate(&allocation, Request::default(), deadline, now);
+                self.exposure.stage = Stage::Allocating(id);
+            }
+            Stage::Failed(_) => {
+                let token = self.order_host();
+                self.exposure.stage = Stage::Configuring(token);
+            }
+            Stage::Allocating(_) | Stage::Saving(_) | Stage::Configuring(_) => {}
+        }
+        self.exposure.waiting.push(waiter);
+    }
+
+    /// Serves the calls that waited for the host's addresses, if it has them now. Returns whether there were any.
+    pub(super) fn serve_waiters(&mut self, node: &mut Node, now: Time) -> bool {
+        if !self.exposure.is_configured() || self.exposure.waiting.is_empty() {
+            return false;
+        }
+        for waiter in std::mem::take(&mut self.exposure.waiting) {
+            self.serve(waiter, node, now);
+        }
+        true
+    }
+
+    fn serve(&mut self, waiter: Waiter, node: &mut Node, now: Time) {
+        match waiter {
+            Waiter::Attach(call) => self.attach(*call, node, now),
+            Waiter::Expose(caller) => self.set_exposed(caller, true),
+        }
+    }
+
+    pub(super) fn fail_waiters(&mut self, body: &ErrorBody) {
+        for waiter in std::mem::take(&mut self.exposure.waiting) {
+            let caller = match waiter {
+                Waiter::Expose(caller) => caller,
+                Waiter::Attach(call) => call.caller,
+            };
+            self.outputs.push_back(Output::reply(caller, Err(body.clone())));
+        }
+    }
+
+    /// Handles the result of an allocation if it was for the host. Returns whether it was.
+    pub(super) fn handle_host_allocated(
+        &mut self,
+        id: RequestId,
+        result: &Result<Vec<IpNet>, AllocateError>,
+        node: &Node,
+    ) -> bool {
+        if self.exposure.stage != Stage::Allocating(id) {
+            return false;
+        }
+        match result {
+            Ok(ips) if !is_allocated(node, &self.own_key(), ips) => {
+                self.exposure.stage = Stage::Hidden;
+                self.fail_waiters(&reassigned_error());
+            }
+            Ok(ips) => {
+                let attachment = Attachment {
+                    container: EXPOSED.to_owned(),
+                    ifname: self.settings.bridge.clone(),
+                    mac: self.settings.bridge_mac.to_string(),
+                    ips: ips.clone(),
+                    exposed: Some(false),
+                    ..Attachment::default()
+                };
+                info!(ips = join(ips), "host address assigned");
+                self.attachments.insert(attachment);
+                self.exposure.stage = Stage::Saving(self.write());
+            }
+            Err(e) => {
+                self.exposure.stage = Stage::Hidden;
+                let message = format!("no address for the host: {e}");
+                self.fail_waiters(&ErrorBody { code: code_of(e), message });
+            }
+        }
+        true
+    }
+
+    /// Removes the host's addresses, because they now belong to another node. The next request that needs them gets new
+    /// ones.
+    pub(super) fn revoke_exposure(&mut self) {
+        if let Some(own) = self.attachments.remove(&self.own_key()) {
+            warn!(ips = join(&own.ips), "the host's own address now belongs to another node");
+        }
+        self.exposure.stage = Stage::Hidden;
+        self.fail_waiters(&reassigned_error());
+        self.order_host();
+    }
+
+    /// Returns a warning if Pods use gateway addresses that the host no longer has.
+    pub(super) fn gateway_warning(&self) -> Option<String> {
+        let own: Vec<IpAddr> = self
+            .host_attachment()
+            .into_iter()
+            .flat_map(|own| own.ips.iter().map(IpNet::addr))
+            .collect();
+        let lost = |a: &&Attachment| {
+            a.fenced.is_none() && a.gateways.iter().any(|gateway| !own.contains(gateway))
+        };
+        let count = self.attachments.iter().filter(lost).count();
+        (count > 0).then(|| {
+            format!(
+                "{count} Pods use a gateway address that this host has lost: recreate these Pods"
+            )
+        })
+    }
+
+    /// Configures the host when its attachment is on disk. `token` is the last write that is complete.
+    pub(super) fn handle_exposure_saved(&mut self, token: u64) {
+        if matches!(self.exposure.stage, Stage::Saving(saving) if saving <= token) {
+            let token = self.order_host();
+            self.exposure.stage = Stage::Configuring(token);
+        }
+    }
+
+    /// Orders a new configuration of the host if the desired one has changed.
+    pub(super) fn update_host(&mut self) {
+        if self.host_state() != self.exposure.ordered {
+            self.order_host();
+        }
+    }
+
+    fn order_host(&mut self) -> u64 {
+        let state = self.host_state();
+        self.exposure.ordered = state.clone();
+        let token = self.exposure.orders.start();
+        self.outputs.push_back(Output::Host { token, state });
+        token
+    }
+
+    fn host_state(&self) -> HostState {
+        let Some(own) = self.host_attachment() else { return HostState::default() };
+        let outbound =
+            || self.attachments.iter().filter(|a| !a.gateways.is_empty() && a.fenced.is_none());
+        // Masquerading stays enabled until the host is hidden, so that the nftables table is not created and removed
+        // whenever Pods come and go.
+        let masquerade =
+            self.exposure.ordered.masquerade || outbound().any(|a| !a.masqueraded.is_empty());
+        let mut exempt: Vec<IpAddr> = outbound()
+            .flat_map(|a| a.ips.iter().map(IpNet::addr).filter(|ip| !a.masqueraded.contains(ip)))
+            .filter(|_| masquerade)
+            .collect();
+        exempt.sort_unstable();
+        let is_exposed = !self.gateway().exposed_to.is_empty();
+        HostState { addresses: own.ips.clone(), is_exposed, masquerade, exempt }
+    }
+
+    /// Replies to a call whose attachment is on disk. If the Pod uses the host as its gateway, the reply waits until
+    /// the host is configured.
+    pub(super) fn reply_when_exposed(&mut self, caller: Caller<AttachReply>, reply: AttachReply) {
+        if reply.attachment.gateways.is_empty() {
+            self.ready.push_back((caller, reply));
+        } else {
+            self.ready.extend(self.exposure.orders.wait((caller, reply)));
+        }
+    }
+
+    /// Handles the result of an [`Output::Host`] and of all earlier ones.
+    pub fn handle_host(&mut self, token: u64, result: Result<(), String>) {
+        // A failed order is not tried again, so nothing must wait for it any longer.
+        let due = self.exposure.orders.finish(token);
+        let Err(why) = result else {
+            self.ready.extend(due);
+            if matches!(self.exposure.stage, Stage::Configuring(awaited) if awaited <= token) {
+                self.exposure.stage = Stage::Configured;
+            }
+            return;
+        };
+        warn!("{why}");
+        let body = ErrorBody { code: ErrorCode::Internal, message: why.clone() };
+        for (caller, _) in due {
+            self.outputs.push_back(Output::reply(caller, Err(body.clone())));
+        }
+        if matches!(self.exposure.stage, Stage::Configuring(_) | Stage::Configured) {
+            self.exposure.stage = Stage::Failed(why);
+            self.fail_waiters(&body);
+        }
+    }
+}
+
+fn reassigned_error() -> ErrorBody {
+    let message =
+        "the host's own address was just reassigned to another node: try again".to_owned();
+    ErrorBody { code: ErrorCode::NotReady, message }
+}

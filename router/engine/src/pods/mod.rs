@@ -1,0 +1,281 @@
+//! The Pods of this node.
+//!
+//! | module | content |
+//! |---|---|
+//! | `attachments` | the interfaces of Pods, and their form on disk |
+//! | `attach`, `request` | requests for addresses |
+//! | `expose` | the host's own addresses, which are also default gateways of Pods |
+//! | `disconnected` | Pods whose addresses were revoked |
+//! | `groups` | the multicast groups that Pods joined |
+
+mod attach;
+mod attachments;
+mod disconnected;
+mod expose;
+mod groups;
+mod names;
+mod request;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use weft_api::attach::{AttachReply, Attachment, AttachmentQuery, EXPOSED};
+use weft_api::error::ErrorBody;
+use weft_gossip::ipam::RequestId;
+use weft_gossip::{DiskWrite, Node, Time};
+use weft_path::GroupReports;
+
+use super::orders::Orders;
+use super::output::{Caller, Output};
+use super::settings::Settings;
+use crate::saved::Kind;
+pub use attachments::read_attachments;
+use attachments::{Attachments, allocation_key};
+use disconnected::DisconnectedPods;
+pub use disconnected::{list_connected_pods, released_reason};
+use expose::Exposure;
+use groups::JoinedGroups;
+pub(super) use request::AttachCall;
+use request::{WaitingReply, selects};
+
+/// The maximum time that a request for an address may take. It is part of the contract of `attach` and of CNI ADD.
+pub(super) const ATTACH_DEADLINE: Duration = Duration::from_secs(30);
+
+/// The maximum number of Pods that a message names. `weft ps` lists all.
+const MAX_NAMED: usize = 8;
+
+/// The Pods of this node.
+pub struct Pods {
+    settings: Arc<Settings>,
+    attachments: Attachments,
+    /// The requests for addresses that the address ring has not answered yet.
+    pending: BTreeMap<RequestId, AttachCall>,
+    /// The writes of attachments, and the replies that wait for them.
+    writes: Orders<WaitingReply>,
+    exposure: Exposure,
+    disconnected: DisconnectedPods,
+    groups: JoinedGroups,
+    /// The replies that wait for nothing but the Pod's rules.
+    ready: VecDeque<(Caller<AttachReply>, AttachReply)>,
+    /// Whether any attachment has changed since the last [`Pods::take_changed`].
+    changed: bool,
+    outputs: VecDeque<Output>,
+}
+
+impl Pods {
+    pub(super) fn new(
+        settings: Arc<Settings>,
+        attachments: Vec<Attachment>,
+        node: &mut Node,
+        now: Time,
+    ) -> Self {
+        let mut pods = Self {
+            settings,
+            attachments: Attachments::new(attachments),
+            pending: BTreeMap::new(),
+            writes: Orders::default(),
+            exposure: Exposure::new(),
+            disconnected: DisconnectedPods::default(),
+            groups: JoinedGroups::new(now),
+            ready: VecDeque::new(),
+            changed: true,
+            outputs: VecDeque::new(),
+        };
+        pods.release_orphans(node, now);
+        pods.check_addresses();
+        pods.disconnect_revoked(node);
+        pods.order_disconnect();
+        pods.restore_exposure();
+        pods
+    }
+
+    /// Returns the attachments: the interfaces of Pods, and the host's own if it has addresses.
+    pub fn iter(&self) -> impl Iterator<Item = &Attachment> {
+        self.attachments.iter()
+    }
+
+    /// Returns the attachments of connected Pods.
+    pub(super) fn connected(&self) -> impl Iterator<Item = &Attachment> {
+        self.attachments.iter().filter(|attachment| is_pod(attachment))
+    }
+
+    /// Returns the attachments, including those that are not on disk yet.
+    pub(super) fn with_prepared(&self) -> impl Iterator<Item = &Attachment> {
+        self.attachments.with_prepared()
+    }
+
+    /// Returns the attachments of connected Pods, including those that are not on disk yet. The kernel installs their
+    /// rules while the disk writes.
+    pub(super) fn connected_or_prepared(&self) -> impl Iterator<Item = &Attachment> {
+        self.with_prepared().filter(|attachment| is_pod(attachment))
+    }
+
+    /// Returns the selected attachments, beginning with the host's own.
+    pub(super) fn select(&self, query: &AttachmentQuery) -> Vec<Attachment> {
+        let selected = self.attachments.iter().filter(|a| selects(query, a)).cloned();
+        let (own, pods): (Vec<_>, Vec<_>) = selected.partition(|a| a.container == EXPOSED);
+        [own, pods].concat()
+    }
+
+    /// Replaces an attachment. The reply with it follows when the change is on disk.
+    pub(super) fn replace(&mut self, caller: Caller<Attachment>, attachment: Attachment) {
+        if self.attachments.iter().all(|known| *known != attachment) {
+            self.attachments.insert(attachment.clone());
+        }
+        self.reply_when_written(WaitingReply::Replace(caller, Box::new(attachment)));
+    }
+
+    /// Returns all attachments as a snapshot for [`read_attachments`].
+    pub(super) fn snapshot(&self) -> Vec<u8> {
+        self.attachments.snapshot()
+    }
+
+    /// Returns whether any attachment has changed since the last call.
+    pub(super) fn take_changed(&mut self, now: Time) -> bool {
+        if self.changed {
+            let count = self.attachments.iter().filter(|a| a.fenced.is_none()).count();
+            self.groups.set_pods(count, now);
+        }
+        std::mem::take(&mut self.changed)
+    }
+
+    /// Returns the next reply for an attached Pod. It must be sent when the Pod's rules are in force.
+    pub(super) fn poll_ready(&mut self) -> Option<(Caller<AttachReply>, AttachReply)> {
+        self.ready.pop_front()
+    }
+
+    /// Returns warnings for the operator.
+    pub(super) fn warnings(&self, node: &Node) -> Vec<String> {
+        let mut warnings = self.disconnected_warnings();
+        warnings.extend(self.exposure.warning());
+        warnings.extend(self.gateway_warning());
+        warnings.extend(self.groups.warning());
+        warnings.extend(self.carried_warnings(node));
+        warnings
+    }
+
+    pub(super) fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        self.groups.poll_timeout()
+    }
+
+    /// Handles everything that is due at `now`.
+    pub(super) fn handle_timeout(&mut self, node: &mut Node, now: Time) {
+        if self.groups.poll_query(now) {
+            self.outputs.push_back(Output::QueryGroups);
+        }
+        if let Some(groups) = self.groups.poll_announcement(now) {
+            node.set_groups(groups, now);
+        }
+    }
+
+    /// Handles reports of Pods about their multicast groups.
+    pub fn handle_groups(&mut self, reports: GroupReports, now: Time) {
+        self.groups.handle_reports(reports, now);
+    }
+
+    /// Returns the number of multicast groups that the Pods joined, as far as they are known.
+    pub fn group_count(&self) -> usize {
+        self.groups.count()
+    }
+
+    /// Reacts to what has changed, also in the address ring, and requests the writes. Returns whether the gossip node
+    /// may have new outputs.
+    pub(super) fn settle(&mut self, node: &mut Node, now: Time) -> bool {
+        self.prepare_decided(node);
+        self.disconnect_revoked(node);
+        let served = self.serve_waiters(node, now);
+        self.write();
+        served
+    }
+
+    /// Requests a write of the changed attachments. Returns the token of this write, or of the last one if there are no
+    /// changes.
+    fn write(&mut self) -> u64 {
+        if !self.attachments.has_changed() {
+            return self.writes.last();
+        }
+        let token = self.writes.start();
+        let what = DiskWrite::Append(self.attachments.take_changes(token));
+        self.outputs.push_back(Output::Save { kind: Kind::Attachments, token, what });
+        self.changed = true;
+        token
+    }
+
+    /// Sends a reply when all changes so far are on disk.
+    fn reply_when_written(&mut self, reply: WaitingReply) {
+        let token = self.write();
+        self.reply_when_saved(token, reply);
+    }
+
+    /// Sends a reply when the write with this token is on disk.
+    fn reply_when_saved(&mut self, token: u64, reply: WaitingReply) {
+        if let Some(reply) = self.writes.wait_for(token, reply) {
+            self.handle_saved_reply(reply);
+        }
+    }
+
+    fn handle_saved_reply(&mut self, reply: WaitingReply) {
+        match reply {
+            WaitingReply::Attach(caller, reply) | WaitingReply::Expose(caller, reply) => {
+                self.reply_when_exposed(caller, *reply);
+            }
+            WaitingReply::Detach(caller, reply) => {
+                self.outputs.push_back(Output::reply(caller, Ok(reply)));
+            }
+            WaitingReply::Replace(caller, pod) => {
+                self.outputs.push_back(Output::reply(caller, Ok(*pod)));
+            }
+        }
+    }
+
+    /// Handles the completion of all writes up to this token.
+    pub(super) fn handle_saved(&mut self, token: u64) {
+        for reply in self.writes.finish(token) {
+            self.handle_saved_reply(reply);
+        }
+        self.handle_exposure_saved(token);
+    }
+
+    /// Handles a failure of the disk. Calls that wait for addresses fail, because a crash could make the node forget an
+    /// address that a Pod uses. A detach succeeds anyway.
+    pub(super) fn handle_save_failed(&mut self, body: &ErrorBody, node: &mut Node, now: Time) {
+        for (id, call) in std::mem::take(&mut self.pending) {
+            node.cancel(id, now);
+            let key = call.key();
+            if self.attachments.get(&key).is_none() {
+                node.release(&allocation_key(&key), now);
+            }
+            self.attachments.take_prepared(&key, id);
+            self.outputs.push_back(Output::reply(call.caller, Err(body.clone())));
+        }
+        self.fail_waiters(body);
+        for reply in self.writes.fail(u64::MAX) {
+            match reply {
+                WaitingReply::Attach(caller, reply) => {
+                    let key = (reply.attachment.container, reply.attachment.ifname);
+                    node.release(&allocation_key(&key), now);
+                    self.attachments.remove(&key);
+                    self.outputs.push_back(Output::reply(caller, Err(body.clone())));
+                }
+                // The change is in force until a restart.
+                WaitingReply::Replace(caller, _) => {
+                    self.outputs.push_back(Output::reply(caller, Err(body.clone())));
+                }
+                WaitingReply::Expose(caller, _) => {
+                    self.outputs.push_back(Output::reply(caller, Err(body.clone())));
+                }
+                detach @ WaitingReply::Detach(..) => self.handle_saved_reply(detach),
+            }
+        }
+        self.update_host();
+    }
+}
+
+fn is_pod(attachment: &Attachment) -> bool {
+    attachment.container != EXPOSED && attachment.fenced.is_none()
+}

@@ -1,0 +1,261 @@
+//! NetworkPolicies: the objects that nodes share, the Pods that policies apply to, and the orders to enforce them.
+//!
+//! | module | content |
+//! |---|---|
+//! | `objects` | shared policies and namespaces |
+//! | `parse` | parses them, also those from the Kubernetes API |
+//! | `pods` | the Pods of all nodes, as policies see them |
+//! | `names` | the names that nodes with limited namespaces may give to Pods |
+//! | `explain` | which policy decides about a connection |
+//!
+//! The event loop updates the kernel on [`Output::Policy`] and reports the result. The reply for a new Pod waits until
+//! the Pod's rules are in force.
+
+mod explain;
+mod names;
+mod objects;
+pub(super) mod parse;
+mod pods;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use tracing::warn;
+use weft_api::attach::AttachReply;
+use weft_api::error::{ErrorBody, ErrorCode};
+use weft_crypto::PeerName;
+use weft_effects::policy::{InForce, PolicyEvent, PolicyState, Warnings};
+use weft_gossip::{DiskWrite, Node, Saved, Time};
+use weft_policy::nft::{Gateway, Port};
+use weft_policy::{Cluster, Pod};
+
+use super::orders::Orders;
+use super::output::{Caller, HeldReply, Output};
+use super::settings::Settings;
+use crate::saved::Kind;
+use objects::Objects;
+use parse::PolicySet;
+use pods::{RemotePods, pod_info};
+pub(super) use pods::{check_attachment, check_publishable, local_pod, port};
+
+/// The policies, and the state of their enforcement.
+pub struct Policy {
+    settings: Arc<Settings>,
+    objects: Objects,
+    /// The Pods of other nodes.
+    remote_pods: RemotePods,
+    /// The keys of this node's Pods that cannot be published.
+    unpublished: BTreeSet<String>,
+    /// The newest state that was ordered to be enforced.
+    ordered: Arc<PolicyState>,
+    /// The orders, and the replies for new Pods that wait for them.
+    orders: Orders<(Caller<AttachReply>, AttachReply)>,
+    /// The rules in force; `None` if there are none yet.
+    in_force: Option<InForce>,
+    /// The error of the last order, if it failed.
+    failure: Option<String>,
+    /// Warnings about other software that changes the rules or drops packets of Pods.
+    interference: Warnings,
+    /// Whether shared objects or Pods of other nodes have changed since the last [`Policy::take_changed`].
+    changed: bool,
+    outputs: VecDeque<Output>,
+}
+
+impl Policy {
+    /// Restores the saved records of other nodes. If there are none or they are unreadable, gossip delivers the records
+    /// again.
+    pub(super) fn new(
+        settings: Arc<Settings>,
+        records: &Saved,
+        node: &mut Node,
+        now: Time,
+    ) -> Self {
+        let snapshot = Some(&records.snapshot).filter(|snapshot| !snapshot.is_empty());
+        let parts: Vec<_> = snapshot.into_iter().chain(&records.appended).collect();
+        if let Err(error) = node.restore_peer_records(&parts, now) {
+            warn!(
+                %error,
+                "cannot read the saved policies and Pods of other nodes; gossip restores them"
+            );
+        }
+        let mut policy = Self {
+            settings,
+            objects: Objects::default(),
+            remote_pods: RemotePods::default(),
+            unpublished: BTreeSet::new(),
+            ordered: Arc::default(),
+            orders: Orders::default(),
+            in_force: None,
+            failure: None,
+            interference: Warnings::default(),
+            changed: true,
+            outputs: VecDeque::new(),
+        };
+        policy.handle_objects_changed(node, now);
+        policy.handle_pods_changed(node);
+        policy
+    }
+
+    /// Handles a change of shared objects.
+    pub(super) fn handle_objects_changed(&mut self, node: &Node, now: Time) {
+        self.objects.update(node, now);
+        self.changed = true;
+    }
+
+    /// Handles a change of other nodes' Pods.
+    pub(super) fn handle_pods_changed(&mut self, node: &mut Node) {
+        while let Some(mut change) = node.poll_pod() {
+            if let Some((pod, rights)) = change.pod.as_mut().zip(node.rights_of(change.node)) {
+                pod.labels.retain(|(label, _)| names::allows_label(rights, label));
+            }
+            self.remote_pods.apply(change);
+        }
+        self.changed = true;
+    }
+
+    /// Returns whether shared objects or Pods of other nodes have changed since the last call.
+    pub(super) fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.changed)
+    }
+
+    /// Publishes this node's Pods, each with its key.
+    pub(super) fn publish(
+        &mut self,
+        pods: impl Iterator<Item = (String, Pod)>,
+        node: &mut Node,
+        now: Time,
+    ) {
+        let pods = pods.filter(|(_, pod)| !pod.finished).map(|(key, pod)| (key, pod_info(&pod)));
+        self.unpublished = node.set_pods(pods.collect(), now).into_iter().collect();
+    }
+
+    /// Orders the enforcement of the current state if it has changed. `pods` and `ports` are those of this node. In API
+    /// mode, `policy_set` contains the policies and namespaces from the API.
+    pub(super) fn enforce(
+        &mut self,
+        pods: Vec<Pod>,
+        ports: BTreeMap<String, Port>,
+        gateway: Gateway,
+        policy_set: Option<&PolicySet>,
+    ) {
+        let others = self.remote_pods.groups();
+        let mut cluster = Cluster { pods, others, ..Cluster::default() };
+        policy_set.unwrap_or(&self.objects.policy_set).apply_to(&mut cluster);
+        let state = PolicyState { cluster, node: self.settings.name.to_string(), ports, gateway };
+        if *self.ordered != state {
+            self.ordered = Arc::new(state);
+            let (token, state) = (self.orders.start(), self.ordered.clone());
+            self.outputs.push_back(Output::Policy { token, state });
+        }
+    }
+
+    /// Sends the reply for an attached Pod when all previous orders have been carried out.
+    pub(super) fn reply_when_enforced(&mut self, caller: Caller<AttachReply>, reply: AttachReply) {
+        if let Some((caller, reply)) = self.orders.wait((caller, reply)) {
+            self.outputs.push_back(Output::reply(caller, Ok(reply)));
+        }
+    }
+
+    /// Handles an event from the policy thread. If an order failed, the old rules stay in force and the thread retries.
+    pub fn handle_event(&mut self, event: PolicyEvent) {
+        let (token, result) = match event {
+            PolicyEvent::Done { token, result } => (token, result),
+            PolicyEvent::Watched(warnings) => {
+                if let Some(why) = &warnings.failure
+                    && self.interference.failure != warnings.failure
+                {
+                    warn!("{why}");
+                }
+                self.interference = warnings;
+                return;
+            }
+        };
+        let (due, failure) = match result {
+            Ok(in_force) => {
+                self.in_force = Some(in_force);
+                (self.orders.finish(token), None)
+            }
+            Err(why) => (self.orders.fail(token), Some(why)),
+        };
+        if let Some(why) = &failure
+            && self.failure != failure
+        {
+            warn!("{why}");
+        }
+        for (caller, reply) in due {
+            let result = failure
+                .clone()
+                .map_or(Ok(reply), |message| Err(ErrorBody { code: ErrorCode::NotReady, message }));
+            self.outputs.push_back(Output::reply(caller, result));
+        }
+        self.failure = failure;
+    }
+
+    /// Requests a write of other nodes' changed records if that is due.
+    pub(super) fn settle(&mut self, node: &mut Node, now: Time) {
+        if let Some(bytes) = node.poll_peer_records(now) {
+            let what = DiskWrite::Append(bytes);
+            self.outputs.push_back(Output::Save { kind: Kind::PeerRecords, token: 0, what });
+        }
+    }
+
+    pub(super) fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    /// Returns the other nodes that have Pods.
+    pub(crate) fn nodes_with_pods(&self) -> impl Iterator<Item = PeerName> {
+        self.remote_pods.nodes()
+    }
+
+    /// Returns the addresses of another node's Pods.
+    pub(crate) fn addresses_of(&self, node: PeerName) -> impl Iterator<Item = IpAddr> {
+        self.remote_pods.of(node).flat_map(|pod| &pod.addresses).copied()
+    }
+
+    /// Returns the newest state that was ordered to be enforced.
+    pub fn state(&self) -> Arc<PolicyState> {
+        self.ordered.clone()
+    }
+
+    /// Returns the part of `weft status` about policies.
+    pub(super) fn status(&self) -> weft_api::status::Policy {
+        weft_api::status::Policy {
+            policies: self.ordered.cluster.policies.len(),
+            isolated_pods: self.in_force.map_or(0, |in_force| in_force.isolated_pods),
+            enforcing: self.in_force.is_some() && self.failure().is_none(),
+            dropped_by_host: self.interference.firewall.clone(),
+            exposed_to: self.ordered.gateway.exposed_to.clone(),
+        }
+    }
+
+    /// Returns the reason why rules may be missing: the last order, check or repair has failed.
+    pub(super) fn failure(&self) -> Option<&str> {
+        self.interference.failure.as_deref().or(self.failure.as_deref())
+    }
+
+    /// Returns warnings for the operator.
+    pub(super) fn warnings(&self, node: &Node) -> Vec<String> {
+        let Warnings { firewall, others, .. } = &self.interference;
+        let mut warnings: Vec<String> = self.failure().into_iter().map(str::to_owned).collect();
+        warnings.extend(others.iter().chain(firewall).cloned());
+        warnings.extend(self.objects.faults());
+        let rights = node.rights_of(node.name());
+        warnings.extend(rights.and_then(|it| names::warning(it, &self.ordered.cluster.pods)));
+        warnings.extend(self.unpublished.iter().map(|key| {
+            format!(
+                "other nodes do not receive {key}, so their policies do not match it: shorten its \
+                 names and labels, or run fewer Pods on this node"
+            )
+        }));
+        let shadowed = self.objects.count();
+        if shadowed > 0 && self.settings.kubernetes.is_some() {
+            warnings.push(format!(
+                "{shadowed} objects of `weft policy apply` are not in force here, because this \
+                 node takes policies from the Kubernetes API: delete them on a node that does not"
+            ));
+        }
+        warnings
+    }
+}

@@ -1,0 +1,217 @@
+//! The policies and namespaces that nodes share: `weft policy apply`, `delete` and `get`.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+use tracing::{info, warn};
+use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::policy::{ChangeReply, Changed, ObjectName, Outcome, StoredObject};
+use weft_crypto::PeerName;
+use weft_gossip::{Node, ObjectError, ObjectKey, Stamp, Statement, Time, WriteId};
+
+use super::parse::{PolicyObject, PolicySet, key_of, name_of, read_object};
+use super::{Caller, HeldReply, Output, Policy};
+
+/// The shared objects, as they were last read from the gossip node.
+#[derive(Default)]
+pub(super) struct Objects {
+    parsed: BTreeMap<ObjectKey, ParsedObject>,
+    /// Calls that wait until their changes are on disk.
+    waiting: BTreeMap<WriteId, HeldReply>,
+    /// The valid content of `parsed`. The enforced state shares it, because most changes do not affect it.
+    pub(super) policy_set: PolicySet,
+}
+
+/// A shared object after parsing.
+#[derive(Debug)]
+struct ParsedObject {
+    stamp: Stamp,
+    writer: PeerName,
+    object: Option<PolicyObject>,
+    /// The description of what is invalid in the object.
+    fault: Option<String>,
+}
+
+impl Objects {
+    /// Returns the number of shared objects.
+    pub(super) fn count(&self) -> usize {
+        self.parsed.len()
+    }
+
+    /// Returns the descriptions of what is invalid.
+    pub(super) fn faults(&self) -> impl Iterator<Item = String> {
+        self.parsed.values().filter_map(|known| known.fault.clone())
+    }
+
+    /// Parses the objects that have changed.
+    pub(super) fn update(&mut self, node: &Node, now: Time) {
+        let mut before = std::mem::take(&mut self.parsed);
+        for view in node.objects(now) {
+            let same = before
+                .remove(&view.key)
+                .filter(|known| known.stamp == view.stamp && known.writer == view.writer);
+            let known = same.unwrap_or_else(|| {
+                let writer = node.label(view.writer);
+                let (object, fault) = read_object(&view);
+                let fault =
+                    fault.map(|fault| format!("{}, written on {writer}: {fault}", view.key));
+                if let Some(fault) = &fault {
+                    warn!("{fault}");
+                }
+                let object = object.and_then(PolicyObject::from_object);
+                ParsedObject { stamp: view.stamp, writer: view.writer, object, fault }
+            });
+            self.parsed.insert(view.key, known);
+        }
+        let objects = self.parsed.values().filter_map(|known| known.object.as_ref());
+        self.policy_set = PolicySet::new(objects);
+    }
+}
+
+impl Policy {
+    /// Writes objects that are already validated, and replies when they are on disk. If this node may not, but the
+    /// caller `can_sign` for the authority, it gets the statements to publish instead.
+    pub fn apply(
+        &mut self,
+        caller: Caller<ChangeReply>,
+        objects: Vec<(ObjectKey, Value)>,
+        can_sign: bool,
+        node: &mut Node,
+        now: Time,
+    ) {
+        let names = objects.iter().map(|(key, _)| name_of(key));
+        if let Some(body) = self.refuse_write(names, "apply") {
+            self.outputs.push_back(Output::reply(caller, Err(body)));
+            return;
+        }
+        let mut changes = Vec::new();
+        let mut reply = Vec::new();
+        for (key, value) in objects {
+            let body = serde_json::to_vec(&value)
+                .expect("invariant: what was JSON can be written as JSON");
+            let held = node.object(&key, now);
+            let outcome = match &held {
+                Some(held) if *held.body == *body && !node.is_retained(&key) => Outcome::Unchanged,
+                Some(_) => Outcome::Configured,
+                None => Outcome::Created,
+            };
+            reply.push(Changed { object: name_of(&key), outcome });
+            if outcome != Outcome::Unchanged {
+                changes.push((key, Some(body)));
+            }
+        }
+        self.write(caller, changes, reply, can_sign, node, now);
+    }
+
+    /// Deletes objects, and replies when this is on disk.
+    pub fn delete(
+        &mut self,
+        caller: Caller<ChangeReply>,
+        names: &[ObjectName],
+        can_sign: bool,
+        node: &mut Node,
+        now: Time,
+    ) {
+        if let Some(body) = self.refuse_write(names.iter().cloned(), "delete") {
+            self.outputs.push_back(Output::reply(caller, Err(body)));
+            return;
+        }
+        let keys: Vec<ObjectKey> = names.iter().map(key_of).collect();
+        let missing: Vec<String> = keys
+            .iter()
+            .filter(|key| node.object(key, now).is_none() && !node.is_retained(key))
+            .map(ToString::to_string)
+            .collect();
+        if !missing.is_empty() {
+            let message = format!(
+                "not found: {}: nothing was deleted, `weft policy get` lists all objects",
+                missing.join(", ")
+            );
+            let result = Err(ErrorBody { code: ErrorCode::NotFound, message });
+            self.outputs.push_back(Output::reply(caller, result));
+            return;
+        }
+        let deleted = |key| Changed { object: name_of(key), outcome: Outcome::Deleted };
+        let reply = keys.iter().map(deleted).collect();
+        self.write(
+            caller,
+            keys.into_iter().map(|key| (key, None)).collect(),
+            reply,
+            can_sign,
+            node,
+            now,
+        );
+    }
+
+    fn write(
+        &mut self,
+        caller: Caller<ChangeReply>,
+        changes: Vec<(ObjectKey, Option<Vec<u8>>)>,
+        objects: Vec<Changed>,
+        can_sign: bool,
+        node: &mut Node,
+        now: Time,
+    ) {
+        let refusal = |error: ObjectError| ErrorBody {
+            code: ErrorCode::Conflict,
+            message: format!("{error}; nothing was written"),
+        };
+        if can_sign && !node.may_write_objects() {
+            let encode = |statement: &Statement| weft_api::hex::encode(&statement.encode());
+            let reply = node.plan_objects(changes, now).map_err(refusal).map(|statements| {
+                ChangeReply { objects, statements: statements.iter().map(encode).collect() }
+            });
+            return self.outputs.push_back(Output::reply(caller, reply));
+        }
+        let count = changes.len();
+        match node.write_objects(changes, now) {
+            Ok(id) => {
+                info!(count, "shared objects changed");
+                let reply = ChangeReply { objects, statements: Vec::new() };
+                self.objects.waiting.insert(id, HeldReply::new(caller, reply));
+            }
+            Err(error) => self.outputs.push_back(Output::reply(caller, Err(refusal(error)))),
+        }
+    }
+
+    /// Handles the completion of a write.
+    pub(crate) fn handle_written(&mut self, id: WriteId) {
+        if let Some(reply) = self.objects.waiting.remove(&id) {
+            self.outputs.push_back(reply.complete(Ok(())));
+        }
+    }
+
+    /// Returns the rows of `weft policy get`, sorted by kind, namespace and name.
+    pub(crate) fn object_list(&self, node: &Node, now: Time) -> Vec<StoredObject> {
+        let objects = node.objects(now).map(|view| StoredObject {
+            id: name_of(&view.key),
+            written_ms: view.stamp.millis,
+            writer: view.writer.to_string(),
+            nickname: node.nickname(view.writer).unwrap_or_default().to_owned(),
+            object: serde_json::from_slice(&view.body)
+                .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(&view.body).into())),
+        });
+        // Objects are sorted by kind first, and "Namespace" sorts before "NetworkPolicy".
+        objects.collect()
+    }
+
+    /// Returns the error for a call that changes shared objects in API mode.
+    fn refuse_write(
+        &self,
+        names: impl Iterator<Item = ObjectName>,
+        verb: &str,
+    ) -> Option<ErrorBody> {
+        self.settings.kubernetes.as_ref()?;
+        let label = |name: ObjectName| {
+            let namespace = name.namespace.map(|namespace| format!("{namespace}/"));
+            format!("{} {}{}", name.kind, namespace.unwrap_or_default(), name.name)
+        };
+        let names: Vec<String> = names.map(label).collect();
+        let message = format!(
+            "{} cannot be changed here, because this node takes policies and namespaces from the \
+             Kubernetes API: use `kubectl {verb}`",
+            names.join(", ")
+        );
+        Some(ErrorBody { code: ErrorCode::Conflict, message })
+    }
+}

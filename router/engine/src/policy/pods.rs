@@ -1,0 +1,233 @@
+//! Pods as policies see them: those of this node, and those that other nodes publish.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use weft_api::attach::{AttachRequest, Attachment};
+use weft_api::error::{ErrorBody, ErrorCode};
+use weft_crypto::PeerName;
+use weft_gossip::{PodChange, PodInfo, PodPort};
+use weft_names::{Mac, host_ifname, mac_for};
+use weft_policy::nft::Port;
+use weft_policy::{NamedPort, Pod, PodGroup, Protocol, link_local};
+
+/// Converts an attachment to the form that policies use. A Pod without a name gets that of its container.
+pub(crate) fn local_pod(attachment: &Attachment, node: &str) -> Pod {
+    let named = |port: &weft_api::attach::NamedPort| {
+        let protocol = Protocol::ALL.into_iter().find(|known| known.as_str() == port.protocol)?;
+        Some(NamedPort { name: port.name.clone(), protocol, number: port.port })
+    };
+    Pod {
+        namespace: attachment.namespace().to_owned(),
+        name: attachment.pod.clone().unwrap_or_else(|| attachment.container.clone()),
+        labels: attachment.labels.clone(),
+        addresses: attachment.ips.iter().map(IpNet::addr).collect(),
+        mac: attachment.mac.parse::<Mac>().ok().map(|mac| mac.octets()),
+        ports: attachment.ports.iter().filter_map(named).collect(),
+        host_network: false,
+        finished: false,
+        node: Some(node.to_owned()),
+    }
+}
+
+/// Returns the port of a Pod and its name. An attachment with an invalid MAC address has no port, so nothing gets
+/// through.
+pub(crate) fn port(attachment: &Attachment) -> Option<(String, Port)> {
+    let mac: Mac = attachment.mac.parse().ok()?;
+    let name = host_ifname(&attachment.container, &attachment.ifname);
+    // These must be the addresses in `Pod::all_addresses`. A Pod may use only addresses that policies know.
+    let assigned = attachment.ips.iter().map(IpNet::addr);
+    Some((
+        name,
+        Port {
+            mac: mac.octets(),
+            addresses: assigned.chain([link_local(mac.octets()).into()]).collect(),
+            external: attachment.external,
+        },
+    ))
+}
+
+/// Refuses a Pod that cannot be published to other nodes.
+pub(crate) fn check_publishable(request: &AttachRequest) -> Result<(), ErrorBody> {
+    let attachment = Attachment {
+        container: request.container.clone(),
+        namespace: request.namespace.clone(),
+        pod: request.pod.clone(),
+        labels: request.labels.clone(),
+        ports: request.ports.clone(),
+        ..Default::default()
+    };
+    check_attachment(&attachment)
+}
+
+/// Refuses changes after which a Pod could not be published any more.
+pub(crate) fn check_attachment(attachment: &Attachment) -> Result<(), ErrorBody> {
+    pod_info(&local_pod(attachment, "")).check().map_err(|why| {
+        let pod =
+            attachment.pod.as_ref().unwrap_or(&attachment.container).escape_debug().to_string();
+        let message = format!("Pod {pod}: {why} in its names, labels or ports");
+        ErrorBody { code: ErrorCode::Invalid, message }
+    })
+}
+
+/// Converts a Pod to the form in which it is published.
+pub(super) fn pod_info(pod: &Pod) -> PodInfo {
+    let port = |port: &NamedPort| PodPort {
+        name: port.name.clone(),
+        protocol: number_of(port.protocol),
+        number: port.number,
+    };
+    PodInfo {
+        namespace: pod.namespace.clone(),
+        name: pod.name.clone(),
+        labels: pod.labels.clone().into_iter().collect(),
+        ports: pod.ports.iter().map(port).collect(),
+        addresses: pod.addresses.clone(),
+    }
+}
+
+/// Returns the protocol's number in the IP header.
+fn number_of(protocol: Protocol) -> u8 {
+    match protocol {
+        Protocol::Tcp => 6,
+        Protocol::Udp => 17,
+        Protocol::Sctp => 132,
+    }
+}
+
+/// The Pods of all other nodes. A change of one Pod converts only that Pod. All others are shared with the previous
+/// state, so that the policy engine recognises them as unchanged.
+#[derive(Debug, Default)]
+pub(super) struct RemotePods {
+    nodes: BTreeMap<PeerName, RemoteNode>,
+}
+
+#[derive(Debug)]
+struct RemoteNode {
+    /// The node's full name.
+    name: String,
+    /// The Pods by the slots in which the node publishes them.
+    pods: BTreeMap<u16, Arc<Pod>>,
+    /// The same Pods as a group for the policy engine; `None` after a change.
+    group: Option<PodGroup>,
+}
+
+impl RemotePods {
+    /// Applies a change of one Pod.
+    pub(super) fn apply(&mut self, change: PodChange) {
+        let PodChange { node, slot, pod } = change;
+        let node_pods = self.nodes.entry(node).or_insert_with(|| RemoteNode {
+            name: node.to_string(),
+            pods: BTreeMap::new(),
+            group: None,
+        });
+        match pod.map(|pod| remote_pod(pod, &node_pods.name)) {
+            // A change of the ring that was reverted can report a Pod that is still the same.
+            Some(pod) if node_pods.pods.get(&slot).is_some_and(|known| **known == pod) => return,
+            Some(pod) => drop(node_pods.pods.insert(slot, Arc::new(pod))),
+            None => drop(node_pods.pods.remove(&slot)),
+        }
+        node_pods.group = None;
+        if node_pods.pods.is_empty() {
+            self.nodes.remove(&node);
+        }
+    }
+
+    /// Returns the Pods of one node.
+    pub(super) fn of(&self, node: PeerName) -> impl Iterator<Item = &Pod> {
+        self.nodes.get(&node).into_iter().flat_map(|of| of.pods.values()).map(|pod| &**pod)
+    }
+
+    /// Returns the nodes that have Pods.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = PeerName> {
+        self.nodes.keys().copied()
+    }
+
+    /// Returns all Pods, one group for each node.
+    pub(super) fn groups(&mut self) -> Vec<PodGroup> {
+        let group = |node_pods: &mut RemoteNode| {
+            let pods = &node_pods.pods;
+            node_pods.group.get_or_insert_with(|| pods.values().cloned().collect()).clone()
+        };
+        self.nodes.values_mut().map(group).collect()
+    }
+}
+
+/// Converts a Pod of another node to the form that policies use. Named ports of unknown protocols are left out.
+fn remote_pod(pod: PodInfo, node: &str) -> Pod {
+    let ports = pod.ports.into_iter().filter_map(|port| {
+        let known = |protocol: &Protocol| number_of(*protocol) == port.protocol;
+        let protocol = Protocol::ALL.into_iter().find(known)?;
+        Some(NamedPort { name: port.name, protocol, number: port.number })
+    });
+    Pod {
+        namespace: pod.namespace,
+        name: pod.name,
+        labels: pod.labels.into_iter().collect(),
+        ports: ports.collect(),
+        // The Pod's node derives the MAC address in the same way. If a runtime requested another one there, this node
+        // does not know the Pod's link-local address, and no rule that selects the Pod allows it.
+        mac: pod.addresses.first().map(|address| mac_for(*address).octets()),
+        addresses: pod.addresses,
+        host_network: false,
+        finished: false,
+        node: Some(node.to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_crypto::Identity;
+
+    use super::*;
+
+    fn change(node: u8, slot: u16, app: Option<&str>) -> PodChange {
+        let pod = app.map(|app| PodInfo {
+            namespace: "default".into(),
+            name: format!("p{slot}"),
+            labels: vec![("app".into(), app.into())],
+            ..PodInfo::default()
+        });
+        PodChange { node: Identity::from_seed([node; 32]).name(), slot, pod }
+    }
+
+    fn apps(groups: &[PodGroup]) -> Vec<String> {
+        let pods = groups.iter().flat_map(|group| group.iter());
+        let mut apps: Vec<_> =
+            pods.map(|pod| format!("{} {}", pod.name, pod.labels["app"])).collect();
+        apps.sort();
+        apps
+    }
+
+    #[test]
+    fn changed_pod_leaves_other_pods_shared() {
+        let mut pods = RemotePods::default();
+        for (node, slot) in [(1, 0), (1, 1), (1, 2), (2, 3), (2, 4)] {
+            pods.apply(change(node, slot, Some("web")));
+        }
+        let before = pods.groups();
+        assert_eq!(before.len(), 2);
+        pods.apply(change(1, 1, Some("db")));
+        let after = pods.groups();
+        assert_eq!(apps(&after), ["p0 web", "p1 db", "p2 web", "p3 web", "p4 web"]);
+        let shared = |group: &PodGroup| before.iter().any(|known| Arc::ptr_eq(known, group));
+        assert_eq!(
+            after.iter().filter(|group| shared(group)).count(),
+            1,
+            "only the group of the other node is shared"
+        );
+        let known: Vec<_> = before.iter().flat_map(|group| group.iter()).collect();
+        let is_new = |pod: &&Arc<Pod>| !known.iter().any(|known| Arc::ptr_eq(known, pod));
+        assert_eq!(after.iter().flat_map(|group| group.iter()).filter(is_new).count(), 1);
+
+        // Publishing the same Pod again changes nothing. A node without Pods has no group.
+        pods.apply(change(2, 3, Some("web")));
+        assert!(pods.groups().iter().zip(&after).all(|(new, old)| Arc::ptr_eq(new, old)));
+        for slot in [3, 4, 5] {
+            pods.apply(change(2, slot, None));
+        }
+        assert_eq!(apps(&pods.groups()), ["p0 web", "p1 db", "p2 web"]);
+        assert_eq!(pods.groups().len(), 1);
+    }
+}

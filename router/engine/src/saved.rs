@@ -1,0 +1,111 @@
+//! The kinds of state that a node saves, and the content of its small files.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+/// The kinds of state that the daemon saves while it runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// The state of the gossip node.
+    Gossip,
+    /// The Pods' interfaces.
+    Attachments,
+    /// The targets.
+    Targets,
+    /// The last known addresses of the other members.
+    Peers,
+    /// The policies, namespaces and Pods that other nodes published.
+    PeerRecords,
+    /// The objects from the Kubernetes API.
+    Kubernetes,
+    /// The accepted authorities and this node's certificates.
+    Membership,
+    /// The number of the last start, and the machine.
+    Start,
+}
+
+impl Kind {
+    /// All kinds.
+    pub const ALL: [Self; 8] = [
+        Self::Gossip,
+        Self::Attachments,
+        Self::Targets,
+        Self::Peers,
+        Self::PeerRecords,
+        Self::Kubernetes,
+        Self::Membership,
+        Self::Start,
+    ];
+
+    /// Returns whether this kind is in the journal. Each other kind has its own file.
+    pub fn in_journal(self) -> bool {
+        matches!(self, Self::Gossip | Self::Attachments | Self::PeerRecords)
+    }
+
+    /// Returns the name of the file of a kind that has one.
+    pub fn file_name(self) -> &'static str {
+        match self {
+            Self::Gossip => "gossip",
+            Self::Attachments => "attachments",
+            Self::Targets => "targets",
+            Self::Peers => "peers",
+            Self::PeerRecords => "peer-records",
+            Self::Kubernetes => "kubernetes",
+            Self::Membership => "membership",
+            Self::Start => "start",
+        }
+    }
+
+    /// Returns the number of this kind in the journal.
+    pub fn code(self) -> u8 {
+        match self {
+            Self::Gossip => 1,
+            Self::Attachments => 2,
+            Self::Targets => 3,
+            Self::Peers => 4,
+            Self::PeerRecords => 5,
+            Self::Kubernetes => 6,
+            Self::Membership => 7,
+            Self::Start => 8,
+        }
+    }
+
+    /// Returns the kind with this number in the journal.
+    pub fn from_code(code: u8) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.code() == code)
+    }
+}
+
+/// The last known addresses of other members, by their full names.
+pub type SavedPeers = BTreeMap<String, BTreeSet<SocketAddr>>;
+
+/// The saved targets, together with the targets of the command line that they started from. They are used again if the
+/// daemon starts with the same command line. Otherwise the new command line replaces them.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct SavedTargets {
+    /// The targets of the command line.
+    pub launch: BTreeSet<String>,
+    /// The current targets.
+    pub targets: BTreeSet<String>,
+    /// The targets whose node has left the mesh or was removed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub vacated: BTreeSet<String>,
+}
+
+/// The IDs of a machine. Each is `None` if the host does not tell it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Machine {
+    /// The UUID of the hardware or of the virtual machine. It survives a new operating system, and containers see it.
+    pub hardware: Option<String>,
+    /// The ID of the installed operating system. It survives a change of the hardware.
+    pub system: Option<String>,
+}
+
+/// The file `start`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct SavedStart {
+    /// The number of the last start.
+    pub boot_id: u64,
+    /// The machine on which the data directory was last used.
+    pub machine: Machine,
+}

@@ -1,0 +1,75 @@
+//! The settings of the engine.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use weft_crypto::PeerName;
+
+use weft_api::nodes::NamedNode;
+use weft_names::Mac;
+use weft_path::Transport;
+
+/// The settings of an [`super::Engine`]. They do not change while it runs.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// This node's name.
+    pub name: PeerName,
+    /// This node's name for people.
+    pub nickname: String,
+    /// The UDP port.
+    pub port: u16,
+    /// The address ranges of the mesh.
+    pub ranges: Vec<IpNet>,
+    /// The name of the bridge.
+    pub bridge: String,
+    /// The bridge's MAC address. The host's own addresses use it.
+    pub bridge_mac: Mac,
+    /// The MTU of this node's Pods.
+    pub mtu: u32,
+    /// Whether this node dials nodes that are no targets.
+    pub discovery: bool,
+    /// The maximum number of connections.
+    pub conn_limit: usize,
+    /// The only networks that may reach Pods through this host. If there are none, `weft expose` decides.
+    pub expose_to: Vec<IpNet>,
+    /// The networks on which packets need no encryption.
+    pub trusted_subnets: Vec<IpNet>,
+    /// Whether plain routes are tried there.
+    pub plain_routes: bool,
+    /// The cipher suites for data packets, as text for `weft status`.
+    pub cipher: String,
+    /// The transport for data packets.
+    pub tunnel: Transport,
+    /// The offloads that the kernel provides to the data plane, as text for `weft status`.
+    pub offload: String,
+    /// The scheduling of the data plane's threads, as text for `weft status`.
+    pub scheduling: String,
+    /// The number of data plane threads for each direction.
+    pub workers: usize,
+    /// The domain of the DNS server for Pods; `None` if there is none.
+    pub dns_domain: Option<weft_dns::Domain>,
+    /// The targets of the command line and of the join token.
+    pub launch_peers: BTreeSet<String>,
+    /// Warnings about the configuration, for `weft status`.
+    pub warnings: Vec<String>,
+    /// The settings of API mode, in which policies and Pods come from the Kubernetes API; `None` outside of it.
+    pub kubernetes: Option<KubernetesSettings>,
+}
+
+impl Settings {
+    /// Returns this node's full name and nickname.
+    pub(super) fn own_name(&self) -> NamedNode {
+        let nickname = self.nickname.clone();
+        NamedNode { peer: self.name.to_string(), nickname }
+    }
+}
+
+/// The settings of API mode.
+#[derive(Debug, Clone)]
+pub struct KubernetesSettings {
+    /// The name of this node's Node object.
+    pub node: String,
+    /// The address of the API server's Service, if the environment contains it.
+    pub service: Option<IpAddr>,
+}

@@ -1,0 +1,148 @@
+//! Collects the data for `weft status` and its tables.
+
+use tracing::{error, warn};
+use weft_api::members::Membership;
+use weft_api::status::{
+    ConnectionCounts, ConnectionState, Ipam, IpamOwner, ObservedAddress, Router, Status,
+};
+use weft_gossip::Time;
+
+use super::membership::{describe_membership, removal_list};
+use super::{ApiMode, Engine, upgrade};
+
+/// The maximum number of warnings about other nodes' records of one kind. A member can cause thousands.
+const MAX_WARNINGS: usize = 50;
+
+impl Engine {
+    /// Returns the data for `weft status`.
+    pub fn status(&self, now: Time) -> Status {
+        let members = self.mesh.members();
+        let mut counts = ConnectionCounts::default();
+        for connection in self.mesh.connections(&|_| None, now) {
+            match connection.state {
+                ConnectionState::Established => counts.established += 1,
+                ConnectionState::Pending => counts.pending += 1,
+                ConnectionState::Retrying => counts.retrying += 1,
+                ConnectionState::Failed => counts.failed += 1,
+                ConnectionState::Connecting => counts.connecting += 1,
+                ConnectionState::Unknown => {}
+            }
+        }
+        Status {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            ready: self.ready(now),
+            router: Router {
+                name: self.settings.name.to_string(),
+                nickname: self.settings.nickname.clone(),
+                port: self.settings.port,
+                discovery: self.settings.discovery,
+                targets: self.mesh.targets().cloned().collect(),
+                peers: members.len(),
+                connections: counts,
+                mesh_established: members
+                    .iter()
+                    .map(|m| m.links.iter().filter(|l| l.state.is_established()).count())
+                    .sum(),
+                cipher: self.settings.cipher.clone(),
+                mtu: self.settings.mtu,
+                offload: self.settings.offload.clone(),
+                observed_addresses: self
+                    .mesh
+                    .node
+                    .observed()
+                    .into_iter()
+                    .map(|(address, peers)| ObservedAddress { address: address.to_string(), peers })
+                    .collect(),
+                scheduling: self.settings.scheduling.clone(),
+                workers: self.settings.workers,
+            },
+            ipam: Ipam {
+                state: self.mesh.node.ipam_state(),
+                ranges: self.settings.ranges.iter().map(ToString::to_string).collect(),
+                owned: self.mesh.node.owned(),
+                active: self.mesh.node.active(),
+                removals: removal_list(&self.mesh.node),
+            },
+            policy: self.policy.status(),
+            kubernetes: self.kubernetes.as_ref().map(ApiMode::status),
+            upgrade: Some(upgrade::describe(&self.mesh.node, &members)),
+            warnings: self.warnings(now),
+        }
+    }
+
+    /// Returns what an operator needs to sign statements. The caller adds what only it knows.
+    pub fn membership(&self) -> Membership {
+        describe_membership(&self.mesh.node, &self.settings)
+    }
+
+    /// Handles the failure of the data plane in one direction. It does not recover.
+    pub fn handle_data_failure(&mut self, text: String) {
+        error!("{text}");
+        self.data_failure = Some(text);
+    }
+
+    /// Handles a change of the warning about the host's routes.
+    pub fn handle_route_conflict(&mut self, conflict: Option<String>) {
+        if let Some(text) = &conflict {
+            warn!("{text}");
+        }
+        self.route_conflict = conflict;
+    }
+
+    /// Sets the reason why the DNS server does not listen.
+    pub fn handle_dns_failure(&mut self, failure: Option<String>) {
+        if let Some(text) = &failure
+            && self.dns_failure != failure
+        {
+            warn!("{text}");
+        }
+        self.dns_failure = failure;
+    }
+
+    fn warnings(&self, now: Time) -> Vec<String> {
+        let node = &self.mesh.node;
+        let mut warnings = self.settings.warnings.clone();
+        warnings.extend(shorten(node.warnings()));
+        warnings.extend(self.data_failure.clone());
+        warnings.extend(self.route_conflict.clone());
+        warnings.extend(self.dns_failure.clone());
+        warnings.extend(self.saving.failure().map(str::to_owned));
+        warnings.extend(self.mesh.warnings(now));
+        warnings.extend(shorten(node.clock_warnings(now)));
+        warnings.extend(shorten(self.policy.warnings(&self.mesh.node)));
+        warnings.extend(self.kubernetes.iter().flat_map(|k| k.warnings(node)));
+        warnings.extend(self.membership.warnings(node));
+        warnings.extend(self.pods.warnings(node));
+        warnings.extend(self.copies.warnings(node, now));
+        warnings
+    }
+
+    /// Returns the rows of `weft status ipam`: the owners, beginning with this node.
+    pub fn ipam_owners(&self) -> Vec<IpamOwner> {
+        let members = self.mesh.node.members();
+        let mut owners: Vec<_> = self.mesh.node.owners();
+        owners.sort_by_key(|owner| (owner.name != self.settings.name, owner.name));
+        let pending: Vec<_> =
+            removal_list(&self.mesh.node).into_iter().filter(|r| !r.complete).collect();
+        let views = owners.into_iter().map(|owner| IpamOwner {
+            peer: owner.name.to_string(),
+            nickname: self.mesh.node.nickname(owner.name).unwrap_or("").to_owned(),
+            addresses: owner.addresses,
+            share: owner.share,
+            active: owner.active,
+            reachable: members.iter().any(|m| m.name == owner.name && m.reachable),
+            removal: pending.iter().find(|r| r.node.peer == owner.name.to_string()).cloned(),
+        });
+        views.collect()
+    }
+}
+
+/// Leaves out the warnings above the limit, and adds their number.
+fn shorten(mut warnings: Vec<String>) -> Vec<String> {
+    let more = warnings.len().saturating_sub(MAX_WARNINGS);
+    if more > 0 {
+        warnings.truncate(MAX_WARNINGS);
+        warnings.push(format!("{more} similar warnings are not shown"));
+    }
+    warnings
+}

@@ -1,0 +1,108 @@
+//! The host's addresses on the bridge, and packet forwarding for Pods.
+
+use std::fs;
+use std::path::Path;
+
+use futures_util::TryStreamExt;
+use ipnet::IpNet;
+use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
+use tracing::info;
+
+use super::{Bridge, HostError, LISTING, is_own_port};
+use crate::sysctl::{failed, read, write};
+
+/// Sets the addresses of the bridge within `ranges` to `wanted`. Its other addresses stay.
+pub(super) async fn set(
+    bridge: &Bridge,
+    ranges: &[IpNet],
+    wanted: &[IpNet],
+) -> Result<(), HostError> {
+    let (handle, name) = (bridge.handle(), bridge.name());
+    let get = handle.address().get().set_link_index_filter(bridge.index());
+    let alone = LISTING.lock().await;
+    let present: Result<Vec<AddressMessage>, _> = get.execute().try_collect().await;
+    drop(alone);
+    let present = present.map_err(HostError::during(format!("read the addresses of {name}")))?;
+    let mut kept = Vec::new();
+    for message in present {
+        let Some(address) = address(&message) else { continue };
+        if !ranges.iter().any(|range| range.contains(&address.addr())) {
+            continue;
+        }
+        if wanted.contains(&address) {
+            kept.push(address);
+            continue;
+        }
+        let action = format!("remove {address} from {name}");
+        handle.address().del(message).execute().await.map_err(HostError::during(action))?;
+    }
+    for address in wanted.iter().filter(|address| !kept.contains(address)) {
+        let mut request =
+            handle.address().add(bridge.index(), address.addr(), address.prefix_len());
+        if address.addr().is_ipv6() {
+            // The allocator assigns each address once, so duplicate address detection would only cause a delay.
+            request.message_mut().header.flags = AddressHeaderFlags::Nodad;
+        }
+        let action = format!("add {address} to {name}");
+        request.execute().await.map_err(HostError::during(action))?;
+    }
+    Ok(())
+}
+
+fn address(message: &AddressMessage) -> Option<IpNet> {
+    let address = message.attributes.iter().find_map(|attribute| match attribute {
+        AddressAttribute::Address(address) => Some(*address),
+        _ => None,
+    })?;
+    IpNet::new(address, message.header.prefix_len).ok()
+}
+
+/// Enables forwarding for the address families of `addresses`. It is never disabled again, because other software may
+/// rely on it.
+pub(super) fn forward(addresses: &[IpNet], bridge: &str) -> Result<(), HostError> {
+    if addresses.iter().any(|address| address.addr().is_ipv4()) {
+        switch_on(Path::new("/proc/sys/net/ipv4/ip_forward"))?;
+    }
+    if addresses.iter().any(|address| address.addr().is_ipv6()) {
+        keep_router_advertisements(bridge)?;
+        switch_on(Path::new("/proc/sys/net/ipv6/conf/all/forwarding"))?;
+    }
+    Ok(())
+}
+
+fn switch_on(path: &Path) -> Result<(), HostError> {
+    if read(path)? == "0" {
+        write(path, "1")?;
+        info!(sysctl = %path.display(), "enabled IP forwarding for the Pods of this host");
+    }
+    Ok(())
+}
+
+/// Has the host's other interfaces accept router advertisements with forwarding enabled (`accept_ra` 2). Otherwise a host
+/// that has its default route from such an advertisement would lose it.
+fn keep_router_advertisements(bridge: &str) -> Result<(), HostError> {
+    let all = Path::new("/proc/sys/net/ipv6/conf");
+    if read(&all.join("all/forwarding"))? != "0" {
+        return Ok(());
+    }
+    let entries = fs::read_dir(all).map_err(|source| failed(all, source))?;
+    for entry in entries.filter_map(Result::ok) {
+        let name = entry.file_name();
+        let ours = name == bridge
+            || is_own_port(&name.to_string_lossy())
+            || name == crate::tables::ROUTE_END
+            || name.to_string_lossy().starts_with("wv");
+        if ours || name == "all" || name == "default" || name == "lo" {
+            continue;
+        }
+        let path = entry.path().join("accept_ra");
+        // The interface may be deleted in the meantime.
+        if read(&path).is_ok_and(|value| value == "1") && write(&path, "2").is_ok() {
+            info!(
+                sysctl = %path.display(),
+                "set to 2, so that the interface still accepts router advertisements"
+            );
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,233 @@
+//! VXLAN to peers in trusted networks: the devices at the bridge, and their forwarding entries.
+//!
+//! There is a device for each address family of the underlay. It learns nothing and floods nothing, and has an entry
+//! with the node's address for the MAC address of each remote Pod. `inet weft_vxlan` checks what arrives
+//! ([`crate::tables::vxlan()`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use ipnet::IpNet;
+use netlink_packet_route::AddressFamily;
+use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourFlags, NeighbourMessage};
+use nix::errno::Errno;
+use rtnetlink::{Error, LinkVxlan};
+use tracing::info;
+use weft_crypto::PeerName;
+use weft_effects::kernel_paths::{KernelState, TrustedPeer};
+use weft_names::Mac;
+use weft_netio::checksum::compute_in_software;
+use weft_path::KernelPath;
+use weft_policy::nft::Table;
+
+use super::KernelSettings;
+use super::cards::TrustedCards;
+use super::port::{PIPELINE, STATIC, index_of, neighbours, open_port, remove_link};
+use crate::tables::{Card, NOBODY, NumberedRange, ROUTE_USE_SECONDS, Sender, VXLAN_ID, vxlan};
+use crate::{Bridge, HostError};
+
+/// The names of the devices: for peers with IPv4 addresses, and for those with IPv6 addresses.
+const DEVICES: [&str; 2] = ["weft-vxlan4", "weft-vxlan6"];
+
+/// The unit of the ages in forwarding tables (`USER_HZ`).
+const TICK: Duration = Duration::from_millis(10);
+
+/// The kernel's errors if a socket or another VXLAN device has the port.
+const IN_USE: [i32; 2] = [-(Errno::EADDRINUSE as i32), -(Errno::EEXIST as i32)];
+
+/// Returns whether an interface is one of the devices.
+pub(super) fn is_vxlan(name: &str) -> bool {
+    DEVICES.contains(&name)
+}
+
+/// A frame with a given destination leaves through this device, to this address and port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Destination {
+    device: u32,
+    address: (IpAddr, u16),
+}
+
+/// The devices and their entries, as far as this daemon has created them.
+#[derive(Debug, Default)]
+pub(super) struct Vxlan {
+    /// The number of each peer in the table that checks packets. A number is never used again.
+    numbers: BTreeMap<PeerName, u32>,
+    /// The indices of the existing [`DEVICES`].
+    devices: [Option<u32>; 2],
+    entries: BTreeMap<Mac, Destination>,
+}
+
+impl Vxlan {
+    /// Returns the peers to whose Pods the kernel has recently sent packets.
+    pub(super) async fn used_peers(
+        &self,
+        bridge: &Bridge,
+        state: &KernelState,
+    ) -> Result<Vec<PeerName>, HostError> {
+        if !state.peers.values().any(|peer| peer.vxlan.carries_pods) {
+            return Ok(Vec::new());
+        }
+        let used = used_entries(bridge, &self.devices).await?;
+        let is_used = |(name, peer): &(&PeerName, &TrustedPeer)| {
+            let probes = KernelPath::Vxlan.probe_mac(name);
+            peer.vxlan.macs.intersection(&used).any(|mac| *mac != probes)
+        };
+        Ok(state.peers.iter().filter(is_used).map(|(name, _)| *name).collect())
+    }
+
+    /// Deletes the devices. Returns whether there were any.
+    pub(super) async fn remove(&mut self, bridge: &Bridge) -> Result<bool, HostError> {
+        (self.devices, self.entries) = ([None; 2], BTreeMap::new());
+        let mut any = false;
+        for name in DEVICES {
+            any |= remove_link(bridge, name).await?;
+        }
+        Ok(any)
+    }
+
+    /// Creates the devices and changes their entries. [`Self::table`] must be in force.
+    pub(super) async fn update(
+        &mut self,
+        bridge: &Bridge,
+        settings: &KernelSettings,
+        state: &KernelState,
+    ) -> Result<(), HostError> {
+        let mut wanted = BTreeMap::new();
+        for peer in state.peers.values() {
+            let device = self.device(bridge, settings, peer.address.0.is_ipv6()).await?;
+            let destination = Destination { device, address: peer.address };
+            wanted.extend(peer.vxlan.macs.iter().map(|mac| (*mac, destination)));
+        }
+        let is_old = |(mac, old): &(&Mac, &Destination)| {
+            wanted.get(*mac).is_none_or(|new| new.device != old.device)
+        };
+        let old: Vec<_> = self.entries.iter().filter(is_old).map(|(mac, at)| (*mac, *at)).collect();
+        let new = wanted.iter().filter(|(mac, new)| self.entries.get(*mac) != Some(*new));
+        let new: Vec<_> = new.map(|(mac, at)| (*mac, *at)).collect();
+        let removals = stream::iter(old).map(|(mac, at)| remove_entry(bridge, mac, at));
+        removals.buffer_unordered(PIPELINE).try_collect::<()>().await?;
+        let additions = stream::iter(new).map(|(mac, at)| add_entry(bridge, mac, at));
+        additions.buffer_unordered(PIPELINE).try_collect::<()>().await?;
+        self.entries = wanted;
+        Ok(())
+    }
+
+    /// Returns the table that checks packets from these peers. `routed` is the network card for plain routes, and the
+    /// ranges that they carry.
+    pub(super) fn table(
+        &mut self,
+        bridge: &Bridge,
+        port: u16,
+        cards: &TrustedCards,
+        state: &KernelState,
+        routed: Option<(&Card, &[IpNet])>,
+    ) -> Table<String> {
+        let mut next = self.numbers.values().max().map_or(NOBODY, |last| *last) + 1;
+        for name in state.peers.keys() {
+            self.numbers.entry(*name).or_insert_with(|| {
+                next += 1;
+                next - 1
+            });
+        }
+        let number = |name: &PeerName| {
+            let peer = state.peers.get(name).and_then(|_| self.numbers.get(name));
+            peer.copied().unwrap_or(NOBODY)
+        };
+        let peers = state.peers.iter().map(|(name, peer)| Sender {
+            address: peer.address.0,
+            number: number(name),
+            is_confirmed: peer.vxlan.is_confirmed,
+        });
+        let ranges = state.routes.iter().map(|route| NumberedRange {
+            start: route.start,
+            end: route.end,
+            owner: number(&route.owner),
+        });
+        let (peers, ranges): (Vec<_>, Vec<_>) = (peers.collect(), ranges.collect());
+        vxlan(bridge.name(), port, &cards.names(), &peers, &ranges, routed)
+    }
+
+    /// Returns the index of a device, which is created if necessary.
+    async fn device(
+        &mut self,
+        bridge: &Bridge,
+        settings: &KernelSettings,
+        v6: bool,
+    ) -> Result<u32, HostError> {
+        let place = usize::from(v6);
+        let (Some(known), Some(name)) = (self.devices.get_mut(place), DEVICES.get(place)) else {
+            return Err(HostError::KernelPath("no such device".to_owned()));
+        };
+        if let Some(index) = known {
+            return Ok(*index);
+        }
+        let KernelSettings { port, mtu, offload, .. } = *settings;
+        let action = format!("create {name} with UDP port {port}");
+        let device = LinkVxlan::new(name, VXLAN_ID).port(port).learning(false);
+        // The family of this address is that of the device.
+        let device = if v6 { device.local6(Ipv6Addr::UNSPECIFIED) } else { device };
+        let device = device.mtu(mtu).controller(bridge.index()).build();
+        let refused = |error| match &error {
+            Error::NetlinkError(reason) if IN_USE.contains(&reason.raw_code()) => {
+                HostError::KernelPath(format!(
+                    "other software uses UDP port {port}: set another --port, which is one less"
+                ))
+            }
+            _ => HostError::during(action.clone())(error),
+        };
+        bridge.handle().link().add(device).execute().await.map_err(refused)?;
+        let index = index_of(bridge, name).await?;
+        if !offload {
+            compute_in_software(name).map_err(|error| {
+                HostError::KernelPath(format!("cannot turn off checksums of {name}: {error}"))
+            })?;
+        }
+        open_port(bridge, name, index, refused).await?;
+        info!(device = name, port, "Pods can use VXLAN to nodes in trusted networks");
+        *known = Some(index);
+        Ok(index)
+    }
+}
+
+/// Returns the MAC addresses to which the devices have recently sent frames. The kernel notes the last use of each entry.
+async fn used_entries(
+    bridge: &Bridge,
+    devices: &[Option<u32>],
+) -> Result<BTreeSet<Mac>, HostError> {
+    let recent = Duration::from_secs(ROUTE_USE_SECONDS);
+    let used = |entry: NeighbourMessage| {
+        let (mut mac, mut is_recent) = (None, false);
+        for attribute in entry.attributes {
+            match attribute {
+                NeighbourAttribute::LinkLayerAddress(bytes) => mac = bytes.try_into().ok(),
+                NeighbourAttribute::CacheInfo(ages) => is_recent = TICK * ages.used <= recent,
+                _ => {}
+            }
+        }
+        let is_ours = devices.contains(&Some(entry.header.ifindex))
+            && entry.header.flags.contains(NeighbourFlags::Own);
+        mac.filter(|_| is_ours && is_recent).map(Mac::new)
+    };
+    neighbours(bridge, AddressFamily::Bridge, used).await
+}
+
+/// Adds an entry to the bridge and to the device, or replaces it.
+async fn add_entry(bridge: &Bridge, mac: Mac, to: Destination) -> Result<(), HostError> {
+    let (address, port) = to.address;
+    let mut request = bridge.handle().neighbours().add_bridge(to.device, &mac.octets());
+    request.message_mut().attributes.push(NeighbourAttribute::Port(port));
+    let request = request.destination(address).state(STATIC).replace();
+    let request = request.flags(NeighbourFlags::Own | NeighbourFlags::Controller);
+    let action = format!("send frames for {mac} to {address}");
+    request.execute().await.map_err(HostError::during(action))
+}
+
+async fn remove_entry(bridge: &Bridge, mac: Mac, from: Destination) -> Result<(), HostError> {
+    let neighbours = bridge.handle().neighbours();
+    let mut message = neighbours.add_bridge(from.device, &mac.octets()).message_mut().clone();
+    message.header.flags = NeighbourFlags::Own | NeighbourFlags::Controller;
+    let action = format!("send frames for {mac} through the TAP");
+    neighbours.del(message).execute().await.map_err(HostError::during(action))
+}

@@ -1,0 +1,176 @@
+//! Everything that the daemon changes in the kernel. It happens in the daemon's network namespace, most of it by netlink.
+//!
+//! The orders come from the engine, as types of `weft-effects`.
+//!
+//! | module | content |
+//! |---|---|
+//! | `bridge`, `disconnect` | the bridge and its ports |
+//! | `outbound`, `addresses`, `announce` | the host's addresses, forwarding, and the routes for routing daemons |
+//! | `routes`, `route_watch` | the routes of other software |
+//! | `kernel_paths` | VXLAN and plain routes |
+//! | [`policy`] | puts all nftables tables into the kernel; connection tracking; other firewalls |
+//! | `tables` | the content of the tables for VXLAN, plain routes and masquerading |
+//! | `sysctl` | kernel settings |
+
+mod addresses;
+mod announce;
+mod bridge;
+mod disconnect;
+mod kernel_paths;
+mod outbound;
+pub mod policy;
+mod route_watch;
+mod routes;
+mod sysctl;
+mod tables;
+
+use futures_util::TryStreamExt;
+use netlink_packet_route::link::{LinkAttribute, LinkMessage};
+use rtnetlink::Handle;
+use rtnetlink::packet_route::AddressFamily;
+use tokio::sync::Mutex;
+
+use sysctl::SysctlError;
+use weft_names::TAP_NAME;
+
+pub use bridge::Bridge;
+pub use disconnect::{DisconnectDone, Disconnector};
+pub use kernel_paths::{KernelPaths, KernelSettings, is_kernel_port};
+pub use outbound::{HostDone, Outbound};
+pub use route_watch::watch_routes;
+pub use routes::{overlapping_route, underlay_mtu};
+
+/// The host could not be configured.
+#[derive(Debug, thiserror::Error)]
+pub enum HostError {
+    /// A netlink request failed.
+    #[error("cannot {action}: {source}")]
+    Netlink {
+        /// The action that failed.
+        action: String,
+        /// The error of the kernel.
+        source: rtnetlink::Error,
+    },
+    /// The netlink socket could not be opened.
+    #[error("cannot open a netlink socket: {0}")]
+    Socket(std::io::Error),
+    /// An interface with the name of the bridge exists and is no bridge.
+    #[error(
+        "interface {name} exists and is not a bridge: remove it, or set another name with --bridge"
+    )]
+    NotABridge {
+        /// The interface.
+        name: String,
+    },
+    /// An interface that the daemon has just created no longer exists.
+    #[error("interface {name} was deleted by other software: start weft again")]
+    Gone {
+        /// The interface.
+        name: String,
+    },
+    /// A kernel setting could not be read or written.
+    #[error(transparent)]
+    Sysctl(#[from] SysctlError),
+    /// The nftables table for masquerading could not be changed.
+    #[error("cannot masquerade traffic that leaves the mesh: {0}")]
+    Masquerade(String),
+    /// A kernel path cannot be used.
+    #[error("{0}")]
+    KernelPath(String),
+}
+
+impl HostError {
+    /// Creates the error for a failed netlink request.
+    fn during(action: impl Into<String>) -> impl FnOnce(rtnetlink::Error) -> Self {
+        move |source| Self::Netlink { action: action.into(), source }
+    }
+}
+
+/// Opens a netlink socket and serves it on the current runtime.
+pub fn connect() -> Result<Handle, HostError> {
+    let (connection, handle, _) = rtnetlink::new_connection().map_err(HostError::Socket)?;
+    tokio::spawn(connection);
+    Ok(handle)
+}
+
+/// Returns the interface with that name, if there is one.
+async fn link(handle: &Handle, name: &str) -> Result<Option<LinkMessage>, HostError> {
+    let mut links = handle.link().get().match_name(name.to_owned()).execute();
+    match links.try_next().await {
+        Ok(link) => Ok(link),
+        Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == -libc_enodev() => Ok(None),
+        Err(e) => Err(HostError::during(format!("look up interface {name}"))(e)),
+    }
+}
+
+/// Returns `ENODEV`, the error for a name that no interface has.
+fn libc_enodev() -> i32 {
+    nix::errno::Errno::ENODEV as i32
+}
+
+/// Held during each listing. The kernel allows one at a time on a socket and refuses others with `EBUSY`.
+static LISTING: Mutex<()> = Mutex::const_new(());
+
+/// Returns all interfaces.
+async fn links(handle: &Handle) -> Result<Vec<LinkMessage>, HostError> {
+    let _alone = LISTING.lock().await;
+    let mut get = handle.link().get();
+    get.message_mut().header.interface_family = AddressFamily::Unspec;
+    get.execute().try_collect().await.map_err(HostError::during("list the interfaces"))
+}
+
+/// Returns the names of all interfaces.
+pub async fn interfaces(handle: &Handle) -> Result<Vec<String>, HostError> {
+    Ok(links(handle).await?.iter().filter_map(name_of).map(str::to_owned).collect())
+}
+
+/// Returns the name of an interface.
+fn name_of(link: &LinkMessage) -> Option<&str> {
+    link.attributes.iter().find_map(|attribute| match attribute {
+        LinkAttribute::IfName(name) => Some(name.as_str()),
+        _ => None,
+    })
+}
+
+/// Returns the MAC address of an interface.
+fn mac_of(link: &LinkMessage) -> Option<[u8; 6]> {
+    link.attributes.iter().find_map(|attribute| match attribute {
+        LinkAttribute::Address(bytes) => bytes.as_slice().try_into().ok(),
+        _ => None,
+    })
+}
+
+/// Returns the MTU of an interface, bytes.
+fn mtu_of(link: &LinkMessage) -> Option<u32> {
+    link.attributes.iter().find_map(|attribute| match attribute {
+        LinkAttribute::Mtu(mtu) => Some(*mtu),
+        _ => None,
+    })
+}
+
+/// Returns whether an interface is one of Weft's own ports at the bridge, which lead to other nodes.
+fn is_own_port(name: &str) -> bool {
+    name == TAP_NAME || is_kernel_port(name)
+}
+
+/// Returns the index of the bridge that an interface is a port of.
+fn controller_of(link: &LinkMessage) -> Option<u32> {
+    link.attributes.iter().find_map(|attribute| match attribute {
+        LinkAttribute::Controller(index) => Some(*index),
+        _ => None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn concurrent_listings_all_succeed() {
+        let handle = connect().unwrap();
+        let lists = (0..50).map(|_| links(&handle));
+        for list in futures_util::future::join_all(lists).await {
+            assert!(!list.unwrap().is_empty(), "there is a loopback");
+        }
+    }
+}

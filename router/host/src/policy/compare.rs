@@ -1,0 +1,210 @@
+//! Compares the tables in the kernel with what was installed. Other software may flush them and disable settings.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::process::Command;
+use std::sync::Once;
+
+use tracing::{info, warn};
+use weft_policy::nft::{Action, Ruleset, Table, TableId};
+
+use super::PolicyError;
+use super::netlink::{ACK, DUMP, Netfilter, Request, Subsystem, attributes, find, name};
+use crate::sysctl;
+
+/// The settings that send bridged packets through connection tracking and tables of the family `inet`.
+const SETTINGS: [&str; 2] = [
+    "/proc/sys/net/bridge/bridge-nf-call-iptables",
+    "/proc/sys/net/bridge/bridge-nf-call-ip6tables",
+];
+
+/// Messages and attributes of `linux/netfilter/nf_tables.h`.
+const GET_TABLE: u8 = 1;
+pub(super) const GET_CHAIN: u8 = 4;
+pub(super) const GET_RULE: u8 = 7;
+const GET_GENERATION: u8 = 16;
+const GENERATION: u16 = 1;
+const TABLE_NAME: u16 = 1;
+const TABLE_FLAGS: u16 = 2;
+/// The flag of a disabled table (`NFT_TABLE_F_DORMANT`).
+const DORMANT: u32 = 1;
+const CHAIN_TABLE: u16 = 1;
+const CHAIN_NAME: u16 = 3;
+const RULE_TABLE: u16 = 1;
+const RULE_CHAIN: u16 = 2;
+const RULE_EXPRESSIONS: u16 = 4;
+const EXPRESSION_NAME: u16 = 1;
+const EXPRESSION_DATA: u16 = 2;
+const COUNTER_PACKETS: u16 = 2;
+
+/// The maximum number of attempts to list a table without a concurrent transaction.
+const READINGS: usize = 3;
+
+/// The rules of each chain, as the numbers of packets that they counted.
+type Rules = BTreeMap<String, Vec<u64>>;
+
+/// The numbers of allowed and denied packets, by the full name of the policy.
+pub(super) type Counts = BTreeMap<String, (u64, u64)>;
+
+/// Enables the settings that send bridged packets through the rules. Returns those that were disabled.
+///
+/// The settings belong to the kernel module `br_netfilter`, which no distribution loads by itself.
+pub(super) fn bridge_settings() -> Result<Vec<&'static str>, PolicyError> {
+    if sysctl::watch(SETTINGS[0]).is_err() {
+        // If the module cannot be loaded, further attempts would not help either.
+        static ATTEMPT: Once = Once::new();
+        ATTEMPT.call_once(load_module);
+    }
+    let mut off = Vec::new();
+    for path in SETTINGS {
+        let fail = |source| PolicyError::Bridge { path, source };
+        if sysctl::watch(path).map_err(fail)? != 1 {
+            std::fs::write(path, "1").map_err(fail)?;
+            off.push(path);
+        }
+    }
+    Ok(off)
+}
+
+/// Returns those of the settings that are disabled. Changes nothing.
+///
+/// # Errors
+/// The module `br_netfilter` is not loaded.
+pub(super) fn disabled_settings() -> io::Result<Vec<&'static str>> {
+    let mut off = Vec::new();
+    for path in SETTINGS {
+        if std::fs::read_to_string(path)?.trim() != "1" {
+            off.push(path);
+        }
+    }
+    Ok(off)
+}
+
+fn load_module() {
+    match Command::new("modprobe").arg("br_netfilter").output() {
+        Ok(output) if output.status.success() => info!("loaded the kernel module br_netfilter"),
+        Ok(output) => {
+            let error = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+            warn!(error, "cannot load the kernel module br_netfilter");
+        }
+        Err(error) => warn!(%error, "cannot run modprobe to load the kernel module br_netfilter"),
+    }
+}
+
+/// Returns the generation of the nftables ruleset, which each transaction increments.
+pub(super) fn generation(netlink: &mut Netfilter) -> io::Result<Option<u32>> {
+    let mut generation = None;
+    let request = Request::new(Subsystem::Tables, GET_GENERATION, ACK, 0, 0);
+    netlink.ask(&request, |message| generation = generation.or(number(message, GENERATION)))?;
+    Ok(generation)
+}
+
+/// Returns a description of the first difference between a table and its installed content; `None` if there is none.
+/// Elements of sets are not compared. Returns `None` too while other software changes the rules all the time.
+///
+/// # Errors
+/// The kernel could not list the table.
+pub(super) fn difference<R>(
+    netlink: &mut Netfilter,
+    installed: &Table<R>,
+) -> io::Result<Option<String>> {
+    for _ in 0..READINGS {
+        let before = generation(netlink)?;
+        let wrong = match rules(netlink, installed.id)? {
+            Err(why) => Some(why.to_owned()),
+            Ok(found) => differing_chain(&found, installed)
+                .map(|difference| format!("was changed: {difference}")),
+        };
+        // A transaction during the listing may have mixed two states.
+        if generation(netlink)? == before {
+            return Ok(wrong.map(|wrong| format!("table {} {wrong}", installed.id)));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns a description of the first difference between the found and the installed chains.
+fn differing_chain<R>(found: &Rules, installed: &Table<R>) -> Option<String> {
+    for (name, rules) in &installed.chains {
+        match found.get(name).map(Vec::len) {
+            None => return Some(format!("chain {name} is missing")),
+            Some(found) if found != rules.len() => {
+                return Some(format!("chain {name} has {found} rules instead of {}", rules.len()));
+            }
+            Some(_) => {}
+        }
+    }
+    let more = found.keys().find(|name| !installed.chains.contains_key(*name));
+    more.map(|name| format!("chain {name} was added"))
+}
+
+/// Returns the packets that each policy allowed and denied.
+///
+/// # Errors
+/// The kernel could not list the table.
+pub(super) fn counts(netlink: &mut Netfilter, installed: &Ruleset) -> io::Result<Counts> {
+    let found = rules(netlink, installed.id)?.unwrap_or_default();
+    let mut counts = Counts::new();
+    for (name, lines) in &installed.chains {
+        for (line, packets) in lines.iter().zip(found.get(name).into_iter().flatten()) {
+            for policy in &line.policies {
+                let (allowed, denied) = counts.entry(policy.clone()).or_default();
+                *if let Action::Drop(_) = line.action { denied } else { allowed } += packets;
+            }
+        }
+    }
+    Ok(counts)
+}
+
+/// Returns the rules in a table, or why the table is not in force.
+fn rules(netlink: &mut Netfilter, table: &TableId) -> io::Result<Result<Rules, &'static str>> {
+    let id = name(table.name);
+    let ask = |kind, flags, attribute| {
+        Request::new(Subsystem::Tables, kind, flags, table.family as u8, 0)
+            .attribute(attribute, &id)
+    };
+    let mut flags = None;
+    let found = netlink.ask(&ask(GET_TABLE, ACK, TABLE_NAME), |message| {
+        flags = flags.or(number(message, TABLE_FLAGS));
+    });
+    match found {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Err("was removed")),
+        outcome => outcome?,
+    }
+    if flags.is_some_and(|flags| flags & DORMANT != 0) {
+        return Ok(Err("was disabled"));
+    }
+    let mut rules = Rules::new();
+    // Older kernels ignore the filter and list the chains of all tables.
+    netlink.ask(&ask(GET_CHAIN, DUMP, CHAIN_TABLE), |message| {
+        if find(message, CHAIN_TABLE) == Some(&id) {
+            rules.entry(text(message, CHAIN_NAME)).or_default();
+        }
+    })?;
+    netlink.ask(&ask(GET_RULE, DUMP, RULE_TABLE), |message| {
+        if find(message, RULE_TABLE) == Some(&id) {
+            rules.entry(text(message, RULE_CHAIN)).or_default().push(counted(message));
+        }
+    })?;
+    Ok(Ok(rules))
+}
+
+/// Returns the number of packets that a rule has counted.
+fn counted(rule: &[u8]) -> u64 {
+    let mut expressions = attributes(find(rule, RULE_EXPRESSIONS).unwrap_or_default());
+    let counter = expressions.find(|(_, found)| find(found, EXPRESSION_NAME) == Some(b"counter\0"));
+    let packets = counter.and_then(|(_, counter)| {
+        find(find(counter, EXPRESSION_DATA)?, COUNTER_PACKETS)?.first_chunk()
+    });
+    packets.copied().map_or(0, u64::from_be_bytes)
+}
+
+pub(super) fn number(message: &[u8], attribute: u16) -> Option<u32> {
+    find(message, attribute)?.first_chunk().copied().map(u32::from_be_bytes)
+}
+
+/// Reads a name with its terminating zero.
+pub(super) fn text(message: &[u8], attribute: u16) -> String {
+    let name = find(message, attribute).unwrap_or_default();
+    String::from_utf8_lossy(name.strip_suffix(&[0]).unwrap_or(name)).into_owned()
+}

@@ -1,0 +1,283 @@
+//! Deletes flows from the kernel's connection tracking: those that policies no longer allow, and those of a Pod that opened
+//! too many.
+//!
+//! The next packet of a deleted flow is evaluated by the rules in force, like the first packet of a new one.
+//!
+//! All Pods and the node share one table of tracked connections. When it is full, the kernel drops the first packet of
+//! every new connection. It makes room only by deleting unanswered ones. Two Pods can fill the table within seconds by
+//! opening TCP connections to each other, and the kernel keeps an idle connection for five days.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+
+use weft_policy::Protocol;
+use weft_policy::nft::{Payload, Port};
+
+use super::netlink::{ACK, DUMP, Netfilter, Request, Subsystem, find, put, put_nested};
+use super::transaction::octets;
+use crate::sysctl;
+
+/// Messages and attributes of `linux/netfilter/nfnetlink_conntrack.h`.
+const GET: u8 = 1;
+const DELETE: u8 = 2;
+const TUPLE_ORIG: u16 = 1;
+const TUPLE_REPLY: u16 = 2;
+const TIMEOUT: u16 = 7;
+const ID: u16 = 12;
+const ZONE: u16 = 18;
+const TUPLE_IP: u16 = 1;
+const TUPLE_PROTO: u16 = 2;
+const IP_SOURCE: [u16; 2] = [1, 3];
+const IP_DESTINATION: [u16; 2] = [2, 4];
+const FILTER: u16 = 25;
+const FILTER_ORIG: u16 = 1;
+const FILTER_REPLY: u16 = 2;
+const FILTER_SOURCE: u32 = 1;
+const FILTER_DESTINATION: u32 = 2;
+const PROTO_NUMBER: u16 = 1;
+const PROTO_SOURCE_PORT: u16 = 2;
+const ICMP_TYPE: [u16; 2] = [5, 8];
+
+/// The maximum number of addresses that are queried one by one. A complete listing costs as much as about fifteen queries.
+const FEW: usize = 12;
+
+const AF_INET: u8 = 2;
+const AF_INET6: u8 = 10;
+
+/// The number of tracked connections in this network namespace, and their maximum.
+const COUNT: &str = "/proc/sys/net/netfilter/nf_conntrack_count";
+const MAX: &str = "/proc/sys/net/netfilter/nf_conntrack_max";
+/// The table is nearly full when this part of it is used, in percent.
+const NEARLY_FULL: usize = 90;
+/// A Pod may have opened this part of the maximum when the table is nearly full, in percent.
+const SHARE: usize = 25;
+
+/// The use of the table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Usage {
+    pub(super) count: usize,
+    pub(super) max: usize,
+}
+
+impl Usage {
+    /// Reads it; `None` if the kernel tracks no connections.
+    pub(super) fn read() -> Option<Self> {
+        let number = |path| usize::try_from(sysctl::watch(path).ok()?).ok();
+        Some(Self { count: number(COUNT)?, max: number(MAX)? })
+    }
+
+    pub(super) fn is_nearly_full(self) -> bool {
+        self.count.saturating_mul(100) >= self.max.saturating_mul(NEARLY_FULL)
+    }
+}
+
+/// A tracked flow.
+#[derive(Debug)]
+pub(super) struct Flow {
+    /// The address that opened it.
+    pub(super) source: IpAddr,
+    /// The address that it was opened to, before DNAT.
+    pub(super) asked: IpAddr,
+    /// The address that it goes to, after DNAT.
+    pub(super) destination: IpAddr,
+    /// The address that replies go to: the source, or its address after SNAT.
+    pub(super) answered: IpAddr,
+    /// Its payload, with the port at [`Self::destination`].
+    pub(super) payload: Payload,
+    /// The kernel's number for it, which no other flow has at the same time.
+    id: u32,
+    /// The time until the kernel forgets it if no further packet arrives, in seconds.
+    expires: u32,
+    /// The request that deletes it.
+    deletion: Request,
+}
+
+impl Flow {
+    /// Returns whether one of its addresses is among these.
+    fn concerns(&self, addresses: &BTreeSet<IpAddr>) -> bool {
+        [self.source, self.asked, self.destination, self.answered]
+            .iter()
+            .any(|address| addresses.contains(address))
+    }
+}
+
+/// The kernel's connection tracking.
+#[derive(Debug, Default)]
+pub(super) struct Conntrack {
+    netlink: Netfilter,
+    /// Deletes flows while the other socket lists them.
+    deleting: Netfilter,
+}
+
+impl Conntrack {
+    /// Deletes the flows of these addresses.
+    ///
+    /// If the kernel supports filters, it selects the flows itself. This takes about 0.1 ms for each end and address, which
+    /// is a sixtieth of the time of a listing.
+    ///
+    /// # Errors
+    /// As for [`Self::delete`].
+    pub(super) fn forget(&mut self, addresses: &BTreeSet<IpAddr>) -> io::Result<()> {
+        let of = |address: &IpAddr| about(DELETE, ACK, *address, &[End::Source, End::Destination]);
+        let mut requests = addresses.iter().flat_map(of);
+        // Older kernels take the request for one about a single flow, and refuse it because the protocol
+        // is missing.
+        if addresses.len() <= FEW
+            && requests.all(|request| self.netlink.ask(&request, |_| {}).is_ok())
+        {
+            return Ok(());
+        }
+        self.delete(None, |flow| flow.concerns(addresses)).map(drop)
+    }
+
+    /// Deletes the flows for which `doomed` returns true, and returns their number. With `at`, only flows with one of
+    /// these addresses as [`Flow::source`] or [`Flow::destination`] are considered.
+    ///
+    /// # Errors
+    /// The kernel could not list the flows or delete one. A flow that has ended in the meantime is no error.
+    pub(super) fn delete(
+        &mut self,
+        at: Option<&BTreeSet<IpAddr>>,
+        doomed: impl Fn(&Flow) -> bool,
+    ) -> io::Result<usize> {
+        let requests: Vec<_> = match at {
+            // Replies come from the destination. Kernels without filters list all flows.
+            Some(addresses) if addresses.len() <= FEW => addresses
+                .iter()
+                .flat_map(|address| about(GET, DUMP, *address, &[End::Source]))
+                .collect(),
+            _ => vec![Request::new(Subsystem::Conntrack, GET, DUMP, 0, 0)],
+        };
+        let (mut deleted, mut failure) = (0, None);
+        for request in &requests {
+            self.netlink.ask(request, |message| {
+                let Some(flow) = read(message).filter(&doomed) else { return };
+                match self.deleting.ask(&flow.deletion, |_| {}) {
+                    Ok(()) => deleted += 1,
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    Err(error) => failure = Some(error),
+                }
+            })?;
+        }
+        failure.map_or(Ok(deleted), Err)
+    }
+
+    /// Looks for the Pod that opened the most flows. If they are more than its share, deletes the half of them that would
+    /// expire first. Those are the ones that ended, have no connection, or are idle for the longest time. Returns the Pod's
+    /// port and the number of flows that it had.
+    ///
+    /// # Errors
+    /// As for [`Self::delete`].
+    pub(super) fn relieve<'a>(
+        &mut self,
+        ports: &'a BTreeMap<String, Port>,
+        max: usize,
+    ) -> io::Result<Option<(&'a Port, usize)>> {
+        let mut opened = BTreeMap::<IpAddr, Vec<(u32, u32)>>::new();
+        self.netlink.ask(&Request::new(Subsystem::Conntrack, GET, DUMP, 0, 0), |message| {
+            if let Some(flow) = read(message) {
+                opened.entry(flow.source).or_default().push((flow.expires, flow.id));
+            }
+        })?;
+        let opened_by = |port: &'a Port| {
+            let flows = port.addresses.iter().filter_map(|address| opened.get(address));
+            (port, flows.flatten().copied().collect::<Vec<_>>())
+        };
+        let most = ports.values().map(opened_by).max_by_key(|(_, flows)| flows.len());
+        let Some((port, mut flows)) =
+            most.filter(|(_, flows)| flows.len().saturating_mul(100) > max.saturating_mul(SHARE))
+        else {
+            return Ok(None);
+        };
+        // Many flows can have the same time left, which has changed when the kernel lists them again.
+        flows.sort_unstable();
+        let half = flows.len().div_ceil(2);
+        let doomed: BTreeSet<u32> = flows.iter().take(half).map(|(_, id)| *id).collect();
+        self.delete(Some(&port.addresses), |flow| doomed.contains(&flow.id))?;
+        Ok(Some((port, flows.len())))
+    }
+}
+
+/// An end of a tuple.
+#[derive(Debug, Clone, Copy)]
+enum End {
+    Source,
+    Destination,
+}
+
+/// Creates requests for the flows with this address at one of these ends, for each tuple.
+fn about(kind: u8, flags: u16, address: IpAddr, ends: &[End]) -> Vec<Request> {
+    let mut requests = Vec::new();
+    for (tuple, end) in [TUPLE_ORIG, TUPLE_REPLY]
+        .into_iter()
+        .flat_map(|tuple| ends.iter().map(move |end| (tuple, end)))
+    {
+        let (attributes, flag) = match end {
+            End::Source => (IP_SOURCE, FILTER_SOURCE),
+            End::Destination => (IP_DESTINATION, FILTER_DESTINATION),
+        };
+        let (family, attribute) =
+            if address.is_ipv4() { (AF_INET, attributes[0]) } else { (AF_INET6, attributes[1]) };
+        let (mut value, mut ip, mut filter) = (Vec::new(), Vec::new(), Vec::new());
+        put(&mut value, attribute, &octets(address));
+        put_nested(&mut ip, TUPLE_IP, &value);
+        for (of, name) in [(TUPLE_ORIG, FILTER_ORIG), (TUPLE_REPLY, FILTER_REPLY)] {
+            let flag = if of == tuple { flag } else { 0 };
+            put(&mut filter, name, &flag.to_ne_bytes());
+        }
+        let request = Request::new(Subsystem::Conntrack, kind, flags, family, 0);
+        requests.push(request.nested(tuple, &ip).nested(FILTER, &filter));
+    }
+    requests
+}
+
+/// Reads a flow from its message; `None` if the message is malformed.
+fn read(message: &[u8]) -> Option<Flow> {
+    let original = find(message, TUPLE_ORIG)?;
+    let reply = find(message, TUPLE_REPLY)?;
+    let address = |tuple, kinds| address(find(tuple, TUPLE_IP)?, kinds);
+    let protocol = find(reply, TUPLE_PROTO)?;
+    let number = *find(protocol, PROTO_NUMBER)?.first()?;
+    let port = || Some(u16::from_be_bytes(find(protocol, PROTO_SOURCE_PORT)?.try_into().ok()?));
+    let payload = match number {
+        1 | 58 => {
+            let asked = find(original, TUPLE_PROTO)?;
+            let kind = ICMP_TYPE.iter().find_map(|kind| find(asked, *kind)?.first().copied());
+            Payload::Icmp(kind?)
+        }
+        2 => Payload::Igmp,
+        _ => match Protocol::ALL.into_iter().find(|protocol| protocol.number() == number) {
+            Some(protocol) => Payload::Port(protocol, port()?),
+            None => Payload::Other,
+        },
+    };
+    let expires = find(message, TIMEOUT).and_then(<[u8]>::first_chunk);
+    let id = *find(message, ID)?.first_chunk()?;
+    let source = address(original, IP_SOURCE)?;
+    let family = if source.is_ipv4() { AF_INET } else { AF_INET6 };
+    let mut deletion =
+        Request::new(Subsystem::Conntrack, DELETE, ACK, family, 0).nested(TUPLE_ORIG, original);
+    for kind in [ID, ZONE] {
+        if let Some(value) = find(message, kind) {
+            deletion = deletion.attribute(kind, value);
+        }
+    }
+    Some(Flow {
+        source,
+        asked: address(original, IP_DESTINATION)?,
+        destination: address(reply, IP_SOURCE)?,
+        answered: address(reply, IP_DESTINATION)?,
+        payload,
+        id: u32::from_be_bytes(id),
+        // Flows that hardware forwards have no timeout.
+        expires: expires.copied().map_or(u32::MAX, u32::from_be_bytes),
+        deletion,
+    })
+}
+
+fn address(tuple: &[u8], [v4, v6]: [u16; 2]) -> Option<IpAddr> {
+    let four = || Some(IpAddr::from(<[u8; 4]>::try_from(find(tuple, v4)?).ok()?));
+    let six = || Some(IpAddr::from(<[u8; 16]>::try_from(find(tuple, v6)?).ok()?));
+    four().or_else(six)
+}

@@ -1,0 +1,209 @@
+//! Reads the log of dropped packets from the kernel (NFLOG) and keeps the last entries.
+//!
+//! The rules limit the number of logged packets, so that a flood costs little. They count all packets.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::IpAddr;
+use std::os::fd::AsFd;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use arc_swap::ArcSwap;
+use nix::net::if_::if_indextoname;
+use tracing::warn;
+use weft_api::enforcement::DroppedPacket;
+use weft_effects::policy::PolicyState;
+use weft_policy::nft::{LOG_GROUP, drop_reason};
+use weft_policy::{Cluster, Direction, Protocol};
+
+use super::netlink::{ACK, Netfilter, Request, Subsystem, find};
+
+/// The number of entries that are kept.
+const KEPT: usize = 1000;
+/// The number of bytes that the kernel copies from each packet.
+const SNAP: u32 = 96;
+
+/// Messages and attributes of `linux/netfilter/nfnetlink_log.h`.
+const CONFIG: u8 = 1;
+const CONFIG_COMMAND: u16 = 1;
+const CONFIG_MODE: u16 = 2;
+const BIND: u8 = 1;
+const COPY_PACKET: u8 = 2;
+const PACKET_HEADER: u16 = 1;
+/// The port of the bridge that the packet would have left by.
+const PORT_OUT: u16 = 7;
+const PAYLOAD: u16 = 9;
+const PREFIX: u16 = 10;
+
+/// The last dropped packets.
+#[derive(Debug, Default)]
+pub(super) struct Log {
+    kept: VecDeque<DroppedPacket>,
+    last: u64,
+}
+
+impl Log {
+    /// Returns the entries after one, oldest first.
+    pub(super) fn after(&self, sequence: u64) -> Vec<DroppedPacket> {
+        self.kept.iter().filter(|packet| packet.sequence > sequence).cloned().collect()
+    }
+
+    fn push(&mut self, mut packet: DroppedPacket) {
+        self.last += 1;
+        packet.sequence = self.last;
+        if self.kept.len() == KEPT {
+            self.kept.pop_front();
+        }
+        self.kept.push_back(packet);
+    }
+}
+
+/// The handle of the thread. Dropping it ends the thread and frees the log group, which only one socket can read.
+#[derive(Debug)]
+pub(super) struct Reader(Option<(io::PipeWriter, JoinHandle<()>)>);
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        if let Some((running, thread)) = self.0.take() {
+            drop(running);
+            // A panic has been logged.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Starts the thread that reads the log. `state` is for the names of Pods.
+///
+/// # Errors
+/// The kernel does not support NFLOG, or another program reads the group.
+pub(super) fn start(state: Arc<ArcSwap<PolicyState>>, log: Arc<Mutex<Log>>) -> io::Result<Reader> {
+    let mut socket = Netfilter::default();
+    let mut configure = |kind, value: &[u8]| {
+        let request = Request::new(Subsystem::Log, CONFIG, ACK, 0, LOG_GROUP);
+        socket.ask(&request.attribute(kind, value), |_| {})
+    };
+    configure(CONFIG_COMMAND, &[BIND, 0, 0, 0])?;
+    let mut mode = SNAP.to_be_bytes().to_vec();
+    mode.extend([COPY_PACKET, 0]);
+    configure(CONFIG_MODE, &mode)?;
+    let (stop, running) = io::pipe()?;
+    let thread = std::thread::Builder::new().name("weft-drops".to_owned()).spawn(move || {
+        loop {
+            let read = socket.receive(stop.as_fd(), |message| {
+                let Some(packet) = describe(message, &state.load(), now_ms()) else { return };
+                log.lock().unwrap_or_else(PoisonError::into_inner).push(packet);
+            });
+            match read {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                // The socket's buffer has overflowed, and entries are lost.
+                Err(error) if error.raw_os_error() == Some(nix::libc::ENOBUFS) => {}
+                Err(error) => {
+                    warn!(%error, "the log of dropped packets has failed");
+                    return;
+                }
+            }
+        }
+    })?;
+    Ok(Reader(Some((running, thread))))
+}
+
+fn now_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Creates an entry from a message of the log.
+fn describe(message: &[u8], state: &PolicyState, time_ms: u64) -> Option<DroppedPacket> {
+    let header = find(message, PACKET_HEADER)?;
+    let ether_type = u16::from_be_bytes(*header.first_chunk()?);
+    let packet = find(message, PAYLOAD)?;
+    let prefix = find(message, PREFIX).unwrap_or_default();
+    let prefix = String::from_utf8_lossy(prefix).trim_end_matches('\0').to_owned();
+    let (source, destination, protocol, port) = match ether_type {
+        0x0800 => ipv4(packet)?,
+        0x86dd => ipv6(packet)?,
+        0x0806 => {
+            let address = |at: usize| Some(IpAddr::from(*packet.get(at..)?.first_chunk::<4>()?));
+            (address(14)?, address(24)?, "ARP".to_owned(), None)
+        }
+        _ => return None,
+    };
+    let named = |address: IpAddr| {
+        let mut pods = state.cluster.all_pods().filter(|pod| pod.is_selectable());
+        pods.find(|pod| pod.all_addresses().any(|known| known == address))
+    };
+    // Each receiver gets its own copy of a broadcast or multicast packet. Its port identifies it.
+    let receiver = || {
+        let index = find(message, PORT_OUT)?.first_chunk().copied().map(u32::from_be_bytes)?;
+        let port = if_indextoname(index).ok()?;
+        named(*state.ports.get(port.to_str().ok()?)?.addresses.first()?)
+    };
+    let (from, to) = (named(source), named(destination).or_else(receiver));
+    let reason = match prefix.as_str() {
+        "ingress" => policies(&state.cluster, to, Direction::Ingress),
+        "egress" => policies(&state.cluster, from, Direction::Egress),
+        other => drop_reason(other).unwrap_or(other).to_owned(),
+    };
+    Some(DroppedPacket {
+        sequence: 0,
+        time_ms,
+        source: source.to_string(),
+        source_pod: from.map(weft_policy::Pod::full_name),
+        destination: destination.to_string(),
+        destination_pod: to.map(weft_policy::Pod::full_name),
+        protocol,
+        port,
+        reason,
+    })
+}
+
+/// Returns a text with the policies that isolate a Pod.
+fn policies(cluster: &Cluster, pod: Option<&weft_policy::Pod>, direction: Direction) -> String {
+    let word = match direction {
+        Direction::Ingress => "ingress",
+        Direction::Egress => "egress",
+    };
+    let names: Vec<_> = pod
+        .into_iter()
+        .flat_map(|pod| {
+            let policies = cluster.policies_of(&pod.namespace);
+            policies.filter(|p| p.rules(direction).is_some() && p.subjects.matches(&pod.labels))
+        })
+        .map(|policy| format!("{}/{}", policy.namespace, policy.name))
+        .collect();
+    if names.is_empty() {
+        return format!("isolated for {word}");
+    }
+    format!("isolated for {word} by {}", names.join(", "))
+}
+
+type Ends = (IpAddr, IpAddr, String, Option<u16>);
+
+fn ipv4(packet: &[u8]) -> Option<Ends> {
+    let length = usize::from(packet.first()? & 15) * 4;
+    let address = |at: usize| Some(IpAddr::from(*packet.get(at..)?.first_chunk::<4>()?));
+    let (protocol, port) = carried(*packet.get(9)?, packet.get(length..).unwrap_or_default());
+    Some((address(12)?, address(16)?, protocol, port))
+}
+
+fn ipv6(packet: &[u8]) -> Option<Ends> {
+    let address = |at: usize| Some(IpAddr::from(*packet.get(at..)?.first_chunk::<16>()?));
+    let (protocol, port) = carried(*packet.get(6)?, packet.get(40..).unwrap_or_default());
+    Some((address(8)?, address(24)?, protocol, port))
+}
+
+/// Returns the name of a protocol and the destination port.
+fn carried(number: u8, header: &[u8]) -> (String, Option<u16>) {
+    let port = header.get(2..).and_then(|rest| rest.first_chunk()).copied();
+    let port = port.map(u16::from_be_bytes);
+    match Protocol::ALL.into_iter().find(|protocol| protocol.number() == number) {
+        Some(protocol) => (protocol.to_string(), port),
+        None if number == 1 => ("ICMP".to_owned(), None),
+        None if number == 58 => ("ICMPv6".to_owned(), None),
+        None => (number.to_string(), None),
+    }
+}

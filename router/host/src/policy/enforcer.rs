@@ -1,0 +1,424 @@
+//! The thread that updates the rules in the kernel, and restores them if other software changes them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use nix::net::if_::if_nameindex;
+use tokio::sync::{mpsc as events, oneshot};
+use tracing::{error, warn};
+use weft_api::attach::{Attachment, EXPOSED};
+use weft_api::enforcement::{DroppedPacket, PolicyStatus};
+use weft_effects::policy::{PolicyEvent, PolicyState, Warnings};
+use weft_names::host_ifname;
+use weft_policy::nft::{Key, Table, TableId};
+
+use super::Options;
+use super::conntrack::Usage;
+use super::drops::{self, Log};
+use super::kernel::Kernel;
+
+/// The interval between checks of the rules, and between retries.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The number of checks for which a warning stays visible.
+const REMEMBERED: u32 = 120;
+/// The number of checks until connection tracking is read again, if no Pod has opened more than its share.
+const PATIENCE: u32 = 60;
+
+/// The number of checks for which an interface must be missing. An address is assigned a moment before its interface is
+/// created.
+const SETTLING: u32 = 5;
+
+/// The words with which a successful repair is reported.
+const RESTORED: &str = "weft restored it";
+
+/// The handle of the thread.
+#[derive(Debug)]
+pub struct Enforcer {
+    orders: mpsc::Sender<Order>,
+    thread: Option<JoinHandle<()>>,
+    log: Arc<Mutex<Log>>,
+    _reader: Option<drops::Reader>,
+}
+
+/// An order to the thread.
+#[derive(Debug)]
+pub(super) enum Order {
+    Enforce(u64, Arc<PolicyState>),
+    Masquerade(Option<Vec<IpAddr>>, oneshot::Sender<Result<(), String>>),
+    Replace(&'static TableId, Option<Table<String>>, oneshot::Sender<Result<(), String>>),
+    Find(&'static TableId, &'static str, Vec<Key>, oneshot::Sender<Result<Vec<Key>, String>>),
+    Count(Vec<PolicyStatus>, oneshot::Sender<Vec<PolicyStatus>>),
+    Check(Vec<Attachment>, oneshot::Sender<Vec<Attachment>>),
+    Stop { remove: bool },
+}
+
+impl Enforcer {
+    /// Starts the thread. It reports each completed order on `events`. If a newer order replaces one, only the newer
+    /// one is reported.
+    ///
+    /// # Errors
+    /// The thread cannot be created.
+    pub fn start(options: Options, events: events::Sender<PolicyEvent>) -> std::io::Result<Self> {
+        let log = Arc::default();
+        let named = Arc::new(ArcSwap::default());
+        let reader = drops::start(named.clone(), Arc::clone(&log)).inspect_err(|error| {
+            warn!(
+                %error,
+                "the kernel has no NFLOG, or another program reads weft's group: dropped packets are counted, but not \
+                 logged"
+            );
+        });
+        let (orders, queue) = mpsc::channel();
+        let kernel = Kernel::new(options, reader.is_ok());
+        let worker = Worker {
+            kernel,
+            events,
+            named,
+            wanted: None,
+            failure: None,
+            damage: None,
+            unrepaired: None,
+            warning: None,
+            patience: 0,
+            missing: BTreeMap::new(),
+            reported: Warnings::default(),
+        };
+        let thread = std::thread::Builder::new()
+            .name("weft-policy".to_owned())
+            .spawn(move || worker.run(&queue))?;
+        Ok(Self { orders, thread: Some(thread), log, _reader: reader.ok() })
+    }
+
+    fn order(&self, order: Order) {
+        if self.orders.send(order).is_err() {
+            error!("the thread that enforces policies has ended: restart weft");
+        }
+    }
+
+    /// Orders the thread to enforce this state.
+    pub fn set(&self, token: u64, state: Arc<PolicyState>) {
+        self.order(Order::Enforce(token, state));
+    }
+
+    /// Returns these policies with their counters filled in.
+    pub fn count(&self, rows: Vec<PolicyStatus>, reply: oneshot::Sender<Vec<PolicyStatus>>) {
+        self.order(Order::Count(rows, reply));
+    }
+
+    /// Checks whether the kernel has the rules of these Pods, and returns the Pods with the result
+    /// ([`Attachment::unprotected`]). Missing rules are restored afterwards.
+    pub fn check(&self, rows: Vec<Attachment>, reply: oneshot::Sender<Vec<Attachment>>) {
+        self.order(Order::Check(rows, reply));
+    }
+
+    /// Returns a handle for orders about the tables that only exist sometimes.
+    pub fn optional_tables(&self) -> OptionalTables {
+        OptionalTables(self.orders.clone())
+    }
+
+    /// Returns the dropped packets after one, oldest first.
+    pub fn drops(&self, after: u64) -> Vec<DroppedPacket> {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner).after(after)
+    }
+
+    /// Ends the thread. With `remove`, it first deletes the rules, because no Pod is left.
+    pub fn stop(mut self, remove: bool) {
+        // If the thread is gone, it has logged the reason.
+        let _ = self.orders.send(Order::Stop { remove });
+        if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
+            error!("the thread that enforces policies panicked");
+        }
+    }
+}
+
+/// Orders changes of the tables that only exist sometimes. Each call returns when the change is in force, or the error
+/// message.
+#[derive(Debug, Clone)]
+pub struct OptionalTables(mpsc::Sender<Order>);
+
+impl OptionalTables {
+    /// Masquerades traffic that leaves the mesh, except that from these addresses. `None` ends it.
+    pub async fn masquerade(&self, exempt: Option<Vec<IpAddr>>) -> Result<(), String> {
+        self.order(|reply| Order::Masquerade(exempt, reply)).await
+    }
+
+    /// Replaces a table of the kernel paths. `None` deletes it.
+    pub async fn replace(
+        &self,
+        id: &'static TableId,
+        table: Option<Table<String>>,
+    ) -> Result<(), String> {
+        self.order(|reply| Order::Replace(id, table, reply)).await
+    }
+
+    /// Returns those of the keys that are in a set of such a table.
+    pub async fn find(
+        &self,
+        id: &'static TableId,
+        set: &'static str,
+        keys: Vec<Key>,
+    ) -> Result<Vec<Key>, String> {
+        self.order(|reply| Order::Find(id, set, keys, reply)).await
+    }
+
+    async fn order<T>(
+        &self,
+        order: impl FnOnce(oneshot::Sender<Result<T, String>>) -> Order,
+    ) -> Result<T, String> {
+        let (reply, done) = oneshot::channel();
+        // If the thread is gone, there is no reply.
+        let _ = self.0.send(order(reply));
+        done.await.unwrap_or_else(|_| Err("the thread that runs nft has ended".to_owned()))
+    }
+}
+
+/// The state of the thread.
+struct Worker {
+    kernel: Kernel,
+    events: events::Sender<PolicyEvent>,
+    /// The state that the log of drops takes the names of Pods from.
+    named: Arc<ArcSwap<PolicyState>>,
+    /// The newest order.
+    wanted: Option<(u64, Arc<PolicyState>)>,
+    /// The error of the newest order, if it has failed so far.
+    failure: Option<String>,
+    /// The change by other software that is not repaired yet.
+    damage: Option<String>,
+    /// The warning about the last repair, if it failed.
+    unrepaired: Option<String>,
+    /// The last warning, and the number of checks for which it stays visible.
+    warning: Option<(String, u32)>,
+    /// The number of checks until connection tracking is read again.
+    patience: u32,
+    /// The ports whose interface does not exist, with the number of checks since then.
+    missing: BTreeMap<String, u32>,
+    /// The last warnings that were reported.
+    reported: Warnings,
+}
+
+impl Worker {
+    fn run(mut self, queue: &mpsc::Receiver<Order>) {
+        // Pods of an earlier daemon may be waiting for the first check.
+        let mut check_at = Instant::now();
+        loop {
+            // In a large mesh, orders may never pause.
+            if check_at <= Instant::now() {
+                self.check_rules();
+                check_at = Instant::now() + INTERVAL;
+            }
+            let first = match queue.recv_timeout(check_at.saturating_duration_since(Instant::now()))
+            {
+                Ok(first) => first,
+                Err(RecvTimeoutError::Timeout) => continue,
+                Err(RecvTimeoutError::Disconnected) => return,
+            };
+            let rest: Vec<_> = std::iter::from_fn(|| queue.try_recv().ok()).collect();
+            let mut changed = false;
+            let mut checks = Vec::new();
+            for order in std::iter::once(first).chain(rest) {
+                match order {
+                    // Each order contains the complete state, so only the last one matters.
+                    Order::Enforce(token, state) => {
+                        self.named.store(state.clone());
+                        self.wanted = Some((token, state));
+                        changed = true;
+                    }
+                    Order::Masquerade(exempt, reply) => {
+                        let result = self.kernel.masquerade(exempt.as_deref());
+                        // The task that configures the host may have ended.
+                        let _ = reply.send(result.map_err(|error| error.to_string()));
+                    }
+                    Order::Replace(id, table, reply) => {
+                        let result = self.kernel.replace(id, table);
+                        let _ = reply.send(result.map(drop).map_err(|error| error.to_string()));
+                    }
+                    Order::Find(id, set, keys, reply) => {
+                        let found = self.kernel.find(id, set, keys);
+                        let _ = reply.send(found.map_err(|error| error.to_string()));
+                    }
+                    Order::Count(rows, reply) => self.count(rows, reply),
+                    Order::Check(rows, reply) => checks.push((rows, reply)),
+                    Order::Stop { remove } => {
+                        if remove && let Err(error) = self.kernel.remove() {
+                            error!(%error, "cannot remove the nftables tables");
+                        }
+                        return;
+                    }
+                }
+            }
+            if changed {
+                // This comes first, because this thread's own changes would hide earlier ones by other software.
+                match self.kernel.interference() {
+                    Some(wrong) => self.restore(&wrong),
+                    None => self.enforce(),
+                }
+            }
+            for (rows, reply) in checks {
+                self.check(rows, reply);
+            }
+        }
+    }
+
+    /// Executes the newest order.
+    fn enforce(&mut self) {
+        let Some((token, state)) = self.wanted.clone() else { return };
+        let result = self.kernel.enforce(state).map_err(|error| error.to_string());
+        self.failure = result.as_ref().err().cloned();
+        self.report(PolicyEvent::Done { token, result });
+    }
+
+    /// Checks the rules and restores them if necessary.
+    fn check_rules(&mut self) {
+        if let Some(wrong) = self.kernel.interference() {
+            self.restore(&wrong);
+        } else {
+            self.repair(self.failure.is_some());
+        }
+        self.patience = self.patience.saturating_sub(1);
+        if let Some(usage) = Usage::read().filter(|usage| usage.is_nearly_full())
+            && self.patience == 0
+        {
+            self.relieve(usage);
+        }
+        let failure = self.unrepaired.clone().or_else(|| self.kernel.unverified());
+        let mut warnings =
+            Warnings { failure, firewall: self.kernel.open_firewall(), others: Vec::new() };
+        if let Some((text, left)) = &mut self.warning
+            && *left > 0
+        {
+            *left -= 1;
+            warnings.others.push(text.clone());
+        }
+        warnings.others.extend(self.leaked_addresses());
+        if warnings != self.reported {
+            self.reported.clone_from(&warnings);
+            self.report(PolicyEvent::Watched(warnings));
+        }
+    }
+
+    /// Returns a warning about addresses of Pods that no longer exist.
+    fn leaked_addresses(&mut self) -> Option<String> {
+        let (_, state) = self.wanted.as_ref()?;
+        let own = state.ports.iter().filter(|(_, port)| !port.external).map(|(name, _)| name);
+        let own: Vec<&String> = own.collect();
+        if own.is_empty() {
+            self.missing.clear();
+            return None;
+        }
+        // An error is temporary, and the next check follows soon.
+        let interfaces = if_nameindex().ok()?;
+        let names: BTreeSet<&[u8]> = interfaces.iter().map(|it| it.name().to_bytes()).collect();
+        let missing = own.into_iter().filter(|name| !names.contains(name.as_bytes()));
+        let count = |port: &String| {
+            let checks = self.missing.get(port).copied().unwrap_or(0);
+            (port.clone(), checks.saturating_add(1))
+        };
+        self.missing = missing.map(count).collect();
+        let gone = self.missing.values().filter(|checks| **checks > SETTLING).count();
+        (gone > 0).then(|| {
+            format!(
+                "addresses still belong to Pods that no longer exist (number of Pods: {gone}): run `weft ipam check --release`"
+            )
+        })
+    }
+
+    /// Makes room in connection tracking if one Pod has filled it, and warns in any case.
+    fn relieve(&mut self, Usage { count, max }: Usage) {
+        let warning = match self.kernel.relieve(max) {
+            Ok(Some((port, flows))) => {
+                let named = self.named.load();
+                let mut pods = named.cluster.all_pods();
+                let pod =
+                    pods.find(|pod| pod.addresses.iter().any(|ip| port.addresses.contains(ip)));
+                let name = pod.map_or_else(String::new, weft_policy::Pod::full_name);
+                format!(
+                    "Pod {name} opened {flows} of the {max} connections that this node can track: weft deleted those \
+                     that were idle, so that other Pods can open new ones: stop the Pod, or raise \
+                     net.netfilter.nf_conntrack_max"
+                )
+            }
+            Ok(None) => {
+                self.patience = PATIENCE;
+                format!(
+                    "this node tracks {count} connections of at most {max}: new ones will fail: raise \
+                     net.netfilter.nf_conntrack_max"
+                )
+            }
+            Err(error) => {
+                self.patience = PATIENCE;
+                format!("connection tracking is nearly full, and cannot be read: {error}")
+            }
+        };
+        warn!("{warning}");
+        self.warning = Some((warning, REMEMBERED));
+    }
+
+    /// Restores the tables after a change by other software.
+    fn restore(&mut self, wrong: &str) {
+        self.damage = Some(wrong.to_owned());
+        self.kernel.doubt();
+        self.repair(true);
+    }
+
+    /// Installs the optional tables whose content is unknown, and with `enforce` the other ones. Damage counts as repaired
+    /// only when all are in force.
+    fn repair(&mut self, enforce: bool) {
+        let failure = self.kernel.restore_optional();
+        if enforce {
+            self.enforce();
+        }
+        self.unrepaired = match &self.damage {
+            Some(wrong) => (self.failure.clone().or(failure))
+                .map(|why| format!("{wrong}, and the repair has failed so far: {why}")),
+            None => failure,
+        };
+        if self.unrepaired.is_some() {
+            // An earlier repair no longer holds.
+            self.warning.take_if(|(text, _)| text.contains(RESTORED));
+        } else if let Some(wrong) = self.damage.take() {
+            warn!("{wrong}; {RESTORED}");
+            let warning = format!("{wrong}; {RESTORED}: find the software that changes it");
+            self.warning = Some((warning, REMEMBERED));
+        }
+    }
+
+    /// Checks the rules of each Pod.
+    fn check(&mut self, mut rows: Vec<Attachment>, reply: oneshot::Sender<Vec<Attachment>>) {
+        for row in rows.iter_mut().filter(|row| row.container != EXPOSED && row.fenced.is_none()) {
+            let port = host_ifname(&row.container, &row.ifname);
+            row.unprotected = self
+                .kernel
+                .lacking(&port)
+                .unwrap_or_else(|error| Some(format!("cannot check the installed rules: {error}")));
+        }
+        let wrong = rows.iter().find_map(|row| row.unprotected.clone());
+        // The caller may have gone away.
+        let _ = reply.send(rows);
+        if let Some(wrong) = wrong.filter(|_| self.wanted.is_some() && self.failure.is_none()) {
+            self.restore(&wrong);
+        }
+    }
+
+    fn count(&mut self, mut rows: Vec<PolicyStatus>, reply: oneshot::Sender<Vec<PolicyStatus>>) {
+        let counts = self.kernel.counts().unwrap_or_else(|error| {
+            warn!(%error, "cannot read the policy counters");
+            BTreeMap::new()
+        });
+        for row in &mut rows {
+            let counted = counts.get(&format!("{}/{}", row.namespace, row.name));
+            (row.allowed_packets, row.denied_packets) = counted.copied().unwrap_or_default();
+        }
+        // The caller may have gone away.
+        let _ = reply.send(rows);
+    }
+
+    fn report(&self, event: PolicyEvent) {
+        // The event loop is gone only when the daemon stops.
+        let _ = self.events.blocking_send(event);
+    }
+}

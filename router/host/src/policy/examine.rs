@@ -1,0 +1,53 @@
+//! Finds out what would keep this host from enforcing policies. Nothing is changed, so this needs no daemon and does not
+//! disturb one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::process::Command;
+
+use ipnet::IpNet;
+use weft_policy::Cluster;
+use weft_policy::nft::{self, Gateway, Ruleset};
+
+use super::compare;
+use super::firewall::Firewall;
+use super::netlink::Netfilter;
+use super::transaction::{self, NftError};
+use crate::tables::{masquerade, vxlan};
+
+/// Returns the warnings about the host's own firewall that a daemon would have.
+///
+/// # Errors
+/// The kernel could not list the rules.
+pub fn examine_firewall(bridge: &str, ranges: &[IpNet]) -> io::Result<Vec<String>> {
+    Firewall::new(bridge.to_owned(), ranges).examine(&mut Netfilter::default())
+}
+
+/// Returns the settings that send the packets of Pods through the rules, as far as they are disabled.
+///
+/// # Errors
+/// The kernel module `br_netfilter` is not loaded.
+pub fn disabled_settings() -> io::Result<Vec<&'static str>> {
+    compare::disabled_settings()
+}
+
+/// Creates the tables of a node without Pods. Call this in a network namespace that nobody uses. Returns the version of
+/// `nft`.
+///
+/// # Errors
+/// `nft` is missing or too old, or the kernel refuses the tables.
+pub fn try_tables(bridge: &str, ranges: &[IpNet]) -> Result<String, NftError> {
+    let policies = Ruleset::compile(&Cluster::default(), bridge, |_| false);
+    let policies = policies.with_gateway(bridge, ranges, &Gateway::default(), &BTreeSet::new());
+    let tables = [
+        policies.transaction_from(None).to_string(),
+        nft::ports(&BTreeMap::new()).transaction_from(None).to_string(),
+        masquerade(bridge, ranges, &[]).transaction_from(None).to_string(),
+        vxlan(bridge, 0, &[], &[], &[], None).transaction_from(None).to_string(),
+    ];
+    transaction::run(&tables.concat())?;
+    let version = Command::new("nft").arg("--version").output().map_err(NftError::Program)?;
+    let version = String::from_utf8_lossy(&version.stdout);
+    // `nftables v1.0.6 (Lester Gooch #5)`
+    Ok(version.split_whitespace().take(2).collect::<Vec<_>>().join(" "))
+}

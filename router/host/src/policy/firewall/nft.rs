@@ -1,0 +1,141 @@
+//! Chains of nftables in the host's firewall.
+
+use std::io;
+
+use super::{COMMENT, Chain, Place, Rule, Verdict};
+use crate::policy::compare::{GET_CHAIN, GET_RULE, number, text};
+use crate::policy::netlink::{DUMP, Netfilter, Request, Subsystem, attributes, find};
+use crate::policy::transaction::run;
+
+/// The families with forwarded packets: name, number in the kernel, and whether they include IPv4 and IPv6.
+const FAMILIES: [(&str, u8, bool, bool); 3] =
+    [("ip", 2, true, false), ("ip6", 10, false, true), ("inet", 1, true, true)];
+
+/// Attributes and values of `linux/netfilter/nf_tables.h`.
+const CHAIN_TABLE: u16 = 1;
+const CHAIN_NAME: u16 = 3;
+const CHAIN_HOOK: u16 = 4;
+const CHAIN_POLICY: u16 = 5;
+const CHAIN_TYPE: u16 = 7;
+const HOOK_NUMBER: u16 = 1;
+const FORWARD: u32 = 2;
+const RULE_TABLE: u16 = 1;
+const RULE_CHAIN: u16 = 2;
+const RULE_HANDLE: u16 = 3;
+const RULE_EXPRESSIONS: u16 = 4;
+const RULE_COMMENT: u16 = 7;
+const EXPRESSION_NAME: u16 = 1;
+const EXPRESSION_DATA: u16 = 2;
+const EXTENSION_NAME: u16 = 1;
+const META_KEY: u16 = 2;
+const KEY_FROM: u32 = 6;
+const KEY_TO: u32 = 7;
+const COMPARISON: u16 = 2;
+const COMPARED: u16 = 3;
+const EQUAL: u32 = 0;
+const IMMEDIATE: u16 = 2;
+const VALUE: u16 = 1;
+const VERDICT: u16 = 2;
+const VERDICT_CODE: u16 = 1;
+const DROP: u32 = 0;
+const ACCEPT: u32 = 1;
+
+/// Returns the base chains of other software for forwarded packets.
+pub(super) fn chains(netlink: &mut Netfilter, bridge: &str) -> io::Result<Vec<Chain>> {
+    let mut chains = Vec::new();
+    for (family, code, is_ipv4, is_ipv6) in FAMILIES {
+        let ask = |message| Request::new(Subsystem::Tables, message, DUMP, code, 0);
+        let mut found = Vec::new();
+        netlink.ask(&ask(GET_CHAIN), |chain| {
+            let hook = find(chain, CHAIN_HOOK).and_then(|hook| number(hook, HOOK_NUMBER));
+            let table = text(chain, CHAIN_TABLE);
+            let is_filter = find(chain, CHAIN_TYPE) == Some(b"filter\0");
+            if hook == Some(FORWARD) && is_filter && !table.starts_with("weft_") {
+                let drops = number(chain, CHAIN_POLICY) == Some(DROP);
+                found.push((table, text(chain, CHAIN_NAME), drops));
+            }
+        })?;
+        for (table, chain, by_policy) in found {
+            let mut rules = Vec::new();
+            let id: Vec<u8> = table.bytes().chain([0]).collect();
+            netlink.ask(&ask(GET_RULE).attribute(RULE_TABLE, &id), |message| {
+                // Older kernels ignore the filter and list the rules of all tables.
+                if find(message, RULE_TABLE) == Some(&id) {
+                    rules.push(rule(message, bridge));
+                }
+            })?;
+            let last = rules.iter().rfind(|rule| rule.chain == chain);
+            let drops = by_policy || last.is_some_and(Rule::drops_all);
+            let place = Place::Nft { family, table, chain };
+            chains.push(Chain { place, is_ipv4, is_ipv6, drops, rules });
+        }
+    }
+    Ok(chains)
+}
+
+fn rule(message: &[u8], bridge: &str) -> Rule {
+    let handle = find(message, RULE_HANDLE).and_then(|handle| handle.first_chunk().copied());
+    let mut rule = Rule {
+        chain: text(message, RULE_CHAIN),
+        handle: handle.map_or(0, u64::from_be_bytes),
+        // Type, length, and the text with its terminating zero.
+        is_own: find(message, RULE_COMMENT)
+            .and_then(|comment| comment.get(2..)?.strip_suffix(&[0]))
+            .is_some_and(|comment| comment == COMMENT.as_bytes()),
+        ..Rule::default()
+    };
+    let mut key = None;
+    for (_, expression) in attributes(find(message, RULE_EXPRESSIONS).unwrap_or_default()) {
+        let data = find(expression, EXPRESSION_DATA).unwrap_or_default();
+        let nested = |outer, inner| find(find(data, outer)?, inner);
+        let extension = find(data, EXTENSION_NAME);
+        match find(expression, EXPRESSION_NAME).unwrap_or_default() {
+            b"counter\0" | b"log\0" => {}
+            b"meta\0" => key = number(data, META_KEY),
+            b"cmp\0" => {
+                let name = nested(COMPARED, VALUE).unwrap_or_default();
+                let name = name.split(|byte| *byte == 0).next().unwrap_or_default();
+                let is_bridge =
+                    name == bridge.as_bytes() && number(data, COMPARISON) == Some(EQUAL);
+                match key {
+                    Some(KEY_FROM) if is_bridge => rule.from_bridge = true,
+                    Some(KEY_TO) if is_bridge => rule.to_bridge = true,
+                    _ => rule.is_conditional = true,
+                }
+            }
+            b"immediate\0" => {
+                let verdict = nested(IMMEDIATE, VERDICT);
+                rule.verdict = match verdict.and_then(|verdict| number(verdict, VERDICT_CODE)) {
+                    Some(DROP) => Verdict::Drop,
+                    Some(ACCEPT) => Verdict::Accept,
+                    _ => Verdict::Other,
+                };
+            }
+            b"reject\0" => rule.verdict = Verdict::Drop,
+            // Extensions of iptables.
+            b"target\0" if matches!(extension, Some(b"REJECT\0" | b"DROP\0")) => {
+                rule.verdict = Verdict::Drop;
+            }
+            b"target\0" => {}
+            b"match\0" if extension == Some(b"comment\0") => {}
+            _ => rule.is_conditional = true,
+        }
+    }
+    rule
+}
+
+/// Inserts the rule for packets between Pods at the beginning of a chain. `iptables` can read it, too.
+pub(super) fn insert(place: &Place, bridge: &str) -> Result<(), String> {
+    let Place::Nft { family, table, chain } = place else { return Ok(()) };
+    let pods = format!("iifname \"{bridge}\" oifname \"{bridge}\" counter accept");
+    run(&format!("insert rule {family} {table} {chain} {pods} comment \"{COMMENT}\"\n"))
+        .map_err(|error| error.to_string())
+}
+
+/// Deletes a rule.
+pub(super) fn delete(place: &Place, rule: &Rule) -> Result<(), String> {
+    let Place::Nft { family, table, .. } = place else { return Ok(()) };
+    let Rule { chain, handle, .. } = rule;
+    run(&format!("delete rule {family} {table} {chain} handle {handle}\n"))
+        .map_err(|error| error.to_string())
+}

@@ -1,0 +1,369 @@
+//! The tables in the kernel: how they follow the desired state, and whether they are still in force.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use nix::ifaddrs::getifaddrs;
+use tracing::{debug, info};
+use weft_effects::policy::{InForce, PolicyState};
+use weft_policy::nft::{
+    self, Key, POLICIES, PORTS, Packet, PacketState, PacketVerdict, Port, Ruleset, Selections,
+    Table, TableId, Tightening, Transaction, pod_number,
+};
+
+use super::compare::{self, Counts};
+use super::conntrack::{Conntrack, Flow};
+use super::firewall::Firewall;
+use super::netlink::Netfilter;
+use super::transaction::{self, NftError};
+use super::{Options, PolicyError};
+use crate::sysctl::ignore_routers;
+use crate::tables::{MASQUERADE, VXLAN, masquerade};
+
+/// The tables, as far as this daemon knows them.
+#[derive(Debug)]
+pub(super) struct Kernel {
+    options: Options,
+    /// Whether the kernel can log dropped packets.
+    log: bool,
+    netlink: Netfilter,
+    conntrack: Conntrack,
+    firewall: Firewall,
+    selections: Selections,
+    /// The rules in force; `None` if they are unknown, at the start and after a failure.
+    installed: Option<Installed>,
+    /// The tables that only exist sometimes, by name: those for masquerading and for kernel paths. A missing entry means
+    /// that the table is unknown, and `None` that there is none.
+    optional: BTreeMap<&'static str, Option<Table<String>>>,
+    /// The last content of these tables that the kernel accepted. A table that it never accepted needs no repair: the
+    /// sender of the order got the error, and may do without the table.
+    kept: BTreeMap<&'static str, Table<String>>,
+    /// The generation of the nftables ruleset when the tables were last known to be intact.
+    intact: Option<u32>,
+    unverified: Option<String>,
+}
+
+/// The tables of policies and ports, and the state that they enforce.
+#[derive(Debug)]
+struct Installed {
+    state: Arc<PolicyState>,
+    ruleset: Ruleset,
+    ports: Table<String>,
+}
+
+impl Kernel {
+    pub(super) fn new(options: Options, log: bool) -> Self {
+        Self {
+            firewall: Firewall::new(options.bridge.clone(), &options.ranges),
+            options,
+            log,
+            netlink: Netfilter::default(),
+            conntrack: Conntrack::default(),
+            selections: Selections::default(),
+            installed: None,
+            optional: BTreeMap::new(),
+            kept: BTreeMap::new(),
+            intact: None,
+            unverified: None,
+        }
+    }
+
+    /// Updates the tables to this state. The old rules stay in force until the new ones are, including those of an
+    /// earlier daemon.
+    pub(super) fn enforce(&mut self, state: Arc<PolicyState>) -> Result<InForce, PolicyError> {
+        compare::bridge_settings()?;
+        let local = |pod: &weft_policy::Pod| pod.node.as_deref() == Some(state.node.as_str());
+        let Options { bridge, ranges, .. } = &self.options;
+        let external = state.ports.values().filter(|port| port.external);
+        let external = external.flat_map(|port| &port.addresses).copied().collect();
+        let mut ruleset = Ruleset::recompile(&mut self.selections, &state.cluster, bridge, local)
+            .with_gateway(bridge, ranges, &state.gateway, &external);
+        let mut ports = nft::ports(&state.ports);
+        if self.log {
+            (ruleset, ports) = (ruleset.with_drop_log(), ports.with_drop_log());
+        }
+        let known = self.installed.take();
+        let mut changes = vec![
+            ruleset.transaction_from(known.as_ref().map(|known| &known.ruleset)),
+            ports.transaction_from(known.as_ref().map(|known| &known.ports)),
+        ];
+        if known.is_none() {
+            changes.extend(nft::FORMER.iter().map(TableId::deletion));
+        }
+        self.execute(&changes)?;
+        // The old rules allowed all established flows, so only the flows of addresses for which the new rules may
+        // deny more are checked. If the old rules are unknown, all flows are checked.
+        let mut tightening = Tightening::Anywhere;
+        match &known {
+            None => info!(policies = state.cluster.policies.len(), "enforcing policies"),
+            Some(known) => {
+                let moved = moved(&known.state.ports, &state.ports);
+                self.conntrack.forget(&moved).map_err(PolicyError::Conntrack)?;
+                if self.options.cut {
+                    tightening = ruleset.tightening(&known.ruleset, &changes[0]);
+                }
+                if let Tightening::At(addresses) = &mut tightening {
+                    addresses.retain(|address| !moved.contains(address));
+                }
+            }
+        }
+        if self.options.cut {
+            self.cut_flows(&tightening, &ruleset).map_err(PolicyError::Conntrack)?;
+        }
+        let isolated = state.cluster.pods.iter().filter(|pod| local(pod) && ruleset.isolates(pod));
+        let isolated_pods = isolated.count();
+        self.installed = Some(Installed { state, ruleset, ports });
+        Ok(InForce { isolated_pods })
+    }
+
+    /// Masquerades traffic that leaves the mesh, except that from these addresses. `None` ends it.
+    pub(super) fn masquerade(&mut self, exempt: Option<&[IpAddr]>) -> Result<(), NftError> {
+        let Options { bridge, ranges, .. } = &self.options;
+        let wanted = exempt.map(|exempt| masquerade(bridge, ranges, exempt));
+        if self.replace(&MASQUERADE, wanted)? {
+            info!(table = MASQUERADE.name, "masquerading traffic that leaves the mesh");
+        }
+        Ok(())
+    }
+
+    /// Installs those of the optional tables again whose content is unknown. Returns an error message if one fails.
+    pub(super) fn restore_optional(&mut self) -> Option<String> {
+        let unknown = self.kept.values().filter(|table| !self.optional.contains_key(table.id.name));
+        let mut failure = None;
+        for table in unknown.cloned().collect::<Vec<_>>() {
+            let id = table.id;
+            if let Err(error) = self.replace(id, Some(table)) {
+                failure = Some(format!("cannot restore table {}: {error}", id.name));
+            }
+        }
+        failure
+    }
+
+    /// Returns the reason why the last [`Self::interference`] could not check or correct something.
+    pub(super) fn unverified(&self) -> Option<String> {
+        self.unverified.clone()
+    }
+
+    /// Returns those of the keys that are in a set.
+    pub(super) fn find(
+        &mut self,
+        table: &TableId,
+        set: &str,
+        keys: Vec<Key>,
+    ) -> io::Result<Vec<Key>> {
+        let mut found = Vec::new();
+        for key in keys {
+            if transaction::has_element(&mut self.netlink, table, set, &key)? {
+                found.push(key);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Replaces a table that only exists sometimes. `None` deletes it. Returns whether it was created.
+    pub(super) fn replace(
+        &mut self,
+        id: &'static TableId,
+        wanted: Option<Table<String>>,
+    ) -> Result<bool, NftError> {
+        let known = self.optional.remove(id.name);
+        if wanted.is_none() {
+            self.kept.remove(id.name);
+        }
+        let change = match (&wanted, &known) {
+            (Some(wanted), known) => {
+                wanted.transaction_from(known.as_ref().and_then(Option::as_ref))
+            }
+            (None, Some(None)) => Transaction { table: id, commands: Vec::new() },
+            // An earlier daemon may have left it.
+            (None, _) => id.deletion(),
+        };
+        match self.execute(&[change]) {
+            // Other software may have deleted the table.
+            Err(_) if known.is_some() => return self.replace(id, wanted),
+            outcome => outcome?,
+        }
+        let created = wanted.is_some() && !matches!(known, Some(Some(_)));
+        self.kept.extend(wanted.clone().map(|table| (id.name, table)));
+        self.optional.insert(id.name, wanted);
+        Ok(created)
+    }
+
+    /// Lets packets between Pods pass the host's own firewall. Returns warnings about what it still drops.
+    pub(super) fn open_firewall(&mut self) -> Vec<String> {
+        let masquerades = matches!(self.optional.get(MASQUERADE.name), Some(Some(_)));
+        self.firewall.check(&mut self.netlink, masquerades)
+    }
+
+    /// Deletes all tables, and Weft's rules in the host's own firewall. Missing tables are no error. That for plain routes
+    /// is deleted with its interfaces, since not every kernel has its family.
+    pub(super) fn remove(&mut self) -> Result<(), NftError> {
+        self.firewall.restore(&mut self.netlink);
+        self.doubt();
+        self.execute(&[&POLICIES, &PORTS, &MASQUERADE, &VXLAN].map(TableId::deletion))
+    }
+
+    /// Marks the content of the tables as unknown, so that the next change replaces them.
+    pub(super) fn doubt(&mut self) {
+        self.installed = None;
+        self.optional.clear();
+    }
+
+    fn execute(&mut self, transactions: &[Transaction]) -> Result<(), NftError> {
+        let before = self.generation();
+        transaction::execute(&mut self.netlink, transactions)?;
+        // With more than one transaction, another program may have interfered. The next check will show it.
+        let after = self.generation();
+        let own = before.zip(after).is_some_and(|(before, after)| after.wrapping_sub(before) <= 1);
+        self.intact = after.filter(|_| own && self.intact == before);
+        Ok(())
+    }
+
+    /// Returns the generation of the nftables ruleset, where the kernel provides it.
+    fn generation(&mut self) -> Option<u32> {
+        compare::generation(&mut self.netlink).ok().flatten()
+    }
+
+    /// Returns a description of what other software changed, if it did.
+    pub(super) fn interference(&mut self) -> Option<String> {
+        self.unverified = None;
+        self.installed.as_ref()?;
+        if let Ok(off) =
+            compare::bridge_settings().inspect_err(|e| self.unverified = Some(e.to_string()))
+            && let [first, ..] = off[..]
+        {
+            return Some(format!(
+                "{first} was disabled: traffic bypassed NetworkPolicy until it was re-enabled"
+            ));
+        }
+        if let Ok(changed) = ignore_routers(&self.options.bridge)
+            .inspect_err(|e| self.unverified = Some(e.to_string()))
+            && let [first, ..] = &changed[..]
+        {
+            return Some(format!(
+                "{} was enabled: a Pod could have posed as a router until it was disabled",
+                first.display()
+            ));
+        }
+        let generation = self.generation();
+        if generation.is_some() && generation == self.intact {
+            return None;
+        }
+        match self.difference() {
+            Ok(None) => {
+                self.intact = generation;
+                None
+            }
+            Ok(wrong) => wrong,
+            Err(error) => {
+                self.unverified =
+                    Some(format!("cannot check whether the rules are installed: {error}"));
+                None
+            }
+        }
+    }
+
+    /// Returns a description of the first difference between the tables and their installed content.
+    fn difference(&mut self) -> io::Result<Option<String>> {
+        let Some(Installed { ruleset, ports, .. }) = &self.installed else { return Ok(None) };
+        let netlink = &mut self.netlink;
+        let mut wrong = compare::difference(netlink, ruleset)?;
+        for table in [ports].into_iter().chain(self.optional.values().flatten()) {
+            if wrong.is_none() {
+                wrong = compare::difference(netlink, table)?;
+            }
+        }
+        Ok(wrong)
+    }
+
+    /// Returns a description of the first rule that a Pod's port lacks; `None` if it has all.
+    pub(super) fn lacking(&mut self, name: &str) -> io::Result<Option<String>> {
+        let Some(Installed { state, ruleset, .. }) = &self.installed else {
+            return Ok(Some("no rules are installed".to_owned()));
+        };
+        let Some(port) = state.ports.get(name) else {
+            return Ok(Some(format!("the port {name} is closed")));
+        };
+        let mut own = nft::ports(&BTreeMap::from([(name.to_owned(), port.clone())]));
+        own.sets.remove(nft::PROBED);
+        let addresses = port.addresses.iter().copied().map(Key::Address);
+        let pod: Vec<_> = addresses.chain([Key::Pod(pod_number(port.mac))]).collect();
+        let of_port =
+            own.sets.iter().map(|(set, of)| (&PORTS, set, of.elements.keys().collect::<Vec<_>>()));
+        let of_pod = ruleset.sets.iter().map(|(set, of)| {
+            (&POLICIES, set, pod.iter().filter(|key| of.elements.contains_key(key)).collect())
+        });
+        for (table, set, keys) in of_port.chain(of_pod) {
+            for key in keys {
+                if !transaction::has_element(&mut self.netlink, table, set, key)? {
+                    let table = table.name;
+                    return Ok(Some(format!("{name} is missing in set {set} of table {table}")));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the packets that each policy allowed and denied.
+    pub(super) fn counts(&mut self) -> io::Result<Counts> {
+        match &self.installed {
+            None => Ok(Counts::new()),
+            Some(installed) => compare::counts(&mut self.netlink, &installed.ruleset),
+        }
+    }
+
+    /// Deletes connections of a Pod that opened too many, and returns its port and the number that it had.
+    pub(super) fn relieve(&mut self, max: usize) -> io::Result<Option<(&Port, usize)>> {
+        match &self.installed {
+            None => Ok(None),
+            Some(installed) => self.conntrack.relieve(&installed.state.ports, max),
+        }
+    }
+
+    /// Deletes the established flows that the rules no longer allow.
+    fn cut_flows(&mut self, tightening: &Tightening, ruleset: &Ruleset) -> io::Result<()> {
+        let at = match tightening {
+            Tightening::At(addresses) if addresses.is_empty() => return Ok(()),
+            Tightening::At(addresses) => Some(addresses),
+            Tightening::Anywhere => None,
+        };
+        let own: BTreeSet<IpAddr> =
+            getifaddrs()?.filter_map(|interface| ip_of(interface.address?)).collect();
+        let bridge = &self.options.bridge;
+        let forbidden = |flow: &Flow| {
+            let packet = Packet {
+                from: bridge.clone(),
+                to: bridge.clone(),
+                state: PacketState::New,
+                source: flow.source,
+                destination: flow.destination,
+                payload: flow.payload,
+                receiver: None,
+            };
+            // Policies do not apply to the traffic of the node itself.
+            ![flow.source, flow.destination].iter().any(|end| own.contains(end))
+                && ruleset.run(&packet) == PacketVerdict::Dropped
+        };
+        let deleted = self.conntrack.delete(at, forbidden)?;
+        debug!(deleted, "deleted connections that policies no longer allow");
+        Ok(())
+    }
+}
+
+/// Returns the addresses that were added to a port or removed from one.
+fn moved(before: &BTreeMap<String, Port>, after: &BTreeMap<String, Port>) -> BTreeSet<IpAddr> {
+    let [before, after] = [before, after].map(|ports| {
+        let pairs = ports
+            .iter()
+            .flat_map(|(name, port)| port.addresses.iter().map(move |address| (name, *address)));
+        pairs.collect::<BTreeSet<_>>()
+    });
+    before.symmetric_difference(&after).map(|(_, address)| *address).collect()
+}
+
+fn ip_of(address: nix::sys::socket::SockaddrStorage) -> Option<IpAddr> {
+    let four = address.as_sockaddr_in().map(|address| IpAddr::from(address.ip()));
+    four.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::from(address.ip())))
+}

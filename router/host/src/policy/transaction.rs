@@ -1,0 +1,210 @@
+//! Executes transactions: with one netlink message if only elements of sets change, otherwise with the program `nft`.
+//!
+//! Most changes affect only elements, because a Pod was attached or detached on some node. Everything else is left to `nft`:
+//! changes of sets, chains and rules, and prefixes, which the kernel stores as interval ends.
+
+use std::io::{self, Write};
+use std::net::IpAddr;
+use std::process::{Command, Stdio};
+
+use tracing::debug;
+use weft_policy::nft::{self, Key, TableId, Transaction, Value};
+
+use super::netlink::{ACK, Netfilter, Request, Subsystem, name, put, put_nested};
+
+/// The maximum number of elements in a batch, which fits easily into the socket's buffer. With more, the start of a
+/// process no longer matters.
+const MOST: usize = 1024;
+/// The maximum number of elements in one message, since an attribute has at most 64 KiB.
+const OF_MESSAGE: usize = 128;
+
+/// Messages and attributes of `linux/netfilter/nfnetlink.h` and `nf_tables.h`.
+const BEGIN: u8 = 16;
+const END: u8 = 17;
+const NEW_ELEMENTS: u8 = 12;
+const GET_ELEMENTS: u8 = 13;
+const DELETE_ELEMENTS: u8 = 14;
+const CREATE: u16 = 0x400;
+const LIST_TABLE: u16 = 1;
+const LIST_SET: u16 = 2;
+const LIST_ELEMENTS: u16 = 3;
+const ELEMENT: u16 = 1;
+const ELEMENT_KEY: u16 = 1;
+const ELEMENT_DATA: u16 = 2;
+const DATA_VALUE: u16 = 1;
+const DATA_VERDICT: u16 = 2;
+const VERDICT_CODE: u16 = 1;
+const VERDICT_CHAIN: u16 = 2;
+const JUMP: i32 = -3;
+
+/// The reason why the tables could not be changed. Nothing has changed then.
+#[derive(Debug, thiserror::Error)]
+pub enum NftError {
+    /// There is no `nft`.
+    #[error(
+        "nft is not installed: install the package nftables, for example with `apt-get install nftables`"
+    )]
+    Missing,
+    /// `nft` could not be run.
+    #[error("cannot run nft: {0}")]
+    Program(io::Error),
+    /// `nft` or the kernel refused.
+    #[error("nft: {0}")]
+    Refused(String),
+}
+
+/// Executes the transactions in their order as one: completely or not at all.
+pub(super) fn execute(
+    netlink: &mut Netfilter,
+    transactions: &[Transaction],
+) -> Result<(), NftError> {
+    if let Some(batch) = batch(transactions) {
+        match if batch.is_empty() { Ok(()) } else { netlink.commit(&batch) } {
+            Ok(()) => return Ok(()),
+            Err(error) => {
+                debug!(%error, "the kernel refused a batch of elements, falling back to nft");
+            }
+        }
+    }
+    run(&transactions.iter().map(Transaction::to_string).collect::<String>())
+}
+
+/// Returns whether a set of the kernel has an element with this key.
+///
+/// # Errors
+/// The kernel refused the request.
+pub(super) fn has_element(
+    netlink: &mut Netfilter,
+    table: &TableId,
+    set: &str,
+    key: &Key,
+) -> io::Result<bool> {
+    let element = [(key.clone(), None)];
+    let Some(request) = request(table, set, &element, GET_ELEMENTS, ACK) else { return Ok(true) };
+    match netlink.ask(&request, |_| {}) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        outcome => outcome.map(|()| true),
+    }
+}
+
+/// Runs a script with `nft`, in the caller's network namespace.
+pub(super) fn run(script: &str) -> Result<(), NftError> {
+    let mut child = Command::new("nft")
+        .args(["-f", "-"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => NftError::Missing,
+            _ => NftError::Program(error),
+        })?;
+    // It reads all input before it writes. If it ends early, its exit code shows the reason.
+    if let Some(mut stdin) = child.stdin.take() {
+        let _ = stdin.write_all(script.as_bytes());
+    }
+    let output = child.wait_with_output().map_err(NftError::Program)?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let text = String::from_utf8_lossy(&output.stderr);
+    let why = text.lines().find(|line| !line.trim().is_empty()).unwrap_or("no reason given");
+    Err(NftError::Refused(why.trim().to_owned()))
+}
+
+/// Returns the messages of a batch, if the transactions change only elements that fit one. There are none if nothing
+/// changes. The kernel acknowledges the last change after it has executed all.
+pub(super) fn batch(transactions: &[Transaction]) -> Option<Vec<Request>> {
+    let mut changes = Vec::new();
+    for Transaction { table, commands } in transactions {
+        for command in commands {
+            let (kind, flags, set, elements) = match command {
+                nft::Command::AddElements(set, new) => (NEW_ELEMENTS, CREATE, set, new),
+                nft::Command::DeleteElements(set, gone) => (DELETE_ELEMENTS, 0, set, gone),
+                _ => return None,
+            };
+            let parts = elements.chunks(OF_MESSAGE);
+            changes.extend(parts.map(|part| (*table, set, part, kind, flags)));
+        }
+    }
+    if changes.iter().map(|(_, _, part, ..)| part.len()).sum::<usize>() > MOST {
+        return None;
+    }
+    // The message that begins a batch has the subsystem in place of a group.
+    let frame = |kind| Some(Request::new(Subsystem::Batch, kind, 0, 0, Subsystem::Tables as u16));
+    let Some((last, others)) = changes.split_last() else { return Some(Vec::new()) };
+    let change = |&(table, set, part, kind, flags): &(_, &String, _, _, _), more| {
+        request(table, set, part, kind, flags | more)
+    };
+    let changes = others.iter().map(|other| change(other, 0)).chain([change(last, ACK)]);
+    [frame(BEGIN)].into_iter().chain(changes).chain([frame(END)]).collect()
+}
+
+/// Returns a message about elements; `None` for prefixes and ranges.
+fn request(
+    table: &TableId,
+    set: &str,
+    elements: &[(Key, Option<Value>)],
+    kind: u8,
+    flags: u16,
+) -> Option<Request> {
+    let mut list = Vec::new();
+    for (key, value) in elements {
+        let (mut body, mut bytes) = (Vec::new(), Vec::new());
+        put(&mut bytes, DATA_VALUE, &register(key)?);
+        put_nested(&mut body, ELEMENT_KEY, &bytes);
+        if let Some(value) = value.as_ref().filter(|_| kind == NEW_ELEMENTS) {
+            let (mut verdict, mut data) = (Vec::new(), Vec::new());
+            match value {
+                Value::Jump(chain) => {
+                    put(&mut verdict, VERDICT_CODE, &JUMP.to_be_bytes());
+                    put(&mut verdict, VERDICT_CHAIN, &name(chain));
+                    put_nested(&mut data, DATA_VERDICT, &verdict);
+                }
+                Value::Pod(number) => put(&mut data, DATA_VALUE, &number.to_ne_bytes()),
+                Value::Mac(mac) => put(&mut data, DATA_VALUE, mac),
+            }
+            put_nested(&mut body, ELEMENT_DATA, &data);
+        }
+        put_nested(&mut list, ELEMENT, &body);
+    }
+    let request = Request::new(Subsystem::Tables, kind, flags, table.family as u8, 0)
+        .attribute(LIST_TABLE, &name(table.name))
+        .attribute(LIST_SET, &name(set))
+        .nested(LIST_ELEMENTS, &list);
+    Some(request)
+}
+
+/// Returns a key as it is in the kernel's registers; `None` for a prefix or range. In a key with several parts, each is
+/// padded to a multiple of 4 bytes.
+fn register(key: &Key) -> Option<Vec<u8>> {
+    Some(match key {
+        Key::Address(address) | Key::Raw(address) => octets(*address),
+        Key::Prefix(_) | Key::Range(..) | Key::RawRange(..) => return None,
+        Key::Pod(number) => number.to_ne_bytes().to_vec(),
+        Key::Protocol(protocol) => vec![protocol.number()],
+        Key::Port(port) => port.to_be_bytes().to_vec(),
+        Key::Interface(name) => {
+            let mut bytes = name.as_bytes().to_vec();
+            bytes.resize(nix::libc::IFNAMSIZ, 0);
+            bytes
+        }
+        Key::Mac(mac) => mac.to_vec(),
+        Key::All(parts) => {
+            let mut bytes = Vec::new();
+            for part in parts {
+                bytes.extend(register(part)?);
+                bytes.resize(bytes.len().next_multiple_of(4), 0);
+            }
+            bytes
+        }
+    })
+}
+
+/// Returns an address as it is in a packet.
+pub(super) fn octets(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => address.octets().to_vec(),
+        IpAddr::V6(address) => address.octets().to_vec(),
+    }
+}

@@ -1,0 +1,92 @@
+//! Reads and changes sysctls.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+/// A sysctl could not be read or changed.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot set {path}: {source}")]
+pub struct SysctlError {
+    /// Its file.
+    path: PathBuf,
+    /// The reason.
+    source: io::Error,
+}
+
+/// The settings that make an interface accept router advertisements, addresses from them, and redirects.
+const ROUTER_SETTINGS: [(&str, &str); 4] = [
+    ("ipv6", "accept_ra"),
+    ("ipv6", "autoconf"),
+    ("ipv6", "accept_redirects"),
+    // Without forwarding, the value for `all` also enables this one.
+    ("ipv4", "accept_redirects"),
+];
+
+/// Disables router advertisements and redirects on an interface that leads to Pods, since no Pod is a router. Returns the
+/// settings that were enabled.
+///
+/// In a container, `/proc/sys` is read-only. The CNI plugin runs outside of it, and changes the settings of the bridge
+/// before it connects a Pod.
+///
+/// # Errors
+/// A setting could not be read or changed. Missing settings of a kernel without IPv6 are no error.
+pub(crate) fn ignore_routers(interface: &str) -> Result<Vec<PathBuf>, SysctlError> {
+    let mut changed = Vec::new();
+    for (family, name) in ROUTER_SETTINGS {
+        let path: PathBuf = ["/proc/sys/net", family, "conf", interface, name].iter().collect();
+        match watch(&path) {
+            Ok(0) => {}
+            Ok(_) => match fs::write(&path, "0") {
+                Ok(()) => changed.push(path),
+                Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => {}
+                Err(error) => return Err(failed(&path, error)),
+            },
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => return Err(failed(&path, error)),
+        }
+    }
+    Ok(changed)
+}
+
+/// Reads a number that is checked regularly. The thread keeps the file open, because opening it takes most of the time, and
+/// longer with each network namespace on the host.
+pub(crate) fn watch(path: impl AsRef<Path>) -> io::Result<i64> {
+    thread_local! {
+        static OPEN: RefCell<BTreeMap<OsString, File>> = RefCell::default();
+    }
+    let number = |file: &File| {
+        let mut bytes = [0; 24];
+        let len = file.read_at(&mut bytes, 0)?;
+        let text = String::from_utf8_lossy(bytes.get(..len).unwrap_or_default());
+        text.trim().parse().map_err(io::Error::other)
+    };
+    let path = path.as_ref().as_os_str();
+    OPEN.with_borrow_mut(|open| {
+        // Reading fails if the interface or the kernel module was removed. It may exist again by now.
+        if let Some(Ok(value)) = open.get(path).map(number) {
+            return Ok(value);
+        }
+        let file = File::open(path)?;
+        let value = number(&file);
+        open.insert(path.to_owned(), file);
+        value
+    })
+}
+
+pub(crate) fn read(path: &Path) -> Result<String, SysctlError> {
+    let text = fs::read_to_string(path).map_err(|source| failed(path, source))?;
+    Ok(text.trim().to_owned())
+}
+
+pub(crate) fn write(path: &Path, value: &str) -> Result<(), SysctlError> {
+    fs::write(path, value).map_err(|source| failed(path, source))
+}
+
+pub(crate) fn failed(path: &Path, source: io::Error) -> SysctlError {
+    SysctlError { path: path.to_path_buf(), source }
+}

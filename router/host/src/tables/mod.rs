@@ -1,0 +1,17 @@
+//! The content of the nftables tables that carry or translate packets. Nothing here talks to the kernel.
+//!
+//! | module | content |
+//! |---|---|
+//! | `masquerade` | the table that masquerades traffic that leaves the mesh |
+//! | `plain_routes` | the table that carries packets between nodes over plain routes |
+//! | `vxlan` | the table that checks packets between nodes over VXLAN |
+
+mod masquerade;
+mod plain_routes;
+mod vxlan;
+
+pub(crate) use masquerade::{MASQUERADE, masquerade};
+pub(crate) use plain_routes::{
+    Card, NextHop, PLAIN_ROUTES, ROUTE_END, ROUTE_USE_SECONDS, RouteEnds, USED_ROUTES, plain_routes,
+};
+pub(crate) use vxlan::{NOBODY, NumberedRange, Sender, VXLAN, VXLAN_ID, vxlan};

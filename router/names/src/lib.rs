@@ -1,0 +1,34 @@
+//! The names and numbers that Weft derives or reserves on a host: MAC addresses, interfaces and routing tables.
+//!
+//! They follow from rules alone, so the daemon, the command line and the plugins find the same objects without sharing
+//! any state. The crate is pure.
+
+mod mac;
+
+use sha2::{Digest, Sha256};
+
+pub use mac::{InvalidMac, Mac, mac_for, ring_address};
+
+/// The name of the TAP.
+pub const TAP_NAME: &str = "weft-tap";
+
+/// The names of the veth pair: the port at the bridge, and its other end.
+pub const ROUTE_PORT: &str = "weft-route";
+
+/// The number of the routing table for routing daemons. The kernel itself uses 253 to 255.
+pub const ROUTES_TABLE: u8 = 67;
+
+/// The number of the table with only the addresses that this node owns. It is filled if the node tries plain routes.
+pub const OWN_ROUTES_TABLE: u8 = 68;
+
+/// Returns the name of the veth's host end: `wv` and 10 hexadecimal digits of a hash of the key. It
+/// depends on nothing else, so a detach needs no stored state to find the interface.
+pub fn host_ifname(container: &str, ifname: &str) -> String {
+    // A container's ID contains no zero byte, so two different keys never give the same input.
+    let digest = Sha256::new().chain_update(container).chain_update([0]).chain_update(ifname);
+    let mut name = String::from("wv");
+    for byte in digest.finalize().iter().take(5) {
+        name.push_str(&format!("{byte:02x}"));
+    }
+    name
+}
