@@ -115,5 +115,5 @@ def bench(given, folder):
         [Measure("ADD"), Measure("failed"), Measure("DEL"), Measure("failed")], [([name], values) for name, values in together.items()],
     )
     failed = sum(values[1] + values[3] for name, values in together.items() if name.startswith("weft"))
-    report.target("failed parallel calls of weft", failed, 0, digits=0, strict=True)
+    report.check("failed parallel calls of weft", failed, 0, digits=0)
     return report

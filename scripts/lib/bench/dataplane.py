@@ -22,13 +22,8 @@ from report import Measure, Report
 PACED_KPPS = 40
 PING_INTERVAL = 0.002
 # The ratio of the TCP throughput of Weave Net 2.8 (encrypted, sleeve) to that of wireguard-go 0.0.20250522. It was
-# measured in November 2026, when the targets were set. Weave Net is archived and not measured again.
+# measured in November 2026. Weave Net is archived and not measured again.
 SLEEVE_TO_WIREGUARD = 0.09
-# The tolerance for targets that require one result to be no worse than another of the same system.
-NOISE = 0.05
-# The maximum loss of the measurement `paced`, in per cent. Of about 100,000 datagrams, a few are lost because of the
-# machine's scheduler, even on a raw veth pair.
-LOSS_PERCENT = 0.01
 
 THROUGHPUT = {
     "tcp": Measure("TCP, 1 stream", "Gbit/s", 2, "more"),
@@ -48,7 +43,7 @@ COST = {
     "memory": Measure("memory of a daemon", "MiB", 1),
 }
 MEASURES = ("tcp", "tcp4", "reverse", "both", "udp64", "paced", "udp1200", "ping", "loaded", "idle", "relay")
-# These vary most from round to round, and most targets depend on them.
+# These vary most from round to round, and most ratios depend on them.
 MAIN_MEASURES = ("tcp", "ping")
 
 
@@ -276,6 +271,7 @@ def page(measured, running, absent, busy, rounds, built):
     report.table(
         "Ratios", ["system"], [Measure(title, digits=2) for title in columns],
         [([systems.SYSTEMS[name][1]], [ratio(name, *column) for column in columns.values()]) for name in running],
+        "For each measure, the *best peer* is the best of the other encrypted systems.",
     )
 
     if "baseline" in running:
@@ -290,41 +286,19 @@ def page(measured, running, absent, busy, rounds, built):
         ratios = [other / one for one, other in zip(results.get(("weft", base), ()), results.get(("weft", figure), ())) if one]
         return statistics.median(ratios) if ratios else None
 
-    more = functools.partial(report.target, better="more")
     to_wireguard = ratio("weft", "tcp", "wggo")
-    no_wireguard = f"wireguard-go is absent: {absent['wggo']}" if "wggo" in absent else None
-    more("TCP, 1 stream, automatic cipher / wireguard-go", to_wireguard, 2.7, note=no_wireguard)
-    more("TCP, 1 stream / Weave sleeve", to_wireguard and to_wireguard / SLEEVE_TO_WIREGUARD, 25, digits=1,
-         note=f"computed from an earlier run, in which Weave reached {SLEEVE_TO_WIREGUARD} of wireguard-go")
-    more("TCP, 1 stream / raw veth", ratio("weft", "tcp", "veth"), 0.33, 0.45, digits=3)
-    more("TCP, 1 stream, ChaCha20-Poly1305 / wireguard-go", ratio("weftchacha", "tcp", "wggo"), 2, note=no_wireguard)
-    more("TCP, 1 stream, ChaCha20-Poly1305 / raw veth", ratio("weftchacha", "tcp", "veth"), None, 0.30, digits=3)
-    slack = f"up to {NOISE * 100:.0f} % less counts as equal"
-    floor = ratio("bridged", "ping", "vxlan")
-    for system, path in (("weftvxlan", "VXLAN"), ("weftroutes", "plain routes")):
-        more(f"TCP, 1 stream, {path} / raw veth", ratio(system, "tcp", "veth"), 0.65, 0.8)
-        report.target(f"ping, average, {path} / kernel VXLAN", ratio(system, "ping", "vxlan"), 1.3,
-                      note=floor and f"kernel VXLAN connects hosts; between Pods without any rules, the ratio is {floor:.2f}")
-    more("TCP, 4 streams / 1 stream", to_itself("tcp4"), 1 - NOISE, note=slack)
-    more("TCP, reverse / forward", to_itself("reverse"), 1 - NOISE, note=slack)
-    best = f"the best peer is {systems.SYSTEMS[peers('udp64')[0][1]][1]}" if peers("udp64") else None
-    more("UDP 64 B, overload / best peer", ratio("weft", "udp64", "best"), 1.2, note=best)
-    raw, sent, note = median("veth", "paced"), median("weft", "sent"), None
-    if raw is not None and raw > LOSS_PERCENT:
-        note = f"raw veth lost {raw:.3f} % in this run, which is the limit"
-    elif sent is not None and sent < 0.97 * PACED_KPPS:
-        note = f"the sender reached {sent:.1f} kpps only"
-    report.target(f"UDP 64 B at {PACED_KPPS} kpps: lost", median("weft", "paced"), round(max(LOSS_PERCENT, raw or 0), 3), unit="%", digits=3, note=note)
-    quick = "vpncloud" if median("vpncloud", "ping") else "best"
-    for title, figure in (("average", "ping"), ("p99", "ping_p99")):
-        report.target(f"ping, {title} / {quick if quick == 'vpncloud' else 'best peer'}", ratio("weft", figure, quick), 1, 0.5)
-    loaded = median("weft", "loaded_p99")
-    report.target("ping beside a bulk stream, p99", loaded and loaded / 1000, 2, unit="ms")
-    report.target("CPU s/GB, whole machine / wireguard-go", ratio("weft", "cpu", "wggo"), 0.4, 0.3, digits=3, note=no_wireguard)
-    report.target("memory of a daemon under load", median("weft", "memory"), 32, 16, "MiB", 1)
-    more("TCP through one relay / direct", to_itself("relayed", "direct"), 0.5, 0.6)
-    report.target("idle CPU of a daemon, 3 nodes", median("weft", "idle"), 0.2, 0.05, "%", 3)
+    report.figure("TCP, 1 stream / Weave sleeve", to_wireguard and to_wireguard / SLEEVE_TO_WIREGUARD, digits=1,
+                  note=f"computed from a separate run, in which Weave Net reached {SLEEVE_TO_WIREGUARD} of wireguard-go")
+    for system, path in (("bridged", "Pods on VXLAN, no rules"), ("weftvxlan", "VXLAN"), ("weftroutes", "plain routes")):
+        report.figure(f"ping, average, {path} / kernel VXLAN", ratio(system, "ping", "vxlan"))
+    report.figure("TCP, 4 streams / 1 stream", to_itself("tcp4"))
+    report.figure("TCP, reverse / forward", to_itself("reverse"))
+    report.figure("TCP through one relay / direct", to_itself("relayed", "direct"))
+    report.figure("idle CPU of a daemon, 3 nodes", median("weft", "idle"), "%", 3)
 
+    sent = median("weft", "sent")
+    if sent is not None and sent < 0.97 * PACED_KPPS:
+        report.note(f"Through Weft, the sender of {PACED_KPPS} kpps reached only {sent:.1f} kpps.")
     if results.get(("weft", "relayed")):
         report.note(f"One TCP stream reaches {median('weft', 'relayed'):.2f} Gbit/s through a relay, and {median('weft', 'direct'):.2f} Gbit/s in the same lab "
                     "without a relay.")

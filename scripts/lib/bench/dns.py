@@ -77,7 +77,7 @@ def bench(_, folder):
         [([name], [percentile(times, 0.5), percentile(times, 0.99)]) for name, times in (("without queries", quiet), ("with queries", loaded))],
     )
     added = percentile(loaded, 0.5) - percentile(quiet, 0.5)
-    report.target("time that the queries add to the median ping", added, 1.0, unit="ms", strict=True)
+    report.check("time that the queries add to the median ping", added, 1.0, unit="ms")
     latency = sum(count * mean for count, _, mean in answers) / max(completed, 1)
     report.table(
         "", ["queries"], [Measure("answered per second", better="more"), Measure("lost", "%", 3), Measure("average latency", "ms", 3), Measure("processor time of the daemon", "%", 0)],

@@ -117,5 +117,5 @@ def bench(given, folder):
         "a reply between any two Pods.", busy,
     )
     report.table("", ["shape", "killed"], [Measure("ping", "s", 2), Measure("TCP", "s", 2)], rows)
-    report.target("longest interruption", max(max(pauses) for _, pauses in rows), given.limit, unit="s", strict=True)
+    report.check("longest interruption", max(max(pauses) for _, pauses in rows), given.limit, unit="s")
     return report

@@ -8,7 +8,6 @@ import json
 import math
 import os
 import shutil
-import statistics
 from concurrent.futures import ThreadPoolExecutor
 
 from lab import REPOSITORY, Failed, build, cargo, percent_busy, run, say
@@ -116,23 +115,12 @@ def traffic(one):
     return one["idle"]["gossip_bytes"] + one["idle"]["probe_bytes"]
 
 
-def add_targets(report, results):
-    by_size = {one["nodes"]: one for one in results}
-    if one := by_size.get(1000):
-        daemon = one["daemon"]
-        report.target("idle traffic of a node among 1,000", traffic(one) / 1000, 2, 1, "kB/s")
-        report.target("a change known to 99.9 % of 1,000, slowest of nine", max(it["seconds"] for it in one["changes"]), 2, 1, "s")
-        report.target("copies of a change that a node among 1,000 receives in vain", max(it["repeated"] for it in one["changes"]), 1, 0.2)
-        report.target("false alarms among 1,000 in a day", one["day"] + one["false_alarms"], 0, digits=0, strict=True)
-        report.target("daemon with 30,000 Pods: idle", daemon["idle"], 1, unit="% of a core")
-        report.target("daemon with 30,000 Pods: a Pod is attached, median", statistics.median(daemon["attach"]), 10, unit="ms", digits=1)
-        report.target("daemon with 30,000 Pods: memory", daemon["memory"] / 2**20, 128, unit="MiB", digits=0)
-    if one := by_size.get(300):
-        report.target("cold start of 300", one["start"]["seconds"], 30, 10, "s", 1)
-        if (largest := results[-1]) is not one:
-            report.target(f"idle traffic among {largest['nodes']:,}, divided by that among 300", traffic(largest) / traffic(one),
-                          round(math.log(largest["nodes"], 300), 2),
-                          note="the limit is the ratio of the logarithms. [`scripts/bench idle`](idle.md) compares the processor times")
+def add_figures(report, results):
+    for one in results[-1:]:
+        report.figure(f"redundant copies of a change that a node among {one['nodes']:,} receives", max(it["repeated"] for it in one["changes"]))
+    for one in results:
+        if one["nodes"] == 1000:
+            report.check("false alarms among 1,000 in a day", one["day"] + one["false_alarms"], 0, digits=0)
 
 
 def bench(given, folder):
@@ -149,7 +137,8 @@ def bench(given, folder):
             results.insert(0, measure(nodes, *programs))
         except Failed as failure:
             say(failure)
-            report.target(f"failed runs of {nodes:,} nodes", 1, 0, digits=0, note=str(failure), strict=True)
+            report.check(f"failed runs of {nodes:,} nodes", 1, 0, digits=0)
+            report.note(f"The run of {nodes:,} nodes failed: {failure}")
     add_tables(report, results)
-    add_targets(report, results)
+    add_figures(report, results)
     return report

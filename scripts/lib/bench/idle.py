@@ -31,7 +31,7 @@ def bench(given, folder):
     report = Report(
         "idle", "Growth of an idle node's cost",
         f"One simulated mesh of {given.nodes:,} nodes takes turns with {given.nodes // SMALL} meshes of {SMALL}, in {ROUNDS} rounds. So both sizes have the "
-        "same share of the processor's caches, and of the machine's noise. The nodes are those of [`scripts/bench gossip`](gossip.md).", percent_busy(),
+        "same share of the processor's caches, and of the machine's noise. The nodes are the engines of the daemon, without QUIC and the kernel.", percent_busy(),
     )
     say(f"Starting {2 * given.nodes:,} simulated nodes")
     found = figures(simulator, "figures_of_idle_meshes", nodes=given.nodes, small=SMALL, rounds=ROUNDS, cold_seconds=5)
@@ -51,6 +51,6 @@ def bench(given, folder):
     for caches in ("shared", "cold"):
         ratios[f"processor time with {caches} caches"] = statistics.median(one[caches] / other[caches] for one, other in found["rounds"])
     for name, ratio in ratios.items():
-        report.target(f"{name} among {given.nodes:,}, divided by that among {SMALL}", ratio, round(math.log(given.nodes, SMALL), 2))
-    report.note("The limit is the ratio of the logarithms.")
+        report.figure(f"{name} among {given.nodes:,}, divided by that among {SMALL}", ratio)
+    report.note(f"A cost that grows with the logarithm of the number of nodes has the ratio {math.log(given.nodes, SMALL):.2f}.")
     return report

@@ -19,6 +19,10 @@ REPOSITORY = SCRIPTS.parent
 CLONE_NEWNET = 0x40000000
 TICKS = os.sysconf("SC_CLK_TCK")
 LIBC = ctypes.CDLL(None, use_errno=True)
+# On a quiet machine, other processes use at most this share of the processors, in per cent.
+QUIET_PERCENT = 5
+# Whether the benchmark refuses a busy machine, because its results go into the docs.
+must_be_quiet = False
 
 
 class Failed(Exception):
@@ -112,11 +116,14 @@ def machine_busy():
 
 
 def percent_busy():
-    """Measures for two seconds how busy the processors are. Prints a warning if other processes use them."""
+    """Measures for two seconds how busy the processors are. If other processes use them, warns or fails."""
     before = machine_busy()
     time.sleep(2)
     busy = (machine_busy() - before) / TICKS / os.cpu_count() / 2 * 100
-    if busy > 5:
+    if busy > QUIET_PERCENT:
+        if must_be_quiet:
+            raise Failed(f"other processes keep this machine {busy:.0f} % busy, and the docs take no results above {QUIET_PERCENT} %: "
+                         "stop these processes, or leave out --update-docs")
         say(f"Warning: other processes keep this machine {busy:.0f} % busy, so the results are unreliable.")
     return busy
 

@@ -118,5 +118,5 @@ def bench(given, folder):
         "", ["additional round-trip time", "TCP", "system"],
         [Measure("throughput", "Mbit/s", 1, "more"), *(Measure(name, digits=2, better="more") for name in ("ratio", "lowest", "highest"))], rows,
     )
-    report.target("lowest ratio", min(lowest), given.least, better="more", strict=True)
+    report.check("lowest ratio", min(lowest), given.least, better="more")
     return report

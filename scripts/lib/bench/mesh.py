@@ -85,9 +85,4 @@ def bench(given, folder):
     report.table("The start", ["daemons"], start, [([str(nodes)], row[:2]) for nodes, row in results])
     idle = [Measure("processor time", "% of a core", 2), Measure("sent per second, with all headers", "B"), Measure("memory", "B")]
     report.table("An idle daemon", ["daemons"], idle, [([str(nodes)], row[2:]) for nodes, row in results], f"The mean of all daemons over {SECONDS} s.")
-    for nodes, row in results:
-        if nodes == 100:
-            report.target("100 daemons are one mesh", row[0], 60, unit="s", digits=0)
-            report.target("processor time of an idle daemon among 100", row[2], 0.3, unit="% of a core")
-            report.target("sent by an idle daemon among 100, per second", row[3], 2000, unit="B", digits=0)
     return report

@@ -9,7 +9,8 @@ All benchmarks have the same schema. `Report.document` is saved as JSON:
                  measure  name, unit, digits, and whether "more" or "less" is better
                  row      name (one cell for each of the heads), kind (its colour in the plot), and values: for each
                           measure the results of all rounds
-  targets        name, value, unit, digits, better, must, moonshot, note. A benchmark fails if a strict one is not met
+  figures        name, value, unit, digits, note: single results that are in no table
+  checks         name, value, unit, digits, better, limit. A benchmark fails if a value is beyond its limit
   notes          texts for the end of the page
 """
 
@@ -46,7 +47,7 @@ class Report:
                 "date": time.strftime("%Y-%m-%dT%H:%MZ", time.gmtime()), "cpu": (cpu or ["unknown processor"])[0].strip(),
                 "processors": os.cpu_count(), "Linux": os.uname().release, "commit": commit, "busy_percent": round(busy, 1), **conditions,
             },
-            "tables": [], "targets": [], "notes": [],
+            "tables": [], "figures": [], "checks": [], "notes": [],
         }
 
     def table(self, title, heads, measures, rows, about="", plot=()):
@@ -59,25 +60,26 @@ class Report:
             ],
         })
 
-    def target(self, name, value, must, moonshot=None, unit="", digits=2, better="less", note=None, strict=False):
-        """Adds a target. `value` is None if it was not measured. `must` may be None."""
-        self.document["targets"].append({
-            "name": name, "value": value, "must": must, "moonshot": moonshot, "unit": unit, "digits": digits, "better": better, "note": note,
-            "strict": strict,
-        })
+    def figure(self, name, value, unit="", digits=2, note=None):
+        """Adds a single result that is in no table. `value` is None if it was not measured."""
+        self.document["figures"].append({"name": name, "value": value, "unit": unit, "digits": digits, "note": note})
+
+    def check(self, name, value, limit, unit="", digits=2, better="less"):
+        """Adds a result that makes the benchmark fail if it is beyond `limit`."""
+        self.document["checks"].append({"name": name, "value": value, "unit": unit, "digits": digits, "better": better, "limit": limit})
 
     def note(self, text):
         """Adds a text at the end."""
         self.document["notes"].append(text)
 
     def write(self, folder):
-        """Writes the results, the page and the plot. Returns the page, and the strict targets that are not met."""
+        """Writes the results, the page and the plot. Returns the page, and the names of the checks that failed."""
         text, drawing = page(self.name, self.document), plot(self.document)
         (folder / f"{self.name}.json").write_text(json.dumps(self.document, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
         (folder / f"{self.name}.md").write_text(text, encoding="utf-8")
         if drawing:
             (folder / f"{self.name}.svg").write_text(drawing, encoding="utf-8")
-        return text, [target["name"] for target in self.document["targets"] if target["strict"] and verdict(target) == "not met"]
+        return text, [check["name"] for check in self.document["checks"] if fails(check)]
 
 
 def number(value, unit, digits):
@@ -107,18 +109,14 @@ def markdown(words, head, rows):
     return [*map(line, [head, ruler, *rows]), ""]
 
 
-def verdict(target):
-    """Compares a value with its limits."""
-    value, must, moonshot = target["value"], target["must"], target["moonshot"]
-    sign = 1 if target["better"] == "more" else -1
-    if value is None:
-        return "not measured"
-    if must is not None and value * sign < must * sign:
-        return "not met"
-    if moonshot is None:
-        return "met"
-    reached = value * sign >= moonshot * sign
-    return ("moonshot met" if reached else "moonshot not met") if must is None else "met, moonshot too" if reached else "met"
+def fails(check):
+    """Returns whether a result is beyond its limit."""
+    return check["value"] < check["limit"] if check["better"] == "more" else check["value"] > check["limit"]
+
+
+def result(entry):
+    """Formats the value of a figure or a check, with its unit."""
+    return "–" if entry["value"] is None else f"{entry['value']:,.{entry['digits']}f} {entry['unit']}".strip()
 
 
 def page(name, document):
@@ -129,7 +127,7 @@ def page(name, document):
     lines = [
         f"# {document['title']}", "",
         f"`scripts/bench {name}`, {', '.join(first + [f'{key} {value}' for key, value in conditions.items()])}. Before the run, other processes used "
-        f"{busy:.0f} % of the processors{', so the results are unreliable' if busy > 5 else ''}. {document['about']} Only the ratios are valid for "
+        f"{busy:.0f} % of the processors. {document['about']} Only the ratios are valid for "
         "other machines.", "",
     ]
     if any(table["plot"] for table in document["tables"]):
@@ -140,18 +138,13 @@ def page(name, document):
         lines += [table["about"], ""] if table["about"] else []
         head = table["heads"] + [m["name"] + (f", {m['unit']}" if m["unit"] not in ("", "B") else "") for m in measures]
         lines += markdown(len(table["heads"]), head, [row["name"] + list(map(cell, row["values"], measures)) for row in table["rows"]])
-    if document["targets"]:
-        rows, notes = [], {}
-        for target in document["targets"]:
-            unit = f" {target['unit']}" if target["unit"] else ""
-            sign = "≥" if target["better"] == "more" else "≤"
-            limits = ["–" if limit is None else f"{sign} {limit:g}{unit}" for limit in (target["must"], target["moonshot"])]
-            value = "–" if target["value"] is None else f"{target['value']:,.{target['digits']}f}{unit}"
-            rows.append([target["name"], verdict(target), value, *limits])
-            if target["note"]:
-                notes.setdefault(target["note"], []).append(target["name"])
-        lines += ["## Targets", "", *markdown(2, ["measure", "verdict", "result", "must", "moonshot"], rows)]
-        lines += [f"- {'; '.join(names)}: {note}." for note, names in notes.items()] + [""] * bool(notes)
+    if figures := document["figures"]:
+        lines += ["## Further figures", "", *markdown(1, ["measure", "result"], [[figure["name"], result(figure)] for figure in figures])]
+        notes = [f"- {figure['name']}: {figure['note']}." for figure in figures if figure["note"]]
+        lines += notes + [""] * bool(notes)
+    if checks := document["checks"]:
+        rows = [[check["name"], result(check), f"{'≥' if check['better'] == 'more' else '≤'} {check['limit']:g} {check['unit']}".strip()] for check in checks]
+        lines += ["## Checks", "", "The benchmark fails if a result is beyond its limit.", "", *markdown(1, ["measure", "result", "limit"], rows)]
     for note in document["notes"]:
         lines += [note, ""]
     return "\n".join(lines)

@@ -52,8 +52,8 @@ def page(rounds, stall, busy):
         [([path], denied[same]) for same, path in PATHS.items()],
     )
     broken = sum(probe["kind"] == "stream" and probe["error"] is not None for probe in probes)
-    report.target("lost within a node", sum(total(kind, True, lost) for kind in TRAFFIC), 0, digits=0, strict=True)
-    report.target("longest interruption between nodes", pause(False), stall, unit="s", strict=True)
-    report.target("broken connections", broken, 0, digits=0, strict=True)
-    report.target("successful connections that a policy denies", sum(row[1] for row in denied.values()), 0, digits=0, strict=True)
+    report.check("lost within a node", sum(total(kind, True, lost) for kind in TRAFFIC), 0, digits=0)
+    report.check("longest interruption between nodes", pause(False), stall, unit="s")
+    report.check("broken connections", broken, 0, digits=0)
+    report.check("successful connections that a policy denies", sum(row[1] for row in denied.values()), 0, digits=0)
     return report
