@@ -13,7 +13,7 @@ import threading
 import time
 from pathlib import Path
 
-from lab import Ends, Failed, Lab, answers, build, cargo, gbps, inside, iperf, listens, percent_busy, run, say, start, wait_until
+from lab import Ends, Failed, Lab, answers, build, cargo, gbps, inside, iperf, percent_busy, run, say, wait_until
 from policies import apply, policies, typical
 from report import Measure, Report
 
@@ -215,7 +215,30 @@ exec unshare -m sh -c 'mount -t tmpfs none /proc/sys/net/bridge && exec {program
     os.environ["WEFT_BIN_DIR"] = programs
 
 
-def traffic(folder, program, rounds, seconds):
+def connections(ends, seconds):
+    """Opens connections for some seconds, one after the other, and returns their number per second.
+
+    One thread connects and accepts. A client that did not wait for the server would overflow the queue of the listener,
+    and wait a second for each SYN that is dropped. The faster the path, the more often that would happen.
+    """
+    with inside(ends.b):
+        listener = socket.create_server((ends.address, 0))
+    with listener, inside(ends.a):
+        address, opened, begun = listener.getsockname(), 0, time.monotonic()
+        # A timeout of Python would add system calls. This one also applies to `accept`.
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", TIMEOUT, 0))
+        while (took := time.monotonic() - begun) < seconds:
+            with socket.socket() as client:
+                # The client resets the connection, so that no port stays in TIME_WAIT.
+                client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                client.connect(address)
+                server, _ = listener.accept()
+            server.close()
+            opened += 1
+    return opened / took
+
+
+def traffic(folder, rounds, seconds):
     """Measures traffic on pairs of hosts with different numbers of policies. Returns the rows of the table."""
     with Lab("traffic", 2 * len(TRAFFIC_POLICIES)) as lab:
         pairs = []
@@ -234,16 +257,10 @@ def traffic(folder, program, rounds, seconds):
             ends = [Ends(source, lab.namespace(host, "b"), near), Ends(source, lab.namespace(host + 1, "c"), far)]
             for end in ends:
                 wait_until(30, f"the Pods of the hosts {host} and {host + 1} do not reach each other", answers, end)
-                start(end.b, program, "serve", "0.0.0.0:5202")
-                wait_until(5, "the server does not listen", listens, end.b, 5202)
             pairs.append(ends)
 
-        def stream(end):
+        def stream(end, seconds):
             return gbps(iperf(end, seconds))
-
-        def connections(end):
-            with inside(end.a):
-                return float(run(program, "connect", f"{end.address}:5202", seconds))
 
         kinds = {
             "one TCP stream, same node, Gbit/s": (stream, 0), "new connections, same node, 1/s": (connections, 0),
@@ -253,7 +270,7 @@ def traffic(folder, program, rounds, seconds):
         for number in range(rounds):
             for title, (measure, place) in kinds.items():
                 for ends, values in zip(pairs, found[title]):
-                    values.append(measure(ends[place]))
+                    values.append(measure(ends[place], seconds))
             say(f"  round {number + 1} of {rounds}")
     rows = []
     for title, values in found.items():
@@ -279,8 +296,8 @@ def bench(given, folder):
         changed = changes(lab, times)
         memory = run("ps", "-o", "rss=", "-p", lab.pid(1))
     say("Traffic")
-    rows = traffic(folder, program, rounds, seconds)
-    report = Report("policy", "Performance of policies", "", busy, nft=run("nft", "--version").split()[1])
+    rows = traffic(folder, rounds, seconds)
+    report = Report("policy", "Performance of policies", "All hosts and their Pods share the processors.", busy, nft=run("nft", "--version").split()[1])
     report.table(
         "Rulesets", ["Pods", "policies"],
         [Measure("chains"), Measure("sets"), Measure("elements"),
@@ -303,7 +320,8 @@ def bench(given, folder):
          *(Measure(name, digits=2, better="more") for name in ("0 / none", "10 / none", "1,000 / none", "1,000 / 0"))],
         rows,
         f"Medians of {rounds} rounds of {seconds} s. The last columns are ratios; *none* stands for nodes without enforcement, which have no nftables rules "
-        "and do not filter bridged packets. One of the policies selects and allows the measured Pods. The others are for other namespaces.",
+        "and do not filter bridged packets. One of the policies selects and allows the measured Pods. The others are for other namespaces. "
+        "For new connections, one thread of Python connects, accepts and resets, one connection at a time. Its own work is part of each figure.",
     )
     slowest = max(max(durations) for found in changed.values() for durations in found[1:])
     report.note(f"The slowest change took {slowest:.0f} ms. The daemon on this node used {int(memory) / 1024:.1f} MiB of memory.")
