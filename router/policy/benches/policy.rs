@@ -1,13 +1,10 @@
-//! Measures the cost of policies: compiling and loading rulesets, and opening connections.
+//! Measures the cost of policies: compiling and loading rulesets.
 //!
 //! `cargo bench -p weft-policy --bench policy -- COMMAND`:
 //!
 //! - `rulesets`: prints JSON with the size of the ruleset, and the time to compile, load and change it, for each number
 //!   of Pods and policies. It loads the rulesets with `nft` and leaves a table behind, so run it in a temporary network
 //!   namespace: `unshare -n`.
-//! - `serve ADDRESS`: accepts connections until it is killed.
-//! - `connect ADDRESS SECONDS`: opens connections to that address, one after the other, and prints the number per
-//!   second.
 //!
 //! `scripts/bench policy` creates a table from the results.
 
@@ -20,13 +17,11 @@
 )]
 
 use std::io::Write;
-use std::net::{SocketAddr, TcpListener};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use serde_json::json;
-use socket2::{Domain, Socket, Type};
 use weft_policy::nft::Ruleset;
 use weft_policy::{Cluster, PortMatch, parse};
 
@@ -46,13 +41,8 @@ fn main() {
     let given: Vec<String> = std::env::args().skip(1).filter(|given| given != "--bench").collect();
     match given.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["rulesets"] => rulesets(),
-        ["serve", address] => serve(address.parse().expect("ADDRESS:PORT")),
-        ["connect", address, seconds] => {
-            let seconds = Duration::from_secs(seconds.parse().expect("a number of seconds"));
-            println!("{:.0}", connect(address.parse().expect("ADDRESS:PORT"), seconds));
-        }
         _ => {
-            eprintln!("usage: policy rulesets | serve ADDRESS | connect ADDRESS SECONDS");
+            eprintln!("usage: policy rulesets");
             std::process::exit(2);
         }
     }
@@ -171,25 +161,4 @@ fn nft(commands: &str) {
         child.wait().unwrap().success(),
         "nft refused the ruleset: run this as root in a new network namespace"
     );
-}
-
-fn serve(address: SocketAddr) {
-    let listener = TcpListener::bind(address).expect("an address of this namespace");
-    loop {
-        drop(listener.accept());
-    }
-}
-
-/// Opens connections for that time, and returns their number per second. Each is reset at once, so that no port stays
-/// in `TIME_WAIT`.
-fn connect(address: SocketAddr, time: Duration) -> f64 {
-    let begun = Instant::now();
-    let mut opened = 0_u32;
-    while begun.elapsed() < time {
-        let socket = Socket::new(Domain::for_address(address), Type::STREAM, None).unwrap();
-        socket.set_linger(Some(Duration::ZERO)).unwrap();
-        socket.connect(&address.into()).expect("a server accepts connections at this address");
-        opened += 1;
-    }
-    f64::from(opened) / begun.elapsed().as_secs_f64()
 }

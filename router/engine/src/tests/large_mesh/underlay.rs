@@ -51,7 +51,7 @@ pub(super) fn host_at(address: SocketAddr) -> usize {
 }
 
 impl Underlay {
-    /// Creates a network with the latency and loss of the targets in `docs/dev/bench/gossip.md`.
+    /// Creates a network with the latency and loss that `docs/dev/performance.md` describes.
     pub(super) fn new(seed: u64) -> Self {
         let latency = Duration::from_millis(50);
         Self { latency, loss: 0.01, places: Vec::new(), mappings: BTreeMap::new(), random: seed }
