@@ -5,7 +5,6 @@ use weft_crypto::{AuthorityKey, Certificate, PeerName, Rights};
 
 use crate::{
     codec,
-    membership::pasteable,
     statement::{CertificateId, Scope},
 };
 
@@ -85,6 +84,14 @@ impl Join {
 pub(crate) fn rights_in(certificate: &Certificate) -> Rights {
     let rights = &certificate.permit().terms().rights;
     Rights { nickname: pasteable(&rights.nickname), ..rights.clone() }
+}
+
+/// Replaces the characters of a nickname that have a meaning for a shell. Any node can choose its own nickname, and
+/// operators paste it into commands.
+pub(crate) fn pasteable(nickname: &str) -> String {
+    let safe = |c: char| if c.is_alphanumeric() || "-_.".contains(c) { c } else { '-' };
+    // Otherwise, it could be an option.
+    nickname.trim_start_matches(|c: char| !c.is_alphanumeric()).chars().map(safe).collect()
 }
 
 /// Encodes the certificates that a node shows to another one.

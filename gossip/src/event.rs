@@ -1,9 +1,11 @@
 //! The outputs of a node.
 
+use bincode::{Decode, Encode};
 use ipnet::IpNet;
 use weft_crypto::PeerName;
 
 use crate::{
+    Level,
     ipam::{AllocateError, RequestId},
     objects::types::WriteId,
 };
@@ -53,6 +55,15 @@ impl Saved {
             DiskWrite::Append(change) => self.appended.push(change),
         }
     }
+}
+
+/// The software that wrote a snapshot. The encoding never changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Writer {
+    /// The feature level that it used. Software without this level cannot read the state.
+    pub level: Level,
+    /// Its version; empty if unknown.
+    pub version: String,
 }
 
 /// An event for the owner of a node.

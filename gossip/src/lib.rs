@@ -53,11 +53,11 @@ pub use crate::{
         Credentials, Join, MAX_CERTIFICATES_LEN, decode_certificates, encode_certificates,
     },
     error::{MessageError, RestoreError},
-    event::{DiskWrite, Event, Persist, Saved, Transmit},
+    event::{DiskWrite, Event, Persist, Saved, Transmit, Writer},
     feature::{Feature, Level, LevelMismatch, Levels},
     groups::Groups,
     membership::{LinkState, LinkView, Member},
-    node::{MembershipChange, MergePlan, Node, Plan, Writer, host_of},
+    node::{MembershipChange, MergePlan, Node, Plan, host_of},
     objects::types::{
         ObjectError, ObjectKey, ObjectView, ObjectWrite, PodChange, PodInfo, PodPort, Stamp,
         WriteId,

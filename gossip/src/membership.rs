@@ -7,7 +7,7 @@ use weft_crypto::PeerName;
 
 use crate::{
     codec::{self, Fields},
-    credentials::{self, Credentials},
+    credentials::{self, Credentials, pasteable},
     limits::{MAX_COPIES, MAX_LINKS, MAX_TEXT},
     record::Content,
 };
@@ -163,14 +163,6 @@ pub(crate) fn encode_links(links: &[LinkView]) -> Vec<u8> {
         state,
     };
     codec::encode(&links.iter().take(MAX_LINKS).map(info).collect::<Vec<_>>())
-}
-
-/// Replaces the characters of a nickname that have a meaning for a shell. Any node can choose its own nickname, and
-/// operators paste it into commands.
-pub(crate) fn pasteable(nickname: &str) -> String {
-    let safe = |c: char| if c.is_alphanumeric() || "-_.".contains(c) { c } else { '-' };
-    // Otherwise, it could be an option.
-    nickname.trim_start_matches(|c: char| !c.is_alphanumeric()).chars().map(safe).collect()
 }
 
 /// Shortens a configured text to what other nodes accept.

@@ -20,13 +20,33 @@ use weft_gossip::{
     },
 };
 
-use crate::{Mutation, state::Lie};
-
 /// The cool-down period. It is short, so that one tick of the clock is enough.
 pub(crate) const COOL_DOWN: Duration = Duration::from_secs(2);
 
 /// The number of a node's earlier records that can still arrive.
 pub(crate) const FORMER: usize = 2;
+
+/// A rule that is broken on purpose, to show that the check detects it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mutation {
+    /// Nodes complete a removal without the acknowledgements of others.
+    NoAcks,
+    /// A restart loses the acknowledgement of removals.
+    ForgetsAck,
+    /// A crash loses the last write, although its record was published.
+    LosesWrite,
+}
+
+/// The false transfers of a captured host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Lie {
+    /// It grants all addresses to a host.
+    GrantAll(usize),
+    /// It names a host as its successor.
+    Leave(usize),
+    /// It closes the ledger of a host from the start.
+    Close(usize),
+}
 
 /// One record. The version orders the records of one node and kind.
 #[derive(Clone, Debug)]

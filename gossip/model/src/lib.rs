@@ -25,6 +25,7 @@ mod state;
 mod walk;
 
 pub use crate::{
-    scenario::{Mutation, Outcome, Scenario},
-    state::{Action, Lie, State},
+    host::{Lie, Mutation},
+    scenario::{Outcome, Scenario},
+    state::{Action, State},
 };

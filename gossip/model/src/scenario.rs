@@ -7,20 +7,9 @@ use stateright::{Checker, Model, Property};
 use weft_gossip::ipam::Init;
 
 use crate::{
-    host::Host,
+    host::{Host, Lie, Mutation, RecordKinds},
     state::{Action, Budget, State},
 };
-
-/// A rule that is broken on purpose, to show that the check detects it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mutation {
-    /// Nodes complete a removal without the acknowledgements of others.
-    NoAcks,
-    /// A restart loses the acknowledgement of removals.
-    ForgetsAck,
-    /// A crash loses the last write, although its record was published.
-    LosesWrite,
-}
 
 /// A starting point and a budget for each kind of event.
 #[derive(Clone, Debug)]
@@ -228,7 +217,85 @@ impl Model for Scenario {
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        state.actions(self, actions);
+        let count = state.hosts.len();
+        for to in state.alive_hosts() {
+            if self.old_records {
+                for from in (0..count).filter(|from| *from != to && state.are_connected(*from, to)) {
+                    let alive = state.hosts[from].alive;
+                    let ages = usize::from(alive)..=state.hosts[from].former.len();
+                    actions.extend(ages.map(|age| Action::ReceiveOld { from, to, age }));
+                }
+            }
+            let others =
+                state.alive_hosts().filter(|from| *from != to && state.are_connected(*from, to));
+            for from in others {
+                if self.sync_all_records {
+                    actions.push(Action::Sync { from, to });
+                    continue;
+                }
+                for origin in (0..count).filter(|origin| *origin != to) {
+                    let all_kinds: &[RecordKinds] = if self.separate_acks {
+                        &[RecordKinds::Ranges, RecordKinds::Removals]
+                    } else {
+                        &[RecordKinds::All]
+                    };
+                    let receive =
+                        |kinds: &RecordKinds| Action::Receive { from, to, origin, kinds: *kinds };
+                    actions.extend(all_kinds.iter().map(receive));
+                }
+            }
+            let may = |left: u8, list: &[usize]| left > 0 && list.contains(&to);
+            if may(state.budget.allocations, self.pod_hosts) {
+                actions.push(Action::Allocate(to));
+            }
+            if may(state.budget.specific, self.pod_hosts) {
+                actions.push(Action::AllocateSpecific(to));
+            }
+            if may(state.budget.subnets, self.pod_hosts) {
+                actions.push(Action::AllocateInSubnet(to));
+            }
+            if state.budget.merges > 0 {
+                let of_this = self.merges.iter().filter(|(on, _)| *on == to);
+                actions.extend(of_this.map(|(on, with)| Action::Merge(*on, *with)));
+            }
+            if may(state.budget.leaves, self.may_leave) && !state.hosts[to].leaves() {
+                actions.push(Action::Leave(to));
+            }
+            if may(state.budget.releases, self.pod_hosts) {
+                actions.push(Action::Release(to));
+            }
+            if may(state.budget.crashes, self.may_crash) {
+                actions.push(Action::Crash(to));
+            }
+            if may(state.budget.lies, self.may_lie) {
+                for other in 0..count {
+                    let lies = [Lie::GrantAll(other), Lie::Leave(other), Lie::Close(other)];
+                    actions.extend(lies.map(|lie| Action::Lie(to, lie)));
+                }
+            }
+            if may(state.budget.deaths, self.may_die) {
+                actions.push(Action::Die(to));
+            }
+            if state.budget.removals > 0 {
+                let of_this = self.removals.iter().filter(|(on, _)| *on == to);
+                actions.extend(
+                    of_this.clone().map(|(on, removed_node)| Action::Remove(*on, *removed_node)),
+                );
+                if self.force {
+                    actions.extend(
+                        of_this.map(|(on, removed_node)| Action::Force(*on, *removed_node)),
+                    );
+                }
+            }
+        }
+        if state.cut.is_some() {
+            actions.push(Action::Reconnect);
+        } else if state.budget.disconnections > 0 {
+            actions.extend(state.alive_hosts().map(Action::Disconnect));
+        }
+        if state.budget.ticks > 0 {
+            actions.push(Action::Wait);
+        }
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {

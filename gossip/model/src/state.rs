@@ -11,10 +11,7 @@ use std::{
 use weft_crypto::PeerName;
 use weft_gossip::Time;
 
-use crate::{
-    Scenario,
-    host::{Host, RecordKinds, name},
-};
+use crate::host::{Host, Lie, RecordKinds, name};
 
 /// An event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -74,17 +71,6 @@ pub enum Action {
     Lie(usize, Lie),
     /// Time passes: enough to ask another granter, and for addresses to cool down.
     Wait,
-}
-
-/// The false transfers of a captured host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Lie {
-    /// It grants all addresses to a host.
-    GrantAll(usize),
-    /// It names a host as its successor.
-    Leave(usize),
-    /// It closes the ledger of a host from the start.
-    Close(usize),
 }
 
 /// The specific address that is requested: neither the first that is assigned nor the last.
@@ -168,90 +154,8 @@ impl State {
     }
 
     /// Returns whether two hosts are connected.
-    fn are_connected(&self, a: usize, b: usize) -> bool {
+    pub(crate) fn are_connected(&self, a: usize, b: usize) -> bool {
         self.cut != Some(a) && self.cut != Some(b)
-    }
-
-    pub(crate) fn actions(&self, scenario: &Scenario, actions: &mut Vec<Action>) {
-        let count = self.hosts.len();
-        for to in self.alive_hosts() {
-            if scenario.old_records {
-                for from in (0..count).filter(|from| *from != to && self.are_connected(*from, to)) {
-                    let alive = self.hosts[from].alive;
-                    let ages = usize::from(alive)..=self.hosts[from].former.len();
-                    actions.extend(ages.map(|age| Action::ReceiveOld { from, to, age }));
-                }
-            }
-            let others =
-                self.alive_hosts().filter(|from| *from != to && self.are_connected(*from, to));
-            for from in others {
-                if scenario.sync_all_records {
-                    actions.push(Action::Sync { from, to });
-                    continue;
-                }
-                for origin in (0..count).filter(|origin| *origin != to) {
-                    let all_kinds: &[RecordKinds] = if scenario.separate_acks {
-                        &[RecordKinds::Ranges, RecordKinds::Removals]
-                    } else {
-                        &[RecordKinds::All]
-                    };
-                    let receive =
-                        |kinds: &RecordKinds| Action::Receive { from, to, origin, kinds: *kinds };
-                    actions.extend(all_kinds.iter().map(receive));
-                }
-            }
-            let may = |left: u8, list: &[usize]| left > 0 && list.contains(&to);
-            if may(self.budget.allocations, scenario.pod_hosts) {
-                actions.push(Action::Allocate(to));
-            }
-            if may(self.budget.specific, scenario.pod_hosts) {
-                actions.push(Action::AllocateSpecific(to));
-            }
-            if may(self.budget.subnets, scenario.pod_hosts) {
-                actions.push(Action::AllocateInSubnet(to));
-            }
-            if self.budget.merges > 0 {
-                let of_this = scenario.merges.iter().filter(|(on, _)| *on == to);
-                actions.extend(of_this.map(|(on, with)| Action::Merge(*on, *with)));
-            }
-            if may(self.budget.leaves, scenario.may_leave) && !self.hosts[to].leaves() {
-                actions.push(Action::Leave(to));
-            }
-            if may(self.budget.releases, scenario.pod_hosts) {
-                actions.push(Action::Release(to));
-            }
-            if may(self.budget.crashes, scenario.may_crash) {
-                actions.push(Action::Crash(to));
-            }
-            if may(self.budget.lies, scenario.may_lie) {
-                for other in 0..count {
-                    let lies = [Lie::GrantAll(other), Lie::Leave(other), Lie::Close(other)];
-                    actions.extend(lies.map(|lie| Action::Lie(to, lie)));
-                }
-            }
-            if may(self.budget.deaths, scenario.may_die) {
-                actions.push(Action::Die(to));
-            }
-            if self.budget.removals > 0 {
-                let of_this = scenario.removals.iter().filter(|(on, _)| *on == to);
-                actions.extend(
-                    of_this.clone().map(|(on, removed_node)| Action::Remove(*on, *removed_node)),
-                );
-                if scenario.force {
-                    actions.extend(
-                        of_this.map(|(on, removed_node)| Action::Force(*on, *removed_node)),
-                    );
-                }
-            }
-        }
-        if self.cut.is_some() {
-            actions.push(Action::Reconnect);
-        } else if self.budget.disconnections > 0 {
-            actions.extend(self.alive_hosts().map(Action::Disconnect));
-        }
-        if self.budget.ticks > 0 {
-            actions.push(Action::Wait);
-        }
     }
 
     /// Returns the state after an event, or `None` if it changes nothing.

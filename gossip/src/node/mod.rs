@@ -41,7 +41,6 @@ use weft_rate::Allowance;
 pub use self::orders::MergePlan;
 pub use self::plan::{MembershipChange, Plan};
 pub use self::room::host_of;
-pub use self::saved::Writer;
 use self::{
     agreement::Agreement, copies::Copies, decoded::DecodedRecords, disputes::Disputes,
     fetch::Fetches, forgotten::Forgotten, levels::Features, objects::SharedState,

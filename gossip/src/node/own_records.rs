@@ -9,10 +9,10 @@ use weft_crypto::PeerName;
 
 use super::{
     Node,
-    saved::{Change, Restored, Snapshot, Writer},
+    saved::{Change, Restored, Snapshot},
 };
 use crate::{
-    DiskWrite, Event, Feature, Groups, Level, LogEntry, Persist, Statement, Time,
+    DiskWrite, Event, Feature, Groups, Level, LogEntry, Persist, Statement, Time, Writer,
     codec::{self, Fields},
     credentials,
     ipam::{Ipam, Publish, Transfer},

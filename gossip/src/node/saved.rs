@@ -9,7 +9,7 @@ use bincode::{Decode, Encode};
 use weft_crypto::PeerName;
 
 use crate::{
-    DecodeError, Level, RestoreError, Saved,
+    DecodeError, Level, RestoreError, Saved, Writer,
     codec::{self, Fields},
     ipam::{IpamChange, IpamSnapshot},
     record::{Key, Kind, Record, SignedRecord},
@@ -17,15 +17,6 @@ use crate::{
 
 /// The first byte of a snapshot that begins with its [`Writer`].
 const MARK: u8 = 2;
-
-/// The software that wrote a snapshot. The encoding never changes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Writer {
-    /// The feature level that it used. Software without this level cannot read the state.
-    pub level: Level,
-    /// Its version; empty if unknown.
-    pub version: String,
-}
 
 /// All state that must survive a crash.
 #[derive(Debug, Encode, Decode)]

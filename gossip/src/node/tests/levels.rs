@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    Feature, Level, LogEntry, Statement,
+    Feature, Level, LogEntry, Statement, Writer,
     ipam::{AddressRange, Transfer, TransferKind},
     rehearsal::{self, Additions, NEXT},
 };
