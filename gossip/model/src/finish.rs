@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use crate::{
-    host::{COOL_DOWN, Host, name},
+    host::{COOL_DOWN, ModelNode, name},
     state::State,
 };
 
@@ -118,7 +118,7 @@ impl State {
     /// Returns whether there is a dead host that no living one has removed. The dead host's own view does not count,
     /// because it may lack the order that removes it, or the one that makes its removal void.
     fn orders_spare_a_dead_host(&self) -> bool {
-        let is_removed = |dead: &Host| {
+        let is_removed = |dead: &ModelNode| {
             let mut removals = self.alive_hosts().flat_map(|on| self.hosts[on].ipam.removals());
             removals.any(|removal| removal.name == dead.name())
         };

@@ -119,7 +119,7 @@ struct Disk {
 
 /// A node.
 #[derive(Clone)]
-pub(crate) struct Host {
+pub(crate) struct ModelNode {
     pub(crate) index: usize,
     config: IpamConfig,
     pub(crate) ipam: Ipam,
@@ -148,7 +148,7 @@ pub(crate) fn name(index: usize) -> PeerName {
     PeerName::from_bytes([u8::try_from(index).expect("invariant: few hosts") + 1; 32])
 }
 
-impl Host {
+impl ModelNode {
     pub(crate) fn new(
         index: usize,
         hosts: usize,

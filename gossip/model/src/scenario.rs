@@ -7,7 +7,7 @@ use stateright::{Checker, Model, Property};
 use weft_gossip::ipam::Init;
 
 use crate::{
-    host::{Host, Lie, Mutation, RecordKinds},
+    host::{Lie, ModelNode, Mutation, RecordKinds},
     state::{Action, Budget, State},
 };
 
@@ -177,7 +177,7 @@ impl Model for Scenario {
             (_, _) => Init::Observer,
         };
         let host = |index| {
-            Host::new(index, self.hosts, range, init(index), self.old_records, self.mutation)
+            ModelNode::new(index, self.hosts, range, init(index), self.old_records, self.mutation)
         };
         let budget = Budget {
             allocations: self.allocations,
@@ -220,7 +220,8 @@ impl Model for Scenario {
         let count = state.hosts.len();
         for to in state.alive_hosts() {
             if self.old_records {
-                for from in (0..count).filter(|from| *from != to && state.are_connected(*from, to)) {
+                for from in (0..count).filter(|from| *from != to && state.are_connected(*from, to))
+                {
                     let alive = state.hosts[from].alive;
                     let ages = usize::from(alive)..=state.hosts[from].former.len();
                     actions.extend(ages.map(|age| Action::ReceiveOld { from, to, age }));

@@ -11,7 +11,7 @@ use std::{
 use weft_crypto::PeerName;
 use weft_gossip::Time;
 
-use crate::host::{Host, Lie, RecordKinds, name};
+use crate::host::{Lie, ModelNode, RecordKinds, name};
 
 /// An event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -100,7 +100,7 @@ pub(crate) struct Budget {
 #[derive(Clone)]
 pub struct State {
     pub(crate) now: Time,
-    pub(crate) hosts: Vec<Arc<Host>>,
+    pub(crate) hosts: Vec<Arc<ModelNode>>,
     pub(crate) budget: Budget,
     /// Whether any node was ever removed.
     pub(crate) removed: bool,
@@ -112,7 +112,7 @@ pub struct State {
 }
 
 impl State {
-    pub(crate) fn new(hosts: Vec<Host>, budget: Budget, apart: bool) -> Self {
+    pub(crate) fn new(hosts: Vec<ModelNode>, budget: Budget, apart: bool) -> Self {
         let hosts = hosts.into_iter().map(Arc::new).collect();
         let mut state = Self {
             now: Time::START,
@@ -131,7 +131,7 @@ impl State {
         self.hosts.iter().enumerate().filter(|(_, host)| host.alive).map(|(index, _)| index)
     }
 
-    pub(crate) fn host(&mut self, index: usize) -> &mut Host {
+    pub(crate) fn host(&mut self, index: usize) -> &mut ModelNode {
         Arc::make_mut(&mut self.hosts[index])
     }
 
@@ -279,7 +279,7 @@ impl State {
     }
 
     /// Returns all pairs of hosts.
-    fn pairs(&self) -> impl Iterator<Item = (&Host, &Host)> {
+    fn pairs(&self) -> impl Iterator<Item = (&ModelNode, &ModelNode)> {
         self.hosts.iter().enumerate().flat_map(move |(index, one)| {
             self.hosts.iter().skip(index + 1).map(move |other| (&**one, &**other))
         })
@@ -288,8 +288,8 @@ impl State {
     /// Returns whether no address of one ring is in use twice, dead hosts included. Carried addresses do not count, and
     /// neither does anything after the first removal.
     pub(crate) fn unique_anywhere(&self) -> bool {
-        let apart = |one: &Host, other: &Host| one.ring() != other.ring();
-        let unique = |one: &Host, other: &Host| {
+        let apart = |one: &ModelNode, other: &ModelNode| one.ring() != other.ring();
+        let unique = |one: &ModelNode, other: &ModelNode| {
             one.rightfully_used().is_disjoint(&other.rightfully_used())
                 || self.apart && apart(one, other)
         };

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use crate::{check, host::Host};
+use crate::{check, host::SimulatedHost};
 
 /// Checks that all living hosts run, have the same records and are connected. Those that were not removed must have the
 /// same member view and the same ring, which must cover the address space exactly once, and no removal may be pending.
 /// Returns the first violation.
-pub(crate) fn reached(hosts: &[Host], is_sparse: bool) -> Result<(), String> {
+pub(crate) fn reached(hosts: &[SimulatedHost], is_sparse: bool) -> Result<(), String> {
     let alive = hosts.iter().filter(|host| !host.dead).count();
     let mut first: Option<(usize, _, _)> = None;
     for (index, host) in hosts.iter().enumerate().filter(|(_, host)| !host.dead) {
         let Some(daemon) = &host.daemon else { return Err(format!("h{index} does not run")) };
-        let names: BTreeSet<_> = hosts.iter().filter(|host| !host.dead).map(Host::name).collect();
+        let names: BTreeSet<_> =
+            hosts.iter().filter(|host| !host.dead).map(SimulatedHost::name).collect();
         let reached: BTreeSet<_> = daemon
             .node
             .members()
@@ -73,7 +74,7 @@ pub(crate) fn reached(hosts: &[Host], is_sparse: bool) -> Result<(), String> {
 
 /// Returns how many more Pods could get addresses on the hosts that were not removed. Each Pod needs one address of
 /// each pool.
-pub(crate) fn free(hosts: &[Host]) -> usize {
+pub(crate) fn free(hosts: &[SimulatedHost]) -> usize {
     let stay = || hosts.iter().filter(|host| host.stays());
     let room = hosts.first().into_iter().flat_map(|host| &host.ranges);
     // The first and the last address of a pool are never assigned.

@@ -12,7 +12,7 @@ use weft_gossip::{
     limits,
 };
 
-use crate::host::{DaemonState, Host};
+use crate::host::{DaemonState, SimulatedHost};
 
 /// The maximum length of all records on a host: those of the captured host, and room for those of all others.
 const MOST_STORED: usize = limits::MAX_ORIGIN_BYTES + (1 << 20);
@@ -35,7 +35,7 @@ pub(crate) struct HistoryFacts<'a> {
 /// `removed`, this applies only to hosts that have the same records. Addresses that are in use in two rings, or were
 /// carried over, are stored in `clashed` instead.
 pub(crate) fn unique(
-    hosts: &[Host],
+    hosts: &[SimulatedHost],
     removed: bool,
     has_two_rings: bool,
     tainted: &BTreeSet<(u128, u128)>,
@@ -75,22 +75,22 @@ pub(crate) fn unique(
 
 /// Returns whether two hosts may use the same address: they are in different rings, or one of them carried the address
 /// over.
-fn may_share(one: &Host, other: &Host, address: IpAddr) -> bool {
+fn may_share(one: &SimulatedHost, other: &SimulatedHost, address: IpAddr) -> bool {
     let (Some(a), Some(b)) = (one.holdings(), other.holdings()) else { return false };
     a.ring != b.ring || a.carried.contains(&address) || b.carried.contains(&address)
 }
 
-fn state(host: &Host) -> Option<&DaemonState> {
+fn state(host: &SimulatedHost) -> Option<&DaemonState> {
     host.daemon.as_ref().and(host.state.as_ref())
 }
 
-fn have_same_records(one: &Host, other: &Host) -> bool {
+fn have_same_records(one: &SimulatedHost, other: &SimulatedHost) -> bool {
     let (Some(a), Some(b)) = (state(one), state(other)) else { return false };
     a.records == b.records
 }
 
 /// Checks that the daemon of `host` still knows all Pods to which it assigned addresses.
-pub(crate) fn promises(index: usize, host: &Host) -> Result<(), String> {
+pub(crate) fn promises(index: usize, host: &SimulatedHost) -> Result<(), String> {
     let Some(daemon) = &host.daemon else { return Ok(()) };
     let known: BTreeMap<&str, Vec<IpAddr>> = daemon
         .node
@@ -111,7 +111,7 @@ pub(crate) fn promises(index: usize, host: &Host) -> Result<(), String> {
 /// Checks that no address of one ring has two owners, including hosts without a running daemon. Once a node was
 /// `removed`, this applies only to hosts that have the same records.
 pub(crate) fn owners(
-    hosts: &[Host],
+    hosts: &[SimulatedHost],
     removed: bool,
     tainted: &BTreeSet<(u128, u128)>,
 ) -> Result<(), String> {
@@ -137,7 +137,7 @@ pub(crate) fn owners(
 }
 
 /// Checks that the ring of one node covers the address space once.
-pub(crate) fn view(index: usize, hosts: &[Host]) -> Result<(), String> {
+pub(crate) fn view(index: usize, hosts: &[SimulatedHost]) -> Result<(), String> {
     let Some(host) = hosts.get(index) else { return Ok(()) };
     let (Some(daemon), Some(mine)) = (&host.daemon, &host.state) else { return Ok(()) };
     let routes = daemon.node.routes();
@@ -171,13 +171,13 @@ pub(crate) fn disjoint(routes: &[Route], ranges: &[IpNet]) -> Result<u128, Strin
 
 /// Checks that a host routes the addresses of all Pods on hosts with the same records to these hosts. As long as a host is
 /// being removed, its last grants do not count everywhere.
-fn routes(index: usize, hosts: &[Host]) -> Result<(), String> {
+fn routes(index: usize, hosts: &[SimulatedHost]) -> Result<(), String> {
     let Some(host) = hosts.get(index) else { return Ok(()) };
     let (Some(daemon), Some(mine)) = (&host.daemon, state(host)) else { return Ok(()) };
     let removals = daemon.node.removals();
     let is_being_removed =
         |name| removals.iter().any(|removal| removal.name == name && removal.waits_for.is_some());
-    let attacker = hosts.iter().find(|host| host.captured).map(Host::name);
+    let attacker = hosts.iter().find(|host| host.captured).map(SimulatedHost::name);
     for (other, peer) in hosts.iter().enumerate().filter(|(_, peer)| !peer.captured) {
         let Some(theirs) = state(peer) else { continue };
         if mine.holdings.ring != theirs.holdings.ring {
@@ -200,7 +200,7 @@ fn routes(index: usize, hosts: &[Host]) -> Result<(), String> {
 }
 
 /// Checks that the records on a host stay within their limit, whatever the captured host sends.
-fn bounded(index: usize, host: &Host) -> Result<(), String> {
+fn bounded(index: usize, host: &SimulatedHost) -> Result<(), String> {
     let stored = host.daemon.as_ref().map_or(0, |daemon| daemon.node.stored_bytes());
     if stored > MOST_STORED {
         return Err(format!("h{index} stores {stored} bytes of records"));
@@ -227,7 +227,7 @@ pub(crate) fn number(ip: IpAddr) -> u128 {
 
 /// Checks everything that an event can violate on the `changed` hosts, and updates the facts about the history.
 pub(crate) fn all(
-    hosts: &mut [Host],
+    hosts: &mut [SimulatedHost],
     changed: &BTreeSet<usize>,
     facts: HistoryFacts<'_>,
 ) -> Result<(), String> {

@@ -62,7 +62,7 @@ pub(crate) struct DaemonState {
 }
 
 /// A simulated host.
-pub(crate) struct Host {
+pub(crate) struct SimulatedHost {
     pub(crate) identity: Arc<Identity>,
     pub(crate) address: SocketAddr,
     /// The targets that its operator configured.
@@ -146,7 +146,7 @@ impl Daemon {
     }
 }
 
-impl Host {
+impl SimulatedHost {
     pub(crate) fn new(index: usize, seed: u64, ranges: Vec<IpNet>) -> Self {
         Self {
             identity: Arc::new(identity(index, seed, 0)),

@@ -70,7 +70,7 @@ type KnownTransfers = BTreeMap<(PeerName, u32), Transfer>;
 
 /// A node with the records that it published and the content of its disk.
 #[derive(Clone)]
-struct Host {
+struct TestNode {
     config: IpamConfig,
     ipam: Ipam,
     disk: Option<(IpamSnapshot, KnownTransfers)>,
@@ -104,12 +104,12 @@ struct World {
     now: Time,
     /// A deliberate fault of the hosts, to show that the checks notice it.
     fault: Option<Fault>,
-    hosts: Vec<Host>,
+    hosts: Vec<TestNode>,
 }
 
 impl World {
     fn new(configs: impl IntoIterator<Item = IpamConfig>) -> Self {
-        let host = |config: IpamConfig| Host {
+        let host = |config: IpamConfig| TestNode {
             ipam: start(config.clone()),
             config,
             disk: None,
@@ -332,7 +332,7 @@ impl World {
 }
 
 /// Appends the changes to the disk, and checks that the result equals a complete snapshot.
-fn write(host: &mut Host) {
+fn write(host: &mut TestNode) {
     let change = host.ipam.change();
     let IpamSnapshot::V1(mut whole) = host.ipam.snapshot();
     whole.cooling.sort_unstable();

@@ -56,7 +56,7 @@ impl Node {
             self.ipam.owners().into_iter().map(|owner| (owner.name, owner.addresses)).collect();
         let mut absent = Vec::new();
         let mut absent_weight = 0;
-        let mut hosts: BTreeMap<IpAddr, Host> = BTreeMap::new();
+        let mut hosts: BTreeMap<IpAddr, HostMembers> = BTreeMap::new();
         for (name, origin) in self.store.origins() {
             if name == self.name || self.accepts_statements_of(AuthorityKey(name)) {
                 continue;
@@ -78,7 +78,7 @@ impl Node {
                     name
                 })
             } else {
-                hosts.values_mut().max_by_key(|host| host.weight).and_then(Host::pop)
+                hosts.values_mut().max_by_key(|host| host.weight).and_then(HostMembers::pop)
             };
             let Some(origin) = gives_way else { return };
             tracing::debug!(?origin, "the store is full, dropping the records of a node");
@@ -100,13 +100,13 @@ impl Node {
 
 /// The members that are connected from one host.
 #[derive(Default)]
-struct Host {
+struct HostMembers {
     weight: usize,
     /// The members, each with its weight.
     members: Vec<(usize, PeerName)>,
 }
 
-impl Host {
+impl HostMembers {
     fn add(&mut self, name: PeerName, origin: &Origin) {
         self.weight += origin.weight();
         self.members.push((origin.weight(), name));

@@ -16,7 +16,8 @@ use weft_gossip::{
 /// The time of day at the start of a history, in milliseconds since the Unix epoch.
 const EPOCH: u64 = 1_800_000_000_000;
 
-pub(super) struct Host {
+/// A host in a history of membership, with the secrets and certificates that make it a member.
+pub(super) struct MemberHost {
     pub(super) index: usize,
     pub(super) identity: Arc<Identity>,
     /// `None` once the host is gone for good.
@@ -45,7 +46,7 @@ pub(super) struct Host {
     starts: u64,
 }
 
-impl Host {
+impl MemberHost {
     pub(super) fn new(index: usize, seed: u64) -> Self {
         let mut key = [1; 32];
         key[..8].copy_from_slice(&seed.to_le_bytes());

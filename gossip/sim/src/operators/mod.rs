@@ -27,7 +27,7 @@ use rand_core::{Rng, SeedableRng};
 use weft_crypto::{MeshSecret, PeerName};
 use weft_gossip::{Credentials, Event, RecordPool, Time, ipam::OrderId};
 
-use self::{check::Writes, host::Host, tokens::Token};
+use self::{check::Writes, host::MemberHost, tokens::Token};
 use crate::{Failure, Options, Report};
 
 /// The time after the faults in which the nodes must agree, or report that they do not.
@@ -43,7 +43,7 @@ enum Delivery {
 struct Mesh {
     rng: ChaCha8Rng,
     now: Time,
-    hosts: Vec<Host>,
+    hosts: Vec<MemberHost>,
     queue: VecDeque<Delivery>,
     pool: RecordPool,
     /// The secrets so far. Operators use the last one.
@@ -92,7 +92,7 @@ pub(crate) fn run(options: &Options) -> Result<Report, Box<Failure>> {
 impl Mesh {
     fn play(&mut self, nodes: usize, steps: usize) -> Result<(), String> {
         for _ in 0..nodes {
-            let mut host = Host::new(self.hosts.len(), self.rng.next_u64());
+            let mut host = MemberHost::new(self.hosts.len(), self.rng.next_u64());
             host.set_secrets(&self.secrets);
             self.add(host)?;
         }
@@ -143,7 +143,7 @@ impl Mesh {
         }
     }
 
-    fn add(&mut self, host: Host) -> Result<(), String> {
+    fn add(&mut self, host: MemberHost) -> Result<(), String> {
         self.hosts.push(host);
         self.start(self.hosts.len() - 1)
     }

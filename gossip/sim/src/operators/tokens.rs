@@ -6,7 +6,7 @@ use weft_gossip::{MembershipChange, Plan, Trust};
 
 use super::{
     Mesh,
-    host::{Host, wall},
+    host::{MemberHost, wall},
 };
 
 /// The maximum number of hosts in a history.
@@ -62,7 +62,7 @@ impl Mesh {
         if self.hosts.len() >= MAX_HOSTS {
             return Ok(());
         }
-        let mut host = Host::new(self.hosts.len(), self.rng.next_u64());
+        let mut host = MemberHost::new(self.hosts.len(), self.rng.next_u64());
         // The time is backdated, or the certificate has the form of the first release.
         let at = Some(wall(self.now) / 1000 - 3600).filter(|_| has_key || self.pick(2) == 0);
         let token = &mut self.tokens[number];

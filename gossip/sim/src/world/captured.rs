@@ -9,7 +9,7 @@ use weft_gossip::{
 };
 
 use super::World;
-use crate::host::Host;
+use crate::host::SimulatedHost;
 
 /// The number of old messages that the attacker keeps.
 const KEPT: usize = 64;
@@ -93,8 +93,11 @@ impl World {
         }
         // A node that knows the old secret and no ring believes any.
         let is_exposed = |on: usize| {
-            let has_ring =
-                self.hosts.get(on).and_then(Host::holdings).is_some_and(|it| it.ring.is_some());
+            let has_ring = self
+                .hosts
+                .get(on)
+                .and_then(SimulatedHost::holdings)
+                .is_some_and(|it| it.ring.is_some());
             self.node(on).is_some() && !self.knows_lock(on) && !has_ring
         };
         if (0..self.hosts.len()).any(is_exposed) {
@@ -121,7 +124,7 @@ impl World {
 
     /// Locks the mesh as soon as `least` hosts own addresses, as `weft secret lock` does. Then the attack begins.
     fn lock(&mut self, least: usize) -> Result<(), String> {
-        let serving = |on: &usize| self.hosts.get(*on).is_some_and(Host::serves);
+        let serving = |on: &usize| self.hosts.get(*on).is_some_and(SimulatedHost::serves);
         let serving: Vec<usize> = (0..self.hosts.len()).filter(serving).collect();
         let Some(&on) = serving.first().filter(|_| serving.len() >= least) else { return Ok(()) };
         let Some(node) = self.node(on) else { return Ok(()) };
@@ -133,7 +136,7 @@ impl World {
         let gone: Vec<Statement> =
             node.former_owners().filter(is_gone).map(Statement::Revoke).collect();
         let ring = node.ipam().confirmation().map(Statement::Order).into_iter().collect();
-        let admit = |host: &Host| {
+        let admit = |host: &SimulatedHost| {
             let certificate = second.certify(host.name(), Rights::default());
             Statement::Admit(host.name(), Box::new(certificate))
         };
@@ -250,7 +253,8 @@ impl World {
             }
             // The attacker may have got all free addresses, so the host need not own any.
             let is_able = |on: &usize| {
-                let in_ring = |host: &Host| host.holdings().is_some_and(|it| it.ring.is_some());
+                let in_ring =
+                    |host: &SimulatedHost| host.holdings().is_some_and(|it| it.ring.is_some());
                 let host = self.hosts.get(*on).filter(|host| host.stays() && !host.leaves());
                 self.knows_lock(*on) && !self.is_captured(*on) && host.is_some_and(in_ring)
             };

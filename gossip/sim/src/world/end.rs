@@ -8,7 +8,7 @@ use weft_gossip::ipam::Request;
 use super::World;
 use crate::{
     agreement,
-    host::{COOL_DOWN, Host},
+    host::{COOL_DOWN, SimulatedHost},
 };
 
 /// The maximum virtual time to agreement. It covers the longest pause of the connector, the vote on the founders, and
@@ -34,7 +34,7 @@ impl World {
         // Pods are stopped until there is an address for each host.
         while agreement::free(&self.hosts) < self.hosts.len() {
             let most = (0..self.hosts.len())
-                .filter(|host| self.hosts.get(*host).is_some_and(Host::stays))
+                .filter(|host| self.hosts.get(*host).is_some_and(SimulatedHost::stays))
                 .max_by_key(|host| self.hosts.get(*host).map_or(0, |host| host.pods.len()));
             let Some(host) = most else { break };
             if self.hosts.get(host).is_none_or(|host| host.pods.is_empty()) {
@@ -74,7 +74,8 @@ impl World {
         if !self.hosts.iter().all(|host| host.dead || host.daemon.is_some()) {
             return Ok(());
         }
-        let dead = self.hosts.iter().filter(|host| host.dead && !host.left).map(Host::name);
+        let dead =
+            self.hosts.iter().filter(|host| host.dead && !host.left).map(SimulatedHost::name);
         let gone: BTreeSet<PeerName> =
             dead.chain(self.lost_identities.iter().copied()).chain(self.missed()).collect();
         for on in 0..self.hosts.len() {
@@ -98,15 +99,15 @@ impl World {
     /// ranges.
     fn missed(&self) -> Vec<PeerName> {
         let former = self.hosts.iter().flat_map(|host| &host.former).copied();
-        let left = self.hosts.iter().filter(|host| host.left).map(Host::name);
+        let left = self.hosts.iter().filter(|host| host.left).map(SimulatedHost::name);
         // Also nodes that another ring removed, because they accept nothing any more.
         let out = self.hosts.iter().filter(|host| host.daemon.is_some() && !host.stays());
         // Also nodes that got a grant from one ring, but consider joining another one, in which they request nothing.
         let late = self.now > self.faults_stopped_at + AGREEMENT_TIME / 2;
-        let nowhere = |host: &&Host| host.holdings().is_some_and(|it| it.ring.is_none());
+        let nowhere = |host: &&SimulatedHost| host.holdings().is_some_and(|it| it.ring.is_none());
         let idle =
             self.hosts.iter().filter(|_| late && self.setting.has_two_rings()).filter(nowhere);
-        let gone = out.chain(idle).map(Host::name);
+        let gone = out.chain(idle).map(SimulatedHost::name);
         let left: BTreeSet<PeerName> = former.chain(left).chain(gone).collect();
         let daemons =
             self.hosts.iter().filter(|host| host.stays()).filter_map(|it| it.daemon.as_ref());
@@ -125,7 +126,7 @@ impl World {
         for count in 0..NAMED {
             self.pass(self.now + COOL_DOWN)?;
             let wanted = self.some_addresses();
-            let used = |host: &Host| {
+            let used = |host: &SimulatedHost| {
                 let daemon = host.daemon.as_ref().filter(|_| host.stays());
                 let mut held = daemon.into_iter().flat_map(|daemon| daemon.node.allocations());
                 held.any(|(_, nets)| {
@@ -134,9 +135,9 @@ impl World {
             };
             let host = self.pick(self.hosts.len());
             // The Pods of a host that has just crashed keep their addresses.
-            let is_down = |host: &Host| host.daemon.is_none() && !host.dead;
+            let is_down = |host: &SimulatedHost| host.daemon.is_none() && !host.dead;
             if self.hosts.iter().any(|host| used(host) || is_down(host))
-                || !self.hosts.get(host).is_some_and(Host::stays)
+                || !self.hosts.get(host).is_some_and(SimulatedHost::stays)
             {
                 continue;
             }
@@ -159,7 +160,7 @@ impl World {
     /// Requests an address on each host. As many requests must succeed as there are addresses.
     fn serve(&mut self, word: &str) -> Result<(), String> {
         let stay: Vec<usize> = (0..self.hosts.len())
-            .filter(|host| self.hosts.get(*host).is_some_and(Host::stays))
+            .filter(|host| self.hosts.get(*host).is_some_and(SimulatedHost::stays))
             .collect();
         if stay.is_empty() {
             return Err("no host is left".into());
@@ -198,14 +199,14 @@ impl World {
     }
 
     fn anybody_waits(&self) -> bool {
-        let waits = |host: &Host| {
+        let waits = |host: &SimulatedHost| {
             host.daemon.as_ref().is_none_or(|daemon| !daemon.waiting.is_empty()) && !host.dead
         };
         self.hosts.iter().any(waits)
     }
 
     fn states(&self) -> String {
-        let state = |(index, host): (usize, &Host)| match &host.daemon {
+        let state = |(index, host): (usize, &SimulatedHost)| match &host.daemon {
             Some(daemon) => {
                 let removals: Vec<String> =
                     daemon.node.removals().iter().map(|it| daemon.node.label(it.name)).collect();

@@ -14,7 +14,7 @@ use super::{
     World,
     captured::{ACCOMPLICES, FORGED_VERSIONS},
 };
-use crate::{check::number, host::Host};
+use crate::{check::number, host::SimulatedHost};
 
 impl World {
     /// Returns a message with a false record, or an old message.
@@ -229,7 +229,8 @@ impl World {
         if let Some(address) = pods.get(pick(pods.len())).filter(|_| kind < 2) {
             return AddressRange { start: *address, end: *address };
         }
-        let owned = self.hosts.get(host).and_then(Host::holdings).map(|it| it.owned.as_slice());
+        let owned =
+            self.hosts.get(host).and_then(SimulatedHost::holdings).map(|it| it.owned.as_slice());
         let owned = owned.unwrap_or_default();
         if let Some(route) = owned.get(pick(owned.len())).filter(|_| kind < 3) {
             return AddressRange { start: number(route.start), end: number(route.end) };

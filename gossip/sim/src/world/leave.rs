@@ -5,17 +5,20 @@ use std::collections::BTreeSet;
 use weft_crypto::PeerName;
 
 use super::{World, ends};
-use crate::host::{self, Host};
+use crate::host::{self, SimulatedHost};
 
 impl World {
     /// Stops the Pods of a node and lets it leave, if other nodes own ranges.
     pub(super) fn leave(&mut self, host: usize) {
         let removed: BTreeSet<PeerName> =
-            self.hosts.get(host).into_iter().flat_map(Host::removes).collect();
+            self.hosts.get(host).into_iter().flat_map(SimulatedHost::removes).collect();
         let others = self.hosts.iter().enumerate().filter(|(index, _)| *index != host);
         let others =
             others.filter(|(_, other)| other.serves() && !removed.contains(&other.name())).count();
-        if others < 2 || self.is_captured(host) || !self.hosts.get(host).is_some_and(Host::serves) {
+        if others < 2
+            || self.is_captured(host)
+            || !self.hosts.get(host).is_some_and(SimulatedHost::serves)
+        {
             return;
         }
         self.stop_pods(host);
@@ -38,12 +41,12 @@ impl World {
     /// Stops the hosts that have left. Most of them start again.
     pub(super) fn stop_left_hosts(&mut self) {
         for host in 0..self.hosts.len() {
-            if self.hosts.get(host).is_some_and(Host::leaves) {
+            if self.hosts.get(host).is_some_and(SimulatedHost::leaves) {
                 // A Pod may have got its address since the last check.
                 self.stop_pods(host);
                 self.changed.insert(host);
             }
-            if !self.hosts.get(host).is_some_and(Host::has_left) {
+            if !self.hosts.get(host).is_some_and(SimulatedHost::has_left) {
                 continue;
             }
             let dead = self.hosts.iter().filter(|host| host.dead).count();

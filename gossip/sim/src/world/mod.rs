@@ -30,7 +30,7 @@ use self::captured::Captured;
 use crate::{
     Failure, Options, Report,
     check::{self, HistoryFacts},
-    host::Host,
+    host::SimulatedHost,
     setting::Setting,
 };
 
@@ -52,7 +52,7 @@ pub(crate) struct World {
     setting: Setting,
     rng: ChaCha8Rng,
     now: Time,
-    hosts: Vec<Host>,
+    hosts: Vec<SimulatedHost>,
     queue: BTreeMap<(Time, u64), ScheduledEvent>,
     sequence: u64,
     generation: u64,
@@ -91,10 +91,10 @@ impl World {
     pub(crate) fn new(options: Options) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(options.seed);
         let setting = Setting::new(&options, &mut rng);
-        let mut hosts: Vec<Host> = (0..setting.nodes)
-            .map(|index| Host::new(index, options.seed, setting.ranges.clone()))
+        let mut hosts: Vec<SimulatedHost> = (0..setting.nodes)
+            .map(|index| SimulatedHost::new(index, options.seed, setting.ranges.clone()))
             .collect();
-        let names: Vec<PeerName> = hosts.iter().map(Host::name).collect();
+        let names: Vec<PeerName> = hosts.iter().map(SimulatedHost::name).collect();
         for (index, host) in hosts.iter_mut().enumerate() {
             host.init = setting.init(index, &names);
             host.targets = setting.targets(index);
@@ -186,11 +186,12 @@ impl World {
             return Ok(());
         }
         self.report.checks += 1;
-        let captured = self.hosts.iter().find(|host| host.captured).and_then(Host::holdings);
+        let captured =
+            self.hosts.iter().find(|host| host.captured).and_then(SimulatedHost::holdings);
         let owned = captured.into_iter().flat_map(|holdings| &holdings.owned);
         self.tainted.extend(owned.map(|it| (check::number(it.start), check::number(it.end))));
         // What arrives at the captured host may move on at once.
-        if let Some(name) = self.hosts.iter().find(|host| host.captured).map(Host::name) {
+        if let Some(name) = self.hosts.iter().find(|host| host.captured).map(SimulatedHost::name) {
             for daemon in self.hosts.iter().filter_map(|host| host.daemon.as_ref()) {
                 let grants = daemon.node.ipam().grants_to(name);
                 self.tainted.extend(grants.map(|range| (range.start, range.end)));
@@ -219,7 +220,8 @@ impl World {
             }
             let known: BTreeSet<PeerName> = ipam.participants().collect();
             let unheard = self.hosts.iter().filter(|host| !known.contains(&host.name()));
-            let ranges = unheard.filter_map(Host::holdings).flat_map(|holdings| &holdings.owned);
+            let ranges =
+                unheard.filter_map(SimulatedHost::holdings).flat_map(|holdings| &holdings.owned);
             let ends = |range: &Route| (check::number(range.start), check::number(range.end));
             self.tainted.extend(ranges.map(ends));
         }
@@ -326,7 +328,7 @@ impl World {
     }
 
     fn name(&self, host: usize) -> Option<PeerName> {
-        self.hosts.get(host).map(Host::name)
+        self.hosts.get(host).map(SimulatedHost::name)
     }
 
     fn index_of(&self, name: PeerName) -> Option<usize> {

@@ -7,7 +7,7 @@ use weft_gossip::{
 };
 
 use super::World;
-use crate::host::Host;
+use crate::host::SimulatedHost;
 
 /// The feature levels of the first release, of this one and of the next one.
 const RELEASES: [Level; 3] = [Level::FIRST, Level::LATEST, NEXT];
@@ -67,7 +67,7 @@ impl World {
         }
         self.report.rollbacks += 1;
         self.install(host, level);
-        let is_refused = |machine: &Host| {
+        let is_refused = |machine: &SimulatedHost| {
             let opens = |saved| rehearsal::first_release_opens(saved, machine.name());
             machine.disk.as_ref().is_some_and(|disk| !opens(&disk.saved))
         };
@@ -141,7 +141,8 @@ impl World {
         for _ in 0..ROUNDS {
             self.agree()?;
             missing = self.missing_addition();
-            let Some(on) = self.hosts.iter().position(Host::serves).filter(|_| missing.is_some())
+            let Some(on) =
+                self.hosts.iter().position(SimulatedHost::serves).filter(|_| missing.is_some())
             else {
                 break;
             };
@@ -159,7 +160,7 @@ impl World {
 
     /// Describes the first feature or addition that a host lacks.
     fn missing_addition(&self) -> Option<String> {
-        let stays = |host: &usize| self.hosts.get(*host).is_some_and(Host::stays);
+        let stays = |host: &usize| self.hosts.get(*host).is_some_and(SimulatedHost::stays);
         let nodes =
             || (0..self.hosts.len()).filter(stays).filter_map(|it| Some((it, self.node(it)?)));
         nodes().find_map(|(host, node)| {

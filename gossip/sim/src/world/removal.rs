@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use weft_crypto::PeerName;
 
 use super::{ScheduledEvent, World};
-use crate::host::Host;
+use crate::host::SimulatedHost;
 
 /// The time of day at the start of a history, in seconds since the Unix epoch.
 const EPOCH: i64 = 1_800_000_000;
@@ -46,7 +46,7 @@ impl World {
         if self.setting.captured {
             return;
         }
-        let removed = |host: &Host| host.dead && !host.left && self.removes(host.name());
+        let removed = |host: &SimulatedHost| host.dead && !host.left && self.removes(host.name());
         let back: Vec<usize> = (0..self.hosts.len())
             .filter(|index| self.hosts.get(*index).is_some_and(removed))
             .collect();
@@ -136,7 +136,7 @@ impl World {
             .hosts
             .get(on)
             .into_iter()
-            .flat_map(Host::removes)
+            .flat_map(SimulatedHost::removes)
             .chain(self.name(target))
             .collect();
         // A leaving node must not remove the last node that stays, because the ring would end.

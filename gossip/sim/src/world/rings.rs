@@ -3,7 +3,7 @@
 use weft_gossip::ipam::Conflict;
 
 use super::World;
-use crate::host::Host;
+use crate::host::SimulatedHost;
 
 impl World {
     /// Orders on a host to merge its ring with that of another node, if it knows one.
@@ -37,15 +37,15 @@ impl World {
 
     /// Returns a node that no merge can bring back, because the nodes of one ring removed it while it is in another.
     fn unreachable_by_rings(&self) -> Option<usize> {
-        let ring = |host: &Host| host.holdings().and_then(|holdings| holdings.ring);
+        let ring = |host: &SimulatedHost| host.holdings().and_then(|holdings| holdings.ring);
         let stay = || self.hosts.iter().enumerate().filter(|(_, host)| host.stays());
-        let removed = |(_, host): &(usize, &Host)| {
-            let by = |other: &Host| other.removes().contains(&host.name());
+        let removed = |(_, host): &(usize, &SimulatedHost)| {
+            let by = |other: &SimulatedHost| other.removes().contains(&host.name());
             stay().any(|(_, other)| ring(other) != ring(host) && by(other))
         };
         // Keep at least one node with ranges.
         let serving = stay().filter(|(_, host)| host.serves()).count();
-        let spare = |(_, host): &(usize, &Host)| serving > usize::from(host.serves());
+        let spare = |(_, host): &(usize, &SimulatedHost)| serving > usize::from(host.serves());
         stay().filter(spare).find(removed).map(|(index, _)| index)
     }
 
@@ -67,7 +67,7 @@ impl World {
             return Ok(());
         }
         for on in 0..self.hosts.len() {
-            if self.hosts.get(on).is_some_and(Host::stays) {
+            if self.hosts.get(on).is_some_and(SimulatedHost::stays) {
                 self.order_merge(on);
                 self.drain(on)?;
             }
