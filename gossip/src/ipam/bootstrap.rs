@@ -12,19 +12,6 @@ use super::{
 };
 use crate::Time;
 
-/// A ring with its ID.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct KnownRing {
-    pub(super) id: RingId,
-    pub(super) founding: Founding,
-}
-
-impl From<Founding> for KnownRing {
-    fn from(founding: Founding) -> Self {
-        Self { id: founding.id(), founding }
-    }
-}
-
 impl Founding {
     /// Returns the ID of the ring.
     pub fn id(&self) -> RingId {
@@ -39,14 +26,14 @@ impl Ipam {
     pub(super) fn found_alone(&mut self) {
         match &self.config.init {
             // An operator can name a founder even if it has had a ring, as long as it is in none now.
-            Init::Founder => self.founded &= self.own_ring.is_some() || self.departure.is_some(),
+            Init::Founder if self.departure.is_none() => self.own_ring.allow_founding(),
+            Init::Founder => {}
             Init::Auto if self.config.targets == 0 => {}
             Init::Auto | Init::Observer | Init::Consensus(_) | Init::Seed(_) => return,
         }
         let founders = vec![*self.config.name.as_bytes()];
-        if self.found(Founding { founders, nonce: self.new_nonce() }) {
-            self.tentative = matches!(self.config.init, Init::Auto);
-        }
+        let tentative = matches!(self.config.init, Init::Auto);
+        self.found(Founding { founders, nonce: self.new_nonce() }, tentative);
     }
 
     /// See [`Ipam::set_targets`].
@@ -74,14 +61,12 @@ impl Ipam {
     ///
     /// No node can depend on the abandoned ring, because its only owner never granted any of it.
     pub(super) fn yield_tentative_ring(&mut self, other: PeerName) {
-        let (Some(own), Some(peer)) = (&self.own_ring, self.peers.get(&other)) else { return };
-        let Some(ring) = peer.ring.filter(|ring| *ring != own.id && self.may_join(*ring)) else {
+        let (Some(own), Some(peer)) = (self.own_ring.id(), self.peers.get(&other)) else { return };
+        let Some(ring) = peer.ring.filter(|ring| *ring != own && self.may_join(*ring)) else {
             return;
         };
-        if self.tentative && (!peer.record.tentative || ring < own.id) {
+        if (!peer.record.tentative || ring < own) && self.own_ring.give_up() {
             tracing::info!("gave up the own ring, of which nothing was used, to join another");
-            self.own_ring = None;
-            self.tentative = false;
             self.publish.record = true;
         }
     }
@@ -89,11 +74,11 @@ impl Ipam {
     /// Takes part in founding a ring with several founders, and joins it once the founders are decided.
     pub(super) fn found_with_others(&mut self, now: Time) {
         if let Some(founding) = self.seeds() {
-            self.found(founding);
+            self.found(founding, false);
             return;
         }
         // A leaving node starts no vote, but its earlier promises remain valid.
-        if self.founded || self.departure.is_some() && !self.has_promised() {
+        if self.own_ring.has_founded() || self.departure.is_some() && !self.has_promised() {
             return;
         }
         if self.own_ring.is_some() {
@@ -110,8 +95,8 @@ impl Ipam {
             // Only nodes that made a promise can be founders.
             return consensus.stop_calling();
         }
-        let synced = self.synced.iter().any(|name| self.reachable.contains(name));
-        let context = VoteContext { reachable: &self.reachable, ring_known, synced };
+        let synced = self.reachable.is_any_synced();
+        let context = VoteContext { reachable: self.reachable.nodes(), ring_known, synced };
         let changed = consensus.step(&context, nonce, now);
         let decided = consensus.decided(&rings).cloned();
         if changed || !self.publish.paxos_known {
@@ -120,7 +105,7 @@ impl Ipam {
             self.dirty = true;
         }
         if let Some(founding) = decided {
-            self.found(founding);
+            self.found(founding, false);
         }
     }
 
@@ -131,7 +116,7 @@ impl Ipam {
     /// Returns whether this node may still become a founder: it has made a promise in an undecided vote, and is in no
     /// ring.
     pub(super) fn vote_is_open(&self) -> bool {
-        if self.founded || self.own_ring.is_some() || !self.has_promised() {
+        if !self.own_ring.may_found() || !self.has_promised() {
             return false;
         }
         // If the vote were decided, this node would already be in the ring.
@@ -151,20 +136,17 @@ impl Ipam {
         Some(Founding { founders: names.into_iter().collect(), nonce })
     }
 
-    /// Joins a ring as one of its founders. A node does so only once by itself, and only if it is in no ring. Returns
-    /// whether it joined.
-    fn found(&mut self, founding: Founding) -> bool {
+    /// Joins a ring as one of its founders. A node does so only once by itself, and only if it is in no ring.
+    fn found(&mut self, founding: Founding, tentative: bool) {
         let me = self.config.name.as_bytes();
-        let may_not = self.founded || self.own_ring.is_some() || !self.may_join(founding.id());
+        let may_not = !self.own_ring.may_found() || !self.may_join(founding.id());
         if may_not || !founding.founders.contains(me) {
-            return false;
+            return;
         }
         tracing::info!(founders = founding.founders.len(), "founded the ring");
-        self.own_ring = Some(founding.into());
-        self.founded = true;
+        self.own_ring.enter(founding, tentative);
         self.outdated = true;
         self.publish.record = true;
-        true
     }
 
     /// Returns 16 bytes that differ between nodes and between seeds.

@@ -1,5 +1,5 @@
 //! Carried addresses: addresses in use that this node brought from its former ring. Their owners in the new ring decide
-//! whether the Pods keep them. Also revokes addresses that this node does not own any more.
+//! whether the Pods keep them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use weft_crypto::PeerName;
 
 use super::{
-    CarriedAddresses, Ipam, Revocation,
+    CarriedAddresses, Ipam,
     address_space::address,
     limits::{MAX_CARRIED, MAX_CARRIED_RANGES},
     specific::truncate_holder,
@@ -20,66 +20,32 @@ impl Ipam {
     pub(super) fn revoke_refused(&mut self, now: Time) {
         let me = *self.config.name.as_bytes();
         let mut clashes: BTreeMap<String, (PeerName, String)> = BTreeMap::new();
-        for (name, peer) in self.peers.iter().take_while(|_| !self.carried.is_empty()) {
+        for (name, peer) in self.peers.iter().take_while(|_| !self.local.carried().is_empty()) {
             let to_me = |refusal: &&Refusal| refusal.to == me && refusal.seq == 0;
             for refusal in peer.record.refused.iter().filter(to_me) {
                 let number = refusal.range.start;
                 let owner = self.ring.as_ref().and_then(|ring| ring.owner_of(number));
-                if self.carried.contains(&number)
+                if self.local.carried().contains(&number)
                     && owner == Some(*name)
                     && let Some((pool_index, _)) = self.address_space.pool_of(number, number)
-                    && let Some(key) = self.local.holder(pool_index, number)
+                    && let Some(key) = self.local.allocations().holder(pool_index, number)
                 {
                     clashes.insert(key.to_owned(), (*name, refusal.holder.clone()));
                 }
             }
         }
         for (key, holder) in clashes {
-            self.revoke(key, Some(holder), now);
-        }
-    }
-
-    /// Revokes the addresses of Pods that this node does not own any more.
-    pub(super) fn revoke_lost(&mut self, now: Time) {
-        let keys = self.local.iter().filter(|(_, held)| held.iter().any(|n| self.is_lost(*n)));
-        let lost: Vec<String> = keys.map(|(key, _)| key.to_owned()).collect();
-        lost.into_iter().for_each(|key| self.revoke(key, None, now));
-        self.local.drop_cooling_outside(&self.owned);
-    }
-
-    fn revoke(&mut self, key: String, holder: Option<(PeerName, String)>, now: Time) {
-        // Addresses that this node still owns cool down, because the Pod may use them for a moment.
-        let numbers = self.release_addresses(&key, now);
-        let addresses = numbers.iter().map(|n| self.address_space.with_prefix(*n)).collect();
-        self.dirty = true;
-        self.revocations.push_back(Revocation { key, addresses, holder });
-    }
-
-    /// Returns whether an address in use is neither owned by this node nor carried over from another ring.
-    pub(super) fn is_lost(&self, number: u128) -> bool {
-        !self.owned.contains(number) && !self.carried.contains(&number)
-    }
-
-    /// Releases the addresses of `key`. Carried addresses do not cool down, because this node does not own them.
-    pub(super) fn release_addresses(&mut self, key: &str, now: Time) -> Vec<u128> {
-        let numbers = self.local.release(key, now + self.config.cool_down);
-        let mut foreign = false;
-        for number in &numbers {
-            foreign |= self.carried.remove(number);
-        }
-        if foreign {
-            self.local.drop_cooling_outside(&self.owned);
-            // Their owners need not decide about them any more.
+            self.local.revoke(key, Some(holder), &self.address_space, now + self.config.cool_down);
             self.publish.record = true;
+            self.dirty = true;
         }
-        numbers
     }
 
     /// Returns the carried addresses as ranges: at most [`MAX_CARRIED`] addresses, in at most as many ranges as fit into
     /// the record. The rest follows when these are settled.
     pub(super) fn carried_ranges(&self) -> Vec<AddressRange> {
         let mut runs: Vec<AddressRange> = Vec::new();
-        for &number in self.carried.iter().take(MAX_CARRIED) {
+        for &number in self.local.carried().iter().take(MAX_CARRIED) {
             if let Some(run) = runs.last_mut()
                 && run.end.checked_add(1) == Some(number)
             {
@@ -95,7 +61,7 @@ impl Ipam {
 
     /// Returns the nodes that brought addresses into this ring, with these addresses. Without a merge there are none.
     fn carriers(&self) -> impl Iterator<Item = (PeerName, &[AddressRange])> {
-        let ring = self.own_ring.as_ref().map(|ring| ring.id);
+        let ring = self.own_ring.id();
         let was_merged = ring.is_some_and(|ring| self.orders.has_merged_into(ring));
         let carriers = self.peers.in_transition().take_while(move |_| was_merged);
         let carriers = carriers.filter(|(_, peer)| self.is_in_ring(peer));
@@ -114,7 +80,7 @@ impl Ipam {
         let free: Vec<(PeerName, u128, u128)> = free.collect();
         for (name, start, end) in free {
             // Two nodes may have carried the same address. Only the first one gets it.
-            if self.owned.covers(AddressRange { start, end }) && self.may_grant_to(name) {
+            if self.local.owned().covers(AddressRange { start, end }) && self.may_grant_to(name) {
                 self.grant(name, start, end, now);
             }
         }
@@ -125,8 +91,7 @@ impl Ipam {
         let Some((pool_index, _)) = self.address_space.pool_of(range.start, range.end) else {
             return Vec::new();
         };
-        let own = self.owned.clipped(range.start, range.end);
-        own.flat_map(|range| self.local.free_ranges(pool_index, range.start, range.end)).collect()
+        self.local.free_ranges(pool_index, range).collect()
     }
 
     /// Returns refusals for carried addresses of other nodes that are in use here.
@@ -136,9 +101,10 @@ impl Ipam {
             for range in ranges {
                 let pool = self.address_space.pool_of(range.start, range.end);
                 let pool_index = pool.map_or(0, |(pool_index, _)| pool_index);
-                for (number, holder) in self.local.held_between(pool_index, range.start, range.end)
+                for (number, holder) in
+                    self.local.allocations().held_between(pool_index, range.start, range.end)
                 {
-                    if self.owned.contains(number) {
+                    if self.local.owned().contains(number) {
                         let range = AddressRange { start: number, end: number };
                         let (to, holder) = (*name.as_bytes(), truncate_holder(holder));
                         refused.push(Refusal { to, seq: 0, range, holder });
@@ -153,14 +119,20 @@ impl Ipam {
     pub(super) fn list_carried(&self) -> Vec<CarriedAddresses> {
         let keys: BTreeSet<&str> = self
             .local
+            .allocations()
             .iter()
-            .filter(|(_, numbers)| numbers.iter().any(|number| self.carried.contains(number)))
+            .filter(|(_, numbers)| {
+                numbers.iter().any(|number| self.local.carried().contains(number))
+            })
             .map(|(key, _)| key)
             .collect();
         let list = |key: &str| {
-            let held = self.local.held_by(key).unwrap_or_default();
-            let waits: Vec<u128> =
-                held.iter().filter(|number| self.carried.contains(number)).copied().collect();
+            let held = self.local.allocations().held_by(key).unwrap_or_default();
+            let waits: Vec<u128> = held
+                .iter()
+                .filter(|number| self.local.carried().contains(number))
+                .copied()
+                .collect();
             let owners = waits.iter().filter_map(|number| self.owner_of(address(*number)));
             let addresses: Vec<IpNet> =
                 waits.iter().map(|number| self.address_space.with_prefix(*number)).collect();

@@ -1,33 +1,16 @@
 //! Transfers of ranges: grants what other nodes request, and requests ranges.
 
-use std::collections::BTreeSet;
-
 use weft_crypto::PeerName;
 
 use super::{
     Init, Ipam, Peer,
     address_space::Pool,
     limits::*,
+    range_set::RangeSet,
     ring::Ring,
     wire::{AddressRange, PoolRequest, RangeRequest, Transfer, TransferKind},
 };
 use crate::Time;
-
-/// This node's request for ranges and its history.
-#[derive(Clone, Debug, Default)]
-pub(super) struct OutgoingRequest {
-    pub(super) current: Option<RangeRequest>,
-    /// The number of the last request.
-    pub(super) seq: u64,
-    /// The time at which to ask another node.
-    pub(super) retry_at: Time,
-    /// The nodes that were asked in this round and did not answer in time.
-    pub(super) tried: BTreeSet<PeerName>,
-    /// The nodes that did not answer the last time. They are asked last.
-    pub(super) silent: BTreeSet<PeerName>,
-    /// Whether every node was asked, so that a new round starts at `retry_at`.
-    pub(super) paused: bool,
-}
 
 impl Ipam {
     /// Returns the number of transfers by which removals have raised the limit of each ledger.
@@ -41,7 +24,7 @@ impl Ipam {
 
     /// Adds a transfer to this node's ledger. Returns false if the ledger is full.
     pub(super) fn write(&mut self, kind: TransferKind) -> bool {
-        let Some(ring) = self.own_ring.as_ref().map(|ring| ring.id) else { return false };
+        let Some(ring) = self.own_ring.id() else { return false };
         let number = self.ledgers.len(self.config.name).saturating_add(1);
         let transfer = Transfer { ring, kind };
         // A node that grants no more can still leave.
@@ -50,7 +33,7 @@ impl Ipam {
         {
             return false;
         }
-        self.transfers.push_back((number, transfer));
+        self.publish.transfers.push_back((number, transfer));
         self.dirty = true;
         true
     }
@@ -61,16 +44,15 @@ impl Ipam {
         let in_ring = self.own_ring.is_some() && self.removed_by().is_none();
         let entries = self.ring.iter().filter(|_| in_ring).flat_map(Ring::entries);
         let mine = entries.filter(|entry| entry.owner == me);
-        let owned = mine.map(|entry| AddressRange { start: entry.start, end: entry.end }).collect();
-        if self.owned != owned {
-            let before = std::mem::replace(&mut self.owned, owned);
+        let owned: RangeSet =
+            mine.map(|entry| AddressRange { start: entry.start, end: entry.end }).collect();
+        if *self.local.owned() != owned {
             self.dirty = true;
-            if self.owned.iter().any(|range| !before.covers(range)) {
-                self.finish_request();
+            if owned.iter().any(|range| !self.local.owned().covers(range)) {
+                self.publish.request |= self.outgoing.finish();
             }
-            let owned = &self.owned;
-            self.carried.retain(|number| !owned.contains(*number));
-            self.revoke_lost(now);
+            let until = now + self.config.cool_down;
+            self.publish.record |= self.local.set_owned(owned, &self.address_space, until);
         }
     }
 
@@ -85,16 +67,10 @@ impl Ipam {
         if self.own_ring.is_none() || self.removed_by().is_some() || self.has_left() {
             return;
         }
-        let mut open: Vec<(bool, PeerName, RangeRequest)> = self
-            .requests
-            .iter()
-            .filter(|(requester, request)| self.served.get(*requester) != Some(&request.seq))
-            .map(|(requester, request)| {
-                (!request.pools.iter().any(|pool| pool.urgent), *requester, request.clone())
-            })
-            .collect();
-        open.sort_unstable_by_key(|(not_urgent, requester, _)| (*not_urgent, *requester));
-        for (_, requester, request) in open {
+        let mut open: Vec<(PeerName, RangeRequest)> =
+            self.incoming.open().map(|(requester, request)| (requester, request.clone())).collect();
+        open.sort_by_key(|(_, request)| !request.pools.iter().any(|pool| pool.urgent));
+        for (requester, request) in open {
             if !self.may_grant_to(requester) {
                 continue;
             }
@@ -106,7 +82,7 @@ impl Ipam {
                 };
             }
             if served {
-                self.served.insert(requester, request.seq);
+                self.incoming.mark_served(requester, request.seq);
             }
         }
     }
@@ -127,8 +103,7 @@ impl Ipam {
             return false;
         }
         let most = self.grantable(requester, part, pool_index, &pool);
-        let block =
-            self.local.free_block(pool_index, &pool, (pool.start, pool.end), &self.owned, most);
+        let block = self.local.free_block(pool_index, &pool, (pool.start, pool.end), most);
         block.is_some_and(|(start, end)| self.grant(requester, start, end, now))
     }
 
@@ -144,7 +119,7 @@ impl Ipam {
         if !self.write(TransferKind::Grant { to: *to.as_bytes(), range }) {
             return false;
         }
-        self.publish.record |= std::mem::take(&mut self.tentative);
+        self.publish.record |= self.own_ring.keep();
         self.update_ring(now);
         true
     }
@@ -184,7 +159,7 @@ impl Ipam {
         if needs.is_empty() {
             match self.node_to_succeed() {
                 Some(leaving) => self.send_request(leaving, Vec::new()),
-                None if self.outgoing.current.is_some() => self.withdraw_request(),
+                None if self.outgoing.current().is_some() => self.withdraw_request(),
                 None => {}
             }
             return;
@@ -192,67 +167,38 @@ impl Ipam {
         let urgent = |pools: &[PoolRequest]| -> Vec<u8> {
             pools.iter().filter(|part| part.urgent).map(|part| part.pool).collect()
         };
-        if let Some(request) = self.outgoing.current.as_ref().filter(|it| !it.pools.is_empty()) {
+        if let Some(request) = self.outgoing.for_addresses() {
             let granter = PeerName::from_bytes(request.granter);
             let asked = urgent(&request.pools);
             let more_urgent = urgent(&needs).iter().any(|pool| !asked.contains(pool));
-            let newcomer = self.outgoing.paused && self.choose_granter(&needs).is_some();
-            if now < self.outgoing.retry_at
+            let newcomer = self.outgoing.is_paused() && self.choose_granter(&needs).is_some();
+            if !self.outgoing.is_due(now)
                 && !more_urgent
                 && !newcomer
                 && self.can_grant(granter, &needs)
             {
                 return;
             }
-            if more_urgent || (self.outgoing.paused && now >= self.outgoing.retry_at) {
-                self.outgoing.tried.clear();
-            } else if now >= self.outgoing.retry_at {
-                self.outgoing.tried.insert(granter);
-                self.outgoing.silent.insert(granter);
-            }
+            self.outgoing.move_on(granter, more_urgent, now);
         }
         if let Some(granter) = self.choose_granter(&needs) {
-            let pause = match self.outgoing.tried.len() {
-                _ if needs.iter().any(|pool| pool.urgent) => REQUEST_RETRY,
-                0 => PATIENT_RETRY,
-                1 => 2 * PATIENT_RETRY,
-                _ => 4 * PATIENT_RETRY,
-            };
-            self.outgoing.retry_at = now + pause;
-            self.outgoing.paused = false;
+            self.outgoing.wait_until(now + self.outgoing.timeout_for(&needs));
             self.send_request(granter, needs);
-        } else if now >= self.outgoing.retry_at {
-            // Every node was asked. The last request stays open, and a new round starts after a pause.
-            self.outgoing.paused = true;
-            self.outgoing.retry_at = now + REQUEST_PAUSE;
+        } else {
+            self.outgoing.end_round(now);
         }
     }
 
     /// Sends a request to `granter`, unless the same one is already open.
     pub(super) fn send_request(&mut self, granter: PeerName, pools: Vec<PoolRequest>) {
-        let granter = *granter.as_bytes();
-        let asked = self.outgoing.current.as_ref();
-        if asked.is_some_and(|request| request.granter == granter && request.pools == pools) {
-            return;
-        }
-        self.outgoing.seq = self.outgoing.seq.wrapping_add(1);
-        self.outgoing.current = Some(RangeRequest { seq: self.outgoing.seq, granter, pools });
-        self.publish.request = true;
-        self.dirty = true;
-    }
-
-    /// Ends the open request, because this node got addresses.
-    fn finish_request(&mut self) {
-        if let Some(request) = &self.outgoing.current {
-            self.outgoing.silent.remove(&PeerName::from_bytes(request.granter));
-            self.withdraw_request();
+        if self.outgoing.open(granter, pools) {
+            self.publish.request = true;
+            self.dirty = true;
         }
     }
 
     pub(super) fn withdraw_request(&mut self) {
-        self.outgoing.current = None;
-        self.outgoing.tried.clear();
-        self.outgoing.paused = false;
+        self.outgoing.withdraw();
         self.publish.request = true;
     }
 
@@ -264,7 +210,7 @@ impl Ipam {
         let mut needs = Vec::new();
         for (pool_index, pool) in self.address_space.iter() {
             let urgent = self.lacks_address(pool_index);
-            let owned = self.owned_in_pool(pool);
+            let owned = self.local.owned_between(pool.start, pool.end);
             let hoards = !matches!(self.config.init, Init::Observer) || owned > 0;
             let low = (owned == 0 || self.free(pool_index) < pool.low_water()) && hoards;
             if urgent || low {
@@ -293,47 +239,25 @@ impl Ipam {
     fn choose_granter(&self, needs: &[PoolRequest]) -> Option<PeerName> {
         let first = most_needed(needs)?;
         self.reachable
+            .nodes()
             .iter()
             .filter_map(|name| Some((name, self.peers.get(name)?)))
-            .filter(|(name, _)| {
-                !self.outgoing.tried.contains(*name) && self.can_grant(**name, needs)
-            })
+            .filter(|(name, _)| !self.outgoing.was_tried(**name) && self.can_grant(**name, needs))
             .max_by_key(|(name, peer)| {
                 let free = peer.record.free.get(first).copied().unwrap_or(0);
-                (!self.outgoing.silent.contains(*name), free, std::cmp::Reverse(**name))
+                (!self.outgoing.is_silent(**name), free, std::cmp::Reverse(**name))
             })
             .map(|(name, _)| *name)
     }
 
-    /// Publishes the numbers of free and used addresses: together with any other change of the record, at once if other
-    /// nodes need the change to choose a granter, and otherwise with a delay.
+    /// Publishes the numbers of free and used addresses, if that is due.
     pub(super) fn publish_counts(&mut self, now: Time) {
         if self.own_ring.is_none() {
-            self.publish_counts_at = None;
-            return;
+            return self.counts.cancel();
         }
         let free = |pool_index| u64::try_from(self.free(pool_index)).unwrap_or(u64::MAX);
-        let free: Vec<u64> =
-            self.address_space.iter().map(|(pool_index, _)| free(pool_index)).collect();
-        let current = (free, self.active());
-        if current == self.published_counts {
-            self.publish_counts_at = None;
-            return;
-        }
-        let published =
-            |pool_index: usize| self.published_counts.0.get(pool_index).copied().unwrap_or(0);
-        let matters = current.0.iter().enumerate().any(|(pool_index, &is)| {
-            let was = published(pool_index);
-            (was == 0) != (is == 0) || is / 2 > was || is < was / 2
-        });
-        let due = self.publish_counts_at.is_some_and(|at| at <= now);
-        if self.publish.record || matters || due {
-            self.published_counts = current;
-            self.publish_counts_at = None;
-            self.publish.record = true;
-        } else if self.publish_counts_at.is_none() {
-            self.publish_counts_at = Some(now + COUNTS_DELAY);
-        }
+        let free = self.address_space.iter().map(|(pool_index, _)| free(pool_index)).collect();
+        self.publish.record |= self.counts.update(free, self.active(), self.publish.record, now);
     }
 }
 

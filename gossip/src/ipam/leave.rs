@@ -3,7 +3,7 @@
 use weft_crypto::PeerName;
 
 use super::{
-    Ipam, LeaveProgress, Peer, limits::REQUEST_RETRY, removal::Progress, ring::Ring,
+    Ipam, LeaveProgress, Peer, limits::REQUEST_RETRY, progress::Progress, ring::Ring,
     wire::TransferKind,
 };
 use crate::Time;
@@ -22,16 +22,12 @@ impl Ipam {
     pub(super) fn update_departure(&mut self, now: Time) {
         let Some(Departure { asked, retry_at }) = self.departure else { return };
         let gone = self.own_ring.is_none() || self.removed_by().is_some() || self.has_left();
-        if gone || self.is_in_use() || self.must_close() {
+        if gone || self.local.is_in_use() || self.must_close() {
             self.publish.record |= asked.is_some();
             self.departure = Some(Departure::default());
             return;
         }
-        let agreed = asked.filter(|name| {
-            let request = self.requests.get(name);
-            request.is_some_and(|request| request.pools.is_empty())
-        });
-        if let Some(to) = agreed {
+        if let Some(to) = asked.filter(|name| self.incoming.agrees_to_succeed(*name)) {
             tracing::info!(successor = %to.short(), "left the ring");
             self.write(TransferKind::Leave { to: *to.as_bytes() });
             self.publish.record = true;
@@ -48,14 +44,10 @@ impl Ipam {
     /// Returns whether a removal waits for this node to complete it. The successor must not get this duty, because it could
     /// declare all grants of the removed node void.
     fn must_close(&self) -> bool {
-        self.open_removals
+        self.removals
+            .open()
             .iter()
             .any(|(_, progress)| *progress == Progress::ClosedBy(self.config.name))
-    }
-
-    /// Returns whether an address is in use or cooling down.
-    fn is_in_use(&self) -> bool {
-        self.local.iter().next().is_some() || self.local.cooling().next().is_some()
     }
 
     /// Returns whether another node can become this node's successor.
@@ -82,7 +74,7 @@ impl Ipam {
         let asks = |(name, peer): &(&PeerName, &Peer)| {
             peer.record.successor == Some(me)
                 && self.is_in_ring(peer)
-                && self.reachable.contains(*name)
+                && self.reachable.contains(name)
                 && self.ring.as_ref().is_some_and(|ring| !ring.has_heir(**name))
         };
         self.peers.in_transition().find(asks).map(|(name, _)| *name)
@@ -93,10 +85,12 @@ impl Ipam {
         if self.departure.is_none() {
             return false;
         }
-        let Some(own) = &self.own_ring else { return !self.is_in_use() && !self.vote_is_open() };
+        let Some(own) = self.own_ring.id() else {
+            return !self.local.is_in_use() && !self.vote_is_open();
+        };
         let ledger = self.ledgers.get(self.config.name);
-        let left = ledger.is_some_and(|ledger| ledger.successor(own.id, u32::MAX).is_some());
-        left || !self.is_in_use() && self.is_last()
+        let left = ledger.is_some_and(|ledger| ledger.successor(own, u32::MAX).is_some());
+        left || !self.local.is_in_use() && self.is_last()
     }
 
     /// Returns whether no other node can ever own ranges of this ring. The ring then ends with this node.
@@ -107,19 +101,19 @@ impl Ipam {
                 || self.ring.as_ref().is_some_and(|ring| ring.has_heir(name))
         };
         let mut others = self.ring.iter().flat_map(Ring::participants);
-        others.all(gone) && self.reachable.iter().all(|name| gone(*name))
+        others.all(gone) && self.reachable.nodes().iter().all(|name| gone(*name))
     }
 
     /// See [`Ipam::leaving`].
     pub(super) fn leave_progress(&self) -> Option<LeaveProgress> {
         let asked = self.departure.as_ref()?.asked;
-        let owned: u128 = self.owned.iter().map(|range| range.end - range.start + 1).sum();
-        let in_use: usize = self.local.iter().map(|(_, numbers)| numbers.len()).sum();
+        let owned: u128 = self.local.owned().iter().map(|range| range.end - range.start + 1).sum();
+        let in_use: usize = self.local.allocations().iter().map(|(_, numbers)| numbers.len()).sum();
         Some(LeaveProgress {
             owned: u64::try_from(owned).unwrap_or(u64::MAX),
             in_use: in_use as u64,
             to: asked,
-            no_receiver: !self.owned.is_empty() && self.choose_successor(None).is_none(),
+            no_receiver: !self.local.owned().is_empty() && self.choose_successor(None).is_none(),
             vote: self.vote_is_open(),
             done: self.has_left(),
         })

@@ -6,7 +6,6 @@ use weft_crypto::PeerName;
 
 use super::{
     Ipam, MergeError, Peer,
-    bootstrap::KnownRing,
     wire::{OrderContent, OrderKind, RingId},
 };
 
@@ -20,26 +19,26 @@ impl Ipam {
         if self.removed_by().is_some() || self.departure.is_some() {
             return Err(MergeError::Gone);
         }
-        let Some(own) = &self.own_ring else { return Err(MergeError::NoRing) };
+        let Some(own) = self.own_ring.id() else { return Err(MergeError::NoRing) };
         let Some(peer) = self.peers.get(&with) else { return Err(MergeError::Unknown(with)) };
         let Some(theirs) = peer.ring else { return Err(MergeError::Unknown(with)) };
-        if self.orders.remaining_ring(theirs) == self.orders.remaining_ring(own.id) {
+        if self.orders.remaining_ring(theirs) == self.orders.remaining_ring(own) {
             return Err(MergeError::SameRing(with));
         }
-        if self.tentative || peer.record.tentative {
+        if self.own_ring.is_tentative() || peer.record.tentative {
             return Err(MergeError::Tentative(with));
         }
-        let (from, into) = if join || self.size_of(own.id) < self.size_of(theirs) {
-            (own.id, theirs)
+        let (from, into) = if join || self.size_of(own) < self.size_of(theirs) {
+            (own, theirs)
         } else {
-            (theirs, own.id)
+            (theirs, own)
         };
         Ok(self.content(OrderKind::Merge { from, into }))
     }
 
     /// Returns the size of a ring, for comparison: its nodes, then its addresses in use. The ID decides between equals.
     fn size_of(&self, ring: RingId) -> (usize, u64, Reverse<RingId>) {
-        let is_own = self.own_ring.as_ref().is_some_and(|own| own.id == ring);
+        let is_own = self.own_ring.id() == Some(ring);
         let others =
             || self.peers.iter().map(|(_, peer)| peer).filter(|peer| peer.ring == Some(ring));
         let active: u64 = others().map(|peer| peer.record.active).sum();
@@ -50,31 +49,31 @@ impl Ipam {
     /// Joins the known ring if this node has addresses in use, but their ring no longer exists. Owners decide only about
     /// the carried addresses of nodes in their ring.
     fn bring_carried(&mut self) {
-        if !self.carried.is_empty() && self.removed_by().is_none() {
-            self.own_ring = self.current_ring().filter(|ring| self.orders.has_merged_into(ring.id));
-            self.publish.record |= self.own_ring.is_some();
+        if !self.local.carried().is_empty()
+            && self.removed_by().is_none()
+            && let Some(ring) = self.current_ring().filter(|it| self.orders.has_merged_into(it.id))
+        {
+            self.own_ring.join(ring);
+            self.publish.record = true;
         }
     }
 
     /// Moves this node to the ring that remains after all merges, as soon as a node there can be reached.
     pub(super) fn follow_merges(&mut self) {
-        let Some(own) = &self.own_ring else { return self.bring_carried() };
-        let remaining = self.orders.remaining_ring(own.id);
-        if remaining == own.id || self.removed_by().is_some() || self.has_left() {
+        let Some(own) = self.own_ring.id() else { return self.bring_carried() };
+        let remaining = self.orders.remaining_ring(own);
+        if remaining == own || self.removed_by().is_some() || self.has_left() {
             return;
         }
         let stays = |(name, peer): &(&PeerName, &Peer)| {
-            peer.ring == Some(remaining) && !peer.record.leaving && self.reachable.contains(*name)
+            peer.ring == Some(remaining) && !peer.record.leaving && self.reachable.contains(name)
         };
         let founding = self.peers.iter().find(stays).and_then(|(_, peer)| peer.record.ring.clone());
         if let Some(founding) = founding {
             tracing::info!("moving to another ring after a merge");
             // Until their owners in the new ring decide, this node keeps its addresses in use.
-            self.carried =
-                self.local.iter().flat_map(|(_, numbers)| numbers.iter().copied()).collect();
-            self.own_ring = Some(KnownRing::from(founding));
-            self.founded = true;
-            self.tentative = false;
+            self.local.carry_all();
+            self.own_ring.enter(founding, false);
             self.withdraw_request();
             self.publish.record = true;
         }

@@ -8,15 +8,21 @@ mod bootstrap;
 mod carried;
 mod check;
 mod consensus;
+mod counts;
 mod error;
 mod grant;
 mod leave;
 mod ledger;
 mod limits;
+mod local;
 mod merge;
 mod orders;
 mod output;
+mod own_ring;
 mod peers;
+mod progress;
+mod queue;
+mod range_requests;
 mod range_set;
 mod removal;
 mod request;
@@ -36,21 +42,21 @@ use std::{
     sync::Arc,
 };
 
-use ipnet::IpNet;
 use weft_crypto::PeerName;
 
 use self::{
     address_space::AddressSpace,
-    allocations::Allocations,
-    bootstrap::KnownRing,
     consensus::Consensus,
-    grant::OutgoingRequest,
+    counts::PublishedCounts,
     leave::Departure,
     ledger::Ledgers,
-    orders::{Orders, Removal},
-    peers::{Peer, Peers},
-    removal::Progress,
-    request::PendingRequest,
+    local::LocalAddresses,
+    orders::Orders,
+    own_ring::OwnRing,
+    peers::{Peer, Peers, Reachable},
+    progress::Removals,
+    queue::RequestQueue,
+    range_requests::{IncomingRequests, OutgoingRequest},
     ring::{Change, Ring},
     specific::SpecificRequests,
 };
@@ -84,68 +90,43 @@ pub struct Ipam {
     config: IpamConfig,
     address_space: AddressSpace,
     seed: [u8; 32],
-    /// The ring that this node is in.
-    own_ring: Option<KnownRing>,
-    /// See [`AllocatorRecord::tentative`].
-    tentative: bool,
-    /// Whether this node has founded a ring or given one up. It founds at most one.
-    founded: bool,
+    own_ring: OwnRing,
     departure: Option<Departure>,
     /// The ledgers of all nodes, this one included.
     ledgers: Ledgers,
     orders: Orders,
-    /// The removals from the ring with their progress, the latest first.
-    removals: Vec<(Removal, Progress)>,
-    /// Those of them that are not complete.
-    open_removals: Vec<(Removal, Progress)>,
-    /// This node's acknowledgements of removals that are not complete.
-    acks: Vec<Ack>,
+    removals: Removals,
     /// The ring that follows from the ledgers: the own one, or the one that this node would join.
     ring: Option<Ring>,
     /// Whether the ring must be computed anew, because more than grants have changed.
     outdated: bool,
+    /// See [`Ipam::routes_generation`].
+    generation: u64,
     /// Whether inputs are only collected. See [`Ipam::begin_batch`].
     in_batch: bool,
-    /// The ranges that this node owns in its ring.
-    owned: range_set::RangeSet,
-    local: Allocations,
-    /// Addresses in use on this node that it does not own. It carried them over from its former ring.
-    carried: BTreeSet<u128>,
-    refused: Vec<Refusal>,
-    /// For each requester, the number of its last request that was served.
-    served: BTreeMap<PeerName, u64>,
+    local: LocalAddresses,
+    queue: RequestQueue,
     outgoing: OutgoingRequest,
     specific: SpecificRequests,
+    incoming: IncomingRequests,
+    refused: Vec<Refusal>,
     consensus: Option<Consensus>,
     peers: Peers,
-    /// The requests to this node.
-    requests: BTreeMap<PeerName, RangeRequest>,
     /// Nodes that are configured with another address space, with that space as text.
     other_address_spaces: BTreeMap<PeerName, String>,
-    reachable: BTreeSet<PeerName>,
-    synced: BTreeSet<PeerName>,
-    pending: VecDeque<PendingRequest>,
-    next_request: u64,
-    outcomes: VecDeque<(RequestId, Result<Vec<IpNet>, AllocateError>)>,
-    revocations: VecDeque<Revocation>,
-    /// The numbers of free addresses in each pool, and of addresses in use, as last published.
-    published_counts: (Vec<u64>, u64),
-    /// The latest time at which a change of these numbers must be published.
-    publish_counts_at: Option<Time>,
-    generation: u64,
-    /// New transfers of this node, with their numbers.
-    transfers: VecDeque<(u32, Transfer)>,
+    reachable: Reachable,
+    counts: PublishedCounts,
     publish: Changed,
     dirty: bool,
     /// The encoded state that [`Ipam::change`] last returned, without the allocations and orders.
     last_state: Vec<u8>,
-    /// The orders that [`Ipam::change`] has not returned yet.
-    new_orders: Vec<Order>,
 }
 
 /// The records of this node that have changed since they were last published.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Changed {
+    /// The new transfers, with their numbers.
+    transfers: VecDeque<(u32, Transfer)>,
     record: bool,
     request: bool,
     paxos: bool,
@@ -237,7 +218,7 @@ impl Ipam {
         checked?;
         self.other_address_spaces.remove(&origin);
         if self.peers.get(&origin).is_none_or(|peer| peer.record.free != record.free) {
-            self.outgoing.tried.remove(&origin);
+            self.outgoing.try_again(origin);
         }
         self.peers.set_record(origin, Some(record));
         self.yield_tentative_ring(origin);
@@ -260,10 +241,8 @@ impl Ipam {
         }
         let check = |request| validate::request(origin, request, &self.address_space);
         request.as_ref().map_or(Ok(()), check)?;
-        match request.filter(|request| request.granter == *self.config.name.as_bytes()) {
-            Some(request) => self.requests.insert(origin, request),
-            None => self.requests.remove(&origin),
-        };
+        let me = *self.config.name.as_bytes();
+        self.incoming.set(origin, request.filter(|request| request.granter == me));
         self.settle(now);
         Ok(())
     }
@@ -278,9 +257,7 @@ impl Ipam {
 
     /// Adds orders of operators. The caller has checked that the authority of the mesh signed them.
     pub fn add_orders(&mut self, orders: impl IntoIterator<Item = Order>, now: Time) {
-        let new = self.orders.add(orders);
-        if !new.is_empty() {
-            self.new_orders.extend(new);
+        if self.orders.add(orders) {
             self.outdated = true;
             self.dirty = true;
             self.settle(now);
@@ -361,21 +338,13 @@ impl Ipam {
 
     /// Sets the other nodes with which records can be exchanged, directly or through others.
     pub fn handle_reachable(&mut self, reachable: &BTreeSet<PeerName>, now: Time) {
-        let changed = &self.reachable ^ reachable;
+        let changed = self.reachable.nodes() ^ reachable;
         self.change_reachable(changed.iter().map(|name| (*name, reachable.contains(name))), now);
     }
 
     /// Like [`Ipam::handle_reachable`], but takes only the nodes that changed, each with whether it is reachable.
     pub fn change_reachable(&mut self, changes: impl Iterator<Item = (PeerName, bool)>, now: Time) {
-        for (name, is_reachable) in changes {
-            if is_reachable {
-                self.reachable.insert(name);
-            } else {
-                self.reachable.remove(&name);
-            }
-        }
-        // A node that was away may know a ring by now.
-        self.synced.retain(|name| self.reachable.contains(name));
+        self.reachable.change(changes);
         self.settle(now);
     }
 
@@ -394,7 +363,7 @@ impl Ipam {
     /// Handles a round of anti-entropy that found no difference to a neighbour. This node then knows every ring that
     /// the neighbour knows.
     pub fn handle_synced(&mut self, with: PeerName, now: Time) {
-        self.synced.insert(with);
+        self.reachable.mark_synced(with);
         self.settle(now);
     }
 
@@ -421,11 +390,7 @@ impl Ipam {
             let _ = self.ledgers.insert(node, number, transfer);
         }
         // All nodes forget these transfers. An acknowledgement that includes them would never count.
-        let len = self.ledgers.len(node);
-        let order = self.removals.iter().find(|(removal, _)| removal.node == node);
-        let order = order.map(|(removal, _)| removal.order);
-        for ack in self.acks.iter_mut().filter(|ack| Some(ack.order) == order && ack.known > len) {
-            ack.known = len;
+        if self.removals.limit_ack(node, self.ledgers.len(node)) {
             self.publish.acks = true;
             self.dirty = true;
         }
@@ -449,7 +414,9 @@ impl Ipam {
         }
         self.orders.evaluate();
         self.local.finish_cooling(now);
-        self.tentative &= !self.is_confirmed();
+        if self.is_confirmed() {
+            self.own_ring.keep();
+        }
         self.found_with_others(now);
         self.follow_merges();
         self.update_ring(now);
@@ -490,11 +457,9 @@ impl Ipam {
                 }
             }
             Change::Outdated => {
-                self.removals = self.follow_removals(known.id);
-                let open =
-                    self.removals.iter().filter(|(_, it)| !matches!(it, Progress::Closed(_)));
-                self.open_removals = open.copied().collect();
-                self.served.retain(|node, _| self.orders.removal_of(known.id, *node).is_none());
+                self.removals.update(known.id, &self.orders, &self.ledgers);
+                self.incoming
+                    .forget_removed(|node| self.orders.removal_of(known.id, node).is_some());
                 let closings = self.closings();
                 let ring = Ring::new(&known, &self.address_space, &self.ledgers, closings);
                 if self.ring.as_ref().is_none_or(|old| !old.has_same_owners(&ring)) {
@@ -505,7 +470,7 @@ impl Ipam {
         }
         if self.own_ring.is_none() && self.owns_any() {
             tracing::info!("joined the ring");
-            self.own_ring = Some(known);
+            self.own_ring.join(known);
             self.publish.record = true;
         }
         self.update_owned(now);
@@ -520,7 +485,7 @@ impl Ipam {
         deadline: Time,
         now: Time,
     ) -> RequestId {
-        let id = self.queue_request(key, &request, deadline);
+        let id = self.queue.add(key, &request, &self.address_space, deadline);
         self.settle(now);
         id
     }
@@ -528,8 +493,7 @@ impl Ipam {
     /// Cancels a request and drops its result. Addresses that were already assigned stay with their key until
     /// [`Ipam::release`].
     pub fn cancel(&mut self, id: RequestId) {
-        self.pending.retain(|pending| pending.id != id);
-        self.outcomes.retain(|(done, _)| *done != id);
+        self.queue.cancel(id);
     }
 
     /// Releases and returns the addresses of a key. Its waiting requests fail.

@@ -23,6 +23,8 @@ pub(super) struct Orders {
     merged: BTreeMap<RingId, RingId>,
     /// The ring that was confirmed first.
     confirmed: Option<RingId>,
+    /// The orders that were added since [`Orders::take_new`].
+    new: Vec<Order>,
 }
 
 /// A removal in force.
@@ -37,15 +39,20 @@ pub(super) struct Removal {
 }
 
 impl Orders {
-    /// Adds orders. Returns those that are new. They take effect in [`Orders::evaluate`].
-    pub(super) fn add(&mut self, orders: impl IntoIterator<Item = Order>) -> Vec<Order> {
-        let mut new: Vec<Order> = Vec::new();
+    /// Adds orders. Returns whether any is new. They take effect in [`Orders::evaluate`].
+    pub(super) fn add(&mut self, orders: impl IntoIterator<Item = Order>) -> bool {
+        let before = self.new.len();
         for order in orders {
             if self.all.insert(order.id, order.clone()).is_none() {
-                new.push(order);
+                self.new.push(order);
             }
         }
-        new
+        self.new.len() > before
+    }
+
+    /// Returns the orders that were added since the last call.
+    pub(super) fn take_new(&mut self) -> Vec<Order> {
+        std::mem::take(&mut self.new)
     }
 
     /// Returns the orders that no other known order follows.

@@ -17,7 +17,7 @@ impl Ipam {
     /// records are returned again, except for the transfers, which the caller has saved, and the request for ranges,
     /// which is created again if it is needed.
     pub fn poll_publish(&mut self) -> Option<Publish> {
-        if let Some((number, transfer)) = self.transfers.pop_front() {
+        if let Some((number, transfer)) = self.publish.transfers.pop_front() {
             return Some(Publish::Transfer(number, transfer));
         }
         if std::mem::take(&mut self.publish.record) {
@@ -29,10 +29,10 @@ impl Ipam {
             return Some(Publish::Paxos(consensus.mine().clone()));
         }
         if std::mem::take(&mut self.publish.acks) {
-            return Some(Publish::Acks(self.acks.clone()));
+            return Some(Publish::Acks(self.removals.acks().to_vec()));
         }
         if std::mem::take(&mut self.publish.request) {
-            return Some(Publish::Request(self.outgoing.current.clone()));
+            return Some(Publish::Request(self.outgoing.current().cloned()));
         }
         None
     }
@@ -57,12 +57,12 @@ impl Ipam {
 
     /// Returns the next completed request, with the addresses and the prefix length of their pool, or the error.
     pub fn poll_outcome(&mut self) -> Option<(RequestId, Result<Vec<IpNet>, AllocateError>)> {
-        self.outcomes.pop_front()
+        self.queue.poll_outcome()
     }
 
     /// Returns the next Pod that lost its addresses. They already belong to another node, or are free here.
     pub fn poll_revocation(&mut self) -> Option<Revocation> {
-        self.revocations.pop_front()
+        self.local.poll_revocation()
     }
 
     /// Returns the Pods with carried addresses, sorted by key, while this node moves to another ring.
@@ -82,7 +82,7 @@ impl Ipam {
 
     /// Returns the number of complete removals in this ring.
     pub fn completed_removals(&self) -> usize {
-        self.removals.len() - self.open_removals.len()
+        self.removals.completed()
     }
 
     /// Returns the node on which this node's removal was requested, if it was removed.
@@ -123,27 +123,27 @@ impl Ipam {
 
     /// Returns whether this node is in a ring that it would not give up for another one.
     pub(crate) fn has_used_ring(&self) -> bool {
-        self.own_ring.is_some() && !self.tentative
+        self.own_ring.is_some() && !self.own_ring.is_tentative()
     }
 
     /// Returns the ring that a node is in.
     pub fn ring_of(&self, name: PeerName) -> Option<RingId> {
         if name == self.config.name {
-            return self.own_ring.as_ref().map(|ring| ring.id);
+            return self.own_ring.id();
         }
         self.peers.get(&name)?.ring
     }
 
     /// Returns the addresses of each key on this node, sorted by key.
     pub fn allocations(&self) -> impl Iterator<Item = (&str, Vec<IpNet>)> {
-        self.local.iter().map(|(key, held)| {
+        self.local.allocations().iter().map(|(key, held)| {
             (key, held.iter().map(|n| self.address_space.with_prefix(*n)).collect())
         })
     }
 
     /// Returns the addresses of one key on this node.
     pub fn allocated(&self, key: &str) -> Vec<IpNet> {
-        let held = self.local.held_by(key).unwrap_or_default();
+        let held = self.local.allocations().held_by(key).unwrap_or_default();
         held.iter().map(|n| self.address_space.with_prefix(*n)).collect()
     }
 
@@ -194,31 +194,36 @@ impl Ipam {
 
     /// Returns the number of addresses that this node owns in the first pool, at most `u64::MAX`.
     pub fn owned(&self) -> u64 {
-        let owned = self.address_space.get(0).map_or(0, |pool| self.owned_in_pool(pool));
+        let owned = self
+            .address_space
+            .get(0)
+            .map_or(0, |pool| self.local.owned_between(pool.start, pool.end));
         u64::try_from(owned).unwrap_or(u64::MAX)
     }
 
     /// Returns the number of addresses of the first pool that are in use on this node.
     pub fn active(&self) -> u64 {
-        self.local.held_count(0) as u64
+        self.local.allocations().held_count(0) as u64
     }
 
     /// Returns the time at which [`Ipam::handle_timeout`] is due, or `None`.
     pub fn poll_timeout(&self) -> Option<Time> {
-        let deadline = self.pending.iter().map(|pending| pending.deadline).min();
-        let asks = self.outgoing.current.as_ref().is_some_and(|it| !it.pools.is_empty());
-        let ask = asks.then_some(self.outgoing.retry_at);
-        let vote = self.consensus.as_ref().filter(|_| !self.founded).and_then(Consensus::next);
+        let deadline = self.queue.pending().iter().map(|pending| pending.deadline).min();
+        let vote = self
+            .consensus
+            .as_ref()
+            .filter(|_| !self.own_ring.has_founded())
+            .and_then(Consensus::next);
         let waits = |departure: &&super::Departure| departure.asked.is_some() && !self.has_left();
         let successor = self.departure.as_ref().filter(waits).map(|departure| departure.retry_at);
         let timers = [
             deadline,
             successor,
-            ask,
+            self.outgoing.poll_timeout(),
             self.specific.next(),
             vote,
-            self.publish_counts_at,
-            self.local.next_cooled(),
+            self.counts.poll_timeout(),
+            self.local.allocations().next_cooled(),
         ];
         timers.into_iter().flatten().min()
     }

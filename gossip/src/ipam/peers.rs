@@ -1,5 +1,5 @@
-//! The allocator records and acknowledgements of other nodes, with indexes. Each input of the allocator asks about them,
-//! so the answers must not take longer in a larger mesh.
+//! The allocator records, acknowledgements and reachability of other nodes, with indexes. Each input of the allocator asks
+//! about them, so the answers must not take longer in a larger mesh.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
@@ -93,5 +93,45 @@ impl Peers {
         if !acks.is_empty() {
             self.acks.insert(name, acks);
         }
+    }
+}
+
+/// The other nodes with which records can be exchanged. Invariant: a node that becomes unreachable is no longer in sync,
+/// because it may know a ring when it returns.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Reachable {
+    nodes: BTreeSet<PeerName>,
+    /// The neighbours that had the same records as this node.
+    synced: BTreeSet<PeerName>,
+}
+
+impl Reachable {
+    pub(super) fn nodes(&self) -> &BTreeSet<PeerName> {
+        &self.nodes
+    }
+
+    pub(super) fn contains(&self, name: &PeerName) -> bool {
+        self.nodes.contains(name)
+    }
+
+    /// Takes the nodes that changed, each with whether it is reachable.
+    pub(super) fn change(&mut self, changes: impl Iterator<Item = (PeerName, bool)>) {
+        for (name, is_reachable) in changes {
+            if is_reachable {
+                self.nodes.insert(name);
+            } else {
+                self.nodes.remove(&name);
+            }
+        }
+        self.synced.retain(|name| self.nodes.contains(name));
+    }
+
+    pub(super) fn mark_synced(&mut self, name: PeerName) {
+        self.synced.insert(name);
+    }
+
+    /// Returns whether this node knows every ring that some reachable neighbour knows.
+    pub(super) fn is_any_synced(&self) -> bool {
+        self.synced.iter().any(|name| self.contains(name))
     }
 }

@@ -1,28 +1,17 @@
 //! Removes nodes that are gone for good: acknowledgements, and the end of their ledgers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use weft_crypto::PeerName;
 
 use super::{
     Ipam, RemovalView, RemoveError,
-    ledger::Ledger,
     orders::Removal,
+    progress::Progress,
     ring::Closing,
-    wire::{Ack, OrderContent, OrderKind, RingId, TransferKind},
+    wire::{Ack, OrderContent, OrderKind, TransferKind},
 };
 use crate::Time;
-
-/// The state of a removal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Progress {
-    /// The ledger of the removed node is closed after the transfer with this number.
-    Closed(u32),
-    /// This node will close it as soon as all others have acknowledged the removal.
-    ClosedBy(PeerName),
-    /// The heir is being removed as well. That removal comes first, and waits for this node.
-    After(PeerName),
-}
 
 impl Ipam {
     /// See [`Ipam::removal_orders`].
@@ -34,28 +23,29 @@ impl Ipam {
         if node == self.config.name {
             return Err(RemoveError::Myself);
         }
-        let Some(ring) = &self.own_ring else { return Err(RemoveError::NoRing) };
+        let Some(ring) = self.own_ring.id() else { return Err(RemoveError::NoRing) };
         if self.removed_by().is_some() {
             return Err(RemoveError::Out);
         }
         if self.departure.is_some() {
             return Err(RemoveError::Leaving);
         }
-        let known = self.removals.iter().find(|(removal, _)| removal.node == node);
+        let known = self.removals.of(node);
         let open = known.filter(|(_, progress)| !matches!(progress, Progress::Closed(_)));
         let missing = open.into_iter().flat_map(|(removal, _)| self.missing_acks(removal));
         let missing = missing.filter(|name| force && *name != self.config.name);
         let nodes = known.is_none().then_some((node, false)).into_iter();
         let order = |(node, forced): (PeerName, bool)| {
             let (node, heir) = (*node.as_bytes(), *self.config.name.as_bytes());
-            self.content(OrderKind::Remove { ring: ring.id, node, heir, forced })
+            self.content(OrderKind::Remove { ring, node, heir, forced })
         };
         Ok(nodes.chain(missing.map(|node| (node, true))).map(order).collect())
     }
 
     /// Returns the content of an order that is given on this node now.
     pub(super) fn content(&self, kind: OrderKind) -> OrderContent {
-        let reach = u32::try_from(self.reachable.len()).unwrap_or(u32::MAX).saturating_add(1);
+        let reach =
+            u32::try_from(self.reachable.nodes().len()).unwrap_or(u32::MAX).saturating_add(1);
         OrderContent { after: self.orders.latest(), reach, kind }
     }
 
@@ -75,9 +65,9 @@ impl Ipam {
             return false;
         }
         let (me, own) = (self.config.name, self.ledgers.len(self.config.name));
-        let open = self.open_removals.clone();
+        let open = self.removals.open().to_vec();
         let ack = |(removal, _): &(Removal, Progress)| {
-            match self.acks.iter().find(|ack| ack.order == removal.order) {
+            match self.removals.ack_of(removal) {
                 None => Ack { order: removal.order, known: self.ledgers.len(removal.node), own },
                 // This node may rely on whatever another one has acknowledged.
                 Some(given) => {
@@ -87,8 +77,7 @@ impl Ipam {
             }
         };
         let acks: Vec<Ack> = open.iter().map(ack).collect();
-        if acks != self.acks {
-            self.acks = acks;
+        if self.removals.set_acks(acks) {
             self.publish.acks = true;
             self.dirty = true;
             return true;
@@ -105,47 +94,9 @@ impl Ipam {
         has_closed
     }
 
-    /// Returns the removals from `ring` with their states, the latest first.
-    pub(super) fn follow_removals(&self, ring: RingId) -> Vec<(Removal, Progress)> {
-        let mut closed: BTreeMap<PeerName, (u32, PeerName)> = BTreeMap::new();
-        let mut open: BTreeMap<PeerName, PeerName> = BTreeMap::new();
-        let mut states = Vec::new();
-        // The heir of a removed node can only have been removed later.
-        for removal in self.orders.removals(ring).rev() {
-            let mut seen = BTreeSet::new();
-            let mut heir = removal.heir;
-            let state = loop {
-                let ledger = self.ledgers.get(heir);
-                let last = closed.get(&heir).map_or(u32::MAX, |(last, _)| *last);
-                let closes = |it: &Ledger| it.closes(&removal.order, last.min(it.last(ring)));
-                if let Some(last) = ledger.and_then(closes) {
-                    break Progress::Closed(last);
-                }
-                let left = ledger.and_then(|ledger| ledger.successor(ring, last));
-                let next = left.or_else(|| closed.get(&heir).map(|(_, heir)| *heir));
-                match next.filter(|_| seen.insert(heir)) {
-                    Some(next) => heir = next,
-                    None => match open.get(&heir) {
-                        Some(next) => break Progress::After(*next),
-                        None => break Progress::ClosedBy(heir),
-                    },
-                }
-            };
-            match state {
-                Progress::Closed(last) => closed.insert(removal.node, (last, removal.heir)),
-                Progress::ClosedBy(heir) | Progress::After(heir) => {
-                    open.insert(removal.node, heir);
-                    None
-                }
-            };
-            states.push((*removal, state));
-        }
-        states
-    }
-
     /// Returns which transfers of removed nodes count.
     pub(super) fn closings(&self) -> BTreeMap<PeerName, Closing> {
-        let all = self.removals.iter();
+        let all = self.removals.all().iter();
         all.filter_map(|(removal, progress)| {
             Some((removal.node, self.closing(removal, *progress)?))
         })
@@ -158,7 +109,7 @@ impl Ipam {
         if let Progress::Closed(last) = progress {
             return Some(Closing { last, heir: Some(removal.heir) });
         }
-        self.acks.iter().find(|ack| ack.order == removal.order)?;
+        self.removals.ack_of(removal)?;
         Some(Closing { last: self.acknowledged(removal)?, heir: None })
     }
 
@@ -166,7 +117,7 @@ impl Ipam {
     /// name the same number, and change nothing.
     pub(super) fn have_closings_changed(&self) -> bool {
         let Some(ring) = &self.ring else { return false };
-        let mut open = self.open_removals.iter();
+        let mut open = self.removals.open().iter();
         open.any(|(removal, progress)| {
             ring.closing_of(removal.node) != self.closing(removal, *progress)
         })
@@ -182,7 +133,8 @@ impl Ipam {
 
     /// Returns the highest number of a removed node's transfers that any node has acknowledged.
     fn acknowledged(&self, removal: &Removal) -> Option<u32> {
-        let own = self.acks.iter().find(|ack| self.counts(removal, self.config.name, ack));
+        let own =
+            self.removals.acks().iter().find(|ack| self.counts(removal, self.config.name, ack));
         let other =
             self.peers.acks_of(removal.order).find(|(name, ack)| self.counts(removal, *name, ack));
         own.map(|ack| ack.known).max(other.map(|(_, ack)| ack.known))
@@ -193,8 +145,11 @@ impl Ipam {
     fn missing_acks(&self, removal: &Removal) -> impl Iterator<Item = PeerName> {
         self.ring.iter().flat_map(move |ring| {
             ring.participants().filter(move |&name| {
-                let acks =
-                    if name == self.config.name { &self.acks } else { self.peers.acks_from(name) };
+                let acks = if name == self.config.name {
+                    self.removals.acks()
+                } else {
+                    self.peers.acks_from(name)
+                };
                 !ring.has_heir(name)
                     && !acks.iter().any(|ack| self.counts(removal, name, ack))
                     && self.orders.removal_of(ring.id, name).is_none()
@@ -209,7 +164,7 @@ impl Ipam {
 
     /// Returns the nodes whose removal is complete, the latest first.
     pub(crate) fn removed_nodes(&self) -> impl Iterator<Item = PeerName> {
-        let closed = self.removals.iter().filter(|(_, it)| matches!(it, Progress::Closed(_)));
+        let closed = self.removals.all().iter().filter(|(_, it)| matches!(it, Progress::Closed(_)));
         closed.map(|(removal, _)| removal.node)
     }
 
@@ -225,7 +180,7 @@ impl Ipam {
             };
             RemovalView { waits_for, ..removal.view() }
         };
-        let mut views: Vec<RemovalView> = self.removals.iter().map(view).collect();
+        let mut views: Vec<RemovalView> = self.removals.all().iter().map(view).collect();
         views.sort_by_key(|view| view.name);
         views
     }

@@ -10,8 +10,8 @@ use weft_crypto::PeerName;
 
 use super::{
     address_space::AddressSpace,
-    bootstrap::KnownRing,
     ledger::{Ledger, Ledgers},
+    own_ring::KnownRing,
     wire::{AddressRange, RingId, TransferKind},
 };
 

@@ -1,20 +1,23 @@
 //! Saves and restores the state of the ring and the allocator.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use weft_crypto::PeerName;
 
 use super::{
     Changed, Init, Ipam, IpamChange, IpamConfig, IpamRestoreError, IpamSnapshot,
     address_space::{AddressSpace, show_pools},
-    allocations::Allocations,
-    bootstrap::KnownRing,
     consensus::Consensus,
-    grant::OutgoingRequest,
+    counts::PublishedCounts,
     leave::Departure,
     ledger::Ledgers,
+    local::LocalAddresses,
     orders::Orders,
-    range_set::RangeSet,
+    own_ring::OwnRing,
+    peers::{Peers, Reachable},
+    progress::Removals,
+    queue::RequestQueue,
+    range_requests::{IncomingRequests, OutgoingRequest},
     specific::SpecificRequests,
     wire::{AllocatorRecord, PaxosRegister, SnapshotV1, Transfer},
 };
@@ -30,117 +33,66 @@ impl Ipam {
         now: Time,
     ) -> Result<Self, IpamRestoreError> {
         let address_space = AddressSpace::new(&config.pools)?;
-        let saved = match restored {
+        let mut saved = match restored {
             Some(IpamSnapshot::V1(saved)) => usable(saved, &address_space)?,
             None => SnapshotV1::default(),
         };
-        let consensus = consensus_of(&config, saved.paxos, now);
+        let consensus = consensus_of(&config, saved.paxos.take(), now);
         let mut ledgers = Ledgers::default();
         for (writer, number, transfer) in transfers {
             // The disk has only transfers that were accepted, so they do not contradict each other.
             let _ = ledgers.insert(writer, number, transfer);
         }
         let mut orders = Orders::default();
-        orders.add(saved.orders);
+        orders.add(std::mem::take(&mut saved.orders));
+        // They are already on disk.
+        orders.take_new();
         orders.evaluate();
         let in_ring = saved.ring.is_some() || saved.leaving;
         let mut ipam = Self {
-            own_ring: saved.ring.map(KnownRing::from),
-            tentative: saved.tentative,
-            founded: saved.founded,
+            own_ring: OwnRing::restore(&saved),
             departure: saved.leaving.then(Departure::default),
             ledgers,
             orders,
-            removals: Vec::new(),
-            open_removals: Vec::new(),
-            in_batch: false,
-            acks: saved.acks,
+            removals: Removals::new(std::mem::take(&mut saved.acks)),
             ring: None,
             outdated: true,
-            owned: RangeSet::default(),
-            local: Allocations::new(address_space.len()),
-            carried: BTreeSet::new(),
-            refused: Vec::new(),
-            served: saved
-                .served
-                .iter()
-                .map(|(name, seq)| (PeerName::from_bytes(*name), *seq))
-                .collect(),
-            outgoing: OutgoingRequest { seq: saved.request_seq, ..OutgoingRequest::default() },
-            specific: SpecificRequests::default(),
-            consensus,
-            peers: super::Peers::default(),
-            requests: BTreeMap::new(),
-            other_address_spaces: BTreeMap::new(),
-            reachable: BTreeSet::new(),
-            synced: BTreeSet::new(),
-            pending: VecDeque::new(),
-            next_request: 0,
-            outcomes: VecDeque::new(),
-            revocations: VecDeque::new(),
-            published_counts: (Vec::new(), 0),
-            publish_counts_at: None,
             generation: 0,
-            transfers: VecDeque::new(),
+            in_batch: false,
+            local: LocalAddresses::new(&address_space),
+            queue: RequestQueue::default(),
+            outgoing: OutgoingRequest::after(saved.request_seq),
+            specific: SpecificRequests::default(),
+            incoming: IncomingRequests::restore(&saved.served),
+            refused: Vec::new(),
+            consensus,
+            peers: Peers::default(),
+            other_address_spaces: BTreeMap::new(),
+            reachable: Reachable::default(),
+            counts: PublishedCounts::default(),
             publish: Changed { record: in_ring, acks: true, ..Changed::default() },
             dirty: false,
             last_state: Vec::new(),
-            new_orders: Vec::new(),
             address_space,
             config,
             seed,
         };
         ipam.update_ring(now);
-        ipam.restore_local(&saved.allocations, &saved.cooling, saved.moved, now)?;
+        ipam.local.restore(&saved, &ipam.address_space, now + ipam.config.cool_down)?;
         ipam.found_alone();
         ipam.settle(now);
         Ok(ipam)
     }
 
-    fn restore_local(
-        &mut self,
-        allocations: &[(String, Vec<u128>)],
-        cooling: &[u128],
-        moved: bool,
-        now: Time,
-    ) -> Result<(), IpamRestoreError> {
-        let mut seen = BTreeSet::new();
-        let mut carried = BTreeSet::new();
-        let mut locate = |number: u128| {
-            let (pool_index, pool) = self.address_space.pool_of(number, number)?;
-            let owned = self.owned.contains(number);
-            if !owned {
-                carried.insert(number);
-            }
-            let sound = pool.usable(number) && (owned || moved) && seen.insert(number);
-            sound.then_some((pool_index, number))
-        };
-        let damaged = IpamRestoreError::Damaged("an address in use is not owned by this node");
-        for (key, numbers) in allocations {
-            let numbers: Option<Vec<_>> = numbers.iter().map(|number| locate(*number)).collect();
-            let numbers = numbers.ok_or_else(|| damaged.clone())?;
-            if self.local.held_by(key).is_some() {
-                return Err(IpamRestoreError::Damaged("a key is listed twice"));
-            }
-            self.local.assign(key, &numbers);
-        }
-        let until = now + self.config.cool_down;
-        for number in cooling {
-            let (pool_index, number) = locate(*number).ok_or_else(|| damaged.clone())?;
-            if !self.owned.contains(number) {
-                return Err(damaged);
-            }
-            self.local.cool(pool_index, number, until);
-        }
-        self.carried = carried;
-        Ok(())
-    }
-
     /// See [`Ipam::snapshot`].
     pub(super) fn save(&self) -> IpamSnapshot {
-        let allocations =
-            self.local.iter().map(|(key, numbers)| (key.to_owned(), numbers.to_vec())).collect();
-        let cooling = self.local.cooling().collect();
+        let allocations = self
+            .local
+            .allocations()
+            .iter()
+            .map(|(key, numbers)| (key.to_owned(), numbers.to_vec()))
+            .collect();
+        let cooling = self.local.allocations().cooling().collect();
         let orders = self.orders.all().cloned().collect();
         IpamSnapshot::V1(SnapshotV1 { allocations, cooling, orders, ..self.save_state() })
     }
@@ -149,17 +101,17 @@ impl Ipam {
     fn save_state(&self) -> SnapshotV1 {
         SnapshotV1 {
             pools: self.address_space.raw(),
-            ring: self.own_ring.as_ref().map(|ring| ring.founding.clone()),
-            tentative: self.tentative,
-            founded: self.founded,
+            ring: self.own_ring.founding(),
+            tentative: self.own_ring.is_tentative(),
+            founded: self.own_ring.has_founded(),
             leaving: self.departure.is_some(),
-            moved: !self.carried.is_empty(),
+            moved: !self.local.carried().is_empty(),
             allocations: Vec::new(),
             cooling: Vec::new(),
-            served: self.served.iter().map(|(name, seq)| (*name.as_bytes(), *seq)).collect(),
-            request_seq: self.outgoing.seq,
+            served: self.incoming.save(),
+            request_seq: self.outgoing.seq(),
             paxos: self.consensus.as_ref().map(|consensus| consensus.mine().clone()),
-            acks: self.acks.clone(),
+            acks: self.removals.acks().to_vec(),
             orders: Vec::new(),
         }
     }
@@ -172,15 +124,15 @@ impl Ipam {
         self.last_state = encoded;
         let changed = self.local.take_changed();
         let held = |key: String| {
-            let numbers = self.local.held_by(&key).unwrap_or_default().to_vec();
+            let numbers = self.local.allocations().held_by(&key).unwrap_or_default().to_vec();
             (key, numbers)
         };
-        let cools = |number: u128| (number, self.local.is_cooling(number));
+        let cools = |number: u128| (number, self.local.allocations().is_cooling(number));
         IpamChange {
             state: is_new.then_some(state),
             held: changed.keys.into_iter().map(held).collect(),
             cooling: changed.cooling.into_iter().map(cools).collect(),
-            orders: std::mem::take(&mut self.new_orders),
+            orders: self.orders.take_new(),
         }
     }
 
@@ -189,14 +141,14 @@ impl Ipam {
         let asked = self.departure.as_ref().and_then(|departure| departure.asked);
         AllocatorRecord {
             pools: self.address_space.raw(),
-            ring: self.own_ring.as_ref().map(|ring| ring.founding.clone()),
-            tentative: self.tentative,
+            ring: self.own_ring.founding(),
+            tentative: self.own_ring.is_tentative(),
             leaving: self.departure.is_some(),
             successor: asked.map(|name| *name.as_bytes()),
             carried: self.carried_ranges(),
             refused: self.refused.clone(),
-            free: self.published_counts.0.clone(),
-            active: self.published_counts.1,
+            free: self.counts.free().to_vec(),
+            active: self.counts.active(),
         }
     }
 }

@@ -8,7 +8,7 @@ use super::{
     AllocateError, Ipam,
     address_space::address,
     limits::*,
-    request::PendingRequest,
+    queue::PendingRequest,
     wire::{AddressRange, PoolRequest, RangeRequest, Refusal},
 };
 use crate::Time;
@@ -41,7 +41,7 @@ impl Ipam {
             let is_open = needs.contains_key(&part)
                 && self.can_ask(granter)
                 && !self.specific.refused.get(&part).is_some_and(|names| names.contains(&granter));
-            if is_open && now < self.outgoing.retry_at {
+            if is_open && !self.outgoing.is_due(now) {
                 return true;
             }
             if is_open {
@@ -52,7 +52,7 @@ impl Ipam {
                         && self.owner_to_ask(*need).is_some()
                 };
                 if !needs.iter().any(other) && self.needs().is_empty() {
-                    self.outgoing.retry_at = now + REQUEST_RETRY;
+                    self.outgoing.postpone(now + REQUEST_RETRY);
                     return true;
                 }
                 self.specific.paused_until.insert(part, now + REQUEST_PAUSE);
@@ -64,8 +64,7 @@ impl Ipam {
             }
             if let Some(granter) = self.owner_to_ask(part) {
                 let request = self.specific_pool_request(part, pool_index);
-                self.outgoing.retry_at = now + REQUEST_RETRY;
-                self.outgoing.paused = false;
+                self.outgoing.wait_until(now + REQUEST_RETRY);
                 self.send_request(granter, vec![request]);
                 return true;
             }
@@ -82,7 +81,7 @@ impl Ipam {
 
     /// Returns the open request for specific addresses and the node that was asked.
     fn specific_request(&self) -> Option<(PeerName, AddressRange)> {
-        let request = self.outgoing.current.as_ref()?;
+        let request = self.outgoing.current()?;
         let part = request.pools.iter().find_map(|pool| pool.within)?;
         Some((PeerName::from_bytes(request.granter), part))
     }
@@ -99,17 +98,16 @@ impl Ipam {
                 let range = |(start, end)| AddressRange { start, end };
                 return parts.map(|within| (range(within.bounds), within.pool_index)).collect();
             }
-            let numbers = pending.wanted.iter().filter(|(_, n)| !self.owned.contains(*n));
+            let numbers = pending.wanted.iter().filter(|(_, n)| !self.local.owned().contains(*n));
             numbers
                 .map(|&(pool_index, n)| (AddressRange { start: n, end: n }, pool_index))
                 .collect()
         };
-        self.pending.iter().flat_map(missing).collect()
+        self.queue.pending().iter().flat_map(missing).collect()
     }
 
     fn specific_pool_request(&self, part: AddressRange, pool_index: usize) -> PoolRequest {
-        let owned: u128 =
-            self.owned.clipped(part.start, part.end).map(|s| s.end - s.start + 1).sum();
+        let owned = self.local.owned_between(part.start, part.end);
         let first = self.address_space.get(pool_index).map_or(1, |pool| pool.first_block());
         let size = u64::try_from(part.end - part.start).unwrap_or(u64::MAX).saturating_add(1);
         let owned = u64::try_from(owned).unwrap_or(u64::MAX);
@@ -153,7 +151,7 @@ impl Ipam {
     /// Handles a refusal from the node that was asked.
     fn handle_refusals(&mut self) {
         let Some((granter, part)) = self.specific_request() else { return };
-        let seq = self.outgoing.seq;
+        let seq = self.outgoing.seq();
         let me = *self.config.name.as_bytes();
         let refusal = self.peers.get(&granter).and_then(|peer| {
             let mut refused = peer.record.refused.iter();
@@ -164,18 +162,12 @@ impl Ipam {
             self.specific.refused.entry(part).or_default().insert(granter);
             return;
         }
-        let (gone, rest) = std::mem::take(&mut self.pending)
-            .into_iter()
-            .partition(|pending| pending.wanted.iter().any(|(_, number)| *number == part.start));
-        self.pending = rest;
-        for pending in gone {
-            let ip = address(part.start);
-            let holder = refusal.holder.clone();
-            self.finish(
-                pending.id,
-                Err(AllocateError::OwnedElsewhere { ip, owner: granter, holder }),
-            );
-        }
+        self.queue.complete(|pending| {
+            pending.wanted.iter().any(|(_, number)| *number == part.start).then(|| {
+                let (ip, holder) = (address(part.start), refusal.holder.clone());
+                Err(AllocateError::OwnedElsewhere { ip, owner: granter, holder })
+            })
+        });
     }
 
     /// Grants free addresses from the part of a pool that `requester` requested.
@@ -190,30 +182,25 @@ impl Ipam {
         let Some(pool) = self.address_space.get(pool_index).cloned() else { return false };
         let AddressRange { start: low, end: high } = within;
         let most = self.free_in(pool_index, within).div_ceil(2).min(u128::from(part.count));
-        let block = self.local.free_block(pool_index, &pool, (low, high), &self.owned, most);
+        let block = self.local.free_block(pool_index, &pool, (low, high), most);
         block.is_some_and(|(start, end)| self.grant(requester, start, end, now))
     }
 
     /// Returns how many owned addresses of a range are free.
     fn free_in(&self, pool_index: usize, range: AddressRange) -> u128 {
-        let pieces = self.owned.clipped(range.start, range.end);
-        let free =
-            pieces.flat_map(|range| self.local.free_ranges(pool_index, range.start, range.end));
-        free.map(|(start, end)| end - start + 1).sum()
+        self.local.free_ranges(pool_index, range).map(|(start, end)| end - start + 1).sum()
     }
 
     /// Publishes the current refusals of requests for specific addresses.
     pub(super) fn publish_refusals(&mut self) {
         let mut refused = self.refuse_carried();
-        let asked = self.requests.iter().filter(|(requester, request)| {
-            self.served.get(*requester) != Some(&request.seq) && self.may_grant_to(**requester)
-        });
+        let asked = self.incoming.open().filter(|(requester, _)| self.may_grant_to(*requester));
         for (requester, request) in asked {
             for part in &request.pools {
                 let pool_index = usize::from(part.pool);
                 let refusal = part
                     .within
-                    .and_then(|part| self.refusal_for(*requester, request, pool_index, part));
+                    .and_then(|part| self.refusal_for(requester, request, pool_index, part));
                 refused.extend(refusal);
             }
         }
@@ -239,7 +226,7 @@ impl Ipam {
         };
         if range.start == range.end {
             // An address that is cooling down will be free soon, so it is not refused.
-            return self.local.holder(pool_index, range.start).map(refusal);
+            return self.local.allocations().holder(pool_index, range.start).map(refusal);
         }
         (self.free_in(pool_index, range) == 0).then(|| refusal(""))
     }

@@ -9,9 +9,9 @@ use weft_crypto::PeerName;
 
 use super::{
     AllocatorStatus, Conflict, Init, Ipam, OrderContent, OrderKind, OwnerView, Peer, Route,
-    address_space::{Pool, address},
-    bootstrap::KnownRing,
+    address_space::address,
     orders::Removal,
+    own_ring::KnownRing,
     ring::{Ring, RingEntry},
     wire::{Founding, RingId},
 };
@@ -19,8 +19,8 @@ use super::{
 impl Ipam {
     /// Returns the ring that this node is in, or would join. A new node chooses the ring with the most reachable nodes.
     pub(super) fn current_ring(&self) -> Option<KnownRing> {
-        if self.own_ring.is_some() {
-            return self.own_ring.clone();
+        if let Some(own) = self.own_ring.get() {
+            return Some(own.clone());
         }
         let allowed = self.peers.rings().filter(|(id, _)| self.may_join(*id));
         let mut rings: BTreeMap<RingId, (usize, &Founding)> =
@@ -69,7 +69,7 @@ impl Ipam {
     /// Returns the removal of this node from the ring that it is in or would join.
     pub(super) fn own_removal_order(&self) -> Option<&Removal> {
         let joining = || self.ring.as_ref().map(|ring| ring.id);
-        let ring = self.own_ring.as_ref().map(|ring| ring.id).or_else(joining)?;
+        let ring = self.own_ring.id().or_else(joining)?;
         self.orders.removal_of(ring, self.config.name)
     }
 
@@ -130,14 +130,17 @@ impl Ipam {
     /// Returns whether this node owns ranges in every pool.
     pub(super) fn owns_all_pools(&self) -> bool {
         self.own_ring.is_some()
-            && self.address_space.iter().all(|(_, pool)| self.owned_in_pool(pool) > 0)
+            && self
+                .address_space
+                .iter()
+                .all(|(_, pool)| self.local.owned_between(pool.start, pool.end) > 0)
     }
 
     /// Returns whether this is an observer without demand that could get addresses.
     pub(super) fn is_idle(&self) -> bool {
         self.removed_by().is_none()
             && matches!(self.config.init, Init::Observer)
-            && self.pending.is_empty()
+            && self.queue.pending().is_empty()
             && self.current_ring().is_some()
     }
 
@@ -146,15 +149,16 @@ impl Ipam {
             return AllocatorStatus::Removed(by);
         }
         let empty = self.address_space.iter().any(|(pool_index, _)| self.free(pool_index) == 0);
-        if let Some(pending) = self.pending.front() {
+        if let Some(pending) = self.queue.pending().front() {
             return self.status_of(pending);
         }
-        if !self.carried.is_empty() {
-            let owners = self.carried.iter().filter_map(|number| self.owner_of(address(*number)));
+        if !self.local.carried().is_empty() {
+            let owners =
+                self.local.carried().iter().filter_map(|number| self.owner_of(address(*number)));
             let cut_off: BTreeSet<PeerName> =
                 owners.filter(|owner| !self.reachable.contains(owner)).collect();
             let unreachable = cut_off.into_iter().collect();
-            return AllocatorStatus::Moving { addresses: self.carried.len(), unreachable };
+            return AllocatorStatus::Moving { addresses: self.local.carried().len(), unreachable };
         }
         if self.own_ring.is_some() && !empty {
             AllocatorStatus::Ready
@@ -176,12 +180,12 @@ impl Ipam {
                 (_, Some(consensus)) if consensus.is_paused() => AllocatorStatus::Targets,
                 (_, Some(consensus)) => AllocatorStatus::Consensus {
                     quorum: consensus.quorum(),
-                    known: consensus.known(&self.reachable),
+                    known: consensus.known(self.reachable.nodes()),
                 },
                 _ => AllocatorStatus::Ring,
             };
         }
-        if let Some(request) = &self.outgoing.current {
+        if let Some(request) = self.outgoing.current() {
             let granter = PeerName::from_bytes(request.granter);
             if self.can_grant(granter, &request.pools) {
                 return AllocatorStatus::Granter(granter);
@@ -199,20 +203,8 @@ impl Ipam {
         }
     }
 
-    /// Returns how many addresses of a pool this node owns.
-    pub(super) fn owned_in_pool(&self, pool: &Pool) -> u128 {
-        self.owned.clipped(pool.start, pool.end).map(|range| range.end - range.start + 1).sum()
-    }
-
     /// Returns how many addresses of a pool this node could assign now.
     pub(super) fn free(&self, pool_index: usize) -> u128 {
-        let Some(pool) = self.address_space.get(pool_index) else { return 0 };
-        let usable: u128 = self
-            .owned
-            .clipped(pool.start, pool.end)
-            .map(|range| pool.usable_in(range.start, range.end))
-            .sum();
-        let carried = self.carried.range(pool.start..=pool.end).count() as u128;
-        usable.saturating_sub(self.local.busy_count(pool_index).saturating_sub(carried))
+        self.address_space.get(pool_index).map_or(0, |pool| self.local.free(pool_index, pool))
     }
 }

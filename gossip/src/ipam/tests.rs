@@ -321,7 +321,7 @@ impl World {
                     assert_eq!(other, None, "{} is used twice: {key} on {index}", net.addr());
                 }
             }
-            let ranges = host.ipam.owned.iter();
+            let ranges = host.ipam.local.owned().iter();
             owned.extend(ranges.map(|range| (range.start, range.end, index)));
         }
         owned.sort_unstable();

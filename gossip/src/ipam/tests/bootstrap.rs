@@ -3,7 +3,7 @@
 use super::*;
 
 fn rings(world: &World) -> BTreeSet<RingId> {
-    let ring = |host: &TestNode| host.ipam.own_ring.as_ref().map(|ring| ring.id);
+    let ring = |host: &TestNode| host.ipam.own_ring.id();
     world.hosts.iter().filter_map(ring).collect()
 }
 

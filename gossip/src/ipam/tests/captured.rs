@@ -7,7 +7,7 @@ impl World {
     /// Adds a false entry to the ledger of a host.
     fn forge(&mut self, index: usize, kind: TransferKind) {
         let host = &mut self.hosts[index];
-        let ring = host.ipam.own_ring.as_ref().unwrap().id;
+        let ring = host.ipam.own_ring.id().unwrap();
         let (writer, number) = (host.config.name, host.ipam.ledger_len() + 1);
         let transfer = Transfer { ring, kind };
         host.ipam.handle_transfer(writer, number, transfer, self.now).unwrap();
@@ -28,7 +28,7 @@ impl World {
     }
 
     fn first_range(&self, index: usize) -> AddressRange {
-        self.hosts[index].ipam.owned.iter().next().unwrap()
+        self.hosts[index].ipam.local.owned().iter().next().unwrap()
     }
 }
 
@@ -76,7 +76,7 @@ fn heir_completes_removals_before_it_leaves() {
 #[test]
 fn one_node_cannot_use_up_the_grants_of_another() {
     let mut host = start(config(0, &["10.0.0.0/8"], Init::Founder, 0));
-    let first = host.owned.iter().next().unwrap().start + 1;
+    let first = host.local.owned().iter().next().unwrap().start + 1;
     let grants = (0..MAX_TRANSFERS).filter(|number| {
         let place = first + u128::from(*number);
         host.grant(name(1), place, place, Time::START)

@@ -112,7 +112,7 @@ impl State {
             let ipam = &host.ipam;
             let transfers = (&host.disk, &host.records.transfers, &host.received);
             let records = (&host.records.allocator, &host.records.request);
-            let unpublished = (ipam.dirty, ipam.publish, &ipam.transfers);
+            let unpublished = (ipam.dirty, &ipam.publish);
             let text = format!("{:?}", (ipam.state_digest(), transfers, records, unpublished));
             text.hash(&mut hash);
         }

@@ -134,7 +134,7 @@ fn old_grant_does_not_return_a_range() {
     let mut world = World::founded(2, &["10.32.0.0/29"]);
     world.sync_all();
     let old = world.hosts[0].records.clone();
-    let spare = world.hosts[1].ipam.owned.iter().next().unwrap();
+    let spare = world.hosts[1].ipam.local.owned().iter().next().unwrap();
     world.hosts[1].ipam.grant(name(0), spare.start, spare.end, Time::START);
     world.drain(1);
     // Otherwise it would send another request.
@@ -174,8 +174,8 @@ fn grant_of_foreign_addresses_has_no_effect() {
     let mut world = World::founded(4, &["10.32.0.0/24"]);
     world.sync_all();
     let routes = world.hosts[0].ipam.routes();
-    let ring = world.hosts[0].ipam.own_ring.clone().unwrap().id;
-    let victim = world.hosts[1].ipam.owned.iter().next().unwrap();
+    let ring = world.hosts[0].ipam.own_ring.id().unwrap();
+    let victim = world.hosts[1].ipam.local.owned().iter().next().unwrap();
     let next = world.hosts[2].ipam.ledgers.len(name(2)) + 1;
     for (number, to) in [(next, 2), (next + 1, 0), (next + 2, 3)] {
         let kind = TransferKind::Grant { to: raw(to), range: victim };

@@ -57,7 +57,7 @@ fn node_with_pods_leaves_after_they_have_stopped() {
         "leaving the ring: 1 addresses are in use; detach their Pods"
     );
     // Meanwhile it still grants free addresses.
-    let free = world.hosts[1].ipam.owned.iter().next().unwrap();
+    let free = world.hosts[1].ipam.local.owned().iter().next().unwrap();
     let wanted = format!("{}/32", address_space::address(free.end - 1));
     let id = world.request_specific(2, "other", &[&wanted]);
     world.sync_all();

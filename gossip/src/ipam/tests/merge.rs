@@ -19,7 +19,7 @@ fn two_rings(sizes: [u8; 2], pools: &[&str]) -> (World, [Vec<usize>; 2]) {
 }
 
 fn ring(world: &World, index: usize) -> Option<RingId> {
-    world.hosts[index].ipam.own_ring.as_ref().map(|ring| ring.id)
+    world.hosts[index].ipam.own_ring.id()
 }
 
 /// Orders a merge. Returns whether the ring of host `on` moves.
@@ -46,7 +46,7 @@ fn check_one_ring(world: &World, size: u64) {
     let first = &world.hosts[0].ipam;
     assert_eq!(world.hosts.iter().map(|host| host.ipam.owned()).sum::<u64>(), size);
     for host in &world.hosts {
-        assert_eq!(host.ipam.own_ring, first.own_ring);
+        assert_eq!(host.ipam.own_ring.get(), first.own_ring.get());
         assert_eq!(host.ipam.routes(), first.routes());
         assert_eq!(host.ipam.conflicts(), []);
         assert_eq!(host.ipam.carried(), []);
@@ -216,7 +216,7 @@ fn merges_in_both_directions_lead_to_one_ring() {
 fn carried_address_waits_for_its_unreachable_owner() {
     let (mut world, [remaining, moving]) = two_rings([3, 2], &["10.32.0.0/24"]);
     let (owner, other, mover) = (remaining[0], remaining[1], moving[0]);
-    let theirs = world.hosts[owner].ipam.owned.iter().next().unwrap();
+    let theirs = world.hosts[owner].ipam.local.owned().iter().next().unwrap();
     let address = address_space::address(theirs.start + 9).to_string();
     let id = world.request_specific(mover, "pod", &[&format!("{address}/24")]);
     world.sync_among(&moving);
@@ -254,7 +254,7 @@ fn carried_addresses_are_granted_only_after_a_merge() {
     world.sync_all();
     let before = world.hosts[0].ipam.owned();
     let mut record = world.hosts[1].records.allocator.clone().unwrap();
-    record.carried = world.hosts[0].ipam.owned.iter().collect();
+    record.carried = world.hosts[0].ipam.local.owned().iter().collect();
     world.hosts[0].ipam.handle_record(name(1), Some(record.into()), world.now).unwrap();
     assert_eq!(world.hosts[0].ipam.owned(), before);
 }
@@ -332,9 +332,11 @@ fn check_each_ring(world: &World) {
     for (index, host) in world.hosts.iter().enumerate() {
         host.ipam.check_invariants();
         let ring = ring(world, index);
-        owned.extend(host.ipam.owned.iter().map(|range| (ring, range.start, range.end, index)));
+        owned.extend(
+            host.ipam.local.owned().iter().map(|range| (ring, range.start, range.end, index)),
+        );
         for net in host.ipam.allocations().flat_map(|(_, nets)| nets) {
-            if !host.ipam.carried.contains(&address_space::number(net.addr())) {
+            if !host.ipam.local.carried().contains(&address_space::number(net.addr())) {
                 let other = used.insert((ring, net.addr()), index);
                 assert_eq!(other, None, "{} is in use twice in one ring", net.addr());
             }

@@ -5,8 +5,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::{
     ipam::{
-        bootstrap::KnownRing,
         ledger::Ledgers,
+        own_ring::KnownRing,
         ring::{Change, Closing, Ring},
     },
     laws::{self, Mergeable},
