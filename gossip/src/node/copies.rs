@@ -9,60 +9,49 @@
 //!   record is not left from an earlier run.
 //! - All nodes see it.
 
-use super::Node;
-use crate::{
-    Event, Time, codec,
-    limits::MAX_COPIES,
-    membership::NodeInfo,
-    record::{Kind, Record},
-};
+use crate::limits::MAX_COPIES;
 
-/// The other daemons with this node's identity.
-#[derive(Debug, Default)]
+/// The other daemons with this node's identity. Invariant: `found` has at most [`MAX_COPIES`] boot IDs, each once, and all
+/// are higher than this daemon's.
+#[derive(Debug)]
 pub(super) struct Copies {
-    /// The boot IDs of daemons that run on copies of this node's data directory, the latest last.
-    pub(super) found: Vec<u64>,
-    /// Whether this daemon itself runs on a copy.
+    /// The boot ID of this daemon.
+    boot_id: u64,
+    found: Vec<u64>,
     is_copy: bool,
 }
 
-impl Node {
-    /// Returns whether this node's identity belongs to another daemon, which started earlier and still runs. Then this
-    /// daemon runs on a copy of its data directory, and must stop. [`Event::MemberChanged`] announces a change.
-    pub fn is_copy(&self) -> bool {
-        self.copies.is_copy
+impl Copies {
+    pub(super) fn new(boot_id: u64) -> Self {
+        Self { boot_id, found: Vec::new(), is_copy: false }
     }
 
-    /// Handles a handshake with another daemon that has this node's identity. It is alive, so one of the two must stop.
-    pub fn handle_copy(&mut self, boot_id: u64, now: Time) {
-        self.handle_other_start(boot_id, true);
-        self.settle(now);
+    /// Returns the boot IDs of daemons that run on copies of this node's data directory, the latest last.
+    pub(super) fn found(&self) -> &[u64] {
+        &self.found
     }
 
-    /// Examines a record with this node's name that another daemon may have signed.
-    pub(super) fn look_for_copy(&mut self, record: &Record) {
-        if record.key().kind != Kind::NODE {
-            return;
-        }
-        let Some(Ok(info)) = record.value().map(codec::decode::<NodeInfo>) else { return };
-        self.handle_other_start(info.boot_id, info.copies.contains(&self.config.boot_id));
+    /// Returns whether this daemon itself runs on a copy.
+    pub(super) fn is_copy(&self) -> bool {
+        self.is_copy
     }
 
-    /// Handles the boot ID of another daemon with this node's identity. `is_alive` is false if that may be an earlier
-    /// run.
-    fn handle_other_start(&mut self, boot_id: u64, is_alive: bool) {
-        let Copies { found, is_copy } = &mut self.copies;
-        if boot_id < self.config.boot_id && is_alive {
-            *is_copy = true;
-            self.events.push_back(Event::MemberChanged(self.name));
-        }
-        // Each copy is named once, so a repeated old record has no effect.
-        if boot_id > self.config.boot_id && !found.contains(&boot_id) {
-            if found.len() >= MAX_COPIES {
-                found.remove(0);
+    /// Handles the boot ID of a daemon that is alive. Returns whether it started earlier, so that this one is the copy.
+    pub(super) fn yield_to(&mut self, boot_id: u64) -> bool {
+        let is_earlier = boot_id < self.boot_id;
+        self.is_copy |= is_earlier;
+        is_earlier
+    }
+
+    /// Adds a daemon that started later. Returns whether it is new, so a repeated old record has no effect.
+    pub(super) fn add(&mut self, boot_id: u64) -> bool {
+        let is_new = boot_id > self.boot_id && !self.found.contains(&boot_id);
+        if is_new {
+            if self.found.len() >= MAX_COPIES {
+                self.found.remove(0);
             }
-            found.push(boot_id);
-            self.publish_node();
+            self.found.push(boot_id);
         }
+        is_new
     }
 }

@@ -26,7 +26,7 @@ const MAX_NAMES: usize = 5;
 impl Node {
     /// Returns whether this node may write objects.
     pub fn may_write_objects(&self) -> bool {
-        self.own_rights.as_ref().is_some_and(|rights| rights.policies)
+        self.rights.may_write_objects(self.name)
     }
 
     /// Returns whether the other nodes may lack this node's version of an object.
@@ -78,7 +78,7 @@ impl Node {
         let wall = self.shared.wall(now);
         self.shared.objects.retain_statements(wall);
         self.shared.retained_changed |= self.shared.objects.has_retained();
-        let entries = self.own.statements().filter_map(|record| LogEntry::read(record));
+        let entries = self.own.permanent().statements().filter_map(|record| LogEntry::read(record));
         let is_object = |entry: &LogEntry| matches!(entry.statement, Statement::Object(_));
         for entry in entries.filter(is_object).collect::<Vec<_>>() {
             self.apply_signed_object(entry, now);
@@ -88,7 +88,7 @@ impl Node {
     /// Applies a statement with an object, if its authority is in force.
     pub(super) fn apply_signed_object(&mut self, entry: LogEntry, now: Time) {
         if let Statement::Object(write) = entry.statement
-            && self.trust.authorities.contains(&entry.authority)
+            && self.trust().authorities.contains(&entry.authority)
         {
             self.shared.objects.add_statement(entry.id, *write);
             self.shared.schedule_acceptance(now);
@@ -100,7 +100,7 @@ impl Node {
     pub(super) fn settle_retained(&mut self, now: Time) {
         if std::mem::take(&mut self.shared.must_prune) {
             self.prune_retained(now);
-            if !self.trust.is_locked() {
+            if !self.trust().is_locked() {
                 self.share_retained(&BTreeSet::new(), now);
             }
         }
@@ -164,9 +164,9 @@ impl Node {
         }
         self.update_trust(now);
         // The secret may have changed while the daemon was stopped.
-        let all = self.log().into_iter().filter(|_| !self.trust.is_locked());
+        let all = self.log().into_iter().filter(|_| !self.trust().is_locked());
         for entry in
-            all.filter(|it| !self.trust.successors.contains(&it.authority)).collect::<Vec<_>>()
+            all.filter(|it| !self.trust().successors.contains(&it.authority)).collect::<Vec<_>>()
         {
             if let Statement::Object(write) = entry.statement {
                 self.shared.objects.add_statement(entry.id, *write);

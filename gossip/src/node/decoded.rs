@@ -41,7 +41,7 @@ impl Node {
     pub(super) fn apply(&mut self, record: &Record, now: Time) {
         let place = (record.origin(), record.key().clone());
         if record.origin() != self.name {
-            self.shared.note_unsaved(record);
+            self.cache.note_unsaved(record);
         }
         match self.try_apply(record, now) {
             Ok(()) => {
@@ -122,7 +122,7 @@ impl Node {
                     .handle_record(origin, record.content()?, now)
                     .map_err(|error| error.to_string())?;
                 if self.ipam.is_gone(origin) {
-                    self.shared.schedule_cache(Kind::ALLOCATOR, now);
+                    self.cache.schedule(Kind::ALLOCATOR, now);
                 }
             }
             Kind::REQUEST => {

@@ -8,7 +8,7 @@ use weft_crypto::PeerName;
 use super::{Node, members::check_statement};
 use crate::{
     MessageError, Time, Transmit,
-    limits::{MAX_DIGEST_ENTRIES, MAX_MESSAGE, RESYNC_DELAY},
+    limits::{MAX_DIGEST_ENTRIES, MAX_MESSAGE},
     message::{BUCKETS, Digest, DigestEntry, Message, Run, Summary, bucket_of, names_in_bucket},
     record::{Kind, Record, SignedRecord},
 };
@@ -281,8 +281,7 @@ impl Node {
     /// Schedules a comparison with one neighbour.
     pub(super) fn resync_with(&mut self, peer: PeerName, now: Time) {
         if self.neighbours.contains_key(&peer) {
-            self.timers.resync.insert(peer);
-            self.timers.resync_at.get_or_insert(now + RESYNC_DELAY);
+            self.rounds.add_extra(peer, now);
         }
     }
 

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use weft_crypto::{AuthorityKey, PeerName};
+use weft_crypto::PeerName;
 
 use super::Node;
 use crate::{
@@ -129,7 +129,7 @@ impl Node {
         // No other node is likely to push the neighbour's own records first, and statements decide about all others.
         let comes_first = |entry: &mut DigestEntry| {
             let origin = PeerName::from_bytes(entry.origin);
-            !is_digest && (origin == from || self.accepts_statements_of(AuthorityKey(origin)))
+            !is_digest && (origin == from || self.rights.is_authority(origin))
         };
         let first = entries.extract_if(.., comes_first).collect();
         self.request(Offers { from, since: now, entries: first }, now);
@@ -237,7 +237,7 @@ impl Node {
     /// newer versions replace them. They may contain more than this node's disk remembers.
     pub(super) fn offer_own_records(&mut self, to: PeerName) {
         let message = if self.own.is_reconciled(to) {
-            let origins = self.trust.authorities.iter().map(|it| it.0).chain([self.name]);
+            let origins = self.trust().authorities.iter().map(|it| it.0).chain([self.name]);
             Message::Announcement(origins.map(|origin| self.store.entry(origin)).collect())
         } else {
             Message::Request(vec![Version { origin: *self.name.as_bytes(), version: 0 }])
@@ -251,11 +251,8 @@ impl Node {
             wanted.iter().map(|it| (PeerName::from_bytes(it.origin), it.version)).collect();
         wanted.retain(|(origin, _)| *origin != self.name || self.own.is_reconciled(to));
         // The statements of the authority decide which other records count.
-        let is_authority = |node: &Self, (origin, _): &(PeerName, u64)| {
-            node.accepts_statements_of(AuthorityKey(*origin))
-        };
-        wanted.sort_by_key(|it| !is_authority(self, it));
-        if wanted.first().is_some_and(|it| is_authority(self, it)) {
+        wanted.sort_by_key(|(origin, _)| !self.rights.is_authority(*origin));
+        if wanted.first().is_some_and(|(origin, _)| self.rights.is_authority(*origin)) {
             // The neighbour may not know yet that this authority has replaced another one.
             self.send_urgent_statements(to);
         }

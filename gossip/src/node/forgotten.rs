@@ -8,14 +8,16 @@ use std::collections::BTreeSet;
 
 use weft_crypto::PeerName;
 
-use super::Node;
-use crate::{Time, limits::REMEMBERED_REMOVALS, record::Kind};
+use crate::{ipam::Ipam, limits::REMEMBERED_REMOVALS};
 
-/// The nodes whose records are refused.
+/// The nodes whose records are refused: all that were removed before the last [`REMEMBERED_REMOVALS`] others, except for
+/// this node.
 #[derive(Debug, Default)]
 pub(super) struct Forgotten {
     nodes: BTreeSet<PeerName>,
-    /// Those of them that may have records here which must be dropped.
+    /// The number of complete removals at the last update.
+    completed: usize,
+    /// The forgotten nodes that may have records here which must be dropped.
     to_check: BTreeSet<PeerName>,
 }
 
@@ -28,27 +30,22 @@ impl Forgotten {
     pub(super) fn handle_certificate(&mut self, node: PeerName) {
         self.to_check.extend(self.nodes.get(&node));
     }
-}
 
-impl Node {
-    /// Determines the forgotten nodes again, because removals have been completed.
-    pub(super) fn update_forgotten(&mut self, now: Time) {
-        let old = self.ipam.removed_nodes().skip(REMEMBERED_REMOVALS);
-        let nodes: BTreeSet<PeerName> = old.filter(|node| *node != self.name).collect();
-        self.forgotten.to_check.extend(nodes.difference(&self.forgotten.nodes));
-        self.forgotten.nodes = nodes;
-        self.drop_forgotten(now);
+    /// Determines the forgotten nodes again, if the number of complete removals has changed. Returns whether it has.
+    pub(super) fn update(&mut self, ipam: &Ipam, us: PeerName) -> bool {
+        let completed = ipam.completed_removals();
+        if std::mem::replace(&mut self.completed, completed) == completed {
+            return false;
+        }
+        let old = ipam.removed_nodes().skip(REMEMBERED_REMOVALS);
+        let nodes: BTreeSet<PeerName> = old.filter(|node| *node != us).collect();
+        self.to_check.extend(nodes.difference(&self.nodes));
+        self.nodes = nodes;
+        true
     }
 
-    /// Drops the records of forgotten nodes.
-    pub(super) fn drop_forgotten(&mut self, now: Time) {
-        for node in std::mem::take(&mut self.forgotten.to_check) {
-            let Some(origin) = self.store.origin(node) else { continue };
-            let has_objects = origin.records().any(|record| record.key().kind == Kind::OBJECT);
-            let is_kept = |kind: Kind| {
-                kind.is_permanent() || has_objects && [Kind::NODE, Kind::OBJECT].contains(&kind)
-            };
-            self.drop_origin(node, is_kept, now);
-        }
+    /// Returns the forgotten nodes that may have got records here since the last call.
+    pub(super) fn take_unchecked(&mut self) -> BTreeSet<PeerName> {
+        std::mem::take(&mut self.to_check)
     }
 }

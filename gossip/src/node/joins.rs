@@ -16,11 +16,11 @@ impl Node {
     pub fn joins(&self) -> impl Iterator<Item = (PeerName, &Join)> {
         let others = self.decoded.nodes.iter().filter(|(name, _)| **name != self.name);
         let others = others.map(|(name, node)| (*name, &node.credentials));
-        let all = others.chain([(self.name, &self.own_credentials)]);
+        let all = others.chain([(self.name, self.rights.own_credentials())]);
         let joins = all.flat_map(|(name, credentials)| {
             credentials.0.iter().filter_map(move |shown| Some((name, shown.join.as_deref()?)))
         });
-        let mut joins: Vec<_> = joins.filter(|(_, join)| self.trust.accepts_join(join)).collect();
+        let mut joins: Vec<_> = joins.filter(|(_, join)| self.trust().accepts_join(join)).collect();
         joins.sort_by_key(|(name, _)| *name);
         joins.into_iter()
     }
@@ -33,7 +33,7 @@ impl Node {
         }
         tokens.retain(|_, (_, users)| {
             users.dedup();
-            users.len() > 1 && users.iter().any(|user| !self.trust.admitted.contains_key(user))
+            users.len() > 1 && users.iter().any(|user| !self.trust().admitted.contains_key(user))
         });
         tokens
     }
@@ -53,7 +53,7 @@ impl Node {
             })
             .collect();
         // Nodes that never knew such an owner refuse the grants to it, and all later ones of the same node.
-        if self.trust.is_locked() && !self.neighbours.is_empty() {
+        if self.trust().is_locked() && !self.neighbours.is_empty() {
             let strangers = self.ipam.participants().filter(|node| !self.was_member(*node));
             warnings.extend(strangers.take(MAX_NAMES).map(|node| {
                 format!(
@@ -68,7 +68,7 @@ impl Node {
 
     /// Returns what keeps a locked mesh from following all rules for tokens and revocations, if anything does.
     pub fn pending_rules(&self) -> Option<String> {
-        if !self.trust.is_locked() || self.trust.vouched.contains_key(&Scope::WithoutProof) {
+        if !self.trust().is_locked() || self.trust().vouched.contains_key(&Scope::WithoutProof) {
             return None;
         }
         let feature = Feature::EXTENSIONS;
@@ -80,7 +80,7 @@ impl Node {
                 self.labels(&behind)
             ));
         }
-        (self.joins().next().is_some() || !self.trust.revoked.is_empty()).then(|| {
+        (self.joins().next().is_some() || !self.trust().revoked.is_empty()).then(|| {
             "nodes that have created tokens with Weft 0.1.0 can use them again, even revoked ones: check `weft member \
              list`, then run `weft member confirm`"
                 .to_owned()

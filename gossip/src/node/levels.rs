@@ -119,7 +119,7 @@ impl Node {
         node != self.name
             && !self.ipam.is_gone(node)
             && !self.ipam.is_removed(node)
-            && !self.trust.revoked.contains(&node)
+            && !self.trust().revoked.contains(&node)
     }
 
     /// Applies a record of [`Kind::LEVELS`].
@@ -132,7 +132,7 @@ impl Node {
             self.features.announced.insert(record.origin(), announcement);
             let used = announcement.levels.used.min(self.config.level);
             self.features.wanted = self.features.wanted.max(used);
-            self.shared.schedule_cache(Kind::LEVELS, now);
+            self.cache.schedule(Kind::LEVELS, now);
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use weft_crypto::{AuthorityKey, PeerName, Rights};
+use weft_crypto::{PeerName, Rights};
 
 use super::{Node, own_records::read_transfer};
 use crate::{
@@ -18,12 +18,12 @@ use crate::{
 impl Node {
     /// Returns what this node knows about membership. It changes with [`Event::TrustChanged`].
     pub fn trust(&self) -> &Trust {
-        &self.trust
+        self.rights.trust()
     }
 
     /// Replaces the configured authorities and certificates. Records of nodes that are no longer members are dropped.
     pub fn set_trust(&mut self, configured: Trust, now: Time) {
-        self.configured = configured;
+        self.rights.configure(configured);
         self.update_trust(now);
         self.sign_orders_again(now);
         self.settle(now);
@@ -31,12 +31,12 @@ impl Node {
 
     /// Returns whether a node is a member, as far as this node knows.
     pub fn is_member(&self, peer: PeerName) -> bool {
-        peer == self.name || self.rights.contains_key(&peer)
+        peer == self.name || self.rights.of(peer).is_some()
     }
 
     /// Returns the rights of a member, or `None` for any other node.
     pub fn rights_of(&self, peer: PeerName) -> Option<&Rights> {
-        if peer == self.name { self.own_rights.as_ref() } else { self.rights.get(&peer) }
+        self.rights.of(peer)
     }
 
     /// Returns the rights of a peer that showed these credentials when it connected. Call this before a connection is used,
@@ -51,21 +51,21 @@ impl Node {
     ) -> Result<&'a Rights, NotMember> {
         // Its record may have a certificate that it got since.
         let published = self.decoded.nodes.get(&peer);
-        let published = published.and_then(|it| self.trust.rights(peer, &it.credentials).ok());
-        published.map_or_else(|| self.trust.rights(peer, shown), Ok)
+        let published = published.and_then(|it| self.trust().rights(peer, &it.credentials).ok());
+        published.map_or_else(|| self.trust().rights(peer, shown), Ok)
     }
 
     /// Returns the statements of the authority, oldest first.
     pub fn log(&self) -> Vec<LogEntry> {
         let mut log: Vec<_> =
-            self.own.statements().filter_map(|record| LogEntry::read(record)).collect();
+            self.own.permanent().statements().filter_map(|record| LogEntry::read(record)).collect();
         log.sort_by_key(LogEntry::position);
         log
     }
 
     /// Returns the number for the next statement.
     pub fn next_statement(&self) -> u64 {
-        self.own.statements().map(|record| record.version()).max().unwrap_or(0) + 1
+        self.own.permanent().statements().map(|record| record.version()).max().unwrap_or(0) + 1
     }
 
     /// Publishes statements that [`LogEntry::sign`] returned, in this order.
@@ -118,7 +118,7 @@ impl Node {
 
     /// Sends the latest statements that end memberships, before anything else is exchanged on a new connection.
     pub(super) fn send_urgent_statements(&mut self, to: PeerName) {
-        let records: Vec<_> = self.own.urgent_statements().cloned().collect();
+        let records: Vec<_> = self.own.permanent().urgent_statements().cloned().collect();
         self.send_records(to, records.iter());
     }
 
@@ -128,7 +128,7 @@ impl Node {
         let (origin, kind) = (record.origin(), record.key().kind);
         let refused = |why| Err(MessageError::NotMember(origin, why));
         if kind == Kind::STATEMENT {
-            let is_trusted = self.accepts_statements_of(AuthorityKey(origin));
+            let is_trusted = self.rights.is_authority(origin);
             return if is_trusted { Ok(None) } else { refused(NotMember::OtherAuthority) };
         }
         if kind == Kind::TRANSFER {
@@ -142,7 +142,7 @@ impl Node {
                 return Ok(None);
             }
         }
-        if self.trust.revoked.contains(&origin) {
+        if self.trust().revoked.contains(&origin) {
             return refused(NotMember::Revoked);
         }
         if kind == Kind::NODE {
@@ -155,7 +155,7 @@ impl Node {
         if kind != Kind::OBJECT && self.forgotten.contains(origin) {
             return refused(NotMember::Forgotten);
         }
-        match self.rights.get(&origin) {
+        match self.rights.of(origin) {
             Some(rights) if kind != Kind::OBJECT || rights.policies => Ok(None),
             Some(_) => refused(NotMember::NoRight),
             None => refused(NotMember::OtherAuthority),
@@ -171,20 +171,21 @@ impl Node {
     /// that is not locked, every member can admit others, so the question would be useless, and the answer is always
     /// false.
     fn is_to_stranger(&self, transfer: &Transfer) -> bool {
-        self.trust.is_locked() && transfer.receiver().is_some_and(|node| !self.was_member(node))
+        self.trust().is_locked() && transfer.receiver().is_some_and(|node| !self.was_member(node))
     }
 
     pub(super) fn was_member(&self, node: PeerName) -> bool {
         self.is_member(node)
-            || self.trust.admitted.contains_key(&node)
-            || self.trust.revoked.contains(&node)
+            || self.trust().admitted.contains_key(&node)
+            || self.trust().revoked.contains(&node)
             || self.ipam.is_removed(node)
     }
 
     /// Forgets transfers that this node would refuse now, as others do. Otherwise the nodes would never agree.
     fn forget_transfers(&mut self, is_bad: impl Fn(&Self, &Record) -> bool, now: Time) {
         let is_bad = |record: &&Arc<Record>| record.origin() != self.name && is_bad(self, record);
-        let bad: Vec<Arc<Record>> = self.own.transfers().filter(is_bad).cloned().collect();
+        let bad: Vec<Arc<Record>> =
+            self.own.permanent().transfers().filter(is_bad).cloned().collect();
         let writers: BTreeSet<PeerName> = bad.iter().map(|record| record.origin()).collect();
         if !writers.is_empty() {
             self.own.replace_disk();
@@ -208,7 +209,7 @@ impl Node {
     pub(super) fn forget_late_transfers(&mut self, now: Time) {
         let is_late = |node: &Self, record: &Record| {
             let accepts = |(number, _)| node.ipam.accepts_transfer(record.origin(), number);
-            (node.trust.revoked.contains(&record.origin())
+            (node.trust().revoked.contains(&record.origin())
                 || node.forgotten.contains(record.origin()))
                 && !read_transfer(record).is_some_and(accepts)
         };
@@ -220,18 +221,17 @@ impl Node {
         let node = record.content::<NodeRecord>().map_err(|_| NotMember::Invalid)?;
         let none = Credentials::default();
         let credentials = node.as_ref().map_or(&none, |node| &node.credentials);
-        self.trust.rights(record.origin(), credentials).cloned()
+        self.trust().rights(record.origin(), credentials).cloned()
     }
 
     /// Changes the rights of another node, and checks its objects and Pods against them. `None` makes it no member.
     pub(super) fn set_rights(&mut self, node: PeerName, rights: Option<Rights>, now: Time) {
-        if self.rights.get(&node) == rights.as_ref() {
+        if self.rights.of(node) == rights.as_ref() {
             return;
         }
-        let may_write = rights.as_ref().is_some_and(|rights| rights.policies);
-        let before = self.rights.remove(&node);
-        self.rights.extend(rights.map(|rights| (node, rights)));
-        if !may_write && before.is_some_and(|rights| rights.policies) {
+        let could_write = self.rights.may_write_objects(node);
+        self.rights.set(node, rights);
+        if could_write && !self.rights.may_write_objects(node) {
             self.withdraw_objects(node, now);
         }
         self.check_namespaces(node, 0..=Slot::MAX);
@@ -242,9 +242,8 @@ impl Node {
         self.events.push_back(Event::MemberChanged(node));
     }
 
-    /// Does the same for this node, after a change of the trust.
+    /// Checks this node's objects and Pods against its rights, after a change of the trust.
     pub(super) fn update_own_rights(&mut self, now: Time) {
-        self.own_rights = self.trust.rights(self.name, &self.own_credentials).ok().cloned();
         if self.may_write_objects() {
             self.republish_objects();
         } else {
@@ -253,17 +252,13 @@ impl Node {
         self.check_namespaces(self.name, 0..=Slot::MAX);
     }
 
-    pub(super) fn accepts_statements_of(&self, authority: AuthorityKey) -> bool {
-        self.trust.authorities.contains(&authority) || self.trust.successors.contains(&authority)
-    }
-
     /// Applies a statement of an accepted authority.
     pub(super) fn apply_statement(&mut self, record: &Arc<Record>, now: Time) {
         let Some(entry) = LogEntry::read(record) else { return };
         // There may be thousands of these two, so they must not need the whole log.
         match entry.statement {
             Statement::Order(_) => return self.ipam.add_orders(entry.order(), now),
-            Statement::Revoke(node) if self.trust.authorities.contains(&entry.authority) => {
+            Statement::Revoke(node) if self.trust().authorities.contains(&entry.authority) => {
                 return self.expel(node, now);
             }
             Statement::Object(_) => return self.apply_signed_object(entry, now),
@@ -276,9 +271,9 @@ impl Node {
             | Statement::Succeed { .. }
             | Statement::Vouch(..) => {}
         }
-        let was_locked = self.trust.is_locked();
+        let was_locked = self.trust().is_locked();
         self.update_trust(now);
-        if self.trust.is_locked() && !was_locked {
+        if self.trust().is_locked() && !was_locked {
             // Some strangers were accepted before the mesh was locked.
             let is_strange = |node: &Self, record: &Record| {
                 !node.was_member(record.origin())
@@ -290,7 +285,7 @@ impl Node {
 
     /// Ends the membership of a node, and drops its records.
     fn expel(&mut self, node: PeerName, now: Time) {
-        self.trust.revoked.insert(node);
+        self.rights.revoke(node);
         self.events.push_back(Event::TrustChanged);
         if node == self.name {
             return self.update_own_rights(now);
@@ -304,26 +299,19 @@ impl Node {
 
     /// Computes the membership again, and drops the records of nodes that are no longer members.
     pub(super) fn update_trust(&mut self, now: Time) {
-        let trust = self.configured.clone().after(self.own.membership(), self.name);
-        if trust == self.trust {
-            return;
-        }
-        if trust.certificates != self.trust.certificates {
-            self.trust.certificates.clone_from(&trust.certificates);
-            self.own_credentials = Credentials::check(self.name, &trust.certificates);
+        let Some(former) = self.rights.update(self.own.permanent().membership()) else { return };
+        if former.certificates != self.trust().certificates {
             self.publish_node();
         }
-        let former = std::mem::replace(&mut self.trust, trust).authorities;
-        if former != self.trust.authorities {
+        if former.authorities != self.trust().authorities {
             self.reload_signed_objects(now);
         }
         self.update_own_rights(now);
-        self.ipam.set_confirmed_only(self.trust.signers().next().is_none());
+        self.ipam.set_confirmed_only(self.rights.trust().signers().next().is_none());
         self.events.push_back(Event::TrustChanged);
         let us = self.name;
         let origins: Vec<PeerName> = self.store.origins().map(|(name, _)| name).collect();
-        let revoked = self.rights.keys().filter(|node| self.trust.is_revoked(**node));
-        for node in revoked.copied().collect::<Vec<_>>() {
+        for node in self.rights.revoked_members() {
             self.set_rights(node, None, now);
         }
         self.retire_authorities();
@@ -331,10 +319,10 @@ impl Node {
         for origin in origins.into_iter().filter(|origin| *origin != us) {
             let info = self.store.get(origin, &crate::Key::of(Kind::NODE)).cloned();
             // A captured node may have published other records only.
-            let mut is_out = self.trust.revoked.contains(&origin);
+            let mut is_out = self.trust().revoked.contains(&origin);
             if let Some(info) = info {
                 self.set_rights(origin, self.rights_in(&info).ok(), now);
-                is_out |= !self.rights.contains_key(&origin);
+                is_out |= !self.is_member(origin);
             }
             if is_out {
                 self.drop_origin(origin, |kind| kind.is_permanent(), now);
@@ -345,18 +333,30 @@ impl Node {
     /// Ends the exchange of statements of former authorities, because new nodes would refuse them. Nodes that were away
     /// get them when they connect.
     pub(super) fn retire_authorities(&mut self) {
-        let authorities = self.own.statements().map(|record| AuthorityKey(record.origin()));
-        let former: BTreeSet<AuthorityKey> =
-            authorities.filter(|authority| !self.accepts_statements_of(*authority)).collect();
-        former.into_iter().for_each(|authority| self.store.remove_origin(authority.0));
+        let authorities = self.own.permanent().statements().map(|record| record.origin());
+        let former: BTreeSet<PeerName> =
+            authorities.filter(|authority| !self.rights.is_authority(*authority)).collect();
+        former.into_iter().for_each(|authority| self.store.remove_origin(authority));
     }
 
     /// Forgets a former neighbour whose own record never arrived. Only its connection showed that it was a member, so other
     /// nodes refuse the rest of its records, and the nodes would never agree.
     pub(super) fn forget_unproven(&mut self, peer: PeerName, now: Time) {
         if self.store.get(peer, &crate::Key::of(Kind::NODE)).is_none() {
-            self.rights.remove(&peer);
+            self.rights.set(peer, None);
             self.drop_origin(peer, Kind::is_permanent, now);
+        }
+    }
+
+    /// Drops the records of forgotten nodes.
+    pub(super) fn drop_forgotten(&mut self, now: Time) {
+        for node in self.forgotten.take_unchecked() {
+            let Some(origin) = self.store.origin(node) else { continue };
+            let has_objects = origin.records().any(|record| record.key().kind == Kind::OBJECT);
+            let is_kept = |kind: Kind| {
+                kind.is_permanent() || has_objects && [Kind::NODE, Kind::OBJECT].contains(&kind)
+            };
+            self.drop_origin(node, is_kept, now);
         }
     }
 
@@ -367,7 +367,7 @@ impl Node {
         is_kept: impl Fn(Kind) -> bool,
         now: Time,
     ) {
-        let is_revoked = self.trust.revoked.contains(&origin);
+        let is_revoked = self.trust().revoked.contains(&origin);
         if is_revoked && self.own.forget(origin, Kind::is_added_permanent) {
             self.own.replace_disk();
         }
@@ -382,8 +382,7 @@ impl Node {
         for record in dropped {
             if record.key().kind == Kind::NODE {
                 // Only a member that a statement admits needs no record.
-                self.rights.remove(&origin);
-                self.rights.extend(self.rights_in(&record.removed()).ok().map(|it| (origin, it)));
+                self.rights.set(origin, self.rights_in(&record.removed()).ok());
             }
             self.apply(&record.removed(), now);
         }

@@ -1,6 +1,7 @@
 //! The node: its knowledge of the mesh, and its messages to neighbours.
 
 mod agreement;
+mod cache;
 mod clocks;
 mod copies;
 mod custody;
@@ -11,14 +12,18 @@ mod fetch;
 mod forgotten;
 mod joins;
 mod levels;
+mod links;
 mod members;
 mod objects;
 mod orders;
 mod own_records;
+mod permanent;
 mod plan;
 mod query;
 pub mod rehearsal;
+mod rights;
 mod room;
+mod rounds;
 mod saved;
 mod settle;
 mod spread;
@@ -26,7 +31,7 @@ mod spread;
 mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
@@ -35,25 +40,22 @@ use std::{
 use ipnet::IpNet;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
-use weft_crypto::{Identity, PeerName, Rights};
+use weft_crypto::{Identity, PeerName};
 use weft_rate::Allowance;
 
 pub use self::orders::MergePlan;
 pub use self::plan::{MembershipChange, Plan};
 pub use self::room::host_of;
 use self::{
-    agreement::Agreement, copies::Copies, decoded::DecodedRecords, disputes::Disputes,
-    fetch::Fetches, forgotten::Forgotten, levels::Features, objects::SharedState,
-    own_records::OwnRecords, spread::Spread,
+    agreement::Agreement, cache::PeerCache, copies::Copies, decoded::DecodedRecords,
+    disputes::Disputes, fetch::Fetches, forgotten::Forgotten, levels::Features,
+    links::PublishedLinks, objects::SharedState, own_records::OwnRecords, rights::MemberRights,
+    rounds::Rounds, spread::Spread,
 };
 use crate::{
-    Config, Credentials, Event, MessageError, Persist, RecordPool, RestoreError, Saved, Stats,
-    Time, Transmit, Trust,
+    Config, Event, MessageError, Persist, RecordPool, RestoreError, Saved, Stats, Time, Transmit,
     ipam::{AllocateError, Ipam, IpamConfig, Request, RequestId},
-    limits::{
-        CALM_TIME, FEW_LINKS, LARGE_MESH, LOST_LINK_DELAY, NEW_LINK_DELAY, PENDING_LINK_DELAY,
-        RESTLESS_LINK_DELAY, RTT_DELAY, SYNC_INTERVAL,
-    },
+    limits::{LOST_LINK_DELAY, PENDING_LINK_DELAY, RTT_DELAY},
     membership::{LinkState, canonical},
     message::Message,
     store::Store,
@@ -87,26 +89,20 @@ pub struct Node {
     rng: ChaCha8Rng,
     store: Store,
     decoded: DecodedRecords,
-    /// The configured part of `trust`, without the statements of the authority.
-    configured: Trust,
-    trust: Trust,
-    /// All other members, with their rights.
-    rights: BTreeMap<PeerName, Rights>,
-    /// This node's certificates, and its rights if they make it a member.
-    own_credentials: Credentials,
-    own_rights: Option<Rights>,
+    rights: MemberRights,
     own: OwnRecords,
     copies: Copies,
     features: Features,
     ipam: Ipam,
     /// The shared objects and the Pods of all nodes.
     shared: SharedState,
+    cache: PeerCache,
     neighbours: BTreeMap<PeerName, Neighbour>,
     topology: Topology,
     /// The generation of `topology` at the last [`Event::LinksChanged`].
     links_generation: u64,
-    /// The peers to which this node has published a working link.
-    published_links: BTreeSet<PeerName>,
+    links: PublishedLinks,
+    rounds: Rounds,
     pool: Option<RecordPool>,
     spread: Spread,
     fetches: Fetches,
@@ -114,9 +110,7 @@ pub struct Node {
     outcomes: VecDeque<(u64, RequestId, Result<Vec<IpNet>, AllocateError>)>,
     transmits: VecDeque<Transmit>,
     events: VecDeque<Event>,
-    timers: Timers,
     routes_generation: u64,
-    completed_removals: usize,
     forgotten: Forgotten,
     disputes: Disputes,
     stats: Stats,
@@ -135,21 +129,6 @@ struct Neighbour {
     /// The number of milliseconds by which its clock is ahead of this node's, if it has told its time.
     clock: Option<i128>,
     agreement: Agreement,
-}
-
-#[derive(Debug)]
-struct Timers {
-    /// The time of the next comparison with a neighbour. Neighbours take turns.
-    sync: Time,
-    /// The neighbour of the last comparison.
-    last: Option<PeerName>,
-    /// The time at which changed links are published.
-    links: Option<Time>,
-    /// The time at which changed links were last published.
-    links_published: Time,
-    /// The neighbours to compare with out of turn, and the time for it.
-    resync: BTreeSet<PeerName>,
-    resync_at: Option<Time>,
 }
 
 impl Node {
@@ -186,60 +165,47 @@ impl Node {
             cool_down: config.cool_down,
             confirmed_only: config.trust.signers().next().is_none(),
         };
-        let trust = config.trust.clone();
-        let own_credentials = Credentials::check(name, &trust.certificates);
         let mut node = Self {
+            rights: MemberRights::new(name, config.trust.clone()),
+            copies: Copies::new(config.boot_id),
             name,
             identity,
             config,
             rng,
             store: Store::default(),
             decoded: DecodedRecords::default(),
-            own_rights: trust.rights(name, &own_credentials).ok().cloned(),
-            own_credentials,
-            configured: trust.clone(),
-            trust,
-            rights: BTreeMap::new(),
             own,
             ipam: Ipam::new(ipam_config, ipam, transfers, ipam_seed, now)?,
-            copies: Copies::default(),
             features: Features::default(),
             shared: SharedState::new(ceiling),
+            cache: PeerCache::default(),
             neighbours: BTreeMap::new(),
             topology: Topology::new(name),
             links_generation: 0,
-            published_links: BTreeSet::new(),
+            links: PublishedLinks::new(now),
+            rounds: Rounds::default(),
             pool: None,
             spread: Spread::default(),
             fetches: Fetches::default(),
             outcomes: VecDeque::new(),
             transmits: VecDeque::new(),
             events: VecDeque::new(),
-            timers: Timers {
-                sync: now,
-                last: None,
-                links: None,
-                links_published: now,
-                resync: BTreeSet::new(),
-                resync_at: None,
-            },
             routes_generation: 0,
-            completed_removals: 0,
             forgotten: Forgotten::default(),
             disputes: Disputes::default(),
             stats: Stats::default(),
         };
-        node.completed_removals = node.ipam.completed_removals();
         node.store.allow_transfers(node.ipam.extra_transfers());
         node.restore_own(records, now);
-        node.update_forgotten(now);
+        node.forgotten.update(&node.ipam, name);
+        node.drop_forgotten(now);
         node.restore_custody(now)?;
         node.retire_authorities();
         node.sign_orders_again(now);
         node.publish_node();
         node.publish_levels();
-        node.publish_links();
-        node.timers.sync = now + node.sync_pause();
+        node.publish_links(now);
+        node.rounds.schedule(&mut node.rng, now);
         node.settle(now);
         Ok(node)
     }
@@ -276,10 +242,7 @@ impl Node {
         };
         self.neighbours.insert(peer, neighbour);
         self.store.accept(peer);
-        // It showed a certificate. Its rights follow from its record.
-        if !self.trust.is_revoked(peer) {
-            self.rights.entry(peer).or_insert(Rights::NONE);
-        }
+        self.rights.add_neighbour(peer);
         self.link_added(state, now);
         self.send_urgent_statements(peer);
         self.send_clock(peer, now);
@@ -317,13 +280,13 @@ impl Node {
 
     /// Ends the gossip with `peer`, although the control connection still works.
     pub fn end_gossip(&mut self, peer: PeerName, now: Time) {
-        self.remove_neighbour(peer, self.link_delay(now), now);
+        self.remove_neighbour(peer, self.links.delay(self.decoded.nodes.len(), now), now);
     }
 
     /// Removes a neighbour, and publishes that after a delay.
     fn remove_neighbour(&mut self, peer: PeerName, delay: Duration, now: Time) {
         if self.neighbours.remove(&peer).is_some() {
-            self.timers.resync.remove(&peer);
+            self.rounds.forget_neighbour(peer);
             self.spread.parent.take_if(|parent| *parent == peer);
             self.transmits.retain(|transmit| transmit.to != peer);
             self.forget_unproven(peer, now);
@@ -364,13 +327,13 @@ impl Node {
 
     /// Handles everything that is due at `now`. Calling it early is harmless.
     pub fn handle_timeout(&mut self, now: Time) {
-        if self.timers.sync <= now {
-            self.timers.sync = now + self.sync_pause();
+        if self.rounds.is_due(now) {
+            self.rounds.schedule(&mut self.rng, now);
             self.store.forget_refusals(now);
             self.fetches.expire(now);
             self.features.check_again();
             self.store.accept_declined(|origin| self.ipam.needs_transfers_of(origin));
-            if let Some(peer) = self.next_neighbour() {
+            if let Some(peer) = self.rounds.next_turn(self.neighbours.keys().copied()) {
                 if self.spread.parent == Some(peer) {
                     // A full queue may have dropped the first message.
                     self.send(peer, &Message::Parent(true));
@@ -379,40 +342,34 @@ impl Node {
             }
             self.compare_objects(now);
         }
-        if self.timers.links.is_some_and(|at| at <= now) {
-            self.timers.links = None;
-            self.timers.links_published = now;
-            self.publish_links();
+        if self.links.poll_timeout().is_some_and(|at| at <= now) {
+            self.publish_links(now);
         }
-        if self.timers.resync_at.is_some_and(|at| at <= now) {
-            self.timers.resync_at = None;
-            for peer in std::mem::take(&mut self.timers.resync) {
-                self.send_summary(peer);
-            }
+        for peer in self.rounds.take_extra(now) {
+            self.send_summary(peer);
         }
         self.spread_timeout(now);
         self.fetch_timeout(now);
         if self.ipam.poll_timeout().is_some_and(|at| at <= now) {
             self.ipam.handle_timeout(now);
         }
+        self.cache.handle_timeout(now);
         self.shared_timeout(now);
         self.settle(now);
     }
 
     /// Returns the time at which [`Self::handle_timeout`] is due.
     pub fn poll_timeout(&self) -> Option<Time> {
-        let sync = (!self.neighbours.is_empty()).then_some(self.timers.sync);
-        let timers = [sync, self.timers.links, self.timers.resync_at];
-        timers
-            .into_iter()
-            .chain([
-                self.ipam.poll_timeout(),
-                self.shared.poll_timeout(),
-                self.spread.poll_timeout(),
-                self.fetches.poll_timeout(),
-            ])
-            .flatten()
-            .min()
+        let timers = [
+            self.rounds.poll_timeout(!self.neighbours.is_empty()),
+            self.links.poll_timeout(),
+            self.ipam.poll_timeout(),
+            self.shared.accept_at,
+            self.cache.poll_timeout(),
+            self.spread.poll_timeout(),
+            self.fetches.poll_timeout(),
+        ];
+        timers.into_iter().flatten().min()
     }
 
     /// Returns the next write to disk.
@@ -522,42 +479,14 @@ impl Node {
         // The first reply on a new link usually follows at once, and would change the record again.
         let shortest =
             if state == LinkState::Pending { PENDING_LINK_DELAY } else { LOST_LINK_DELAY };
-        self.publish_links_after(self.link_delay(now).max(shortest), now);
-    }
-
-    /// Returns the delay before new links are published. A node joins the mesh with its first link, so that waits only for
-    /// a moment.
-    fn link_delay(&self, now: Time) -> Duration {
-        let members = u32::try_from(self.decoded.nodes.len()).unwrap_or(u32::MAX);
-        if self.published_links.is_empty() {
-            return LOST_LINK_DELAY;
-        }
-        let is_calm = now.since(self.timers.links_published) > CALM_TIME;
-        let delay = if is_calm || self.published_links.len() < FEW_LINKS {
-            NEW_LINK_DELAY
-        } else {
-            RESTLESS_LINK_DELAY
-        };
-        delay * members.min(LARGE_MESH)
+        self.publish_links_after(
+            self.links.delay(self.decoded.nodes.len(), now).max(shortest),
+            now,
+        );
     }
 
     fn publish_links_after(&mut self, delay: Duration, now: Time) {
         self.topology.set_links(self.name, self.own_links().into());
-        let due = now + delay;
-        self.timers.links = Some(self.timers.links.map_or(due, |other| other.min(due)));
-    }
-
-    /// Returns the pause before the next round of anti-entropy: 75 to 125 per cent of the interval.
-    fn sync_pause(&mut self) -> Duration {
-        let unit = f64::from(self.rng.next_u32()) / f64::from(u32::MAX);
-        SYNC_INTERVAL.mul_f64(0.75 + unit / 2.0)
-    }
-
-    /// Returns the neighbour whose turn follows that of the last one.
-    fn next_neighbour(&mut self) -> Option<PeerName> {
-        let names = || self.neighbours.keys().copied();
-        let next = names().find(|name| Some(*name) > self.timers.last).or_else(|| names().next());
-        self.timers.last = next;
-        next
+        self.links.schedule(now + delay);
     }
 }

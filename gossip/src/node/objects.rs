@@ -1,25 +1,28 @@
 //! Shared objects and Pods: writes of this node, and records from others.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     net::IpAddr,
-    ops::{Bound, RangeInclusive},
+    ops::RangeInclusive,
 };
 
 use ipnet::IpNet;
 use weft_crypto::{PeerName, Rights};
 
-use super::{Node, decoded::read, saved::decode_peer_records};
+use super::{
+    Node, agreement::hash_objects, cache::is_cached, decoded::read, saved::decode_peer_records,
+};
 use crate::{
     DecodeError, Event, MessageError, NotMember, ObjectError, ObjectKey, ObjectView, PodChange,
     PodInfo, Time, WriteId, codec,
-    ipam::{AllocatorRecord, Ipam},
-    limits::{
-        CACHE_OBJECTS_DELAY, CACHE_PAUSE, CACHE_PODS_DELAY, MAX_CACHE_WRITE, MAX_POD, MAX_SKEW,
-    },
+    ipam::Ipam,
+    limits::{MAX_POD, MAX_SKEW},
     objects::{ObjectValue, Objects, Slot, pods::Pods, slot_of},
     record::{Key, Kind, Record},
 };
+
+/// The maximum number of nodes that a warning names.
+const MAX_NAMES: usize = 5;
 
 /// A node's state of objects and Pods, in addition to their records.
 #[derive(Debug, Default)]
@@ -37,16 +40,8 @@ pub(super) struct SharedState {
     remembered: BTreeMap<Slot, u64>,
     /// The time at which the next stamp from the future becomes acceptable.
     pub(super) accept_at: Option<Time>,
-    /// The records of other nodes that changed since they were last written to disk.
-    unsaved: BTreeSet<(PeerName, Key)>,
-    /// The last one that was written. Writes continue after it, so that an origin with many changes does not delay those
-    /// of others.
-    last_saved: Option<(PeerName, Key)>,
-    /// The time at which the next write is due, and whether it is due now.
-    cache_at: Option<Time>,
-    cache_due: bool,
     /// The hash of the objects in force; `None` after a change.
-    pub(super) hash: Option<u64>,
+    hash: Option<u64>,
     /// Whether objects have changed since the retained versions were checked.
     pub(super) must_prune: bool,
     /// Whether the retained versions may differ from those in the snapshot.
@@ -68,10 +63,6 @@ impl SharedState {
             && (remembered.saturating_add(1)..=self.ceiling).contains(&record.version())
     }
 
-    pub(super) fn poll_timeout(&self) -> Option<Time> {
-        [self.accept_at, self.cache_at].into_iter().flatten().min()
-    }
-
     /// Returns whether this node knows its time of day.
     pub(super) fn knows_time(&self) -> bool {
         self.epoch > 0
@@ -81,28 +72,6 @@ impl SharedState {
     pub(super) fn wall(&self, now: Time) -> u64 {
         let since = u64::try_from(now.since_start().as_millis()).unwrap_or(u64::MAX);
         self.epoch.saturating_add(since)
-    }
-
-    pub(super) fn schedule_cache(&mut self, kind: Kind, now: Time) {
-        let delay = if kind == Kind::OBJECT { CACHE_OBJECTS_DELAY } else { CACHE_PODS_DELAY };
-        self.cache_at = Some(self.cache_at.map_or(now + delay, |at| at.min(now + delay)));
-    }
-
-    /// Notes that a record of another node changed, if a restarted node needs it.
-    pub(super) fn note_unsaved(&mut self, record: &Record) {
-        if is_cached(record) {
-            self.unsaved.insert((record.origin(), record.key().clone()));
-        }
-    }
-
-    /// Removes and returns the next record to write.
-    fn next_unsaved(&mut self) -> Option<(PeerName, Key)> {
-        let after = self.last_saved.take().map_or(Bound::Unbounded, Bound::Excluded);
-        let next = self.unsaved.range((after, Bound::Unbounded)).next();
-        let next = next.or_else(|| self.unsaved.first()).cloned()?;
-        self.unsaved.remove(&next);
-        self.last_saved = Some(next.clone());
-        Some(next)
     }
 
     pub(super) fn schedule_acceptance(&mut self, now: Time) {
@@ -164,6 +133,40 @@ impl Node {
         self.events.push_back(Event::ObjectsChanged);
     }
 
+    /// Tells the neighbours of a changed hash of the objects, and compares it with theirs. Call this regularly.
+    pub(super) fn compare_objects(&mut self, now: Time) {
+        let hash = self.shared.hash.unwrap_or_else(|| hash_objects(self.objects(now)));
+        self.shared.hash = Some(hash);
+        let messages = self.neighbours.iter_mut().filter_map(|(&name, neighbour)| {
+            Some((name, neighbour.agreement.compare(hash, self.rounds.is_turn_of(name), now)?))
+        });
+        for (to, message) in messages.collect::<Vec<_>>() {
+            self.send(to, &message);
+        }
+    }
+
+    /// Handles the hash of a neighbour's objects.
+    pub(super) fn handle_objects_hash(&mut self, from: PeerName, hash: u64, answer: bool) {
+        let neighbour = self.neighbours.get_mut(&from);
+        if let Some(reply) = neighbour.and_then(|it| it.agreement.handle_hash(hash, answer)) {
+            self.send(from, &reply);
+        }
+    }
+
+    /// Returns a warning if neighbours have enforced other objects for a while.
+    pub(super) fn disagreement_warning(&self) -> Option<String> {
+        let others = self.neighbours.iter().filter(|(_, it)| it.agreement.is_reported());
+        let mut others = others.map(|(name, _)| self.label(*name));
+        let named = others.by_ref().take(MAX_NAMES).collect::<Vec<_>>().join(", ");
+        let more = if others.next().is_some() { ", ..." } else { "" };
+        (!named.is_empty()).then(|| {
+            format!(
+                "other nodes enforce different policies than this one ({named}{more}): compare `weft policy get` and \
+                 `weft status` here and there"
+            )
+        })
+    }
+
     /// Returns all existing objects, sorted by key.
     pub fn objects(&self, now: Time) -> impl Iterator<Item = ObjectView> + '_ {
         self.shared.objects.iter(self.shared.wall(now))
@@ -219,8 +222,7 @@ impl Node {
 
     /// Checks the namespaces of a node's Pods in some slots.
     pub(super) fn check_namespaces(&mut self, origin: PeerName, slots: RangeInclusive<Slot>) {
-        let rights =
-            if origin == self.name { self.own_rights.as_ref() } else { self.rights.get(&origin) };
+        let rights = self.rights.of(origin);
         let none = Rights::NONE;
         if self.shared.pods.check_namespaces(origin, slots, rights.unwrap_or(&none)) {
             self.events.push_back(Event::PodsChanged);
@@ -255,32 +257,12 @@ impl Node {
     /// pass all to [`Self::restore_peer_records`] after a restart. Nothing depends on them, except what a node knows if it
     /// starts alone.
     pub fn poll_peer_records(&mut self, now: Time) -> Option<Vec<u8>> {
-        if !std::mem::take(&mut self.shared.cache_due) {
-            return None;
-        }
-        let changed = self.take_unsaved(MAX_CACHE_WRITE);
-        self.shared.cache_at = (!self.shared.unsaved.is_empty()).then_some(now + CACHE_PAUSE);
-        changed
+        self.cache.poll_write(&self.store, now)
     }
 
     /// Returns all changed records that were not saved, because the node is about to stop.
     pub fn unsaved_peer_records(&mut self) -> Option<Vec<u8>> {
-        self.shared.cache_at = None;
-        self.take_unsaved(usize::MAX)
-    }
-
-    fn take_unsaved(&mut self, limit: usize) -> Option<Vec<u8>> {
-        let (mut records, mut bytes) = (Vec::new(), 0);
-        while bytes < limit
-            && let Some((origin, key)) = self.shared.next_unsaved()
-        {
-            // Its origin may have been dropped since.
-            if let Some(record) = self.store.get(origin, &key) {
-                bytes += record.size();
-                records.push(record.signed().clone());
-            }
-        }
-        (!records.is_empty()).then(|| codec::encode(&records))
+        self.cache.flush(&self.store)
     }
 
     /// Returns all records of other nodes that a restarted node needs. They replace what [`Self::poll_peer_records`] has
@@ -341,21 +323,16 @@ impl Node {
             }
         }
         for origin in refused.into_keys() {
-            if !self.rights.get(&origin).is_some_and(|rights| rights.policies) {
+            if !self.rights.may_write_objects(origin) {
                 self.retain_objects_of(origin, now);
             }
         }
-        self.shared.cache_at = None;
-        self.shared.unsaved.clear();
+        self.cache.mark_saved();
         self.settle(now);
         result
     }
 
     pub(super) fn shared_timeout(&mut self, now: Time) {
-        if self.shared.cache_at.is_some_and(|at| at <= now) {
-            self.shared.cache_at = None;
-            self.shared.cache_due = true;
-        }
         if self.shared.accept_at.is_some_and(|at| at <= now) {
             self.note_objects_changed();
             self.shared.schedule_acceptance(now);
@@ -369,7 +346,7 @@ impl Node {
             return Err("its number is malformed".into());
         };
         if origin != self.name {
-            self.shared.schedule_cache(kind, now);
+            self.cache.schedule(kind, now);
         }
         let place = (origin, slot);
         if kind == Kind::POD {
@@ -470,18 +447,6 @@ impl Node {
             ));
         }
         warnings
-    }
-}
-
-/// Returns whether a restarted node needs this record of another node.
-fn is_cached(record: &Record) -> bool {
-    match record.key().kind {
-        Kind::NODE | Kind::LEVELS => true,
-        // Nothing else shows that such a node has left.
-        Kind::ALLOCATOR => {
-            read::<AllocatorRecord>(record).ok().flatten().is_some_and(|it| it.has_resigned())
-        }
-        kind => kind.is_numbered(),
     }
 }
 

@@ -29,12 +29,12 @@ impl Node {
     /// the present one, and need all orders to compute the address ring.
     pub(super) fn sign_orders_again(&mut self, now: Time) {
         let read = |record: &'_ Arc<Record>| Some((LogEntry::read(record)?, Arc::clone(record)));
-        let mut orders: Vec<_> = self.own.statements().filter_map(read).collect();
+        let mut orders: Vec<_> = self.own.permanent().statements().filter_map(read).collect();
         orders.retain(|(entry, _)| entry.order().is_some());
         orders.sort_by_key(|(entry, _)| (entry.number, entry.at));
         let signed: BTreeSet<_> = orders.iter().map(|(it, _)| (it.authority, it.id)).collect();
         let again: Vec<_> = self
-            .trust
+            .trust()
             .signers()
             .flat_map(|signer| {
                 let missing =
@@ -48,9 +48,9 @@ impl Node {
 
     /// Returns the signed orders of the present authority. When the authority changes, the new one must sign them again.
     pub fn signed_orders(&self) -> Vec<Vec<u8>> {
-        let orders = self.own.statements().filter(|record| {
+        let orders = self.own.permanent().statements().filter(|record| {
             LogEntry::read(record).is_some_and(|entry| {
-                entry.order().is_some() && self.trust.authorities.contains(&entry.authority)
+                entry.order().is_some() && self.trust().authorities.contains(&entry.authority)
             })
         });
         orders.map(|record| codec::encode(record.signed())).collect()
@@ -115,7 +115,7 @@ impl Node {
         if orders.is_empty() {
             return true;
         }
-        let Some(authority) = self.trust.signers().last().cloned() else {
+        let Some(authority) = self.trust().signers().last().cloned() else {
             return false;
         };
         let statements: Vec<Vec<u8>> = (self.next_statement()..)

@@ -9,14 +9,15 @@ use weft_crypto::PeerName;
 
 use super::{
     Node,
+    permanent::PermanentRecords,
     saved::{Change, Restored, Snapshot},
 };
 use crate::{
-    DiskWrite, Event, Feature, Groups, Level, LogEntry, Persist, Statement, Time, Writer,
+    DiskWrite, Event, Feature, Groups, Level, Persist, Time, Writer,
     codec::{self, Fields},
     credentials,
     ipam::{Ipam, Publish, Transfer},
-    limits::{MAX_STAGED, URGENT_STATEMENTS, VERSION_BLOCK},
+    limits::{MAX_STAGED, VERSION_BLOCK},
     membership::{NodeInfo, cut_text, encode_links},
     record::{Key, Kind, Record},
     store::Store,
@@ -44,15 +45,9 @@ pub(super) struct OwnRecords {
     /// The neighbours that have no own record which this node's disk lost. `None` means all neighbours, because there
     /// was no earlier state to lose.
     reconciled: Option<BTreeSet<PeerName>>,
-    /// The permanent records of all origins.
-    permanent: BTreeMap<(Kind, PeerName, Key), Arc<Record>>,
-    /// Those of them that the next write contains.
+    permanent: PermanentRecords,
+    /// The permanent records that the next write contains.
     unwritten: Vec<Arc<Record>>,
-    /// The statements that name a successor, and the latest orders and revocations.
-    successions: Vec<Arc<Record>>,
-    recent: VecDeque<Arc<Record>>,
-    /// The statements that decide who is a member, oldest first.
-    membership: Vec<LogEntry>,
     /// This software, and the feature level that the node uses.
     writer: Writer,
     /// The added fields of the snapshot. Call [`Self::replace_disk`] after a change.
@@ -82,11 +77,8 @@ impl OwnRecords {
             persist_needed: false,
             written: None,
             reconciled: None,
-            permanent: BTreeMap::new(),
+            permanent: PermanentRecords::default(),
             unwritten: Vec::new(),
-            successions: Vec::new(),
-            recent: VecDeque::new(),
-            membership: Vec::new(),
             writer: Writer { level: Level::FIRST, version: cut_text(version) },
             fields: Fields::default(),
             retained: Vec::new(),
@@ -110,59 +102,17 @@ impl OwnRecords {
         self.level() >= Feature::EXTENSIONS.level || !record.key().kind.is_added_permanent()
     }
 
-    /// Returns the statements of the authority.
-    pub(super) fn statements(&self) -> impl Iterator<Item = &Arc<Record>> {
-        let first = |kind| (kind, PeerName::from_bytes([0; 32]), Key::of(kind));
-        let keys = first(Kind::STATEMENT)..first(Kind(Kind::STATEMENT.0 + 1));
-        self.permanent.range(keys).rev().map(|(_, record)| record)
-    }
-
-    /// Returns the statements with which a new link begins.
-    pub(super) fn urgent_statements(&self) -> impl Iterator<Item = &Arc<Record>> {
-        self.successions.iter().chain(self.recent.iter().rev())
+    pub(super) fn permanent(&self) -> &PermanentRecords {
+        &self.permanent
     }
 
     /// Adds a permanent record, which the next write contains.
     pub(super) fn add_permanent(&mut self, record: Arc<Record>) {
-        let key = (record.key().kind, record.origin(), record.key().clone());
-        let is_new = self.permanent.insert(key, Arc::clone(&record)).is_none();
-        if record.key().kind == Kind::STATEMENT
-            && let Some(entry) = LogEntry::read(&record)
-        {
-            if !is_new {
-                // An operator has signed the same again within a second. It now has a later position.
-                self.membership
-                    .retain(|old| (old.authority, old.id) != (entry.authority, entry.id));
-            }
-            self.add_statement(entry, &record);
-        }
+        self.permanent.insert(&record);
         if self.may_write(&record) {
             self.unwritten.push(record);
             self.persist_needed = true;
         }
-    }
-
-    fn add_statement(&mut self, entry: LogEntry, record: &Arc<Record>) {
-        match entry.statement {
-            Statement::Succeed { .. } => self.successions.push(Arc::clone(record)),
-            Statement::Order(_) | Statement::Revoke(_) | Statement::Vouch(..) => {
-                self.recent.push_front(Arc::clone(record));
-                self.recent.truncate(URGENT_STATEMENTS);
-            }
-            Statement::Admit(..) | Statement::Object(_) | Statement::Unknown => {}
-        }
-        if !matches!(
-            entry.statement,
-            Statement::Order(_) | Statement::Object(_) | Statement::Unknown
-        ) {
-            let at = self.membership.partition_point(|it| it.position() < entry.position());
-            self.membership.insert(at, entry);
-        }
-    }
-
-    /// Returns the statements that decide who is a member, oldest first.
-    pub(super) fn membership(&self) -> &[LogEntry] {
-        &self.membership
     }
 
     /// Removes and returns the own records of a kind that wait for the disk.
@@ -173,11 +123,6 @@ impl OwnRecords {
         removed.into_iter().map(|staged| staged.record).collect()
     }
 
-    /// Returns the transfers of all nodes.
-    pub(super) fn transfers(&self) -> impl Iterator<Item = &Arc<Record>> {
-        self.permanent.values().filter(|record| record.key().kind == Kind::TRANSFER)
-    }
-
     /// Replaces everything on disk with the next write, so that it no longer contains what this node has forgotten.
     pub(super) fn replace_disk(&mut self) {
         self.written = None;
@@ -186,10 +131,8 @@ impl OwnRecords {
 
     /// Forgets the permanent records of a node that have one of some kinds. Returns whether there were any.
     pub(super) fn forget(&mut self, node: PeerName, is_dropped: impl Fn(Kind) -> bool) -> bool {
-        let before = self.permanent.len();
-        self.permanent.retain(|(kind, origin, _), _| *origin != node || !is_dropped(*kind));
         self.unwritten.retain(|it| it.origin() != node || !is_dropped(it.key().kind));
-        self.permanent.len() < before
+        self.permanent.forget(node, is_dropped)
     }
 
     pub(super) fn restored(restored: &Restored, version: &str) -> Self {
@@ -271,7 +214,7 @@ impl OwnRecords {
     /// Returns a snapshot of all state that must survive a crash.
     pub(super) fn snapshot(&self, name: PeerName, store: &Store, ipam: &Ipam) -> Vec<u8> {
         let records = self.durable_records(name, store);
-        let permanent = self.permanent.values().filter(|record| self.may_write(record));
+        let permanent = self.permanent.iter().filter(|record| self.may_write(record));
         let records = records.into_values().chain(permanent).chain(self.withdrawn.values());
         let records = records.map(Arc::as_ref).chain(&self.retained);
         let snapshot = Snapshot {
@@ -396,17 +339,16 @@ impl Node {
             version: cut_text(&self.config.version),
             boot_id: self.config.boot_id,
             port: self.config.port,
-            certificates: credentials::pack(&self.trust.certificates),
-            copies: self.copies.found.clone(),
+            certificates: credentials::pack(&self.trust().certificates),
+            copies: self.copies.found().to_vec(),
             fields: self.features.node_fields.clone(),
         };
         self.stage(Key::of(Kind::NODE), Some(codec::encode(&info)));
     }
 
-    pub(super) fn publish_links(&mut self) {
+    pub(super) fn publish_links(&mut self, now: Time) {
         let links = self.own_links();
-        let working = links.iter().filter(|link| link.state.is_established());
-        self.published_links = working.map(|link| link.peer).collect();
+        self.links.published(&links, now);
         self.events.push_back(Event::LinksChanged);
         self.stage_if_new(Key::of(Kind::LINKS), Some(encode_links(&links)));
     }
@@ -516,7 +458,7 @@ impl Node {
             // The neighbour does not know yet that this node has lost the right.
             return;
         }
-        if forgotten && self.copies.found.is_empty() {
+        if forgotten && self.copies.found().is_empty() {
             self.warn_lost_writes();
         }
         match (key.kind, mine) {
@@ -531,6 +473,32 @@ impl Node {
             // This node has no such record any more. A tombstone needs no further tombstone.
             (_, None) if record.value().is_some() => self.stage(key.clone(), None),
             (_, None) => {}
+        }
+    }
+
+    /// Handles a handshake with another daemon that has this node's identity. It is alive, so one of the two must stop.
+    pub fn handle_copy(&mut self, boot_id: u64, now: Time) {
+        self.handle_other_start(boot_id, true);
+        self.settle(now);
+    }
+
+    /// Examines a record with this node's name that another daemon may have signed.
+    fn look_for_copy(&mut self, record: &Record) {
+        if record.key().kind != Kind::NODE {
+            return;
+        }
+        let Some(Ok(info)) = record.value().map(codec::decode::<NodeInfo>) else { return };
+        self.handle_other_start(info.boot_id, info.copies.contains(&self.config.boot_id));
+    }
+
+    /// Handles the boot ID of another daemon with this node's identity. `is_alive` is false if that may be an earlier
+    /// run.
+    fn handle_other_start(&mut self, boot_id: u64, is_alive: bool) {
+        if is_alive && self.copies.yield_to(boot_id) {
+            self.events.push_back(Event::MemberChanged(self.name));
+        }
+        if self.copies.add(boot_id) {
+            self.publish_node();
         }
     }
 

@@ -52,7 +52,7 @@ impl Node {
         if change.is_succession {
             // All members get new certificates.
             plan.statements.push(Statement::Vouch(Scope::WithoutProof, Vec::new()));
-        } else if self.trust.is_locked() || !change.revoked.is_empty() {
+        } else if self.trust().is_locked() || !change.revoked.is_empty() {
             self.plan_vouches(&change.revoked, &mut plan);
         }
         let loses_right = |node: &PeerName| {
@@ -79,9 +79,9 @@ impl Node {
         // A revoked node still has its token, and could ask a captured sponsor for a second certificate.
         let own = joins.iter().filter(|(name, _)| revoked.contains(name));
         scopes.extend(own.map(|(_, join)| Scope::Token(join.token)));
-        if !self.trust.vouched.contains_key(&Scope::WithoutProof) {
+        if !self.trust().vouched.contains_key(&Scope::WithoutProof) {
             scopes.insert(Scope::WithoutProof);
-            scopes.extend(self.trust.revoked.iter().copied().map(Scope::Sponsor));
+            scopes.extend(self.trust().revoked.iter().copied().map(Scope::Sponsor));
         }
         let reused = self.reused_tokens();
         let mut staying = Vec::new();
@@ -90,7 +90,7 @@ impl Node {
             let is_suspect = reused.get(&join.token).is_some_and(|(_, users)| {
                 users.iter().filter(|user| !revoked.contains(user)).count() > 1
             });
-            if is_affected && is_suspect && !self.trust.admitted.contains_key(name) {
+            if is_affected && is_suspect && !self.trust().admitted.contains_key(name) {
                 plan.void.push(*name);
             } else {
                 plan.staying.extend(is_affected.then_some(*name));
@@ -128,7 +128,7 @@ impl Node {
 
     /// Returns the size of the authority's statements, in bytes.
     pub(super) fn log_size(&self) -> usize {
-        let logs = self.trust.authorities.iter().filter_map(|it| self.store.origin(it.0));
+        let logs = self.trust().authorities.iter().filter_map(|it| self.store.origin(it.0));
         logs.map(|log| log.weight()).max().unwrap_or(0)
     }
 }

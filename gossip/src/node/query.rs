@@ -49,6 +49,12 @@ impl Node {
         &self.topology
     }
 
+    /// Returns whether this node's identity belongs to another daemon, which started earlier and still runs. Then this
+    /// daemon runs on a copy of its data directory, and must stop. [`crate::Event::MemberChanged`] announces a change.
+    pub fn is_copy(&self) -> bool {
+        self.copies.is_copy()
+    }
+
     /// Returns the boot ID of the latest copy of its data directory that a node has found.
     pub fn last_copy_of(&self, node: PeerName) -> Option<u64> {
         self.decoded.info(node)?.copies.last().copied()
@@ -71,7 +77,7 @@ impl Node {
     pub fn without_all_certificates(&self) -> Vec<PeerName> {
         let lacks = |node: &NodeRecord| {
             let shows = |authority| node.credentials.0.iter().any(|it| it.authority == authority);
-            !self.trust.authorities.iter().all(|authority| shows(*authority))
+            !self.trust().authorities.iter().all(|authority| shows(*authority))
         };
         let nodes = self.decoded.nodes.iter();
         nodes
@@ -87,9 +93,7 @@ impl Node {
                 .link(from, to)
                 .is_some_and(|link| matches!(link.state, LinkState::Direct(_)))
         };
-        self.published_links.contains(&peer)
-            && is_direct(self.name, peer)
-            && is_direct(peer, self.name)
+        self.links.is_working(peer) && is_direct(self.name, peer) && is_direct(peer, self.name)
     }
 
     /// Returns the number of working links that `peer` reports.
@@ -276,6 +280,6 @@ impl Node {
         self.shared.objects.check_invariants();
         assert!(self.topology.is_reachable(self.name));
         assert!(!self.neighbours.contains_key(&self.name));
-        assert!(self.timers.resync.iter().all(|peer| self.neighbours.contains_key(peer)));
+        assert!(self.rounds.extra().iter().all(|peer| self.neighbours.contains_key(peer)));
     }
 }

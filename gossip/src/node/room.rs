@@ -20,7 +20,7 @@ use std::{
     sync::Arc,
 };
 
-use weft_crypto::{AuthorityKey, PeerName};
+use weft_crypto::PeerName;
 
 use super::Node;
 use crate::{
@@ -58,7 +58,7 @@ impl Node {
         let mut absent_weight = 0;
         let mut hosts: BTreeMap<IpAddr, HostMembers> = BTreeMap::new();
         for (name, origin) in self.store.origins() {
-            if name == self.name || self.accepts_statements_of(AuthorityKey(name)) {
+            if name == self.name || self.rights.is_authority(name) {
                 continue;
             }
             if let Some(neighbour) = self.neighbours.get(&name) {

@@ -10,9 +10,8 @@ impl Node {
     /// Updates all dependent state. Every public input method ends with this call.
     pub(super) fn settle(&mut self, now: Time) {
         self.commit_own(now);
-        let completed = self.ipam.completed_removals();
-        if std::mem::replace(&mut self.completed_removals, completed) != completed {
-            self.update_forgotten(now);
+        if self.forgotten.update(&self.ipam, self.name) {
+            self.drop_forgotten(now);
             self.forget_late_transfers(now);
         }
         self.store.allow_transfers(self.ipam.extra_transfers());

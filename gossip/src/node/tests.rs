@@ -14,13 +14,13 @@ mod rings;
 mod spread;
 mod tokens;
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
-use weft_crypto::MeshSecret;
+use weft_crypto::{MeshSecret, Rights};
 
 use super::*;
 use crate::{
-    DiskWrite, RecordError, codec,
+    DiskWrite, RecordError, Trust, codec,
     ipam::Init,
     limits::{MAX_MESSAGE, MAX_STAGED, MESSAGE_BUDGET, VERSION_BLOCK},
     membership::NodeInfo,
@@ -506,7 +506,7 @@ fn old_records_of_unknown_kinds_are_deleted() {
 /// Creates a node that knows node 9 as a member.
 fn start(n: u8, init: Init, restored: Option<&Saved>) -> Node {
     let mut node = Node::new(config(n, init), identity(n), [n; 32], restored, Time::START).unwrap();
-    node.rights.insert(identity(9).name(), Rights::ALL);
+    node.rights.set(identity(9).name(), Some(Rights::ALL));
     node
 }
 

@@ -87,7 +87,7 @@ fn invented_members_displace_neither_neighbours_nor_absent_owners() {
     // Small records reach the limit of origins first.
     for n in 0..u32::try_from(MAX_ORIGINS).unwrap() + 500 {
         let member = invented(n);
-        node.rights.insert(member.name(), Rights::ALL);
+        node.rights.set(member.name(), Some(Rights::ALL));
         let record = Record::sign(&member, Key::of(Kind(1000)), 1, None);
         push(node, peer, &[&record], now).unwrap();
     }
@@ -120,7 +120,7 @@ fn transfers_of_owners_outlast_those_of_invented_members() {
     let transfer = kept.clone().unwrap().value().unwrap().to_vec();
     for n in 0..20 {
         let member = invented(n);
-        node.rights.insert(member.name(), Rights::ALL);
+        node.rights.set(member.name(), Some(Rights::ALL));
         let record = Record::sign(&member, Key::transfer(1), 100, Some(transfer.clone()));
         push(&mut node, peer, &[&record], mesh.now).unwrap();
         store(&mut node, peer, &long(&member, 70), mesh.now);
@@ -194,7 +194,7 @@ fn constant_changes_of_one_origin_are_accepted_at_a_limited_rate() {
     assert_eq!(node.warnings(), Vec::<String>::new());
     // Others are not affected.
     let other = identity(8);
-    node.rights.insert(other.name(), Rights::ALL);
+    node.rights.set(other.name(), Some(Rights::ALL));
     assert_eq!(store(&mut node, peer, &long(&other, 2), Time::START + Duration::from_secs(60)), 2);
 }
 

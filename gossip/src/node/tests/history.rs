@@ -33,7 +33,7 @@ fn feed(mesh: &mut Mesh, records: &[Record]) {
 
 /// Lets these nodes join and get an address from node 0, and removes them. Returns their records.
 fn come_and_go(mesh: &mut Mesh, numbers: std::ops::Range<usize>) -> Vec<Record> {
-    let authority = mesh.nodes[0].trust.signers().next().unwrap().clone();
+    let authority = mesh.nodes[0].trust().signers().next().unwrap().clone();
     let pools = vec![PoolRequest { pool: 0, count: 1, urgent: true, within: None }];
     let request = RangeRequest { seq: 1, granter: *mesh.nodes[0].name.as_bytes(), pools };
     let nodes: Vec<Identity> = numbers.map(passing).collect();

@@ -77,7 +77,7 @@ fn announcements_bridge_a_broken_tree_until_it_is_repaired() {
     let name = mesh.nodes[root].name;
     // The root withholds all records. Comparisons must not help.
     mesh.nodes[root].neighbours.values_mut().for_each(|neighbour| neighbour.is_child = false);
-    mesh.nodes.iter_mut().for_each(|node| node.timers.sync += Duration::from_secs(3600));
+    mesh.nodes.iter_mut().for_each(|node| node.rounds.postpone(Duration::from_secs(3600)));
     publish(&mut mesh, 0, 5 * REPAIR);
     mesh.nodes.remove(root);
     mesh.nodes.iter_mut().for_each(|node| node.handle_disconnected(name, mesh.now));
