@@ -10,6 +10,7 @@ use weft_names::host_ifname;
 use crate::fixture::{DONE, Fixture, failed};
 
 #[test]
+#[ignore = "needs root"]
 fn add_check_and_del_work_in_every_version() {
     let fixture = Fixture::new("ver");
     let port = host_ifname("c1", "eth0");
@@ -60,6 +61,7 @@ fn add_check_and_del_work_in_every_version() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn add_passes_the_runtimes_parameters_to_the_daemon() {
     let fixture = Fixture::new("say");
     let mut config = Fixture::config("1.0.0");
@@ -104,6 +106,7 @@ fn add_passes_the_runtimes_parameters_to_the_daemon() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn result_contains_the_dns_server_unless_there_is_another() {
     let fixture = Fixture::new("dns");
     fixture.stub.state().dns = Some(DnsSettings {
@@ -127,6 +130,7 @@ fn result_contains_the_dns_server_unless_there_is_another() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn second_add_fails_and_keeps_the_first_attachment() {
     let fixture = Fixture::new("twi");
     let config = Fixture::config("1.0.0");
@@ -141,6 +145,7 @@ fn second_add_fails_and_keeps_the_first_attachment() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn failed_add_releases_the_address() {
     let fixture = Fixture::new("giv");
     let before = (fixture.host.state(), fixture.pod.state());
@@ -175,6 +180,7 @@ fn failed_add_releases_the_address() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn add_waits_for_a_restarting_daemon() {
     let fixture = Fixture::new("wai");
     fixture.stub.state().hang_up = true;
@@ -195,6 +201,7 @@ fn add_waits_for_a_restarting_daemon() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn add_announces_the_addresses_of_the_pod() {
     let fixture = Fixture::new("ann");
     // The bridge belongs to the same segment, so it receives what other hosts receive.

@@ -9,6 +9,7 @@ use weft_wiring::fault::ADD_STEPS;
 use crate::fixture::{DONE, Fixture, failed};
 
 #[test]
+#[ignore = "needs root"]
 fn del_needs_no_namespace_and_removes_only_its_interface() {
     let fixture = Fixture::new("del");
     let config = Fixture::config("1.0.0");
@@ -27,6 +28,7 @@ fn del_needs_no_namespace_and_removes_only_its_interface() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn del_keeps_an_interface_that_weft_did_not_create() {
     let fixture = Fixture::new("for");
     fixture.pod.ip(&["link", "add", "eth0", "type", "bridge"]);
@@ -37,6 +39,7 @@ fn del_keeps_an_interface_that_weft_did_not_create() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn gc_removes_only_unknown_attachments_of_its_network() {
     let fixture = Fixture::new("gc");
     let mut other = Fixture::config("1.1.0");
@@ -84,6 +87,7 @@ fn gc_removes_only_unknown_attachments_of_its_network() {
 const ROLLBACK_STEPS: [&str; 2] = ["undoing", "failed"];
 
 #[test]
+#[ignore = "needs root"]
 fn del_and_gc_clean_up_after_a_killed_plugin() {
     let fixture = Fixture::new("die");
     let before = (fixture.host.state(), fixture.pod.state());

@@ -7,6 +7,7 @@ use serde_json::json;
 use crate::fixture::{DONE, Fixture, failed, feed};
 
 #[test]
+#[ignore = "needs root"]
 fn check_compares_with_the_daemons_state() {
     let fixture = Fixture::new("cmp");
     let config = Fixture::config("1.1.0");
@@ -38,6 +39,7 @@ fn check_compares_with_the_daemons_state() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn runtime_is_asked_to_retry_if_the_daemon_is_down() {
     let fixture = Fixture::new("off");
     let mut config = Fixture::config("1.1.0");
@@ -61,6 +63,7 @@ fn runtime_is_asked_to_retry_if_the_daemon_is_down() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn status_reports_whether_an_add_would_succeed() {
     let fixture = Fixture::new("sta");
     let config = Fixture::config("1.1.0");
@@ -79,6 +82,7 @@ fn status_reports_whether_an_add_would_succeed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn invalid_input_is_reported_and_changes_nothing() {
     let fixture = Fixture::new("inp");
     let config = Fixture::config("1.0.0");

@@ -5,12 +5,12 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::netns::{Host, Netns};
+use crate::netns::{BridgeNetns, Netns};
 use crate::stub::Stub;
 
 /// A host, a Pod and a stub of the daemon.
 pub(crate) struct Fixture {
-    pub(crate) host: Host,
+    pub(crate) host: BridgeNetns,
     pub(crate) pod: Netns,
     pub(crate) stub: Stub,
 }
@@ -24,7 +24,11 @@ pub(crate) struct Outcome {
 
 impl Fixture {
     pub(crate) fn new(tag: &str) -> Self {
-        Self { host: Host::new(tag), pod: Netns::new(&format!("{tag}-p")), stub: Stub::start(tag) }
+        Self {
+            host: BridgeNetns::new(tag),
+            pod: Netns::new(&format!("{tag}-p")),
+            stub: Stub::start(tag),
+        }
     }
 
     pub(crate) fn config(version: &str) -> Value {

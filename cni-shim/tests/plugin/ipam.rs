@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use crate::fixture::{DONE, Fixture, failed, feed};
 
 #[test]
+#[ignore = "needs root"]
 fn ipam_assigns_addresses_and_creates_no_interface() {
     let fixture = Fixture::new("ipm");
     fixture.stub.state().gateways = vec!["10.32.0.9".parse().unwrap()];

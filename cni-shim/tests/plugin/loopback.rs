@@ -8,6 +8,7 @@ use crate::fixture::{DONE, failed, feed};
 use crate::netns::Netns;
 
 #[test]
+#[ignore = "needs root"]
 fn loopback_interface_is_brought_up_and_reported() {
     let pod = Netns::new("lo");
     let dir = std::env::temp_dir().join(format!("weft-loopback-{}", std::process::id()));

@@ -2,7 +2,8 @@
 //! root.
 //!
 //! Reading order: [`fixture`] (how a test runs the plugin), [`table`] (every command in every
-//! version with every kind of error), then the details of each command.
+//! version with every kind of error), then the details of each command. [`wire`] calls the
+//! library that connects Pods, without the plugin.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -12,8 +13,8 @@ mod commands;
 mod fixture;
 mod ipam;
 mod loopback;
-#[path = "../netns/mod.rs"]
 mod netns;
 mod routes;
 mod stub;
 mod table;
+mod wire;

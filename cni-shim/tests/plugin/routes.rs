@@ -6,6 +6,7 @@ use weft_names::host_ifname;
 use crate::fixture::{DONE, Fixture, failed};
 
 #[test]
+#[ignore = "needs root"]
 fn pod_gets_a_default_route_through_the_host_unless_it_has_one() {
     let fixture = Fixture::new("out");
     fixture.stub.state().gateways =
@@ -70,6 +71,7 @@ fn pod_gets_a_default_route_through_the_host_unless_it_has_one() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn route_settings_of_version_1_1_0_are_applied() {
     let fixture = Fixture::new("rts");
     fixture.stub.state().gateways =

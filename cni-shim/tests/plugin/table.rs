@@ -282,6 +282,7 @@ const ROWS: &[Row] = &[
 
 /// The versions run at the same time, because most of the time goes to waiting for the kernel to remove interfaces.
 #[test]
+#[ignore = "needs root"]
 fn every_command_in_every_version_returns_the_expected_code() {
     std::thread::scope(|scope| {
         for version in VERSIONS {
@@ -362,6 +363,7 @@ fn run(fixture: &Fixture, row: &Row, version: &str, verb: &str, code: u32, confi
 }
 
 #[test]
+#[ignore = "needs root"]
 fn deleted_namespace_does_not_prevent_cleanup() {
     for version in VERSIONS {
         let mut fixture = Fixture::new("van");
@@ -389,6 +391,7 @@ fn deleted_namespace_does_not_prevent_cleanup() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn interfaces_of_one_container_are_independent() {
     let fixture = Fixture::new("two");
     for version in VERSIONS {
@@ -510,6 +513,7 @@ const TAMPERINGS: [Tampering; 13] = [
 ];
 
 #[test]
+#[ignore = "needs root"]
 fn check_detects_every_kind_of_tampering() {
     let fixture = Fixture::new("thf");
     fixture.stub.state().gateways = vec!["10.32.0.9".parse().unwrap()];

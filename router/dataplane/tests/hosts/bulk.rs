@@ -1,11 +1,6 @@
 //! Sends streams and datagrams of Pods through two running data planes. They must arrive unchanged, even if the
 //! underlay loses, duplicates or reorders packets. Needs root, /dev/net/tun and the command `ip`.
 
-#![allow(clippy::unwrap_used)]
-
-#[allow(dead_code)]
-mod lab;
-
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -13,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use lab::{Host, Workers, hosts, hosts_with, ip, spec, spec_of, until};
 use weft_crypto::Suite;
 use weft_dataplane::{DropReason, PathSize, PeerPath, Tables};
 use weft_netio::batch::{RecvBatch, SendBatch};
@@ -22,11 +16,14 @@ use weft_netio::udp::enable_offload;
 use weft_netio::wait::{Waker, readable_or_raised};
 use weft_path::{Path, pod_mtu};
 
+use crate::lab::{DataplaneHost, Workers, hosts, hosts_with, ip, spec, spec_of, until};
+
 const MEGABYTE: usize = 1 << 20;
 /// Set by `scripts/test --long`, which sends a gigabyte instead of 64 MiB through an unreliable underlay.
 const LONG: &str = "WEFT_BULK_LONG";
 
 #[test]
+#[ignore = "needs root"]
 fn streams_arrive_unchanged_and_use_offloads() {
     [Workers::One, Workers::BySession, Workers::ByProcessor].into_iter().for_each(streams);
 }
@@ -48,6 +45,7 @@ fn streams(workers: Workers) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn loss_duplication_and_reordering_lose_no_byte() {
     let len = if std::env::var_os(LONG).is_some() { 128 * MEGABYTE } else { 8 * MEGABYTE };
     for suite in [Suite::ChaCha20Poly1305, Suite::Aes256Gcm] {
@@ -70,6 +68,7 @@ fn loss_duplication_and_reordering_lose_no_byte() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn streams_work_with_any_underlay_mtu() {
     for underlay in [1280_u32, 1500, 9000] {
         let [a, b] = hosts();
@@ -94,6 +93,7 @@ fn streams_work_with_any_underlay_mtu() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn datagrams_of_every_length_arrive_unchanged() {
     let [a, b] = hosts();
     for (from, to) in [(a.v4, b.v4), (a.v6, b.v6)] {
@@ -104,7 +104,7 @@ fn datagrams_of_every_length_arrive_unchanged() {
         // Datagrams longer than the MTU are fragmented.
         let lens = (0..1500).chain([8000, 20_000, 65_000, 65_507]);
         for len in lens {
-            let sent: Vec<u8> = (0..len).map(|at: usize| content(at + len)).collect();
+            let sent = content(2 * len).split_off(len);
             sender.send_to(&sent, to).unwrap();
             let mut received = vec![0; 65_536];
             let (len, _) = receiver.recv_from(&mut received).expect("arrives within 10 s");
@@ -115,6 +115,7 @@ fn datagrams_of_every_length_arrive_unchanged() {
 
 /// The sending Pod uses GSO batches, and the receiving Pod accepts GRO batches.
 #[test]
+#[ignore = "needs root"]
 fn gso_batches_of_datagrams_arrive_complete() {
     [Workers::One, Workers::BySession].into_iter().for_each(gso_batches);
 }
@@ -152,6 +153,7 @@ fn gso_batches(workers: Workers) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn multicast_reaches_a_thousand_peers() {
     let [a, b] = hosts();
     let mut crowded = spec(0, [a.underlay, b.underlay]);
@@ -179,6 +181,7 @@ fn multicast_reaches_a_thousand_peers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn peer_that_stops_under_load_does_not_block_the_sender() {
     let [a, b] = hosts();
     let socket = a.netns.run(|| UdpSocket::bind((a.v4, 0)).unwrap()).unwrap();
@@ -192,7 +195,7 @@ fn peer_that_stops_under_load_does_not_block_the_sender() {
             }
         });
         until("there is load", || b.counters().received.packets > 1000);
-        let Host { dataplane, .. } = b;
+        let DataplaneHost { dataplane, .. } = b;
         dataplane.shutdown();
         let before = a.counters().sent.packets;
         until("the other host continues to send", || a.counters().sent.packets > before + 1000);
@@ -202,13 +205,12 @@ fn peer_that_stops_under_load_does_not_block_the_sender() {
 }
 
 /// Sends `len` bytes over TCP from one host to the other, and compares them.
-fn stream(from: &Host, to: &Host, address: IpAddr, len: usize) {
+fn stream(from: &DataplaneHost, to: &DataplaneHost, address: IpAddr, len: usize) {
     let listener = to.netns.run(|| TcpListener::bind((address, 0)).unwrap()).unwrap();
     let target = listener.local_addr().unwrap();
-    // This takes seconds on a busy machine, so it comes before the connection.
-    let bytes: Vec<u8> = (0..len).map(content).collect();
+    let bytes = &content(len)[..];
     std::thread::scope(|scope| {
-        scope.spawn(move || connect(&from.netns, target).write_all(&bytes).unwrap());
+        scope.spawn(move || connect(&from.netns, target).write_all(bytes).unwrap());
         let (mut receiver, _) = listener.accept().unwrap();
         receiver.set_read_timeout(Some(PATIENCE)).unwrap();
         let mut received = Vec::with_capacity(len);
@@ -216,7 +218,9 @@ fn stream(from: &Host, to: &Host, address: IpAddr, len: usize) {
             let counters = (from.counters(), to.counters());
             panic!("the stream stopped after {} bytes: {error}: {counters:?}", received.len());
         }
-        let wrong = received.iter().enumerate().find(|(at, byte)| **byte != content(*at));
+        // Only a failure needs the slow search.
+        let first_wrong = || received.iter().zip(bytes).enumerate().find(|(_, (a, b))| a != b);
+        let wrong = if received == bytes { None } else { first_wrong() };
         assert_eq!(
             (received.len(), wrong),
             (len, None),
@@ -234,10 +238,19 @@ fn connect(netns: &Netns, target: SocketAddr) -> TcpStream {
     netns.run(|| TcpStream::connect_timeout(&target, Duration::from_secs(10)).unwrap()).unwrap()
 }
 
-/// Returns the byte at offset `at` of a stream. The pattern repeats after a length that no segment has.
-fn content(at: usize) -> u8 {
-    let [a, b, c, d, ..] = at.to_le_bytes();
-    a.wrapping_mul(31) ^ b.wrapping_mul(17) ^ c.wrapping_mul(7) ^ d.wrapping_mul(5)
+/// Returns the bytes of a stream. The pattern repeats after a length that no segment has.
+fn content(len: usize) -> Vec<u8> {
+    // Copying blocks is much faster than computing each byte in a build without optimisations.
+    let block = |mask: u8| (0..=u8::MAX).map(|a| a.wrapping_mul(31) ^ mask).collect();
+    let blocks: Vec<Vec<u8>> = (0..=u8::MAX).map(block).collect();
+    let mut bytes = Vec::with_capacity(len);
+    while bytes.len() < len {
+        let [_, b, c, d, ..] = bytes.len().to_le_bytes();
+        let mask = b.wrapping_mul(17) ^ c.wrapping_mul(7) ^ d.wrapping_mul(5);
+        bytes.extend_from_slice(&blocks[usize::from(mask)]);
+    }
+    bytes.truncate(len);
+    bytes
 }
 
 /// An unreliable underlay. Of 100 datagrams, it loses one, duplicates one, and delivers five after their successors.
@@ -248,7 +261,7 @@ struct UnreliablePath {
 }
 
 impl UnreliablePath {
-    fn start(at: &Host, to: &Host) -> Self {
+    fn start(at: &DataplaneHost, to: &DataplaneHost) -> Self {
         let socket = at.netns.run(|| UdpSocket::bind((at.underlay.ip(), 0)).unwrap()).unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
         let (address, target) = (socket.local_addr().unwrap(), to.underlay);

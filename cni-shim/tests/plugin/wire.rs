@@ -3,16 +3,12 @@
 //! Each test has its own host: a namespace with a bridge, in which the code under test runs. Pods
 //! are further namespaces. Guards remove all of them.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod netns;
-
 use std::path::PathBuf;
 
 use weft_names::Mac;
 use weft_wiring::{Plan, Route, WireError};
 
-use netns::{Host, Netns};
+use crate::netns::{BridgeNetns, Netns};
 
 fn plan(pod: &Netns, last: u8) -> Plan {
     Plan {
@@ -34,9 +30,10 @@ fn plan(pod: &Netns, last: u8) -> Plan {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn pods_on_one_bridge_reach_each_other() {
-    let host = Host::new("two");
-    let (one, two) = (Netns::new("two-p1"), Netns::new("two-p2"));
+    let host = BridgeNetns::new("pair");
+    let (one, two) = (Netns::new("pair-p1"), Netns::new("pair-p2"));
     let (first, second) = (plan(&one, 1), plan(&two, 2));
     let outcome = host.run({
         let first = first.clone();
@@ -81,8 +78,9 @@ fn pods_on_one_bridge_reach_each_other() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn detach_removes_everything_and_can_be_repeated() {
-    let host = Host::new("det");
+    let host = BridgeNetns::new("det");
     let pod = Netns::new("det-p");
     let plan = plan(&pod, 1);
     let name = pod.name().to_owned();
@@ -100,8 +98,9 @@ fn detach_removes_everything_and_can_be_repeated() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn existing_interface_in_the_pod_is_an_error_and_changes_nothing() {
-    let host = Host::new("tak");
+    let host = BridgeNetns::new("tak");
     let pod = Netns::new("tak-p");
     pod.ip(&["link", "add", "eth0", "type", "bridge"]);
     let before = (host.state(), pod.state());
@@ -119,8 +118,9 @@ fn existing_interface_in_the_pod_is_an_error_and_changes_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn existing_host_interface_is_an_error_and_changes_nothing() {
-    let host = Host::new("old");
+    let host = BridgeNetns::new("old");
     let pod = Netns::new("old-p");
     let plan = plan(&pod, 1);
     host.ip(&["link", "add", &plan.host_ifname, "type", "bridge"]);
@@ -133,8 +133,9 @@ fn existing_host_interface_is_an_error_and_changes_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn failed_attach_is_rolled_back() {
-    let host = Host::new("mid");
+    let host = BridgeNetns::new("mid");
     let pod = Netns::new("mid-p");
     let before = (host.state(), pod.state());
     let good = plan(&pod, 1);
@@ -159,8 +160,9 @@ fn failed_attach_is_rolled_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn invalid_bridge_or_namespace_is_reported() {
-    let host = Host::new("bad");
+    let host = BridgeNetns::new("bad");
     let pod = Netns::new("bad-p");
     let good = plan(&pod, 1);
     let own = host.path();
@@ -189,8 +191,9 @@ fn invalid_bridge_or_namespace_is_reported() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn check_reports_what_is_missing() {
-    let host = Host::new("chk");
+    let host = BridgeNetns::new("chk");
     let pod = Netns::new("chk-p");
     let mut plan = plan(&pod, 1);
     plan.routes = vec![

@@ -1,24 +1,22 @@
 //! Compares the ruleset with the evaluator, and applies transactions, for random dual-stack clusters with all tiers.
-#![allow(clippy::unwrap_used, reason = "test harness: malformed data must fail the test")]
 
-mod random {
-    pub(crate) mod cluster;
-    pub(crate) mod edit;
-    pub(crate) mod table;
-}
+pub(crate) mod cluster;
+mod edit;
+mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence;
-use random::cluster::{arbitrary_cluster, arbitrary_traffic};
-use random::edit::arbitrary_edit;
-use random::table::Kernel;
 use weft_policy::nft::{
     Packet, PacketState, PacketVerdict, Payload, Ruleset, Selections, Tightening, pod_number,
 };
 use weft_policy::{Cluster, Connection, Endpoint, Family, FlowState, Pod, PodGroup, Traffic};
+
+use self::cluster::{arbitrary_cluster, arbitrary_traffic};
+use self::edit::arbitrary_edit;
+use self::table::Kernel;
 
 /// The bridge of the node.
 const BRIDGE: &str = "weft";

@@ -1,22 +1,21 @@
 //! Checks two data planes on two hosts, end to end: with real TAPs, real sockets and real pings.
 
-#![allow(clippy::unwrap_used)]
-
-#[allow(dead_code)]
-mod lab;
-
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::sync::Arc;
 
-use lab::{Host, THIRD_IP, THIRD_SESSION, Workers, hosts_with, ip, name, spec, third_keys, until};
 use weft_crypto::{HEADER_LEN, Sealer, Suite, TAG_LEN};
 use weft_dataplane::{DataEvent, DropReason, Tables, Tunnel};
 use weft_names::mac_for;
 use weft_path::{Arrival, Path, ProbeKind, pod_mtu};
 
+use crate::lab::{
+    DataplaneHost, THIRD_IP, THIRD_SESSION, Workers, hosts_with, ip, name, spec, third_keys, until,
+};
+
 #[test]
+#[ignore = "needs root"]
 fn pods_stay_connected_while_invalid_and_replayed_packets_are_dropped() {
     let [a, b] = hosts_with(Workers::ByProcessor);
     a.ping(&format!("-c 3 -i 0.2 -W 5 {}", b.v4));
@@ -46,6 +45,7 @@ fn pods_stay_connected_while_invalid_and_replayed_packets_are_dropped() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn member_can_only_send_from_its_own_addresses() {
     let [a, b] = hosts_with(Workers::ByProcessor);
     let (sealer, pod) = (third_sealer(), Pod::at(&b));
@@ -64,10 +64,11 @@ fn member_can_only_send_from_its_own_addresses() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn multicast_reaches_the_other_host_once() {
     let [a, b] = hosts_with(Workers::ByProcessor);
     let group = Ipv4Addr::new(239, 1, 2, 3);
-    let v4 = |host: &Host| host.v4.to_string().parse::<Ipv4Addr>().unwrap();
+    let v4 = |host: &DataplaneHost| host.v4.to_string().parse::<Ipv4Addr>().unwrap();
     let listener = b
         .netns
         .run(|| {
@@ -89,6 +90,7 @@ fn multicast_reaches_the_other_host_once() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn kernel_reports_its_groups_at_once_and_after_a_query() {
     let [a, _b] = hosts_with(Workers::ByProcessor);
     let groups = ["239.1.2.3", "ff05::1:3"].map(|group| group.parse().unwrap());
@@ -119,6 +121,7 @@ fn kernel_reports_its_groups_at_once_and_after_a_query() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn probes_are_reported_with_their_source() {
     let [a, b] = hosts_with(Workers::ByProcessor);
     assert!(a.dataplane.probe(name(1), &Path::Direct(b.underlay), 42, ProbeKind::Normal));
@@ -127,7 +130,7 @@ fn probes_are_reported_with_their_source() {
             |event| matches!(event, DataEvent::ProbeReply { peer, token: 42, .. } if *peer == name(1)),
         )
     });
-    let source_changes = |host: &Host| {
+    let source_changes = |host: &DataplaneHost| {
         let events = host.events.lock().unwrap();
         let changes =
             events.iter().filter(|event| matches!(event, DataEvent::SourceChanged { .. }));
@@ -157,6 +160,7 @@ fn probes_are_reported_with_their_source() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn reply_reports_how_many_packets_are_missing() {
     let [a, b] = hosts_with(Workers::ByProcessor);
     let missing = |token: u32| {
@@ -191,6 +195,7 @@ fn reply_reports_how_many_packets_are_missing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn packets_use_the_control_connection_if_the_tables_say_so() {
     let [a, b] = hosts_with(Workers::ByProcessor);
     let underlays = [a.underlay, b.underlay];
@@ -208,8 +213,9 @@ fn packets_use_the_control_connection_if_the_tables_say_so() {
     a.ping(&format!("-c 3 -i 0.2 -W 5 {}", b.v4));
     a.ping(&format!("-c 1 -W 5 -s 8000 {}", b.v6));
     assert!(a.dataplane.probe(name(1), &Path::Tunnel, 42, ProbeKind::Urgent));
-    let seen =
-        |host: &Host, what: fn(&DataEvent) -> bool| host.events.lock().unwrap().iter().any(what);
+    let seen = |host: &DataplaneHost, what: fn(&DataEvent) -> bool| {
+        host.events.lock().unwrap().iter().any(what)
+    };
     until("the reply arrives inside the control connection", || {
         seen(
             &a,
@@ -237,6 +243,7 @@ fn packets_use_the_control_connection_if_the_tables_say_so() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn packets_of_a_removed_session_are_dropped() {
     let [a, b] = hosts_with(Workers::ByProcessor);
     a.ping(&format!("-c 1 -W 5 {}", b.v4));
@@ -253,9 +260,10 @@ fn packets_of_a_removed_session_are_dropped() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn shutdown_removes_the_tap_and_a_lost_device_is_reported() {
     let [a, b] = hosts_with(Workers::ByProcessor);
-    let Host { netns, dataplane, .. } = a;
+    let DataplaneHost { netns, dataplane, .. } = a;
     dataplane.shutdown();
     netns.run(|| until("the TAP is gone", || !ip("link").contains("weft-tap"))).unwrap();
     b.netns.run(|| ip("link del weft-tap")).unwrap();
@@ -266,6 +274,7 @@ fn shutdown_removes_the_tap_and_a_lost_device_is_reported() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn packet_longer_than_the_path_mtu_is_counted() {
     let [a, b] = hosts_with(Workers::ByProcessor);
     let fits = pod_mtu(1500, a.underlay.ip()).unwrap();
@@ -280,7 +289,7 @@ fn packet_longer_than_the_path_mtu_is_counted() {
 }
 
 /// Sends 1,000 invalid datagrams to the data socket, and returns their number.
-fn send_garbage(a: &Host, b: &Host) -> u64 {
+fn send_garbage(a: &DataplaneHost, b: &DataplaneHost) -> u64 {
     let mut random = 0x2545_f491_4f6c_dd1d_u64;
     let mut next = || {
         random ^= random << 13;
@@ -305,7 +314,7 @@ fn send_garbage(a: &Host, b: &Host) -> u64 {
 }
 
 /// Sends a datagram from host A's underlay to host B's data socket.
-fn send(a: &Host, b: &Host, datagram: &[u8]) {
+fn send(a: &DataplaneHost, b: &DataplaneHost, datagram: &[u8]) {
     let send = || UdpSocket::bind("0.0.0.0:0").unwrap().send_to(datagram, b.underlay).unwrap();
     a.netns.run(send).unwrap();
 }
@@ -322,7 +331,7 @@ struct Pod {
 }
 
 impl Pod {
-    fn at(host: &Host) -> Self {
+    fn at(host: &DataplaneHost) -> Self {
         let socket = host.netns.run(|| UdpSocket::bind((host.v4, 0)).unwrap()).unwrap();
         socket.set_nonblocking(true).unwrap();
         let to = socket.local_addr().unwrap().to_string().parse().unwrap();

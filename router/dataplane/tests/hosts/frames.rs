@@ -1,24 +1,21 @@
 //! Checks single frames of Pods byte by byte. Each host has a bridge with the data plane's TAP and a second TAP,
 //! through which the test acts as a Pod. Needs root, /dev/net/tun and the command `ip`.
 
-#![allow(clippy::unwrap_used)]
-
-#[allow(dead_code)]
-mod lab;
-
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
-use lab::{Host, Workers, hosts, hosts_with, ip, name, spec, until};
 use nix::poll::{PollFd, PollFlags, poll};
 use weft_dataplane::{DataEvent, DropReason, Hop, PeerSlot, Tables};
 use weft_netio::tap::{Tap, VNET_HEADER_LEN};
+
+use crate::lab::{DataplaneHost, Workers, hosts, hosts_with, ip, name, spec, until};
 
 // These are not the addresses of the hosts' own TAPs, because their bridges would keep frames for them.
 const A: [u8; 6] = [0x0a, 0x58, 10, 32, 0, 2];
 const B: [u8; 6] = [0x0a, 0x58, 10, 40, 0, 2];
 
 #[test]
+#[ignore = "needs root"]
 fn frames_arrive_unchanged_byte_by_byte() {
     let [a, b] = hosts();
     let (from, to) = (pod(&a), pod(&b));
@@ -42,6 +39,7 @@ fn frames_arrive_unchanged_byte_by_byte() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn gso_frames_arrive_as_gso_frames() {
     let [a, b] = hosts();
     let (from, to) = (pod(&a), pod(&b));
@@ -60,6 +58,7 @@ fn gso_frames_arrive_as_gso_frames() {
 
 /// Tests lengths up to the maximum of IP, 65,535 bytes: every 61st length, or all of them if `WEFT_BULK_LONG` is set.
 #[test]
+#[ignore = "needs root"]
 fn gso_frames_of_any_length_lose_no_byte() {
     [Workers::One, Workers::BySession].into_iter().for_each(gso_frames_of_any_length);
 }
@@ -87,6 +86,7 @@ fn gso_frames_of_any_length(workers: Workers) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn tagged_frames_are_dropped_and_counted() {
     let [a, b] = hosts();
     let (from, to) = (pod(&a), pod(&b));
@@ -114,7 +114,7 @@ fn gso_frame(protocol: u8, kind: u8, offset: u8, len: usize) -> ([u8; VNET_HEADE
 }
 
 /// Attaches the host's TAP to a bridge with a second TAP, and returns that TAP. The test uses it as a Pod.
-fn pod(host: &Host) -> Tap {
+fn pod(host: &DataplaneHost) -> Tap {
     host.netns
         .run(|| {
             // Otherwise, the kernel sends multicast packets of its own.
@@ -136,6 +136,7 @@ fn pod(host: &Host) -> Tap {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn kernel_accepts_gso_frames_with_extension_headers() {
     let [a, b] = hosts();
     let (from, to) = (pod(&a), pod(&b));
@@ -211,6 +212,7 @@ fn ipv4(protocol: u8, len: usize) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn frame_for_a_peer_without_a_session_waits_for_it() {
     let [a, b] = hosts();
     let (from, to) = (pod(&a), pod(&b));

@@ -32,7 +32,7 @@ pub(crate) const THIRD_SESSION: ReceiverIndex = ReceiverIndex(0xcccc_0000);
 pub(crate) const THIRD_IP: [u8; 4] = [10, 46, 0, 1];
 
 /// One host.
-pub(crate) struct Host {
+pub(crate) struct DataplaneHost {
     pub(crate) netns: Netns,
     /// The overlay addresses.
     pub(crate) v4: IpAddr,
@@ -96,12 +96,12 @@ pub(crate) enum Workers {
 }
 
 /// Creates both hosts, which forward to each other.
-pub(crate) fn hosts() -> [Host; 2] {
+pub(crate) fn hosts() -> [DataplaneHost; 2] {
     hosts_with(Workers::One)
 }
 
 /// Creates both hosts. Host B has these workers.
-pub(crate) fn hosts_with(workers: Workers) -> [Host; 2] {
+pub(crate) fn hosts_with(workers: Workers) -> [DataplaneHost; 2] {
     let netns = [0, 1].map(|_| Netns::unshared().expect("this test needs root: CAP_SYS_ADMIN"));
     let [a, b] = &netns;
     a.run(|| {
@@ -181,7 +181,7 @@ pub(crate) fn spec_of(index: usize, underlays: [SocketAddr; 2], suite: Suite) ->
     spec
 }
 
-fn start(netns: Netns, plan: &Plan, workers: Workers) -> Host {
+fn start(netns: Netns, plan: &Plan, workers: Workers) -> DataplaneHost {
     let realtime = !matches!(workers, Workers::BySession);
     let config = DataplaneConfig { realtime, ..DataplaneConfig::default() };
     let queue_pairs = match (plan.role, workers) {
@@ -211,7 +211,7 @@ fn start(netns: Netns, plan: &Plan, workers: Workers) -> Host {
     let queue_pairs =
         taps.into_iter().zip(data).map(|(tap, socket)| QueuePair { tap, socket }).collect();
     let dataplane = Dataplane::start(queue_pairs, Arc::clone(&tables), on_event, config).unwrap();
-    Host {
+    DataplaneHost {
         netns,
         v4: plan.v4.parse().unwrap(),
         v6: plan.v6.parse().unwrap(),
@@ -223,7 +223,7 @@ fn start(netns: Netns, plan: &Plan, workers: Workers) -> Host {
     }
 }
 
-impl Host {
+impl DataplaneHost {
     pub(crate) fn counters(&self) -> Counters {
         self.dataplane.counters()
     }

@@ -1,10 +1,5 @@
 //! Loads rulesets and transactions into the kernel, and compares its verdicts with those of the interpreter. Everything
 //! happens in temporary network namespaces. Needs root, nft, ip and socat.
-#![allow(clippy::unwrap_used, reason = "test harness: malformed data must fail the test")]
-
-#[allow(dead_code, reason = "shared with other tests, which use all of it")]
-#[path = "random/cluster.rs"]
-mod cluster;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,6 +12,8 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use serde_json::Value;
 use weft_policy::nft::{Packet, PacketState, PacketVerdict, Payload, Ruleset};
 use weft_policy::{Cluster, Protocol, parse};
+
+use crate::random::cluster;
 
 /// The number of pairs of clusters to test.
 const PAIRS: usize = 12;
@@ -65,6 +62,7 @@ fn content(listing: &str) -> BTreeMap<String, Vec<Value>> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn kernel_accepts_rulesets_and_transactions() {
     let directory = Removed::new("rulesets");
     let clusters = clusters(2 * PAIRS);
@@ -93,6 +91,7 @@ fn kernel_accepts_rulesets_and_transactions() {
 /// Covers TCP connections between two Pods in both directions and both families. The rules have numbers, ranges and
 /// names of ports, blocks and selectors.
 #[test]
+#[ignore = "needs root"]
 fn kernel_agrees_with_the_interpreter() {
     let mut cluster = Cluster::default();
     cluster.add(parse("manifests", MANIFESTS).unwrap().objects).unwrap();

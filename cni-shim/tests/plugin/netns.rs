@@ -4,9 +4,6 @@
 //! The tests inspect the results with `ip` and `bridge`, so that the code under test does not
 //! verify itself.
 
-#![allow(dead_code, reason = "each test binary uses a part")]
-#![allow(unreachable_pub, reason = "a module of two test binaries")]
-
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Mutex;
@@ -18,7 +15,7 @@ use weft_lab::namespace::{inside, run};
 static MAKING: Mutex<()> = Mutex::new(());
 
 /// A network namespace, removed on drop.
-pub struct Netns(String);
+pub(crate) struct Netns(String);
 
 impl Netns {
     /// Creates a namespace.
@@ -26,7 +23,7 @@ impl Netns {
     /// # Panics
     /// If the process lacks the capability. A missing capability is a failure, not a reason to skip
     /// the test.
-    pub fn new(tag: &str) -> Self {
+    pub(crate) fn new(tag: &str) -> Self {
         let netns = Self(format!("weft-t{}-{tag}", std::process::id()));
         let _one = MAKING.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         run(Command::new("ip").args(["netns", "add", &netns.0]), "")
@@ -34,30 +31,30 @@ impl Netns {
         netns
     }
 
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.0
     }
 
-    pub fn path(&self) -> PathBuf {
+    pub(crate) fn path(&self) -> PathBuf {
         PathBuf::from("/run/netns").join(&self.0)
     }
 
     /// Runs a command inside the namespace and returns its output.
-    pub fn exec(&self, program: &str, args: &[&str]) -> String {
+    pub(crate) fn exec(&self, program: &str, args: &[&str]) -> String {
         run(self.command(program).args(args), "").unwrap()
     }
 
-    pub fn ip(&self, args: &[&str]) -> String {
+    pub(crate) fn ip(&self, args: &[&str]) -> String {
         run(Command::new("ip").args(["-n", &self.0]).args(args), "").unwrap()
     }
 
     /// Returns a command that runs inside the namespace.
-    pub fn command(&self, program: &str) -> Command {
+    pub(crate) fn command(&self, program: &str) -> Command {
         inside(&self.0, program)
     }
 
     /// Returns the interfaces with their addresses.
-    pub fn interfaces(&self) -> String {
+    pub(crate) fn interfaces(&self) -> String {
         let mut interfaces = String::new();
         for line in self.ip(&["addr"]).lines() {
             let words: Vec<_> = line.split_whitespace().collect();
@@ -74,7 +71,7 @@ impl Netns {
 
     /// Returns interfaces, addresses and routes, so that two states can be compared. Carriers are
     /// left out, because they change by themselves.
-    pub fn state(&self) -> String {
+    pub(crate) fn state(&self) -> String {
         let mut state = String::new();
         for line in self.ip(&["-br", "link"]).lines() {
             let fields: Vec<_> = line.split_whitespace().collect();
@@ -95,10 +92,10 @@ impl Drop for Netns {
 }
 
 /// A namespace that plays the host. It has the bridge `weft`, and code can run inside it.
-pub struct Host(Netns);
+pub(crate) struct BridgeNetns(Netns);
 
-impl Host {
-    pub fn new(tag: &str) -> Self {
+impl BridgeNetns {
+    pub(crate) fn new(tag: &str) -> Self {
         let host = Self(Netns::new(tag));
         // A bridge without an address of its own adopts one of its ports', which would change
         // `state`.
@@ -108,7 +105,10 @@ impl Host {
     }
 
     /// Runs `job` on a thread inside the namespace.
-    pub fn run<T: Send + 'static>(&self, job: impl Future<Output = T> + Send + 'static) -> T {
+    pub(crate) fn run<T: Send + 'static>(
+        &self,
+        job: impl Future<Output = T> + Send + 'static,
+    ) -> T {
         let run = || {
             let mut runtime = tokio::runtime::Builder::new_current_thread();
             runtime.enable_all().build().unwrap().block_on(job)
@@ -117,7 +117,7 @@ impl Host {
     }
 }
 
-impl std::ops::Deref for Host {
+impl std::ops::Deref for BridgeNetns {
     type Target = Netns;
 
     fn deref(&self) -> &Netns {

@@ -1,7 +1,5 @@
 //! Tests with real sockets: the shared port, the steering filter, batches.
 
-#![allow(clippy::unwrap_used)]
-
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::num::NonZeroU8;

@@ -2,14 +2,9 @@
 //!
 //! The data lives outside the project: in the directory that `WEFT_CONFORMANCE_DIR` names, else in
 //! `../shared/conformance` beside the repository. `scripts/test` runs these tests if it is there.
-#![allow(clippy::unwrap_used, reason = "test harness: malformed data must fail the test")]
 
-mod conformance {
-    pub(crate) mod data;
-    pub(crate) mod replay;
-}
-
-use conformance::{data, replay};
+mod data;
+mod replay;
 
 /// The number of cells in each file, to detect a harness that skips some.
 const UPSTREAM_CELLS: usize = 711;

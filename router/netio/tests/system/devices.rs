@@ -2,8 +2,6 @@
 //! CAP_NET_ADMIN and /dev/net/tun for TAP devices. The namespaces have no names and disappear with
 //! the test.
 
-#![allow(clippy::unwrap_used)]
-
 use std::io;
 use std::net::UdpSocket;
 use std::num::NonZeroU8;
@@ -15,6 +13,7 @@ use weft_netio::tap::{Tap, TapError, VNET_HEADER_LEN};
 use weft_netio::wait::{Waker, readable_or_raised};
 
 #[test]
+#[ignore = "needs root"]
 fn tap_transfers_frames_in_both_directions() {
     fresh_netns()
         .run(|| {
@@ -53,6 +52,7 @@ fn tap_transfers_frames_in_both_directions() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn idle_tap_would_block_and_removed_tap_fails() {
     fresh_netns()
         .run(|| {
@@ -71,6 +71,7 @@ fn idle_tap_would_block_and_removed_tap_fails() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn existing_device_is_never_taken_over() {
     fresh_netns()
         .run(|| {
@@ -91,6 +92,7 @@ fn existing_device_is_never_taken_over() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn flows_stay_on_one_queue_and_all_queues_are_used() {
     fresh_netns()
         .run(|| {
@@ -143,6 +145,7 @@ fn udp_frames_from(queue: &Tap, port: u16) -> impl Iterator<Item = ()> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn only_the_new_thread_enters_the_namespace() {
     let netns = fresh_netns();
     let inside = netns.run(|| std::fs::read_link("/proc/thread-self/ns/net").unwrap()).unwrap();
