@@ -183,8 +183,10 @@ fn flood_of_one_pod_does_not_stop_the_answers_for_others() {
     let flood = "exec 3>/dev/udp/$0/53; while :; do printf \"$1\" >&3; done";
     let _floods =
         [(); 2].map(|()| lab.podspawn(1, "flooder", &["bash", "-c", flood, server, query]));
-    for _ in 0..20 {
-        let found = run(&lab, 1, "client", &["getent", "hosts", "flooder"]);
+    lab.await_metric(1, "weft_dns_queries_total", 10_000.0);
+    for _ in 0..100 {
+        // A search for IPv6 addresses would end at the host's name servers, which a lab cannot reach.
+        let found = run(&lab, 1, "client", &["getent", "ahostsv4", "flooder"]);
         assert_eq!(found.code, 0, "{found:?}");
     }
 }
