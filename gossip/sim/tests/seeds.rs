@@ -1,4 +1,4 @@
-//! Plays two hundred histories, tests a crash at every write of some short ones, and shows that the simulator can fail.
+//! Plays histories with fixed seeds, tests a crash at every write of some short ones, and shows that the simulator can fail.
 //! To play more: `scripts/test --long`, or `cargo run -p weft-sim -- --seeds 1000 --seed 5000`.
 
 use std::sync::Mutex;
@@ -16,6 +16,13 @@ fn play(count: u64, options: &Options) -> Vec<String> {
 }
 
 #[test]
+fn fifty_histories_keep_all_invariants() {
+    let failures = play(50, &Options::default());
+    assert!(failures.is_empty(), "{} failed\n{}", failures.len(), failures.join("\n"));
+}
+
+#[test]
+#[ignore = "run by scripts/test --long"]
 fn two_hundred_histories_keep_all_invariants() {
     let failures = play(200, &Options::default());
     assert!(failures.is_empty(), "{} failed\n{}", failures.len(), failures.join("\n"));
@@ -56,7 +63,7 @@ fn crash_at_every_write_is_survived() {
     }
 }
 
-/// Mixed releases are part of the two hundred histories. This shows that those cover what they are meant to.
+/// Mixed releases are part of the usual histories. This shows that those cover what they are meant to.
 #[test]
 fn histories_with_mixed_releases_upgrade_roll_back_and_raise_levels() {
     let options = Options { releases: Some(true), nodes: Some(4), ..Options::default() };
