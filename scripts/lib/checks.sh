@@ -9,12 +9,73 @@ readonly ALLOWED_LICENCES='["MIT", "MIT-0", "Apache-2.0", "Apache-2.0 WITH LLVM-
 readonly IMPURE='tokio|mio|async-std|smol|socket2|quinn(-udp)?|rtnetlink|netlink-[a-z-]+|nix|rustix|hyper|weft-netio'
 readonly PURE_CRATES=(weft-{api,crypto,dns,effects,engine,gossip,names,path,policy,rate})
 
+# The Python files that ruff and mypy do not check.
+readonly PYTHON_EXEMPT=$WEFT_REPO/scripts/lib/python-exempt.txt
+
 check_shell() {
     local files
     mapfile -t files < <(git ls-files -co --exclude-standard scripts deploy .ci |
         while read -r file; do head -n 1 -- "$file" | grep -Eq '^#!.*(ba)?sh|shellcheck shell=' && printf '%s\n' "$file"; done)
     shellcheck --external-sources --source-path=SCRIPTDIR -- "${files[@]}"
     say "${#files[@]} shell scripts are clean"
+}
+
+# check_python: runs ruff on the Python files that are not exempt, and mypy on those of them that are no tests.
+check_python() {
+    local file files=() status=0
+    while read -r file; do
+        [[ -f $file ]] || continue
+        if [[ $file == *.py ]] || head -n 1 -- "$file" | grep -aq '^#!.*python'; then files+=("$file"); fi
+    done < <(git ls-files -co --exclude-standard -- . ':!fuzz/corpus' | grep -vxFf "$PYTHON_EXEMPT")
+    ((${#files[@]})) || { say "there is no new Python file to check" && return; }
+    install_python_tools
+    "$PYTHON_TOOLS_DIR/bin/ruff" check --quiet --isolated --no-cache -- "${files[@]}" || status=1
+    for file in "${files[@]}"; do
+        case /$file in */tests/* | */test_*.py | *_test.py) continue ;; esac
+        # New files may use exempt ones, which have no types, and which scripts find by extending sys.path.
+        "$PYTHON_TOOLS_DIR/bin/mypy" --strict --allow-untyped-calls --follow-imports=silent --ignore-missing-imports \
+            --no-error-summary --cache-dir "$PYTHON_TOOLS_DIR/cache" -- "$file" || status=1
+    done
+    ((status == 0)) || return 1
+    say "${#files[@]} new Python files are clean"
+}
+
+check_rustdoc() {
+    # With the examples, the dependencies have the same features as for clippy, so cargo does not check them again.
+    RUSTDOCFLAGS='-D warnings' cargo doc --workspace --lib --examples --locked --quiet --keep-going --no-deps \
+        --document-private-items
+}
+
+# declared_dependencies MANIFEST: prints the names of the dependencies in a Cargo.toml, except for those whose line ends
+# with the comment "# features only".
+declared_dependencies() {
+    awk -F '[ .=]' '/^\[/ { inside = /dependencies\]$/ } inside && /^[a-z]/ && !/# features only$/ { print $1 }' "$1"
+}
+
+# check_unused_dependencies: fails if a crate declares a dependency that its code does not name, or the workspace one that
+# no crate declares.
+check_unused_dependencies() {
+    local manifest manifests name unused=()
+    mapfile -t manifests < <(git ls-files -co --exclude-standard '*/Cargo.toml' ':!scripts/lib/features')
+    for name in $(declared_dependencies Cargo.toml); do
+        grep -q "^${name}[ .]" "${manifests[@]}" || unused+=("Cargo.toml: $name")
+    done
+    for manifest in "${manifests[@]}"; do
+        for name in $(declared_dependencies "$manifest"); do
+            grep -rqsE --include '*.rs' "^([^/]*[^:/[:alnum:]_])?(${name//-/_}::|use ${name//-/_}\b)" \
+                "${manifest%/*}"/{src,tests,benches,examples,fuzz_targets} || unused+=("$manifest: $name")
+        done
+    done
+    ((${#unused[@]} == 0)) || die "nothing uses these dependencies; remove them:$(printf '\n  %s' "${unused[@]}")"
+    say "all declared dependencies are used"
+}
+
+# check_shared_features: fails if weft-features does not enable all features that the tests of the workspace enable.
+check_shared_features() {
+    local all shared missing tree=(cargo tree --locked --prefix none --format '{p} {f}')
+    all=$("${tree[@]}" --workspace) && shared=$("${tree[@]}" -p weft-features) || return
+    missing=$(grep -vxFf <(say "${shared// (\*)/}") <<<"${all// (\*)/}" | grep . | sort -u) || true
+    [[ -z $missing ]] || die "add these dependencies or features to scripts/lib/features/Cargo.toml:"$'\n'"$missing"
 }
 
 # refuse_dependencies PATTERN RULE CRATE...: fails if one of the crates depends on a crate whose name matches.
@@ -93,7 +154,7 @@ build_tests() {
     counts=$(mktemp)
     # Towards the end, single large crates leave a processor idle. A pipeline runs both at the same time, although nothing
     # passes through it.
-    { "$WEFT_REPO/scripts/gauge" >"$counts"; } | cargo test --workspace --locked --no-run --quiet || status=$?
+    { "$WEFT_REPO/scripts/gauge" >"$counts"; } | cargo test --workspace --tests --locked --no-run --quiet || status=$?
     cat -- "$counts"
     rm -f -- "$counts"
     return "$status"
@@ -107,14 +168,13 @@ run_long() {
     say "simulations with seeds from $base on; to repeat them, set WEFT_SIM_SEED=$base"
     cargo run --quiet --locked -p weft-sim -- --seeds 1000 --seed "$base" || status=$?
     cargo run --quiet --locked -p weft-sim -- --operators --seeds 10000 --seed "$base" || status=$?
-    WEFT_MODEL_LONG=1 cargo test --quiet --locked -p weft-model --test check -- --nocapture || status=$?
-    WEFT_BULK_LONG=1 cargo test --quiet --locked -p weft-dataplane --test bulk --test frames -- --test-threads 1 _byte ||
-        status=$?
+    WEFT_MODEL_LONG=1 cargo test --quiet --locked --workspace --test check -- --nocapture || status=$?
+    WEFT_BULK_LONG=1 cargo test --quiet --locked --workspace --test hosts -- --ignored --test-threads 1 _byte || status=$?
     local simulate=(cargo test --quiet --locked --profile simulation -p weft-engine --lib)
     WEFT_MESH_NODES=300 "${simulate[@]}" large_mesh::scenarios || status=$?
     WEFT_MESH_MINUTES=1440 "${simulate[@]}" halves_grow_apart || status=$?
     cargo build --release --quiet --locked -p weft-router -p weft-cni-shim || status=$?
-    WEFT_MESH_LONG=1 WEFT_BIN_DIR=$(target_dir)/release cargo test --quiet --locked -p weft-router --test lab sparse:: ||
+    WEFT_MESH_LONG=1 WEFT_BIN_DIR=$(target_dir)/release cargo test --quiet --locked --workspace --test lab sparse:: ||
         status=$?
     run_marked_tests 'run by scripts/test --long' || status=$?
     "$WEFT_REPO/scripts/fuzz" --seconds 60 || status=$?

@@ -47,6 +47,10 @@ chromium-headless-shell chromium-headless-shell
 readonly API_SERVER_PACKAGES=(kubernetes-server=1.34.3 kubernetes-client=1.34.3 etcd=3.4.16)
 readonly API_SERVER_DIR=$WEFT_REPO/target/apiserver
 
+# The packages of PyPI that check Python files, and their virtual environment.
+readonly PYTHON_TOOLS=(ruff==0.17.5 mypy==2.4.1)
+readonly PYTHON_TOOLS_DIR=$WEFT_REPO/target/python
+
 # missing_tools usual|tests: prints the packages of all missing commands, one per line.
 missing_tools() {
     local tool package tools=$WEFT_TOOLS
@@ -57,26 +61,42 @@ missing_tools() {
     done <<<"$tools"
 }
 
+# install_packages PACKAGE...: installs packages with apt-get.
+install_packages() {
+    command -v apt-get >/dev/null ||
+        die "apt-get does not exist here: install these packages by hand: $*"
+    require_root "installing $*"
+    say "Installing $*"
+    local log
+    log=$(mktemp)
+    if ! { apt-get update -q && DEBIAN_FRONTEND=noninteractive apt-get install -yq \
+        --no-install-recommends "$@"; } >"$log" 2>&1; then
+        tail -n 20 "$log" >&2
+        rm -f -- "$log"
+        die "apt-get could not install $*"
+    fi
+    rm -f -- "$log"
+}
+
 # install_tools usual|tests: installs the missing tools with apt-get.
 install_tools() {
     local packages
     mapfile -t packages < <(missing_tools "$@")
     ((${#packages[@]})) || return 0
-    command -v apt-get >/dev/null ||
-        die "apt-get does not exist here: install these packages by hand: ${packages[*]}"
-    require_root "installing ${packages[*]}"
-    say "Installing ${packages[*]}"
-    local log
-    log=$(mktemp)
-    if ! { apt-get update -q && DEBIAN_FRONTEND=noninteractive apt-get install -yq \
-        --no-install-recommends "${packages[@]}"; } >"$log" 2>&1; then
-        tail -n 20 "$log" >&2
-        rm -f -- "$log"
-        die "apt-get could not install ${packages[*]}"
-    fi
-    rm -f -- "$log"
+    install_packages "${packages[@]}"
     mapfile -t packages < <(missing_tools "$@")
     ((${#packages[@]} == 0)) || die "still missing after apt-get: ${packages[*]}"
+}
+
+# install_python_tools: installs ruff and mypy, unless the pinned versions are there.
+install_python_tools() {
+    [[ $(cat -- "$PYTHON_TOOLS_DIR/packages" 2>/dev/null) != "${PYTHON_TOOLS[*]}" ]] || return 0
+    python3 -c 'import ensurepip' 2>/dev/null || install_packages python3-venv
+    say "Installing ${PYTHON_TOOLS[*]}"
+    python3 -m venv --clear "$PYTHON_TOOLS_DIR"
+    "$PYTHON_TOOLS_DIR/bin/pip" install --quiet --disable-pip-version-check "${PYTHON_TOOLS[@]}" ||
+        die "pip could not install ${PYTHON_TOOLS[*]}"
+    say "${PYTHON_TOOLS[*]}" >"$PYTHON_TOOLS_DIR/packages"
 }
 
 # missing_api_server: prints why the API server is not installed, and how to get it. Prints nothing if it is installed.

@@ -3,17 +3,29 @@
 #
 # A test that cannot always run has the attribute #[ignore = "REASON"]. If the reason begins with "run by", the test is
 # no part of the usual run, and is not counted. Any other test runs if missing_prerequisite finds nothing missing, and
-# otherwise counts as skipped.
+# otherwise counts as skipped. The tests of whole hosts are the target "lab". All of them need root, and do not say so.
 
 readonly CARGO_TEST=(cargo test --workspace --locked --no-fail-fast)
 readonly TEST_SECONDS=${WEFT_TEST_SECONDS:-2400}
 
+# Whether to leave out the tests that need root.
+QUICK=0
+
 # The results of run_tests. Each skipped test is an element "NAME: REASON".
 TESTS_PASSED=0 TESTS_FAILED=0 TESTS_SKIPPED=()
+
+# is_counted REASON: returns whether the tests with this reason belong to this run.
+is_counted() {
+    case $1 in
+    'run by '*) return 1 ;;
+    'needs root') ((!QUICK)) ;;
+    esac
+}
 
 # missing_prerequisite REASON: prints what to do so that the tests with this reason can run. Prints nothing if they can.
 missing_prerequisite() {
     case $1 in
+    'needs root') ((EUID == 0)) || say "run scripts/test as root" ;;
     'needs an API server') missing_api_server ;;
     'needs the conformance data')
         [[ -v WEFT_CONFORMANCE_DIR || -d $WEFT_REPO/../shared/conformance ]] ||
@@ -54,7 +66,7 @@ run_selection() {
     while read -r name reason; do
         [[ -n $name ]] || continue
         [[ -z $filters ]] || grep -qxF -- "$name" <<<"$selected" || continue
-        if [[ $reason != 'run by '* ]]; then
+        if is_counted "$reason"; then
             missing=$(missing_prerequisite "$reason")
             [[ -n $missing ]] || continue
             say "test $name${WEFT_PLAIN_ROUTES:+ (WEFT_PLAIN_ROUTES=$WEFT_PLAIN_ROUTES)} ... skipped, $reason: $missing"
@@ -75,45 +87,66 @@ run_marked_tests() {
     ((${#names[@]} == 0)) || "${CARGO_TEST[@]}" --quiet --tests -- --ignored --exact "${names[@]}"
 }
 
-# run_lab_tests: runs the tests of whole hosts. Then it repeats those of what protects Pods, with daemons that trust the
-# lab's network, so that the packets take VXLAN, and then plain routes.
-run_lab_tests() {
-    local status=0 routes
-    run_selection '' --test lab || status=$?
-    for routes in off on; do
-        WEFT_TRUSTED_SUBNETS=10.99.0.0/24 WEFT_PLAIN_ROUTES=$routes \
-            run_selection 'captured:: hostile_pod:: mtu:: netpol:: policies:: ports::' --test lab || status=$?
-    done
-    return "$status"
+# run_kernel_path_tests on|off: repeats the tests of what protects Pods, with daemons that trust the lab's network. The
+# packets take plain routes if the argument is "on", and otherwise VXLAN. One test runs at a time, to add little load.
+run_kernel_path_tests() {
+    WEFT_TRUSTED_SUBNETS=10.99.0.0/24 WEFT_PLAIN_ROUTES=$1 RUST_TEST_THREADS=1 \
+        run_selection 'captured:: hostile_pod:: mtu:: netpol:: policies:: ports::' --test lab
+}
+
+# other_targets: prints the arguments of cargo that select all targets with tests except "lab", one per line. It does not
+# use jq, which --quick must do without.
+other_targets() {
+    say --lib
+    cargo metadata --locked --no-deps --format-version 1 | tr '{' '\n' |
+        sed -nE 's/^"kind":\["(bin|test)"\].*"name":"([^"]+)".*"test":true.*/--\1=\2/p' | grep -vx -- --test=lab
 }
 
 # run_other_tests: runs all tests except those of whole hosts.
 run_other_tests() {
     local status=0 targets
-    mapfile -t targets < <(cargo metadata --locked --no-deps --format-version 1 |
-        jq -r '.packages[].targets[] | select(.kind == ["test"] and .name != "lab") | "--test", .name')
-    run_selection '' --lib --bins "${targets[@]}" || status=$?
+    targets=$(other_targets) || return
+    mapfile -t targets <<<"$targets"
+    run_selection '' "${targets[@]}" || status=$?
     timeout --foreground "$TEST_SECONDS" "${CARGO_TEST[@]}" --doc || status=$?
     return "$status"
 }
 
-# run_tests: runs all tests of the workspace, and sets TESTS_PASSED, TESTS_FAILED and TESTS_SKIPPED. It fails only if the
-# tests cannot be built.
-run_tests() {
-    local logs status=0
+# run_quick_tests LOGS: runs the tests that need no root, and writes their output to a file in this directory too.
+run_quick_tests() {
+    run_other_tests 2>&1 | tee "$1/others"
+}
+
+# run_all_tests LOGS: runs all tests, and writes their output to files in this directory too.
+run_all_tests() {
+    local status=0
     # Building takes minutes on a new machine, and must not count towards the timeout of the tests.
-    "${CARGO_TEST[@]}" --no-run --quiet
-    logs=$(mktemp -d)
-    # The tests of whole hosts mostly wait, and the others mostly compute, so both run at the same time. Tests that need
-    # the processors for themselves wait for the lock.
-    export WEFT_TESTS_LOCK=$logs/lock
+    "${CARGO_TEST[@]}" --tests --no-run --quiet || return
+    # The tests of whole hosts mostly wait, and the others mostly compute, so all run at the same time. Nothing passes
+    # through the pipeline: unlike background jobs, its parts end on Ctrl-C. Tests that need the processors for themselves
+    # take the lock exclusively.
+    local -x WEFT_TESTS_LOCK=$1/lock
+    : >"$WEFT_TESTS_LOCK"
     {
-        flock 9
+        flock --shared 9
         renice -n 10 -p "$BASHPID" >/dev/null
         run_other_tests
-    } 9>"$WEFT_TESTS_LOCK" >"$logs/others" 2>&1 | run_lab_tests 2>&1 | tee "$logs/lab" || status=$?
-    unset WEFT_TESTS_LOCK
-    cat -- "$logs/others"
+    } 9<"$WEFT_TESTS_LOCK" >"$1/others" 2>&1 |
+        { run_kernel_path_tests off >"$1/vxlan" 2>&1; } |
+        { run_kernel_path_tests on >"$1/routes" 2>&1; } |
+        run_selection '' --test lab 2>&1 | tee "$1/lab" || status=$?
+    heading 'tests over VXLAN' && cat -- "$1/vxlan"
+    heading 'tests over plain routes' && cat -- "$1/routes"
+    heading 'tests without whole hosts' && cat -- "$1/others"
+    return "$status"
+}
+
+# run_tests FUNCTION: calls one of the two functions above, and sets TESTS_PASSED, TESTS_FAILED and TESTS_SKIPPED.
+run_tests() {
+    local logs status=0
+    logs=$(mktemp -d)
+    : >"$logs/others"
+    "$1" "$logs" || status=$?
     read -r TESTS_PASSED TESTS_FAILED < <(awk '/^test result:/ { passed += $4; failed += $6 }
         END { print passed + 0, failed + 0 }' "$logs"/*)
     # Only examples in doc comments are still reported as ignored.
@@ -123,7 +156,7 @@ run_tests() {
         # The reasons are repeated here, because the end of a long log is often all that is kept.
         grep -h -A 8 "^thread .* panicked at" "$logs"/* | cut -c 1-300 >&2 || say "no test has panicked" >&2
         awk '/^test .* \.\.\. FAILED$/ { print "failed: " $2 }' "$logs"/* | sort -u >&2
-        # A test program that crashes or runs out of time prints no result.
+        # A test program that cannot be built, crashes or runs out of time prints no result.
         ((TESTS_FAILED > 0)) || TESTS_FAILED=1
     fi
     rm -rf -- "$logs"
@@ -132,5 +165,6 @@ run_tests() {
 # print_test_summary: prints the skipped tests with their reasons, and then the numbers of tests.
 print_test_summary() {
     if ((${#TESTS_SKIPPED[@]})); then printf 'skipped: %s\n' "${TESTS_SKIPPED[@]}"; fi
+    if ((QUICK)); then say "The tests that need root did not run, and are not counted"; fi
     say "$TESTS_PASSED passed, $TESTS_FAILED failed, ${#TESTS_SKIPPED[@]} skipped"
 }

@@ -5,13 +5,13 @@ use serde_json::Value;
 use crate::harness::{Lab, PATIENCE, binaries, eventually};
 
 /// A host whose container runtime looks for its plugins in directories of the lab.
-struct Host {
+struct CheckedHost {
     lab: Lab,
     /// The flags that name these directories and the configuration file.
     flags: Vec<String>,
 }
 
-impl Host {
+impl CheckedHost {
     fn new(lab: Lab) -> Self {
         let path = |name: &str| lab.dir().join(name).display().to_string();
         let flags = ["--bin-dir", &path("bin"), "--conf-dir", &path("net.d")];
@@ -63,7 +63,7 @@ impl Host {
 
 #[test]
 fn check_names_each_fault_with_a_command_that_repairs_it() {
-    let host = Host::new(Lab::pair("check", &[]));
+    let host = CheckedHost::new(Lab::pair("check", &[]));
     let secret = host.lab.dir().join("secret").display().to_string();
     let (bin, conf) = (&host.flags[1], &host.flags[3]);
 
@@ -121,13 +121,13 @@ fn check_names_each_fault_with_a_command_that_repairs_it() {
 
 #[test]
 fn check_finds_what_would_keep_a_daemon_from_starting() {
-    let mut host = Host::new(Lab::up("nodaemon", 1));
+    let mut host = CheckedHost::new(Lab::up("nodaemon", 1));
     let dir = host.lab.host_dir(1);
     let (config, secret) = (dir.join("weft.toml"), dir.join("secret"));
     let settings = format!("secret-file = {secret:?}\ndata-dir = {:?}\n", dir.join("data"));
     std::fs::write(&config, &settings).expect("the lab's directory can be written");
     host.flags.extend(["--config".to_owned(), config.display().to_string()]);
-    let found = |host: &Host| {
+    let found = |host: &CheckedHost| {
         let problems = host.problems(&[]);
         let problems = problems.into_iter().map(|problem| {
             let [name, state] = ["name", "state"].map(|key| problem[key].as_str().expect("text"));

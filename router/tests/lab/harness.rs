@@ -11,8 +11,9 @@ use std::time::{Duration, SystemTime};
 use serde_json::Value;
 use weft_lab::command::Done;
 use weft_lab::namespace::{feed, inside, run};
-use weft_lab::testing::Permit;
+pub(crate) use weft_lab::project::repository;
 pub(crate) use weft_lab::testing::{Background, Outcome, PATIENCE, eventually};
+use weft_lab::testing::{Permit, require_root};
 
 /// The socat address of a server that answers each request with "hello". It reads the request first: if a command exits
 /// before socat has passed the request to it, socat drops the answer.
@@ -57,6 +58,7 @@ impl Lab {
     }
 
     fn with(permit: Permit, name: &str, hosts: usize) -> Self {
+        require_root();
         static REAPED: OnceLock<()> = OnceLock::new();
         REAPED.get_or_init(weft_lab::Lab::reap);
         static NUMBER: AtomicU32 = AtomicU32::new(0);
@@ -278,11 +280,6 @@ impl Drop for Lab {
 
 fn outcome(command: &mut Command) -> Outcome {
     feed(command, b"").unwrap_or_else(|error| panic!("{command:?}: {error}")).into()
-}
-
-/// Returns the root directory of the project.
-pub(crate) fn repository() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the project")
 }
 
 /// Returns the directory with `weft` and `weft-net`: `WEFT_BIN_DIR`, or else that of this build. Cargo builds only `weft`

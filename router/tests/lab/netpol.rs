@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use crate::harness::{Lab, PATIENCE, eventually};
-use crate::probe::{self, Family, Host, Kind, Prober};
+use crate::probe::{self, Family, Kind, Prober, Recorder};
 
 /// The number of connections to check. Of the 711 recorded ones, those of a Pod with itself are left out, because the
 /// kernel applies no policy to them.
@@ -54,7 +54,7 @@ struct Cluster {
     pods: BTreeMap<String, Pod>,
     /// The Pods' addresses in the recorded policies.
     recorded: BTreeMap<String, String>,
-    hosts: Vec<Host>,
+    hosts: Vec<Recorder>,
     /// The last source port in use.
     port: u16,
     /// The number of manifests applied so far.
@@ -66,7 +66,7 @@ struct Cluster {
 impl Cluster {
     fn up(file: &Value) -> Self {
         let lab = Lab::pair("netpol", &[]);
-        let hosts = [1, 2].map(|host| Host::new(lab.namespace(host))).into();
+        let hosts = [1, 2].map(|host| Recorder::new(lab.namespace(host))).into();
         let ips = file["ips"].as_object().expect("addresses of Pods");
         let recorded =
             ips.iter().map(|(name, ip)| (name.clone(), ip.as_str().expect("an address").into()));

@@ -67,9 +67,9 @@ impl Family {
 type Flow = (IpAddr, u16, IpAddr);
 
 /// A host that records packets.
-pub(crate) struct Host(String);
+pub(crate) struct Recorder(String);
 
-impl Host {
+impl Recorder {
     /// Creates the nftables table. It is deleted together with the namespace.
     pub(crate) fn new(namespace: String) -> Self {
         nft(&namespace, RECORDING).expect("the table can be created");
@@ -224,7 +224,7 @@ impl Probe {
 /// # Panics
 /// In the same case as [`ask`].
 pub(crate) fn matrix(
-    hosts: &[Host],
+    hosts: &[Recorder],
     pods: &[&Prober],
     kind: Kind,
     port: u16,
@@ -254,7 +254,7 @@ pub(crate) fn matrix(
 /// # Panics
 /// If a probe is neither answered nor dropped by a policy.
 pub(crate) fn ask(
-    hosts: &[Host],
+    hosts: &[Recorder],
     pods: &[&Prober],
     attempts: &[Attempt],
     last_port: &mut u16,
@@ -274,7 +274,7 @@ pub(crate) fn ask(
 }
 
 /// Waits until each probe has either got a reply or been dropped.
-fn await_all(hosts: &[Host], pods: &[&Prober], probes: &mut [Probe]) {
+fn await_all(hosts: &[Recorder], pods: &[&Prober], probes: &mut [Probe]) {
     let deadline = Instant::now() + PATIENCE;
     let mut inits = BTreeSet::new();
     for turn in 1_u32.. {

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use serde_json::json;
 
 use crate::harness::{DUAL_STACK, Lab, PATIENCE, eventually};
-use crate::probe::{self, Attempt, Family, Host, Kind, Prober};
+use crate::probe::{self, Attempt, Family, Kind, Prober, Recorder};
 
 /// The namespaces. Each has a label `ns` with its name.
 pub(super) const X: &str = "x";
@@ -21,7 +21,7 @@ pub(super) const PODS: [(&str, &str, usize); 4] =
 pub(super) struct Cluster {
     /// The Pods, followed by the hosts.
     probers: Vec<Prober>,
-    hosts: Vec<Host>,
+    hosts: Vec<Recorder>,
     /// The last source port in use.
     port: u16,
     /// The names of the policies in force.
@@ -38,7 +38,7 @@ impl Cluster {
 
     pub(super) fn up(name: &str) -> Self {
         let lab = Lab::pair(name, &DUAL_STACK);
-        let hosts = [1, 2].map(|host| Host::new(lab.namespace(host))).into();
+        let hosts = [1, 2].map(|host| Recorder::new(lab.namespace(host))).into();
         let mut cluster =
             Self { probers: Vec::new(), hosts, port: 20_000, policies: BTreeSet::new(), lab };
         for (namespace, name, host) in PODS {

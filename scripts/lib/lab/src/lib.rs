@@ -18,6 +18,7 @@ pub mod namespace;
 mod nat;
 mod pods;
 mod process;
+pub mod project;
 pub mod testing;
 mod underlay;
 
@@ -140,7 +141,9 @@ impl Lab {
         for tag in Self::list() {
             let lab = Self { tag, programs: PathBuf::new() };
             let owner = lab.dir().join("owner");
-            if owner.exists() && PidFile::new(owner).running().is_none() {
+            // The file is empty for a moment while another process creates the lab.
+            let is_owned = fs::metadata(&owner).is_ok_and(|file| file.len() > 0);
+            if is_owned && PidFile::new(owner).running().is_none() {
                 lab.down();
             }
         }

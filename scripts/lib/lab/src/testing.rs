@@ -1,7 +1,7 @@
 //! Helpers for tests: waiting for conditions, background processes, and a limit for the load of the machine.
 
 use std::fs::File;
-use std::io::Read;
+use std::io::{Read, Write};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Condvar, Mutex, PoisonError};
@@ -28,6 +28,18 @@ pub fn eventually<T>(
             Err(_) => std::thread::sleep(pause),
         }
         pause = (2 * pause).min(Duration::from_millis(100));
+    }
+}
+
+/// Ends the test program with one line of explanation unless the user is root. Otherwise each test would fail by itself.
+pub fn require_root() {
+    if !nix::unistd::geteuid().is_root() {
+        // The test harness does not capture this output, and the lock keeps other tests from repeating it.
+        let mut stderr = std::io::stderr().lock();
+        let line =
+            "the tests of whole hosts need root: 'scripts/test --quick' runs those that do not";
+        let _ = writeln!(stderr, "{line}");
+        std::process::exit(1);
     }
 }
 
@@ -103,31 +115,39 @@ static RELEASED: Condvar = Condvar::new();
 
 /// The permission to use hosts, until this value is dropped.
 #[derive(Debug)]
-pub struct Permit(usize);
+pub struct Permit {
+    hosts: usize,
+    _lock: Option<File>,
+}
 
 impl Permit {
     /// Waits until there is capacity for this number of hosts. A number above the capacity takes all of it.
     pub fn wait(hosts: usize) -> Self {
-        let hosts = hosts.min(CAPACITY);
+        Self::take(hosts.min(CAPACITY), File::lock_shared)
+    }
+
+    /// Waits until no other test uses hosts, and keeps all others from it.
+    pub fn alone() -> Self {
+        Self::take(CAPACITY, File::lock)
+    }
+
+    /// Locks the file by which the test programs of `scripts/test` take turns, and then waits for capacity.
+    fn take(hosts: usize, lock: fn(&File) -> std::io::Result<()>) -> Self {
+        let file = std::env::var_os("WEFT_TESTS_LOCK").map(|path| {
+            let file = File::open(path).expect("scripts/test has created the file");
+            lock(&file).expect("the file can be locked");
+            file
+        });
         let in_use = IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
         let full = |in_use: &mut usize| *in_use + hosts > CAPACITY;
         *RELEASED.wait_while(in_use, full).unwrap_or_else(PoisonError::into_inner) += hosts;
-        Self(hosts)
-    }
-
-    /// Waits until no other test uses hosts, and keeps all others from it. `scripts/test` runs the tests without hosts at
-    /// the same time, and locks a file until they have ended. This function waits for that too.
-    pub fn alone() -> Self {
-        if let Some(path) = std::env::var_os("WEFT_TESTS_LOCK") {
-            File::open(path).and_then(|file| file.lock()).expect("the file can be locked");
-        }
-        Self::wait(CAPACITY)
+        Self { hosts, _lock: file }
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        *IN_USE.lock().unwrap_or_else(PoisonError::into_inner) -= self.0;
+        *IN_USE.lock().unwrap_or_else(PoisonError::into_inner) -= self.hosts;
         RELEASED.notify_all();
     }
 }
