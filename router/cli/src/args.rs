@@ -1,4 +1,4 @@
-//! The command-line arguments. This module only parses them. [`crate::config`] validates the
+//! The command-line arguments. This module only parses them. [`weft_config`] validates the
 //! settings of `weft launch`, together with those from the other sources.
 
 mod host;
@@ -318,6 +318,7 @@ pub(super) struct ConnectArgs {
     #[arg(long)]
     pub(super) replace: bool,
     /// Peers as host[:port], or [address]:port for IPv6
+    #[allow(rustdoc::broken_intra_doc_links, reason = "this is the text of --help")]
     #[arg(value_name = "PEER", required_unless_present = "replace", value_parser = parse::peer)]
     pub(super) peers: Vec<PeerAddr>,
 }

@@ -80,6 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn own_host_answers() {
         for address in ["127.0.0.1", "::1"] {
             let answer = echo(address.parse().unwrap(), Duration::from_secs(10));

@@ -20,7 +20,7 @@
 //!
 //! # Failures
 //!
-//! Each watch is a task with its own connection and a [`kube::runtime::watcher`]. After a failure
+//! Each watch is a task with its own connection and a [`kube::runtime::watcher()`]. After a failure
 //! it resumes from the last version that it received. If the API server no longer has that version,
 //! or sent something unreadable, it lists all objects again.
 //!

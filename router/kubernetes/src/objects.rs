@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::{Object, ObjectId, Resource};
 
-/// The items of a [`watcher`], for any resource.
+/// The items of a [`watcher()`], for any resource.
 pub(crate) type Objects = BoxStream<'static, watcher::Result<watcher::Event<Object>>>;
 
 /// The number of seconds after which the API server ends an idle watch. The connection is then free

@@ -1,4 +1,4 @@
-//! Detects that the API server accepted a watch. [`kube::runtime::watcher`] does not report a
+//! Detects that the API server accepted a watch. [`kube::runtime::watcher()`] does not report a
 //! resumed watch, so a recovered watch would look broken until one of its objects changes.
 
 use std::sync::{Arc, Mutex, PoisonError};

@@ -35,6 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn realtime_scheduling_applies_only_to_the_calling_thread() {
         let policy = || {
             // SAFETY: asks about the calling thread and touches no memory.

@@ -27,7 +27,7 @@ pub enum Steering {
 }
 
 /// Attaches a classic BPF program to the `SO_REUSEPORT` group of `socket`, and replaces the
-/// previous one. Datagrams whose first payload byte has [`QUIC_BIT`] go to the socket that was
+/// previous one. Datagrams whose first payload byte has `QUIC_BIT` go to the socket that was
 /// bound first. All others go to the `data` sockets after it.
 ///
 /// An empty datagram goes to the first socket, because a load beyond the end makes the program

@@ -105,6 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn refused_priority_names_the_missing_capability() {
         let asked = std::thread::spawn(|| {
             caps::drop(None, CapSet::Effective, Capability::CAP_SYS_NICE).unwrap();

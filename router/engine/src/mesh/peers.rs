@@ -94,13 +94,13 @@ pub(crate) struct Peers {
     /// The link to a second daemon with the identity of a connected peer. It carries only gossip, from which the two
     /// daemons learn of each other.
     doubles: BTreeMap<PeerName, LinkId>,
-    /// Nodes with another secret that dialled this one, with the time of the last attempt. At most [`MAX_REFUSED`].
+    /// Nodes with another secret that dialled this one, with the time of the last attempt. At most `MAX_REFUSED`.
     wrong_secrets: BTreeMap<PeerName, (SocketAddr, Time)>,
     /// The last error of each target. An error is logged only when it changes. Invariant: there are no more entries
     /// than there have been targets.
     dial_errors: BTreeMap<String, String>,
     /// Members that dialled this node but cannot connect, with their addresses, the reasons and the time of the last
-    /// attempt. Invariant: at most [`MAX_REFUSED`].
+    /// attempt. Invariant: at most `MAX_REFUSED`.
     mismatches: BTreeMap<PeerName, (SocketAddr, String, Time)>,
     pub(super) over_limit: OverLimit,
     /// The last time at which the limit took a session away from Pods, or kept them from getting one.
@@ -413,7 +413,7 @@ impl Mesh {
     }
 
     /// Handles an attempt of a node with another secret to connect. It is logged once for each key, until there have been
-    /// [`MAX_REFUSED`] keys. Then the newest attempts replace the oldest ones.
+    /// `MAX_REFUSED` keys. Then the newest attempts replace the oldest ones.
     pub fn handle_wrong_secret(&mut self, peer: PeerName, address: SocketAddr, now: Time) {
         let refused = &mut self.peers.wrong_secrets;
         let is_full = refused.len() >= MAX_REFUSED;

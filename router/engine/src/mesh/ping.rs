@@ -106,7 +106,7 @@ impl Mesh {
         self.outputs.push_back(Output::reply(caller, Ok(reply)));
     }
 
-    /// Returns the node that [`Mesh::ping`] probes for this target.
+    /// Returns the node that [`crate::Engine::ping`] probes for this target.
     pub fn pinged_node(&self, target: &str) -> Result<PeerName, ErrorBody> {
         self.find_target(target).map(|(peer, _)| peer)
     }

@@ -21,7 +21,7 @@ use weft_policy::nft::{INGRESS, Key, Set, Table, TableFamily, TableId, Value};
 pub(crate) const PLAIN_ROUTES: TableId =
     TableId { family: TableFamily::Netdev, name: "weft_routes", hooks: &[] };
 
-/// See [`ROUTE_PORT`].
+/// See [`weft_names::ROUTE_PORT`].
 pub(crate) const ROUTE_END: &str = "weft-route-end";
 
 /// The set with the MAC addresses of the peers to which Pods have sent packets within [`ROUTE_USE_SECONDS`].

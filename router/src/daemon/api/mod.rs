@@ -1,6 +1,6 @@
 //! The control socket, and the status port with metrics and health checks.
 //!
-//! The HTTP handlers have no state. Each one sends a [`Command`] to the event loop, and returns its reply. A new request
+//! The HTTP handlers have no state. Each one sends a command to the event loop, and returns its reply. A new request
 //! needs a method of the component that serves it, its types in `weft-api`, and a route in `views` or `control`.
 
 mod control;

@@ -250,6 +250,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs root"]
     async fn same_questions_share_one_answer() {
         static ASKED: AtomicUsize = AtomicUsize::new(0);
         serve("127.53.0.1", async |query| {
@@ -270,6 +271,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs root"]
     async fn abandoned_queries_do_not_block_their_question() {
         serve("127.53.0.4", async |query| answer(&query)).await;
         let (forwarder, _file) = forwarder(&["127.53.0.4"]);
@@ -282,6 +284,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs root"]
     async fn forged_answers_are_ignored() {
         serve("127.53.0.2", async |query| {
             let mut forged = answer(&query);
@@ -294,6 +297,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs root"]
     async fn loop_of_name_servers_ends() {
         static ASKED: AtomicUsize = AtomicUsize::new(0);
         let (forwarder, _file) = forwarder(&["127.53.0.3"]);

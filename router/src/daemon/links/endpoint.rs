@@ -18,7 +18,7 @@ use weft_dataplane::RelaySender;
 use super::socket::{PathSocket, SharedPaths};
 
 /// The idle timeout of a control connection. It matters only if QUIC fails while probes get through. Otherwise
-/// [`super::ControlLinks::is_silent`] ends the connection much sooner.
+/// [`weft_engine::Engine::check_traffic`] ends the connection much sooner.
 const IDLE: Duration = Duration::from_secs(45);
 
 /// The interval between keep-alives on an idle connection. Only the node that dialled sends them.

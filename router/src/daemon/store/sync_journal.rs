@@ -20,7 +20,7 @@ impl SyncJournal {
     /// Opens the journal in an existing directory.
     ///
     /// # Errors
-    /// See [`StoreError`].
+    /// See `StoreError`.
     pub fn open(dir: &Path) -> Result<Self, StoreError> {
         Ok(Self { journal: Journal::recover(dir)?.0, grown: 0 })
     }
@@ -28,7 +28,7 @@ impl SyncJournal {
     /// Appends writes of a gossip node. Returns the number of bytes since the last checkpoint.
     ///
     /// # Errors
-    /// The write failed. See [`StoreError`].
+    /// The write failed. See `StoreError`.
     pub fn write(&mut self, all: &[DiskWrite]) -> Result<u64, StoreError> {
         let mut body = Vec::new();
         for content in all {
@@ -43,7 +43,7 @@ impl SyncJournal {
     /// Starts a new journal and writes a checkpoint with the given state. Waits for both.
     ///
     /// # Errors
-    /// The write failed. See [`StoreError`].
+    /// The write failed. See `StoreError`.
     pub fn checkpoint(&mut self, dir: &Path, all: Vec<u8>) -> Result<(), StoreError> {
         let generation = self.journal.rotate()?;
         self.grown = 0;

@@ -273,6 +273,7 @@ fn tiny_disk() -> TinyDisk {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn writes_that_fail_on_a_full_disk_succeed_when_there_is_room() {
     let dir = tiny_disk();
     let ballast = dir.path().join("ballast");
@@ -300,6 +301,7 @@ fn writes_that_fail_on_a_full_disk_succeed_when_there_is_room() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn spare_generation_is_deleted_when_the_disk_is_full() {
     let dir = tiny_disk();
     let (mut journal, _) = Journal::recover(dir.path()).unwrap();

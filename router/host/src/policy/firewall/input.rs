@@ -214,6 +214,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn chain_without_a_rule_for_the_port_is_closed() {
         const USUAL: &str = "iif lo accept; ct state established,related accept; ct state vmap { established : accept, \
                              invalid : drop }; meta l4proto { icmp, icmpv6 } accept; icmp type echo-request accept";
@@ -233,6 +234,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn chain_that_may_accept_the_packets_causes_no_warning() {
         for rules in [
             "policy accept",

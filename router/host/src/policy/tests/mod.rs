@@ -35,6 +35,7 @@ fn kernel() -> Kernel {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn changes_of_the_tables_are_detected_and_named() {
     let cases = [
         ("add table inet weft_policy { flags dormant; }", "table inet weft_policy was disabled"),
@@ -74,6 +75,7 @@ fn changes_of_the_tables_are_detected_and_named() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn table_for_masquerading_of_an_earlier_daemon_is_removed() {
     alone(|| {
         let tables = || shell("nft list tables");
@@ -88,6 +90,7 @@ fn table_for_masquerading_of_an_earlier_daemon_is_removed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn exempt_addresses_change_without_replacing_the_table() {
     alone(|| {
         let table = || shell("nft -a list table inet weft_nat");
@@ -107,6 +110,7 @@ fn exempt_addresses_change_without_replacing_the_table() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn counters_are_added_up_by_policy() {
     let manifests = "
 {apiVersion: v1, kind: Pod, metadata: {name: a, namespace: x}, status: {podIP: 10.32.0.1}}
@@ -134,6 +138,7 @@ spec: {podSelector: {}, ingress: [{ports: [{port: 80}]}, {ports: [{port: 443}]}]
 }
 
 #[test]
+#[ignore = "needs root"]
 fn idle_connections_of_the_pod_with_the_most_are_deleted() {
     alone(|| {
         shell("ip link set lo up");

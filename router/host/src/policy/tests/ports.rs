@@ -26,6 +26,7 @@ fn port(last: u8) -> Port {
 
 /// Elements that come with the table, by `nft` and by a batch are the same to the kernel.
 #[test]
+#[ignore = "needs root"]
 fn table_and_both_kinds_of_changes_agree() {
     alone(|| {
         let ports = |last: u8| tables::ports(&BTreeMap::from([(format!("wv{last}"), port(last))]));
@@ -110,6 +111,7 @@ fn packets(list: &str) -> u64 {
 
 /// A fragment that has got past the checks at the port is of no use to a Pod.
 #[test]
+#[ignore = "needs root"]
 fn packets_are_checked_again_once_they_are_whole() {
     alone(|| {
         segment("");
@@ -140,6 +142,7 @@ fn udp(mac: [u8; 6], to: [u8; 4], to_port: u16) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_receiver_decides_on_packets_without_its_address() {
     alone(|| {
         segment(
@@ -175,6 +178,7 @@ spec: {podSelector: {matchLabels: {app: db}}, ingress: [{ports: [{port: 7, proto
 }
 
 #[test]
+#[ignore = "needs root"]
 fn broadcasts_are_limited_and_leave_neighbour_discovery_alone() {
     alone(|| {
         segment("");

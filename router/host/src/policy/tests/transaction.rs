@@ -59,6 +59,7 @@ fn table(sets: &[(&str, &str, Elements)]) -> Table<String> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn batch_has_the_same_effect_as_nft() {
     let pod4 = || ADDRESS;
     let pod6 = || Key::Address("fd00::1".parse().unwrap());
