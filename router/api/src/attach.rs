@@ -74,6 +74,10 @@ pub struct AttachRequest {
     /// Whether another CNI plugin creates the interface, and Weft only assigns its addresses.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub external: bool,
+    /// The hairpin mode of the Pod's port, if the interface is Weft's veth. The daemon then restores the port when other
+    /// software changes it, and releases the addresses when the veth is gone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hairpin: Option<bool>,
     /// Requests gateways to destinations outside the mesh. If the host has no addresses of its own,
     /// it gets them first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -115,6 +119,10 @@ pub struct Attachment {
     /// Whether another CNI plugin creates the interface, and Weft only assigns its addresses.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub external: bool,
+    /// The hairpin mode of the Pod's port, if the interface is Weft's veth. The daemon then restores the port when other
+    /// software changes it, and releases the addresses when the veth is gone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hairpin: Option<bool>,
     /// The host's addresses that serve as the Pod's default gateways, one for each address family
     /// of the Pod. Empty if the Pod did not ask for gateways.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

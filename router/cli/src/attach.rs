@@ -24,6 +24,7 @@ pub(super) fn attach(client: &Client, args: &AttachArgs) -> Result<(), Failure> 
         labels: args.labels.iter().cloned().chain(names).collect(),
         ports: args.ports.clone(),
         ips: args.ips.clone(),
+        hairpin: Some(false),
         dns: args.write_resolv_conf.is_some(),
         ..AttachRequest::default()
     };

@@ -111,7 +111,9 @@ pub enum DataEvent {
     },
     /// Pods reported multicast groups. [`Dataplane::take_group_reports`] returns them.
     GroupsReported,
-    /// A worker stopped for good because its device or socket failed. Workers of the other direction may continue.
+    /// The TAP was deleted. Workers continue when it exists again ([`Tap::create_again`]), and repeat this until then.
+    DeviceLost,
+    /// A worker stopped for good because a system call failed. Workers of the other direction may continue.
     Failed {
         /// `"egress"` (from the bridge to peers) or `"ingress"` (from peers to the bridge).
         direction: &'static str,

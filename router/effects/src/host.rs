@@ -1,8 +1,13 @@
-//! The orders for the host's addresses and for the ports of its bridge.
+//! The orders for the host's addresses and for the ports of its bridge, and the reports about the host.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use weft_crypto::PeerName;
+use weft_names::Mac;
+
+use crate::kernel_paths::KernelFailures;
 
 /// The desired configuration of the host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -24,4 +29,72 @@ pub struct DisconnectedPort {
     pub ifname: String,
     /// The Pod's MAC address. It identifies ports that another CNI plugin created.
     pub mac: String,
+}
+
+/// The ports of the connected Pods whose interface is Weft's veth.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PodPorts {
+    /// The ports by their names.
+    pub ports: BTreeMap<String, PodPort>,
+    /// Whether a port that has left the bridge may be connected again. That needs the policies in force.
+    pub may_connect: bool,
+}
+
+/// The port of a Pod.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PodPort {
+    /// The Pod's MAC address.
+    pub mac: Mac,
+    /// Whether the bridge may send the Pod's frames back to it, if that is known.
+    pub hairpin: Option<bool>,
+}
+
+/// A change of a Pod's port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PortNews {
+    /// The interface exists.
+    Present {
+        /// Its hairpin mode, if its creator has set it up completely.
+        hairpin: Option<bool>,
+    },
+    /// The interface does not exist.
+    Missing,
+}
+
+/// The problems with the host's interfaces, addresses and sysctls.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HostProblems {
+    /// The reason why the bridge, the TAP or the host's addresses are not in order. The node is not ready then.
+    pub failure: Option<String>,
+    /// Recent repairs, and ports of Pods that cannot be repaired.
+    pub warnings: Vec<String>,
+}
+
+/// A report about the host.
+#[derive(Debug)]
+pub enum HostEvent {
+    /// The order of a [`HostState`] and all earlier ones were carried out, or failed and will be tried again.
+    Configured {
+        /// The order's token.
+        token: u64,
+        /// An error message if it failed.
+        result: Result<(), String>,
+    },
+    /// The same for an order to disconnect ports.
+    Disconnected {
+        /// The order's token.
+        token: u64,
+        /// An error message if it failed.
+        result: Result<(), String>,
+    },
+    /// Ports of Pods have appeared or disappeared, each given by its name.
+    Ports(Vec<(String, PortNews)>),
+    /// The current problems.
+    Problems(HostProblems),
+    /// The warning about a route of the host that overlaps the mesh's ranges, or that there is none any more.
+    RouteConflict(Option<String>),
+    /// The result of a change of the kernel paths.
+    KernelFailures(KernelFailures),
+    /// The kernel has recently sent packets to the Pods of these peers.
+    KernelUse(Vec<PeerName>),
 }

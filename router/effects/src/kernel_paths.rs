@@ -1,4 +1,4 @@
-//! The orders to the task that configures kernel paths, and its reports.
+//! The orders for kernel paths.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -70,13 +70,4 @@ impl KernelFailures {
     pub fn iter(&self) -> impl Iterator<Item = &String> {
         self.vxlan.iter().chain(&self.routes)
     }
-}
-
-/// A report of the task.
-#[derive(Debug)]
-pub enum KernelEvent {
-    /// The result of a change.
-    Failures(KernelFailures),
-    /// The kernel has recently sent packets to the Pods of these peers.
-    Used(Vec<PeerName>),
 }

@@ -53,6 +53,7 @@ use ipnet::IpNet;
 use tracing::{debug, warn};
 use weft_api::attach::Attachment;
 use weft_crypto::{Identity, PeerName};
+use weft_effects::host::{HostEvent, HostProblems, PodPorts};
 use weft_gossip::ipam::Route;
 use weft_gossip::{Event, Node, RestoreError, Saved, Time, Trust};
 
@@ -65,11 +66,11 @@ pub use mesh::Mesh;
 pub use mesh::{Fault, LinkDecision, LinkInfo, PeerLink};
 pub use naming::resolve;
 pub use output::{Caller, Output, Reset, ResetCause};
-pub use pods::Pods;
+pub use pods::{HostAtStart, Pods};
 pub use pods::{list_connected_pods, read_attachments, released_reason};
 pub use policy::Policy;
 use policy::{local_pod, port};
-pub use saved::{Kind, Machine, SavedPeers, SavedStart, SavedTargets};
+pub use saved::{Kind, Machine, Place, SavedPeers, SavedStart, SavedTargets};
 use saving::Saving;
 pub use settings::{KubernetesSettings, Settings};
 use traffic::Traffic;
@@ -94,6 +95,8 @@ pub struct Restored {
     pub notes: Vec<String>,
     /// Set if the data directory was last used on another machine.
     pub moved: Option<SavedStart>,
+    /// The host, unless the data directory may have been used elsewhere since its last start here.
+    pub host: Option<HostAtStart>,
     /// The length of the journal, in bytes.
     pub journal_bytes: u64,
 }
@@ -117,6 +120,9 @@ pub struct Engine {
     data_failure: Option<String>,
     /// A warning about a route of the host that overlaps the mesh's ranges.
     route_conflict: Option<String>,
+    host_problems: HostProblems,
+    /// Whether the last order for the ports of Pods allowed connecting them; `None` if a new order is due.
+    may_connect_ports: Option<bool>,
     /// The reason why the DNS server does not listen, if it should.
     dns_failure: Option<String>,
     tables_changed: bool,
@@ -146,13 +152,21 @@ impl Engine {
         let mut engine = Self {
             membership: Membership::new(settings.clone()),
             copies: Copies::new(restored.moved, now),
-            pods: Pods::new(settings.clone(), restored.attachments, &mut node, now),
+            pods: Pods::new(
+                settings.clone(),
+                restored.attachments,
+                restored.host.as_ref(),
+                &mut node,
+                now,
+            ),
             policy: Policy::new(settings.clone(), &restored.peer_records, &mut node, now),
             kubernetes: ApiMode::new(&settings, restored.kubernetes, now),
             saving: Saving::new(restored.journal_bytes),
             traffic: Traffic::default(),
             data_failure: None,
             route_conflict: None,
+            host_problems: HostProblems::default(),
+            may_connect_ports: None,
             dns_failure: None,
             tables_changed: true,
             outputs: VecDeque::new(),
@@ -319,6 +333,7 @@ impl Engine {
         let data_changed = kubernetes.is_some_and(ApiMode::take_changed);
         let pods_changed = self.pods.take_changed(now);
         self.tables_changed |= pods_changed;
+        self.may_connect_ports.take_if(|_| pods_changed);
         if pods_changed && self.pods.with_prepared().any(|it| it.fenced.is_none()) {
             self.set_provisional(false);
         }
@@ -384,6 +399,42 @@ impl Engine {
         std::mem::take(&mut self.tables_changed) | self.mesh.take_tables_changed()
     }
 
+    /// Returns the ports of the Pods if they have changed since the last call. Order them before any output.
+    pub fn take_ports(&mut self) -> Option<PodPorts> {
+        let may_connect = self.policy.is_enforcing();
+        let has_changed = self.may_connect_ports.replace(may_connect) != Some(may_connect);
+        has_changed.then(|| PodPorts { ports: self.pods.ports(), may_connect })
+    }
+
+    /// Handles a report about the host.
+    pub fn handle_host(&mut self, event: HostEvent, now: Time) {
+        match event {
+            HostEvent::Configured { token, result } => self.pods.handle_host(token, result),
+            HostEvent::Disconnected { token, result } => {
+                self.pods.handle_disconnected(token, result)
+            }
+            HostEvent::Ports(news) => self.pods.handle_ports(news, now),
+            HostEvent::Problems(problems) => {
+                if let Some(why) = problems
+                    .failure
+                    .as_ref()
+                    .filter(|_| problems.failure != self.host_problems.failure)
+                {
+                    warn!("{why}");
+                }
+                self.host_problems = problems;
+            }
+            HostEvent::RouteConflict(conflict) => {
+                conflict.iter().for_each(|text| warn!("{text}"));
+                self.route_conflict = conflict;
+            }
+            HostEvent::KernelFailures(failures) => self.mesh.handle_kernel_failures(failures),
+            HostEvent::KernelUse(peers) => {
+                peers.into_iter().for_each(|peer| self.mesh.handle_kernel_use(peer, now))
+            }
+        }
+    }
+
     /// Returns the owner of each address range.
     pub fn routes(&self) -> Vec<Route> {
         self.mesh.node.routes()
@@ -414,7 +465,11 @@ impl Engine {
         if self.kubernetes.as_ref().is_some_and(|kubernetes| !kubernetes.knows_policies()) {
             return Some("the NetworkPolicies of this cluster are not known yet".to_owned());
         }
-        let failure = self.data_failure.as_deref().or(self.saving.failure());
+        let failure = self
+            .data_failure
+            .as_deref()
+            .or(self.saving.failure())
+            .or(self.host_problems.failure.as_deref());
         failure.or(self.policy.failure()).or(self.copies.why_listening()).map(str::to_owned)
     }
 }

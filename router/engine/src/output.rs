@@ -93,17 +93,17 @@ pub enum Output {
     /// Send a probe to a peer on this path. When the reply arrives, call [`crate::Mesh::handle_probe_reply`] with the
     /// token.
     Probe { peer: PeerName, path: Path, token: u32, kind: ProbeKind },
-    /// Ask the kernel to which peers it has sent packets, then call [`crate::Mesh::handle_kernel_use`] for each.
+    /// Ask the kernel to which peers it has sent packets, then call [`crate::Engine::handle_host`].
     CheckKernelUse,
     /// Ask the Pods for their multicast groups, then call [`crate::Pods::handle_groups`] with the reports.
     QueryGroups,
-    /// Configure the host, then call [`crate::Pods::handle_host`] with the token. A newer state replaces an older
+    /// Configure the host, then call [`crate::Engine::handle_host`] with the token. A newer state replaces an older
     /// one.
     Host { token: u64, state: HostState },
     /// Enforce the policies, then call [`crate::Policy::handle_event`] with the token. A newer state replaces an older
     /// one.
     Policy { token: u64, state: Arc<PolicyState> },
-    /// Disconnect these ports, then call [`crate::Pods::handle_disconnected`] with the token. A newer list
+    /// Disconnect these ports, then call [`crate::Engine::handle_host`] with the token. A newer list
     /// replaces an older one.
     DisconnectPods { token: u64, ports: Vec<DisconnectedPort> },
     /// Restart with a new identity.

@@ -108,4 +108,16 @@ pub struct SavedStart {
     pub boot_id: u64,
     /// The machine on which the data directory was last used.
     pub machine: Machine,
+    /// The place of the last start. Weft 0.2.0 does not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub place: Option<Place>,
+}
+
+/// The files and the kernel with which a daemon ran.
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Place {
+    /// The time at which the inode of the file `identity` last changed, in seconds and nanoseconds. No copy has the same.
+    pub identity_changed: (i64, i64),
+    /// The random ID that the kernel chooses at each boot, if it tells it.
+    pub kernel: Option<String>,
 }

@@ -81,14 +81,6 @@ impl Engine {
         self.data_failure = Some(text);
     }
 
-    /// Handles a change of the warning about the host's routes.
-    pub fn handle_route_conflict(&mut self, conflict: Option<String>) {
-        if let Some(text) = &conflict {
-            warn!("{text}");
-        }
-        self.route_conflict = conflict;
-    }
-
     /// Sets the reason why the DNS server does not listen.
     pub fn handle_dns_failure(&mut self, failure: Option<String>) {
         if let Some(text) = &failure
@@ -112,8 +104,12 @@ impl Engine {
         warnings.extend(shorten(self.policy.warnings(&self.mesh.node)));
         warnings.extend(self.kubernetes.iter().flat_map(|k| k.warnings(node)));
         warnings.extend(self.membership.warnings(node));
-        warnings.extend(self.pods.warnings(node));
+        warnings.extend(self.pods.warnings(node, now));
         warnings.extend(self.copies.warnings(node, now));
+        // The failure of an order has its own warning.
+        let is_new = |why: &String| !warnings.iter().any(|text| text.contains(why));
+        let failure = self.host_problems.failure.clone().filter(is_new);
+        warnings.extend(failure.into_iter().chain(self.host_problems.warnings.clone()));
         warnings
     }
 

@@ -9,13 +9,15 @@ use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, Addres
 use tracing::info;
 
 use super::{Bridge, HostError, LISTING, is_own_port};
-use crate::sysctl::{failed, read, write};
+use crate::repairs::Repairs;
+use crate::sysctl::{failed, read, watch, write};
 
 /// Sets the addresses of the bridge within `ranges` to `wanted`. Its other addresses stay.
 pub(super) async fn set(
     bridge: &Bridge,
     ranges: &[IpNet],
     wanted: &[IpNet],
+    repairs: &mut Repairs,
 ) -> Result<(), HostError> {
     let (handle, name) = (bridge.handle(), bridge.name());
     let get = handle.address().get().set_link_index_filter(bridge.index());
@@ -37,6 +39,10 @@ pub(super) async fn set(
         handle.address().del(message).execute().await.map_err(HostError::during(action))?;
     }
     for address in wanted.iter().filter(|address| !kept.contains(address)) {
+        repairs.begin(&subject(address), "was removed")?;
+        if address.addr().is_ipv6() {
+            enable_ipv6(name)?;
+        }
         let mut request =
             handle.address().add(bridge.index(), address.addr(), address.prefix_len());
         if address.addr().is_ipv6() {
@@ -45,6 +51,28 @@ pub(super) async fn set(
         }
         let action = format!("add {address} to {name}");
         request.execute().await.map_err(HostError::during(action))?;
+    }
+    wanted.iter().for_each(|address| repairs.done(&subject(address)));
+    Ok(())
+}
+
+/// Notes that these addresses are no longer wanted, and with them forwarding for their families.
+pub(super) fn forget<'a>(addresses: impl Iterator<Item = &'a IpNet>, repairs: &mut Repairs) {
+    for address in addresses {
+        repairs.forget(&subject(address));
+        repairs.forget(forwarding(address));
+    }
+}
+
+fn subject(address: &IpNet) -> String {
+    format!("the host's address {address}")
+}
+
+/// Enables IPv6 on the bridge, which `net.ipv6.conf.all.disable_ipv6` disables too.
+fn enable_ipv6(bridge: &str) -> Result<(), HostError> {
+    let path = Path::new("/proc/sys/net/ipv6/conf").join(bridge).join("disable_ipv6");
+    if read(&path).is_ok_and(|value| value != "0") {
+        write(&path, "0")?;
     }
     Ok(())
 }
@@ -57,23 +85,37 @@ fn address(message: &AddressMessage) -> Option<IpNet> {
     IpNet::new(address, message.header.prefix_len).ok()
 }
 
-/// Enables forwarding for the address families of `addresses`. It is never disabled again, because other software may
-/// rely on it.
-pub(super) fn forward(addresses: &[IpNet], bridge: &str) -> Result<(), HostError> {
-    if addresses.iter().any(|address| address.addr().is_ipv4()) {
-        switch_on(Path::new("/proc/sys/net/ipv4/ip_forward"))?;
+/// Returns the sysctl that enables forwarding for the family of an address.
+fn forwarding(address: &IpNet) -> &'static str {
+    match address {
+        IpNet::V4(_) => "/proc/sys/net/ipv4/ip_forward",
+        IpNet::V6(_) => "/proc/sys/net/ipv6/conf/all/forwarding",
     }
-    if addresses.iter().any(|address| address.addr().is_ipv6()) {
-        keep_router_advertisements(bridge)?;
-        switch_on(Path::new("/proc/sys/net/ipv6/conf/all/forwarding"))?;
-    }
-    Ok(())
 }
 
-fn switch_on(path: &Path) -> Result<(), HostError> {
-    if read(path)? == "0" {
-        write(path, "1")?;
-        info!(sysctl = %path.display(), "enabled IP forwarding for the Pods of this host");
+/// Returns whether forwarding is enabled for the address families of `addresses`.
+pub(super) fn is_forwarding(addresses: &[IpNet]) -> bool {
+    addresses.iter().all(|address| watch(forwarding(address)).is_ok_and(|value| value != 0))
+}
+
+/// Enables forwarding for the address families of `addresses`. It is never disabled again, because other software may
+/// rely on it.
+pub(super) fn forward(
+    addresses: &[IpNet],
+    bridge: &str,
+    repairs: &mut Repairs,
+) -> Result<(), HostError> {
+    for address in addresses {
+        let sysctl = forwarding(address);
+        if read(Path::new(sysctl))? == "0" {
+            repairs.begin(sysctl, "was disabled")?;
+            if address.addr().is_ipv6() {
+                keep_router_advertisements(bridge)?;
+            }
+            write(Path::new(sysctl), "1")?;
+            info!(sysctl, "enabled IP forwarding for the Pods of this host");
+        }
+        repairs.done(sysctl);
     }
     Ok(())
 }
@@ -82,9 +124,6 @@ fn switch_on(path: &Path) -> Result<(), HostError> {
 /// that has its default route from such an advertisement would lose it.
 fn keep_router_advertisements(bridge: &str) -> Result<(), HostError> {
     let all = Path::new("/proc/sys/net/ipv6/conf");
-    if read(&all.join("all/forwarding"))? != "0" {
-        return Ok(());
-    }
     let entries = fs::read_dir(all).map_err(|source| failed(all, source))?;
     for entry in entries.filter_map(Result::ok) {
         let name = entry.file_name();

@@ -1,71 +1,41 @@
 //! The bridge of the Pods, and the TAP that connects it to the mesh.
 
-use netlink_packet_route::link::{
-    InfoBridge, InfoBridgePort, InfoKind, LinkAttribute, LinkInfo, LinkMessage,
-};
-use rtnetlink::{Handle, LinkBridge, LinkBridgePort, LinkUnspec};
-use tracing::{info, warn};
+use rtnetlink::{Handle, LinkBridge};
+use tracing::info;
 use weft_names::{Mac, TAP_NAME};
+use weft_netio::tap::Tap;
 
-use super::{HostError, controller_of, is_own_port, link, links, mac_of, name_of};
-use crate::sysctl::ignore_routers;
+use crate::interface::{Interface, Role, is_bridge};
+use crate::repairs::Repairs;
+use crate::{HostError, is_own_port, link, mac_of, name_of, ports_of};
 
-/// The bridge of this node.
-///
-/// - It has its own MAC address, so that it does not take that of a port.
-/// - Multicast snooping is off: the data plane needs all IGMP and MLD reports, and neighbour discovery must reach Pods
-///   that have sent none yet.
-/// - It stays when the daemon ends while Pods are attached, so that their traffic on this host continues.
+/// The bridge of this node. It stays when the daemon ends while Pods are attached, so that their traffic on this host
+/// continues.
 #[derive(Debug, Clone)]
 pub struct Bridge {
     handle: Handle,
     name: String,
+    /// The index after the last [`Self::ensure`].
     index: u32,
     mac: Mac,
+    mtu: u32,
+    is_new: bool,
 }
 
 impl Bridge {
-    /// Creates the bridge, or takes over that of an earlier daemon.
-    pub async fn ensure(
-        handle: Handle,
-        name: &str,
-        mac: [u8; 6],
-        mtu: u32,
-    ) -> Result<Self, HostError> {
-        let options = LinkBridge::new(name).append_info_data(InfoBridge::MulticastSnooping(false));
-        match link(&handle, name).await? {
-            Some(found) if !is_bridge(&found) => {
-                return Err(HostError::NotABridge { name: name.to_owned() });
-            }
-            Some(_) => {
-                info!(bridge = name, "using the existing bridge");
-                let action = format!("disable multicast snooping on bridge {name}");
-                let request = handle.link().change(options.build());
-                request.execute().await.map_err(HostError::during(action))?;
-            }
-            None => {
-                handle
-                    .link()
-                    .add(options.address(mac.to_vec()).build())
-                    .execute()
-                    .await
-                    .map_err(HostError::during(format!("create bridge {name}")))?;
-            }
-        }
+    /// Describes the bridge, and changes nothing. If an earlier node left one, it keeps that node's MAC address, which Pods
+    /// know as their gateway's.
+    ///
+    /// # Errors
+    /// The kernel cannot be asked.
+    pub async fn new(handle: Handle, name: &str, mac: Mac, mtu: u32) -> Result<Self, HostError> {
         let found = link(&handle, name).await?;
-        let found = found.ok_or_else(|| HostError::Gone { name: name.to_owned() })?;
-        let index = found.header.index;
-        ignore_routers(name)?;
-        // An existing bridge may have another MAC address.
-        let mac = Mac::new(mac_of(&found).unwrap_or(mac));
-        let message = LinkUnspec::new_with_index(index).mtu(mtu).up().build();
-        handle
-            .link()
-            .set(message)
-            .execute()
-            .await
-            .map_err(HostError::during(format!("bring up bridge {name}")))?;
-        Ok(Self { handle, name: name.to_owned(), index, mac })
+        let is_of_weft = |found: &[u8; 6]| found[..2] == mac.octets()[..2];
+        let mac = found.as_ref().and_then(mac_of).filter(is_of_weft).map_or(mac, Mac::new);
+        if found.is_some() {
+            info!(bridge = name, "using the existing bridge");
+        }
+        Ok(Self { handle, name: name.to_owned(), index: 0, mac, mtu, is_new: found.is_none() })
     }
 
     /// Returns its MAC address.
@@ -78,76 +48,58 @@ impl Bridge {
         &self.name
     }
 
-    pub(super) fn index(&self) -> u32 {
+    /// Returns whether it did not exist when the daemon started, as after a boot.
+    pub fn is_new(&self) -> bool {
+        self.is_new
+    }
+
+    pub(crate) fn index(&self) -> u32 {
         self.index
     }
 
-    pub(super) fn handle(&self) -> &Handle {
+    pub(crate) fn handle(&self) -> &Handle {
         &self.handle
     }
 
-    /// Adds the TAP as a port. The port learns no MAC addresses, because they are derived. It is the only one that gets
-    /// frames to unknown MAC addresses.
-    pub async fn plug_tap(&self, tap: u32, mtu: u32) -> Result<(), HostError> {
-        ignore_routers(TAP_NAME)?;
-        let action = format!("add {TAP_NAME} to bridge {}", self.name);
-        let message = LinkUnspec::new_with_index(tap).mtu(mtu).controller(self.index).up().build();
-        self.handle
-            .link()
-            .set(message)
-            .execute()
-            .await
-            .map_err(HostError::during(action.clone()))?;
-        let port = LinkBridgePort::new(tap)
-            .append_info_data(InfoBridgePort::Learning(false))
-            .append_info_data(InfoBridgePort::UnicastFlood(true))
-            .build();
-        self.handle.link().set_port(port).execute().await.map_err(HostError::during(action))
+    /// Makes the bridge as it should be. Returns whether it had to be changed.
+    pub(crate) async fn ensure(&mut self, repairs: &mut Repairs) -> Result<bool, HostError> {
+        let Self { handle, name, mac, mtu, .. } = &*self;
+        let create = async {
+            let bridge = LinkBridge::new(name).address(mac.octets().to_vec()).build();
+            let action = format!("create bridge {name}");
+            handle.link().add(bridge).execute().await.map_err(HostError::during(action))
+        };
+        let wanted = Interface { name, role: Role::Bridge(*mac), mtu: Some(*mtu) };
+        let ensured = wanted.ensure(handle, repairs, create).await?;
+        self.index = ensured.index;
+        Ok(ensured.was_changed)
     }
 
-    /// Adds the ports of Pods to the bridge again if they are missing, because an earlier bridge was deleted.
-    pub async fn replug(&self, ports: &[String]) -> Result<(), HostError> {
-        for found in links(&self.handle).await? {
-            let Some(name) = name_of(&found) else { continue };
-            if !ports.iter().any(|port| port == name) || controller_of(&found) == Some(self.index) {
-                continue;
-            }
-            warn!(port = name, bridge = self.name, "reconnecting a Pod to the bridge");
-            let message =
-                LinkUnspec::new_with_index(found.header.index).controller(self.index).up().build();
-            self.handle
-                .link()
-                .set(message)
-                .execute()
-                .await
-                .map_err(HostError::during(format!("connect {name} to bridge {}", self.name)))?;
-        }
-        Ok(())
+    /// Makes the TAP with these queues a port. It is the only one that gets frames to unknown MAC addresses.
+    pub(crate) async fn ensure_tap(
+        &self,
+        queues: &[Tap],
+        repairs: &mut Repairs,
+    ) -> Result<u32, HostError> {
+        let role = Role::uplink(self.index, true);
+        let wanted = Interface { name: TAP_NAME, role, mtu: Some(self.mtu) };
+        let create = async { Ok(Tap::create_again(queues)?) };
+        Ok(wanted.ensure(&self.handle, repairs, create).await?.index)
     }
 
     /// Deletes the bridge if no Pod is connected to it. Returns whether it did.
+    ///
+    /// # Errors
+    /// The kernel refused.
     pub async fn remove_if_unused(&self) -> Result<bool, HostError> {
-        let in_use = links(&self.handle).await?.iter().any(|found| {
-            controller_of(found) == Some(self.index) && !name_of(found).is_some_and(is_own_port)
-        });
-        if in_use {
+        let Some(found) = link(&self.handle, &self.name).await? else { return Ok(false) };
+        let index = found.header.index;
+        let ports = ports_of(&self.handle, index).await?;
+        if !is_bridge(&found) || ports.iter().any(|port| !name_of(port).is_some_and(is_own_port)) {
             return Ok(false);
         }
-        self.handle
-            .link()
-            .del(self.index)
-            .execute()
-            .await
-            .map_err(HostError::during(format!("delete bridge {}", self.name)))?;
+        let action = format!("delete bridge {}", self.name);
+        self.handle.link().del(index).execute().await.map_err(HostError::during(action))?;
         Ok(true)
     }
-}
-
-fn is_bridge(link: &LinkMessage) -> bool {
-    link.attributes.iter().any(|attribute| match attribute {
-        LinkAttribute::LinkInfo(infos) => {
-            infos.iter().any(|info| matches!(info, LinkInfo::Kind(InfoKind::Bridge)))
-        }
-        _ => false,
-    })
 }

@@ -1,72 +1,15 @@
 //! Disconnects Pods from the bridge.
 
-use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourMessage};
 use rtnetlink::LinkUnspec;
 use rtnetlink::packet_route::AddressFamily;
-use tokio::sync::mpsc;
-use tracing::{error, info};
+use tracing::info;
 use weft_effects::host::DisconnectedPort;
 use weft_names::Mac;
 
 use super::{Bridge, HostError, LISTING, controller_of, is_own_port, links, name_of};
-
-/// The delay before a failed order is tried again.
-const AGAIN: Duration = Duration::from_secs(1);
-
-/// The result of an order, which includes all earlier ones. A failed order is tried again.
-#[derive(Debug)]
-pub struct DisconnectDone {
-    /// The order's token.
-    pub token: u64,
-    /// An error message if it failed.
-    pub result: Result<(), String>,
-}
-
-/// The handle of the task that disconnects Pods.
-#[derive(Debug)]
-pub struct Disconnector {
-    orders: mpsc::UnboundedSender<(u64, Vec<DisconnectedPort>)>,
-}
-
-impl Disconnector {
-    /// Starts the task on the current runtime. It reports each completed order on `done`. If a newer order replaces
-    /// one, only the newer one is reported.
-    pub fn start(bridge: Bridge, done: mpsc::Sender<DisconnectDone>) -> Self {
-        let (orders, mut queue) = mpsc::unbounded_channel::<(u64, Vec<DisconnectedPort>)>();
-        tokio::spawn(async move {
-            while let Some(order) = queue.recv().await {
-                // Each order contains all ports to disconnect, so only the last one matters.
-                let (mut token, mut ports) = order;
-                loop {
-                    if let Some(later) = std::iter::from_fn(|| queue.try_recv().ok()).last() {
-                        (token, ports) = later;
-                    }
-                    let result =
-                        bridge.disconnect_all(&ports).await.map_err(|error| error.to_string());
-                    let failed = result.is_err();
-                    if done.send(DisconnectDone { token, result }).await.is_err() {
-                        return;
-                    }
-                    if !failed {
-                        break;
-                    }
-                    tokio::time::sleep(AGAIN).await;
-                }
-            }
-        });
-        Self { orders }
-    }
-
-    /// Orders the task to disconnect these ports.
-    pub fn disconnect(&self, token: u64, ports: Vec<DisconnectedPort>) {
-        if self.orders.send((token, ports)).is_err() {
-            error!("the task that disconnects Pods has ended: restart weft");
-        }
-    }
-}
 
 impl Bridge {
     /// Takes the ports of Pods down and removes them from the bridge. Weft's own ports are found by their names, those
@@ -74,7 +17,7 @@ impl Bridge {
     ///
     /// # Errors
     /// The first error. All ports were tried.
-    async fn disconnect_all(&self, ports: &[DisconnectedPort]) -> Result<(), HostError> {
+    pub(crate) async fn disconnect_all(&self, ports: &[DisconnectedPort]) -> Result<(), HostError> {
         // Without the table, Weft's own ports are still found.
         let (entries, mut first_error) = match self.entries().await {
             Ok(entries) => (entries, Ok(())),

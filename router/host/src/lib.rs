@@ -1,24 +1,33 @@
 //! Everything that the daemon changes in the kernel. It happens in the daemon's network namespace, most of it by netlink.
 //!
-//! The orders come from the engine, as types of `weft-effects`.
+//! The engine's orders (`weft-effects`) form one desired state. Two workers compare it with the kernel, and change what
+//! differs: the [`Reconciler`] for interfaces, addresses, routes and sysctls, and [`policy::Enforcer`] for nftables, whose
+//! calls block.
 //!
 //! | module | content |
 //! |---|---|
-//! | `bridge`, `disconnect` | the bridge and its ports |
-//! | `outbound`, `addresses`, `announce` | the host's addresses, forwarding, and the routes for routing daemons |
-//! | `routes`, `route_watch` | the routes of other software |
+//! | `reconciler`, `changes` | the task, and the notifications that wake it |
+//! | `desired` | the desired state, and the round that establishes it |
+//! | `interface`, `repairs` | compares and corrects one interface; tells damage from a first set-up, and backs off |
+//! | `bridge`, `pod_ports`, `disconnect` | the bridge and the TAP; the ports of Pods |
+//! | `addresses`, `announce`, `sysctl` | the host's addresses and forwarding; routes for routing daemons |
 //! | `kernel_paths` | VXLAN and plain routes |
+//! | `routes`, `route_watch` | the routes of other software |
 //! | [`policy`] | puts all nftables tables into the kernel; connection tracking; other firewalls |
 //! | `tables` | the content of the tables for VXLAN, plain routes and masquerading |
-//! | `sysctl` | kernel settings |
 
 mod addresses;
 mod announce;
 mod bridge;
+mod changes;
+mod desired;
 mod disconnect;
+mod interface;
 mod kernel_paths;
-mod outbound;
+mod pod_ports;
 pub mod policy;
+mod reconciler;
+mod repairs;
 mod route_watch;
 mod routes;
 mod sysctl;
@@ -26,19 +35,19 @@ mod tables;
 
 use futures_util::TryStreamExt;
 use netlink_packet_route::link::{LinkAttribute, LinkMessage};
-use rtnetlink::Handle;
+use nix::errno::Errno;
 use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::{Handle, LinkGetRequest};
 use tokio::sync::Mutex;
-
-use sysctl::SysctlError;
 use weft_names::TAP_NAME;
+use weft_netio::tap::TapError;
 
 pub use bridge::Bridge;
-pub use disconnect::{DisconnectDone, Disconnector};
-pub use kernel_paths::{KernelPaths, KernelSettings, is_kernel_port};
-pub use outbound::{HostDone, Outbound};
-pub use route_watch::watch_routes;
+pub use desired::{DesiredHost, Order};
+pub use kernel_paths::{KernelSettings, is_kernel_port};
+pub use reconciler::Reconciler;
 pub use routes::{overlapping_route, underlay_mtu};
+use sysctl::SysctlError;
 
 /// The host could not be configured.
 #[derive(Debug, thiserror::Error)]
@@ -63,10 +72,21 @@ pub enum HostError {
         name: String,
     },
     /// An interface that the daemon has just created no longer exists.
-    #[error("interface {name} was deleted by other software: start weft again")]
+    #[error("interface {name} was deleted by other software as soon as weft had created it")]
     Gone {
         /// The interface.
         name: String,
+    },
+    /// The TAP was deleted, and cannot be created again.
+    #[error("{0}; if that does not help, restart weft")]
+    Tap(#[from] TapError),
+    /// Other software undoes a repair again and again. Nothing was changed.
+    #[error("{damage} again and again, so weft restores it only every ten seconds: {advice}")]
+    Contested {
+        /// The change by the other software.
+        damage: String,
+        /// The way out.
+        advice: &'static str,
     },
     /// A kernel setting could not be read or written.
     #[error(transparent)]
@@ -95,17 +115,21 @@ pub fn connect() -> Result<Handle, HostError> {
 
 /// Returns the interface with that name, if there is one.
 async fn link(handle: &Handle, name: &str) -> Result<Option<LinkMessage>, HostError> {
-    let mut links = handle.link().get().match_name(name.to_owned()).execute();
-    match links.try_next().await {
-        Ok(link) => Ok(link),
-        Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == -libc_enodev() => Ok(None),
-        Err(e) => Err(HostError::during(format!("look up interface {name}"))(e)),
-    }
+    find_link(handle.link().get().match_name(name.to_owned()), name).await
 }
 
-/// Returns `ENODEV`, the error for a name that no interface has.
-fn libc_enodev() -> i32 {
-    nix::errno::Errno::ENODEV as i32
+/// Returns the interface with that index, if there is one.
+async fn link_at(handle: &Handle, index: u32) -> Result<Option<LinkMessage>, HostError> {
+    find_link(handle.link().get().match_index(index), &index.to_string()).await
+}
+
+async fn find_link(request: LinkGetRequest, which: &str) -> Result<Option<LinkMessage>, HostError> {
+    match request.execute().try_next().await {
+        Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == -(Errno::ENODEV as i32) => {
+            Ok(None)
+        }
+        found => found.map_err(HostError::during(format!("look up interface {which}"))),
+    }
 }
 
 /// Held during each listing. The kernel allows one at a time on a socket and refuses others with `EBUSY`.
@@ -117,6 +141,14 @@ async fn links(handle: &Handle) -> Result<Vec<LinkMessage>, HostError> {
     let mut get = handle.link().get();
     get.message_mut().header.interface_family = AddressFamily::Unspec;
     get.execute().try_collect().await.map_err(HostError::during("list the interfaces"))
+}
+
+/// Returns the ports of the bridge with that index. The kernel leaves out all other interfaces.
+async fn ports_of(handle: &Handle, bridge: u32) -> Result<Vec<LinkMessage>, HostError> {
+    let _alone = LISTING.lock().await;
+    let mut get = handle.link().get();
+    get.message_mut().attributes.push(LinkAttribute::Controller(bridge));
+    get.execute().try_collect().await.map_err(HostError::during("list the ports of the bridge"))
 }
 
 /// Returns the names of all interfaces.

@@ -1,65 +1,84 @@
 //! Watches the host's routes for conflicts with the address ranges, which other software may cause at any time.
+//!
+//! A router may have a million routes, and change thousands in a second. So they are listed only at the start, and when a
+//! change can concern the ranges.
 
 use std::time::Duration;
 
-use futures_util::{FutureExt, Stream, StreamExt};
 use ipnet::IpNet;
-use rtnetlink::{Handle, MulticastGroup};
+use netlink_packet_route::RouteNetlinkMessage as Message;
+use rtnetlink::MulticastGroup;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
 use tracing::warn;
+use weft_effects::host::HostEvent;
 
-use super::{HostError, overlapping_route};
+use crate::changes::Notifications;
+use crate::desired::Order;
+use crate::routes::{is_announcement, overlapped_range};
+use crate::{HostError, connect, overlapping_route};
 
-/// The pause after a check. A routing daemon may change thousands of routes in a second.
+/// The least time between two listings, and between two that are needed only because notifications were lost.
 const PAUSE: Duration = Duration::from_secs(1);
+const LONG_PAUSE: Duration = Duration::from_secs(60);
 
-/// Starts a task that checks the routes now and after each change. It sends a description of each new conflict, and `None`
-/// when there is none any more.
+/// The kernel deletes the IPv4 routes of an interface or an address without a notification of their own.
+const GROUPS: &[MulticastGroup] = &[
+    MulticastGroup::Ipv4Route,
+    MulticastGroup::Ipv6Route,
+    MulticastGroup::Link,
+    MulticastGroup::Ipv4Ifaddr,
+];
+
+/// Starts a task that reports each change of the conflict. If one of Weft's own routes is deleted, it orders a check.
 ///
 /// # Errors
 /// No netlink socket can be opened.
-pub fn watch_routes(
-    handle: Handle,
+pub(crate) fn watch_routes(
     ranges: Vec<IpNet>,
     bridge: String,
-    conflicts: mpsc::Sender<Option<String>>,
+    orders: mpsc::UnboundedSender<Order>,
+    events: mpsc::Sender<HostEvent>,
 ) -> Result<(), HostError> {
-    let mut changes = subscribe()?;
+    let (handle, mut notifications) = (connect()?, Notifications::subscribe(GROUPS)?);
     tokio::spawn(async move {
-        let mut reported = None;
+        let (mut reported, mut listed) = (None, Instant::now());
+        let mut due = Some(listed);
         loop {
-            match overlapping_route(&handle, &ranges, &bridge).await {
-                Ok(found) => {
-                    let conflict = found.map(|overlap| overlap.to_string());
-                    if conflict != reported {
-                        reported.clone_from(&conflict);
-                        if conflicts.send(conflict).await.is_err() {
-                            return;
+            let pause = tokio::select! {
+                notification = notifications.next() => match notification {
+                    Some(Message::DelRoute(route)) if is_announcement(&route) => {
+                        // The reconciler is gone only when the daemon stops.
+                        let _ = orders.send(Order::Check);
+                        continue;
+                    }
+                    Some(Message::NewRoute(route) | Message::DelRoute(route)) => {
+                        overlapped_range(&route, &ranges).map(|_| PAUSE)
+                    }
+                    Some(_) => reported.as_ref().map(|_| PAUSE),
+                    None => Some(LONG_PAUSE),
+                },
+                () = sleep_until(due.unwrap_or(listed)), if due.is_some() => {
+                    let found = overlapping_route(&handle, &ranges, &bridge).await;
+                    (listed, due) = (Instant::now(), None);
+                    match found.map(|found| found.map(|overlap| overlap.to_string())) {
+                        Ok(conflict) if conflict == reported => None,
+                        Ok(conflict) => {
+                            reported.clone_from(&conflict);
+                            if events.send(HostEvent::RouteConflict(conflict)).await.is_err() {
+                                return;
+                            }
+                            None
+                        }
+                        Err(error) => {
+                            warn!(%error, "cannot check the host's routes");
+                            Some(LONG_PAUSE)
                         }
                     }
                 }
-                Err(error) => warn!(%error, "cannot check the host's routes"),
-            }
-            tokio::time::sleep(PAUSE).await;
-            if changes.next().await.is_none() {
-                // The kernel had more changes than fit into the socket's buffer.
-                match subscribe() {
-                    Ok(again) => changes = again,
-                    Err(error) => return warn!(%error, "cannot watch the host's routes"),
-                }
-            }
-            // One check is enough for all changes so far.
-            while changes.next().now_or_never().is_some_and(|change| change.is_some()) {}
+            };
+            due = due.into_iter().chain(pause.map(|pause| listed + pause)).min();
         }
     });
     Ok(())
-}
-
-/// Returns a stream with a message for each change of a route.
-fn subscribe() -> Result<impl Stream<Item = impl Sized> + Unpin, HostError> {
-    let groups = [MulticastGroup::Ipv4Route, MulticastGroup::Ipv6Route];
-    let (connection, _, changes) =
-        rtnetlink::new_multicast_connection(&groups).map_err(HostError::Socket)?;
-    tokio::spawn(connection);
-    Ok(changes)
 }

@@ -5,13 +5,15 @@ use std::net::IpAddr;
 
 use futures_util::TryStreamExt;
 use ipnet::IpNet;
-use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType,
-};
+use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType};
 use rtnetlink::{Handle, RouteMessageBuilder};
 use weft_names::{OWN_ROUTES_TABLE, ROUTES_TABLE};
 
-use super::{HostError, link, links, mtu_of, name_of};
+use super::{HostError, link, link_at, links, mtu_of, name_of};
+
+/// The shortest prefix of a route to a particular network. Shorter ones stand in for the default route, such as the two
+/// halves of the address space with which a VPN overrides it.
+const NETWORK_PREFIX: u8 = 8;
 
 /// A route of the host that overlaps a range of the mesh.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +27,12 @@ pub struct Overlap {
 }
 
 impl Overlap {
+    /// Returns whether the route leads to a whole network. One to a single address is usually a leftover, and harms one Pod at
+    /// most, so it does not keep a node from starting.
+    pub fn is_network(&self) -> bool {
+        self.destination.prefix_len() < self.destination.max_prefix_len()
+    }
+
     /// Returns a description of the route: `10.32.4.0/24 on eth0`.
     pub fn route(&self) -> String {
         let device = self.device.as_ref().map(|device| format!(" on {device}"));
@@ -50,44 +58,56 @@ impl fmt::Display for Overlap {
     }
 }
 
-/// Returns a route of the host that overlaps one of the ranges.
+/// Returns the widest route of the host that overlaps one of the ranges. Routes through `bridge` are ignored.
 ///
-/// Default routes and routes through `bridge` are ignored.
+/// # Errors
+/// The kernel cannot list the routes.
 pub async fn overlapping_route(
     handle: &Handle,
     ranges: &[IpNet],
     bridge: &str,
 ) -> Result<Option<Overlap>, HostError> {
-    let ours = link(handle, bridge).await?.map(|l| l.header.index);
-    let names = links(handle).await?;
-    for route in routes(handle).await? {
-        let Some(destination) = destination(&route) else { continue };
-        let device = device(&route);
-        if destination.prefix_len() == 0 || (device.is_some() && device == ours) {
-            continue;
-        }
-        let Some(range) = ranges
-            .iter()
-            .find(|range| range.contains(&destination) || destination.contains(*range))
-        else {
-            continue;
-        };
-        let link = names.iter().find(|l| Some(l.header.index) == device);
-        return Ok(Some(Overlap {
-            range: *range,
-            destination,
-            device: link.and_then(name_of).map(str::to_owned),
-            is_own: route.header.protocol == RouteProtocol::Kernel,
-        }));
-    }
-    Ok(None)
+    let ours = link(handle, bridge).await?.map(|link| link.header.index);
+    let overlap = |route: &RouteMessage| {
+        let (range, device) = (overlapped_range(route, ranges)?, device(route));
+        let is_own = route.header.protocol == RouteProtocol::Kernel;
+        (device.is_none() || device != ours).then_some((destination(route)?, range, device, is_own))
+    };
+    let widest =
+        routes(handle, overlap).await?.into_iter().min_by_key(|found| found.0.prefix_len());
+    let Some((destination, range, index, is_own)) = widest else { return Ok(None) };
+    let link = match index {
+        Some(index) => link_at(handle, index).await?,
+        None => None,
+    };
+    let device = link.as_ref().and_then(name_of).map(str::to_owned);
+    Ok(Some(Overlap { range, destination, device, is_own }))
+}
+
+/// Returns the range that a route overlaps, if it leads to a particular network.
+pub(crate) fn overlapped_range(route: &RouteMessage, ranges: &[IpNet]) -> Option<IpNet> {
+    let to = destination(route).filter(|to| to.prefix_len() >= NETWORK_PREFIX && is_used(route))?;
+    ranges.iter().copied().find(|range| range.contains(&to) || to.contains(range))
+}
+
+/// Returns whether a route is in one of Weft's own tables, which route nothing.
+pub(crate) fn is_announcement(route: &RouteMessage) -> bool {
+    [ROUTES_TABLE, OWN_ROUTES_TABLE].contains(&route.header.table)
+}
+
+fn is_used(route: &RouteMessage) -> bool {
+    route.header.kind == RouteType::Unicast && !is_announcement(route)
 }
 
 /// Returns the MTU of the underlay, bytes: the smallest of the interfaces that lead to `peers`. Without peers it is that of
 /// the interface with the default route, or 1500.
 pub async fn underlay_mtu(handle: &Handle, peers: &[IpAddr]) -> Result<u32, HostError> {
     const ETHERNET_MTU: u32 = 1500;
-    let routes = routes(handle).await?;
+    let is_relevant =
+        |to: IpNet| to.prefix_len() == 0 || peers.iter().any(|peer| to.contains(peer));
+    let routes =
+        routes(handle, |route| destination(route).is_some_and(is_relevant).then(|| route.clone()))
+            .await?;
     let mut devices: Vec<u32> = Vec::new();
     for peer in peers {
         let best = routes
@@ -116,23 +136,23 @@ pub async fn underlay_mtu(handle: &Handle, peers: &[IpAddr]) -> Result<u32, Host
     Ok(smallest.min(9216))
 }
 
-async fn routes(handle: &Handle) -> Result<Vec<RouteMessage>, HostError> {
-    let _alone = super::LISTING.lock().await;
-    let mut all = Vec::new();
+/// Lists the routes, and returns what `select` makes of them. A router has too many to keep all.
+async fn routes<T>(
+    handle: &Handle,
+    select: impl Fn(&RouteMessage) -> Option<T>,
+) -> Result<Vec<T>, HostError> {
+    let mut selected = Vec::new();
     let v4 = RouteMessageBuilder::<std::net::Ipv4Addr>::new().build();
     let v6 = RouteMessageBuilder::<std::net::Ipv6Addr>::new().build();
     for message in [v4, v6] {
-        let found: Result<Vec<RouteMessage>, _> =
-            handle.route().get(message).execute().try_collect().await;
-        all.extend(found.map_err(HostError::during("list the routes"))?);
+        let mut routes = handle.route().get(message).execute();
+        while let Some(route) =
+            routes.try_next().await.map_err(HostError::during("list the routes"))?
+        {
+            selected.extend(is_used(&route).then(|| select(&route)).flatten());
+        }
     }
-    // Weft's own tables route nothing.
-    let is_route = |header: &RouteHeader| {
-        header.kind == RouteType::Unicast
-            && ![ROUTES_TABLE, OWN_ROUTES_TABLE].contains(&header.table)
-    };
-    all.retain(|route| is_route(&route.header));
-    Ok(all)
+    Ok(selected)
 }
 
 /// Returns the destination. That of a default route has length 0.

@@ -22,7 +22,6 @@ const CLONE_DEVICE: &str = "/dev/net/tun";
 pub struct Tap {
     file: File,
     name: String,
-    ifindex: u32,
     offload: TapOffload,
 }
 
@@ -127,15 +126,29 @@ impl Tap {
         std::iter::once(Ok(first)).chain(others).collect()
     }
 
+    /// Creates the device of these queues again, after it was deleted. All clones of the queues then belong to the new
+    /// device, which is down.
+    ///
+    /// # Errors
+    /// See [`TapError`]. It also fails if the old device still exists, for example in another network namespace.
+    pub fn create_again(queues: &[Tap]) -> Result<(), TapError> {
+        let shared = if queues.len() > 1 { libc::IFF_MULTI_QUEUE } else { 0 };
+        for (place, Tap { file, name, .. }) in queues.iter().enumerate() {
+            bind(file, name, shared | if place == 0 { libc::IFF_TUN_EXCL } else { 0 })?;
+        }
+        Ok(())
+    }
+
+    /// Returns another handle of the same queue.
+    ///
+    /// # Errors
+    /// The process has no more file descriptors.
+    pub fn try_clone(&self) -> io::Result<Tap> {
+        Ok(Tap { file: self.file.try_clone()?, name: self.name.clone(), offload: self.offload })
+    }
+
     fn open_as(name: &str, flags: libc::c_int) -> Result<Tap, TapError> {
-        let raw_name = device_name(name)?;
-        let io_error = |step: &'static str| {
-            move |source: io::Error| match source.raw_os_error() {
-                Some(libc::EBUSY) => TapError::Exists { name: name.to_owned() },
-                Some(libc::EPERM | libc::EACCES) => TapError::Denied { name: name.to_owned() },
-                _ => TapError::Io { name: name.to_owned(), step, source },
-            }
-        };
+        device_name(name)?;
         let file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -143,17 +156,10 @@ impl Tap {
             .open(CLONE_DEVICE)
             .map_err(|source| match source.raw_os_error() {
                 Some(libc::ENOENT | libc::ENODEV | libc::ENXIO) => TapError::NoDriver,
-                _ => io_error("open")(source),
+                _ => failed(name, "open", source),
             })?;
-        let fd = file.as_raw_fd();
-        set_interface(fd, raw_name, flags).map_err(io_error("TUNSETIFF"))?;
-        let header_len = libc::c_int::try_from(VNET_HEADER_LEN).unwrap_or(libc::c_int::MAX);
-        set_header_len(fd, header_len).map_err(io_error("TUNSETVNETHDRSZ"))?;
-        set_little_endian(fd).map_err(io_error("TUNSETVNETLE"))?;
-        let taken = |offload: &TapOffload| set_offload(fd, offload.features().into()).is_ok();
-        let offload = TapOffload::STEPS.into_iter().find(taken).unwrap_or_default();
-        let ifindex = index_of(raw_name).map_err(io_error("if_nametoindex"))?;
-        Ok(Tap { file, name: name.to_owned(), ifindex, offload })
+        let offload = bind(&file, name, flags)?;
+        Ok(Tap { file, name: name.to_owned(), offload })
     }
 
     /// Returns the offloads that are in use.
@@ -166,9 +172,12 @@ impl Tap {
         &self.name
     }
 
-    /// Returns the device's interface index, in the namespace in which it was created.
-    pub fn ifindex(&self) -> u32 {
-        self.ifindex
+    /// Returns the index of the interface with the device's name, in the namespace of the calling thread.
+    ///
+    /// # Errors
+    /// There is no such interface.
+    pub fn ifindex(&self) -> io::Result<u32> {
+        index_of(device_name(&self.name).map_err(io::Error::other)?)
     }
 
     /// Reads one frame with its virtio-net header into `buf`. Returns the total length.
@@ -204,6 +213,25 @@ impl Tap {
 impl AsFd for Tap {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.file.as_fd()
+    }
+}
+
+/// Makes an open clone device a queue of the device `name`. Returns the offloads that the kernel has accepted.
+fn bind(file: &File, name: &str, flags: libc::c_int) -> Result<TapOffload, TapError> {
+    let (fd, io_error) = (file.as_raw_fd(), |step| move |source| failed(name, step, source));
+    set_interface(fd, device_name(name)?, flags).map_err(io_error("TUNSETIFF"))?;
+    let header_len = libc::c_int::try_from(VNET_HEADER_LEN).unwrap_or(libc::c_int::MAX);
+    set_header_len(fd, header_len).map_err(io_error("TUNSETVNETHDRSZ"))?;
+    set_little_endian(fd).map_err(io_error("TUNSETVNETLE"))?;
+    let taken = |offload: &TapOffload| set_offload(fd, offload.features().into()).is_ok();
+    Ok(TapOffload::STEPS.into_iter().find(taken).unwrap_or_default())
+}
+
+fn failed(name: &str, step: &'static str, source: io::Error) -> TapError {
+    match source.raw_os_error() {
+        Some(libc::EBUSY) => TapError::Exists { name: name.to_owned() },
+        Some(libc::EPERM | libc::EACCES) => TapError::Denied { name: name.to_owned() },
+        _ => TapError::Io { name: name.to_owned(), step, source },
     }
 }
 

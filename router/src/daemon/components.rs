@@ -10,7 +10,7 @@ use weft_crypto::PeerName;
 use weft_dataplane::{Dataplane, Tables};
 use weft_engine::{Engine, Output, Reset};
 use weft_host::policy::Enforcer;
-use weft_host::{Bridge, Disconnector, KernelPaths, Outbound};
+use weft_host::{Order, Reconciler};
 
 use super::clock::Clock;
 use super::dns::{self, Dns};
@@ -29,12 +29,8 @@ pub(super) struct Components {
     pub(super) tables: Arc<ArcSwap<Tables>>,
     pub(super) writer: Writer,
     pub(super) store: Store,
-    pub(super) bridge: Bridge,
-    pub(super) outbound: Outbound,
-    pub(super) disconnector: Disconnector,
+    pub(super) host: Reconciler,
     pub(super) enforcer: Enforcer,
-    /// Set if the operator trusts any network.
-    pub(super) kernel_paths: Option<KernelPaths>,
     /// The DNS server, unless it is off.
     pub(super) dns: Option<Dns>,
     /// Set in API mode.
@@ -69,10 +65,8 @@ impl Components {
             tables,
             name,
             ranges,
-            outbound,
-            disconnector,
+            host,
             enforcer,
-            kernel_paths,
             dns,
             kubernetes,
             reset,
@@ -102,6 +96,9 @@ impl Components {
             dns.listen(engine.pods.host_addresses());
         }
         links.send_rekeys();
+        if let Some(ports) = engine.take_ports() {
+            host.order(Order::Ports(ports));
+        }
         // Writes that the engine requests together are executed atomically. The engine holds back all outputs that
         // depend on them, so nothing here has to wait.
         let mut writes = Vec::new();
@@ -125,10 +122,12 @@ impl Components {
                     // A probe that could not be sent counts as lost.
                     let _ = dataplane.probe(peer, &path, token, kind);
                 }
-                Output::CheckKernelUse => kernel_paths.iter().for_each(KernelPaths::check_use),
+                Output::CheckKernelUse => host.order(Order::CheckKernelUse),
                 Output::QueryGroups => dataplane.query_groups(),
-                Output::Host { token, state } => outbound.set(token, state),
-                Output::DisconnectPods { token, ports } => disconnector.disconnect(token, ports),
+                Output::Host { token, state } => host.order(Order::Host(token, state)),
+                Output::DisconnectPods { token, ports } => {
+                    host.order(Order::Disconnect(token, ports))
+                }
                 Output::Policy { token, state } => {
                     if let Some(dns) = dns {
                         dns.set_pods(state.clone());
@@ -145,8 +144,8 @@ impl Components {
                 Output::Reply(reply) => reply.send(),
             }
         }
-        if let Some(kernel_paths) = kernel_paths.as_ref().filter(|_| paths_changed) {
-            kernel_paths.set(engine.kernel_state());
+        if paths_changed && host.kernel_settings().is_some() {
+            host.order(Order::KernelPaths(engine.kernel_state()));
         }
         writer.save(writes);
     }

@@ -6,7 +6,7 @@
 use std::fs;
 
 use tracing::{info, warn};
-use weft_engine::{Kind, Machine, SavedStart};
+use weft_engine::{Kind, Machine, Place, SavedStart};
 
 use super::clock::Clock;
 use super::random::random;
@@ -29,25 +29,49 @@ fn are_different(one: &Machine, other: &Machine) -> bool {
     differ(&one.hardware, &other.hardware).or(differ(&one.system, &other.system)).unwrap_or(false)
 }
 
-/// Chooses the boot ID of this start, and saves it. Also returns the new content of the file if the data directory
-/// comes from another machine. It must be saved when the mesh has confirmed that the other machine is off.
-pub(super) fn begin_start(store: &Store) -> (u64, Option<SavedStart>) {
-    let last: Option<SavedStart> = store.load_json(Kind::Start).unwrap_or_else(|error| {
+/// The start of a daemon, compared with the last one.
+#[derive(Debug)]
+pub(super) struct Start {
+    pub(super) boot_id: u64,
+    /// The new content of the file if the data directory comes from another machine. It must be saved when the mesh has
+    /// confirmed that the other machine is off.
+    pub(super) moved: Option<SavedStart>,
+    /// Whether the host has booted since. `None` if the last daemon may have run elsewhere, or on other files.
+    pub(super) is_new_boot: Option<bool>,
+}
+
+/// Reads the record of the last start.
+pub(super) fn last_start(store: &Store) -> Option<SavedStart> {
+    store.load_json(Kind::Start).unwrap_or_else(|error| {
         warn!(%error, "continuing without the number of the last start");
         None
-    });
+    })
+}
+
+/// Chooses the boot ID of this start, and saves it.
+pub(super) fn begin_start(store: &Store, last: Option<SavedStart>) -> Start {
     let boot_id = next_boot_id(last.as_ref().map(|last| last.boot_id));
-    let start = SavedStart { boot_id, machine: this_machine() };
-    let moved = last.as_ref().is_some_and(|last| are_different(&start.machine, &last.machine));
-    let machine = if moved { last.unwrap_or_default().machine } else { start.machine.clone() };
+    let place = store.identity_changed().map(|identity_changed| Place {
+        identity_changed,
+        kernel: fs::read_to_string("/proc/sys/kernel/random/boot_id").ok(),
+    });
+    let start = SavedStart { boot_id, machine: this_machine(), place };
+    let last = last.unwrap_or_default();
+    let moved = are_different(&start.machine, &last.machine);
+    let places = start.place.as_ref().zip(last.place.as_ref());
+    let same = places.filter(|(now, last)| !moved && now.identity_changed == last.identity_changed);
+    let is_new_boot = same.map(|(now, last)| {
+        now.kernel.as_ref().zip(last.kernel.as_ref()).is_some_and(|(now, last)| now != last)
+    });
+    let machine = if moved { last.machine } else { start.machine.clone() };
     // If the disk is full, the clock alone makes the next boot ID higher.
-    if let Err(error) = store.save_json(Kind::Start, &SavedStart { boot_id, machine }) {
+    if let Err(error) = store.save_json(Kind::Start, &SavedStart { machine, ..start.clone() }) {
         warn!(%error, "cannot save the number of this start");
     }
     if moved {
         info!("the data directory was last used on another machine");
     }
-    (boot_id, moved.then_some(start))
+    Start { boot_id, moved: moved.then_some(start), is_new_boot }
 }
 
 /// Returns a boot ID: the time in seconds, and 32 random bits. It is higher than the last one, even if the clock was set
@@ -66,6 +90,25 @@ mod tests {
     fn machine(hardware: &str, system: &str) -> Machine {
         let known = |text: &str| (!text.is_empty()).then(|| text.to_owned());
         Machine { hardware: known(hardware), system: known(system) }
+    }
+
+    fn begin(store: &Store) -> Start {
+        begin_start(store, last_start(store))
+    }
+
+    #[test]
+    fn boot_is_known_only_on_the_files_of_the_last_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path()).unwrap();
+        store.identity().unwrap();
+        assert_eq!([begin(&store).is_new_boot, begin(&store).is_new_boot], [None, Some(false)]);
+        let changed = |change: fn(&mut Place)| {
+            let mut last = last_start(&store).unwrap();
+            change(last.place.as_mut().unwrap());
+            begin_start(&store, Some(last)).is_new_boot
+        };
+        assert_eq!(changed(|place| place.kernel = Some("earlier".to_owned())), Some(true));
+        assert_eq!(changed(|place| place.identity_changed.0 -= 1), None);
     }
 
     #[test]
@@ -99,16 +142,17 @@ mod tests {
     fn directory_of_another_machine_is_noticed_until_the_move_is_confirmed() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
-        assert_eq!(begin_start(&store).1, None);
-        let elsewhere = SavedStart { boot_id: 1, machine: machine("elsewhere", "elsewhere") };
+        assert_eq!(begin(&store).moved, None);
+        let elsewhere =
+            SavedStart { boot_id: 1, machine: machine("elsewhere", "elsewhere"), place: None };
         store.save_json(Kind::Start, &elsewhere).unwrap();
         for _ in 0..2 {
-            let (boot_id, moved) = begin_start(&store);
+            let Start { boot_id, moved, .. } = begin(&store);
             let moved = moved.expect("it is noticed at each start");
-            assert_eq!(moved, SavedStart { boot_id, machine: this_machine() });
+            assert_eq!(moved, SavedStart { boot_id, machine: this_machine(), place: None });
         }
-        let (_, moved) = begin_start(&store);
+        let moved = begin(&store).moved;
         store.save_json(Kind::Start, &moved).unwrap();
-        assert_eq!(begin_start(&store).1, None);
+        assert_eq!(begin(&store).moved, None);
     }
 }

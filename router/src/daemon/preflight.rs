@@ -63,7 +63,7 @@ pub(super) async fn ranges(
              only one"
         }
     };
-    match weft_host::overlapping_route(handle, ranges, bridge).await? {
+    match weft_host::overlapping_route(handle, ranges, bridge).await?.filter(|it| it.is_network()) {
         Some(overlap) => {
             Err(PreflightError::Overlap { range: overlap.range, route: overlap.route(), advice })
         }

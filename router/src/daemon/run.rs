@@ -10,11 +10,11 @@ use tracing::{error, info, warn};
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::reset::ResetReply;
 use weft_dataplane::DataEvent;
-use weft_effects::kernel_paths::KernelEvent;
+use weft_effects::host::HostEvent;
 use weft_effects::policy::PolicyEvent;
 use weft_engine::{ApiMode, Fault, Kind, LinkDecision, LinkInfo, Reset, ResetCause};
 use weft_gossip::{DiskWrite, Time, Trust};
-use weft_host::{DisconnectDone, HostDone};
+use weft_host::Order;
 
 use super::api::{Command, ControlSocket};
 use super::clock::Clock;
@@ -37,11 +37,8 @@ pub(super) struct Inputs {
     pub(super) saved: mpsc::Receiver<WriteResult>,
     pub(super) data: mpsc::Receiver<DataEvent>,
     pub(super) commands: mpsc::Receiver<Command>,
-    pub(super) host: mpsc::Receiver<HostDone>,
-    pub(super) disconnected: mpsc::Receiver<DisconnectDone>,
+    pub(super) host: mpsc::Receiver<HostEvent>,
     pub(super) policy: mpsc::Receiver<PolicyEvent>,
-    pub(super) routes: mpsc::Receiver<Option<String>>,
-    pub(super) kernel_paths: mpsc::Receiver<KernelEvent>,
     pub(super) kubernetes: mpsc::Receiver<weft_kubernetes::Event>,
 }
 
@@ -119,18 +116,9 @@ impl Running {
                 self.parts.update_wall_clock();
                 command(&mut self.parts);
             }
-            Some(HostDone { token, result }) = inputs.host.recv() => {
-                self.parts.engine.pods.handle_host(token, result);
-            }
-            Some(conflict) = inputs.routes.recv() => {
-                self.parts.engine.handle_route_conflict(conflict);
-            }
-            Some(event) = inputs.kernel_paths.recv() => self.on_kernel_paths(event),
+            Some(event) = inputs.host.recv() => self.parts.engine.handle_host(event, self.parts.clock.now()),
             Some(event) = inputs.policy.recv() => self.parts.engine.policy.handle_event(event),
             Some(event) = inputs.kubernetes.recv() => self.on_kubernetes(event),
-            Some(DisconnectDone { token, result }) = inputs.disconnected.recv() => {
-                self.parts.engine.pods.handle_disconnected(token, result);
-            }
             _ = terminate.recv() => return ControlFlow::Break(()),
             _ = interrupt.recv() => return ControlFlow::Break(()),
         }
@@ -267,16 +255,6 @@ impl Running {
         self.parts.engine.pods.handle_groups(reports, self.parts.clock.now());
     }
 
-    fn on_kernel_paths(&mut self, event: KernelEvent) {
-        let (now, engine) = (self.parts.clock.now(), &mut self.parts.engine);
-        match event {
-            KernelEvent::Failures(failures) => engine.mesh.handle_kernel_failures(failures),
-            KernelEvent::Used(peers) => {
-                peers.into_iter().for_each(|peer| engine.mesh.handle_kernel_use(peer, now));
-            }
-        }
-    }
-
     /// Passes on the state that no event reports.
     fn on_traffic(&mut self) {
         // systemd restarts the daemon if this event loop hangs. The call does nothing without systemd.
@@ -288,12 +266,12 @@ impl Running {
             let sample = traffic::sample(&self.parts.dataplane);
             self.parts.history.add(sample, now);
         }
-        let Components { engine, links, dns, dataplane, kernel_paths, .. } = &mut self.parts;
+        let Components { engine, links, dns, dataplane, host, .. } = &mut self.parts;
         if let Some(dns) = dns {
             engine.handle_dns_failure(dns.failure());
             dns.refresh(engine, now);
         }
-        let has_kernel_paths = kernel_paths.is_some();
+        let has_kernel_paths = host.kernel_settings().is_some();
         engine.check_traffic(&CounterSources { links, dataplane, has_kernel_paths }, now);
         self.parts.dataplane.send_held();
     }
@@ -325,6 +303,7 @@ impl Running {
                 engine.mesh.handle_source_address(peer, from, now)
             }
             DataEvent::SessionWanted { peer } => engine.mesh.want_session(peer, now),
+            DataEvent::DeviceLost => self.parts.host.order(Order::Check),
             DataEvent::GroupsReported => self.take_group_reports(),
             _ => {}
         }
@@ -342,9 +321,8 @@ impl Running {
             dataplane,
             writer,
             store,
-            bridge,
+            host,
             enforcer,
-            kernel_paths,
             reset: order,
             ..
         } = self.parts;
@@ -360,6 +338,8 @@ impl Running {
         drop(engine);
         links.shutdown().await;
         dataplane.shutdown();
+        // The next daemon needs the TAP's name as soon as the data directory is free.
+        let removed = host.stop().await;
         let write = |(kind, content): (_, Option<_>)| {
             Some(WriteRequest { kind, token: 0, content: content? })
         };
@@ -370,11 +350,6 @@ impl Running {
             None => Ok(ExitReason::Stopped),
         };
         drop(store);
-        if let Some(kernel_paths) = kernel_paths {
-            kernel_paths.stop().await;
-            bridge.end_kernel_paths(&enforcer.optional_tables()).await;
-        }
-        let removed = bridge.remove_if_unused().await;
         enforcer.stop(matches!(removed, Ok(true)));
         match removed {
             Ok(true) => info!("bridge removed"),

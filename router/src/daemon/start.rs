@@ -15,11 +15,12 @@ use weft_config::{Config, PolicyEstablished};
 use weft_crypto::{Identity, MeshSecret, RekeyTimes, Secrets, Suite, SuitePolicy};
 use weft_dataplane::{DataEvent, Dataplane, DataplaneConfig, QueuePair, Tables};
 use weft_engine::{
-    Engine, Kind, KubernetesSettings, Restored, SavedMembership, Settings, read_attachments,
+    Engine, HostAtStart, Kind, KubernetesSettings, Restored, SavedMembership, Settings,
+    read_attachments,
 };
 use weft_gossip::{Level, Trust};
 use weft_host::policy::{Enforcer, Options};
-use weft_host::{Bridge, Disconnector, KernelPaths, KernelSettings, Outbound};
+use weft_host::{Bridge, DesiredHost, KernelSettings, Reconciler};
 use weft_kubernetes::{Access, Kubernetes};
 use weft_names::{Mac, TAP_NAME};
 use weft_netio::tap::{Tap, TapError};
@@ -31,7 +32,7 @@ use super::components::Components;
 use super::dns::Dns;
 use super::error::LaunchError;
 use super::links::{self, ControlLinks, LocalNode};
-use super::machine::begin_start;
+use super::machine::{Start, begin_start, last_start};
 use super::permits::Permits;
 use super::predecessor::{retry_briefly, retry_until_free};
 use super::preflight;
@@ -69,7 +70,6 @@ pub(super) async fn start(
     let store = open_store(&config).await?;
     let workers = config.workers.unwrap_or_else(default_workers);
     let identity = Arc::new(store.identity()?);
-    let (boot_id, moved) = begin_start(&store);
     let port = retry_briefly(
         |error| matches!(error, BindError::InUse { .. }),
         async || udp::bind_group((Ipv6Addr::UNSPECIFIED, config.port).into(), workers),
@@ -96,11 +96,18 @@ pub(super) async fn start(
     let kubernetes = (kubernetes, kubernetes_in);
     let secret = secrets.iter().flat_map(Secrets::iter).last();
     format0::migrate(&store, secret.map(MeshSecret::authority).as_ref())?;
+    let last = last_start(&store);
     let (journal, recovered) = store.recover()?;
-    let restored = Restored { moved, ..restore(&store, recovered, config.kubernetes)? };
+    let Start { boot_id, moved, is_new_boot } = begin_start(&store, last);
+    let mut restored = Restored { moved, ..restore(&store, recovered, config.kubernetes)? };
     keep_used_level(&mut config, &restored);
     let mtu = overlay_mtu(&netlink, &config).await?;
-    let bridge = Bridge::ensure(netlink, &config.bridge, bridge_mac(&identity), mtu).await?;
+    let bridge = Bridge::new(netlink.clone(), &config.bridge, bridge_mac(&identity), mtu).await?;
+    if let Some(is_new_boot) = is_new_boot {
+        let interfaces = weft_host::interfaces(&netlink).await?.into_iter().collect();
+        restored.host =
+            Some(HostAtStart { is_new_boot, is_new_bridge: bridge.is_new(), interfaces });
+    }
     let parts = LaunchParts {
         config,
         knows_secret: secrets.is_some(),
@@ -192,57 +199,39 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         async || Tap::open_queues(TAP_NAME, workers),
     )
     .await?;
+    let clones = taps
+        .iter()
+        .map(Tap::try_clone)
+        .collect::<Result<_, _>>()
+        .map_err(LaunchError::Dataplane)?;
+    let desired = DesiredHost::set_up(bridge.clone(), clones, config.ipalloc_range.clone()).await?;
     let queue_pairs: Vec<_> =
         taps.into_iter().zip(port.data).map(|(tap, socket)| QueuePair { tap, socket }).collect();
-    // All queues belong to the same device.
-    if let Some(QueuePair { tap, .. }) = queue_pairs.first() {
-        bridge.plug_tap(tap.ifindex(), mtu).await?;
-    }
-    let ports: Vec<String> = restored
-        .attachments
-        .iter()
-        .filter(|a| a.fenced.is_none())
-        .map(|a| weft_names::host_ifname(&a.container, &a.ifname))
-        .collect();
-    bridge.replug(&ports).await?;
 
     let (link_events, links_in) = mpsc::channel(EVENTS);
     let (saved_events, saved_in) = mpsc::channel(EVENTS);
     let (data_events, data_in) = mpsc::channel(EVENTS);
     let (commands, commands_in) = mpsc::channel(EVENTS);
     let (host_events, host_in) = mpsc::channel(EVENTS);
-    let (disconnect_events, disconnected_in) = mpsc::channel(EVENTS);
-    let disconnector = Disconnector::start(bridge.clone(), disconnect_events);
     let (policy_events, policy_in) = mpsc::channel(EVENTS);
     let options = Options {
         bridge: config.bridge.clone(),
         ranges: config.ipalloc_range.clone(),
         cut: config.policy_established == PolicyEstablished::Cut,
     };
-    let (route_events, routes_in) = mpsc::channel(EVENTS);
-    let (ranges, name) = (config.ipalloc_range.clone(), config.bridge.clone());
-    weft_host::watch_routes(weft_host::connect()?, ranges, name, route_events)?;
     let enforcer = Enforcer::start(options, policy_events).map_err(LaunchError::Runtime)?;
-    let ranges = config.ipalloc_range.clone();
-    let (kernel_events, kernel_in) = mpsc::channel(EVENTS);
-    let tables = enforcer.optional_tables();
-    // An earlier daemon may have been killed.
-    bridge.end_kernel_paths(&tables).await;
     let vxlan_port =
         weft_path::vxlan_port(config.port).filter(|_| !config.trusted_subnets.is_empty());
-    let kernel_paths = vxlan_port.map(|port| {
-        let settings = KernelSettings {
-            name: identity.name(),
-            ranges: ranges.clone(),
-            trusted: config.trusted_subnets.clone(),
-            port,
-            mtu,
-            offload: config.vxlan_offload,
-            plain_routes: config.plain_routes,
-        };
-        KernelPaths::start(bridge.clone(), tables, settings, kernel_events)
+    let kernel = vxlan_port.map(|port| KernelSettings {
+        name: identity.name(),
+        ranges: config.ipalloc_range.clone(),
+        trusted: config.trusted_subnets.clone(),
+        port,
+        mtu,
+        offload: config.vxlan_offload,
+        plain_routes: config.plain_routes,
     });
-    let outbound = Outbound::start(bridge.clone(), ranges, enforcer.optional_tables(), host_events);
+    let host = Reconciler::start(desired, kernel, enforcer.optional_tables(), host_events).await?;
 
     // If the queue is full, the event is dropped. A probe without a reply is sent again.
     let on_data = move |event: DataEvent| drop(data_events.try_send(event));
@@ -302,10 +291,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         data: data_in,
         commands: commands_in,
         host: host_in,
-        disconnected: disconnected_in,
         policy: policy_in,
-        routes: routes_in,
-        kernel_paths: kernel_in,
         kubernetes: kubernetes_in,
     };
     let parts = Components {
@@ -316,11 +302,8 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         tables,
         writer,
         store,
-        bridge,
-        outbound,
-        disconnector,
+        host,
         enforcer,
-        kernel_paths,
         dns,
         kubernetes,
         name: identity.name(),
@@ -495,6 +478,7 @@ fn restore(
         peer_records: recovered.saved.remove(&Kind::PeerRecords).unwrap_or_default(),
         kubernetes: if api_mode { store.load_json(Kind::Kubernetes)? } else { None },
         moved: None,
+        host: None,
     })
 }
 
@@ -522,8 +506,8 @@ fn default_workers() -> NonZeroU8 {
 
 /// Returns the bridge's MAC address. It is locally administered and derived from the node's name, so it differs between
 /// hosts.
-fn bridge_mac(identity: &Identity) -> [u8; 6] {
+fn bridge_mac(identity: &Identity) -> Mac {
     let name = identity.name();
     let [a, b, c, d, ..] = *name.as_bytes();
-    [0x0a, 0x59, a, b, c, d]
+    Mac::new([0x0a, 0x59, a, b, c, d])
 }

@@ -11,7 +11,6 @@ use netlink_packet_route::address::AddressHeaderFlags;
 use netlink_packet_route::link::{
     AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoData, InfoVeth, LinkAttribute, LinkMessage,
 };
-use netlink_packet_route::neighbour::{NeighbourFlags, NeighbourState};
 use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteMetric, RouteScope};
 use nix::errno::Errno;
 use rtnetlink::{LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
@@ -22,11 +21,7 @@ use super::namespace::Namespace;
 use super::netlink::{Netlink, errno, refused};
 use super::{Plan, Route, RouteSettings, WireError, default_destination};
 use crate::fault;
-
-/// The reserved multicast addresses `01:80:c2:00:00:00` to `0f` whose frames the port forwards, with one bit for each.
-/// Frames that a port does not forward go to the host, and bypass all rules for bridged frames. The only exception is
-/// the address of pause frames, which the kernel drops.
-const LINK_GROUPS: u16 = 0xfffd;
+use crate::port::{add_entry, port_options};
 
 /// All of IPv4 multicast (RFC 5771).
 pub(super) const MULTICAST: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 4);
@@ -209,9 +204,8 @@ async fn set_port(plan: &Plan, host: &Netlink) -> Result<Mac, WireError> {
             In6AddrGenMode::None,
         )])]);
     let flags = |message: LinkMessageBuilder<LinkBridgePort>| {
-        let message = message.flood(false).learning(false).mcast_flood(true).bcast_flood(true);
-        let message = message.group_fwd_mask(LINK_GROUPS);
-        message.hairpin(plan.hairpin).up()
+        let options = port_options(Some(plan.hairpin)).into_iter();
+        options.fold(message, |message, option| message.append_info_data(option)).up()
     };
     let with_ipv6 =
         flags(LinkBridgePort::new(port.index)).append_extra_attribute(no_address).build();
@@ -225,21 +219,12 @@ async fn set_port(plan: &Plan, host: &Netlink) -> Result<Mac, WireError> {
     };
     outcome.map_err(|error| refused(format!("set up bridge port \"{name}\""), error))?;
     fault::point("plugged");
-    host.handle
-        .neighbours()
-        .add_bridge(port.index, &plan.mac.octets())
-        .flags(NeighbourFlags::Controller)
-        // NUD_NOARP marks a static entry. NUD_PERMANENT would mean an address of the bridge itself.
-        .state(NeighbourState::Noarp)
-        .replace()
-        .execute()
-        .await
-        .map_err(|error| {
-            refused(
-                format!("add {} to the forwarding table of bridge \"{}\"", plan.mac, plan.bridge),
-                error,
-            )
-        })?;
+    add_entry(&host.handle, port.index, plan.mac).await.map_err(|error| {
+        refused(
+            format!("add {} to the forwarding table of bridge \"{}\"", plan.mac, plan.bridge),
+            error,
+        )
+    })?;
     Ok(host_mac)
 }
 

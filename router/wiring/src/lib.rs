@@ -23,6 +23,7 @@ mod loopback;
 mod namespace;
 mod netlink;
 mod plan;
+mod port;
 
 pub use attach::{AttachOutcome, NamespacePair, attach, interface_mac};
 pub use check::check;
@@ -32,3 +33,4 @@ pub use loopback::{check_loopback, set_loopback_up};
 pub use plan::{
     MAX_IFNAME, MIN_MTU, Plan, Route, RouteSettings, default_destination, validate_ifname,
 };
+pub use port::{add_entry, port_options};

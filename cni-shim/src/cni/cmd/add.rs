@@ -38,7 +38,7 @@ async fn serve(
     netns: &Path,
     previous: CniResult,
 ) -> Result<CniResult, CniError> {
-    let request = request(call);
+    let request = AttachRequest { hairpin: Some(call.config.hairpin), ..request(call) };
     let reply = call.with_retry(|| call.client.attach(&request, ATTACH_TIMEOUT)).await?;
     fault::point("reserved");
     let plan = plan(call, netns, &reply)?;
@@ -75,6 +75,7 @@ pub(in crate::cni) fn request(call: &Call) -> AttachRequest {
         mac: None,
         network: Some(config.name.clone()),
         external: false,
+        hairpin: None,
         outbound: (config.default_route || config.ip_masq).then(|| Outbound {
             masquerade: config.ip_masq,
             exempt: config.ip_masq_exempt.clone(),

@@ -25,6 +25,9 @@ use crate::relay::RelayHeader;
 use crate::too_big::{self, Notices};
 use crate::{Action, Counters, DropReason, PeerPath, Tables, classify, kernel_probe};
 
+/// The pause between two attempts to read from a TAP that was deleted.
+const WITHOUT_DEVICE: Duration = Duration::from_millis(100);
+
 /// The size of the send buffer, in bytes: enough for the packets of two GSO frames. The buffer is filled and read all
 /// the time, so it should stay in a core's cache.
 const BATCH_LEN: usize = 2 * (MAX_SEALED + MAX_PACKETS * weft_path::FRAME_OVERHEAD);
@@ -76,7 +79,7 @@ impl Egress {
         Self { out, frame: vec![0; MAX_FRAME], batch_len, priority, pacer, placement }
     }
 
-    /// Runs until shutdown, or until the TAP fails.
+    /// Runs until shutdown, or until the kernel refuses to wait for frames.
     pub(super) fn run(mut self) {
         loop {
             match self.run_once() {
@@ -105,7 +108,12 @@ impl Egress {
             self.pacer.add_traffic(self.out.tally.sent);
             self.out.shared.counters.absorb(&mut self.out.tally);
             self.priority.batch_done();
-            more = filled?;
+            more = filled.unwrap_or_else(|_| {
+                (self.out.shared.events)(DataEvent::DeviceLost);
+                // The kernel reports a queue without a device as readable.
+                std::thread::sleep(WITHOUT_DEVICE);
+                false
+            });
         }
         self.pacer.pause();
         Ok(true)

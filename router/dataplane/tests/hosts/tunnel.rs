@@ -269,7 +269,7 @@ fn shutdown_removes_the_tap_and_a_lost_device_is_reported() {
     b.netns.run(|| ip("link del weft-tap")).unwrap();
     until("the failure is reported", || {
         let events = b.events.lock().unwrap();
-        events.iter().any(|event| matches!(event, DataEvent::Failed { direction: "egress", .. }))
+        events.iter().any(|event| matches!(event, DataEvent::DeviceLost))
     });
 }
 

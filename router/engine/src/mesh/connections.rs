@@ -22,7 +22,7 @@ pub(crate) type RttLookup<'a> = &'a dyn Fn(LinkId) -> Option<Duration>;
 
 impl Mesh {
     /// Handles the reasons why kernel paths cannot be used.
-    pub fn handle_kernel_failures(&mut self, failures: KernelFailures) {
+    pub(crate) fn handle_kernel_failures(&mut self, failures: KernelFailures) {
         for text in
             failures.iter().filter(|text| self.kernel_failures.iter().all(|old| old != *text))
         {

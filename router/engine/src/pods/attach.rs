@@ -34,10 +34,14 @@ impl Pods {
             self.when_exposed(Waiter::Attach(Box::new(call)), deadline, node, now);
         } else if let Some(existing) = self.attachments.get(&call.key()) {
             match check_repeated(existing, request) {
-                Ok(()) => self.reply_when_exposed(call.caller, self.reply_for(existing.clone())),
+                Ok(()) => {
+                    self.interfaces.expect(existing, request.hairpin.is_some(), now);
+                    self.reply_when_exposed(call.caller, self.reply_for(existing.clone()));
+                }
                 Err(message) => self.outputs.push_back(call.refuse(ErrorCode::Conflict, message)),
             }
         } else {
+            self.release_for(&request.ips, node, now);
             let wanted = Request { wanted: request.ips.clone(), within: request.subnets.clone() };
             let id = node.allocate(&allocation_key(&call.key()), wanted, call.deadline, now);
             self.pending.insert(id, call);
@@ -87,6 +91,7 @@ impl Pods {
             },
         };
         info!(container = attachment.container, ips = join(&attachment.ips), "attached");
+        self.interfaces.expect(&attachment, attachment.hairpin.is_some(), now);
         let reply = Box::new(self.reply_for(attachment.clone()));
         let reply = WaitingReply::Attach(call.caller, reply);
         self.changed = true;
@@ -124,6 +129,7 @@ impl Pods {
             ips,
             network: request.network,
             external: request.external,
+            hairpin: request.hairpin,
             gateways,
             masqueraded,
             fenced: None,

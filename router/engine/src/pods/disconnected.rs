@@ -106,7 +106,7 @@ impl Pods {
     }
 
     /// Handles the result of an [`Output::DisconnectPods`] and of all earlier ones. A failed order is retried.
-    pub fn handle_disconnected(&mut self, token: u64, result: Result<(), String>) {
+    pub(crate) fn handle_disconnected(&mut self, token: u64, result: Result<(), String>) {
         if result.is_ok() {
             self.disconnected.orders.finish(token);
         }

@@ -377,8 +377,8 @@ impl Pods {
     }
 
     /// Handles the result of an [`Output::Host`] and of all earlier ones.
-    pub fn handle_host(&mut self, token: u64, result: Result<(), String>) {
-        // A failed order is not tried again, so nothing must wait for it any longer.
+    pub(crate) fn handle_host(&mut self, token: u64, result: Result<(), String>) {
+        // The host may stay as it is for long, so nothing waits for a failed order.
         let due = self.exposure.orders.finish(token);
         let Err(why) = result else {
             self.ready.extend(due);

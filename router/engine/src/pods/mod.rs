@@ -6,6 +6,7 @@
 //! | `attach`, `request` | requests for addresses |
 //! | `expose` | the host's own addresses, which are also default gateways of Pods |
 //! | `disconnected` | Pods whose addresses were revoked |
+//! | `interfaces` | Pods whose interface is gone |
 //! | `groups` | the multicast groups that Pods joined |
 
 mod attach;
@@ -13,6 +14,7 @@ mod attachments;
 mod disconnected;
 mod expose;
 mod groups;
+mod interfaces;
 mod names;
 mod request;
 
@@ -36,6 +38,8 @@ use disconnected::DisconnectedPods;
 pub use disconnected::{list_connected_pods, released_reason};
 use expose::Exposure;
 use groups::JoinedGroups;
+pub use interfaces::HostAtStart;
+use interfaces::Interfaces;
 pub(super) use request::AttachCall;
 use request::{WaitingReply, selects};
 
@@ -56,6 +60,7 @@ pub struct Pods {
     exposure: Exposure,
     disconnected: DisconnectedPods,
     groups: JoinedGroups,
+    interfaces: Interfaces,
     /// The replies that wait for nothing but the Pod's rules.
     ready: VecDeque<(Caller<AttachReply>, AttachReply)>,
     /// Whether any attachment has changed since the last [`Pods::take_changed`].
@@ -67,6 +72,7 @@ impl Pods {
     pub(super) fn new(
         settings: Arc<Settings>,
         attachments: Vec<Attachment>,
+        host: Option<&HostAtStart>,
         node: &mut Node,
         now: Time,
     ) -> Self {
@@ -78,10 +84,12 @@ impl Pods {
             exposure: Exposure::new(),
             disconnected: DisconnectedPods::default(),
             groups: JoinedGroups::new(now),
+            interfaces: Interfaces::default(),
             ready: VecDeque::new(),
             changed: true,
             outputs: VecDeque::new(),
         };
+        pods.restore_interfaces(host, node, now);
         pods.release_orphans(node, now);
         pods.check_addresses();
         pods.disconnect_revoked(node);
@@ -146,10 +154,11 @@ impl Pods {
     }
 
     /// Returns warnings for the operator.
-    pub(super) fn warnings(&self, node: &Node) -> Vec<String> {
+    pub(super) fn warnings(&self, node: &Node, now: Time) -> Vec<String> {
         let mut warnings = self.disconnected_warnings();
         warnings.extend(self.exposure.warning());
         warnings.extend(self.gateway_warning());
+        warnings.extend(self.interfaces.warning(now));
         warnings.extend(self.groups.warning());
         warnings.extend(self.carried_warnings(node));
         warnings
@@ -160,11 +169,12 @@ impl Pods {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.groups.poll_timeout()
+        self.groups.poll_timeout().into_iter().chain(self.interfaces.poll_timeout()).min()
     }
 
     /// Handles everything that is due at `now`.
     pub(super) fn handle_timeout(&mut self, node: &mut Node, now: Time) {
+        self.release_missing(node, now);
         if self.groups.poll_query(now) {
             self.outputs.push_back(Output::QueryGroups);
         }

@@ -224,10 +224,15 @@ impl Policy {
         weft_api::status::Policy {
             policies: self.ordered.cluster.policies.len(),
             isolated_pods: self.in_force.map_or(0, |in_force| in_force.isolated_pods),
-            enforcing: self.in_force.is_some() && self.failure().is_none(),
+            enforcing: self.is_enforcing(),
             dropped_by_host: self.interference.firewall.clone(),
             exposed_to: self.ordered.gateway.exposed_to.clone(),
         }
+    }
+
+    /// Returns whether the rules are in force.
+    pub(super) fn is_enforcing(&self) -> bool {
+        self.in_force.is_some() && self.failure().is_none()
     }
 
     /// Returns the reason why rules may be missing: the last order, check or repair has failed.

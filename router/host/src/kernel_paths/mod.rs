@@ -1,4 +1,4 @@
-//! The task that lets the kernel carry the packets of Pods to peers in trusted networks.
+//! Lets the kernel carry the packets of Pods to peers in trusted networks.
 //!
 //! The bridge's forwarding table selects the path of each packet. It has an entry for the MAC address of each Pod whose
 //! node is reached on a kernel path. Whatever has no entry goes to the TAP, and is encrypted.
@@ -7,32 +7,32 @@
 //! |---|---|
 //! | `vxlan` | the VXLAN devices |
 //! | `plain_routes` | the port for plain routes |
+//! | `entries` | the entries of both in forwarding tables |
 //! | `cards` | finds the interfaces that lead to trusted networks |
 //! | `subnet` | finds the peers that plain routes can reach |
 //! | `port` | requests that both kinds of path need |
 
 mod cards;
+mod entries;
 mod plain_routes;
 mod port;
 mod subnet;
 mod vxlan;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
-use tokio::sync::{Notify, mpsc};
-use tokio::task::JoinHandle;
-use tokio::time::{MissedTickBehavior, interval};
-use tracing::{error, warn};
+use tracing::warn;
 use weft_crypto::PeerName;
-use weft_effects::kernel_paths::{KERNEL_USE_INTERVAL, KernelEvent, KernelFailures, KernelState};
-use weft_names::ROUTE_PORT;
+use weft_effects::host::HostEvent;
+use weft_effects::kernel_paths::{KERNEL_USE_INTERVAL, KernelFailures, KernelState};
+use weft_names::{Mac, ROUTE_PORT};
 
 use super::announce::announce_own;
 use super::{Bridge, HostError};
 use crate::policy::OptionalTables;
+use crate::repairs::Repairs;
 use crate::tables::{ROUTE_USE_SECONDS, VXLAN};
 use cards::TrustedCards;
 use plain_routes::PlainRoutes;
@@ -69,68 +69,9 @@ pub struct KernelSettings {
     pub plain_routes: bool,
 }
 
-/// The handle of the task.
+/// The kernel paths that Weft wants, and what is known about them.
 #[derive(Debug)]
-pub struct KernelPaths {
-    orders: mpsc::UnboundedSender<KernelState>,
-    checks: Arc<Notify>,
-    task: JoinHandle<()>,
-    plain_routes: bool,
-}
-
-impl KernelPaths {
-    /// Starts the task on the current runtime.
-    pub fn start(
-        bridge: Bridge,
-        tables: OptionalTables,
-        settings: KernelSettings,
-        events: mpsc::Sender<KernelEvent>,
-    ) -> Self {
-        let ((orders, queue), checks) = (mpsc::unbounded_channel(), Arc::new(Notify::new()));
-        let plain_routes = settings.plain_routes;
-        let worker = Worker {
-            bridge,
-            tables,
-            settings,
-            state: KernelState::default(),
-            vxlan: Vxlan::default(),
-            cards: TrustedCards::default(),
-            subnet: Subnet::default(),
-            routes: PlainRoutes::default(),
-            announced: BTreeSet::new(),
-        };
-        let task = tokio::spawn(worker.run(queue, checks.clone(), events));
-        Self { orders, checks, task, plain_routes }
-    }
-
-    /// Returns whether plain routes are tried.
-    pub fn tries_plain_routes(&self) -> bool {
-        self.plain_routes
-    }
-
-    /// Orders the task to report [`KernelEvent::Used`]. Call this every [`KERNEL_USE_INTERVAL`] while it matters.
-    pub fn check_use(&self) {
-        self.checks.notify_one();
-    }
-
-    /// Orders the task to use the kernel paths like this.
-    pub fn set(&self, state: KernelState) {
-        if self.orders.send(state).is_err() {
-            error!("the task that configures kernel paths has ended: restart weft");
-        }
-    }
-
-    /// Ends the task.
-    pub async fn stop(self) {
-        self.task.abort();
-        // It was cancelled, or has ended before.
-        let _ = self.task.await;
-    }
-}
-
-struct Worker {
-    bridge: Bridge,
-    tables: OptionalTables,
+pub(crate) struct KernelPaths {
     settings: KernelSettings,
     /// The newest order.
     state: KernelState,
@@ -140,58 +81,113 @@ struct Worker {
     routes: PlainRoutes,
     /// The prefixes in the table for routing daemons.
     announced: BTreeSet<IpNet>,
+    /// The time of the next search for trusted interfaces, which is also that of the next attempt after a failure.
+    search_at: Instant,
+    due: Due,
+    has_failed: bool,
 }
 
-impl Worker {
-    async fn run(
-        mut self,
-        mut orders: mpsc::UnboundedReceiver<KernelState>,
-        checks: Arc<Notify>,
-        events: mpsc::Sender<KernelEvent>,
-    ) {
-        let mut retries = interval(RETRY);
-        retries.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut has_failed = false;
-        loop {
-            let must_search = self.settings.plain_routes && self.subnet.is_incomplete();
-            let event = tokio::select! {
-                order = orders.recv() => {
-                    // Each order contains the complete state, so only the last one matters.
-                    let order = std::iter::from_fn(|| orders.try_recv().ok()).last().or(order);
-                    let Some(order) = order else { return };
-                    if !has_failed && order == self.state {
-                        continue;
-                    }
-                    let has_other_peers = !order.peers.keys().eq(self.state.peers.keys());
-                    self.state = order;
-                    let has_other_cards = has_other_peers && self.find_cards().await;
-                    if self.subnet.follow(&self.state) || has_other_cards {
-                        self.search().await;
-                    }
-                    KernelEvent::Failures(self.update().await)
-                }
-                _ = retries.tick(), if has_failed || !self.state.peers.is_empty() => {
-                    let must_update = self.find_cards().await || has_failed;
-                    let has_found = (must_update || must_search) && self.search().await;
-                    if !has_found && !must_update {
-                        continue;
-                    }
-                    KernelEvent::Failures(self.update().await)
-                }
-                () = checks.notified() => KernelEvent::Used(self.used_peers().await),
-            };
-            if let KernelEvent::Failures(failures) = &event {
-                has_failed = failures.iter().next().is_some();
-            }
-            if events.send(event).await.is_err() {
-                return;
-            }
+/// The work for the next round.
+#[derive(Debug, Default)]
+struct Due {
+    /// The order has changed.
+    order: bool,
+    /// The order has other peers.
+    peers: bool,
+    /// Other software may have changed the devices, their entries or the routes for routing daemons.
+    check: bool,
+    /// The engine asks which peers are in use.
+    report: bool,
+}
+
+impl KernelPaths {
+    pub(crate) fn new(settings: KernelSettings) -> Self {
+        Self {
+            settings,
+            state: KernelState::default(),
+            vxlan: Vxlan::default(),
+            cards: TrustedCards::default(),
+            subnet: Subnet::default(),
+            routes: PlainRoutes::default(),
+            announced: BTreeSet::new(),
+            search_at: Instant::now(),
+            due: Due::default(),
+            has_failed: false,
         }
     }
 
+    /// Takes a new order.
+    pub(crate) fn set(&mut self, state: &KernelState) {
+        if self.has_failed || *state != self.state {
+            self.due.order = true;
+            self.due.peers |= !state.peers.keys().eq(self.state.peers.keys());
+            self.state.clone_from(state);
+        }
+    }
+
+    /// Has the next round report [`HostEvent::KernelUse`].
+    pub(crate) fn request_use(&mut self) {
+        self.due.report = true;
+    }
+
+    /// Has the next round look at the devices. After a failure they are removed, and the next attempt has its own time.
+    pub(crate) fn doubt_devices(&mut self) {
+        self.due.check |= !self.has_failed && self.state != KernelState::default();
+    }
+
+    /// Has the next round set all entries again.
+    pub(crate) fn doubt_entries(&mut self) {
+        self.vxlan.entries.doubt_all();
+        self.routes.entries.doubt_all();
+    }
+
+    /// Notes that the entry for a MAC address was set to a port, or deleted there.
+    pub(crate) fn notice_entry(&mut self, mac: Mac, port: u32, is_deleted: bool) {
+        let is_wrong = |own: u32| (own == port) == is_deleted;
+        let vxlan = self.vxlan.entries.doubt_if(mac, |to| is_wrong(to.device));
+        if vxlan | self.routes.entries.doubt_if(mac, |own| is_wrong(*own)) {
+            self.doubt_devices();
+        }
+    }
+
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.due.check
+    }
+
+    /// Does what is due. Returns the events for the engine.
+    pub(crate) async fn reconcile(
+        &mut self,
+        bridge: &Bridge,
+        tables: &OptionalTables,
+        repairs: &mut Repairs,
+    ) -> Vec<HostEvent> {
+        let (due, now) = (std::mem::take(&mut self.due), Instant::now());
+        let is_time = self.search_at <= now && (self.has_failed || !self.state.peers.is_empty());
+        if is_time {
+            self.search_at = now + RETRY;
+        }
+        let has_other_cards = (due.peers || is_time) && self.find_cards(bridge).await;
+        let is_retry = is_time && self.has_failed;
+        let must_search = (due.order && self.subnet.follow(&self.state))
+            || has_other_cards
+            || is_retry
+            || (is_time && self.subnet.is_incomplete());
+        let has_found = must_search && self.search(bridge).await;
+        let mut events = Vec::new();
+        if due.order || due.check || has_other_cards || is_retry || has_found {
+            let failures = self.update(bridge, tables, repairs, due.check).await;
+            self.has_failed = failures.iter().next().is_some();
+            events.push(HostEvent::KernelFailures(failures));
+        }
+        if due.report {
+            events.push(HostEvent::KernelUse(self.used_peers(bridge, tables).await));
+        }
+        events
+    }
+
     /// Searches for the trusted interfaces. Returns whether they have changed.
-    async fn find_cards(&mut self) -> bool {
-        match TrustedCards::find(&self.bridge, &self.settings.trusted).await {
+    async fn find_cards(&mut self, bridge: &Bridge) -> bool {
+        match TrustedCards::find(bridge, &self.settings.trusted).await {
             Ok(cards) => std::mem::replace(&mut self.cards, cards) != self.cards,
             Err(error) => {
                 warn!(%error, "cannot find out which interfaces lead to trusted networks");
@@ -201,23 +197,22 @@ impl Worker {
     }
 
     /// Searches for the peers to which no plain route works. Returns whether anything has changed.
-    async fn search(&mut self) -> bool {
+    async fn search(&mut self, bridge: &Bridge) -> bool {
         if !self.settings.plain_routes {
             return false;
         }
-        let found = self.subnet.search(&self.bridge, &self.settings.ranges, &self.cards).await;
-        let is_changed = found.unwrap_or_else(|error| {
+        let found = self.subnet.search(bridge, &self.settings.ranges, &self.cards).await;
+        found.unwrap_or_else(|error| {
             warn!(%error, "cannot find out which peers are in this host's subnet");
             false
-        });
-        is_changed || self.routes.is_damaged(&self.bridge).await
+        })
     }
 
     /// Returns the peers to whose Pods the kernel has recently sent packets. If that is unknown, there are none: their
     /// sessions end, and the next packets open them again.
-    async fn used_peers(&self) -> Vec<PeerName> {
-        let by_vxlan = self.vxlan.used_peers(&self.bridge, &self.state).await;
-        let by_route = plain_routes::used_peers(&self.tables, &self.subnet, &self.state).await;
+    async fn used_peers(&self, bridge: &Bridge, tables: &OptionalTables) -> Vec<PeerName> {
+        let by_vxlan = self.vxlan.used_peers(bridge, &self.state).await;
+        let by_route = plain_routes::used_peers(tables, &self.subnet, &self.state).await;
         let or_none = |used: Result<Vec<PeerName>, HostError>| {
             used.inspect_err(|error| warn!(%error, "cannot find out which sessions are in use"))
                 .unwrap_or_default()
@@ -227,10 +222,15 @@ impl Worker {
 
     /// Carries out the newest order. After a failure, other software may have changed anything, so the next attempt
     /// begins with nothing.
-    async fn update(&mut self) -> KernelFailures {
-        let Self { bridge, tables, settings, state, vxlan, cards, subnet, routes, announced } =
-            self;
-        if settings.plain_routes {
+    async fn update(
+        &mut self,
+        bridge: &Bridge,
+        tables: &OptionalTables,
+        repairs: &mut Repairs,
+        is_check: bool,
+    ) -> KernelFailures {
+        let Self { settings, state, vxlan, cards, subnet, routes, announced, .. } = self;
+        if settings.plain_routes && (is_check || *announced != state.announced) {
             announce_own(bridge, announced, &state.announced).await;
             announced.clone_from(&state.announced);
         }
@@ -238,8 +238,8 @@ impl Worker {
         let routed = subnet.card().map(|card| (card, &settings.ranges[..]));
         let table = vxlan.table(bridge, settings.port, cards, state, routed);
         if let Err(error) = tables.replace(&VXLAN, Some(table)).await {
-            log_failure(routes.remove(bridge, tables).await);
-            log_failure(vxlan.remove(bridge).await);
+            log_failure(routes.remove(bridge, tables, repairs).await);
+            log_failure(vxlan.remove(bridge, repairs).await);
             let text = format!("trusted-subnets has no effect, all packets are encrypted: {error}");
             return KernelFailures { vxlan: Some(text), routes: None };
         }
@@ -251,8 +251,8 @@ impl Worker {
             )
         });
         let mut failures = KernelFailures { vxlan: unserved, routes: None };
-        if let Err(error) = vxlan.update(bridge, settings, state).await {
-            log_failure(vxlan.remove(bridge).await);
+        if let Err(error) = vxlan.update(bridge, settings, state, repairs).await {
+            log_failure(vxlan.remove(bridge, repairs).await);
             failures.vxlan = Some(if settings.plain_routes {
                 format!(
                     "VXLAN cannot be used, packets without a plain route are encrypted: {error}"
@@ -261,8 +261,8 @@ impl Worker {
                 format!("trusted-subnets has no effect, all packets are encrypted: {error}")
             });
         }
-        if let Err(error) = routes.update(bridge, tables, settings, subnet, state).await {
-            log_failure(routes.remove(bridge, tables).await);
+        if let Err(error) = routes.update(bridge, tables, settings, subnet, state, repairs).await {
+            log_failure(routes.remove(bridge, tables, repairs).await);
             failures.routes =
                 Some(format!("plain routes cannot be used: {error}: set plain-routes to off"));
         }
@@ -279,10 +279,11 @@ fn log_failure(removal: Result<bool, HostError>) {
 
 impl Bridge {
     /// Deletes what a daemon has left, or leaves: the ports of the kernel paths, and their tables.
-    pub async fn end_kernel_paths(&self, tables: &OptionalTables) {
+    pub(crate) async fn end_kernel_paths(&self, tables: &OptionalTables) {
+        let repairs = &mut Repairs::new();
         let removals = [
-            PlainRoutes::default().remove(self, tables).await,
-            Vxlan::default().remove(self).await,
+            PlainRoutes::default().remove(self, tables, repairs).await,
+            Vxlan::default().remove(self, repairs).await,
         ];
         if removals.iter().all(Result::is_ok)
             && removals.iter().flatten().any(|existed| *existed)

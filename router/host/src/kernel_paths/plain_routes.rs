@@ -3,13 +3,12 @@
 //! `netdev weft_routes` moves frames between the pair's other end and the network card
 //! ([`crate::tables::plain_routes()`]). Both exist only after a peer was found in the subnet.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use netlink_packet_route::link::{AfSpecInet6, AfSpecUnspec, In6AddrGenMode, LinkAttribute};
 use netlink_packet_route::neighbour::NeighbourFlags;
-use nix::errno::Errno;
-use rtnetlink::{Error, LinkUnspec, LinkVeth};
+use rtnetlink::{LinkUnspec, LinkVeth};
 use tracing::info;
 use weft_crypto::PeerName;
 use weft_effects::kernel_paths::KernelState;
@@ -18,9 +17,12 @@ use weft_path::{KernelPath, data_plane_mac};
 use weft_policy::nft::Key;
 
 use super::KernelSettings;
-use super::port::{PIPELINE, STATIC, index_of, open_port, remove_link};
+use super::entries::Entries;
+use super::port::{PIPELINE, STATIC, deleted, index_of, remove_link};
 use super::subnet::Subnet;
+use crate::interface::{Ensured, Interface, Role, subject};
 use crate::policy::OptionalTables;
+use crate::repairs::Repairs;
 use crate::tables::{NextHop, PLAIN_ROUTES, ROUTE_END, RouteEnds, USED_ROUTES, plain_routes};
 use crate::{Bridge, HostError, link};
 
@@ -29,21 +31,17 @@ use crate::{Bridge, HostError, link};
 pub(super) struct PlainRoutes {
     /// The index of the port, and that of the network card to which it leads.
     interfaces: Option<(u32, u32)>,
-    entries: BTreeSet<Mac>,
+    /// The entries, each with the index of the port.
+    pub(super) entries: Entries<u32>,
 }
 
 impl PlainRoutes {
-    /// Returns whether other software has deleted the port.
-    pub(super) async fn is_damaged(&self, bridge: &Bridge) -> bool {
-        let Some((port, _)) = self.interfaces else { return false };
-        index_of(bridge, ROUTE_PORT).await.ok() != Some(port)
-    }
-
     /// Deletes the table and the port. Returns whether there was a port.
     pub(super) async fn remove(
         &mut self,
         bridge: &Bridge,
         tables: &OptionalTables,
+        repairs: &mut Repairs,
     ) -> Result<bool, HostError> {
         let was_created = std::mem::take(self).interfaces.is_some();
         if !was_created && link(bridge.handle(), ROUTE_PORT).await?.is_none() {
@@ -51,7 +49,8 @@ impl PlainRoutes {
         }
         // This fails if the kernel has no tables of this family. Without the port, a table forwards nothing anyway.
         let _ = tables.replace(&PLAIN_ROUTES, None).await;
-        remove_link(bridge, ROUTE_PORT).await
+        repairs.forget(&subject(ROUTE_END));
+        remove_link(bridge, ROUTE_PORT, repairs).await
     }
 
     /// Creates the port, and changes the table and the entries.
@@ -62,20 +61,29 @@ impl PlainRoutes {
         settings: &KernelSettings,
         subnet: &Subnet,
         state: &KernelState,
+        repairs: &mut Repairs,
     ) -> Result<(), HostError> {
-        // The kernel stores the indices of the interfaces in the rules.
-        let is_moved = self.interfaces.is_some_and(|(_, card)| Some(card) != subnet.card_index());
-        if is_moved || self.is_damaged(bridge).await {
-            self.remove(bridge, tables).await?;
+        if self.interfaces.is_some_and(|(_, card)| Some(card) != subnet.card_index()) {
+            self.remove(bridge, tables, repairs).await?;
         }
         let Some((card, card_index)) = subnet.card().zip(subnet.card_index()) else {
             return Ok(());
         };
-        let port = match self.interfaces {
-            Some((port, _)) => port,
-            None => create_port(bridge, settings.mtu).await?,
-        };
-        let is_new = self.interfaces.replace((port, card_index)).is_none();
+        let (handle, mtu) = (bridge.handle(), Some(settings.mtu));
+        let port = Interface { name: ROUTE_PORT, role: Role::uplink(bridge.index(), false), mtu };
+        let Ensured { index: port, was_changed } =
+            port.ensure(handle, repairs, create_pair(bridge)).await?;
+        let before = self.interfaces.replace((port, card_index));
+        if before.is_some_and(|(before, _)| before != port) {
+            // The kernel stores the indices of the interfaces in the rules.
+            repairs.forget(&subject(ROUTE_END));
+            tables.replace(&PLAIN_ROUTES, None).await.map_err(HostError::KernelPath)?;
+        }
+        let gone = async { Err(HostError::Gone { name: ROUTE_END.to_owned() }) };
+        Interface { name: ROUTE_END, role: Role::Apart, mtu }.ensure(handle, repairs, gone).await?;
+        if was_changed {
+            self.entries.doubt_all();
+        }
         let ends = RouteEnds {
             card,
             ranges: &settings.ranges,
@@ -85,18 +93,16 @@ impl PlainRoutes {
         };
         let table = plain_routes(ends, &next_hops(subnet, state));
         tables.replace(&PLAIN_ROUTES, Some(table)).await.map_err(HostError::KernelPath)?;
-        if is_new {
+        if before.is_none() {
             info!(card = card.name, "Pods can use plain routes to nodes in this host's subnet");
         }
         let near = state.peers.values().filter(|peer| subnet.mac_of(peer.address.0).is_some());
-        let wanted: BTreeSet<Mac> = near.flat_map(|peer| &peer.route.macs).copied().collect();
-        let [old, new] = [(&self.entries, &wanted), (&wanted, &self.entries)]
-            .map(|(these, others)| these.difference(others).copied().collect::<Vec<_>>());
-        let removals = stream::iter(old).map(|mac| remove_entry(bridge, mac, port));
+        let wanted = near.flat_map(|peer| &peer.route.macs).map(|mac| (*mac, port));
+        let [old, new] = self.entries.change_to(wanted.collect(), |_, _| true);
+        let removals = stream::iter(old).map(|(mac, port)| remove_entry(bridge, mac, port));
         removals.buffer_unordered(PIPELINE).try_collect::<()>().await?;
-        let additions = stream::iter(new).map(|mac| add_entry(bridge, mac, port));
+        let additions = stream::iter(new).map(|(mac, port)| add_entry(bridge, mac, port));
         additions.buffer_unordered(PIPELINE).try_collect::<()>().await?;
-        self.entries = wanted;
         Ok(())
     }
 }
@@ -133,28 +139,19 @@ fn next_hops(subnet: &Subnet, state: &KernelState) -> Vec<NextHop> {
     hops.into_values().collect()
 }
 
-/// Creates the veth pair, and returns the index of the port.
-async fn create_port(bridge: &Bridge, mtu: u32) -> Result<u32, HostError> {
-    let refused = |error| HostError::during(format!("create {ROUTE_PORT}"))(error);
+/// Creates the veth pair, which is down.
+async fn create_pair(bridge: &Bridge) -> Result<(), HostError> {
     let links = || bridge.handle().link();
     let pair = LinkVeth::new(ROUTE_PORT, ROUTE_END).build();
-    links().add(pair).execute().await.map_err(refused)?;
-    let (port, end) = (index_of(bridge, ROUTE_PORT).await?, index_of(bridge, ROUTE_END).await?);
-    for index in [port, end] {
+    links().add(pair).execute().await.map_err(HostError::during(format!("create {ROUTE_PORT}")))?;
+    for name in [ROUTE_PORT, ROUTE_END] {
         // Without a link-local address, the host sends nothing through the pair. A kernel without IPv6 refuses this.
         let mode = AfSpecUnspec::Inet6(vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)]);
-        let silent = LinkAttribute::AfSpecUnspec(vec![mode]);
-        let silent = LinkUnspec::new_with_index(index).append_extra_attribute(silent);
+        let silent = LinkUnspec::new_with_index(index_of(bridge, name).await?);
+        let silent = silent.append_extra_attribute(LinkAttribute::AfSpecUnspec(vec![mode]));
         let _ = links().set(silent.build()).execute().await;
     }
-    for change in [
-        LinkUnspec::new_with_index(end).mtu(mtu).up(),
-        LinkUnspec::new_with_index(port).mtu(mtu).controller(bridge.index()),
-    ] {
-        links().set(change.build()).execute().await.map_err(refused)?;
-    }
-    open_port(bridge, ROUTE_PORT, port, refused).await?;
-    Ok(port)
+    Ok(())
 }
 
 /// Adds an entry to the bridge, or moves it to the port.
@@ -168,9 +165,7 @@ async fn remove_entry(bridge: &Bridge, mac: Mac, port: u32) -> Result<(), HostEr
     let neighbours = bridge.handle().neighbours();
     let mut message = neighbours.add_bridge(port, &mac.octets()).message_mut().clone();
     message.header.flags = NeighbourFlags::Controller;
-    match neighbours.del(message).execute().await {
-        // The entry has moved to a VXLAN device.
-        Err(Error::NetlinkError(error)) if error.raw_code() == -(Errno::ENOENT as i32) => Ok(()),
-        outcome => outcome.map_err(HostError::during(format!("stop routing frames for {mac}"))),
-    }
+    // The entry may have moved to a VXLAN device.
+    deleted(neighbours.del(message).execute().await)
+        .map_err(HostError::during(format!("stop routing frames for {mac}")))
 }

@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 
 use futures_util::TryStreamExt;
 use netlink_packet_route::AddressFamily;
-use netlink_packet_route::link::{InfoBridgePort, LinkMessage};
+use netlink_packet_route::link::LinkMessage;
 use netlink_packet_route::neighbour::{NeighbourMessage, NeighbourState};
-use rtnetlink::{Error, LinkBridgePort, LinkUnspec};
+use nix::errno::Errno;
+use rtnetlink::Error;
 
-use crate::sysctl::ignore_routers;
+use crate::interface::subject;
+use crate::repairs::Repairs;
 use crate::{Bridge, HostError, LISTING, link, name_of};
 
 /// The number of netlink requests that are sent before the first reply is needed.
@@ -30,30 +32,28 @@ pub(super) fn rule_name(link: &LinkMessage) -> Option<String> {
     name_of(link).filter(|name| name.chars().all(is_plain)).map(str::to_owned)
 }
 
-/// Brings up a port of the bridge that gets only the frames for which it has an entry.
-pub(super) async fn open_port(
+/// Deletes an interface. Returns whether there was one.
+pub(super) async fn remove_link(
     bridge: &Bridge,
     name: &str,
-    index: u32,
-    refused: impl Fn(Error) -> HostError,
-) -> Result<(), HostError> {
-    ignore_routers(name)?;
-    let port = LinkBridgePort::new(index)
-        .append_info_data(InfoBridgePort::Learning(false))
-        .append_info_data(InfoBridgePort::UnicastFlood(false))
-        .append_info_data(InfoBridgePort::MulticastFlood(false))
-        .append_info_data(InfoBridgePort::BroadcastFlood(false));
-    bridge.handle().link().set_port(port.build()).execute().await.map_err(&refused)?;
-    let up = LinkUnspec::new_with_index(index).up().build();
-    bridge.handle().link().set(up).execute().await.map_err(refused)
-}
-
-/// Deletes an interface. Returns whether there was one.
-pub(super) async fn remove_link(bridge: &Bridge, name: &str) -> Result<bool, HostError> {
+    repairs: &mut Repairs,
+) -> Result<bool, HostError> {
+    repairs.forget(&subject(name));
     let Some(found) = link(bridge.handle(), name).await? else { return Ok(false) };
     let request = bridge.handle().link().del(found.header.index).execute();
     request.await.map_err(HostError::during(format!("delete {name}")))?;
     Ok(true)
+}
+
+/// Returns the result of a request to delete an entry. One that is gone already, perhaps with its port, is no error.
+pub(super) fn deleted(outcome: Result<(), Error>) -> Result<(), Error> {
+    const GONE: [Errno; 3] = [Errno::ENOENT, Errno::ENODEV, Errno::EOPNOTSUPP];
+    match outcome {
+        Err(Error::NetlinkError(error)) if GONE.contains(&Errno::from_raw(-error.raw_code())) => {
+            Ok(())
+        }
+        outcome => outcome,
+    }
 }
 
 /// Lists the neighbours of a family, and returns what `select` makes of them. Those of `Bridge` are forwarding entries.

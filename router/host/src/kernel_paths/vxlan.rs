@@ -24,7 +24,10 @@ use weft_policy::nft::Table;
 
 use super::KernelSettings;
 use super::cards::TrustedCards;
-use super::port::{PIPELINE, STATIC, index_of, neighbours, open_port, remove_link};
+use super::entries::Entries;
+use super::port::{PIPELINE, STATIC, deleted, neighbours, remove_link};
+use crate::interface::{Ensured, Interface, Role};
+use crate::repairs::Repairs;
 use crate::tables::{Card, NOBODY, NumberedRange, ROUTE_USE_SECONDS, Sender, VXLAN_ID, vxlan};
 use crate::{Bridge, HostError};
 
@@ -44,8 +47,8 @@ pub(super) fn is_vxlan(name: &str) -> bool {
 
 /// A frame with a given destination leaves through this device, to this address and port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Destination {
-    device: u32,
+pub(super) struct Destination {
+    pub(super) device: u32,
     address: (IpAddr, u16),
 }
 
@@ -56,7 +59,7 @@ pub(super) struct Vxlan {
     numbers: BTreeMap<PeerName, u32>,
     /// The indices of the existing [`DEVICES`].
     devices: [Option<u32>; 2],
-    entries: BTreeMap<Mac, Destination>,
+    pub(super) entries: Entries<Destination>,
 }
 
 impl Vxlan {
@@ -78,11 +81,15 @@ impl Vxlan {
     }
 
     /// Deletes the devices. Returns whether there were any.
-    pub(super) async fn remove(&mut self, bridge: &Bridge) -> Result<bool, HostError> {
-        (self.devices, self.entries) = ([None; 2], BTreeMap::new());
+    pub(super) async fn remove(
+        &mut self,
+        bridge: &Bridge,
+        repairs: &mut Repairs,
+    ) -> Result<bool, HostError> {
+        (self.devices, self.entries) = ([None; 2], Entries::default());
         let mut any = false;
         for name in DEVICES {
-            any |= remove_link(bridge, name).await?;
+            any |= remove_link(bridge, name, repairs).await?;
         }
         Ok(any)
     }
@@ -93,24 +100,40 @@ impl Vxlan {
         bridge: &Bridge,
         settings: &KernelSettings,
         state: &KernelState,
+        repairs: &mut Repairs,
     ) -> Result<(), HostError> {
         let mut wanted = BTreeMap::new();
-        for peer in state.peers.values() {
-            let device = self.device(bridge, settings, peer.address.0.is_ipv6()).await?;
-            let destination = Destination { device, address: peer.address };
-            wanted.extend(peer.vxlan.macs.iter().map(|mac| (*mac, destination)));
+        for ((name, known), v6) in DEVICES.into_iter().zip(&mut self.devices).zip([false, true]) {
+            let peers: Vec<_> = state.peers.values().filter(|peer| peer.address.0.is_ipv6() == v6).collect();
+            if peers.is_empty() && known.is_none() {
+                continue;
+            }
+            let role = Role::uplink(bridge.index(), false);
+            let interface = Interface { name, role, mtu: Some(settings.mtu) };
+            let ensured =
+                interface.ensure(bridge.handle(), repairs, create(bridge, settings, name, v6));
+            let Ensured { index: device, was_changed } =
+                ensured.await.map_err(|error| explain(error, settings.port))?;
+            if known.replace(device).is_none() {
+                info!(
+                    device = name,
+                    port = settings.port,
+                    "Pods can use VXLAN to nodes in trusted networks"
+                );
+            }
+            if was_changed {
+                self.entries.doubt_all();
+            }
+            for peer in peers {
+                let destination = Destination { device, address: peer.address };
+                wanted.extend(peer.vxlan.macs.iter().map(|mac| (*mac, destination)));
+            }
         }
-        let is_old = |(mac, old): &(&Mac, &Destination)| {
-            wanted.get(*mac).is_none_or(|new| new.device != old.device)
-        };
-        let old: Vec<_> = self.entries.iter().filter(is_old).map(|(mac, at)| (*mac, *at)).collect();
-        let new = wanted.iter().filter(|(mac, new)| self.entries.get(*mac) != Some(*new));
-        let new: Vec<_> = new.map(|(mac, at)| (*mac, *at)).collect();
+        let [old, new] = self.entries.change_to(wanted, |new, old| new.device == old.device);
         let removals = stream::iter(old).map(|(mac, at)| remove_entry(bridge, mac, at));
         removals.buffer_unordered(PIPELINE).try_collect::<()>().await?;
         let additions = stream::iter(new).map(|(mac, at)| add_entry(bridge, mac, at));
         additions.buffer_unordered(PIPELINE).try_collect::<()>().await?;
-        self.entries = wanted;
         Ok(())
     }
 
@@ -148,46 +171,45 @@ impl Vxlan {
         let (peers, ranges): (Vec<_>, Vec<_>) = (peers.collect(), ranges.collect());
         vxlan(bridge.name(), port, &cards.names(), &peers, &ranges, routed)
     }
+}
 
-    /// Returns the index of a device, which is created if necessary.
-    async fn device(
-        &mut self,
-        bridge: &Bridge,
-        settings: &KernelSettings,
-        v6: bool,
-    ) -> Result<u32, HostError> {
-        let place = usize::from(v6);
-        let (Some(known), Some(name)) = (self.devices.get_mut(place), DEVICES.get(place)) else {
-            return Err(HostError::KernelPath("no such device".to_owned()));
-        };
-        if let Some(index) = known {
-            return Ok(*index);
+/// Creates a device, which is down.
+async fn create(
+    bridge: &Bridge,
+    settings: &KernelSettings,
+    name: &str,
+    v6: bool,
+) -> Result<(), HostError> {
+    let device = LinkVxlan::new(name, VXLAN_ID).port(settings.port).learning(false);
+    // The family of this address is that of the device.
+    let device = if v6 { device.local6(Ipv6Addr::UNSPECIFIED) } else { device };
+    let action = format!("create {name} with UDP port {}", settings.port);
+    bridge
+        .handle()
+        .link()
+        .add(device.build())
+        .execute()
+        .await
+        .map_err(HostError::during(action))?;
+    if settings.offload {
+        return Ok(());
+    }
+    compute_in_software(name).map_err(|error| {
+        HostError::KernelPath(format!("cannot turn off checksums of {name}: {error}"))
+    })
+}
+
+/// Replaces the kernel's error for a port that is in use.
+fn explain(error: HostError, port: u16) -> HostError {
+    match error {
+        HostError::Netlink { source: Error::NetlinkError(reason), .. }
+            if IN_USE.contains(&reason.raw_code()) =>
+        {
+            HostError::KernelPath(format!(
+                "other software uses UDP port {port}: set another --port, which is one less"
+            ))
         }
-        let KernelSettings { port, mtu, offload, .. } = *settings;
-        let action = format!("create {name} with UDP port {port}");
-        let device = LinkVxlan::new(name, VXLAN_ID).port(port).learning(false);
-        // The family of this address is that of the device.
-        let device = if v6 { device.local6(Ipv6Addr::UNSPECIFIED) } else { device };
-        let device = device.mtu(mtu).controller(bridge.index()).build();
-        let refused = |error| match &error {
-            Error::NetlinkError(reason) if IN_USE.contains(&reason.raw_code()) => {
-                HostError::KernelPath(format!(
-                    "other software uses UDP port {port}: set another --port, which is one less"
-                ))
-            }
-            _ => HostError::during(action.clone())(error),
-        };
-        bridge.handle().link().add(device).execute().await.map_err(refused)?;
-        let index = index_of(bridge, name).await?;
-        if !offload {
-            compute_in_software(name).map_err(|error| {
-                HostError::KernelPath(format!("cannot turn off checksums of {name}: {error}"))
-            })?;
-        }
-        open_port(bridge, name, index, refused).await?;
-        info!(device = name, port, "Pods can use VXLAN to nodes in trusted networks");
-        *known = Some(index);
-        Ok(index)
+        error => error,
     }
 }
 
@@ -229,5 +251,5 @@ async fn remove_entry(bridge: &Bridge, mac: Mac, from: Destination) -> Result<()
     let mut message = neighbours.add_bridge(from.device, &mac.octets()).message_mut().clone();
     message.header.flags = NeighbourFlags::Own | NeighbourFlags::Controller;
     let action = format!("send frames for {mac} through the TAP");
-    neighbours.del(message).execute().await.map_err(HostError::during(action))
+    deleted(neighbours.del(message).execute().await).map_err(HostError::during(action))
 }

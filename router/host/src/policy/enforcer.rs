@@ -1,6 +1,6 @@
 //! The thread that updates the rules in the kernel, and restores them if other software changes them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,7 +8,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use nix::net::if_::if_nameindex;
 use tokio::sync::{mpsc as events, oneshot};
 use tracing::{error, warn};
 use weft_api::attach::{Attachment, EXPOSED};
@@ -28,10 +27,6 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const REMEMBERED: u32 = 120;
 /// The number of checks until connection tracking is read again, if no Pod has opened more than its share.
 const PATIENCE: u32 = 60;
-
-/// The number of checks for which an interface must be missing. An address is assigned a moment before its interface is
-/// created.
-const SETTLING: u32 = 5;
 
 /// The words with which a successful repair is reported.
 const RESTORED: &str = "weft restored it";
@@ -85,7 +80,6 @@ impl Enforcer {
             unrepaired: None,
             warning: None,
             patience: 0,
-            missing: BTreeMap::new(),
             reported: Warnings::default(),
         };
         let thread = std::thread::Builder::new()
@@ -195,8 +189,6 @@ struct Worker {
     warning: Option<(String, u32)>,
     /// The number of checks until connection tracking is read again.
     patience: u32,
-    /// The ports whose interface does not exist, with the number of checks since then.
-    missing: BTreeMap<String, u32>,
     /// The last warnings that were reported.
     reported: Warnings,
 }
@@ -294,37 +286,10 @@ impl Worker {
             *left -= 1;
             warnings.others.push(text.clone());
         }
-        warnings.others.extend(self.leaked_addresses());
         if warnings != self.reported {
             self.reported.clone_from(&warnings);
             self.report(PolicyEvent::Watched(warnings));
         }
-    }
-
-    /// Returns a warning about addresses of Pods that no longer exist.
-    fn leaked_addresses(&mut self) -> Option<String> {
-        let (_, state) = self.wanted.as_ref()?;
-        let own = state.ports.iter().filter(|(_, port)| !port.external).map(|(name, _)| name);
-        let own: Vec<&String> = own.collect();
-        if own.is_empty() {
-            self.missing.clear();
-            return None;
-        }
-        // An error is temporary, and the next check follows soon.
-        let interfaces = if_nameindex().ok()?;
-        let names: BTreeSet<&[u8]> = interfaces.iter().map(|it| it.name().to_bytes()).collect();
-        let missing = own.into_iter().filter(|name| !names.contains(name.as_bytes()));
-        let count = |port: &String| {
-            let checks = self.missing.get(port).copied().unwrap_or(0);
-            (port.clone(), checks.saturating_add(1))
-        };
-        self.missing = missing.map(count).collect();
-        let gone = self.missing.values().filter(|checks| **checks > SETTLING).count();
-        (gone > 0).then(|| {
-            format!(
-                "addresses still belong to Pods that no longer exist (number of Pods: {gone}): run `weft ipam check --release`"
-            )
-        })
     }
 
     /// Makes room in connection tracking if one Pod has filled it, and warns in any case.

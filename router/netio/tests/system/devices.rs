@@ -60,7 +60,7 @@ fn idle_tap_would_block_and_removed_tap_fails() {
             let nothing = tap.recv(&mut [0; 2048]).unwrap_err();
             assert_eq!(nothing.kind(), io::ErrorKind::WouldBlock);
             assert!(tap.send(&[0; 64]).is_err(), "the device is down");
-            assert_ne!(tap.ifindex(), 0);
+            assert_ne!(tap.ifindex().unwrap(), 0);
             ip("link del weft-tap");
             let waker = Waker::new().unwrap();
             assert!(readable_or_raised(&tap, &waker).unwrap().source);
@@ -99,7 +99,9 @@ fn flows_stay_on_one_queue_and_all_queues_are_used() {
             let queues = Tap::open_queues("weft-tap", NonZeroU8::new(3).unwrap())
                 .expect("this test needs CAP_NET_ADMIN and /dev/net/tun");
             assert_eq!(queues.len(), 3);
-            assert!(queues.iter().all(|queue| queue.ifindex() == queues[0].ifindex()));
+            assert!(
+                queues.iter().all(|queue| queue.ifindex().unwrap() == queues[0].ifindex().unwrap())
+            );
             assert!(queues.iter().all(|queue| queue.offload() == queues[0].offload()));
             assert!(matches!(Tap::open("weft-tap"), Err(TapError::Exists { .. })));
             let many = Tap::open_queues("weft-tap", NonZeroU8::new(2).unwrap());

@@ -18,7 +18,6 @@ use weft_api::settings::Settings;
 use weft_config::{PeerAddr, read_secrets};
 use weft_engine::Caller;
 use weft_gossip::Trust;
-use weft_host::KernelPaths;
 use weft_policy::PortSpec;
 
 use super::views::views;
@@ -76,9 +75,9 @@ fn long_requests() -> DefaultBodyLimit {
 
 fn settings(node: &Components) -> Settings {
     Settings {
-        bridge: node.bridge.name().to_owned(),
+        bridge: node.host.bridge_name().to_owned(),
         data_dir: node.store.dir().to_path_buf(),
-        plain_routes: node.kernel_paths.as_ref().is_some_and(KernelPaths::tries_plain_routes),
+        plain_routes: node.host.kernel_settings().is_some_and(|it| it.plain_routes),
     }
 }
 

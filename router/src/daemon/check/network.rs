@@ -150,7 +150,8 @@ async fn range(host: &HostSettings) -> Result<Check, HostError> {
         Some(overlap) => {
             // The first start fails, later ones do not.
             let has_started = Store::has_identity(&host.data_dir);
-            let state = if has_started { State::Warn } else { State::Fail };
+            let state =
+                if has_started || !overlap.is_network() { State::Warn } else { State::Fail };
             Check::from_text(NAME, state, &overlap.to_string())
         }
     })

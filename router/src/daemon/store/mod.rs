@@ -10,7 +10,7 @@
 //! | `kubernetes` | namespaces, policies and this node's Pods from the Kubernetes API, and the peers that its Nodes name, as JSON | with a delay |
 //! | `membership` | the accepted authorities and the node's certificates, as JSON | when they change |
 //! | `permits` | the permits with which the node may admit others, as JSON | before a new node gets its certificate |
-//! | `start` | the number of the last start, and the machine, as JSON | at start |
+//! | `start` | the number of the last start, its machine and its boot, as JSON | at start |
 //! | `peers` | the last known addresses of the other members, as JSON | when they change |
 //! | `reset` | the new identity and the state that a reset keeps; deleted when the reset is complete | before a reset deletes anything |
 //!
@@ -173,6 +173,11 @@ impl Store {
     /// Returns whether a node has ever started with this directory.
     pub(super) fn has_identity(dir: &Path) -> bool {
         dir.join(IDENTITY).exists()
+    }
+
+    /// Returns the time at which the inode of the identity's file last changed, in seconds and nanoseconds.
+    pub(super) fn identity_changed(&self) -> Option<(i64, i64)> {
+        fs::metadata(self.dir.join(IDENTITY)).ok().map(|file| (file.ctime(), file.ctime_nsec()))
     }
 
     /// Returns the node's identity. On the first start, creates and saves one.

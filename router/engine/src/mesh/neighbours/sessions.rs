@@ -76,7 +76,7 @@ impl Mesh {
     ///
     /// The receiving kernel keeps no such record. So the peer is informed, or it would close a session whose packets flow
     /// in one direction only.
-    pub fn handle_kernel_use(&mut self, peer: PeerName, now: Time) {
+    pub(crate) fn handle_kernel_use(&mut self, peer: PeerName, now: Time) {
         let Some(link) = self.peers.link_mut(peer).filter(|it| !it.purpose.is_neighbour()) else {
             return;
         };

@@ -1,0 +1,218 @@
+//! The interfaces of Pods, and the addresses of those that have none any more.
+//!
+//! A runtime that is killed, or a host that loses power, never detaches its Pods. Their addresses are released if the
+//! interface is gone for certain. That needs evidence that it was Weft's veth: this daemon has seen it, or the attachment
+//! says so ([`Attachment::hairpin`]). Any other attachment may belong to a program that only needs an address, so it causes
+//! a warning and stays.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ipnet::IpNet;
+use tracing::info;
+use weft_api::attach::{Attachment, EXPOSED};
+use weft_effects::host::{PodPort, PortNews};
+use weft_gossip::{Node, Time};
+use weft_names::host_ifname;
+
+use super::Pods;
+use super::attachments::{AttachmentKey, allocation_key, key_of};
+use super::disconnected::join;
+
+/// The time between the end of an interface and the release of its addresses. The runtime usually asks for it meanwhile.
+const SETTLING: Duration = Duration::from_secs(1);
+
+/// The time after a request within which its interface must appear. A plugin on an overloaded host can be slow.
+const WIRING: Duration = Duration::from_secs(60);
+
+/// The same time for a request that an earlier daemon has answered.
+const INHERITED_WIRING: Duration = Duration::from_secs(5);
+
+/// The time for which an interface must be missing before a warning.
+const WARNING: Duration = Duration::from_secs(3);
+
+/// The host as a daemon finds it at its start.
+#[derive(Debug, Clone, Default)]
+pub struct HostAtStart {
+    /// Whether the kernel has been started again since the last daemon.
+    pub is_new_boot: bool,
+    /// Whether the bridge was missing. No program can then be in the middle of connecting a Pod.
+    pub is_new_bridge: bool,
+    /// The names of the network interfaces.
+    pub interfaces: BTreeSet<String>,
+}
+
+impl HostAtStart {
+    fn lacks(&self, attachment: &Attachment) -> bool {
+        let is_missing = || !self.interfaces.contains(&port_name(attachment));
+        match attachment.external {
+            _ if attachment.container == EXPOSED => false,
+            true => self.is_new_boot,
+            false => self.is_new_bridge && attachment.hairpin.is_some() && is_missing(),
+        }
+    }
+}
+
+/// The veths of the connected Pods, by the name of their port.
+#[derive(Debug, Default)]
+pub(super) struct Interfaces(BTreeMap<String, Interface>);
+
+#[derive(Debug)]
+struct Interface {
+    key: AttachmentKey,
+    evidence: Evidence,
+    missing_since: Option<Time>,
+}
+
+/// The reason to believe that an interface was Weft's veth.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Evidence {
+    None,
+    /// The caller has promised to create it, and has until this time.
+    Promised(Time),
+    Seen,
+}
+
+impl Interface {
+    /// Returns the time at which its addresses are released.
+    fn end(&self) -> Option<Time> {
+        let settled = self.missing_since? + SETTLING;
+        match self.evidence {
+            Evidence::None => None,
+            Evidence::Promised(deadline) => Some(settled.max(deadline)),
+            Evidence::Seen => Some(settled),
+        }
+    }
+}
+
+impl Interfaces {
+    /// Expects the interface of an attachment, which a caller has just received.
+    pub(super) fn expect(&mut self, attachment: &Attachment, is_promised: bool, now: Time) {
+        self.watch(attachment, is_promised.then_some(now + WIRING));
+    }
+
+    fn watch(&mut self, attachment: &Attachment, deadline: Option<Time>) {
+        if attachment.container == EXPOSED || attachment.external {
+            return;
+        }
+        let name = port_name(attachment);
+        let missing_since = self.0.get(&name).and_then(|known| known.missing_since);
+        let evidence = deadline.map_or(Evidence::None, Evidence::Promised);
+        self.0.insert(name, Interface { key: key_of(attachment), evidence, missing_since });
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        self.0.values().filter_map(Interface::end).min()
+    }
+
+    /// Returns a warning about addresses without an interface that only an operator can release.
+    pub(super) fn warning(&self, now: Time) -> Option<String> {
+        let is_leaked = |it: &&Interface| {
+            it.evidence == Evidence::None && it.missing_since.is_some_and(|at| at + WARNING <= now)
+        };
+        let gone = self.0.values().filter(is_leaked).count();
+        (gone > 0).then(|| {
+            format!(
+                "addresses still belong to Pods that no longer exist (number of Pods: {gone}): run `weft ipam check --release`"
+            )
+        })
+    }
+}
+
+impl Pods {
+    /// Releases the addresses of the Pods that ended while no daemon ran, and watches the others. `host` is `None` if the data
+    /// directory may have been used elsewhere, as a backup is. Nothing is released then unless it is seen first.
+    pub(super) fn restore_interfaces(
+        &mut self,
+        host: Option<&HostAtStart>,
+        node: &mut Node,
+        now: Time,
+    ) {
+        let gone = self.attachments.iter().filter(|it| host.is_some_and(|host| host.lacks(it)));
+        for key in gone.map(key_of).collect::<Vec<_>>() {
+            self.release_gone(&key, node, now);
+        }
+        for attachment in self.attachments.iter() {
+            let is_promised = host.is_some() && attachment.hairpin.is_some();
+            self.interfaces.watch(attachment, is_promised.then_some(now + INHERITED_WIRING));
+        }
+    }
+
+    /// Returns the ports of the connected Pods by their names, and stops watching all others.
+    pub(crate) fn ports(&mut self) -> BTreeMap<String, PodPort> {
+        let attachments = &self.attachments;
+        self.interfaces.0.retain(|_, it| attachments.get(&it.key).is_some_and(super::is_pod));
+        let port = |(name, interface): (&String, &Interface)| {
+            let attachment = attachments.get(&interface.key)?;
+            Some((
+                name.clone(),
+                PodPort { mac: attachment.mac.parse().ok()?, hairpin: attachment.hairpin },
+            ))
+        };
+        self.interfaces.0.iter().filter_map(port).collect()
+    }
+
+    /// Handles the news that ports have appeared or disappeared.
+    pub(crate) fn handle_ports(&mut self, news: Vec<(String, PortNews)>, now: Time) {
+        for (name, news) in news {
+            let Some(interface) = self.interfaces.0.get_mut(&name) else { continue };
+            let PortNews::Present { hairpin } = news else {
+                interface.missing_since = Some(now);
+                continue;
+            };
+            (interface.evidence, interface.missing_since) = (Evidence::Seen, None);
+            // Callers of earlier releases did not say that they create a veth.
+            let lacks_mode =
+                self.attachments.get(&interface.key).is_some_and(|it| it.hairpin.is_none());
+            if lacks_mode
+                && hairpin.is_some()
+                && let Some(attachment) = self.attachments.get_mut(&interface.key)
+            {
+                attachment.hairpin = hairpin;
+            }
+        }
+    }
+
+    /// Releases the addresses of interfaces that have been gone for long enough.
+    pub(super) fn release_missing(&mut self, node: &mut Node, now: Time) {
+        self.release_where(|interface, _| interface.end().is_some_and(|end| end <= now), node, now);
+    }
+
+    /// Releases those of the `wanted` addresses whose interface has just ended, so that its successor need not wait.
+    pub(super) fn release_for(&mut self, wanted: &[IpNet], node: &mut Node, now: Time) {
+        let is_wanted = |held: &IpNet| wanted.iter().any(|ip| ip.addr() == held.addr());
+        let is_predecessor = |interface: &Interface, attachment: &Attachment| {
+            interface.evidence == Evidence::Seen && attachment.ips.iter().any(is_wanted)
+        };
+        self.release_where(is_predecessor, node, now);
+    }
+
+    fn release_where(
+        &mut self,
+        is_gone: impl Fn(&Interface, &Attachment) -> bool,
+        node: &mut Node,
+        now: Time,
+    ) {
+        let attachments = &self.attachments;
+        let gone = self.interfaces.0.extract_if(.., |_, it| {
+            it.missing_since.is_some()
+                && attachments.get(&it.key).is_none_or(|found| is_gone(it, found))
+        });
+        for key in gone.map(|(_, interface)| interface.key).collect::<Vec<_>>() {
+            self.release_gone(&key, node, now);
+            self.update_host();
+        }
+    }
+
+    fn release_gone(&mut self, key: &AttachmentKey, node: &mut Node, now: Time) {
+        if let Some(attachment) = self.attachments.remove(key) {
+            node.release(&allocation_key(key), now);
+            let (container, ips) = (attachment.container, join(&attachment.ips));
+            info!(container, ips, "released the addresses of a Pod whose interface is gone");
+        }
+    }
+}
+
+fn port_name(attachment: &Attachment) -> String {
+    host_ifname(&attachment.container, &attachment.ifname)
+}

@@ -1,0 +1,216 @@
+//! The desired state of the host, and the round that makes the kernel match it.
+//!
+//! A round is the same at the first start, after a restart, for a new order and after damage: it compares, and changes what
+//! differs. To stay cheap, it looks only at the parts that orders and notifications have put in doubt.
+
+use ipnet::IpNet;
+use weft_effects::host::{DisconnectedPort, HostEvent, HostProblems, HostState, PodPorts};
+use weft_effects::kernel_paths::KernelState;
+use weft_netio::tap::Tap;
+
+use crate::announce::announce;
+use crate::changes::Change;
+use crate::interface::subject;
+use crate::kernel_paths::KernelPaths;
+use crate::pod_ports::Ports;
+use crate::policy::OptionalTables;
+use crate::repairs::Repairs;
+use crate::{Bridge, HostError, addresses, is_own_port};
+
+/// A new part of the desired state. It replaces the earlier order of its kind.
+#[derive(Debug)]
+pub enum Order {
+    /// The host's addresses, forwarding and masquerading. [`HostEvent::Configured`] returns the token.
+    Host(u64, HostState),
+    /// The ports of Pods.
+    Ports(PodPorts),
+    /// The ports that must not be connected. [`HostEvent::Disconnected`] returns the token.
+    Disconnect(u64, Vec<DisconnectedPort>),
+    /// The use of kernel paths.
+    KernelPaths(KernelState),
+    /// A request for [`HostEvent::KernelUse`].
+    CheckKernelUse,
+    /// A hint that something is wrong which no notification may report.
+    Check,
+}
+
+/// Everything that Weft wants on the host, except the tables that enforce policies.
+#[derive(Debug)]
+pub struct DesiredHost {
+    pub(crate) bridge: Bridge,
+    /// The queues of the TAP. The data plane uses the same ones.
+    tap: Vec<Tap>,
+    ranges: Vec<IpNet>,
+    /// `None` before the first order: the addresses of an earlier daemon stay until then.
+    host: Option<HostState>,
+    /// The token of the order for `host`, until its result is reported.
+    host_token: Option<u64>,
+    /// The addresses that were set last.
+    addresses: Vec<IpNet>,
+    ports: Ports,
+    disconnect: Option<(u64, Vec<DisconnectedPort>)>,
+    pub(crate) kernel_paths: Option<KernelPaths>,
+    /// Whether the bridge, the TAP, and the host's addresses and routes need a look.
+    is_in_doubt: bool,
+    repairs: Repairs,
+    /// The error of the last look at the bridge, the TAP and the host's addresses, if it failed.
+    failure: Option<String>,
+    reported: HostProblems,
+}
+
+impl DesiredHost {
+    /// Runs the first round, which sets up the bridge, and the TAP with these queues.
+    ///
+    /// # Errors
+    /// The kernel refused. The caller should remove the bridge.
+    pub async fn set_up(
+        bridge: Bridge,
+        tap: Vec<Tap>,
+        ranges: Vec<IpNet>,
+    ) -> Result<Self, HostError> {
+        let mut desired = Self {
+            bridge,
+            tap,
+            ranges,
+            host: None,
+            host_token: None,
+            addresses: Vec::new(),
+            ports: Ports::default(),
+            disconnect: None,
+            kernel_paths: None,
+            is_in_doubt: false,
+            repairs: Repairs::new(),
+            failure: None,
+            reported: HostProblems::default(),
+        };
+        desired.reconcile_devices().await?;
+        Ok(desired)
+    }
+
+    pub(crate) fn ranges(&self) -> &[IpNet] {
+        &self.ranges
+    }
+
+    /// Takes an order. The next round carries it out.
+    pub(crate) fn order(&mut self, order: Order) {
+        match order {
+            Order::Host(token, state) => {
+                (self.host, self.host_token, self.is_in_doubt) = (Some(state), Some(token), true);
+            }
+            Order::Ports(ports) => self.ports.set(ports, &mut self.repairs),
+            Order::Disconnect(token, ports) => self.disconnect = Some((token, ports)),
+            Order::KernelPaths(state) => self.kernel_paths.iter_mut().for_each(|it| it.set(&state)),
+            Order::CheckKernelUse => {
+                self.kernel_paths.iter_mut().for_each(KernelPaths::request_use)
+            }
+            Order::Check => {
+                self.is_in_doubt = true;
+                self.kernel_paths.iter_mut().for_each(KernelPaths::doubt_devices);
+            }
+        }
+    }
+
+    /// Notes a change on the host.
+    pub(crate) fn notice(&mut self, change: Change) {
+        match change {
+            Change::Interface { name, index } => {
+                // After a rename, only the index tells which interface it was.
+                let former =
+                    self.repairs.subject_at(index).and_then(|it| it.strip_prefix(&subject("")));
+                let name = former.map_or(name, str::to_owned);
+                if !self.ports.suspect(&name)
+                    && (name == self.bridge.name()
+                        || is_own_port(&name)
+                        || name == crate::tables::ROUTE_END)
+                {
+                    self.is_in_doubt = true;
+                    self.kernel_paths.iter_mut().for_each(KernelPaths::doubt_devices);
+                }
+            }
+            Change::Address(index) => self.is_in_doubt |= index == self.bridge.index(),
+            Change::Entry { mac, port, is_deleted } => {
+                self.ports.suspect_entry(mac, (!is_deleted).then_some(port));
+                self.kernel_paths.iter_mut().for_each(|it| it.notice_entry(mac, port, is_deleted));
+            }
+            Change::Unknown => {
+                self.doubt_all();
+                self.ports.suspect_all(true);
+                self.kernel_paths.iter_mut().for_each(KernelPaths::doubt_entries);
+            }
+        }
+    }
+
+    /// Has the next round look at all interfaces, addresses and routes.
+    pub(crate) fn doubt_all(&mut self) {
+        self.is_in_doubt = true;
+        self.ports.suspect_all(false);
+        self.kernel_paths.iter_mut().for_each(KernelPaths::doubt_devices);
+    }
+
+    /// Checks the sysctls, whose changes the kernel does not report.
+    pub(crate) fn check_sysctls(&mut self) {
+        self.is_in_doubt |= !addresses::is_forwarding(&self.addresses);
+    }
+
+    /// Returns whether another round is needed, even if nothing else happens.
+    pub(crate) fn is_unsettled(&self) -> bool {
+        self.is_in_doubt
+            || self.disconnect.is_some()
+            || self.ports.has_suspects()
+            || self.kernel_paths.as_ref().is_some_and(KernelPaths::is_in_doubt)
+    }
+
+    /// Runs a round. Returns the events for the engine.
+    pub(crate) async fn reconcile(&mut self, tables: &OptionalTables) -> Vec<HostEvent> {
+        let mut events = Vec::new();
+        // This comes first, because the addresses of these Pods belong to others.
+        if let Some((token, ports)) = self.disconnect.take() {
+            let result = self.bridge.disconnect_all(&ports).await.map_err(|it| it.to_string());
+            self.disconnect = result.is_err().then_some((token, ports));
+            events.push(HostEvent::Disconnected { token, result });
+        }
+        if self.is_in_doubt {
+            let result = self.reconcile_host(tables).await.map_err(|error| error.to_string());
+            (self.is_in_doubt, self.failure) = (result.is_err(), result.clone().err());
+            events.extend(
+                self.host_token.take().map(|token| HostEvent::Configured { token, result }),
+            );
+        }
+        let ports = self.ports.reconcile(&self.bridge, &mut self.repairs).await;
+        let news = self.ports.take_news();
+        events.extend((!news.is_empty()).then_some(HostEvent::Ports(news)));
+        if let Some(paths) = &mut self.kernel_paths {
+            events.extend(paths.reconcile(&self.bridge, tables, &mut self.repairs).await);
+        }
+        let warnings = ports.err().map(|error| error.to_string()).into_iter();
+        let warnings =
+            warnings.chain(self.repairs.end_round().filter(|_| self.failure.is_none())).collect();
+        let problems = HostProblems { failure: self.failure.clone(), warnings };
+        if problems != self.reported {
+            self.reported.clone_from(&problems);
+            events.push(HostEvent::Problems(problems));
+        }
+        events
+    }
+
+    /// Makes the bridge and the TAP as they should be. Returns the index of the TAP.
+    async fn reconcile_devices(&mut self) -> Result<u32, HostError> {
+        if self.bridge.ensure(&mut self.repairs).await? {
+            self.ports.suspect_all(false);
+            self.kernel_paths.iter_mut().for_each(KernelPaths::doubt_devices);
+        }
+        self.bridge.ensure_tap(&self.tap, &mut self.repairs).await
+    }
+
+    async fn reconcile_host(&mut self, tables: &OptionalTables) -> Result<(), HostError> {
+        let tap = self.reconcile_devices().await?;
+        let Self { bridge, ranges, repairs, host: Some(host), .. } = self else { return Ok(()) };
+        addresses::forget(self.addresses.iter().filter(|it| !host.addresses.contains(it)), repairs);
+        self.addresses.clone_from(&host.addresses);
+        addresses::set(bridge, ranges, &host.addresses, repairs).await?;
+        addresses::forward(&host.addresses, bridge.name(), repairs)?;
+        announce(bridge, tap, ranges, if host.is_exposed { &host.addresses } else { &[] }).await;
+        let exempt = host.masquerade.then(|| host.exempt.clone());
+        tables.masquerade(exempt).await.map_err(HostError::Masquerade)
+    }
+}

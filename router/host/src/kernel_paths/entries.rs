@@ -1,0 +1,51 @@
+//! The entries of a kernel path in forwarding tables. There can be tens of thousands, so they are not listed: the kernel reports
+//! each one that other software changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_names::Mac;
+
+/// The entries that this daemon has set, each with its destination.
+#[derive(Debug)]
+pub(super) struct Entries<T> {
+    set: BTreeMap<Mac, T>,
+    /// Those that may no longer be in the kernel.
+    doubted: BTreeSet<Mac>,
+}
+
+impl<T> Default for Entries<T> {
+    fn default() -> Self {
+        Self { set: BTreeMap::new(), doubted: BTreeSet::new() }
+    }
+}
+
+impl<T: Copy + PartialEq> Entries<T> {
+    pub(super) fn doubt_all(&mut self) {
+        self.doubted = self.set.keys().copied().collect();
+    }
+
+    /// Doubts the entry for a MAC address if there is one, and `is_wrong` holds for it. Returns whether it did.
+    pub(super) fn doubt_if(&mut self, mac: Mac, is_wrong: impl Fn(&T) -> bool) -> bool {
+        self.set.get(&mac).is_some_and(is_wrong) && self.doubted.insert(mac)
+    }
+
+    /// Takes the wanted entries. Returns those to delete, and those to set afterwards. `replaces` tells whether setting an
+    /// entry to the first destination replaces one to the second.
+    pub(super) fn change_to(
+        &mut self,
+        wanted: BTreeMap<Mac, T>,
+        replaces: impl Fn(&T, &T) -> bool,
+    ) -> [Vec<(Mac, T)>; 2] {
+        let (before, doubted) =
+            (std::mem::replace(&mut self.set, wanted), std::mem::take(&mut self.doubted));
+        let old = before
+            .iter()
+            .filter(|(mac, old)| self.set.get(*mac).is_none_or(|new| !replaces(new, old)));
+        let new = self
+            .set
+            .iter()
+            .filter(|(mac, new)| before.get(*mac) != Some(*new) || doubted.contains(*mac));
+        let copied = |(mac, to): (&Mac, &T)| (*mac, *to);
+        [old.map(copied).collect(), new.map(copied).collect()]
+    }
+}
