@@ -162,7 +162,7 @@ impl State {
             gateways: self.gateways.clone(),
             masqueraded: Vec::new(),
             hairpin: None,
-        fenced: None,
+            fenced: None,
             unprotected: None,
             exposed: None,
             mac: format!("0a:58:0a:20:00:{last:02x}"),

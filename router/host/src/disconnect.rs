@@ -1,6 +1,5 @@
 //! Disconnects Pods from the bridge.
 
-
 use futures_util::TryStreamExt;
 use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourMessage};
 use rtnetlink::LinkUnspec;

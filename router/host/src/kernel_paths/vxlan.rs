@@ -104,7 +104,8 @@ impl Vxlan {
     ) -> Result<(), HostError> {
         let mut wanted = BTreeMap::new();
         for ((name, known), v6) in DEVICES.into_iter().zip(&mut self.devices).zip([false, true]) {
-            let peers: Vec<_> = state.peers.values().filter(|peer| peer.address.0.is_ipv6() == v6).collect();
+            let peers: Vec<_> =
+                state.peers.values().filter(|peer| peer.address.0.is_ipv6() == v6).collect();
             if peers.is_empty() && known.is_none() {
                 continue;
             }

@@ -9,7 +9,9 @@ use tracing::{info, warn};
 use weft_policy::nft::{Action, Ruleset, Table, TableId};
 
 use super::PolicyError;
+use super::content::{self, Fingerprint};
 use super::netlink::{ACK, DUMP, Netfilter, Request, Subsystem, attributes, find, name};
+use super::objects::{self, EXPRESSION_NAME, RULE_EXPRESSIONS, TABLE, number};
 use crate::sysctl;
 
 /// The settings that send bridged packets through connection tracking and tables of the family `inet`.
@@ -20,20 +22,11 @@ const SETTINGS: [&str; 2] = [
 
 /// Messages and attributes of `linux/netfilter/nf_tables.h`.
 const GET_TABLE: u8 = 1;
-pub(super) const GET_CHAIN: u8 = 4;
-pub(super) const GET_RULE: u8 = 7;
 const GET_GENERATION: u8 = 16;
 const GENERATION: u16 = 1;
-const TABLE_NAME: u16 = 1;
 const TABLE_FLAGS: u16 = 2;
 /// The flag of a disabled table (`NFT_TABLE_F_DORMANT`).
 const DORMANT: u32 = 1;
-const CHAIN_TABLE: u16 = 1;
-const CHAIN_NAME: u16 = 3;
-const RULE_TABLE: u16 = 1;
-const RULE_CHAIN: u16 = 2;
-const RULE_EXPRESSIONS: u16 = 4;
-const EXPRESSION_NAME: u16 = 1;
 const EXPRESSION_DATA: u16 = 2;
 const COUNTER_PACKETS: u16 = 2;
 
@@ -100,27 +93,31 @@ pub(super) fn generation(netlink: &mut Netfilter) -> io::Result<Option<u32>> {
 }
 
 /// Returns a description of the first difference between a table and its installed content; `None` if there is none.
-/// Elements of sets are not compared. Returns `None` too while other software changes the rules all the time.
 ///
 /// # Errors
 /// The kernel could not list the table.
 pub(super) fn difference<R>(
     netlink: &mut Netfilter,
     installed: &Table<R>,
+    fingerprint: Option<&Fingerprint>,
 ) -> io::Result<Option<String>> {
+    let mut wrong = None;
     for _ in 0..READINGS {
         let before = generation(netlink)?;
-        let wrong = match rules(netlink, installed.id)? {
+        wrong = match rules(netlink, installed.id)? {
             Err(why) => Some(why.to_owned()),
-            Ok(found) => differing_chain(&found, installed)
-                .map(|difference| format!("was changed: {difference}")),
+            Ok(found) => match differing_chain(&found, installed) {
+                None => content::difference(netlink, installed, fingerprint)?,
+                shape => shape,
+            }
+            .map(|difference| format!("was changed: {difference}")),
         };
-        // A transaction during the listing may have mixed two states.
-        if generation(netlink)? == before {
-            return Ok(wrong.map(|wrong| format!("table {} {wrong}", installed.id)));
+        // A transaction during the listing may have mixed two states. That does not happen several times in a row.
+        if wrong.is_none() || generation(netlink)? == before {
+            break;
         }
     }
-    Ok(None)
+    Ok(wrong.map(|wrong| format!("table {} {wrong}", installed.id)))
 }
 
 /// Returns a description of the first difference between the found and the installed chains.
@@ -158,13 +155,9 @@ pub(super) fn counts(netlink: &mut Netfilter, installed: &Ruleset) -> io::Result
 
 /// Returns the rules in a table, or why the table is not in force.
 fn rules(netlink: &mut Netfilter, table: &TableId) -> io::Result<Result<Rules, &'static str>> {
-    let id = name(table.name);
-    let ask = |kind, flags, attribute| {
-        Request::new(Subsystem::Tables, kind, flags, table.family as u8, 0)
-            .attribute(attribute, &id)
-    };
+    let request = Request::new(Subsystem::Tables, GET_TABLE, ACK, table.family as u8, 0);
     let mut flags = None;
-    let found = netlink.ask(&ask(GET_TABLE, ACK, TABLE_NAME), |message| {
+    let found = netlink.ask(&request.attribute(TABLE, &name(table.name)), |message| {
         flags = flags.or(number(message, TABLE_FLAGS));
     });
     match found {
@@ -175,16 +168,9 @@ fn rules(netlink: &mut Netfilter, table: &TableId) -> io::Result<Result<Rules, &
         return Ok(Err("was disabled"));
     }
     let mut rules = Rules::new();
-    // Older kernels ignore the filter and list the chains of all tables.
-    netlink.ask(&ask(GET_CHAIN, DUMP, CHAIN_TABLE), |message| {
-        if find(message, CHAIN_TABLE) == Some(&id) {
-            rules.entry(text(message, CHAIN_NAME)).or_default();
-        }
-    })?;
-    netlink.ask(&ask(GET_RULE, DUMP, RULE_TABLE), |message| {
-        if find(message, RULE_TABLE) == Some(&id) {
-            rules.entry(text(message, RULE_CHAIN)).or_default().push(counted(message));
-        }
+    objects::chains(netlink, table, |chain, _| drop(rules.insert(chain, Vec::new())))?;
+    objects::rules(netlink, table, |chain, rule| {
+        rules.entry(chain).or_default().push(counted(rule))
     })?;
     Ok(Ok(rules))
 }
@@ -197,14 +183,4 @@ fn counted(rule: &[u8]) -> u64 {
         find(find(counter, EXPRESSION_DATA)?, COUNTER_PACKETS)?.first_chunk()
     });
     packets.copied().map_or(0, u64::from_be_bytes)
-}
-
-pub(super) fn number(message: &[u8], attribute: u16) -> Option<u32> {
-    find(message, attribute)?.first_chunk().copied().map(u32::from_be_bytes)
-}
-
-/// Reads a name with its terminating zero.
-pub(super) fn text(message: &[u8], attribute: u16) -> String {
-    let name = find(message, attribute).unwrap_or_default();
-    String::from_utf8_lossy(name.strip_suffix(&[0]).unwrap_or(name)).into_owned()
 }

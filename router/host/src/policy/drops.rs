@@ -18,6 +18,7 @@ use weft_effects::policy::PolicyState;
 use weft_policy::nft::{LOG_GROUP, drop_reason};
 use weft_policy::{Cluster, Direction, Protocol};
 
+use super::listener::Listener;
 use super::netlink::{ACK, Netfilter, Request, Subsystem, find};
 
 /// The number of entries that are kept.
@@ -60,25 +61,14 @@ impl Log {
     }
 }
 
-/// The handle of the thread. Dropping it ends the thread and frees the log group, which only one socket can read.
-#[derive(Debug)]
-pub(super) struct Reader(Option<(io::PipeWriter, JoinHandle<()>)>);
-
-impl Drop for Reader {
-    fn drop(&mut self) {
-        if let Some((running, thread)) = self.0.take() {
-            drop(running);
-            // A panic has been logged.
-            let _ = thread.join();
-        }
-    }
-}
-
-/// Starts the thread that reads the log. `state` is for the names of Pods.
+/// Starts the thread that reads the log. `state` is for the names of Pods. Only one socket can read the log group.
 ///
 /// # Errors
 /// The kernel does not support NFLOG, or another program reads the group.
-pub(super) fn start(state: Arc<ArcSwap<PolicyState>>, log: Arc<Mutex<Log>>) -> io::Result<Reader> {
+pub(super) fn start(
+    state: Arc<ArcSwap<PolicyState>>,
+    log: Arc<Mutex<Log>>,
+) -> io::Result<Listener> {
     let mut socket = Netfilter::default();
     let mut configure = |kind, value: &[u8]| {
         let request = Request::new(Subsystem::Log, CONFIG, ACK, 0, LOG_GROUP);
@@ -88,27 +78,12 @@ pub(super) fn start(state: Arc<ArcSwap<PolicyState>>, log: Arc<Mutex<Log>>) -> i
     let mut mode = SNAP.to_be_bytes().to_vec();
     mode.extend([COPY_PACKET, 0]);
     configure(CONFIG_MODE, &mode)?;
-    let (stop, running) = io::pipe()?;
-    let thread = std::thread::Builder::new().name("weft-drops".to_owned()).spawn(move || {
-        loop {
-            let read = socket.receive(stop.as_fd(), |message| {
-                let Some(packet) = describe(message, &state.load(), now_ms()) else { return };
-                log.lock().unwrap_or_else(PoisonError::into_inner).push(packet);
-            });
-            match read {
-                Ok(true) => {}
-                Ok(false) => return,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // The socket's buffer has overflowed, and entries are lost.
-                Err(error) if error.raw_os_error() == Some(nix::libc::ENOBUFS) => {}
-                Err(error) => {
-                    warn!(%error, "the log of dropped packets has failed");
-                    return;
-                }
-            }
+    Listener::start("weft-drops", socket, move |message| {
+        let packet = message.and_then(|(_, message)| describe(message, &state.load(), now_ms()));
+        if let Some(packet) = packet {
+            log.lock().unwrap_or_else(PoisonError::into_inner).push(packet);
         }
-    })?;
-    Ok(Reader(Some((running, thread))))
+    })
 }
 
 fn now_ms() -> u64 {

@@ -20,9 +20,14 @@ use super::Options;
 use super::conntrack::Usage;
 use super::drops::{self, Log};
 use super::kernel::Kernel;
+use super::listener::Listener;
+use super::monitor::{self, Seen};
 
 /// The interval between checks of the rules, and between retries.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// The least time between a check and the next one that a notification causes. It bounds the cost of software that changes
+/// the tables all the time.
+const EARLIEST: Duration = Duration::from_millis(200);
 /// The number of checks for which a warning stays visible.
 const REMEMBERED: u32 = 120;
 /// The number of checks until connection tracking is read again, if no Pod has opened more than its share.
@@ -37,7 +42,7 @@ pub struct Enforcer {
     orders: mpsc::Sender<Order>,
     thread: Option<JoinHandle<()>>,
     log: Arc<Mutex<Log>>,
-    _reader: Option<drops::Reader>,
+    _listeners: [Option<Listener>; 2],
 }
 
 /// An order to the thread.
@@ -49,6 +54,7 @@ pub(super) enum Order {
     Find(&'static TableId, &'static str, Vec<Key>, oneshot::Sender<Result<Vec<Key>, String>>),
     Count(Vec<PolicyStatus>, oneshot::Sender<Vec<PolicyStatus>>),
     Check(Vec<Attachment>, oneshot::Sender<Vec<Attachment>>),
+    Note(Seen),
     Stop { remove: bool },
 }
 
@@ -69,6 +75,11 @@ impl Enforcer {
             );
         });
         let (orders, queue) = mpsc::channel();
+        let notes = orders.clone();
+        // Sending fails only when the daemon stops.
+        let monitor = monitor::start(move |seen| drop(notes.send(Order::Note(seen)))).inspect_err(|error| {
+            warn!(%error, "cannot subscribe to changes of nftables: the rules are checked twice a second only");
+        });
         let kernel = Kernel::new(options, reader.is_ok());
         let worker = Worker {
             kernel,
@@ -77,6 +88,7 @@ impl Enforcer {
             wanted: None,
             failure: None,
             damage: None,
+            author: None,
             unrepaired: None,
             warning: None,
             patience: 0,
@@ -85,7 +97,7 @@ impl Enforcer {
         let thread = std::thread::Builder::new()
             .name("weft-policy".to_owned())
             .spawn(move || worker.run(&queue))?;
-        Ok(Self { orders, thread: Some(thread), log, _reader: reader.ok() })
+        Ok(Self { orders, thread: Some(thread), log, _listeners: [reader.ok(), monitor.ok()] })
     }
 
     fn order(&self, order: Order) {
@@ -183,6 +195,8 @@ struct Worker {
     failure: Option<String>,
     /// The change by other software that is not repaired yet.
     damage: Option<String>,
+    /// The program that last changed one of the tables, since they were last compared.
+    author: Option<String>,
     /// The warning about the last repair, if it failed.
     unrepaired: Option<String>,
     /// The last warning, and the number of checks for which it stays visible.
@@ -196,12 +210,13 @@ struct Worker {
 impl Worker {
     fn run(mut self, queue: &mpsc::Receiver<Order>) {
         // Pods of an earlier daemon may be waiting for the first check.
-        let mut check_at = Instant::now();
+        let (mut check_at, mut early_at) = (Instant::now(), Instant::now());
         loop {
             // In a large mesh, orders may never pause.
             if check_at <= Instant::now() {
                 self.check_rules();
                 check_at = Instant::now() + INTERVAL;
+                early_at = Instant::now() + EARLIEST;
             }
             let first = match queue.recv_timeout(check_at.saturating_duration_since(Instant::now()))
             {
@@ -220,12 +235,20 @@ impl Worker {
                         self.wanted = Some((token, state));
                         changed = true;
                     }
+                    Order::Note(Seen::Elsewhere(generation)) => self.kernel.skip(generation),
+                    Order::Note(Seen::InOwnTables { generation, author }) => {
+                        if !self.kernel.has_checked(generation) {
+                            (self.author, check_at) = (Some(author), check_at.min(early_at));
+                        }
+                    }
                     Order::Masquerade(exempt, reply) => {
+                        self.restore_if_changed();
                         let result = self.kernel.masquerade(exempt.as_deref());
                         // The task that configures the host may have ended.
                         let _ = reply.send(result.map_err(|error| error.to_string()));
                     }
                     Order::Replace(id, table, reply) => {
+                        self.restore_if_changed();
                         let result = self.kernel.replace(id, table);
                         let _ = reply.send(result.map(drop).map_err(|error| error.to_string()));
                     }
@@ -243,17 +266,22 @@ impl Worker {
                     }
                 }
             }
-            if changed {
-                // This comes first, because this thread's own changes would hide earlier ones by other software.
-                match self.kernel.interference() {
-                    Some(wrong) => self.restore(&wrong),
-                    None => self.enforce(),
-                }
+            if changed && !self.restore_if_changed() {
+                self.enforce();
             }
             for (rows, reply) in checks {
                 self.check(rows, reply);
             }
         }
+    }
+
+    /// Restores the tables if other software has changed them, and returns whether it has. This precedes each change, which
+    /// would hide earlier ones.
+    fn restore_if_changed(&mut self) -> bool {
+        let wrong = self.kernel.interference();
+        wrong.iter().for_each(|wrong| self.restore(wrong));
+        self.author.take_if(|_| self.damage.is_none());
+        wrong.is_some()
     }
 
     /// Executes the newest order.
@@ -266,9 +294,7 @@ impl Worker {
 
     /// Checks the rules and restores them if necessary.
     fn check_rules(&mut self) {
-        if let Some(wrong) = self.kernel.interference() {
-            self.restore(&wrong);
-        } else {
+        if !self.restore_if_changed() {
             self.repair(self.failure.is_some());
         }
         self.patience = self.patience.saturating_sub(1);
@@ -346,8 +372,12 @@ impl Worker {
             // An earlier repair no longer holds.
             self.warning.take_if(|(text, _)| text.contains(RESTORED));
         } else if let Some(wrong) = self.damage.take() {
-            warn!("{wrong}; {RESTORED}");
-            let warning = format!("{wrong}; {RESTORED}: find the software that changes it");
+            let author = self.author.take().filter(|_| wrong.starts_with("table"));
+            let author = author
+                .map(|author| format!(" (the change came from {author})"))
+                .unwrap_or_default();
+            warn!("{wrong}; {RESTORED}{author}");
+            let warning = format!("{wrong}; {RESTORED}: find the software that changes it{author}");
             self.warning = Some((warning, REMEMBERED));
         }
     }

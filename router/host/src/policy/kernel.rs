@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use nix::ifaddrs::getifaddrs;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 use weft_effects::policy::{InForce, PolicyState};
 use weft_policy::nft::{
     self, Key, POLICIES, PORTS, Packet, PacketState, PacketVerdict, Port, Ruleset, Selections,
@@ -15,6 +15,7 @@ use weft_policy::nft::{
 
 use super::compare::{self, Counts};
 use super::conntrack::{Conntrack, Flow};
+use super::content::Fingerprint;
 use super::firewall::Firewall;
 use super::netlink::Netfilter;
 use super::transaction::{self, NftError};
@@ -42,6 +43,8 @@ pub(super) struct Kernel {
     kept: BTreeMap<&'static str, Table<String>>,
     /// The generation of the nftables ruleset when the tables were last known to be intact.
     intact: Option<u32>,
+    /// The rules and intervals of each table as `nft` last wrote them, by its name.
+    fingerprints: BTreeMap<&'static str, Fingerprint>,
     unverified: Option<String>,
 }
 
@@ -66,6 +69,7 @@ impl Kernel {
             optional: BTreeMap::new(),
             kept: BTreeMap::new(),
             intact: None,
+            fingerprints: BTreeMap::new(),
             unverified: None,
         }
     }
@@ -92,7 +96,10 @@ impl Kernel {
         if known.is_none() {
             changes.extend(nft::FORMER.iter().map(TableId::deletion));
         }
-        self.execute(&changes)?;
+        if self.execute(&changes)? {
+            self.take_fingerprint(&ruleset, &changes);
+            self.take_fingerprint(&ports, &changes);
+        }
         // The old rules allowed all established flows, so only the flows of addresses for which the new rules may
         // deny more are checked. If the old rules are unknown, all flows are checked.
         let mut tightening = Tightening::Anywhere;
@@ -180,10 +187,14 @@ impl Kernel {
             // An earlier daemon may have left it.
             (None, _) => id.deletion(),
         };
-        match self.execute(&[change]) {
+        let changes = [change];
+        let has_run_nft = match self.execute(&changes) {
             // Other software may have deleted the table.
             Err(_) if known.is_some() => return self.replace(id, wanted),
             outcome => outcome?,
+        };
+        if let Some(table) = wanted.as_ref().filter(|_| has_run_nft) {
+            self.take_fingerprint(table, &changes);
         }
         let created = wanted.is_some() && !matches!(known, Some(Some(_)));
         self.kept.extend(wanted.clone().map(|table| (id.name, table)));
@@ -202,7 +213,7 @@ impl Kernel {
     pub(super) fn remove(&mut self) -> Result<(), NftError> {
         self.firewall.restore(&mut self.netlink);
         self.doubt();
-        self.execute(&[&POLICIES, &PORTS, &MASQUERADE, &VXLAN].map(TableId::deletion))
+        self.execute(&[&POLICIES, &PORTS, &MASQUERADE, &VXLAN].map(TableId::deletion)).map(drop)
     }
 
     /// Marks the content of the tables as unknown, so that the next change replaces them.
@@ -211,14 +222,38 @@ impl Kernel {
         self.optional.clear();
     }
 
-    fn execute(&mut self, transactions: &[Transaction]) -> Result<(), NftError> {
+    /// Executes transactions. Returns whether `nft` was needed.
+    fn execute(&mut self, transactions: &[Transaction]) -> Result<bool, NftError> {
         let before = self.generation();
-        transaction::execute(&mut self.netlink, transactions)?;
+        let has_run_nft = transaction::execute(&mut self.netlink, transactions)?;
         // With more than one transaction, another program may have interfered. The next check will show it.
         let after = self.generation();
         let own = before.zip(after).is_some_and(|(before, after)| after.wrapping_sub(before) <= 1);
         self.intact = after.filter(|_| own && self.intact == before);
-        Ok(())
+        Ok(has_run_nft)
+    }
+
+    /// Reads back a table if one of these transactions has just changed it.
+    fn take_fingerprint<R>(&mut self, table: &Table<R>, changes: &[Transaction]) {
+        if changes.iter().any(|it| it.table == table.id && !it.commands.is_empty()) {
+            self.fingerprints.remove(table.id.name);
+            let read = Fingerprint::read(&mut self.netlink, table);
+            let read =
+                read.inspect_err(|error| warn!(%error, "cannot read back table {}", table.id));
+            self.fingerprints.extend(read.ok().map(|fingerprint| (table.id.name, fingerprint)));
+        }
+    }
+
+    /// Notes that the transaction with this generation changed none of the tables, so that they need no comparison.
+    pub(super) fn skip(&mut self, generation: u32) {
+        if self.intact == Some(generation.wrapping_sub(1)) {
+            self.intact = Some(generation);
+        }
+    }
+
+    /// Returns whether the tables were known to be intact at or after this generation.
+    pub(super) fn has_checked(&self, generation: u32) -> bool {
+        self.intact.is_some_and(|intact| intact.wrapping_sub(generation) < u32::MAX / 2)
     }
 
     /// Returns the generation of the nftables ruleset, where the kernel provides it.
@@ -269,10 +304,11 @@ impl Kernel {
     fn difference(&mut self) -> io::Result<Option<String>> {
         let Some(Installed { ruleset, ports, .. }) = &self.installed else { return Ok(None) };
         let netlink = &mut self.netlink;
-        let mut wrong = compare::difference(netlink, ruleset)?;
+        let mut wrong =
+            compare::difference(netlink, ruleset, self.fingerprints.get(POLICIES.name))?;
         for table in [ports].into_iter().chain(self.optional.values().flatten()) {
             if wrong.is_none() {
-                wrong = compare::difference(netlink, table)?;
+                wrong = compare::difference(netlink, table, self.fingerprints.get(table.id.name))?;
             }
         }
         Ok(wrong)

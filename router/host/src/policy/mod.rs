@@ -17,21 +17,26 @@
 //! | `enforcer` | the thread that carries out orders |
 //! | `kernel` | the tables in the kernel, and their changes |
 //! | `transaction` | executes a transaction, with netlink or the program `nft` |
-//! | `compare` | detects changes by other software, and reads the counters of the rules |
+//! | `monitor` | learns of the transactions of other software |
+//! | `compare`, `content` | finds their changes of chains, and of rules and elements; reads the counters of the rules |
 //! | `firewall` | lets packets between Pods pass the host's own firewall |
 //! | `examine` | finds out for `weft check` what would go wrong, without a change |
 //! | `conntrack` | deletes tracked flows |
 //! | `drops` | the log of dropped packets |
-//! | `netlink` | messages to netfilter |
+//! | `netlink`, `objects`, `listener` | messages to and from netfilter |
 
 mod compare;
 mod conntrack;
+mod content;
 mod drops;
 mod enforcer;
 mod examine;
 mod firewall;
 mod kernel;
+mod listener;
+mod monitor;
 mod netlink;
+mod objects;
 #[cfg(test)]
 mod tests;
 mod transaction;

@@ -99,6 +99,13 @@ pub(super) fn put_nested(bytes: &mut Vec<u8>, kind: u16, value: &[u8]) {
 pub(super) struct Netfilter(Option<Socket>);
 
 impl Netfilter {
+    /// Opens a socket that receives the notifications of a multicast group.
+    pub(super) fn subscribed(group: u32) -> io::Result<Self> {
+        let socket = open()?;
+        socket.add_membership(group)?;
+        Ok(Self(Some(socket)))
+    }
+
     /// Sends a request and passes each message of the reply to `each`. The request must ask for a dump or an
     /// acknowledgement, which ends the reply.
     pub(super) fn ask(&mut self, request: &Request, mut each: impl FnMut(&[u8])) -> io::Result<()> {
@@ -124,12 +131,12 @@ impl Netfilter {
         outcome
     }
 
-    /// Waits for unsolicited messages and passes the attributes of each to `each`. Returns `false` instead if the other
+    /// Waits for unsolicited messages and passes the type and the attributes of each to `each`. Returns `false` instead if the other
     /// end of the pipe `stop` is closed.
     pub(super) fn receive(
         &self,
         stop: BorrowedFd<'_>,
-        mut each: impl FnMut(&[u8]),
+        mut each: impl FnMut(u8, &[u8]),
     ) -> io::Result<bool> {
         let socket = self.0.as_ref().ok_or(io::ErrorKind::NotConnected)?;
         let mut files = [stop, socket.as_fd()].map(|file| PollFd::new(file, PollFlags::POLLIN));
@@ -140,7 +147,7 @@ impl Netfilter {
         let (datagram, _) = socket.recv_from_full()?;
         for (kind, body) in messages(&datagram) {
             if kind != ERROR && kind != DONE {
-                each(body.get(GENERIC..).unwrap_or_default());
+                each(kind.to_le_bytes()[0], body.get(GENERIC..).unwrap_or_default());
             }
         }
         Ok(true)

@@ -5,6 +5,7 @@
 
 use std::io::{self, Write};
 use std::net::IpAddr;
+use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
 
 use tracing::debug;
@@ -22,19 +23,19 @@ const OF_MESSAGE: usize = 128;
 const BEGIN: u8 = 16;
 const END: u8 = 17;
 const NEW_ELEMENTS: u8 = 12;
-const GET_ELEMENTS: u8 = 13;
+pub(super) const GET_ELEMENTS: u8 = 13;
 const DELETE_ELEMENTS: u8 = 14;
 const CREATE: u16 = 0x400;
-const LIST_TABLE: u16 = 1;
-const LIST_SET: u16 = 2;
-const LIST_ELEMENTS: u16 = 3;
+pub(super) const LIST_TABLE: u16 = 1;
+pub(super) const LIST_SET: u16 = 2;
+pub(super) const LIST_ELEMENTS: u16 = 3;
 const ELEMENT: u16 = 1;
-const ELEMENT_KEY: u16 = 1;
-const ELEMENT_DATA: u16 = 2;
-const DATA_VALUE: u16 = 1;
-const DATA_VERDICT: u16 = 2;
+pub(super) const ELEMENT_KEY: u16 = 1;
+pub(super) const ELEMENT_DATA: u16 = 2;
+pub(super) const DATA_VALUE: u16 = 1;
+pub(super) const DATA_VERDICT: u16 = 2;
 const VERDICT_CODE: u16 = 1;
-const VERDICT_CHAIN: u16 = 2;
+pub(super) const VERDICT_CHAIN: u16 = 2;
 const JUMP: i32 = -3;
 
 /// The reason why the tables could not be changed. Nothing has changed then.
@@ -48,25 +49,30 @@ pub enum NftError {
     /// `nft` could not be run.
     #[error("cannot run nft: {0}")]
     Program(io::Error),
+    /// `nft` was ended by this signal. Versions up to 1.1.1 crash on sets that later ones have written, in whatever table.
+    #[error(
+        "nft crashed with signal {0}: if other software on this host uses nftables 1.1.2 or later, weft needs such a version too"
+    )]
+    Crashed(i32),
     /// `nft` or the kernel refused.
     #[error("nft: {0}")]
     Refused(String),
 }
 
-/// Executes the transactions in their order as one: completely or not at all.
+/// Executes the transactions in their order as one: completely or not at all. Returns whether `nft` was needed.
 pub(super) fn execute(
     netlink: &mut Netfilter,
     transactions: &[Transaction],
-) -> Result<(), NftError> {
+) -> Result<bool, NftError> {
     if let Some(batch) = batch(transactions) {
         match if batch.is_empty() { Ok(()) } else { netlink.commit(&batch) } {
-            Ok(()) => return Ok(()),
+            Ok(()) => return Ok(false),
             Err(error) => {
                 debug!(%error, "the kernel refused a batch of elements, falling back to nft");
             }
         }
     }
-    run(&transactions.iter().map(Transaction::to_string).collect::<String>())
+    run(&transactions.iter().map(Transaction::to_string).collect::<String>()).map(|()| true)
 }
 
 /// Returns whether a set of the kernel has an element with this key.
@@ -106,6 +112,9 @@ pub(super) fn run(script: &str) -> Result<(), NftError> {
     let output = child.wait_with_output().map_err(NftError::Program)?;
     if output.status.success() {
         return Ok(());
+    }
+    if let Some(signal) = output.status.signal() {
+        return Err(NftError::Crashed(signal));
     }
     let text = String::from_utf8_lossy(&output.stderr);
     let why = text.lines().find(|line| !line.trim().is_empty()).unwrap_or("no reason given");
@@ -177,7 +186,7 @@ fn request(
 
 /// Returns a key as it is in the kernel's registers; `None` for a prefix or range. In a key with several parts, each is
 /// padded to a multiple of 4 bytes.
-fn register(key: &Key) -> Option<Vec<u8>> {
+pub(super) fn register(key: &Key) -> Option<Vec<u8>> {
     Some(match key {
         Key::Address(address) | Key::Raw(address) => octets(*address),
         Key::Prefix(_) | Key::Range(..) | Key::RawRange(..) => return None,

@@ -3,8 +3,8 @@
 use std::io;
 
 use super::{COMMENT, Chain, Place, Rule, Verdict};
-use crate::policy::compare::{GET_CHAIN, GET_RULE, number, text};
 use crate::policy::netlink::{DUMP, Netfilter, Request, Subsystem, attributes, find};
+use crate::policy::objects::{GET_CHAIN, GET_RULE, number, text};
 use crate::policy::transaction::run;
 
 /// The families with forwarded packets: name, number in the kernel, and whether they include IPv4 and IPv6.

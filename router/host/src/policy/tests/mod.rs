@@ -55,6 +55,22 @@ fn changes_of_the_tables_are_detected_and_named() {
             "add chain inet weft_policy more",
             "table inet weft_policy was changed: chain more was added",
         ),
+        (
+            "flush chain bridge weft_ports drop_mac; add rule bridge weft_ports drop_mac counter accept",
+            "table bridge weft_ports was changed: chain drop_mac has another content",
+        ),
+        (
+            "chain inet weft_policy forward { policy drop; }",
+            "table inet weft_policy was changed: chain forward has another content",
+        ),
+        (
+            "add element bridge weft_ports ports { wv0123456789 }",
+            "table bridge weft_ports was changed: set ports has other elements",
+        ),
+        (
+            "add element inet weft_nat mesh_ip { 192.0.2.0/24 }",
+            "table inet weft_nat was changed: set mesh_ip has another content",
+        ),
         ("delete table inet weft_policy", "table inet weft_policy was removed"),
         ("delete table bridge weft_ports", "table bridge weft_ports was removed"),
         ("delete table inet weft_nat", "table inet weft_nat was removed"),

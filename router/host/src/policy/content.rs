@@ -1,0 +1,120 @@
+//! Compares the content of a table in the kernel with what was installed.
+//!
+//! Elements of plain sets are compared with the desired ones. Rules and intervals cannot be, because only `nft` knows how it
+//! encodes them. So they are read back right after `nft` has written them, and later compared with that [`Fingerprint`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io;
+
+use weft_policy::nft::{Set, Table, TableId, Value};
+
+use super::netlink::{DUMP, Netfilter, Request, Subsystem, attributes, find, name};
+use super::objects::{EXPRESSION_NAME, RULE_EXPRESSIONS, chains, rules};
+use super::transaction::{
+    DATA_VALUE, DATA_VERDICT, ELEMENT_DATA, ELEMENT_KEY, GET_ELEMENTS, LIST_ELEMENTS, LIST_SET,
+    LIST_TABLE, VERDICT_CHAIN, register,
+};
+
+/// The attributes of a chain with its hook and its policy, and that of an element which ends an interval.
+const CHAIN_SETTINGS: [u16; 2] = [4, 5];
+const ELEMENT_FLAGS: u16 = 3;
+
+/// A hash for each chain and each set of intervals, by its description: `chain forward`.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Fingerprint(BTreeMap<String, u64>);
+
+impl Fingerprint {
+    /// Reads the fingerprint of a table that exists.
+    pub(super) fn read<R>(netlink: &mut Netfilter, table: &Table<R>) -> io::Result<Self> {
+        let mut parts = BTreeMap::<String, DefaultHasher>::new();
+        chains(netlink, table.id, |chain, message| {
+            let settings = CHAIN_SETTINGS.map(|attribute| find(message, attribute));
+            settings.hash(parts.entry(format!("chain {chain}")).or_default());
+        })?;
+        rules(netlink, table.id, |chain, message| {
+            let expressions = attributes(find(message, RULE_EXPRESSIONS).unwrap_or_default());
+            let is_constant =
+                |(_, it): &(_, &[u8])| find(it, EXPRESSION_NAME) != Some(b"counter\0");
+            let constant: Vec<_> = expressions.filter(is_constant).collect();
+            constant.hash(parts.entry(format!("chain {chain}")).or_default());
+        })?;
+        for set in table.sets.iter().filter(|(_, set)| has_intervals(set)).map(|(name, _)| name) {
+            elements(netlink, table.id, set)?.hash(parts.entry(format!("set {set}")).or_default());
+        }
+        Ok(Self(parts.into_iter().map(|(part, hasher)| (part, hasher.finish())).collect()))
+    }
+}
+
+/// Returns a description of the first part of a table whose content differs. The table must have the right chains.
+pub(super) fn difference<R>(
+    netlink: &mut Netfilter,
+    table: &Table<R>,
+    installed: Option<&Fingerprint>,
+) -> io::Result<Option<String>> {
+    for (name, set) in table.sets.iter().filter(|(_, set)| !is_dynamic(set) && !has_intervals(set))
+    {
+        let wanted = set.elements.iter().map(|(key, value)| Element {
+            key: register(key).unwrap_or_default(),
+            value: value.as_ref().map(encode).unwrap_or_default(),
+            flags: Vec::new(),
+        });
+        if elements(netlink, table.id, name)? != wanted.collect() {
+            return Ok(Some(format!("set {name} has other elements")));
+        }
+    }
+    let Some(installed) = installed else { return Ok(None) };
+    let found = Fingerprint::read(netlink, table)?;
+    let mut parts = installed.0.iter().filter(|(part, hash)| found.0.get(*part) != Some(hash));
+    Ok(parts.next().map(|(part, _)| format!("{part} has another content")))
+}
+
+/// An element as the kernel stores it.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Element {
+    key: Vec<u8>,
+    /// The value in a map, or the chain to which it jumps.
+    value: Vec<u8>,
+    flags: Vec<u8>,
+}
+
+/// Returns the elements of a set. A missing set has none.
+fn elements(netlink: &mut Netfilter, table: &TableId, set: &str) -> io::Result<BTreeSet<Element>> {
+    let request = Request::new(Subsystem::Tables, GET_ELEMENTS, DUMP, table.family as u8, 0)
+        .attribute(LIST_TABLE, &name(table.name))
+        .attribute(LIST_SET, &name(set));
+    let mut found = BTreeSet::new();
+    let listed = netlink.ask(&request, |message| {
+        for (_, element) in attributes(find(message, LIST_ELEMENTS).unwrap_or_default()) {
+            let nested = |outer, inner| find(find(element, outer)?, inner);
+            let chain = || find(nested(ELEMENT_DATA, DATA_VERDICT)?, VERDICT_CHAIN);
+            let bytes = |found: Option<&[u8]>| found.unwrap_or_default().to_vec();
+            found.insert(Element {
+                key: bytes(nested(ELEMENT_KEY, DATA_VALUE)),
+                value: bytes(nested(ELEMENT_DATA, DATA_VALUE).or_else(chain)),
+                flags: bytes(find(element, ELEMENT_FLAGS)),
+            });
+        }
+    });
+    match listed {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(found),
+    }
+}
+
+fn encode(value: &Value) -> Vec<u8> {
+    match value {
+        Value::Jump(chain) => name(chain),
+        Value::Pod(number) => number.to_ne_bytes().to_vec(),
+        Value::Mac(mac) => mac.to_vec(),
+    }
+}
+
+/// Returns whether the kernel itself adds the elements of a set.
+fn is_dynamic(set: &Set) -> bool {
+    set.kind.contains("flags dynamic")
+}
+
+fn has_intervals(set: &Set) -> bool {
+    set.kind.contains("flags interval")
+}

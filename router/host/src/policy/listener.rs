@@ -1,0 +1,49 @@
+//! A thread that reads the messages which netfilter sends by itself.
+
+use std::io;
+use std::os::fd::AsFd;
+use std::thread::JoinHandle;
+
+use tracing::warn;
+
+use super::netlink::Netfilter;
+
+/// The handle of the thread. Dropping it ends the thread and closes the socket.
+#[derive(Debug)]
+pub(super) struct Listener(Option<(io::PipeWriter, JoinHandle<()>)>);
+
+impl Listener {
+    /// Starts a thread with this name. `each` gets the type and the attributes of each message, or `None` if some were lost
+    /// because the socket's buffer has overflowed.
+    pub(super) fn start(
+        name: &'static str,
+        socket: Netfilter,
+        mut each: impl FnMut(Option<(u8, &[u8])>) + Send + 'static,
+    ) -> io::Result<Self> {
+        let (stop, running) = io::pipe()?;
+        let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+            loop {
+                match socket.receive(stop.as_fd(), |kind, message| each(Some((kind, message)))) {
+                    Ok(true) => {}
+                    Ok(false) => return,
+                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                    Err(error) if error.raw_os_error() == Some(nix::libc::ENOBUFS) => each(None),
+                    Err(error) => {
+                        return warn!(%error, thread = name, "cannot read the kernel's messages");
+                    }
+                }
+            }
+        })?;
+        Ok(Self(Some((running, thread))))
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        if let Some((running, thread)) = self.0.take() {
+            drop(running);
+            // A panic has been logged.
+            let _ = thread.join();
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Lists the chains and rules of nftables, and reads their attributes (`linux/netfilter/nf_tables.h`).
+
+use std::io;
+
+use weft_policy::nft::TableId;
+
+use super::netlink::{DUMP, Netfilter, Request, Subsystem, find, name};
+
+pub(super) const GET_CHAIN: u8 = 4;
+pub(super) const GET_RULE: u8 = 7;
+/// The attribute with the name of the table, in every message about a table or its content.
+pub(super) const TABLE: u16 = 1;
+const CHAIN_NAME: u16 = 3;
+const RULE_CHAIN: u16 = 2;
+pub(super) const RULE_EXPRESSIONS: u16 = 4;
+pub(super) const EXPRESSION_NAME: u16 = 1;
+
+/// Passes the name and the message of each chain of a table to `each`.
+pub(super) fn chains(
+    netlink: &mut Netfilter,
+    table: &TableId,
+    mut each: impl FnMut(String, &[u8]),
+) -> io::Result<()> {
+    list(netlink, GET_CHAIN, table, |message| each(text(message, CHAIN_NAME), message))
+}
+
+/// Passes the chain and the message of each rule of a table to `each`, in their order.
+pub(super) fn rules(
+    netlink: &mut Netfilter,
+    table: &TableId,
+    mut each: impl FnMut(String, &[u8]),
+) -> io::Result<()> {
+    list(netlink, GET_RULE, table, |message| each(text(message, RULE_CHAIN), message))
+}
+
+fn list(
+    netlink: &mut Netfilter,
+    kind: u8,
+    table: &TableId,
+    mut each: impl FnMut(&[u8]),
+) -> io::Result<()> {
+    let id = name(table.name);
+    let request = Request::new(Subsystem::Tables, kind, DUMP, table.family as u8, 0);
+    netlink.ask(&request.attribute(TABLE, &id), |message| {
+        // Older kernels ignore the filter and list those of all tables.
+        if find(message, TABLE) == Some(&id) {
+            each(message);
+        }
+    })
+}
+
+pub(super) fn number(message: &[u8], attribute: u16) -> Option<u32> {
+    find(message, attribute)?.first_chunk().copied().map(u32::from_be_bytes)
+}
+
+/// Reads a name with its terminating zero.
+pub(super) fn text(message: &[u8], attribute: u16) -> String {
+    let name = find(message, attribute).unwrap_or_default();
+    String::from_utf8_lossy(name.strip_suffix(&[0]).unwrap_or(name)).into_owned()
+}
