@@ -97,6 +97,10 @@ pub(super) async fn start(
     let secret = secrets.iter().flat_map(Secrets::iter).last();
     format0::migrate(&store, secret.map(MeshSecret::authority).as_ref())?;
     let last = last_start(&store);
+    // Only daemons that open the journal before they record their start write the place.
+    if last.as_ref().is_some_and(|last| last.place.is_some()) {
+        store.check_journal()?;
+    }
     let (journal, recovered) = store.recover()?;
     let Start { boot_id, moved, is_new_boot } = begin_start(&store, last);
     let mut restored = Restored { moved, ..restore(&store, recovered, config.kubernetes)? };
@@ -463,6 +467,15 @@ fn restore(
     mut recovered: Recovered,
     api_mode: bool,
 ) -> Result<Restored, LaunchError> {
+    let notes = &mut recovered.notes;
+    let targets =
+        store.load_cache(Kind::Targets, "the peers of `weft connect` are forgotten", notes)?;
+    let peers =
+        store.load_cache(Kind::Peers, "this node learns the addresses of others again", notes)?;
+    let kubernetes = api_mode.then(|| {
+        store.load_cache(Kind::Kubernetes, "this node waits for the Kubernetes API", notes)
+    });
+    let kubernetes = kubernetes.transpose()?.flatten();
     for note in &recovered.notes {
         warn!("{note}");
     }
@@ -473,10 +486,10 @@ fn restore(
             .map_err(|_| store.invalid_json(Kind::Attachments))?,
         notes: recovered.notes,
         journal_bytes: recovered.bytes,
-        targets: store.load_json(Kind::Targets)?,
-        peers: store.load_json(Kind::Peers)?.unwrap_or_default(),
+        targets,
+        peers: peers.unwrap_or_default(),
         peer_records: recovered.saved.remove(&Kind::PeerRecords).unwrap_or_default(),
-        kubernetes: if api_mode { store.load_json(Kind::Kubernetes)? } else { None },
+        kubernetes,
         moved: None,
         host: None,
     })

@@ -103,7 +103,9 @@ pub(super) fn parse(generation: u64, bytes: &[u8]) -> Parsed<'_> {
     let Some((marker, frames)) = marker.zip(bytes.get(HEADER..)) else {
         // A crash interrupted the creation of the file. Some file systems leave zeros in this case.
         let is_start = MAGIC.starts_with(bytes) || bytes.starts_with(MAGIC);
-        let interrupted = bytes.len() < HEADER && is_start || bytes.iter().all(|byte| *byte == 0);
+        // The header is on disk before the first frame is written, so longer zeros have replaced frames.
+        let is_zeroed = bytes.len() <= HEADER && bytes.iter().all(|byte| *byte == 0);
+        let interrupted = bytes.len() < HEADER && is_start || is_zeroed;
         let end =
             if interrupted { JournalEnd::Incomplete(bytes.len()) } else { JournalEnd::Damaged(0) };
         return Parsed { marker: Marker::default(), bodies: Vec::new(), valid_len: 0, end };

@@ -29,6 +29,9 @@ use crate::daemon::random::random;
 pub(super) const JOURNAL: &str = "journal-";
 pub(super) const CHECKPOINT: &str = "checkpoint-";
 
+/// The problem of a journal that once had at least its header.
+const EMPTY: &str = "it is empty or missing, although this node has used it";
+
 /// The state that was read from the journals and their checkpoint.
 #[derive(Debug, Default)]
 pub(in crate::daemon) struct Recovered {
@@ -75,7 +78,8 @@ pub(in crate::daemon) struct Journal {
     dir: PathBuf,
     generation: u64,
     marker: Marker,
-    file: File,
+    /// `None` while the disk does not allow writing. Each write tries to open it.
+    file: Option<File>,
     /// The offset of the next frame. Bytes after it are the rest of a failed write.
     length: u64,
     /// The number of the next frame.
@@ -89,10 +93,30 @@ impl Journal {
     /// [`StoreError::Damaged`] if a confirmed write cannot be read.
     pub(super) fn recover(dir: &Path) -> Result<(Self, Recovered), StoreError> {
         let (End { generation, marker, length, number }, recovered) = Self::read(dir)?;
-        let journal = Self::open(dir, generation, marker, length, number).map_err(|source| {
-            StoreError::Io { action: "open", path: dir.join(name(JOURNAL, generation)), source }
-        })?;
+        let mut journal =
+            Self { dir: dir.to_path_buf(), generation, marker, file: None, length, number };
+        match journal.open() {
+            // Existing Pods need the node, and it has their state.
+            Err(error) if length > 0 && error.kind() == io::ErrorKind::ReadOnlyFilesystem => {}
+            Err(source) => {
+                return Err(StoreError::Io { action: "open", path: journal.path(), source });
+            }
+            Ok(_) => {}
+        }
         Ok((journal, recovered))
+    }
+
+    /// Checks that a directory in which a daemon has run still has a journal.
+    ///
+    /// # Errors
+    /// [`StoreError::Damaged`]. A node that took this for a first start would found a ring, or assign addresses twice.
+    pub(super) fn check_not_lost(dir: &Path) -> Result<(), StoreError> {
+        match Self::read(dir)?.0 {
+            End { generation: 1, length: 0, .. } => {
+                Err(damaged(dir, dir.join(name(JOURNAL, 1)), EMPTY))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Reads the saved state. Changes nothing.
@@ -117,6 +141,9 @@ impl Journal {
             };
             let parsed = frame::parse(generation, &bytes);
             match parsed.end {
+                JournalEnd::Incomplete(_) if parsed.valid_len == 0 && generation == base => {
+                    return Err(damaged(dir, path, EMPTY));
+                }
                 JournalEnd::Complete => {}
                 JournalEnd::Incomplete(lost) if generation == newest => {
                     if parsed.valid_len > 0 {
@@ -153,39 +180,38 @@ impl Journal {
 
     /// Starts an empty journal.
     pub(super) fn create(dir: &Path, generation: u64) -> Result<Self, StoreError> {
-        Self::open(dir, generation, Marker::default(), 0, 1).map_err(|source| {
-            let path = dir.join(name(JOURNAL, generation));
+        let (dir, marker) = (dir.to_path_buf(), Marker::default());
+        let mut journal = Self { dir, generation, marker, file: None, length: 0, number: 1 };
+        if let Err(source) = journal.open() {
             // An empty newer journal would turn an incomplete frame at the end of the previous one into an error.
-            let _ = fs::remove_file(&path);
-            StoreError::Io { action: "create", path, source }
-        })
+            let _ = fs::remove_file(journal.path());
+            return Err(StoreError::Io { action: "create", path: journal.path(), source });
+        }
+        Ok(journal)
     }
 
-    /// Opens a journal and truncates it to `length` bytes. If that is zero, starts it anew with another marker.
-    fn open(
-        dir: &Path,
-        generation: u64,
-        marker: Marker,
-        length: u64,
-        number: u64,
-    ) -> io::Result<Self> {
+    /// Returns the file. If it is not open yet, opens it and truncates it to its valid length. If that is zero, starts it with
+    /// another marker.
+    fn open(&mut self) -> io::Result<&File> {
+        if let Some(file) = self.file.take() {
+            return Ok(self.file.insert(file));
+        }
         let file = OpenOptions::new()
             .create(true)
             .truncate(false)
             .write(true)
             .mode(0o600)
-            .open(dir.join(name(JOURNAL, generation)))?;
-        file.set_len(length)?;
-        let mut journal = Self { dir: dir.to_path_buf(), generation, marker, file, length, number };
-        if length == 0 {
-            journal.marker = random();
-            let header = frame::header(journal.marker);
-            journal.file.write_all_at(&header, 0)?;
-            journal.length = header.len() as u64;
+            .open(self.path())?;
+        file.set_len(self.length)?;
+        if self.length == 0 {
+            self.marker = random();
+            let header = frame::header(self.marker);
+            file.write_all_at(&header, 0)?;
+            self.length = header.len() as u64;
         }
-        journal.file.sync_all()?;
-        File::open(dir)?.sync_all()?;
-        Ok(journal)
+        file.sync_all()?;
+        File::open(&self.dir)?.sync_all()?;
+        Ok(self.file.insert(file))
     }
 
     /// Appends a frame. If this returns `Ok`, the frame is on disk. Otherwise the journal is unchanged, and the next
@@ -200,7 +226,7 @@ impl Journal {
         };
         result.map_err(|source| {
             // The next frame overwrites the rest of this one anyway. Without this call, a restart would log a warning.
-            let _ = self.file.set_len(self.length);
+            let _ = self.file.as_ref().map(|file| file.set_len(self.length));
             StoreError::Io { action: "write", path: self.path(), source }
         })
     }
@@ -208,8 +234,9 @@ impl Journal {
     fn try_append(&mut self, body: &[u8]) -> io::Result<()> {
         let frame = frame::frame(self.marker, self.generation, self.number, body)
             .ok_or_else(|| io::Error::other("too large for one entry"))?;
-        self.file.write_all_at(&frame, self.length)?;
-        self.file.sync_data()?;
+        let (offset, file) = (self.length, self.open()?);
+        file.write_all_at(&frame, offset)?;
+        file.sync_data()?;
         self.length += frame.len() as u64;
         self.number += 1;
         Ok(())

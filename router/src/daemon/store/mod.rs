@@ -26,7 +26,7 @@
 //! in one frame, so after a crash either both exist or neither does. A client that got no reply sends its request
 //! again, or detaches the Pod.
 //!
-//! If the disk is full, requests for addresses are refused, but nothing is lost: failed writes stay in memory, in their
+//! If the disk is full or read-only, requests for addresses are refused, but nothing is lost: failed writes stay in memory, in their
 //! order, and are tried again every second.
 
 mod envelope;
@@ -161,6 +161,14 @@ impl Store {
             .write(true)
             .mode(0o600)
             .open(&path)
+            // A lock needs no write access.
+            .or_else(|e| {
+                if e.kind() == io::ErrorKind::ReadOnlyFilesystem {
+                    File::open(&path)
+                } else {
+                    Err(e)
+                }
+            })
             .map_err(|e| fail("open", &path, e))?;
         let lock = Flock::lock(file, FlockArg::LockExclusiveNonblock)
             .map_err(|_| StoreError::Locked { path: dir.to_path_buf() })?;
@@ -198,6 +206,30 @@ impl Store {
     /// Reads the state from the journal, and opens the journal for writing.
     pub(super) fn recover(&self) -> Result<(Journal, Recovered), StoreError> {
         Journal::recover(&self.dir)
+    }
+
+    /// Checks that the journal is still there. Call this if a daemon is known to have opened it.
+    pub(super) fn check_journal(&self) -> Result<(), StoreError> {
+        Journal::check_not_lost(&self.dir)
+    }
+
+    /// Reads a file that the node can do without. If it is damaged, adds a warning with `consequence` to `notes`.
+    pub(super) fn load_cache<T: serde::de::DeserializeOwned>(
+        &self,
+        kind: Kind,
+        consequence: &str,
+        notes: &mut Vec<String>,
+    ) -> Result<Option<T>, StoreError> {
+        match self.load_json(kind) {
+            Err(StoreError::Damaged { path, problem, .. }) => {
+                notes.push(format!(
+                    "{} was damaged ({problem}), so {consequence}: check the disk",
+                    path.display()
+                ));
+                Ok(None)
+            }
+            loaded => loaded,
+        }
     }
 
     /// Reads the file of a kind. Returns `None` if it was never written.

@@ -11,8 +11,8 @@ use weft_api::attach::Attachment;
 use weft_crypto::{Identity, PeerName};
 use weft_engine::{Kind, SavedPeers, SavedTargets};
 
-use super::journal::{Journal, write_checkpoint};
-use super::{Store, StoreError, envelope};
+use super::journal::{CHECKPOINT, JOURNAL, Journal, write_checkpoint};
+use super::{IDENTITY, PERMITS, Store, StoreError, envelope};
 use crate::daemon::random::random;
 
 pub(super) const NAME: &str = "reset";
@@ -33,7 +33,7 @@ struct Reset {
 }
 
 impl Store {
-    /// Creates a new identity and returns its name. Deletes everything else except the targets, the addresses of other
+    /// Creates a new identity and returns its name. Deletes the node's files except the targets, the addresses of other
     /// members, and these attachments.
     ///
     /// # Errors
@@ -68,7 +68,7 @@ impl Store {
         for entry in fs::read_dir(&self.dir).map_err(fail)? {
             let entry = entry.map_err(fail)?;
             let is_file = entry.file_type().map_err(fail)?.is_file();
-            if is_file && entry.file_name() != NAME && entry.file_name() != "lock" {
+            if is_file && entry.file_name().to_str().is_some_and(is_state) {
                 fs::remove_file(entry.path()).map_err(fail)?;
             }
         }
@@ -94,6 +94,19 @@ impl Store {
             }
         }
     }
+}
+
+/// Returns whether a file belongs to the state of a node, or is a temporary copy of such a file. The directory may also have
+/// files of the operator.
+fn is_state(file: &str) -> bool {
+    let copied = file.strip_prefix('.').and_then(|rest| Some(rest.rsplit_once('.')?.0));
+    let name = copied.unwrap_or(file);
+    let is_numbered =
+        |prefix| name.strip_prefix(prefix).is_some_and(|rest: &str| rest.parse::<u64>().is_ok());
+    Kind::ALL.map(Kind::file_name).contains(&name)
+        || [IDENTITY, PERMITS].contains(&name)
+        || [JOURNAL, CHECKPOINT].into_iter().any(is_numbered)
+        || copied == Some(NAME)
 }
 
 fn json(value: &impl serde::Serialize) -> Vec<u8> {
