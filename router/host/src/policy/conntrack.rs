@@ -14,11 +14,12 @@ use std::net::IpAddr;
 use weft_policy::Protocol;
 use weft_policy::nft::{Payload, Port};
 
-use super::netlink::{ACK, DUMP, Netfilter, Request, Subsystem, find, put, put_nested};
+use super::netlink::{ACK, CREATE, DUMP, Netfilter, Request, Subsystem, find, put, put_nested};
 use super::transaction::octets;
 use crate::sysctl;
 
 /// Messages and attributes of `linux/netfilter/nfnetlink_conntrack.h`.
+const NEW: u8 = 0;
 const GET: u8 = 1;
 const DELETE: u8 = 2;
 const TUPLE_ORIG: u16 = 1;
@@ -37,6 +38,7 @@ const FILTER_SOURCE: u32 = 1;
 const FILTER_DESTINATION: u32 = 2;
 const PROTO_NUMBER: u16 = 1;
 const PROTO_SOURCE_PORT: u16 = 2;
+const PROTO_DESTINATION_PORT: u16 = 3;
 const ICMP_TYPE: [u16; 2] = [5, 8];
 
 /// The maximum number of addresses that are queried one by one. A complete listing costs as much as about fifteen queries.
@@ -108,6 +110,8 @@ pub(super) struct Conntrack {
     netlink: Netfilter,
     /// Deletes flows while the other socket lists them.
     deleting: Netfilter,
+    /// Whether filters for IPv6 addresses select the right flows, once that was tested.
+    filters_ipv6: Option<bool>,
 }
 
 impl Conntrack {
@@ -123,7 +127,7 @@ impl Conntrack {
         let mut requests = addresses.iter().flat_map(of);
         // Older kernels take the request for one about a single flow, and refuse it because the protocol
         // is missing.
-        if addresses.len() <= FEW
+        if self.can_filter(addresses)
             && requests.all(|request| self.netlink.ask(&request, |_| {}).is_ok())
         {
             return Ok(());
@@ -143,7 +147,7 @@ impl Conntrack {
     ) -> io::Result<usize> {
         let requests: Vec<_> = match at {
             // Replies come from the destination. Kernels without filters list all flows.
-            Some(addresses) if addresses.len() <= FEW => addresses
+            Some(addresses) if self.can_filter(addresses) => addresses
                 .iter()
                 .flat_map(|address| about(GET, DUMP, *address, &[End::Source]))
                 .collect(),
@@ -161,6 +165,33 @@ impl Conntrack {
             })?;
         }
         failure.map_or(Ok(deleted), Err)
+    }
+
+    /// Returns whether the flows of these addresses should be selected by filters.
+    fn can_filter(&mut self, addresses: &BTreeSet<IpAddr>) -> bool {
+        addresses.len() <= FEW && (addresses.iter().all(IpAddr::is_ipv4) || self.filters_ipv6())
+    }
+
+    /// Returns whether a filter for an IPv6 address finds its flow. Kernels without commit 1ae2d094b020 select all other IPv6
+    /// flows instead, so a deletion would end the connections of the host.
+    pub(super) fn filters_ipv6(&mut self) -> bool {
+        *self.filters_ipv6.get_or_insert_with(|| {
+            // Addresses of the block for discarded packets (RFC 6666).
+            let [one, other] = [1, 2].map(|last| IpAddr::from([0x100, 0, 0, 0, 0, 0, 6783, last]));
+            let flow = Request::new(Subsystem::Conntrack, NEW, CREATE | ACK, AF_INET6, 0)
+                .nested(TUPLE_ORIG, &udp_tuple(one, other))
+                .nested(TUPLE_REPLY, &udp_tuple(other, one))
+                .attribute(TIMEOUT, &5_u32.to_be_bytes());
+            // If this fails, the flow is not found below.
+            let _ = self.netlink.ask(&flow, |_| {});
+            let mut found = None;
+            for request in about(GET, DUMP, one, &[End::Source]).iter().take(1) {
+                let _ = self.netlink.ask(request, |message| {
+                    found = found.take().or(read(message).filter(|flow| flow.source == one));
+                });
+            }
+            found.is_some_and(|flow| self.deleting.ask(&flow.deletion, |_| {}).is_ok())
+        })
     }
 
     /// Looks for the Pod that opened the most flows. If they are more than its share, deletes the half of them that would
@@ -204,6 +235,20 @@ impl Conntrack {
 enum End {
     Source,
     Destination,
+}
+
+/// Returns the tuple of a UDP flow between the discard ports of two IPv6 addresses.
+fn udp_tuple(source: IpAddr, destination: IpAddr) -> Vec<u8> {
+    let (mut ip, mut protocol, mut tuple) = (Vec::new(), Vec::new(), Vec::new());
+    put(&mut ip, IP_SOURCE[1], &octets(source));
+    put(&mut ip, IP_DESTINATION[1], &octets(destination));
+    put(&mut protocol, PROTO_NUMBER, &[Protocol::Udp.number()]);
+    for port in [PROTO_SOURCE_PORT, PROTO_DESTINATION_PORT] {
+        put(&mut protocol, port, &9_u16.to_be_bytes());
+    }
+    put_nested(&mut tuple, TUPLE_IP, &ip);
+    put_nested(&mut tuple, TUPLE_PROTO, &protocol);
+    tuple
 }
 
 /// Creates requests for the flows with this address at one of these ends, for each tuple.

@@ -24,6 +24,7 @@ pub(super) enum Subsystem {
 pub(super) const REQUEST: u16 = 0x1;
 pub(super) const ACK: u16 = 0x4;
 pub(super) const DUMP: u16 = 0x300;
+pub(super) const CREATE: u16 = 0x400;
 
 /// The header of netlink and that of nfnetlink, bytes.
 const HEADER: usize = 16;

@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use tracing::debug;
 use weft_policy::nft::{self, Key, TableId, Transaction, Value};
 
-use super::netlink::{ACK, Netfilter, Request, Subsystem, name, put, put_nested};
+use super::netlink::{ACK, CREATE, Netfilter, Request, Subsystem, name, put, put_nested};
 
 /// The maximum number of elements in a batch, which fits easily into the socket's buffer. With more, the start of a
 /// process no longer matters.
@@ -25,7 +25,6 @@ const END: u8 = 17;
 const NEW_ELEMENTS: u8 = 12;
 pub(super) const GET_ELEMENTS: u8 = 13;
 const DELETE_ELEMENTS: u8 = 14;
-const CREATE: u16 = 0x400;
 pub(super) const LIST_TABLE: u16 = 1;
 pub(super) const LIST_SET: u16 = 2;
 pub(super) const LIST_ELEMENTS: u16 = 3;
