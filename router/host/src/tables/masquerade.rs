@@ -12,13 +12,19 @@ use weft_policy::nft::{Key, Set, Table, TableFamily, TableId};
 pub(crate) const MASQUERADE: TableId = TableId {
     family: TableFamily::Inet,
     name: "weft_nat",
-    hooks: &[("postrouting", "nat hook postrouting priority srcnat")],
+    hooks: &[
+        ("postrouting", "nat hook postrouting priority srcnat"),
+        // After NAT, which leaves packets alone that belong to no connection, such as a late FIN.
+        ("untranslated", "filter hook postrouting priority 101"),
+    ],
 };
 
 /// Returns the content of the table for the mesh's address ranges. Packets from the exempt addresses keep their source.
 pub(crate) fn masquerade(bridge: &str, ranges: &[IpNet], exempt: &[IpAddr]) -> Table<String> {
     let mut sets = BTreeMap::new();
     let mut rules = vec![format!("oifname \"{bridge}\" return")];
+    let mut leaks =
+        vec![format!("oifname \"{bridge}\" return"), "ct state != invalid return".to_owned()];
     for (family, is_ipv4) in [("ip", true), ("ip6", false)] {
         let mesh = ranges.iter().filter(|range| range.addr().is_ipv4() == is_ipv4);
         let mesh: Vec<_> = mesh.map(|range| Key::Prefix(range.trunc())).collect();
@@ -32,11 +38,18 @@ pub(crate) fn masquerade(bridge: &str, ranges: &[IpNet], exempt: &[IpAddr]) -> T
             let elements = keys.into_iter().map(|key| (key, None)).collect();
             sets.insert(format!("{name}_{family}"), Set { kind, elements });
         }
-        rules.push(format!(
-            "{family} saddr @mesh_{family} {family} daddr != @mesh_{family} {family} saddr != @exempt_{family} masquerade"
-        ));
+        let leaves = format!(
+            "{family} saddr @mesh_{family} {family} daddr != @mesh_{family} {family} saddr != @exempt_{family}"
+        );
+        rules.push(format!("{leaves} masquerade"));
+        leaks.push(format!("{leaves} counter drop"));
     }
-    Table { id: &MASQUERADE, sets, chains: [("postrouting".to_owned(), rules)].into() }
+    let chains = [("postrouting", rules), ("untranslated", leaks)];
+    Table {
+        id: &MASQUERADE,
+        sets,
+        chains: chains.map(|(name, rules)| (name.to_owned(), rules)).into(),
+    }
 }
 
 #[cfg(test)]
@@ -58,6 +71,8 @@ mod tests {
              add set inet weft_nat mesh_ip6 { type ipv6_addr; flags interval; }\n\
              add chain inet weft_nat postrouting \
              { type nat hook postrouting priority srcnat; policy accept; }\n\
+             add chain inet weft_nat untranslated \
+             { type filter hook postrouting priority 101; policy accept; }\n\
              add element inet weft_nat exempt_ip { 10.32.0.7 }\n\
              add element inet weft_nat mesh_ip { 10.32.0.0/12 }\n\
              add element inet weft_nat mesh_ip6 { fd00:77::/48 }\n\
@@ -65,7 +80,13 @@ mod tests {
              add rule inet weft_nat postrouting \
              ip saddr @mesh_ip ip daddr != @mesh_ip ip saddr != @exempt_ip masquerade\n\
              add rule inet weft_nat postrouting \
-             ip6 saddr @mesh_ip6 ip6 daddr != @mesh_ip6 ip6 saddr != @exempt_ip6 masquerade\n"
+             ip6 saddr @mesh_ip6 ip6 daddr != @mesh_ip6 ip6 saddr != @exempt_ip6 masquerade\n\
+             add rule inet weft_nat untranslated oifname \"weft\" return\n\
+             add rule inet weft_nat untranslated ct state != invalid return\n\
+             add rule inet weft_nat untranslated \
+             ip saddr @mesh_ip ip daddr != @mesh_ip ip saddr != @exempt_ip counter drop\n\
+             add rule inet weft_nat untranslated \
+             ip6 saddr @mesh_ip6 ip6 daddr != @mesh_ip6 ip6 saddr != @exempt_ip6 counter drop\n"
         );
     }
 
