@@ -12,8 +12,9 @@ const PROGRAMS: [(&str, &str, bool); 2] = [
     ("ip6tables-legacy", "/proc/thread-self/net/ip6_tables_names", false),
 ];
 
-/// Returns the chain FORWARD of each family that has one. Without a table, the programs would create it.
-pub(super) fn chains(bridge: &str) -> Vec<Chain> {
+/// Returns the chain FORWARD of each family that has one. Without a table, the programs would create it. If a
+/// program fails, a warning is added to `failures`.
+pub(super) fn chains(bridge: &str, failures: &mut Vec<String>) -> Vec<Chain> {
     let mut chains = Vec::new();
     for (program, tables, is_ipv4) in PROGRAMS {
         let tables = fs::read_to_string(tables).unwrap_or_default();
@@ -22,6 +23,14 @@ pub(super) fn chains(bridge: &str) -> Vec<Chain> {
         }
         // A container may not have the program.
         let Ok(output) = Command::new(program).args(["-w", "-S"]).output() else { continue };
+        if !output.status.success() {
+            let why = String::from_utf8_lossy(&output.stderr);
+            failures.push(format!(
+                "the host's firewall may drop packets between Pods, and weft cannot read it ({program}: {}): give weft the capability CAP_NET_RAW",
+                why.lines().next().unwrap_or_default().trim()
+            ));
+            continue;
+        }
         let listing = String::from_utf8_lossy(&output.stdout);
         let rules: Vec<_> = listing.lines().filter_map(|line| rule(line, bridge)).collect();
         let last = rules.iter().rfind(|rule| rule.chain == "FORWARD");

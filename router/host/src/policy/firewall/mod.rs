@@ -113,7 +113,9 @@ impl Firewall {
             None => {
                 // A change that failed may work now.
                 self.read.take_if(|_| !self.warnings[0].is_empty());
-                self.warnings[1] = self.open(&legacy::chains(&self.bridge), masquerades);
+                let mut failures = Vec::new();
+                let chains = legacy::chains(&self.bridge, &mut failures);
+                self.warnings[1] = [failures, self.open(&chains, masquerades)].concat();
                 LEGACY_INTERVAL
             }
         };
@@ -173,18 +175,17 @@ impl Firewall {
     /// The kernel could not list the rules.
     pub(super) fn examine(&self, netlink: &mut Netfilter) -> io::Result<Vec<String>> {
         let chains = nft::chains(netlink, &self.bridge)?;
-        let chains = chains.into_iter().chain(legacy::chains(&self.bridge));
-        Ok(chains
-            .filter(|chain| chain.drops)
-            .filter_map(|chain| self.warning(&chain, true))
-            .collect())
+        let mut warnings = Vec::new();
+        let chains = chains.into_iter().chain(legacy::chains(&self.bridge, &mut warnings));
+        warnings.extend(chains.filter(|it| it.drops).filter_map(|it| self.warning(&it, true)));
+        Ok(warnings)
     }
 
     /// Deletes the rules that Weft inserted, including those of an earlier daemon.
     pub(super) fn restore(&mut self, netlink: &mut Netfilter) {
         self.read = None;
         let chains = nft::chains(netlink, &self.bridge).unwrap_or_default();
-        for chain in chains.into_iter().chain(legacy::chains(&self.bridge)) {
+        for chain in chains.into_iter().chain(legacy::chains(&self.bridge, &mut Vec::new())) {
             for rule in chain.rules.iter().filter(|rule| rule.is_own && rule.chain == chain.name())
             {
                 if let Err(error) = chain.place.delete(rule, &self.bridge) {
