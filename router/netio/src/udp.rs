@@ -164,6 +164,11 @@ fn bind(addr: SocketAddr, shared: bool) -> Result<Socket, BindError> {
     }
 }
 
+/// Returns whether the kernel has IPv6. It lacks it after a boot with `ipv6.disable=1`.
+pub fn has_ipv6() -> bool {
+    !Socket::new(Domain::IPV6, Type::DGRAM, None).is_err_and(|error| no_ipv6(&error))
+}
+
 /// Binds all IPv4 addresses, if the kernel has no IPv6.
 fn bind_v4_only(port: u16, shared: bool) -> Result<Socket, BindError> {
     let addr = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port);

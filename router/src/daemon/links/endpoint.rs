@@ -1,6 +1,6 @@
 //! The QUIC endpoint for all control connections, incoming and outgoing.
 
-use std::net::{Ipv6Addr, UdpSocket};
+use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use quinn::{
 use quinn_proto::HashedConnectionIdGenerator;
 use weft_crypto::Identity;
 use weft_dataplane::RelaySender;
+use weft_netio::udp::has_ipv6;
 
 use super::socket::{PathSocket, SharedPaths};
 
@@ -73,7 +74,7 @@ pub(super) fn bind(
     // The QUIC bit distinguishes QUIC from data packets on the shared port, so peers must not clear it (RFC 9287).
     config.grease_quic_bit(false);
     let runtime = Arc::new(quinn::TokioRuntime);
-    let socket = Arc::new(PathSocket::new(runtime.wrap_udp_socket(socket)?, paths, relay));
+    let socket = Arc::new(PathSocket::new(runtime.wrap_udp_socket(socket)?, paths, relay)?);
     let mut endpoint = Endpoint::new_with_abstract_socket(config, Some(server), socket, runtime)?;
     endpoint.set_default_client_config(client);
     Ok(endpoint)
@@ -81,7 +82,8 @@ pub(super) fn bind(
 
 /// Creates an endpoint that only dials, on a port of its own. Must be called inside the runtime.
 pub(super) fn client(identity: &Identity, ids: DialIds) -> Result<Endpoint, EndpointError> {
-    let mut endpoint = Endpoint::client((Ipv6Addr::UNSPECIFIED, 0).into())?;
+    let any = if has_ipv6() { IpAddr::from([0; 16]) } else { IpAddr::from([0; 4]) };
+    let mut endpoint = Endpoint::client((any, 0).into())?;
     endpoint.set_default_client_config(client_config(identity, ids)?);
     Ok(endpoint)
 }

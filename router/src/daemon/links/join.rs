@@ -13,6 +13,7 @@ use quinn::Connection;
 use tracing::info;
 use weft_crypto::{Certificate, Identity, JoinToken};
 use weft_engine::CloseCode;
+use weft_netio::udp::canonical;
 
 use super::frame::{self, FrameType, MAX_BEFORE_ADMISSION};
 use super::handshake::{Answer, HandshakeError, error_code};
@@ -88,7 +89,7 @@ async fn ask(
     token: &JoinToken,
 ) -> Result<Answer, HandshakeError> {
     let exchange = async {
-        let address = SocketAddr::new(to_ipv6(address), address.port());
+        let address = canonical(address);
         let connection = endpoint.connect(address, weft_crypto::SERVER_NAME)?.await?;
         let answer = exchange(&connection, identity, token).await;
         connection.close(error_code(CloseCode::Shutdown), b"");
@@ -125,13 +126,5 @@ async fn exchange(
             Ok(Err(why.chars().filter(|c| !c.is_control()).collect()))
         }
         _ => Err(HandshakeError::Protocol("no answer to the join token")),
-    }
-}
-
-/// Returns the address in the form that a dual-stack socket needs.
-pub(super) fn to_ipv6(address: SocketAddr) -> std::net::IpAddr {
-    match address {
-        SocketAddr::V4(address) => address.ip().to_ipv6_mapped().into(),
-        SocketAddr::V6(address) => (*address.ip()).into(),
     }
 }

@@ -31,9 +31,9 @@ use tokio::task::JoinHandle;
 use tracing::debug;
 use weft_crypto::{Epochs, Identity, PeerName, Role, Suite};
 use weft_dataplane::{PathSize, PeerTraffic, RelaySender, Tunnel, TunnelReceiver};
-use weft_engine::{CloseCode, LinkId, virtual_address};
+use weft_engine::{CloseCode, LinkId, is_virtual, virtual_address};
 use weft_gossip::{Credentials, DialError, Endpoint, Levels, Retry, Trust};
-use weft_netio::udp::canonical;
+use weft_netio::udp::{canonical, has_ipv6};
 use weft_path::Path;
 
 pub use endpoint::EndpointError;
@@ -435,6 +435,9 @@ async fn dial_address(
     expected: Option<PeerName>,
     number: u64,
 ) -> Result<Admitted, HandshakeError> {
+    if canonical(address).is_ipv6() && !is_virtual(&address) && !has_ipv6() {
+        return Err(quinn::ConnectError::InvalidRemoteAddress(address).into());
+    }
     let connection = endpoint
         .connect(address, weft_crypto::SERVER_NAME)?
         .await

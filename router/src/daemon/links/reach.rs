@@ -12,10 +12,10 @@ use tokio::time::timeout;
 use weft_crypto::{Identity, PeerName};
 use weft_engine::CloseCode;
 use weft_gossip::{Trust, encode_certificates};
+use weft_netio::udp::canonical;
 
 use super::frame::{self, FrameType, MAX_BEFORE_ADMISSION};
 use super::handshake::{self, HandshakeError, error_code};
-use super::join::to_ipv6;
 use super::{dial_tag, endpoint};
 
 /// The maximum time to close the connection.
@@ -56,7 +56,7 @@ pub(in crate::daemon) async fn reach(
     let ids = Arc::new(move || dial_tag::connection_id(&authorities));
     let endpoint = endpoint::client(identity, ids)
         .map_err(|error| Unreached { text: error.to_string(), is_stranger: false })?;
-    let address = SocketAddr::new(to_ipv6(address), address.port());
+    let address = canonical(address);
     let connect = async {
         let connection = endpoint.connect(address, weft_crypto::SERVER_NAME)?.await;
         let connection = connection.map_err(|error| HandshakeError::from(error).explain(None))?;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::io::{self, IoSliceMut};
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -17,6 +17,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use weft_crypto::PeerName;
 use weft_dataplane::{PathSize, RelaySender};
 use weft_engine::is_virtual;
+use weft_netio::udp::mapped_for;
 
 use super::canonical;
 
@@ -85,9 +86,12 @@ fn is_lost(address: IpAddr) -> bool {
     bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }
 
-/// The socket that QUIC uses.
+/// The socket that QUIC uses. It always presents itself as one for both address families, because QUIC would otherwise refuse
+/// virtual addresses.
 pub(super) struct PathSocket {
     inner: Arc<dyn AsyncUdpSocket>,
+    /// The address of the real socket.
+    local: SocketAddr,
     paths: SharedPaths,
     relay: RelaySender,
 }
@@ -97,8 +101,17 @@ impl PathSocket {
         inner: Arc<dyn AsyncUdpSocket>,
         paths: SharedPaths,
         relay: RelaySender,
-    ) -> Self {
-        Self { inner, paths, relay }
+    ) -> io::Result<Self> {
+        Ok(Self { local: inner.local_addr()?, inner, paths, relay })
+    }
+
+    /// Returns the address that QUIC takes for its own.
+    fn dual_stack(&self) -> SocketAddr {
+        if self.local.is_ipv6() {
+            self.local
+        } else {
+            (Ipv6Addr::UNSPECIFIED, self.local.port()).into()
+        }
     }
 }
 
@@ -133,8 +146,7 @@ impl AsyncUdpSocket for PathSocket {
         }
         match direct {
             Some(address) => {
-                let local = self.inner.local_addr()?;
-                let destination = weft_netio::udp::mapped_for(local, address);
+                let destination = mapped_for(self.local, address);
                 self.inner.try_send(&Transmit { destination, src_ip: None, ..transmit.clone() })
             }
             // There is no path to the peer at the moment. QUIC retransmits.
@@ -143,7 +155,8 @@ impl AsyncUdpSocket for PathSocket {
                 let is_lost = |first: IpAddr| own.is_some_and(|own| own != first) && is_lost(first);
                 let src_ip =
                     if transmit.src_ip.is_some_and(is_lost) { own } else { transmit.src_ip };
-                self.inner.try_send(&Transmit { src_ip, ..transmit.clone() })
+                let destination = if self.local.is_ipv6() { transmit.destination } else { to };
+                self.inner.try_send(&Transmit { destination, src_ip, ..transmit.clone() })
             }
         }
     }
@@ -175,6 +188,7 @@ impl AsyncUdpSocket for PathSocket {
             let mut paths = self.paths.lock();
             for meta in meta.iter_mut().take(count) {
                 let from = canonical(meta.addr);
+                meta.addr = mapped_for(self.dual_stack(), meta.addr);
                 if let Some(own) = meta.dst_ip
                     && paths.sizes.contains_key(&from)
                 {
@@ -189,7 +203,7 @@ impl AsyncUdpSocket for PathSocket {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.inner.local_addr()
+        Ok(self.dual_stack())
     }
 
     fn max_transmit_segments(&self) -> usize {
