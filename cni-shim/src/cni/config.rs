@@ -86,11 +86,18 @@ struct Raw {
     #[serde(default)]
     args: Args,
     prev_result: Option<Value>,
-    #[serde(rename = "cni.dev/valid-attachments")]
+    #[serde(rename = "cni.dev/valid-attachments", default, deserialize_with = "go_slice")]
     valid_attachments: Option<Vec<ValidAttachment>>,
     /// The name of the same key in drafts of the specification; libcni writes both.
-    #[serde(rename = "cni.dev/attachments")]
+    #[serde(rename = "cni.dev/attachments", default, deserialize_with = "go_slice")]
     attachments: Option<Vec<ValidAttachment>>,
+}
+
+/// Reads a list that is present. Go writes an empty one as `null`.
+fn go_slice<'de, D: serde::Deserializer<'de>>(
+    list: D,
+) -> Result<Option<Vec<ValidAttachment>>, D::Error> {
+    Ok(Some(Option::deserialize(list)?.unwrap_or_default()))
 }
 
 #[derive(Debug, Deserialize)]

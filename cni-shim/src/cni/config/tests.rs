@@ -132,3 +132,14 @@ fn invalid_configurations_are_rejected_with_their_code() {
     let mac = r#"{"cniVersion":"1.0.0","name":"x","runtimeConfig":{"mac":"02:00:00:00:00:01"}}"#;
     assert_eq!(parse_error(mac).0, Code::FIELD);
 }
+
+#[test]
+fn null_is_an_empty_list_of_valid_attachments() {
+    let valid = |more: &str| {
+        let input = format!(r#"{{"cniVersion":"1.1.0","name":"weft","type":"weft-net"{more}}}"#);
+        Config::parse(input.as_bytes(), Command::Gc).unwrap().valid_attachments.map(|all| all.len())
+    };
+    assert_eq!(valid(r#","cni.dev/valid-attachments":null"#), Some(0));
+    assert_eq!(valid(r#","cni.dev/attachments":null"#), Some(0));
+    assert_eq!(valid(""), None);
+}
