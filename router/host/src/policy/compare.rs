@@ -10,7 +10,7 @@ use weft_policy::nft::{Action, Ruleset, Table, TableId};
 
 use super::PolicyError;
 use super::content::{self, Fingerprint};
-use super::netlink::{ACK, DUMP, Netfilter, Request, Subsystem, attributes, find, name};
+use super::netlink::{ACK, Netfilter, Request, Subsystem, attributes, find, name};
 use super::objects::{self, EXPRESSION_NAME, RULE_EXPRESSIONS, TABLE, number};
 use crate::sysctl;
 

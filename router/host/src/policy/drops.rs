@@ -5,14 +5,11 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::IpAddr;
-use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use nix::net::if_::if_indextoname;
-use tracing::warn;
 use weft_api::enforcement::DroppedPacket;
 use weft_effects::policy::PolicyState;
 use weft_policy::nft::{LOG_GROUP, drop_reason};

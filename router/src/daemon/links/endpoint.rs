@@ -1,6 +1,6 @@
 //! The QUIC endpoint for all control connections, incoming and outgoing.
 
-use std::net::{IpAddr, Ipv6Addr, UdpSocket};
+use std::net::{IpAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
