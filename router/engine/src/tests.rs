@@ -4,6 +4,7 @@ mod copies;
 mod dialling;
 mod disconnected_pods;
 mod expose;
+mod interfaces;
 mod kubernetes;
 mod large_mesh;
 mod limits;

@@ -11,31 +11,30 @@ use netlink_packet_route::route::{RouteMessage, RouteProtocol, RouteScope};
 use nix::errno::Errno;
 use rtnetlink::{Error, RouteMessageBuilder};
 use tracing::warn;
-use weft_names::{OWN_ROUTES_TABLE, ROUTES_TABLE, TAP_NAME};
+use weft_names::{OWN_ROUTES_TABLE, ROUTES_TABLE};
 
-use super::{Bridge, link};
+use super::Bridge;
 
 /// Sets the routes to the ranges for which the host has an address in the mesh, and deletes the others.
-pub(super) async fn announce(bridge: &Bridge, tap: u32, ranges: &[IpNet], addresses: &[IpNet]) {
+pub(super) async fn announce(bridge: &Bridge, ranges: &[IpNet], addresses: &[IpNet]) {
     let has_address = |range: &IpNet| addresses.iter().any(|it| range.contains(&it.addr()));
     let changes = ranges.iter().map(|range| (*range, has_address(range)));
-    change(bridge, tap, ROUTES_TABLE, changes.collect()).await;
+    change(bridge, ROUTES_TABLE, changes.collect()).await;
 }
 
 /// Sets the routes to this node's own addresses, and deletes the `old` ones. New ones are added first, so that no address is
 /// without a route.
 pub(super) async fn announce_own(bridge: &Bridge, old: &BTreeSet<IpNet>, new: &BTreeSet<IpNet>) {
-    let Ok(Some(tap)) = link(bridge.handle(), TAP_NAME).await else { return };
     let added = new.iter().map(|prefix| (*prefix, true));
     let changes = added.chain(old.difference(new).map(|prefix| (*prefix, false)));
-    change(bridge, tap.header.index, OWN_ROUTES_TABLE, changes.collect()).await;
+    change(bridge, OWN_ROUTES_TABLE, changes.collect()).await;
 }
 
 /// Adds or deletes a route for each prefix. Pods do not need them, so an error is only logged.
-async fn change(bridge: &Bridge, tap: u32, table: u8, changes: Vec<(IpNet, bool)>) {
+async fn change(bridge: &Bridge, table: u8, changes: Vec<(IpNet, bool)>) {
     let routes = bridge.handle().route();
     for (range, is_wanted) in changes {
-        let Some(message) = route(&range, table, tap) else { continue };
+        let Some(message) = route(&range, table, bridge.tap()) else { continue };
         if is_wanted {
             // An existing route is not replaced: a kernel without further tables would use the main one.
             match routes.add(message).execute().await {

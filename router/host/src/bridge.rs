@@ -17,6 +17,8 @@ pub struct Bridge {
     name: String,
     /// The index after the last [`Self::ensure`].
     index: u32,
+    /// The index of the TAP after the last [`Self::ensure_tap`].
+    tap: u32,
     mac: Mac,
     mtu: u32,
     is_new: bool,
@@ -35,7 +37,15 @@ impl Bridge {
         if found.is_some() {
             info!(bridge = name, "using the existing bridge");
         }
-        Ok(Self { handle, name: name.to_owned(), index: 0, mac, mtu, is_new: found.is_none() })
+        Ok(Self {
+            handle,
+            name: name.to_owned(),
+            index: 0,
+            tap: 0,
+            mac,
+            mtu,
+            is_new: found.is_none(),
+        })
     }
 
     /// Returns its MAC address.
@@ -55,6 +65,10 @@ impl Bridge {
 
     pub(crate) fn index(&self) -> u32 {
         self.index
+    }
+
+    pub(crate) fn tap(&self) -> u32 {
+        self.tap
     }
 
     pub(crate) fn handle(&self) -> &Handle {
@@ -77,14 +91,15 @@ impl Bridge {
 
     /// Makes the TAP with these queues a port. It is the only one that gets frames to unknown MAC addresses.
     pub(crate) async fn ensure_tap(
-        &self,
+        &mut self,
         queues: &[Tap],
         repairs: &mut Repairs,
-    ) -> Result<u32, HostError> {
+    ) -> Result<(), HostError> {
         let role = Role::uplink(self.index, true);
         let wanted = Interface { name: TAP_NAME, role, mtu: Some(self.mtu) };
         let create = async { Ok(Tap::create_again(queues)?) };
-        Ok(wanted.ensure(&self.handle, repairs, create).await?.index)
+        self.tap = wanted.ensure(&self.handle, repairs, create).await?.index;
+        Ok(())
     }
 
     /// Deletes the bridge if no Pod is connected to it. Returns whether it did.

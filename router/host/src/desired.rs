@@ -193,23 +193,23 @@ impl DesiredHost {
         events
     }
 
-    /// Makes the bridge and the TAP as they should be. Returns the index of the TAP.
-    async fn reconcile_devices(&mut self) -> Result<u32, HostError> {
+    /// Makes the bridge and the TAP as they should be.
+    async fn reconcile_devices(&mut self) -> Result<(), HostError> {
         if self.bridge.ensure(&mut self.repairs).await? {
             self.ports.suspect_all(false);
-            self.kernel_paths.iter_mut().for_each(KernelPaths::doubt_devices);
+            self.kernel_paths.iter_mut().for_each(KernelPaths::retry_now);
         }
         self.bridge.ensure_tap(&self.tap, &mut self.repairs).await
     }
 
     async fn reconcile_host(&mut self, tables: &OptionalTables) -> Result<(), HostError> {
-        let tap = self.reconcile_devices().await?;
+        self.reconcile_devices().await?;
         let Self { bridge, ranges, repairs, host: Some(host), .. } = self else { return Ok(()) };
         addresses::forget(self.addresses.iter().filter(|it| !host.addresses.contains(it)), repairs);
         self.addresses.clone_from(&host.addresses);
         addresses::set(bridge, ranges, &host.addresses, repairs).await?;
         addresses::forward(&host.addresses, bridge.name(), repairs)?;
-        announce(bridge, tap, ranges, if host.is_exposed { &host.addresses } else { &[] }).await;
+        announce(bridge, ranges, if host.is_exposed { &host.addresses } else { &[] }).await;
         let exempt = host.masquerade.then(|| host.exempt.clone());
         tables.masquerade(exempt).await.map_err(HostError::Masquerade)
     }

@@ -7,7 +7,7 @@ use std::time::Instant;
 use crate::copies::copy;
 use crate::disk::SmallDisk;
 use crate::harness::{Lab, PATIENCE, eventually};
-use crate::host::launch_after;
+use crate::host::{launch_after, restore_without};
 use crate::rotate::{launch, new_secret, write_secret};
 
 /// Returns the lines of `weft status` that need attention.
@@ -227,7 +227,7 @@ fn deleted_rules_are_restored_and_named() {
 fn leaked_address_is_named() {
     let lab = Lab::single("leaked", &[]);
     lab.pod(1, "a");
-    run(&lab, 1, &format!("ip netns del {}", lab.pod_namespace(1, "a")));
+    restore_without(&lab, "a");
     await_cause(&lab, 1, "addresses still belong to Pods that no longer exist");
     lab.ok(["weft", "1", "ipam", "check", "--release"]);
     await_health(&lab, 1);

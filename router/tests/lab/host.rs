@@ -82,6 +82,34 @@ fn route_that_overlaps_the_range_is_refused_at_first_and_shown_later() {
     await_warnings(&lab, &[]);
 }
 
+/// Restores the data directory of the first host from a backup, after this Pod has ended. Its address is not released by itself
+/// then.
+pub(crate) fn restore_without(lab: &Lab, pod: &str) {
+    lab.ok(["kill", "1", "-9"]);
+    let ports = || lab.links(1).iter().filter(|link| link.starts_with("wv")).count();
+    let before = ports();
+    lab.ok(["exec", "1", "ip", "netns", "del", &lab.pod_namespace(1, pod)]);
+    eventually("the end of the veth", PATIENCE, || {
+        (ports() < before).then_some(()).ok_or(String::new())
+    });
+    let (data, script) =
+        (lab.host_dir(1).join("data"), "cp -a $0 $0.backup; rm -r $0; mv $0.backup $0");
+    lab.ok(["exec", "1", "sh", "-ec", script, &data.to_string_lossy()]);
+    lab.launch(1, &["--ipalloc-init", "founder"]);
+}
+
+#[test]
+fn routes_of_a_vpn_and_a_leftover_do_not_prevent_the_first_start() {
+    let lab = Lab::up("vpn", 1);
+    for route in ["0.0.0.0/1", "128.0.0.0/1", "10.40.0.7/32"] {
+        lab.ok(["exec", "1", "ip", "route", "add", route, "dev", "eth0"]);
+    }
+    lab.launch(1, &["--ipalloc-init", "founder"]);
+    await_warnings(&lab, &["run `ip route delete 10.40.0.7/32 dev eth0`"]);
+    lab.ok(["exec", "1", "ip", "route", "delete", "10.40.0.7/32", "dev", "eth0"]);
+    await_warnings(&lab, &[]);
+}
+
 #[test]
 fn address_of_a_forgotten_container_is_found_and_released() {
     let lab = Lab::up("leak", 1);
@@ -89,8 +117,7 @@ fn address_of_a_forgotten_container_is_found_and_released() {
     let stays = lab.pod(1, "stays");
     let leaks = lab.pod(1, "leaks");
     assert_eq!(lab.weft(1, &["ipam", "check"]).code, 0);
-    // The runtime forgets the container and does not call the plugin.
-    lab.ok(["exec", "1", "ip", "netns", "del", &lab.pod_namespace(1, "leaks")]);
+    restore_without(&lab, "leaks");
     let found = eventually("an address without an interface", PATIENCE, || {
         let check = lab.weft(1, &["ipam", "check"]);
         if check.code == 1 { Ok(check) } else { Err(check.stdout) }

@@ -20,7 +20,7 @@
 //!   [`bounds`], [`hostile_pod`], [`starvation`].
 //! - Pods and container runtimes: [`cli`], [`cni`], [`chains`], [`containers`], [`podman`], [`cri`], [`expose`],
 //!   [`dns`].
-//! - Obstacles on the host: [`install`], [`firewall`], [`host`], [`sandbox`].
+//! - Obstacles on the host: [`install`], [`firewall`], [`host`], [`sandbox`], [`damage`], [`reboot`].
 //! - Diagnosis: [`check`], [`diagnosis`], [`ping`].
 //! - Other networks: [`routes`], [`outside`], [`trusted_interfaces`].
 //! - NetworkPolicies and port checks: [`objects`], [`kubernetes`], [`policies`], [`ports`], [`statements`],
@@ -44,6 +44,7 @@ mod copies;
 mod crash;
 mod cri;
 mod cri_client;
+mod damage;
 mod diagnosis;
 mod disk;
 mod dns;
@@ -81,6 +82,7 @@ mod podman;
 mod policies;
 mod ports;
 mod probe;
+mod reboot;
 mod rekey;
 mod removal;
 mod restart;

@@ -135,6 +135,12 @@ impl KernelPaths {
         self.due.check |= !self.has_failed && self.state != KernelState::default();
     }
 
+    /// Has the next round look at the devices, even after a failure, whose cause may be gone.
+    pub(crate) fn retry_now(&mut self) {
+        self.doubt_devices();
+        self.search_at = Instant::now();
+    }
+
     /// Has the next round set all entries again.
     pub(crate) fn doubt_entries(&mut self) {
         self.vxlan.entries.doubt_all();

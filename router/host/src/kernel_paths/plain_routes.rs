@@ -29,8 +29,8 @@ use crate::{Bridge, HostError, link};
 /// The port and its entries, as far as this daemon has created them.
 #[derive(Debug, Default)]
 pub(super) struct PlainRoutes {
-    /// The index of the port, and that of the network card to which it leads.
-    interfaces: Option<(u32, u32)>,
+    /// The indices of the port, of the network card to which it leads, and of the TAP. The kernel stores them in the rules.
+    interfaces: Option<[u32; 3]>,
     /// The entries, each with the index of the port.
     pub(super) entries: Entries<u32>,
 }
@@ -63,7 +63,7 @@ impl PlainRoutes {
         state: &KernelState,
         repairs: &mut Repairs,
     ) -> Result<(), HostError> {
-        if self.interfaces.is_some_and(|(_, card)| Some(card) != subnet.card_index()) {
+        if self.interfaces.is_some_and(|[_, card, _]| Some(card) != subnet.card_index()) {
             self.remove(bridge, tables, repairs).await?;
         }
         let Some((card, card_index)) = subnet.card().zip(subnet.card_index()) else {
@@ -73,9 +73,8 @@ impl PlainRoutes {
         let port = Interface { name: ROUTE_PORT, role: Role::uplink(bridge.index(), false), mtu };
         let Ensured { index: port, was_changed } =
             port.ensure(handle, repairs, create_pair(bridge)).await?;
-        let before = self.interfaces.replace((port, card_index));
-        if before.is_some_and(|(before, _)| before != port) {
-            // The kernel stores the indices of the interfaces in the rules.
+        let before = self.interfaces.replace([port, card_index, bridge.tap()]);
+        if before.is_some() && before != self.interfaces {
             repairs.forget(&subject(ROUTE_END));
             tables.replace(&PLAIN_ROUTES, None).await.map_err(HostError::KernelPath)?;
         }

@@ -174,7 +174,7 @@ impl Conntrack {
 
     /// Returns whether a filter for an IPv6 address finds its flow. Kernels without commit 1ae2d094b020 select all other IPv6
     /// flows instead, so a deletion would end the connections of the host.
-    pub(super) fn filters_ipv6(&mut self) -> bool {
+    fn filters_ipv6(&mut self) -> bool {
         *self.filters_ipv6.get_or_insert_with(|| {
             // Addresses of the block for discarded packets (RFC 6666).
             let [one, other] = [1, 2].map(|last| IpAddr::from([0x100, 0, 0, 0, 0, 0, 6783, last]));

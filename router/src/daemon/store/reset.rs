@@ -104,7 +104,7 @@ fn is_state(file: &str) -> bool {
     let is_numbered =
         |prefix| name.strip_prefix(prefix).is_some_and(|rest: &str| rest.parse::<u64>().is_ok());
     Kind::ALL.map(Kind::file_name).contains(&name)
-        || [IDENTITY, PERMITS].contains(&name)
+        || [IDENTITY, PERMITS, super::format0::HEARD].contains(&name)
         || [JOURNAL, CHECKPOINT].into_iter().any(is_numbered)
         || copied == Some(NAME)
 }

@@ -11,7 +11,7 @@ use weft_netio::netns::Netns;
 use weft_policy::nft::{Port, Ruleset};
 use weft_policy::{Cluster, parse};
 
-use super::conntrack::{Conntrack, Usage};
+use super::conntrack::{Conntrack, Flow, Usage};
 use super::kernel::Kernel;
 use super::netlink::Netfilter;
 use super::transaction::run as nft;
@@ -205,4 +205,29 @@ fn idle_connections_of_the_pod_with_the_most_are_deleted() {
 fn table_is_nearly_full_at_nine_tenths() {
     let nearly_full = |count| Usage { count, max: 1000 }.is_nearly_full();
     assert_eq!([0, 899, 900, 1000].map(nearly_full), [false, false, true, true]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn forgetting_an_ipv6_address_keeps_the_flows_of_others() {
+    alone(|| {
+        shell(
+            "ip link set lo up; for last in 1 2; do ip address add fd00::$last dev lo nodad; done",
+        );
+        nft("table inet t { chain c { type filter hook output priority 0; ct state new; }; }\n")
+            .unwrap();
+        let addresses = ["fd00::1", "fd00::2"].map(|address| address.parse::<IpAddr>().unwrap());
+        for address in addresses {
+            UdpSocket::bind((address, 0)).unwrap().send_to(b"x", (address, 9)).unwrap();
+        }
+        let mut conntrack = Conntrack::default();
+        conntrack.forget(&[addresses[0]].into()).unwrap();
+        let left = std::cell::RefCell::new(Vec::new());
+        let note = |flow: &Flow| {
+            left.borrow_mut().push(flow.source);
+            false
+        };
+        conntrack.delete(None, note).unwrap();
+        assert_eq!(left.into_inner(), [addresses[1]]);
+    });
 }

@@ -31,7 +31,7 @@ use super::journal::{CHECKPOINT, JOURNAL, Journal, generations, name, write_chec
 use super::{Store, StoreError, envelope};
 
 /// The file with the objects and Pods of other nodes.
-const HEARD: &str = "heard";
+pub(super) const HEARD: &str = "heard";
 
 /// The first byte of an encoded value in both formats.
 const ENCODING: u8 = 1;
