@@ -503,8 +503,11 @@ impl Mesh {
         self.log_peer(peer, &format!("peer disconnected: {reason}"));
         self.node.handle_disconnected(peer, now);
         self.connector.handle_disconnected(peer, now);
+        // A node that stops during its first handshake cannot say that it leaves. If it returns, it dials again.
+        let is_known = self.node.nickname(peer).is_some()
+            || self.paths.get(peer).is_some_and(|paths| paths.is_established());
         let address = self.paths.handle_disconnected(peer, now);
-        if let Some(address) = address.filter(|_| link.purpose.is_neighbour()) {
+        if let Some(address) = address.filter(|_| is_known && link.purpose.is_neighbour()) {
             self.rejoin.lost(peer, address, now);
         }
         self.replace_link();

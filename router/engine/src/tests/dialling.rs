@@ -101,6 +101,7 @@ fn saved_peers_are_dialled_until_each_is_found() {
 fn quarantined_peer_is_dialled_again_later() {
     let mut engine = founder(1, Restored::default());
     engine.mesh.handle_admitted(&link(1, 2, false, 5, 1), at(0));
+    establish(&mut engine, &mut BTreeMap::new(), 2, at(0));
     for _ in 0..100 {
         engine.mesh.handle_fault(1, Fault::Frame, "why", at(0));
     }
@@ -111,4 +112,17 @@ fn quarantined_peer_is_dialled_again_later() {
     let refused = engine.mesh.handle_admitted(&link(2, 2, true, 5, 2), at(10));
     assert_eq!(refused, LinkDecision::Decline(CloseCode::Protocol));
     assert!(dials(&mut engine, 10, 120).contains(&again), "the peer is not dialled again");
+}
+
+#[test]
+fn node_that_stops_right_after_its_first_handshake_is_not_missed() {
+    let mut disk = BTreeMap::new();
+    let mut engine = founder(1, Restored::default());
+    engine.mesh.handle_admitted(&link(1, 2, false, 5, 1), at(1));
+    drain(&mut engine, &mut disk, at(1));
+    engine.mesh.handle_closed(1, "the peer stopped", at(1));
+    engine.handle_timeout(at(5));
+    drain(&mut engine, &mut disk, at(5));
+    let connections = engine.mesh.connections(&|_| None, at(5));
+    assert!(connections.iter().all(|it| it.peer.is_none()), "{connections:?}");
 }
