@@ -23,12 +23,17 @@ pub(super) fn launch(args: &LaunchArgs, local: &dyn Local) -> Result<(), Failure
     let explained = |error: String| [vec![error], obstacles(&sources(&flags))].concat().join("\n");
     let (config, secrets) = Config::resolve(&sources(&flags))
         .map_err(|problems| Failure::Usage(explained(problems.to_string())))?;
+    // The daemon would start with a data directory that it can only read, but could attach no Pod.
+    let obstacles = obstacles(&sources(&flags));
+    if !obstacles.is_empty() {
+        return Err(Failure::Failed(obstacles.join("\n")));
+    }
     start_logging(config.log_level);
     log_config(&config);
     local.launch(config, secrets).map_err(|error| match error {
         // systemd does not restart the daemon after this exit code.
         LaunchFailure::Left => Failure::Usage(LEFT_MESH.to_owned()),
-        LaunchFailure::Other(error) => Failure::Failed(explained(error)),
+        LaunchFailure::Other(error) => Failure::Failed(error),
     })
 }
 

@@ -1,4 +1,4 @@
-//! Explains a failed launch if the sandbox of the systemd unit keeps the daemon from a configured path.
+//! Finds the configured paths that the sandbox of the systemd unit keeps the daemon from.
 
 use std::path::{Path, PathBuf};
 
@@ -47,12 +47,24 @@ fn unreadable(setting: &str, file: &Path) -> Option<String> {
     ))
 }
 
+/// Returns whether a directory is read-only although its file system is writable. After a disk error, neither is.
+fn is_protected(dir: &Path) -> Option<bool> {
+    let (found, mount) = dir.ancestors().find_map(|part| Some((part, statvfs(part).ok()?)))?;
+    let found = found.canonicalize().ok()?;
+    let mounts = std::fs::read_to_string("/proc/self/mountinfo").ok()?;
+    // The fifth field is the mount point, and the last one has the options of the file system.
+    let mounts =
+        mounts.lines().filter_map(|line| Some((line.split(' ').nth(4)?, line.rsplit(' ').next()?)));
+    let above = mounts.filter(|(point, _)| found.starts_with(point));
+    let (_, options) = above.max_by_key(|(point, _)| point.len())?;
+    Some(mount.flags().contains(FsFlags::ST_RDONLY) && options.starts_with("rw"))
+}
+
 fn unwritable(setting: &str, dir: &Path, own: &Path) -> Option<String> {
     let lines = if let Some(dir) = hidden(dir) {
         format!("`ProtectHome=tmpfs` and `BindPaths={}`", dir.display())
     } else {
-        let mount = dir.ancestors().find_map(|part| statvfs(part).ok())?;
-        if dir.starts_with(own) || !mount.flags().contains(FsFlags::ST_RDONLY) {
+        if dir.starts_with(own) || !is_protected(dir)? {
             return None;
         }
         // If both settings name the same path, it stays read-only.
