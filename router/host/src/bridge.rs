@@ -34,7 +34,7 @@ impl Bridge {
         let found = link(&handle, name).await?;
         let is_of_weft = |found: &[u8; 6]| found[..2] == mac.octets()[..2];
         let mac = found.as_ref().and_then(mac_of).filter(is_of_weft).map_or(mac, Mac::new);
-        if found.is_some() {
+        if found.as_ref().is_some_and(is_bridge) {
             info!(bridge = name, "using the existing bridge");
         }
         Ok(Self {

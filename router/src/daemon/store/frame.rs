@@ -294,6 +294,7 @@ mod tests {
     fn other_version_is_damage_and_partial_header_is_incomplete() {
         assert_eq!(parse(7, b"weft-journal 1\n").end, JournalEnd::Damaged(0));
         assert_eq!(parse(7, b"weft-jour").end, JournalEnd::Incomplete(9));
-        assert_eq!(parse(7, &[0; 64]).end, JournalEnd::Incomplete(64));
+        assert_eq!(parse(7, &[0; HEADER]).end, JournalEnd::Incomplete(HEADER));
+        assert_eq!(parse(7, &[0; HEADER + 1]).end, JournalEnd::Damaged(0));
     }
 }

@@ -52,9 +52,17 @@ fn run_attacks(name: &str, ranges: &str) {
     let mut testbed = Testbed::new(&lab);
     let mut protections = Protections::new(lab.namespace(1));
     no_attack_arrives(&mut testbed, &protections);
+    prevent_repairs(&lab);
     attacks_arrive_without_protections(&mut testbed, &mut protections);
     floods_are_limited(&mut testbed, &mut protections);
-    node_ignores_false_router(&mut testbed, &lab);
+    node_ignores_false_router(&mut testbed, &mut protections);
+}
+
+/// Gives the attacker's node an `nft` that fails, so that it cannot restore the rules which the test removes.
+fn prevent_repairs(lab: &Lab) {
+    let programs = lab.host_dir(1).join("bin");
+    std::fs::create_dir(&programs).expect("the lab's directory is writable");
+    std::os::unix::fs::symlink("/bin/false", programs.join("nft")).expect("it is new");
 }
 
 fn no_attack_arrives(testbed: &mut Testbed, protections: &Protections) {
@@ -137,18 +145,16 @@ fn floods_are_limited(testbed: &mut Testbed, protections: &mut Protections) {
 }
 
 /// Checks that a router advertisement does not change the routes of the node even if it arrives.
-fn node_ignores_false_router(testbed: &mut Testbed, lab: &Lab) {
+fn node_ignores_false_router(testbed: &mut Testbed, protections: &mut Protections) {
     let attack = FORGED.iter().find(|row| row.name == "router advertisement to all");
     let attack = attack.expect("it is in the table");
+    protections.remove(&attack.protections(Wrapping::Plain));
     let mut routes = |accept_ra| {
-        // If the daemon restored the setting since the last attempt, it also replaced the rules.
-        let mut protections = Protections::new(lab.namespace(1));
-        protections.try_remove(&attack.protections(Wrapping::Plain))?;
         protections.set("net.ipv6.conf.weft.accept_ra", accept_ra);
         let attacks = vec![(attack, Wrapping::Plain, Target::Node)];
         let sent = testbed.send(Attacker::Unrestricted, attacks);
         let routes = protections.run("ip -6 route show dev weft proto ra");
-        if sent[0].arrived { Ok(routes) } else { Err("the rules are restored".to_owned()) }
+        if sent[0].arrived { Ok(routes) } else { Err("it did not arrive".to_owned()) }
     };
     assert_eq!(routes(0), Ok(String::new()));
     eventually("a route to the false router, with accept_ra", PATIENCE, || {

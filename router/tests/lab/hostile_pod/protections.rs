@@ -47,11 +47,6 @@ impl Protections {
     /// Removes these protections, and restores all others. Protections without a switch are ignored.
     #[track_caller]
     pub(super) fn remove(&mut self, protections: &[Protection]) {
-        self.try_remove(protections).unwrap_or_else(|error| panic!("{error}"));
-    }
-
-    /// Does the same as [`Self::remove`]. Fails if the daemon has replaced the rules since they were read.
-    pub(super) fn try_remove(&mut self, protections: &[Protection]) -> Result<(), String> {
         let mut script = String::new();
         for protection in &self.removed {
             self.switch(protection, true, &mut script);
@@ -59,7 +54,7 @@ impl Protections {
         for protection in protections {
             self.switch(protection, false, &mut script);
         }
-        try_run(&self.node, "nft -f -", &script)?;
+        run(&self.node, "nft -f -", &script);
         self.removed = protections.to_vec();
         if !protections.contains(&Protection::Loopback) {
             self.listener = None;
@@ -70,7 +65,6 @@ impl Protections {
             let listener = listener.expect("the namespace can be entered");
             self.listener = Some(listener.expect("the port is free"));
         }
-        Ok(())
     }
 
     /// Removes or restores a protection. Changes of rules are added to the script.
@@ -78,8 +72,7 @@ impl Protections {
         match protection {
             Protection::Port(reason) => {
                 let handle = &self.rules[*reason];
-                // The daemon compares the number of rules, which stays the same. The priority may contain the number of a
-                // Pod, whose policies would apply to the packet.
+                // The priority may contain the number of a Pod, whose policies would apply to the packet.
                 let verdict = if on { "drop" } else { "meta priority set none accept" };
                 let rule = format!("{TABLE} drop_{reason} handle {handle} counter {verdict}\n");
                 script.push_str(&format!("replace rule {rule}"));
@@ -109,11 +102,7 @@ impl Protections {
 /// Runs a command in a namespace, and returns its output.
 #[track_caller]
 pub(super) fn run(namespace: &str, command: &str, input: &str) -> String {
-    try_run(namespace, command, input).unwrap_or_else(|error| panic!("{error}"))
-}
-
-fn try_run(namespace: &str, command: &str, input: &str) -> Result<String, String> {
     let mut words = command.split(' ');
     let mut program = inside(namespace, words.next().unwrap_or_default());
-    namespace::run(program.args(words), input).map_err(|error| format!("{error:#}"))
+    namespace::run(program.args(words), input).unwrap_or_else(|error| panic!("{error:#}"))
 }

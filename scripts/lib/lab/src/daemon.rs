@@ -46,6 +46,9 @@ impl Lab {
             self.weft_command(host, &["launch"])?
         };
         command.env_remove("WEFT_SECRET");
+        // A test can put programs there that replace those of the machine.
+        let path = std::env::var("PATH").unwrap_or_default();
+        command.env("PATH", format!("{}:{path}", dir.join("bin").display()));
         let clock = dir.join("clock");
         if clock.exists() {
             command.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1");
