@@ -3,6 +3,7 @@
 mod agreement;
 mod cache;
 mod clocks;
+mod concerns;
 mod copies;
 mod custody;
 mod decoded;
@@ -43,6 +44,7 @@ use rand_core::{Rng, SeedableRng};
 use weft_crypto::{Identity, PeerName};
 use weft_rate::Allowance;
 
+pub use self::concerns::Concern;
 pub use self::orders::MergePlan;
 pub use self::plan::{MembershipChange, Plan};
 pub use self::room::host_of;

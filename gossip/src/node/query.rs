@@ -12,7 +12,6 @@ use super::Node;
 use crate::{
     Groups, Stats, Topology,
     ipam::{Ipam, LeaveProgress, OwnerView, RemovalView, Route},
-    limits::MAX_STATEMENT_BYTES,
     membership::{LinkState, LinkView, Member, NodeRecord},
 };
 
@@ -213,53 +212,6 @@ impl Node {
     /// Returns the counters.
     pub fn stats(&self) -> &Stats {
         &self.stats
-    }
-
-    /// Returns the current problems, one line each, sorted. Removals are reported by [`Self::removals`] and
-    /// [`Self::own_removal`].
-    pub fn warnings(&self) -> Vec<String> {
-        let mut warnings: BTreeSet<String> =
-            self.ipam.conflicts().iter().map(ToString::to_string).collect();
-        warnings.extend(self.disputes.writers().map(|name| self.describe_dispute(name)));
-        for ((origin, key), why) in &self.decoded.quarantined {
-            warnings.insert(format!(
-                "ignoring an invalid record ({:?}) of {}: {why}",
-                key.kind,
-                self.label(*origin)
-            ));
-        }
-        warnings.extend(self.level_warning());
-        warnings.extend(self.retained_warning());
-        warnings.extend(self.disagreement_warning());
-        warnings.extend(self.join_warnings());
-        warnings.extend(self.namespace_warnings());
-        if self.stats.rollbacks > 0 {
-            warnings.insert(
-                "the disk lost writes of an earlier run; they were restored from other nodes"
-                    .into(),
-            );
-        }
-        for (name, count) in self.store.refusals() {
-            warnings.insert(format!(
-                "refused {count} records of {}, which writes more than its share: check that node, and revoke it if it was \
-                 captured",
-                self.label(name)
-            ));
-        }
-        let percent = self.log_size() / (MAX_STATEMENT_BYTES / 100);
-        if percent >= 75 {
-            warnings.insert(format!(
-                "the log of removals and revocations is {percent} % full: move the nodes to a new mesh before it is full"
-            ));
-        }
-        if self.stats.origins_dropped > 0 {
-            warnings.insert(format!(
-                "the shared state of the mesh is full: dropped the records of {} nodes. If they are unknown, somebody \
-                 else has the secret: change it",
-                self.stats.origins_dropped
-            ));
-        }
-        warnings.into_iter().collect()
     }
 
     /// Returns a fingerprint of each origin's records. Two nodes have equal fingerprints exactly if they have the same

@@ -26,6 +26,7 @@ pub mod path;
 pub mod peers;
 pub mod ping;
 pub mod policy;
+pub mod problem;
 pub mod redact;
 pub mod reset;
 pub mod secret;

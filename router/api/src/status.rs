@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::nodes::NamedNode;
+use crate::problem::Problem;
 use crate::upgrade::Upgrade;
 
 /// `weft status`.
@@ -28,6 +29,9 @@ pub struct Status {
     pub upgrade: Option<Upgrade>,
     /// Problems that need the operator's attention, one line each.
     pub warnings: Vec<String>,
+    /// The same problems with their codes; empty up to 0.2.0.
+    #[serde(default)]
+    pub problems: Vec<Problem>,
 }
 
 /// The mesh, as this node sees it.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use weft_api::problem::Problem;
 use weft_crypto::PeerName;
 use weft_names::Mac;
 
@@ -67,7 +68,7 @@ pub struct HostProblems {
     /// The reason why the bridge, the TAP or the host's addresses are not in order. The node is not ready then.
     pub failure: Option<String>,
     /// Recent repairs, and ports of Pods that cannot be repaired.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Problem>,
 }
 
 /// A report about the host.

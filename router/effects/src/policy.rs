@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use weft_api::problem::Problem;
 use weft_policy::Cluster;
 use weft_policy::nft::{Gateway, Port};
 
@@ -40,9 +41,9 @@ pub struct Warnings {
     /// The reason why the rules could not be checked or repaired. The thread retries, and the node is not ready.
     pub failure: Option<String>,
     /// The packets of Pods that the host's own firewall drops.
-    pub firewall: Vec<String>,
+    pub firewall: Vec<Problem>,
     /// Its changes of Weft's tables, and everything else.
-    pub others: Vec<String>,
+    pub others: Vec<Problem>,
 }
 
 /// The rules in force.

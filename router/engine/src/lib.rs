@@ -52,6 +52,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use tracing::{debug, warn};
 use weft_api::attach::Attachment;
+use weft_api::problem::Code;
 use weft_crypto::{Identity, PeerName};
 use weft_effects::host::{HostEvent, HostProblems, PodPorts};
 use weft_gossip::ipam::Route;
@@ -142,7 +143,7 @@ impl Engine {
         restored: Restored,
         now: Time,
     ) -> Result<Self, RestoreError> {
-        settings.warnings.extend(restored.notes);
+        settings.warnings.extend(Code::DamagedData.each(restored.notes));
         let settings = Arc::new(settings);
         let mut node = Node::new(gossip, identity, seed, restored.gossip.as_ref(), now)?;
         if settings.kubernetes.is_some() {
@@ -470,6 +471,10 @@ impl Engine {
             .as_deref()
             .or(self.saving.failure())
             .or(self.host_problems.failure.as_deref());
-        failure.or(self.policy.failure()).or(self.copies.why_listening()).map(str::to_owned)
+        failure
+            .or(self.policy.failure())
+            .or(self.policy.blockage())
+            .or(self.copies.why_listening())
+            .map(str::to_owned)
     }
 }

@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use weft_crypto::PeerName;
 
 use weft_api::nodes::NamedNode;
+use weft_api::problem::Problem;
 use weft_names::Mac;
 use weft_path::Transport;
 
@@ -52,7 +53,7 @@ pub struct Settings {
     /// The targets of the command line and of the join token.
     pub launch_peers: BTreeSet<String>,
     /// Warnings about the configuration, for `weft status`.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Problem>,
     /// The settings of API mode, in which policies and Pods come from the Kubernetes API; `None` outside of it.
     pub kubernetes: Option<KubernetesSettings>,
 }

@@ -1,16 +1,19 @@
 //! Collects the data for `weft status` and its tables.
 
+use std::collections::BTreeMap;
+
 use tracing::{error, warn};
 use weft_api::members::Membership;
+use weft_api::problem::{Code, Problem};
 use weft_api::status::{
     ConnectionCounts, ConnectionState, Ipam, IpamOwner, ObservedAddress, Router, Status,
 };
-use weft_gossip::Time;
+use weft_gossip::{Concern, Time};
 
 use super::membership::{describe_membership, removal_list};
 use super::{ApiMode, Engine, upgrade};
 
-/// The maximum number of warnings about other nodes' records of one kind. A member can cause thousands.
+/// The maximum number of warnings of one kind. A member can cause thousands.
 const MAX_WARNINGS: usize = 50;
 
 impl Engine {
@@ -28,6 +31,7 @@ impl Engine {
                 ConnectionState::Unknown => {}
             }
         }
+        let problems = self.problems(now);
         Status {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             ready: self.ready(now),
@@ -66,7 +70,8 @@ impl Engine {
             policy: self.policy.status(),
             kubernetes: self.kubernetes.as_ref().map(ApiMode::status),
             upgrade: Some(upgrade::describe(&self.mesh.node, &members)),
-            warnings: self.warnings(now),
+            warnings: problems.iter().map(|problem| problem.message.clone()).collect(),
+            problems,
         }
     }
 
@@ -91,26 +96,30 @@ impl Engine {
         self.dns_failure = failure;
     }
 
-    fn warnings(&self, now: Time) -> Vec<String> {
+    fn problems(&self, now: Time) -> Vec<Problem> {
         let node = &self.mesh.node;
-        let mut warnings = self.settings.warnings.clone();
-        warnings.extend(shorten(node.warnings()));
-        warnings.extend(self.data_failure.clone());
-        warnings.extend(self.route_conflict.clone());
-        warnings.extend(self.dns_failure.clone());
-        warnings.extend(self.saving.failure().map(str::to_owned));
-        warnings.extend(self.mesh.warnings(now));
-        warnings.extend(shorten(node.clock_warnings(now)));
-        warnings.extend(shorten(self.policy.warnings(&self.mesh.node)));
-        warnings.extend(self.kubernetes.iter().flat_map(|k| k.warnings(node)));
-        warnings.extend(self.membership.warnings(node));
-        warnings.extend(self.pods.warnings(node, now));
-        warnings.extend(self.copies.warnings(node, now));
-        // The failure of an order has its own warning.
-        let is_new = |why: &String| !warnings.iter().any(|text| text.contains(why));
-        let failure = self.host_problems.failure.clone().filter(is_new);
-        warnings.extend(failure.into_iter().chain(self.host_problems.warnings.clone()));
-        warnings
+        let mut all = self.settings.warnings.clone();
+        all.extend(node.concerns().into_iter().map(|(concern, text)| code_of(concern).with(text)));
+        all.extend(Code::DataPlaneStopped.each(&self.data_failure));
+        all.extend(Code::RouteConflict.each(&self.route_conflict));
+        all.extend(Code::DnsServer.each(&self.dns_failure));
+        all.extend(Code::CannotSave.each(self.saving.failure()));
+        all.extend(self.mesh.warnings(now));
+        all.extend(Code::Clock.each(node.clock_warnings(now)));
+        all.extend(self.policy.warnings(node));
+        all.extend(self.kubernetes.iter().flat_map(|kubernetes| kubernetes.warnings(node)));
+        all.extend(self.membership.warnings(node));
+        all.extend(self.pods.warnings(node, now));
+        all.extend(Code::CopiedData.each(self.copies.warnings(node, now)));
+        if let Some(why) = &self.host_problems.failure {
+            // Without the bridge or the TAP, no packet can pass.
+            all.retain(|problem| !problem.is(Code::PodsBlocked));
+            // The failure of an order has its own warning.
+            let is_new = !all.iter().any(|problem| problem.message.contains(why));
+            all.extend(is_new.then(|| Code::HostDamaged.with(why)));
+        }
+        all.extend(self.host_problems.warnings.clone());
+        shorten(all)
     }
 
     /// Returns the rows of `weft status ipam`: the owners, beginning with this node.
@@ -133,12 +142,31 @@ impl Engine {
     }
 }
 
-/// Leaves out the warnings above the limit, and adds their number.
-fn shorten(mut warnings: Vec<String>) -> Vec<String> {
-    let more = warnings.len().saturating_sub(MAX_WARNINGS);
-    if more > 0 {
-        warnings.truncate(MAX_WARNINGS);
-        warnings.push(format!("{more} similar warnings are not shown"));
+fn code_of(concern: Concern) -> Code {
+    match concern {
+        Concern::OtherRing => Code::OtherRing,
+        Concern::OtherRanges => Code::OtherRanges,
+        Concern::FaultyNode => Code::FaultyNode,
+        Concern::Level => Code::FeatureLevel,
+        Concern::ObjectsDiffer => Code::PoliciesDiffer,
+        Concern::IrregularMember => Code::IrregularMember,
+        Concern::Namespace => Code::ForbiddenNamespace,
+        Concern::LostWrites => Code::DamagedData,
+        Concern::Full => Code::StateFull,
     }
-    warnings
+}
+
+/// Leaves out the warnings of each kind that exceed the limit, and adds their number.
+fn shorten(mut problems: Vec<Problem>) -> Vec<Problem> {
+    let mut counts = BTreeMap::<String, usize>::new();
+    problems.retain(|problem| {
+        let count = counts.entry(problem.code.clone()).or_default();
+        *count += 1;
+        *count <= MAX_WARNINGS
+    });
+    for (code, count) in counts.into_iter().filter(|(_, count)| *count > MAX_WARNINGS) {
+        let message = format!("{} similar warnings are not shown", count - MAX_WARNINGS);
+        problems.push(Problem { code, message });
+    }
+    problems
 }

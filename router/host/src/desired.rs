@@ -4,6 +4,7 @@
 //! differs. To stay cheap, it looks only at the parts that orders and notifications have put in doubt.
 
 use ipnet::IpNet;
+use weft_api::problem::Code;
 use weft_effects::host::{DisconnectedPort, HostEvent, HostProblems, HostState, PodPorts};
 use weft_effects::kernel_paths::KernelState;
 use weft_netio::tap::Tap;
@@ -182,9 +183,9 @@ impl DesiredHost {
         if let Some(paths) = &mut self.kernel_paths {
             events.extend(paths.reconcile(&self.bridge, tables, &mut self.repairs).await);
         }
-        let warnings = ports.err().map(|error| error.to_string()).into_iter();
-        let warnings =
-            warnings.chain(self.repairs.end_round().filter(|_| self.failure.is_none())).collect();
+        let damaged = Code::HostDamaged.each(ports.err().map(|error| error.to_string()));
+        let repaired = self.repairs.end_round().filter(|_| self.failure.is_none());
+        let warnings = damaged.chain(Code::HostRepaired.each(repaired)).collect();
         let problems = HostProblems { failure: self.failure.clone(), warnings };
         if problems != self.reported {
             self.reported.clone_from(&problems);

@@ -63,7 +63,7 @@ pub fn run(mut config: Config, mut secrets: Option<Secrets>) -> Result<(), Launc
     if let Err(error) = weft_netio::open_files::raise_limit(weft_listener::OPEN_FILES) {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }
-    let mut is_provisional = false;
+    let (mut is_provisional, mut was_copy) = (false, None);
     loop {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             // The runtime serves the control connections and the API. Workers of the data plane have their
@@ -74,7 +74,8 @@ pub fn run(mut config: Config, mut secrets: Option<Secrets>) -> Result<(), Launc
             .enable_all()
             .build()
             .map_err(LaunchError::Runtime)?;
-        let started = runtime.block_on(start::start(config.clone(), secrets.clone()));
+        let started =
+            runtime.block_on(start::start(config.clone(), secrets.clone(), was_copy.take()));
         let reason = started.and_then(|mut running| {
             running.parts.engine.set_provisional(is_provisional);
             running
@@ -88,7 +89,7 @@ pub fn run(mut config: Config, mut secrets: Option<Secrets>) -> Result<(), Launc
                 tracing::info!("restarting with a new identity");
                 // On Kubernetes, the deletion of the Node removes it from the mesh.
                 is_provisional = copy_warning.is_none() && secrets.is_some() && !config.kubernetes;
-                config.warnings.extend(copy_warning);
+                was_copy = copy_warning;
                 // The ring lives on with the other nodes, so there must be no second one.
                 if was_connected && config.ipalloc_init == Init::Founder {
                     config.ipalloc_init = Init::Auto;

@@ -11,6 +11,7 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
+use weft_api::problem::{Code, Problem};
 use weft_config::{Config, PolicyEstablished};
 use weft_crypto::{Identity, MeshSecret, RekeyTimes, Secrets, Suite, SuitePolicy};
 use weft_dataplane::{DataEvent, Dataplane, DataplaneConfig, QueuePair, Tables};
@@ -58,6 +59,7 @@ const COOL_DOWN: Duration = Duration::from_secs(30);
 pub(super) async fn start(
     mut config: Config,
     secrets: Option<Secrets>,
+    copy_warning: Option<String>,
 ) -> Result<Running, LaunchError> {
     preflight::capabilities()?;
     let netlink = weft_host::connect()?;
@@ -112,8 +114,13 @@ pub(super) async fn start(
         restored.host =
             Some(HostAtStart { is_new_boot, is_new_bridge: bridge.is_new(), interfaces });
     }
+    let mut warnings: Vec<_> = Code::Setting.each(&config.warnings).collect();
+    warnings.extend(Code::Setting.each(limit_warning(&config)));
+    warnings.extend(Code::OldKernel.each(kernel_warning()));
+    warnings.extend(Code::CopiedData.each(copy_warning));
     let parts = LaunchParts {
         config,
+        warnings,
         knows_secret: secrets.is_some(),
         identity,
         boot_id,
@@ -159,6 +166,7 @@ async fn open_store(config: &Config) -> Result<Store, LaunchError> {
 /// The parts of a node that are created before the bridge.
 struct LaunchParts {
     config: Config,
+    warnings: Vec<Problem>,
     knows_secret: bool,
     identity: Arc<Identity>,
     boot_id: u64,
@@ -182,6 +190,7 @@ struct LaunchParts {
 async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, LaunchError> {
     let LaunchParts {
         config,
+        warnings,
         knows_secret,
         identity,
         boot_id,
@@ -258,7 +267,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
     });
     let dns = dns.transpose().map_err(LaunchError::Runtime)?;
     let clock = Clock::start();
-    let settings = settings(&config, &identity, bridge.mac(), mtu, &dataplane);
+    let settings = settings(&config, &identity, bridge.mac(), mtu, &dataplane, warnings);
     let gossip = gossip_config(&config, boot_id, trust.clone());
     let engine = Engine::new(settings, gossip, identity.clone(), random(), restored, clock.now())?;
     let local = LocalNode {
@@ -328,8 +337,8 @@ fn settings(
     bridge_mac: Mac,
     mtu: u32,
     dataplane: &Dataplane,
+    warnings: Vec<Problem>,
 ) -> Settings {
-    let warnings = config.warnings.iter().cloned();
     Settings {
         name: identity.name(),
         nickname: config.nickname.clone(),
@@ -350,7 +359,7 @@ fn settings(
         workers: dataplane.queue_pairs().get().into(),
         dns_domain: config.served_domain().cloned(),
         launch_peers: targets(config),
-        warnings: warnings.chain(kernel_warning()).chain(limit_warning(config)).collect(),
+        warnings,
         kubernetes: config.kubernetes.then(|| KubernetesSettings {
             node: config.node_object().to_owned(),
             service: std::env::var(API_SERVICE).ok().and_then(|address| address.parse().ok()),

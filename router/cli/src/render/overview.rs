@@ -144,7 +144,10 @@ fn problems(status: &Status, others: &[&NodeStatus]) -> Vec<String> {
             }
         });
     }
-    problems.extend(status.warnings.iter().map(|warning| clean(warning)));
+    // An older daemon has no codes.
+    let codes = status.problems.iter().map(|problem| format!(" [{}]", problem.code));
+    let warnings = status.warnings.iter().zip(codes.chain(std::iter::repeat(String::new())));
+    problems.extend(warnings.map(|(warning, code)| clean(&format!("{warning}{code}"))));
     problems
 }
 
@@ -301,13 +304,14 @@ h2    ok     direct   0.41 ms          2    2 h
         status.ready = false;
         status.ipam.state = "awaiting consensus (quorum: 2, known: 1)".into();
         status.warnings = vec!["the clock is wrong".into()];
+        status.problems = vec![weft_api::problem::Code::Clock.with("the clock is wrong")];
         let expected = "\
 h1 (a1b2c3d4e5)   weft 0.1.0   up 2 h   NOT READY   3 problems
 
 ! no connection to 10.99.0.4:6783 for 90 s: h4 has a different secret\\n
 ! h3 is unreachable for 2 h: no answer within 5 s
   Gone for good? weft rmpeer h3
-! the clock is wrong
+! the clock is wrong [clock]
 
 Nodes       3: 2 reachable, 1 unreachable
 Addresses   2 in use on this node; awaiting consensus (quorum: 2, known: 1), from 10.32.0.0/12, fd00:77::/48

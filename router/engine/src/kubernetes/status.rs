@@ -1,5 +1,6 @@
 //! Status, warnings and metrics of API mode.
 
+use weft_api::problem::{Code, Problem};
 use weft_api::status::{Kubernetes as View, KubernetesState};
 use weft_api::utc::utc;
 use weft_effects::kubernetes::PEER_ANNOTATION;
@@ -32,7 +33,7 @@ impl ApiMode {
     }
 
     /// Returns warnings for the operator.
-    pub(crate) fn warnings(&self, gossip: &Node) -> Vec<String> {
+    pub(crate) fn warnings(&self, gossip: &Node) -> Vec<Problem> {
         let (health, since, detail) = self.watches.summary();
         let mut warnings = Vec::new();
         if let Some(detail) = detail {
@@ -47,34 +48,36 @@ impl ApiMode {
                 "new Pods wait until the policies are known"
             };
             let since = utc(since);
-            warnings.push(format!("the Kubernetes API {state} since {since}: {detail}; {known}"));
+            let text = format!("the Kubernetes API {state} since {since}: {detail}; {known}");
+            warnings.push(Code::KubernetesApi.with(text));
         }
         let node = &self.settings.node;
         match &self.nodes.listed {
-            Some(nodes) if nodes.is_empty() => warnings.push(
+            Some(nodes) if nodes.is_empty() => warnings.push(Code::KubernetesNode.with(
                 "the Kubernetes API has no Nodes: check whether it lost its data; meanwhile, no \
-                 node is removed from the ring"
-                    .to_owned(),
-            ),
-            Some(nodes) if !nodes.contains_key(node) => warnings.push(format!(
-                "the Kubernetes API has no Node {node} for this node: restart the kubelet to \
+                 node is removed from the ring",
+            )),
+            Some(nodes) if !nodes.contains_key(node) => {
+                warnings.push(Code::KubernetesNode.with(format!(
+                    "the Kubernetes API has no Node {node} for this node: restart the kubelet to \
                  register it, or correct --kubernetes-node; meanwhile, no node is removed from the \
                  ring"
-            )),
+                )))
+            }
             Some(_) | None => {}
         }
         for (peer, node) in &self.nodes.unreachable_peers {
-            warnings.push(format!(
+            warnings.push(Code::KubernetesNode.with(format!(
                 "not creating a ring, because {}, which Node {node} names, may have one and is \
                  unreachable: start weft there; if it is gone for good, delete the Node or its \
                  annotation {PEER_ANNOTATION}",
                 gossip.label(*peer)
-            ));
+            )));
         }
-        warnings.extend(self.deleted_node_warnings(gossip));
-        warnings.extend(self.overlaps(&self.node_settings.ranges));
-        warnings.extend(self.faults());
-        warnings.extend(self.publish_error.clone());
+        warnings.extend(Code::KubernetesNode.each(self.deleted_node_warnings(gossip)));
+        warnings.extend(Code::KubernetesRange.each(self.overlaps(&self.node_settings.ranges)));
+        warnings.extend(Code::InvalidPolicy.each(self.faults()));
+        warnings.extend(Code::KubernetesApi.each(self.publish_error.clone()));
         warnings
     }
 

@@ -15,6 +15,7 @@ mod statements;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use weft_api::problem::{Code, Problem};
 use weft_gossip::{Node, Time, Trust};
 
 use super::output::Output;
@@ -82,10 +83,12 @@ impl Membership {
     }
 
     /// Returns the warnings about secrets and removals.
-    pub(super) fn warnings(&self, node: &Node) -> Vec<String> {
-        let own =
-            [secrets_warning(node), removal::own_removal_warning(node), self.leaving_warning(node)];
-        own.into_iter().flatten().chain(removal::removal_warnings(node)).collect()
+    pub(super) fn warnings(&self, node: &Node) -> Vec<Problem> {
+        let own = removal::own_removal_warning(node).into_iter().chain(self.leaving_warning(node));
+        let mut all: Vec<_> = Code::TwoSecrets.each(secrets_warning(node)).collect();
+        all.extend(Code::NodeRemoved.each(own));
+        all.extend(Code::RemovalPending.each(removal::removal_warnings(node)));
+        all
     }
 }
 

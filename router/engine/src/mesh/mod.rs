@@ -26,6 +26,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use tracing::info;
+use weft_api::problem::{Code, Problem};
 use weft_crypto::PeerName;
 use weft_effects::kernel_paths::KernelFailures;
 use weft_gossip::{Connector, ConnectorConfig, Groups, Node, Time};
@@ -260,14 +261,14 @@ impl Mesh {
     }
 
     /// Returns the warnings about links and paths.
-    pub(super) fn warnings(&self, now: Time) -> Vec<String> {
-        let mut warnings: Vec<String> = self.paths.overload_warning().into_iter().collect();
-        warnings.extend(self.limit_warning(now));
-        warnings.extend(self.kernel_failures.iter().cloned());
-        warnings.extend(self.wrong_secret_warning(now));
-        warnings.extend(self.mismatch_warnings(now));
-        warnings.extend(self.quarantine_warnings(now));
-        warnings
+    pub(super) fn warnings(&self, now: Time) -> Vec<Problem> {
+        let mut all: Vec<_> = Code::Overloaded.each(self.paths.overload_warning()).collect();
+        all.extend(Code::ConnectionLimit.each(self.limit_warning(now)));
+        all.extend(Code::KernelPath.each(self.kernel_failures.iter()));
+        all.extend(Code::WrongSecret.each(self.wrong_secret_warning(now)));
+        all.extend(Code::CannotConnect.each(self.mismatch_warnings(now)));
+        all.extend(Code::FaultyNode.each(self.quarantine_warnings(now)));
+        all
     }
 
     /// Returns the number of new connections that exceeded the limit.

@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use weft_api::attach::{AttachReply, Attachment, AttachmentQuery, EXPOSED};
 use weft_api::error::ErrorBody;
+use weft_api::problem::{Code, Problem};
 use weft_gossip::ipam::RequestId;
 use weft_gossip::{DiskWrite, Node, Time};
 use weft_path::GroupReports;
@@ -154,14 +155,14 @@ impl Pods {
     }
 
     /// Returns warnings for the operator.
-    pub(super) fn warnings(&self, node: &Node, now: Time) -> Vec<String> {
-        let mut warnings = self.disconnected_warnings();
-        warnings.extend(self.exposure.warning());
-        warnings.extend(self.gateway_warning());
-        warnings.extend(self.interfaces.warning(now));
-        warnings.extend(self.groups.warning());
-        warnings.extend(self.carried_warnings(node));
-        warnings
+    pub(super) fn warnings(&self, node: &Node, now: Time) -> Vec<Problem> {
+        let mut all: Vec<_> = Code::PodDisconnected.each(self.disconnected_warnings()).collect();
+        all.extend(Code::HostDamaged.each(self.exposure.warning()));
+        all.extend(Code::PodDisconnected.each(self.gateway_warning()));
+        all.extend(Code::LeakedAddresses.each(self.interfaces.warning(now)));
+        all.extend(Code::ManyGroups.each(self.groups.warning()));
+        all.extend(Code::PodUnconfirmed.each(self.carried_warnings(node)));
+        all
     }
 
     pub(super) fn poll_output(&mut self) -> Option<Output> {

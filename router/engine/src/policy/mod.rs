@@ -24,6 +24,7 @@ use std::sync::Arc;
 use tracing::warn;
 use weft_api::attach::AttachReply;
 use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::problem::{Code, Problem};
 use weft_crypto::PeerName;
 use weft_effects::policy::{InForce, PolicyEvent, PolicyState, Warnings};
 use weft_gossip::{DiskWrite, Node, Saved, Time};
@@ -225,7 +226,12 @@ impl Policy {
             policies: self.ordered.cluster.policies.len(),
             isolated_pods: self.in_force.map_or(0, |in_force| in_force.isolated_pods),
             enforcing: self.is_enforcing(),
-            dropped_by_host: self.interference.firewall.clone(),
+            dropped_by_host: self
+                .interference
+                .firewall
+                .iter()
+                .map(|it| it.message.clone())
+                .collect(),
             exposed_to: self.ordered.gateway.exposed_to.clone(),
         }
     }
@@ -241,26 +247,33 @@ impl Policy {
     }
 
     /// Returns warnings for the operator.
-    pub(super) fn warnings(&self, node: &Node) -> Vec<String> {
+    pub(super) fn warnings(&self, node: &Node) -> Vec<Problem> {
         let Warnings { firewall, others, .. } = &self.interference;
-        let mut warnings: Vec<String> = self.failure().into_iter().map(str::to_owned).collect();
-        warnings.extend(others.iter().chain(firewall).cloned());
-        warnings.extend(self.objects.faults());
+        let mut all: Vec<_> = Code::NotEnforced.each(self.failure()).collect();
+        all.extend(others.iter().chain(firewall).cloned());
+        all.extend(Code::InvalidPolicy.each(self.objects.faults()));
         let rights = node.rights_of(node.name());
-        warnings.extend(rights.and_then(|it| names::warning(it, &self.ordered.cluster.pods)));
-        warnings.extend(self.unpublished.iter().map(|key| {
-            format!(
+        let forbidden = rights.and_then(|it| names::warning(it, &self.ordered.cluster.pods));
+        all.extend(Code::ForbiddenNamespace.each(forbidden));
+        all.extend(self.unpublished.iter().map(|key| {
+            Code::PodUnpublished.with(format!(
                 "other nodes do not receive {key}, so their policies do not match it: shorten its \
                  names and labels, or run fewer Pods on this node"
-            )
+            ))
         }));
         let shadowed = self.objects.count();
         if shadowed > 0 && self.settings.kubernetes.is_some() {
-            warnings.push(format!(
+            all.push(Code::InvalidPolicy.with(format!(
                 "{shadowed} objects of `weft policy apply` are not in force here, because this \
                  node takes policies from the Kubernetes API: delete them on a node that does not"
-            ));
+            )));
         }
-        warnings
+        all
+    }
+
+    /// Returns the reason why packets between Pods do not pass this host, if they do not.
+    pub(super) fn blockage(&self) -> Option<&str> {
+        let found = self.interference.firewall.iter().find(|it| it.is(Code::PodsBlocked));
+        found.map(|problem| problem.message.as_str())
     }
 }

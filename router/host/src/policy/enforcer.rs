@@ -12,6 +12,7 @@ use tokio::sync::{mpsc as events, oneshot};
 use tracing::{error, warn};
 use weft_api::attach::{Attachment, EXPOSED};
 use weft_api::enforcement::{DroppedPacket, PolicyStatus};
+use weft_api::problem::{Code, Problem};
 use weft_effects::policy::{PolicyEvent, PolicyState, Warnings};
 use weft_names::host_ifname;
 use weft_policy::nft::{Key, Table, TableId};
@@ -32,9 +33,6 @@ const EARLIEST: Duration = Duration::from_millis(200);
 const REMEMBERED: u32 = 120;
 /// The number of checks until connection tracking is read again, if no Pod has opened more than its share.
 const PATIENCE: u32 = 60;
-
-/// The words with which a successful repair is reported.
-const RESTORED: &str = "weft restored it";
 
 /// The handle of the thread.
 #[derive(Debug)]
@@ -200,7 +198,7 @@ struct Worker {
     /// The warning about the last repair, if it failed.
     unrepaired: Option<String>,
     /// The last warning, and the number of checks for which it stays visible.
-    warning: Option<(String, u32)>,
+    warning: Option<(Problem, u32)>,
     /// The number of checks until connection tracking is read again.
     patience: u32,
     /// The last warnings that were reported.
@@ -304,13 +302,16 @@ impl Worker {
             self.relieve(usage);
         }
         let failure = self.unrepaired.clone().or_else(|| self.kernel.unverified());
-        let mut warnings =
-            Warnings { failure, firewall: self.kernel.open_firewall(), others: Vec::new() };
-        if let Some((text, left)) = &mut self.warning
+        let mut warnings = Warnings {
+            failure,
+            firewall: Code::OutsideBlocked.each(self.kernel.open_firewall()).collect(),
+            others: Vec::new(),
+        };
+        if let Some((problem, left)) = &mut self.warning
             && *left > 0
         {
             *left -= 1;
-            warnings.others.push(text.clone());
+            warnings.others.push(problem.clone());
         }
         if warnings != self.reported {
             self.reported.clone_from(&warnings);
@@ -346,7 +347,7 @@ impl Worker {
             }
         };
         warn!("{warning}");
-        self.warning = Some((warning, REMEMBERED));
+        self.warning = Some((Code::ConntrackFull.with(warning), REMEMBERED));
     }
 
     /// Restores the tables after a change by other software.
@@ -370,15 +371,16 @@ impl Worker {
         };
         if self.unrepaired.is_some() {
             // An earlier repair no longer holds.
-            self.warning.take_if(|(text, _)| text.contains(RESTORED));
+            self.warning.take_if(|(problem, _)| problem.is(Code::HostRepaired));
         } else if let Some(wrong) = self.damage.take() {
             let author = self.author.take().filter(|_| wrong.starts_with("table"));
             let author = author
                 .map(|author| format!(" (the change came from {author})"))
                 .unwrap_or_default();
-            warn!("{wrong}; {RESTORED}{author}");
-            let warning = format!("{wrong}; {RESTORED}: find the software that changes it{author}");
-            self.warning = Some((warning, REMEMBERED));
+            warn!("{wrong}; weft restored it{author}");
+            let warning =
+                format!("{wrong}; weft restored it: find the software that changes it{author}");
+            self.warning = Some((Code::HostRepaired.with(warning), REMEMBERED));
         }
     }
 

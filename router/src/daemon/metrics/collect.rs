@@ -4,6 +4,7 @@
 use std::sync::atomic::Ordering;
 
 use weft_api::nodes::NodeState;
+use weft_api::problem::Code;
 use weft_api::status::ConnectionState;
 use weft_dataplane::Dataplane;
 use weft_engine::{ApiMode, Engine};
@@ -226,6 +227,9 @@ fn ipam(snapshot: &mut Snapshot, engine: &Engine, now: Time) {
     snapshot.gauge("policy_enforcing", "1 if policies are in force", u64::from(policy.enforcing));
     snapshot.gauge("ready", "1 if this node can serve Pods", u64::from(status.ready));
     snapshot.gauge("warnings", "Warnings in `weft status`", as_u64(status.warnings.len()));
+    let count = |code| as_u64(status.problems.iter().filter(|problem| problem.is(code)).count());
+    let counts = Code::ALL.iter().map(|&code| (code.as_str(), count(code)));
+    snapshot.gauges("problems", "Warnings in `weft status` by code", "code", counts);
 }
 
 fn kubernetes(snapshot: &mut Snapshot, engine: &Engine) {

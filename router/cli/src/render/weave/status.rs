@@ -174,6 +174,7 @@ pub(super) mod tests {
             kubernetes: None,
             upgrade: None,
             warnings: Vec::new(),
+            problems: Vec::new(),
         }
     }
 

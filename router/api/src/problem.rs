@@ -1,0 +1,155 @@
+//! The warnings of `weft status`, each with a code. `docs/troubleshooting.md` explains the codes.
+
+use serde::{Deserialize, Serialize};
+
+/// A warning.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problem {
+    /// The text of a [`Code`]. A newer daemon may have more codes.
+    pub code: String,
+    /// The cause and the fix, in one line for people.
+    pub message: String,
+}
+
+impl Problem {
+    /// Returns whether it has this code.
+    pub fn is(&self, code: Code) -> bool {
+        self.code == code.as_str()
+    }
+}
+
+macro_rules! codes {
+    ($($(#[doc = $doc:literal])* $name:ident = $text:literal,)*) => {
+        /// The kind of a warning. The texts are part of JSON and of metrics, and never change.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum Code { $($(#[doc = $doc])* $name,)* }
+
+        impl Code {
+            /// All codes.
+            pub const ALL: &[Self] = &[$(Self::$name),*];
+
+            /// Returns the code as text.
+            pub const fn as_str(self) -> &'static str {
+                match self { $(Self::$name => $text,)* }
+            }
+        }
+    };
+}
+
+codes! {
+    /// A setting has no effect, or is unsafe.
+    Setting = "setting",
+    /// A peer has another value of a setting that must be equal.
+    SettingsDiffer = "settings-differ",
+    /// A node has other address ranges.
+    OtherRanges = "other-ranges",
+    /// A node has another ring.
+    OtherRing = "other-ring",
+    /// Hosts with another secret try to connect.
+    WrongSecret = "wrong-secret",
+    /// A change of the secret is not complete.
+    TwoSecrets = "two-secrets",
+    /// A member has no cipher suite or feature level in common with this node.
+    CannotConnect = "cannot-connect",
+    /// Nodes lack a feature that the mesh uses.
+    FeatureLevel = "feature-level",
+    /// Pods talk with more nodes than this one may connect to.
+    ConnectionLimit = "connection-limit",
+    /// VXLAN or plain routes cannot be used.
+    KernelPath = "kernel-path",
+    /// A clock is wrong.
+    Clock = "clock",
+    /// A node violates the protocol.
+    FaultyNode = "faulty-node",
+    /// A node has joined, or owns addresses, against the rules of a locked mesh.
+    IrregularMember = "irregular-member",
+    /// A node has a Pod in a namespace that it may not use.
+    ForbiddenNamespace = "forbidden-namespace",
+    /// The shared state is full, or nearly so.
+    StateFull = "state-full",
+    /// The removal of a node waits for others.
+    RemovalPending = "removal-pending",
+    /// This node was removed from the ring, or is leaving it.
+    NodeRemoved = "node-removed",
+    /// Other software has changed something on the host, and Weft has restored it.
+    HostRepaired = "host-repaired",
+    /// An interface, address or sysctl is not as it should be.
+    HostDamaged = "host-damaged",
+    /// Packets between Pods do not pass this host.
+    PodsBlocked = "pods-blocked",
+    /// The host's firewall drops the DNS queries of Pods.
+    DnsBlocked = "dns-blocked",
+    /// The host's firewall drops packets from Pods to other networks.
+    OutsideBlocked = "outside-blocked",
+    /// A route of the host overlaps the mesh's ranges.
+    RouteConflict = "route-conflict",
+    /// Connection tracking is nearly full.
+    ConntrackFull = "conntrack-full",
+    /// The DNS server cannot listen.
+    DnsServer = "dns-server",
+    /// A thread of the data plane has ended.
+    DataPlaneStopped = "data-plane-stopped",
+    /// The daemon has to wait for the CPU.
+    Overloaded = "overloaded",
+    /// A fault of the kernel makes connections slower.
+    OldKernel = "old-kernel",
+    /// The data directory cannot be written.
+    CannotSave = "cannot-save",
+    /// The disk has lost data that the node could do without.
+    DamagedData = "damaged-data",
+    /// A data directory was copied or moved.
+    CopiedData = "copied-data",
+    /// A Pod has lost its address or its gateway.
+    PodDisconnected = "pod-disconnected",
+    /// A Pod's address waits for its owner after a merge.
+    PodUnconfirmed = "pod-unconfirmed",
+    /// Pods on this node have different MTUs.
+    PodMtu = "pod-mtu",
+    /// Other nodes do not learn of a Pod.
+    PodUnpublished = "pod-unpublished",
+    /// Addresses belong to Pods that no longer exist.
+    LeakedAddresses = "leaked-addresses",
+    /// Pods have joined too many multicast groups.
+    ManyGroups = "many-groups",
+    /// The rules of policies may be missing in the kernel.
+    NotEnforced = "not-enforced",
+    /// A policy cannot be read, or is not in force here.
+    InvalidPolicy = "invalid-policy",
+    /// Other nodes may enforce other policies.
+    PoliciesDiffer = "policies-differ",
+    /// The Kubernetes API is unreachable, or returns errors.
+    KubernetesApi = "kubernetes-api",
+    /// The Nodes of Kubernetes and the nodes of the mesh do not match.
+    KubernetesNode = "kubernetes-node",
+    /// The mesh's ranges contain addresses that the cluster uses otherwise.
+    KubernetesRange = "kubernetes-range",
+}
+
+impl Code {
+    /// Returns a warning of this kind.
+    pub fn with(self, message: impl Into<String>) -> Problem {
+        Problem { code: self.as_str().to_owned(), message: message.into() }
+    }
+
+    /// Returns a warning of this kind for each message.
+    pub fn each(
+        self,
+        messages: impl IntoIterator<Item: Into<String>>,
+    ) -> impl Iterator<Item = Problem> {
+        messages.into_iter().map(move |message| self.with(message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn troubleshooting_page_has_a_row_for_each_code_and_no_other() {
+        let page = include_str!("../../../docs/troubleshooting.md");
+        let table = page.lines().skip_while(|line| !line.starts_with("| code |")).skip(2);
+        let rows = table.map_while(|row| row.strip_prefix("| `")?.split('`').next());
+        let codes = Code::ALL.iter().map(|code| code.as_str());
+        assert_eq!(rows.collect::<Vec<_>>(), codes.collect::<Vec<_>>());
+    }
+}
