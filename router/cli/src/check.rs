@@ -10,6 +10,7 @@ use serde::Serialize;
 use weft_api::check::{Check, State};
 use weft_api::members::Membership;
 use weft_api::path;
+use weft_api::problem::{Code, Problem};
 use weft_api::settings::Settings;
 use weft_api::status::{Connection, ConnectionState, Status};
 use weft_client::{Client, ClientError};
@@ -19,6 +20,8 @@ use super::args::{CheckArgs, CniDirs};
 use super::setup_cni::{self, CONFLIST};
 use super::sources::{SYSTEMD, sources};
 use super::{Failure, Local, block_on, output, render};
+
+const FIREWALL: &str = "firewall";
 
 /// The output of `weft check --json`.
 #[derive(Serialize)]
@@ -78,6 +81,12 @@ async fn run(client: &Client, args: &CheckArgs, local: &dyn Local) -> Vec<Check>
         checks.extend(found);
         checks.extend(running.zip(name).and_then(|(daemon, name)| mtu(daemon, &name)));
     }
+    let blocked: Vec<_> =
+        running.iter().flat_map(|daemon| &daemon.status.problems).filter_map(blockage).collect();
+    if !blocked.is_empty() {
+        checks.retain(|check| check.name != FIREWALL || check.state != State::Ok);
+        checks.extend(blocked);
+    }
     // The daemon knows more about the mesh, and warns of some of the same problems.
     for warning in running.iter().flat_map(|daemon| &daemon.status.warnings) {
         let mut check = Check::from_text("status", State::Warn, warning);
@@ -88,6 +97,17 @@ async fn run(client: &Client, args: &CheckArgs, local: &dyn Local) -> Vec<Check>
         }
     }
     checks
+}
+
+/// Returns the check for a way on which the daemon's test packets were lost.
+fn blockage(problem: &Problem) -> Option<Check> {
+    let ways = [
+        (Code::PodsBlocked, State::Fail),
+        (Code::DnsBlocked, State::Warn),
+        (Code::OutsideBlocked, State::Warn),
+    ];
+    let (_, state) = ways.into_iter().find(|(code, _)| problem.is(*code))?;
+    Some(Check::from_text(FIREWALL, state, &problem.message))
 }
 
 async fn ask(client: &Client) -> Result<Daemon, ClientError> {
@@ -151,7 +171,10 @@ fn running_daemon(daemon: &Result<Daemon, ClientError>, host: &HostSettings) -> 
             Check::ok(NAME, format!("weft {} is ready", status.version))
         }
         Ok(Daemon { status, .. }) => {
-            let text = format!("weft is not ready for Pods, ipam: {}", status.ipam.state);
+            let text = match status.ipam.state.as_str() {
+                "ready" => "weft is not ready for Pods".to_owned(),
+                state => format!("weft is not ready for Pods, ipam: {state}"),
+            };
             Check::bad(NAME, State::Fail, text, "weft status")
         }
         Err(error) => {

@@ -9,6 +9,7 @@ use weft_api::enforcement::{
 use weft_api::error::ErrorCode;
 use weft_api::path;
 use weft_api::ping::{PingReply, PingRequest};
+use weft_api::problem::{Code, Problem};
 use weft_api::status::Status;
 use weft_client::{Client, ClientError, DEFAULT_TIMEOUT};
 
@@ -58,6 +59,7 @@ async fn follow(client: &Client, query: &ExplainQuery) -> Result<Trace, Failure>
     let mut steps = vec![source.interface().await];
     steps.push(source.policy(query, "egress policy", |answer| answer.egress).await);
     let mut ends = vec![source];
+    let mut stops = vec![Code::PodsBlocked, Code::HostDamaged, Code::DataPlaneStopped];
     match found {
         Ok(reply) => {
             let target = End::new(client, &reply, &query.to);
@@ -73,12 +75,13 @@ async fn follow(client: &Client, query: &ExplainQuery) -> Result<Trace, Failure>
         {
             let reason = "not in the mesh: the node's own routes and firewall decide".to_owned();
             steps.push(ends[0].step("route", Verdict::Ok, reason));
+            stops.push(Code::OutsideBlocked);
         }
         Err(error) => return Err(error.into()),
     }
     let (mut warnings, mut dropped) = (Vec::new(), Vec::new());
     for end in &ends {
-        let (step, texts) = end.firewall().await;
+        let (step, texts) = end.firewall(&stops).await;
         steps.push(step);
         warnings.extend(texts.into_iter().map(|text| Note { node: end.node.clone(), text }));
         dropped.extend(end.drops(query).await);
@@ -130,8 +133,9 @@ impl End {
         Step { step: step.to_owned(), node: self.node.clone(), verdict, reason }
     }
 
-    /// Checks whether the host's own firewall lets packets of Pods pass. Also returns the node's other warnings.
-    async fn firewall(&self) -> (Step, Vec<String>) {
+    /// Checks whether the packet passes the host, which it does not with a problem in `stops`. Also returns the node's other
+    /// warnings.
+    async fn firewall(&self, stops: &[Code]) -> (Step, Vec<String>) {
         let what = "firewall of the host";
         let status: Status = match self.client.get(path::STATUS).await {
             Ok(status) => status,
@@ -139,7 +143,15 @@ impl End {
                 return (self.step(what, Verdict::Unknown, error.to_string()), Vec::new());
             }
         };
-        let drops = status.policy.dropped_by_host;
+        // A ready node has no damage that concerns all Pods.
+        let stops = |it: &&Problem| {
+            stops.iter().any(|code| it.is(*code)) && !(status.ready && it.is(Code::HostDamaged))
+        };
+        let drops: Vec<_> = match &status.problems[..] {
+            // An older daemon has no codes.
+            [] => status.policy.dropped_by_host,
+            problems => problems.iter().filter(stops).map(|it| it.message.clone()).collect(),
+        };
         let warnings = status.warnings.into_iter().filter(|text| !drops.contains(text)).collect();
         let step = match drops.first() {
             None => self.step(what, Verdict::Ok, "lets packets between Pods pass".to_owned()),

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use weft_names::{Mac, ring_address};
+use weft_names::{CHECK_MAC, Mac, ring_address};
 use weft_path::KernelPath;
 
 use crate::arp::ArpRequest;
@@ -30,6 +30,8 @@ pub enum Action {
     AnswerNeighbour(Solicitation),
     /// Open the sealed packet in the frame. A peer sent it to probe this path.
     Open(KernelPath),
+    /// Return it to the bridge as its own reply. It is a test packet of this node.
+    Reflect,
     /// Drop the frame and count it.
     Drop(DropReason),
 }
@@ -55,6 +57,9 @@ fn decide(bytes: &[u8], tables: &Tables) -> Result<Action, DropReason> {
         return Err(DropReason::LinkControl);
     }
     if Some(frame.destination) == tables.data_plane_mac() {
+        if frame.source == CHECK_MAC {
+            return Ok(Action::Reflect);
+        }
         return probed_path(&frame, tables).map(Action::Open).ok_or(DropReason::NoRoute);
     }
     match frame.content {

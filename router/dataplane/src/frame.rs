@@ -92,6 +92,20 @@ impl<'a> Frame<'a> {
     }
 }
 
+/// Swaps the addresses and ports of a UDP packet without options, which leaves its checksums valid.
+pub(crate) fn reflect(frame: &mut [u8]) -> Result<(), Malformed> {
+    // The start and the length of each pair.
+    let pairs = match Frame::parse(frame)?.content {
+        Content::Ipv4 { .. } => [(0, 12), (ETHERNET_LEN + 12, 8), (ETHERNET_LEN + 20, 4)],
+        Content::Ipv6 { .. } => [(0, 12), (ETHERNET_LEN + 8, 32), (ETHERNET_LEN + IPV6_LEN, 4)],
+        _ => return Err(Malformed),
+    };
+    for (start, len) in pairs {
+        frame.get_mut(start..start + len).ok_or(Malformed)?.rotate_left(len / 2);
+    }
+    Ok(())
+}
+
 fn ipv4(packet: &[u8]) -> Result<Content<'_>, Malformed> {
     // RFC 791 section 3.1: the version and header length come first, the addresses are at 12 and 16.
     let header = packet.first_chunk::<20>().ok_or(Malformed)?;

@@ -40,7 +40,7 @@ pub enum PolicyEvent {
 pub struct Warnings {
     /// The reason why the rules could not be checked or repaired. The thread retries, and the node is not ready.
     pub failure: Option<String>,
-    /// The packets of Pods that the host's own firewall drops.
+    /// The ways on which the host drops packets of Pods.
     pub firewall: Vec<Problem>,
     /// Its changes of Weft's tables, and everything else.
     pub others: Vec<Problem>,

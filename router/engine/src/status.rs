@@ -86,6 +86,11 @@ impl Engine {
         self.data_failure = Some(text);
     }
 
+    /// Returns whether the data plane runs.
+    pub fn has_data_plane(&self) -> bool {
+        self.data_failure.is_none()
+    }
+
     /// Sets the reason why the DNS server does not listen.
     pub fn handle_dns_failure(&mut self, failure: Option<String>) {
         if let Some(text) = &failure

@@ -2,12 +2,12 @@
 
 use rtnetlink::{Handle, LinkBridge};
 use tracing::info;
-use weft_names::{Mac, TAP_NAME};
+use weft_names::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::tap::Tap;
 
 use crate::interface::{Interface, Role, is_bridge};
 use crate::repairs::Repairs;
-use crate::{HostError, is_own_port, link, mac_of, name_of, ports_of};
+use crate::{HostError, is_own_port, link, mac_of, mtu_of, name_of, ports_of};
 
 /// The bridge of this node. It stays when the daemon ends while Pods are attached, so that their traffic on this host
 /// continues.
@@ -102,6 +102,18 @@ impl Bridge {
         Ok(())
     }
 
+    /// Makes the TAP for test packets a port. The bridge learns their MAC address, and sends it nothing else.
+    pub(crate) async fn ensure_test_port(
+        &self,
+        tap: &Tap,
+        repairs: &mut Repairs,
+    ) -> Result<(), HostError> {
+        let role = Role::port(self.index, true, false);
+        let wanted = Interface { name: CHECK_PORT, role, mtu: Some(self.mtu) };
+        let create = async { Ok(Tap::create_again(std::slice::from_ref(tap))?) };
+        wanted.ensure(&self.handle, repairs, create).await.map(drop)
+    }
+
     /// Deletes the bridge if no Pod is connected to it. Returns whether it did.
     ///
     /// # Errors
@@ -117,4 +129,15 @@ impl Bridge {
         self.handle.link().del(index).execute().await.map_err(HostError::during(action))?;
         Ok(true)
     }
+}
+
+/// Returns the MTU of an existing bridge, if a Pod there has the same one.
+///
+/// # Errors
+/// The kernel cannot be asked.
+pub async fn mtu_in_use(handle: &Handle, bridge: &str) -> Result<Option<u32>, HostError> {
+    let Some(found) = link(handle, bridge).await?.filter(is_bridge) else { return Ok(None) };
+    let ports = ports_of(handle, found.header.index).await?;
+    let mut pods = ports.iter().filter(|port| !name_of(port).is_some_and(is_own_port));
+    Ok(mtu_of(&found).filter(|mtu| pods.any(|port| mtu_of(port) == Some(*mtu))))
 }

@@ -41,6 +41,8 @@ pub struct DesiredHost {
     pub(crate) bridge: Bridge,
     /// The queues of the TAP. The data plane uses the same ones.
     tap: Vec<Tap>,
+    /// The port for test packets.
+    test_port: Tap,
     ranges: Vec<IpNet>,
     /// `None` before the first order: the addresses of an earlier daemon stay until then.
     host: Option<HostState>,
@@ -60,18 +62,20 @@ pub struct DesiredHost {
 }
 
 impl DesiredHost {
-    /// Runs the first round, which sets up the bridge, and the TAP with these queues.
+    /// Runs the first round, which sets up the bridge, the TAP with these queues, and the port for test packets.
     ///
     /// # Errors
     /// The kernel refused. The caller should remove the bridge.
     pub async fn set_up(
         bridge: Bridge,
         tap: Vec<Tap>,
+        test_port: Tap,
         ranges: Vec<IpNet>,
     ) -> Result<Self, HostError> {
         let mut desired = Self {
             bridge,
             tap,
+            test_port,
             ranges,
             host: None,
             host_token: None,
@@ -194,13 +198,14 @@ impl DesiredHost {
         events
     }
 
-    /// Makes the bridge and the TAP as they should be.
+    /// Makes the bridge and the TAPs as they should be.
     async fn reconcile_devices(&mut self) -> Result<(), HostError> {
         if self.bridge.ensure(&mut self.repairs).await? {
             self.ports.suspect_all(false);
             self.kernel_paths.iter_mut().for_each(KernelPaths::retry_now);
         }
-        self.bridge.ensure_tap(&self.tap, &mut self.repairs).await
+        self.bridge.ensure_tap(&self.tap, &mut self.repairs).await?;
+        self.bridge.ensure_test_port(&self.test_port, &mut self.repairs).await
     }
 
     async fn reconcile_host(&mut self, tables: &OptionalTables) -> Result<(), HostError> {
@@ -211,7 +216,6 @@ impl DesiredHost {
         addresses::set(bridge, ranges, &host.addresses, repairs).await?;
         addresses::forward(&host.addresses, bridge.name(), repairs)?;
         announce(bridge, ranges, if host.is_exposed { &host.addresses } else { &[] }).await;
-        let exempt = host.masquerade.then(|| host.exempt.clone());
-        tables.masquerade(exempt).await.map_err(HostError::Masquerade)
+        tables.masquerade(host.clone()).await.map_err(HostError::Masquerade)
     }
 }

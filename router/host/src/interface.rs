@@ -47,8 +47,13 @@ impl Role {
     /// Returns the role of a port that leads to other nodes. It learns no MAC addresses, because they are derived. With
     /// `floods`, it gets the frames for which the bridge has no entry.
     pub(crate) fn uplink(bridge: u32, floods: bool) -> Self {
+        Self::port(bridge, false, floods)
+    }
+
+    /// Returns the role of one of Weft's own ports.
+    pub(crate) fn port(bridge: u32, learns: bool, floods: bool) -> Self {
         let options = vec![
-            InfoBridgePort::Learning(false),
+            InfoBridgePort::Learning(learns),
             InfoBridgePort::UnicastFlood(floods),
             InfoBridgePort::MulticastFlood(floods),
             InfoBridgePort::BroadcastFlood(floods),

@@ -39,10 +39,10 @@ use nix::errno::Errno;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::{Handle, LinkGetRequest};
 use tokio::sync::Mutex;
-use weft_names::TAP_NAME;
+use weft_names::{CHECK_PORT, TAP_NAME};
 use weft_netio::tap::TapError;
 
-pub use bridge::Bridge;
+pub use bridge::{Bridge, mtu_in_use};
 pub use desired::{DesiredHost, Order};
 pub use kernel_paths::{KernelSettings, is_kernel_port};
 pub use reconciler::Reconciler;
@@ -180,9 +180,9 @@ fn mtu_of(link: &LinkMessage) -> Option<u32> {
     })
 }
 
-/// Returns whether an interface is one of Weft's own ports at the bridge, which lead to other nodes.
+/// Returns whether an interface is one of Weft's own ports at the bridge.
 fn is_own_port(name: &str) -> bool {
-    name == TAP_NAME || is_kernel_port(name)
+    name == TAP_NAME || name == CHECK_PORT || is_kernel_port(name)
 }
 
 /// Returns the index of the bridge that an interface is a port of.

@@ -12,6 +12,11 @@ pub use mac::{InvalidMac, Mac, mac_for, ring_address};
 /// The name of the TAP.
 pub const TAP_NAME: &str = "weft-tap";
 
+/// The name of the port from which the daemon sends test packets as a Pod would.
+pub const CHECK_PORT: &str = "weft-check";
+/// The source MAC address of these packets.
+pub const CHECK_MAC: Mac = Mac::new([0x0a, 0x5c, 0, 0, 0, 1]);
+
 /// The names of the veth pair: the port at the bridge, and its other end.
 pub const ROUTE_PORT: &str = "weft-route";
 

@@ -20,10 +20,10 @@ use weft_engine::{
     read_attachments,
 };
 use weft_gossip::{Level, Trust};
-use weft_host::policy::{Enforcer, Options};
+use weft_host::policy::{Enforcer, Options, TestPort};
 use weft_host::{Bridge, DesiredHost, KernelSettings, Reconciler};
 use weft_kubernetes::{Access, Kubernetes};
-use weft_names::{Mac, TAP_NAME};
+use weft_names::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::tap::{Tap, TapError};
 use weft_netio::udp::{self, BindError};
 
@@ -217,7 +217,14 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         .map(Tap::try_clone)
         .collect::<Result<_, _>>()
         .map_err(LaunchError::Dataplane)?;
-    let desired = DesiredHost::set_up(bridge.clone(), clones, config.ipalloc_range.clone()).await?;
+    let tap = retry_briefly(
+        |error| matches!(error, TapError::Exists { .. }),
+        async || Tap::open(CHECK_PORT),
+    )
+    .await?;
+    let clone = tap.try_clone().map_err(LaunchError::Dataplane)?;
+    let desired =
+        DesiredHost::set_up(bridge.clone(), clones, clone, config.ipalloc_range.clone()).await?;
     let queue_pairs: Vec<_> =
         taps.into_iter().zip(port.data).map(|(tap, socket)| QueuePair { tap, socket }).collect();
 
@@ -232,7 +239,14 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         ranges: config.ipalloc_range.clone(),
         cut: config.policy_established == PolicyEstablished::Cut,
     };
-    let enforcer = Enforcer::start(options, policy_events).map_err(LaunchError::Runtime)?;
+    let test_port = TestPort {
+        tap,
+        data_plane: weft_path::data_plane_mac(&identity.name()),
+        bridge: bridge.mac(),
+        has_dns: config.served_domain().is_some(),
+    };
+    let enforcer =
+        Enforcer::start(options, test_port, policy_events).map_err(LaunchError::Runtime)?;
     let vxlan_port =
         weft_path::vxlan_port(config.port).filter(|_| !config.trusted_subnets.is_empty());
     let kernel = vxlan_port.map(|port| KernelSettings {

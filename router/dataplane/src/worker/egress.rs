@@ -19,7 +19,7 @@ use super::priority::Priority;
 use super::relay;
 use super::{DataEvent, QueuePair, Shared};
 use crate::bucket::bucket;
-use crate::frame::{MAX_FRAME, MAX_SEALED};
+use crate::frame::{MAX_FRAME, MAX_SEALED, reflect};
 use crate::offload::{GsoState, VnetHeader, gso_state, split};
 use crate::relay::RelayHeader;
 use crate::too_big::{self, Notices};
@@ -223,6 +223,10 @@ impl Outbox {
             Action::Open(path) => {
                 let packet = kernel_probe::sealed(path, frame).to_vec();
                 self.shared.tunnel_queue.push(packet, Path::Kernel(path))?;
+            }
+            Action::Reflect => {
+                reflect(frame)?;
+                self.write_to_tap(frame);
             }
             Action::Drop(reason) => return Err(reason),
         }

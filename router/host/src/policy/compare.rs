@@ -153,6 +153,17 @@ pub(super) fn counts(netlink: &mut Netfilter, installed: &Ruleset) -> io::Result
     Ok(counts)
 }
 
+/// Returns the number of packets that each rule of a chain has counted.
+pub(super) fn counters(
+    netlink: &mut Netfilter,
+    table: &TableId,
+    chain: &str,
+) -> io::Result<Vec<u64>> {
+    let mut counters = Vec::new();
+    objects::rules_of(netlink, table, chain, |rule| counters.push(counted(rule)))?;
+    Ok(counters)
+}
+
 /// Returns the rules in a table, or why the table is not in force.
 fn rules(netlink: &mut Netfilter, table: &TableId) -> io::Result<Result<Rules, &'static str>> {
     let request = Request::new(Subsystem::Tables, GET_TABLE, ACK, table.family as u8, 0);

@@ -1,7 +1,6 @@
 //! The thread that updates the rules in the kernel, and restores them if other software changes them.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -13,6 +12,7 @@ use tracing::{error, warn};
 use weft_api::attach::{Attachment, EXPOSED};
 use weft_api::enforcement::{DroppedPacket, PolicyStatus};
 use weft_api::problem::{Code, Problem};
+use weft_effects::host::HostState;
 use weft_effects::policy::{PolicyEvent, PolicyState, Warnings};
 use weft_names::host_ifname;
 use weft_policy::nft::{Key, Table, TableId};
@@ -23,6 +23,7 @@ use super::drops::{self, Log};
 use super::kernel::Kernel;
 use super::listener::Listener;
 use super::monitor::{self, Seen};
+use super::passage::{Passage, TestPort};
 
 /// The interval between checks of the rules, and between retries.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -47,7 +48,7 @@ pub struct Enforcer {
 #[derive(Debug)]
 pub(super) enum Order {
     Enforce(u64, Arc<PolicyState>),
-    Masquerade(Option<Vec<IpAddr>>, oneshot::Sender<Result<(), String>>),
+    Masquerade(HostState, oneshot::Sender<Result<(), String>>),
     Replace(&'static TableId, Option<Table<String>>, oneshot::Sender<Result<(), String>>),
     Find(&'static TableId, &'static str, Vec<Key>, oneshot::Sender<Result<Vec<Key>, String>>),
     Count(Vec<PolicyStatus>, oneshot::Sender<Vec<PolicyStatus>>),
@@ -62,7 +63,11 @@ impl Enforcer {
     ///
     /// # Errors
     /// The thread cannot be created.
-    pub fn start(options: Options, events: events::Sender<PolicyEvent>) -> std::io::Result<Self> {
+    pub fn start(
+        options: Options,
+        port: TestPort,
+        events: events::Sender<PolicyEvent>,
+    ) -> std::io::Result<Self> {
         let log = Arc::default();
         let named = Arc::new(ArcSwap::default());
         let reader = drops::start(named.clone(), Arc::clone(&log)).inspect_err(|error| {
@@ -78,9 +83,9 @@ impl Enforcer {
         let monitor = monitor::start(move |seen| drop(notes.send(Order::Note(seen)))).inspect_err(|error| {
             warn!(%error, "cannot subscribe to changes of nftables: the rules are checked twice a second only");
         });
-        let kernel = Kernel::new(options, reader.is_ok());
         let worker = Worker {
-            kernel,
+            passage: Passage::new(&options, port),
+            kernel: Kernel::new(options, reader.is_ok()),
             events,
             named,
             wanted: None,
@@ -146,9 +151,9 @@ impl Enforcer {
 pub struct OptionalTables(mpsc::Sender<Order>);
 
 impl OptionalTables {
-    /// Masquerades traffic that leaves the mesh, except that from these addresses. `None` ends it.
-    pub async fn masquerade(&self, exempt: Option<Vec<IpAddr>>) -> Result<(), String> {
-        self.order(|reply| Order::Masquerade(exempt, reply)).await
+    /// Translates the source addresses that a host in this state needs.
+    pub async fn masquerade(&self, host: HostState) -> Result<(), String> {
+        self.order(|reply| Order::Masquerade(host, reply)).await
     }
 
     /// Replaces a table of the kernel paths. `None` deletes it.
@@ -184,6 +189,7 @@ impl OptionalTables {
 /// The state of the thread.
 struct Worker {
     kernel: Kernel,
+    passage: Passage,
     events: events::Sender<PolicyEvent>,
     /// The state that the log of drops takes the names of Pods from.
     named: Arc<ArcSwap<PolicyState>>,
@@ -239,16 +245,16 @@ impl Worker {
                             (self.author, check_at) = (Some(author), check_at.min(early_at));
                         }
                     }
-                    Order::Masquerade(exempt, reply) => {
+                    Order::Masquerade(host, reply) => {
                         self.restore_if_changed();
-                        let result = self.kernel.masquerade(exempt.as_deref());
+                        let result = self.kernel.masquerade(&host);
                         // The task that configures the host may have ended.
                         let _ = reply.send(result.map_err(|error| error.to_string()));
                     }
                     Order::Replace(id, table, reply) => {
                         self.restore_if_changed();
                         let result = self.kernel.replace(id, table);
-                        let _ = reply.send(result.map(drop).map_err(|error| error.to_string()));
+                        let _ = reply.send(result.map_err(|error| error.to_string()));
                     }
                     Order::Find(id, set, keys, reply) => {
                         let found = self.kernel.find(id, set, keys);
@@ -257,8 +263,8 @@ impl Worker {
                     Order::Count(rows, reply) => self.count(rows, reply),
                     Order::Check(rows, reply) => checks.push((rows, reply)),
                     Order::Stop { remove } => {
-                        if remove && let Err(error) = self.kernel.remove() {
-                            error!(%error, "cannot remove the nftables tables");
+                        if remove {
+                            self.remove();
                         }
                         return;
                     }
@@ -270,6 +276,13 @@ impl Worker {
             for (rows, reply) in checks {
                 self.check(rows, reply);
             }
+        }
+    }
+
+    fn remove(&mut self) {
+        self.passage.close();
+        if let Err(error) = self.kernel.remove() {
+            error!(%error, "cannot remove the nftables tables");
         }
     }
 
@@ -302,11 +315,8 @@ impl Worker {
             self.relieve(usage);
         }
         let failure = self.unrepaired.clone().or_else(|| self.kernel.unverified());
-        let mut warnings = Warnings {
-            failure,
-            firewall: Code::OutsideBlocked.each(self.kernel.open_firewall()).collect(),
-            others: Vec::new(),
-        };
+        let firewall = self.passage.check(self.kernel.state(), self.kernel.masquerades());
+        let mut warnings = Warnings { failure, firewall, others: Vec::new() };
         if let Some((problem, left)) = &mut self.warning
             && *left > 0
         {

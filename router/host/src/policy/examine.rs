@@ -15,12 +15,12 @@ use super::netlink::Netfilter;
 use super::transaction::{self, NftError};
 use crate::tables::{masquerade, vxlan};
 
-/// Returns the warnings about the host's own firewall that a daemon would have.
+/// Returns the warnings about the host's own firewall that a daemon would probably have.
 ///
 /// # Errors
 /// The kernel could not list the rules.
 pub fn examine_firewall(bridge: &str, ranges: &[IpNet]) -> io::Result<Vec<String>> {
-    Firewall::new(bridge.to_owned(), ranges).examine(&mut Netfilter::default())
+    Firewall::new(bridge.to_owned()).examine(&mut Netfilter::default(), ranges)
 }
 
 /// Returns the settings that send the packets of Pods through the rules, as far as they are disabled.
@@ -42,7 +42,7 @@ pub fn try_tables(bridge: &str, ranges: &[IpNet]) -> Result<String, NftError> {
     let tables = [
         policies.transaction_from(None).to_string(),
         nft::ports(&BTreeMap::new()).transaction_from(None).to_string(),
-        masquerade(bridge, ranges, &[]).transaction_from(None).to_string(),
+        masquerade(bridge, ranges, Some(&[])).transaction_from(None).to_string(),
         vxlan(bridge, 0, &[], &[], &[], None).transaction_from(None).to_string(),
     ];
     transaction::run(&tables.concat())?;

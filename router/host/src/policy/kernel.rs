@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use nix::ifaddrs::getifaddrs;
 use tracing::{debug, info, warn};
+use weft_effects::host::HostState;
 use weft_effects::policy::{InForce, PolicyState};
 use weft_policy::nft::{
     self, Key, POLICIES, PORTS, Packet, PacketState, PacketVerdict, Port, Ruleset, Selections,
@@ -16,12 +17,14 @@ use weft_policy::nft::{
 use super::compare::{self, Counts};
 use super::conntrack::{Conntrack, Flow};
 use super::content::Fingerprint;
-use super::firewall::Firewall;
 use super::netlink::Netfilter;
 use super::transaction::{self, NftError};
 use super::{Options, PolicyError};
 use crate::sysctl::ignore_routers;
 use crate::tables::{MASQUERADE, VXLAN, masquerade};
+
+/// The words with which `nft` reports an expression that the kernel does not have.
+const LACKING: &str = "No such file or directory";
 
 /// The tables, as far as this daemon knows them.
 #[derive(Debug)]
@@ -31,7 +34,10 @@ pub(super) struct Kernel {
     log: bool,
     netlink: Netfilter,
     conntrack: Conntrack,
-    firewall: Firewall,
+    /// Whether the kernel can reset TCP connections, as far as this is known.
+    resets: bool,
+    /// Whether Pods are masqueraded.
+    masquerades: bool,
     selections: Selections,
     /// The rules in force; `None` if they are unknown, at the start and after a failure.
     installed: Option<Installed>,
@@ -59,7 +65,8 @@ struct Installed {
 impl Kernel {
     pub(super) fn new(options: Options, log: bool) -> Self {
         Self {
-            firewall: Firewall::new(options.bridge.clone(), &options.ranges),
+            resets: true,
+            masquerades: false,
             options,
             log,
             netlink: Netfilter::default(),
@@ -77,6 +84,21 @@ impl Kernel {
     /// Updates the tables to this state. The old rules stay in force until the new ones are, including those of an
     /// earlier daemon.
     pub(super) fn enforce(&mut self, state: Arc<PolicyState>) -> Result<InForce, PolicyError> {
+        match self.install(state.clone()) {
+            // The kernel may lack the module nft_reject_inet. Policies matter more.
+            Err(PolicyError::Nft(NftError::Refused(why)))
+                if self.resets && why.contains(LACKING) =>
+            {
+                self.resets = false;
+                let outcome = self.install(state);
+                self.resets = outcome.is_err();
+                outcome
+            }
+            outcome => outcome,
+        }
+    }
+
+    fn install(&mut self, state: Arc<PolicyState>) -> Result<InForce, PolicyError> {
         compare::bridge_settings()?;
         let local = |pod: &weft_policy::Pod| pod.node.as_deref() == Some(state.node.as_str());
         let Options { bridge, ranges, .. } = &self.options;
@@ -84,6 +106,9 @@ impl Kernel {
         let external = external.flat_map(|port| &port.addresses).copied().collect();
         let mut ruleset = Ruleset::recompile(&mut self.selections, &state.cluster, bridge, local)
             .with_gateway(bridge, ranges, &state.gateway, &external);
+        if self.resets {
+            ruleset = ruleset.with_resets();
+        }
         let mut ports = nft::ports(&state.ports);
         if self.log {
             (ruleset, ports) = (ruleset.with_drop_log(), ports.with_drop_log());
@@ -125,11 +150,17 @@ impl Kernel {
         Ok(InForce { isolated_pods })
     }
 
-    /// Masquerades traffic that leaves the mesh, except that from these addresses. `None` ends it.
-    pub(super) fn masquerade(&mut self, exempt: Option<&[IpAddr]>) -> Result<(), NftError> {
+    /// Translates the source addresses that a host in this state needs.
+    pub(super) fn masquerade(&mut self, host: &HostState) -> Result<(), NftError> {
         let Options { bridge, ranges, .. } = &self.options;
-        let wanted = exempt.map(|exempt| masquerade(bridge, ranges, exempt));
-        if self.replace(&MASQUERADE, wanted)? {
+        let exempt = host.masquerade.then_some(&host.exempt[..]);
+        let wanted = (!host.addresses.is_empty()).then(|| masquerade(bridge, ranges, exempt));
+        match self.replace(&MASQUERADE, wanted) {
+            // A kernel without NAT serves all Pods that need none.
+            Err(error) if !host.masquerade => debug!(%error, "cannot create table {MASQUERADE}"),
+            outcome => outcome?,
+        }
+        if !std::mem::replace(&mut self.masquerades, host.masquerade) && host.masquerade {
             info!(table = MASQUERADE.name, "masquerading traffic that leaves the mesh");
         }
         Ok(())
@@ -169,12 +200,12 @@ impl Kernel {
         Ok(found)
     }
 
-    /// Replaces a table that only exists sometimes. `None` deletes it. Returns whether it was created.
+    /// Replaces a table that only exists sometimes. `None` deletes it.
     pub(super) fn replace(
         &mut self,
         id: &'static TableId,
         wanted: Option<Table<String>>,
-    ) -> Result<bool, NftError> {
+    ) -> Result<(), NftError> {
         let known = self.optional.remove(id.name);
         if wanted.is_none() {
             self.kept.remove(id.name);
@@ -196,22 +227,24 @@ impl Kernel {
         if let Some(table) = wanted.as_ref().filter(|_| has_run_nft) {
             self.take_fingerprint(table, &changes);
         }
-        let created = wanted.is_some() && !matches!(known, Some(Some(_)));
         self.kept.extend(wanted.clone().map(|table| (id.name, table)));
         self.optional.insert(id.name, wanted);
-        Ok(created)
+        Ok(())
     }
 
-    /// Lets packets between Pods pass the host's own firewall. Returns warnings about what it still drops.
-    pub(super) fn open_firewall(&mut self) -> Vec<String> {
-        let masquerades = matches!(self.optional.get(MASQUERADE.name), Some(Some(_)));
-        self.firewall.check(&mut self.netlink, masquerades)
+    /// Returns the state that is in force.
+    pub(super) fn state(&self) -> Option<&PolicyState> {
+        self.installed.as_ref().map(|installed| &*installed.state)
     }
 
-    /// Deletes all tables, and Weft's rules in the host's own firewall. Missing tables are no error. That for plain routes
+    /// Returns whether traffic that leaves the mesh is masqueraded.
+    pub(super) fn masquerades(&self) -> bool {
+        self.masquerades && matches!(self.optional.get(MASQUERADE.name), Some(Some(_)))
+    }
+
+    /// Deletes all tables. Missing tables are no error. That for plain routes
     /// is deleted with its interfaces, since not every kernel has its family.
     pub(super) fn remove(&mut self) -> Result<(), NftError> {
-        self.firewall.restore(&mut self.netlink);
         self.doubt();
         self.execute(&[&POLICIES, &PORTS, &MASQUERADE, &VXLAN].map(TableId::deletion)).map(drop)
     }

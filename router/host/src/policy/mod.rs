@@ -19,6 +19,7 @@
 //! | `transaction` | executes a transaction, with netlink or the program `nft` |
 //! | `monitor` | learns of the transactions of other software |
 //! | `compare`, `content` | finds their changes of chains, and of rules and elements; reads the counters of the rules |
+//! | `passage` | tests with real packets whether those of Pods pass the host |
 //! | `firewall` | lets packets between Pods pass the host's own firewall |
 //! | `examine` | finds out for `weft check` what would go wrong, without a change |
 //! | `conntrack` | deletes tracked flows |
@@ -37,6 +38,7 @@ mod listener;
 mod monitor;
 mod netlink;
 mod objects;
+mod passage;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -46,6 +48,7 @@ use ipnet::IpNet;
 pub use enforcer::{Enforcer, OptionalTables};
 pub use examine::{disabled_settings, examine_firewall, try_tables};
 pub use firewall::input::closed_chains;
+pub use passage::TestPort;
 use transaction::NftError;
 
 /// Options for the enforcement of policies.

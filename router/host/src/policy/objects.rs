@@ -33,6 +33,22 @@ pub(super) fn rules(
     list(netlink, GET_RULE, table, |message| each(text(message, RULE_CHAIN), message))
 }
 
+/// Passes the message of each rule of one chain to `each`, in their order.
+pub(super) fn rules_of(
+    netlink: &mut Netfilter,
+    table: &TableId,
+    chain: &str,
+    mut each: impl FnMut(&[u8]),
+) -> io::Result<()> {
+    let request = Request::new(Subsystem::Tables, GET_RULE, DUMP, table.family as u8, 0);
+    let request = request.attribute(TABLE, &name(table.name)).attribute(RULE_CHAIN, &name(chain));
+    netlink.ask(&request, |message| {
+        if text(message, TABLE) == table.name && text(message, RULE_CHAIN) == chain {
+            each(message);
+        }
+    })
+}
+
 fn list(
     netlink: &mut Netfilter,
     kind: u8,

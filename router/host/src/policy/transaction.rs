@@ -7,11 +7,17 @@ use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use tracing::debug;
+use nix::libc::SIGSEGV;
+use tracing::{debug, info};
 use weft_policy::nft::{self, Key, TableId, Transaction, Value};
 
 use super::netlink::{ACK, CREATE, Netfilter, Request, Subsystem, name, put, put_nested};
+
+/// The name of `nft` 1.1.2 or later in Weft's image. It is not the first choice, because older versions crash on the sets
+/// that it writes, and the host may have one (decision 38).
+const NEWER: &str = "nft-newer";
 
 /// The maximum number of elements in a batch, which fits easily into the socket's buffer. With more, the start of a
 /// process no longer matters.
@@ -50,7 +56,7 @@ pub enum NftError {
     Program(io::Error),
     /// `nft` was ended by this signal. Versions up to 1.1.1 crash on sets that later ones have written, in whatever table.
     #[error(
-        "nft crashed with signal {0}: if other software on this host uses nftables 1.1.2 or later, weft needs such a version too"
+        "nft crashed with signal {0}: other software on this host probably uses nftables 1.1.2 or later: install such a version, or 1.0.6.1"
     )]
     Crashed(i32),
     /// `nft` or the kernel refused.
@@ -94,10 +100,33 @@ pub(super) fn has_element(
 
 /// Runs a script with `nft`, in the caller's network namespace.
 pub(super) fn run(script: &str) -> Result<(), NftError> {
-    let mut child = Command::new("nft")
-        .args(["-f", "-"])
+    nft(&["-f", "-"], script).map(drop)
+}
+
+/// Runs `nft`, and returns its output. If it crashes, [`NEWER`] takes its place from then on, where there is one.
+pub(super) fn nft(arguments: &[&str], input: &str) -> Result<Vec<u8>, NftError> {
+    static HAS_CRASHED: AtomicBool = AtomicBool::new(false);
+    if HAS_CRASHED.load(Ordering::Relaxed) {
+        return call(NEWER, arguments, input);
+    }
+    match call("nft", arguments, input) {
+        Err(NftError::Crashed(SIGSEGV)) => match call(NEWER, arguments, input) {
+            Err(NftError::Missing) => Err(NftError::Crashed(SIGSEGV)),
+            outcome => {
+                info!("nft crashes on the tables of other software: using {NEWER} instead");
+                HAS_CRASHED.store(true, Ordering::Relaxed);
+                outcome
+            }
+        },
+        outcome => outcome,
+    }
+}
+
+fn call(program: &str, arguments: &[&str], input: &str) -> Result<Vec<u8>, NftError> {
+    let mut child = Command::new(program)
+        .args(arguments)
         .stdin(Stdio::piped())
-        .stdout(Stdio::null())
+        .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .map_err(|error| match error.kind() {
@@ -106,11 +135,11 @@ pub(super) fn run(script: &str) -> Result<(), NftError> {
         })?;
     // It reads all input before it writes. If it ends early, its exit code shows the reason.
     if let Some(mut stdin) = child.stdin.take() {
-        let _ = stdin.write_all(script.as_bytes());
+        let _ = stdin.write_all(input.as_bytes());
     }
     let output = child.wait_with_output().map_err(NftError::Program)?;
     if output.status.success() {
-        return Ok(());
+        return Ok(output.stdout);
     }
     if let Some(signal) = output.status.signal() {
         return Err(NftError::Crashed(signal));

@@ -1,12 +1,13 @@
 //! The table that masquerades traffic from Pods to addresses outside of the mesh, `inet weft_nat`.
 //!
-//! It does not affect traffic on the bridge or between addresses of the mesh.
+//! It also gives the host's own connections to Pods the host's address in the mesh. Replies to another of its addresses would
+//! leave the mesh at the Pod's node, unencrypted, and a strict `rp_filter` would drop them.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ipnet::IpNet;
-use weft_policy::nft::{Key, Set, Table, TableFamily, TableId};
+use weft_policy::nft::{ARRIVED, Key, Set, Table, TableFamily, TableId};
 
 /// The table for masquerading.
 pub(crate) const MASQUERADE: TableId = TableId {
@@ -19,21 +20,40 @@ pub(crate) const MASQUERADE: TableId = TableId {
     ],
 };
 
-/// Returns the content of the table for the mesh's address ranges. Packets from the exempt addresses keep their source.
-pub(crate) fn masquerade(bridge: &str, ranges: &[IpNet], exempt: &[IpAddr]) -> Table<String> {
+/// The destinations of the test packets to other networks, which this table ends: addresses for documentation (RFC 5737,
+/// RFC 3849), and the port of the service "discard".
+pub(crate) const OUTSIDE: [SocketAddr; 2] = [
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 254)), 9),
+    SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 0xfe)), 9),
+];
+
+/// Returns the content of the table for the mesh's address ranges. `exempt` has the Pods that keep their addresses; `None`
+/// means all.
+pub(crate) fn masquerade(
+    bridge: &str,
+    ranges: &[IpNet],
+    exempt: Option<&[IpAddr]>,
+) -> Table<String> {
     let mut sets = BTreeMap::new();
-    let mut rules = vec![format!("oifname \"{bridge}\" return")];
-    let mut leaks =
-        vec![format!("oifname \"{bridge}\" return"), "ct state != invalid return".to_owned()];
+    let inside = format!("oifname \"{bridge}\"");
+    // Only packets of the host's own sockets have a user.
+    let mut rules =
+        vec![format!("{inside} meta skuid >= 0 goto from_host"), format!("{inside} return")];
+    let mut own = Vec::new();
+    let mut leaks = vec![
+        format!("{inside} return"),
+        format!("udp dport 9 jump {ARRIVED}"),
+        "ct state != invalid return".to_owned(),
+    ];
     for (family, is_ipv4) in [("ip", true), ("ip6", false)] {
         let mesh = ranges.iter().filter(|range| range.addr().is_ipv4() == is_ipv4);
         let mesh: Vec<_> = mesh.map(|range| Key::Prefix(range.trunc())).collect();
         if mesh.is_empty() {
             continue;
         }
-        let exempt = exempt.iter().filter(|address| address.is_ipv4() == is_ipv4);
-        let exempt = exempt.copied().map(Key::Address).collect();
-        for (name, flags, keys) in [("mesh", "; flags interval", mesh), ("exempt", "", exempt)] {
+        let keys = exempt.into_iter().flatten().filter(|address| address.is_ipv4() == is_ipv4);
+        let keys = keys.copied().map(Key::Address).collect();
+        for (name, flags, keys) in [("mesh", "; flags interval", mesh), ("exempt", "", keys)] {
             let kind = format!("type {}_addr{flags}", if is_ipv4 { "ipv4" } else { "ipv6" });
             let elements = keys.into_iter().map(|key| (key, None)).collect();
             sets.insert(format!("{name}_{family}"), Set { kind, elements });
@@ -41,14 +61,23 @@ pub(crate) fn masquerade(bridge: &str, ranges: &[IpNet], exempt: &[IpAddr]) -> T
         let leaves = format!(
             "{family} saddr @mesh_{family} {family} daddr != @mesh_{family} {family} saddr != @exempt_{family}"
         );
-        rules.push(format!("{leaves} masquerade"));
+        own.push(format!(
+            "{family} saddr != @mesh_{family} {family} daddr @mesh_{family} masquerade"
+        ));
+        rules.extend(exempt.map(|_| format!("{leaves} masquerade")));
         leaks.push(format!("{leaves} counter drop"));
     }
-    let chains = [("postrouting", rules), ("untranslated", leaks)];
+    let mut chains = vec![("postrouting", rules), ("from_host", own)];
+    if exempt.is_some() {
+        let [four, six] = OUTSIDE.map(|it| it.ip());
+        let tests =
+            [format!("ip daddr {four} counter drop"), format!("ip6 daddr {six} counter drop")];
+        chains.extend([("untranslated", leaks), (ARRIVED, tests.into())]);
+    }
     Table {
         id: &MASQUERADE,
         sets,
-        chains: chains.map(|(name, rules)| (name.to_owned(), rules)).into(),
+        chains: chains.into_iter().map(|(name, rules)| (name.to_owned(), rules)).collect(),
     }
 }
 
@@ -59,7 +88,7 @@ mod tests {
     #[test]
     fn table_contains_the_ranges_and_the_exempt_addresses() {
         let ranges = ["10.32.0.0/12".parse().unwrap(), "fd00:77::/48".parse().unwrap()];
-        let table = masquerade("weft", &ranges, &["10.32.0.7".parse().unwrap()]);
+        let table = masquerade("weft", &ranges, Some(&["10.32.0.7".parse().unwrap()]));
         assert_eq!(
             table.transaction_from(None).to_string(),
             "add table inet weft_nat\n\
@@ -69,6 +98,8 @@ mod tests {
              add set inet weft_nat exempt_ip6 { type ipv6_addr; }\n\
              add set inet weft_nat mesh_ip { type ipv4_addr; flags interval; }\n\
              add set inet weft_nat mesh_ip6 { type ipv6_addr; flags interval; }\n\
+             add chain inet weft_nat arrived\n\
+             add chain inet weft_nat from_host\n\
              add chain inet weft_nat postrouting \
              { type nat hook postrouting priority srcnat; policy accept; }\n\
              add chain inet weft_nat untranslated \
@@ -76,12 +107,18 @@ mod tests {
              add element inet weft_nat exempt_ip { 10.32.0.7 }\n\
              add element inet weft_nat mesh_ip { 10.32.0.0/12 }\n\
              add element inet weft_nat mesh_ip6 { fd00:77::/48 }\n\
+             add rule inet weft_nat arrived ip daddr 203.0.113.254 counter drop\n\
+             add rule inet weft_nat arrived ip6 daddr 2001:db8:ffff::fe counter drop\n\
+             add rule inet weft_nat from_host ip saddr != @mesh_ip ip daddr @mesh_ip masquerade\n\
+             add rule inet weft_nat from_host ip6 saddr != @mesh_ip6 ip6 daddr @mesh_ip6 masquerade\n\
+             add rule inet weft_nat postrouting oifname \"weft\" meta skuid >= 0 goto from_host\n\
              add rule inet weft_nat postrouting oifname \"weft\" return\n\
              add rule inet weft_nat postrouting \
              ip saddr @mesh_ip ip daddr != @mesh_ip ip saddr != @exempt_ip masquerade\n\
              add rule inet weft_nat postrouting \
              ip6 saddr @mesh_ip6 ip6 daddr != @mesh_ip6 ip6 saddr != @exempt_ip6 masquerade\n\
              add rule inet weft_nat untranslated oifname \"weft\" return\n\
+             add rule inet weft_nat untranslated udp dport 9 jump arrived\n\
              add rule inet weft_nat untranslated ct state != invalid return\n\
              add rule inet weft_nat untranslated \
              ip saddr @mesh_ip ip daddr != @mesh_ip ip saddr != @exempt_ip counter drop\n\
@@ -92,7 +129,7 @@ mod tests {
 
     #[test]
     fn family_without_a_range_has_no_rule() {
-        let table = masquerade("weft", &["10.32.0.0/12".parse().unwrap()], &[]);
+        let table = masquerade("weft", &["10.32.0.0/12".parse().unwrap()], None);
         let script = table.transaction_from(None).to_string();
         assert!(!script.contains("ip6"), "{script}");
     }

@@ -10,7 +10,7 @@ mod masquerade;
 mod plain_routes;
 mod vxlan;
 
-pub(crate) use masquerade::{MASQUERADE, masquerade};
+pub(crate) use masquerade::{MASQUERADE, OUTSIDE, masquerade};
 pub(crate) use plain_routes::{
     Card, NextHop, PLAIN_ROUTES, ROUTE_END, ROUTE_USE_SECONDS, RouteEnds, USED_ROUTES, plain_routes,
 };

@@ -36,7 +36,12 @@ pub const POLICIES: TableId = TableId {
     family: TableFamily::Inet,
     name: "weft_policy",
     // After DNAT, and before the filter rules of other software.
-    hooks: &[(BASE, "filter hook forward priority -5"), (INPUT, "filter hook input priority -5")],
+    hooks: &[
+        (BASE, "filter hook forward priority -5"),
+        (INPUT, "filter hook input priority -5"),
+        // After the rules of other software.
+        (ARRIVED, "filter hook input priority 1000"),
+    ],
 };
 /// The tables of policies and ports under the names that they had before the first release. A host that was upgraded
 /// without a reboot still has them, with rules that nothing updates.
@@ -48,6 +53,8 @@ pub const FORMER: &[TableId] = &[
 const BASE: &str = "forward";
 /// The base chain for packets to the host. It exists while the host has an address in the mesh.
 const INPUT: &str = "input";
+/// The chain that counts and drops the daemon's test packets. Its first rule is for IPv4, and its second for IPv6.
+pub const ARRIVED: &str = "arrived";
 
 /// The NFLOG group for dropped packets: the number of Weft's UDP port.
 pub const LOG_GROUP: u16 = 6783;

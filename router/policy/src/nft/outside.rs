@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use weft_names::CHECK_MAC;
 
 use super::policies::isolated_name;
-use super::{BASE, INPUT, Key, Line, Ruleset, Set};
+use super::{ARRIVED, BASE, INPUT, Key, Line, Ruleset, Set};
 use crate::Family;
 
 /// The reasons for drops: the suffix of the chain that drops the packet, and the text for `weft policy drops`.
@@ -79,7 +80,18 @@ impl Ruleset {
         // This comes before established flows, which connection tracking recognises by their addresses alone.
         let first = format!("{foreign} jump from_outside");
         self.chains.entry(BASE.to_owned()).or_default().insert(0, first.into());
-        let chains = [("from_outside", forwarded), ("admit", admit), (INPUT, input)];
+        let test = |family| {
+            format!(
+                "iifname \"{bridge}\" ether saddr {CHECK_MAC} meta nfproto {family} counter drop"
+            )
+        };
+        let tests = if gateway.addresses.is_empty() {
+            Vec::new()
+        } else {
+            ["ipv4", "ipv6"].map(test).into()
+        };
+        let chains =
+            [("from_outside", forwarded), ("admit", admit), (INPUT, input), (ARRIVED, tests)];
         let chains = chains.map(|(name, rules)| (name.to_owned(), rules));
         let drops =
             REASONS.map(|(reason, _)| (format!("drop_{reason}"), vec!["counter drop".to_owned()]));

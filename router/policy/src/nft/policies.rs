@@ -51,6 +51,14 @@ impl Ruleset {
         *selections = compiler.pods.next;
         compiler.ruleset
     }
+
+    /// Answers TCP segments outside of tracked connections with a reset, so that their sender does not wait in vain.
+    #[must_use]
+    pub fn with_resets(mut self) -> Self {
+        let reset = Line::from("meta l4proto 6 reject with tcp reset".to_owned());
+        self.chains.entry(format!("drop_{UNTRACKED}")).or_default().insert(0, reset);
+        self
+    }
 }
 
 struct Compiler<'a> {

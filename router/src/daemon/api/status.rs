@@ -33,10 +33,13 @@ async fn metrics(State(commands): State<CommandSender>) -> Response {
     }
 }
 
-/// Returns 200 if the event loop replies.
+/// Returns 200 if the event loop replies and the data plane runs. A restart would cure nothing else.
 async fn healthz(State(commands): State<CommandSender>) -> Response {
-    match commands.read(|_| ()).await {
-        Ok(_) => (StatusCode::OK, "ok\n").into_response(),
+    match commands.read(|node| node.engine.has_data_plane()).await {
+        Ok(Json(true)) => (StatusCode::OK, "ok\n").into_response(),
+        Ok(Json(false)) => {
+            (StatusCode::SERVICE_UNAVAILABLE, "the data plane has stopped\n").into_response()
+        }
         Err(ApiError(e)) => (StatusCode::SERVICE_UNAVAILABLE, e.message).into_response(),
     }
 }

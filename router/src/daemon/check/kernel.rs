@@ -3,7 +3,7 @@
 use weft_api::check::{Check, State};
 use weft_config::HostSettings;
 use weft_host::{Bridge, DesiredHost, policy};
-use weft_names::{Mac, TAP_NAME};
+use weft_names::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::netns::Netns;
 use weft_netio::tap::Tap;
 
@@ -47,11 +47,12 @@ fn try_in(host: &HostSettings) -> Vec<Check> {
 
 fn try_devices(bridge: &str) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let tap = Tap::open(TAP_NAME).map_err(|error| error.to_string())?;
+    let open = |name| Tap::open(name).map_err(|error| error.to_string());
+    let (tap, test_port) = (open(TAP_NAME)?, open(CHECK_PORT)?);
     let created = runtime.map_err(|error| error.to_string())?.block_on(async {
         let mac = Mac::new([0x0a, 0x59, 0, 0, 0, 1]);
         let bridge = Bridge::new(weft_host::connect()?, bridge, mac, 1500).await?;
-        DesiredHost::set_up(bridge, vec![tap], Vec::new()).await
+        DesiredHost::set_up(bridge, vec![tap], test_port, Vec::new()).await
     });
     created.map(drop).map_err(|error| error.to_string())
 }

@@ -4,9 +4,10 @@
 //! new peer. So a rule that is not understood causes no warning.
 
 use std::collections::BTreeSet;
-use std::process::Command;
 
 use serde_json::Value;
+
+use crate::policy::transaction::nft;
 
 /// The protocol number of UDP.
 const UDP: u64 = 17;
@@ -29,9 +30,8 @@ pub struct ClosedChain {
 /// Returns the chains of nftables that drop packets of new peers to this UDP port. Chains of `iptables-legacy` are not
 /// considered.
 pub fn closed_chains(port: u16) -> Vec<ClosedChain> {
-    let listing = Command::new("nft").args(["--json", "--terse", "list", "ruleset"]).output();
-    let Ok(listing) = listing else { return Vec::new() };
-    let ruleset: Value = serde_json::from_slice(&listing.stdout).unwrap_or_default();
+    let listing = nft(&["--json", "--terse", "list", "ruleset"], "").unwrap_or_default();
+    let ruleset: Value = serde_json::from_slice(&listing).unwrap_or_default();
     find_closed(&ruleset, port)
 }
 

@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::Command;
 
-use super::{COMMENT, Chain, Place, Rule, Verdict};
+use super::{COMMENT, Chain, Place, Reading, Rule, Verdict};
 
 /// The programs, each with the file that lists the tables of its family, and whether this is IPv4.
 const PROGRAMS: [(&str, &str, bool); 2] = [
@@ -12,17 +12,21 @@ const PROGRAMS: [(&str, &str, bool); 2] = [
     ("ip6tables-legacy", "/proc/thread-self/net/ip6_tables_names", false),
 ];
 
-/// Returns the chain FORWARD of each family that has one. Without a table, the programs would create it. If a
-/// program fails, a warning is added to `failures`.
-pub(super) fn chains(bridge: &str, failures: &mut Vec<String>) -> Vec<Chain> {
-    let mut chains = Vec::new();
+/// Returns the chain FORWARD of each family that has one. Without a table, the programs would create it.
+pub(super) fn read(bridge: &str) -> Reading {
+    let (mut chains, mut failures) = (Vec::new(), Vec::new());
     for (program, tables, is_ipv4) in PROGRAMS {
         let tables = fs::read_to_string(tables).unwrap_or_default();
         if !tables.lines().any(|table| table == "filter") {
             continue;
         }
-        // A container may not have the program.
-        let Ok(output) = Command::new(program).args(["-w", "-S"]).output() else { continue };
+        let Ok(output) = Command::new(program).args(["-w", "-S"]).output() else {
+            // A container does not have the program.
+            failures.push(format!(
+                "the host's firewall may drop packets between Pods, and weft cannot run {program}: run `{program} -I FORWARD -i {bridge} -o {bridge} -j ACCEPT` on the host"
+            ));
+            continue;
+        };
         if !output.status.success() {
             let why = String::from_utf8_lossy(&output.stderr);
             failures.push(format!(
@@ -39,7 +43,7 @@ pub(super) fn chains(bridge: &str, failures: &mut Vec<String>) -> Vec<Chain> {
         let place = Place::Legacy { program };
         chains.push(Chain { place, is_ipv4, is_ipv6: !is_ipv4, drops, rules });
     }
-    chains
+    Reading { chains, failures }
 }
 
 /// Reads a rule: `-A FORWARD -i weft -j ACCEPT`.

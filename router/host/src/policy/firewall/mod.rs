@@ -4,22 +4,23 @@
 //! does not overrule that, because the kernel asks every table. So Weft inserts a rule into each chain that drops
 //! packets by default. The rule concerns only packets from the bridge to the bridge, and its comment is [`COMMENT`].
 //!
-//! Packets from Pods to other networks stay the decision of the operator. If the chain drops them although Weft
-//! masquerades them, a warning names the command that allows them.
+//! Packets from Pods to the host and to other networks stay the decision of the operator. Whether packets pass is not
+//! concluded from rules: `passage` tests it.
 //!
 //! | module | content |
 //! |---|---|
+//! | `advice` | explains why packets were lost, with the command that helps |
 //! | `nft` | chains of nftables, which includes `iptables` in its present form |
 //! | `legacy` | chains of `iptables-legacy` |
 //! | `input` | finds chains that drop the packets of other nodes, for `weft check` |
 
+mod advice;
 pub(super) mod input;
 mod legacy;
 mod nft;
 
-use std::{fmt, io};
+use std::fmt;
 
-use ipnet::IpNet;
 use tracing::{info, warn};
 
 use super::compare;
@@ -34,18 +35,25 @@ const LEGACY_INTERVAL: u32 = 10;
 #[derive(Debug)]
 pub(super) struct Firewall {
     bridge: String,
-    /// Whether the mesh has IPv4 and IPv6 addresses.
-    families: [bool; 2],
-    /// The generation of the nftables ruleset at the last reading, and whether Pods were masqueraded then.
-    read: Option<(u32, bool)>,
+    /// The generation of the nftables ruleset at the last reading.
+    generation: Option<u32>,
+    /// Whether packets between Pods were lost at the last check.
+    was_blocked: bool,
     /// The number of checks until `iptables-legacy` is read again.
     legacy_due: u32,
-    /// The warnings about nftables, and those about `iptables-legacy`.
-    warnings: [Vec<String>; 2],
+    nft: Reading,
+    legacy: Reading,
 }
 
-/// A chain through which all forwarded packets go.
-#[derive(Debug)]
+/// The chains for forwarded packets, and the reasons why any could not be read or changed.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Reading {
+    chains: Vec<Chain>,
+    failures: Vec<String>,
+}
+
+/// A chain through which all forwarded packets go, or all for the host.
+#[derive(Debug, PartialEq, Eq)]
 struct Chain {
     place: Place,
     is_ipv4: bool,
@@ -89,103 +97,62 @@ enum Verdict {
 }
 
 impl Firewall {
-    /// Returns the view of a node with this bridge and these address ranges.
-    pub(super) fn new(bridge: String, ranges: &[IpNet]) -> Self {
-        let has = |is_ipv4| ranges.iter().any(|range| range.addr().is_ipv4() == is_ipv4);
-        let families = [has(true), has(false)];
-        Self { bridge, families, read: None, legacy_due: 0, warnings: Default::default() }
+    /// Returns the view of a node with this bridge.
+    pub(super) fn new(bridge: String) -> Self {
+        let (nft, legacy) = Default::default();
+        Self { bridge, generation: None, was_blocked: false, legacy_due: 0, nft, legacy }
     }
 
-    /// Lets packets between Pods pass the firewall, if it has changed since the last call. `masquerades` is whether Pods
-    /// may reach other networks. Returns the warnings.
-    pub(super) fn check(&mut self, netlink: &mut Netfilter, masquerades: bool) -> Vec<String> {
+    /// Lets packets between Pods pass the firewall. `is_blocked` is whether they are being lost. Returns whether any rules
+    /// have changed since the last call.
+    pub(super) fn open(&mut self, netlink: &mut Netfilter, is_blocked: bool) -> bool {
+        let is_newly_blocked = !std::mem::replace(&mut self.was_blocked, is_blocked) && is_blocked;
+        let is_due = self.legacy_due == 0 || is_newly_blocked;
+        self.legacy_due = if is_due { LEGACY_INTERVAL } else { self.legacy_due - 1 };
         let generation = compare::generation(netlink).ok().flatten();
-        let now = generation.map(|generation| (generation, masquerades));
-        if now.is_none() || now != self.read {
-            self.read = now;
-            match nft::chains(netlink, &self.bridge) {
-                Ok(chains) => self.warnings[0] = self.open(&chains, masquerades),
+        let mut has_changed = std::mem::replace(&mut self.generation, generation) != generation;
+        // A change that failed may work now.
+        if has_changed || is_due && (is_blocked || generation.is_none()) {
+            match nft::chains(netlink, &self.bridge, nft::FORWARD) {
+                Ok(chains) => self.nft = self.insert(Reading { chains, failures: Vec::new() }),
                 Err(error) => warn!(%error, "cannot read the host's firewall"),
             }
         }
-        self.legacy_due = match self.legacy_due.checked_sub(1) {
-            Some(left) => left,
-            None => {
-                // A change that failed may work now.
-                self.read.take_if(|_| !self.warnings[0].is_empty());
-                let mut failures = Vec::new();
-                let chains = legacy::chains(&self.bridge, &mut failures);
-                self.warnings[1] = [failures, self.open(&chains, masquerades)].concat();
-                LEGACY_INTERVAL
-            }
-        };
-        self.warnings.concat()
-    }
-
-    /// Inserts the missing rules, and returns warnings about what is still dropped.
-    fn open(&self, chains: &[Chain], masquerades: bool) -> Vec<String> {
-        let mut warnings = Vec::new();
-        for chain in chains.iter().filter(|chain| chain.drops) {
-            let place = &chain.place;
-            let bridge = &self.bridge;
-            if chain.rule_against_pods().is_none() && !chain.allows_pods() {
-                match place.insert(bridge) {
-                    Ok(()) => {
-                        info!(%place, "the host's firewall now lets packets between Pods pass")
-                    }
-                    Err(error) => {
-                        warnings.push(format!(
-                            "the host's firewall drops packets between Pods ({place}), and weft cannot change it \
-                             ({error}): {}",
-                            chain.advice(bridge)
-                        ));
-                        continue;
-                    }
-                }
-            }
-            warnings.extend(self.warning(chain, masquerades));
+        if is_due {
+            let legacy = self.insert(legacy::read(&self.bridge));
+            has_changed |= legacy != self.legacy;
+            self.legacy = legacy;
         }
-        warnings
+        has_changed
     }
 
-    /// Returns a warning about what a chain drops although Weft lets packets between Pods pass. `masquerades` is whether
-    /// Pods may reach other networks.
-    fn warning(&self, chain: &Chain, masquerades: bool) -> Option<String> {
-        let Chain { place, rules, .. } = chain;
+    /// Inserts the missing rules.
+    fn insert(&self, mut reading: Reading) -> Reading {
         let bridge = &self.bridge;
-        if let Some(rule) = chain.rule_against_pods() {
-            return Some(format!(
-                "the host's firewall has a rule that drops packets of {bridge} ({place}): {} if Pods should reach \
-                 each other",
-                place.deletion(rule)
-            ));
+        for chain in reading.chains.iter().filter(|chain| chain.drops && !chain.allows_pods()) {
+            // Weft's rule would come first, and so overrule the operator's. One for particular packets gives way only if no
+            // packets pass at all.
+            let is_against = |rule: &Rule| rule.names_bridge() && rule.verdict == Verdict::Drop;
+            let is_needless = !self.was_blocked && chain.rules.iter().any(is_against);
+            if is_needless || chain.rule_against_pods().is_some() {
+                continue;
+            }
+            let place = &chain.place;
+            match place.insert(bridge) {
+                Ok(()) => info!(%place, "the host's firewall now lets packets between Pods pass"),
+                Err(error) => reading.failures.push(format!(
+                    "the host's firewall drops packets between Pods ({place}), and weft cannot change it ({error}): {}",
+                    chain.advice(bridge)
+                )),
+            }
         }
-        let concerned = chain.is_ipv4 && self.families[0] || chain.is_ipv6 && self.families[1];
-        (masquerades && concerned && !rules.iter().any(Rule::allows_outside)).then(|| {
-            format!(
-                "the host's firewall drops packets from Pods to other networks ({place}): {}",
-                chain.advice(bridge)
-            )
-        })
-    }
-
-    /// Returns the warnings that a daemon would have with Pods that may reach other networks. Changes nothing.
-    ///
-    /// # Errors
-    /// The kernel could not list the rules.
-    pub(super) fn examine(&self, netlink: &mut Netfilter) -> io::Result<Vec<String>> {
-        let chains = nft::chains(netlink, &self.bridge)?;
-        let mut warnings = Vec::new();
-        let chains = chains.into_iter().chain(legacy::chains(&self.bridge, &mut warnings));
-        warnings.extend(chains.filter(|it| it.drops).filter_map(|it| self.warning(&it, true)));
-        Ok(warnings)
+        reading
     }
 
     /// Deletes the rules that Weft inserted, including those of an earlier daemon.
-    pub(super) fn restore(&mut self, netlink: &mut Netfilter) {
-        self.read = None;
-        let chains = nft::chains(netlink, &self.bridge).unwrap_or_default();
-        for chain in chains.into_iter().chain(legacy::chains(&self.bridge, &mut Vec::new())) {
+    pub(super) fn restore(&self, netlink: &mut Netfilter) {
+        let chains = nft::chains(netlink, &self.bridge, nft::FORWARD).unwrap_or_default();
+        for chain in chains.into_iter().chain(legacy::read(&self.bridge).chains) {
             for rule in chain.rules.iter().filter(|rule| rule.is_own && rule.chain == chain.name())
             {
                 if let Err(error) = chain.place.delete(rule, &self.bridge) {
@@ -205,11 +172,6 @@ impl Rule {
     fn drops_all(&self) -> bool {
         !self.names_bridge() && !self.is_conditional && self.verdict == Verdict::Drop
     }
-
-    /// Returns whether the operator decided about packets from Pods to other networks.
-    fn allows_outside(&self) -> bool {
-        self.from_bridge && !self.to_bridge && self.verdict != Verdict::Drop
-    }
 }
 
 impl Chain {
@@ -220,9 +182,11 @@ impl Chain {
         }
     }
 
-    /// Returns a rule that drops packets of the bridge. The operator wrote it on purpose.
+    /// Returns a rule that drops all packets from or to the bridge. The operator wrote it on purpose.
     fn rule_against_pods(&self) -> Option<&Rule> {
-        self.rules.iter().find(|rule| rule.names_bridge() && rule.verdict == Verdict::Drop)
+        self.rules.iter().find(|rule| {
+            rule.names_bridge() && !rule.is_conditional && rule.verdict == Verdict::Drop
+        })
     }
 
     /// Returns whether a rule accepts all packets between Pods.
@@ -234,28 +198,6 @@ impl Chain {
                 && (!rule.is_own || rule.chain == self.name())
         })
     }
-
-    /// Returns what allows all packets from Pods, in the words of the software that owns the chain.
-    fn advice(&self, bridge: &str) -> String {
-        let is_ufw = self.rules.iter().any(|rule| rule.chain.starts_with("ufw"));
-        match &self.place {
-            Place::Nft { table, .. } if table == "firewalld" => format!(
-                "run `firewall-cmd --permanent --zone=trusted --add-interface={bridge}` and `firewall-cmd --reload`"
-            ),
-            _ if is_ufw => format!("run `ufw route allow in on {bridge}`"),
-            Place::Nft { family: "inet", table, chain } => format!(
-                "run `nft insert rule inet {table} {chain} iifname {bridge} accept` and `nft insert rule inet {table} \
-                 {chain} oifname {bridge} ct state established,related accept`"
-            ),
-            _ => {
-                let program = if self.is_ipv4 { "iptables" } else { "ip6tables" };
-                format!(
-                    "run `{program} -I FORWARD -i {bridge} -j ACCEPT` and `{program} -I FORWARD -o {bridge} -m \
-                     conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT`"
-                )
-            }
-        }
-    }
 }
 
 impl Place {
@@ -263,17 +205,6 @@ impl Place {
         match self {
             Self::Nft { .. } => nft::insert(self, bridge),
             Self::Legacy { program } => legacy::change(program, "-I", bridge),
-        }
-    }
-
-    /// Returns how an operator deletes a rule.
-    fn deletion(&self, rule: &Rule) -> String {
-        let Rule { chain, handle, .. } = rule;
-        match self {
-            Self::Nft { family, table, .. } => {
-                format!("run `nft delete rule {family} {table} {chain} handle {handle}`")
-            }
-            Self::Legacy { .. } => "delete the rule".to_owned(),
         }
     }
 

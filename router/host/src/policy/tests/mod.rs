@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, UdpSocket};
 use std::sync::Arc;
 
+use weft_effects::host::HostState;
 use weft_netio::netns::Netns;
 use weft_policy::nft::{Port, Ruleset};
 use weft_policy::{Cluster, parse};
@@ -32,6 +33,12 @@ fn shell(line: &str) -> String {
 fn kernel() -> Kernel {
     let ranges = vec!["10.32.0.0/12".parse().unwrap()];
     Kernel::new(Options { bridge: "weft".to_owned(), ranges, cut: false }, false)
+}
+
+/// Returns a host that masquerades all Pods except these.
+fn masquerading(exempt: &[IpAddr]) -> HostState {
+    let addresses = vec!["10.32.0.1/12".parse().unwrap()];
+    HostState { addresses, is_exposed: false, masquerade: true, exempt: exempt.to_vec() }
 }
 
 #[test]
@@ -80,7 +87,7 @@ fn changes_of_the_tables_are_detected_and_named() {
         for (command, expected) in cases {
             kernel.doubt();
             kernel.enforce(Arc::default()).unwrap();
-            kernel.masquerade(Some(&[])).unwrap();
+            kernel.masquerade(&masquerading(&[])).unwrap();
             // Other tables do not matter.
             nft("table inet other { chain more { accept; }; }").unwrap();
             assert_eq!(kernel.interference(), None, "{command}");
@@ -95,11 +102,11 @@ fn changes_of_the_tables_are_detected_and_named() {
 fn table_for_masquerading_of_an_earlier_daemon_is_removed() {
     alone(|| {
         let tables = || shell("nft list tables");
-        kernel().masquerade(Some(&[])).unwrap();
+        kernel().masquerade(&masquerading(&[])).unwrap();
         assert_eq!(tables(), "table inet weft_nat\n");
-        kernel().masquerade(None).unwrap();
+        kernel().masquerade(&HostState::default()).unwrap();
         assert_eq!(tables(), "");
-        kernel().masquerade(Some(&[])).unwrap();
+        kernel().masquerade(&masquerading(&[])).unwrap();
         kernel().remove().unwrap();
         assert_eq!(tables(), "");
     });
@@ -113,14 +120,14 @@ fn exempt_addresses_change_without_replacing_the_table() {
         let handle = |table: &str| table.lines().next().map(str::to_owned);
         let address = IpAddr::from([10, 32, 0, 7]);
         let mut kernel = kernel();
-        kernel.masquerade(Some(&[])).unwrap();
+        kernel.masquerade(&masquerading(&[])).unwrap();
         let before = table();
-        kernel.masquerade(Some(&[address])).unwrap();
+        kernel.masquerade(&masquerading(&[address])).unwrap();
         let after = table();
         assert!(after.contains("elements = { 10.32.0.7 }"), "{after}");
         assert_eq!(handle(&after), handle(&before));
         nft("delete table inet weft_nat").unwrap();
-        kernel.masquerade(Some(&[])).unwrap();
+        kernel.masquerade(&masquerading(&[])).unwrap();
         assert!(!table().contains("elements = { 10.32.0.7 }"));
     });
 }

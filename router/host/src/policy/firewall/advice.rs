@@ -1,0 +1,183 @@
+//! Explains why packets of Pods were lost, with the command that helps in the words of the software that owns the rules.
+
+use std::io;
+
+use ipnet::IpNet;
+
+use super::{Chain, Firewall, Place, Reading, Rule, Verdict, legacy, nft};
+use crate::policy::netlink::Netfilter;
+use crate::policy::passage::Way;
+
+/// The software that owns a chain.
+enum Owner<'a> {
+    Firewalld,
+    Ufw,
+    Iptables(&'static str),
+    /// The family, the table and the chain, as `nft` takes them.
+    Nft(&'a str, &'a str, &'a str),
+}
+
+impl Firewall {
+    /// Explains why packets are lost on a way. Returns `None` if the operator wants that.
+    pub(in crate::policy) fn explain(
+        &self,
+        netlink: &mut Netfilter,
+        way: Way,
+        is_ipv6: bool,
+    ) -> Option<String> {
+        let (bridge, readings) = (&self.bridge, [&self.nft, &self.legacy]);
+        let is_concerned = |chain: &&Chain| if is_ipv6 { chain.is_ipv6 } else { chain.is_ipv4 };
+        let chains = || readings.into_iter().flat_map(|it| &it.chains).filter(is_concerned);
+        match way {
+            Way::Pods => {
+                let failure = readings.into_iter().flat_map(|it| &it.failures).next().cloned();
+                let found = || chains().find_map(|chain| chain.against_pods(bridge));
+                Some(failure.or_else(found).unwrap_or_else(|| unexplained(chains(), is_ipv6)))
+            }
+            Way::Dns => {
+                let input = nft::chains(netlink, bridge, nft::INPUT).unwrap_or_default();
+                let found = input.iter().filter(is_concerned).find(|chain| chain.drops);
+                // The chains of iptables-legacy are known only for forwarded packets.
+                let owner = found.or(chains().next()).map_or(iptables(is_ipv6), Chain::owner);
+                let owner = match owner {
+                    Owner::Nft(..) if found.is_none() => iptables(is_ipv6),
+                    owner => owner,
+                };
+                let place = found.map(|chain| format!(" ({})", chain.place)).unwrap_or_default();
+                let advice = owner.allow_dns(bridge);
+                Some(format!("the host's firewall drops DNS queries of Pods{place}: {advice}"))
+            }
+            Way::Outside => chains().find_map(|chain| chain.against_outside(bridge)),
+        }
+    }
+
+    /// Returns the warnings that a daemon would probably have, if its Pods may reach other networks. Changes nothing.
+    ///
+    /// # Errors
+    /// The kernel could not list the rules.
+    pub(in crate::policy) fn examine(
+        &self,
+        netlink: &mut Netfilter,
+        ranges: &[IpNet],
+    ) -> io::Result<Vec<String>> {
+        let bridge = &self.bridge;
+        let Reading { chains, failures } = legacy::read(bridge);
+        let chains = nft::chains(netlink, bridge, nft::FORWARD)?.into_iter().chain(chains);
+        let is_concerned = |chain: &Chain| {
+            ranges.iter().any(|it| if it.addr().is_ipv6() { chain.is_ipv6 } else { chain.is_ipv4 })
+        };
+        // firewalld has rules that drop whatever its zones have not accepted before.
+        let warning = |chain: Chain| match chain.owner() {
+            Owner::Firewalld => chain.against_outside(bridge),
+            _ => chain.against_pods(bridge).or_else(|| chain.against_outside(bridge)),
+        };
+        Ok(chains.filter(is_concerned).filter_map(warning).chain(failures).collect())
+    }
+}
+
+/// Returns the warning about packets between Pods that no rule for the bridge explains.
+fn unexplained<'a>(chains: impl Iterator<Item = &'a Chain>, is_ipv6: bool) -> String {
+    let may_drop =
+        |chain: &&Chain| chain.drops || chain.rules.iter().any(|it| it.verdict == Verdict::Drop);
+    let places: Vec<_> = chains.filter(may_drop).map(|chain| chain.place.to_string()).collect();
+    let places =
+        if places.is_empty() { String::new() } else { format!(" ({})", places.join("; ")) };
+    let family = if is_ipv6 { "IPv6" } else { "IPv4" };
+    format!(
+        "this host drops {family} packets between Pods{places}: find the rule that drops them, in nftables, iptables, \
+         ebtables or tc"
+    )
+}
+
+fn iptables(is_ipv6: bool) -> Owner<'static> {
+    Owner::Iptables(if is_ipv6 { "ip6tables" } else { "iptables" })
+}
+
+impl Chain {
+    fn owner(&self) -> Owner<'_> {
+        match &self.place {
+            Place::Nft { table, .. } if table == "firewalld" => Owner::Firewalld,
+            _ if self.rules.iter().any(|rule| rule.chain.starts_with("ufw")) => Owner::Ufw,
+            Place::Nft { family, table, chain } if *family == "inet" || table != "filter" => {
+                Owner::Nft(family, table, chain)
+            }
+            _ => iptables(self.is_ipv6),
+        }
+    }
+
+    /// Returns a warning if a rule drops all packets of the bridge.
+    fn against_pods(&self, bridge: &str) -> Option<String> {
+        let Rule { chain, handle, .. } = self.rule_against_pods()?;
+        let fix = match (self.owner(), &self.place) {
+            (Owner::Firewalld | Owner::Ufw, _) => self.advice(bridge),
+            (_, Place::Nft { family, table, .. }) => {
+                format!("run `nft delete rule {family} {table} {chain} handle {handle}`")
+            }
+            (_, Place::Legacy { .. }) => "delete the rule".to_owned(),
+        };
+        let place = &self.place;
+        Some(format!(
+            "the host's firewall has a rule that drops packets of {bridge} ({place}): {fix} if Pods should reach each other"
+        ))
+    }
+
+    /// Returns a warning if it drops packets to other networks by default, and the operator has not decided about those
+    /// of Pods.
+    fn against_outside(&self, bridge: &str) -> Option<String> {
+        let decides = |rule: &Rule| {
+            let is_exception = rule.verdict == Verdict::Drop && rule.is_conditional;
+            rule.from_bridge && !rule.to_bridge && !is_exception
+        };
+        (self.drops && !self.rules.iter().any(decides)).then(|| {
+            let (place, advice) = (&self.place, self.advice(bridge));
+            format!(
+                "the host's firewall drops packets from Pods to other networks ({place}): {advice}"
+            )
+        })
+    }
+
+    /// Returns the commands that forward all packets from Pods.
+    pub(super) fn advice(&self, bridge: &str) -> String {
+        match self.owner() {
+            Owner::Firewalld => trust(bridge),
+            Owner::Ufw => format!("run `ufw route allow in on {bridge}`"),
+            Owner::Iptables(program) => format!(
+                "run `{program} -I FORWARD -i {bridge} -j ACCEPT` and `{program} -I FORWARD -o {bridge} -m conntrack \
+                 --ctstate RELATED,ESTABLISHED -j ACCEPT`"
+            ),
+            Owner::Nft(family, table, chain) => {
+                let insert = format!("nft insert rule {family} {table} {chain}");
+                format!(
+                    "run `{insert} iifname {bridge} accept` and `{insert} oifname {bridge} ct state \
+                     established,related accept`"
+                )
+            }
+        }
+    }
+}
+
+impl Owner<'_> {
+    /// Returns the commands that accept DNS queries of Pods.
+    fn allow_dns(&self, bridge: &str) -> String {
+        match self {
+            Self::Firewalld => trust(bridge),
+            Self::Ufw => format!("run `ufw allow in on {bridge} to any port 53`"),
+            Self::Iptables(program) => {
+                let rule =
+                    |kind| format!("{program} -I INPUT -i {bridge} -p {kind} --dport 53 -j ACCEPT");
+                format!("run `{}` and `{}`", rule("udp"), rule("tcp"))
+            }
+            Self::Nft(family, table, chain) => {
+                format!(
+                    "run `nft insert rule {family} {table} {chain} iifname {bridge} th dport 53 accept`"
+                )
+            }
+        }
+    }
+}
+
+fn trust(bridge: &str) -> String {
+    format!(
+        "run `firewall-cmd --permanent --zone=trusted --add-interface={bridge}` and `firewall-cmd --reload`"
+    )
+}

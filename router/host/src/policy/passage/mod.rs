@@ -1,0 +1,262 @@
+//! Finds out with real packets whether those of Pods pass this host. Decision 37 has the reasons.
+//!
+//! The packets enter the bridge through a port of their own. One check sends them, and the next one looks for their
+//! arrival, so the thread never waits.
+
+mod packet;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use ipnet::IpNet;
+use tracing::{info, warn};
+use weft_api::problem::{Code, Problem};
+use weft_effects::policy::PolicyState;
+use weft_names::{CHECK_PORT, Mac, TAP_NAME};
+use weft_netio::tap::{Tap, VNET_HEADER_LEN};
+use weft_policy::nft::{ARRIVED, POLICIES};
+
+use super::firewall::Firewall;
+use super::netlink::Netfilter;
+use super::{Options, compare};
+use crate::tables::{MASQUERADE, OUTSIDE};
+use packet::{Packet, spare_addresses};
+
+/// The number of packets in a row that must be lost before a way counts as blocked.
+const MISSES: u32 = 3;
+/// The source ports. Each packet takes the next one, so that it opens a connection. Linux assigns only lower ones.
+const PORTS: Range<u16> = 61_000..65_000;
+/// The port of the service "discard".
+const DISCARD: u16 = 9;
+/// The length of the test port's queue, in frames.
+const QUEUE: usize = 1000;
+
+/// The port for test packets, and their destinations.
+#[derive(Debug)]
+pub struct TestPort {
+    /// The port. The reconciler keeps it at the bridge.
+    pub tap: Tap,
+    /// The MAC address at which the data plane reflects packets.
+    pub data_plane: Mac,
+    /// The bridge's MAC address.
+    pub bridge: Mac,
+    /// Whether Pods use the DNS server at the host's address.
+    pub has_dns: bool,
+}
+
+/// A way that the packets of Pods take.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Way {
+    /// Through the bridge to the data plane, and back.
+    Pods,
+    /// To port 53 of the host. A rule after those of other software counts the packet, and drops it.
+    Dns,
+    /// To another network. It ends in the same way, before it leaves the host.
+    Outside,
+}
+
+impl Way {
+    /// Returns the time between two tests while no firewall changes. A firewall may log each packet that it drops.
+    fn interval(self) -> Duration {
+        Duration::from_secs(if self == Self::Pods { 3 } else { 60 })
+    }
+
+    fn code(self) -> Code {
+        match self {
+            Self::Pods => Code::PodsBlocked,
+            Self::Dns => Code::DnsBlocked,
+            Self::Outside => Code::OutsideBlocked,
+        }
+    }
+}
+
+/// The tests of one way in one address family.
+#[derive(Debug, Default)]
+struct Test {
+    /// The time of the next packet; `None` for at once.
+    due: Option<Instant>,
+    /// The number of arrivals before the packet that is under way.
+    pending: Option<u64>,
+    /// The number of lost packets since the last one that arrived.
+    misses: u32,
+    problem: Option<Problem>,
+}
+
+/// The evidence about this host, and the firewall that may explain it.
+#[derive(Debug)]
+pub(super) struct Passage {
+    port: TestPort,
+    ranges: Vec<IpNet>,
+    netlink: Netfilter,
+    firewall: Firewall,
+    tests: BTreeMap<(Way, IpNet), Test>,
+    /// The numbers of packets that the data plane has reflected, of IPv4 and of IPv6.
+    reflected: [u64; 2],
+    /// The number of frames for which the two TAPs had no room, when it was last read.
+    overflows: u64,
+    token: [u8; 8],
+    source_ports: std::iter::Cycle<Range<u16>>,
+}
+
+impl Passage {
+    pub(super) fn new(options: &Options, port: TestPort) -> Self {
+        Self {
+            port,
+            ranges: options.ranges.clone(),
+            netlink: Netfilter::default(),
+            firewall: Firewall::new(options.bridge.clone()),
+            tests: BTreeMap::new(),
+            reflected: [0; 2],
+            overflows: 0,
+            token: RandomState::new().hash_one(()).to_ne_bytes(),
+            source_ports: PORTS.cycle(),
+        }
+    }
+
+    /// Lets packets between Pods pass the host's firewall, and continues the tests. `state` is the one in force: without
+    /// Weft's rules, nothing can be tested. Returns the ways that are blocked.
+    pub(super) fn check(&mut self, state: Option<&PolicyState>, masquerades: bool) -> Vec<Problem> {
+        let is_blocked = self.tests.iter().any(|((way, _), it)| *way == Way::Pods && it.misses > 1);
+        let has_changed = self.firewall.open(&mut self.netlink, is_blocked);
+        if let Some(state) = state {
+            let mut before = std::mem::take(&mut self.tests);
+            for range in self.ranges.clone() {
+                let has_gateway = gateway(state, range).is_some();
+                let ways = [
+                    Some(Way::Pods),
+                    (has_gateway && self.port.has_dns).then_some(Way::Dns),
+                    (has_gateway && masquerades).then_some(Way::Outside),
+                ];
+                for way in ways.into_iter().flatten() {
+                    let mut test = before.remove(&(way, range)).unwrap_or_default();
+                    self.judge(&mut test, way, range);
+                    if has_changed || test.due.is_none_or(|due| due <= Instant::now()) {
+                        self.send(&mut test, way, range, state);
+                    }
+                    self.tests.insert((way, range), test);
+                }
+            }
+        }
+        let mut problems: Vec<_> =
+            self.tests.values().filter_map(|test| test.problem.clone()).collect();
+        problems.dedup();
+        problems
+    }
+
+    /// Deletes Weft's rules in the host's firewall.
+    pub(super) fn close(&mut self) {
+        self.firewall.restore(&mut self.netlink);
+    }
+
+    /// Finds out what has become of the last packet.
+    fn judge(&mut self, test: &mut Test, way: Way, range: IpNet) {
+        let Some(before) = test.pending.take() else { return };
+        let arrivals = self.arrivals(way, range);
+        if arrivals.is_some_and(|arrivals| arrivals > before) {
+            test.misses = 0;
+            if let Some(problem) = test.problem.take() {
+                info!(code = problem.code, "test packets pass the host again");
+            }
+            return;
+        }
+        // A counter that was replaced shows nothing. Neither does a queue that a Pod has filled.
+        if arrivals == Some(before) && !(way == Way::Pods && self.has_overflowed()) {
+            test.misses = test.misses.saturating_add(1);
+        }
+        if test.misses < MISSES || way == Way::Pods {
+            test.due = None;
+        }
+        if test.misses >= MISSES {
+            let why = self.firewall.explain(&mut self.netlink, way, range.addr().is_ipv6());
+            let problem = why.map(|why| way.code().with(why));
+            if let Some(new) = problem.as_ref().filter(|_| problem != test.problem) {
+                warn!("{}", new.message);
+            }
+            test.problem = problem;
+        }
+    }
+
+    fn send(&mut self, test: &mut Test, way: Way, range: IpNet, state: &PolicyState) {
+        test.due = Some(Instant::now() + way.interval());
+        let Some(packet) = self.packet(way, range, state) else {
+            (test.misses, test.problem) = (0, None);
+            return;
+        };
+        test.pending = self.arrivals(way, range);
+        // It fails while the port is down. The packet is lost then, as that of a Pod might be.
+        let _ = test.pending.map(|_| self.port.tap.send(&packet.encode()));
+    }
+
+    /// Returns the packet for a way, unless the host has no such way.
+    fn packet(&mut self, way: Way, range: IpNet, state: &PolicyState) -> Option<Packet> {
+        let gateway = gateway(state, range);
+        let local: BTreeSet<IpAddr> =
+            state.ports.values().flat_map(|port| &port.addresses).copied().collect();
+        let [source, other] = spare_addresses(range, gateway, &local)?;
+        // If Weft's rule is missing, the hop limit ends the packet at the next router at the latest.
+        let (next_hop, destination, hop_limit) = match way {
+            Way::Pods => (self.port.data_plane, (other, DISCARD).into(), 64),
+            Way::Dns => (self.port.bridge, (gateway?, 53).into(), 1),
+            Way::Outside => {
+                let outside = OUTSIDE.into_iter().find(|it| it.is_ipv6() == source.is_ipv6());
+                (self.port.bridge, outside.filter(|it| has_route(*it))?, 2)
+            }
+        };
+        let source = (source, self.source_ports.next()?).into();
+        Some(Packet { next_hop, source, destination, hop_limit, token: self.token })
+    }
+
+    /// Returns the number of packets that have reached the end of a way.
+    fn arrivals(&mut self, way: Way, range: IpNet) -> Option<u64> {
+        let family = usize::from(range.addr().is_ipv6());
+        let table = match way {
+            Way::Pods => {
+                self.count_reflected();
+                return self.reflected.get(family).copied();
+            }
+            Way::Dns => &POLICIES,
+            Way::Outside => &MASQUERADE,
+        };
+        compare::counters(&mut self.netlink, table, ARRIVED).ok()?.get(family).copied()
+    }
+
+    fn count_reflected(&mut self) {
+        /// The place of the EtherType's first byte.
+        const KIND: usize = VNET_HEADER_LEN + 12;
+        let mut buffer = [0; 128];
+        for _ in 0..QUEUE {
+            let Ok(len) = self.port.tap.recv(&mut buffer) else { return };
+            if buffer.get(..len).is_some_and(|frame| frame.ends_with(&self.token)) {
+                let [ipv4, ipv6] = &mut self.reflected;
+                *if buffer[KIND] == 0x86 { ipv6 } else { ipv4 } += 1;
+            }
+        }
+    }
+
+    /// Returns whether one of the two TAPs has dropped frames since the last call, because its queue was full.
+    fn has_overflowed(&mut self) -> bool {
+        /// The column with the dropped frames of the direction towards the daemon.
+        const DROPPED: usize = 11;
+        let devices = std::fs::read_to_string("/proc/thread-self/net/dev").unwrap_or_default();
+        let rows = devices.lines().filter_map(|row| row.trim_start().split_once(':'));
+        let rows = rows.filter(|(name, _)| [TAP_NAME, CHECK_PORT].contains(name));
+        let dropped =
+            |(_, row): (_, &str)| row.split_whitespace().nth(DROPPED)?.parse::<u64>().ok();
+        let overflows = rows.filter_map(dropped).sum();
+        std::mem::replace(&mut self.overflows, overflows) < overflows
+    }
+}
+
+fn gateway(state: &PolicyState, range: IpNet) -> Option<IpAddr> {
+    state.gateway.addresses.iter().copied().find(|address| range.contains(address))
+}
+
+/// Returns whether the host has a route to an address. This sends nothing.
+fn has_route(to: SocketAddr) -> bool {
+    let any: IpAddr =
+        if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    UdpSocket::bind((any, 0)).and_then(|socket| socket.connect(to)).is_ok()
+}

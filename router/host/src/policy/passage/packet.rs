@@ -1,0 +1,95 @@
+//! The test packets, and their addresses.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use ipnet::IpNet;
+use weft_names::{CHECK_MAC, Mac};
+use weft_netio::tap::VNET_HEADER_LEN;
+
+use crate::policy::transaction::octets;
+
+const UDP: u8 = 17;
+/// The length of a datagram: its header, and the token.
+const UDP_LEN: u8 = 16;
+
+/// A UDP datagram from the test port.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Packet {
+    pub(super) next_hop: Mac,
+    pub(super) source: SocketAddr,
+    pub(super) destination: SocketAddr,
+    pub(super) hop_limit: u8,
+    pub(super) token: [u8; 8],
+}
+
+impl Packet {
+    /// Returns the frame behind a virtio-net header.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let Self { source, destination, hop_limit, .. } = *self;
+        let ends = [octets(source.ip()), octets(destination.ip())].concat();
+        let (kind, header) = if source.is_ipv4() {
+            // RFC 791, section 3.1.
+            let start = [0x45, 0, 0, 20 + UDP_LEN, 0, 0, 0x40, 0, hop_limit, UDP];
+            ([0x08, 0x00], [&start[..], &checksum(&[&start, &ends])].concat())
+        } else {
+            // RFC 8200, section 3.
+            ([0x86, 0xdd], vec![0x60, 0, 0, 0, 0, UDP_LEN, UDP, hop_limit])
+        };
+        let udp =
+            [source.port(), destination.port(), UDP_LEN.into()].map(u16::to_be_bytes).concat();
+        let sum = checksum(&[&ends, &[0, UDP, 0, UDP_LEN], &udp, &self.token]);
+        let macs = [self.next_hop.octets(), CHECK_MAC.octets()].concat();
+        [&[0; VNET_HEADER_LEN][..], &macs, &kind, &header, &ends, &udp, &sum, &self.token].concat()
+    }
+}
+
+/// Returns the Internet checksum (RFC 1071) of parts with even lengths. It is never zero, which UDP reserves.
+fn checksum(parts: &[&[u8]]) -> [u8; 2] {
+    let words = parts.iter().flat_map(|part| part.as_chunks().0);
+    let sum: u32 = words.map(|word| u32::from(u16::from_be_bytes(*word))).sum();
+    let [.., high, low] = (0xffff - sum % 0xffff).to_be_bytes();
+    [high, low]
+}
+
+/// Returns two addresses of a range that are not in use on this host, so that no policy applies to them here. They follow
+/// the host's own address, because the errors of a firewall should stay on this node.
+///
+/// The first and the last address are left out: reverse path filters refuse them.
+pub(super) fn spare_addresses(
+    range: IpNet,
+    gateway: Option<IpAddr>,
+    local: &BTreeSet<IpAddr>,
+) -> Option<[IpAddr; 2]> {
+    let number = |address| match address {
+        IpAddr::V4(address) => u128::from(address.to_bits()),
+        IpAddr::V6(address) => address.to_bits(),
+    };
+    let address = |number| match range {
+        IpNet::V4(_) => u32::try_from(number).ok().map(|it| Ipv4Addr::from_bits(it).into()),
+        IpNet::V6(_) => Some(IpAddr::V6(Ipv6Addr::from_bits(number))),
+    };
+    let (first, last) = (number(range.network()), number(range.broadcast()));
+    let own = gateway.map_or(last, number);
+    let around = (own.saturating_add(1)..last).chain((first.saturating_add(1)..own).rev());
+    let mut spare = around.filter_map(address).filter(|address| !local.contains(address));
+    Some([spare.next()?, spare.next()?])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spare_addresses_belong_neither_to_local_pods_nor_to_the_ends_of_the_range() {
+        let at = |last: u8| IpAddr::from([10, 0, 0, last]);
+        let spare = |gateway: Option<u8>, local: &[u8]| {
+            let local = local.iter().copied().map(at).collect();
+            spare_addresses("10.0.0.0/29".parse().unwrap(), gateway.map(at), &local)
+        };
+        assert_eq!(spare(None, &[5]), Some([at(6), at(4)]));
+        assert_eq!(spare(Some(2), &[3]), Some([at(4), at(5)]));
+        assert_eq!(spare(Some(5), &[2, 3, 4]), Some([at(6), at(1)]));
+        assert_eq!(spare(Some(5), &[1, 2, 3, 4]), None);
+    }
+}
