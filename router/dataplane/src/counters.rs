@@ -83,7 +83,7 @@ drop_reasons! {
     NoRoute = "no_route",
     /// To a peer: the session key has sealed its maximum number of packets.
     KeyExhausted = "key_exhausted",
-    /// To a peer: the sealed packet is longer than the network interface allows.
+    /// In either direction: a packet is longer than the network interface allows, and cannot be divided.
     TooBig = "too_big",
     /// To a peer: the kernel refused to send the packet for another reason.
     SendFailed = "send_failed",

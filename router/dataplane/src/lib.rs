@@ -15,6 +15,7 @@ mod arp;
 mod bucket;
 mod classify;
 mod counters;
+mod fragment;
 mod frame;
 #[doc(hidden)]
 pub mod fuzzing;

@@ -10,9 +10,9 @@ mod join;
 mod layout;
 mod split;
 #[cfg(test)]
-mod testing;
+pub(crate) mod testing;
 mod vnet;
 
 pub(crate) use join::{Joiner, Written};
 pub(crate) use split::split;
-pub(crate) use vnet::{GsoState, VnetHeader, gso_state, has_partial_checksum};
+pub(crate) use vnet::{GsoState, VnetHeader, complete_checksum, gso_state, has_partial_checksum};

@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use ipnet::IpNet;
 use weft_crypto::{Opener, PeerName, ReceiverIndex, Sealer};
 use weft_names::Mac;
-use weft_path::{Path, PeerGroups, RelayRoute, ShortId, data_plane_mac};
+use weft_path::{ETHERNET_LEN, Path, PeerGroups, RelayRoute, ShortId, data_plane_mac};
 
 use crate::PeerTraffic;
+use crate::frame::{Content, Frame};
 use crate::ranges::{Key, RangeMap};
 use crate::tunnel::Tunnel;
 
@@ -124,6 +125,10 @@ pub struct TablesSpec {
     pub confined: BTreeSet<PeerSlot>,
     /// The addresses at this host's bridge, with their actual MAC addresses.
     pub local: Vec<(IpAddr, Mac)>,
+    /// The MTU of this node. Longer packets from peers are divided.
+    pub mtu: Option<u32>,
+    /// The addresses of local Pods with a smaller MTU, and that MTU.
+    pub narrow: BTreeMap<IpAddr, u32>,
     /// The address ranges of the mesh.
     pub ranges: Vec<IpNet>,
     /// The host's own addresses at the bridge.
@@ -160,6 +165,10 @@ pub struct Tables {
     confined: BTreeSet<PeerSlot>,
     /// Invariant: sorted by address, without duplicate addresses.
     local: Vec<(IpAddr, Mac)>,
+    mtu: u32,
+    narrow: BTreeMap<IpAddr, u32>,
+    /// The length of the longest frame that all local Pods accept.
+    safe_len: usize,
     ranges: Vec<IpNet>,
     gateways: Vec<IpAddr>,
     us: ShortId,
@@ -217,6 +226,8 @@ impl Tables {
             sessions,
             confined,
             mut local,
+            mtu,
+            narrow,
             ranges,
             gateways,
             us,
@@ -271,6 +282,9 @@ impl Tables {
         sessions.dedup_by_key(|session| session.rx.receiver.0);
         local.sort_by_key(|(ip, _)| *ip);
         local.dedup_by_key(|(ip, _)| *ip);
+        let mtu = mtu.unwrap_or(u16::MAX.into());
+        let least = narrow.values().copied().fold(mtu, u32::min);
+        let safe_len = ETHERNET_LEN + usize::try_from(least).unwrap_or_default();
         let generation = GENERATIONS.fetch_add(1, Ordering::Relaxed);
         let data_plane_mac = us.as_ref().map(data_plane_mac);
         let us = us.as_ref().map(ShortId::from).unwrap_or_default();
@@ -293,6 +307,9 @@ impl Tables {
             sessions,
             confined,
             local,
+            mtu,
+            narrow,
+            safe_len,
             ranges,
             gateways,
             us,
@@ -414,6 +431,23 @@ impl Tables {
     pub(crate) fn local_mac(&self, ip: IpAddr) -> Option<Mac> {
         let place = self.local.binary_search_by_key(&ip, |(ip, _)| *ip).ok()?;
         self.local.get(place).map(|(_, mac)| *mac)
+    }
+
+    /// Returns the MTU of a frame's local receiver, if the frame exceeds it.
+    #[inline]
+    pub(crate) fn exceeded_mtu(&self, frame: &[u8]) -> Option<usize> {
+        if frame.len() <= self.safe_len {
+            return None;
+        }
+        let parsed = Frame::parse(frame).ok()?;
+        let own = match parsed.content {
+            _ if parsed.destination.is_group() => return Some(self.safe_len - ETHERNET_LEN),
+            Content::Ipv4 { destination, .. } => self.narrow.get(&destination.into()),
+            Content::Ipv6 { destination, .. } => self.narrow.get(&destination.into()),
+            _ => None,
+        };
+        let mtu = usize::try_from(*own.unwrap_or(&self.mtu)).ok()?;
+        (frame.len() > ETHERNET_LEN + mtu).then_some(mtu)
     }
 
     pub(crate) fn generation(&self) -> u64 {

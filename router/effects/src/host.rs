@@ -57,6 +57,8 @@ pub enum PortNews {
     Present {
         /// Its hairpin mode, if its creator has set it up completely.
         hairpin: Option<bool>,
+        /// Its MTU.
+        mtu: Option<u32>,
     },
     /// The interface does not exist.
     Missing,

@@ -64,7 +64,7 @@ pub use link::{CloseCode, LinkId, host_at, is_virtual, virtual_address};
 use membership::Membership;
 pub use membership::{SavedMembership, plan_orders, statement_log};
 pub use mesh::Mesh;
-pub use mesh::{Fault, LinkDecision, LinkInfo, PeerLink};
+pub use mesh::{Fault, LinkDecision, LinkInfo, PeerLink, SharedSettings};
 pub use naming::resolve;
 pub use output::{Caller, Output, Reset, ResetCause};
 pub use pods::{HostAtStart, Pods};
@@ -414,7 +414,7 @@ impl Engine {
             HostEvent::Disconnected { token, result } => {
                 self.pods.handle_disconnected(token, result)
             }
-            HostEvent::Ports(news) => self.pods.handle_ports(news, now),
+            HostEvent::Ports(news) => self.tables_changed |= self.pods.handle_ports(news, now),
             HostEvent::Problems(problems) => {
                 if let Some(why) = problems
                     .failure

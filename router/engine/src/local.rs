@@ -17,6 +17,11 @@ impl Engine {
         attachments.flat_map(|attachment| &attachment.ips).map(|ip| ip.addr()).collect()
     }
 
+    /// Returns the MTU of this node.
+    pub fn mtu(&self) -> u32 {
+        self.settings.mtu
+    }
+
     /// Returns the MAC address for each address of a Pod on this node, and of the host itself.
     pub fn local_addresses(&self) -> Vec<(IpAddr, Mac)> {
         let mut local = Vec::new();

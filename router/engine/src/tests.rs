@@ -233,6 +233,7 @@ fn link(id: u64, peer: u8, dialled: bool, boot_id: u64, dial_number: u64) -> Lin
         dial_number,
         suite: weft_crypto::Suite::ChaCha20Poly1305,
         levels: weft_gossip::Levels::default(),
+        settings: SharedSettings::default(),
         credentials: rights::credentials(peer),
         carries_packets: true,
     }

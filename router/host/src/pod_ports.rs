@@ -9,7 +9,7 @@ use weft_names::Mac;
 
 use crate::interface::{Interface, Role, port_options, subject};
 use crate::repairs::Repairs;
-use crate::{Bridge, HostError, name_of, ports_of};
+use crate::{Bridge, HostError, mtu_of, name_of, ports_of};
 
 /// The time for which a new port is left to the program that sets it up.
 const WIRING: Duration = Duration::from_secs(3);
@@ -31,6 +31,8 @@ pub(crate) struct Ports {
 struct Known {
     wanted: PodPort,
     state: State,
+    /// The MTU that was reported last.
+    mtu: Option<u32>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,7 +61,8 @@ impl Ports {
                 repairs.forget(&subject(&name));
                 self.suspects.insert(name.clone());
             }
-            ports.insert(name, Known { wanted, state: known.map_or(first, |known| known.state) });
+            let (state, mtu) = known.map_or((first, None), |known| (known.state, known.mtu));
+            ports.insert(name, Known { wanted, state, mtu });
         }
         before.keys().for_each(|name| repairs.forget(&subject(name)));
         (self.ports, self.may_connect) = (Some(ports), order.may_connect);
@@ -138,7 +141,8 @@ impl Ports {
         bridge: &Bridge,
         repairs: &mut Repairs,
     ) -> Result<bool, HostError> {
-        let Some(Known { wanted, state }) = self.ports.as_mut().and_then(|all| all.get_mut(name))
+        let Some(Known { wanted, state, mtu }) =
+            self.ports.as_mut().and_then(|all| all.get_mut(name))
         else {
             return Ok(true);
         };
@@ -161,7 +165,10 @@ impl Ports {
             repairs.forget(&subject(name));
             let end = if let State::Wiring(end) = *state { end } else { Instant::now() + WIRING };
             if !matches!(std::mem::replace(state, State::Wiring(end)), State::Wiring(_)) {
-                self.news.push((name.to_owned(), PortNews::Present { hairpin: None }));
+                self.news.push((
+                    name.to_owned(),
+                    PortNews::Present { hairpin: None, mtu: mtu_of(&found) },
+                ));
             }
             if !is_right && Instant::now() < end {
                 return Ok(false);
@@ -176,11 +183,12 @@ impl Ports {
             added
                 .map_err(HostError::during(format!("send frames for {} to {name}", wanted.mac)))?;
         }
-        if std::mem::replace(state, State::Wired(index)) != State::Wired(index) {
+        let is_resized = std::mem::replace(mtu, mtu_of(&found)) != *mtu;
+        if std::mem::replace(state, State::Wired(index)) != State::Wired(index) || is_resized {
             let hairpin = port_options(&found).contains(&InfoBridgePort::HairpinMode(true));
             self.news.push((
                 name.to_owned(),
-                PortNews::Present { hairpin: is_right.then_some(hairpin) },
+                PortNews::Present { hairpin: is_right.then_some(hairpin), mtu: *mtu },
             ));
         }
         Ok(true)

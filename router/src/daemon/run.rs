@@ -183,6 +183,7 @@ impl Running {
             dial_number: new.dial_number,
             suite: new.suite,
             levels: new.levels,
+            settings: new.settings.clone(),
             credentials: new.credentials.clone(),
             carries_packets: new.carries_packets,
         };

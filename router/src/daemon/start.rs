@@ -17,7 +17,7 @@ use weft_crypto::{Identity, MeshSecret, RekeyTimes, Secrets, Suite, SuitePolicy}
 use weft_dataplane::{DataEvent, Dataplane, DataplaneConfig, QueuePair, Tables};
 use weft_engine::{
     Engine, HostAtStart, Kind, KubernetesSettings, Restored, SavedMembership, Settings,
-    read_attachments,
+    SharedSettings, read_attachments,
 };
 use weft_gossip::{Level, Trust};
 use weft_host::policy::{Enforcer, Options, TestPort};
@@ -290,6 +290,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         trust: ArcSwap::from_pointee(trust),
         levels: ArcSwap::from_pointee(engine.mesh.node.levels()),
         offer: config.cipher.offer(),
+        settings: SharedSettings { mtu: Some(mtu), dns_domain: config.served_domain().cloned() },
         rekey: RekeyTimes::with_max_age(config.rekey_interval),
     };
     let ends = (dataplane.relay_sender(), dataplane.tunnel_receiver());
@@ -519,18 +520,19 @@ fn restore(
 }
 
 async fn overlay_mtu(netlink: &rtnetlink::Handle, config: &Config) -> Result<u32, LaunchError> {
-    match config.mtu {
-        Some(mtu) => Ok(mtu.into()),
-        None => {
-            let peers: Vec<IpAddr> =
-                config.peers.iter().filter_map(|peer| peer.host.parse().ok()).collect();
-            let underlay = weft_host::underlay_mtu(netlink, &peers).await?;
-            // This leaves room for an IPv6 header on the underlay, because a peer with an IPv6 address may join at any
-            // time.
-            let mtu = weft_path::pod_mtu(underlay, Ipv6Addr::UNSPECIFIED.into());
-            Ok(mtu.unwrap_or(weft_path::MIN_POD_MTU))
-        }
+    if let Some(mtu) = config.mtu {
+        return Ok(mtu.into());
     }
+    // Running Pods cannot change theirs. If the underlay's has become smaller, the paths adapt.
+    if let Some(mtu) = weft_host::mtu_in_use(netlink, &config.bridge).await? {
+        return Ok(mtu.max(weft_path::MIN_POD_MTU));
+    }
+    let peers: Vec<IpAddr> =
+        config.peers.iter().filter_map(|peer| peer.host.parse().ok()).collect();
+    let underlay = weft_host::underlay_mtu(netlink, &peers).await?;
+    // This leaves room for an IPv6 header on the underlay, because a peer with an IPv6 address may join at any time.
+    let mtu = weft_path::pod_mtu(underlay, Ipv6Addr::UNSPECIFIED.into());
+    Ok(mtu.unwrap_or(weft_path::MIN_POD_MTU))
 }
 
 /// Returns one worker for each processor, but not so many that networking occupies all processors of a large host.

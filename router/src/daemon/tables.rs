@@ -74,6 +74,8 @@ pub(super) fn build(
         sessions,
         confined,
         local: engine.local_addresses(),
+        mtu: Some(engine.mtu()),
+        narrow: engine.pods.narrow_addresses(),
         ranges: ranges.to_vec(),
         gateways: engine.gateways(),
         us: Some(us),

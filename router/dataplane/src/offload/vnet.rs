@@ -151,7 +151,7 @@ pub(crate) fn gso_state(header: VnetHeader, frame: &mut [u8]) -> Result<GsoState
         if has_partial_checksum(header, frame).is_ok() {
             return Ok(GsoState::Single(header));
         }
-        complete_checksum(&vnet, frame).ok_or(DropReason::Offload)?;
+        complete_checksum(vnet.encode(), frame).ok_or(DropReason::Offload)?;
         return Ok(GsoState::Single(COMPLETE));
     }
     let layout = Layout::parse(frame).filter(|layout| layout.end == frame.len());
@@ -198,7 +198,8 @@ fn points_at(vnet: &VnetFields, layout: &Layout) -> bool {
 }
 
 /// Completes a partial checksum, wherever it is.
-fn complete_checksum(vnet: &VnetFields, frame: &mut [u8]) -> Option<()> {
+pub(crate) fn complete_checksum(header: VnetHeader, frame: &mut [u8]) -> Option<()> {
+    let vnet = VnetFields::decode(header);
     let start = usize::from(vnet.checksum_start);
     let at = start + usize::from(vnet.checksum_offset);
     part::<2>(frame, at)?;

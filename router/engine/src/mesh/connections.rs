@@ -53,7 +53,11 @@ impl Mesh {
         let quality = selected.map(|path| path.monitor.quality());
         let sealed = self.paths.selected(peer).filter(|_| !paths.uses_kernel());
         let limit = sealed.map_or(usize::MAX, |(_, limit)| limit.bytes);
-        let mtu = self.settings.mtu.min(pod_mtu_within(limit));
+        let mtu = link
+            .settings
+            .mtu
+            .into_iter()
+            .fold(self.settings.mtu.min(pod_mtu_within(limit)), u32::min);
         let (faults, quarantine_s) = self.quarantine().summary(peer, now);
         Some(Connection {
             direction: direction(link.outbound),

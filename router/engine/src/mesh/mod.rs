@@ -6,6 +6,7 @@
 //! | `neighbours`, `growth` | which nodes this one is connected to, and for what |
 //! | `paths` | the paths to each peer |
 //! | `rejoin` | finds peers again |
+//! | `shared_settings` | compares the settings of peers |
 //! | `vacated` | targets whose node is gone |
 //! | `quarantine` | members that violate the protocol |
 //! | `connections`, `nodes`, `ping` | what operators see of all this |
@@ -20,6 +21,7 @@ mod peers;
 mod ping;
 mod quarantine;
 mod rejoin;
+mod shared_settings;
 mod vacated;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -48,6 +50,7 @@ use ping::Pings;
 pub use quarantine::Fault;
 use quarantine::Quarantine;
 use rejoin::Rejoin;
+pub use shared_settings::SharedSettings;
 
 /// The state machine of this node's place in the mesh.
 pub struct Mesh {
@@ -265,6 +268,7 @@ impl Mesh {
         let mut all: Vec<_> = Code::Overloaded.each(self.paths.overload_warning()).collect();
         all.extend(Code::ConnectionLimit.each(self.limit_warning(now)));
         all.extend(Code::KernelPath.each(self.kernel_failures.iter()));
+        all.extend(Code::SettingsDiffer.each(self.setting_warnings()));
         all.extend(Code::WrongSecret.each(self.wrong_secret_warning(now)));
         all.extend(Code::CannotConnect.each(self.mismatch_warnings(now)));
         all.extend(Code::FaultyNode.each(self.quarantine_warnings(now)));

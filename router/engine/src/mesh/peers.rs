@@ -8,8 +8,8 @@ use tracing::{debug, info, warn};
 use weft_crypto::{PeerName, Suite};
 use weft_gossip::{Credentials, DialError, Endpoint, Levels, Retry, Time};
 
-use super::Mesh;
 use super::link_use::{LinkUse, Need};
+use super::{Mesh, SharedSettings};
 use crate::link::{CloseCode, LinkId, host_at, is_virtual};
 use crate::output::Output;
 
@@ -39,6 +39,8 @@ pub struct LinkInfo {
     pub suite: Suite,
     /// The peer's feature levels.
     pub levels: Levels,
+    /// The peer's settings.
+    pub settings: SharedSettings,
     /// The certificates that the peer showed.
     pub credentials: Credentials,
     /// Whether the connection can also carry data packets.
@@ -67,6 +69,7 @@ pub struct PeerLink {
     pub suite: Suite,
     /// The peer's feature levels when it connected.
     pub levels: Levels,
+    pub(super) settings: SharedSettings,
     /// The certificates that the peer showed when it connected.
     pub(super) credentials: Credentials,
     /// Whether the peer may send packets from addresses outside the mesh.
@@ -371,6 +374,7 @@ impl Mesh {
             outbound: new.dialled.is_some(),
             suite: new.suite,
             levels: new.levels,
+            settings: new.settings.clone(),
             credentials: new.credentials.clone(),
             outside_sources: self
                 .node

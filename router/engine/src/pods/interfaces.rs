@@ -6,6 +6,7 @@
 //! a warning and stays.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -17,7 +18,7 @@ use weft_names::host_ifname;
 
 use super::Pods;
 use super::attachments::{AttachmentKey, allocation_key, key_of};
-use super::disconnected::join;
+use super::disconnected::{describe_pod, join};
 
 /// The time between the end of an interface and the release of its addresses. The runtime usually asks for it meanwhile.
 const SETTLING: Duration = Duration::from_secs(1);
@@ -62,6 +63,7 @@ struct Interface {
     key: AttachmentKey,
     evidence: Evidence,
     missing_since: Option<Time>,
+    mtu: Option<u32>,
 }
 
 /// The reason to believe that an interface was Weft's veth.
@@ -96,9 +98,10 @@ impl Interfaces {
             return;
         }
         let name = port_name(attachment);
-        let missing_since = self.0.get(&name).and_then(|known| known.missing_since);
+        let (missing_since, mtu) =
+            self.0.get(&name).map_or((None, None), |it| (it.missing_since, it.mtu));
         let evidence = deadline.map_or(Evidence::None, Evidence::Promised);
-        self.0.insert(name, Interface { key: key_of(attachment), evidence, missing_since });
+        self.0.insert(name, Interface { key: key_of(attachment), evidence, missing_since, mtu });
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {
@@ -152,15 +155,52 @@ impl Pods {
         self.interfaces.0.iter().filter_map(port).collect()
     }
 
-    /// Handles the news that ports have appeared or disappeared.
-    pub(crate) fn handle_ports(&mut self, news: Vec<(String, PortNews)>, now: Time) {
+    /// Returns the Pods whose MTU is known, with that MTU.
+    fn mtus(&self) -> impl Iterator<Item = (&Attachment, u32)> {
+        let present = self.interfaces.0.values().filter(|it| it.missing_since.is_none());
+        present
+            .filter_map(|it| Some((it.mtu?, &it.key)))
+            .filter_map(|(mtu, key)| Some((self.attachments.get(key)?, mtu)))
+    }
+
+    /// Returns the addresses of Pods with a smaller MTU than the node, and that MTU.
+    pub fn narrow_addresses(&self) -> BTreeMap<IpAddr, u32> {
+        let narrow = self.mtus().filter(|(_, mtu)| *mtu < self.settings.mtu);
+        narrow.flat_map(|(pod, mtu)| pod.ips.iter().map(move |ip| (ip.addr(), mtu))).collect()
+    }
+
+    /// Returns a warning if the bridge drops large packets of a Pod, because another port has a smaller MTU.
+    pub(super) fn mtu_warning(&self) -> Option<String> {
+        let (widest, most) = self.mtus().max_by_key(|(_, mtu)| *mtu)?;
+        let (narrowest, least) = self.mtus().min_by_key(|(_, mtu)| *mtu)?;
+        let (own, wide) = (self.settings.mtu, describe_pod(widest));
+        if most > own {
+            return Some(format!(
+                "{wide} has an MTU of {most}, but this node one of {own}, so its large packets are lost: recreate the Pod"
+            ));
+        }
+        (least < most).then(|| {
+            format!(
+                "{} has an MTU of {least}, so large UDP packets from {wide} with {most} do not reach it: recreate the Pod with \
+                 the same MTU",
+                describe_pod(narrowest)
+            )
+        })
+    }
+
+    /// Handles the news that ports have appeared, changed or disappeared. Returns whether that may change
+    /// [`Self::narrow_addresses`].
+    pub(crate) fn handle_ports(&mut self, news: Vec<(String, PortNews)>, now: Time) -> bool {
+        let mut is_narrow = false;
         for (name, news) in news {
             let Some(interface) = self.interfaces.0.get_mut(&name) else { continue };
-            let PortNews::Present { hairpin } = news else {
+            let PortNews::Present { hairpin, mtu } = news else {
                 interface.missing_since = Some(now);
                 continue;
             };
             (interface.evidence, interface.missing_since) = (Evidence::Seen, None);
+            let before = std::mem::replace(&mut interface.mtu, mtu);
+            is_narrow |= before.into_iter().chain(mtu).any(|mtu| mtu < self.settings.mtu);
             // Callers of earlier releases did not say that they create a veth.
             let lacks_mode =
                 self.attachments.get(&interface.key).is_some_and(|it| it.hairpin.is_none());
@@ -171,6 +211,7 @@ impl Pods {
                 attachment.hairpin = hairpin;
             }
         }
+        is_narrow
     }
 
     /// Releases the addresses of interfaces that have been gone for long enough.

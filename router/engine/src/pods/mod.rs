@@ -160,6 +160,7 @@ impl Pods {
         all.extend(Code::HostDamaged.each(self.exposure.warning()));
         all.extend(Code::PodDisconnected.each(self.gateway_warning()));
         all.extend(Code::LeakedAddresses.each(self.interfaces.warning(now)));
+        all.extend(Code::PodMtu.each(self.mtu_warning()));
         all.extend(Code::ManyGroups.each(self.groups.warning()));
         all.extend(Code::PodUnconfirmed.each(self.carried_warnings(node)));
         all

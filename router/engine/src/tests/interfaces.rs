@@ -48,7 +48,7 @@ impl Node {
     }
 }
 
-const PRESENT: PortNews = PortNews::Present { hairpin: Some(false) };
+const PRESENT: PortNews = PortNews::Present { hairpin: Some(false), mtu: None };
 
 #[test]
 fn interface_that_never_appears_is_released_only_if_it_was_promised() {

@@ -23,7 +23,7 @@ use weft_crypto::{
     Certificate, DATA_EXPORTER_LABEL, EXPORTER_LEN, NoCommonSuite, Offer, PeerName, ReceiverIndex,
     RekeyTimes, Role, SessionKeys, Signature, Suite, negotiate,
 };
-use weft_engine::CloseCode;
+use weft_engine::{CloseCode, SharedSettings};
 use weft_gossip::{
     Credentials, LevelMismatch, Levels, NotMember, Trust, decode_certificates, encode_certificates,
 };
@@ -55,6 +55,8 @@ pub(in crate::daemon) struct LocalNode {
     pub(in crate::daemon) levels: ArcSwap<Levels>,
     /// The cipher suites for data packets.
     pub(in crate::daemon) offer: Offer,
+    /// The settings that peers compare with theirs.
+    pub(in crate::daemon) settings: SharedSettings,
     /// The times at which session keys are changed.
     pub(in crate::daemon) rekey: RekeyTimes,
 }
@@ -309,7 +311,14 @@ async fn exchange_hellos(
 ) -> Result<Admitted, HandshakeError> {
     let receiver = ReceiverIndex(u32::from_le_bytes(random()));
     let levels = **local.levels.load();
-    let ours = Hello { boot_id: local.boot_id, dial_number, receiver, offer: local.offer, levels };
+    let ours = Hello {
+        boot_id: local.boot_id,
+        dial_number,
+        receiver,
+        offer: local.offer,
+        levels,
+        settings: local.settings.clone(),
+    };
     frame::write(&mut send, FrameType::Hello, &ours.encode()).await?;
     let (kind, body) = frame::read(&mut recv, MAX_BEFORE_ADMISSION).await?;
     let hello = match (kind, Hello::decode(&body)) {
@@ -336,13 +345,14 @@ async fn exchange_hellos(
         }
     };
     let keys = SessionKeys::derive(&*export(connection, DATA_EXPORTER_LABEL)?, role);
+    // Both nodes use the number of the one that dialled.
+    let dial_number = if role == Role::Client { dial_number } else { hello.dial_number };
     Ok(Admitted {
         peer,
         address: super::canonical(connection.remote_address()),
         credentials,
         hello,
-        // Both nodes use the number of the one that dialled.
-        dial_number: if role == Role::Client { dial_number } else { hello.dial_number },
+        dial_number,
         receiver,
         role,
         suite,

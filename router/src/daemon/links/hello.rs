@@ -1,19 +1,20 @@
 //! The hello, which each node sends when it has admitted the other.
 //!
 //! ```text
-//!  0               8               16      20      22          24     26
-//! +---------------+---------------+-------+-------+-----------+------+
-//! | boot id       | dial number   | index | offer | supported | used |   all little endian
-//! +---------------+---------------+-------+-------+-----------+------+
+//!  0         8             16      20      22          24     26    28       29
+//! +---------+-------------+-------+-------+-----------+------+-----+--------+------------+
+//! | boot id | dial number | index | offer | supported | used | MTU | length | DNS domain |   all little endian
+//! +---------+-------------+-------+-------+-----------+------+-----+--------+------------+
 //! ```
 //!
-//! The last two fields are feature levels; the first release sends none. Further bytes are reserved for later versions and ignored.
+//! 0.1.0 ends it after the offer, and 0.2.0 after the two feature levels. Further bytes are reserved for later versions and ignored.
 
 use weft_crypto::{Offer, ReceiverIndex};
+use weft_engine::SharedSettings;
 use weft_gossip::{Level, Levels};
 
 /// The first frame after the proofs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Hello {
     /// A number that is higher after each start of the daemon. It shows peers that the daemon has restarted.
     pub(super) boot_id: u64,
@@ -26,13 +27,14 @@ pub(super) struct Hello {
     pub(super) offer: Offer,
     /// The feature levels of the sender.
     pub(super) levels: Levels,
+    pub(super) settings: SharedSettings,
 }
 
-/// The length of an encoded hello, in bytes.
+/// The length of an encoded hello without the settings, in bytes.
 const LEN: usize = 20 + Offer::LEN + 4;
 
 impl Hello {
-    pub(super) fn encode(&self) -> [u8; LEN] {
+    pub(super) fn encode(&self) -> Vec<u8> {
         let mut bytes = [0; LEN];
         bytes[..8].copy_from_slice(&self.boot_id.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.dial_number.to_le_bytes());
@@ -40,10 +42,14 @@ impl Hello {
         bytes[20..22].copy_from_slice(&self.offer.encode());
         bytes[22..24].copy_from_slice(&self.levels.supported.0.to_le_bytes());
         bytes[24..].copy_from_slice(&self.levels.used.0.to_le_bytes());
-        bytes
+        let SharedSettings { mtu, dns_domain } = &self.settings;
+        let mtu = mtu.and_then(|mtu| u16::try_from(mtu).ok()).unwrap_or(0);
+        let domain = dns_domain.as_ref().map(ToString::to_string).unwrap_or_default();
+        let len = u8::try_from(domain.len()).unwrap_or(0);
+        [&bytes[..], &mtu.to_le_bytes(), &[len], domain.as_bytes()].concat()
     }
 
-    /// Decodes a hello. Returns `None` if it is too short. The offer and the levels may be missing.
+    /// Decodes a hello. Returns `None` if it is too short. Everything from the offer on may be missing.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (boot_id, rest) = bytes.split_first_chunk::<8>()?;
         let (dial_number, rest) = rest.split_first_chunk::<8>()?;
@@ -59,8 +65,16 @@ impl Hello {
             receiver: ReceiverIndex(u32::from_le_bytes(*receiver)),
             offer: Offer::decode(rest),
             levels,
+            settings: bytes.get(LEN..).and_then(settings).unwrap_or_default(),
         })
     }
+}
+
+fn settings(bytes: &[u8]) -> Option<SharedSettings> {
+    let (&[low, high, len], rest) = bytes.split_first_chunk()?;
+    let mtu = Some(u16::from_le_bytes([low, high]).into()).filter(|mtu| *mtu > 0);
+    let domain = str::from_utf8(rest.get(..len.into())?).ok()?;
+    Some(SharedSettings { mtu, dns_domain: domain.parse().ok() })
 }
 
 #[cfg(test)]
@@ -77,16 +91,21 @@ mod tests {
             receiver: ReceiverIndex(9),
             offer: SuitePolicy::Auto.offer_on(true),
             levels: Levels { supported: Level(0x0304), used: Level(2) },
+            settings: SharedSettings { mtu: Some(1395), dns_domain: "weft.internal".parse().ok() },
         };
-        let mut bytes = hello.encode().to_vec();
-        assert_eq!(Hello::decode(&bytes), Some(hello));
+        let mut bytes = hello.encode();
+        assert_eq!(Hello::decode(&bytes), Some(hello.clone()));
         bytes.push(0xff);
-        assert_eq!(Hello::decode(&bytes), Some(hello));
+        assert_eq!(Hello::decode(&bytes), Some(hello.clone()));
         for cut in 0..20 {
             assert_eq!(Hello::decode(&bytes[..cut]), None);
         }
+        let hello = Hello { settings: SharedSettings::default(), ..hello };
+        for cut in LEN..bytes.len() - 1 {
+            assert_eq!(Hello::decode(&bytes[..cut]).as_ref(), Some(&hello));
+        }
         let first_release = Hello { levels: Levels::default(), ..hello };
-        assert_eq!(Hello::decode(&bytes[..22]), Some(first_release));
+        assert_eq!(Hello::decode(&bytes[..22]), Some(first_release.clone()));
         let without = Hello { offer: Offer::ABSENT, ..first_release };
         assert_eq!(Hello::decode(&bytes[..20]), Some(without));
     }

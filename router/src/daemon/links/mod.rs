@@ -31,7 +31,7 @@ use tokio::task::JoinHandle;
 use tracing::debug;
 use weft_crypto::{Epochs, Identity, PeerName, Role, Suite};
 use weft_dataplane::{PathSize, PeerTraffic, RelaySender, Tunnel, TunnelReceiver};
-use weft_engine::{CloseCode, LinkId, is_virtual, virtual_address};
+use weft_engine::{CloseCode, LinkId, SharedSettings, is_virtual, virtual_address};
 use weft_gossip::{Credentials, DialError, Endpoint, Levels, Retry, Trust};
 use weft_netio::udp::{canonical, has_ipv6};
 use weft_path::Path;
@@ -63,6 +63,8 @@ pub(super) struct NewLink {
     pub(super) suite: Suite,
     /// The peer's feature levels.
     pub(super) levels: Levels,
+    /// The peer's settings.
+    pub(super) settings: SharedSettings,
     /// The certificates that the peer showed.
     pub(super) credentials: Credentials,
     /// Whether the connection can also carry data packets, as a tunnelled path.
@@ -173,6 +175,7 @@ impl SharedState {
             dial_number: admitted.dial_number,
             suite: admitted.suite,
             levels: admitted.hello.levels,
+            settings: admitted.hello.settings.clone(),
             credentials: admitted.credentials.clone(),
             carries_packets: admitted.connection.max_datagram_size().is_some(),
             admitted: Box::new(admitted),

@@ -1,12 +1,15 @@
 //! The contents of received packets: frames for the TAP, probes, and packets inside packets.
 
+use std::io::IoSlice;
+
 use weft_crypto::PeerName;
 use weft_netio::tap::VNET_HEADER_LEN;
 use weft_path::{Arrival, Path, ShortId};
 
 use super::{Opened, open};
 use crate::classify::admit;
-use crate::offload::{Joiner, Written, has_partial_checksum};
+use crate::fragment::divide;
+use crate::offload::{Joiner, Written, complete_checksum, has_partial_checksum};
 use crate::relay::RelayHeader;
 use crate::tables::Session;
 use crate::worker::errors::seal_error_reason;
@@ -58,6 +61,9 @@ impl<'p, 'a> Delivery<'p, 'a> {
             Ok(checked) => checked,
             Err(reason) => return self.tally.drops.count(reason),
         };
+        if self.write_divided(frame, checked) {
+            return;
+        }
         let frame = if checked.partial_checksum {
             match self.joiner.begin(place, frame, checked.destination) {
                 Ok(()) => return,
@@ -162,8 +168,10 @@ impl<'p, 'a> Delivery<'p, 'a> {
                 self.count_from(place, frame);
                 // The pending frames arrived earlier.
                 self.flush();
-                check_frame(frame, session, self.tables)?;
-                self.write(frame);
+                let checked = check_frame(frame, session, self.tables)?;
+                if !self.write_divided(frame, checked) {
+                    self.write(frame);
+                }
                 Ok(())
             }
             (Some(opened), _) => self.answer(opened, reply_path),
@@ -248,6 +256,26 @@ impl<'p, 'a> Delivery<'p, 'a> {
         let bytes = frame.len().saturating_sub(VNET_HEADER_LEN) as u64;
         let taken = self.queue_pair.tap.send(frame).is_ok();
         self.count(Written { frames: 1, bytes, taken });
+    }
+
+    /// Writes a frame in fragments if it is too long for its receiver. Returns whether it is.
+    #[inline]
+    fn write_divided(&mut self, with_header: &mut [u8], checked: Checked) -> bool {
+        let Some((header, frame)) = with_header.split_first_chunk_mut() else { return false };
+        let Some(mtu) = self.tables.exceeded_mtu(frame) else { return false };
+        if checked.partial_checksum {
+            complete_checksum(*header, frame);
+        }
+        let mut taken = true;
+        let divided = divide(frame, mtu, |headers, payload| {
+            let parts = [&[0; VNET_HEADER_LEN], headers, payload].map(IoSlice::new);
+            taken &= self.queue_pair.tap.send_parts(&parts).is_ok();
+        });
+        match divided {
+            Some(()) => self.count(Written { frames: 1, bytes: frame.len() as u64, taken }),
+            None => self.tally.drops.count(DropReason::TooBig),
+        }
+        true
     }
 
     /// Writes the pending frames, and completes the counters.

@@ -339,6 +339,7 @@ impl LargeMesh {
                 dial_number: link,
                 suite: weft_crypto::Suite::ChaCha20Poly1305,
                 levels: weft_gossip::Levels::default(),
+                settings: SharedSettings::default(),
                 credentials: rights::credentials(self.name(far)),
                 carries_packets: true,
             };

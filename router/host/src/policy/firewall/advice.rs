@@ -36,7 +36,9 @@ impl Firewall {
             }
             Way::Dns => {
                 let input = nft::chains(netlink, bridge, nft::INPUT).unwrap_or_default();
-                let found = input.iter().filter(is_concerned).find(|chain| chain.drops);
+                let closed = input.iter().filter(is_concerned).filter(|chain| chain.drops);
+                let admits = |rule: &Rule| rule.from_bridge && rule.verdict == Verdict::Accept;
+                let found = closed.min_by_key(|chain| chain.rules.iter().any(admits));
                 // The chains of iptables-legacy are known only for forwarded packets.
                 let owner = found.or(chains().next()).map_or(iptables(is_ipv6), Chain::owner);
                 let owner = match owner {

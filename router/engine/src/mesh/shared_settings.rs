@@ -1,0 +1,32 @@
+//! The settings that nodes tell each other when they connect, because a difference matters to Pods.
+//!
+//! The address ranges are compared by the ring, and the feature levels and ciphers by the handshake.
+
+use weft_dns::Domain;
+
+use super::Mesh;
+
+/// The settings of a node. Releases up to 0.2.0 tell none.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SharedSettings {
+    /// The MTU of its Pods.
+    pub mtu: Option<u32>,
+    /// The domain of its DNS server, if it has one.
+    pub dns_domain: Option<Domain>,
+}
+
+impl Mesh {
+    /// Returns a warning for each peer whose settings contradict those of this node.
+    pub(super) fn setting_warnings(&self) -> impl Iterator<Item = String> {
+        self.peers.iter().filter_map(|(peer, link)| {
+            let (ours, theirs) = self.settings.dns_domain.as_ref().zip(link.settings.dns_domain.as_ref())?;
+            (ours != theirs).then(|| {
+                format!(
+                    "{} has the DNS domain {theirs}, but this node {ours}, so full names work on only one of them: set the \
+                     same dns-domain on all nodes",
+                    self.label(peer)
+                )
+            })
+        })
+    }
+}
