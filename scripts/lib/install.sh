@@ -5,6 +5,7 @@
 readonly WEFT_TOOLS='
 ip iproute2
 nft nftables
+conntrack conntrack
 ping iputils-ping
 iperf3 iperf3
 tcpdump tcpdump

@@ -129,17 +129,18 @@ make_tar() {
     finish "$out/$name.tar.gz"
 }
 
-# make_image: builds deploy/Dockerfile. Its only layer contains the programs, nft with its libraries, and a shell.
+# make_image: builds deploy/Dockerfile. Its only layer contains the programs, two versions of nft, and a shell.
 make_image() {
     local file image podman
     file=$out/weft-$(version)-$arch.oci.tar image=weft:$(version)
     mkdir "$work/image"
     copyright >"$work/LICENSE"
+    "$WEFT_REPO/scripts/lib/newer-nft" "$work/usr" "$arch"
     # shellcheck disable=SC2016 # The shell of the hook expands $1, the new root directory.
     mmdebstrap --quiet --variant=extract --architectures="$arch" --include=nftables,netbase,busybox-static \
         --dpkgopt='path-exclude=/usr/share/*' --dpkgopt='path-exclude=/usr/lib/*/gconv/*' \
         --customize-hook="copy-in $from/weft $from/weft-net $from/weft-ipam /usr/local/bin" \
-        --customize-hook="copy-in $work/LICENSE /" \
+        --customize-hook="copy-in $work/LICENSE /" --customize-hook="sync-in $work/usr /usr" \
         --customize-hook='for applet in sh cat ls sleep; do ln -s busybox "$1/bin/$applet"; done' \
         bookworm "$work/image/root.tar"
     podman=(podman --root "$work/podman" --runroot "$work/podman-run" --storage-driver vfs)
