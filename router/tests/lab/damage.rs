@@ -2,6 +2,7 @@
 //!
 //! The items to damage are not listed here: they are whatever the daemon has changed on a fresh host.
 
+mod soak;
 mod state;
 
 use std::collections::BTreeMap;

@@ -85,12 +85,20 @@ pub(crate) struct Machines {
 }
 
 impl Machines {
+    /// Boots two machines with Debian 12.
     pub(crate) fn up() -> Self {
+        Self::with("bookworm")
+    }
+
+    /// Boots two machines with this release of Debian.
+    pub(crate) fn with(release: &str) -> Self {
         const HOSTS: usize = 2;
         weft_lab::testing::require_root();
-        let (scripts, debian) =
-            (repository().join("scripts/lib/docs"), repository().join("target/debian"));
-        let installed = Command::new(scripts.join("debian")).arg(&debian).status();
+        let (scripts, debian) = (
+            repository().join("scripts/lib/docs"),
+            repository().join("target/debian-machines").join(release),
+        );
+        let installed = Command::new(scripts.join("debian")).arg(&debian).arg(release).status();
         assert!(installed.is_ok_and(|status| status.success()), "Debian cannot be installed");
         let lab = Lab::up("docs", HOSTS);
         let (script, dir) = (scripts.join("machines"), lab.dir());
@@ -163,7 +171,7 @@ pub(crate) struct Block {
     line: usize,
     host: usize,
     fails: bool,
-    text: String,
+    pub(crate) text: String,
 }
 
 /// Returns the commands to run from a page.

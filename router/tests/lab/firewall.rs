@@ -38,12 +38,6 @@ const NFTABLES: &str = "nft 'table inet filter {
     }
 }'";
 
-fn shell(lab: &Lab, script: &str) -> String {
-    let outcome = lab.exec(1, &["sh", "-ec", script]);
-    assert_eq!(outcome.code, 0, "{script}: {}", outcome.stderr);
-    outcome.stdout
-}
-
 /// Waits for status warnings that contain each of these texts, and no others.
 pub(crate) fn await_warnings(lab: &Lab, expected: &[&str]) -> Vec<String> {
     eventually(&format!("the warnings {expected:?}"), PATIENCE, || {
@@ -62,23 +56,23 @@ pub(crate) fn await_warnings(lab: &Lab, expected: &[&str]) -> Vec<String> {
 /// of Weft is left in `listing` when it has stopped.
 fn pods_pass(name: &str, firewall: &str, flush: &str, listing: &str) {
     let lab = Lab::up(name, 1);
-    shell(&lab, firewall);
-    let before = shell(&lab, listing);
+    lab.shell(1, firewall);
+    let before = lab.shell(1, listing);
     lab.launch(1, &["--ipalloc-init", "founder"]);
     lab.pod(1, "a");
     let address = lab.pod(1, "b");
     lab.await_ping(1, "a", &address);
     await_warnings(&lab, &[]);
     // As a reload does.
-    shell(&lab, &format!("{flush}\n{firewall}"));
+    lab.shell(1, &format!("{flush}\n{firewall}"));
     lab.await_ping(1, "a", &address);
     lab.ok(["unpod", "1", "a"]);
     lab.ok(["unpod", "1", "b"]);
     lab.ok(["kill", "1", "-9"]);
     lab.launch(1, &["--ipalloc-init", "founder"]);
-    assert_ne!(shell(&lab, listing), before);
+    assert_ne!(lab.shell(1, listing), before);
     lab.ok(["kill", "1", "-TERM"]);
-    assert_eq!(shell(&lab, listing), before);
+    assert_eq!(lab.shell(1, listing), before);
 }
 
 #[test]
@@ -101,7 +95,7 @@ fn pods_pass_a_firewall_that_rejects_in_its_last_rule() {
 #[test]
 fn command_in_the_warning_opens_the_way_to_other_networks() {
     let lab = Lab::up("outside", 1);
-    shell(&lab, &docker("nft"));
+    lab.shell(1, &docker("nft"));
     lab.launch(1, &["--ipalloc-init", "founder"]);
     await_warnings(&lab, &[]);
     let masq = conflist(&lab, "masq", &json!({"ipMasq": true}));
@@ -110,7 +104,7 @@ fn command_in_the_warning_opens_the_way_to_other_networks() {
     let warnings = await_warnings(&lab, &[text]);
     assert_eq!(reaches_underlay(&lab, 1, "masq"), (false, false));
     for command in warnings[0].split('`').skip(1).step_by(2) {
-        shell(&lab, command);
+        lab.shell(1, command);
     }
     await_warnings(&lab, &[]);
     assert!(reaches_underlay(&lab, 1, "masq").0);
@@ -120,8 +114,8 @@ fn command_in_the_warning_opens_the_way_to_other_networks() {
 fn rule_that_drops_the_packets_of_pods_stays_and_is_shown() {
     let lab = Lab::up("denied", 1);
     lab.launch(1, &["--ipalloc-init", "founder"]);
-    shell(&lab, "iptables -P FORWARD DROP; iptables -A FORWARD -i weft -o weft -j DROP");
+    lab.shell(1, "iptables -P FORWARD DROP; iptables -A FORWARD -i weft -o weft -j DROP");
     await_warnings(&lab, &["a rule that drops packets of weft (table ip filter, chain FORWARD)"]);
-    shell(&lab, "iptables -D FORWARD -i weft -o weft -j DROP");
+    lab.shell(1, "iptables -D FORWARD -i weft -o weft -j DROP");
     await_warnings(&lab, &[]);
 }

@@ -211,6 +211,14 @@ impl Lab {
         outcome(&mut program.expect("the host exists"))
     }
 
+    /// Runs a script on a host, and returns its output. It must succeed.
+    #[track_caller]
+    pub(crate) fn shell(&self, host: usize, script: &str) -> String {
+        let outcome = self.exec(host, &["sh", "-ec", script]);
+        assert_eq!(outcome.code, 0, "{script}: {}", outcome.stderr);
+        outcome.stdout
+    }
+
     /// Creates a Pod and returns its address.
     #[track_caller]
     pub(crate) fn pod(&self, host: usize, name: &str) -> String {

@@ -22,6 +22,36 @@ fn quick_start_works_beside_docker() {
 }
 
 #[test]
+fn debian_13_with_firewalld_and_networkd_needs_only_the_command_in_the_status() {
+    let machines = Machines::with("trixie");
+    // A .network file for all interfaces but the uplink takes ports from their bridge, and removes addresses.
+    let prepare = "nft --version | grep 'v1\\.1\\.[2-9]'
+        printf '[Match]\\nName=!lo eth0\\n[Network]\\nLinkLocalAddressing=ipv6\\n' >/etc/systemd/network/99-all.network
+        systemctl start systemd-networkd firewalld
+        firewall-cmd --permanent --add-port=6783/udp
+        firewall-cmd --reload";
+    let on_both = |script| (1..=2).try_for_each(|host| machines.run(host, script)).unwrap();
+    on_both(prepare);
+    // The table of firewalld 2.3 belongs to its process, so Weft cannot add a rule.
+    let follow_advice =
+        "until weft status | grep -F '[pods-blocked]' >/tmp/advice; do sleep 0.2; done
+        grep -o '`firewall-cmd[^`]*`' /tmp/advice | tr -d '`' | sh -e
+        weft status --wait";
+    for block in blocks(QUICK_START) {
+        if block.text.contains(" ping ") {
+            on_both(follow_advice);
+        }
+        machines.type_in(QUICK_START, &block).unwrap();
+    }
+    let check = "systemctl restart systemd-networkd
+        firewall-cmd --reload
+        networkctl list weft-tap | grep unmanaged
+        until weft status | grep 'no problems'; do sleep 0.2; done
+        weft trace 10.32.0.1 10.47.255.0 80";
+    on_both(check);
+}
+
+#[test]
 fn quick_start_works_with_ufw() {
     follow_after("ufw allow 6783/udp\nufw --force enable");
 }

@@ -9,7 +9,7 @@ use crate::harness::{Lab, PATIENCE, eventually};
 const FIXED: [&str; 4] = ["--ip", "10.32.0.50/12", "--name", "db"];
 
 /// Cuts the power of a host with these Pods. Its data directory stays.
-fn cut_power(lab: &Lab, host: usize, pods: &[&str]) {
+pub(crate) fn cut_power(lab: &Lab, host: usize, pods: &[&str]) {
     lab.ok(["kill", &host.to_string(), "-9"]);
     for pod in pods {
         lab.exec(host, &["ip", "netns", "del", &lab.pod_namespace(host, pod)]);
