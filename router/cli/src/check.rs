@@ -84,7 +84,10 @@ async fn run(client: &Client, args: &CheckArgs, local: &dyn Local) -> Vec<Check>
     let blocked: Vec<_> =
         running.iter().flat_map(|daemon| &daemon.status.problems).filter_map(blockage).collect();
     if !blocked.is_empty() {
-        checks.retain(|check| check.name != FIREWALL || check.state != State::Ok);
+        let is_repeated = |check: &Check| blocked.iter().any(|it| it.message == check.message);
+        checks.retain(|check| {
+            check.name != FIREWALL || check.state != State::Ok && !is_repeated(check)
+        });
         checks.extend(blocked);
     }
     // The daemon knows more about the mesh, and warns of some of the same problems.

@@ -16,6 +16,7 @@ use crate::kernel_paths::KernelPaths;
 use crate::pod_ports::Ports;
 use crate::policy::OptionalTables;
 use crate::repairs::Repairs;
+use crate::sysctl::is_rp_filter_strict;
 use crate::{Bridge, HostError, addresses, is_own_port};
 
 /// A new part of the desired state. It replaces the earlier order of its kind.
@@ -50,6 +51,8 @@ pub struct DesiredHost {
     host_token: Option<u64>,
     /// The addresses that were set last.
     addresses: Vec<IpNet>,
+    /// Whether `rp_filter` was strict at the last look.
+    is_strict: bool,
     ports: Ports,
     disconnect: Option<(u64, Vec<DisconnectedPort>)>,
     pub(crate) kernel_paths: Option<KernelPaths>,
@@ -80,6 +83,7 @@ impl DesiredHost {
             host: None,
             host_token: None,
             addresses: Vec::new(),
+            is_strict: false,
             ports: Ports::default(),
             disconnect: None,
             kernel_paths: None,
@@ -152,9 +156,12 @@ impl DesiredHost {
         self.kernel_paths.iter_mut().for_each(KernelPaths::doubt_devices);
     }
 
-    /// Checks the sysctls, whose changes the kernel does not report.
-    pub(crate) fn check_sysctls(&mut self) {
-        self.is_in_doubt |= !addresses::is_forwarding(&self.addresses);
+    /// Checks the sysctls. Returns whether `rp_filter` has changed, which new connections cannot wait for.
+    pub(crate) fn check_sysctls(&mut self) -> bool {
+        let has_changed =
+            std::mem::replace(&mut self.is_strict, is_rp_filter_strict()) != self.is_strict;
+        self.is_in_doubt |= has_changed || !addresses::is_forwarding(&self.addresses);
+        has_changed
     }
 
     /// Returns whether another round is needed, even if nothing else happens.

@@ -13,7 +13,7 @@ use crate::desired::{DesiredHost, Order};
 use crate::kernel_paths::{KernelPaths, KernelSettings};
 use crate::policy::OptionalTables;
 use crate::route_watch::watch_routes;
-use crate::{Bridge, HostError};
+use crate::{Bridge, HostError, sysctl};
 
 /// The time between a notification and its round. Changes come in bursts, and one round is enough for each.
 const GATHERING: Duration = Duration::from_millis(100);
@@ -47,6 +47,7 @@ impl Reconciler {
     ) -> Result<Self, HostError> {
         let (bridge, (orders, queue)) = (desired.bridge.clone(), mpsc::unbounded_channel());
         let notifications = Notifications::subscribe(Change::GROUPS)?;
+        let sysctls = sysctl::Changes::subscribe().map_err(HostError::Socket)?;
         watch_routes(
             desired.ranges().to_vec(),
             bridge.name().to_owned(),
@@ -58,7 +59,8 @@ impl Reconciler {
         desired.kernel_paths = kernel.clone().map(KernelPaths::new);
         // Something may have changed before the subscription.
         desired.doubt_all();
-        let task = tokio::spawn(run(desired, tables.clone(), queue, notifications, events));
+        let task =
+            tokio::spawn(run(desired, tables.clone(), queue, notifications, sysctls, events));
         Ok(Self { orders, task, bridge, tables, kernel })
     }
 
@@ -105,6 +107,7 @@ async fn run(
     tables: OptionalTables,
     mut orders: mpsc::UnboundedReceiver<Order>,
     mut notifications: Notifications,
+    sysctls: sysctl::Changes,
     events: mpsc::Sender<HostEvent>,
 ) {
     let (mut round_at, mut sweep_at) = (Instant::now(), Instant::now() + SWEEP);
@@ -122,6 +125,11 @@ async fn run(
                     if desired.is_unsettled() {
                         round_at = round_at.min(Instant::now() + GATHERING);
                     }
+                }
+            }
+            () = sysctls.next() => {
+                if desired.check_sysctls() {
+                    round_at = Instant::now();
                 }
             }
             () = sleep_until(round_at) => {}

@@ -8,6 +8,10 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use nix::libc::RTNLGRP_IPV4_NETCONF;
+use rtnetlink::sys::constants::NETLINK_ROUTE;
+use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, TokioSocket};
+
 /// A sysctl could not be read or changed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot set {path}: {source}")]
@@ -51,6 +55,32 @@ pub(crate) fn ignore_routers(interface: &str) -> Result<Vec<PathBuf>, SysctlErro
         }
     }
     Ok(changed)
+}
+
+/// Returns whether the host's interfaces drop IPv4 packets whose replies would leave by another one. The higher of two
+/// values counts, that for `all` and the interface's own, which is usually the default.
+pub(crate) fn is_rp_filter_strict() -> bool {
+    let files =
+        ["/proc/sys/net/ipv4/conf/all/rp_filter", "/proc/sys/net/ipv4/conf/default/rp_filter"];
+    files.into_iter().filter_map(|file| watch(file).ok()).max() == Some(1)
+}
+
+/// The kernel's notifications about IPv4 settings, such as forwarding and `rp_filter`. Their content is not read.
+pub(crate) struct Changes(TokioSocket);
+
+impl Changes {
+    pub(crate) fn subscribe() -> io::Result<Self> {
+        let mut socket = TokioSocket::new(NETLINK_ROUTE)?;
+        socket.socket_mut().bind_auto()?;
+        socket.socket_ref().add_membership(RTNLGRP_IPV4_NETCONF)?;
+        Ok(Self(socket))
+    }
+
+    /// Waits until a setting may have changed.
+    pub(crate) async fn next(&self) {
+        // An error means that notifications were lost.
+        let _ = self.0.recv_from_full().await;
+    }
 }
 
 /// Reads a number that is checked regularly. The thread keeps the file open, because opening it takes most of the time, and

@@ -192,11 +192,12 @@ fn table_for_masquerading_does_not_outlive_its_pods() {
         "it stays as long as a Pod needs it"
     );
     lab.ok(["unpod", "1", "masq"]);
-    assert!(tables().contains("weft_nat"), "it stays until the host is hidden");
+    let rules = || lab.shell(1, "nft list chain inet weft_nat postrouting");
+    assert!(rules().contains("masquerade"), "it stays until the host is hidden");
     lab.ok(["kill", "1", "-9"]);
     launch();
-    eventually("the end of masquerading", PATIENCE, || match tables() {
-        tables if tables.contains("weft_nat") => Err(tables),
+    eventually("the end of masquerading", PATIENCE, || match rules() {
+        rules if rules.contains("masquerade") => Err(rules),
         _ => Ok(()),
     });
     lab.ok(["weft", "1", "hide"]);

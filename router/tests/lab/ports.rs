@@ -163,8 +163,8 @@ fn host_ignores_router_advertisements_of_pods() {
         lab.ok(["exec", "1", "sh", "-c", line]).lines().map(str::to_owned).collect::<Vec<_>>()
     };
     let before = settings();
-    // One line each for the bridge, the TAP device and the Pod's port.
-    assert!(before.iter().filter(|line| line.contains("/accept_ra:")).count() == 3, "{before:?}");
+    // One line each for the bridge, the two TAP devices and the Pod's port.
+    assert!(before.iter().filter(|line| line.contains("/accept_ra:")).count() == 4, "{before:?}");
     let relevant = ["/accept_ra:", "/accept_redirects:"];
     let enabled =
         |line: &&String| relevant.iter().any(|name| line.contains(name)) && !line.ends_with(":0");
@@ -322,9 +322,11 @@ fn cni_check_reports_missing_rules_and_the_daemon_restores_them() {
     let (a4, _) = new_pod(&lab, "a");
     let (b4, _) = new_pod(&lab, "b");
     lab.ok(["podcheck", "1", "a"]);
-    lab.ok(["exec", "1", "nft", "flush", "set", "bridge", "weft_ports", "ipv6"]);
-    let checked = lab.lab(["podcheck", "1", "a"]);
-    assert_ne!(checked.code, 0);
+    let checked = eventually("a check that comes before the repair", PATIENCE, || {
+        lab.ok(["exec", "1", "nft", "flush", "set", "bridge", "weft_ports", "ipv6"]);
+        let checked = lab.lab(["podcheck", "1", "a"]);
+        if checked.code == 0 { Err(checked.stdout) } else { Ok(checked) }
+    });
     let output = format!("{}{}", checked.stdout, checked.stderr);
     assert!(output.contains("rules for the Pod's port are not installed"), "{output}");
     assert!(output.contains("set ipv6 of table weft_ports"), "{output}");

@@ -50,7 +50,8 @@ fn packets_of_every_size_reach_pods_with_a_smaller_mtu() {
     let lab = Lab::up("unequal", 2);
     launch(&lab, 1, &["--mtu", "1345"]);
     launch(&lab, 2, &[]);
-    lab.await_mesh(PATIENCE);
+    // Host 2 must not use a kernel path, on which nothing would divide its packets.
+    lab.await_status(2, "a ready node", |status| status["ready"] == true);
     [1, 2].into_iter().for_each(|host| drop(lab.pod(host, "a")));
     assert_all_sizes_arrive(&lab, "a");
     assert_eq!(connection(&lab, 2, 1).unwrap()["mtu"], 1345);

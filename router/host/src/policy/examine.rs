@@ -13,14 +13,23 @@ use super::compare;
 use super::firewall::Firewall;
 use super::netlink::Netfilter;
 use super::transaction::{self, NftError};
-use crate::tables::{masquerade, vxlan};
+use crate::tables::{MASQUERADE, masquerade, vxlan};
 
-/// Returns the warnings about the host's own firewall that a daemon would probably have.
+/// Returns the warnings about the host's own firewall that a daemon would probably have. There are none if a
+/// running one masquerades Pods, because it has then tested all their ways.
 ///
 /// # Errors
 /// The kernel could not list the rules.
-pub fn examine_firewall(bridge: &str, ranges: &[IpNet]) -> io::Result<Vec<String>> {
-    Firewall::new(bridge.to_owned()).examine(&mut Netfilter::default(), ranges)
+pub fn examine_firewall(
+    bridge: &str,
+    ranges: &[IpNet],
+    is_running: bool,
+) -> io::Result<Vec<String>> {
+    let netlink = &mut Netfilter::default();
+    if is_running && !compare::counters(netlink, &MASQUERADE, nft::ARRIVED)?.is_empty() {
+        return Ok(Vec::new());
+    }
+    Firewall::new(bridge.to_owned()).examine(netlink, ranges)
 }
 
 /// Returns the settings that send the packets of Pods through the rules, as far as they are disabled.
@@ -42,7 +51,7 @@ pub fn try_tables(bridge: &str, ranges: &[IpNet]) -> Result<String, NftError> {
     let tables = [
         policies.transaction_from(None).to_string(),
         nft::ports(&BTreeMap::new()).transaction_from(None).to_string(),
-        masquerade(bridge, ranges, Some(&[])).transaction_from(None).to_string(),
+        masquerade(bridge, ranges, Some(&[]), true).transaction_from(None).to_string(),
         vxlan(bridge, 0, &[], &[], &[], None).transaction_from(None).to_string(),
     ];
     transaction::run(&tables.concat())?;

@@ -20,7 +20,7 @@ use super::content::Fingerprint;
 use super::netlink::Netfilter;
 use super::transaction::{self, NftError};
 use super::{Options, PolicyError};
-use crate::sysctl::ignore_routers;
+use crate::sysctl::{ignore_routers, is_rp_filter_strict};
 use crate::tables::{MASQUERADE, VXLAN, masquerade};
 
 /// The words with which `nft` reports an expression that the kernel does not have.
@@ -154,7 +154,8 @@ impl Kernel {
     pub(super) fn masquerade(&mut self, host: &HostState) -> Result<(), NftError> {
         let Options { bridge, ranges, .. } = &self.options;
         let exempt = host.masquerade.then_some(&host.exempt[..]);
-        let wanted = (!host.addresses.is_empty()).then(|| masquerade(bridge, ranges, exempt));
+        let wanted = (!host.addresses.is_empty())
+            .then(|| masquerade(bridge, ranges, exempt, is_rp_filter_strict()));
         match self.replace(&MASQUERADE, wanted) {
             // A kernel without NAT serves all Pods that need none.
             Err(error) if !host.masquerade => debug!(%error, "cannot create table {MASQUERADE}"),

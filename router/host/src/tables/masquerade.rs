@@ -1,7 +1,8 @@
 //! The table that masquerades traffic from Pods to addresses outside of the mesh, `inet weft_nat`.
 //!
-//! It also gives the host's own connections to Pods the host's address in the mesh. Replies to another of its addresses would
-//! leave the mesh at the Pod's node, unencrypted, and a strict `rp_filter` would drop them.
+//! With a strict `rp_filter`, it also gives the host's own connections to Pods the host's address in the mesh. Replies to
+//! another of its addresses arrive on another interface, where the filter drops them. Otherwise the address stays, because
+//! policies may name it.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -28,17 +29,24 @@ pub(crate) const OUTSIDE: [SocketAddr; 2] = [
 ];
 
 /// Returns the content of the table for the mesh's address ranges. `exempt` has the Pods that keep their addresses; `None`
-/// means all.
+/// means all. `is_strict` is whether `rp_filter` is.
 pub(crate) fn masquerade(
     bridge: &str,
     ranges: &[IpNet],
     exempt: Option<&[IpAddr]>,
+    is_strict: bool,
 ) -> Table<String> {
-    let mut sets = BTreeMap::new();
+    // An element changes within a millisecond, but a rule needs `nft`.
+    let elements =
+        is_strict.then(|| (Key::Interface(bridge.to_owned()), None)).into_iter().collect();
+    let mut sets =
+        BTreeMap::from([("strict".to_owned(), Set { kind: "type ifname".to_owned(), elements })]);
     let inside = format!("oifname \"{bridge}\"");
     // Only packets of the host's own sockets have a user.
-    let mut rules =
-        vec![format!("{inside} meta skuid >= 0 goto from_host"), format!("{inside} return")];
+    let mut rules = vec![
+        "oifname @strict meta skuid >= 0 goto from_host".to_owned(),
+        format!("{inside} return"),
+    ];
     let mut own = Vec::new();
     let mut leaks = vec![
         format!("{inside} return"),
@@ -61,9 +69,9 @@ pub(crate) fn masquerade(
         let leaves = format!(
             "{family} saddr @mesh_{family} {family} daddr != @mesh_{family} {family} saddr != @exempt_{family}"
         );
-        own.push(format!(
-            "{family} saddr != @mesh_{family} {family} daddr @mesh_{family} masquerade"
-        ));
+        own.extend(is_ipv4.then(|| {
+            format!("{family} saddr != @mesh_{family} {family} daddr @mesh_{family} masquerade")
+        }));
         rules.extend(exempt.map(|_| format!("{leaves} masquerade")));
         leaks.push(format!("{leaves} counter drop"));
     }
@@ -88,7 +96,7 @@ mod tests {
     #[test]
     fn table_contains_the_ranges_and_the_exempt_addresses() {
         let ranges = ["10.32.0.0/12".parse().unwrap(), "fd00:77::/48".parse().unwrap()];
-        let table = masquerade("weft", &ranges, Some(&["10.32.0.7".parse().unwrap()]));
+        let table = masquerade("weft", &ranges, Some(&["10.32.0.7".parse().unwrap()]), false);
         assert_eq!(
             table.transaction_from(None).to_string(),
             "add table inet weft_nat\n\
@@ -98,6 +106,7 @@ mod tests {
              add set inet weft_nat exempt_ip6 { type ipv6_addr; }\n\
              add set inet weft_nat mesh_ip { type ipv4_addr; flags interval; }\n\
              add set inet weft_nat mesh_ip6 { type ipv6_addr; flags interval; }\n\
+             add set inet weft_nat strict { type ifname; }\n\
              add chain inet weft_nat arrived\n\
              add chain inet weft_nat from_host\n\
              add chain inet weft_nat postrouting \
@@ -110,8 +119,7 @@ mod tests {
              add rule inet weft_nat arrived ip daddr 203.0.113.254 counter drop\n\
              add rule inet weft_nat arrived ip6 daddr 2001:db8:ffff::fe counter drop\n\
              add rule inet weft_nat from_host ip saddr != @mesh_ip ip daddr @mesh_ip masquerade\n\
-             add rule inet weft_nat from_host ip6 saddr != @mesh_ip6 ip6 daddr @mesh_ip6 masquerade\n\
-             add rule inet weft_nat postrouting oifname \"weft\" meta skuid >= 0 goto from_host\n\
+             add rule inet weft_nat postrouting oifname @strict meta skuid >= 0 goto from_host\n\
              add rule inet weft_nat postrouting oifname \"weft\" return\n\
              add rule inet weft_nat postrouting \
              ip saddr @mesh_ip ip daddr != @mesh_ip ip saddr != @exempt_ip masquerade\n\
@@ -129,7 +137,7 @@ mod tests {
 
     #[test]
     fn family_without_a_range_has_no_rule() {
-        let table = masquerade("weft", &["10.32.0.0/12".parse().unwrap()], None);
+        let table = masquerade("weft", &["10.32.0.0/12".parse().unwrap()], None, false);
         let script = table.transaction_from(None).to_string();
         assert!(!script.contains("ip6"), "{script}");
     }

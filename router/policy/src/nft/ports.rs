@@ -224,7 +224,7 @@ const CHAINS: [(&str, &[&str]); 24] = [
             r#"oifname "wv*" goto receive"#,
             // Over VXLAN, other nodes reach only the Pods and the host. The TAP gets their probes.
             r#"iifname "weft-vxlan*" oifname "weft-*" ether type != 0x88b5 counter drop"#,
-            r#"iifname "weft-tap" oifname "weft-*" update @probed { oifname }"#,
+            r#"iifname "weft-tap" oifname "weft-*" oifname != "weft-check" update @probed { oifname }"#,
         ],
     ),
     ("to_host", &[r#"iifname "wv*" meta l4proto ipv6-icmp jump check_icmpv6"#]),

@@ -49,13 +49,7 @@ fn firewall(host: &HostSettings) -> Vec<Check> {
         let state = if chain.is_ipv6 { State::Warn } else { State::Fail };
         Check::from_text(NAME, state, &chain.warning)
     });
-    // A running daemon has tested the ways of Pods.
-    let examined = if host.is_running {
-        Ok(Vec::new())
-    } else {
-        policy::examine_firewall(&host.bridge, &host.ranges)
-    };
-    match examined {
+    match policy::examine_firewall(&host.bridge, &host.ranges, host.is_running) {
         Ok(warnings) if warnings.is_empty() && closed.len() == 0 => {
             vec![Check::ok(NAME, "lets the packets of Pods and of other nodes pass")]
         }
