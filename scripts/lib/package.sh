@@ -136,13 +136,15 @@ make_image() {
     mkdir "$work/image"
     copyright >"$work/LICENSE"
     "$WEFT_REPO/scripts/lib/newer-nft" "$work/usr" "$arch"
+    install -D -t "$work/usr/local/bin" "$from"/{weft,weft-net,weft-ipam}
+    # With this variant, the mmdebstrap of Debian 12 runs no --customize-hook.
     # shellcheck disable=SC2016 # The shell of the hook expands $1, the new root directory.
     mmdebstrap --quiet --variant=extract --architectures="$arch" --include=nftables,netbase,busybox-static \
         --dpkgopt='path-exclude=/usr/share/*' --dpkgopt='path-exclude=/usr/lib/*/gconv/*' \
-        --customize-hook="copy-in $from/weft $from/weft-net $from/weft-ipam /usr/local/bin" \
-        --customize-hook="copy-in $work/LICENSE /" --customize-hook="sync-in $work/usr /usr" \
-        --customize-hook='for applet in sh cat ls sleep; do ln -s busybox "$1/bin/$applet"; done' \
+        --extract-hook="copy-in $work/LICENSE /" --extract-hook="sync-in $work/usr /usr" \
+        --extract-hook='for applet in sh cat ls sleep; do ln -s busybox "$1/bin/$applet"; done' \
         bookworm "$work/image/root.tar"
+    tar -tf "$work/image/root.tar" ./usr/local/bin/weft ./usr/sbin/nft-newer ./bin/sh >/dev/null
     podman=(podman --root "$work/podman" --runroot "$work/podman-run" --storage-driver vfs)
     "${podman[@]}" build --quiet --timestamp "$SOURCE_DATE_EPOCH" --arch "$arch" --tag "$image" \
         --file "$WEFT_REPO/deploy/Dockerfile" "$work/image" >/dev/null
