@@ -7,7 +7,7 @@ use std::net::UdpSocket;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::{Damaged, WAYS, arguments, shell};
+use super::{Damaged, Item, WAYS, arguments, shell};
 use crate::expose::conflist;
 use crate::harness::{PATIENCE, eventually};
 use crate::probe::{await_policies, open};
@@ -17,6 +17,10 @@ use crate::reboot::cut_power;
 const EXPOSURE: Duration = Duration::from_secs(1);
 /// The time for which all nodes must have had no problem before all Pods must reach each other.
 const QUIET: Duration = Duration::from_secs(5);
+
+/// The warnings that do not excuse Pods from talking. The report of a repair stays for a minute, and the firewall of host 1
+/// always closes the way to other networks.
+const HARMLESS: [&str; 2] = ["[host-repaired]", "[outside-blocked]"];
 
 /// A policy that closes the Pods of one namespace.
 const DENY: &str = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: deny, namespace: closed}, \
@@ -86,7 +90,10 @@ impl Soak {
                 self.watch(|_| None);
             }
             _ => {
-                let items = self.hosts.wanted.keys();
+                // There are far more routes than other items.
+                let (routes, others): (Vec<_>, Vec<_>) =
+                    self.hosts.wanted.keys().partition(|it| matches!(it, Item::Route(_)));
+                let items = routes.into_iter().take(2).chain(others);
                 let all: Vec<_> = items
                     .flat_map(|item| WAYS.map(|way| self.hosts.script(item, way)))
                     .flatten()
@@ -114,6 +121,9 @@ impl Soak {
         cut_power(lab, host, &gone);
         self.launch(host);
         if host == 1 {
+            // The lab remembers its Pods, as a runtime does.
+            lab.ok(["exec", "1", "ip", "netns", "add", &lab.pod_namespace(1, "a")]);
+            lab.ok(["unpod", "1", "a"]);
             lab.ok([
                 "pod",
                 "1",
@@ -181,12 +191,13 @@ impl Soak {
         self.assert_all_talk();
     }
 
-    /// Fails if a node has a problem. The report of a repair is none, although it stays for a minute.
+    /// Fails if a node has a problem.
     fn check_quiet(&self) -> Result<(), String> {
         (1..=2).try_for_each(|host| {
             let shown = self.hosts.lab.weft(host, &["status"]);
-            let is_problem =
-                |line: &str| line.starts_with('!') && !line.ends_with("[host-repaired]");
+            let is_problem = |line: &str| {
+                line.starts_with('!') && !HARMLESS.iter().any(|code| line.ends_with(code))
+            };
             let has_problem = shown.code != 0
                 || shown.stdout.contains("NOT READY")
                 || shown.stdout.lines().any(is_problem);
