@@ -19,7 +19,7 @@
 //! | `transaction` | executes a transaction, with netlink or the program `nft` |
 //! | `monitor` | learns of the transactions of other software |
 //! | `compare`, `content` | finds their changes of chains, and of rules and elements; reads the counters of the rules |
-//! | `passage` | tests with real packets whether those of Pods pass the host |
+//! | `passage`, `way` | tests with real packets whether those of Pods pass the host |
 //! | `firewall` | lets packets between Pods pass the host's own firewall |
 //! | `examine` | finds out for `weft check` what would go wrong, without a change |
 //! | `conntrack` | deletes tracked flows |
@@ -42,6 +42,7 @@ mod passage;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod way;
 
 use ipnet::IpNet;
 

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 
 use super::{Chain, Firewall, Place, Reading, Rule, Verdict, legacy, nft};
 use crate::policy::netlink::Netfilter;
-use crate::policy::passage::Way;
+use crate::policy::way::Way;
 
 /// The software that owns a chain.
 enum Owner<'a> {

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use ipnet::IpNet;
 use tracing::{info, warn};
-use weft_api::problem::{Code, Problem};
+use weft_api::problem::Problem;
 use weft_effects::policy::PolicyState;
 use weft_names::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::tap::{Tap, VNET_HEADER_LEN};
@@ -21,6 +21,7 @@ use weft_policy::nft::{ARRIVED, POLICIES};
 
 use super::firewall::Firewall;
 use super::netlink::Netfilter;
+use super::way::Way;
 use super::{Options, compare};
 use crate::tables::{MASQUERADE, OUTSIDE};
 use packet::{Packet, spare_addresses};
@@ -45,32 +46,6 @@ pub struct TestPort {
     pub bridge: Mac,
     /// Whether Pods use the DNS server at the host's address.
     pub has_dns: bool,
-}
-
-/// A way that the packets of Pods take.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Way {
-    /// Through the bridge to the data plane, and back.
-    Pods,
-    /// To port 53 of the host. A rule after those of other software counts the packet, and drops it.
-    Dns,
-    /// To another network. It ends in the same way, before it leaves the host.
-    Outside,
-}
-
-impl Way {
-    /// Returns the time between two tests while no firewall changes. A firewall may log each packet that it drops.
-    fn interval(self) -> Duration {
-        Duration::from_secs(if self == Self::Pods { 3 } else { 60 })
-    }
-
-    fn code(self) -> Code {
-        match self {
-            Self::Pods => Code::PodsBlocked,
-            Self::Dns => Code::DnsBlocked,
-            Self::Outside => Code::OutsideBlocked,
-        }
-    }
 }
 
 /// The tests of one way in one address family.

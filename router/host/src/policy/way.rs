@@ -1,0 +1,31 @@
+//! The ways through the host that are tested.
+
+use std::time::Duration;
+
+use weft_api::problem::Code;
+
+/// A way that the packets of Pods take.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Way {
+    /// Through the bridge to the data plane, and back.
+    Pods,
+    /// To port 53 of the host. A rule after those of other software counts the packet, and drops it.
+    Dns,
+    /// To another network. It ends in the same way, before it leaves the host.
+    Outside,
+}
+
+impl Way {
+    /// Returns the time between two tests while no firewall changes. A firewall may log each packet that it drops.
+    pub(super) fn interval(self) -> Duration {
+        Duration::from_secs(if self == Self::Pods { 3 } else { 60 })
+    }
+
+    pub(super) fn code(self) -> Code {
+        match self {
+            Self::Pods => Code::PodsBlocked,
+            Self::Dns => Code::DnsBlocked,
+            Self::Outside => Code::OutsideBlocked,
+        }
+    }
+}
