@@ -135,7 +135,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
       - name: weft
-        image: weft:0.2.0
+        image: weft:0.3.0
         imagePullPolicy: IfNotPresent
         # The keys of the ConfigMap are mounted as files. With environment variables, the kubelet could not restart the
         # daemon while the API server is unreachable.
@@ -190,7 +190,7 @@ spec:
         - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
       # Installs the CNI plugins, waits until the daemon is ready, and then writes the conflist for the runtime.
       - name: cni
-        image: weft:0.2.0
+        image: weft:0.3.0
         imagePullPolicy: IfNotPresent
         command:
         - /bin/sh

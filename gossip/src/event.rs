@@ -84,6 +84,8 @@ pub enum Event {
     RoutesChanged,
     /// The result of [`crate::Node::groups`] may have changed.
     GroupsChanged,
+    /// The result of [`crate::Node::host_addresses`] may have changed.
+    HostsChanged,
     /// The result of [`crate::Node::trust`] or [`crate::Node::is_member`] has changed.
     TrustChanged,
     /// This node uses a higher feature level. Close the links to peers that fail [`crate::Levels::check`].

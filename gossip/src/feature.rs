@@ -50,9 +50,11 @@ impl Feature {
     /// Nodes skip fields that they do not know, and keep statements and permanent records that they do not know.
     /// Certificates have proofs and limits. The authority signs objects, and vouches for certificates.
     pub const EXTENSIONS: Self = Self { level: Level(2), name: "extensions", release: "0.2.0" };
+    /// Grants of a single address have room of their own in each ledger.
+    pub const MOVES: Self = Self { level: Level(3), name: "moves", release: "0.3.0" };
 
     /// All features, by level.
-    pub const ALL: [Self; 2] = [Self::BASE, Self::EXTENSIONS];
+    pub const ALL: [Self; 3] = [Self::BASE, Self::EXTENSIONS, Self::MOVES];
 }
 
 /// The feature levels of a node.

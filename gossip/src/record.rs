@@ -57,6 +57,8 @@ impl Kind {
     /// A version of an object that the origin retains. Such a record is only in its snapshot, and is never sent. Unlike a
     /// field, it does not keep the first release from reading the snapshot.
     pub(crate) const RETAINED: Self = Self(14);
+    /// The addresses that the origin's host has in the mesh.
+    pub const HOST: Self = Self(15);
 
     /// The lowest number of the permanent kinds that releases after the first one add.
     const FIRST_ADDED_PERMANENT: Self = Self(0x8000);
@@ -101,6 +103,7 @@ impl fmt::Debug for Kind {
             Self::STATEMENT => f.write_str("statement"),
             Self::DISPUTES => f.write_str("disputes"),
             Self::LEVELS => f.write_str("feature levels"),
+            Self::HOST => f.write_str("host addresses"),
             Self(other) => write!(f, "kind {other}"),
         }
     }

@@ -96,7 +96,7 @@ check_purity() {
     local crate tree bad=0
     refuse_dependencies "$IMPURE" 'must do no I/O' "${PURE_CRATES[@]}" || bad=1
     refuse_dependencies 'weft-(engine|host|dataplane|router)' 'must know the daemon only through its socket' \
-        weft-cli weft-cni-shim || bad=1
+        weft-cli weft-cni-shim weft-docker || bad=1
     refuse_dependencies weft-engine 'must know the engine only through its orders' \
         weft-host weft-dataplane weft-kubernetes || bad=1
     refuse_dependencies weft-cni-shim 'must not use the plugins' weft-router || bad=1

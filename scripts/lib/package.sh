@@ -108,7 +108,7 @@ cp -a -- $work/root/. %{buildroot}
 %dir %attr(0700,root,root) /etc/weft
 %config(noreplace) /etc/weft/weft.toml
 %dir /usr/share/doc/weft
-$(cd "$work/root" && find usr -type f -printf '/%p\n' | sort)
+$(cd "$work/root" && find usr ! -type d -printf '/%p\n' | sort)
 TEXT
     rpmbuild -bb --quiet --target "$(machine "$arch")" \
         --define "_topdir $work/rpm" --define "_rpmdir $out" --define "_build_name_fmt ${file##*/}" \

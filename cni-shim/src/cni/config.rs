@@ -7,15 +7,13 @@ use std::time::Duration;
 use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::{Map, Value};
+use weft_api::publish::PublishedPort;
+use weft_client::RESTART_TIMEOUT;
 
 use super::env::{Command, is_identifier, parse_ip};
 use super::error::{CniError, Code};
 use super::result::{CniResult, RouteEntry};
 use super::version::Version;
-
-/// The default time for which ADD and DEL wait for a daemon that does not answer. A restart takes a
-/// second or two, and runtimes wait for minutes.
-const DEFAULT_RETRY: Duration = Duration::from_secs(10);
 
 /// The validated configuration. Keys that are not listed here are ignored, because runtimes and
 /// other plugins of a chain add their own.
@@ -52,6 +50,8 @@ pub struct Config {
     pub subnets: Vec<IpNet>,
     /// `args.cni.labels`: the Pod's labels.
     pub labels: BTreeMap<String, String>,
+    /// `runtimeConfig.portMappings`: the ports of the host that lead to the Pod.
+    pub published: Vec<PublishedPort>,
     /// `prevResult`: the result of the previous plugins, or of the ADD that CHECK compares with.
     /// Read by [`Config::previous`].
     pub prev_result: Option<Value>,
@@ -112,6 +112,39 @@ struct RuntimeConfig {
     #[serde(default)]
     ips: Vec<String>,
     mac: Option<String>,
+    #[serde(rename = "portMappings")]
+    port_mappings: Option<Vec<PortMapping>>,
+}
+
+/// An entry of `portMappings`. Runtimes that are written in Go may begin the keys with capitals.
+#[derive(Debug, Deserialize)]
+struct PortMapping {
+    #[serde(rename = "hostPort", alias = "HostPort")]
+    host_port: u16,
+    #[serde(rename = "containerPort", alias = "ContainerPort")]
+    port: u16,
+    #[serde(default, alias = "Protocol")]
+    protocol: String,
+    #[serde(default, rename = "hostIP", alias = "HostIP")]
+    host_ip: String,
+}
+
+impl PortMapping {
+    fn parse(self) -> Result<PublishedPort, CniError> {
+        let invalid =
+            |why: String| CniError::new(Code::CONFIG, format!("invalid portMappings: {why}"));
+        let host_ip =
+            Some(&self.host_ip).filter(|it| !it.is_empty()).map(|it| it.parse()).transpose();
+        Ok(PublishedPort {
+            host_ip: host_ip
+                .map_err(|_| invalid(format!("{:?} is no IP address", self.host_ip)))?,
+            host_port: self.host_port,
+            port: self.port,
+            protocol: if self.protocol.is_empty() { "tcp" } else { &self.protocol }
+                .parse()
+                .map_err(invalid)?,
+        })
+    }
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -178,9 +211,10 @@ impl Config {
                 document.insert(key.to_owned(), value.take());
             }
         }
-        // The other plugin decides about the interface's MAC address.
+        // The other plugin decides about the interface's MAC address, and about ports.
         if let Some(config) = document.get_mut("runtimeConfig").and_then(Value::as_object_mut) {
             config.remove("mac");
+            config.remove("portMappings");
         }
         Self::from_document(Value::Object(document), command)
     }
@@ -222,11 +256,18 @@ impl Config {
             hairpin: raw.hairpin_mode,
             retry: raw
                 .retry_seconds
-                .map_or(DEFAULT_RETRY, |seconds| Duration::from_secs(seconds.into())),
+                .map_or(RESTART_TIMEOUT, |seconds| Duration::from_secs(seconds.into())),
             dns: raw.dns.filter(|dns| !dns.is_null()),
             ips: requested.iter().map(|ip| parse_ip(ip)).collect::<Result<_, _>>()?,
             subnets: parse_subnets(&raw.subnet)?,
             labels: raw.args.cni.labels.into_iter().map(|label| (label.key, label.value)).collect(),
+            published: raw
+                .runtime_config
+                .port_mappings
+                .into_iter()
+                .flatten()
+                .map(PortMapping::parse)
+                .collect::<Result<_, _>>()?,
             prev_result: raw.prev_result,
             valid_attachments: raw
                 .valid_attachments

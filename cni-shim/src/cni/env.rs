@@ -1,5 +1,6 @@
 //! The parameters in the environment: section 2, "Parameters".
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
@@ -69,6 +70,9 @@ impl Command {
     }
 }
 
+/// The label with the group of an allocation of Nomad.
+pub(super) const NOMAD_GROUP: &str = "nomad/group";
+
 /// The parameters of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Environment {
@@ -80,7 +84,7 @@ pub struct Environment {
     pub ifname: String,
     /// `CNI_NETNS`; always present for ADD and CHECK.
     pub netns: Option<PathBuf>,
-    /// `K8S_POD_NAMESPACE` of `CNI_ARGS`.
+    /// `K8S_POD_NAMESPACE` or `NOMAD_NAMESPACE` of `CNI_ARGS`.
     pub namespace: Option<String>,
     /// `K8S_POD_NAME` of `CNI_ARGS`.
     pub pod: Option<String>,
@@ -88,6 +92,8 @@ pub struct Environment {
     pub uid: Option<String>,
     /// `IP` of `CNI_ARGS`: the requested addresses, separated by commas.
     pub ips: Vec<IpNet>,
+    /// The job and the group of Nomad in `CNI_ARGS`, as labels.
+    pub nomad: BTreeMap<String, String>,
 }
 
 impl Environment {
@@ -109,6 +115,7 @@ impl Environment {
             pod: None,
             uid: None,
             ips: Vec::new(),
+            nomad: BTreeMap::new(),
         };
         if matches!(command, Command::Gc | Command::Status | Command::Version) {
             return Ok(environment);
@@ -157,7 +164,9 @@ impl Environment {
                 "IgnoreUnknown" => {
                     ignore_unknown = ["1", "true"].contains(&value.to_ascii_lowercase().as_str());
                 }
-                "K8S_POD_NAMESPACE" => self.namespace = filled,
+                "NOMAD_JOB_ID" => drop(self.nomad.insert("nomad/job".into(), value.into())),
+                "NOMAD_GROUP_NAME" => drop(self.nomad.insert(NOMAD_GROUP.into(), value.into())),
+                "K8S_POD_NAMESPACE" | "NOMAD_NAMESPACE" => self.namespace = filled,
                 "K8S_POD_NAME" => self.pod = filled,
                 "K8S_POD_UID" => self.uid = filled,
                 "IP" => {

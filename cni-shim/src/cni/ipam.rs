@@ -32,7 +32,7 @@ pub async fn add(call: &Call) -> Result<Value, CniError> {
             format!("interface \"{ifname}\" of container {container} already has addresses"),
         ));
     }
-    let mut request = request(call);
+    let mut request = request(call)?;
     request.external = true;
     let netns = environment.netns.as_deref().unwrap_or(Path::new(""));
     request.mac =

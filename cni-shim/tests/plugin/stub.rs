@@ -162,6 +162,7 @@ impl State {
             gateways: self.gateways.clone(),
             masqueraded: Vec::new(),
             hairpin: None,
+            published: Vec::new(),
             fenced: None,
             unprotected: None,
             exposed: None,

@@ -25,6 +25,7 @@ fn plan(pod: &Netns, last: u8) -> Plan {
         routes: vec![],
         default_via: vec![],
         hairpin: false,
+        publishes: false,
         multicast_route: true,
     }
 }

@@ -117,6 +117,11 @@ impl Allocations {
         self.busy.iter().any(|busy| busy.cooling.contains_key(&number))
     }
 
+    /// Returns the time at which an address becomes free, if it is cooling down.
+    pub(super) fn free_at(&self, number: u128) -> Option<Time> {
+        self.busy.iter().find_map(|busy| busy.cooling.get(&number).copied())
+    }
+
     /// Returns the changes since the last call.
     pub(super) fn take_changed(&mut self) -> AllocationChanges {
         std::mem::take(&mut self.changed)

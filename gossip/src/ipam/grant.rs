@@ -13,24 +13,12 @@ use super::{
 use crate::Time;
 
 impl Ipam {
-    /// Returns the number of transfers by which removals have raised the limit of each ledger.
-    pub(crate) fn extra_transfers(&self) -> usize {
-        self.orders.removal_count() * crate::limits::TRANSFERS_PER_REMOVAL
-    }
-
-    fn max_transfers(&self) -> u32 {
-        MAX_TRANSFERS.saturating_add(u32::try_from(self.extra_transfers()).unwrap_or(u32::MAX))
-    }
-
-    /// Adds a transfer to this node's ledger. Returns false if the ledger is full.
+    /// Adds a transfer to this node's ledger. Returns false if this node is in no ring.
     pub(super) fn write(&mut self, kind: TransferKind) -> bool {
         let Some(ring) = self.own_ring.id() else { return false };
         let number = self.ledgers.len(self.config.name).saturating_add(1);
         let transfer = Transfer { ring, kind };
-        // A node that grants no more can still leave.
-        if number > self.max_transfers() && matches!(kind, TransferKind::Grant { .. })
-            || self.ledgers.insert(self.config.name, number, transfer).is_err()
-        {
+        if self.ledgers.insert(self.config.name, number, transfer).is_err() {
             return false;
         }
         self.publish.transfers.push_back((number, transfer));
@@ -64,6 +52,7 @@ impl Ipam {
 
     /// Grants ranges that other nodes request. Urgent requests come first.
     pub(super) fn grant_requests(&mut self, now: Time) {
+        self.specific.handover = None;
         if self.own_ring.is_none() || self.removed_by().is_some() || self.has_left() {
             return;
         }
@@ -107,16 +96,12 @@ impl Ipam {
         block.is_some_and(|(start, end)| self.grant(requester, start, end, now))
     }
 
-    /// Grants `start` to `end` to another node. The addresses must be owned and free.
+    /// Grants `start` to `end` to another node. The addresses must be owned, and not in use.
     pub(super) fn grant(&mut self, to: PeerName, start: u128, end: u128, now: Time) -> bool {
         let range = AddressRange { start, end };
-        // Nobody gets more grants than remain for the others.
-        let ledger = self.ledgers.get(self.config.name);
-        let (given, len) = ledger.map_or((0, 0), |ledger| (ledger.grants_to(to), ledger.len()));
-        if given >= self.max_transfers().saturating_sub(len) {
-            return false;
-        }
-        if !self.write(TransferKind::Grant { to: *to.as_bytes(), range }) {
+        if !self.has_room_for(to, range)
+            || !self.write(TransferKind::Grant { to: *to.as_bytes(), range })
+        {
             return false;
         }
         self.publish.record |= self.own_ring.keep();

@@ -25,6 +25,8 @@ pub(super) struct Ledger {
     closes: BTreeMap<OrderId, (u32, u32)>,
     /// The number of the transfer with which the node left, with the ring and the successor.
     leaves: Option<(u32, RingId, PeerName)>,
+    /// The number of grants of a single address.
+    moves: u32,
 }
 
 /// The writer signed two different transfers with the same number.
@@ -109,10 +111,19 @@ impl Ledger {
         self.transfers.get(usize::try_from(number).ok()?.checked_sub(1)?)
     }
 
-    /// Returns the number of grants to a node.
-    pub(super) fn grants_to(&self, name: PeerName) -> u32 {
-        let is_grant = |transfer: &&Transfer| matches!(transfer.kind, TransferKind::Grant { to, .. } if to == *name.as_bytes());
-        u32::try_from(self.transfers.iter().filter(is_grant).count()).unwrap_or(u32::MAX)
+    /// Returns the number of grants of a single address.
+    pub(super) fn moves(&self) -> u32 {
+        self.moves
+    }
+
+    /// Returns the number of grants to a node, and how many of them are moves.
+    pub(super) fn grants_to(&self, name: PeerName) -> (u32, u32) {
+        self.transfers.iter().fold((0, 0), |(all, moves), transfer| match transfer.kind {
+            TransferKind::Grant { to, range } if to == *name.as_bytes() => {
+                (all + 1, moves + u32::from(range.start == range.end))
+            }
+            _ => (all, moves),
+        })
     }
 
     /// Returns the transfers in `ring` with numbers above `first` and up to `last`.
@@ -132,7 +143,7 @@ impl Ledger {
         self.transfers.push(transfer);
         let number = self.len();
         match transfer.kind {
-            TransferKind::Grant { .. } => {}
+            TransferKind::Grant { range, .. } => self.moves += u32::from(range.start == range.end),
             TransferKind::Close { order, last, .. } => {
                 self.closes.entry(order).or_insert((number, last));
             }

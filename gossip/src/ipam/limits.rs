@@ -9,6 +9,17 @@ pub(super) const MAX_POOLS: usize = 2;
 /// that all nodes keep for ever. Other owners serve the requests after that.
 pub(super) const MAX_TRANSFERS: u32 = 4096;
 
+/// The maximum number of moves, which are grants of a single address, that a node makes in addition to [`MAX_TRANSFERS`].
+/// They take 2 MiB on each node.
+pub(super) const MAX_MOVES: u32 = 8192;
+
+/// The number of moves after which a node asks for [`crate::Feature::MOVES`]. Until then, a rollback stays possible.
+pub(super) const FEW_MOVES: u32 = 256;
+
+/// The time for which a released address rests before it goes to a Pod that other nodes could take for the former one.
+/// They learn of the release within it.
+pub const HANDOVER: Duration = Duration::from_secs(2);
+
 /// The maximum number of carried addresses in one record. No node has more Pods.
 pub(super) const MAX_CARRIED: usize = 4096;
 

@@ -27,6 +27,7 @@ mod range_set;
 mod removal;
 mod request;
 mod ring;
+mod room;
 mod snapshot;
 mod specific;
 mod status;
@@ -62,6 +63,7 @@ use self::{
 };
 pub use self::{
     error::{AllocateError, InvalidRecord, IpamRestoreError},
+    limits::HANDOVER,
     types::{
         AllocatorStatus, CarriedAddresses, Conflict, Init, IpamConfig, LeaveProgress, MergeError,
         OwnerView, Publish, RemovalView, RemoveError, Request, RequestId, Revocation, Route,
@@ -94,6 +96,8 @@ pub struct Ipam {
     departure: Option<Departure>,
     /// The ledgers of all nodes, this one included.
     ledgers: Ledgers,
+    /// Whether the mesh allows [`limits::MAX_MOVES`] further transfers in each ledger.
+    has_moves: bool,
     orders: Orders,
     removals: Removals,
     /// The ring that follows from the ledgers: the own one, or the one that this node would join.

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use weft_crypto::PeerName;
 
+use super::queue::PendingRequest;
 use super::{
     AllocateError, CarriedAddresses, Conflict, Ipam, IpamChange, IpamSnapshot, LeaveProgress,
     OwnerView, Publish, RemovalView, RequestId, Revocation, RingId, Route, address_space,
@@ -208,7 +209,8 @@ impl Ipam {
 
     /// Returns the time at which [`Ipam::handle_timeout`] is due, or `None`.
     pub fn poll_timeout(&self) -> Option<Time> {
-        let deadline = self.queue.pending().iter().map(|pending| pending.deadline).min();
+        let due = |it: &PendingRequest| it.not_before.map_or(it.deadline, |at| at.min(it.deadline));
+        let deadline = self.queue.pending().iter().map(due).min();
         let vote = self
             .consensus
             .as_ref()

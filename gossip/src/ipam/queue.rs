@@ -1,6 +1,7 @@
 //! The requests of Pods that wait for addresses, and their results.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 
@@ -42,8 +43,18 @@ impl RequestQueue {
                 self.outcomes.push_back((id, Err(AllocateError::TooMany)));
             }
             Ok((wanted, within)) => {
-                let key = key.to_owned();
-                self.pending.push_back(PendingRequest { id, key, wanted, within, deadline });
+                let numbers = |all: &[IpAddr]| all.iter().copied().map(number).collect();
+                self.pending.push_back(PendingRequest {
+                    id,
+                    key: key.to_owned(),
+                    wanted,
+                    within,
+                    only_within: request.only_within,
+                    preferred: numbers(&request.preferred),
+                    avoided: numbers(&request.avoided),
+                    not_before: request.not_before,
+                    deadline,
+                });
             }
             Err(error) => self.outcomes.push_back((id, Err(error))),
         }
@@ -53,6 +64,13 @@ impl RequestQueue {
     /// Returns the waiting requests, oldest first.
     pub(super) fn pending(&self) -> &VecDeque<PendingRequest> {
         &self.pending
+    }
+
+    /// Lets the requests be served whose time has come.
+    pub(super) fn end_delays(&mut self, now: Time) {
+        for pending in &mut self.pending {
+            pending.not_before.take_if(|at| *at <= now);
+        }
     }
 
     /// Completes the waiting requests for which `decide` returns an outcome, oldest first.
@@ -84,7 +102,19 @@ pub(super) struct PendingRequest {
     pub(super) wanted: Vec<(usize, u128)>,
     /// The subnets from which addresses must come.
     pub(super) within: SubnetConstraints,
+    pub(super) only_within: bool,
+    pub(super) preferred: BTreeSet<u128>,
+    pub(super) avoided: BTreeSet<u128>,
+    /// The time until which the request waits in any case; `None` once that has passed.
+    pub(super) not_before: Option<Time>,
     pub(super) deadline: Time,
+}
+
+impl PendingRequest {
+    /// Returns whether the request needs an address of a pool, unless it names specific ones.
+    pub(super) fn needs(&self, pool_index: usize) -> bool {
+        !self.only_within || self.within.of(pool_index).is_some()
+    }
 }
 
 /// A subnet from which an address must come.

@@ -1,7 +1,7 @@
 //! Requests of Pods for addresses. They are served from this node's own ranges, at once or when addresses become
 //! available.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{collections::BTreeMap, iter::successors, net::IpAddr};
 
 use ipnet::IpNet;
 
@@ -20,6 +20,7 @@ impl Ipam {
             return self.queue.complete(|_| Some(Err(AllocateError::Leaving)));
         }
         let space = &self.address_space;
+        self.queue.end_delays(now);
         self.queue.complete(|pending| {
             if let Some(held) = self.local.allocations().held_by(&pending.key) {
                 return Some(repeat(pending, held, space));
@@ -72,7 +73,9 @@ impl Ipam {
     pub(super) fn lacks_address(&self, pool_index: usize) -> bool {
         // Requests for a subnet are not served by arbitrary ranges.
         let any = |pending: &PendingRequest| {
-            pending.wanted.is_empty() && pending.within.of(pool_index).is_none()
+            pending.wanted.is_empty()
+                && pending.within.of(pool_index).is_none()
+                && pending.needs(pool_index)
         };
         self.free(pool_index) == 0 && self.queue.pending().iter().any(any)
     }
@@ -111,13 +114,17 @@ fn choose(
     local: &LocalAddresses,
     space: &AddressSpace,
 ) -> Option<Result<Vec<(usize, u128)>, AllocateError>> {
+    if pending.not_before.is_some() {
+        return None;
+    }
     if pending.wanted.is_empty() {
-        let lowest = |(pool_index, pool): (usize, &Pool)| {
+        let best = |(pool_index, pool): (usize, &Pool)| {
             let part = pending.within.of(pool_index);
             let bounds = part.map_or_else(|| pool.bounds(), |within| within.bounds);
-            Some((pool_index, local.lowest_free(pool_index, bounds)?))
+            Some((pool_index, best_free(pending, local, pool_index, bounds)?))
         };
-        return space.iter().map(lowest).collect::<Option<_>>().map(Ok);
+        let pools = space.iter().filter(|(pool_index, _)| pending.needs(*pool_index));
+        return pools.map(best).collect::<Option<_>>().map(Ok);
     }
     for &(pool_index, number) in &pending.wanted {
         if let Some(holder) = local.allocations().holder(pool_index, number) {
@@ -128,4 +135,25 @@ fn choose(
         }
     }
     Some(Ok(pending.wanted.clone()))
+}
+
+/// Returns the address within the bounds that suits a request for any address best.
+fn best_free(
+    pending: &PendingRequest,
+    local: &LocalAddresses,
+    pool_index: usize,
+    (low, high): (u128, u128),
+) -> Option<u128> {
+    let is_unused = |number: &u128| {
+        (low..=high).contains(number)
+            && local.owned().contains(*number)
+            && local.allocations().holder(pool_index, *number).is_none()
+    };
+    pending.preferred.iter().copied().find(is_unused).or_else(|| {
+        let lowest = local.lowest_free(pool_index, (low, high));
+        let next = |last: &u128| {
+            local.lowest_free(pool_index, (last.checked_add(1).filter(|it| *it <= high)?, high))
+        };
+        successors(lowest, next).find(|number| !pending.avoided.contains(number)).or(lowest)
+    })
 }

@@ -63,6 +63,7 @@ impl Ipam {
             queue: RequestQueue::default(),
             outgoing: OutgoingRequest::after(saved.request_seq),
             specific: SpecificRequests::default(),
+            has_moves: false,
             incoming: IncomingRequests::restore(&saved.served),
             refused: Vec::new(),
             consensus,

@@ -20,12 +20,14 @@ pub(super) struct SpecificRequests {
     paused_until: BTreeMap<AddressRange, Time>,
     /// The owners without free addresses in a requested subnet.
     refused: BTreeMap<AddressRange, BTreeSet<PeerName>>,
+    /// The time at which a released address can be granted to the node that waits for it.
+    pub(super) handover: Option<Time>,
 }
 
 impl SpecificRequests {
-    /// Returns the time at which the next request should be repeated.
+    /// Returns the time at which the next request should be repeated or served.
     pub(super) fn next(&self) -> Option<Time> {
-        self.paused_until.values().min().copied()
+        self.paused_until.values().copied().chain(self.handover).min()
     }
 }
 
@@ -181,6 +183,15 @@ impl Ipam {
         let pool_index = usize::from(part.pool);
         let Some(pool) = self.address_space.get(pool_index).cloned() else { return false };
         let AddressRange { start: low, end: high } = within;
+        if let Some(free_at) = self.local.allocations().free_at(low).filter(|_| low == high) {
+            let rest = self.config.cool_down.saturating_sub(HANDOVER);
+            if now + rest >= free_at {
+                return self.grant(requester, low, high, now);
+            }
+            let due = now + free_at.since(now).saturating_sub(rest);
+            self.specific.handover = self.specific.handover.into_iter().chain([due]).min();
+            return false;
+        }
         let most = self.free_in(pool_index, within).div_ceil(2).min(u128::from(part.count));
         let block = self.local.free_block(pool_index, &pool, (low, high), most);
         block.is_some_and(|(start, end)| self.grant(requester, start, end, now))
@@ -225,7 +236,7 @@ impl Ipam {
             holder: truncate_holder(holder),
         };
         if range.start == range.end {
-            // An address that is cooling down will be free soon, so it is not refused.
+            // An address that is cooling down will be granted soon, so it is not refused.
             return self.local.allocations().holder(pool_index, range.start).map(refusal);
         }
         (self.free_in(pool_index, range) == 0).then(|| refusal(""))

@@ -284,11 +284,11 @@ impl World {
 
     fn request_specific(&mut self, index: usize, key: &str, wanted: &[&str]) -> RequestId {
         let wanted = wanted.iter().map(|text| net(text)).collect();
-        self.request(index, key, Request { wanted, within: Vec::new() })
+        self.request(index, key, Request { wanted, ..Request::default() })
     }
 
     fn request_within(&mut self, index: usize, key: &str, subnet: &str) -> RequestId {
-        self.request(index, key, Request { wanted: Vec::new(), within: vec![net(subnet)] })
+        self.request(index, key, Request { within: vec![net(subnet)], ..Request::default() })
     }
 
     fn request(&mut self, index: usize, key: &str, request: Request) -> RequestId {

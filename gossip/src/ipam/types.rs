@@ -6,6 +6,7 @@ use ipnet::IpNet;
 use weft_crypto::PeerName;
 
 use super::wire::{Ack, AllocatorRecord, PaxosRegister, RangeRequest, Transfer};
+use crate::Time;
 
 /// The settings of an [`super::Ipam`]. Only the number of targets can change during its lifetime.
 #[derive(Clone, Debug)]
@@ -19,7 +20,7 @@ pub struct IpamConfig {
     /// The number of peers configured at start, for [`Init::Auto`] and [`Init::Consensus`]; see
     /// [`super::Ipam::set_targets`].
     pub targets: usize,
-    /// The time for which a released address is neither assigned again nor granted.
+    /// The time for which a released address is neither assigned again nor granted, unless a Pod asks for it.
     pub cool_down: Duration,
     /// Whether to join only a ring that the authority of the mesh has confirmed. A captured node can claim to be in any
     /// other.
@@ -149,6 +150,14 @@ pub struct Request {
     /// address still has the prefix length of the pool. The first and the last address of a subnet are not assigned,
     /// unless it has no others.
     pub within: Vec<IpNet>,
+    /// Whether pools without a subnet in `within` are left out.
+    pub only_within: bool,
+    /// The addresses to assign if any will do, as far as this node owns them and they are not in use.
+    pub preferred: Vec<IpAddr>,
+    /// The addresses to assign last, because other Pods may want them back.
+    pub avoided: Vec<IpAddr>,
+    /// The earliest time at which the request is served.
+    pub not_before: Option<Time>,
 }
 
 /// The ID of a request, until its result has been returned.

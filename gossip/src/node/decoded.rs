@@ -1,5 +1,6 @@
 //! The decoded content of other nodes' records, and the records that were rejected.
 
+use std::net::IpAddr;
 use std::{collections::BTreeMap, sync::Arc};
 
 use bincode::Decode;
@@ -18,6 +19,8 @@ use crate::{
 pub(super) struct DecodedRecords {
     pub(super) nodes: BTreeMap<PeerName, Arc<NodeRecord>>,
     pub(super) groups: BTreeMap<PeerName, Groups>,
+    /// The addresses that each node claims for its host.
+    pub(super) hosts: BTreeMap<PeerName, Vec<IpAddr>>,
     /// Records with a valid signature but invalid content, with the reason.
     pub(super) quarantined: BTreeMap<(PeerName, Key), String>,
 }
@@ -113,6 +116,7 @@ impl Node {
                     self.decoded.groups.insert(origin, groups);
                 }
             }
+            Kind::HOST => self.apply_host(record)?,
             Kind::DISPUTES => self.handle_votes(record, now)?,
             Kind::LEVELS => self.apply_levels(record, now)?,
             // This node's own records come from `ipam`, so there is nothing to apply.

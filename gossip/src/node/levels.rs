@@ -11,7 +11,7 @@ use weft_crypto::PeerName;
 
 use super::{Node, decoded::read};
 use crate::{
-    Event, Level, Levels, Time,
+    Event, Feature, Level, Levels, Time,
     codec::{self, Fields},
     feature::fix,
     record::{Key, Kind, Record},
@@ -147,6 +147,9 @@ impl Node {
 
     /// Raises the used level as far as it is wanted and every member supports it.
     pub(super) fn raise_level(&mut self) {
+        if self.ipam.wants_moves() {
+            self.features.wanted = self.features.wanted.max(Feature::MOVES.level);
+        }
         let wanted = self.features.wanted.min(self.config.level);
         // Without neighbours there are no rounds of anti-entropy, which schedule the checks.
         let is_due = std::mem::take(&mut self.features.is_due) || self.neighbours.is_empty();
@@ -161,6 +164,14 @@ impl Node {
             self.publish_levels();
             self.events.push_back(Event::LevelChanged);
         }
+    }
+
+    /// Lets ledgers grow as far as the removals and the used level allow.
+    pub(super) fn update_ledger_room(&mut self) {
+        if self.uses(Feature::MOVES.level) {
+            self.ipam.allow_moves();
+        }
+        self.store.allow_transfers(self.ipam.extra_transfers());
     }
 
     /// Returns whether this node knows the members of its mesh. A new or restarted one may know only itself.

@@ -11,6 +11,7 @@ mod disputes;
 mod exchange;
 mod fetch;
 mod forgotten;
+mod host;
 mod joins;
 mod levels;
 mod links;
@@ -197,7 +198,7 @@ impl Node {
             disputes: Disputes::default(),
             stats: Stats::default(),
         };
-        node.store.allow_transfers(node.ipam.extra_transfers());
+        node.update_ledger_room();
         node.restore_own(records, now);
         node.forgotten.update(&node.ipam, name);
         node.drop_forgotten(now);
@@ -412,6 +413,7 @@ impl Node {
             Event::LinksChanged
                 | Event::RoutesChanged
                 | Event::GroupsChanged
+                | Event::HostsChanged
                 | Event::ObjectsChanged
                 | Event::PodsChanged
         ) {

@@ -14,7 +14,7 @@ impl Node {
             self.drop_forgotten(now);
             self.forget_late_transfers(now);
         }
-        self.store.allow_transfers(self.ipam.extra_transfers());
+        self.update_ledger_room();
         self.update_reachable(now);
         self.drain_ipam();
         self.raise_level();

@@ -7,7 +7,9 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use crate::container::{Description, RESERVED};
 use crate::dns::DnsSettings;
+use crate::publish::PublishedPort;
 
 /// The container name under which the daemon keeps the host's own addresses; the interface is the
 /// bridge. No runtime uses this name, because container IDs contain no colon.
@@ -86,6 +88,28 @@ pub struct AttachRequest {
     /// them first.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dns: bool,
+    /// The ports of the host that lead to the Pod. They need [`Self::outbound`], for the replies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub published: Vec<PublishedPort>,
+    /// The labels and aliases of a container of Docker or Podman.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub description: Option<Description>,
+}
+
+/// A change of a connected Pod, on its node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeRequest {
+    /// The Pod, by its name or address, or by the name of its interface as `:NAME`.
+    pub pod: String,
+    /// The labels to set, or without a value to remove.
+    #[serde(default)]
+    pub labels: BTreeMap<String, Option<String>>,
+    /// The aliases to add, as in [`Description`].
+    #[serde(default)]
+    pub aliases: Vec<String>,
+    /// The ports that replace the published ones.
+    #[serde(default)]
+    pub published: Option<Vec<PublishedPort>>,
 }
 
 /// An interface with its addresses, as `weft ps --json` prints it.
@@ -130,6 +154,9 @@ pub struct Attachment {
     /// The addresses that are masqueraded outside the mesh.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub masqueraded: Vec<IpAddr>,
+    /// The ports of the host that lead to the Pod.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub published: Vec<PublishedPort>,
     /// The reason that the interface was disconnected: its addresses were revoked. It can only be
     /// detached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -148,6 +175,16 @@ impl Attachment {
     /// Returns the Pod's namespace, which is `default` if none was given.
     pub fn namespace(&self) -> &str {
         self.namespace.as_deref().unwrap_or("default")
+    }
+
+    /// Returns the name by which commands know the Pod: `NAMESPACE/NAME`. A Pod without a name has that of its container.
+    pub fn full_name(&self) -> String {
+        format!("{}/{}", self.namespace(), self.pod.as_ref().unwrap_or(&self.container))
+    }
+
+    /// Returns whether this is only a reservation of addresses ([`RESERVED`]).
+    pub fn is_reservation(&self) -> bool {
+        self.container.starts_with(RESERVED)
     }
 }
 

@@ -13,8 +13,8 @@ pub const NAME_LABEL: &str = "dns.weft.internal/";
 pub struct DnsSettings {
     /// Its addresses, one for each address family of the Pod.
     pub servers: Vec<IpAddr>,
-    /// The domains in which the Pod looks up short names: that of the mesh, and that of the Pod's
-    /// namespace.
+    /// The domains in which the Pod looks up short names: those of the mesh and of the Pod's
+    /// namespace, and then those of the host.
     pub search: Vec<String>,
 }
 

@@ -55,6 +55,9 @@ pub struct DropCount {
     pub packets: u64,
     /// The reason in plain words.
     pub meaning: String,
+    /// Whether such frames occur in a healthy mesh, because they are not meant for other nodes.
+    #[serde(default)]
+    pub normal: bool,
 }
 
 /// A request for the entries after a known one, for `--follow`.

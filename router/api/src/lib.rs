@@ -16,6 +16,7 @@
 
 pub mod attach;
 pub mod check;
+pub mod container;
 pub mod dns;
 pub mod enforcement;
 pub mod error;
@@ -27,6 +28,7 @@ pub mod peers;
 pub mod ping;
 pub mod policy;
 pub mod problem;
+pub mod publish;
 pub mod redact;
 pub mod reset;
 pub mod secret;

@@ -42,6 +42,10 @@ pub const MERGE: &str = "/v1/heal";
 /// Returns [`crate::attach::AttachReply`]. `DELETE` with the same query: releases the addresses.
 /// Returns [`crate::attach::DetachReply`], even if no attachment matched.
 pub const ATTACHMENTS: &str = "/v1/attachments";
+/// `POST` [`crate::attach::ChangeRequest`]. Returns [`crate::attach::AttachReply`] when the change is in force.
+pub const CHANGE_ATTACHMENT: &str = "/v1/attachments/change";
+/// `GET`: a list of [`crate::container::KeptAddress`], oldest first.
+pub const KEPT_ADDRESSES: &str = "/v1/attachments/kept";
 
 /// `GET`: a list of [`crate::enforcement::PolicyStatus`].
 pub const POLICY_STATUS: &str = "/v1/status/policy";

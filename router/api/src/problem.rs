@@ -87,6 +87,8 @@ codes! {
     ConntrackFull = "conntrack-full",
     /// The DNS server cannot listen.
     DnsServer = "dns-server",
+    /// Docker has asked for a name that several of its projects have.
+    AmbiguousName = "ambiguous-name",
     /// A thread of the data plane has ended.
     DataPlaneStopped = "data-plane-stopped",
     /// The daemon has to wait for the CPU.

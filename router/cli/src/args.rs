@@ -28,7 +28,7 @@ pub(super) use members::{
     LockArgs, MemberArgs, MemberCommand, RevokeArgs, SecretFileArgs, SetMemberArgs, TokenArgs,
     TokenCommand, TokenNewArgs,
 };
-pub(super) use pods::{AttachArgs, DetachArgs, DnsArgs, DnsCommand, NameArgs};
+pub(super) use pods::{AttachArgs, DetachArgs, DnsArgs, DnsCommand, LabelArgs, NameArgs};
 
 const AFTER_HELP: &str = "\
 Exit codes: 0 done, 1 failed, 2 usage, 3 daemon not reachable.
@@ -132,6 +132,11 @@ pub(super) enum Command {
     Detach(DetachArgs),
     /// List the interfaces of Pods on this node, with their addresses
     Ps(PsArgs),
+    /// Show or change the labels of a running Pod or container
+    ///
+    /// Run it on the Pod's node. Policies follow the new labels before the command ends. A container gets
+    /// its own labels back when it starts again.
+    Label(LabelArgs),
     /// Check the addresses of this node
     Ipam(IpamArgs),
     /// Show and change the names of Pods
@@ -167,7 +172,7 @@ pub(super) enum Command {
     ///
     /// Copies weft-net and weft-ipam from the directory of weft, and installs the plugin loopback if
     /// there is none. Waits up to 30 s until the daemon is ready, and then writes 10-weft.conflist.
-    /// Run it again after an upgrade.
+    /// What you have added to that file stays. Run it again after an upgrade.
     SetupCni(SetupCniArgs),
     /// Create a secret, or reload the daemon's secret file
     Secret(SecretArgs),
@@ -420,10 +425,10 @@ pub(super) enum PolicyCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct ExplainArgs {
-    /// Source: NAMESPACE/NAME of a Pod, or an IP address
+    /// Source: name or NAMESPACE/NAME of a Pod, or an IP address
     #[arg(long, value_name = "NS/POD")]
     pub(super) from: String,
-    /// Destination: NAMESPACE/NAME of a Pod, or an IP address
+    /// Destination: name or NAMESPACE/NAME of a Pod, or an IP address
     #[arg(long, value_name = "NS/POD")]
     pub(super) to: String,
     /// Port of the destination: a number or a name, with tcp, udp or sctp

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use weft_api::attach::{AttachReply, AttachRequest, AttachmentQuery, DetachReply};
+use weft_api::attach::{AttachReply, AttachRequest, AttachmentQuery, DetachReply, Outbound};
 use weft_api::dns::{DnsSettings, NAME_LABEL};
 use weft_api::path;
 use weft_client::{ATTACH_TIMEOUT, Client};
@@ -15,6 +15,7 @@ use super::{Failure, block_on, output, render};
 /// Reserves addresses and creates the interface. If one of them fails, nothing is left.
 pub(super) fn attach(client: &Client, args: &AttachArgs) -> Result<(), Failure> {
     let netns = existing(&args.interface.netns)?;
+    args.published.iter().try_for_each(weft_wiring::check_free).map_err(Failure::Failed)?;
     let names = args.names.iter().map(|name| (format!("{NAME_LABEL}{name}"), String::new()));
     let request = AttachRequest {
         container: key(&netns)?,
@@ -24,8 +25,11 @@ pub(super) fn attach(client: &Client, args: &AttachArgs) -> Result<(), Failure> 
         labels: args.labels.iter().cloned().chain(names).collect(),
         ports: args.ports.clone(),
         ips: args.ips.clone(),
-        hairpin: Some(false),
+        hairpin: Some(!args.published.is_empty()),
         dns: args.write_resolv_conf.is_some(),
+        outbound: (!args.published.is_empty())
+            .then(|| Outbound { masquerade: true, exempt: Vec::new() }),
+        published: args.published.clone(),
         ..AttachRequest::default()
     };
     let reply = block_on(reserve_and_connect(client, netns, &request))?;
@@ -106,7 +110,8 @@ async fn create_interface(
     reply: &AttachReply,
     repeated: bool,
 ) -> Result<(), WireError> {
-    let plan = Plan::from_reply(netns, reply)?;
+    let plan =
+        Plan { default_via: reply.attachment.gateways.clone(), ..Plan::from_reply(netns, reply)? };
     if repeated && weft_wiring::check(&plan).await.is_ok() {
         return Ok(());
     }

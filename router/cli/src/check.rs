@@ -19,7 +19,7 @@ use weft_config::{Config, HostSettings, Sources, read_secrets};
 use super::args::{CheckArgs, CniDirs};
 use super::setup_cni::{self, CONFLIST};
 use super::sources::{SYSTEMD, sources};
-use super::{Failure, Local, block_on, output, render};
+use super::{Failure, Local, block_on, output, render, runtimes};
 
 const FIREWALL: &str = "firewall";
 
@@ -71,11 +71,18 @@ async fn run(client: &Client, args: &CheckArgs, local: &dyn Local) -> Vec<Check>
     let member = member(config.as_ref(), running);
     checks.push(secret(secret_file.as_deref(), &host, running, member.as_deref()));
     checks.extend(local.check_host(&host).await);
+    let has_cni = args.dirs.conf_dir.join(CONFLIST).exists();
+    let runtimes =
+        if on_kubernetes { Vec::new() } else { runtimes::check(client.socket(), has_cni).await };
     checks.push(if on_kubernetes && !args.dirs.conf_dir.exists() {
         Check::ok("cni", "not visible here: the container cni of this Pod checks it")
+    } else if !has_cni && runtimes.iter().any(|it| it.state == State::Ok) && !runtimes::needs_cni()
+    {
+        Check::ok("cni", "not set up, and no runtime of this host needs it")
     } else {
         cni(&args.dirs)
     });
+    checks.extend(runtimes);
     if let Some(peer) = &args.peer {
         let (found, name) = local.check_peer(&host, peer, secret_file.as_deref()).await;
         checks.extend(found);
@@ -293,7 +300,7 @@ fn secret(
 fn cni(dirs: &CniDirs) -> Check {
     const NAME: &str = "cni";
     match setup_cni::check(dirs) {
-        Ok(()) => Check::ok(NAME, "container runtimes use Weft for new Pods"),
+        Ok(()) => Check::ok(NAME, "runtimes with CNI use Weft for new Pods"),
         Err(error) => {
             let is_set_up = dirs.conf_dir.join(CONFLIST).exists();
             let state = if is_set_up { State::Fail } else { State::Warn };

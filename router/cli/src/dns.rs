@@ -1,6 +1,7 @@
 //! `weft dns`: the names of Pods and nodes.
 
-use weft_api::attach::Attachment;
+use ipnet::IpNet;
+use weft_api::attach::{AttachReply, Attachment, ChangeRequest};
 use weft_api::dns::{NameRequest, NamedAddress};
 use weft_api::path;
 use weft_client::Client;
@@ -25,6 +26,17 @@ pub(super) fn list(client: &Client, json: bool) -> Result<(), Failure> {
 
 /// Gives a name to a Pod, or removes it.
 pub(super) fn set(client: &Client, args: NameArgs, remove: bool) -> Result<(), Failure> {
-    let request = NameRequest { name: args.name, address: args.address, remove };
+    let address = match args.pod.parse() {
+        Ok(address) => address,
+        Err(_) => {
+            let unchanged = ChangeRequest { pod: args.pod, ..ChangeRequest::default() };
+            let ips =
+                post::<AttachReply>(client, path::CHANGE_ATTACHMENT, &unchanged)?.attachment.ips;
+            ips.first()
+                .map(IpNet::addr)
+                .ok_or_else(|| Failure::Failed(format!("{} has no address", unchanged.pod)))?
+        }
+    };
+    let request = NameRequest { name: args.name, address, remove };
     post::<Attachment>(client, path::NAMES, &request).map(drop)
 }

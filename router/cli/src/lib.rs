@@ -15,6 +15,7 @@ mod enforcement;
 mod invitation;
 mod ipam;
 mod join;
+mod label;
 mod launch;
 mod local;
 mod members;
@@ -28,6 +29,7 @@ mod render;
 mod reset;
 mod rmpeer;
 mod routes;
+mod runtimes;
 mod sandbox;
 mod setup_cni;
 mod sources;
@@ -137,6 +139,7 @@ fn dispatch(cli: Cli, local: &dyn Local) -> Result<(), Failure> {
         Command::Rmpeer(args) => rmpeer::rmpeer(&client(socket), &args),
         Command::Attach(args) => attach::attach(&client(socket), &args),
         Command::Detach(args) => attach::detach(&client(socket), &args),
+        Command::Label(args) => label::label(&client(socket), args),
         Command::Ps(args) => query::ps(&client_at(socket, args.node.as_ref()), &args),
         Command::Check(args) => check::check(&client(socket), &args, local),
         Command::Ping(args) => ping::ping(&client(socket), &args),

@@ -27,6 +27,15 @@ pub(super) fn label(text: &str) -> Result<(String, String), &'static str> {
     }
 }
 
+/// Parses the change of a label as `kubectl label` does: `key=value`, or `key-` to remove it.
+pub(super) fn label_change(text: &str) -> Result<(String, Option<String>), &'static str> {
+    match (label(text), text.strip_suffix('-')) {
+        (Ok((key, value)), _) => Ok((key, Some(value))),
+        (_, Some(key)) => Ok((key.to_owned(), None)),
+        _ => Err("write key=value, or key- to remove the label"),
+    }
+}
+
 /// Parses a named port, `name=80/tcp`. The default protocol is TCP, as in a Pod's manifest.
 pub(super) fn named_port(text: &str) -> Result<NamedPort, &'static str> {
     const FORM: &str = "write name=80/tcp, with tcp, udp or sctp";

@@ -3,18 +3,18 @@
 //! A runtime starts Pods as soon as there is a conflist. So the conflist is written last,
 //! atomically, and only when the daemon is ready. It is removed first.
 
+mod conflist;
+
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use serde_json::{Value, json};
 use weft_api::path::DEFAULT_SOCKET;
 use weft_client::Client;
 
-use super::args::{CniDirs, SetupCniArgs, Switch};
+use super::args::{CniDirs, SetupCniArgs};
 use super::{Failure, block_on, output};
 
 /// The name of the conflist. Runtimes use the first one in alphabetical order, and this name
@@ -30,9 +30,6 @@ const PLUGINS: [&str; 2] = ["weft-net", "weft-ipam"];
 /// The plugin that runtimes need for the loopback interface. It is a copy of the first of [`PLUGINS`], and is installed
 /// only if there is no other one.
 const LOOPBACK: &str = "loopback";
-
-/// The first version of CNI with the commands GC and STATUS.
-const WITH_GC: &str = "1.1.0";
 
 /// The time to wait for the daemon, and the time between two queries.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -69,12 +66,9 @@ fn install(client: &Client, args: &SetupCniArgs) -> Result<Vec<String>, Failure>
     block_on(await_ready(client))?;
     let socket = client.socket();
     let socket = (socket != Path::new(DEFAULT_SOCKET)).then_some(socket);
-    let portmap = Some(args.dirs.bin_dir.join("portmap")).filter(|portmap| portmap.exists());
-    let list = conflist(socket, portmap.as_deref(), args.ip_masq);
-    let mut text = serde_json::to_string_pretty(&list)
-        .map_err(|e| Failure::Failed(format!("cannot write JSON: {e}")))?;
-    text.push('\n');
     let to = args.dirs.conf_dir.join(CONFLIST);
+    let list = conflist::update(&to, socket, &args.dirs.bin_dir, args.ip_masq)?;
+    let text = format!("{list:#}\n");
     replace(&to, text.as_bytes(), 0o644)?;
     done.push(format!("installed {}", to.display()));
     for other in preferred_configurations(&args.dirs.conf_dir)
@@ -113,43 +107,6 @@ fn preferred_configurations(dir: &Path) -> io::Result<Vec<String>> {
     }
     names.sort();
     Ok(names)
-}
-
-/// Creates the configuration. It enables hairpin mode for Services, and port mappings if the
-/// `portmap` plugin is installed.
-fn conflist(socket: Option<&Path>, portmap: Option<&Path>, ip_masq: Switch) -> Value {
-    let mut ours = json!({
-        "type": "weft-net",
-        "ipMasq": ip_masq == Switch::On,
-        "hairpinMode": true,
-        "capabilities": {"ips": true},
-    });
-    if let Some(socket) = socket {
-        ours["socket"] = socket.to_string_lossy().into();
-    }
-    let mut plugins = vec![ours];
-    if portmap.is_some() {
-        plugins.push(json!({
-            "type": "portmap",
-            "snat": true,
-            "capabilities": {"portMappings": true},
-        }));
-    }
-    let mut list = json!({"cniVersion": "1.0.0", "name": "weft", "plugins": plugins});
-    // Runtimes that know this key call GC and STATUS. They use the newest version for all plugins.
-    if portmap.is_none_or(|portmap| supports(portmap, WITH_GC)) {
-        list["cniVersions"] = json!(["1.0.0", WITH_GC]);
-    }
-    list
-}
-
-/// Returns whether a plugin says that it supports a version of CNI.
-fn supports(plugin: &Path, version: &str) -> bool {
-    let output = Command::new(plugin).env("CNI_COMMAND", "VERSION").stdin(Stdio::null()).output();
-    let reply = output.ok().and_then(|output| serde_json::from_slice::<Value>(&output.stdout).ok());
-    reply.is_some_and(|it| {
-        it["supportedVersions"].as_array().is_some_and(|all| all.contains(&version.into()))
-    })
 }
 
 async fn await_ready(client: &Client) -> Result<(), Failure> {
@@ -235,45 +192,6 @@ fn failed(action: &str, path: &Path, error: &io::Error) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn conflist_contains_socket_and_portmap_only_if_needed() {
-        let plain = conflist(None, None, Switch::Off);
-        assert_eq!(plain["plugins"][0]["ipMasq"], false);
-        assert_eq!(plain["plugins"].as_array().map(Vec::len), Some(1));
-        assert_eq!(plain["plugins"][0].get("socket"), None);
-        let list =
-            conflist(Some(Path::new("/tmp/w.sock")), Some(Path::new("/bin/true")), Switch::On);
-        assert_eq!(list["plugins"][0]["ipMasq"], true);
-        assert_eq!(list["plugins"][0]["socket"], "/tmp/w.sock");
-        assert_eq!(list["plugins"][1]["type"], "portmap");
-    }
-
-    #[test]
-    fn version_with_gc_is_offered_only_if_all_plugins_support_it() {
-        let dir = tempfile::tempdir().unwrap();
-        let offered = |versions: &str| {
-            // A shell writes it: threads of other tests could inherit a file that this process has open.
-            let portmap = dir.path().join("portmap");
-            let script = format!(
-                "#!/bin/sh\n[ $CNI_COMMAND = VERSION ] && echo '{{\"supportedVersions\": {versions}}}'"
-            );
-            let write = r#"printf %s "$0" >"$1" && chmod +x "$1""#;
-            assert!(
-                Command::new("sh")
-                    .args(["-c", write, &script])
-                    .arg(&portmap)
-                    .status()
-                    .unwrap()
-                    .success()
-            );
-            conflist(None, Some(&portmap), Switch::On).get("cniVersions").cloned()
-        };
-        let both = json!(["1.0.0", "1.1.0"]);
-        assert_eq!(conflist(None, None, Switch::On)["cniVersions"], both);
-        assert_eq!(offered(&both.to_string()), Some(both));
-        assert_eq!(offered(r#"["0.4.0", "1.0.0"]"#), None);
-    }
 
     #[test]
     fn configurations_that_precede_the_conflist_are_found() {

@@ -60,9 +60,11 @@ async fn follow(client: &Client, query: &ExplainQuery) -> Result<Trace, Failure>
     steps.push(source.policy(query, "egress policy", |answer| answer.egress).await);
     let mut ends = vec![source];
     let mut stops = vec![Code::PodsBlocked, Code::HostDamaged, Code::DataPlaneStopped];
+    let mut to = query.to.clone();
     match found {
         Ok(reply) => {
             let target = End::new(client, &reply, &query.to);
+            to.clone_from(&target.title);
             steps.push(route(&reply, &ends[0].node));
             steps.push(target.policy(query, "ingress policy", |answer| answer.ingress).await);
             steps.push(target.interface().await);
@@ -80,11 +82,12 @@ async fn follow(client: &Client, query: &ExplainQuery) -> Result<Trace, Failure>
         Err(error) => return Err(error.into()),
     }
     let (mut warnings, mut dropped) = (Vec::new(), Vec::new());
+    let titles = ExplainQuery { from: ends[0].title.clone(), to, ..query.clone() };
     for end in &ends {
         let (step, texts) = end.firewall(&stops).await;
         steps.push(step);
         warnings.extend(texts.into_iter().map(|text| Note { node: end.node.clone(), text }));
-        dropped.extend(end.drops(query).await);
+        dropped.extend(end.drops(&titles).await);
     }
     let passes = steps.iter().all(|step| step.verdict == Verdict::Ok);
     Ok(Trace { passes, steps, warnings, dropped })

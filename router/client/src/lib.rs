@@ -2,8 +2,7 @@
 //! call.
 //!
 //! A call is one short exchange with a process on the same machine, so there is no connection pool
-//! and no retry. To wait for a daemon that restarts, repeat the call while
-//! [`ClientError::is_transient`] is true.
+//! and no retry. [`with_retry`] waits for a daemon that restarts.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,13 +10,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use hyper::Request;
 use hyper::header::{CONTENT_TYPE, HOST};
-use hyper::{Method, Request, StatusCode};
+pub use hyper::{Method, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
-use weft_api::attach::{AttachReply, AttachRequest, Attachment, AttachmentQuery, DetachReply};
+use tokio::time::Instant;
+use weft_api::attach::{
+    AttachReply, AttachRequest, Attachment, AttachmentQuery, ChangeRequest, DetachReply,
+};
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::path;
 use weft_api::status::Status;
@@ -28,6 +31,10 @@ pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit of a call that asks for addresses. The daemon waits up to 30 s for an address
 /// before it reports why there is none, and that reason must reach the caller.
 pub const ATTACH_TIMEOUT: Duration = Duration::from_secs(35);
+
+/// The time for which plugins wait for a daemon that does not answer. A restart takes a second or two, and runtimes wait for
+/// minutes.
+pub const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest response that is read. 64 MiB holds the attachments of far more Pods than fit on a
 /// node, and bounds the memory that a faulty server can use.
@@ -97,6 +104,26 @@ fn unreachable_text(socket: &Path, source: &io::Error) -> String {
             )
         }
         _ => format!("the weft daemon is not reachable at {at}: {source}"),
+    }
+}
+
+/// Repeats `attempt` while the daemon seems to be restarting, for this time at most.
+pub async fn with_retry<T, F: Future<Output = Result<T, ClientError>>>(
+    limit: Duration,
+    attempt: impl Fn() -> F,
+) -> Result<T, ClientError> {
+    // Each pause is twice as long as the one before.
+    const FIRST_PAUSE: Duration = Duration::from_millis(20);
+    const LAST_PAUSE: Duration = Duration::from_millis(500);
+    let (deadline, mut pause) = (Instant::now() + limit, FIRST_PAUSE);
+    loop {
+        match attempt().await {
+            Err(error) if error.is_transient() && Instant::now() + pause <= deadline => {
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(LAST_PAUSE);
+            }
+            outcome => return outcome,
+        }
     }
 }
 
@@ -194,6 +221,11 @@ impl Client {
         self.delete(&with_query(path::ATTACHMENTS, query)).await
     }
 
+    /// Changes a connected Pod.
+    pub async fn change(&self, request: &ChangeRequest) -> Result<AttachReply, ClientError> {
+        self.post(path::CHANGE_ATTACHMENT, request, DEFAULT_TIMEOUT).await
+    }
+
     async fn call<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -220,7 +252,8 @@ impl Client {
         }
     }
 
-    async fn exchange(
+    /// Sends a request, and returns the status and the body of the response. It has no time limit, and the server may be any.
+    pub async fn exchange(
         &self,
         method: Method,
         path: &str,
@@ -304,7 +337,7 @@ fn with_query(path: &str, query: &AttachmentQuery) -> String {
 }
 
 /// Percent-encodes all but the unreserved characters (RFC 3986, section 2.3).
-fn percent_encode(value: &str, text: &mut String) {
+pub fn percent_encode(value: &str, text: &mut String) {
     for byte in value.bytes() {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
             text.push(char::from(byte));

@@ -123,6 +123,16 @@ drop_reasons! {
     NoSession = "no_session",
 }
 
+impl DropReason {
+    /// Returns whether every healthy Pod sends such frames.
+    pub const fn is_normal(self) -> bool {
+        matches!(
+            self,
+            Self::Gratuitous | Self::Membership | Self::NoListener | Self::RouterDiscovery
+        )
+    }
+}
+
 /// The number of drops for each [`DropReason`].
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Drops([u64; DropReason::ALL.len()]);

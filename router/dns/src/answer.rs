@@ -8,7 +8,7 @@ use domain::base::name::ToLabelIter;
 use domain::base::{Message, MessageBuilder, Name, Rtype, Serial, StaticCompressor, ToName, Ttl};
 use domain::rdata::{A, Aaaa, Ptr, Soa, Srv, ZoneRecordData};
 
-use crate::names::{Names, Place};
+use crate::names::{Names, Place, text_of};
 
 /// The longest answer over UDP, in bytes. It fits into the smallest MTU of IPv6 (RFC 9715).
 pub const MAX_UDP: u16 = 1232;
@@ -31,6 +31,9 @@ pub struct Query<'a> {
     pub message: &'a [u8],
     /// The client's address.
     pub client: IpAddr,
+    /// The namespaces in which a name without a dot is looked up: that of the client. Docker's resolver asks for all its
+    /// containers from one address, so there can be several. With none, such a name does not belong to the mesh.
+    pub namespaces: &'a [String],
     /// Whether it came over UDP, which limits the length of the answer.
     pub udp: bool,
     /// A random number, which determines the order of the addresses.
@@ -42,6 +45,8 @@ pub struct Query<'a> {
 pub enum Decision {
     /// This is the answer.
     Answer(Vec<u8>),
+    /// This is the answer, which is negative, because the name means different hosts in several of the namespaces.
+    Ambiguous(Vec<u8>),
     /// The name does not belong to the mesh. Other name servers know the answer.
     Forward,
     /// It is not a query, and must get no answer.
@@ -56,8 +61,13 @@ pub fn failure(query: &[u8], refused: bool) -> Option<Vec<u8>> {
 
 impl<Id: Ord + Clone> Names<Id> {
     /// Decides about a message from a client. `is_reachable` returns whether packets can be sent to an address; only
-    /// such addresses are in the answer.
-    pub fn decide(&self, from: Query<'_>, is_reachable: impl Fn(IpAddr) -> bool) -> Decision {
+    /// such addresses are in the answer. `is_local` returns whether an address is on this node.
+    pub fn decide(
+        &self,
+        from: Query<'_>,
+        is_reachable: impl Fn(IpAddr) -> bool,
+        is_local: impl Fn(IpAddr) -> bool,
+    ) -> Decision {
         let Ok(query) = Message::from_octets(from.message) else { return Decision::Ignore };
         let header = query.header();
         if header.qr() {
@@ -82,12 +92,48 @@ impl<Id: Ord + Clone> Names<Id> {
                 Some(address) if self.ranges.iter().any(|range| range.contains(&address)) => {
                     (self.look_up_address(address, kind), false)
                 }
-                _ => return Decision::Forward,
+                // The C library then asks the container's next name server, which is Podman's.
+                _ if is_of_podman(name) => return Decision::Answer(error(&query, Rcode::REFUSED)),
+                _ => match &self.bare_keys(name, from.namespaces, is_local)[..] {
+                    [] => return Decision::Forward,
+                    [key] => (self.look_up(key, kind, from, is_reachable), false),
+                    _ => return Decision::Ambiguous(error(&query, Rcode::NXDOMAIN)),
+                },
             },
         };
         let soa = in_domain && found.as_ref().is_none_or(Vec::is_empty);
         let answer = self.compose(&query, name, found, soa, from.udp);
         Decision::Answer(answer.unwrap_or_else(|_| error(&query, Rcode::SERVFAIL)))
+    }
+
+    /// Returns the different keys that a name without a dot has in these namespaces.
+    fn bare_keys(
+        &self,
+        name: &impl ToLabelIter,
+        namespaces: &[String],
+        is_local: impl Fn(IpAddr) -> bool,
+    ) -> Vec<String> {
+        let mut labels = name.iter_labels().filter(|label| !label.is_root());
+        let (Some(name), None) = (labels.next().and_then(text_of), labels.next()) else {
+            return Vec::new();
+        };
+        let mut keys: Vec<_> =
+            namespaces.iter().filter_map(|namespace| self.key_in(namespace, &name)).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        // Docker itself answers a container whose namespace has the name on this node.
+        let is_elsewhere = |key: &String| {
+            !self
+                .find(key)
+                .into_iter()
+                .flatten()
+                .flat_map(|host| &host.addresses)
+                .any(|it| is_local(*it))
+        };
+        if keys.iter().any(is_elsewhere) {
+            keys.retain(is_elsewhere);
+        }
+        keys
     }
 
     /// Returns the records of a name in the domain, or `None` if the name does not exist.
@@ -223,6 +269,12 @@ fn error(query: &Message<&[u8]>, rcode: Rcode) -> Vec<u8> {
         });
     }
     additional.finish()
+}
+
+/// Returns whether a name is in the domain of Podman's own networks.
+fn is_of_podman(name: &impl ToLabelIter) -> bool {
+    let labels = name.iter_labels().rev().filter(|label| !label.is_root());
+    labels.take(2).filter_map(text_of).eq(["podman", "dns"])
 }
 
 /// Returns the address that a reverse name stands for (RFC 1035, section 3.5; RFC 3596, section 2.5).

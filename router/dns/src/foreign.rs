@@ -80,3 +80,9 @@ pub fn is_failure(answer: &[u8]) -> bool {
     Message::from_octets(answer)
         .is_ok_and(|answer| matches!(answer.header().rcode(), Rcode::SERVFAIL | Rcode::REFUSED))
 }
+
+/// Returns whether a message is an answer with records.
+pub fn has_records(answer: &[u8]) -> bool {
+    Message::from_octets(answer)
+        .is_ok_and(|it| it.header().tc() || it.header_counts().ancount() > 0)
+}

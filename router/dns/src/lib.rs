@@ -7,14 +7,17 @@
 //! | `POD.NAMESPACE.pod` | one Pod |
 //! | `NODE.node` | one node, by its nickname or the first ten digits of its name |
 //! | `NAME` | all Pods that were given this name |
+//! | `NAME.NAMESPACE` | the same, for a name that belongs to a namespace |
 //! | `_PORT._tcp.` before one of these | the port of that name (SRV) |
 
 mod answer;
 mod foreign;
+mod host_files;
 mod names;
 #[cfg(test)]
 mod tests;
 
 pub use answer::{Decision, MAX_UDP, Query, failure};
-pub use foreign::{grow_older, is_answer, is_failure, lifetime, question};
+pub use foreign::{grow_older, has_records, is_answer, is_failure, lifetime, question};
+pub use host_files::{HostsFile, ResolvConf};
 pub use names::{Domain, Named, Names, Port, given_name};

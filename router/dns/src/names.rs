@@ -1,6 +1,6 @@
 //! The table of names.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -11,6 +11,9 @@ use ipnet::IpNet;
 
 /// The maximum length of a label in bytes (RFC 1035, section 2.3.4).
 const MAX_LABEL: usize = 63;
+
+/// The maximum number of names that are remembered after their last host has gone.
+const MAX_VACANT: usize = 4096;
 
 /// The domain of the mesh, such as `weft.internal`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,12 +35,14 @@ impl FromStr for Domain {
 }
 
 impl Domain {
-    /// Returns the domains in which a Pod of this namespace looks up short names. `web` is a given name, or else a Pod in
-    /// its namespace.
+    /// Returns the domains in which a Pod of this namespace looks up short names. `web` is a name that was given
+    /// within the namespace, or else in the whole mesh, or else a Pod in the namespace.
     pub fn search(&self, namespace: &str) -> Vec<String> {
-        let pods =
-            is_label(namespace).then(|| format!("{namespace}.pod.{self}").to_ascii_lowercase());
-        std::iter::once(self.to_string()).chain(pods).collect()
+        let namespace = Some(namespace.to_ascii_lowercase()).filter(|it| is_label(it));
+        let given =
+            namespace.as_ref().filter(|it| *it != "default").map(|it| format!("{it}.{self}"));
+        let pods = namespace.map(|it| format!("{it}.pod.{self}"));
+        given.into_iter().chain([self.to_string()]).chain(pods).collect()
     }
 }
 
@@ -105,6 +110,9 @@ pub struct Names<Id> {
     /// The hosts of each name. The keys have their labels in reverse order, so that names below another one follow it.
     by_name: BTreeMap<String, Vec<Id>>,
     by_address: BTreeMap<IpAddr, Vec<Id>>,
+    /// The keys of names that were given within a namespace, and that nobody has now. A project whose `db` is down must not get
+    /// that of another.
+    vacant: BTreeSet<String>,
 }
 
 /// A name in a query, compared with the domain.
@@ -129,6 +137,7 @@ impl<Id: Ord + Clone> Names<Id> {
             hosts: BTreeMap::new(),
             by_name: BTreeMap::new(),
             by_address: BTreeMap::new(),
+            vacant: BTreeSet::new(),
         }
     }
 
@@ -150,6 +159,9 @@ impl<Id: Ord + Clone> Names<Id> {
         if let Some(old) = self.hosts.remove(id) {
             for key in old.names.iter().map(|name| key_of(name)) {
                 remove(&mut self.by_name, &key, id);
+                if key.matches('.').count() == 1 && self.vacant.len() < MAX_VACANT {
+                    self.vacant.insert(key);
+                }
             }
             for address in &old.addresses {
                 remove(&mut self.by_address, address, id);
@@ -157,7 +169,9 @@ impl<Id: Ord + Clone> Names<Id> {
         }
         let Some(host) = host else { return };
         for name in &host.names {
-            insert(&mut self.by_name, key_of(name), id);
+            let key = key_of(name);
+            self.vacant.remove(&key);
+            insert(&mut self.by_name, key, id);
         }
         for address in &host.addresses {
             insert(&mut self.by_address, *address, id);
@@ -205,6 +219,13 @@ impl<Id: Ord + Clone> Names<Id> {
             key.push_str(&text);
         }
         Place::Inside(key)
+    }
+
+    /// Returns the key that a name without a dot has in a namespace, in the order of [`Domain::search`].
+    pub(crate) fn key_in(&self, namespace: &str, name: &str) -> Option<String> {
+        let keys =
+            [format!("{namespace}.{name}"), name.to_owned(), format!("pod.{namespace}.{name}")];
+        keys.into_iter().find(|key| self.by_name.contains_key(key) || self.vacant.contains(key))
     }
 
     /// Returns the hosts with the name of this key. `None` means that neither this name exists nor one below it.
@@ -271,7 +292,7 @@ fn key_of(name: &str) -> String {
 }
 
 /// Returns a label in lower case if a host can have it.
-fn text_of(label: &Label) -> Option<String> {
+pub(crate) fn text_of(label: &Label) -> Option<String> {
     let text = std::str::from_utf8(label.as_slice()).ok()?;
     is_label(text).then(|| text.to_ascii_lowercase())
 }

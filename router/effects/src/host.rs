@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use weft_api::problem::Problem;
+use weft_api::publish::PublishedPort;
 use weft_crypto::PeerName;
 use weft_names::Mac;
 
@@ -21,6 +22,12 @@ pub struct HostState {
     pub masquerade: bool,
     /// The addresses of Pods that are not masqueraded, sorted.
     pub exempt: Vec<IpAddr>,
+    /// The published ports, each with an address of its Pod. `None` until the first one.
+    pub published: Option<Vec<(PublishedPort, IpAddr)>>,
+    /// Whether the host's firewall must let Pods reach other networks, and these the published ports.
+    pub opens_firewall: bool,
+    /// The domain of the mesh, if the resolvers of container runtimes must find its names.
+    pub redirected_domain: Option<String>,
 }
 
 /// A port to disconnect from the bridge.

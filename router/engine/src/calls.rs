@@ -17,14 +17,15 @@ use weft_gossip::{Time, Trust};
 
 use super::membership::publish_statements;
 use super::mesh::RttLookup;
-use super::pods::{ATTACH_DEADLINE, AttachCall};
+use super::pods::{ATTACH_DEADLINE, AttachCall, apply_description};
 use super::policy::{check_attachment, check_publishable};
 use super::{Caller, Engine, Output};
 use crate::saved::SavedTargets;
 
 impl Engine {
     /// Requests addresses for an interface. Repeating the call returns the same addresses.
-    pub fn attach(&mut self, caller: Caller<AttachReply>, request: AttachRequest, now: Time) {
+    pub fn attach(&mut self, caller: Caller<AttachReply>, mut request: AttachRequest, now: Time) {
+        apply_description(&mut request);
         if let Err(body) = check_publishable(&request) {
             self.outputs.push_back(Output::reply(caller, Err(body)));
             return;

@@ -52,7 +52,8 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use tracing::{debug, warn};
 use weft_api::attach::Attachment;
-use weft_api::problem::Code;
+use weft_api::container::KeptAddress;
+use weft_api::problem::{Code, Problem};
 use weft_crypto::{Identity, PeerName};
 use weft_effects::host::{HostEvent, HostProblems, PodPorts};
 use weft_gossip::ipam::Route;
@@ -84,6 +85,8 @@ pub struct Restored {
     pub gossip: Option<Saved>,
     /// The Pods' interfaces.
     pub attachments: Vec<Attachment>,
+    /// The addresses that Pods which have ended get back.
+    pub kept: Vec<KeptAddress>,
     /// The targets.
     pub targets: Option<SavedTargets>,
     /// The last known addresses of other members.
@@ -124,8 +127,7 @@ pub struct Engine {
     host_problems: HostProblems,
     /// Whether the last order for the ports of Pods allowed connecting them; `None` if a new order is due.
     may_connect_ports: Option<bool>,
-    /// The reason why the DNS server does not listen, if it should.
-    dns_failure: Option<String>,
+    dns_problems: Vec<Problem>,
     tables_changed: bool,
     outputs: VecDeque<Output>,
 }
@@ -156,6 +158,7 @@ impl Engine {
             pods: Pods::new(
                 settings.clone(),
                 restored.attachments,
+                restored.kept,
                 restored.host.as_ref(),
                 &mut node,
                 now,
@@ -168,7 +171,7 @@ impl Engine {
             route_conflict: None,
             host_problems: HostProblems::default(),
             may_connect_ports: None,
-            dns_failure: None,
+            dns_problems: Vec::new(),
             tables_changed: true,
             outputs: VecDeque::new(),
             mesh: Mesh::new(settings.clone(), node, restored.peers, seed),
@@ -306,7 +309,9 @@ impl Engine {
                     self.copies.handle_member_changed(member, &mut self.pods, &self.mesh.node, now);
                 }
                 Event::LinksChanged => self.mesh.handle_links_changed(),
-                Event::RoutesChanged | Event::GroupsChanged => self.tables_changed = true,
+                Event::RoutesChanged | Event::GroupsChanged | Event::HostsChanged => {
+                    self.tables_changed = true
+                }
                 Event::TrustChanged => {
                     self.membership.handle_trust_changed(&self.mesh.node);
                     self.mesh.handle_trust_changed(now);
@@ -346,6 +351,8 @@ impl Engine {
         };
         if pods_changed || data_changed {
             let keyed = |a: &Attachment| (format!("{}/{}", a.container, a.ifname), pod(a));
+            let own = self.pods.host_attachment().into_iter().flat_map(|own| &own.ips);
+            self.mesh.node.set_host_addresses(&own.map(IpNet::addr).collect::<Vec<_>>(), now);
             self.policy.publish(self.pods.connected().map(keyed), &mut self.mesh.node, now);
         }
         let changed = self.policy.take_changed() | pods_changed | data_changed;

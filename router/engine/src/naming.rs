@@ -1,7 +1,8 @@
-//! The names by which operators refer to nodes.
+//! The names by which operators refer to nodes and Pods.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use weft_api::dns::NAME_LABEL;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::nodes::NamedNode;
 use weft_crypto::PeerName;
@@ -63,4 +64,81 @@ pub(super) fn known_nodes(node: &Node) -> BTreeSet<PeerName> {
         known.extend(removal.waits_for.into_iter().flatten());
     }
     known
+}
+
+/// Returns the Pod that `text` names: as `NAMESPACE/NAME`, or without the namespace if that is unique. NAME is the Pod's own, or
+/// else one that it was given, such as its service. Each of `pods` has its namespace, its name and the keys of its labels.
+pub(crate) fn find_pod<'a, T>(
+    text: &str,
+    pods: impl Iterator<Item = (&'a str, &'a str, impl IntoIterator<Item = impl AsRef<str>>, T)>,
+) -> Result<Option<T>, ErrorBody> {
+    const MAX_LISTED: usize = 8;
+    let (mut by_own, mut by_given) = (BTreeMap::new(), BTreeMap::new());
+    for (namespace, name, labels, pod) in pods {
+        // The name of a Pod of `weft attach` can be a path.
+        let short =
+            text.strip_prefix(namespace).and_then(|rest| rest.strip_prefix('/')).unwrap_or(text);
+        let is_given =
+            |given: &str| given == short || given.rsplit_once('.') == Some((short, namespace));
+        if name == short {
+            by_own.entry((namespace, name)).or_insert(pod);
+        } else if labels
+            .into_iter()
+            .any(|label| label.as_ref().strip_prefix(NAME_LABEL).is_some_and(is_given))
+        {
+            by_given.entry((namespace, name)).or_insert(pod);
+        }
+    }
+    let found = if by_own.is_empty() { by_given } else { by_own };
+    if found.len() < 2 {
+        return Ok(found.into_values().next());
+    }
+    let names: Vec<_> = found
+        .keys()
+        .take(MAX_LISTED)
+        .map(|(namespace, name)| format!("{namespace}/{name}"))
+        .collect();
+    let message =
+        format!("\"{}\" may mean {}: use one of these", text.escape_debug(), names.join(" or "));
+    Err(ErrorBody { code: ErrorCode::Conflict, message })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bare_name_means_the_only_pod_that_has_it() {
+        let pods = [
+            ("shop", "shop-db-1", "db.shop"),
+            ("wiki", "wiki-db-1", "db.wiki"),
+            ("shop", "shop-proxy-1", "proxy.shop"),
+            ("default", "cache", "proxy-1"),
+            ("default", "cache", "second-interface"),
+            ("default", "/run/netns/a", "cache"),
+        ];
+        let find = |text| {
+            let pods = pods.iter().map(|(namespace, name, given)| {
+                (*namespace, *name, [format!("{NAME_LABEL}{given}")], *name)
+            });
+            find_pod(text, pods).map_err(|error| error.message)
+        };
+        for (text, found) in [
+            ("shop/shop-db-1", Some("shop-db-1")),
+            ("wiki-db-1", Some("wiki-db-1")),
+            ("wiki/db", Some("wiki-db-1")),
+            ("db.shop", Some("shop-db-1")),
+            ("proxy", Some("shop-proxy-1")),
+            ("cache", Some("cache")),
+            ("default//run/netns/a", Some("/run/netns/a")),
+            ("wiki/proxy", None),
+            ("", None),
+        ] {
+            assert_eq!(find(text), Ok(found), "{text}");
+        }
+        assert_eq!(
+            find("db").unwrap_err(),
+            "\"db\" may mean shop/shop-db-1 or wiki/wiki-db-1: use one of these"
+        );
+    }
 }

@@ -22,11 +22,13 @@ pub enum Kind {
     Membership,
     /// The number of the last start, and the machine.
     Start,
+    /// The addresses that Pods which have ended get back.
+    Addresses,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Gossip,
         Self::Attachments,
         Self::Targets,
@@ -35,6 +37,7 @@ impl Kind {
         Self::Kubernetes,
         Self::Membership,
         Self::Start,
+        Self::Addresses,
     ];
 
     /// Returns whether this kind is in the journal. Each other kind has its own file.
@@ -53,6 +56,7 @@ impl Kind {
             Self::Kubernetes => "kubernetes",
             Self::Membership => "membership",
             Self::Start => "start",
+            Self::Addresses => "addresses",
         }
     }
 
@@ -67,6 +71,7 @@ impl Kind {
             Self::Kubernetes => 6,
             Self::Membership => 7,
             Self::Start => 8,
+            Self::Addresses => 9,
         }
     }
 

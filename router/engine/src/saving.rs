@@ -121,9 +121,12 @@ impl Saving {
                 pods.handle_saved(token);
                 Vec::new()
             }
-            Kind::Peers | Kind::PeerRecords | Kind::Kubernetes | Kind::Membership | Kind::Start => {
-                Vec::new()
-            }
+            Kind::Peers
+            | Kind::PeerRecords
+            | Kind::Kubernetes
+            | Kind::Membership
+            | Kind::Start
+            | Kind::Addresses => Vec::new(),
         };
         self.outputs.extend(replies.into_iter().map(|reply| reply.complete(Ok(()))));
     }

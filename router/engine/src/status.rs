@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use tracing::{error, warn};
+use tracing::error;
 use weft_api::members::Membership;
 use weft_api::problem::{Code, Problem};
 use weft_api::status::{
@@ -17,6 +17,14 @@ use super::{ApiMode, Engine, upgrade};
 const MAX_WARNINGS: usize = 50;
 
 impl Engine {
+    /// Handles the current problems of the DNS server.
+    pub fn handle_dns_problems(&mut self, problems: Vec<Problem>) {
+        for problem in problems.iter().filter(|it| !self.dns_problems.contains(it)) {
+            tracing::warn!("{}", problem.message);
+        }
+        self.dns_problems = problems;
+    }
+
     /// Returns the data for `weft status`.
     pub fn status(&self, now: Time) -> Status {
         let members = self.mesh.members();
@@ -91,23 +99,13 @@ impl Engine {
         self.data_failure.is_none()
     }
 
-    /// Sets the reason why the DNS server does not listen.
-    pub fn handle_dns_failure(&mut self, failure: Option<String>) {
-        if let Some(text) = &failure
-            && self.dns_failure != failure
-        {
-            warn!("{text}");
-        }
-        self.dns_failure = failure;
-    }
-
     fn problems(&self, now: Time) -> Vec<Problem> {
         let node = &self.mesh.node;
         let mut all = self.settings.warnings.clone();
         all.extend(node.concerns().into_iter().map(|(concern, text)| code_of(concern).with(text)));
         all.extend(Code::DataPlaneStopped.each(&self.data_failure));
         all.extend(Code::RouteConflict.each(&self.route_conflict));
-        all.extend(Code::DnsServer.each(&self.dns_failure));
+        all.extend(self.dns_problems.iter().cloned());
         all.extend(Code::CannotSave.each(self.saving.failure()));
         all.extend(self.mesh.warnings(now));
         all.extend(Code::Clock.each(node.clock_warnings(now)));

@@ -57,6 +57,15 @@ pub(crate) fn ignore_routers(interface: &str) -> Result<Vec<PathBuf>, SysctlErro
     Ok(changed)
 }
 
+/// Lets packets from loopback addresses go to the bridge, so that published ports answer at `localhost`. In a container,
+/// `/proc/sys` is read-only; the CNI plugin does it then.
+pub(crate) fn route_loopback(bridge: &str) {
+    let path = format!("/proc/sys/net/ipv4/conf/{bridge}/route_localnet");
+    if watch(&path).is_ok_and(|value| value == 0) {
+        let _ = fs::write(path, "1");
+    }
+}
+
 /// Returns whether the host's interfaces drop IPv4 packets whose replies would leave by another one. The higher of two
 /// values counts, that for `all` and the interface's own, which is usually the default.
 pub(crate) fn is_rp_filter_strict() -> bool {

@@ -33,8 +33,7 @@ pub static UI: Limits = Limits::new("ui", 64, 30, Eviction::AtOnce);
 pub static CONTROL: Limits =
     Limits::new("control", 512, 30, Eviction::IdleFor(Duration::from_secs(5)));
 
-/// The limit of open files that the daemon asks for. The listeners and the forwarded DNS queries need 1,344 at most. The
-/// part that others than root can cause also fits into the usual limit of 1,024.
+/// The limit of open files that the daemon asks for. The listeners and the forwarded DNS queries need 2,900 at most.
 pub const OPEN_FILES: u64 = 4096;
 
 /// The time between two attempts to accept a connection, or to find one to evict.

@@ -26,6 +26,16 @@ pub const ROUTES_TABLE: u8 = 67;
 /// The number of the table with only the addresses that this node owns. It is filled if the node tries plain routes.
 pub const OWN_ROUTES_TABLE: u8 = 68;
 
+/// The address at which containers reach the DNS server of their node, on every host.
+pub const RESOLVER: std::net::Ipv4Addr = std::net::Ipv4Addr::new(169, 254, 0, 53);
+
+/// The UDP port at the loopback addresses to which the host's own DNS queries about the mesh are redirected. Only root can take
+/// it while the daemon is down.
+pub const HOST_QUERY_PORT: u16 = 678;
+
+/// The priority of the DNS queries that the daemon passes on, by which they escape that redirection.
+pub const FORWARDER_PRIORITY: u32 = 0x1a7f_0035;
+
 /// Returns the name of the veth's host end: `wv` and 10 hexadecimal digits of a hash of the key. It
 /// depends on nothing else, so a detach needs no stored state to find the interface.
 pub fn host_ifname(container: &str, ifname: &str) -> String {

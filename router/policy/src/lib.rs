@@ -49,7 +49,8 @@ pub use object::{
     Protocol, Rule, RulePort, link_local,
 };
 pub use parse::{
-    Fault, Manifest, Parsed, SERVER_METADATA, Severity, SyntaxError, manifests, parse, parse_value,
+    Fault, Manifest, Parsed, SERVER_METADATA, Severity, SyntaxError, label_key, label_value,
+    manifests, parse, parse_value,
 };
 pub use port::{InvalidPort, PortSpec};
 pub use selector::{Expression, Labels, Operator, Selector};

@@ -90,6 +90,7 @@ impl Components {
             links.set_paths(linked, paths.unlinked());
             if let Some(dns) = dns {
                 dns.set_nodes(dns::nodes(engine));
+                dns.doubt_distant();
             }
         }
         if let Some(dns) = dns {

@@ -61,6 +61,8 @@ pub(super) struct Running {
     pub(super) parts: Components,
     pub(super) inputs: Inputs,
     pub(super) socket: ControlSocket,
+    /// The socket of Docker's drivers. Docker waits for a daemon that restarts.
+    pub(super) docker: Option<ControlSocket>,
 }
 
 impl Running {
@@ -269,7 +271,7 @@ impl Running {
         }
         let Components { engine, links, dns, dataplane, host, .. } = &mut self.parts;
         if let Some(dns) = dns {
-            engine.handle_dns_failure(dns.failure());
+            engine.handle_dns_problems(dns.problems());
             dns.refresh(engine, now);
         }
         let has_kernel_paths = host.kernel_settings().is_some();
@@ -328,6 +330,7 @@ impl Running {
             ..
         } = self.parts;
         // From here on there are no new requests.
+        drop(self.docker);
         let responses_sent = self.socket.close();
         drop(self.inputs);
         let records = engine.unsaved_peer_records().map(DiskWrite::Append);

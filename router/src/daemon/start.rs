@@ -302,6 +302,12 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         Writer::start(&store, journal, move |result| drop(saved_events.blocking_send(result)));
 
     socket.serve(commands.clone());
+    // Nothing else depends on it.
+    let docker =
+        (!config.kubernetes).then(|| socket.serve_docker()).transpose().unwrap_or_else(|error| {
+            warn!(%error, "Docker cannot use this node");
+            None
+        });
     api::serve_status(status, commands);
     info!(
         name = %identity.name(),
@@ -343,7 +349,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         history: History::default(),
         reset: None,
     };
-    Ok(Running { parts, inputs, socket })
+    Ok(Running { parts, inputs, socket, docker })
 }
 
 fn settings(
@@ -496,6 +502,11 @@ fn restore(
         store.load_cache(Kind::Targets, "the peers of `weft connect` are forgotten", notes)?;
     let peers =
         store.load_cache(Kind::Peers, "this node learns the addresses of others again", notes)?;
+    let kept = store.load_cache(
+        Kind::Addresses,
+        "containers that start again may get other addresses",
+        notes,
+    )?;
     let kubernetes = api_mode.then(|| {
         store.load_cache(Kind::Kubernetes, "this node waits for the Kubernetes API", notes)
     });
@@ -510,6 +521,7 @@ fn restore(
             .map_err(|_| store.invalid_json(Kind::Attachments))?,
         notes: recovered.notes,
         journal_bytes: recovered.bytes,
+        kept: kept.unwrap_or_default(),
         targets,
         peers: peers.unwrap_or_default(),
         peer_records: recovered.saved.remove(&Kind::PeerRecords).unwrap_or_default(),

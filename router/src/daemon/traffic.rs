@@ -160,15 +160,13 @@ pub(in crate::daemon) fn drop_counts(dataplane: &Dataplane) -> Vec<DropCount> {
             reason: reason.as_str().to_owned(),
             packets,
             meaning: reason.meaning(),
+            normal: reason.is_normal(),
         })
         .collect()
 }
 
 fn pod_name(attachment: &Attachment) -> String {
-    match (&attachment.namespace, &attachment.pod) {
-        (Some(namespace), Some(pod)) => format!("{namespace}/{pod}"),
-        _ => attachment.container.clone(),
-    }
+    if attachment.pod.is_some() { attachment.full_name() } else { attachment.container.clone() }
 }
 
 #[cfg(test)]

@@ -89,7 +89,7 @@ impl NamespacePair {
         plan.validate()?;
         let bridge = self.host.link(&plan.bridge).await?;
         let bridge = bridge.ok_or_else(|| WireError::NoBridge { bridge: plan.bridge.clone() })?;
-        create(plan, &self.host, &self.pod, &self.namespace, bridge.index).await?;
+        create(plan, &self.host, &self.pod, Some(&self.namespace), bridge.index).await?;
         fault::point("pair");
         match self.finish(plan).await {
             Ok((host_mac, defaults)) => {
@@ -137,11 +137,28 @@ pub async fn attach(plan: &Plan) -> Result<AttachOutcome, WireError> {
     NamespacePair::open(&plan.netns).await?.attach(plan).await
 }
 
+/// Creates the veth pair of `plan` for a runtime that itself moves the Pod's end into its namespace, and configures it. That end
+/// stays in the caller's namespace under the name [`Plan::ifname`].
+///
+/// # Errors
+/// Any [`WireError`]. Nothing is left then.
+pub async fn attach_port(plan: &Plan) -> Result<(), WireError> {
+    plan.validate()?;
+    let host = Netlink::open()?;
+    let bridge = host.link(&plan.bridge).await?;
+    let bridge = bridge.ok_or_else(|| WireError::NoBridge { bridge: plan.bridge.clone() })?;
+    create(plan, &host, &host, None, bridge.index).await?;
+    match set_port(plan, &host).await {
+        Ok(_) => Ok(()),
+        Err(cause) => Err(detach::roll_back(&host, &plan.host_ifname, cause).await),
+    }
+}
+
 async fn create(
     plan: &Plan,
     host: &Netlink,
     pod: &Netlink,
-    namespace: &Namespace,
+    namespace: Option<&Namespace>,
     bridge: u32,
 ) -> Result<(), WireError> {
     // A veth uses one queue at each end unless configured otherwise. Without an explicit number the
@@ -152,9 +169,9 @@ async fn create(
         .append_extra_attribute(LinkAttribute::NumRxQueues(1))
         .name(plan.ifname.clone())
         .address(plan.mac.octets().to_vec())
-        .mtu(plan.mtu)
-        .setns_by_fd(namespace.raw_fd())
-        .build();
+        .mtu(plan.mtu);
+    let inside =
+        namespace.into_iter().fold(inside, |inside, it| inside.setns_by_fd(it.raw_fd())).build();
     let pair = LinkMessageBuilder::<LinkVeth>::new(&plan.host_ifname, &plan.ifname)
         .append_extra_attribute(LinkAttribute::NumTxQueues(1))
         .append_extra_attribute(LinkAttribute::NumRxQueues(1))
@@ -196,6 +213,13 @@ async fn set_port(plan: &Plan, host: &Netlink) -> Result<Mac, WireError> {
                 WireError::Kernel { step, source }
             })?;
         }
+    }
+    if plan.publishes {
+        // With it, published ports answer at `localhost`. Rules of the daemon are in force that keep Pods from using it.
+        let _ = set_sysctl(
+            &Path::new("/proc/sys/net/ipv4/conf").join(&plan.bridge).join("route_localnet"),
+            "1",
+        );
     }
     // A bridge port needs no address of its own, and neighbour discovery for it would only cause
     // traffic.

@@ -24,8 +24,9 @@ mod namespace;
 mod netlink;
 mod plan;
 mod port;
+mod published;
 
-pub use attach::{AttachOutcome, NamespacePair, attach, interface_mac};
+pub use attach::{AttachOutcome, NamespacePair, attach, attach_port, interface_mac};
 pub use check::check;
 pub use detach::{detach, interface_exists};
 pub use error::WireError;
@@ -34,3 +35,4 @@ pub use plan::{
     MAX_IFNAME, MIN_MTU, Plan, Route, RouteSettings, default_destination, validate_ifname,
 };
 pub use port::{add_entry, port_options};
+pub use published::check_free;

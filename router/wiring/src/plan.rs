@@ -106,6 +106,8 @@ pub struct Plan {
     pub default_via: Vec<IpAddr>,
     /// Whether the bridge sends the Pod's own frames back to it.
     pub hairpin: bool,
+    /// Whether ports of the host lead to the Pod.
+    pub publishes: bool,
     /// Whether the Pod sends IPv4 multicast (224.0.0.0/4) through this interface, unless another
     /// interface already has that route.
     pub multicast_route: bool,
@@ -130,7 +132,8 @@ impl Plan {
             mtu: reply.mtu,
             routes: Vec::new(),
             default_via: Vec::new(),
-            hairpin: false,
+            hairpin: attachment.hairpin.unwrap_or(false),
+            publishes: !attachment.published.is_empty(),
             multicast_route: attachment.ips.iter().any(|ip| ip.addr().is_ipv4()),
         };
         plan.validate()?;
@@ -212,6 +215,7 @@ mod tests {
             routes: vec![],
             default_via: vec![],
             hairpin: false,
+            publishes: false,
             multicast_route: true,
         }
     }

@@ -5,13 +5,16 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 use weft_api::attach::{AttachReply, AttachRequest, Outbound};
+use weft_api::container::Description;
 use weft_api::dns::DnsSettings;
 use weft_client::ATTACH_TIMEOUT;
 use weft_wiring::{AttachOutcome, NamespacePair, Plan, Route, RouteSettings, fault};
 
 use super::Call;
+use crate::cni::env::NOMAD_GROUP;
 use crate::cni::error::{CniError, Code};
 use crate::cni::result::{CniResult, Interface, IpEntry, RouteEntry};
+use crate::podman::Podman;
 
 /// Creates the interface. Returns the result, appended to that of the previous plugins.
 ///
@@ -38,7 +41,7 @@ async fn serve(
     netns: &Path,
     previous: CniResult,
 ) -> Result<CniResult, CniError> {
-    let request = AttachRequest { hairpin: Some(call.config.hairpin), ..request(call) };
+    let request = AttachRequest { hairpin: Some(call.config.hairpin), ..request(call)? };
     let reply = call.with_retry(|| call.client.attach(&request, ATTACH_TIMEOUT)).await?;
     fault::point("reserved");
     let plan = plan(call, netns, &reply)?;
@@ -60,13 +63,29 @@ pub(in crate::cni) async fn release_addresses(call: &Call, error: CniError) -> C
 }
 
 /// Creates the request for addresses.
-pub(in crate::cni) fn request(call: &Call) -> AttachRequest {
+pub(in crate::cni) fn request(call: &Call) -> Result<AttachRequest, CniError> {
     let (config, environment) = (&call.config, &call.environment);
-    AttachRequest {
+    let (mut pod, mut description) = (environment.pod.clone(), None);
+    if let Some(group) = environment.nomad.get(NOMAD_GROUP) {
+        let (allocation, _) =
+            environment.container.split_once('-').unwrap_or((&environment.container, ""));
+        pod = pod.or(Some(format!("{group}-{allocation}")));
+        description =
+            Some(Description { labels: environment.nomad.clone(), aliases: vec![group.clone()] });
+    } else if environment.namespace.is_none()
+        && let Some(podman) = Podman::caller()
+    {
+        description = Some(
+            podman
+                .describe(&environment.container, &config.name)
+                .map_err(|why| CniError::new(Code::DAEMON, why))?,
+        );
+    }
+    Ok(AttachRequest {
         container: environment.container.clone(),
         ifname: environment.ifname.clone(),
         namespace: environment.namespace.clone(),
-        pod: environment.pod.clone(),
+        pod,
         uid: environment.uid.clone(),
         labels: config.labels.clone(),
         ports: Vec::new(),
@@ -82,7 +101,9 @@ pub(in crate::cni) fn request(call: &Call) -> AttachRequest {
         }),
         // A Pod with a default gateway can use the DNS server at its address.
         dns: false,
-    }
+        published: config.published.clone(),
+        description,
+    })
 }
 
 fn plan(call: &Call, netns: &Path, reply: &AttachReply) -> Result<Plan, CniError> {

@@ -73,6 +73,7 @@ fn plan(call: &Call, previous: &CniResult) -> Result<Plan, CniError> {
         routes: Vec::new(),
         default_via: Vec::new(),
         hairpin: call.config.hairpin,
+        publishes: false,
         multicast_route: previous
             .ips
             .iter()

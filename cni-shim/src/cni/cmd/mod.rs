@@ -8,10 +8,8 @@ pub mod status;
 pub mod version;
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use ipnet::IpNet;
-use tokio::time::Instant;
 use weft_api::attach::AttachmentQuery;
 use weft_client::{Client, ClientError};
 use weft_wiring::Route;
@@ -20,11 +18,6 @@ use super::config::Config;
 use super::env::Environment;
 use super::error::CniError;
 use super::result::RouteEntry;
-
-/// The first pause between two attempts to reach the daemon. Each further pause is twice as long,
-/// up to the last one.
-const FIRST_PAUSE: Duration = Duration::from_millis(20);
-const LAST_PAUSE: Duration = Duration::from_millis(500);
 
 /// One call of the plugin.
 #[derive(Debug)]
@@ -83,16 +76,6 @@ impl Call {
         &self,
         attempt: impl Fn() -> F,
     ) -> Result<T, CniError> {
-        let deadline = Instant::now() + self.config.retry;
-        let mut pause = FIRST_PAUSE;
-        loop {
-            match attempt().await {
-                Err(error) if error.is_transient() && Instant::now() + pause <= deadline => {
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(LAST_PAUSE);
-                }
-                outcome => return outcome.map_err(CniError::from),
-            }
-        }
+        Ok(weft_client::with_retry(self.config.retry, attempt).await?)
     }
 }

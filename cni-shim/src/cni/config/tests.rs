@@ -14,7 +14,7 @@ fn minimal_configuration_uses_the_defaults() {
     let config = parse(r#"{"cniVersion":"1.0.0","name":"weft","type":"weft-net"}"#).unwrap();
     assert_eq!(config.version, Version::V1_0_0);
     assert_eq!((config.socket, config.mtu, config.dns), (None, None, None));
-    assert_eq!(config.retry, DEFAULT_RETRY);
+    assert_eq!(config.retry, RESTART_TIMEOUT);
     assert!(config.ips.is_empty() && config.labels.is_empty() && config.routes.is_empty());
     assert!(config.default_route && !config.ip_masq && !config.hairpin);
     assert_eq!(config.valid_attachments, None);

@@ -271,6 +271,7 @@ impl World {
             Event::MemberChanged(_) => {}
             Event::RoutesChanged
             | Event::GroupsChanged
+            | Event::HostsChanged
             | Event::ObjectsChanged
             | Event::ObjectsWritten(_)
             | Event::PodsChanged => {}

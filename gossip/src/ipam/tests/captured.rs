@@ -1,7 +1,10 @@
 //! A captured member signs entries in its ledger that its node would never write.
 
 use super::*;
-use crate::ipam::{address_space::address, limits::MAX_TRANSFERS};
+use crate::ipam::{
+    address_space::address,
+    limits::{MAX_MOVES, MAX_TRANSFERS},
+};
 
 impl World {
     /// Adds a false entry to the ledger of a host.
@@ -84,4 +87,23 @@ fn one_node_cannot_use_up_the_grants_of_another() {
     assert_eq!(grants.count(), (MAX_TRANSFERS / 2) as usize);
     let place = first + u128::from(MAX_TRANSFERS);
     assert!(host.grant(name(2), place, place, Time::START));
+}
+
+#[test]
+fn moves_do_not_use_up_the_grants_of_ranges() {
+    let mut host = start(config(0, &["10.0.0.0/8"], Init::Founder, 0));
+    let mut next = host.local.owned().iter().next().unwrap().start + 1;
+    let mut grants = |host: &mut Ipam, size: u128| {
+        let mut grant = |_: &u32| {
+            next += size;
+            host.grant(name(1), next - size, next - 1, Time::START)
+        };
+        (0..).take_while(&mut grant).count()
+    };
+    assert!(!host.wants_moves());
+    assert_eq!(grants(&mut host, 1), (MAX_TRANSFERS / 2) as usize);
+    assert!(host.wants_moves());
+    host.allow_moves();
+    assert_eq!(grants(&mut host, 1), ((MAX_MOVES - MAX_TRANSFERS) / 2) as usize);
+    assert_eq!(grants(&mut host, 2), (MAX_TRANSFERS / 2) as usize);
 }

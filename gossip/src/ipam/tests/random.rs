@@ -79,8 +79,8 @@ fn apply(world: &mut World, history: &History, op: &Op) {
             let deadline = now + Duration::from_secs(30);
             let near = net(&format!("10.32.0.{number}/{part}"));
             let request = match part {
-                32 => Request { wanted: vec![near], within: Vec::new() },
-                _ => Request { wanted: Vec::new(), within: vec![near] },
+                32 => Request { wanted: vec![near], ..Request::default() },
+                _ => Request { within: vec![near], ..Request::default() },
             };
             world.hosts[host].ipam.allocate(&format!("{host}/{key}"), request, deadline, now);
         }

@@ -28,10 +28,10 @@ fn address_from_a_subnet_is_assigned() {
     let id = world.request_within(0, "six", "fd00:77::7:0/112");
     assert_eq!(world.got(0, id)[1], "fd00:77::7:1/64");
     let within = ["fd00:77::8:0/112", "10.32.9.0/24"].map(net);
-    let id = world.request(0, "both", Request { wanted: Vec::new(), within: within.to_vec() });
+    let id = world.request(0, "both", Request { within: within.to_vec(), ..Request::default() });
     assert_eq!(world.got(0, id), ["10.32.9.1/16", "fd00:77::8:1/64"]);
     let within = ["10.32.9.0/24", "10.32.10.0/24"].map(net);
-    let id = world.request(0, "two", Request { wanted: Vec::new(), within: within.to_vec() });
+    let id = world.request(0, "two", Request { within: within.to_vec(), ..Request::default() });
     assert_eq!(refused(&world, 0, id), AllocateError::TwoParts(net("10.32.10.0/24")));
     world.check();
 }
@@ -49,7 +49,7 @@ fn subnet_without_free_addresses_is_reported() {
     assert_eq!(refused(&world, 0, id), AllocateError::NotWithin { ip: ip_, subnet });
     let wanted = vec![net("10.32.0.9/24")];
     let within = vec![net("10.32.0.16/28")];
-    let id = world.request(0, "both", Request { wanted, within });
+    let id = world.request(0, "both", Request { wanted, within, ..Request::default() });
     assert!(matches!(refused(&world, 0, id), AllocateError::NotWithin { .. }));
 
     // All addresses of the subnet are in use. The error says so, and other requests are served meanwhile.
@@ -117,13 +117,13 @@ fn address_in_use_elsewhere_is_refused_with_its_user() {
         [],
         "the refusal is withdrawn once it was handled"
     );
-    // After the address was released, a new request ignores the old refusal, and waits for the cool-down.
+    // After the address was released, a new request ignores the old refusal, and waits only for the handover.
     world.hosts[1].ipam.release("pod of host 1", world.now);
-    world.run(Duration::from_secs(5));
     let id = world.request_specific(0, "pod", &[&address]);
-    world.run(Duration::from_secs(20));
+    world.run(HANDOVER / 2);
     assert_eq!(world.answer(0, id), None);
-    world.run(Duration::from_secs(6));
+    assert!(world.hosts[1].ipam.poll_timeout().unwrap() <= world.now + HANDOVER / 2);
+    world.run(HANDOVER);
     assert_eq!(world.got(0, id), [address]);
     world.check();
 }
@@ -185,5 +185,45 @@ fn subnet_owned_by_others_is_served() {
     let late = world.request_within(2, "late", "10.32.9.0/29");
     world.run(Duration::from_secs(29));
     assert!(matches!(world.answer(2, late), Some(Ok(_))), "{:?}", world.answer(2, late));
+    world.check();
+}
+
+#[test]
+fn preferred_address_is_assigned_while_it_is_unused_and_avoided_ones_come_last() {
+    let mut world = World::founded(1, &["10.32.0.0/29"]);
+    let mut get = |key: &str, preferred: &[&str]| {
+        let request = Request {
+            preferred: preferred.iter().map(|it| ip(it)).collect(),
+            avoided: ["10.32.0.1", "10.32.0.2", "10.32.0.4"].map(ip).into(),
+            ..Request::default()
+        };
+        let id = world.request(0, key, request);
+        let got = world.got(0, id).remove(0);
+        if key == "released" {
+            world.hosts[0].ipam.release(key, world.now);
+        }
+        got
+    };
+    assert_eq!(get("released", &[]), "10.32.0.3/29");
+    assert_eq!(get("back while it cools down", &["10.32.0.3"]), "10.32.0.3/29");
+    assert_eq!(get("in use", &["10.32.0.3"]), "10.32.0.5/29");
+    assert_eq!(get("not usable", &["10.32.0.7", "10.33.0.1", "fd00::1"]), "10.32.0.6/29");
+    assert_eq!(get("no other is left", &[]), "10.32.0.1/29");
+    world.check();
+}
+
+#[test]
+fn request_can_be_limited_to_one_pool_and_delayed() {
+    let mut world = World::founded(1, &["10.32.0.0/24", "fd00:77::/64"]);
+    let (within, not_before) = (vec![net("fd00:77::/64")], Some(world.now + HANDOVER));
+    let id = world.request(
+        0,
+        "six",
+        Request { within, only_within: true, not_before, ..Request::default() },
+    );
+    assert_eq!(world.answer(0, id), None);
+    assert_eq!(world.hosts[0].ipam.poll_timeout(), not_before);
+    world.run(HANDOVER * 2);
+    assert_eq!(world.got(0, id), ["fd00:77::1/64"]);
     world.check();
 }

@@ -1,4 +1,4 @@
-//! Tests of the announcement of multicast groups.
+//! Tests of the announcement of multicast groups, and of the addresses of hosts.
 
 use std::net::IpAddr;
 
@@ -63,4 +63,21 @@ fn a_node_that_claims_too_many_groups_counts_as_receiving_everything() {
     }
     assert_eq!(node.groups(node.name), &Groups::All);
     assert_eq!(node.stats.records_quarantined, 1);
+}
+
+#[test]
+fn host_addresses_count_only_if_their_node_owns_them() {
+    let mut mesh = Mesh::new(2);
+    mesh.connect(0, 1);
+    mesh.pass(Duration::from_secs(10));
+    let (name, routes) = (mesh.nodes[0].name, mesh.nodes[0].routes());
+    let [own, foreign] = [true, false]
+        .map(|is_own| routes.iter().find(|it| (it.owner == name) == is_own).unwrap().end);
+    for (claimed, believed) in
+        [(&[own, foreign][..], &[own][..]), (&[own; 3], &[]), (&[own], &[own]), (&[], &[])]
+    {
+        mesh.nodes[0].set_host_addresses(claimed, mesh.now);
+        mesh.settle();
+        assert_eq!(mesh.nodes[1].host_addresses(name), believed);
+    }
 }

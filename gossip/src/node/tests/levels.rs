@@ -114,6 +114,25 @@ fn level_stays_while_no_node_needs_a_higher_one() {
 }
 
 #[test]
+fn many_moves_of_an_address_get_room_of_their_own() {
+    let mut mesh = Mesh::of_releases(&[Level::LATEST; 2]);
+    let wanted = vec![mesh.nodes[0].routes()[0].end.into()];
+    let mut moves = 0;
+    while mesh.used() == [Level::FIRST; 2] {
+        let (node, now) = (moves % 2, mesh.now);
+        let request = Request { wanted: wanted.clone(), ..Default::default() };
+        mesh.nodes[node].allocate("db", request, now + Duration::from_secs(5), now);
+        mesh.pass(crate::ipam::HANDOVER + Duration::from_millis(500));
+        assert_eq!(mesh.nodes[node].release("db", mesh.now).len(), 1, "move {moves}");
+        moves += 1;
+    }
+    mesh.pass(A_WHILE);
+    assert!((500..520).contains(&moves), "{moves}");
+    assert_eq!(mesh.used(), [Feature::MOVES.level; 2]);
+    assert_eq!(mesh.nodes[1].ipam.extra_transfers(), 8192);
+}
+
+#[test]
 fn unreachable_member_holds_a_level_back_until_it_is_removed() {
     let mut mesh = Mesh::of_releases(&[Level::LATEST, Level::LATEST, Level::FIRST]);
     let old = mesh.nodes[2].name;

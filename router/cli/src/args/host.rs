@@ -62,9 +62,9 @@ pub(crate) struct SetupCniArgs {
     pub(crate) check: bool,
     #[command(flatten)]
     pub(crate) dirs: CniDirs,
-    /// Give traffic from Pods to destinations outside the mesh the address of their host
-    #[arg(long, value_name = "on|off", default_value = "on")]
-    pub(crate) ip_masq: Switch,
+    /// Give traffic from Pods to destinations outside the mesh the address of their host [default: as it is, at first on]
+    #[arg(long, value_name = "on|off")]
+    pub(crate) ip_masq: Option<Switch>,
 }
 
 /// The directories of a container runtime.
@@ -115,7 +115,7 @@ pub(crate) struct CheckArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct PingArgs {
-    /// Node, as in `weft status nodes`; Pod, as NAMESPACE/NAME; or IP address of either
+    /// Node, as in `weft status nodes`; Pod, by its name or as NAMESPACE/NAME; or IP address of either
     #[arg(value_name = "NODE|POD|IP")]
     pub(crate) target: String,
     /// Number of measurements, one per second
@@ -129,10 +129,10 @@ pub(crate) struct PingArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct TraceArgs {
-    /// Source: NAMESPACE/NAME of a Pod, or an IP address
+    /// Source: name or NAMESPACE/NAME of a Pod, or an IP address
     #[arg(value_name = "FROM")]
     pub(crate) from: String,
-    /// Destination: NAMESPACE/NAME of a Pod, or an IP address
+    /// Destination: name or NAMESPACE/NAME of a Pod, or an IP address
     #[arg(value_name = "TO")]
     pub(crate) to: String,
     /// Port of the destination: a number or a name, with tcp, udp or sctp

@@ -1,11 +1,11 @@
 //! The arguments of commands that connect Pods and give them names.
 
-use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use ipnet::IpNet;
 use weft_api::attach::NamedPort;
+use weft_api::publish::PublishedPort;
 
 use super::JsonArgs;
 use crate::parse;
@@ -48,6 +48,11 @@ pub(crate) struct AttachArgs {
     /// Named port of the Pod; repeatable
     #[arg(long = "port", value_name = "NAME=80/tcp", value_parser = parse::named_port)]
     pub(crate) ports: Vec<NamedPort>,
+    /// Port of this host that leads to the Pod; repeatable
+    ///
+    /// The Pod gets a default route through this host, for the replies.
+    #[arg(long = "publish", value_name = "[ADDRESS:]8080:80[/tcp]")]
+    pub(crate) published: Vec<PublishedPort>,
     /// Requested address; repeatable [default: one from each range, chosen by the daemon]
     #[arg(long = "ip", value_name = "CIDR", value_parser = parse::cidr)]
     pub(crate) ips: Vec<IpNet>,
@@ -60,6 +65,19 @@ pub(crate) struct AttachArgs {
 pub(crate) struct DetachArgs {
     #[command(flatten)]
     pub(crate) interface: InterfaceArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LabelArgs {
+    /// Pod or container on this node: its name, NAMESPACE/NAME, or its address
+    #[arg(value_name = "POD")]
+    pub(crate) pod: String,
+    /// Label to set, or with a hyphen at its end to remove
+    #[arg(value_name = "K=V|K-", value_parser = parse::label_change)]
+    pub(crate) changes: Vec<(String, Option<String>)>,
+    /// Print the same JSON object as `weft ps --json`
+    #[arg(long)]
+    pub(crate) json: bool,
 }
 
 #[derive(Debug, Args)]
@@ -87,7 +105,7 @@ pub(crate) struct NameArgs {
     /// Name below the mesh's domain, such as web
     #[arg(value_name = "NAME", value_parser = weft_dns::given_name)]
     pub(crate) name: String,
-    /// Address of the Pod
+    /// The Pod: its address, its name, or NAMESPACE/NAME
     #[arg(value_name = "ADDRESS")]
-    pub(crate) address: IpAddr,
+    pub(crate) pod: String,
 }

@@ -81,6 +81,7 @@ mod tests {
     #[test]
     fn drop_counts_have_a_heading_and_a_meaning() {
         let count = |reason: &str, packets, meaning: &str| DropCount {
+            normal: false,
             reason: reason.into(),
             packets,
             meaning: meaning.into(),

@@ -20,11 +20,15 @@ pub(crate) fn ps(attachments: &[Attachment]) -> String {
             Some(pod) => format!("{}/{}", clean(row.namespace()), clean(pod)),
             None => "-".to_owned(),
         };
-        let state = if row.fenced.is_some() { "disconnected" } else { "" };
+        let state = match row.fenced {
+            Some(_) => "disconnected",
+            None if row.is_reservation() => "starting",
+            None => "",
+        };
         let (id, ifname) = (short_id(&row.container), clean(&row.ifname));
-        [pod, ips(row), state.to_owned(), ifname, clean(&row.mac), id]
+        [pod, ips(row), state.to_owned(), ports(row), ifname, clean(&row.mac), id]
     });
-    let headings = ["POD", "ADDRESSES", "STATE", "INTERFACE", "MAC", "CONTAINER"];
+    let headings = ["POD", "ADDRESSES", "STATE", "PORTS", "INTERFACE", "MAC", "CONTAINER"];
     Table { headings, rows: rows.collect() }.to_string()
 }
 
@@ -36,6 +40,22 @@ pub(crate) fn addresses(attachment: &Attachment) -> String {
 /// Returns the addresses of an interface in one text.
 pub(super) fn ips(row: &Attachment) -> String {
     row.ips.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the first published ports of an interface in one text.
+fn ports(row: &Attachment) -> String {
+    const MAX_SHOWN: usize = 4;
+    let more = row
+        .published
+        .get(MAX_SHOWN)
+        .map(|_| format!("and {} more", row.published.len() - MAX_SHOWN));
+    row.published
+        .iter()
+        .take(MAX_SHOWN)
+        .map(ToString::to_string)
+        .chain(more)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 /// Shortens a container ID as runtimes do. Paths and names are not shortened.

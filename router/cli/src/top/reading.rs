@@ -151,7 +151,7 @@ impl Reading {
     fn drop_rows(&self, before: &Self) -> Vec<Row<4>> {
         let mut rows = Vec::new();
         for (name, now, then) in self.each_node(before) {
-            for drop in &now.drops {
+            for drop in now.drops.iter().filter(|it| !it.normal) {
                 let earlier = then.drops.iter().find(|it| it.reason == drop.reason);
                 let earlier = earlier.map_or(0, |it| it.packets);
                 let [rate] = per_second([drop.packets], [earlier], now, then);

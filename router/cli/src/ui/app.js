@@ -41,7 +41,7 @@ async function readTraffic(name, isOwn) {
   const seconds = Math.max(now.time_ms - before.time_ms, 1) / 1000;
   const rates = (item, earlier) => ["sent", "received"].map((key) =>
     Math.max(item[key] - (earlier ?? item)[key], 0) * 8 / seconds);
-  mesh.drops.set(name, now.drops);
+  mesh.drops.set(name, now.drops.filter((drop) => !drop.normal));
   mesh.pods.set(name, now.pods.map((pod) => {
     const [sentRate, receivedRate] = rates(pod, before.pods.find((other) => other.address === pod.address));
     return { ...pod, sentRate, receivedRate };

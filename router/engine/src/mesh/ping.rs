@@ -13,7 +13,7 @@ use weft_gossip::Time;
 
 use super::Mesh;
 use super::connections::RttLookup;
-use crate::naming::{named, resolve};
+use crate::naming::{find_pod, named, resolve};
 use crate::output::{Caller, Output};
 
 /// The time to wait for the reply to a probe. Monitored paths on which replies take longer count as dead.
@@ -116,16 +116,18 @@ impl Mesh {
         if let Ok(address) = text.parse() {
             return self.find_address(address);
         }
-        for (node, pod) in self.node.pods() {
-            let name = format!("{}/{}", pod.namespace, pod.name);
-            if let Some(address) = pod.addresses.first().filter(|_| name == text) {
-                return Ok((node, Some(PingedPod { name, address: *address })));
-            }
+        match resolve(&self.node, text) {
+            Err(error) if error.code == ErrorCode::NotFound => {}
+            found => return found.map(|node| (node, None)),
         }
-        resolve(&self.node, text).map(|node| (node, None)).map_err(|error| match error.code {
-            ErrorCode::NotFound => self.unknown_target(text),
-            _ => error,
-        })
+        let pods: Vec<_> = self.node.pods().collect();
+        let pods = pods.iter().filter_map(|(node, pod)| {
+            let found = (*node, pod, *pod.addresses.first()?);
+            Some((&*pod.namespace, &*pod.name, pod.labels.iter().map(|(key, _)| key), found))
+        });
+        let (node, pod, address) =
+            find_pod(text, pods)?.ok_or_else(|| self.unknown_target(text))?;
+        Ok((node, Some(PingedPod { name: format!("{}/{}", pod.namespace, pod.name), address })))
     }
 
     fn find_address(&self, address: IpAddr) -> Result<(PeerName, Option<PingedPod>), ErrorBody> {
@@ -153,7 +155,7 @@ impl Mesh {
         ErrorBody {
             code: ErrorCode::NotFound,
             message: format!(
-                "unknown node or Pod \"{}\": the nodes are {}; write a Pod as NAMESPACE/NAME, or use its IP address",
+                "unknown node or Pod \"{}\": the nodes are {}; `weft dns list` shows the Pods",
                 text.escape_debug(),
                 known.join(", ")
             ),

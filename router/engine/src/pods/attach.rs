@@ -10,7 +10,7 @@ use weft_api::attach::{
 };
 use weft_api::dns::DnsSettings;
 use weft_api::error::ErrorCode;
-use weft_gossip::ipam::{AllocateError, Request, RequestId};
+use weft_gossip::ipam::{AllocateError, RequestId};
 use weft_gossip::{Node, Time};
 use weft_names::mac_for;
 
@@ -18,7 +18,7 @@ use super::attachments::{allocation_key, key_of};
 use super::disconnected::{describe_pod, is_allocated, join};
 use super::expose::Waiter;
 use super::request::{AttachCall, WaitingReply, code_of, selects};
-use super::{Caller, Pods};
+use super::{Caller, Output, Pods};
 
 impl Pods {
     /// Returns whether the interface of a request is already attached.
@@ -41,8 +41,14 @@ impl Pods {
                 Err(message) => self.outputs.push_back(call.refuse(ErrorCode::Conflict, message)),
             }
         } else {
-            self.release_for(&request.ips, node, now);
-            let wanted = Request { wanted: request.ips.clone(), within: request.subnets.clone() };
+            self.release_predecessors(request, node, now);
+            let has_gateway = request.outbound.is_some();
+            if let Err(body) =
+                self.check_published(&request.container, &request.published, has_gateway)
+            {
+                return self.outputs.push_back(Output::reply(call.caller, Err(body)));
+            }
+            let wanted = self.kept.request_for(request);
             let id = node.allocate(&allocation_key(&call.key()), wanted, call.deadline, now);
             self.pending.insert(id, call);
         }
@@ -71,7 +77,14 @@ impl Pods {
                 self.outputs.push_back(call.refuse(ErrorCode::NotReady, message));
                 return;
             }
-            Err(e) => {
+            Err(mut e) => {
+                if let AllocateError::InUse { key, .. } = &mut e
+                    && let Some(pod) = self
+                        .connected()
+                        .find(|it| allocation_key(&key_of(it)) == *key && it.pod.is_some())
+                {
+                    *key = describe_pod(pod);
+                }
                 self.outputs.push_back(call.refuse(code_of(&e), e.to_string()));
                 return;
             }
@@ -90,7 +103,8 @@ impl Pods {
                 }
             },
         };
-        info!(container = attachment.container, ips = join(&attachment.ips), "attached");
+        log(&attachment, "attached");
+        self.kept.note_start(&attachment);
         self.interfaces.expect(&attachment, attachment.hairpin.is_some(), now);
         let reply = Box::new(self.reply_for(attachment.clone()));
         let reply = WaitingReply::Attach(call.caller, reply);
@@ -132,6 +146,7 @@ impl Pods {
             hairpin: request.hairpin,
             gateways,
             masqueraded,
+            published: request.published,
             fenced: None,
             unprotected: None,
             exposed: None,
@@ -171,14 +186,8 @@ impl Pods {
         }
         let is_selected = |a: &&Attachment| a.container != EXPOSED && selects(query, a);
         let keys: Vec<_> = self.attachments.iter().filter(is_selected).map(key_of).collect();
-        let mut detached = Vec::new();
-        for key in keys {
-            detached.extend(self.attachments.remove(&key));
-            node.release(&allocation_key(&key), now);
-        }
-        for attachment in &detached {
-            info!(container = attachment.container, ips = join(&attachment.ips), "detached");
-        }
+        let detached: Vec<_> = keys.iter().filter_map(|key| self.release(key, node, now)).collect();
+        detached.iter().for_each(|attachment| log(attachment, "detached"));
         self.update_host();
         self.reply_when_written(WaitingReply::Detach(caller, DetachReply { detached }));
     }
@@ -206,6 +215,17 @@ impl Pods {
     }
 }
 
+fn log(attachment: &Attachment, event: &str) {
+    if !attachment.is_reservation() {
+        info!(
+            pod = attachment.pod,
+            container = attachment.container,
+            ips = join(&attachment.ips),
+            "{event}"
+        );
+    }
+}
+
 /// Checks whether a request for an interface that is already attached can have the same addresses again. Returns the
 /// error message if not.
 fn check_repeated(existing: &Attachment, request: &AttachRequest) -> Result<(), String> {
@@ -221,6 +241,12 @@ fn check_repeated(existing: &Attachment, request: &AttachRequest) -> Result<(), 
         let pod = describe_pod(existing);
         return Err(format!(
             "{pod} is already attached with another name or other labels: detach it first"
+        ));
+    }
+    if !request.published.is_empty() && request.published != existing.published {
+        return Err(format!(
+            "{} is already attached with other published ports: detach it first",
+            describe_pod(existing)
         ));
     }
     let ips = &existing.ips;

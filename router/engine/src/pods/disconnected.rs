@@ -11,6 +11,7 @@
 use ipnet::IpNet;
 use tracing::{error, warn};
 use weft_api::attach::{Attachment, EXPOSED};
+use weft_api::container::Runtime;
 use weft_effects::host::DisconnectedPort;
 use weft_gossip::ipam::CarriedAddresses;
 use weft_gossip::{Node, Time};
@@ -193,10 +194,10 @@ pub(super) fn join(ips: &[IpNet]) -> String {
 pub(super) fn describe_pod(attachment: &Attachment) -> String {
     let (container, ifname) = (&attachment.container, &attachment.ifname);
     match &attachment.pod {
-        Some(pod) => {
-            let namespace = attachment.namespace.as_deref().unwrap_or("-");
-            format!("Pod {namespace}/{pod} ({ifname} of {container})")
-        }
+        Some(pod) => match Runtime::of(attachment.network.as_deref()) {
+            Some(_) => format!("container {pod}"),
+            None => format!("Pod {}/{pod} ({ifname} of {container})", attachment.namespace()),
+        },
         None => format!("{ifname} of {container}"),
     }
 }

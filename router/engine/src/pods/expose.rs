@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use tracing::{info, warn};
 use weft_api::attach::{AttachReply, Attachment, AttachmentQuery, DetachReply, EXPOSED};
+use weft_api::container::Runtime;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_effects::host::HostState;
 use weft_gossip::ipam::{AllocateError, Request, RequestId};
@@ -124,7 +125,7 @@ impl Pods {
         own.exposed = Some(exposed);
         let own = own.clone();
         self.update_host();
-        self.reply_when_written(WaitingReply::Expose(caller, Box::new(self.reply_for(own))));
+        self.reply_when_written(WaitingReply::Update(caller, Box::new(self.reply_for(own))));
     }
 
     /// Returns the host's addresses, and the networks that may reach Pods through it.
@@ -363,7 +364,28 @@ impl Pods {
             .collect();
         exempt.sort_unstable();
         let is_exposed = !self.gateway().exposed_to.is_empty();
-        HostState { addresses: own.ips.clone(), is_exposed, masquerade, exempt }
+        // The same holds for the rules that published ports and containers need.
+        let before = &self.exposure.ordered;
+        let published =
+            Some(self.published()).filter(|all| !all.is_empty() || before.published.is_some());
+        let has_containers = outbound().any(|it| Runtime::of(it.network.as_deref()).is_some());
+        let is_redirected = has_containers || before.redirected_domain.is_some();
+        HostState {
+            addresses: own.ips.clone(),
+            is_exposed,
+            masquerade,
+            exempt,
+            opens_firewall: before.opens_firewall
+                || has_containers
+                || published.is_some() && self.settings.kubernetes.is_none(),
+            published,
+            redirected_domain: self
+                .settings
+                .dns_domain
+                .as_ref()
+                .filter(|_| is_redirected)
+                .map(ToString::to_string),
+        }
     }
 
     /// Replies to a call whose attachment is on disk. If the Pod uses the host as its gateway, the reply waits until

@@ -9,15 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use ipnet::IpNet;
 use tracing::info;
-use weft_api::attach::{Attachment, EXPOSED};
+use weft_api::attach::{AttachRequest, Attachment, EXPOSED};
+use weft_api::container::Runtime;
 use weft_effects::host::{PodPort, PortNews};
 use weft_gossip::{Node, Time};
 use weft_names::host_ifname;
 
 use super::Pods;
-use super::attachments::{AttachmentKey, allocation_key, key_of};
+use super::attachments::{AttachmentKey, key_of};
 use super::disconnected::{describe_pod, join};
 
 /// The time between the end of an interface and the release of its addresses. The runtime usually asks for it meanwhile.
@@ -144,7 +144,8 @@ impl Pods {
     /// Returns the ports of the connected Pods by their names, and stops watching all others.
     pub(crate) fn ports(&mut self) -> BTreeMap<String, PodPort> {
         let attachments = &self.attachments;
-        self.interfaces.0.retain(|_, it| attachments.get(&it.key).is_some_and(super::is_pod));
+        let is_watched = |it: &Attachment| it.fenced.is_none();
+        self.interfaces.0.retain(|_, it| attachments.get(&it.key).is_some_and(is_watched));
         let port = |(name, interface): (&String, &Interface)| {
             let attachment = attachments.get(&interface.key)?;
             Some((
@@ -219,11 +220,33 @@ impl Pods {
         self.release_where(|interface, _| interface.end().is_some_and(|end| end <= now), node, now);
     }
 
-    /// Releases those of the `wanted` addresses whose interface has just ended, so that its successor need not wait.
-    pub(super) fn release_for(&mut self, wanted: &[IpNet], node: &mut Node, now: Time) {
-        let is_wanted = |held: &IpNet| wanted.iter().any(|ip| ip.addr() == held.addr());
-        let is_predecessor = |interface: &Interface, attachment: &Attachment| {
-            interface.evidence == Evidence::Seen && attachment.ips.iter().any(is_wanted)
+    /// Releases the attachments that a request replaces, so that it need not wait: the reservation of its addresses, and a Pod
+    /// with its name, addresses or published ports whose interface has just ended.
+    pub(super) fn release_predecessors(
+        &mut self,
+        request: &AttachRequest,
+        node: &mut Node,
+        now: Time,
+    ) {
+        let has_wanted = |it: &Attachment| {
+            it.ips.iter().any(|held| request.ips.iter().any(|ip| ip.addr() == held.addr()))
+        };
+        if Runtime::of(request.network.as_deref()) == Some(Runtime::Docker) {
+            let reserved =
+                self.attachments.iter().filter(|it| it.is_reservation() && has_wanted(it));
+            for key in reserved.map(key_of).collect::<Vec<_>>() {
+                self.release(&key, node, now);
+            }
+        }
+        let is_predecessor = |interface: &Interface, it: &Attachment| {
+            let has_name =
+                it.pod.is_some() && (&it.namespace, &it.pod) == (&request.namespace, &request.pod);
+            let has_port = || {
+                it.published
+                    .iter()
+                    .any(|port| request.published.iter().any(|other| other.overlaps(port)))
+            };
+            interface.evidence == Evidence::Seen && (has_wanted(it) || has_name || has_port())
         };
         self.release_where(is_predecessor, node, now);
     }
@@ -246,8 +269,7 @@ impl Pods {
     }
 
     fn release_gone(&mut self, key: &AttachmentKey, node: &mut Node, now: Time) {
-        if let Some(attachment) = self.attachments.remove(key) {
-            node.release(&allocation_key(key), now);
+        if let Some(attachment) = self.release(key, node, now) {
             let (container, ips) = (attachment.container, join(&attachment.ips));
             info!(container, ips, "released the addresses of a Pod whose interface is gone");
         }

@@ -4,6 +4,10 @@
 //! |---|---|
 //! | `attachments` | the interfaces of Pods, and their form on disk |
 //! | `attach`, `request` | requests for addresses |
+//! | `container` | the Pod that a container of Docker or Podman is |
+//! | `change` | changes of labels, names and published ports |
+//! | `publish` | the ports of the host that lead to Pods |
+//! | `kept` | the addresses of Pods that have ended |
 //! | `expose` | the host's own addresses, which are also default gateways of Pods |
 //! | `disconnected` | Pods whose addresses were revoked |
 //! | `interfaces` | Pods whose interface is gone |
@@ -11,11 +15,14 @@
 
 mod attach;
 mod attachments;
+mod change;
+mod container;
 mod disconnected;
 mod expose;
 mod groups;
 mod interfaces;
-mod names;
+mod kept;
+mod publish;
 mod request;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -23,6 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_api::attach::{AttachReply, Attachment, AttachmentQuery, EXPOSED};
+use weft_api::container::KeptAddress;
 use weft_api::error::ErrorBody;
 use weft_api::problem::{Code, Problem};
 use weft_gossip::ipam::RequestId;
@@ -34,13 +42,15 @@ use super::output::{Caller, Output};
 use super::settings::Settings;
 use crate::saved::Kind;
 pub use attachments::read_attachments;
-use attachments::{Attachments, allocation_key};
+use attachments::{AttachmentKey, Attachments, allocation_key};
+pub(super) use container::apply_description;
 use disconnected::DisconnectedPods;
 pub use disconnected::{list_connected_pods, released_reason};
 use expose::Exposure;
 use groups::JoinedGroups;
 pub use interfaces::HostAtStart;
 use interfaces::Interfaces;
+use kept::KeptAddresses;
 pub(super) use request::AttachCall;
 use request::{WaitingReply, selects};
 
@@ -62,6 +72,7 @@ pub struct Pods {
     disconnected: DisconnectedPods,
     groups: JoinedGroups,
     interfaces: Interfaces,
+    kept: KeptAddresses,
     /// The replies that wait for nothing but the Pod's rules.
     ready: VecDeque<(Caller<AttachReply>, AttachReply)>,
     /// Whether any attachment has changed since the last [`Pods::take_changed`].
@@ -73,6 +84,7 @@ impl Pods {
     pub(super) fn new(
         settings: Arc<Settings>,
         attachments: Vec<Attachment>,
+        kept: Vec<KeptAddress>,
         host: Option<&HostAtStart>,
         node: &mut Node,
         now: Time,
@@ -86,6 +98,7 @@ impl Pods {
             disconnected: DisconnectedPods::default(),
             groups: JoinedGroups::new(now),
             interfaces: Interfaces::default(),
+            kept: KeptAddresses::new(kept),
             ready: VecDeque::new(),
             changed: true,
             outputs: VecDeque::new(),
@@ -133,6 +146,20 @@ impl Pods {
             self.attachments.insert(attachment.clone());
         }
         self.reply_when_written(WaitingReply::Replace(caller, Box::new(attachment)));
+    }
+
+    /// Returns the addresses that Pods which have ended get back.
+    pub fn kept_addresses(&self) -> Vec<KeptAddress> {
+        self.kept.list()
+    }
+
+    /// Removes an attachment, and releases its addresses.
+    fn release(&mut self, key: &AttachmentKey, node: &mut Node, now: Time) -> Option<Attachment> {
+        node.release(&allocation_key(key), now);
+        let removed = self.attachments.remove(key)?;
+        // Kubernetes promises no addresses, and most of its names never return.
+        self.kept.note_end(&removed, self.settings.kubernetes.is_none(), now);
+        Some(removed)
     }
 
     /// Returns all attachments as a snapshot for [`read_attachments`].
@@ -202,6 +229,8 @@ impl Pods {
         self.disconnect_revoked(node);
         let served = self.serve_waiters(node, now);
         self.write();
+        self.outputs
+            .extend(self.kept.take_changed().map(|all| Output::save_json(Kind::Addresses, 0, all)));
         served
     }
 
@@ -233,7 +262,7 @@ impl Pods {
 
     fn handle_saved_reply(&mut self, reply: WaitingReply) {
         match reply {
-            WaitingReply::Attach(caller, reply) | WaitingReply::Expose(caller, reply) => {
+            WaitingReply::Attach(caller, reply) | WaitingReply::Update(caller, reply) => {
                 self.reply_when_exposed(caller, *reply);
             }
             WaitingReply::Detach(caller, reply) => {
@@ -278,7 +307,7 @@ impl Pods {
                 WaitingReply::Replace(caller, _) => {
                     self.outputs.push_back(Output::reply(caller, Err(body.clone())));
                 }
-                WaitingReply::Expose(caller, _) => {
+                WaitingReply::Update(caller, _) => {
                     self.outputs.push_back(Output::reply(caller, Err(body.clone())));
                 }
                 detach @ WaitingReply::Detach(..) => self.handle_saved_reply(detach),
@@ -289,5 +318,5 @@ impl Pods {
 }
 
 fn is_pod(attachment: &Attachment) -> bool {
-    attachment.container != EXPOSED && attachment.fenced.is_none()
+    attachment.container != EXPOSED && attachment.fenced.is_none() && !attachment.is_reservation()
 }

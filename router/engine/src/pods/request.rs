@@ -20,8 +20,8 @@ pub(crate) struct AttachCall {
 #[derive(Debug)]
 pub(super) enum WaitingReply {
     Attach(Caller<AttachReply>, Box<AttachReply>),
-    /// Like `Attach`, but the host keeps its addresses if the write fails.
-    Expose(Caller<AttachReply>, Box<AttachReply>),
+    /// Like `Attach`, but the attachment stays if the write fails.
+    Update(Caller<AttachReply>, Box<AttachReply>),
     Detach(Caller<DetachReply>, DetachReply),
     Replace(Caller<Attachment>, Box<Attachment>),
 }

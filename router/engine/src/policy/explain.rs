@@ -6,11 +6,12 @@ use ipnet::IpNet;
 use weft_api::enforcement::{DirectionVerdict, ExplainQuery, Explanation, PolicyStatus};
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_policy::{
-    Cluster, Connection, Decision, Direction, Endpoint, Family, Pod, PolicyRef, PortSpec, Reason,
+    Cluster, Connection, Decision, Direction, Endpoint, Family, PolicyRef, PortSpec, Reason,
     Traffic,
 };
 
 use super::Policy;
+use crate::naming::find_pod;
 
 impl Policy {
     /// Returns the rows of `weft status policy`, sorted by namespace and name. The packet counters are added later.
@@ -125,13 +126,10 @@ fn find_endpoint<'a>(cluster: &'a Cluster, text: &str) -> Result<Endpoint<'a>, E
         let pod = cluster.all_pods().find(|pod| pod.all_addresses().any(|known| known == address));
         return Ok(pod.map_or(Endpoint::Address(address), |pod| Endpoint::PodAt(pod, address)));
     }
-    let is = |pod: &&Pod| match text.split_once('/') {
-        Some((namespace, name)) => pod.namespace == namespace && pod.name == name,
-        None => false,
-    };
-    cluster.all_pods().find(is).map(Endpoint::Pod).ok_or_else(|| ErrorBody {
+    let pods = cluster.all_pods().map(|pod| (&*pod.namespace, &*pod.name, pod.labels.keys(), pod));
+    find_pod(text, pods)?.map(Endpoint::Pod).ok_or_else(|| ErrorBody {
         code: ErrorCode::NotFound,
-        message: format!("unknown Pod {text}: use NAMESPACE/NAME or an IP address"),
+        message: format!("unknown Pod {text}: use its name, NAMESPACE/NAME or an IP address"),
     })
 }
 

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 
-use weft_policy::nft::{Set, Table, TableId, Value};
+use weft_policy::nft::{Set, Table, TableId};
 
 use super::netlink::{DUMP, Netfilter, Request, Subsystem, attributes, find, name};
 use super::objects::{EXPRESSION_NAME, RULE_EXPRESSIONS, chains, rules};
 use super::transaction::{
     DATA_VALUE, DATA_VERDICT, ELEMENT_DATA, ELEMENT_KEY, GET_ELEMENTS, LIST_ELEMENTS, LIST_SET,
-    LIST_TABLE, VERDICT_CHAIN, register,
+    LIST_TABLE, VERDICT_CHAIN, encode, register,
 };
 
 /// The attributes of a chain with its hook and its policy, and that of an element which ends an interval.
@@ -99,14 +99,6 @@ fn elements(netlink: &mut Netfilter, table: &TableId, set: &str) -> io::Result<B
     match listed {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(found),
-    }
-}
-
-fn encode(value: &Value) -> Vec<u8> {
-    match value {
-        Value::Jump(chain) => name(chain),
-        Value::Pod(number) => number.to_ne_bytes().to_vec(),
-        Value::Mac(mac) => mac.to_vec(),
     }
 }
 

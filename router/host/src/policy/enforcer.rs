@@ -248,6 +248,9 @@ impl Worker {
                     Order::Masquerade(host, reply) => {
                         self.restore_if_changed();
                         let result = self.kernel.masquerade(&host);
+                        if host.opens_firewall {
+                            self.passage.open_to_outside();
+                        }
                         // The task that configures the host may have ended.
                         let _ = reply.send(result.map_err(|error| error.to_string()));
                     }

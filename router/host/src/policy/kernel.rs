@@ -7,12 +7,14 @@ use std::sync::Arc;
 
 use nix::ifaddrs::getifaddrs;
 use tracing::{debug, info, warn};
+use weft_api::publish::Transport;
 use weft_effects::host::HostState;
 use weft_effects::policy::{InForce, PolicyState};
 use weft_policy::nft::{
-    self, Key, POLICIES, PORTS, Packet, PacketState, PacketVerdict, Port, Ruleset, Selections,
-    Table, TableId, Tightening, Transaction, pod_number,
+    self, Key, POLICIES, PORTS, Packet, PacketState, PacketVerdict, Payload, Port, Ruleset,
+    Selections, Table, TableId, Tightening, Transaction, pod_number,
 };
+use weft_policy::{PodGroup, Protocol};
 
 use super::compare::{self, Counts};
 use super::conntrack::{Conntrack, Flow};
@@ -20,8 +22,8 @@ use super::content::Fingerprint;
 use super::netlink::Netfilter;
 use super::transaction::{self, NftError};
 use super::{Options, PolicyError};
-use crate::sysctl::{ignore_routers, is_rp_filter_strict};
-use crate::tables::{MASQUERADE, VXLAN, masquerade};
+use crate::sysctl::{ignore_routers, is_rp_filter_strict, route_loopback};
+use crate::tables::{MASQUERADE, VXLAN, host_nat, protocol};
 
 /// The words with which `nft` reports an expression that the kernel does not have.
 const LACKING: &str = "No such file or directory";
@@ -38,6 +40,8 @@ pub(super) struct Kernel {
     resets: bool,
     /// Whether Pods are masqueraded.
     masquerades: bool,
+    /// The published ports of UDP and SCTP.
+    datagram_ports: BTreeSet<(Protocol, u16)>,
     selections: Selections,
     /// The rules in force; `None` if they are unknown, at the start and after a failure.
     installed: Option<Installed>,
@@ -67,6 +71,7 @@ impl Kernel {
         Self {
             resets: true,
             masquerades: false,
+            datagram_ports: BTreeSet::new(),
             options,
             log,
             netlink: Netfilter::default(),
@@ -133,15 +138,18 @@ impl Kernel {
             Some(known) => {
                 let moved = moved(&known.state.ports, &state.ports);
                 self.conntrack.forget(&moved).map_err(PolicyError::Conntrack)?;
-                if self.options.cut {
-                    tightening = ruleset.tightening(&known.ruleset, &changes[0]);
-                }
+                tightening = if self.options.cut {
+                    ruleset.tightening(&known.ruleset, &changes[0])
+                } else {
+                    // Connections may outlast a change of the policies, but not their Pod.
+                    Tightening::At(vacated(&known.state.cluster.others, &state.cluster.others))
+                };
                 if let Tightening::At(addresses) = &mut tightening {
                     addresses.retain(|address| !moved.contains(address));
                 }
             }
         }
-        if self.options.cut {
+        if self.options.cut || known.is_some() {
             self.cut_flows(&tightening, &ruleset).map_err(PolicyError::Conntrack)?;
         }
         let isolated = state.cluster.pods.iter().filter(|pod| local(pod) && ruleset.isolates(pod));
@@ -153,18 +161,42 @@ impl Kernel {
     /// Translates the source addresses that a host in this state needs.
     pub(super) fn masquerade(&mut self, host: &HostState) -> Result<(), NftError> {
         let Options { bridge, ranges, .. } = &self.options;
-        let exempt = host.masquerade.then_some(&host.exempt[..]);
         let wanted = (!host.addresses.is_empty())
-            .then(|| masquerade(bridge, ranges, exempt, is_rp_filter_strict()));
+            .then(|| host_nat(bridge, ranges, host, is_rp_filter_strict()));
         match self.replace(&MASQUERADE, wanted) {
             // A kernel without NAT serves all Pods that need none.
-            Err(error) if !host.masquerade => debug!(%error, "cannot create table {MASQUERADE}"),
+            Err(error) if !host.masquerade && host.published.is_none() => {
+                debug!(%error, "cannot create table {MASQUERADE}")
+            }
             outcome => outcome?,
         }
+        self.publish(host);
         if !std::mem::replace(&mut self.masquerades, host.masquerade) && host.masquerade {
             info!(table = MASQUERADE.name, "masquerading traffic that leaves the mesh");
         }
         Ok(())
+    }
+
+    /// Does what published ports need besides their rules.
+    fn publish(&mut self, host: &HostState) {
+        let Some(ports) = &host.published else { return };
+        route_loopback(&self.options.bridge);
+        // A client that has been sending to the port keeps its flow alive, which goes to the host itself.
+        let flowing = ports.iter().filter(|(port, _)| port.protocol != Transport::Tcp);
+        let flowing = flowing.map(|(port, _)| (protocol(port.protocol), port.host_port)).collect();
+        let before = std::mem::replace(&mut self.datagram_ports, flowing);
+        let new = &self.datagram_ports - &before;
+        if new.is_empty() {
+            return;
+        }
+        let deleted = own_addresses().and_then(|own| {
+            self.conntrack.delete(None, |flow| {
+                own.contains(&flow.destination) && matches!(flow.payload, Payload::Port(protocol, port) if new.contains(&(protocol, port)))
+            })
+        });
+        if let Err(error) = deleted {
+            warn!(%error, "cannot delete the flows to newly published ports");
+        }
     }
 
     /// Installs those of the optional tables again whose content is unknown. Returns an error message if one fails.
@@ -399,8 +431,7 @@ impl Kernel {
             Tightening::At(addresses) => Some(addresses),
             Tightening::Anywhere => None,
         };
-        let own: BTreeSet<IpAddr> =
-            getifaddrs()?.filter_map(|interface| ip_of(interface.address?)).collect();
+        let own = own_addresses()?;
         let bridge = &self.options.bridge;
         let forbidden = |flow: &Flow| {
             let packet = Packet {
@@ -431,6 +462,24 @@ fn moved(before: &BTreeMap<String, Port>, after: &BTreeMap<String, Port>) -> BTr
         pairs.collect::<BTreeSet<_>>()
     });
     before.symmetric_difference(&after).map(|(_, address)| *address).collect()
+}
+
+/// Returns the addresses of other nodes' Pods that have ended.
+fn vacated(before: &[PodGroup], after: &[PodGroup]) -> BTreeSet<IpAddr> {
+    let [before, after] = [(before, after), (after, before)].map(|(groups, others)| {
+        let others: BTreeSet<_> = others.iter().map(|group| Arc::as_ptr(group).addr()).collect();
+        let changed = groups.iter().filter(|group| !others.contains(&Arc::as_ptr(group).addr()));
+        let pods = changed.flat_map(|group| group.iter());
+        pods.flat_map(|pod| {
+            pod.addresses.iter().map(move |address| (*address, &pod.namespace, &pod.name))
+        })
+        .collect::<BTreeSet<_>>()
+    });
+    before.difference(&after).map(|(address, ..)| *address).collect()
+}
+
+fn own_addresses() -> io::Result<BTreeSet<IpAddr>> {
+    Ok(getifaddrs()?.filter_map(|interface| ip_of(interface.address?)).collect())
 }
 
 fn ip_of(address: nix::sys::socket::SockaddrStorage) -> Option<IpAddr> {

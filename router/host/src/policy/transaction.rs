@@ -198,8 +198,7 @@ fn request(
                     put(&mut verdict, VERDICT_CHAIN, &name(chain));
                     put_nested(&mut data, DATA_VERDICT, &verdict);
                 }
-                Value::Pod(number) => put(&mut data, DATA_VALUE, &number.to_ne_bytes()),
-                Value::Mac(mac) => put(&mut data, DATA_VALUE, mac),
+                plain => put(&mut data, DATA_VALUE, &encode(plain)),
             }
             put_nested(&mut body, ELEMENT_DATA, &data);
         }
@@ -243,5 +242,17 @@ pub(super) fn octets(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),
+    }
+}
+
+/// Returns a value as the kernel stores it; for a jump, the name of the chain.
+pub(super) fn encode(value: &Value) -> Vec<u8> {
+    match value {
+        Value::Jump(chain) => name(chain),
+        Value::Pod(number) => number.to_ne_bytes().to_vec(),
+        Value::Mac(mac) => mac.to_vec(),
+        Value::Target(address, port) => {
+            [&octets(*address)[..], &port.to_be_bytes(), &[0; 2]].concat()
+        }
     }
 }

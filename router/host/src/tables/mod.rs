@@ -3,15 +3,19 @@
 //! | module | content |
 //! |---|---|
 //! | `masquerade` | the table that masquerades traffic that leaves the mesh |
+//! | `published`, `queries` | its rules for published ports, and for the DNS queries of container runtimes |
 //! | `plain_routes` | the table that carries packets between nodes over plain routes |
 //! | `vxlan` | the table that checks packets between nodes over VXLAN |
 
 mod masquerade;
 mod plain_routes;
+mod published;
+mod queries;
 mod vxlan;
 
-pub(crate) use masquerade::{MASQUERADE, OUTSIDE, masquerade};
+pub(crate) use masquerade::{MASQUERADE, OUTSIDE, host_nat, masquerade};
 pub(crate) use plain_routes::{
     Card, NextHop, PLAIN_ROUTES, ROUTE_END, ROUTE_USE_SECONDS, RouteEnds, USED_ROUTES, plain_routes,
 };
+pub(crate) use published::protocol;
 pub(crate) use vxlan::{NOBODY, NumberedRange, Sender, VXLAN, VXLAN_ID, vxlan};

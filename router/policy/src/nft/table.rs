@@ -113,6 +113,8 @@ pub enum Value {
     Pod(u32),
     /// A MAC address.
     Mac([u8; 6]),
+    /// An address and a port.
+    Target(IpAddr, u16),
 }
 
 /// Changes of a table that take effect all together or not at all. `Display` writes the input of `nft -f -`.
@@ -288,6 +290,9 @@ impl fmt::Display for Listed<'_> {
                 None => write!(f, "{comma}{key}"),
                 Some(Value::Jump(chain)) => write!(f, "{comma}{key} : jump {chain}"),
                 Some(Value::Pod(number)) => write!(f, "{comma}{key} : {}", Key::Pod(*number)),
+                Some(Value::Target(address, port)) => {
+                    write!(f, "{comma}{key} : {address} . {port}")
+                }
                 Some(Value::Mac(mac)) => write!(f, "{comma}{key} : {}", Key::Mac(*mac)),
             }?;
         }

@@ -16,6 +16,7 @@ use serde_json::Value;
 
 use crate::Object;
 use field::{Fields, Reader};
+pub use names::{label_key, label_value};
 pub use objects::SERVER_METADATA;
 
 /// The maximum number of documents in a YAML text: enough for a cluster with 10,000 Pods.

@@ -30,7 +30,10 @@ pub(crate) fn dns_subdomain(text: &str) -> Result<(), &'static str> {
 }
 
 /// Checks the key of a label: a name, optionally after a DNS subdomain and a slash.
-pub(crate) fn label_key(text: &str) -> Result<(), &'static str> {
+///
+/// # Errors
+/// The rule, as text.
+pub fn label_key(text: &str) -> Result<(), &'static str> {
     const RULE: &str = "is no key of a label: 1 to 63 of a-z, A-Z, 0-9, -, _ and ., a letter or \
                         digit first and last, optionally after a DNS name and a slash";
     let name = match text.split_once('/') {
@@ -41,7 +44,10 @@ pub(crate) fn label_key(text: &str) -> Result<(), &'static str> {
 }
 
 /// Checks the value of a label, which may be empty.
-pub(crate) fn label_value(text: &str) -> Result<(), &'static str> {
+///
+/// # Errors
+/// The rule, as text.
+pub fn label_value(text: &str) -> Result<(), &'static str> {
     if text.is_empty() || text.len() <= LABEL_MAX && framed_name(text) {
         Ok(())
     } else {

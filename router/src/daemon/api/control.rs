@@ -25,6 +25,7 @@ use super::{
     ApiError, ApiResult, CommandSender, JsonBody, call, invalid, members, objects, read, remote,
 };
 use crate::daemon::components::Components;
+use crate::daemon::dns::host_search;
 
 /// The maximum number of Pods for which all pairs are evaluated.
 const MAX_MATRIX: usize = 500;
@@ -57,6 +58,11 @@ pub(super) fn router() -> axum::Router<CommandSender> {
         .route(path::ORDERS, call(members::orders))
         .route(path::LOG, call(members::publish).layer(long_requests()))
         .route(path::ATTACHMENTS, post(attach).delete(detach))
+        .route(
+            path::CHANGE_ATTACHMENT,
+            call(|node, request, caller| node.engine.pods.change(caller, &request)),
+        )
+        .route(path::KEPT_ADDRESSES, read(|node| node.engine.pods.kept_addresses()))
         .route(path::OBJECTS, post(objects::apply).layer(long_requests()))
         .route(path::DELETE_OBJECTS, call(objects::delete).layer(long_requests()))
         .route(
@@ -120,7 +126,15 @@ async fn attach(
         mac.parse::<weft_names::Mac>().map_err(|e| invalid(e.to_string()))?;
     }
     reject_host(&request.container)?;
-    commands.call(|node, caller| node.engine.attach(caller, request, node.clock.now())).await
+    let attach =
+        |node: &mut Components, caller| node.engine.attach(caller, request, node.clock.now());
+    let Json(mut reply) = commands.call::<AttachReply>(attach).await?;
+    if let Some(dns) = &mut reply.dns {
+        let others: Vec<_> =
+            host_search().into_iter().filter(|domain| !dns.search.contains(domain)).collect();
+        dns.search.extend(others);
+    }
+    Ok(Json(reply))
 }
 
 async fn detach(

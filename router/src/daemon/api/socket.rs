@@ -1,4 +1,4 @@
-//! The control socket: HTTP with JSON, accessible only to root.
+//! The control socket, and that of Docker's drivers: HTTP with JSON, accessible only to root.
 
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -80,8 +80,18 @@ impl ControlSocket {
 
     /// Serves requests until the socket is closed or the runtime ends.
     pub(in crate::daemon) fn serve(&mut self, commands: CommandSender) {
+        self.serve_routes(router().with_state(commands));
+    }
+
+    /// Serves Docker's drivers on a second socket next to this one.
+    pub(in crate::daemon) fn serve_docker(&self) -> Result<Self, SocketError> {
+        let mut socket = Self::bind(&weft_docker::socket_path(&self.path))?;
+        socket.serve_routes(weft_docker::start(self.path.clone()));
+        Ok(socket)
+    }
+
+    fn serve_routes(&mut self, app: axum::Router) {
         if let Some(listener) = self.listener.take() {
-            let app = router().with_state(commands);
             let (open, closed) = oneshot::channel();
             let task = tokio::spawn(async move {
                 http::serve(&CONTROL, || listener.accept(), app, closed).await;

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use weft_crypto::PeerName;
 use weft_dataplane::{Hop, Tables};
@@ -12,8 +14,12 @@ use weft_rate::{Allowance, Rate};
 /// 10 µs, so one client uses a tenth of a processor at most.
 const RATE: Rate = Rate { per_second: 10_000, burst: 10_000 };
 
-/// The maximum number of TCP connections, and of queries for names outside the mesh, that one client may have open.
+/// The maximum number of TCP connections that one client may have open.
 const MAX_OPEN: usize = 64;
+
+/// The maximum number of a client's queries for names outside the mesh that are in progress, and of those that wait for their turn.
+const MAX_FORWARDED: usize = 192;
+const MAX_WAITING: usize = 2048;
 
 /// The number of clients after which those that are idle are forgotten.
 const MANY: usize = 1024;
@@ -24,6 +30,8 @@ const MANY: usize = 1024;
 pub(super) enum Client {
     /// A Pod on this node, or the node itself.
     Local(IpAddr),
+    /// The programs of this host whose queries were redirected, above all the resolvers of Docker and Podman.
+    Host,
     /// Another node with all its Pods.
     Peer(PeerName),
 }
@@ -50,6 +58,8 @@ struct Use {
     /// The origin of the times in `queries`.
     since: Instant,
     open: usize,
+    /// The turns of forwarded queries. Each query that has or awaits one holds a reference.
+    turns: Arc<Semaphore>,
 }
 
 impl Clients {
@@ -59,13 +69,19 @@ impl Clients {
         used.queries.try_take(RATE, 1, now.duration_since(used.since))
     }
 
-    /// Counts a new connection or forwarded query. Returns whether the client may have it. If so, [`Self::close`] must
+    /// Counts a new connection. Returns whether the client may have it. If so, [`Self::close`] must
     /// follow.
     pub(super) fn open(&mut self, client: Client, now: Instant) -> bool {
         let used = self.get(client, now);
         let admitted = used.open < MAX_OPEN;
         used.open += usize::from(admitted);
         admitted
+    }
+
+    /// Returns the turns for which a forwarded query must wait, unless too many of the client's do.
+    pub(super) fn turns(&mut self, client: Client, now: Instant) -> Option<Arc<Semaphore>> {
+        let turns = &self.get(client, now).turns;
+        (Arc::strong_count(turns) <= MAX_FORWARDED + MAX_WAITING).then(|| turns.clone())
     }
 
     pub(super) fn close(&mut self, client: Client) {
@@ -77,11 +93,18 @@ impl Clients {
     fn get(&mut self, client: Client, now: Instant) -> &mut Use {
         if self.0.len() >= MANY && !self.0.contains_key(&client) {
             let idle = |used: &Use| {
-                used.open == 0 && used.queries.is_unused(now.duration_since(used.since))
+                used.open == 0
+                    && Arc::strong_count(&used.turns) == 1
+                    && used.queries.is_unused(now.duration_since(used.since))
             };
             self.0.retain(|_, used| !idle(used));
         }
-        self.0.entry(client).or_insert(Use { queries: Allowance::default(), since: now, open: 0 })
+        self.0.entry(client).or_insert_with(|| Use {
+            queries: Allowance::default(),
+            since: now,
+            open: 0,
+            turns: Arc::new(Semaphore::new(MAX_FORWARDED)),
+        })
     }
 }
 

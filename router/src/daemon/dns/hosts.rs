@@ -41,8 +41,8 @@ pub(in crate::daemon) fn reachable(engine: &Engine) -> impl Iterator<Item = Peer
     std::iter::once(engine.name()).chain(linked(engine).map(|(peer, _)| peer))
 }
 
-/// Returns the names of this node and of all nodes to which a path works. The address of another node is the
-/// one at which this node reaches it, so nobody can claim the address of another.
+/// Returns the names of this node and of all nodes to which a path works. A node without an address in the mesh
+/// has the one at which this node reaches it, so nobody can claim the address of another.
 pub(in crate::daemon) fn nodes(engine: &Engine) -> Vec<(PeerName, Named)> {
     let own = engine.pods.host_addresses();
     let peers = linked(engine).filter_map(|(peer, link)| {
@@ -69,7 +69,10 @@ pub(super) fn distant(engine: &Engine) -> BTreeMap<PeerName, Named> {
     named.collect()
 }
 
+/// Returns the names of a node. Its addresses in the mesh take the place of `addresses`.
 fn host(engine: &Engine, node: PeerName, addresses: Vec<IpAddr>) -> Named {
+    let in_mesh = engine.mesh.node.host_addresses(node);
+    let addresses = if in_mesh.is_empty() || node == engine.name() { addresses } else { in_mesh };
     let full = node.to_string();
     let short = full.get(..10).unwrap_or(&full);
     let names = [engine.mesh.node.nickname(node).unwrap_or(short), short];

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `server` | the sockets, and the treatment of each query |
 //! | `clients` | who may ask, and how much |
-//! | `forward` | names outside the mesh |
+//! | `forward`, `upstream`, `watched` | names outside the mesh; the host's name servers; its files |
 //! | `hosts` | the names of Pods and nodes |
 //! | `resolved` | systemd-resolved, which sends the host's own queries here |
 
@@ -17,23 +17,28 @@ mod forward;
 mod hosts;
 mod resolved;
 mod server;
+mod upstream;
+mod watched;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use ipnet::IpNet;
 use tokio::sync::watch;
+use weft_api::container::PROJECT_LABEL;
 use weft_api::dns::NamedAddress;
+use weft_api::problem::{Code, Problem};
 use weft_crypto::PeerName;
 use weft_dataplane::{Hop, Tables};
-use weft_dns::{Domain, Named, Names};
+use weft_dns::{Domain, Named, Names, ResolvConf};
 use weft_effects::policy::PolicyState;
 use weft_engine::Engine;
 use weft_gossip::Time;
+use weft_names::RESOLVER;
 use weft_policy::{Connection, Endpoint, Family, Pod, PodGroup, Protocol, Traffic};
 
 pub(super) use hosts::{nodes, reachable};
@@ -43,6 +48,9 @@ const PORT: u16 = 53;
 
 /// The minimum time between two updates of the nodes without a connection. Each reads the links of the whole mesh.
 const DISTANT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The time for which operators are warned of an ambiguous name.
+const AMBIGUITY_TIME: Duration = Duration::from_secs(60);
 
 /// The ID of a host in the table of names.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,12 +69,24 @@ struct Shared {
     names: Mutex<Names<HostId>>,
     /// The addresses of this node's Pods whose policies deny DNS.
     denied: Mutex<BTreeSet<IpAddr>>,
+    local: Mutex<LocalPods>,
     tables: Arc<ArcSwap<Tables>>,
     /// The peers to which a path works.
     reachable: Mutex<BTreeSet<PeerName>>,
     /// The reason why the server does not listen, if it should.
     failure: Mutex<Option<String>>,
+    /// The warning about the last ambiguous name, and its time.
+    ambiguity: Mutex<Option<(String, Instant)>>,
     queries: QueryCounts,
+}
+
+/// The Pods of this node, as far as names without a dot depend on them.
+#[derive(Debug, Default)]
+struct LocalPods {
+    /// The namespace of each address.
+    namespaces: BTreeMap<IpAddr, String>,
+    /// The namespaces that are projects of Compose, or `default` if there is none.
+    projects: Vec<String>,
 }
 
 /// The numbers of queries by result.
@@ -116,6 +136,8 @@ impl Dns {
             domain,
             names,
             denied: Mutex::default(),
+            local: Mutex::default(),
+            ambiguity: Mutex::default(),
             tables,
             reachable: Mutex::default(),
             failure: Mutex::default(),
@@ -182,6 +204,19 @@ impl Dns {
             set(node, count, &mut std::iter::empty());
         }
         drop(names);
+        let pods = &state.cluster.pods;
+        let namespaces = pods.iter().flat_map(|pod| {
+            pod.addresses.iter().map(|it| (*it, pod.namespace.to_ascii_lowercase()))
+        });
+        let projects = pods
+            .iter()
+            .filter(|pod| pod.labels.contains_key(PROJECT_LABEL))
+            .map(|pod| pod.namespace.clone());
+        let mut projects: Vec<_> = projects.collect::<BTreeSet<_>>().into_iter().collect();
+        if projects.is_empty() {
+            projects.push("default".to_owned());
+        }
+        *lock(&self.shared.local) = LocalPods { namespaces: namespaces.collect(), projects };
         self.state = state;
         self.apply_policies();
     }
@@ -208,6 +243,11 @@ impl Dns {
         drop(names);
         *lock(&self.shared.reachable) = nodes.iter().map(|(node, _)| *node).collect();
         self.nodes = nodes;
+    }
+
+    /// Has the names of the nodes without a connection read again, although the topology is the same.
+    pub(super) fn doubt_distant(&mut self) {
+        self.distant_read.0 = 0;
     }
 
     /// Updates the names that change although the forwarding tables do not. Call this regularly.
@@ -256,13 +296,33 @@ impl Dns {
         .map(|(result, count)| (result, count.load(Ordering::Relaxed)))
     }
 
-    /// Returns the reason why the server does not listen, if it should.
-    pub(super) fn failure(&self) -> Option<String> {
-        lock(&self.shared.failure).clone()
+    /// Returns warnings for the operator.
+    pub(super) fn problems(&self) -> Vec<Problem> {
+        let ambiguity =
+            lock(&self.shared.ambiguity).clone().filter(|(_, at)| at.elapsed() < AMBIGUITY_TIME);
+        let failure = Code::DnsServer.each(lock(&self.shared.failure).clone());
+        failure.chain(Code::AmbiguousName.each(ambiguity.map(|(text, _)| text))).collect()
     }
 }
 
+/// Returns the domains in which the host looks up short names.
+pub(super) fn host_search() -> Vec<String> {
+    ResolvConf::parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default()).search
+}
+
 impl Shared {
+    /// Notes that the name in a query means different hosts in these projects.
+    fn note_ambiguous(&self, query: &[u8], projects: &[String]) {
+        let question = weft_dns::question(query).unwrap_or_default();
+        let name = question.split([' ', '.']).next().unwrap_or_default();
+        let text = format!(
+            "Docker asked for the name {name} without saying for which of the projects {}, so it got no address: add `dns: \
+             {RESOLVER}` to their services",
+            projects.join(", ")
+        );
+        *lock(&self.ambiguity) = Some((text, Instant::now()));
+    }
+
     /// Returns a function that says whether packets to an address arrive at its node. Nodes themselves have addresses
     /// outside the mesh's ranges, and have names only while they are reachable.
     fn reachability(&self) -> impl Fn(IpAddr) -> bool {

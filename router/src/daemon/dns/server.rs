@@ -1,8 +1,9 @@
 //! The server's thread and its sockets.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroU8;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -10,14 +11,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
-use tracing::{info, warn};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{debug, info, warn};
 use weft_dns::{Decision, Query, failure};
 use weft_listener::{Activity, DNS, Slots, accept};
+use weft_names::HOST_QUERY_PORT;
 use weft_netio::udp::bind_by_source;
 
 use super::clients::{Client, Clients};
-use super::forward::{Forwarder, RESOLV_CONF};
+use super::forward::Forwarder;
 use super::{PORT, Shared, count, lock, resolved};
 use crate::daemon::random::random;
 
@@ -27,6 +29,9 @@ const UDP_SOCKETS: NonZeroU8 = NonZeroU8::new(16).expect("invariant: not zero");
 
 /// The time between two attempts to listen, for example because another name server uses the port.
 const RETRY: Duration = Duration::from_secs(5);
+
+/// The maximum time for which a query for a name outside the mesh waits for its turn.
+const MAX_WAIT: Duration = Duration::from_secs(10);
 
 /// The time after which a failure counts. A child process that is just starting holds copies of sockets that were closed here.
 const CHILD_DELAY: Duration = Duration::from_millis(200);
@@ -62,7 +67,7 @@ async fn run(shared: Arc<Shared>, mut wanted: watch::Receiver<Vec<IpAddr>>) {
             shared: shared.clone(),
             own: own.clone(),
             clients: Mutex::default(),
-            forwarder: Forwarder::new(RESOLV_CONF, own.clone()),
+            forwarder: Forwarder::new(Path::new("/etc"), own.clone()),
         });
         let mut tasks = JoinSet::new();
         let mut listening = listen(&server, &mut tasks).await;
@@ -109,15 +114,31 @@ async fn listen(server: &Arc<Server>, tasks: &mut JoinSet<()>) -> Result<(), Str
             )
         })?;
         for socket in udp {
-            tasks.spawn(serve_udp(server.clone(), Arc::new(socket)));
+            tasks.spawn(serve_udp(server.clone(), Arc::new(socket), false));
         }
         tasks.spawn(serve_tcp(server.clone(), tcp));
         info!(%address, "answering DNS queries");
     }
+    for address in [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()]
+        .into_iter()
+        .filter(|_| !server.own.is_empty())
+    {
+        match UdpSocket::bind((address, HOST_QUERY_PORT)).await {
+            Ok(socket) => drop(tasks.spawn(serve_udp(server.clone(), Arc::new(socket), true))),
+            // The host may lack IPv6. Pods get their answers in any case.
+            Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
+                debug!(%error, %address, "cannot listen")
+            }
+            Err(error) => {
+                warn!(%error, "containers of Docker may not find names on other hosts: free UDP port {HOST_QUERY_PORT}")
+            }
+        }
+    }
     Ok(())
 }
 
-async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>) {
+/// Answers the queries at a socket. `is_for_host` is whether it gets the host's own, by redirection.
+async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>, is_for_host: bool) {
     // Longer queries are malformed.
     let mut buffer = [0; 4096];
     // Queries that wait for other name servers. They end with this task.
@@ -132,7 +153,9 @@ async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>) {
             }
         };
         while forwarded.try_join_next().is_some() {}
-        let Some(client) = server.admit(from.ip()) else { continue };
+        let Some(client) = server.admit(if is_for_host { None } else { Some(from.ip()) }) else {
+            continue;
+        };
         let query = buffer.get(..length).unwrap_or_default();
         // If the client's queue is full, the answer is lost like any datagram.
         match server.decide(client, from.ip(), query, true) {
@@ -156,7 +179,7 @@ async fn serve_tcp(server: Arc<Server>, listener: TcpListener) {
     loop {
         while connections.try_join_next().is_some() {}
         let (stream, from) = accept(|| listener.accept()).await;
-        let Some(client) = server.admit(from.ip()) else { continue };
+        let Some(client) = server.admit(Some(from.ip())) else { continue };
         let Some(open) = server.open(client) else { continue };
         let slot = slots.take().await;
         let (server, activity) = (server.clone(), slot.activity());
@@ -174,7 +197,7 @@ enum Reply {
     Never,
 }
 
-/// A connection or a forwarded query of a client, which counts until this is dropped.
+/// A connection of a client, which counts until this is dropped.
 struct Open(Arc<Server>, Client);
 
 impl Drop for Open {
@@ -184,9 +207,10 @@ impl Drop for Open {
 }
 
 impl Server {
-    /// Returns the client with this address if it may send a query now.
-    fn admit(&self, from: IpAddr) -> Option<Client> {
-        let client = Client::at(from, &self.shared.tables.load())?;
+    /// Returns the client with this address if it may send a query now. Without an address, it is the host.
+    fn admit(&self, from: Option<IpAddr>) -> Option<Client> {
+        let client =
+            from.map_or(Some(Client::Host), |from| Client::at(from, &self.shared.tables.load()))?;
         let admitted = lock(&self.clients).admit(client, Instant::now());
         if !admitted {
             count(&self.shared.queries.too_many);
@@ -211,32 +235,51 @@ impl Server {
             return refuse();
         }
         let is_reachable = self.shared.reachability();
-        let query = Query { message, client: from, udp, seed: u64::from_ne_bytes(random()) };
-        let decision = lock(&self.shared.names).decide(query, is_reachable);
+        let local = lock(&self.shared.local);
+        let namespaces = match client {
+            Client::Host => &local.projects[..],
+            Client::Local(_) | Client::Peer(_) => {
+                local.namespaces.get(&from).map(std::slice::from_ref).unwrap_or_default()
+            }
+        };
+        let query =
+            Query { message, client: from, namespaces, udp, seed: u64::from_ne_bytes(random()) };
+        let decision = lock(&self.shared.names)
+            .decide(query, is_reachable, |it| local.namespaces.contains_key(&it));
         match decision {
             Decision::Answer(answer) => {
                 count(&self.shared.queries.answered);
                 Reply::Now(answer)
             }
+            Decision::Ambiguous(answer) => {
+                count(&self.shared.queries.answered);
+                self.shared.note_ambiguous(message, namespaces);
+                Reply::Now(answer)
+            }
             Decision::Ignore => Reply::Never,
             // The host has name servers of its own. One of them may be what asks here, and would be asked again.
-            Decision::Forward => match client {
-                Client::Local(address) if !self.own.contains(&address) => {
-                    count(&self.shared.queries.forwarded);
-                    Reply::Forward
-                }
-                Client::Local(_) | Client::Peer(_) => refuse(),
-            },
+            Decision::Forward
+                if matches!(client, Client::Peer(_))
+                    || client != Client::Host && self.own.contains(&from) =>
+            {
+                refuse()
+            }
+            Decision::Forward => {
+                count(&self.shared.queries.forwarded);
+                Reply::Forward
+            }
         }
     }
 
-    /// Asks the host's name servers. Returns `None` if the message is no query.
-    async fn forward(self: &Arc<Self>, client: Client, query: &[u8], udp: bool) -> Option<Vec<u8>> {
-        let answer = match self.open(client) {
-            Some(_open) => self.forwarder.ask(query, udp).await,
-            None => None,
+    /// Asks the host's name servers. Returns `None` if the message is no query, or if the client must send it again later.
+    async fn forward(&self, client: Client, query: &[u8], udp: bool) -> Option<Vec<u8>> {
+        let Some(turns) = lock(&self.clients).turns(client, Instant::now()) else {
+            count(&self.shared.queries.too_many);
+            return None;
         };
-        answer.or_else(|| failure(query, false))
+        // Clients give up after some seconds.
+        let _turn = timeout(MAX_WAIT, turns.acquire()).await.ok()?;
+        self.forwarder.ask(query, udp).await.or_else(|| failure(query, false))
     }
 
     async fn serve_connection(
@@ -251,7 +294,7 @@ impl Server {
             let mut query = vec![0; length.into()];
             stream.read_exact(&mut query).await?;
             activity.busy();
-            if self.admit(from).is_none() {
+            if self.admit(Some(from)).is_none() {
                 return Ok(());
             }
             let answer = match self.decide(client, from, &query, false) {

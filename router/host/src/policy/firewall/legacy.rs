@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::Command;
 
-use super::{COMMENT, Chain, Place, Reading, Rule, Verdict};
+use super::{COMMENT, Chain, Crossing, Place, Reading, Rule, Verdict};
 
 /// The programs, each with the file that lists the tables of its family, and whether this is IPv4.
 const PROGRAMS: [(&str, &str, bool); 2] = [
@@ -79,10 +79,17 @@ fn rule(line: &str, bridge: &str) -> Option<Rule> {
     Some(rule)
 }
 
-/// Inserts (`-I`) or deletes (`-D`) the rule for packets between Pods.
-pub(super) fn change(program: &str, action: &str, bridge: &str) -> Result<(), String> {
+/// Inserts (`-I`), appends (`-A`) or deletes (`-D`) a rule.
+pub(super) fn change(
+    program: &str,
+    action: &str,
+    bridge: &str,
+    (from, to): Crossing,
+) -> Result<(), String> {
+    let ends = [(from, "-i"), (to, "-o")].into_iter().filter(|(is_named, _)| *is_named);
     let output = Command::new(program)
-        .args(["-w", action, "FORWARD", "-i", bridge, "-o", bridge])
+        .args(["-w", action, "FORWARD"])
+        .args(ends.flat_map(|(_, flag)| [flag, bridge]))
         .args(["-m", "comment", "--comment", COMMENT, "-j", "ACCEPT"])
         .output()
         .map_err(|error| format!("cannot run {program}: {error}"))?;

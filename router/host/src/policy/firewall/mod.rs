@@ -4,7 +4,9 @@
 //! does not overrule that, because the kernel asks every table. So Weft inserts a rule into each chain that drops
 //! packets by default. The rule concerns only packets from the bridge to the bridge, and its comment is [`COMMENT`].
 //!
-//! Packets from Pods to the host and to other networks stay the decision of the operator. Whether packets pass is not
+//! On a host with containers of Docker or Podman, or with published ports, two more rules at the end of the chain let packets
+//! pass to and from other networks, as these runtimes do for their own. `weft_policy` still limits what enters the mesh.
+//! Otherwise such packets, and those to the host, stay the decision of the operator. Whether packets pass is not
 //! concluded from rules: `passage` tests it.
 //!
 //! | module | content |
@@ -21,7 +23,7 @@ mod nft;
 
 use std::fmt;
 
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::compare;
 use super::netlink::Netfilter;
@@ -39,6 +41,8 @@ pub(super) struct Firewall {
     generation: Option<u32>,
     /// Whether packets between Pods were lost at the last check.
     was_blocked: bool,
+    /// Whether packets to and from other networks must pass.
+    is_open_to_outside: bool,
     /// The number of checks until `iptables-legacy` is read again.
     legacy_due: u32,
     nft: Reading,
@@ -96,11 +100,25 @@ enum Verdict {
     Other,
 }
 
+/// The packets that a rule of Weft accepts: whether they come from the bridge, and whether they go to it.
+type Crossing = (bool, bool);
+const BETWEEN_PODS: Crossing = (true, true);
+const OUTBOUND: Crossing = (true, false);
+const INBOUND: Crossing = (false, true);
+
 impl Firewall {
     /// Returns the view of a node with this bridge.
     pub(super) fn new(bridge: String) -> Self {
         let (nft, legacy) = Default::default();
-        Self { bridge, generation: None, was_blocked: false, legacy_due: 0, nft, legacy }
+        Self {
+            bridge,
+            generation: None,
+            was_blocked: false,
+            is_open_to_outside: false,
+            legacy_due: 0,
+            nft,
+            legacy,
+        }
     }
 
     /// Lets packets between Pods pass the firewall. `is_blocked` is whether they are being lost. Returns whether any rules
@@ -126,6 +144,14 @@ impl Firewall {
         has_changed
     }
 
+    /// Lets packets to and from other networks pass as well, from now on.
+    pub(super) fn open_to_outside(&mut self, netlink: &mut Netfilter) {
+        if !std::mem::replace(&mut self.is_open_to_outside, true) {
+            (self.generation, self.legacy_due) = (None, 0);
+            self.open(netlink, self.was_blocked);
+        }
+    }
+
     /// Inserts the missing rules.
     fn insert(&self, mut reading: Reading) -> Reading {
         let bridge = &self.bridge;
@@ -138,12 +164,20 @@ impl Firewall {
                 continue;
             }
             let place = &chain.place;
-            match place.insert(bridge) {
+            match place.insert(bridge, BETWEEN_PODS) {
                 Ok(()) => info!(%place, "the host's firewall now lets packets between Pods pass"),
                 Err(error) => reading.failures.push(format!(
                     "the host's firewall drops packets between Pods ({place}), and weft cannot change it ({error}): {}",
                     chain.advice(bridge)
                 )),
+            }
+        }
+        for chain in reading.chains.iter().filter(|_| self.is_open_to_outside) {
+            for crossing in chain.closed_to_outside() {
+                // The test packets show the consequence.
+                if let Err(error) = chain.place.insert(bridge, crossing) {
+                    debug!(%error, place = %chain.place, "cannot open the host's firewall for containers");
+                }
             }
         }
         reading
@@ -189,29 +223,47 @@ impl Chain {
         })
     }
 
+    /// Returns the directions in which only its default drops packets between Pods and other networks. A rule of the operator
+    /// about packets from the bridge is the whole decision about those.
+    fn closed_to_outside(&self) -> impl Iterator<Item = Crossing> {
+        let last = self.rules.iter().rfind(|rule| rule.chain == self.name());
+        let can_append = self.drops && !last.is_some_and(Rule::drops_all);
+        let decides = |rule: &Rule, crossing| {
+            (rule.from_bridge, rule.to_bridge) == crossing
+                && (crossing == OUTBOUND || !rule.is_conditional)
+        };
+        [OUTBOUND, INBOUND]
+            .into_iter()
+            .filter(move |it| can_append && !self.rules.iter().any(|rule| decides(rule, *it)))
+    }
+
     /// Returns whether a rule accepts all packets between Pods.
     fn allows_pods(&self) -> bool {
         self.rules.iter().any(|rule| {
             rule.names_bridge()
                 && !rule.is_conditional
                 && rule.verdict == Verdict::Accept
-                && (!rule.is_own || rule.chain == self.name())
+                && (!rule.is_own || rule.chain == self.name() && rule.from_bridge && rule.to_bridge)
         })
     }
 }
 
 impl Place {
-    fn insert(&self, bridge: &str) -> Result<(), String> {
+    /// Adds a rule: that for packets between Pods at the beginning, others at the end.
+    fn insert(&self, bridge: &str, crossing: Crossing) -> Result<(), String> {
+        let (nft, legacy) = if crossing == BETWEEN_PODS { ("insert", "-I") } else { ("add", "-A") };
         match self {
-            Self::Nft { .. } => nft::insert(self, bridge),
-            Self::Legacy { program } => legacy::change(program, "-I", bridge),
+            Self::Nft { .. } => nft::add(self, nft, bridge, crossing),
+            Self::Legacy { program } => legacy::change(program, legacy, bridge, crossing),
         }
     }
 
     fn delete(&self, rule: &Rule, bridge: &str) -> Result<(), String> {
         match self {
             Self::Nft { .. } => nft::delete(self, rule),
-            Self::Legacy { program } => legacy::change(program, "-D", bridge),
+            Self::Legacy { program } => {
+                legacy::change(program, "-D", bridge, (rule.from_bridge, rule.to_bridge))
+            }
         }
     }
 }

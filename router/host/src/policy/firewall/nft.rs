@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::{COMMENT, Chain, Place, Rule, Verdict};
+use super::{COMMENT, Chain, Crossing, Place, Rule, Verdict};
 use crate::policy::netlink::{DUMP, Netfilter, Request, Subsystem, attributes, find};
 use crate::policy::objects::{GET_CHAIN, GET_RULE, number, text};
 use crate::policy::transaction::run;
@@ -125,12 +125,20 @@ fn rule(message: &[u8], bridge: &str) -> Rule {
     rule
 }
 
-/// Inserts the rule for packets between Pods at the beginning of a chain. `iptables` can read it, too.
-pub(super) fn insert(place: &Place, bridge: &str) -> Result<(), String> {
+/// Adds a rule to a chain with this command of `nft`. `iptables` can read it, too.
+pub(super) fn add(
+    place: &Place,
+    command: &str,
+    bridge: &str,
+    (from, to): Crossing,
+) -> Result<(), String> {
     let Place::Nft { family, table, chain } = place else { return Ok(()) };
-    let pods = format!("iifname \"{bridge}\" oifname \"{bridge}\" counter accept");
-    run(&format!("insert rule {family} {table} {chain} {pods} comment \"{COMMENT}\"\n"))
-        .map_err(|error| error.to_string())
+    let ends = [(from, "iifname"), (to, "oifname")].into_iter().filter(|(is_named, _)| *is_named);
+    let ends: String = ends.map(|(_, key)| format!("{key} \"{bridge}\" ")).collect();
+    run(&format!(
+        "{command} rule {family} {table} {chain} {ends}counter accept comment \"{COMMENT}\"\n"
+    ))
+    .map_err(|error| error.to_string())
 }
 
 /// Deletes a rule.

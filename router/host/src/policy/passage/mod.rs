@@ -121,6 +121,11 @@ impl Passage {
         problems
     }
 
+    /// Also lets packets between Pods and other networks pass the host's firewall from now on.
+    pub(super) fn open_to_outside(&mut self) {
+        self.firewall.open_to_outside(&mut self.netlink);
+    }
+
     /// Deletes Weft's rules in the host's firewall.
     pub(super) fn close(&mut self) {
         self.firewall.restore(&mut self.netlink);

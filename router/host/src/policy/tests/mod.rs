@@ -38,7 +38,7 @@ fn kernel() -> Kernel {
 /// Returns a host that masquerades all Pods except these.
 fn masquerading(exempt: &[IpAddr]) -> HostState {
     let addresses = vec!["10.32.0.1/12".parse().unwrap()];
-    HostState { addresses, is_exposed: false, masquerade: true, exempt: exempt.to_vec() }
+    HostState { addresses, masquerade: true, exempt: exempt.to_vec(), ..HostState::default() }
 }
 
 #[test]

@@ -1,0 +1,1 @@
+unix:///run/weft/weft-docker.sock

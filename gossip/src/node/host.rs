@@ -1,0 +1,43 @@
+//! The addresses that hosts have in the mesh. They are what the names of nodes stand for.
+
+use std::net::IpAddr;
+
+use weft_crypto::PeerName;
+
+use super::{Node, decoded::read};
+use crate::{
+    Event, Time, codec,
+    record::{Key, Kind, Record},
+};
+
+/// The maximum number of addresses of a host: one of each family.
+const MAX_ADDRESSES: usize = 2;
+
+impl Node {
+    /// Announces the addresses of this node's host. Announcing the same ones again has no effect.
+    pub fn set_host_addresses(&mut self, addresses: &[IpAddr], now: Time) {
+        let value = (!addresses.is_empty()).then(|| codec::encode(&addresses));
+        self.stage_if_new(Key::of(Kind::HOST), value);
+        self.settle(now);
+    }
+
+    /// Returns the addresses of a node's host, as far as the node owns them. They change with [`Event::HostsChanged`] and
+    /// [`Event::RoutesChanged`].
+    pub fn host_addresses(&self, node: PeerName) -> Vec<IpAddr> {
+        let claimed = self.decoded.hosts.get(&node).into_iter().flatten().copied();
+        claimed.filter(|address| self.owner_of(*address) == Some(node)).collect()
+    }
+
+    /// Applies a record of [`Kind::HOST`].
+    pub(super) fn apply_host(&mut self, record: &Record) -> Result<(), String> {
+        self.decoded.hosts.remove(&record.origin());
+        self.events.push_back(Event::HostsChanged);
+        if let Some(addresses) = read::<Vec<IpAddr>>(record)? {
+            if addresses.len() > MAX_ADDRESSES {
+                return Err("too many addresses".into());
+            }
+            self.decoded.hosts.insert(record.origin(), addresses);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,23 @@
+//! `weft label`: the labels of a running Pod.
+
+use weft_api::attach::ChangeRequest;
+use weft_client::Client;
+
+use super::args::LabelArgs;
+use super::{Failure, block_on, output, render};
+
+/// Applies the changes, and prints all labels.
+pub(super) fn label(client: &Client, args: LabelArgs) -> Result<(), Failure> {
+    let request = ChangeRequest {
+        pod: args.pod,
+        labels: args.changes.into_iter().collect(),
+        ..ChangeRequest::default()
+    };
+    let pod = block_on(async { Ok(client.change(&request).await?) })?.attachment;
+    if args.json {
+        return Ok(output::print_json(&pod)?);
+    }
+    let lines =
+        pod.labels.iter().map(|(key, value)| render::clean(&format!("{key}={value}")) + "\n");
+    Ok(output::print(&lines.collect::<String>())?)
+}

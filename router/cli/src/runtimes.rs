@@ -1,0 +1,119 @@
+//! The part of `weft check` about Docker and Podman: whether each one that the host has can use Weft.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use weft_api::check::{Check, State};
+use weft_docker::{Docker, Network};
+
+/// The files by which Docker finds a plugin named weft, and the directories of netavark's plugins.
+const SPECS: [&str; 2] = ["/etc/docker/plugins/weft.spec", "/usr/lib/docker/plugins/weft.spec"];
+const PLUGIN_DIRS: [&str; 4] = [
+    "/usr/local/libexec/netavark",
+    "/usr/libexec/netavark",
+    "/usr/local/lib/netavark",
+    "/usr/lib/netavark",
+];
+
+/// Returns a check for each of these runtimes that is installed. `control` is the daemon's socket, and `has_cni` whether CNI is
+/// set up.
+pub(super) async fn check(control: &Path, has_cni: bool) -> Vec<Check> {
+    let docker = if is_installed("dockerd") { Some(docker(control).await) } else { None };
+    docker.into_iter().chain(is_installed("podman").then(|| podman(has_cni))).collect()
+}
+
+/// Returns whether the host has a runtime that can use Weft only through CNI. Docker has a containerd of its own.
+pub(super) fn needs_cni() -> bool {
+    ["kubelet", "crio", "nerdctl", "nomad", "k3s"].into_iter().any(is_installed)
+}
+
+fn is_installed(program: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path)
+        .chain([PathBuf::from("/usr/sbin")])
+        .any(|dir| dir.join(program).is_file())
+}
+
+async fn docker(control: &Path) -> Check {
+    const NAME: &str = "docker";
+    let address = format!("unix://{}", weft_docker::socket_path(control).display());
+    let spec = SPECS.into_iter().find_map(|file| std::fs::read_to_string(file).ok());
+    if spec.is_none_or(|spec| spec.trim() != address) {
+        let cure = format!("mkdir -p /etc/docker/plugins && echo {address} >{}", SPECS[0]);
+        return Check::bad(NAME, State::Warn, "Docker cannot find the driver weft", cure);
+    }
+    let docker = Docker::from_env();
+    if !docker.is_running() {
+        return Check::ok(NAME, "can use Weft, but does not run");
+    }
+    let Ok(networks) = docker.networks().await else {
+        return Check::bad(NAME, State::Warn, "Docker does not answer", "systemctl status docker");
+    };
+    if let Some(Network { name, .. }) = networks.iter().find(|it| it.lacks_driver()) {
+        let message = format!(
+            "the network {name} has addresses of the mesh, but was created without -d weft"
+        );
+        return Check::bad(NAME, State::Fail, message, format!("docker network rm {name}"));
+    }
+    usable(
+        NAME,
+        networks.iter().filter(|it| it.is_of_weft()).map(|it| it.name.as_str()),
+        "docker network create -d weft --ipam-driver weft weft",
+    )
+}
+
+fn podman(has_cni: bool) -> Check {
+    const NAME: &str = "podman";
+    let ask = |arguments: &[&str]| {
+        let output = Command::new("podman")
+            .args(arguments)
+            .stdin(Stdio::null())
+            .output()
+            .ok()
+            .filter(|it| it.status.success())?;
+        Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    };
+    let Some(info) = ask(&["info", "--format", "{{.Host.NetworkBackend}} {{.Version.Version}}"])
+    else {
+        return Check::bad(NAME, State::Warn, "Podman does not work", "podman info");
+    };
+    let (backend, version) = info.split_once(' ').unwrap_or_default();
+    let number: Vec<u32> = version.split('.').map_while(|part| part.parse().ok()).collect();
+    match backend {
+        "cni" if has_cni => Check::ok(NAME, "uses Weft through CNI"),
+        "cni" => Check::bad(
+            NAME,
+            State::Warn,
+            "Podman uses CNI, for which Weft is not set up",
+            "weft setup-cni",
+        ),
+        _ if number[..] < [4, 6][..] => {
+            let message = format!(
+                "Podman {version} can use Weft only through CNI: set network_backend = \"cni\" in /etc/containers/containers.conf"
+            );
+            Check { name: NAME, state: State::Warn, message, cure: None }
+        }
+        _ if !PLUGIN_DIRS.iter().any(|dir| Path::new(dir).join("weft").exists()) => {
+            let plugin = std::env::current_exe().unwrap_or_default().with_file_name("weft-net");
+            let cure =
+                format!("mkdir -p {0} && ln -sf {1} {0}/weft", PLUGIN_DIRS[0], plugin.display());
+            Check::bad(NAME, State::Warn, "Podman cannot find the plugin weft", cure)
+        }
+        _ => {
+            let networks =
+                ask(&["network", "ls", "--quiet", "--filter", "driver=weft"]).unwrap_or_default();
+            usable(NAME, networks.lines(), "podman network create -d weft weft")
+        }
+    }
+}
+
+fn usable<'a>(
+    runtime: &'static str,
+    networks: impl Iterator<Item = &'a str>,
+    create: &str,
+) -> Check {
+    match networks.collect::<Vec<_>>().join(", ") {
+        none if none.is_empty() => Check::ok(runtime, format!("can use Weft after `{create}`")),
+        names => Check::ok(runtime, format!("uses Weft on {names}")),
+    }
+}

@@ -1,0 +1,176 @@
+//! The content of the conflist. Operators add plugins and keys to it, so an existing one is updated, and not replaced.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use serde_json::{Map, Value, json};
+
+use super::{PLUGINS, failed};
+use crate::Failure;
+use crate::args::Switch;
+
+/// The first version of CNI with the commands GC and STATUS.
+const WITH_GC: &str = "1.1.0";
+
+/// Returns the new content of the conflist at `path`. Without `ip_masq`, that setting stays as it is.
+pub(super) fn update(
+    path: &Path,
+    socket: Option<&Path>,
+    bin_dir: &Path,
+    ip_masq: Option<Switch>,
+) -> Result<Value, Failure> {
+    let text = match std::fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        outcome => outcome.map_err(|error| failed("read", path, &error))?,
+    };
+    let unusable = |why: &str| {
+        Failure::Failed(format!(
+            "{} was not changed, because {why}: correct it, or delete it",
+            path.display()
+        ))
+    };
+    // A power cut can leave an empty file, or one with zeros.
+    let mut list: Map<String, Value> =
+        match text.iter().all(|byte| *byte == 0 || byte.is_ascii_whitespace()) {
+            true => Map::new(),
+            false => serde_json::from_slice(&text)
+                .map_err(|error| unusable(&format!("it is no JSON object ({error})")))?,
+        };
+    list.entry("cniVersion").or_insert(json!("1.0.0"));
+    list.entry("name").or_insert(json!("weft"));
+    let plugins = list
+        .entry("plugins")
+        .or_insert(json!([]))
+        .as_array_mut()
+        .ok_or_else(|| unusable("its plugins are no list"))?;
+    let kind =
+        |plugin: &Value| plugin.get("type").and_then(Value::as_str).unwrap_or_default().to_owned();
+    let others: Vec<_> = plugins.iter().map(kind).filter(|it| it != PLUGINS[0]).collect();
+    if others.len() == plugins.len() {
+        plugins.insert(0, json!({"type": PLUGINS[0]}));
+    }
+    for ours in
+        plugins.iter_mut().filter(|it| kind(it) == PLUGINS[0]).filter_map(Value::as_object_mut)
+    {
+        // Earlier releases left the ports to portmap, which must also remove those of running Pods.
+        complete(ours, socket, ip_masq, !others.iter().any(|it| it == "portmap"));
+    }
+    // Runtimes that know this key call GC and STATUS. They use the newest version for all plugins.
+    let offered = json!(["1.0.0", WITH_GC]);
+    if others.iter().all(|plugin| supports(&bin_dir.join(plugin), WITH_GC)) {
+        list.entry("cniVersions").or_insert(offered);
+    } else if list.get("cniVersions") == Some(&offered) {
+        list.remove("cniVersions");
+    }
+    Ok(list.into())
+}
+
+/// Adds what is missing in the configuration of `weft-net`. Services need the hairpin mode.
+fn complete(
+    ours: &mut Map<String, Value>,
+    socket: Option<&Path>,
+    ip_masq: Option<Switch>,
+    publishes: bool,
+) {
+    ours.entry("hairpinMode").or_insert(json!(true));
+    ours.entry("ipMasq").or_insert(json!(true));
+    ours.extend(ip_masq.map(|it| ("ipMasq".to_owned(), json!(it == Switch::On))));
+    match socket {
+        Some(socket) => ours.insert("socket".to_owned(), json!(socket.to_string_lossy())),
+        None => ours.remove("socket"),
+    };
+    if let Some(capabilities) = ours.entry("capabilities").or_insert(json!({})).as_object_mut() {
+        capabilities.entry("ips").or_insert(json!(true));
+        if publishes {
+            capabilities.entry("portMappings").or_insert(json!(true));
+        }
+    }
+}
+
+/// Returns whether a plugin says that it supports a version of CNI.
+fn supports(plugin: &Path, version: &str) -> bool {
+    let output = Command::new(plugin).env("CNI_COMMAND", "VERSION").stdin(Stdio::null()).output();
+    let reply = output.ok().and_then(|output| serde_json::from_slice::<Value>(&output.stdout).ok());
+    reply.is_some_and(|it| {
+        it["supportedVersions"].as_array().is_some_and(|all| all.contains(&version.into()))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn updated(dir: &Path, before: &str, ip_masq: Option<Switch>) -> Result<Value, String> {
+        std::fs::write(dir.join("list"), before).unwrap();
+        update(&dir.join("list"), None, dir, ip_masq).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn new_conflist_needs_no_other_plugin() {
+        let dir = tempfile::tempdir().unwrap();
+        let list = update(
+            &dir.path().join("list"),
+            Some(Path::new("/tmp/w.sock")),
+            dir.path(),
+            Some(Switch::Off),
+        )
+        .unwrap();
+        let ours = json!({"type": "weft-net", "ipMasq": false, "hairpinMode": true, "socket": "/tmp/w.sock", "capabilities": {"ips": true, "portMappings": true}});
+        assert_eq!(
+            list,
+            json!({"cniVersion": "1.0.0", "cniVersions": ["1.0.0", "1.1.0"], "name": "weft", "plugins": [ours]})
+        );
+        assert_eq!(updated(dir.path(), "\0\0", None).unwrap()["plugins"][0]["ipMasq"], true);
+    }
+
+    #[test]
+    fn edits_are_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let ours = json!({"type": "weft-net", "ipMasq": false, "hairpinMode": false, "mtu": 1300, "capabilities": {"ips": true}});
+        let mut list = json!({"cniVersion": "0.4.0", "name": "mine", "disableCheck": true, "plugins": [ours, {"type": "portmap"}, {"type": "tuning"}]});
+        assert_eq!(updated(dir.path(), &list.to_string(), None).unwrap(), list);
+        let changed = updated(dir.path(), &list.to_string(), Some(Switch::On)).unwrap();
+        list["plugins"][0]["ipMasq"] = true.into();
+        assert_eq!(changed, list);
+        for broken in ["{\"name\": ", "[]", "{\"plugins\": 1}"] {
+            assert!(
+                updated(dir.path(), broken, None).unwrap_err().contains("was not changed"),
+                "{broken}"
+            );
+        }
+    }
+
+    #[test]
+    fn version_with_gc_is_offered_only_if_all_plugins_support_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let both = json!(["1.0.0", "1.1.0"]);
+        let offered = |versions: &str, list: Value| {
+            // A shell writes it: threads of other tests could inherit a file that this process has open.
+            let script = format!(
+                "#!/bin/sh\n[ $CNI_COMMAND = VERSION ] && echo '{{\"supportedVersions\": {versions}}}'"
+            );
+            let write = r#"printf %s "$0" >"$1" && chmod +x "$1""#;
+            assert!(
+                Command::new("sh")
+                    .args(["-c", write, &script])
+                    .arg(dir.path().join("tuning"))
+                    .status()
+                    .unwrap()
+                    .success()
+            );
+            updated(dir.path(), &list.to_string(), None).unwrap().get("cniVersions").cloned()
+        };
+        assert_eq!(
+            offered(
+                r#"["0.4.0", "1.0.0"]"#,
+                json!({"cniVersions": both, "plugins": [{"type": "tuning"}]})
+            ),
+            None
+        );
+        assert_eq!(
+            offered(&both.to_string(), json!({"plugins": [{"type": "tuning"}]})),
+            Some(both)
+        );
+    }
+}

@@ -1,0 +1,231 @@
+//! The few calls of Docker's API that the drivers need. Their paths have no version, and only fields that all versions have are
+//! read.
+//!
+//! Docker holds the lock of a container while it calls a driver about it. Lists and networks can be read without that lock, but
+//! [`Docker::inspect`] waits for it.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use weft_client::{Client, Method, percent_encode};
+
+use crate::{DRIVER, DriverError, Outcome, or_default, refuse};
+
+/// The time limit for an answer that needs no lock.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A client of Docker's API.
+#[derive(Debug, Clone)]
+pub struct Docker(Client);
+
+/// A network.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Network {
+    pub(crate) id: String,
+    /// Its name.
+    pub name: String,
+    driver: String,
+    #[serde(rename = "IPAM")]
+    ipam: Ipam,
+    /// Its endpoints, also those that no container has joined yet. A list of networks has none.
+    #[serde(default, deserialize_with = "or_default")]
+    pub(crate) containers: BTreeMap<String, Endpoint>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Ipam {
+    driver: String,
+}
+
+impl Network {
+    /// Returns whether Weft connects its containers.
+    pub fn is_of_weft(&self) -> bool {
+        self.driver == DRIVER
+    }
+
+    /// Returns whether it takes addresses of the mesh, although another driver connects its containers.
+    pub fn lacks_driver(&self) -> bool {
+        self.ipam.driver == DRIVER && !self.is_of_weft()
+    }
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Endpoint {
+    /// The name of its container.
+    #[serde(rename = "Name")]
+    pub(crate) name: String,
+    #[serde(rename = "EndpointID")]
+    pub(crate) id: String,
+    #[serde(rename = "IPv4Address", default)]
+    pub(crate) ipv4: String,
+    #[serde(rename = "IPv6Address", default)]
+    pub(crate) ipv6: String,
+}
+
+/// A container in a list.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Container {
+    pub(crate) id: String,
+    /// Its own name, and those that links have given it.
+    #[serde(default, deserialize_with = "or_default")]
+    names: Vec<String>,
+    #[serde(default, deserialize_with = "or_default")]
+    pub(crate) labels: BTreeMap<String, String>,
+}
+
+impl Container {
+    pub(crate) fn name(&self) -> &str {
+        let mut names = self.names.iter().map(|name| name.trim_start_matches('/'));
+        names.find(|name| !name.contains('/')).unwrap_or(&self.id)
+    }
+}
+
+/// A container in detail.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Details {
+    pub(crate) state: Condition,
+    pub(crate) host_config: HostConfig,
+    pub(crate) network_settings: NetworkSettings,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Condition {
+    pub(crate) running: bool,
+    /// The reason why the last start has failed.
+    pub(crate) error: String,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct HostConfig {
+    pub(crate) network_mode: String,
+    pub(crate) restart_policy: RestartPolicy,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct RestartPolicy {
+    pub(crate) name: String,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct NetworkSettings {
+    #[serde(default, deserialize_with = "or_default")]
+    pub(crate) networks: BTreeMap<String, Membership>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Membership {
+    #[serde(rename = "EndpointID", default)]
+    pub(crate) endpoint: String,
+    #[serde(rename = "Aliases", default, deserialize_with = "or_default")]
+    pub(crate) aliases: Vec<String>,
+}
+
+impl Docker {
+    /// Returns a client for the Unix socket in `DOCKER_HOST`, or else for the usual one.
+    pub fn from_env() -> Self {
+        let named = std::env::var("DOCKER_HOST")
+            .ok()
+            .and_then(|it| it.strip_prefix("unix://").map(PathBuf::from));
+        Self(Client::new(named.unwrap_or_else(|| "/run/docker.sock".into())))
+    }
+
+    /// Returns whether Docker runs. Unlike a call, this does not make systemd start it.
+    pub fn is_running(&self) -> bool {
+        let socket = self.0.socket();
+        socket.exists()
+            && (socket != Path::new("/run/docker.sock") || Path::new("/run/docker.pid").exists())
+    }
+
+    pub(crate) fn no_answer(&self) -> DriverError {
+        DriverError::NoApi(self.0.socket().display().to_string())
+    }
+
+    /// Sends a request, and waits for its answer however long that takes.
+    async fn send(&self, method: Method, path: &str) -> Outcome<Vec<u8>> {
+        let (status, body) = self
+            .0
+            .exchange(method, path, Default::default())
+            .await
+            .map_err(|_| self.no_answer())?;
+        if status.is_client_error() || status.is_server_error() {
+            return refuse(format!(
+                "Docker answered {path} with {status}: {}",
+                String::from_utf8_lossy(&body).trim()
+            ));
+        }
+        Ok(body.into())
+    }
+
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> Outcome<T> {
+        let body = self.send(Method::GET, path).await?;
+        serde_json::from_slice(&body)
+            .or_else(|error| refuse(format!("weft cannot read Docker's answer to {path}: {error}")))
+    }
+
+    async fn get_soon<T: DeserializeOwned>(&self, path: &str) -> Outcome<T> {
+        tokio::time::timeout(TIMEOUT, self.get(path)).await.map_err(|_| self.no_answer())?
+    }
+
+    /// Waits until Docker serves its API, which it does after it has started its containers.
+    pub(crate) async fn ping(&self) -> Outcome<()> {
+        self.send(Method::GET, "/_ping").await.map(drop)
+    }
+
+    /// Returns all networks.
+    ///
+    /// # Errors
+    /// Docker does not answer.
+    pub async fn networks(&self) -> Outcome<Vec<Network>> {
+        self.get_soon("/networks").await
+    }
+
+    /// Returns a network with its endpoints.
+    pub(crate) async fn network(&self, id: &str) -> Outcome<Network> {
+        self.get_soon(&format!("/networks/{id}")).await
+    }
+
+    async fn containers(&self, filters: serde_json::Value) -> Outcome<Vec<Container>> {
+        let mut path = "/containers/json?all=true&filters=".to_owned();
+        percent_encode(&filters.to_string(), &mut path);
+        self.get_soon(&path).await
+    }
+
+    /// Returns the containers that do not run, newest first: those of these networks, or without any, all.
+    pub(crate) async fn stopped(&self, networks: &[Network]) -> Outcome<Vec<Container>> {
+        let mut filters = json!({"status": ["created", "restarting", "exited"]});
+        // A container that has never run may know only the name of its network.
+        let networks: Vec<_> = networks.iter().flat_map(|it| [&it.id, &it.name]).collect();
+        if let Some(filters) = filters.as_object_mut().filter(|_| !networks.is_empty()) {
+            filters.insert("network".to_owned(), json!(networks));
+        }
+        self.containers(filters).await
+    }
+
+    /// Returns the container with a name.
+    pub(crate) async fn named(&self, name: &str) -> Outcome<Option<Container>> {
+        // The filter is a regular expression.
+        let found = self.containers(json!({"name": [format!("^/?{name}$")]})).await?;
+        Ok(found.into_iter().find(|it| it.name() == name))
+    }
+
+    /// Returns the details of a container, as soon as Docker does not hold its lock.
+    pub(crate) async fn inspect(&self, id: &str) -> Outcome<Details> {
+        self.get(&format!("/containers/{id}/json")).await
+    }
+
+    pub(crate) async fn start(&self, id: &str) -> Outcome<()> {
+        self.send(Method::POST, &format!("/containers/{id}/start")).await.map(drop)
+    }
+}

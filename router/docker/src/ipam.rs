@@ -1,0 +1,165 @@
+//! The calls of the IPAM driver.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::SystemTime;
+
+use ipnet::IpNet;
+use serde::Deserialize;
+use serde_json::json;
+use weft_api::attach::{AttachRequest, Attachment, AttachmentQuery};
+use weft_api::container::{Description, RESERVED};
+use weft_client::ATTACH_TIMEOUT;
+
+use crate::{Driver, Outcome, or_default, refuse};
+
+/// The option that marks an address as the gateway, and the name of that in a pool's data.
+const ADDRESS_TYPE: &str = "RequestAddressType";
+const GATEWAY: &str = "com.docker.network.gateway";
+
+/// The option in which Docker 29 names the container.
+const ENDPOINT_NAME: &str = "com.docker.network.endpoint.name";
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct PoolCall {
+    #[serde(default)]
+    pool: String,
+    #[serde(default)]
+    sub_pool: String,
+    #[serde(default, deserialize_with = "or_default")]
+    options: BTreeMap<String, String>,
+    #[serde(default)]
+    v6: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct AddressCall {
+    /// The subnet from which addresses are chosen.
+    #[serde(rename = "PoolID")]
+    pool: IpNet,
+    #[serde(default)]
+    address: String,
+    #[serde(default, deserialize_with = "or_default")]
+    options: BTreeMap<String, String>,
+}
+
+impl Driver {
+    /// Checks the subnet of a new network. Nothing is reserved, because any number of networks can share the mesh's range.
+    pub(crate) async fn request_pool(&self, call: PoolCall) -> Outcome {
+        if let Some(option) = call.options.keys().next() {
+            return refuse(format!("unknown option {option:?}: the IPAM driver weft has none"));
+        }
+        let all = self.daemon.status().await?.ipam.ranges;
+        let mut ranges = all.iter().filter_map(|range| range.parse::<IpNet>().ok());
+        let Some(range) = ranges.find(|range| range.addr().is_ipv6() == call.v6) else {
+            let (family, flag) =
+                if call.v6 { ("IPv6", "remove --ipv6") } else { ("IPv4", "use --ipv4=false") };
+            return refuse(format!(
+                "the mesh has no {family} range, only {}: {flag}",
+                all.join(", ")
+            ));
+        };
+        let mut chosen = range;
+        for text in [&call.pool, &call.sub_pool].into_iter().filter(|text| !text.is_empty()) {
+            match text.parse::<IpNet>() {
+                Ok(subnet) if range.contains(&subnet) => chosen = subnet.trunc(),
+                _ => {
+                    return refuse(format!(
+                        "the subnet {text} is outside the mesh's range {range}: choose a part of it, or none"
+                    ));
+                }
+            }
+        }
+        let pool = match call.pool.as_str() {
+            // Docker asks for other pools for ever if one overlaps a route of the host, as the mesh's range does. It makes
+            // an exception only for this one.
+            "" if !call.v6 => "0.0.0.0/0".to_owned(),
+            "" => range.to_string(),
+            _ => call.pool,
+        };
+        // Docker needs a gateway for the network. Each container gets its real one when it joins.
+        Ok(json!({"PoolID": chosen, "Pool": pool, "Data": {GATEWAY: chosen}}))
+    }
+
+    /// Reserves an address until its container joins.
+    pub(crate) async fn request_address(&self, call: AddressCall) -> Outcome {
+        if call.options.get(ADDRESS_TYPE).is_some_and(|kind| kind == GATEWAY) {
+            return refuse(
+                "a network of Weft has no --gateway: each host is the gateway of its containers",
+            );
+        }
+        self.require_docker().await?;
+        let (networks, others): (Vec<_>, Vec<_>) =
+            self.docker.networks().await?.into_iter().partition(|it| it.is_of_weft());
+        if let Some(network) = others.iter().find(|it| networks.is_empty() && it.lacks_driver()) {
+            return refuse(format!(
+                "the network {} has the IPAM driver weft, but another driver: create it again with -d weft",
+                network.name
+            ));
+        }
+        let mut request = AttachRequest {
+            container: format!("{RESERVED}{}", unique()),
+            ifname: "-".to_owned(),
+            // This promises an interface, so the daemon ends the reservation if none follows.
+            hairpin: Some(true),
+            ..AttachRequest::default()
+        };
+        if let Ok(address) = call.address.parse::<IpAddr>() {
+            request.ips = vec![address.into()];
+        } else {
+            request.subnets = vec![call.pool];
+            let starter = match call.options.get(ENDPOINT_NAME) {
+                Some(name) => self.docker.named(name).await?,
+                None => self.find_starter(&networks).await?,
+            };
+            if let Some(starter) = starter {
+                request.pod = Some(starter.name().to_owned());
+                request.description =
+                    Some(Description { labels: starter.labels, aliases: Vec::new() });
+            }
+        }
+        let reply = self.daemon.attach(&request, ATTACH_TIMEOUT).await?;
+        Ok(json!({"Address": reply.attachment.ips.first()}))
+    }
+
+    /// Ends the reservation of an address. That of a container is released with its endpoint.
+    pub(crate) async fn release_address(&self, call: AddressCall) -> Outcome {
+        let has_address =
+            |it: &Attachment| it.ips.iter().any(|ip| ip.addr().to_string() == call.address);
+        self.release(|it| it.is_reservation() && has_address(it)).await?;
+        Ok(json!({}))
+    }
+
+    /// Removes the attachments for which `is_gone` returns true, with their interfaces.
+    pub(crate) async fn release(&self, is_gone: impl Fn(&Attachment) -> bool) -> Outcome<()> {
+        for gone in
+            self.daemon.attachments(&AttachmentQuery::default()).await?.into_iter().filter(is_gone)
+        {
+            self.detach(gone.container, gone.ifname).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes an interface, and then releases its addresses.
+    pub(crate) async fn detach(&self, container: String, ifname: String) -> Outcome<()> {
+        weft_wiring::detach(&container, &ifname).await?;
+        self.daemon
+            .detach(&AttachmentQuery {
+                container: Some(container),
+                ifname: Some(ifname),
+                network: None,
+            })
+            .await?;
+        Ok(())
+    }
+}
+
+/// Returns a text that no reservation has had, also under an earlier daemon.
+fn unique() -> String {
+    static COUNT: AtomicU64 = AtomicU64::new(0);
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    format!("{:x}-{}", now.as_millis(), COUNT.fetch_add(1, Ordering::Relaxed))
+}

@@ -1,0 +1,183 @@
+//! The network driver and the IPAM driver for Docker, both named `weft`. The daemon serves them on a socket of its own.
+//!
+//! Like the other plugins, they know the daemon only through its control socket, and store nothing. So a restart between two
+//! calls loses nothing. `docs/dev/decisions/0039-docker-and-podman.md` explains the design. Docker starts a container with
+//! these calls:
+//!
+//! | call | effect |
+//! |---|---|
+//! | `RequestAddress` | reserves an address: that which the container had before, if it is known who asks |
+//! | `CreateEndpoint` | returns the MAC address |
+//! | `Join` | reads the container's name and labels, attaches it, and only then creates its interface |
+//! | `ProgramExternalConnectivity` | publishes its ports |
+
+mod api;
+mod ipam;
+mod network;
+mod ports;
+mod recovery;
+mod starter;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use axum::body::Bytes;
+use axum::extract::{DefaultBodyLimit, Path as Route, State};
+use axum::http::StatusCode;
+use axum::routing::post;
+use axum::{Json, Router};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+use weft_client::{Client, ClientError};
+use weft_wiring::WireError;
+
+pub use api::{Docker, Network};
+use recovery::Recovery;
+
+/// The name of both drivers.
+pub const DRIVER: &str = "weft";
+
+/// The maximum length of a call in bytes. It has an entry for each published port, of which there can be 65,535.
+const MAX_CALL: usize = 16 << 20;
+
+/// The reason why a call failed. Docker shows it to its user.
+#[derive(Debug, thiserror::Error)]
+pub enum DriverError {
+    /// The call cannot be served.
+    #[error("{0}")]
+    Refused(String),
+    /// Docker's API does not answer, as while Docker starts.
+    #[error(
+        "{LATER}, because it cannot read the container's labels from Docker's API at {0}: if Docker is running, set DOCKER_HOST \
+         for the daemon of Weft"
+    )]
+    NoApi(String),
+    /// The daemon has refused.
+    #[error(transparent)]
+    Daemon(#[from] ClientError),
+    /// The kernel has refused.
+    #[error(transparent)]
+    Wire(#[from] WireError),
+}
+
+/// The beginning of the error by which Weft later recognises the containers that it must start.
+const LATER: &str = "weft starts containers with a restart policy later";
+
+type Outcome<T = Value> = Result<T, DriverError>;
+
+fn refuse<T>(why: impl Into<String>) -> Outcome<T> {
+    Err(DriverError::Refused(why.into()))
+}
+
+/// The state of both drivers.
+#[derive(Debug)]
+struct Driver {
+    daemon: Client,
+    docker: Docker,
+    recovery: Recovery,
+    /// Held while ports are chosen and published.
+    publishing: Mutex<()>,
+}
+
+/// Returns the path of the drivers' socket, which is next to the control socket: `/run/weft/weft-docker.sock`.
+pub fn socket_path(control: &Path) -> PathBuf {
+    let mut name = control.file_stem().unwrap_or_default().to_owned();
+    name.push("-docker.sock");
+    control.with_file_name(name)
+}
+
+/// Returns the routes of the drivers. Starts a task on the current runtime that catches up on what Docker did while the daemon
+/// was down.
+pub fn start(control: PathBuf) -> Router {
+    let driver = Arc::new(Driver {
+        daemon: Client::new(control),
+        docker: Docker::from_env(),
+        recovery: Recovery::default(),
+        publishing: Mutex::default(),
+    });
+    tokio::spawn(driver.clone().recover_if_used());
+    Router::new()
+        .route("/{call}", post(serve))
+        .layer(DefaultBodyLimit::max(MAX_CALL))
+        .with_state(driver)
+}
+
+async fn serve(
+    State(driver): State<Arc<Driver>>,
+    Route(call): Route<String>,
+    body: Bytes,
+) -> (StatusCode, Json<Value>) {
+    // A call must not end halfway if Docker is killed.
+    let outcome = tokio::spawn(async move {
+        let outcome = driver.dispatch(&call, &body).await;
+        if matches!(outcome, Err(DriverError::NoApi(_))) {
+            driver.await_docker();
+        }
+        outcome
+    });
+    match outcome.await.unwrap_or_else(|_| refuse("weft is stopping: try again")) {
+        Ok(Some(reply)) => (StatusCode::OK, Json(reply)),
+        Ok(None) => (StatusCode::NOT_FOUND, Json(json!({"Err": "weft does not know this call"}))),
+        // The two drivers have different names for the field.
+        Err(error) => {
+            (StatusCode::OK, Json(json!({"Err": error.to_string(), "Error": error.to_string()})))
+        }
+    }
+}
+
+impl Driver {
+    /// Serves a call. Returns `None` if it is unknown.
+    async fn dispatch(self: &Arc<Self>, call: &str, body: &[u8]) -> Outcome<Option<Value>> {
+        Ok(Some(match call {
+            "Plugin.Activate" => {
+                self.handle_docker_start().await?;
+                json!({"Implements": ["NetworkDriver", "IpamDriver"]})
+            }
+            "IpamDriver.GetCapabilities" => {
+                json!({"RequiresMACAddress": false, "RequiresRequestReplay": false})
+            }
+            "IpamDriver.GetDefaultAddressSpaces" => {
+                json!({"LocalDefaultAddressSpace": DRIVER, "GlobalDefaultAddressSpace": DRIVER})
+            }
+            "IpamDriver.RequestPool" => self.request_pool(read(body)?).await?,
+            "IpamDriver.RequestAddress" => self.request_address(read(body)?).await?,
+            "IpamDriver.ReleaseAddress" => self.release_address(read(body)?).await?,
+            // Each host has a network of its own, so Docker needs neither Swarm nor a store.
+            "NetworkDriver.GetCapabilities" => {
+                json!({"Scope": "local", "ConnectivityScope": "global"})
+            }
+            "NetworkDriver.CreateNetwork" => network::check_network(&read(body)?)?,
+            "NetworkDriver.CreateEndpoint" => network::create_endpoint(&read(body)?)?,
+            "NetworkDriver.Join" => self.join(read(body)?).await?,
+            "NetworkDriver.DeleteEndpoint" => self.delete_endpoint(read(body)?).await?,
+            "NetworkDriver.ProgramExternalConnectivity" => self.publish(read(body)?).await?,
+            "NetworkDriver.RevokeExternalConnectivity" => self.unpublish(read(body)?).await?,
+            "NetworkDriver.EndpointOperInfo" => json!({"Value": {}}),
+            "IpamDriver.ReleasePool"
+            | "NetworkDriver.DeleteNetwork"
+            | "NetworkDriver.Leave"
+            | "NetworkDriver.DiscoverNew"
+            | "NetworkDriver.DiscoverDelete" => json!({}),
+            _ => return Ok(None),
+        }))
+    }
+}
+
+fn read<T: DeserializeOwned>(body: &[u8]) -> Outcome<T> {
+    // When Docker repeats a call that was interrupted, it has already consumed the body.
+    if body.is_empty() {
+        return Err(DriverError::Refused(format!(
+            "the daemon has restarted during the call, so {LATER}: try again"
+        )));
+    }
+    serde_json::from_slice(body)
+        .or_else(|error| refuse(format!("weft cannot read the call of Docker: {error}")))
+}
+
+/// Reads a value for which Go writes `null` if it is empty.
+fn or_default<'de, D: serde::Deserializer<'de>, T: serde::Deserialize<'de> + Default>(
+    value: D,
+) -> Result<T, D::Error> {
+    Ok(<Option<T> as serde::Deserialize>::deserialize(value)?.unwrap_or_default())
+}

@@ -1,0 +1,121 @@
+//! Changes of connected Pods: their labels, their published ports, and their names. Names are labels, with which they reach the
+//! other nodes.
+
+use ipnet::IpNet;
+use weft_api::attach::{AttachReply, Attachment, ChangeRequest};
+use weft_api::dns::{NAME_LABEL, NameRequest};
+use weft_api::error::{ErrorBody, ErrorCode};
+
+use weft_policy::{label_key, label_value};
+
+use super::attachments::key_of;
+use super::container::name_labels;
+use super::request::WaitingReply;
+use super::{Caller, Output, Pods};
+use crate::naming::find_pod;
+use crate::policy::check_attachment;
+
+impl Pods {
+    /// Returns the attachment with the changed name.
+    pub(crate) fn renamed(&self, request: &NameRequest) -> Result<Attachment, ErrorBody> {
+        let NameRequest { name, address, remove } = request;
+        let name = weft_dns::given_name(name).map_err(|why| ErrorBody {
+            code: ErrorCode::Invalid,
+            message: format!("the name {name:?} {why}"),
+        })?;
+        let label = format!("{NAME_LABEL}{name}");
+        if self.settings.kubernetes.is_some() {
+            let message = format!(
+                "this node takes the labels of Pods from the Kubernetes API: run `kubectl label pod POD {label}=`"
+            );
+            return Err(ErrorBody { code: ErrorCode::Conflict, message });
+        }
+        let has_address = |pod: &&Attachment| pod.ips.iter().any(|ip| IpNet::addr(ip) == *address);
+        let mut pod = self.connected().find(has_address).cloned().ok_or_else(|| {
+            let message = format!(
+                "{address} is not the address of a Pod on this node: run the command on the Pod's node, where \
+                 `weft ps` lists it"
+            );
+            ErrorBody { code: ErrorCode::NotFound, message }
+        })?;
+        if *remove {
+            pod.labels.remove(&label);
+        } else {
+            pod.labels.insert(label, String::new());
+        }
+        Ok(pod)
+    }
+
+    /// Changes a Pod. The reply follows when the change is on disk and in force.
+    pub fn change(&mut self, caller: Caller<AttachReply>, request: &ChangeRequest) {
+        let mut changed = match self.changed(request) {
+            Ok(changed) => changed,
+            Err(body) => return self.outputs.push_back(Output::reply(caller, Err(body))),
+        };
+        let reply = Box::new(self.reply_for(changed.first().cloned().unwrap_or_default()));
+        changed.retain(|pod| self.attachments.get(&key_of(pod)) != Some(pod));
+        changed.into_iter().for_each(|pod| self.attachments.insert(pod));
+        self.update_host();
+        self.reply_when_written(WaitingReply::Update(caller, reply));
+    }
+
+    /// Returns the attachments that a request changes, in their new state. There is at least one.
+    fn changed(&self, request: &ChangeRequest) -> Result<Vec<Attachment>, ErrorBody> {
+        let invalid = |message| ErrorBody { code: ErrorCode::Invalid, message };
+        if self.settings.kubernetes.is_some() && !request.labels.is_empty() {
+            let message = "this node takes the labels of Pods from the Kubernetes API: use `kubectl label pod`".to_owned();
+            return Err(ErrorBody { code: ErrorCode::Conflict, message });
+        }
+        let mut all = self.interfaces_of(&request.pod)?;
+        for pod in &mut all {
+            for (key, value) in &request.labels {
+                let Some(value) = value else {
+                    pod.labels.remove(key);
+                    continue;
+                };
+                label_key(key).map_err(|why| invalid(format!("{key:?} {why}")))?;
+                label_value(value).map_err(|why| invalid(format!("{value:?} {why}")))?;
+                pod.labels.insert(key.clone(), value.clone());
+            }
+            pod.labels.extend(name_labels(
+                &request.aliases,
+                pod.namespace.as_deref(),
+                &pod.container,
+            ));
+            if let Some(ports) = &request.published {
+                self.check_published(&pod.container, ports, !pod.gateways.is_empty())?;
+                pod.published.clone_from(ports);
+            }
+            check_attachment(pod)?;
+        }
+        Ok(all)
+    }
+
+    /// Returns the attachments that [`ChangeRequest::pod`] names.
+    fn interfaces_of(&self, text: &str) -> Result<Vec<Attachment>, ErrorBody> {
+        let found = if let Some(ifname) = text.strip_prefix(':') {
+            self.connected().find(|pod| pod.ifname == ifname)
+        } else if let Ok(address) = text.parse::<std::net::IpAddr>() {
+            self.connected().find(|pod| pod.ips.iter().any(|ip| ip.addr() == address))
+        } else {
+            let pods = self.connected().map(|pod| {
+                (
+                    pod.namespace(),
+                    &**pod.pod.as_ref().unwrap_or(&pod.container),
+                    pod.labels.keys(),
+                    pod,
+                )
+            });
+            find_pod(text, pods)?
+        };
+        let found = found.ok_or_else(|| ErrorBody {
+            code: ErrorCode::NotFound,
+            message: format!("this node has no Pod {text:?}: run the command on the Pod's node, where `weft ps` lists it"),
+        })?;
+        let is_meant = |pod: &&Attachment| {
+            pod.container == found.container
+                && (pod.ifname == found.ifname || !text.starts_with(':'))
+        };
+        Ok(self.connected().filter(is_meant).cloned().collect())
+    }
+}

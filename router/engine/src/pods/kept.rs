@@ -1,0 +1,120 @@
+//! The addresses of Pods that have ended.
+//!
+//! A Pod with the same name gets them back, so clients that never look a name up again keep working. Other Pods get them last.
+//! A Pod with other labels that asks for one waits until all nodes know that its predecessor has ended.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use weft_api::attach::{AttachRequest, Attachment};
+use weft_api::container::{KeptAddress, RESERVED};
+use weft_gossip::Time;
+use weft_gossip::ipam::{HANDOVER, Request};
+
+/// The maximum number of addresses that are kept: one for each Pod that a bridge can have.
+const MAX_KEPT: usize = 1024;
+
+/// The addresses of Pods that have ended. Invariant: no attachment has one of them, except a reservation.
+#[derive(Debug)]
+pub(super) struct KeptAddresses {
+    /// Oldest first. Each address occurs once.
+    kept: VecDeque<KeptAddress>,
+    /// Whether `kept` differs from what was written.
+    has_changed: bool,
+    /// The Pods that have ended within [`HANDOVER`], oldest first.
+    recent: VecDeque<Predecessor>,
+}
+
+#[derive(Debug)]
+struct Predecessor {
+    /// The time at which other nodes have learned of its end.
+    forgotten_at: Time,
+    ips: Vec<IpNet>,
+    namespace: String,
+    labels: BTreeMap<String, String>,
+}
+
+impl KeptAddresses {
+    pub(super) fn new(kept: Vec<KeptAddress>) -> Self {
+        Self { kept: kept.into(), has_changed: false, recent: VecDeque::new() }
+    }
+
+    pub(super) fn list(&self) -> Vec<KeptAddress> {
+        self.kept.iter().cloned().collect()
+    }
+
+    /// Returns the addresses if they must be written.
+    pub(super) fn take_changed(&mut self) -> Option<&VecDeque<KeptAddress>> {
+        std::mem::take(&mut self.has_changed).then_some(&self.kept)
+    }
+
+    /// Notes the end of a Pod. `keeps` is whether it may get its addresses back.
+    pub(super) fn note_end(&mut self, pod: &Attachment, keeps: bool, now: Time) {
+        if pod.is_reservation() {
+            return;
+        }
+        self.recent.retain(|it| it.forgotten_at > now);
+        let (namespace, labels) = (pod.namespace().to_owned(), pod.labels.clone());
+        self.recent.push_back(Predecessor {
+            forgotten_at: now + HANDOVER,
+            ips: pod.ips.clone(),
+            namespace,
+            labels,
+        });
+        let Some(name) = pod.pod.as_ref().filter(|_| keeps && pod.fenced.is_none()) else { return };
+        self.note_start(pod);
+        self.kept.extend(pod.ips.iter().map(|ip| KeptAddress {
+            address: ip.addr(),
+            namespace: pod.namespace().to_owned(),
+            pod: name.clone(),
+            network: pod.network.clone(),
+        }));
+        self.kept.drain(..self.kept.len().saturating_sub(MAX_KEPT));
+        self.has_changed = true;
+    }
+
+    /// Notes that a Pod has got its addresses.
+    pub(super) fn note_start(&mut self, pod: &Attachment) {
+        let is_replaced = |it: &KeptAddress| {
+            pod.ips.iter().any(|ip| ip.addr() == it.address)
+                || (&*it.namespace, Some(&it.pod), &it.network)
+                    == (pod.namespace(), pod.pod.as_ref(), &pod.network)
+        };
+        let before = self.kept.len();
+        self.kept.retain(|it| pod.is_reservation() || !is_replaced(it));
+        self.has_changed |= self.kept.len() < before;
+    }
+
+    /// Returns the request to the address ring.
+    pub(super) fn request_for(&self, request: &AttachRequest) -> Request {
+        let namespace = request.namespace.as_deref().unwrap_or("default");
+        // Docker does not say for which network it reserves an address.
+        let is_reservation = request.container.starts_with(RESERVED);
+        let is_own = |it: &&KeptAddress| {
+            (&*it.namespace, Some(&it.pod)) == (namespace, request.pod.as_ref())
+                && (is_reservation || it.network == request.network)
+        };
+        let addresses = |all: Vec<&KeptAddress>| -> Vec<IpAddr> {
+            all.into_iter().map(|it| it.address).collect()
+        };
+        let (own, others) = self.kept.iter().partition(is_own);
+        let (preferred, avoided) = (addresses(own), addresses(others));
+        let is_taken_over = |ip: &IpNet| {
+            preferred.contains(&ip.addr()) || request.ips.iter().any(|it| it.addr() == ip.addr())
+        };
+        let strangers = self.recent.iter().filter(|it| {
+            !is_reservation
+                && it.ips.iter().any(is_taken_over)
+                && (&*it.namespace, &it.labels) != (namespace, &request.labels)
+        });
+        Request {
+            not_before: strangers.map(|it| it.forgotten_at).max(),
+            wanted: request.ips.clone(),
+            within: request.subnets.clone(),
+            only_within: is_reservation && !request.subnets.is_empty(),
+            preferred,
+            avoided,
+        }
+    }
+}

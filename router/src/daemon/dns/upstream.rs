@@ -1,0 +1,195 @@
+//! Asks the host's name servers, with the result that its C library would get, but without its delays.
+//!
+//! The order of the servers counts, because the first one often knows names that the others deny. So the next server is asked
+//! early, but its denial is believed only when those before it have failed or are silent.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::Either;
+use futures_util::stream::FuturesUnordered;
+use nix::net::if_::if_nametoindex;
+use nix::sys::socket::{setsockopt, sockopt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::{Instant, sleep_until, timeout};
+use weft_dns::{ResolvConf, has_records, is_answer, is_failure};
+use weft_names::FORWARDER_PRIORITY;
+
+use super::lock;
+use super::watched::Watched;
+use crate::daemon::random::random;
+
+/// The time after which the next server is asked as well.
+const HEAD_START: Duration = Duration::from_secs(1);
+
+/// The host's name servers.
+#[derive(Debug)]
+pub(super) struct Upstreams {
+    conf: Watched<ResolvConf>,
+    /// The addresses of this server, which must not ask itself.
+    own: Vec<IpAddr>,
+    health: Arc<Mutex<BTreeMap<SocketAddr, Health>>>,
+}
+
+#[derive(Debug, Default, Clone, Copy)]
+struct Health {
+    /// Whether the last query that was followed to its end got no answer in time.
+    is_silent: bool,
+    /// Whether a query is being followed to its end, even if another server answers first.
+    is_watched: bool,
+}
+
+impl Upstreams {
+    pub(super) fn new(resolv_conf: PathBuf, own: Vec<IpAddr>) -> Self {
+        Self { conf: Watched::new(resolv_conf, ResolvConf::parse), own, health: Arc::default() }
+    }
+
+    /// Returns the answer, or `None` if there is none in time.
+    pub(super) async fn ask(&self, query: &[u8], udp: bool) -> Option<Vec<u8>> {
+        let conf = self.conf.get();
+        let servers = self.servers(&conf, query, udp);
+        let (mut asking, mut asked, mut due) = (FuturesUnordered::new(), 0, Instant::now());
+        // For each server, `None` until it has answered or failed.
+        let mut results: Vec<Option<Option<Vec<u8>>>> = vec![None; servers.len()];
+        let patient_until = Instant::now() + conf.timeout;
+        loop {
+            let is_patient = Instant::now() < patient_until;
+            let is_open = |result: &&Option<_>| result.is_none() && is_patient;
+            let believed = results.iter().take_while(|it| !is_open(it)).flatten().flatten();
+            if let Some(denial) = believed.into_iter().find(|answer| !is_failure(answer)) {
+                return Some(denial.clone());
+            }
+            if let Some(server) =
+                servers.get(asked).filter(|_| asking.is_empty() || due <= Instant::now())
+            {
+                let answer = self.ask_one(*server, query, udp, &conf);
+                asking.push(async move { (asked, answer.await) });
+                (asked, due) = (asked + 1, Instant::now() + HEAD_START);
+            }
+            if asking.is_empty() {
+                return results.into_iter().flatten().flatten().last();
+            }
+            tokio::select! {
+                Some((place, answer)) = asking.next() => {
+                    if answer.as_deref().is_some_and(has_records) {
+                        return answer;
+                    }
+                    results.get_mut(place)?.replace(answer);
+                }
+                () = sleep_until(due), if asked < servers.len() => {}
+                () = sleep_until(patient_until), if is_patient => {}
+            }
+        }
+    }
+
+    /// Returns the servers to ask. Silent ones come last, and get the query aside, to find out whether they are back.
+    fn servers(&self, conf: &Arc<ResolvConf>, query: &[u8], udp: bool) -> Vec<SocketAddr> {
+        let others = conf.servers.iter().filter(|(address, _)| !self.own.contains(address));
+        let mut servers: Vec<_> = others
+            .map(|(address, interface)| socket_address(*address, interface.as_deref()))
+            .collect();
+        let health = {
+            let mut health = lock(&self.health);
+            health.retain(|server, _| servers.contains(server));
+            health.clone()
+        };
+        let is_silent = |server: &SocketAddr| health.get(server).is_some_and(|it| it.is_silent);
+        servers.sort_by_key(is_silent);
+        for server in servers.iter().skip(1).filter(|it| is_silent(it)) {
+            drop(self.ask_one(*server, query, udp, conf));
+        }
+        servers
+    }
+
+    /// Asks one server. One query at a time goes on when its future is dropped, and decides whether the server is silent.
+    fn ask_one(
+        &self,
+        server: SocketAddr,
+        query: &[u8],
+        udp: bool,
+        conf: &Arc<ResolvConf>,
+    ) -> impl Future<Output = Option<Vec<u8>>> + use<> {
+        // Only the server knows the ID, so nobody else can answer.
+        let query = [&random::<2>(), query.get(2..).unwrap_or_default()].concat();
+        let (patience, conf) = (conf.timeout, conf.clone());
+        let mut answer = Box::pin(async move {
+            let limit = conf.timeout * conf.attempts;
+            let answer = async {
+                if udp && !conf.uses_tcp {
+                    ask_udp(server, &query, conf.timeout).await
+                } else {
+                    ask_tcp(server, &query).await
+                }
+            };
+            timeout(limit, answer).await.ok()?.ok()
+        });
+        if std::mem::replace(&mut lock(&self.health).entry(server).or_default().is_watched, true) {
+            return Either::Left(answer);
+        }
+        let health = self.health.clone();
+        let set = move |is_silent, is_watched| {
+            lock(&health).insert(server, Health { is_silent, is_watched })
+        };
+        let watched = tokio::spawn(async move {
+            let answer = match timeout(patience, &mut answer).await {
+                Ok(answer) => answer,
+                Err(_) => {
+                    set(true, true);
+                    answer.await
+                }
+            };
+            set(answer.is_none(), false);
+            answer
+        });
+        Either::Right(async { watched.await.ok()? })
+    }
+}
+
+fn socket_address(address: IpAddr, interface: Option<&str>) -> SocketAddr {
+    match (address, interface) {
+        (IpAddr::V6(address), Some(name)) => {
+            let index = name.parse().or_else(|_| if_nametoindex(name)).unwrap_or(0);
+            SocketAddrV6::new(address, 53, 0, index).into()
+        }
+        _ => SocketAddr::new(address, 53),
+    }
+}
+
+/// Sends a query again and again, until the answer arrives.
+async fn ask_udp(server: SocketAddr, query: &[u8], interval: Duration) -> io::Result<Vec<u8>> {
+    let any: IpAddr =
+        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).await?;
+    setsockopt(&socket, sockopt::Priority, &FORWARDER_PRIORITY.cast_signed())?;
+    socket.connect(server).await?;
+    let mut repeats = tokio::time::interval(interval);
+    let mut answer = Vec::with_capacity(usize::from(u16::MAX));
+    loop {
+        answer.clear();
+        tokio::select! {
+            _ = repeats.tick() => drop(socket.send(query).await?),
+            received = socket.recv_buf(&mut answer) => {
+                received?;
+                if is_answer(&answer, query) {
+                    answer.shrink_to_fit();
+                    return Ok(answer);
+                }
+            }
+        }
+    }
+}
+
+async fn ask_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect(server).await?;
+    let length = u16::try_from(query.len()).map_err(io::Error::other)?;
+    stream.write_all(&[&length.to_be_bytes(), query].concat()).await?;
+    let mut answer = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut answer).await?;
+    if is_answer(&answer, query) { Ok(answer) } else { Err(io::ErrorKind::InvalidData.into()) }
+}

@@ -1,0 +1,31 @@
+//! The host's side of a published port.
+
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
+
+use weft_api::publish::{PublishedPort, Transport};
+
+/// Checks that the host has the address of a port, and that none of its programs uses the port. The program would get no more
+/// packets.
+///
+/// # Errors
+/// A message for the operator.
+pub fn check_free(port: &PublishedPort) -> Result<(), String> {
+    let address = (port.host_ip.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), port.host_port);
+    let bound: io::Result<()> = match port.protocol {
+        Transport::Tcp => TcpListener::bind(address).map(drop),
+        Transport::Udp => UdpSocket::bind(address).map(drop),
+        Transport::Sctp => Ok(()),
+    };
+    match bound.map_err(|error| error.kind()) {
+        Err(ErrorKind::AddrInUse) => Err(format!(
+            "a program on this host uses port {}: stop it, or publish another port",
+            port.host_side()
+        )),
+        Err(ErrorKind::AddrNotAvailable) => Err(format!(
+            "cannot publish port {}: this host does not have the address",
+            port.host_side()
+        )),
+        _ => Ok(()),
+    }
+}
