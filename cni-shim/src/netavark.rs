@@ -17,6 +17,7 @@ use weft_api::attach::{AttachRequest, AttachmentQuery, Outbound};
 use weft_api::container::Runtime;
 use weft_api::publish::PublishedPort;
 use weft_client::{ATTACH_TIMEOUT, Client, RESTART_TIMEOUT, with_retry};
+use weft_names::mac_for;
 use weft_wiring::{NamespacePair, Plan, fault};
 
 use crate::podman::{Podman, callers};
@@ -188,7 +189,9 @@ impl Call {
 
     fn request(&self) -> Outcome<AttachRequest> {
         let interface = &self.network_options;
-        if let Some(mac) = &interface.static_mac {
+        // `podman network reload` asks for the former addresses.
+        let own = interface.static_ips.iter().flatten().min().map(|ip| mac_for(*ip).to_string());
+        if let Some(mac) = interface.static_mac.as_ref().filter(|mac| Some(*mac) != own.as_ref()) {
             return Err(format!("cannot set the MAC address {mac}, because it follows from the IP address: remove --mac-address").into());
         }
         if let Some((option, _)) = interface.options.iter().flatten().next() {

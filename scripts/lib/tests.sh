@@ -26,7 +26,7 @@ is_counted() {
 missing_prerequisite() {
     case $1 in
     'needs root') ((EUID == 0)) || say "run scripts/test as root" ;;
-    'needs an API server') missing_api_server ;;
+    'needs an API server' | 'needs Nomad') missing_api_server ;;
     'needs the conformance data')
         [[ -v WEFT_CONFORMANCE_DIR || -d $WEFT_REPO/../shared/conformance ]] ||
             say "it is not part of the repository; set WEFT_CONFORMANCE_DIR to its directory"

@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tracing::debug;
-use weft_api::attach::{AttachRequest, Attachment, ChangeRequest, Outbound};
+use weft_api::attach::{AttachRequest, Attachment, AttachmentQuery, ChangeRequest, Outbound};
 use weft_api::container::{Description, Runtime};
 use weft_client::ATTACH_TIMEOUT;
 use weft_names::mac_for;
@@ -137,13 +137,23 @@ impl Driver {
                 endpoint.name
             ));
         };
+        let name = Some(Runtime::Docker.network(&network.name));
+        let own =
+            AttachmentQuery { container: Some(container.id.clone()), ..AttachmentQuery::default() };
+        // Docker would refuse a second interface in the same subnet, with a message about routes.
+        if self.daemon.attachments(&own).await?.iter().any(|it| it.network != name) {
+            return refuse(format!(
+                "{} is on a network of Weft already, which reaches the containers of all others: use only one",
+                endpoint.name
+            ));
+        }
         let request = AttachRequest {
             container: container.id,
             pod: Some(endpoint.name.clone()),
             description: Some(Description { labels: container.labels, aliases: Vec::new() }),
             ifname: ifname(&endpoint.id),
             ips: addresses([&endpoint.ipv4, &endpoint.ipv6]),
-            network: Some(Runtime::Docker.network(&network.name)),
+            network: name,
             hairpin: Some(true),
             outbound: Some(Outbound { masquerade: true, exempt: Vec::new() }),
             ..AttachRequest::default()

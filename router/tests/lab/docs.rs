@@ -5,43 +5,56 @@
 //!
 //! - `<!-- on host2 -->`: the commands run on the second host instead of the first one;
 //! - `<!-- on host2, fails -->`: in addition, they must fail;
+//! - `<!-- on host2, with containers -->`: they need Docker or Podman, and run only before the pages in [`WITH_CONTAINERS`];
 //! - `<!-- not run: REASON -->`: they cannot run here. [`NOT_RUN`] lists the valid reasons.
 //!
 //! A comment of several lines that begins with `<!-- on host2:` contains further commands. They create or check a state
 //! that the page takes for granted.
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::process::Command;
 
+use weft_lab::Nat;
 use weft_lab::project::{files, read};
 
-use super::harness::{Background, Lab, PATIENCE, binaries, eventually, repository};
+use super::harness::Lab;
+use super::machines::Machines;
 
 /// The page that creates a mesh of two hosts with a Pod on each. All other pages, except the installation, continue
 /// from there.
 pub(crate) const QUICK_START: &str = "README.md";
 
+/// The pages whose machines have Docker and Podman.
+const WITH_CONTAINERS: [&str; 3] = ["docs/docker.md", "docs/podman.md", NOMAD];
+
+/// The page that needs a program from outside of Debian.
+const NOMAD: &str = "docs/nomad.md";
+
 /// The valid reasons why commands cannot run in a lab.
 const NOT_RUN: [&str; 3] = ["needs a cluster", "needs a new host", "needs Rust"];
-
-/// The environment of a new login as root, the directory from which `scripts/package` takes the programs under test, and
-/// a setting that saves time: packages are not compressed.
-const ENVIRONMENT: [&str; 4] = [
-    "HOME=/root",
-    "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
-    "WEFT_BIN_DIR=/built",
-    "DPKG_DEB_COMPRESSOR_TYPE=none",
-];
 
 #[test]
 fn commands_of_the_operators_pages_run_as_typed() {
     let operators = |page: &String| {
-        page == QUICK_START || page.starts_with("docs/") && !page.starts_with("docs/dev/")
+        page == QUICK_START
+            || page.starts_with("docs/")
+                && !page.starts_with("docs/dev/")
+                && !WITH_CONTAINERS.contains(&page.as_str())
     };
     let pages = files("*.md").into_iter().filter(operators);
     let failures: Vec<_> = pages.filter_map(|page| follow(&page).err()).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+}
+
+#[test]
+fn commands_of_the_pages_for_docker_and_podman_run_as_typed() {
+    let pages = WITH_CONTAINERS.into_iter().filter(|page| *page != NOMAD);
+    pages.for_each(|page| follow(page).unwrap_or_else(|error| panic!("{error}")));
+}
+
+#[test]
+#[ignore = "needs Nomad"]
+fn commands_of_the_page_for_nomad_run_as_typed() {
+    follow(NOMAD).unwrap_or_else(|error| panic!("{error}"));
 }
 
 #[test]
@@ -69,99 +82,28 @@ fn follow(page: &str) -> Result<(), String> {
     if own.is_empty() {
         return Ok(());
     }
-    let machines = Machines::up();
+    let has_containers = WITH_CONTAINERS.contains(&page);
+    let machines =
+        if has_containers { Machines::with_containers(&[Nat::None; 2]) } else { Machines::up() };
+    if page == NOMAD {
+        (1..=2).try_for_each(|host| {
+            machines.run(host, "ln -s $PWD/target/apiserver/nomad /usr/local/bin")
+        })?;
+    }
     if ![QUICK_START, "docs/install.md"].contains(&page) {
-        for block in blocks(QUICK_START) {
-            machines.type_in(QUICK_START, &block)?;
-        }
+        let before = if has_containers { all_blocks(QUICK_START) } else { blocks(QUICK_START) };
+        before.iter().try_for_each(|block| machines.type_in(QUICK_START, block))?;
     }
     own.iter().try_for_each(|block| machines.type_in(page, block))
 }
 
-/// Two hosts of a lab, each with a system of its own.
-pub(crate) struct Machines {
-    _holder: Background,
-    lab: Lab,
-}
-
 impl Machines {
-    /// Boots two machines with Debian 12.
-    pub(crate) fn up() -> Self {
-        Self::with("bookworm")
-    }
-
-    /// Boots two machines with this release of Debian.
-    pub(crate) fn with(release: &str) -> Self {
-        const HOSTS: usize = 2;
-        weft_lab::testing::require_root();
-        let (scripts, debian) = (
-            repository().join("scripts/lib/docs"),
-            repository().join("target/debian-machines").join(release),
-        );
-        let installed = Command::new(scripts.join("debian")).arg(&debian).arg(release).status();
-        assert!(installed.is_ok_and(|status| status.success()), "Debian cannot be installed");
-        let lab = Lab::up("docs", HOSTS);
-        let (script, dir) = (scripts.join("machines"), lab.dir());
-        let prefix = lab.namespace(1);
-        let arguments = [
-            "unshare",
-            "--mount",
-            &script.to_string_lossy(),
-            &debian.to_string_lossy(),
-            &dir.to_string_lossy(),
-            prefix.trim_end_matches("-h1"),
-            &HOSTS.to_string(),
-            &binaries().to_string_lossy(),
-        ];
-        let holder = lab.spawn(1, &arguments);
-        let machines = Self { _holder: holder, lab };
-        for host in 1..=HOSTS {
-            eventually("a machine", PATIENCE, || {
-                machines.process(host).map_err(|error| {
-                    let log = std::fs::read_to_string(dir.join("machines.log")).unwrap_or_default();
-                    format!("host{host}: {error}: {log}")
-                })
-            });
-        }
-        machines
-    }
-
-    /// Returns the process whose root and namespaces are those of a host.
-    fn process(&self, host: usize) -> std::io::Result<String> {
-        let text = std::fs::read_to_string(self.lab.dir().join(format!("h{host}.machine")))?;
-        Ok(text.trim().to_owned())
-    }
-
-    /// Runs a script on a host.
-    pub(crate) fn run(&self, host: usize, script: &str) -> Result<(), String> {
-        let block = Block { line: 0, host, fails: false, text: script.to_owned() };
-        self.type_in("preparation", &block)
-    }
-
     /// Runs the commands of a block, as if somebody typed them.
     pub(crate) fn type_in(&self, page: &str, block: &Block) -> Result<(), String> {
-        let said = self.lab.dir().join("said");
-        // This is a file and not a pipe, because background processes of a block would keep a pipe open.
-        let file = File::create(&said).expect("the lab's directory can be written");
-        let status = Command::new("nsenter")
-            .args(["--target", &self.process(block.host).expect("the machine is there")])
-            .args(["--all", "--", "env", "--ignore-environment"])
-            .args(ENVIRONMENT)
-            .args(["timeout", "60", "bash", "-euo", "pipefail", "-c"])
-            .arg(format!("cd {}\n{}", repository().display(), block.text))
-            .stdin(std::process::Stdio::null())
-            .stdout(file.try_clone().expect("a file can be shared"))
-            .stderr(file)
-            .status()
-            .expect("nsenter starts");
-        if status.success() != block.fails {
-            return Ok(());
+        match (self.attempt(block.host, &block.text), block.fails) {
+            (Ok(_), false) | (Err(_), true) => Ok(()),
+            (Ok(said) | Err(said), _) => Err(format!("{page}:{}: {said}", block.line)),
         }
-        let said = std::fs::read_to_string(said).unwrap_or_default();
-        Err(format!(
-            "{page}:{}, on host{}, {status}:\n{}\n--\n{said}",
-            block.line, block.host, block.text
-        ))
     }
 }
 
@@ -171,11 +113,16 @@ pub(crate) struct Block {
     line: usize,
     host: usize,
     fails: bool,
+    needs_containers: bool,
     pub(crate) text: String,
 }
 
-/// Returns the commands to run from a page.
+/// Returns the commands to run from a page on machines without container runtimes.
 pub(crate) fn blocks(page: &str) -> Vec<Block> {
+    all_blocks(page).into_iter().filter(|block| !block.needs_containers).collect()
+}
+
+fn all_blocks(page: &str) -> Vec<Block> {
     let text = read(page);
     let mut lines = text.lines().enumerate();
     let (mut blocks, mut mark) = (Vec::new(), None);
@@ -207,7 +154,8 @@ pub(crate) fn blocks(page: &str) -> Vec<Block> {
 
 /// Returns the commands with the settings from the comment `mark`, or `None` if they cannot run.
 fn block(place: &str, number: usize, mark: Option<&str>, text: String) -> Option<Block> {
-    let (host, fails) = match mark.unwrap_or("on host1") {
+    let plain = mark.and_then(|mark| mark.strip_suffix(", with containers"));
+    let (host, fails) = match plain.or(mark).unwrap_or("on host1") {
         "on host1" => (1, false),
         "on host2" => (2, false),
         "on host2, fails" => (2, true),
@@ -217,5 +165,5 @@ fn block(place: &str, number: usize, mark: Option<&str>, text: String) -> Option
             return None;
         }
     };
-    Some(Block { line: number + 1, host, fails, text })
+    Some(Block { line: number + 1, host, fails, needs_containers: plain.is_some(), text })
 }

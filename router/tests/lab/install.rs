@@ -1,9 +1,10 @@
 //! The quick start on hosts that are not as empty as a fresh machine. Each obstacle here stops users of other networks in
 //! the first hour.
 
-use crate::docs::{Machines, QUICK_START, blocks};
+use crate::docs::{QUICK_START, blocks};
 use crate::firewall::docker;
 use crate::harness::repository;
+use crate::machines::Machines;
 
 /// Follows the quick start on two hosts after a script has run on both.
 #[track_caller]

@@ -1,7 +1,8 @@
 //! The line that `weft token new` prints, on hosts with and without systemd.
 
-use crate::docs::{Machines, QUICK_START, blocks};
+use crate::docs::{QUICK_START, blocks};
 use crate::harness::{Lab, binaries};
+use crate::machines::Machines;
 use crate::members::await_peers;
 
 /// Runs the printed line in a shell, with flags for the files of a lab's host. The shell refuses patterns, as zsh does.

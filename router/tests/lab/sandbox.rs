@@ -1,6 +1,7 @@
 //! The sandbox of the systemd unit, on machines that followed the quick start.
 
-use crate::docs::{Machines, QUICK_START, blocks};
+use crate::docs::{QUICK_START, blocks};
+use crate::machines::Machines;
 
 /// Shell functions. `inside` runs a command with the daemon's view of the file system. `await` repeats a command until it
 /// succeeds. `refused` restarts the daemon, and waits for a text in its log. `allow` adds lines to the unit.

@@ -246,7 +246,8 @@ impl Lab {
         names
     }
 
-    fn switch(&self) -> String {
+    /// Returns the name of the switch's namespace.
+    pub fn switch(&self) -> String {
         format!("weft-{}-net", self.tag)
     }
 }

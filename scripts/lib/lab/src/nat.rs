@@ -102,6 +102,16 @@ impl Lab {
         nft(&router, &rules)
     }
 
+    /// Gives a host a new network namespace behind this kind of NAT, as it has after a reboot. Nothing may run on the host.
+    /// Fails if the host does not exist.
+    pub fn renew(&self, host: usize, kind: Nat) -> Result<()> {
+        self.nat(host, Nat::None)?;
+        ip(Some(&self.switch()), &format!("link del h{host}"))?;
+        ip(None, &format!("netns del {0}\nnetns add {0}", self.namespace(host)))?;
+        self.plug(host)?;
+        self.nat(host, kind)
+    }
+
     /// Changes the outside address of a host's router, which then forgets its connections. Returns the new address.
     /// Fails if the host is not behind a NAT.
     pub fn renumber(&self, host: usize) -> Result<String> {

@@ -1,0 +1,76 @@
+//! The example application on three hosts, through reboots and power cuts.
+
+use std::collections::BTreeSet;
+
+use weft_lab::Nat;
+
+use super::mesh;
+use crate::harness::{PATIENCE, eventually};
+use crate::machines::Machines;
+
+const COMPOSE: &str = "docker compose -f deploy/example/compose.yaml";
+
+/// The containers with their hosts.
+const CONTAINERS: [(usize, &str); 5] =
+    [(1, "shop-proxy-1"), (1, "shop-db-1"), (2, "shop-web-1"), (2, "shop-web-2"), (3, "web-3")];
+
+/// Waits until all three replicas serve visits, which pass the published port, the proxy and the database.
+fn await_service(machines: &Machines) {
+    let mut replicas = BTreeSet::new();
+    eventually("visits that each replica serves", PATIENCE * 3, || {
+        let page = machines.attempt(3, "curl -fsS --max-time 3 host1:8080")?;
+        replicas.extend(page.split_once("served by ").map(|(_, replica)| replica.to_owned()));
+        if replicas.len() >= 3 { Ok(()) } else { Err(format!("{replicas:?}")) }
+    });
+}
+
+#[test]
+fn application_returns_after_a_reboot_and_a_power_cut_of_each_host() {
+    let machines = mesh(&[Nat::None, Nat::Restricted, Nat::None], "");
+    // Docker asks the host's name server from the container on the first host, and from the host on the second.
+    machines.sh(1, "rm /etc/resolv.conf; echo nameserver 10.99.0.254 >/etc/resolv.conf");
+    machines.sh(2, "grep -x 'nameserver 127.0.0.53' /etc/resolv.conf");
+    machines.sh(
+        1,
+        &format!("weft policy apply -f deploy/example/policy.yaml; {COMPOSE} up -d proxy db"),
+    );
+    machines.sh(2, &format!("{COMPOSE} up -d web"));
+    let quadlet = "podman network create -d weft weft; cp -r deploy/example/www /srv
+        cp deploy/example/web.container /etc/containers/systemd; systemctl daemon-reload; systemctl start web";
+    machines.sh(3, quadlet);
+    await_service(&machines);
+    let addresses = || CONTAINERS.map(|(host, name)| machines.address(host, name));
+    let before = addresses();
+
+    // A container outside the service sends to the database all the time, also while that starts.
+    let db = &before[1];
+    machines.sh(
+        2,
+        &format!(
+            "docker run -d --name intruder --network shop_default busybox ping -q -i 0.005 {db}"
+        ),
+    );
+    machines.sh(1, "for i in 1 2 3; do docker restart shop-db-1; done");
+    let report = machines.sh(2, "docker kill -s INT intruder; docker wait intruder; docker logs intruder; docker rm intruder");
+    assert!(
+        report.contains(" 0 packets received") && !report.contains("\n0 packets transmitted"),
+        "{report}"
+    );
+    machines.sh(1, "weft policy drops | grep 'isolated for ingress by shop/db'");
+
+    for cuts_power in [false, true] {
+        for host in 1..=3 {
+            machines.reboot(host, cuts_power);
+            await_service(&machines);
+            assert_eq!(addresses(), before, "host{host}, power cut: {cuts_power}");
+        }
+    }
+    machines.refused(1, "docker exec shop-proxy-1 nc -w 1 db 6379", "timed out");
+    for host in 1..=3 {
+        machines
+            .until(host, "weft status --json | jq -e '.warnings == []' || { weft status; false; }");
+    }
+    (1..=2).for_each(|host| drop(machines.sh(host, &format!("{COMPOSE} down"))));
+    machines.sh(3, "systemctl stop web");
+    (1..=3).for_each(|host| machines.await_nothing_left(host));
+}

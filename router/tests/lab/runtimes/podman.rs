@@ -1,0 +1,72 @@
+//! The plugin of netavark.
+
+use weft_lab::Nat;
+
+use super::mesh;
+
+const ONCE: &str = "podman run --rm --cap-add NET_RAW --network weft";
+const SERVER: &str = "--stop-signal KILL busybox httpd -f -h /etc";
+
+#[test]
+fn podman_behaves_as_its_users_expect() {
+    let machines = mesh(&[Nat::None], "");
+    machines.sh(
+        1,
+        "podman network create -d weft weft; weft check | grep 'podman .*uses Weft on weft'",
+    );
+    let run = format!(
+        "podman run -d --replace --name db --network weft --network-alias sql --label app=db -p 8080-8081:79-80 {SERVER}"
+    );
+    machines.sh(1, &run);
+    let address = machines.address(1, "db");
+    machines.until(
+        1,
+        &format!("curl -fsm 2 localhost:8081/passwd; {ONCE} busybox wget -T 2 -qO- sql/passwd"),
+    );
+    machines.sh(1, &format!("podman restart db; {run}; podman network reload db; podman inspect db | grep -F {address}"));
+
+    // The names of both networks resolve, whichever name server comes first.
+    machines.sh(1, &format!("for n in a z; do podman network create $n; podman run -d --name on-$n --network $n {SERVER}; done"));
+    for network in ["a", "z"] {
+        machines.sh(
+            1,
+            &format!(
+                "{ONCE} --network {network} busybox sh -ec 'ping -c 1 on-{network}; ping -c 1 sql'"
+            ),
+        );
+    }
+
+    machines.apply("db", "{podSelector: {matchLabels: {app: db}}, ingress: [{from: [{podSelector: {matchLabels: {app: web}}}]}]}");
+    machines.refused(1, &format!("{ONCE} busybox ping -c 1 -W 1 db"), "0 packets received");
+    machines.sh(1, &format!("{ONCE} --label app=web --ip 10.32.9.9 busybox sh -ec 'ping -c 1 db; ip a | grep -F 10.32.9.9/12'"));
+    machines.sh(1, "podman pod create --name site --network weft --label app=web; podman run --rm --cap-add NET_RAW --pod site busybox ping -c 1 db; weft ping site");
+    machines.sh(
+        1,
+        "printf 'FROM busybox\\nRUN ip address | grep 10.32\\n' | podman build --network weft -",
+    );
+
+    for (command, error) in [
+        (
+            "podman network create -d weft --subnet 192.0.2.0/24 bad".to_owned(),
+            "outside the mesh's range 10.32.0.0/12",
+        ),
+        ("podman network create -d weft -o colour=red bad".to_owned(), "unknown option"),
+        ("podman network create -d weft --internal bad".to_owned(), "has no --internal"),
+        (format!("{ONCE} --ip {address} busybox true"), "container db"),
+        (format!("{ONCE} --ip 192.0.2.1 busybox true"), "outside"),
+        (format!("{ONCE} --mac-address 02:00:00:00:00:01 busybox true"), "remove --mac-address"),
+        (
+            format!("systemctl stop weft; podman rm -f db; {ONCE} busybox true"),
+            "start it with `systemctl start weft`",
+        ),
+    ] {
+        machines.refused(1, &command, error);
+    }
+    // Podman is killed while the plugin waits for the daemon.
+    let killed = format!(
+        "{ONCE} busybox true & until pgrep -f 'netavark/wef[t] setup'; do :; done; kill -9 $!; systemctl start weft
+        while pgrep -f 'netavark/wef[t] setup'; do :; done"
+    );
+    machines.sh(1, &format!("{killed}; podman pod rm -f site; podman rm -af"));
+    machines.await_nothing_left(1);
+}
