@@ -25,7 +25,8 @@ fn podman_behaves_as_its_users_expect() {
     );
     machines.sh(1, &format!("podman restart db; {run}; podman network reload db; podman inspect db | grep -F {address}"));
 
-    // The names of both networks resolve, whichever name server comes first.
+    // The names of both networks resolve, whichever name server comes first. Docker's firewall stops Podman's own networks.
+    machines.sh(1, "iptables -P FORWARD ACCEPT");
     machines.sh(1, &format!("for n in a z; do podman network create $n; podman run -d --name on-$n --network $n {SERVER}; done"));
     for network in ["a", "z"] {
         machines.sh(
