@@ -98,10 +98,17 @@ impl Ipam {
 
     /// Grants `start` to `end` to another node. The addresses must be owned, and not in use.
     pub(super) fn grant(&mut self, to: PeerName, start: u128, end: u128, now: Time) -> bool {
-        let range = AddressRange { start, end };
-        if !self.has_room_for(to, range)
-            || !self.write(TransferKind::Grant { to: *to.as_bytes(), range })
-        {
+        self.has_room_for(to, false) && self.write_grant(to, AddressRange { start, end }, now)
+    }
+
+    /// Grants an address that a Pod of another node has asked for. It must be owned, and not in use.
+    pub(super) fn grant_move(&mut self, to: PeerName, number: u128, now: Time) -> bool {
+        self.has_room_for(to, true)
+            && self.write_grant(to, AddressRange { start: number, end: number }, now)
+    }
+
+    fn write_grant(&mut self, to: PeerName, range: AddressRange, now: Time) -> bool {
+        if !self.write(TransferKind::Grant { to: *to.as_bytes(), range }) {
             return false;
         }
         self.publish.record |= self.own_ring.keep();

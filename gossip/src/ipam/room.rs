@@ -8,7 +8,6 @@ use weft_crypto::PeerName;
 use super::{
     Ipam,
     limits::{FEW_MOVES, MAX_MOVES, MAX_TRANSFERS},
-    wire::AddressRange,
 };
 use crate::limits::TRANSFERS_PER_REMOVAL;
 
@@ -32,18 +31,21 @@ impl Ipam {
         self.has_moves = true;
     }
 
-    /// Returns whether a range can be granted to a node. Nobody gets more grants than remain for the others.
-    pub(super) fn has_room_for(&self, to: PeerName, range: AddressRange) -> bool {
+    /// Returns whether there is room for a grant to a node, or for a move. Nobody gets more than remain for the others.
+    pub(super) fn has_room_for(&self, to: PeerName, is_move: bool) -> bool {
         let Some(ledger) = self.ledgers.get(self.config.name) else { return true };
         let removals = u32::try_from(self.transfers_for_removals()).unwrap_or(u32::MAX);
         let most = MAX_TRANSFERS.saturating_add(removals);
         let (given, moved) = ledger.grants_to(to);
         if !self.has_moves {
             given < most.saturating_sub(ledger.len())
-        } else if range.start == range.end {
+        } else if is_move {
             moved < MAX_MOVES.saturating_sub(ledger.moves())
         } else {
-            given - moved < most.saturating_sub(ledger.len() - ledger.moves())
+            // The ledger does not show why a single address was granted, so each may be a move while there is room for those.
+            let moves = ledger.moves().min(MAX_MOVES);
+            let given = if moves < MAX_MOVES { given - moved } else { given };
+            given < most.saturating_sub(ledger.len() - moves)
         }
     }
 }

@@ -186,7 +186,7 @@ impl Ipam {
         if let Some(free_at) = self.local.allocations().free_at(low).filter(|_| low == high) {
             let rest = self.config.cool_down.saturating_sub(HANDOVER);
             if now + rest >= free_at {
-                return self.grant(requester, low, high, now);
+                return self.grant_move(requester, low, now);
             }
             let due = now + free_at.since(now).saturating_sub(rest);
             self.specific.handover = self.specific.handover.into_iter().chain([due]).min();
@@ -194,7 +194,10 @@ impl Ipam {
         }
         let most = self.free_in(pool_index, within).div_ceil(2).min(u128::from(part.count));
         let block = self.local.free_block(pool_index, &pool, (low, high), most);
-        block.is_some_and(|(start, end)| self.grant(requester, start, end, now))
+        block.is_some_and(|(start, end)| match low == high {
+            true => self.grant_move(requester, start, now),
+            false => self.grant(requester, start, end, now),
+        })
     }
 
     /// Returns how many owned addresses of a range are free.

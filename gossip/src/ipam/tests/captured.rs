@@ -96,7 +96,10 @@ fn moves_do_not_use_up_the_grants_of_ranges() {
     let mut grants = |host: &mut Ipam, size: u128| {
         let mut grant = |_: &u32| {
             next += size;
-            host.grant(name(1), next - size, next - 1, Time::START)
+            match size {
+                1 => host.grant_move(name(1), next - 1, Time::START),
+                _ => host.grant(name(1), next - size, next - 1, Time::START),
+            }
         };
         (0..).take_while(&mut grant).count()
     };

@@ -68,6 +68,7 @@ fn a_node_that_claims_too_many_groups_counts_as_receiving_everything() {
 #[test]
 fn host_addresses_count_only_if_their_node_owns_them() {
     let mut mesh = Mesh::new(2);
+    mesh.nodes = vec![start(1, Init::Founder, None), start(2, Init::Auto, None)];
     mesh.connect(0, 1);
     mesh.pass(Duration::from_secs(10));
     let (name, routes) = (mesh.nodes[0].name, mesh.nodes[0].routes());

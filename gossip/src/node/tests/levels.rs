@@ -98,7 +98,7 @@ fn next_release_works_beside_this_one_and_can_be_rolled_back() {
     // A feature that only the next release has waits for the others, and then ends the rollback.
     assert!(!mesh.nodes[0].require(NEXT, mesh.now));
     mesh.install(1, NEXT);
-    assert_eq!(mesh.used(), [EXTENSIONS; 3]);
+    assert_eq!(mesh.used(), [Level::LATEST; 3]);
     mesh.install(2, NEXT);
     assert_eq!(mesh.used(), [NEXT; 3]);
     let error = mesh.try_start(1, Level::LATEST).err().unwrap().to_string();
@@ -201,7 +201,7 @@ fn level_is_on_disk_before_it_is_announced() {
     let mut disk = Saved::default();
     let persist = node.poll_persist().unwrap();
     disk.write(persist.what);
-    assert_eq!(disk.writer(), Writer { level: EXTENSIONS, version: "0.2.0".into() });
+    assert_eq!(disk.writer(), Writer { level: EXTENSIONS, version: "0.3.0".into() });
     node.persisted(persist.token, mesh.now);
     assert!(node.poll_transmit().is_some());
 }

@@ -236,7 +236,7 @@ spec: {podSelector: {matchLabels: {app: web}}, ingress: [{ports: [{port: 80}]}]}
     fn error_names_the_unknown_part_of_the_query() {
         for (from, to, port, part) in [
             ("default/c", "default/b", "80", "unknown Pod default/c"),
-            ("a", "default/b", "80", "unknown Pod a"),
+            ("c", "b", "80", "unknown Pod c"),
             ("default/a", "default/b", "x y", "invalid port \"x y\""),
             ("default/b", "default/a", "web", "port named web"),
             ("fd00::9", "default/a", "80", "no address family in common"),
