@@ -12,7 +12,18 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from lab import REPOSITORY, SCRIPTS, Failed, Lab, build, percent_busy, percentile, run, start, wait_until
+from lab import (
+    REPOSITORY,
+    SCRIPTS,
+    Failed,
+    Lab,
+    build,
+    percent_busy,
+    percentile,
+    run,
+    start,
+    wait_until,
+)
 from report import Measure, Report
 
 NETWORKS = {"weft": "-d weft --ipam-driver weft", "docker-bridge": "-d bridge"}
