@@ -76,7 +76,10 @@ async fn run(client: &Client, args: &CheckArgs, local: &dyn Local) -> Vec<Check>
         if on_kubernetes { Vec::new() } else { runtimes::check(client.socket(), has_cni).await };
     checks.push(if on_kubernetes && !args.dirs.conf_dir.exists() {
         Check::ok("cni", "not visible here: the container cni of this Pod checks it")
-    } else if !has_cni && runtimes.iter().any(|it| it.state == State::Ok) && !runtimes::needs_cni()
+    } else if !has_cni
+        && runtimes.iter().any(|it| it.state == State::Ok)
+        && !runtimes::needs_cni()
+        && args.dirs.flags().is_empty()
     {
         Check::ok("cni", "not set up, and no runtime of this host needs it")
     } else {

@@ -38,7 +38,11 @@ impl CheckedHost {
         let has_failed = checks.iter().any(|check| check["state"] == "fail");
         assert_eq!(outcome.code, i32::from(has_failed), "{}{}", outcome.stdout, outcome.stderr);
         assert!(checks.len() > 8, "{report}");
-        checks.iter().filter(|check| check["state"] != "ok").cloned().collect()
+        // The runtimes are those of the machine that runs the tests.
+        let counts = |check: &&Value| {
+            check["state"] != "ok" && check["name"] != "docker" && check["name"] != "podman"
+        };
+        checks.iter().filter(counts).cloned().collect()
     }
 
     fn await_no_problem(&self) {

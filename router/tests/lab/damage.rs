@@ -64,7 +64,7 @@ impl Damaged {
             _ => None,
         });
         let older = tables.collect();
-        targets.extend(lab.attach(1, "near", &[]));
+        targets.extend(lab.attach(1, "near", &["--publish", "8080:80"]));
         targets.iter().for_each(|target| lab.await_ping(1, "a", target));
         let mut wanted = state::read(&lab, 1);
         wanted.retain(|item, settings| fresh.get(item) != Some(settings));

@@ -65,8 +65,15 @@ fn pods_of_a_sparse_mesh_reach_each_other_while_nodes_come_and_go() {
     let mut hosts: BTreeSet<usize> = (1..=nodes).collect();
     launch_all(&lab, hosts.iter().copied(), connections, &[]);
     await_nodes(&lab, &hosts);
-    let mut pods: Vec<(usize, String)> =
-        hosts.iter().map(|host| (*host, lab.pod(*host, "a"))).collect();
+    // Every third host gets no address in the mesh.
+    let start = |host: usize| {
+        if host.is_multiple_of(3) {
+            lab.attach(host, "a", &[]).swap_remove(0)
+        } else {
+            lab.pod(host, "a")
+        }
+    };
+    let mut pods: Vec<(usize, String)> = hosts.iter().map(|host| (*host, start(*host))).collect();
     let ping_others = |pods: &[(usize, String)], steps: &[usize]| {
         for (place, step) in (0..pods.len()).zip(steps.iter().cycle()) {
             let (from, to) = (pods[place].0, &pods[(place + step) % pods.len()].1);
@@ -75,14 +82,22 @@ fn pods_of_a_sparse_mesh_reach_each_other_while_nodes_come_and_go() {
         }
     };
     // A node has the names of all nodes and Pods, although it is connected to few of them.
+    let of_node = |host: usize| {
+        let first = lab.json(host, &["ps", "--json"]).expect("a daemon")[0].take();
+        let in_mesh = first["ips"][0].as_str().filter(|_| first["container"] == "weft:expose");
+        in_mesh
+            .and_then(|it| it.split('/').next())
+            .map_or_else(|| weft_lab::address(host), str::to_owned)
+    };
+    let expected: Vec<_> =
+        pods.iter().skip(2).flat_map(|(host, pod)| [of_node(*host), pod.clone()]).collect();
     eventually("all names", PATIENCE, || {
         let names = lab.json(2, &["dns", "list", "--json"])?;
         let answered =
             names.as_array().into_iter().flatten().filter(|row| row["reachable"] == true);
         let answered: BTreeSet<&str> = answered.filter_map(|row| row["address"].as_str()).collect();
-        let mut expected =
-            pods.iter().skip(2).flat_map(|(host, pod)| [weft_lab::address(*host), pod.clone()]);
-        expected.find(|address| !answered.contains(address.as_str())).map_or(Ok(()), Err)
+        let mut expected = expected.iter();
+        expected.find(|address| !answered.contains(address.as_str())).cloned().map_or(Ok(()), Err)
     });
     ping_others(&pods, &[1, 7, 13]);
 

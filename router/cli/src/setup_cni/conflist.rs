@@ -21,7 +21,9 @@ pub(super) fn update(
     ip_masq: Option<Switch>,
 ) -> Result<Value, Failure> {
     let text = match std::fs::read(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Vec::new()
+        }
         outcome => outcome.map_err(|error| failed("read", path, &error))?,
     };
     let unusable = |why: &str| {

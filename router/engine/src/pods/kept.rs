@@ -3,12 +3,13 @@
 //! A Pod with the same name gets them back, so clients that never look a name up again keep working. Other Pods get them last.
 //! A Pod with other labels that asks for one waits until all nodes know that its predecessor has ended.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 use weft_api::attach::{AttachRequest, Attachment};
 use weft_api::container::{KeptAddress, RESERVED};
+use weft_api::dns::NAME_LABEL;
 use weft_gossip::Time;
 use weft_gossip::ipam::{HANDOVER, Request};
 
@@ -30,9 +31,18 @@ pub(super) struct KeptAddresses {
 struct Predecessor {
     /// The time at which other nodes have learned of its end.
     forgotten_at: Time,
-    ips: Vec<IpNet>,
-    namespace: String,
-    labels: BTreeMap<String, String>,
+    pod: Attachment,
+}
+
+impl Predecessor {
+    /// Returns whether policies treat a new Pod like this one.
+    fn is_like(&self, request: &AttachRequest) -> bool {
+        // A container of Docker gets its aliases only after its start.
+        let is_same = request.pod.is_some() && request.pod == self.pod.pod;
+        let counts = |(key, _): &(&String, &String)| !(is_same && key.starts_with(NAME_LABEL));
+        self.pod.namespace() == request.namespace.as_deref().unwrap_or("default")
+            && self.pod.labels.iter().filter(counts).eq(request.labels.iter().filter(counts))
+    }
 }
 
 impl KeptAddresses {
@@ -55,13 +65,7 @@ impl KeptAddresses {
             return;
         }
         self.recent.retain(|it| it.forgotten_at > now);
-        let (namespace, labels) = (pod.namespace().to_owned(), pod.labels.clone());
-        self.recent.push_back(Predecessor {
-            forgotten_at: now + HANDOVER,
-            ips: pod.ips.clone(),
-            namespace,
-            labels,
-        });
+        self.recent.push_back(Predecessor { forgotten_at: now + HANDOVER, pod: pod.clone() });
         let Some(name) = pod.pod.as_ref().filter(|_| keeps && pod.fenced.is_none()) else { return };
         self.note_start(pod);
         self.kept.extend(pod.ips.iter().map(|ip| KeptAddress {
@@ -104,9 +108,7 @@ impl KeptAddresses {
             preferred.contains(&ip.addr()) || request.ips.iter().any(|it| it.addr() == ip.addr())
         };
         let strangers = self.recent.iter().filter(|it| {
-            !is_reservation
-                && it.ips.iter().any(is_taken_over)
-                && (&*it.namespace, &it.labels) != (namespace, &request.labels)
+            !is_reservation && it.pod.ips.iter().any(is_taken_over) && !it.is_like(request)
         });
         Request {
             not_before: strangers.map(|it| it.forgotten_at).max(),
@@ -116,5 +118,52 @@ impl KeptAddresses {
             preferred,
             avoided,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pod(name: &str, number: usize, labels: &[&str]) -> Attachment {
+        let address = IpAddr::from(u32::try_from(0x0a20_0000 + number).unwrap().to_be_bytes());
+        let labels = labels.iter().map(|key| ((*key).to_owned(), String::new())).collect();
+        Attachment {
+            pod: Some(name.into()),
+            ips: vec![address.into()],
+            labels,
+            ..Attachment::default()
+        }
+    }
+
+    #[test]
+    fn only_a_pod_that_policies_treat_differently_waits_for_an_address() {
+        let mut kept = KeptAddresses::new(Vec::new());
+        kept.note_end(&pod("db", 1, &["app", "dns.weft.internal/sql"]), true, Time::START);
+        let waits = |Attachment { pod, ips, labels, .. }| {
+            kept.request_for(&AttachRequest { pod, ips, labels, ..AttachRequest::default() })
+                .not_before
+        };
+        assert_eq!(waits(pod("db", 1, &["app"])), None);
+        assert_eq!(waits(pod("db2", 1, &["app", "dns.weft.internal/sql"])), None);
+        assert_eq!(waits(pod("other", 2, &[])), None);
+        assert_eq!(waits(pod("db", 1, &[])), Some(Time::START + HANDOVER));
+        assert_eq!(waits(pod("db2", 1, &["app"])), Some(Time::START + HANDOVER));
+    }
+
+    #[test]
+    fn newest_address_of_each_name_is_kept_up_to_a_limit() {
+        let mut kept = KeptAddresses::new(Vec::new());
+        for number in 0..=MAX_KEPT {
+            kept.note_end(&pod(&format!("p{number}"), number, &[]), true, Time::START);
+        }
+        kept.note_end(&pod("p5", 5000, &[]), true, Time::START);
+        kept.note_start(&pod("newcomer", 6, &[]));
+        let preferred = |name: &str| {
+            kept.request_for(&AttachRequest { pod: Some(name.into()), ..AttachRequest::default() })
+                .preferred
+        };
+        assert_eq!(["p0", "p1", "p6"].map(|name| preferred(name).len()), [0, 1, 0]);
+        assert_eq!(preferred("p5"), [pod("", 5000, &[]).ips[0].addr()]);
     }
 }

@@ -40,8 +40,8 @@ pub(super) struct Kernel {
     resets: bool,
     /// Whether Pods are masqueraded.
     masquerades: bool,
-    /// The published ports of UDP and SCTP.
-    datagram_ports: BTreeSet<(Protocol, u16)>,
+    /// The published ports of UDP and SCTP; `None` until any port is published.
+    datagram_ports: Option<BTreeSet<(Protocol, u16)>>,
     selections: Selections,
     /// The rules in force; `None` if they are unknown, at the start and after a failure.
     installed: Option<Installed>,
@@ -71,7 +71,7 @@ impl Kernel {
         Self {
             resets: true,
             masquerades: false,
-            datagram_ports: BTreeSet::new(),
+            datagram_ports: None,
             options,
             log,
             netlink: Netfilter::default(),
@@ -179,13 +179,13 @@ impl Kernel {
 
     /// Does what published ports need besides their rules.
     fn publish(&mut self, host: &HostState) {
+        let before = self.datagram_ports.take().unwrap_or_default();
         let Some(ports) = &host.published else { return };
         route_loopback(&self.options.bridge);
         // A client that has been sending to the port keeps its flow alive, which goes to the host itself.
         let flowing = ports.iter().filter(|(port, _)| port.protocol != Transport::Tcp);
         let flowing = flowing.map(|(port, _)| (protocol(port.protocol), port.host_port)).collect();
-        let before = std::mem::replace(&mut self.datagram_ports, flowing);
-        let new = &self.datagram_ports - &before;
+        let new = &*self.datagram_ports.insert(flowing) - &before;
         if new.is_empty() {
             return;
         }
@@ -347,6 +347,9 @@ impl Kernel {
                 "{} was enabled: a Pod could have posed as a router until it was disabled",
                 first.display()
             ));
+        }
+        if self.datagram_ports.is_some() {
+            route_loopback(&self.options.bridge);
         }
         let generation = self.generation();
         if generation.is_some() && generation == self.intact {

@@ -8,7 +8,7 @@ use crate::harness::Lab;
 
 /// The sysctls that hold for the whole host.
 const SYSCTLS: &str = "net.ipv4.ip_forward net.ipv6.conf.all.forwarding net.bridge.bridge-nf-call-iptables \
-    net.bridge.bridge-nf-call-ip6tables";
+    net.bridge.bridge-nf-call-ip6tables net.ipv4.conf.weft.route_localnet";
 
 /// One thing on a host, by the words that its tool needs to name it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

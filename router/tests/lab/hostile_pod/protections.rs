@@ -77,7 +77,13 @@ impl Protections {
                 let rule = format!("{TABLE} drop_{reason} handle {handle} counter {verdict}\n");
                 script.push_str(&format!("replace rule {rule}"));
             }
-            Protection::Sysctl(name) => self.set(name, u8::from(!on)),
+            Protection::Sysctl(name) => {
+                self.set(name, u8::from(!on));
+                // This chain stands in for the setting on hosts with published ports, and has a test of its own.
+                if name.ends_with("route_localnet") {
+                    script.push_str("flush chain inet weft_nat loopback\n");
+                }
+            }
             Protection::Policy
             | Protection::Loopback
             | Protection::Mesh

@@ -43,7 +43,7 @@ fn podman_behaves_as_its_users_expect() {
     machines.sh(1, "podman pod create --name site --network weft --label app=web; podman run --rm --cap-add NET_RAW --pod site busybox ping -c 1 db; weft ping site");
     machines.sh(
         1,
-        "printf 'FROM busybox\\nRUN ip address | grep 10.32\\n' | podman build --network weft -",
+        "printf 'FROM busybox\\nRUN ip address | grep 10.32\\n' | podman build --ulimit nofile=1024 --ulimit nproc=1024 --network weft -",
     );
 
     for (command, error) in [

@@ -166,9 +166,8 @@ async fn loop_of_name_servers_ends() {
             let received = buffer[..length].to_vec();
             tokio::spawn(async move {
                 let again = query(b"A", 0, &[round]);
-                let found = forwarder.ask(&again, true).await;
-                let failed = weft_dns::failure(&received, false).unwrap();
-                socket.send_to(&found.unwrap_or(failed), from).await.unwrap();
+                assert!(forwarder.ask(&again, true).await.is_none_or(|it| is_failure(&it)));
+                socket.send_to(&weft_dns::failure(&received, false).unwrap(), from).await.unwrap();
             });
         }
     });
