@@ -68,7 +68,7 @@ fn pods_of_a_sparse_mesh_reach_each_other_while_nodes_come_and_go() {
     // Every third host gets no address in the mesh.
     let start = |host: usize| {
         if host.is_multiple_of(3) {
-            lab.attach(host, "a", &[]).swap_remove(0)
+            lab.attach(host, "a", &["--name", "a"]).swap_remove(0)
         } else {
             lab.pod(host, "a")
         }
