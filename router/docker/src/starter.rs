@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use tokio::time::timeout;
+use tokio::time::sleep;
 use weft_api::attach::AttachmentQuery;
 use weft_api::container::KeptAddress;
 use weft_api::path;
@@ -16,10 +16,11 @@ use weft_api::path;
 use crate::api::{Container, Network};
 use crate::{Driver, Outcome};
 
-/// The time after which the last container that has not answered counts as locked. An answer takes about a millisecond.
-const LAST_PATIENCE: Duration = Duration::from_millis(20);
+/// The last container that has not answered counts as locked after this time and two other answers of Docker, which take
+/// longer on a busy host. An answer takes about a millisecond.
+const LAST_PATIENCE: Duration = Duration::from_millis(5);
 
-/// The same time while there are several.
+/// The time after which containers count as locked if several have not answered.
 const PATIENCE: Duration = Duration::from_millis(250);
 
 /// The number of containers that are inspected at once.
@@ -48,9 +49,14 @@ impl Driver {
             .map(inspect)
             .buffer_unordered(AT_ONCE);
         while locked.values().any(is_known) {
-            let patience = if locked.len() == 1 { LAST_PATIENCE } else { PATIENCE };
-            let Ok(Some(id)) = timeout(patience, answers.next()).await else { break };
-            locked.remove(&id);
+            tokio::select! {
+                biased;
+                Some(id) = answers.next() => drop(locked.remove(&id)),
+                waited = self.wait_for_answers(locked.len()) => {
+                    waited?;
+                    break;
+                }
+            }
         }
         if locked.len() > 1 {
             // These have their addresses already, unless they need more.
@@ -59,5 +65,14 @@ impl Driver {
             }
         }
         Ok(locked.pop_first().map(|(_, it)| it).filter(|it| locked.is_empty() && is_known(it)))
+    }
+
+    /// Waits for as long as this number of containers needs to answer, unless they are locked.
+    async fn wait_for_answers(&self, containers: usize) -> Outcome<()> {
+        sleep(if containers == 1 { LAST_PATIENCE } else { PATIENCE }).await;
+        for _ in 0..2 {
+            self.docker.networks().await?;
+        }
+        Ok(())
     }
 }
