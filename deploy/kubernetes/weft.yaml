@@ -19,6 +19,13 @@ rules:
 - apiGroups: [networking.k8s.io]
   resources: [networkpolicies]
   verbs: [list, watch]
+- apiGroups: [networking.k8s.io]
+  resources: [servicecidrs]
+  verbs: [list]
+- apiGroups: [""]
+  resources: [configmaps]
+  resourceNames: [kubeadm-config, kube-proxy]
+  verbs: [get]
 - apiGroups: [""]
   resources: [nodes/status]
   verbs: [patch]
@@ -76,9 +83,9 @@ metadata:
   name: weft
   namespace: kube-system
 data:
-  # The address range for Pods. It must not overlap the Services or the nodes' network. For dual stack, add an IPv6
-  # range after a comma. It cannot be changed while the mesh exists.
-  ipalloc-range: "10.32.0.0/12"
+  # The address range for Pods. If empty, a mesh keeps its range, and a new one takes the cluster's, or else 10.32.0.0/12.
+  # It must not overlap the Services or the nodes' network. For dual stack, add an IPv6 range after a comma.
+  ipalloc-range: ""
   # The URL of the API server, if its Service does not work before Weft does, for example https://10.0.0.10:6443. If
   # empty, Weft uses the Service.
   kubernetes-api: ""
@@ -111,9 +118,8 @@ metadata:
 spec:
   selector:
     matchLabels: {app.kubernetes.io/name: weft}
-  minReadySeconds: 5
   # During an upgrade, the new daemon starts and waits before the old one is stopped. So both run on a node for a short
-  # time, and the Pod must not have a hostPort.
+  # time, and the Pod must not have a hostPort. It is not ready until the new daemons on other nodes have shown that they work.
   updateStrategy:
     type: RollingUpdate
     rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
@@ -133,6 +139,8 @@ spec:
       terminationGracePeriodSeconds: 15
       securityContext:
         seccompProfile: {type: RuntimeDefault}
+        # Where SELinux is enforced, only this type may use the host's directories and /dev/net/tun.
+        seLinuxOptions: {type: spc_t}
       containers:
       - name: weft
         image: weft:0.3.0
@@ -143,10 +151,11 @@ spec:
         - /bin/sh
         - -euc
         - |
+          : >/run/weft-pod/ready
           for file in /etc/weft/config/*; do
             key=${file##*/} value=$(cat "$file")
             case $key in
-              ip-masq) ;;
+              ip-masq) case $value in on | off) ;; *) echo "weft: ip-masq must be on or off, not $value" >&2; exit 2 ;; esac ;;
               peers) export WEFT_PEERS="$value" ;;
               *) [ -z "$value" ] || set -- "$@" "--$key" "$value" ;;
             esac
@@ -158,15 +167,32 @@ spec:
           valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
         - name: WEFT_KUBERNETES_NODE
           valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+        - name: POD_NAMESPACE
+          valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+        - name: POD_NAME
+          valueFrom: {fieldRef: {fieldPath: metadata.name}}
+        - name: WEFT_KUBERNETES_POD
+          value: $(POD_NAMESPACE)/$(POD_NAME)
         - name: WEFT_SECRET_FILE
           value: /etc/weft/secret/secret
         - name: WEFT_STAND_BY
           value: "on"
+        terminationMessagePolicy: FallbackToLogsOnError
+        # On a port, the old daemon would answer for the new one. So the daemon keeps writing these files, and each probe
+        # empties the one that it has read.
         readinessProbe:
-          httpGet: {host: 127.0.0.1, port: 6782, path: /readyz}
-          periodSeconds: 2
+          exec:
+            command:
+            - /bin/sh
+            - -c
+            - |
+              read -r state </run/weft-pod/ready; : >/run/weft-pod/ready
+              echo "${state:-the daemon does not answer}"; [ "$state" = yes ]
+          periodSeconds: 3
+          timeoutSeconds: 5
+          failureThreshold: 2
         livenessProbe:
-          httpGet: {host: 127.0.0.1, port: 6782, path: /healthz}
+          exec: {command: [/bin/sh, -c, "[ -s /run/weft-pod/alive ] && : >/run/weft-pod/alive"]}
           initialDelaySeconds: 10
           periodSeconds: 10
           timeoutSeconds: 5
@@ -184,11 +210,12 @@ spec:
         volumeMounts:
         - {name: tun, mountPath: /dev/net/tun}
         - {name: run, mountPath: /run/weft}
+        - {name: pod, mountPath: /run/weft-pod}
         - {name: state, mountPath: /var/lib/weft}
         - {name: config, mountPath: /etc/weft/config, readOnly: true}
         - {name: secret, mountPath: /etc/weft/secret, readOnly: true}
         - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
-      # Installs the CNI plugins, waits until the daemon is ready, and then writes the conflist for the runtime.
+      # Waits until this Pod's daemon serves the node, and then installs the CNI plugins and the conflist for the runtime.
       - name: cni
         image: weft:0.3.0
         imagePullPolicy: IfNotPresent
@@ -199,8 +226,10 @@ spec:
           trap 'exit 0' TERM
           masq=on file=/etc/weft/config/ip-masq
           [ ! -e "$file" ] || masq=$(cat "$file")
-          until weft setup-cni --ip-masq "$masq"; do sleep 1; done
+          until [ -e /run/weft-pod/served ]; do sleep 0.2; done
+          weft setup-cni --ip-masq "$masq"
           while :; do sleep 3600 & wait $!; done
+        terminationMessagePolicy: FallbackToLogsOnError
         # Fails if the runtime uses another network's configuration, and names that file.
         readinessProbe:
           exec: {command: [weft, setup-cni, --check]}
@@ -215,6 +244,7 @@ spec:
         volumeMounts:
         - {name: config, mountPath: /etc/weft/config, readOnly: true}
         - {name: run, mountPath: /run/weft}
+        - {name: pod, mountPath: /run/weft-pod, readOnly: true}
         - {name: cni-bin, mountPath: /opt/cni/bin}
         - {name: cni-conf, mountPath: /etc/cni/net.d}
       volumes:
@@ -222,6 +252,8 @@ spec:
         hostPath: {path: /dev/net/tun, type: CharDevice}
       - name: run
         hostPath: {path: /run/weft, type: DirectoryOrCreate}
+      - name: pod
+        emptyDir: {medium: Memory, sizeLimit: 1Mi}
       - name: state
         hostPath: {path: /var/lib/weft, type: DirectoryOrCreate}
       - name: cni-bin

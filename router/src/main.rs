@@ -33,6 +33,15 @@ impl Local for Daemon {
         Ok((reset.former, reset.name))
     }
 
+    fn uninstall<'a>(
+        &self,
+        data_dir: &'a Path,
+        bridge: &'a str,
+        force: bool,
+    ) -> LocalBoxFuture<'a, Result<Vec<String>, String>> {
+        Box::pin(daemon::uninstall(data_dir, bridge, force))
+    }
+
     fn check_host<'a>(&self, host: &'a HostSettings) -> LocalBoxFuture<'a, Vec<Check>> {
         Box::pin(daemon::check_host(host))
     }

@@ -131,20 +131,38 @@ check_licences() {
     say "the licences of all dependencies are permissive"
 }
 
-# run_kubernetes: tests Weft as the network of a real Kubernetes cluster, and removes the cluster.
-run_kubernetes() {
-    local result=0 lab=$WEFT_REPO/scripts/kube-lab
-    cargo build --locked --quiet -p weft-router -p weft-cni-shim
+# on_cluster 'ARGUMENT...' 'COMMAND'...: starts the Kubernetes lab with these arguments, runs its commands, and removes it.
+on_cluster() {
+    local result=0 lab=$WEFT_REPO/scripts/kube-lab command
+    [[ ! -e /var/tmp/weft-kube ]] || die "a Kubernetes lab exists: run scripts/kube-lab down first"
+    # This builds the programs as the other steps do.
+    cargo test --workspace --tests --locked --no-run --quiet
+    local -x WEFT_BIN_DIR
     WEFT_BIN_DIR=$(target_dir)/debug
-    export WEFT_BIN_DIR
-    if "$lab" up; then
-        heading 'the requirements of Kubernetes for a Pod network' && "$lab" check || result=1
-        heading 'an example policy' && "$lab" example || result=1
-        "$lab" e2e netpol || result=1
+    # shellcheck disable=SC2086 # Each has several words.
+    if "$lab" up $1; then
+        for command in "${@:2}"; do heading "kube-lab $command" && "$lab" $command || result=1; done
     else
         result=1
     fi
     "$lab" down || result=1
+    return "$result"
+}
+
+# run_cluster: installs the chart on a real cluster, and tries a policy and a bad rollout.
+run_cluster() {
+    local missing
+    missing=$(missing_api_server)
+    [[ -z $missing ]] || { TESTS_SKIPPED+=("the step cluster: $missing") && return; }
+    on_cluster '--network none --pod-range 10.244.0.0/16' 'life short'
+}
+
+# run_kubernetes: tests Weft as the network of real clusters, with both modes of kube-proxy.
+run_kubernetes() {
+    local result=0
+    WEFT_KUBE_PROXY_MODE=iptables on_cluster '--three-nodes --network none --pod-range 10.244.0.0/16' 'life all' || result=1
+    WEFT_KUBE_PROXY_MODE=nftables on_cluster --three-nodes 'life all' || result=1
+    on_cluster '' check example 'e2e netpol' || result=1
     return "$result"
 }
 

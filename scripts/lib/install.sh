@@ -44,8 +44,8 @@ vtysh frr
 chromium-headless-shell chromium-headless-shell
 '
 
-# The packages of conda-forge for the tests that need a Kubernetes API server or Nomad, and the directory for their programs.
-readonly API_SERVER_PACKAGES=(kubernetes-server=1.34.3 kubernetes-client=1.34.3 etcd=3.4.16 nomad=1.11.3)
+# The packages of conda-forge for the tests that need Kubernetes or Nomad, and the directory for their programs.
+readonly API_SERVER_PACKAGES=(kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-helm=4.2.0 coredns=1.8.4 etcd=3.4.16 nomad=1.11.3)
 readonly API_SERVER_DIR=$WEFT_REPO/target/apiserver
 
 # The packages of PyPI that check Python files, and their virtual environment.
@@ -111,7 +111,7 @@ missing_api_server() {
     fi
 }
 
-# install_api_server: installs kube-apiserver, kubectl, etcd and Nomad with micromamba. Fails if that is not possible.
+# install_api_server: installs Kubernetes, Helm, CoreDNS, etcd and Nomad with micromamba. Fails if that is not possible.
 install_api_server() {
     local new=$API_SERVER_DIR.new status=0
     [[ -n $(missing_api_server) ]] || return 0
@@ -122,7 +122,7 @@ install_api_server() {
     mkdir -p -- "$new" "$API_SERVER_DIR" &&
         CONDA_PKGS_DIRS=$new/cache micromamba create --yes --quiet --root-prefix "$new" \
             --prefix "$new/env" --override-channels --channel conda-forge "${API_SERVER_PACKAGES[@]}" &&
-        mv -- "$new"/env/bin/{kube-apiserver,kubectl,etcd,nomad} "$API_SERVER_DIR" &&
+        mv -- "$new"/env/bin/{kube-apiserver,kube-controller-manager,kube-scheduler,kube-proxy,kube{let,adm,ctl},helm,coredns,etcd,nomad} "$API_SERVER_DIR" &&
         say "${API_SERVER_PACKAGES[*]}" >"$API_SERVER_DIR/packages" || status=$?
     rm -rf -- "$new"
     ((status == 0)) || say "micromamba could not install the API server" >&2

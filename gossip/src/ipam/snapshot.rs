@@ -190,6 +190,12 @@ impl IpamSnapshot {
             ..all
         })
     }
+
+    /// Returns the ranges of the ring, separated by commas, if the node is in one.
+    pub fn ranges(&self) -> Option<String> {
+        let Self::V1(state) = self;
+        state.ring.as_ref().map(|_| show_pools(&state.pools))
+    }
 }
 
 /// Checks the saved state. A node that is in no ring and has no addresses can start with another address space.

@@ -63,6 +63,12 @@ impl Saved {
     pub fn writer(&self) -> Writer {
         split(&self.snapshot).map(|(writer, _)| writer).unwrap_or_default()
     }
+
+    /// Returns the ranges of the ring that this node is in, separated by commas. Returns `None` if it is in none, or if the
+    /// state is unusable.
+    pub fn ranges(&self, name: PeerName) -> Option<String> {
+        restore(self, name, Level::LATEST).ok()?.ipam.ranges()
+    }
 }
 
 /// Returns the writer of a snapshot, and the encoded [`Snapshot`].

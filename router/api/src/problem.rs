@@ -121,6 +121,8 @@ codes! {
     PoliciesDiffer = "policies-differ",
     /// The Kubernetes API is unreachable, or returns errors.
     KubernetesApi = "kubernetes-api",
+    /// This node reaches no other one, although Kubernetes says that they run.
+    Isolated = "isolated",
     /// The Nodes of Kubernetes and the nodes of the mesh do not match.
     KubernetesNode = "kubernetes-node",
     /// The mesh's ranges contain addresses that the cluster uses otherwise.

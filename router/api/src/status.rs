@@ -155,6 +155,9 @@ pub struct Policy {
 /// The connection to the Kubernetes API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kubernetes {
+    /// Whether new Pods get a network, even if the node is not ready because it has lost the API server or its peers.
+    #[serde(default)]
+    pub serves_pods: bool,
     /// The name of this node's Node object.
     pub node: String,
     /// The state of the connection.

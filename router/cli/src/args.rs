@@ -21,7 +21,7 @@ use super::parse::object_name;
 use host::{AFTER_CHECK_HELP, AFTER_PING_HELP, AFTER_ROUTES_HELP, AFTER_TRACE_HELP};
 pub(super) use host::{
     CheckArgs, CniDirs, PingArgs, RoutesArgs, RoutingDaemon, SetupCniArgs, Switch, TraceArgs,
-    UiArgs,
+    UiArgs, UninstallArgs,
 };
 pub(super) use join::{JoinArgs, ResetArgs};
 pub(super) use members::{
@@ -121,6 +121,11 @@ pub(super) enum Command {
     /// are attached, unless --force is given. If no daemon is running, the command resets the data
     /// directory; then run `weft rmpeer` on another node to release the addresses.
     Reset(ResetArgs),
+    /// Remove Weft's interfaces, rules, CNI plugins and state from this host
+    ///
+    /// Stop the daemon first. Its settings and the secret stay. If the rest of the mesh stays too, run
+    /// `weft rmpeer` there to release the node's addresses.
+    Uninstall(UninstallArgs),
     /// Connect a network namespace to the mesh
     ///
     /// Creates an interface in the namespace and prints its addresses, one per line. Waits up to 30

@@ -36,6 +36,7 @@ mod sources;
 mod top;
 mod trace;
 mod ui;
+mod uninstall;
 
 #[cfg(test)]
 mod reference;
@@ -136,6 +137,7 @@ fn dispatch(cli: Cli, local: &dyn Local) -> Result<(), Failure> {
         Command::Forget(args) => query::forget(&client(socket), &args),
         Command::Merge(args) => merge::merge(&client(socket), &args),
         Command::Reset(args) => reset::reset(&client(socket), &args, local),
+        Command::Uninstall(args) => uninstall::uninstall(&args, local),
         Command::Rmpeer(args) => rmpeer::rmpeer(&client(socket), &args),
         Command::Attach(args) => attach::attach(&client(socket), &args),
         Command::Detach(args) => attach::detach(&client(socket), &args),

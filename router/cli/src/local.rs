@@ -23,6 +23,14 @@ pub trait Local {
     /// the new name.
     fn reset(&self, data_dir: &Path, force: bool) -> Result<(Option<PeerName>, PeerName), String>;
 
+    /// Removes interfaces, rules and state of a daemon that has ended. Returns what it has removed.
+    fn uninstall<'a>(
+        &self,
+        data_dir: &'a Path,
+        bridge: &'a str,
+        force: bool,
+    ) -> LocalBoxFuture<'a, Result<Vec<String>, String>>;
+
     /// Checks whether this host can run Weft. Changes nothing.
     fn check_host<'a>(&self, host: &'a HostSettings) -> LocalBoxFuture<'a, Vec<Check>>;
 

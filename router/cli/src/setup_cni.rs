@@ -40,7 +40,7 @@ pub(super) fn setup_cni(client: &Client, args: &SetupCniArgs) -> Result<(), Fail
     if args.check {
         return check(&args.dirs);
     }
-    let done = if args.remove { remove(args)? } else { install(client, args)? };
+    let done = if args.remove { remove(&args.dirs)? } else { install(client, args)? };
     Ok(output::print(&done.iter().map(|line| format!("{line}\n")).collect::<String>())?)
 }
 
@@ -57,7 +57,7 @@ fn install(client: &Client, args: &SetupCniArgs) -> Result<Vec<String>, Failure>
         Ok::<(), Failure>(())
     };
     // This comes first, because the comparison needs the plugin of the earlier version.
-    if !args.dirs.bin_dir.join(LOOPBACK).exists() || is_own_loopback(&args.dirs.bin_dir, source) {
+    if !is_there(&args.dirs.bin_dir.join(LOOPBACK)) || is_own_loopback(&args.dirs.bin_dir, source) {
         put(PLUGINS[0], LOOPBACK)?;
     }
     for plugin in PLUGINS {
@@ -84,6 +84,11 @@ fn install(client: &Client, args: &SetupCniArgs) -> Result<Vec<String>, Failure>
     Ok(done)
 }
 
+/// Returns whether a file exists. Distributions link plugins to paths of the host, which a container does not see.
+fn is_there(path: &Path) -> bool {
+    path.symlink_metadata().is_ok()
+}
+
 /// Returns whether the plugin `loopback` in `bin_dir` is Weft's: a copy of the installed `weft-net`, or of that in `source`.
 fn is_own_loopback(bin_dir: &Path, source: &Path) -> bool {
     let Ok(installed) = fs::read(bin_dir.join(LOOPBACK)) else { return false };
@@ -106,7 +111,22 @@ fn preferred_configurations(dir: &Path) -> io::Result<Vec<String>> {
         }
     }
     names.sort();
+    if names.first().is_some_and(|first| delegates_to_weft(&dir.join(first))) {
+        names.clear();
+    }
     Ok(names)
+}
+
+/// Returns whether a configuration is that of Multus, and leaves the Pods' first network to Weft. The thin plugin has a copy
+/// of that network's configuration, and the thick one its path.
+fn delegates_to_weft(file: &Path) -> bool {
+    let text = fs::read(file).unwrap_or_default();
+    let list: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
+    let plugin = list.pointer("/plugins/0").unwrap_or(&list);
+    let is_ours = |network: &str| network == "weft" || network.ends_with(CONFLIST);
+    matches!(plugin["type"].as_str(), Some("multus" | "multus-shim"))
+        && (plugin["delegates"][0]["plugins"][0]["type"] == PLUGINS[0]
+            || plugin["clusterNetwork"].as_str().is_some_and(is_ours))
 }
 
 async fn await_ready(client: &Client) -> Result<(), Failure> {
@@ -132,7 +152,8 @@ async fn await_ready(client: &Client) -> Result<(), Failure> {
 pub(super) fn check(dirs: &CniDirs) -> Result<(), Failure> {
     let dir = &dirs.conf_dir;
     let plugins = [PLUGINS[0], LOOPBACK].map(|plugin| dirs.bin_dir.join(plugin));
-    if let Some(missing) = plugins.iter().chain([&dir.join(CONFLIST)]).find(|path| !path.exists()) {
+    if let Some(missing) = plugins.iter().chain([&dir.join(CONFLIST)]).find(|path| !is_there(path))
+    {
         return Err(Failure::Failed(format!(
             "{} does not exist, so runtimes cannot connect Pods: run `weft setup-cni{}`",
             missing.display(),
@@ -149,11 +170,12 @@ pub(super) fn check(dirs: &CniDirs) -> Result<(), Failure> {
     }
 }
 
-fn remove(args: &SetupCniArgs) -> Result<Vec<String>, Failure> {
-    let loopback = is_own_loopback(&args.dirs.bin_dir, &args.dirs.bin_dir).then_some(LOOPBACK);
-    let plugins = loopback.into_iter().chain(PLUGINS).map(|plugin| args.dirs.bin_dir.join(plugin));
+/// Removes the conflist and the plugins, and returns a line for each.
+pub(super) fn remove(dirs: &CniDirs) -> Result<Vec<String>, Failure> {
+    let loopback = is_own_loopback(&dirs.bin_dir, &dirs.bin_dir).then_some(LOOPBACK);
+    let plugins = loopback.into_iter().chain(PLUGINS).map(|plugin| dirs.bin_dir.join(plugin));
     let mut done = Vec::new();
-    for path in std::iter::once(args.dirs.conf_dir.join(CONFLIST)).chain(plugins) {
+    for path in std::iter::once(dirs.conf_dir.join(CONFLIST)).chain(plugins) {
         match fs::remove_file(&path) {
             Ok(()) => done.push(format!("removed {}", path.display())),
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
@@ -206,6 +228,26 @@ mod tests {
     }
 
     #[test]
+    fn multus_may_come_first_if_it_delegates_to_weft() {
+        let dir = tempfile::tempdir().unwrap();
+        for (text, is_obstacle) in [
+            (r#"{"type": "multus", "delegates": [{"plugins": [{"type": "weft-net"}]}]}"#, false),
+            (
+                r#"{"plugins": [{"type": "multus-shim", "clusterNetwork": "/host/etc/cni/net.d/10-weft.conflist"}]}"#,
+                false,
+            ),
+            (r#"{"type": "multus", "delegates": [{"plugins": [{"type": "flannel"}]}]}"#, true),
+        ] {
+            fs::write(dir.path().join("00-multus.conf"), text).unwrap();
+            assert_eq!(
+                !preferred_configurations(dir.path()).unwrap().is_empty(),
+                is_obstacle,
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
     fn file_is_replaced_atomically() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().unwrap();
@@ -230,7 +272,7 @@ mod tests {
         let error = || check(&dirs).unwrap_err().to_string();
         put("weft-net");
         assert!(error().contains("/loopback does not exist"), "{}", error());
-        put("loopback");
+        std::os::unix::fs::symlink("/only/on/the/host", dir.path().join("loopback")).unwrap();
         put("05-notes.txt");
         put("20-other.conf");
         assert!(error().contains("/10-weft.conflist does not exist"), "{}", error());

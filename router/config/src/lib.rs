@@ -30,7 +30,7 @@ pub use peer::{PeerAddr, PeerAddrError};
 pub use resolve::read_secrets;
 pub use resolve::{Problems, Sources};
 pub use value::{AutoOr, DnsMode, PolicyEstablished, Ranges};
-pub use value::{join_token, nickname};
+pub use value::{join_token, nickname, ranges};
 
 /// The validated settings of `weft launch`. Nothing in it was checked with the kernel.
 ///
@@ -221,6 +221,13 @@ pub struct Config {
     #[arg(long, value_name = "NAME", value_parser = value::node_name)]
     pub kubernetes_node: Option<String>,
 
+    /// The Pod of the DaemonSet in which the daemon runs; the manifest sets it
+    ///
+    /// The daemon then answers the Pod's probes, stops a rollout that has failed elsewhere, and takes
+    /// the default of --ipalloc-range from the cluster.
+    #[arg(long, value_name = "NAMESPACE/NAME", value_parser = value::pod)]
+    pub kubernetes_pod: Option<(String, String)>,
+
     /// URL of the API server, if it differs from the one in the credentials
     #[arg(long, value_name = "URL", value_parser = value::url)]
     pub kubernetes_api: Option<String>,
@@ -242,6 +249,10 @@ pub struct Config {
     #[arg(value_parser = PossibleValuesParser::new(["error", "warn", "info", "debug", "trace"])
         .try_map(|text| text.parse::<tracing::Level>()))]
     pub log_level: tracing::Level,
+
+    /// Whether a source contains `ipalloc_range`.
+    #[arg(skip)]
+    pub is_range_given: bool,
 
     /// Remarks about this configuration, one line each, for the log and `weft status`.
     #[arg(skip)]

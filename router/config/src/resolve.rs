@@ -274,6 +274,7 @@ impl<'a> Resolver<'a> {
             }
         }
         config.peers = peers;
+        config.is_range_given = self.given.contains_key("ipalloc_range");
         if config.port == u16::MAX {
             self.reject("trusted_subnets", "VXLAN uses the port after --port: choose a lower one");
         }

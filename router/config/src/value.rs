@@ -235,7 +235,7 @@ pub(super) fn network(text: &str) -> Result<IpNet, String> {
 }
 
 /// Parses the address ranges for Pods, which are separated by commas.
-pub(super) fn ranges(text: &str) -> Result<Ranges, String> {
+pub fn ranges(text: &str) -> Result<Ranges, String> {
     let items = text.trim_end_matches(',').split(',');
     let mut ranges = items.map(|item| range(item.trim())).collect::<Result<Vec<_>, _>>()?;
     ranges.sort();
@@ -267,6 +267,12 @@ fn range(text: &str) -> Result<IpNet, String> {
         );
     }
     Ok(range)
+}
+
+/// Parses the namespace and the name of a Pod.
+pub(super) fn pod(text: &str) -> Result<(String, String), String> {
+    let (namespace, name) = text.split_once('/').ok_or("must be NAMESPACE/NAME")?;
+    Ok((node_name(namespace)?, node_name(name)?))
 }
 
 /// Parses a join token.

@@ -2,6 +2,9 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
+use weft_api::problem::Problem;
+
 /// The annotation of a Node that contains the full mesh name of its daemon.
 pub const PEER_ANNOTATION: &str = "weft.network/peer";
 
@@ -65,6 +68,19 @@ pub struct NodeInfo {
     pub addresses: Vec<IpAddr>,
     /// The full mesh name of the node's daemon, if it has published one ([`StatusUpdate::Node`]).
     pub peer: Option<String>,
+    /// Whether its condition `Ready` is true.
+    pub is_ready: bool,
+}
+
+/// The address ranges with which the cluster was configured. A list is empty if the API does not tell.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClusterRanges {
+    /// The ranges that kubeadm was given for Pods.
+    pub pods: Vec<IpNet>,
+    /// The ranges by which kube-proxy recognises Pods. It replaces all other source addresses.
+    pub proxy: Vec<IpNet>,
+    /// The ranges of the Services.
+    pub services: Vec<IpNet>,
 }
 
 /// An event from the API server.
@@ -79,6 +95,8 @@ pub enum Event {
     Applied(Resource, Object),
     /// An object was deleted.
     Deleted(Resource, ObjectId),
+    /// The cluster's ranges, at the start and whenever they have changed.
+    Ranges(ClusterRanges),
     /// The watch of a resource works, for the first time or again.
     Watching(Resource),
     /// The watch of a resource failed and is being retried. Sent again only if the reason changes.
@@ -110,6 +128,8 @@ pub enum StatusUpdate {
         /// Text for people; if the node cannot serve Pods, the reason.
         message: String,
     },
+    /// The warnings of `weft status`, as the Node's condition `WeftProblem`.
+    Problems(Vec<Problem>),
     /// An Event of type `Warning` on an object. It is published once, until its text changes.
     Warning {
         /// The kind of the object: [`Resource::NetworkPolicies`], [`Resource::Nodes`] or
@@ -119,7 +139,7 @@ pub enum StatusUpdate {
         id: ObjectId,
         /// The object's `metadata.uid`, if known.
         uid: Option<String>,
-        /// The reason in CamelCase, for programs.
+        /// The reason, for programs.
         reason: &'static str,
         /// Text for people.
         message: String,

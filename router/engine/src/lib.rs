@@ -36,6 +36,7 @@ mod orders;
 mod output;
 mod pods;
 mod policy;
+mod readiness;
 mod saved;
 mod saving;
 mod settings;
@@ -164,7 +165,12 @@ impl Engine {
                 now,
             ),
             policy: Policy::new(settings.clone(), &restored.peer_records, &mut node, now),
-            kubernetes: ApiMode::new(&settings, restored.kubernetes, now),
+            kubernetes: ApiMode::new(
+                &settings,
+                restored.kubernetes,
+                restored.gossip.is_some() && node.knows_ring(),
+                now,
+            ),
             saving: Saving::new(restored.journal_bytes),
             traffic: Traffic::default(),
             data_failure: None,
@@ -225,6 +231,12 @@ impl Engine {
     /// Reads the counters of the traffic, and draws the conclusions for paths and links.
     pub fn check_traffic(&mut self, counters: &dyn TrafficCounters, now: Time) {
         self.traffic.check(&mut self.mesh, counters, now);
+        let is_due = self.kubernetes.as_ref().is_some_and(|it| it.wants_problems(now));
+        if let Some((problems, kubernetes)) =
+            is_due.then(|| self.problems(now)).zip(self.kubernetes.as_mut())
+        {
+            kubernetes.publish_problems(&problems, now);
+        }
     }
 
     /// Sets the time of day, in milliseconds since the Unix epoch.
@@ -309,8 +321,10 @@ impl Engine {
                     self.copies.handle_member_changed(member, &mut self.pods, &self.mesh.node, now);
                 }
                 Event::LinksChanged => self.mesh.handle_links_changed(),
-                Event::RoutesChanged | Event::GroupsChanged | Event::HostsChanged => {
-                    self.tables_changed = true
+                Event::GroupsChanged => self.tables_changed = true,
+                Event::RoutesChanged | Event::HostsChanged => {
+                    self.tables_changed = true;
+                    self.kubernetes.iter_mut().for_each(ApiMode::doubt_hosts);
                 }
                 Event::TrustChanged => {
                     self.membership.handle_trust_changed(&self.mesh.node);
@@ -372,7 +386,13 @@ impl Engine {
     /// Reacts to changes elsewhere in API mode, for example of the ring, of reachable peers or of the rules in force.
     /// Returns whether the gossip node may have new outputs.
     fn settle_kubernetes(&mut self, now: Time) -> bool {
-        let why_not_serving = self.kubernetes.as_ref().and_then(|_| self.why_not_serving());
+        let Some(kubernetes) = &mut self.kubernetes else { return false };
+        let is_connected = self.mesh.is_connected();
+        kubernetes.check_belonging(&self.mesh.node, is_connected, &mut self.pods, now);
+        kubernetes.check_isolation(is_connected, now);
+        kubernetes.update_hosts(&self.mesh.node);
+        let isolation = kubernetes.isolation();
+        let why_not_serving = self.why_not_serving().or(isolation);
         let Some(kubernetes) = &mut self.kubernetes else { return false };
         kubernetes.publish_node_status(&self.mesh.node, why_not_serving);
         let mut again =
@@ -456,32 +476,5 @@ impl Engine {
     /// Returns the address ranges of the mesh.
     pub fn ranges(&self) -> &[IpNet] {
         &self.settings.ranges
-    }
-
-    /// Returns whether this node is ready: it can serve Pods, and in API mode the Kubernetes API has not been
-    /// unavailable for too long.
-    pub fn ready(&self, now: Time) -> bool {
-        let is_overdue = |kubernetes: &ApiMode| kubernetes.is_overdue(now);
-        self.why_not_serving().is_none() && !self.kubernetes.as_ref().is_some_and(is_overdue)
-    }
-
-    /// Returns the first reason why this node cannot serve Pods, or `None` if it can.
-    fn why_not_serving(&self) -> Option<String> {
-        if !self.mesh.node.ready() {
-            return Some(format!("ipam: {}", self.mesh.node.ipam_state()));
-        }
-        if self.kubernetes.as_ref().is_some_and(|kubernetes| !kubernetes.knows_policies()) {
-            return Some("the NetworkPolicies of this cluster are not known yet".to_owned());
-        }
-        let failure = self
-            .data_failure
-            .as_deref()
-            .or(self.saving.failure())
-            .or(self.host_problems.failure.as_deref());
-        failure
-            .or(self.policy.failure())
-            .or(self.policy.blockage())
-            .or(self.copies.why_listening())
-            .map(str::to_owned)
     }
 }

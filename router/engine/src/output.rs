@@ -143,6 +143,10 @@ pub enum ResetCause {
         /// Whether the mesh is locked.
         locked: bool,
     },
+    /// The node was removed from the ring, and has a Kubernetes Node again.
+    Returned,
+    /// The state belongs to another Kubernetes cluster, and so do the peers that it names.
+    OtherCluster,
 }
 
 /// A reset that is ready to be executed.

@@ -73,4 +73,6 @@ pub struct KubernetesSettings {
     pub node: String,
     /// The address of the API server's Service, if the environment contains it.
     pub service: Option<IpAddr>,
+    /// The daemon's own Pod, if it runs in one.
+    pub pod: Option<String>,
 }

@@ -11,7 +11,7 @@ use weft_api::status::{
 use weft_gossip::{Concern, Time};
 
 use super::membership::{describe_membership, removal_list};
-use super::{ApiMode, Engine, upgrade};
+use super::{Engine, upgrade};
 
 /// The maximum number of warnings of one kind. A member can cause thousands.
 const MAX_WARNINGS: usize = 50;
@@ -76,7 +76,10 @@ impl Engine {
                 removals: removal_list(&self.mesh.node),
             },
             policy: self.policy.status(),
-            kubernetes: self.kubernetes.as_ref().map(ApiMode::status),
+            kubernetes: self
+                .kubernetes
+                .as_ref()
+                .map(|it| it.status(self.why_not_serving().is_none())),
             upgrade: Some(upgrade::describe(&self.mesh.node, &members)),
             warnings: problems.iter().map(|problem| problem.message.clone()).collect(),
             problems,
@@ -99,7 +102,7 @@ impl Engine {
         self.data_failure.is_none()
     }
 
-    fn problems(&self, now: Time) -> Vec<Problem> {
+    pub(super) fn problems(&self, now: Time) -> Vec<Problem> {
         let node = &self.mesh.node;
         let mut all = self.settings.warnings.clone();
         all.extend(node.concerns().into_iter().map(|(concern, text)| code_of(concern).with(text)));

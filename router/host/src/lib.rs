@@ -32,6 +32,7 @@ mod route_watch;
 mod routes;
 mod sysctl;
 mod tables;
+mod uninstall;
 
 use futures_util::TryStreamExt;
 use netlink_packet_route::link::{LinkAttribute, LinkMessage};
@@ -48,6 +49,7 @@ pub use kernel_paths::{KernelSettings, is_kernel_port};
 pub use reconciler::Reconciler;
 pub use routes::{overlapping_route, underlay_mtu};
 use sysctl::SysctlError;
+pub use uninstall::uninstall;
 
 /// The host could not be configured.
 #[derive(Debug, thiserror::Error)]

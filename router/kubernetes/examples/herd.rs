@@ -48,6 +48,7 @@ async fn herd(kubeconfig: PathBuf, nodes: usize) -> Result<(), Box<dyn Error>> {
             server: None,
             node: format!("herd-{number}"),
             peer: format!("{number:064x}"),
+            ranges: None,
         };
         let (events, mut own) = mpsc::channel(EVENTS);
         let client = Kubernetes::start(settings, events)?;
@@ -100,7 +101,7 @@ impl Sums {
                 let named = nodes.iter().filter(|node| node.peer.is_some()).count();
                 self.named = u64::try_from(named).unwrap_or(u64::MAX);
             }
-            Event::Listed(..) | Event::PublishError(_) => {}
+            Event::Listed(..) | Event::Ranges(_) | Event::PublishError(_) => {}
         }
     }
 }

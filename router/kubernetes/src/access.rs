@@ -28,6 +28,8 @@ pub struct Settings {
     pub node: String,
     /// The full name of this node in the mesh.
     pub peer: String,
+    /// The mesh's ranges, separated by commas. They are published for new nodes.
+    pub ranges: Option<String>,
 }
 
 /// The time limit for a new connection, including the TLS handshake. It is short, because an
@@ -86,8 +88,7 @@ pub enum StartError {
 pub(crate) type Dial = Arc<dyn Fn() -> Result<Client, StartError> + Send + Sync>;
 
 /// Returns a function that creates clients. Both must be called on a tokio runtime.
-pub(crate) fn dial(settings: &Settings) -> Dial {
-    let Settings { access, server, .. } = settings.clone();
+pub(crate) fn dial(access: Access, server: Option<String>) -> Dial {
     Arc::new(move || connect(&access, server.as_deref()))
 }
 

@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 
 use crate::access::{self, Dial};
 use crate::publish::{self, Identity, StatusQueue};
-use crate::{Event, Resource, Settings, StartError, StatusUpdate};
+use crate::{Event, Inquiry, Resource, Settings, StartError, StatusUpdate};
 
 /// The tasks that watch the API server and publish to it. They end when this or the receiver of the
 /// events is dropped.
@@ -15,7 +15,7 @@ use crate::{Event, Resource, Settings, StartError, StatusUpdate};
 pub struct Kubernetes {
     queue: Arc<StatusQueue>,
     /// Dropping the set ends the tasks.
-    _tasks: JoinSet<()>,
+    tasks: JoinSet<()>,
 }
 
 impl Kubernetes {
@@ -31,14 +31,17 @@ impl Kubernetes {
         if tokio::runtime::Handle::try_current().is_err() {
             return Err(StartError::NoRuntime);
         }
-        let dial = access::dial(&settings);
+        let dial = access::dial(settings.access.clone(), settings.server.clone());
         // Creating a client here only checks that the configuration is usable.
         dial()?;
-        Ok(Self::run(settings, dial, events))
+        let ranges = Inquiry::with(dial.clone()).follow_ranges(events.clone());
+        let mut running = Self::run(settings, dial, events);
+        running.tasks.spawn(ranges);
+        Ok(running)
     }
 
     fn run(settings: Settings, dial: Dial, events: mpsc::Sender<Event>) -> Self {
-        let Settings { node, peer, .. } = settings;
+        let Settings { node, peer, ranges, .. } = settings;
         let queue = Arc::new(StatusQueue::default());
         let (own, seen) = watch::channel(None);
         let mut tasks = JoinSet::new();
@@ -52,9 +55,9 @@ impl Kubernetes {
             );
             tasks.spawn(watch);
         }
-        let identity = Identity { node, peer };
+        let identity = Identity { node, peer, ranges };
         tasks.spawn(publish::run(identity, dial, queue.clone(), seen, events));
-        Self { queue, _tasks: tasks }
+        Self { queue, tasks }
     }
 
     /// Publishes an update as soon as possible. Never blocks. Only the latest update of each kind

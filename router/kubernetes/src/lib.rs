@@ -15,6 +15,8 @@
 //! |---|---|---|---|
 //! | core | `nodes`, `namespaces`, `pods` | `list`, `watch` | [`Event`] |
 //! | `networking.k8s.io` | `networkpolicies` | `list`, `watch` | [`Event`] |
+//! | core | `configmaps` named `kubeadm-config` and `kube-proxy` | `get` | [`ClusterRanges`] |
+//! | `networking.k8s.io` | `servicecidrs` | `list` | [`ClusterRanges`] |
 //! | core | `nodes/status` | `patch` | [`StatusUpdate::Node`]: annotation and condition |
 //! | core | `events` | `create` | [`StatusUpdate::Warning`] |
 //!
@@ -36,17 +38,21 @@ mod access;
 mod backoff;
 #[cfg(test)]
 mod fake;
+mod inquiry;
 mod kubernetes;
 mod node;
 mod objects;
 mod pending;
 mod problem;
 mod publish;
+mod rollout;
 mod watch;
 mod watch_counter;
 
 pub use access::{Access, Settings, StartError};
+pub use inquiry::{Inquiry, MeshRanges};
 pub use kubernetes::Kubernetes;
+pub use rollout::Rollout;
 pub use weft_effects::kubernetes::{
-    Event, NodeInfo, Object, ObjectId, PEER_ANNOTATION, Resource, StatusUpdate,
+    ClusterRanges, Event, NodeInfo, Object, ObjectId, PEER_ANNOTATION, Resource, StatusUpdate,
 };

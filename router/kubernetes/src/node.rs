@@ -10,12 +10,33 @@ use crate::{NodeInfo, Object, PEER_ANNOTATION};
 /// The condition of a Node that tells the scheduler whether Pods have a network there.
 pub(crate) const CONDITION: &str = "NetworkUnavailable";
 
-/// The daemon's annotation and condition in this node's Node object. They are compared with the
+/// The condition of a Node that has the warnings of `weft status`.
+pub(crate) const PROBLEM_CONDITION: &str = "WeftProblem";
+
+/// The annotation of a Node that contains the ranges of its daemon.
+pub(crate) const RANGES_ANNOTATION: &str = "weft.network/ranges";
+
+/// The daemon's annotations and conditions in this node's Node object. They are compared with the
 /// published values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OwnNode {
     pub(crate) peer: Option<String>,
+    pub(crate) ranges: Option<String>,
     pub(crate) condition: Option<Condition>,
+    pub(crate) problems: Option<Condition>,
+}
+
+impl OwnNode {
+    /// Returns whether this has every part that `wanted` has.
+    pub(crate) fn includes(&self, wanted: &Self) -> bool {
+        fn has<T: PartialEq>(found: &Option<T>, wanted: &Option<T>) -> bool {
+            wanted.is_none() || found == wanted
+        }
+        has(&self.peer, &wanted.peer)
+            && has(&self.ranges, &wanted.ranges)
+            && has(&self.condition, &wanted.condition)
+            && has(&self.problems, &wanted.problems)
+    }
 }
 
 /// The fields of a condition that the daemon sets.
@@ -61,7 +82,13 @@ fn info(object: &Object) -> NodeInfo {
     if addresses.is_empty() {
         addresses = self::addresses(value, "ExternalIP");
     }
-    NodeInfo { name: object.id.name.clone(), uid: object.uid.clone(), addresses, peer: peer(value) }
+    NodeInfo {
+        name: object.id.name.clone(),
+        uid: object.uid.clone(),
+        addresses,
+        peer: annotation(value, PEER_ANNOTATION),
+        is_ready: condition(value, "Ready").is_some_and(|it| it.status == "True"),
+    }
 }
 
 /// Returns the addresses of one type in the order of the Node, without invalid ones.
@@ -71,23 +98,24 @@ fn addresses(node: &Value, kind: &str) -> Vec<IpAddr> {
     of_kind.filter_map(|entry| entry["address"].as_str()?.parse().ok()).collect()
 }
 
-fn peer(node: &Value) -> Option<String> {
-    let annotations = node.pointer("/metadata/annotations")?;
-    Some(annotations.get(PEER_ANNOTATION)?.as_str()?.to_owned())
+pub(crate) fn annotation(node: &Value, key: &str) -> Option<String> {
+    Some(node["metadata"]["annotations"][key].as_str()?.to_owned())
 }
 
-/// Reads the daemon's annotation and condition.
+fn condition(node: &Value, kind: &str) -> Option<Condition> {
+    let entry =
+        node["status"]["conditions"].as_array()?.iter().find(|entry| entry["type"] == kind)?;
+    let text = |key: &str| entry[key].as_str().unwrap_or_default().to_owned();
+    Some(Condition { status: text("status"), reason: text("reason"), message: text("message") })
+}
+
+/// Reads the daemon's annotations and conditions.
 pub(crate) fn own(node: &Value) -> OwnNode {
-    let conditions = node.pointer("/status/conditions").and_then(Value::as_array);
-    let condition = conditions.into_iter().flatten().find(|entry| entry["type"] == CONDITION);
-    let text = |entry: &Value, key: &str| entry[key].as_str().unwrap_or_default().to_owned();
     OwnNode {
-        peer: peer(node),
-        condition: condition.map(|entry| Condition {
-            status: text(entry, "status"),
-            reason: text(entry, "reason"),
-            message: text(entry, "message"),
-        }),
+        peer: annotation(node, PEER_ANNOTATION),
+        ranges: annotation(node, RANGES_ANNOTATION),
+        condition: condition(node, CONDITION),
+        problems: condition(node, PROBLEM_CONDITION),
     }
 }
 

@@ -57,5 +57,8 @@ fn published_annotation_and_condition_are_read_back() {
         reason: "WeftIsUp".to_owned(),
         message: "m".to_owned(),
     };
-    assert_eq!(own(&node), OwnNode { peer: Some("p".to_owned()), condition: Some(condition) });
+    assert_eq!(
+        own(&node),
+        OwnNode { peer: Some("p".to_owned()), condition: Some(condition), ..OwnNode::default() }
+    );
 }

@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use weft_api::problem::Problem;
+
 use crate::{ObjectId, Resource, StatusUpdate};
 
 /// The maximum number of unpublished warnings; beyond it the oldest is dropped. An operator reads
@@ -41,6 +43,8 @@ impl ObjectWarning {
 pub(crate) struct PendingUpdates {
     /// The latest node status, published or not.
     pub(crate) node_status: Option<NodeStatus>,
+    /// The latest warnings of `weft status`, published or not.
+    pub(crate) problems: Option<Vec<Problem>>,
     warnings: VecDeque<ObjectWarning>,
     /// The latest published warnings, oldest first.
     published: VecDeque<ObjectWarning>,
@@ -54,6 +58,7 @@ impl PendingUpdates {
             StatusUpdate::Node { up, message } => {
                 self.node_status = Some(NodeStatus { up, message })
             }
+            StatusUpdate::Problems(problems) => self.problems = Some(problems),
             StatusUpdate::Warning { resource, id, uid, reason, message } => {
                 self.put_warning(ObjectWarning { resource, id, uid, reason, message });
             }

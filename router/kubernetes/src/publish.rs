@@ -11,11 +11,12 @@ use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use tracing::instrument::WithSubscriber as _;
+use weft_api::problem::Problem;
 use weft_rate::Backoff;
 
 use crate::access::Dial;
 use crate::backoff::next_delay;
-use crate::node::{CONDITION, Condition, OwnNode};
+use crate::node::{CONDITION, Condition, OwnNode, PROBLEM_CONDITION, RANGES_ANNOTATION};
 use crate::objects::api_resource;
 use crate::pending::{NodeStatus, ObjectWarning, PendingUpdates};
 use crate::{Event, Resource, StatusUpdate};
@@ -114,6 +115,7 @@ pub(crate) async fn run(
 pub(crate) struct Identity {
     pub(crate) node: String,
     pub(crate) peer: String,
+    pub(crate) ranges: Option<String>,
 }
 
 struct Publisher {
@@ -121,7 +123,7 @@ struct Publisher {
     dial: Dial,
     client: Option<Client>,
     /// The last accepted node status, and the time.
-    published: Option<(NodeStatus, Instant)>,
+    published: Option<(OwnNode, Instant)>,
 }
 
 impl Publisher {
@@ -144,14 +146,15 @@ impl Publisher {
         queue: &StatusQueue,
         seen: Option<&OwnNode>,
     ) -> Result<Option<Duration>, String> {
-        let Some(node_status) = queue.with(|pending| pending.node_status.clone()) else {
+        let wanted = queue.with(|pending| self.wanted(pending));
+        if wanted == OwnNode::default() {
             return Ok(None);
-        };
-        let due = self.due(&node_status, seen);
+        }
+        let due = self.due(&wanted, seen);
         if due != Some(Duration::ZERO) {
             return Ok(due);
         }
-        self.patch(&node_status, seen).await.map(|()| None)
+        self.patch(wanted, seen).await.map(|()| None)
     }
 
     async fn publish_warnings(&mut self, queue: &StatusQueue) -> Result<(), String> {
@@ -165,37 +168,29 @@ impl Publisher {
         Ok(())
     }
 
-    /// Returns the delay after which `node_status` must be published, or `None` if it is up to date.
-    fn due(&self, node_status: &NodeStatus, seen: Option<&OwnNode>) -> Option<Duration> {
+    /// Returns the delay after which `wanted` must be published, or `None` if it is up to date.
+    fn due(&self, wanted: &OwnNode, seen: Option<&OwnNode>) -> Option<Duration> {
         match &self.published {
-            Some((published, at)) if published == node_status => {
+            Some((published, at)) if published == wanted => {
                 // If the watch of Nodes does not work, changes by others are unknown.
-                let differs = seen.is_some_and(|seen| *seen != self.wanted(node_status));
+                let differs = seen.is_some_and(|seen| !seen.includes(wanted));
                 differs.then(|| (*at + REPEAT_INTERVAL).saturating_duration_since(Instant::now()))
             }
             _ => Some(Duration::ZERO),
         }
     }
 
-    fn wanted(&self, node_status: &NodeStatus) -> OwnNode {
-        let (status, reason) =
-            if node_status.up { ("False", "WeftIsUp") } else { ("True", "WeftIsNotReady") };
+    fn wanted(&self, pending: &PendingUpdates) -> OwnNode {
+        let node_status = pending.node_status.as_ref();
         OwnNode {
-            peer: Some(self.identity.peer.clone()),
-            condition: Some(Condition {
-                status: status.to_owned(),
-                reason: reason.to_owned(),
-                message: node_status.message.clone(),
-            }),
+            peer: node_status.map(|_| self.identity.peer.clone()),
+            ranges: node_status.and_then(|_| self.identity.ranges.clone()),
+            condition: node_status.map(network_condition),
+            problems: pending.problems.as_deref().map(problem_condition),
         }
     }
 
-    async fn patch(
-        &mut self,
-        node_status: &NodeStatus,
-        seen: Option<&OwnNode>,
-    ) -> Result<(), String> {
-        let wanted = self.wanted(node_status);
+    async fn patch(&mut self, wanted: OwnNode, seen: Option<&OwnNode>) -> Result<(), String> {
         let kind = api_resource(Resource::Nodes);
         let api: Api<DynamicObject> = Api::all_with(self.client()?, &kind);
         let patch = Patch::Strategic(node_status_patch(&wanted, seen, Timestamp::now()));
@@ -204,8 +199,8 @@ impl Publisher {
         let node = self.identity.node.clone();
         let request = api.patch_status(&node, &parameters, &patch);
         match send(request).await {
-            Outcome::Done => {
-                self.published = Some((node_status.clone(), Instant::now()));
+            Outcome::Done(_) => {
+                self.published = Some((wanted, Instant::now()));
                 Ok(())
             }
             Outcome::Timeout => Err(problem::no_response()),
@@ -230,7 +225,7 @@ impl Publisher {
         let namespace = event.metadata.namespace.clone().unwrap_or_default();
         let api: Api<DynamicObject> = Api::namespaced_with(self.client()?, &namespace, &kind);
         match send(api.create(&PostParams::default(), &event)).await {
-            Outcome::Done => Ok(()),
+            Outcome::Done(_) => Ok(()),
             Outcome::Timeout => Err(problem::no_response()),
             Outcome::Refused(kube::Error::Api(status)) if needs_no_retry(&status) => {
                 tracing::debug!(object = warning.id.name, reason = status.message, "Event dropped");
@@ -256,17 +251,17 @@ fn needs_no_retry(status: &kube::core::Status) -> bool {
     terminating || matches!(status.code, 400 | 404 | 409 | 413 | 422)
 }
 
-enum Outcome {
-    Done,
+pub(crate) enum Outcome<T> {
+    Done(T),
     Refused(kube::Error),
     Timeout,
 }
 
-async fn send<T>(request: impl Future<Output = kube::Result<T>>) -> Outcome {
+pub(crate) async fn send<T>(request: impl Future<Output = kube::Result<T>>) -> Outcome<T> {
     match tokio::time::timeout(REQUEST_TIMEOUT, request.with_subscriber(tracing::Dispatch::none()))
         .await
     {
-        Ok(Ok(_)) => Outcome::Done,
+        Ok(Ok(reply)) => Outcome::Done(reply),
         Ok(Err(error)) => Outcome::Refused(error),
         Err(_) => Outcome::Timeout,
     }
@@ -276,23 +271,49 @@ async fn send<T>(request: impl Future<Output = kube::Result<T>>) -> Outcome {
 /// conditions.
 fn node_status_patch(wanted: &OwnNode, seen: Option<&OwnNode>, now: Timestamp) -> Value {
     let now = now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-    let condition = wanted.condition.clone().unwrap_or_default();
-    let before = seen.and_then(|seen| seen.condition.as_ref());
-    let mut patch = json!({
-        "metadata": { "annotations": { PEER_ANNOTATION: wanted.peer } },
-        "status": { "conditions": [{
-            "type": CONDITION,
-            "status": condition.status,
-            "reason": condition.reason,
-            "message": condition.message,
-            "lastHeartbeatTime": now,
-        }] },
+    let seen = seen.cloned().unwrap_or_default();
+    let conditions = [
+        (CONDITION, &wanted.condition, seen.condition),
+        (PROBLEM_CONDITION, &wanted.problems, seen.problems),
+    ];
+    let conditions = conditions.into_iter().filter_map(|(kind, wanted, before)| {
+        let Condition { status, reason, message } = wanted.as_ref()?;
+        let mut entry = json!({"type": kind, "status": status, "reason": reason, "message": message, "lastHeartbeatTime": now});
+        // Keeps the time of the last transition if the status did not change.
+        if before.is_none_or(|before| before.status != *status) {
+            entry["lastTransitionTime"] = json!(now);
+        }
+        Some(entry)
     });
-    // Keeps the time of the last transition if the status did not change.
-    if before.is_none_or(|before| before.status != condition.status) {
-        patch["status"]["conditions"][0]["lastTransitionTime"] = json!(now);
+    let mut patch = json!({ "status": { "conditions": conditions.collect::<Vec<_>>() } });
+    for (key, value) in [(PEER_ANNOTATION, &wanted.peer), (RANGES_ANNOTATION, &wanted.ranges)] {
+        if let Some(value) = value {
+            patch["metadata"]["annotations"][key] = json!(value);
+        }
     }
     patch
+}
+
+fn network_condition(node_status: &NodeStatus) -> Condition {
+    let (status, reason) =
+        if node_status.up { ("False", "WeftIsUp") } else { ("True", "WeftIsNotReady") };
+    Condition {
+        status: status.to_owned(),
+        reason: reason.to_owned(),
+        message: node_status.message.clone(),
+    }
+}
+
+/// Returns a condition whose reason is the codes of the problems.
+fn problem_condition(problems: &[Problem]) -> Condition {
+    if problems.is_empty() {
+        let message = "`weft status` has no warnings".to_owned();
+        return Condition { status: "False".to_owned(), reason: "NoProblems".to_owned(), message };
+    }
+    let codes: Vec<_> = problems.iter().map(|problem| problem.code.as_str()).collect();
+    let texts: Vec<_> = problems.iter().map(|it| format!("{}: {}", it.code, it.message)).collect();
+    let message = texts.join("; ").chars().take(MAX_MESSAGE).collect();
+    Condition { status: "True".to_owned(), reason: codes.join(","), message }
 }
 
 /// Creates an Event. Its name is a hash of its content, so a thousand nodes with the same warning

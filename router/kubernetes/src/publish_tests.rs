@@ -24,7 +24,8 @@ fn fixture() -> Fixture {
     let (fake, queue) = (Fake::default(), Arc::<StatusQueue>::default());
     let (own, seen) = watch::channel(None);
     let (sender, events) = mpsc::channel(64);
-    let identity = Identity { node: "node-1".to_owned(), peer: "full-name".to_owned() };
+    let identity =
+        Identity { node: "node-1".to_owned(), peer: "full-name".to_owned(), ranges: None };
     tokio::spawn(run(identity, fake.dial(), queue.clone(), seen, sender));
     Fixture { fake, queue, own, events }
 }
@@ -46,7 +47,11 @@ fn seen(status: &str, reason: &str, message: &str) -> Option<OwnNode> {
         reason: reason.to_owned(),
         message: message.to_owned(),
     };
-    Some(OwnNode { peer: Some("full-name".to_owned()), condition: Some(condition) })
+    Some(OwnNode {
+        peer: Some("full-name".to_owned()),
+        condition: Some(condition),
+        ..OwnNode::default()
+    })
 }
 
 /// Waits until all tasks are idle. The clock is tokio's paused one, so this takes no time.

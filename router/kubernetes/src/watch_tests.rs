@@ -33,6 +33,7 @@ async fn next_events(events: &mut Receiver<Event>, count: usize) -> Vec<String> 
                     .collect();
                 format!("nodes {}", nodes.join(" "))
             }
+            Event::Ranges(ranges) => format!("{ranges:?}"),
             Event::PublishError(why) => format!("problem_reported {why:?}"),
         });
     }

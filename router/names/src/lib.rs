@@ -36,6 +36,12 @@ pub const HOST_QUERY_PORT: u16 = 678;
 /// The priority of the DNS queries that the daemon passes on, by which they escape that redirection.
 pub const FORWARDER_PRIORITY: u32 = 0x1a7f_0035;
 
+/// Returns whether [`host_ifname`] may have returned this name.
+pub fn is_host_ifname(name: &str) -> bool {
+    name.strip_prefix("wv")
+        .is_some_and(|hash| hash.len() == 10 && hash.bytes().all(|it| it.is_ascii_hexdigit()))
+}
+
 /// Returns the name of the veth's host end: `wv` and 10 hexadecimal digits of a hash of the key. It
 /// depends on nothing else, so a detach needs no stored state to find the interface.
 pub fn host_ifname(container: &str, ifname: &str) -> String {

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
 use serde::Serialize;
+use std::collections::BTreeSet;
 
 use crate::{Labels, Selector};
 
@@ -173,12 +174,34 @@ pub struct IpBlock {
     pub cidr: IpNet,
     /// The exceptions, without host bits.
     pub except: Vec<IpNet>,
+    /// Further addresses, which the rest of the block does not contain. See [`IpBlock::add_alias`].
+    pub aliases: BTreeSet<IpAddr>,
 }
 
 impl IpBlock {
-    /// Returns whether the address is in the range and in none of the exceptions.
+    /// Creates a block without aliases.
+    pub fn new(cidr: IpNet, except: Vec<IpNet>) -> Self {
+        Self { cidr, except, aliases: BTreeSet::new() }
+    }
+
+    /// Returns whether the address is an alias, or is in the range and in none of the exceptions.
     pub fn contains(&self, address: IpAddr) -> bool {
-        self.cidr.contains(&address) && !self.except.iter().any(|hole| hole.contains(&address))
+        let is_excepted = || self.except.iter().any(|hole| hole.contains(&address));
+        self.cidr.contains(&address) && !is_excepted() || self.aliases.contains(&address)
+    }
+
+    /// Extends what the block says about a host with these `addresses` to its address `alias`. A block whose range has none of
+    /// them says nothing about the host.
+    pub fn add_alias(&mut self, alias: IpAddr, addresses: &[IpAddr]) {
+        let is_named = addresses.iter().any(|address| self.cidr.contains(address));
+        if !is_named || self.cidr.addr().is_ipv4() != alias.is_ipv4() {
+            return;
+        }
+        match (addresses.iter().any(|address| self.contains(*address)), self.contains(alias)) {
+            (true, false) => drop(self.aliases.insert(alias)),
+            (false, true) => self.except.push(alias.into()),
+            _ => {}
+        }
     }
 }
 

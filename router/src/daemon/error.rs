@@ -73,6 +73,25 @@ pub enum LaunchError {
     /// The configuration of the Kubernetes API is invalid.
     #[error(transparent)]
     Kubernetes(#[from] weft_kubernetes::StartError),
+    /// The cluster's range for Pods is not one that Weft can use.
+    #[error("the cluster's address range {text} cannot be used ({why}): set ipalloc-range")]
+    ClusterRange {
+        /// The range.
+        text: String,
+        /// The reason.
+        why: String,
+    },
+    /// The daemon that runs has other ranges.
+    #[error(
+        "this node uses the range {used}, but --ipalloc-range is {given}: keep the range, or change it on all nodes as \
+         docs/howto/change-the-address-range.md describes"
+    )]
+    RangeChanged {
+        /// The ranges of the daemon that runs.
+        used: String,
+        /// The configured ranges.
+        given: String,
+    },
     /// SIGTERM arrived while this daemon waited for the previous one to end.
     #[error("stopped while standing by: nothing was started")]
     StoodBy,

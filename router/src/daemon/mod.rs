@@ -18,6 +18,9 @@
 //! | `preflight` | the checks before anything on the host is changed |
 //! | `enrol` | redeems a join token for a daemon that is started later |
 //! | `reset` | `weft reset` without a running daemon |
+//! | `uninstall` | `weft uninstall` |
+//! | `pod` | the daemon as a Pod of the DaemonSet |
+//! | `takeover` | opens the data directory, and checks what it can while another daemon uses it |
 //! | `predecessor` | waits until an earlier daemon releases its lock, port or TAP |
 
 pub mod api;
@@ -31,6 +34,7 @@ pub mod links;
 mod machine;
 mod metrics;
 mod permits;
+mod pod;
 mod predecessor;
 mod preflight;
 mod random;
@@ -39,7 +43,9 @@ mod run;
 mod start;
 mod store;
 mod tables;
+mod takeover;
 mod traffic;
+mod uninstall;
 
 pub use check::{check_host, check_peer};
 pub use enrol::{EnrolError, enrol};
@@ -47,6 +53,7 @@ pub use error::LaunchError;
 pub use reset::{OfflineReset, ResetError, reset_data_dir};
 #[doc(hidden)]
 pub use store::SyncJournal;
+pub use uninstall::uninstall;
 
 use run::ExitReason;
 use weft_config::{Config, read_secrets};

@@ -1,6 +1,7 @@
 //! The checks before a launch changes anything on the host.
 
-use std::path::Path;
+use std::fs::File;
+use std::io::ErrorKind;
 
 use caps::{CapSet, Capability};
 use ipnet::IpNet;
@@ -22,6 +23,12 @@ pub enum PreflightError {
          available to the container"
     )]
     Tun,
+    /// The device exists, but a cgroup or a security module forbids its use.
+    #[error(
+        "this process may not open /dev/net/tun: crun 1.5 to 1.19 and runc 1.2.0 to 1.2.3 deny it to containers, so \
+         update the runtime, or make the container privileged; with SELinux, it needs the type spc_t"
+    )]
+    TunDenied,
     /// An address range overlaps a route of the host, so the mesh would hide a part of the host's network.
     #[error("the range {range} overlaps the host's route {route}: {advice}")]
     Overlap {
@@ -43,10 +50,11 @@ pub(super) fn capabilities() -> Result<(), PreflightError> {
     if !held.unwrap_or(false) {
         return Err(PreflightError::NetAdmin);
     }
-    if !Path::new("/dev/net/tun").exists() {
-        return Err(PreflightError::Tun);
+    match File::options().read(true).write(true).open("/dev/net/tun") {
+        Ok(_) => Ok(()),
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(PreflightError::TunDenied),
+        Err(_) => Err(PreflightError::Tun),
     }
-    Ok(())
 }
 
 /// Checks that the address ranges do not overlap the host's routes. `joins` is whether the node joins other ones.

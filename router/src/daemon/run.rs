@@ -22,6 +22,7 @@ use super::components::Components;
 use super::error::LaunchError;
 use super::links::{Ending, LinkEvent, NewLink};
 use super::permits::Standing;
+use super::pod::{self, Health};
 use super::store::{SavedUpTo, Store, WriteRequest, WriteResult};
 use super::traffic::{self, CounterSources};
 
@@ -63,6 +64,8 @@ pub(super) struct Running {
     pub(super) socket: ControlSocket,
     /// The socket of Docker's drivers. Docker waits for a daemon that restarts.
     pub(super) docker: Option<ControlSocket>,
+    /// Whether the daemon answers the probes of a Pod.
+    pub(super) is_pod: bool,
 }
 
 impl Running {
@@ -265,6 +268,11 @@ impl Running {
         // `DataEvent::GroupsReported` is lost if the queue is full, so reports are also collected here.
         self.take_group_reports();
         let now = self.parts.clock.now();
+        if self.is_pod && self.parts.engine.has_data_plane() {
+            pod::report(
+                &self.parts.engine.why_unproven(now).map_or(Health::Serving, Health::Unready),
+            );
+        }
         if self.parts.history.is_due(now) {
             let sample = traffic::sample(&self.parts.dataplane);
             self.parts.history.add(sample, now);
@@ -376,8 +384,16 @@ fn reset(
     was_connected: bool,
 ) -> Result<ExitReason, LaunchError> {
     let Reset { cause, former, left_behind, cut_off, disconnected } = order;
-    let result = store.reset(disconnected);
+    let result = match cause {
+        ResetCause::OtherCluster => store.reset_to_nothing(disconnected),
+        _ => store.reset(disconnected),
+    };
     match cause {
+        ResetCause::Returned | ResetCause::OtherCluster => {
+            result?;
+            let was_connected = matches!(cause, ResetCause::Returned);
+            Ok(ExitReason::Reset { copy_warning: None, was_connected })
+        }
         ResetCause::Request(caller) => {
             caller.send(match &result {
                 Ok(name) => Ok(ResetReply {

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 use weft_api::problem::{Code, Problem};
@@ -22,7 +21,7 @@ use weft_engine::{
 use weft_gossip::{Level, Trust};
 use weft_host::policy::{Enforcer, Options, TestPort};
 use weft_host::{Bridge, DesiredHost, KernelSettings, Reconciler};
-use weft_kubernetes::{Access, Kubernetes};
+use weft_kubernetes::Kubernetes;
 use weft_names::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::tap::{Tap, TapError};
 use weft_netio::udp::{self, BindError};
@@ -35,11 +34,13 @@ use super::error::LaunchError;
 use super::links::{self, ControlLinks, LocalNode};
 use super::machine::{Start, begin_start, last_start};
 use super::permits::Permits;
-use super::predecessor::{retry_briefly, retry_until_free};
+use super::pod;
+use super::predecessor::retry_briefly;
 use super::preflight;
 use super::random::random;
 use super::run::{Inputs, Running};
-use super::store::{Journal, Recovered, Store, StoreError, Writer, check_versions, format0};
+use super::store::{Journal, Recovered, Store, Writer, format0};
+use super::takeover::open_store;
 use super::traffic::History;
 
 /// The length of each queue to the event loop. When a queue is full, its senders wait or drop events.
@@ -64,6 +65,7 @@ pub(super) async fn start(
     preflight::capabilities()?;
     let netlink = weft_host::connect()?;
     if !Store::has_identity(&config.data_dir) {
+        pod::choose_ranges(&mut config, || None).await?;
         // A node that has started before rather starts with a warning, because Pods need it.
         let joins = config.join.is_some() || !config.peers.is_empty();
         preflight::ranges(&netlink, &config.ipalloc_range, &config.bridge, joins).await?;
@@ -92,10 +94,6 @@ pub(super) async fn start(
     .map_err(|source| LaunchError::Status { address: config.status_addr, source })?;
     let socket = ControlSocket::bind(&config.socket)?;
 
-    // The first events wait in the channel until the event loop starts.
-    let (kubernetes_events, kubernetes_in) = mpsc::channel(EVENTS);
-    let kubernetes = start_kubernetes(&config, &identity, kubernetes_events)?;
-    let kubernetes = (kubernetes, kubernetes_in);
     let secret = secrets.iter().flat_map(Secrets::iter).last();
     format0::migrate(&store, secret.map(MeshSecret::authority).as_ref())?;
     let last = last_start(&store);
@@ -104,6 +102,12 @@ pub(super) async fn start(
         store.check_journal()?;
     }
     let (journal, recovered) = store.recover()?;
+    let saved_ranges = || recovered.saved.get(&Kind::Gossip)?.ranges(identity.name());
+    pod::choose_ranges(&mut config, saved_ranges).await?;
+    // The first events wait in the channel until the event loop starts.
+    let (kubernetes_events, kubernetes_in) = mpsc::channel(EVENTS);
+    let kubernetes = start_kubernetes(&config, &identity, kubernetes_events)?;
+    let kubernetes = (kubernetes, kubernetes_in);
     let Start { boot_id, moved, is_new_boot } = begin_start(&store, last);
     let mut restored = Restored { moved, ..restore(&store, recovered, config.kubernetes)? };
     keep_used_level(&mut config, &restored);
@@ -142,25 +146,6 @@ pub(super) async fn start(
         let _ = bridge.remove_if_unused().await;
     }
     running
-}
-
-/// Opens the data directory. Another daemon may still use it: one that was just killed, or with `--stand-by` a running
-/// one.
-async fn open_store(config: &Config) -> Result<Store, LaunchError> {
-    let in_use = |error: &StoreError| matches!(error, StoreError::Locked { .. });
-    let open = async || Store::open(&config.data_dir);
-    if !config.stand_by {
-        return Ok(retry_briefly(in_use, open).await?);
-    }
-    // This must fail while the other daemon still runs, so that a rollback which cannot work stops no node.
-    check_versions(&config.data_dir)?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(LaunchError::Signal)?;
-    let dir = config.data_dir.display();
-    let on_wait = || info!("standing by until the daemon that uses {dir} has ended");
-    tokio::select! {
-        store = retry_until_free(in_use, on_wait, open) => Ok(store?),
-        _ = terminate.recv() => Err(LaunchError::StoodBy),
-    }
 }
 
 /// The parts of a node that are created before the bridge.
@@ -328,6 +313,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         policy: policy_in,
         kubernetes: kubernetes_in,
     };
+    let is_pod = pod::of(&config).is_some();
     let parts = Components {
         clock,
         engine,
@@ -349,7 +335,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         history: History::default(),
         reset: None,
     };
-    Ok(Running { parts, inputs, socket, docker })
+    Ok(Running { parts, inputs, socket, docker, is_pod })
 }
 
 fn settings(
@@ -384,6 +370,7 @@ fn settings(
         kubernetes: config.kubernetes.then(|| KubernetesSettings {
             node: config.node_object().to_owned(),
             service: std::env::var(API_SERVICE).ok().and_then(|address| address.parse().ok()),
+            pod: pod::of(config).map(|(_, name)| name.clone()),
         }),
     }
 }
@@ -429,10 +416,11 @@ fn start_kubernetes(
         return Ok(None);
     }
     let settings = weft_kubernetes::Settings {
-        access: config.kubeconfig.clone().map_or(Access::InCluster, Access::Kubeconfig),
+        access: pod::access(config),
         server: config.kubernetes_api.clone(),
         node: config.node_object().to_owned(),
         peer: identity.name().to_string(),
+        ranges: Some(pod::listed(&config.ipalloc_range)),
     };
     Ok(Some(Kubernetes::start(settings, events)?))
 }

@@ -246,5 +246,5 @@ def kube_lab(*arguments):
 
 def kubernetes_version():
     """Returns the version of Kubernetes that the lab runs."""
-    text = (SCRIPTS / "lib/kube/build.sh").read_text(encoding="utf-8")
-    return text.split("readonly KUBE_VERSION=", 1)[1].split("\n", 1)[0]
+    text = (SCRIPTS / "lib/install.sh").read_text(encoding="utf-8")
+    return "v" + text.split("kubernetes-server=", 1)[1].split(" ", 1)[0]

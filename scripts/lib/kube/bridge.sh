@@ -11,13 +11,13 @@ kube_bridge_up() {
         number=${node#kn}
         for plugin in bridge host-local; do cp -- "/usr/lib/cni/$plugin" "$dir/opt/cni/bin/"; done
         # The other settings are those of `weft setup-cni`.
-        jq -n --arg subnet "10.32.$number.0/24" '{cniVersion: "1.0.0", name: "bridge", plugins: [
+        jq -n --arg subnet "${KUBE_POD_RANGE%.*.*}.$number.0/24" '{cniVersion: "1.0.0", name: "bridge", plugins: [
             {type: "bridge", bridge: "cni0", isGateway: true, ipMasq: true, hairpinMode: true,
                 ipam: {type: "host-local", ranges: [[{$subnet}]], routes: [{dst: "0.0.0.0/0"}]}},
             {type: "portmap", snat: true, capabilities: {portMappings: true}}]}' >"$dir/etc-cni/net.d/10-bridge.conflist"
         for other in "${KUBE_NODES[@]}"; do
             [[ $other != "$node" ]] || continue
-            ip -n "$(kube_node_ns "$node")" route add "10.32.${other#kn}.0/24" via "$(kube_node_address "$other")"
+            ip -n "$(kube_node_ns "$node")" route add "${KUBE_POD_RANGE%.*.*}.${other#kn}.0/24" via "$(kube_node_address "$other")"
         done
     done
     kubectl wait --for=condition=Ready nodes --all --timeout=60s >/dev/null || die 'a node is not Ready: see scripts/kube-lab kubectl describe nodes'

@@ -1,31 +1,22 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2034 # Other files use these variables.
-# Builds Kubernetes from the sources on the Go module proxy, once per machine.
+# The programs of the lab. Kubernetes comes from conda-forge. Its end-to-end tests are built from the sources on the Go module
+# proxy, once per machine.
 
-readonly KUBE_VERSION=v1.36.2
-# This Kubernetes needs Go 1.26, because the JSON package of 1.27 breaks its schemas. If the machine has another series,
-# Go downloads this version.
+readonly KUBE_VERSION=v${API_SERVER_PACKAGES[0]#*=}
+# The JSON package of Go 1.27 breaks the schemas of Kubernetes. If the machine has another series, Go downloads this version.
 readonly KUBE_GO_SERIES=go1.26
 readonly KUBE_GO_VERSION=go1.26.8
 
 # The modules that are part of Kubernetes' own repository. Its go.mod has no versions for them.
 readonly KUBE_STAGING='api apiextensions-apiserver apimachinery apiserver cli-runtime client-go cloud-provider
-cluster-bootstrap code-generator component-base component-helpers controller-manager cri-api cri-client cri-streaming
+cluster-bootstrap code-generator component-base component-helpers controller-manager cri-api cri-client
 csi-translation-lib dynamic-resource-allocation endpointslice externaljwt kms kube-aggregator
 kube-controller-manager kube-proxy kube-scheduler kubectl kubelet metrics mount-utils pod-security-admission
-sample-apiserver sample-cli-plugin sample-controller streaming'
-
-# The programs, in the order in which the lab needs them.
-readonly KUBE_PROGRAMS='etcd kube-apiserver pause kubectl kube-controller-manager kube-scheduler kubelet kube-proxy agnhost e2e.test'
+sample-apiserver sample-cli-plugin sample-controller'
 
 kube_cache() { printf '%s/%s\n' "${WEFT_KUBE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/weft-kube}" "$KUBE_VERSION"; }
-kube_bin() { printf '%s/bin\n' "$(kube_cache)"; }
-
-# kube_built PROGRAM...: returns whether all these programs have been built.
-kube_built() {
-    local program
-    for program in "$@"; do [[ -x $(kube_bin)/$program ]] || return 1; done
-}
+kube_bin() { printf '%s\n' "$API_SERVER_DIR"; }
 
 # kube_go: prints the path of Go. Installs it with apt-get if there is none.
 kube_go() {
@@ -50,22 +41,20 @@ kube_module() {
     local dir module
     dir=$(kube_cache)/module
     [[ ! -s $dir/go.mod ]] || return 0
-    mkdir -p "$dir/etcd" "$dir/pause"
+    mkdir -p "$dir"
     {
         printf 'module weft.test/kube\n\ngo 1.26\n\nrequire k8s.io/kubernetes %s\n\nreplace (\n' "$KUBE_VERSION"
         for module in $KUBE_STAGING; do printf '\tk8s.io/%s => k8s.io/%s v0.%s\n' "$module" "$module" "${KUBE_VERSION#v1.}"; done
         printf ')\n'
     } >"$dir/go.mod.new"
-    cp -- "$WEFT_REPO/scripts/lib/kube/etcd.go.txt" "$dir/etcd/main.go"
-    cp -- "$WEFT_REPO/scripts/lib/kube/pause.go.txt" "$dir/pause/main.go"
     mv -- "$dir/go.mod.new" "$dir/go.mod"
 }
 
-# kube_build PROGRAM...: builds the programs that are missing. The first ones take minutes each.
+# kube_build: builds the upstream tests and the program of their Pods, unless they exist.
 kube_build() {
     local program go log minor bin
-    bin=$(kube_bin)
-    kube_built "$@" && return 0
+    bin=$(kube_cache)/bin
+    [[ ! -x $bin/e2e.test ]] || return 0
     go=$(kube_go)
     mkdir -p "$bin"
     log=$(kube_cache)/build.log
@@ -75,7 +64,7 @@ kube_build() {
     kube_module
     minor=${KUBE_VERSION#v1.}
     minor=${minor%%.*}
-    for program in "$@"; do
+    for program in agnhost e2e.test; do
         [[ ! -x $bin/$program ]] || continue
         say "Building $program $KUBE_VERSION (once; $log)"
         (
@@ -86,9 +75,7 @@ kube_build() {
             flags="-s -w -X k8s.io/component-base/version.gitVersion=$KUBE_VERSION -X k8s.io/component-base/version.gitMajor=1 -X k8s.io/component-base/version.gitMinor=$minor"
             case $program in
             e2e.test) "$go" test -c -ldflags "$flags" -o "$bin/$program.new" k8s.io/kubernetes/test/e2e ;;
-            etcd | pause) "$go" build -ldflags "$flags" -o "$bin/$program.new" "./$program" ;;
             agnhost) "$go" build -ldflags "$flags" -o "$bin/$program.new" k8s.io/kubernetes/test/images/agnhost ;;
-            *) "$go" build -ldflags "$flags" -o "$bin/$program.new" "k8s.io/kubernetes/cmd/$program" ;;
             esac
         ) >>"$log" 2>&1 || { tail -n 20 "$log" >&2 && die "$program could not be built: $log"; }
         mv -- "$bin/$program.new" "$bin/$program"

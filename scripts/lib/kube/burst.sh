@@ -43,7 +43,7 @@ kube_burst_all() { (($(kube_burst_count) == $1)); }
 # kube_burst_pod NAME NUMBER COLLECTOR: prints a Pod that sends requests to COLLECTOR until it receives a reply. NUMBER
 # determines its node.
 kube_burst_pod() {
-    jq -n --arg name "$1" --arg node "${KUBE_NODES[$(($2 % ${#KUBE_NODES[@]}))]}" --arg image "$KUBE_AGNHOST_IMAGE" \
+    jq -n --arg name "$1" --arg node "${KUBE_NODES[$(($2 % ${#KUBE_NODES[@]}))]}" --arg image "$KUBE_TEST_IMAGE" \
         --arg url "http://$3:$KUBE_BURST_PORT/$1" '{
         apiVersion: "v1", kind: "Pod", metadata: {$name},
         spec: {nodeName: $node, terminationGracePeriodSeconds: 0, enableServiceLinks: false, automountServiceAccountToken: false,

@@ -97,7 +97,7 @@ different() {
 # kube_check_masquerade EXPECTED SERVER: fails if a server on the underlay does not see the Pod `one` with the address
 # EXPECTED.
 kube_check_masquerade() {
-    kube_start outside nsenter --net="/run/netns/$KUBE_SWITCH" -- "$(kube_bin)/agnhost" netexec --http-port=9099 --udp-port=-1
+    kube_start outside nsenter --net="/run/netns/$KUBE_SWITCH" -- "$KUBE_DIR/pod" netexec --http-port=9099 --udp-port=-1
     wait_until 20 kube_control "${FETCH[@]}" "http://$2:9099/" || return 1
     is "$1" seen_by pod_run one "${FETCH[@]}" "http://$2:9099/clientip"
     local result=$?

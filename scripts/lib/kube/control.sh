@@ -1,44 +1,112 @@
 # shellcheck shell=bash
-# The control plane: etcd, API server, controller manager and scheduler. They run in the namespace of the underlay's
-# switch.
+# The cluster, as kubeadm makes it. The control plane runs as static Pods on kn1, kube-proxy as a DaemonSet, and CoreDNS as a
+# Deployment. etcd runs at the switch, because conda-forge's is too old for kubeadm's manifest.
 
-kube_control_up() {
-    local bin
-    bin=$(kube_bin)
-    kube_start etcd nsenter --net="/run/netns/$KUBE_SWITCH" -- "$bin/etcd" -data-dir "$KUBE_DIR/etcd"
-    kube_apiserver_up apiserver
-    kube_wait 120 kube-apiserver kubectl get --raw /readyz
-    kube_start kube-controller-manager nsenter --net="/run/netns/$KUBE_SWITCH" -- "$bin/kube-controller-manager" \
-        --kubeconfig="$KUBE_DIR/admin.kubeconfig" --leader-elect=false --use-service-account-credentials=false \
-        --root-ca-file="$KUBE_DIR/pki/ca.crt" --service-account-private-key-file="$KUBE_DIR/pki/accounts.key" \
-        --allocate-node-cidrs=false --node-monitor-grace-period=60s --authentication-skip-lookup=true
-    kube_start kube-scheduler nsenter --net="/run/netns/$KUBE_SWITCH" -- "$bin/kube-scheduler" \
-        --kubeconfig="$KUBE_DIR/admin.kubeconfig" --leader-elect=false --authentication-skip-lookup=true
+# kubeadm NODE ARGUMENT...: runs kubeadm on a node. Its PATH has no systemctl, so it leaves the kubelet to kube_kubelet_up.
+kubeadm() { kube_on "$1" env "PATH=$KUBE_DIR/path" "$(kube_bin)/kubeadm" "${@:2}"; }
+
+# kubeadm_logged NODE ARGUMENT...: the same, but prints nothing unless it fails.
+kubeadm_logged() {
+    kubeadm "$@" >>"$(kube_log "kubeadm-$1")" 2>&1 || { tail -n 15 "$(kube_log "kubeadm-$1")" >&2 && die "kubeadm $2 has failed on $1"; }
 }
 
-# kube_apiserver_down: kills the API server.
-kube_apiserver_down() { stop_process "$(kube_pid kube-apiserver)" KILL 10 || true; }
+# kube_init [ARGUMENT...]: creates a new cluster on kn1. The arguments are for `kubeadm init`.
+kube_init() {
+    local program etcd=http://$KUBE_CONTROL_ADDRESS:2379
+    mkdir -p "$KUBE_DIR/path"
+    for program in ip iptables mount umount nsenter conntrack losetup cp "$(kube_bin)/kubelet"; do
+        if command -v "$program" >/dev/null; then ln -sf "$(command -v "$program")" "$KUBE_DIR/path/"; fi
+    done
+    stop_process "$(kube_pid etcd)" KILL 5 || true
+    rm -rf -- "$KUBE_DIR/etcd"
+    kube_start etcd nsenter --net="/run/netns/$KUBE_SWITCH" -- "$(kube_bin)/etcd" --data-dir "$KUBE_DIR/etcd" --unsafe-no-fsync \
+        --listen-client-urls "$etcd" --advertise-client-urls "$etcd"
+    cat >"$KUBE_DIR/kubeadm.yaml" <<YAML
+apiVersion: kubeadm.k8s.io/v1beta4
+kind: InitConfiguration
+localAPIEndpoint: {advertiseAddress: $(kube_node_address kn1)}
+nodeRegistration: {name: kn1, criSocket: "unix:///run/containerd/containerd.sock", imagePullPolicy: Never, taints: []}
+---
+apiVersion: kubeadm.k8s.io/v1beta4
+kind: ClusterConfiguration
+kubernetesVersion: $KUBE_VERSION
+encryptionAlgorithm: ECDSA-P256
+networking:
+  serviceSubnet: "$(kube_families "$KUBE_SERVICE_RANGE" "$KUBE_SERVICE_RANGE6")"
+  podSubnet: "$(kube_families "$KUBE_POD_RANGE" "$KUBE_POD_RANGE6")"
+etcd: {external: {endpoints: ["$etcd"]}}
+controllerManager: {extraArgs: [{name: leader-elect, value: "false"}]}
+scheduler: {extraArgs: [{name: leader-elect, value: "false"}]}
+---
+apiVersion: kubelet.config.k8s.io/v1beta1
+kind: KubeletConfiguration
+cgroupDriver: cgroupfs
+failCgroupV1: false
+failSwapOn: false
+enforceNodeAllocatable: [none]
+oomScoreAdj: 0
+resolvConf: /etc/resolv.conf
+fileCheckFrequency: 1s
+maxPods: 200
+imageGCHighThresholdPercent: 100
+imageGCLowThresholdPercent: 99
+evictionHard: {memory.available: "0%", nodefs.available: "0%", nodefs.inodesFree: "0%", imagefs.available: "0%"}
+---
+apiVersion: kubeproxy.config.k8s.io/v1alpha1
+kind: KubeProxyConfiguration
+mode: ${WEFT_KUBE_PROXY_MODE:-nftables}
+oomScoreAdj: 0
+conntrack: {maxPerCore: 0, min: 0, tcpEstablishedTimeout: 0s, tcpCloseWaitTimeout: 0s}
+YAML
+    kube_kubelet_up kn1
+    kubeadm_logged kn1 init --config "$KUBE_DIR/kubeadm.yaml" --ignore-preflight-errors=all "$@"
+    cp -- "$(kube_node_dir kn1)/kubernetes/admin.conf" "$KUBE_DIR/admin.kubeconfig"
+    # conda-forge's CoreDNS does not know this option of the cache.
+    in_system get configmap coredns --ignore-not-found -o json | jq '.data.Corefile |= gsub(" *disable [^\n]*\n"; "")' >"$KUBE_DIR/coredns.json"
+    [[ ! -s $KUBE_DIR/coredns.json ]] || kubectl replace -f "$KUBE_DIR/coredns.json" >/dev/null
+}
+
+# kube_join NODE: adds a node to the cluster.
+kube_join() {
+    local words
+    read -ra words < <(kubeadm kn1 token create --kubeconfig /etc/kubernetes/admin.conf --print-join-command)
+    kube_kubelet_up "$1"
+    kubeadm_logged "$1" "${words[@]:1}" --node-name "$1" --cri-socket unix:///run/containerd/containerd.sock --ignore-preflight-errors=all
+}
+
+# kube_reset NODE: runs `kubeadm reset`, which leaves the files of Weft.
+kube_reset() {
+    stop_process "$(kube_pid "kubelet-$1")" TERM 10 || true
+    kubeadm_logged "$1" reset --force --cri-socket unix:///run/containerd/containerd.sock
+}
+
+# kube_static_down NAME: kills a static Pod of kn1, and keeps the kubelet from starting it again.
+kube_static_down() {
+    local dir id
+    dir=$(kube_node_dir kn1)/kubernetes
+    [[ ! -e $dir/manifests/$1.yaml ]] || mv -- "$dir/manifests/$1.yaml" "$dir/"
+    for id in $(KUBE_NAMESPACE=kube-system kube_containers kn1 "$1-kn1"); do
+        kube_on kn1 ctr -n k8s.io tasks kill --signal KILL "$id" 2>/dev/null || true
+    done
+    # shellcheck disable=SC2317
+    is_gone() { ! KUBE_NAMESPACE=kube-system kube_sandbox kn1 "$1-kn1"; }
+    wait_until 60 is_gone "$1" || die "$1 does not end"
+}
+
+kube_apiserver_down() { kube_static_down kube-apiserver; }
+
+# kube_apiserver_up CERTIFICATE: starts the API server with the certificate of that name, and does not wait for it.
+kube_apiserver_up() {
+    local dir
+    dir=$(kube_node_dir kn1)/kubernetes
+    [[ -e $dir/kube-apiserver.yaml ]] || return 0
+    sed -i "s|--tls-cert-file=.*|--tls-cert-file=/etc/kubernetes/pki/$1.crt|" "$dir/kube-apiserver.yaml"
+    mv -- "$dir/kube-apiserver.yaml" "$dir/manifests/"
+}
 
 # kube_apiserver_back: starts the API server, unless it is running, and waits until it is ready. Tests that stop the API
 # server set this as a trap first, so that the lab has an API server even if the test is interrupted.
 kube_apiserver_back() {
-    our_process "$(kube_pid kube-apiserver)" >/dev/null || kube_apiserver_up apiserver
-    kube_wait 120 kube-apiserver kubectl get --raw /readyz
-}
-
-# kube_apiserver_up CERTIFICATE [ARGUMENT...]: starts the API server with the certificate of that name, and does not
-# wait for it.
-kube_apiserver_up() {
-    local certificate=$1
-    kube_start kube-apiserver nsenter --net="/run/netns/$KUBE_SWITCH" -- "$(kube_bin)/kube-apiserver" \
-        --etcd-servers=http://127.0.0.1:2379 --advertise-address="$KUBE_CONTROL_ADDRESS" --secure-port=6443 \
-        --service-cluster-ip-range="$(kube_families "$KUBE_SERVICE_RANGE" "$KUBE_SERVICE_RANGE6")" --authorization-mode=Node,RBAC \
-        --token-auth-file="$KUBE_DIR/pki/tokens.csv" --client-ca-file="$KUBE_DIR/pki/ca.crt" \
-        --tls-cert-file="$KUBE_DIR/pki/$certificate.crt" --tls-private-key-file="$KUBE_DIR/pki/$certificate.key" \
-        --kubelet-client-certificate="$KUBE_DIR/pki/apiserver-kubelet.crt" \
-        --kubelet-client-key="$KUBE_DIR/pki/apiserver-kubelet.key" \
-        --kubelet-certificate-authority="$KUBE_DIR/pki/ca.crt" --kubelet-preferred-address-types=InternalIP \
-        --service-account-issuer=https://kubernetes.default.svc --service-account-key-file="$KUBE_DIR/pki/accounts.key" \
-        --service-account-signing-key-file="$KUBE_DIR/pki/accounts.key" --allow-privileged=true \
-        --enable-priority-and-fairness=false "${@:2}"
+    kube_apiserver_up apiserver
+    kube_wait 120 kubelet-kn1 kubectl get --raw /readyz
 }

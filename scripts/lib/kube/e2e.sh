@@ -20,7 +20,7 @@ kube_e2e_groups() {
 # kube_e2e GROUP...: runs groups of tests one after the other. Prints each test with its duration, and the number of
 # passed tests.
 kube_e2e() {
-    local group focus failed=0
+    local group focus node failed=0
     if [[ $* == all ]]; then
         # shellcheck disable=SC2046
         set -- $(awk 'NF { print $1 }' <<<"$KUBE_E2E")
@@ -29,7 +29,9 @@ kube_e2e() {
         focus=$(awk -v group="$group" '$1 == group { sub(/^[^ ]+ +/, ""); print }' <<<"$KUBE_E2E")
         [[ -n $focus ]] || usage_error "unknown group '$group'; the groups are $(awk 'NF { print $1 }' <<<"$KUBE_E2E" | xargs)"
     done
-    kube_build e2e.test
+    kube_build
+    kube_test_image "$KUBE_DIR/images/agnhost.tar" "$(kube_cache)/bin/agnhost" "$(kube_e2e_image)"
+    for node in "${KUBE_NODES[@]}"; do kube_import "$node" "$KUBE_DIR/images/agnhost.tar"; done
     for group in "$@"; do
         heading "$group"
         focus=$(awk -v group="$group" '$1 == group { sub(/^[^ ]+ +/, ""); print }' <<<"$KUBE_E2E")
@@ -38,12 +40,14 @@ kube_e2e() {
     return "$failed"
 }
 
+kube_e2e_image() { "$(kube_cache)/bin/e2e.test" --list-images | grep -F /agnhost: | sort -V | tail -n 1; }
+
 # kube_e2e_run GROUP FOCUS: runs the tests of a group. FOCUS is its regular expression.
 kube_e2e_run() {
     local reports=$KUBE_DIR/e2e-$1 result=0
     rm -rf -- "$reports"
     mkdir -p "$reports"
-    kube_control "$(kube_bin)/e2e.test" --provider=local --kubeconfig="$KUBE_DIR/admin.kubeconfig" --host="$KUBE_API" \
+    kube_control "$(kube_cache)/bin/e2e.test" --provider=local --kubeconfig="$KUBE_DIR/admin.kubeconfig" --host="$KUBE_API" \
         --kubectl-path="$(kube_bin)/kubectl" --num-nodes=2 --dump-logs-on-failure=false --disable-log-dump \
         --report-dir="$reports" --ginkgo.focus="$2" --ginkgo.skip=SCTP --ginkgo.timeout=2h \
         --ginkgo.no-color >"$(kube_log "e2e-$1")" 2>&1 || result=$?

@@ -45,7 +45,7 @@ kube_example_up() {
     for node in app-1:kn1 app-2:kn2; do
         ip -n "$KUBE_SWITCH" route replace "$(kube_example_address "weft-example/${node%:*}")" via "$(kube_node_address "${node#*:}")" dev underlay
     done
-    kube_start outside nsenter --net="/run/netns/$KUBE_SWITCH" -- "$(kube_bin)/agnhost" netexec --http-port="$KUBE_EXAMPLE_PORT" --udp-port=-1
+    kube_start outside nsenter --net="/run/netns/$KUBE_SWITCH" -- "$KUBE_DIR/pod" netexec --http-port="$KUBE_EXAMPLE_PORT" --udp-port=-1
     wait_until 20 kube_control "${FETCH[@]}" "http://$KUBE_EXAMPLE_OUTSIDE:$KUBE_EXAMPLE_PORT/" || die 'the server outside of the cluster does not start'
 }
 

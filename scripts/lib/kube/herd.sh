@@ -16,9 +16,6 @@ kube_herd() {
     local nodes=$1 file=$2 program=$3 half
     [[ $nodes =~ ^[1-9][0-9]{1,3}$ ]] || usage_error 'herd: needs a number of nodes from 10 to 9999, a file and a program'
     : >"$file" || die "cannot write $file"
-    require_root "the Kubernetes lab"
-    [[ ! -e $KUBE_DIR ]] || die "the lab already exists: run scripts/kube-lab down first"
-    kube_build etcd kube-apiserver kubectl
     half=$((nodes / 2))
     kube_herd_up
     {
@@ -39,28 +36,22 @@ kube_herd() {
 }
 
 kube_herd_up() {
-    mkdir -p "$KUBE_DIR"/{log,pid}
-    chmod 0700 "$KUBE_DIR"
-    ip netns add "$KUBE_SWITCH"
-    ip -n "$KUBE_SWITCH" link set lo up
-    ip -n "$KUBE_SWITCH" link add underlay type bridge mcast_snooping 0
-    ip -n "$KUBE_SWITCH" address add "$KUBE_CONTROL_ADDRESS/24" dev underlay
-    ip -n "$KUBE_SWITCH" link set underlay up
+    # shellcheck disable=SC2034 # The other files use it.
+    KUBE_NODES=(kn1)
+    kube_create
+    kube_machines_up
+    kube_init --skip-phases=addon
+    # The controllers would evict the Pods of nodes that have no kubelet. Without them, there are no service accounts.
+    kube_static_down kube-controller-manager
+    kube_static_down kube-scheduler
+    kube_apiserver_down
+    sed -i 's/^    - kube-apiserver$/&\n    - --disable-admission-plugins=ServiceAccount/' "$(kube_node_dir kn1)/kubernetes/kube-apiserver.yaml"
+    kube_apiserver_back
     ip netns add "$KUBE_HERD"
     ip link add eth0 netns "$KUBE_HERD" type veth peer name herd netns "$KUBE_SWITCH"
     ip -n "$KUBE_SWITCH" link set herd master underlay up
     ip -n "$KUBE_HERD" address add "$KUBE_HERD_ADDRESS/24" dev eth0
     ip -n "$KUBE_HERD" link set eth0 up
-    kube_credentials_control
-    kube_start etcd nsenter --net="/run/netns/$KUBE_SWITCH" -- "$(kube_bin)/etcd" -data-dir "$KUBE_DIR/etcd"
-    kube_herd_apiserver
-}
-
-# kube_herd_apiserver: starts the API server. There is no controller that creates service accounts, so Pods do not need
-# one.
-kube_herd_apiserver() {
-    kube_apiserver_up apiserver --disable-admission-plugins=ServiceAccount
-    kube_wait 120 kube-apiserver kubectl get --raw /readyz
 }
 
 # kube_herd_fill FROM TO: creates the nodes from number FROM to before TO, and their Pods. If FROM is 0, also creates
@@ -172,7 +163,7 @@ kube_herd_again() {
     # shellcheck disable=SC2317
     none_watches() { kube_herd_sums | jq -e '.working == 0'; }
     wait_until 60 none_watches || return 1
-    kube_herd_apiserver
+    kube_apiserver_back
     KUBE_HERD_ANSWERED=$EPOCHREALTIME
     wait_until 300 kube_herd_all_watch || return 1
     KUBE_HERD_WATCHED=$EPOCHREALTIME

@@ -1,17 +1,16 @@
 # shellcheck shell=bash
 # Starts and removes the lab and its nodes.
 
-# The settings of the machine that kubelets change, as files in /proc/sys.
-readonly KUBE_SYSCTLS='kernel/keys/root_maxbytes kernel/keys/root_maxkeys kernel/panic kernel/panic_on_oops
-vm/overcommit_memory vm/panic_on_oom fs/inotify/max_user_instances fs/inotify/max_user_watches'
-
 kube_up() {
-    local node image dual='' network=weft
+    local node dual='' network=weft
+    KUBE_NODES=(kn1 kn2)
     while (($#)); do
         case $1 in
         --dual-stack) dual=1 ;;
+        --three-nodes) KUBE_NODES+=(kn3) ;;
+        --pod-range) (($# >= 2)) || usage_error 'up: --pod-range needs a range' && KUBE_POD_RANGE=$2 && shift ;;
         --network)
-            [[ ${2:-} == weft || ${2:-} == bridge ]] || usage_error 'up: --network must be weft or bridge'
+            [[ ${2:-} =~ ^(weft|bridge|none)$ ]] || usage_error 'up: --network must be weft, bridge or none'
             network=$2
             shift
             ;;
@@ -19,59 +18,42 @@ kube_up() {
         esac
         shift
     done
-    require_root "the Kubernetes lab"
-    [[ ! -e $KUBE_DIR ]] || die "the lab already exists: run scripts/kube-lab down first"
     find_binaries
-    # shellcheck disable=SC2086
-    kube_build $KUBE_UP_PROGRAMS
-    mkdir -p "$KUBE_DIR"/{log,pid,images,sysctl}
-    chmod 0700 "$KUBE_DIR"
+    kube_create
     trap 'trap - EXIT; kube_down' EXIT
     trap 'exit 130' INT
     trap 'exit 143' TERM HUP
     [[ -z $dual ]] || : >"$KUBE_DIR/dual-stack"
-    kube_sysctls_save
-    echo 1024 >/proc/sys/fs/inotify/max_user_instances
-    say "Creating images"
-    kube_pause_image "$KUBE_DIR/images/pause.tar"
-    kube_agnhost_image "$KUBE_DIR/images/agnhost.tar"
+    say "Creating images and ${#KUBE_NODES[@]} nodes"
     kube_weft_image "$KUBE_DIR/images/weft.tar"
-    say "Starting two nodes"
-    kube_network_up
-    for node in "${KUBE_NODES[@]}"; do
-        kube_node_up "$node"
-        for image in $KUBE_IMAGES; do kube_import "$node" "$KUBE_DIR/images/$image.tar"; done
-    done
-    kube_credentials
-    say "Starting the control plane"
-    kube_control_up
-    for node in "${KUBE_NODES[@]}"; do
-        kube_kubelet_up "$node"
-        kube_proxy_up "$node"
-    done
-    kube_wait 120 kubelet-kn1 kube_nodes_known
-    "kube_${network}_up"
+    kube_machines_up
+    say "Running kubeadm"
+    kube_init
+    for node in "${KUBE_NODES[@]:1}"; do kube_join "$node"; done
+    [[ $network == none ]] || "kube_${network}_up"
     trap - EXIT INT TERM HUP
     kubectl get nodes -o wide
 }
 
-readonly KUBE_IMAGES='pause agnhost weft'
-readonly KUBE_UP_PROGRAMS='etcd kube-apiserver pause kubectl kube-controller-manager kube-scheduler kubelet kube-proxy agnhost'
-
-kube_nodes_known() { kubectl get nodes "${KUBE_NODES[@]}"; }
-
-kube_sysctls_save() {
-    local setting
-    for setting in $KUBE_SYSCTLS; do
-        if [[ -r /proc/sys/$setting ]]; then cat "/proc/sys/$setting" >"$KUBE_DIR/sysctl/${setting//\//.}"; fi
-    done
+# kube_create: creates the lab's directory, and installs Kubernetes.
+kube_create() {
+    require_root "the Kubernetes lab"
+    [[ ! -e $KUBE_DIR ]] || die "the lab already exists: run scripts/kube-lab down first"
+    install_api_server || exit 1
+    mkdir -p "$KUBE_DIR"/{log,pid,images}
+    chmod 0700 "$KUBE_DIR"
+    say "${KUBE_NODES[*]}" >"$KUBE_DIR/nodes"
+    say "$KUBE_POD_RANGE" >"$KUBE_DIR/pod-range"
 }
 
-kube_sysctls_restore() {
-    local setting saved
-    for setting in $KUBE_SYSCTLS; do
-        saved=$KUBE_DIR/sysctl/${setting//\//.}
-        if [[ -s $saved ]] && ! cmp -s "$saved" "/proc/sys/$setting"; then cat "$saved" >"/proc/sys/$setting" || true; fi
+# kube_machines_up: starts all nodes, without Kubernetes.
+kube_machines_up() {
+    local node
+    kube_images
+    kube_network_up
+    for node in "${KUBE_NODES[@]}"; do
+        kube_node_up "$node"
+        kube_node_images "$node"
     done
 }
 
@@ -80,16 +62,20 @@ kube_sysctls_restore() {
 kube_node_off() {
     local node=$1 name ns pid
     ns=$(kube_node_ns "$node")
-    for name in kubelet kube-proxy containerd; do stop_process "$(kube_pid "$name-$node")" KILL 5 || true; done
+    for name in kubelet containerd; do stop_process "$(kube_pid "$name-$node")" KILL 5 || true; done
     for pid in $(kube_leftovers "$node"); do kill -KILL "$pid" 2>/dev/null || true; done
     # shellcheck disable=SC2317
     node_is_empty() { [[ -z $(kube_leftovers "$1") ]]; }
     wait_until 15 node_is_empty "$node" || die "processes of $node do not end"
     stop_process "$(kube_pid "holder-$node")" KILL 5 || true
+    # A machine has no cgroups after a reboot. Each old one would delay the kubelet by 3 s.
+    kube_cgroups_down "$node"
     ip netns del "$ns"
     # The kernel removes the interface in the switch some time after the namespace.
     wait_until 10 kube_node_unplugged "$node" || die "the network interface of $node does not disappear"
 }
+
+kube_cgroups_down() { find /sys/fs/cgroup/{,*/}"weft-kube-$1" -depth -type d -exec rmdir {} + 2>/dev/null || true; }
 
 kube_node_unplugged() { ! ip -n "$KUBE_SWITCH" link show dev "$1"; }
 
@@ -97,34 +83,38 @@ kube_node_unplugged() { ! ip -n "$KUBE_SWITCH" link show dev "$1"; }
 kube_node_wipe() {
     local dir
     dir=$(kube_node_dir "$1")
-    rm -rf --one-file-system -- "${dir:?}"/{run,lib,log,etc-cni,opt,containerd,kubelet,volumeplugins,manifests,mounted}
+    rm -rf --one-file-system -- "${dir:?}"/{run,lib,log,etc,etc-cni,etc-work,kubernetes,opt,containerd,mounted}
     : >"$dir/wiped"
 }
 
-# kube_node_on NODE: starts a node that was off.
-kube_node_on() {
-    local image
+# kube_node_boot NODE: starts a node that was off, without its kubelet.
+kube_node_boot() {
     kube_node_network_up "$1"
     kube_node_up "$1"
+}
+
+# kube_node_on NODE: starts a node that was off. A new machine joins the cluster.
+kube_node_on() {
+    kube_node_boot "$1"
     if [[ -e $(kube_node_dir "$1")/wiped ]]; then
-        for image in $KUBE_IMAGES; do kube_import "$1" "$KUBE_DIR/images/$image.tar"; done
         rm -- "$(kube_node_dir "$1")/wiped"
+        kube_node_images "$1"
+        kube_join "$1"
+    else
+        kube_kubelet_up "$1"
     fi
-    kube_kubelet_up "$1"
-    kube_proxy_up "$1"
 }
 
 # kube_down: removes the lab, even if it is incomplete or does not exist.
 kube_down() {
-    local node pid file hierarchy ns
+    local node pid file ns
     require_root "the Kubernetes lab"
     trap - EXIT INT TERM HUP
     # Processes that start others end first. The holders end last, because the mounts are needed until then.
-    for file in kubelet-kn1 kubelet-kn2 kube-proxy-kn1 kube-proxy-kn2 kube-scheduler kube-controller-manager \
-        kube-apiserver etcd containerd-kn1 containerd-kn2; do
+    for file in "${KUBE_NODES[@]/#/kubelet-}" "${KUBE_NODES[@]/#/containerd-}"; do
         stop_process "$(kube_pid "$file")" TERM 10 || true
     done
-    # These are processes of an interrupted test.
+    # These are etcd, and processes of an interrupted test.
     for file in "$KUBE_DIR"/pid/*; do
         if [[ -e $file && ${file##*/} != holder-* ]]; then stop_process "$file" KILL 5 || true; fi
     done
@@ -133,22 +123,12 @@ kube_down() {
     no_leftovers() { [[ -z $(kube_leftovers) ]]; }
     wait_until 15 no_leftovers || true
     for node in "${KUBE_NODES[@]}"; do stop_process "$(kube_pid "holder-$node")" KILL 5 || true; done
-    for ns in $(ip netns list | awk '$1 ~ /^weft-kube-/ { print $1 }'); do
+    for ns in $(ip netns list 2>/dev/null | awk '$1 ~ /^weft-kube-/ { print $1 }'); do
         for pid in $(ip netns pids "$ns" 2>/dev/null); do kill -KILL "$pid" 2>/dev/null || true; done
         ip netns del "$ns" 2>/dev/null || true
     done
-    for hierarchy in /sys/fs/cgroup/ /sys/fs/cgroup/*/; do
-        for node in "${KUBE_NODES[@]}"; do
-            if [[ -d ${hierarchy}weft-kube-$node ]]; then
-                find "${hierarchy}weft-kube-$node" -depth -type d -exec rmdir {} + 2>/dev/null || true
-            fi
-        done
-    done
-    if [[ -d $KUBE_DIR ]]; then
-        kube_sysctls_restore
-        if [[ -e $KUBE_DIR/made-etc-cni ]]; then rmdir /etc/cni 2>/dev/null || true; fi
-        rm -rf --one-file-system -- "$KUBE_DIR"
-    fi
+    for node in "${KUBE_NODES[@]}"; do kube_cgroups_down "$node"; done
+    rm -rf --one-file-system -- "$KUBE_DIR"
 }
 
 # kube_leftovers [NODE...]: prints the PIDs of all processes in the nodes' Pods, and of the containers' shims.

@@ -99,7 +99,7 @@ kube_mistakes_clock() {
     trap kube_apiserver_back EXIT
     kube_apiserver_down
     kube_apiserver_up early
-    kube_wait 120 kube-apiserver kubectl --insecure-skip-tls-verify get --raw /readyz
+    kube_wait 120 kubelet-kn1 kubectl --insecure-skip-tls-verify get --raw /readyz
     check 'the status reports it and mentions the clock' wait_until 60 kube_mistakes_reports kn1 'not valid yet|clock'
     kube_mistakes_show kn1
     check 'existing traffic continues' kube_mistakes_traffic
@@ -111,15 +111,15 @@ kube_mistakes_clock() {
 
 # kube_mistakes_certificate: creates a certificate for the API server that is valid from an hour from now.
 kube_mistakes_certificate() {
-    local dir=$KUBE_DIR/pki
-    cp -- "$dir/apiserver.key" "$dir/early.key"
+    local dir
+    dir=$(kube_node_dir kn1)/kubernetes/pki
     mkdir -p "$dir/early"
     : >"$dir/early/index"
-    openssl req -new -key "$dir/early.key" -subj /CN=kube-apiserver -out "$dir/early.csr" 2>/dev/null
+    openssl req -new -key "$dir/apiserver.key" -subj /CN=kube-apiserver -out "$dir/early.csr" 2>/dev/null
     openssl ca -batch -notext -in "$dir/early.csr" -out "$dir/early.crt" -cert "$dir/ca.crt" -keyfile "$dir/ca.key" \
         -startdate "$(date -u -d '+1 hour' +%Y%m%d%H%M%SZ)" -enddate "$(date -u -d '+1 day' +%Y%m%d%H%M%SZ)" -outdir "$dir/early" \
         -config <(printf '[ca]\ndefault_ca=a\n[a]\ndatabase=%s\ndefault_md=sha256\nrand_serial=yes\npolicy=p\nx509_extensions=e\n[p]\ncommonName=supplied\n[e]\nsubjectAltName=IP:%s,IP:10.96.0.1\nextendedKeyUsage=serverAuth\n' \
-            "$dir/early/index" "$KUBE_CONTROL_ADDRESS") 2>/dev/null || die 'cannot create the certificate'
+            "$dir/early/index" "$(kube_node_address kn1)") 2>/dev/null || die 'cannot create the certificate'
 }
 
 kube_mistakes_rights() {
@@ -161,7 +161,7 @@ kube_mistakes_range() {
     check 'range of the nodes: the daemon ends and reports it' wait_until 20 kube_mistakes_refuses '10\.98\.0\.0/24'
     tail -n 1 "$(kube_log mistake)" | sed 's/^/      /'
     kube_mistakes_launch 10.96.0.0/15
-    check 'range of the Services: the status reports it' wait_until 20 kube_mistakes_warns "the cluster's Services (the API server's is 10.96.0.1)"
+    check 'range of the Services: the status reports it' wait_until 20 kube_mistakes_warns "the cluster's Services ($KUBE_SERVICE_RANGE)"
     stop_process "$(kube_pid mistake)" TERM 10 || true
     ip netns del "$KUBE_MISTAKE"
     check 'existing traffic continues' kube_mistakes_traffic
@@ -201,7 +201,7 @@ kube_mistakes_policy() {
         spec: {podSelector: {matchLabels: {pod: "near"}}, policyTypes: ["Ingress"],
             ingress: [{from: [{podSelector: {matchExpressions: [{key: "pod", operator: "Like", values: ["two"]}]}}]}]}}' |
         jq -Rc '{key: ("/registry/networkpolicies/weft-mistakes/odd" | @base64), value: @base64}' |
-        kube_control "${FETCH[@]}" --data-binary @- http://127.0.0.1:2379/v3/kv/put >/dev/null
+        kube_control "${FETCH[@]}" --data-binary @- "http://$KUBE_CONTROL_ADDRESS:2379/v3/kv/put" >/dev/null
     check 'the status reports the policy and the field' wait_until 30 kube_mistakes_reports kn1 'weft-mistakes/odd.*operator'
     kube_weft kn1 status --json | jq -r '.warnings[] | "      \(.)"'
     check 'an Event on the policy reports it' wait_until 60 kube_mistakes_policy_event

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The nodes of the Kubernetes lab: namespaces, containerd, kubelet and kube-proxy.
+# The nodes of the Kubernetes lab: namespaces, containerd and the kubelet.
 
 readonly KUBE_SNAPSHOTTER=overlayfs
 
@@ -38,22 +38,31 @@ kube_node_network_up() {
 
 # kube_node_up NODE: creates the node's mount namespace and starts its containerd.
 kube_node_up() {
-    local node=$1 dir plugin
+    local node=$1 dir plugin setting
     dir=$(kube_node_dir "$node")
     # These directories are empty after a reboot.
     rm -rf --one-file-system -- "$dir/run" "$dir/mounted"
-    mkdir -p "$dir"/{run,lib,log,etc-cni/net.d,opt/cni/bin,containerd,kubelet,volumeplugins,manifests}
+    mkdir -p "$dir"/{run,lib,log,etc-cni/net.d,etc,etc-work,kubernetes,sysctl,opt/cni/bin,containerd}
     mkdir -p "$dir/run/netns" "$dir/run/lock"
     for plugin in portmap loopback; do cp -- "/usr/lib/cni/$plugin" "$dir/opt/cni/bin/"; done
-    printf 'nameserver 10.96.0.10\n' >"$dir/resolv.conf"
-    # The mount needs a directory. If it did not exist before, it is removed in the end.
-    if [[ ! -d /etc/cni ]]; then mkdir /etc/cni && : >"$KUBE_DIR/made-etc-cni"; fi
+    # Programs on the node must not ask this machine's name server.
+    printf 'nameserver %s\n' "$KUBE_CONTROL_ADDRESS" >"$dir/etc/resolv.conf"
+    printf '127.0.0.1 localhost\n%s %s\n' "$(kube_node_address "$node")" "$node" >"$dir/etc/hosts"
+    # The kubelet would change these settings for the whole machine. It sees files that already have its values instead.
+    for setting in kernel.keys.root_maxbytes=25000000 kernel.keys.root_maxkeys=1000000 kernel.panic=10 \
+        kernel.panic_on_oops=1 vm.overcommit_memory=1 vm.panic_on_oom=0; do
+        printf '%s\n' "${setting#*=}" >"$dir/sysctl/${setting%=*}"
+    done
     # This process keeps the mount namespace alive. As on a host with systemd, mounts are shared within the node, so
     # that it sees the mounts of its Pods. They are not shared with this machine.
     # shellcheck disable=SC2016
     kube_start "holder-$node" nsenter --net="/run/netns/$(kube_node_ns "$node")" -- \
         unshare --mount --propagation private -- sh -euc '
+        mount -t overlay -o "lowerdir=/etc,upperdir=$1/etc,workdir=$1/etc-work" etc /etc
+        mkdir -p /etc/cni /etc/kubernetes
         mount --bind "$1/etc-cni" /etc/cni
+        mount --bind "$1/kubernetes" /etc/kubernetes
+        for file in "$1"/sysctl/*; do mount --bind "$file" "/proc/sys/$(basename "$file" | tr . /)"; done
         mount --bind "$1/opt" /opt
         mount --bind "$1/run" /run
         mount --bind "$1/lib" /var/lib
@@ -106,60 +115,14 @@ kube_cgroups_up() {
     done
 }
 
-# kube_kubelet_up NODE: starts the kubelet of a node.
+# kube_kubelet_up NODE: starts the kubelet as kubeadm's systemd unit does, as soon as kubeadm has written its files.
 kube_kubelet_up() {
-    local node=$1 dir
-    dir=$(kube_node_dir "$node")
-    cat >"$dir/kubelet.yaml" <<YAML
-apiVersion: kubelet.config.k8s.io/v1beta1
-kind: KubeletConfiguration
-containerRuntimeEndpoint: unix:///run/containerd/containerd.sock
-cgroupDriver: cgroupfs
-cgroupRoot: /weft-kube-$node
-failCgroupV1: false
-enforceNodeAllocatable: []
-failSwapOn: false
-oomScoreAdj: 0
-podLogsDir: /var/log/pods
-staticPodPath: $dir/manifests
-volumePluginDir: $dir/volumeplugins
-resolvConf: $dir/resolv.conf
-tlsCertFile: $KUBE_DIR/pki/$node.crt
-tlsPrivateKeyFile: $KUBE_DIR/pki/$node.key
-authentication:
-  anonymous: {enabled: false}
-  webhook: {enabled: false}
-  x509: {clientCAFile: $KUBE_DIR/pki/ca.crt}
-authorization: {mode: AlwaysAllow}
-imageGCHighThresholdPercent: 100
-imageGCLowThresholdPercent: 99
-imagePullCredentialsVerificationPolicy: NeverVerify
-evictionHard: {memory.available: "0%", nodefs.available: "0%", nodefs.inodesFree: "0%", imagefs.available: "0%"}
-nodeStatusUpdateFrequency: 5s
-maxPods: 200
-clusterDNS: [10.96.0.10]
-clusterDomain: cluster.local
-YAML
-    kube_start "kubelet-$node" nsenter --target "$(our_process "$(kube_pid "holder-$node")")" --mount --net -- \
-        "$(kube_bin)/kubelet" --config="$dir/kubelet.yaml" --kubeconfig="$dir/kubelet.kubeconfig" \
-        --root-dir="$dir/kubelet" --cert-dir="$dir/kubelet-pki" --hostname-override="$node" \
-        --node-ip="$(kube_families "$(kube_node_address "$node")" "$(kube_node_address6 "$node")")" --v=1
-}
-
-# kube_proxy_up NODE: starts the kube-proxy of a node.
-kube_proxy_up() {
-    local node=$1 dir
-    dir=$(kube_node_dir "$node")
-    cat >"$dir/proxy.yaml" <<YAML
-apiVersion: kubeproxy.config.k8s.io/v1alpha1
-kind: KubeProxyConfiguration
-mode: ${WEFT_KUBE_PROXY_MODE:-nftables}
-clientConnection: {kubeconfig: $KUBE_DIR/admin.kubeconfig}
-clusterCIDR: $(kube_families "$KUBE_POD_RANGE" "$KUBE_POD_RANGE6")
-hostnameOverride: $node
-oomScoreAdj: 0
-conntrack: {maxPerCore: 0, min: 0, tcpEstablishedTimeout: 0s, tcpCloseWaitTimeout: 0s}
-YAML
-    kube_start "kube-proxy-$node" nsenter --target "$(our_process "$(kube_pid "holder-$node")")" --mount --net -- \
-        "$(kube_bin)/kube-proxy" --config="$dir/proxy.yaml"
+    # shellcheck disable=SC2016
+    kube_start "kubelet-$1" nsenter --target "$(our_process "$(kube_pid "holder-$1")")" --mount --net -- sh -c '
+        until [ -s /var/lib/kubelet/config.yaml ] && [ -s /var/lib/kubelet/kubeadm-flags.env ] &&
+            ls /etc/kubernetes/*kubelet.conf >/dev/null 2>&1; do sleep 0.2; done
+        . /var/lib/kubelet/kubeadm-flags.env
+        exec "$1" --bootstrap-kubeconfig=/etc/kubernetes/bootstrap-kubelet.conf --kubeconfig=/etc/kubernetes/kubelet.conf \
+            --config=/var/lib/kubelet/config.yaml $KUBELET_KUBEADM_ARGS --hostname-override="$2" --cgroup-root="/weft-kube-$2" --node-ip="$3"' \
+        sh "$(kube_bin)/kubelet" "$1" "$(kube_families "$(kube_node_address "$1")" "$(kube_node_address6 "$1")")"
 }

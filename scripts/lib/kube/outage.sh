@@ -41,7 +41,7 @@ kube_outage() {
     victim=$(kube_outage_address kn2 victim) || victim=127.0.0.1
     check '... with a network' wait_until 60 kube_outage_reached weft-outage client kn1 "$victim"
     check '... and with its policy' kube_outage_refused near "$victim"
-    rm -f -- "$(kube_node_dir kn1)/manifests/newcomer.json"
+    rm -f -- "$(kube_node_dir kn1)/kubernetes/manifests/newcomer.json"
     check 'the address of a deleted static Pod is released' wait_until 90 kube_address_free kn1 "$newcomer"
     check 'the policy is still in force' kube_outage_refused near "$far"
     say "      the API server stays down for another $((ended - SECONDS > 0 ? ended - SECONDS : 0)) s"
@@ -93,7 +93,7 @@ kube_outage_refused() { ! kube_outage_reached weft-outage "$1" kn1 "$2"; }
 # kube_outage_static NODE: creates a static Pod, by a file in the kubelet's directory.
 kube_outage_static() {
     kube_pod_json newcomer "$1" | jq '.metadata.namespace = "weft-static" | del(.spec.nodeName)' \
-        >"$(kube_node_dir "$1")/manifests/newcomer.json"
+        >"$(kube_node_dir "$1")/kubernetes/manifests/newcomer.json"
 }
 
 kube_outage_static_address() {

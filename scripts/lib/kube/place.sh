@@ -3,16 +3,18 @@
 # The names, addresses and directories of the Kubernetes lab, and functions that run commands in its namespaces.
 #
 # All files are in KUBE_DIR, and all namespaces are named weft-kube-*. Each node has a network and a mount namespace. It
-# has its own /run, /var/lib, /var/log, /etc/cni and /opt, so both nodes can use the paths of the manifest. All mounts
+# has its own /run, /var/lib, /var/log, /etc and /opt, so all nodes can use the paths of the manifest. All mounts
 # disappear with the namespace.
 
 readonly KUBE_DIR=/var/tmp/weft-kube
-readonly KUBE_NODES=(kn1 kn2)
+# `up` writes these two files.
+read -ra KUBE_NODES <<<"$(cat "$KUBE_DIR/nodes" 2>/dev/null || echo kn1 kn2)"
+KUBE_POD_RANGE=$(cat "$KUBE_DIR/pod-range" 2>/dev/null || echo 10.32.0.0/12)
 readonly KUBE_SWITCH=weft-kube-net
+# The address of the switch, at which etcd runs and from which kubectl is used.
 readonly KUBE_CONTROL_ADDRESS=10.98.0.254
-readonly KUBE_API=https://$KUBE_CONTROL_ADDRESS:6443
+readonly KUBE_API=https://10.98.0.1:6443
 readonly KUBE_SERVICE_RANGE=10.96.0.0/16
-readonly KUBE_POD_RANGE=10.32.0.0/12
 # These are also used with --dual-stack.
 readonly KUBE_CONTROL_ADDRESS6=fd98::fe
 readonly KUBE_SERVICE_RANGE6=fd96::/112
@@ -34,7 +36,7 @@ kube_families() { if kube_dual; then printf '%s,%s\n' "$1" "$2"; else printf '%s
 kube_log() { printf '%s/log/%s\n' "$KUBE_DIR" "$1"; }
 kube_pid() { printf '%s/pid/%s\n' "$KUBE_DIR" "$1"; }
 
-# kube_control COMMAND...: runs a command in the network namespace of the control plane.
+# kube_control COMMAND...: runs a command in the network namespace of the switch.
 kube_control() { nsenter --net="/run/netns/$KUBE_SWITCH" -- "$@"; }
 
 # kube_on NODE COMMAND...: runs a command in the namespaces of a node.
@@ -53,7 +55,11 @@ kube_start() {
     remember_process "$(kube_pid "$name")" "$!"
 }
 
-kubectl() { kube_control "$(kube_bin)/kubectl" --kubeconfig "$KUBE_DIR/admin.kubeconfig" "$@"; }
+# kube_admin COMMAND...: runs a command as the cluster's administrator, with kubectl and helm in the PATH.
+kube_admin() { kube_control env "PATH=$(kube_bin):$PATH" "HOME=$KUBE_DIR" "KUBECONFIG=$KUBE_DIR/admin.kubeconfig" "$@"; }
+kubectl() { kube_admin kubectl "$@"; }
+helm() { kube_admin helm --namespace "$KUBE_WEFT_NAMESPACE" "$@"; }
+in_system() { kubectl --namespace "$KUBE_WEFT_NAMESPACE" "$@"; }
 
 # kube_wait SECONDS NAME COMMAND...: repeats COMMAND until it succeeds. After SECONDS, prints the end of the log of the
 # process NAME and ends the script.

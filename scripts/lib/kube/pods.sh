@@ -72,7 +72,7 @@ readonly FETCH=(curl --silent --show-error --fail --max-time 5)
 # kube_pod_json NAME NODE [JSON]: prints a Pod that serves HTTP on port 8080. JSON has additional fields for its spec
 # and its port.
 kube_pod_json() {
-    jq -n --arg name "$1" --arg node "$2" --arg image "$KUBE_AGNHOST_IMAGE" --argjson more "${3:-{\}}" '{
+    jq -n --arg name "$1" --arg node "$2" --arg image "$KUBE_TEST_IMAGE" --argjson more "${3:-{\}}" '{
         apiVersion: "v1", kind: "Pod", metadata: {name: $name, labels: {pod: $name}},
         spec: ({nodeName: $node, terminationGracePeriodSeconds: 1, containers: [{
             name: "agnhost", image: $image, args: ["netexec", "--http-port=8080", "--udp-port=-1"],

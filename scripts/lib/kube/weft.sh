@@ -4,12 +4,17 @@
 # kube_weft_up: installs Weft with the manifest in deploy/, and waits until all nodes are Ready.
 kube_weft_up() {
     say "Installing Weft with deploy/kubernetes/weft.yaml"
-    "$WEFT_BIN_DIR/weft" secret new >"$KUBE_DIR/secret"
-    kubectl --namespace "$KUBE_WEFT_NAMESPACE" create secret generic weft --from-file="secret=$KUBE_DIR/secret" >/dev/null
-    sed -e "s|^  ipalloc-range: .*|  ipalloc-range: \"$(kube_families "$KUBE_POD_RANGE" "$KUBE_POD_RANGE6")\"|" \
-        -e "s|^  trusted-subnets: .*|  trusted-subnets: \"${WEFT_TRUSTED_SUBNETS:-}\"|" \
+    kube_secret weft
+    sed -e "s|^  trusted-subnets: .*|  trusted-subnets: \"${WEFT_TRUSTED_SUBNETS:-}\"|" \
         -e "s|^  plain-routes: .*|  plain-routes: \"${WEFT_PLAIN_ROUTES:-on}\"|" \
         "$WEFT_REPO/deploy/kubernetes/weft.yaml" | kubectl apply -f - >/dev/null
+    kube_weft_wait
+}
+
+# kube_secret NAME: creates a Secret with a new secret.
+kube_secret() { "$WEFT_BIN_DIR/weft" secret new | in_system create secret generic "$1" --from-file=secret=/dev/stdin >/dev/null; }
+
+kube_weft_wait() {
     if ! kubectl --namespace "$KUBE_WEFT_NAMESPACE" rollout status daemonset/weft --timeout=180s >/dev/null; then
         kubectl --namespace "$KUBE_WEFT_NAMESPACE" describe pods --selector app.kubernetes.io/name=weft | tail -n 40 >&2
         kubectl --namespace "$KUBE_WEFT_NAMESPACE" logs --selector app.kubernetes.io/name=weft --all-containers --prefix --tail 10 >&2 || true

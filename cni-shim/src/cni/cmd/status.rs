@@ -7,23 +7,21 @@ use crate::cni::error::{CniError, Code};
 ///
 /// # Errors
 /// [`Code::UNAVAILABLE`] if the daemon cannot assign addresses yet, with the reason.
-/// [`Code::IMPAIRED`] if, in addition, no traffic passes between hosts, because the daemon or its
-/// data plane has stopped.
+/// [`Code::IMPAIRED`] if existing Pods may be affected too, for example because the daemon has stopped.
 pub async fn run(call: &Call) -> Result<(), CniError> {
     let status = call
         .client
         .status()
         .await
         .map_err(|error| CniError::new(Code::IMPAIRED, error.to_string()))?;
-    if status.ready {
+    if status.ready || status.kubernetes.as_ref().is_some_and(|it| it.serves_pods) {
         return Ok(());
     }
     let details = status.warnings.join("; ");
-    // The daemon has addresses and still is not ready: its data plane has stopped.
     if status.ipam.state == "ready" {
         return Err(CniError::new(
             Code::IMPAIRED,
-            "the data plane of weft has stopped: restart the weft daemon",
+            "weft has addresses, but cannot serve Pods: see `weft status`",
         )
         .details(details));
     }

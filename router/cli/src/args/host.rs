@@ -67,6 +67,21 @@ pub(crate) struct SetupCniArgs {
     pub(crate) ip_masq: Option<Switch>,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct UninstallArgs {
+    /// Disconnect the attached Pods
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Data directory of the node [default: as for launch]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: Option<String>,
+    /// Name of the bridge [default: as for launch]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) bridge: Option<String>,
+    #[command(flatten)]
+    pub(crate) dirs: CniDirs,
+}
+
 /// The directories of a container runtime.
 #[derive(Debug, Args)]
 pub(crate) struct CniDirs {

@@ -63,6 +63,9 @@ impl ApiMode {
                 AttachDecision::Wait(why)
             };
         }
+        if let Some(doubt) = self.doubt() {
+            return AttachDecision::Wait(doubt.to_owned());
+        }
         let listed = NEEDED.iter().all(|resource| self.watches.is_listed(*resource));
         let (Some(namespace), Some(name)) = (&request.namespace, &request.pod) else {
             // The request is not for a Pod of the cluster.

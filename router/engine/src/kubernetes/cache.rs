@@ -3,13 +3,17 @@
 //! Only the relevant fields of each object are kept. So the file is small and rarely changes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use weft_effects::kubernetes::{Object, ObjectId, Resource};
 use weft_gossip::ObjectKey;
 
+use super::belonging::Home;
 use super::pods::{KnownPod, PodKey};
+use crate::policy::hosts::HostAddresses;
 use crate::policy::parse::{NAMESPACE, POLICY, PolicyObject, PolicySet, read_value};
 
 /// The saved state of the Kubernetes API.
@@ -22,6 +26,11 @@ pub struct SavedKubernetes {
     pods: Vec<(PodKey, KnownPod)>,
     /// The peers that Nodes have named, by full name, each with the name of its Node.
     pub(super) peers: BTreeMap<String, String>,
+    /// The addresses of the Nodes, by the full names of their peers.
+    #[serde(default)]
+    pub(super) addresses: BTreeMap<String, Vec<IpAddr>>,
+    #[serde(default)]
+    pub(super) home: Home,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -66,15 +75,23 @@ pub(super) struct Cache {
     pub(super) namespaces: BTreeMap<ObjectId, ApiObject>,
     pub(super) policies: BTreeMap<ObjectId, ApiObject>,
     pub(super) pods: BTreeMap<PodKey, KnownPod>,
+    pub(super) hosts: Arc<[HostAddresses]>,
     /// The valid namespaces and policies, as of the last [`Cache::update_policy_set`].
     pub(super) policy_set: PolicySet,
 }
 
 impl Cache {
-    /// Updates `policy_set`. Call this after changes of namespaces or policies.
+    /// Returns the identity of the cluster: the UID of the namespace `kube-system`.
+    pub(super) fn cluster(&self) -> Option<&String> {
+        let id = ObjectId { namespace: String::new(), name: "kube-system".to_owned() };
+        self.namespaces.get(&id).map(|namespace| &namespace.uid)
+    }
+
+    /// Updates `policy_set`. Call this after changes of namespaces, policies or hosts.
     pub(super) fn update_policy_set(&mut self) {
         let all = self.namespaces.values().chain(self.policies.values());
-        self.policy_set = PolicySet::new(all.filter_map(|object| object.object.as_ref()));
+        self.policy_set = PolicySet::new(all.filter_map(|object| object.object.as_ref()))
+            .with_hosts(self.hosts.clone());
     }
 
     pub(super) fn restored(saved: SavedKubernetes) -> Self {
@@ -109,7 +126,7 @@ impl Cache {
             namespaces: all(&self.namespaces),
             policies: all(&self.policies),
             pods: self.pods.clone().into_iter().collect(),
-            peers: BTreeMap::new(),
+            ..SavedKubernetes::default()
         }
     }
 

@@ -9,6 +9,8 @@
 //! | `pods` | labels and ports of attached Pods |
 //! | `attach_queue` | requests for addresses that wait for data from the API |
 //! | `deleted_nodes` | removal of nodes from the ring after their Node was deleted |
+//! | `belonging` | state of another cluster, or of a node that was removed |
+//! | `isolation` | whether this node is cut off from the others |
 //! | `node_status` | the status of this node in the API |
 //! | `status` | status, warnings and metrics |
 //!
@@ -16,8 +18,10 @@
 //! known state stays in force until an update arrives, so an unreachable API server changes nothing here.
 
 mod attach_queue;
+mod belonging;
 mod cache;
 mod deleted_nodes;
+mod isolation;
 mod node_status;
 mod nodes;
 mod pods;
@@ -31,7 +35,7 @@ use std::time::Duration;
 
 use tracing::info;
 use weft_api::attach::Attachment;
-use weft_effects::kubernetes::{Event, Resource};
+use weft_effects::kubernetes::{ClusterRanges, Event, Resource};
 use weft_gossip::{Connector, DiskWrite, Node, Time};
 
 use super::output::Output;
@@ -39,9 +43,11 @@ use super::policy::parse::PolicySet;
 use super::settings::{KubernetesSettings, Settings};
 use crate::saved::Kind;
 use attach_queue::AttachQueue;
+use belonging::Belonging;
 use cache::Cache;
 pub use cache::SavedKubernetes;
 use deleted_nodes::NodePeers;
+use isolation::Isolation;
 use node_status::NodeStatus;
 use nodes::Nodes;
 use policies::PolicyWarnings;
@@ -58,6 +64,9 @@ pub struct ApiMode {
     cache: Cache,
     watches: Watches,
     nodes: Nodes,
+    cluster_ranges: ClusterRanges,
+    belonging: Belonging,
+    isolation: Isolation,
     node_peers: NodePeers,
     attach_queue: AttachQueue,
     node_status: NodeStatus,
@@ -78,16 +87,26 @@ impl ApiMode {
     pub(super) fn new(
         node_settings: &Arc<Settings>,
         saved: Option<SavedKubernetes>,
+        has_ring: bool,
         now: Time,
     ) -> Option<Self> {
-        let saved = saved.unwrap_or_default();
+        let mut saved = saved.unwrap_or_default();
+        let node_peers = NodePeers::restored(&saved.peers);
+        let nodes = Nodes::restored(std::mem::take(&mut saved.addresses));
+        let mut home = std::mem::take(&mut saved.home);
+        let cache = Cache::restored(saved);
+        // Releases before 0.3.0 saved it only with the namespaces.
+        home.cluster = home.cluster.or_else(|| cache.cluster().cloned());
         Some(Self {
             settings: node_settings.kubernetes.clone()?,
             node_settings: node_settings.clone(),
-            node_peers: NodePeers::restored(&saved.peers),
-            cache: Cache::restored(saved),
+            node_peers,
+            cache,
             watches: Watches::new(now),
-            nodes: Nodes::default(),
+            nodes,
+            cluster_ranges: ClusterRanges::default(),
+            belonging: Belonging::new(home, has_ring),
+            isolation: Isolation::default(),
             attach_queue: AttachQueue::default(),
             node_status: NodeStatus::default(),
             policy_warnings: PolicyWarnings::default(),
@@ -178,6 +197,7 @@ impl ApiMode {
                 self.cache.delete(resource, &id);
                 changed.add(resource);
             }
+            Event::Ranges(ranges) => self.cluster_ranges = ranges,
             Event::Watching(resource) => self.watches.watching(resource, seconds, now),
             Event::Failing { resource, why, answered } => {
                 self.watches.failing(resource, why, answered, seconds, now);
@@ -226,6 +246,8 @@ impl ApiMode {
         self.save_at.take()?;
         let mut saved = self.cache.saved();
         saved.peers = self.node_peers.saved();
+        saved.addresses = self.nodes.addresses.clone();
+        saved.home = self.belonging.home.clone();
         let bytes = serde_json::to_vec(&saved);
         Some(bytes.expect("invariant: maps of strings and numbers are always JSON"))
     }

@@ -1,18 +1,35 @@
-//! Publishes the status of this node to the Kubernetes API: its mesh name, and whether Pods have a network here.
+//! Publishes the status of this node to the Kubernetes API: its mesh name, whether Pods have a network here, and its
+//! warnings.
 //!
 //! The status is published only when this node knows a ring, because its mesh name on the Node tells other nodes that a
 //! ring may exist. There is one exception. If the Node still has the name of a peer that ran on this host before, the
 //! name is replaced at once. Otherwise other nodes would wait for that peer.
 
-use weft_effects::kubernetes::StatusUpdate;
-use weft_gossip::Node;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use weft_api::problem::{Code, Problem};
+use weft_effects::kubernetes::{ObjectId, Resource, StatusUpdate};
+use weft_gossip::{Node, Time};
 
 use super::ApiMode;
 use crate::output::Output;
 
+/// The interval at which the warnings are read. One that does not last that long is not published.
+const PROBLEMS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The time after which changed texts are published although the codes are the same. Many contain a time or a count.
+const TEXT_INTERVAL: Duration = Duration::from_secs(600);
+
 /// The last published status.
 #[derive(Debug, Default)]
-pub(super) struct NodeStatus(Option<StatusUpdate>);
+pub(super) struct NodeStatus {
+    update: Option<StatusUpdate>,
+    /// The codes of the last reading, and its time.
+    read: Option<(BTreeSet<&'static str>, Time)>,
+    /// The published codes, and the time.
+    published: Option<(Vec<&'static str>, Time)>,
+}
 
 impl ApiMode {
     /// Returns whether this node's Node has the name of another peer.
@@ -24,7 +41,7 @@ impl ApiMode {
     /// Publishes the status if it has changed. `why_not_serving` is the reason for which this node cannot serve Pods.
     pub(crate) fn publish_node_status(&mut self, gossip: &Node, why_not_serving: Option<String>) {
         let name = self.node_settings.name.to_string();
-        if !gossip.knows_ring() && !self.node_names_other_peer(&name) {
+        if self.doubt().is_some() || !gossip.knows_ring() && !self.node_names_other_peer(&name) {
             return;
         }
         let update = StatusUpdate::Node {
@@ -32,9 +49,44 @@ impl ApiMode {
             message: why_not_serving
                 .unwrap_or_else(|| "Weft assigns addresses and enforces policies".to_owned()),
         };
-        if self.node_status.0.as_ref() != Some(&update) {
-            self.node_status.0 = Some(update.clone());
+        if self.node_status.update.as_ref() != Some(&update) {
+            self.node_status.update = Some(update.clone());
             self.outputs.push_back(Output::Kubernetes(update));
         }
+    }
+
+    /// Returns whether [`Self::publish_problems`] is due.
+    pub(crate) fn wants_problems(&self, now: Time) -> bool {
+        self.node_status.read.as_ref().is_none_or(|(_, at)| now.since(*at) >= PROBLEMS_INTERVAL)
+    }
+
+    /// Publishes the first warning of each code as a condition and an Event of the Node.
+    pub(crate) fn publish_problems(&mut self, problems: &[Problem], now: Time) {
+        let first = |code: &Code| Some((code.as_str(), problems.iter().find(|it| it.is(*code))?));
+        let mut found: Vec<_> = Code::ALL.iter().filter_map(first).collect();
+        let read = found.iter().map(|(code, _)| *code).collect();
+        let Some((before, _)) = self.node_status.read.replace((read, now)) else { return };
+        found.retain(|(code, _)| before.contains(code));
+        let codes: Vec<_> = found.iter().map(|(code, _)| *code).collect();
+        let is_fresh =
+            |(known, at): &(Vec<_>, Time)| *known == codes && now.since(*at) < TEXT_INTERVAL;
+        let Some(own) =
+            self.own_node().filter(|_| !self.node_status.published.as_ref().is_some_and(is_fresh))
+        else {
+            return;
+        };
+        let (id, uid) =
+            (ObjectId { namespace: String::new(), name: own.name.clone() }, own.uid.clone());
+        let events = found.iter().map(|(reason, problem)| StatusUpdate::Warning {
+            resource: Resource::Nodes,
+            id: id.clone(),
+            uid: Some(uid.clone()),
+            reason,
+            message: problem.message.clone(),
+        });
+        let condition =
+            StatusUpdate::Problems(found.iter().map(|(_, problem)| (*problem).clone()).collect());
+        self.outputs.extend(events.chain([condition]).map(Output::Kubernetes));
+        self.node_status.published = Some((codes, now));
     }
 }

@@ -10,10 +10,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use weft_crypto::PeerName;
-use weft_effects::kubernetes::NodeInfo;
+use weft_effects::kubernetes::{ClusterRanges, NodeInfo};
 use weft_gossip::{Connector, Node, Time};
 
 use super::ApiMode;
+use crate::policy::hosts::HostAddresses;
 
 /// The maximum number of Nodes that a warning names.
 const MAX_NAMED: usize = 3;
@@ -27,11 +28,19 @@ pub(super) struct Nodes {
     target_count: Option<usize>,
     /// Unreachable peers that may have a ring, each with the name of its Node.
     pub(super) unreachable_peers: Vec<(PeerName, String)>,
+    /// The addresses of the Nodes, by the full names of their peers. Before the first list, they are those on disk.
+    pub(super) addresses: BTreeMap<String, Vec<IpAddr>>,
+    /// Whether the hosts of the policies are up to date.
+    pub(super) are_hosts_known: bool,
 }
 
 impl Nodes {
+    pub(super) fn restored(addresses: BTreeMap<String, Vec<IpAddr>>) -> Self {
+        Self { addresses, ..Self::default() }
+    }
+
     /// Returns all Nodes except this node's own.
-    fn others<'a>(&'a self, own: &'a str) -> impl Iterator<Item = &'a NodeInfo> {
+    pub(super) fn others<'a>(&'a self, own: &'a str) -> impl Iterator<Item = &'a NodeInfo> {
         self.listed.iter().flat_map(BTreeMap::values).filter(move |node| node.name != own)
     }
 }
@@ -49,7 +58,29 @@ impl ApiMode {
             .filter_map(|node| Some((node.peer.as_ref()?.parse().ok()?, node.name.as_str())))
     }
 
-    /// Returns a warning for each range that contains addresses of Nodes or of the API server's Service.
+    /// Notes that the addresses of hosts in the mesh may have changed.
+    pub(crate) fn doubt_hosts(&mut self) {
+        self.nodes.are_hosts_known = false;
+    }
+
+    /// Tells the policies the addresses of all hosts, if they have changed.
+    pub(crate) fn update_hosts(&mut self, gossip: &Node) {
+        if std::mem::replace(&mut self.nodes.are_hosts_known, true) {
+            return;
+        }
+        let hosts = self.nodes.addresses.iter().filter_map(|(node, outside)| {
+            let inside = gossip.host_addresses(node.parse().ok()?);
+            Some(HostAddresses { node: node.clone(), outside: outside.clone(), inside })
+        });
+        let hosts = hosts.collect();
+        if self.cache.hosts != hosts {
+            self.cache.hosts = hosts;
+            self.cache.update_policy_set();
+            self.changed = true;
+        }
+    }
+
+    /// Returns a warning for each range that overlaps the Nodes or the Services, or that kube-proxy does not know.
     pub(super) fn overlaps(&self, ranges: &[IpNet]) -> Vec<String> {
         let mut lines = Vec::new();
         for range in ranges {
@@ -68,7 +99,22 @@ impl ApiMode {
                      not reach ({named}{more}): set another --ipalloc-range"
                 ));
             }
-            if let Some(service) = self.settings.service.filter(|ip| range.contains(ip)) {
+            let ClusterRanges { proxy, services, .. } = &self.cluster_ranges;
+            let known = proxy.iter().find(|known| known.addr().is_ipv4() == range.addr().is_ipv4());
+            if let Some(known) = known.filter(|known| !known.contains(range)) {
+                lines.push(format!(
+                    "kube-proxy expects Pods in {known}, but they are in {range}, so policies do not recognise Pods \
+                     that use a Service: set clusterCIDR in the ConfigMap kube-proxy to {range}, and restart kube-proxy"
+                ));
+            }
+            if let Some(services) =
+                services.iter().find(|it| it.contains(range) || range.contains(*it))
+            {
+                lines.push(format!(
+                    "the range {range} overlaps the cluster's Services ({services}), so some of them cannot be \
+                     reached: set another --ipalloc-range"
+                ));
+            } else if let Some(service) = self.settings.service.filter(|ip| range.contains(ip)) {
                 lines.push(format!(
                     "the range {range} overlaps the cluster's Services (the API server's is \
                      {service}): set another --ipalloc-range"
@@ -85,6 +131,14 @@ impl ApiMode {
         connector: &mut Connector,
         now: Time,
     ) {
+        let addresses =
+            nodes.iter().filter_map(|node| Some((node.peer.clone()?, node.addresses.clone())));
+        let addresses = addresses.collect();
+        if self.nodes.addresses != addresses {
+            self.nodes.addresses = addresses;
+            self.doubt_hosts();
+            self.save_later(now);
+        }
         let nodes = nodes.into_iter().map(|node| (node.name.clone(), node)).collect();
         self.nodes.listed = Some(nodes);
         let port = self.node_settings.port;

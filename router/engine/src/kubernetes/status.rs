@@ -22,14 +22,14 @@ pub struct KubernetesMetrics {
 
 impl ApiMode {
     /// Returns the part of `weft status` about the Kubernetes API.
-    pub(crate) fn status(&self) -> View {
+    pub(crate) fn status(&self, serves_pods: bool) -> View {
         let (health, since, detail) = self.watches.summary();
         let state = match health {
             Health::Watching => KubernetesState::Watching,
             Health::Unreachable => KubernetesState::Away,
             Health::Failing => KubernetesState::Failing,
         };
-        View { node: self.settings.node.clone(), state, since: utc(since), detail }
+        View { serves_pods, node: self.settings.node.clone(), state, since: utc(since), detail }
     }
 
     /// Returns warnings for the operator.
@@ -51,6 +51,8 @@ impl ApiMode {
             let text = format!("the Kubernetes API {state} since {since}: {detail}; {known}");
             warnings.push(Code::KubernetesApi.with(text));
         }
+        warnings.extend(Code::Isolated.each(self.isolation()));
+        warnings.extend(Code::KubernetesNode.each(self.doubt()));
         let node = &self.settings.node;
         match &self.nodes.listed {
             Some(nodes) if nodes.is_empty() => warnings.push(Code::KubernetesNode.with(

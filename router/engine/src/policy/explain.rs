@@ -11,6 +11,7 @@ use weft_policy::{
 };
 
 use super::Policy;
+use super::hosts::HostAddresses;
 use crate::naming::find_pod;
 
 impl Policy {
@@ -48,18 +49,20 @@ impl Policy {
     /// Explains the decision about a connection (`weft policy explain`), according to the policies that this node
     /// knows.
     pub fn explain(&self, query: &ExplainQuery) -> Result<Explanation, ErrorBody> {
-        explain(&self.ordered.cluster, &self.settings.ranges, query)
+        explain(&self.ordered.cluster, &self.settings.ranges, &self.hosts, query)
     }
 }
 
 fn explain(
     cluster: &Cluster,
     ranges: &[IpNet],
+    hosts: &[HostAddresses],
     query: &ExplainQuery,
 ) -> Result<Explanation, ErrorBody> {
     let invalid = |message: String| ErrorBody { code: ErrorCode::Invalid, message };
     let (source, destination) =
         (find_endpoint(cluster, &query.from)?, find_endpoint(cluster, &query.to)?);
+    let source = as_sent(source, destination, hosts);
     let (source, destination) = (towards(source, destination), towards(destination, source));
     let port: PortSpec =
         query.port.parse().map_err(|e| invalid(format!("invalid port \"{}\": {e}", query.port)))?;
@@ -96,6 +99,24 @@ fn explain(
             "decided by the policies of each receiving Pod: give one as --to".to_owned();
     }
     Ok(explanation)
+}
+
+/// Returns the source that a Pod sees if `source` is the address of a host.
+fn as_sent<'a>(
+    source: Endpoint<'a>,
+    destination: Endpoint<'_>,
+    hosts: &[HostAddresses],
+) -> Endpoint<'a> {
+    let (Endpoint::Address(address), Endpoint::Pod(pod) | Endpoint::PodAt(pod, _)) =
+        (source, destination)
+    else {
+        return source;
+    };
+    match hosts.iter().find_map(|host| Some((host, host.source_for(address)?))) {
+        Some((host, _)) if pod.node.as_ref() == Some(&host.node) => Endpoint::OwnNode,
+        Some((_, inside)) => Endpoint::Address(inside),
+        None => source,
+    }
 }
 
 /// Returns whether packets to the address can have several receivers.
@@ -193,7 +214,7 @@ spec: {podSelector: {matchLabels: {app: web}}, ingress: [{ports: [{port: 80}]}]}
         let [from, to, port] = [from, to, port].map(str::to_owned);
         cluster.pods[1].mac = Some([0x0a, 0x58, 10, 0, 0, 2]);
         let ranges = ["10.0.0.0/24".parse().unwrap()];
-        let explanation = explain(&cluster, &ranges, &ExplainQuery { from, to, port });
+        let explanation = explain(&cluster, &ranges, &[], &ExplainQuery { from, to, port });
         let text =
             |e: Explanation| format!("{}: {}; {}", e.verdict, e.egress.reason, e.ingress.reason);
         explanation.map(text).map_err(|error| error.message)

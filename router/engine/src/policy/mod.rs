@@ -5,6 +5,7 @@
 //! | `objects` | shared policies and namespaces |
 //! | `parse` | parses them, also those from the Kubernetes API |
 //! | `pods` | the Pods of all nodes, as policies see them |
+//! | `hosts` | the addresses by which policies know hosts |
 //! | `names` | the names that nodes with limited namespaces may give to Pods |
 //! | `explain` | which policy decides about a connection |
 //!
@@ -12,6 +13,7 @@
 //! the Pod's rules are in force.
 
 mod explain;
+pub(super) mod hosts;
 mod names;
 mod objects;
 pub(super) mod parse;
@@ -35,6 +37,7 @@ use super::orders::Orders;
 use super::output::{Caller, HeldReply, Output};
 use super::settings::Settings;
 use crate::saved::Kind;
+use hosts::HostAddresses;
 use objects::Objects;
 use parse::PolicySet;
 use pods::{RemotePods, pod_info};
@@ -46,6 +49,8 @@ pub struct Policy {
     objects: Objects,
     /// The Pods of other nodes.
     remote_pods: RemotePods,
+    /// The hosts that the ordered policies know.
+    hosts: Arc<[HostAddresses]>,
     /// The keys of this node's Pods that cannot be published.
     unpublished: BTreeSet<String>,
     /// The newest state that was ordered to be enforced.
@@ -84,6 +89,7 @@ impl Policy {
             settings,
             objects: Objects::default(),
             remote_pods: RemotePods::default(),
+            hosts: Arc::default(),
             unpublished: BTreeSet::new(),
             ordered: Arc::default(),
             orders: Orders::default(),
@@ -142,7 +148,9 @@ impl Policy {
     ) {
         let others = self.remote_pods.groups();
         let mut cluster = Cluster { pods, others, ..Cluster::default() };
-        policy_set.unwrap_or(&self.objects.policy_set).apply_to(&mut cluster);
+        let policy_set = policy_set.unwrap_or(&self.objects.policy_set);
+        policy_set.apply_to(&mut cluster);
+        self.hosts = policy_set.hosts.clone();
         let state = PolicyState { cluster, node: self.settings.name.to_string(), ports, gateway };
         if *self.ordered != state {
             self.ordered = Arc::new(state);

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use super::hosts::{HostAddresses, add_aliases};
 use serde_json::Value;
 use weft_api::policy::ObjectName;
 use weft_gossip::{ObjectKey, ObjectView};
@@ -38,6 +39,7 @@ impl PolicyObject {
 pub(crate) struct PolicySet {
     namespaces: Arc<Namespaces>,
     policies: Arc<Policies>,
+    pub(super) hosts: Arc<[HostAddresses]>,
 }
 
 impl PolicySet {
@@ -54,7 +56,19 @@ impl PolicySet {
                 }
             }
         }
-        Self { namespaces: Arc::new(namespaces), policies: Arc::new(policies) }
+        Self {
+            namespaces: Arc::new(namespaces),
+            policies: Arc::new(policies),
+            hosts: Arc::default(),
+        }
+    }
+
+    /// Lets the policies recognise these hosts by all their addresses.
+    pub(crate) fn with_hosts(mut self, hosts: Arc<[HostAddresses]>) -> Self {
+        Arc::make_mut(&mut self.policies)
+            .values_mut()
+            .for_each(|policy| add_aliases(policy, &hosts));
+        Self { hosts, ..self }
     }
 
     /// Replaces the namespaces and policies of `cluster` with these.

@@ -1,6 +1,7 @@
 //! Tests of API mode without an API server.
 
 mod attach_queue;
+mod belonging;
 mod deleted_nodes;
 mod policies;
 mod ring;
@@ -24,7 +25,8 @@ fn founder_in_api_mode(restored: Restored) -> Engine {
 fn in_api_mode(n: u8, init: Init, restored: Restored) -> Engine {
     let mut engine = engine_with(n, init, restored, |settings| {
         settings.launch_peers = BTreeSet::new();
-        settings.kubernetes = Some(KubernetesSettings { node: format!("n{n}"), service: None });
+        settings.kubernetes =
+            Some(KubernetesSettings { node: format!("n{n}"), service: None, pod: None });
     });
     engine.set_clock(1_786_042_538_000, at(0));
     engine
@@ -40,6 +42,7 @@ fn node(n: u8, peer: Option<u8>) -> NodeInfo {
         uid: format!("uid-{n}"),
         addresses: vec![format!("10.0.0.{n}").parse().unwrap()],
         peer: peer.map(|peer| identity(peer).name().to_string()),
+        is_ready: false,
     }
 }
 

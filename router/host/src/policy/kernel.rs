@@ -489,3 +489,12 @@ fn ip_of(address: nix::sys::socket::SockaddrStorage) -> Option<IpAddr> {
     let four = address.as_sockaddr_in().map(|address| IpAddr::from(address.ip()));
     four.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::from(address.ip())))
 }
+
+/// Deletes all of Weft's tables without a daemon.
+pub(crate) fn remove_tables() -> Result<(), NftError> {
+    // This fails if the kernel has no tables of this family.
+    let _ = transaction::run(&crate::tables::PLAIN_ROUTES.deletion().to_string());
+    transaction::run(
+        &[&POLICIES, &PORTS, &MASQUERADE, &VXLAN].map(|id| id.deletion().to_string()).concat(),
+    )
+}

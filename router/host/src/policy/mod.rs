@@ -49,6 +49,7 @@ use ipnet::IpNet;
 pub use enforcer::{Enforcer, OptionalTables};
 pub use examine::{disabled_settings, examine_firewall, try_tables};
 pub use firewall::input::closed_chains;
+pub(crate) use kernel::remove_tables;
 pub use passage::TestPort;
 use transaction::NftError;
 

@@ -8,7 +8,7 @@ use crate::IpBlock;
 
 /// Returns the smallest set of prefixes that covers the block without its exceptions.
 pub(super) fn of(block: &IpBlock) -> BTreeSet<IpNet> {
-    let mut prefixes = BTreeSet::new();
+    let mut prefixes = block.aliases.iter().copied().map(IpNet::from).collect();
     subtract(block.cidr, &block.except, &mut prefixes);
     prefixes
 }
@@ -40,7 +40,7 @@ mod tests {
     fn exceptions_are_left_out() {
         let cut = |cidr: &str, except: &[&str]| {
             let except = except.iter().map(|hole| hole.parse().unwrap()).collect();
-            let block = IpBlock { cidr: cidr.parse().unwrap(), except };
+            let block = IpBlock::new(cidr.parse().unwrap(), except);
             of(&block).iter().map(IpNet::to_string).collect::<Vec<_>>()
         };
         assert_eq!(cut("10.0.0.0/8", &[]), ["10.0.0.0/8"]);
@@ -61,7 +61,7 @@ mod tests {
                 IpNet::new([10, 0, 0, last].into(), length).unwrap().trunc()
             };
             let except = holes.iter().map(|&(last, length)| network(last, length)).collect();
-            let block = IpBlock { cidr: network(0, length), except };
+            let block = IpBlock::new(network(0, length), except);
             let prefixes = of(&block);
             let address = [10, 0, 0, address].into();
             let holding = prefixes.iter().filter(|prefix| prefix.contains(&address)).count();

@@ -182,7 +182,7 @@ fn tightening_is_limited_to_addresses_that_may_be_denied() {
         Arc::make_mut(&mut wider.policies).get_mut(&("x".to_owned(), "db".to_owned())).unwrap();
     let rules = Arc::make_mut(db).ingress.as_mut().unwrap();
     rules.push(Rule {
-        peers: vec![Peer::Block(IpBlock { cidr: "10.9.0.0/16".parse().unwrap(), except: vec![] })],
+        peers: vec![Peer::Block(IpBlock::new("10.9.0.0/16".parse().unwrap(), Vec::new()))],
         ports: Vec::new(),
         usable: true,
     });

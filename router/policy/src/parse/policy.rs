@@ -155,7 +155,7 @@ fn ip_block(reader: &mut Reader, mut fields: Fields<'_>) -> Option<IpBlock> {
         except.push(hole);
     }
     fields.finish(reader);
-    Some(IpBlock { cidr: cidr?, except })
+    Some(IpBlock::new(cidr?, except))
 }
 
 /// Reads a network. Host bits are cleared.

@@ -169,6 +169,7 @@ fn all_fields_of_a_policy_are_read() {
     assert!(matches!(&ingress[0].peers[0], Peer::Pods { namespaces: None, .. }));
     assert!(matches!(&ingress[0].peers[1], Peer::Pods { namespaces: Some(_), .. }));
     let block = IpBlock {
+        aliases: Default::default(),
         cidr: "10.0.0.0/8".parse().unwrap(),
         except: vec!["10.1.0.0/16".parse().unwrap(), "10.2.0.0/16".parse().unwrap()],
     };

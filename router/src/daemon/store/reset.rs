@@ -48,6 +48,37 @@ impl Store {
             targets: self.load_json(Kind::Targets).unwrap_or_default(),
             peers: self.load_json(Kind::Peers).ok().flatten().unwrap_or_default(),
         };
+        self.reset_keeping(kept)
+    }
+
+    /// Like [`Store::reset`], but forgets the targets and the other members too.
+    pub(in crate::daemon) fn reset_to_nothing(
+        &self,
+        attachments: Vec<Attachment>,
+    ) -> Result<PeerName, StoreError> {
+        self.reset_keeping(KeptState { attachments, ..KeptState::default() })
+    }
+
+    /// Deletes all of Weft's files.
+    pub(in crate::daemon) fn delete(self) -> Result<(), StoreError> {
+        // After a crash from here on, the former node does not return without its ring.
+        self.reset_to_nothing(Vec::new())?;
+        self.delete_files(|file| is_state(file) || file == "lock")
+    }
+
+    fn delete_files(&self, is_meant: impl Fn(&str) -> bool) -> Result<(), StoreError> {
+        let fail = |source| StoreError::Io { action: "empty", path: self.dir.clone(), source };
+        for entry in fs::read_dir(&self.dir).map_err(fail)? {
+            let entry = entry.map_err(fail)?;
+            let is_file = entry.file_type().map_err(fail)?.is_file();
+            if is_file && entry.file_name().to_str().is_some_and(&is_meant) {
+                fs::remove_file(entry.path()).map_err(fail)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn reset_keeping(&self, kept: KeptState) -> Result<PeerName, StoreError> {
         let identity = Identity::from_seed(random());
         let reset = Reset { identity: *identity.seed(), kept };
         envelope::write(&self.dir, NAME, &json(&reset))?;
@@ -65,13 +96,7 @@ impl Store {
                 dir: self.dir.clone(),
             })?;
         let fail = |source| StoreError::Io { action: "empty", path: self.dir.clone(), source };
-        for entry in fs::read_dir(&self.dir).map_err(fail)? {
-            let entry = entry.map_err(fail)?;
-            let is_file = entry.file_type().map_err(fail)?.is_file();
-            if is_file && entry.file_name().to_str().is_some_and(is_state) {
-                fs::remove_file(entry.path()).map_err(fail)?;
-            }
-        }
+        self.delete_files(is_state)?;
         envelope::write(&self.dir, "identity", &identity)?;
         envelope::write(&self.dir, Kind::Peers.file_name(), &json(&kept.peers))?;
         if let Some(targets) = &kept.targets {

@@ -15,6 +15,25 @@ fn parse(text: &str) -> Value {
     serde_saphyr::from_str(text).expect("the file is YAML")
 }
 
+#[test]
+fn schema_of_the_chart_knows_every_setting_with_a_value() {
+    let schema = parse(&read("helm/weft/values.schema.json"));
+    let known =
+        schema["properties"]["config"]["propertyNames"]["enum"].as_array().expect("a list of keys");
+    let help = std::process::Command::new(env!("CARGO_BIN_EXE_weft"))
+        .args(["launch", "-h"])
+        .output()
+        .expect("weft runs");
+    let help = String::from_utf8_lossy(&help.stdout);
+    let flags =
+        help.lines().filter_map(|line| Some(line.trim().strip_prefix("--")?.split_once(" <")?.0));
+    let flags: Vec<_> = flags.filter(|flag| !flag.contains(' ') && *flag != "config").collect();
+    assert!(flags.contains(&"mtu"), "{help}");
+    let missing: Vec<_> =
+        flags.iter().filter(|flag| !known.iter().any(|key| key == **flag)).collect();
+    assert!(missing.is_empty(), "add {missing:?} to deploy/helm/weft/values.schema.json");
+}
+
 pub(super) fn survey(survey: &mut Survey<'_>) {
     let values = parse(&read("helm/weft/values.yaml"));
     let template = read("helm/weft/templates/weft.yaml");

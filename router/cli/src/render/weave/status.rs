@@ -267,6 +267,7 @@ pub(super) mod tests {
     fn unreachable_kubernetes_api_is_shown() {
         let mut data = example();
         data.kubernetes = Some(Kubernetes {
+            serves_pods: true,
             node: "n1".into(),
             state: KubernetesState::Away,
             since: "2026-08-06 18:55:38 UTC".into(),

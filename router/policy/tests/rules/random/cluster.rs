@@ -124,14 +124,14 @@ fn block() -> impl Strategy<Value = IpBlock> {
                 format!("10.0.0.{last}/{length}").parse::<ipnet::IpNet>().unwrap().trunc()
             };
             let except = holes.into_iter().map(|(last, length)| network(last, length)).collect();
-            IpBlock { cidr: network(last, length), except }
+            IpBlock::new(network(last, length), except)
         });
     let v6 = (0u8..16, 124u8..=128).prop_map(|(last, length)| {
         let cidr = format!("fd00::{last:x}/{length}").parse::<ipnet::IpNet>().unwrap().trunc();
-        IpBlock { cidr, except: Vec::new() }
+        IpBlock::new(cidr, Vec::new())
     });
     let all = select(vec!["0.0.0.0/0", "::/0", "10.0.0.0/24", "fd00::/16"])
-        .prop_map(|cidr| IpBlock { cidr: cidr.parse().unwrap(), except: Vec::new() });
+        .prop_map(|cidr| IpBlock::new(cidr.parse().unwrap(), Vec::new()));
     prop_oneof![v4, v6, all]
 }
 

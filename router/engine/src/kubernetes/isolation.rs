@@ -1,0 +1,55 @@
+//! Whether this node is cut off from a mesh that works. A site that has lost its uplink is not: without the API server, nothing
+//! says that the others run.
+
+use std::time::Duration;
+
+use weft_effects::kubernetes::Resource;
+use weft_gossip::Time;
+
+use super::ApiMode;
+
+/// The time after which a node without connections is not ready. It takes a minute to notice that the API server is gone too.
+const PATIENCE: Duration = Duration::from_secs(70);
+
+/// The same for a daemon that has had no connection since its start.
+const PATIENCE_AT_START: Duration = Duration::from_secs(15);
+
+#[derive(Debug, Default)]
+pub(super) struct Isolation {
+    was_connected: bool,
+    /// The time since which the node has had no connection although it should.
+    since: Option<Time>,
+    is_lasting: bool,
+}
+
+impl ApiMode {
+    pub(crate) fn check_isolation(&mut self, is_connected: bool, now: Time) {
+        let was_connected = self.isolation.was_connected || is_connected;
+        // If one of two nodes loses the other, it cannot tell whose fault that is.
+        let (witnesses, patience) =
+            if was_connected { (2, PATIENCE) } else { (1, PATIENCE_AT_START) };
+        let others = self.nodes.others(&self.settings.node);
+        let is_alone = !is_connected
+            && self.watches.works(Resource::Nodes)
+            && others.filter(|node| node.is_ready && node.peer.is_some()).count() >= witnesses;
+        let since = is_alone.then(|| self.isolation.since.unwrap_or(now));
+        let is_lasting = since.is_some_and(|since| now.since(since) >= patience);
+        self.isolation = Isolation { was_connected, since, is_lasting };
+    }
+
+    /// Returns whether the daemon has yet to show that it can reach other nodes.
+    pub(crate) fn is_unproven(&self) -> bool {
+        self.isolation.since.is_some() && !self.isolation.was_connected
+    }
+
+    /// Returns a warning if the node is cut off.
+    pub(crate) fn isolation(&self) -> Option<String> {
+        self.isolation.is_lasting.then(|| {
+            format!(
+                "this node reaches no other one, although their Nodes are Ready: check that all have the same secret, \
+                 and that UDP port {} is open; `weft status connections` has the errors",
+                self.node_settings.port
+            )
+        })
+    }
+}

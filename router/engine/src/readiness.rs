@@ -1,0 +1,51 @@
+//! Whether this node is ready, and why not.
+
+use weft_gossip::Time;
+
+use super::{ApiMode, Engine};
+
+impl Engine {
+    /// Returns whether this node is ready: it can serve Pods, and in API mode it has lost neither the Kubernetes API nor all
+    /// other nodes for long.
+    pub fn ready(&self, now: Time) -> bool {
+        self.why_not_ready(now).is_none()
+    }
+
+    /// Returns the reason why a rollout must not go on after this daemon. It has less patience than [`Engine::ready`].
+    pub fn why_unproven(&self, now: Time) -> Option<String> {
+        let is_unproven = self.kubernetes.as_ref().is_some_and(ApiMode::is_unproven);
+        self.why_not_ready(now)
+            .or_else(|| is_unproven.then(|| "no other node is connected yet".to_owned()))
+    }
+
+    fn why_not_ready(&self, now: Time) -> Option<String> {
+        self.why_not_serving().or_else(|| {
+            let kubernetes = self.kubernetes.as_ref()?;
+            let is_overdue = kubernetes.is_overdue(now);
+            kubernetes
+                .isolation()
+                .or_else(|| is_overdue.then(|| "the Kubernetes API is unavailable".to_owned()))
+        })
+    }
+
+    /// Returns the first reason why this node cannot serve Pods, or `None` if it can.
+    pub(super) fn why_not_serving(&self) -> Option<String> {
+        if !self.mesh.node.ready() {
+            return Some(format!("ipam: {}", self.mesh.node.ipam_state()));
+        }
+        if self.kubernetes.as_ref().is_some_and(|kubernetes| !kubernetes.knows_policies()) {
+            return Some("the NetworkPolicies of this cluster are not known yet".to_owned());
+        }
+        let failure = self
+            .data_failure
+            .as_deref()
+            .or(self.saving.failure())
+            .or(self.host_problems.failure.as_deref());
+        failure
+            .or(self.policy.failure())
+            .or(self.policy.blockage())
+            .or(self.copies.why_listening())
+            .or(self.kubernetes.as_ref().and_then(ApiMode::doubt))
+            .map(str::to_owned)
+    }
+}

@@ -1,0 +1,222 @@
+//! Single requests to the API server, for what is needed before a node starts or hardly ever changes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ipnet::IpNet;
+use serde_json::Value;
+use tokio::sync::mpsc;
+
+use crate::access::{self, Access, Dial, StartError};
+use crate::node::{RANGES_ANNOTATION, annotation};
+use crate::publish::{Outcome, send};
+use crate::{ClusterRanges, Event, PEER_ANNOTATION, Rollout, problem};
+
+/// The time after which the cluster's ranges are read again, and the same after a failure.
+const RANGES_INTERVAL: Duration = Duration::from_secs(300);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Asks the API server. Errors are text for the operator.
+pub struct Inquiry {
+    dial: Dial,
+}
+
+/// What the other Nodes say about the ranges of the mesh.
+#[derive(Debug, PartialEq, Eq)]
+pub enum MeshRanges {
+    /// No other Node has a daemon that knows a ring.
+    NoMesh,
+    /// The daemons are of a release that does not publish its ranges.
+    Unpublished,
+    /// Most daemons use these ranges.
+    Published(String),
+}
+
+impl Inquiry {
+    /// Checks the credentials, and sends nothing. It must be called on a tokio runtime.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    pub fn new(access: Access, server: Option<String>) -> Result<Self, StartError> {
+        let dial = access::dial(access, server);
+        dial()?;
+        Ok(Self::with(dial))
+    }
+
+    pub(crate) fn with(dial: Dial) -> Self {
+        Self { dial }
+    }
+
+    /// Returns the ranges with which the cluster was configured.
+    ///
+    /// # Errors
+    /// The API server does not answer.
+    pub async fn cluster_ranges(&self) -> Result<ClusterRanges, String> {
+        let maps = "/api/v1/namespaces/kube-system/configmaps";
+        let kubeadm = self.get_optional(&format!("{maps}/kubeadm-config")).await?;
+        let proxy = self.get_optional(&format!("{maps}/kube-proxy")).await?;
+        let services = self.get_optional("/apis/networking.k8s.io/v1/servicecidrs").await?;
+        Ok(cluster_ranges(&kubeadm, &proxy, &services))
+    }
+
+    /// Returns the ranges that the daemons on Nodes other than `own` use.
+    ///
+    /// # Errors
+    /// The API server does not answer, or refuses.
+    pub async fn mesh_ranges(&self, own: &str) -> Result<MeshRanges, String> {
+        Ok(mesh_ranges(&self.list("/api/v1/nodes", "nodes").await?, own))
+    }
+
+    /// Returns the state of the rollout to which a Pod of Weft belongs.
+    ///
+    /// # Errors
+    /// The API server does not answer, or refuses.
+    pub async fn rollout(&self, namespace: &str, pod: &str) -> Result<Rollout, String> {
+        let selector = "labelSelector=app.kubernetes.io%2Fname%3Dweft";
+        let pods =
+            self.list(&format!("/api/v1/namespaces/{namespace}/pods?{selector}"), "pods").await?;
+        Ok(Rollout::of(items(&pods), pod))
+    }
+
+    /// Reports the cluster's ranges until the receiver is dropped. The watches report failures.
+    pub(crate) async fn follow_ranges(self, events: mpsc::Sender<Event>) {
+        let mut reported = ClusterRanges::default();
+        loop {
+            let found = self.cluster_ranges().await;
+            let pause = if found.is_ok() { RANGES_INTERVAL } else { RETRY_INTERVAL };
+            if let Some(ranges) = found.ok().filter(|ranges| *ranges != reported) {
+                reported = ranges.clone();
+                if events.send(Event::Ranges(ranges)).await.is_err() {
+                    return;
+                }
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    async fn list(&self, path: &str, resource: &str) -> Result<Value, String> {
+        self.get(path).await?.map_err(|error| problem::from_request(&error, "list", resource).why)
+    }
+
+    /// Returns `null` for what this cluster lacks, or does not let the daemon read.
+    async fn get_optional(&self, path: &str) -> Result<Value, String> {
+        match self.get(path).await? {
+            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(Value::Null),
+            found => found.map_err(|error| problem::from_request(&error, "get", path).why),
+        }
+    }
+
+    async fn get(&self, path: &str) -> Result<kube::Result<Value>, String> {
+        let client = (self.dial)().map_err(|error| error.to_string())?;
+        let request =
+            http::Request::get(path).body(Vec::new()).map_err(|error| error.to_string())?;
+        match send(client.request(request)).await {
+            Outcome::Done(value) => Ok(Ok(value)),
+            Outcome::Refused(error) => Ok(Err(error)),
+            Outcome::Timeout => Err(problem::no_response()),
+        }
+    }
+}
+
+fn items(list: &Value) -> &[Value] {
+    list["items"].as_array().map_or(&[], Vec::as_slice)
+}
+
+fn mesh_ranges(nodes: &Value, own: &str) -> MeshRanges {
+    let is_member = |node: &&Value| {
+        node["metadata"]["name"] != own && annotation(node, PEER_ANNOTATION).is_some()
+    };
+    let mut votes = BTreeMap::<_, usize>::new();
+    for node in items(nodes).iter().filter(is_member) {
+        *votes.entry(annotation(node, RANGES_ANNOTATION)).or_default() += 1;
+    }
+    match votes.into_iter().max_by_key(|(ranges, count)| (ranges.is_some(), *count)) {
+        None => MeshRanges::NoMesh,
+        Some((None, _)) => MeshRanges::Unpublished,
+        Some((Some(ranges), _)) => MeshRanges::Published(ranges),
+    }
+}
+
+fn cluster_ranges(kubeadm: &Value, proxy: &Value, services: &Value) -> ClusterRanges {
+    let (kubeadm, proxy) =
+        (&kubeadm["data"]["ClusterConfiguration"], &proxy["data"]["config.conf"]);
+    let ranges = |text: &str| {
+        text.split(',')
+            .filter_map(|it| it.trim().parse::<IpNet>().ok())
+            .map(|it| it.trunc())
+            .collect()
+    };
+    let listed = items(services).iter().filter_map(|it| it["spec"]["cidrs"].as_array()).flatten();
+    let listed: Vec<IpNet> = listed.filter_map(|it| it.as_str()?.parse().ok()).collect();
+    let goes_by_range = matches!(setting(proxy, "detectLocalMode"), "" | "ClusterCIDR");
+    ClusterRanges {
+        pods: ranges(setting(kubeadm, "podSubnet")),
+        proxy: ranges(if goes_by_range { setting(proxy, "clusterCIDR") } else { "" }),
+        services: if listed.is_empty() {
+            ranges(setting(kubeadm, "serviceSubnet"))
+        } else {
+            listed
+        },
+    }
+}
+
+/// Returns a value of a YAML document that kubeadm wrote, which has one key per line.
+fn setting<'a>(document: &'a Value, key: &str) -> &'a str {
+    let mut lines = document.as_str().unwrap_or_default().lines();
+    let value =
+        lines.find_map(|line| line.trim().strip_prefix(key)?.strip_prefix(':')).unwrap_or_default();
+    value.split(" #").next().unwrap_or_default().trim().trim_matches(['"', '\''])
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn nets(texts: &[&str]) -> Vec<IpNet> {
+        texts.iter().map(|text| text.parse().unwrap()).collect()
+    }
+
+    #[test]
+    fn ranges_of_the_cluster_are_read_where_they_count() {
+        let text =
+            "networking:\n  podSubnet: 10.244.0.0/16,fd00::/56\n  serviceSubnet: 10.96.0.0/12\n";
+        let kubeadm = json!({"data": {"ClusterConfiguration": text}});
+        let proxy = |mode| {
+            let text = format!("clusterCIDR: '10.1.0.0/16' # Pods\ndetectLocalMode: \"{mode}\"\n");
+            json!({"data": {"config.conf": text}})
+        };
+        let found = cluster_ranges(&kubeadm, &proxy(""), &Value::Null);
+        assert_eq!(found.pods, nets(&["10.244.0.0/16", "fd00::/56"]));
+        assert_eq!(
+            (found.proxy, found.services),
+            (nets(&["10.1.0.0/16"]), nets(&["10.96.0.0/12"]))
+        );
+        let services = json!({"items": [{"spec": {"cidrs": ["10.7.0.0/24"]}}]});
+        let found = cluster_ranges(&kubeadm, &proxy("BridgeInterface"), &services);
+        assert_eq!((found.proxy, found.services), (Vec::new(), nets(&["10.7.0.0/24"])));
+        assert_eq!(
+            cluster_ranges(&json!(7), &json!([]), &json!({"items": [1]})),
+            ClusterRanges::default()
+        );
+    }
+
+    #[test]
+    fn ranges_of_the_mesh_are_those_of_most_other_daemons() {
+        let found = |all: &[(&str, Option<&str>)]| {
+            let node = |(name, ranges): &(&str, Option<&str>)| json!({"metadata": {"name": name, "annotations": {PEER_ANNOTATION: "p", RANGES_ANNOTATION: ranges}}});
+            mesh_ranges(&json!({"items": all.iter().map(node).collect::<Vec<_>>()}), "own")
+        };
+        assert_eq!(found(&[("own", Some("a"))]), MeshRanges::NoMesh);
+        assert_eq!(found(&[("n1", None)]), MeshRanges::Unpublished);
+        assert_eq!(
+            found(&[("n1", None), ("n2", None), ("n3", Some("a"))]),
+            MeshRanges::Published("a".into())
+        );
+        assert_eq!(
+            found(&[("n1", Some("a")), ("n2", Some("a")), ("n3", Some("b"))]),
+            MeshRanges::Published("a".into())
+        );
+    }
+}

@@ -1,0 +1,152 @@
+//! The daemon as a Pod of the DaemonSet: its probes, its part in a rollout, and the default of its ranges.
+//!
+//! The Pod shares the host's network with its predecessor, so a port cannot answer its probes. Instead, the daemon keeps
+//! writing files in a directory of the Pod, and each probe empties the one that it has read.
+
+use std::convert::Infallible;
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tracing::{debug, info};
+use weft_config::Config;
+use weft_kubernetes::{Access, Inquiry, MeshRanges, Rollout};
+
+use super::error::LaunchError;
+
+/// The directory of the files. `deploy/kubernetes/weft.yaml` has the other half of the protocol.
+const DIR: &str = "/run/weft-pod";
+
+/// The time between two questions to the API server.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time for which the daemons on other nodes must have been ready after their takeover. Until two of their probes have
+/// failed and the kubelet has reported that, they are still ready from the time when they stood by.
+const SETTLE_TIME: Duration = Duration::from_secs(10);
+
+/// What the daemon tells the probes.
+#[derive(Debug)]
+pub(super) enum Health {
+    /// It serves this node.
+    Serving,
+    /// It is fit to take over.
+    StandingBy,
+    /// It runs, and has this reason for not being ready.
+    Unready(String),
+}
+
+/// Answers the next probes.
+pub(super) fn report(health: &Health) {
+    let write = |name: &str, text: &str| {
+        let new = Path::new(DIR).join("new");
+        let written = std::fs::write(&new, format!("{text}\n"));
+        if let Err(error) = written.and_then(|()| std::fs::rename(&new, Path::new(DIR).join(name)))
+        {
+            debug!(%error, "cannot answer the Pod's probes in {DIR}");
+        }
+    };
+    write("alive", "yes");
+    match health {
+        Health::Serving | Health::StandingBy => write("ready", "yes"),
+        Health::Unready(why) => write("ready", why),
+    }
+    if matches!(health, Health::Serving) && !Path::new(DIR).join("served").exists() {
+        write("served", "yes");
+    }
+}
+
+/// Returns the namespace and name of the daemon's Pod, if it has one.
+pub(super) fn of(config: &Config) -> Option<&(String, String)> {
+    config.kubernetes_pod.as_ref().filter(|_| config.kubernetes)
+}
+
+/// Returns the source of the credentials for the API server.
+pub(super) fn access(config: &Config) -> Access {
+    config.kubeconfig.clone().map_or(Access::InCluster, Access::Kubeconfig)
+}
+
+/// Reports that the Pod is not ready, and logs each new reason.
+fn wait(logged: &mut String, why: String) {
+    if *logged != why {
+        info!("{why}");
+        logged.clone_from(&why);
+    }
+    report(&Health::Unready(why));
+}
+
+/// Answers the probes while another daemon runs. The Pod becomes ready, which ends the other daemon, when the rollout has
+/// succeeded on all nodes before this one.
+pub(super) async fn stand_by(config: &Config) -> Result<Infallible, LaunchError> {
+    let Some((namespace, name)) = of(config) else { return std::future::pending().await };
+    let api = Inquiry::new(access(config), config.kubernetes_api.clone())?;
+    let (mut healthy_since, mut logged) = (None, String::new());
+    loop {
+        let rollout = api.rollout(namespace, name).await;
+        healthy_since =
+            (rollout == Ok(Rollout::Healthy)).then(|| healthy_since.unwrap_or_else(Instant::now));
+        let why = match rollout {
+            Ok(Rollout::First) => break,
+            Ok(Rollout::Healthy)
+                if healthy_since.is_some_and(|since| since.elapsed() >= SETTLE_TIME) =>
+            {
+                break;
+            }
+            Ok(Rollout::Healthy) => {
+                "the new Pods on other nodes have to stay ready for a while".to_owned()
+            }
+            Ok(Rollout::Waiting(why)) | Err(why) => why,
+        };
+        wait(&mut logged, format!("the rollout waits: {why}"));
+        sleep(INTERVAL).await;
+    }
+    loop {
+        report(&Health::StandingBy);
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Sets the ranges unless the operator has: to those of this node's ring, of the mesh, or of the cluster, in this order.
+pub(super) async fn choose_ranges(
+    config: &mut Config,
+    saved: impl FnOnce() -> Option<String>,
+) -> Result<(), LaunchError> {
+    if of(config).is_none() || std::mem::replace(&mut config.is_range_given, true) {
+        return Ok(());
+    }
+    let (api, mut logged) =
+        (Inquiry::new(access(config), config.kubernetes_api.clone())?, String::new());
+    let mut found = saved().map(Some);
+    while found.is_none() {
+        match ask_for_ranges(&api, config.node_object()).await {
+            Ok(ranges) => found = Some(ranges),
+            Err(why) => {
+                wait(&mut logged, format!("cannot ask the cluster for its address range: {why}"));
+                sleep(INTERVAL).await;
+            }
+        }
+    }
+    if let Some(text) = found.flatten() {
+        config.ipalloc_range =
+            weft_config::ranges(&text).map_err(|why| LaunchError::ClusterRange { text, why })?;
+    }
+    Ok(())
+}
+
+async fn ask_for_ranges(api: &Inquiry, node: &str) -> Result<Option<String>, String> {
+    Ok(match api.mesh_ranges(node).await? {
+        MeshRanges::Published(ranges) => Some(ranges),
+        MeshRanges::Unpublished => None,
+        MeshRanges::NoMesh => {
+            let cluster = api.cluster_ranges().await?;
+            [cluster.proxy, cluster.pods]
+                .iter()
+                .find(|ranges| !ranges.is_empty())
+                .map(|it| listed(it))
+        }
+    })
+}
+
+/// Returns ranges as `--ipalloc-range` takes them.
+pub(super) fn listed(ranges: &[ipnet::IpNet]) -> String {
+    ranges.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+}
