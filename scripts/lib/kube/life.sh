@@ -197,9 +197,7 @@ life_node_returns() {
     kube_node_off "$node"
     kubectl delete node "$node" >/dev/null
     in_ns delete pod "$node" --force --ignore-not-found >/dev/null 2>&1
-    # shellcheck disable=SC2317
-    removed() { kube_weft kn1 status --json | jq -e --arg name "$before" '.ipam.removals[] | select(.node.peer == $name and .complete)'; }
-    check 'the others remove a node whose Node was deleted' wait_until 180 removed
+    check 'the others remove a node whose Node was deleted' wait_until 180 kube_replace_owned "${KUBE_NODES[@]:0:${#KUBE_NODES[@]}-1}"
     kube_node_boot "$node"
     kube_reset "$node"
     kube_join "$node"

@@ -53,6 +53,7 @@ kube_start() {
     shift
     setsid "$@" </dev/null >>"$(kube_log "$name")" 2>&1 &
     remember_process "$(kube_pid "$name")" "$!"
+    disown
 }
 
 # kube_admin COMMAND...: runs a command as the cluster's administrator, with kubectl and helm in the PATH.
