@@ -59,6 +59,17 @@ impl Inquiry {
         Ok(cluster_ranges(&kubeadm, &proxy, &services))
     }
 
+    /// Returns the identity of the cluster: the UID of the namespace `kube-system`.
+    ///
+    /// # Errors
+    /// The API server does not answer, or refuses.
+    pub async fn cluster(&self) -> Result<Option<String>, String> {
+        let list = self
+            .list("/api/v1/namespaces?fieldSelector=metadata.name%3Dkube-system", "namespaces")
+            .await?;
+        Ok(list["items"][0]["metadata"]["uid"].as_str().map(str::to_owned))
+    }
+
     /// Returns the ranges that the daemons on Nodes other than `own` use.
     ///
     /// # Errors

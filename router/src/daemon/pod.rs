@@ -7,12 +7,15 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
-use tracing::{debug, info};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{debug, info, warn};
 use weft_config::Config;
+use weft_engine::{Kind, SavedKubernetes};
 use weft_kubernetes::{Access, Inquiry, MeshRanges, Rollout};
 
 use super::error::LaunchError;
+use super::reset::start_afresh;
+use super::store::Store;
 
 /// The directory of the files. `deploy/kubernetes/weft.yaml` has the other half of the protocol.
 const DIR: &str = "/run/weft-pod";
@@ -23,6 +26,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The time for which the daemons on other nodes must have been ready after their takeover. Until two of their probes have
 /// failed and the kubelet has reported that, they are still ready from the time when they stood by.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
+
+/// The time for which a new Pod waits for the API server before it starts with the saved state. On a node that has just joined,
+/// kube-proxy has to start first.
+const CLUSTER_PATIENCE: Duration = Duration::from_secs(60);
 
 /// What the daemon tells the probes.
 #[derive(Debug)]
@@ -103,6 +110,34 @@ pub(super) async fn stand_by(config: &Config) -> Result<Infallible, LaunchError>
         report(&Health::StandingBy);
         sleep(INTERVAL).await;
     }
+}
+
+/// Drops the state if it is that of another cluster. The engine would notice that too, but by then the nodes of this cluster
+/// might have heard of the former node, and would miss it for ever.
+pub(super) async fn drop_foreign_state(config: &Config, store: &Store) -> Result<(), LaunchError> {
+    let Some((_, name)) = of(config) else { return Ok(()) };
+    let saved = store.load_json::<SavedKubernetes>(Kind::Kubernetes).ok().flatten();
+    let Some(known) =
+        saved.as_ref().filter(|it| !it.is_of_pod(name)).and_then(SavedKubernetes::cluster)
+    else {
+        return Ok(());
+    };
+    let (api, mut logged) =
+        (Inquiry::new(access(config), config.kubernetes_api.clone())?, String::new());
+    let ask = async {
+        loop {
+            match api.cluster().await {
+                Ok(found) => return found,
+                Err(why) => wait(&mut logged, format!("cannot ask which cluster this is: {why}")),
+            }
+            sleep(INTERVAL).await;
+        }
+    };
+    if timeout(CLUSTER_PATIENCE, ask).await.ok().flatten().is_some_and(|found| found != known) {
+        warn!("starting afresh, because the saved addresses belong to another cluster");
+        start_afresh(store)?;
+    }
+    Ok(())
 }
 
 /// Sets the ranges unless the operator has: to those of this node's ring, of the mesh, or of the cluster, in this order.

@@ -54,7 +54,7 @@ pub fn reset_data_dir(dir: &Path, force: bool) -> Result<OfflineReset, ResetErro
         Err(StoreError::Damaged { .. }) => None,
         Err(e) => return Err(e.into()),
     };
-    let mut attachments = match saved_attachments(&store) {
+    let attachments = match saved_attachments(&store) {
         Ok(attachments) => attachments,
         Err(StoreError::Damaged { .. }) if force => Vec::new(),
         Err(e @ StoreError::Damaged { .. }) => return Err(ResetError::Unreadable(e)),
@@ -64,12 +64,21 @@ pub fn reset_data_dir(dir: &Path, force: bool) -> Result<OfflineReset, ResetErro
     if !force && !pods.is_empty() {
         return Err(ResetError::Pods(pods.join(", ")));
     }
+    Ok(OfflineReset { former, name: store.reset(disconnected(attachments))? })
+}
+
+/// Replaces the node by a new one that knows no peers.
+pub(super) fn start_afresh(store: &Store) -> Result<(), StoreError> {
+    store.reset_to_nothing(disconnected(saved_attachments(store).unwrap_or_default())).map(drop)
+}
+
+fn disconnected(mut attachments: Vec<Attachment>) -> Vec<Attachment> {
     attachments.retain(|attachment| attachment.container != EXPOSED);
     for attachment in &mut attachments {
         let why = released_reason(attachment);
         attachment.fenced.get_or_insert(why);
     }
-    Ok(OfflineReset { former, name: store.reset(attachments)? })
+    attachments
 }
 
 fn saved_attachments(store: &Store) -> Result<Vec<Attachment>, StoreError> {

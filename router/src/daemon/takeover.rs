@@ -21,7 +21,11 @@ pub(super) async fn open_store(config: &Config) -> Result<Store, LaunchError> {
     }
     let mut terminate = signal(SignalKind::terminate()).map_err(LaunchError::Signal)?;
     let dir = config.data_dir.display();
-    let on_wait = || info!("standing by until the daemon that uses {dir} has ended");
+    let mut has_waited = false;
+    let on_wait = || {
+        info!("standing by until the daemon that uses {dir} has ended");
+        has_waited = true;
+    };
     let stand_by = async {
         check(config).await?;
         pod::stand_by(config).await
@@ -32,6 +36,13 @@ pub(super) async fn open_store(config: &Config) -> Result<Store, LaunchError> {
         Err(error) = stand_by => return Err(error),
         _ = terminate.recv() => return Err(LaunchError::StoodBy),
     };
+    // The state of a daemon that has run until now is this cluster's, and Pods must not wait.
+    if !has_waited {
+        tokio::select! {
+            result = pod::drop_foreign_state(config, &store) => result?,
+            _ = terminate.recv() => return Err(LaunchError::StoodBy),
+        }
+    }
     if pod::of(config).is_some() {
         pod::report(&Health::Unready("the daemon starts".to_owned()));
     }

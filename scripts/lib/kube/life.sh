@@ -204,7 +204,10 @@ life_node_returns() {
     life_pods
     check 'it has started afresh' fails is "$before" life_name "$node"
     check 'no address is used twice' life_pods_in "$KUBE_POD_RANGE"
+    check 'the mesh has no other nodes' wait_until 60 is "${#KUBE_NODES[@]}" life_members
 }
+
+life_members() { kube_weft kn1 status --json | jq .router.peers; }
 
 life_change_range() {
     local script=$WEFT_REPO/deploy/kubernetes/weft-cluster before
@@ -252,5 +255,6 @@ life_new_cluster() {
     life_pods
     check 'a worker has started afresh' fails is "$before" life_name kn2
     check 'no address is used twice' life_pods_in "$KUBE_POD_RANGE"
+    check 'the mesh has no other nodes' is "${#KUBE_NODES[@]}" life_members
     check 'it reports no problems' wait_until 60 is NoProblems life_condition kn2 WeftProblem reason
 }

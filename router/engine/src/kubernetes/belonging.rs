@@ -31,7 +31,7 @@ pub(super) struct Home {
     /// The UID of the namespace `kube-system`.
     pub(super) cluster: Option<String>,
     /// The daemon's Pod.
-    pod: Option<String>,
+    pub(super) pod: Option<String>,
 }
 
 #[derive(Debug)]

@@ -16,6 +16,9 @@ use super::pods::{KnownPod, PodKey};
 use crate::policy::hosts::HostAddresses;
 use crate::policy::parse::{NAMESPACE, POLICY, PolicyObject, PolicySet, read_value};
 
+/// The namespace whose UID identifies a cluster.
+const SYSTEM: &str = "kube-system";
+
 /// The saved state of the Kubernetes API.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct SavedKubernetes {
@@ -31,6 +34,20 @@ pub struct SavedKubernetes {
     pub(super) addresses: BTreeMap<String, Vec<IpAddr>>,
     #[serde(default)]
     pub(super) home: Home,
+}
+
+impl SavedKubernetes {
+    /// Returns the identity of the cluster to which the state belongs.
+    pub fn cluster(&self) -> Option<&str> {
+        // Releases before 0.3.0 saved it only with the namespaces.
+        let system = self.namespaces.iter().find(|it| it.value["metadata"]["name"] == SYSTEM);
+        self.home.cluster.as_deref().or(system.map(|it| it.uid.as_str()))
+    }
+
+    /// Returns whether a daemon in this Pod has used the state.
+    pub fn is_of_pod(&self, pod: &str) -> bool {
+        self.home.pod.as_deref() == Some(pod)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -83,7 +100,7 @@ pub(super) struct Cache {
 impl Cache {
     /// Returns the identity of the cluster: the UID of the namespace `kube-system`.
     pub(super) fn cluster(&self) -> Option<&String> {
-        let id = ObjectId { namespace: String::new(), name: "kube-system".to_owned() };
+        let id = ObjectId { namespace: String::new(), name: SYSTEM.to_owned() };
         self.namespaces.get(&id).map(|namespace| &namespace.uid)
     }
 

@@ -43,7 +43,7 @@ use super::policy::parse::PolicySet;
 use super::settings::{KubernetesSettings, Settings};
 use crate::saved::Kind;
 use attach_queue::AttachQueue;
-use belonging::Belonging;
+use belonging::{Belonging, Home};
 use cache::Cache;
 pub use cache::SavedKubernetes;
 use deleted_nodes::NodePeers;
@@ -93,10 +93,8 @@ impl ApiMode {
         let mut saved = saved.unwrap_or_default();
         let node_peers = NodePeers::restored(&saved.peers);
         let nodes = Nodes::restored(std::mem::take(&mut saved.addresses));
-        let mut home = std::mem::take(&mut saved.home);
+        let home = Home { cluster: saved.cluster().map(str::to_owned), pod: saved.home.pod.take() };
         let cache = Cache::restored(saved);
-        // Releases before 0.3.0 saved it only with the namespaces.
-        home.cluster = home.cluster.or_else(|| cache.cluster().cloned());
         Some(Self {
             settings: node_settings.kubernetes.clone()?,
             node_settings: node_settings.clone(),
