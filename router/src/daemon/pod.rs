@@ -135,7 +135,7 @@ pub(super) async fn drop_foreign_state(config: &Config, store: &Store) -> Result
     };
     if timeout(CLUSTER_PATIENCE, ask).await.ok().flatten().is_some_and(|found| found != known) {
         warn!("starting afresh, because the saved addresses belong to another cluster");
-        start_afresh(store)?;
+        start_afresh(store, &weft_host::interfaces(&weft_host::connect()?).await?)?;
     }
     Ok(())
 }

@@ -67,9 +67,13 @@ pub fn reset_data_dir(dir: &Path, force: bool) -> Result<OfflineReset, ResetErro
     Ok(OfflineReset { former, name: store.reset(disconnected(attachments))? })
 }
 
-/// Replaces the node by a new one that knows no peers.
-pub(super) fn start_afresh(store: &Store) -> Result<(), StoreError> {
-    store.reset_to_nothing(disconnected(saved_attachments(store).unwrap_or_default())).map(drop)
+/// Replaces the node by a new one that knows no peers. Of its Pods, only those with one of these interfaces are kept, to be
+/// disconnected. No runtime will detach the others.
+pub(super) fn start_afresh(store: &Store, interfaces: &[String]) -> Result<(), StoreError> {
+    let mut attachments = saved_attachments(store).unwrap_or_default();
+    attachments
+        .retain(|it| interfaces.contains(&weft_names::host_ifname(&it.container, &it.ifname)));
+    store.reset_to_nothing(disconnected(attachments)).map(drop)
 }
 
 fn disconnected(mut attachments: Vec<Attachment>) -> Vec<Attachment> {

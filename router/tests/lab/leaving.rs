@@ -120,3 +120,35 @@ fn rmpeer_of_a_shared_nickname_removes_only_the_missing_node() {
     }
     await_no_ghost(&lab, 1, 2);
 }
+
+#[test]
+fn uninstall_leaves_only_the_files_of_the_operator() {
+    let lab = Lab::up("uninstall", 1);
+    let (data, cni) = (lab.dir().join("data"), lab.dir().join("cni"));
+    let [data_dir, cni] = [&data, &cni].map(|dir| dir.display().to_string());
+    lab.launch(1, &["--data-dir", &data_dir]);
+    lab.pod(1, "a");
+    std::fs::write(data.join("notes"), "mine").unwrap();
+    let uninstall = |more: &[&str]| {
+        lab.weft(
+            1,
+            &[&["uninstall", "--data-dir", &data_dir, "--bin-dir", &cni, "--conf-dir", &cni], more]
+                .concat(),
+        )
+    };
+    assert_eq!(uninstall(&["--force"]).code, 1, "the daemon runs");
+    lab.ok(["kill", "1"]);
+    let refused = uninstall(&[]).stderr;
+    assert!(refused.contains("Pods are attached (1)"), "{refused}");
+    let done = uninstall(&["--force"]);
+    assert!(done.stdout.contains("removed the interface weft\n"), "{}{}", done.stdout, done.stderr);
+    let left = lab.ok(["exec", "1", "sh", "-c", "ip -br link; nft list tables"]);
+    assert!(
+        !format!("{left:?}").contains("weft") && !format!("{left:?}").contains("wv"),
+        "{left:?}"
+    );
+    let files: Vec<_> =
+        std::fs::read_dir(&data).unwrap().map(|it| it.unwrap().file_name()).collect();
+    assert_eq!(files, ["notes"]);
+    assert_eq!(uninstall(&[]).stdout, "there was nothing to remove\n");
+}
