@@ -84,10 +84,11 @@ kube_reset() {
 kube_static_down() {
     local dir id
     dir=$(kube_node_dir kn1)/kubernetes
-    [[ ! -e $dir/manifests/$1.yaml ]] || mv -- "$dir/manifests/$1.yaml" "$dir/"
+    # It is killed first, because an API server that ends in order takes itself out of its Service.
     for id in $(KUBE_NAMESPACE=kube-system kube_containers kn1 "$1-kn1"); do
         kube_on kn1 ctr -n k8s.io tasks kill --signal KILL "$id" 2>/dev/null || true
     done
+    [[ ! -e $dir/manifests/$1.yaml ]] || mv -- "$dir/manifests/$1.yaml" "$dir/"
     # shellcheck disable=SC2317
     is_gone() { ! KUBE_NAMESPACE=kube-system kube_sandbox kn1 "$1-kn1"; }
     wait_until 60 is_gone "$1" || die "$1 does not end"

@@ -34,30 +34,38 @@ pub(super) fn add(
     for is_ipv4 in addresses.iter().map(IpAddr::is_ipv4) {
         let (ip, address, family) =
             if is_ipv4 { ("ip", "ipv4_addr", "ipv4") } else { ("ip6", "ipv6_addr", "ipv6") };
-        let [mut at_one, mut at_all, mut selves] = [(); 3].map(|()| BTreeMap::new());
-        for (port, pod) in ports.iter().filter(|(_, pod)| pod.is_ipv4() == is_ipv4) {
-            let host = port.host_ip.filter(|host| !host.is_unspecified()).map(Key::Address);
-            let map = if host.is_some() { &mut at_one } else { &mut at_all };
-            let key = host
-                .into_iter()
-                .chain([Key::Protocol(protocol(port.protocol)), Key::Port(port.host_port)]);
-            map.entry(Key::All(key.collect())).or_insert(Some(Value::Target(*pod, port.port)));
-            selves.insert(Key::All(vec![Key::Address(*pod); 2]), None);
+        let ports = || ports.iter().filter(|(_, pod)| pod.is_ipv4() == is_ipv4);
+        // nft 0.9.8 refuses such a map if its key has three parts, so each protocol has its own.
+        for carrier in Protocol::ALL {
+            let [mut at_one, mut at_all] = [(); 2].map(|()| BTreeMap::new());
+            for (port, pod) in ports().filter(|(port, _)| protocol(port.protocol) == carrier) {
+                let number = Key::Port(port.host_port);
+                let entry = match port.host_ip.filter(|host| !host.is_unspecified()) {
+                    Some(host) => at_one.entry(Key::All(vec![Key::Address(host), number])),
+                    None => at_all.entry(number),
+                };
+                entry.or_insert(Some(Value::Target(*pod, port.port)));
+            }
+            let carrier = carrier.as_str().to_ascii_lowercase();
+            let maps = [
+                ("at_one", format!("{address} . "), format!("{ip} daddr . "), at_one),
+                ("at_all", String::new(), String::new(), at_all),
+            ];
+            for (name, kind, key, elements) in maps {
+                let name = format!("{name}_{carrier}_{ip}");
+                targets.push(format!(
+                    "meta l4proto {carrier} meta nfproto {family} dnat {ip} addr . port to {key}th dport map @{name}"
+                ));
+                let kind = format!("type {kind}inet_service : {address} . inet_service");
+                table.sets.insert(name, Set { kind, elements });
+            }
         }
-        let map = format!("inet_proto . inet_service : {address} . inet_service");
-        let sets = [
-            ("at_one", format!("{address} . {map}"), at_one),
-            ("at_all", map, at_all),
-            ("selves", format!("{address} . {address}"), selves),
-        ];
-        for (name, kind, elements) in sets {
-            table
-                .sets
-                .insert(format!("{name}_{ip}"), Set { kind: format!("type {kind}"), elements });
-        }
-        let dnat = format!("meta nfproto {family} dnat {ip} addr . port to");
-        targets.push(format!("{dnat} {ip} daddr . meta l4proto . th dport map @at_one_{ip}"));
-        targets.push(format!("{dnat} meta l4proto . th dport map @at_all_{ip}"));
+        let elements =
+            ports().map(|(_, pod)| (Key::All(vec![Key::Address(*pod); 2]), None)).collect();
+        table.sets.insert(
+            format!("selves_{ip}"),
+            Set { kind: format!("type {address} . {address}"), elements },
+        );
         sources.push(format!("{ip} saddr . {ip} daddr @selves_{ip} masquerade"));
     }
     table.chains.entry(POSTROUTING.to_owned()).or_default().splice(..0, sources);
