@@ -93,6 +93,7 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
         ("kubernetes", "true", "1"),
         ("kubeconfig", "\"/k\"", "/k"),
         ("kubernetes_node", "\"n1.example\"", "n1.example"),
+        ("kubernetes_pod", "\"kube-system/weft-1\"", "kube-system/weft-1"),
         ("kubernetes_api", "\"https://[fd00::1]:6443/\"", "https://[fd00::1]:6443/"),
         ("feature_level", "1", "1"),
         ("stand_by", "true", "on"),
@@ -431,6 +432,7 @@ fn example_file_contains_the_defaults() {
         "#join",
         "#kubeconfig",
         "#kubernetes-node",
+        "#kubernetes-pod",
         "#kubernetes-api",
     ];
     let in_force: String = text
@@ -441,7 +443,8 @@ fn example_file_contains_the_defaults() {
             _ => format!("{line}\n"),
         })
         .collect();
-    assert_same(&Launch::new().file(&in_force).config(), &Launch::new().config());
+    let defaults = Config { is_range_given: true, ..Launch::new().config() };
+    assert_same(&Launch::new().file(&in_force).config(), &defaults);
 }
 
 /// The sources of a configuration: a secret in the environment, a host's name, and a file if one

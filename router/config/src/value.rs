@@ -272,7 +272,8 @@ fn range(text: &str) -> Result<IpNet, String> {
 /// Parses the namespace and the name of a Pod.
 pub(super) fn pod(text: &str) -> Result<(String, String), String> {
     let (namespace, name) = text.split_once('/').ok_or("must be NAMESPACE/NAME")?;
-    Ok((node_name(namespace)?, node_name(name)?))
+    let part = |text| node_name(text).map_err(|_| "must be NAMESPACE/NAME, in lower case");
+    Ok((part(namespace)?, part(name)?))
 }
 
 /// Parses a join token.

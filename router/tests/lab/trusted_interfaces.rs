@@ -76,7 +76,9 @@ fn vxlan_does_not_follow_the_default_route_when_the_trusted_interface_fails() {
         add_wan(&lab, wan);
         run(&lab, 1, &format!("ip route add default via {} metric 1", wan[1]));
         // The router keeps whatever is sent to the peer's port for VXLAN.
-        run(&lab, 3, &format!("ip address add {peer} dev lo"));
+        // Without nodad, an IPv6 address cannot be bound for a moment.
+        let flag = if peer.contains(':') { " nodad" } else { "" };
+        run(&lab, 3, &format!("ip address add {peer} dev lo{flag}"));
         let tap = bind(&lab.namespace(3), ip(peer), 6784);
         run(&lab, 1, &format!("ping -c 1 -w 10 {}", wan[1]));
         let [own, remote] = launch(&lab, subnet, first, "vxlan");

@@ -107,7 +107,13 @@ fn datagrams_of_every_length_arrive_unchanged() {
             let sent = content(2 * len).split_off(len);
             sender.send_to(&sent, to).unwrap();
             let mut received = vec![0; 65_536];
-            let (len, _) = receiver.recv_from(&mut received).expect("arrives within 10 s");
+            // The kernel never restarts a call on a socket with a timeout.
+            let len = loop {
+                match receiver.recv(&mut received) {
+                    Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+                    result => break result.expect("arrives within 10 s"),
+                }
+            };
             assert!(received[..len] == sent, "{} bytes", sent.len());
         }
     }

@@ -27,8 +27,9 @@ fn podman_behaves_as_its_users_expect() {
 
     // The names of both networks resolve, whichever name server comes first. Docker's firewall stops Podman's own networks.
     machines.sh(1, "iptables -P FORWARD ACCEPT");
-    machines.sh(1, &format!("for n in a z; do podman network create $n; podman run -d --name on-$n --network $n {SERVER}; done"));
-    for network in ["a", "z"] {
+    // Podman would take a hexadecimal name for the start of another network's ID.
+    machines.sh(1, &format!("for n in g z; do podman network create $n; podman run -d --name on-$n --network $n {SERVER}; done"));
+    for network in ["g", "z"] {
         machines.sh(
             1,
             &format!(
