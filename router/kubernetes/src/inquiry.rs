@@ -21,7 +21,7 @@ pub struct Inquiry {
     dial: Dial,
 }
 
-/// What the other Nodes say about the ranges of the mesh.
+/// The ranges of the mesh according to the other Nodes.
 #[derive(Debug, PartialEq, Eq)]
 pub enum MeshRanges {
     /// No other Node has a daemon that knows a ring.

@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 
-/// What has become of the other Pods with the same template.
+/// The state of the other Pods with the same template.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Rollout {
     /// None has taken over a node.

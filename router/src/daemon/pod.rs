@@ -31,7 +31,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// kube-proxy has to start first.
 const CLUSTER_PATIENCE: Duration = Duration::from_secs(60);
 
-/// What the daemon tells the probes.
+/// The state that the daemon reports to the probes.
 #[derive(Debug)]
 pub(super) enum Health {
     /// It serves this node.

@@ -134,7 +134,7 @@ life_bad_rollout() {
     fi
     # shellcheck disable=SC2317
     isolated() { kubectl get events --field-selector reason=isolated -o json | jq -er '.items | max_by(.lastTimestamp) | .involvedObject.name'; }
-    check 'an Event names the node that reaches nobody' wait_until 120 isolated
+    check 'an Event names the isolated node' wait_until 120 isolated
     bad=$(isolated) || bad=kn1
     check '... whose Node has the code' wait_until 30 life_warns "$bad" 'isolated: '
     check '... and takes no Pods' wait_until 30 is True life_condition "$bad" NetworkUnavailable status
