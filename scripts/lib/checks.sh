@@ -162,6 +162,8 @@ run_kubernetes() {
     local result=0
     WEFT_KUBE_PROXY_MODE=iptables on_cluster '--three-nodes --network none --pod-range 10.244.0.0/16' 'life all' || result=1
     WEFT_KUBE_PROXY_MODE=nftables on_cluster --three-nodes 'life all' || result=1
+    on_cluster '--three-nodes --network none' upgrade || result=1
+    on_cluster '--three-nodes --network none' docs || result=1
     on_cluster '' check example 'e2e netpol' || result=1
     return "$result"
 }

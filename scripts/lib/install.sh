@@ -17,6 +17,7 @@ shellcheck shellcheck
 busybox busybox-static
 containerd containerd
 runc runc
+crun crun
 podman podman
 /usr/lib/cni/bridge containernetworking-plugins
 iptables iptables

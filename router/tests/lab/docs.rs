@@ -6,6 +6,7 @@
 //! - `<!-- on host2 -->`: the commands run on the second host instead of the first one;
 //! - `<!-- on host2, fails -->`: in addition, they must fail;
 //! - `<!-- on host2, with containers -->`: they need Docker or Podman, and run only before the pages in [`WITH_CONTAINERS`];
+//! - `<!-- in kube-lab -->`: `scripts/kube-lab docs` runs them;
 //! - `<!-- not run: REASON -->`: they cannot run here. [`NOT_RUN`] lists the valid reasons.
 //!
 //! A comment of several lines that begins with `<!-- on host2:` contains further commands. They create or check a state
@@ -159,6 +160,7 @@ fn block(place: &str, number: usize, mark: Option<&str>, text: String) -> Option
         "on host1" => (1, false),
         "on host2" => (2, false),
         "on host2, fails" => (2, true),
+        "in kube-lab" => return None,
         other => {
             let known = other.strip_prefix("not run: ").is_some_and(|why| NOT_RUN.contains(&why));
             assert!(known, "{place}: unknown mark: {other}");

@@ -2,7 +2,8 @@
 # What operators do with a cluster during its life. Each scenario leaves a Pod on each node, and all but `uninstall` leave Weft.
 
 readonly KUBE_CHART=$WEFT_REPO/deploy/helm/weft
-readonly KUBE_SCENARIOS=(chart node_policy bad_rollout bad_settings good_rollout ranges node_returns new_cluster change_range uninstall)
+readonly KUBE_SCENARIOS=(chart node_policy bad_rollout bad_settings good_rollout distributions crun ranges node_returns new_cluster
+    change_range uninstall)
 
 # kube_life all|short|SCENARIO...: runs scenarios. If the lab has no network, they install the chart.
 kube_life() {
@@ -111,10 +112,27 @@ life_node_policy() {
     check "a block for the nodes' network does not admit Pods" wait_until 20 fails life_reaches kn1 kn2
     check '... but another node' wait_until 20 from_node
     check '... as explain says' is allowed explained
+    check '... and trace' kube_weft kn2 trace "$(kube_node_address kn1)" "$target" 8080
+    check "... and the API server's call of a webhook" wait_until 20 life_webhook_is_reached
     life_admit '{"cidr": "0.0.0.0/0", "except": ["10.98.0.0/24"]}'
     check "an exception for the nodes' network keeps another node out" wait_until 20 fails from_node
     check '... as explain says' is denied explained
+    check '... and trace' fails kube_weft kn2 trace "$(kube_node_address kn1)" "$target" 8080
     in_ns delete networkpolicy block >/dev/null
+    kubectl delete validatingwebhookconfiguration/weft-life >/dev/null
+}
+
+# life_webhook_is_reached: makes the Pod on kn2 a webhook. It speaks no TLS, so its answer shows in the API server's error.
+life_webhook_is_reached() {
+    {
+        kube_service_json hook kn2
+        jq -n '{apiVersion: "admissionregistration.k8s.io/v1", kind: "ValidatingWebhookConfiguration", metadata: {name: "weft-life"},
+            webhooks: [{name: "hook.weft.test", admissionReviewVersions: ["v1"], sideEffects: "None", timeoutSeconds: 2,
+            clientConfig: {service: {namespace: "weft-life", name: "hook", port: 80}},
+            rules: [{apiGroups: [""], apiVersions: ["v1"], operations: ["CREATE"], resources: ["podtemplates"]}]}]}'
+    } | in_ns apply -f - >/dev/null
+    grep 'HTTP response to HTTPS client' <(kube_pod_json hook kn2 |
+        jq '{apiVersion, kind: "PodTemplate", metadata, template: {spec}}' | in_ns create --dry-run=server -f - 2>&1)
 }
 
 life_admit() {
@@ -122,16 +140,28 @@ life_admit() {
         spec: {podSelector: {}, ingress: [{from: [{ipBlock: $block}]}]}}' | in_ns apply -f - >/dev/null
 }
 
-# Only the mesh can tell that a secret is wrong, so this shows after the takeover.
+# life_patch JSON: changes the spec of the DaemonSet's Pods.
+life_patch() { in_system patch daemonset weft -p "{\"spec\": {\"template\": {\"spec\": $1}}}" >/dev/null; }
+
 life_bad_rollout() {
+    if life_has_helm; then
+        life_stops_at_one helm upgrade weft "$KUBE_CHART" --reuse-values --set secretName=other,createSecret=false
+        helm rollback weft >/dev/null 2>&1
+    else
+        life_stops_at_one life_patch '{"volumes": [{"name": "secret", "secret": {"secretName": "other"}}]}'
+        in_system rollout undo daemonset/weft >/dev/null 2>&1
+    fi
+    check 'a rollback completes' life_rolled_out
+    in_system delete events --all --namespace default >/dev/null
+}
+
+# life_stops_at_one COMMAND...: runs a command that rolls out the Secret `other`. Only the mesh can tell that it is wrong, so
+# this shows after the takeover.
+life_stops_at_one() {
     local before bad
     before=$(life_daemons)
     in_system get secret other >/dev/null 2>&1 || kube_secret other
-    if life_has_helm; then
-        helm upgrade weft "$KUBE_CHART" --reuse-values --set secretName=other,createSecret=false >/dev/null 2>&1
-    else
-        in_system patch daemonset weft -p '{"spec": {"template": {"spec": {"volumes": [{"name": "secret", "secret": {"secretName": "other"}}]}}}}' >/dev/null
-    fi
+    "$@" >/dev/null 2>&1 || die "cannot roll out another secret: $*"
     # shellcheck disable=SC2317
     isolated() { kubectl get events --field-selector reason=isolated -o json | jq -er '.items | max_by(.lastTimestamp) | .involvedObject.name'; }
     check 'an Event names the isolated node' wait_until 120 isolated
@@ -143,9 +173,6 @@ life_bad_rollout() {
     survivors() { local pid; for pid in $before; do [[ ! -e /proc/$pid ]] || echo; done | wc -l; }
     check 'all other daemons still run' is $((${#KUBE_NODES[@]} - 1)) survivors
     check '... and their Pods reach each other' life_mesh "$bad"
-    if life_has_helm; then helm rollback weft; else in_system rollout undo daemonset/weft; fi >/dev/null 2>&1
-    check 'a rollback completes' life_rolled_out
-    in_system delete events --all --namespace default >/dev/null
 }
 
 life_bad_settings() {

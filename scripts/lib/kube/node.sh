@@ -67,6 +67,8 @@ kube_node_up() {
         mount --bind "$1/run" /run
         mount --bind "$1/lib" /var/lib
         mount --bind "$1/log" /var/log
+        # crun refuses a host with both versions of cgroups.
+        umount /sys/fs/cgroup/unified 2>/dev/null || true
         mount --make-rshared /
         : >"$1/mounted"
         exec sleep infinity' sh "$dir"
@@ -91,6 +93,9 @@ disable_apparmor = true
 snapshotter = "$KUBE_SNAPSHOTTER"
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
 runtime_type = "io.containerd.runc.v2"
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.crun]
+runtime_type = "io.containerd.runc.v2"
+options = {BinaryName = "crun"}
 TOML
     kube_start "containerd-$node" nsenter --target "$(our_process "$(kube_pid "holder-$node")")" --mount --net -- \
         containerd --config "$dir/containerd.toml" --log-level warn

@@ -22,8 +22,12 @@ fn main() -> io::Result<()> {
 fn answer(mut stream: TcpStream) -> io::Result<()> {
     let client = stream.peer_addr()?;
     let client = SocketAddr::new(client.ip().to_canonical(), client.port());
-    BufReader::new(&stream)
+    let mut request = BufReader::new(&stream);
+    // A client that begins with TLS gets its answer at once.
+    let lines = if request.fill_buf()?.first() == Some(&22) { 0 } else { usize::MAX };
+    request
         .lines()
+        .take(lines)
         .map_while(Result::ok)
         .take_while(|line| !line.is_empty())
         .for_each(drop);
