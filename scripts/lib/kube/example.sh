@@ -29,6 +29,8 @@ kube_example() {
 # project, and one in a third namespace. Also creates a machine outside of the cluster.
 kube_example_up() {
     local name node
+    life_set expose-to "$KUBE_CONTROL_ADDRESS/32,$KUBE_EXAMPLE_OUTSIDE/32"
+    life_rolled_out >/dev/null
     for name in $KUBE_EXAMPLE_NAMESPACES; do
         kube_namespace "$name" "$([[ $name != weft-project ]] || printf 'project=my-project\n')"
     done

@@ -37,7 +37,7 @@ life_has_helm() { helm status weft >/dev/null 2>&1; }
 # life_set KEY VALUE: changes a setting, in the way that goes with the installation.
 life_set() {
     if life_has_helm; then
-        helm upgrade weft "$KUBE_CHART" --reuse-values --set-string "config.$1=$2" >/dev/null 2>&1
+        helm upgrade weft "$KUBE_CHART" --reuse-values --set-string "config.$1=${2//,/\\,}" >/dev/null 2>&1
     else
         in_system patch configmap weft -p "{\"data\": {\"$1\": \"$2\"}}" >/dev/null
         in_system rollout restart daemonset/weft >/dev/null
