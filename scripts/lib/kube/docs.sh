@@ -59,7 +59,7 @@ kube_docs_shell() {
 typed() {
     local file pod
     file=$(grep -l -- "^$1" "$KUBE_DIR"/docs/block-*) || die "docs/kubernetes.md has no command $1"
-    pod=$(in_system get pods --selector app.kubernetes.io/name=weft -o name | head -n 1)
+    pod=$(in_system get pods --selector app.kubernetes.io/name=weft -o name | sed -n 1p)
     check "$1 ..." kube_docs_shell "$(sed "s|REGISTRY|$KUBE_DOCS_REGISTRY|; s| POD | $pod |; s| NAME$| kn3|" "$file")"
     chmod u+x "$file"
 }
