@@ -86,6 +86,8 @@ pub enum Event {
     GroupsChanged,
     /// The result of [`crate::Node::host_addresses`] may have changed.
     HostsChanged,
+    /// A node has announced other addresses on the underlay, or that it is metered or no longer is.
+    UplinksChanged,
     /// The result of [`crate::Node::trust`] or [`crate::Node::is_member`] has changed.
     TrustChanged,
     /// This node uses a higher feature level. Close the links to peers that fail [`crate::Levels::check`].

@@ -194,6 +194,11 @@ pub(crate) const VERSION_BLOCK: u64 = 1000;
 /// bytes and receives as many replies.
 pub(crate) const SYNC_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The number of rounds without a change or a difference after which they become rarer, and their longest interval.
+pub(crate) const CALM_ROUNDS: u32 = 6;
+pub(crate) const CALM_SYNC_INTERVAL: Duration = Duration::from_secs(180);
+pub(crate) const METERED_SYNC_INTERVAL: Duration = Duration::from_secs(900);
+
 /// The delay before a lost link is published. A node that loses several at once publishes one record.
 pub(crate) const LOST_LINK_DELAY: Duration = Duration::from_millis(50);
 

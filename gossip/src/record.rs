@@ -59,6 +59,8 @@ impl Kind {
     pub(crate) const RETAINED: Self = Self(14);
     /// The addresses that the origin's host has in the mesh.
     pub const HOST: Self = Self(15);
+    /// The addresses that the origin's host has on the underlay, and whether its uplink is metered.
+    pub const UPLINK: Self = Self(16);
 
     /// The lowest number of the permanent kinds that releases after the first one add.
     const FIRST_ADDED_PERMANENT: Self = Self(0x8000);
@@ -104,6 +106,7 @@ impl fmt::Debug for Kind {
             Self::DISPUTES => f.write_str("disputes"),
             Self::LEVELS => f.write_str("feature levels"),
             Self::HOST => f.write_str("host addresses"),
+            Self::UPLINK => f.write_str("uplink"),
             Self(other) => write!(f, "kind {other}"),
         }
     }

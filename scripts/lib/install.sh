@@ -40,6 +40,7 @@ valgrind valgrind
 faketime faketime
 prometheus prometheus
 tmux tmux
+tayga tayga
 bird bird2
 vtysh frr
 chromium-headless-shell chromium-headless-shell

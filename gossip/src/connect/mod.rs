@@ -85,8 +85,10 @@ pub struct DialError {
 /// The time of the next attempt after a failed dial, if there is one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
-    /// Retry with increasing pauses, for example if the host does not answer or the name does not resolve.
+    /// Retry with increasing pauses, for example if the name does not resolve.
     Backoff,
+    /// The same, after nothing at all has arrived.
+    Silence,
     /// Retry with the longest pause, because an operator must act first, for example if the secret is wrong.
     Slow,
     /// Retry only after new targets were set, because the endpoint is this node itself.
@@ -128,6 +130,7 @@ struct Entry {
     state: AttemptState,
     due: Time,
     error: Option<String>,
+    silences: u32,
     since: Option<Time>,
     peer: Option<PeerName>,
     /// The address of a target: the one at which it last connected, or else its text.
@@ -351,13 +354,22 @@ impl Connector {
         let random_fraction = self.random_fraction();
         let Some(entry) = self.entries.get_mut(endpoint) else { return };
         let retry_at = match error.retry {
-            Retry::Backoff => Some(now + entry.backoff.after_failure(&PAUSES, random_fraction)),
+            Retry::Backoff | Retry::Silence => {
+                Some(now + entry.backoff.after_failure(&PAUSES, random_fraction))
+            }
             Retry::Slow => Some(now + entry.backoff.longest(&PAUSES, random_fraction)),
             Retry::Never => None,
         };
         entry.state = AttemptState::Failed { retry_at };
         entry.due = retry_at.unwrap_or(now);
         entry.error = Some(error.text);
+        entry.silences =
+            if error.retry == Retry::Silence { entry.silences.wrapping_add(1) } else { 0 };
+    }
+
+    /// Returns the number of dials in a row to which an endpoint has not answered.
+    pub fn silences(&self, endpoint: &Endpoint) -> u32 {
+        self.entries.get(endpoint).map_or(0, |entry| entry.silences)
     }
 
     /// Returns the next endpoint that is due to be dialled.
@@ -467,6 +479,7 @@ impl Entry {
             state: AttemptState::Retrying,
             due,
             error: None,
+            silences: 0,
             since: None,
             peer,
             address: None,
@@ -486,7 +499,7 @@ impl Entry {
     fn succeeded(&mut self, now: Time) {
         self.state = AttemptState::Retrying;
         self.due = now;
-        self.error = None;
+        (self.error, self.silences) = (None, 0);
         self.since = None;
     }
 }

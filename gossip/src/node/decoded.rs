@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bincode::Decode;
 use weft_crypto::PeerName;
 
-use super::{Node, own_records::read_transfer};
+use super::{Node, own_records::read_transfer, uplink::Uplink};
 use crate::{
     Event, Groups, Time, codec,
     ipam::{Ack, AllocatorRecord, PaxosRegister, RangeRequest},
@@ -21,6 +21,7 @@ pub(super) struct DecodedRecords {
     pub(super) groups: BTreeMap<PeerName, Groups>,
     /// The addresses that each node claims for its host.
     pub(super) hosts: BTreeMap<PeerName, Vec<IpAddr>>,
+    pub(super) uplinks: BTreeMap<PeerName, Uplink>,
     /// Records with a valid signature but invalid content, with the reason.
     pub(super) quarantined: BTreeMap<(PeerName, Key), String>,
 }
@@ -117,6 +118,7 @@ impl Node {
                 }
             }
             Kind::HOST => self.apply_host(record)?,
+            Kind::UPLINK => self.apply_uplink(record)?,
             Kind::DISPUTES => self.handle_votes(record, now)?,
             Kind::LEVELS => self.apply_levels(record, now)?,
             // This node's own records come from `ipam`, so there is nothing to apply.

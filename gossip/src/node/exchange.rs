@@ -78,6 +78,7 @@ impl Node {
             return;
         }
         self.stats.rounds_different += 1;
+        self.rounds.wake();
         // If one message cannot hold all entries, the digest begins at a random one. The next round covers others.
         let covered = Digest { mask, answer: true, ..Digest::equal() };
         let len = self.entries(&covered).len();
@@ -135,6 +136,7 @@ impl Node {
             self.features.handle_synced();
             return;
         }
+        self.rounds.wake();
         let theirs = std::mem::take(&mut digest.entries);
         let us = self.name.as_bytes();
         if !self.own.is_reconciled(from)

@@ -31,6 +31,7 @@ mod settle;
 mod spread;
 #[cfg(test)]
 mod tests;
+mod uplink;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -336,7 +337,7 @@ impl Node {
             self.fetches.expire(now);
             self.features.check_again();
             self.store.accept_declined(|origin| self.ipam.needs_transfers_of(origin));
-            if let Some(peer) = self.rounds.next_turn(self.neighbours.keys().copied()) {
+            if let Some(peer) = self.next_turn(now) {
                 if self.spread.parent == Some(peer) {
                     // A full queue may have dropped the first message.
                     self.send(peer, &Message::Parent(true));
@@ -414,6 +415,7 @@ impl Node {
                 | Event::RoutesChanged
                 | Event::GroupsChanged
                 | Event::HostsChanged
+                | Event::UplinksChanged
                 | Event::ObjectsChanged
                 | Event::PodsChanged
         ) {

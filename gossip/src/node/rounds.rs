@@ -1,13 +1,17 @@
 //! Decides when this node compares its records with which neighbour.
+//!
+//! New records are pushed, so a round only repairs what was dropped or refused. That happens while records change. So rounds
+//! become rare when all have found the same records for a while.
 
 use std::collections::BTreeSet;
 
 use rand_core::Rng;
 use weft_crypto::PeerName;
 
+use super::Node;
 use crate::{
-    Time,
-    limits::{RESYNC_DELAY, SYNC_INTERVAL},
+    LinkState, Time,
+    limits::{CALM_ROUNDS, CALM_SYNC_INTERVAL, METERED_SYNC_INTERVAL, RESYNC_DELAY, SYNC_INTERVAL},
 };
 
 /// The rounds of anti-entropy. Neighbours take turns, in the order of their names. Invariant: a time is set whenever a
@@ -18,6 +22,13 @@ pub(super) struct Rounds {
     next_at: Time,
     /// The neighbour of the last one.
     last: Option<PeerName>,
+    /// The neighbour of the round that is due now, unless it is left out.
+    current: Option<PeerName>,
+    /// The number of rounds since records changed or differed, and the time before which further ones are left out.
+    calm: u32,
+    paused_until: Time,
+    /// A hash of the records at the last round.
+    hash: u64,
     /// The neighbours to compare with out of turn, and the time for it.
     extra: BTreeSet<PeerName>,
     extra_at: Option<Time>,
@@ -35,19 +46,14 @@ impl Rounds {
         self.next_at <= now
     }
 
-    /// Returns the neighbour whose turn follows that of the last one. `neighbours` must be sorted.
-    pub(super) fn next_turn(
-        &mut self,
-        mut neighbours: impl Iterator<Item = PeerName> + Clone,
-    ) -> Option<PeerName> {
-        let first = neighbours.clone().next();
-        self.last = neighbours.find(|name| Some(*name) > self.last).or(first);
-        self.last
+    /// Makes the rounds frequent again.
+    pub(super) fn wake(&mut self) {
+        (self.calm, self.paused_until) = (0, Time::START);
     }
 
     /// Returns whether the last regular round was with this neighbour.
     pub(super) fn is_turn_of(&self, neighbour: PeerName) -> bool {
-        self.last == Some(neighbour)
+        self.current == Some(neighbour)
     }
 
     /// Schedules a round out of turn.
@@ -79,5 +85,36 @@ impl Rounds {
     #[cfg(test)]
     pub(super) fn postpone(&mut self, by: std::time::Duration) {
         self.next_at += by;
+    }
+}
+
+impl Node {
+    /// Returns the neighbour for the round that is due, unless it is left out.
+    pub(super) fn next_turn(&mut self, now: Time) -> Option<PeerName> {
+        let hash = self.store.summary().into_iter().fold(0, u64::wrapping_add);
+        let is_metered = self.is_metered(self.name);
+        if std::mem::replace(&mut self.rounds.hash, hash) != hash && !is_metered {
+            self.rounds.wake();
+        }
+        self.rounds.current = None;
+        if now < self.rounds.paused_until {
+            return None;
+        }
+        self.rounds.calm = self.rounds.calm.saturating_add(1);
+        let slowness = self.rounds.calm.saturating_sub(CALM_ROUNDS);
+        if slowness > 0 {
+            let longest = if is_metered { METERED_SYNC_INTERVAL } else { CALM_SYNC_INTERVAL };
+            self.rounds.paused_until =
+                now + longest.min(SYNC_INTERVAL * 4_u32.pow(slowness.min(8)));
+        }
+        // A metered neighbour begins its own rounds. A rare round should not burden a relay.
+        let choice =
+            self.neighbours.iter().filter(|(name, _)| is_metered || !self.is_metered(**name));
+        let rank = |(name, it): (&PeerName, &super::Neighbour)| {
+            (slowness > 0 && it.state == LinkState::Relayed, Some(*name) <= self.rounds.last, *name)
+        };
+        self.rounds.last = choice.map(rank).min().map(|(.., name)| name);
+        self.rounds.current = self.rounds.last;
+        self.rounds.current
     }
 }

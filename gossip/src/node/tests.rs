@@ -150,9 +150,12 @@ fn synchronised_nodes_exchange_only_summaries() {
     let (merged_before, bytes_before) = (merged(&mesh), bytes(&mesh));
     mesh.pass(Duration::from_secs(60));
     assert_eq!(merged(&mesh), merged_before);
-    // About 30 rounds on each side, with at most 290 bytes of summary and 70 of reply.
-    assert!(bytes(&mesh) - bytes_before < 2 * 42 * 360, "{}", bytes(&mesh) - bytes_before);
-    assert!(mesh.nodes.iter().all(|node| node.stats.rounds_equal > 20));
+    // Rounds become rare. Each has at most 290 bytes of summary and 70 of reply.
+    assert!(bytes(&mesh) - bytes_before < 2 * 10 * 360, "{}", bytes(&mesh) - bytes_before);
+    let rounds = |mesh: &Mesh| mesh.nodes.iter().map(|node| node.stats.rounds_equal).sum::<u64>();
+    let before = rounds(&mesh);
+    mesh.pass(Duration::from_secs(1800));
+    assert!((18..=24).contains(&(rounds(&mesh) - before)), "{}", rounds(&mesh) - before);
 }
 
 #[test]

@@ -75,6 +75,20 @@ pub struct Router {
     /// The number of data-plane threads for each direction; 0 if the daemon does not report it.
     #[serde(default)]
     pub workers: usize,
+    /// The way to other networks.
+    #[serde(default)]
+    pub uplink: Option<Uplink>,
+}
+
+/// The way from this node to other networks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Uplink {
+    /// The interfaces that carry the packets to peers behind a router.
+    pub interfaces: Vec<String>,
+    /// Whether the node saves bytes, because they cost money there.
+    pub metered: bool,
+    /// The bytes that Weft has sent and received for itself, on any interface, since midnight (UTC) or its start.
+    pub own_bytes_today: u64,
 }
 
 /// An address at which other nodes see this one.

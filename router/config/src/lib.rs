@@ -157,6 +157,25 @@ pub struct Config {
     #[arg(value_parser = PossibleValuesParser::new(["on", "off"]).map(|text| text == "on"))]
     pub vxlan_offload: bool,
 
+    /// Save bytes: on, off, or the interfaces on which they cost money, such as wwan0
+    ///
+    /// A metered node keeps only two neighbours, connects to others when Pods talk, and relays for nobody.
+    #[arg(long, value_name = "on|off|NAME,..", default_value = "off", value_parser = value::metered)]
+    pub metered: weft_path::Metered,
+
+    /// Upload rate of a slow uplink, which Pods then share fairly: off, or a rate such as 250kbit or 10mbit
+    ///
+    /// Set it a little below the rate of the line. It limits the packets to peers behind a router.
+    #[arg(long, value_name = "RATE", default_value = "off", value_parser = value::rate)]
+    pub uplink_rate: AutoOr<std::num::NonZeroU64>,
+
+    /// Copy the DSCP of the Pods' packets to the encrypted ones: on or off
+    ///
+    /// Routers can then prefer some packets, and observers can tell them apart.
+    #[arg(long, value_name = "on|off", default_value = "off", action = ArgAction::Set)]
+    #[arg(value_parser = PossibleValuesParser::new(["on", "off"]).map(|text| text == "on"))]
+    pub copy_dscp: bool,
+
     /// Cipher suite of data packets: auto, aes-256-gcm or chacha20-poly1305
     ///
     /// With auto, two nodes use AES-256-GCM if both have processor instructions for it, and

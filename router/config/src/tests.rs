@@ -82,6 +82,9 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
         ("trusted_subnets", "[\"192.168.0.0/16\"]", "192.168.0.0/16"),
         ("plain_routes", "\"off\"", "off"),
         ("vxlan_offload", "\"off\"", "off"),
+        ("metered", "[\"wwan0\", \"ppp0\"]", "wwan0,ppp0"),
+        ("uplink_rate", "\"2.5mbit\"", "2500 kbit/s"),
+        ("copy_dscp", "\"on\"", "on"),
         ("cipher", "\"chacha20-poly1305\"", "chacha20-poly1305"),
         ("tunnel", "\"quic\"", "quic"),
         ("rekey_interval", "60", "60"),
@@ -128,6 +131,8 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
     assert_eq!(config.conn_limit, 7);
     assert_eq!(shown(&config.expose_to), ["192.0.2.0/24"]);
     assert_eq!(shown(&config.trusted_subnets), ["192.168.0.0/16"]);
+    assert_eq!(config.metered, weft_path::Metered::On(vec!["wwan0".into(), "ppp0".into()]));
+    assert_eq!((config.uplink_rate.map(u64::from), config.copy_dscp), (Some(312_500), true));
     assert!(!config.plain_routes && !config.vxlan_offload);
     assert_eq!(config.cipher, SuitePolicy::Force(Suite::ChaCha20Poly1305));
     assert_eq!(config.tunnel, Transport::Quic);

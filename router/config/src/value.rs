@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 use std::net::SocketAddr;
-use std::num::NonZeroU8;
+use std::num::{NonZeroU8, NonZeroU64};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -13,7 +13,7 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use ipnet::IpNet;
 use weft_crypto::{JoinToken, TokenError};
 use weft_gossip::ipam::Init;
-use weft_path::Transport;
+use weft_path::{Metered, Transport};
 
 /// The maximum number of data-plane workers for each direction.
 pub(super) const MAX_WORKERS: NonZeroU8 = NonZeroU8::new(64).expect("invariant: not zero");
@@ -175,6 +175,37 @@ pub(super) fn interface(text: &str) -> Result<String, &'static str> {
         return Err("must be the name of an interface: ASCII without spaces, / : or %");
     }
     Ok(text.to_owned())
+}
+
+/// Parses the metered uplinks: a switch, or the names of interfaces.
+pub(super) fn metered(text: &str) -> Result<Metered, String> {
+    match text.to_ascii_lowercase().as_str() {
+        "on" | "true" | "yes" | "1" => return Ok(Metered::Always),
+        "off" | "false" | "no" | "0" | "" => return Ok(Metered::Never),
+        _ => {}
+    }
+    let names = text.split(',').map(str::trim).filter(|name| !name.is_empty()).map(interface);
+    let why = |why| format!("must be on, off or names of interfaces, and each {why}");
+    names.collect::<Result<_, _>>().map(Metered::On).map_err(why)
+}
+
+/// Parses a rate in the form of tc, and returns it in bytes per second.
+pub(super) fn rate(text: &str) -> Result<Option<NonZeroU64>, &'static str> {
+    const RULE: &str = "must be off, or from 16kbit to 1gbit with the unit kbit, mbit or gbit, such as 250kbit or 2.5mbit";
+    let text = text.to_ascii_lowercase();
+    if text == "off" || text == "false" {
+        return Ok(None);
+    }
+    let (number, unit) =
+        text.split_at_checked(text.find(char::is_alphabetic).ok_or(RULE)?).ok_or(RULE)?;
+    let units = [("kbit", 1), ("mbit", 1000), ("gbit", 1_000_000)];
+    let (_, kilobits) =
+        units.into_iter().find(|(name, _)| unit.trim_end_matches("/s") == *name).ok_or(RULE)?;
+    let (whole, fraction) = number.trim().split_once('.').unwrap_or((number.trim(), ""));
+    let thousandths: u64 = format!("{whole}{fraction:0<3.3}").parse().map_err(|_| RULE)?;
+    let bits =
+        thousandths.checked_mul(kilobits).filter(|bits| (16_000..=1_000_000_000).contains(bits));
+    Ok(NonZeroU64::new(bits.ok_or(RULE)? / 8))
 }
 
 /// Checks the name of a Node by the rules of the Kubernetes API (a DNS subdomain).

@@ -16,9 +16,19 @@ pub struct Traffic {
 pub struct PeerTraffic {
     sent: AtomicU64,
     received: AtomicU64,
+    arrivals: AtomicU64,
 }
 
 impl PeerTraffic {
+    /// Returns a number that grows while data arrives on the path that packets to the peer take.
+    pub fn arrivals(&self) -> u64 {
+        self.arrivals.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn add_arrival(&self) {
+        self.arrivals.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Returns the number of bytes that were sent to the peer.
     pub fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed)
@@ -35,6 +45,35 @@ impl PeerTraffic {
 
     pub(crate) fn add_received(&self, bytes: u64) {
         self.received.fetch_add(bytes, Ordering::Relaxed);
+    }
+}
+
+/// The bytes that Weft itself has used for probes and control connections, with the headers from IP on.
+#[derive(Default, Debug)]
+pub struct Upkeep {
+    sent: AtomicU64,
+    received: AtomicU64,
+}
+
+impl Upkeep {
+    /// Returns the bytes that were sent.
+    pub fn sent(&self) -> u64 {
+        self.sent.load(Ordering::Relaxed)
+    }
+
+    /// Returns the bytes that were received.
+    pub fn received(&self) -> u64 {
+        self.received.load(Ordering::Relaxed)
+    }
+
+    /// Counts sent bytes.
+    pub fn add_sent(&self, bytes: usize) {
+        self.sent.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Counts received bytes.
+    pub fn add_received(&self, bytes: usize) {
+        self.received.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 }
 
@@ -121,6 +160,8 @@ drop_reasons! {
     NoListener = "no_listener",
     /// From a Pod: the destination's node did not connect in time, or too many packets waited for it.
     NoSession = "no_session",
+    /// In either direction: a Pod sends more than its share of uplink-rate, or a router reports congestion to a Pod without ECN.
+    Congestion = "congestion",
 }
 
 impl DropReason {
@@ -128,7 +169,11 @@ impl DropReason {
     pub const fn is_normal(self) -> bool {
         matches!(
             self,
-            Self::Gratuitous | Self::Membership | Self::NoListener | Self::RouterDiscovery
+            Self::Gratuitous
+                | Self::Membership
+                | Self::NoListener
+                | Self::RouterDiscovery
+                | Self::Congestion
         )
     }
 }
@@ -278,7 +323,7 @@ mod tests {
             "malformed vlan link_control router_discovery spoofed local gratuitous unreachable no_route \
              key_exhausted too_big send_failed oversized bad_header unknown_session forged replayed too_old \
              unknown_kind offload tap_failed relay_no_route relay_limit tunnel_full \
-             fragment_timeout fragment_overflow membership no_listener no_session"
+             fragment_timeout fragment_overflow membership no_listener no_session congestion"
         );
         assert!(DropReason::ALL.is_sorted());
     }

@@ -39,7 +39,8 @@ fn tables() -> Tables {
         peers: vec![PeerPath {
             name,
             sealer: Arc::new(keys.sealer(RECEIVER, Suite::ChaCha20Poly1305)),
-            path: Path::Direct(([192, 0, 2, 1], 6783).into()),
+            path: Path::Direct(std::net::SocketAddr::from(([192, 0, 2, 1], 6783)).into()),
+            outer: Default::default(),
             size: PathSize::default(),
             traffic: Arc::default(),
         }],

@@ -198,7 +198,10 @@ fn tables() -> Tables {
         spec.peers.push(PeerPath {
             name,
             sealer: Arc::new(keys.sealer(receiver, Suite::ChaCha20Poly1305)),
-            path: weft_path::Path::Direct(([192, 0, high, low], 6783).into()),
+            path: weft_path::Path::Direct(
+                std::net::SocketAddr::from(([192, 0, high, low], 6783)).into(),
+            ),
+            outer: Default::default(),
             size: PathSize::default(),
             traffic: Arc::default(),
         });

@@ -15,6 +15,8 @@ mod arp;
 mod bucket;
 mod classify;
 mod counters;
+mod ecn;
+mod fair_queue;
 mod fragment;
 mod frame;
 #[doc(hidden)]
@@ -35,12 +37,14 @@ mod worker;
 
 pub use arp::ArpRequest;
 pub use classify::{Action, classify};
-pub use counters::{Counters, DropReason, Drops, PeerTraffic, Traffic};
+pub use counters::{Counters, DropReason, Drops, PeerTraffic, Traffic, Upkeep};
+pub use ecn::ECN_BITS;
 pub use nd::Solicitation;
 pub use reassembly::{Fragment, Reassembly};
-pub use tables::{Hop, PathSize, PeerPath, PeerSlot, Route, RxSession, Tables, TablesSpec};
+pub use tables::{Hop, Outer, PathSize, PeerPath, PeerSlot, Route, RxSession, Tables, TablesSpec};
 pub use tunnel::Tunnel;
 pub use worker::priority::Scheduling;
 pub use worker::{
-    DataEvent, Dataplane, DataplaneConfig, Offload, QueuePair, RelaySender, TunnelReceiver,
+    DataEvent, Dataplane, DataplaneConfig, Offload, PairSender, QueuePair, RelaySender,
+    TunnelReceiver,
 };

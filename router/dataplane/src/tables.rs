@@ -57,6 +57,17 @@ pub struct PeerPath {
     pub size: PathSize,
     /// The traffic with the peer.
     pub traffic: Arc<PeerTraffic>,
+    /// The treatment of its packets on the underlay.
+    pub outer: Outer,
+}
+
+/// The treatment of packets to a peer on the underlay.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Outer {
+    /// The bits of a packet's byte with DSCP and ECN that its datagram gets on a direct path.
+    pub copied_bits: u8,
+    /// Whether the packets leave by the uplink, and so count for [`crate::DataplaneConfig::uplink_rate`].
+    pub uses_uplink: bool,
 }
 
 /// The maximum length of packets to a peer.
@@ -140,6 +151,10 @@ pub struct TablesSpec {
     pub relays: Vec<(PeerName, Arc<RelayRoute>)>,
     /// The tunnel through the control connection to each peer that supports it, whatever path its packets take now.
     pub tunnels: Vec<(PeerName, Tunnel)>,
+    /// The indices of the interfaces with a default route.
+    pub uplinks: Vec<u32>,
+    /// Whether this node refuses to relay for others.
+    pub is_metered: bool,
 }
 
 /// The forwarding tables: an immutable snapshot that workers use.
@@ -177,6 +192,8 @@ pub struct Tables {
     short: BTreeMap<ShortId, Option<PeerSlot>>,
     relays: BTreeMap<PeerName, Vec<Arc<RelayRoute>>>,
     tunnels: BTreeMap<PeerName, Tunnel>,
+    uplinks: Vec<u32>,
+    pub(crate) is_metered: bool,
 }
 
 /// A session, with the slot of its peer.
@@ -233,6 +250,8 @@ impl Tables {
             us,
             relays,
             tunnels,
+            uplinks,
+            is_metered,
         } = spec;
         let checked = |hop| match hop {
             Hop::Peer(PeerSlot(slot)) if slot >= peers.len() => Hop::Unreachable,
@@ -317,6 +336,8 @@ impl Tables {
             short,
             relays: routes,
             tunnels,
+            uplinks,
+            is_metered,
         }
     }
 
@@ -395,6 +416,11 @@ impl Tables {
     /// Returns the address ranges of the mesh.
     pub(crate) fn ranges(&self) -> &[IpNet] {
         &self.ranges
+    }
+
+    /// Returns whether an interface has a default route, and is not the only one.
+    pub(crate) fn is_one_of_several_uplinks(&self, interface: u32) -> bool {
+        self.uplinks.len() > 1 && self.uplinks.contains(&interface)
     }
 
     /// Returns the id of this node.

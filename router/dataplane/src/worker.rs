@@ -10,36 +10,43 @@ mod payload;
 mod placement;
 pub(crate) mod priority;
 pub(crate) mod relay;
+mod shaper;
+mod single;
 mod sources;
 
 use std::fmt;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
-use std::num::NonZeroU8;
+use std::num::{NonZeroU8, NonZeroU64};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use weft_crypto::PeerName;
 use weft_netio::batch::MAX_BATCH;
 use weft_netio::tap::{Tap, TapOffload, VNET_HEADER_LEN};
-use weft_netio::udp::{UdpOffload, enable_offload, mapped_for};
+use weft_netio::udp::{UdpOffload, enable_offload, report_headers};
 use weft_netio::wait::Waker;
-use weft_path::{Arrival, GroupReports, KernelPath, Path, ProbeKind, ShortId, datagram_len};
+use weft_path::{Arrival, GroupReports, Local, Pair, Path, ProbeKind, ShortId, datagram_len};
 
 use crate::counters::SharedCounters;
 use crate::groups::{QUERIES, ReportQueue};
 use crate::tunnel::TunnelQueue;
-use crate::{Counters, DropReason, PeerPath, Tables, kernel_probe};
+use crate::{Counters, Tables, Upkeep};
 use egress::{Egress, Outbox};
 use held::HeldFrames;
 use ingress::Ingress;
 use placement::{Placement, SharedLoad};
 use priority::Scheduling;
 use relay::SharedFragments;
+use shaper::Shaper;
+pub use single::PairSender;
 use sources::Sources;
+
+/// The bytes around a datagram with one relay, over IPv4.
+const RELAYED_HEADERS: usize = 28 + weft_path::SEAL_OVERHEAD + weft_path::relay_header_len(0);
 
 /// The configuration of a [`Dataplane`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,13 +62,20 @@ pub struct DataplaneConfig {
     /// The longest datagram that is sent to a relay, in bytes of UDP payload. Longer ones are sent in fragments. The
     /// [`datagram_len`] of the Pods' MTU always fits the underlay.
     pub datagram: usize,
+    /// The bytes per second that the uplink carries, if Pods must share them fairly.
+    pub uplink_rate: Option<NonZeroU64>,
 }
 
 impl Default for DataplaneConfig {
     /// Returns a configuration with batches of 32 frames and real-time priority. With larger batches, a system call
     /// costs less than a twentieth of sealing the data that it sends.
     fn default() -> Self {
-        Self { batch: 32, realtime: true, datagram: datagram_len(weft_path::MIN_POD_MTU) }
+        Self {
+            batch: 32,
+            realtime: true,
+            datagram: datagram_len(weft_path::MIN_POD_MTU),
+            uplink_rate: None,
+        }
     }
 }
 
@@ -85,8 +99,8 @@ pub enum DataEvent {
         peer: PeerName,
         /// The path on which the probe arrived.
         via: Arrival,
-        /// Whether the peer lacks replies on this path.
-        urgent: bool,
+        /// Its purpose.
+        kind: ProbeKind,
     },
     /// A relayed datagram of a control connection arrived.
     Datagram {
@@ -100,8 +114,8 @@ pub enum DataEvent {
     SourceChanged {
         /// The peer that sealed the packet.
         peer: PeerName,
-        /// The source address of the packet.
-        from: SocketAddr,
+        /// The addresses of the packet.
+        via: Pair,
     },
     /// A Pod sends packets to a node without a session. They wait in the data plane. When the tables have a working path
     /// to the node, [`Dataplane::send_held`] sends them.
@@ -173,6 +187,10 @@ struct Shared {
     reassembly: SharedFragments,
     reports: ReportQueue,
     held: HeldFrames,
+    shaper: Option<Shaper>,
+    /// The socket for [`Local::FreshPort`].
+    fresh_port: ArcSwapOption<UdpSocket>,
+    upkeep: Arc<Upkeep>,
     /// The number of probes and replies that were sent on kernel paths.
     kernel_probes: AtomicU64,
     stopping: AtomicBool,
@@ -196,6 +214,7 @@ impl RelaySender {
         let tables = shared.tables.load();
         let mut tally = Counters::default();
         let mut send = |first, header| {
+            shared.upkeep.add_sent(datagram.len() + RELAYED_HEADERS);
             let sent = shared.send_relayed(&tables, first, header, datagram);
             sent.unwrap_or_else(|reason| tally.drops.count(reason));
         };
@@ -218,8 +237,17 @@ impl TunnelReceiver {
     /// Passes a packet to the ingress worker, which checks it like one from the underlay. If the queue is full, the
     /// packet is dropped and counted.
     pub fn deliver(&self, packet: Vec<u8>) {
+        self.push(packet, Path::Tunnel);
+    }
+
+    /// Does the same with a packet that arrived at the fresh port.
+    pub fn deliver_fresh(&self, packet: Vec<u8>, remote: SocketAddr) {
+        self.push(packet, Path::Direct(Pair { remote, local: Local::FreshPort }));
+    }
+
+    fn push(&self, packet: Vec<u8>, via: Path) {
         let Some(shared) = self.0.upgrade() else { return };
-        if let Err(reason) = shared.tunnel_queue.push(packet, Path::Tunnel) {
+        if let Err(reason) = shared.tunnel_queue.push(packet, via) {
             let mut tally = Counters::default();
             tally.drops.count(reason);
             shared.counters.absorb(&mut tally);
@@ -278,6 +306,7 @@ impl Dataplane {
         for other in queue_pairs.iter().skip(1) {
             enable_offload(&other.socket);
         }
+        queue_pairs.iter().try_for_each(|pair| report_headers(&pair.socket))?;
         let offload = Offload { tap: queue_pair.tap.offload(), udp };
         let scheduling = Scheduling::detect(config.realtime);
         let realtime = scheduling == Scheduling::Realtime;
@@ -297,6 +326,9 @@ impl Dataplane {
             reassembly: SharedFragments::default(),
             reports: ReportQueue::default(),
             held: HeldFrames::default(),
+            shaper: config.uplink_rate.map(Shaper::new),
+            fresh_port: ArcSwapOption::empty(),
+            upkeep: Arc::default(),
             kernel_probes: AtomicU64::new(0),
             stopping: AtomicBool::new(false),
             max_datagram: config.datagram,
@@ -314,6 +346,9 @@ impl Dataplane {
             dataplane.spawn("weft-egress", place, move || egress.run())?;
             let ingress = Ingress::new(from_peers, queue_pair, place, batch, realtime, placement());
             dataplane.spawn("weft-ingress", place, move || ingress.run())?;
+        }
+        if shared.shaper.is_some() {
+            dataplane.spawn("weft-uplink", 0, move || shaper::run(&shared))?;
         }
         Ok(dataplane)
     }
@@ -380,6 +415,16 @@ impl Dataplane {
         RelaySender(Arc::downgrade(&self.shared))
     }
 
+    /// Returns a sender for datagrams of control connections that do not leave by the usual address and port.
+    pub fn pair_sender(&self) -> PairSender {
+        PairSender(Arc::downgrade(&self.shared))
+    }
+
+    /// Returns the counters of Weft's own traffic. Control connections add theirs.
+    pub fn upkeep(&self) -> &Arc<Upkeep> {
+        &self.shared.upkeep
+    }
+
     /// Returns a receiver for packets from inside control connections.
     pub fn tunnel_receiver(&self) -> TunnelReceiver {
         TunnelReceiver(Arc::downgrade(&self.shared))
@@ -423,6 +468,7 @@ impl Drop for Dataplane {
     fn drop(&mut self) {
         self.shared.stopping.store(true, Ordering::Relaxed);
         self.shared.waker.raise();
+        self.shared.shaper.iter().for_each(Shaper::wake);
         for thread in self.threads.drain(..) {
             // The panic hook has already reported a worker that panicked.
             let _ = thread.join();
@@ -443,63 +489,6 @@ impl fmt::Debug for Dataplane {
 impl Shared {
     fn stopping(&self) -> bool {
         self.stopping.load(Ordering::Relaxed)
-    }
-
-    fn probe(
-        &self,
-        tables: &Tables,
-        peer: &PeerPath,
-        path: &Path,
-        token: u32,
-        kind: ProbeKind,
-    ) -> Result<(), DropReason> {
-        let probe = payload::Probe::request(token, peer.sealer.used());
-        let mut packet = match kind {
-            ProbeKind::Normal => probe.packet(payload::Kind::ProbeRequest).to_vec(),
-            ProbeKind::Urgent => probe.packet(payload::Kind::UrgentRequest).to_vec(),
-            ProbeKind::Mtu(len) => probe.mtu_packet(len),
-        };
-        peer.sealer.seal_upkeep(&mut packet).map_err(errors::seal_error_reason)?;
-        self.send(tables, &peer.name, path, &packet)
-    }
-
-    /// Sends a sealed packet to a peer along `path`. Workers send most packets in batches instead.
-    fn send(
-        &self,
-        tables: &Tables,
-        to: &PeerName,
-        path: &Path,
-        packet: &[u8],
-    ) -> Result<(), DropReason> {
-        match path {
-            Path::Direct(address) => self.send_packet(packet, *address),
-            Path::Relay(route) => {
-                self.send_relayed(tables, &route.first, relay::header(tables, to, route), packet)
-            }
-            Path::Tunnel => tables.tunnel_to(to).ok_or(DropReason::TunnelFull)?.send(packet),
-            Path::Kernel(path) => self.send_to_bridge(tables, to, *path, packet),
-        }
-    }
-
-    /// Writes a frame with a sealed packet to the bridge, which passes it to a kernel path.
-    fn send_to_bridge(
-        &self,
-        tables: &Tables,
-        to: &PeerName,
-        path: KernelPath,
-        packet: &[u8],
-    ) -> Result<(), DropReason> {
-        let from = tables.data_plane_mac().ok_or(DropReason::NoRoute)?;
-        let frame = kernel_probe::frame(path, from, to, tables.ranges(), packet)
-            .ok_or(DropReason::NoRoute)?;
-        let frame = [&[0; VNET_HEADER_LEN][..], &frame].concat();
-        self.kernel_probes.fetch_add(1, Ordering::Relaxed);
-        self.queue_pair.tap.send(&frame).map(|_| ()).map_err(|_| DropReason::TapFailed)
-    }
-
-    fn send_packet(&self, packet: &[u8], to: SocketAddr) -> Result<(), DropReason> {
-        let sent = self.queue_pair.socket.send_to(packet, mapped_for(self.local, to));
-        sent.map(|_| ()).map_err(|error| errors::send_error_reason(&error))
     }
 
     fn failed(&self, direction: &'static str, error: io::Error) {

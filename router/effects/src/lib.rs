@@ -6,4 +6,5 @@
 pub mod host;
 pub mod kernel_paths;
 pub mod kubernetes;
+pub mod network;
 pub mod policy;

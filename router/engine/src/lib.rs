@@ -321,6 +321,7 @@ impl Engine {
                     self.copies.handle_member_changed(member, &mut self.pods, &self.mesh.node, now);
                 }
                 Event::LinksChanged => self.mesh.handle_links_changed(),
+                Event::UplinksChanged => self.mesh.handle_uplinks_changed(),
                 Event::GroupsChanged => self.tables_changed = true,
                 Event::RoutesChanged | Event::HostsChanged => {
                     self.tables_changed = true;

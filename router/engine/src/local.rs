@@ -22,6 +22,11 @@ impl Engine {
         self.settings.mtu
     }
 
+    /// Returns whether datagrams get the DSCP of the packets in them.
+    pub fn copies_dscp(&self) -> bool {
+        self.settings.copy_dscp
+    }
+
     /// Returns the MAC address for each address of a Pod on this node, and of the host itself.
     pub fn local_addresses(&self) -> Vec<(IpAddr, Mac)> {
         let mut local = Vec::new();

@@ -90,6 +90,10 @@ pub enum Output {
     ReadGossip { link: LinkId, enabled: bool },
     /// Dial an endpoint, then call [`crate::Mesh::handle_admitted`] or [`crate::Mesh::handle_dial_failed`].
     Dial(Endpoint),
+    /// The same, from [`weft_path::Local::FreshPort`].
+    DialFromFreshPort(Endpoint),
+    /// Bind another port as [`weft_path::Local::FreshPort`], unless the present one is new.
+    RenewFreshPort,
     /// Send a probe to a peer on this path. When the reply arrives, call [`crate::Mesh::handle_probe_reply`] with the
     /// token.
     Probe { peer: PeerName, path: Path, token: u32, kind: ProbeKind },

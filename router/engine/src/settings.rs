@@ -9,7 +9,7 @@ use weft_crypto::PeerName;
 use weft_api::nodes::NamedNode;
 use weft_api::problem::Problem;
 use weft_names::Mac;
-use weft_path::Transport;
+use weft_path::{Metered, Transport};
 
 /// The settings of an [`super::Engine`]. They do not change while it runs.
 #[derive(Debug, Clone)]
@@ -38,6 +38,10 @@ pub struct Settings {
     pub trusted_subnets: Vec<IpNet>,
     /// Whether plain routes are tried there.
     pub plain_routes: bool,
+    /// The uplinks on which bytes cost money.
+    pub metered: Metered,
+    /// Whether datagrams get the DSCP of the packets in them.
+    pub copy_dscp: bool,
     /// The cipher suites for data packets, as text for `weft status`.
     pub cipher: String,
     /// The transport for data packets.

@@ -6,7 +6,7 @@ use tracing::error;
 use weft_api::members::Membership;
 use weft_api::problem::{Code, Problem};
 use weft_api::status::{
-    ConnectionCounts, ConnectionState, Ipam, IpamOwner, ObservedAddress, Router, Status,
+    ConnectionCounts, ConnectionState, Ipam, IpamOwner, ObservedAddress, Router, Status, Uplink,
 };
 use weft_gossip::{Concern, Time};
 
@@ -67,6 +67,11 @@ impl Engine {
                     .collect(),
                 scheduling: self.settings.scheduling.clone(),
                 workers: self.settings.workers,
+                uplink: Some(Uplink {
+                    interfaces: self.mesh.uplinks(),
+                    metered: self.mesh.is_metered(),
+                    own_bytes_today: 0,
+                }),
             },
             ipam: Ipam {
                 state: self.mesh.node.ipam_state(),

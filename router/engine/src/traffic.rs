@@ -102,7 +102,7 @@ impl Traffic {
                 silence.ping_at = now + PING_INTERVAL;
                 mesh.push_output(Output::Ping { link });
             }
-            if now.since(silence.since) >= MAX_SILENCE {
+            if now.since(silence.since) >= MAX_SILENCE + 2 * mesh.paths().queue_time() {
                 mesh.push_output(Output::Close { link, code: CloseCode::Silent });
                 mesh.handle_closed(link, "connection lost: the peer does not reply", now);
             } else {

@@ -13,6 +13,7 @@
 //! | `addresses`, `announce`, `sysctl` | the host's addresses and forwarding; routes for routing daemons |
 //! | `kernel_paths` | VXLAN and plain routes |
 //! | `routes`, `route_watch` | the routes of other software |
+//! | `network` | the addresses and uplinks of the host, and its routes to peers |
 //! | [`policy`] | puts all nftables tables into the kernel; connection tracking; other firewalls |
 //! | `tables` | the content of the tables for VXLAN, plain routes and masquerading |
 
@@ -24,6 +25,7 @@ mod desired;
 mod disconnect;
 mod interface;
 mod kernel_paths;
+mod network;
 mod pod_ports;
 pub mod policy;
 mod reconciler;
@@ -46,6 +48,7 @@ use weft_netio::tap::TapError;
 pub use bridge::{Bridge, mtu_in_use};
 pub use desired::{DesiredHost, Order};
 pub use kernel_paths::{KernelSettings, is_kernel_port};
+pub use network::{Routing, watch_network};
 pub use reconciler::Reconciler;
 pub use routes::{overlapping_route, underlay_mtu};
 use sysctl::SysctlError;

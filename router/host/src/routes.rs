@@ -139,7 +139,7 @@ pub async fn underlay_mtu(handle: &Handle, peers: &[IpAddr]) -> Result<u32, Host
 }
 
 /// Lists the routes, and returns what `select` makes of them. A router has too many to keep all.
-async fn routes<T>(
+pub(crate) async fn routes<T>(
     handle: &Handle,
     select: impl Fn(&RouteMessage) -> Option<T>,
 ) -> Result<Vec<T>, HostError> {
@@ -158,7 +158,7 @@ async fn routes<T>(
 }
 
 /// Returns the destination. That of a default route has length 0.
-fn destination(route: &RouteMessage) -> Option<IpNet> {
+pub(crate) fn destination(route: &RouteMessage) -> Option<IpNet> {
     let length = route.header.destination_prefix_length;
     let address = route.attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::Destination(RouteAddress::Inet(a)) => Some(IpAddr::V4(*a)),
@@ -173,7 +173,7 @@ fn destination(route: &RouteMessage) -> Option<IpNet> {
     IpNet::new(address, length).ok()
 }
 
-fn device(route: &RouteMessage) -> Option<u32> {
+pub(crate) fn device(route: &RouteMessage) -> Option<u32> {
     route.attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::Oif(index) => Some(*index),
         _ => None,

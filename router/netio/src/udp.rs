@@ -196,6 +196,11 @@ fn prepare(socket: &Socket, v6: bool, shared: bool) -> io::Result<()> {
         return Ok(());
     }
     socket.set_reuse_port(true)?;
+    tune(socket, v6)
+}
+
+/// Sets the sizes of the buffers, and forbids fragmentation.
+fn tune(socket: &Socket, v6: bool) -> io::Result<()> {
     // Only a privileged process may exceed the system's limit. Without privileges, the socket gets
     // as much as the limit allows.
     for (force, set) in [
@@ -251,6 +256,32 @@ pub fn enable_offload(socket: &UdpSocket) -> UdpOffload {
     let gro = !kernel::joins_different_flows()
         && set_option(socket, libc::SOL_UDP, libc::UDP_GRO, 1).is_ok();
     UdpOffload { gso, gro }
+}
+
+/// Makes the kernel report the local end and the byte with ECN of each datagram ([`crate::batch::Envelope`]).
+///
+/// # Errors
+/// The kernel's error.
+pub fn report_headers(socket: &UdpSocket) -> io::Result<()> {
+    set_option(socket, libc::SOL_IP, libc::IP_RECVTOS, 1)?;
+    if socket.local_addr()?.is_ipv4() {
+        return set_option(socket, libc::SOL_IP, libc::IP_PKTINFO, 1);
+    }
+    // This includes IPv4, in the mapped form.
+    set_option(socket, libc::SOL_IPV6, libc::IPV6_RECVPKTINFO, 1)?;
+    set_option(socket, libc::SOL_IPV6, libc::IPV6_RECVTCLASS, 1)
+}
+
+/// Binds one socket to a free port of all addresses, with the options of [`bind_group`].
+///
+/// # Errors
+/// See [`BindError`].
+pub fn bind_free_port() -> Result<UdpSocket, BindError> {
+    let addr = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), 0);
+    let socket = bind(addr, false)?;
+    let tuned = local_addr(&socket, addr).map(|local| tune(&socket, local.is_ipv6()))?;
+    tuned.map_err(|source| BindError::Io { addr, step: "setsockopt", source })?;
+    Ok(socket.into())
 }
 
 fn local_addr(socket: &Socket, requested: SocketAddr) -> Result<SocketAddr, BindError> {

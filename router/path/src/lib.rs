@@ -4,25 +4,26 @@
 
 mod groups;
 mod kernel;
+mod pair;
 mod relay;
 mod size;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 pub use groups::{GroupReports, PeerGroups};
 pub use kernel::{KernelPath, data_plane_mac, vxlan_port};
+pub use pair::{Local, Pair};
 pub use relay::{MAX_RELAYS, RelayRoute, ShortId};
 pub use size::{
     ETHERNET_LEN, FRAME_OVERHEAD, IPV4_LEN, IPV6_LEN, MIN_POD_MTU, SEAL_OVERHEAD, SURE_DATAGRAM,
-    datagram_len, pod_mtu, pod_mtu_within, relay_header_len, relayed_within,
+    datagram_len, pod_mtu, pod_mtu_within, relay_header_len, relayed_within, udp_header_len,
 };
 
 /// The path of sealed packets to a peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Path {
-    /// Directly, at this address.
-    Direct(SocketAddr),
+    /// Directly, between these addresses.
+    Direct(Pair),
     /// Through relays. Each packet is also sealed for the next relay.
     Relay(Arc<RelayRoute>),
     /// Inside the control connection to the peer.
@@ -32,11 +33,23 @@ pub enum Path {
     Kernel(KernelPath),
 }
 
+impl Path {
+    /// Returns the bytes that a sealed packet needs in addition on the first link of this path, from the IP header on.
+    pub fn header_len(&self) -> usize {
+        match self {
+            Self::Direct(pair) => udp_header_len(pair.remote.ip()),
+            Self::Relay(route) => IPV4_LEN + 8 + SEAL_OVERHEAD + relay_header_len(route.then.len()),
+            // The headers of QUIC and VXLAN are about as long.
+            Self::Tunnel | Self::Kernel(_) => IPV4_LEN + 8 + SEAL_OVERHEAD,
+        }
+    }
+}
+
 /// The path on which a probe from a peer arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Arrival {
-    /// Directly, from this address.
-    Direct(SocketAddr),
+    /// Directly, between these addresses.
+    Direct(Pair),
     /// Through relays.
     Relay,
     /// Inside the control connection.
@@ -48,9 +61,7 @@ pub enum Arrival {
 impl From<&Path> for Arrival {
     fn from(path: &Path) -> Self {
         match path {
-            Path::Direct(address) => {
-                Self::Direct(SocketAddr::new(address.ip().to_canonical(), address.port()))
-            }
+            Path::Direct(pair) => Self::Direct(*pair),
             Path::Relay(_) => Self::Relay,
             Path::Tunnel => Self::Tunnel,
             Path::Kernel(path) => Self::Kernel(*path),
@@ -65,6 +76,8 @@ pub enum ProbeKind {
     Normal,
     /// Like `Normal`, and tells the peer that replies are missing here.
     Urgent,
+    /// Like `Normal`, and asks the peer to use this path too, even if its present one works.
+    Chosen,
     /// Finds out whether the path carries datagrams of this length, in bytes of UDP payload.
     Mtu(usize),
 }
@@ -78,4 +91,16 @@ pub enum Transport {
     Udp,
     /// QUIC datagrams inside the control connection, for networks that block everything else.
     Quic,
+}
+
+/// The uplinks on which bytes cost money.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Metered {
+    /// None.
+    #[default]
+    Never,
+    /// All.
+    Always,
+    /// The interfaces with these names.
+    On(Vec<String>),
 }

@@ -45,15 +45,15 @@ pub fn relayed_within(limit: usize, others: usize) -> usize {
     limit.saturating_sub(SEAL_OVERHEAD + relay_header_len(others))
 }
 
+/// Returns the length of the IP and UDP headers of a datagram to an address, in bytes.
+pub fn udp_header_len(to: IpAddr) -> usize {
+    UDP_LEN + if to.to_canonical().is_ipv4() { IPV4_LEN } else { IPV6_LEN }
+}
+
 /// Returns the largest Pod MTU, in bytes, with which a full packet fits into one datagram to `to`. The underlay has the
 /// MTU `underlay`. Returns `None` if the result is less than [`MIN_POD_MTU`].
 pub fn pod_mtu(underlay: u32, to: IpAddr) -> Option<u32> {
-    let ip = match to {
-        IpAddr::V4(_) => IPV4_LEN,
-        IpAddr::V6(v6) if v6.to_ipv4_mapped().is_some() => IPV4_LEN,
-        IpAddr::V6(_) => IPV6_LEN,
-    };
-    let overhead = ip + UDP_LEN + FRAME_OVERHEAD + ETHERNET_LEN;
+    let overhead = udp_header_len(to) + FRAME_OVERHEAD + ETHERNET_LEN;
     let mtu = underlay.checked_sub(u32::try_from(overhead).ok()?)?;
     (mtu >= MIN_POD_MTU).then_some(mtu)
 }

@@ -9,8 +9,10 @@ use ipnet::IpNet;
 use weft_crypto::PeerName;
 use weft_dataplane::{Dataplane, Tables};
 use weft_engine::{Engine, Output, Reset};
+use weft_gossip::{DialError, Endpoint, Retry};
 use weft_host::policy::Enforcer;
-use weft_host::{Order, Reconciler};
+use weft_host::{Order, Reconciler, Routing};
+use weft_path::{Local, Path};
 
 use super::clock::Clock;
 use super::dns::{self, Dns};
@@ -19,6 +21,7 @@ use super::permits::Permits;
 use super::store::{Store, WriteRequest, Writer};
 use super::tables;
 use super::traffic::History;
+use super::underlay::is_inside;
 
 /// The components of a running node.
 pub(super) struct Components {
@@ -30,6 +33,7 @@ pub(super) struct Components {
     pub(super) writer: Writer,
     pub(super) store: Store,
     pub(super) host: Reconciler,
+    pub(super) routing: Routing,
     pub(super) enforcer: Enforcer,
     /// The DNS server, unless it is off.
     pub(super) dns: Option<Dns>,
@@ -66,6 +70,7 @@ impl Components {
             name,
             ranges,
             host,
+            routing,
             enforcer,
             dns,
             kubernetes,
@@ -73,19 +78,29 @@ impl Components {
             ..
         } = self;
         engine.settle(clock.now());
+        let mut paths_changed = engine.take_tables_changed();
+        if paths_changed {
+            engine.mesh.follow_routes(|to, network| routing.egress(to, network), clock.now());
+            engine.settle(clock.now());
+        }
         if let Some(trust) = engine.take_trust() {
             links.set_trust(trust);
         }
         links.set_levels(engine.mesh.node.levels());
         // Both calls reset their flag, so neither may be skipped.
-        let mut paths_changed = engine.take_tables_changed() | links.take_keys_changed();
+        paths_changed |= engine.take_tables_changed() | links.take_keys_changed();
         if paths_changed {
             tables.store(Arc::new(tables::build(*name, ranges, engine, links)));
             dataplane.send_held();
             let paths = engine.mesh.paths();
             let linked = engine.mesh.links().map(|(peer, link)| {
                 let selected = paths.selected(peer);
-                (peer, link.id, selected.map(|(path, limit)| (path, limit.bytes)))
+                (
+                    peer,
+                    link.id,
+                    selected.map(|(path, limit)| (path, limit.bytes)),
+                    paths.get(peer).and_then(|paths| paths.pair()),
+                )
             });
             links.set_paths(linked, paths.unlinked());
             if let Some(dns) = dns {
@@ -118,7 +133,22 @@ impl Components {
                 Output::Ping { link } => links.send_ping(link),
                 Output::Close { link, code } => links.close(link, code),
                 Output::ReadGossip { link, enabled } => links.set_gossip_enabled(link, enabled),
-                Output::Dial(endpoint) => links.dial(endpoint),
+                Output::Dial(endpoint @ Endpoint::Address(address, _))
+                    if is_inside(address, routing, engine) =>
+                {
+                    let text = "this host routes the address through the mesh".to_owned();
+                    engine.mesh.handle_dial_failed(
+                        &endpoint,
+                        DialError { text, retry: Retry::Slow },
+                        clock.now(),
+                    );
+                }
+                Output::Dial(endpoint) => links.dial(endpoint, Local::Routed),
+                Output::DialFromFreshPort(endpoint) => links.dial(endpoint, Local::FreshPort),
+                Output::RenewFreshPort => links.renew_fresh_port(),
+                // The path would work until it is used.
+                Output::Probe { path: Path::Direct(pair), .. }
+                    if is_inside(pair.remote, routing, engine) => {}
                 Output::Probe { peer, path, token, kind } => {
                     // A probe that could not be sent counts as lost.
                     let _ = dataplane.probe(peer, &path, token, kind);

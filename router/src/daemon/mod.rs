@@ -7,6 +7,7 @@
 //! | `components` | the components of a running node, and the execution of the engine's outputs |
 //! | `links` | QUIC control connections |
 //! | `tables` | creates the data plane's forwarding tables from the engine's state |
+//! | `underlay` | connects the engine's paths with the host's routing |
 //! | `dns` | the DNS server for the names of Pods and nodes |
 //! | `store` | the data directory |
 //! | `api` | the control socket and the status port |
@@ -45,6 +46,7 @@ mod store;
 mod tables;
 mod takeover;
 mod traffic;
+mod underlay;
 mod uninstall;
 
 pub use check::{check_host, check_peer};

@@ -11,10 +11,12 @@ use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::reset::ResetReply;
 use weft_dataplane::DataEvent;
 use weft_effects::host::HostEvent;
+use weft_effects::network::HostNetwork;
 use weft_effects::policy::PolicyEvent;
 use weft_engine::{ApiMode, Fault, Kind, LinkDecision, LinkInfo, Reset, ResetCause};
 use weft_gossip::{DiskWrite, Time, Trust};
 use weft_host::Order;
+use weft_path::{Arrival, Pair};
 
 use super::api::{Command, ControlSocket};
 use super::clock::Clock;
@@ -25,6 +27,7 @@ use super::permits::Standing;
 use super::pod::{self, Health};
 use super::store::{SavedUpTo, Store, WriteRequest, WriteResult};
 use super::traffic::{self, CounterSources};
+use super::underlay::simplified;
 
 /// The maximum number of Kubernetes events that are handled together, so that other events do not wait long.
 const MAX_BATCH: usize = 256;
@@ -39,6 +42,7 @@ pub(super) struct Inputs {
     pub(super) data: mpsc::Receiver<DataEvent>,
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) host: mpsc::Receiver<HostEvent>,
+    pub(super) network: mpsc::Receiver<HostNetwork>,
     pub(super) policy: mpsc::Receiver<PolicyEvent>,
     pub(super) kubernetes: mpsc::Receiver<weft_kubernetes::Event>,
 }
@@ -122,6 +126,10 @@ impl Running {
                 command(&mut self.parts);
             }
             Some(event) = inputs.host.recv() => self.parts.engine.handle_host(event, self.parts.clock.now()),
+            Some(network) = inputs.network.recv() => {
+                self.parts.routing.forget();
+                self.parts.engine.mesh.handle_network(network);
+            }
             Some(event) = inputs.policy.recv() => self.parts.engine.policy.handle_event(event),
             Some(event) = inputs.kubernetes.recv() => self.on_kubernetes(event),
             _ = terminate.recv() => return ControlFlow::Break(()),
@@ -164,6 +172,7 @@ impl Running {
                 engine.mesh.handle_mismatch(peer, address, &why, now);
             }
             LinkEvent::Copy { boot_id } => engine.mesh.node.handle_copy(boot_id, now),
+            LinkEvent::Stalled { id } => engine.mesh.handle_stalled(id, now),
             LinkEvent::Punch { id } => engine.mesh.handle_punch(id, now),
             LinkEvent::Neighbour { id, wanted } => engine.mesh.handle_neighbour(id, wanted, now),
             LinkEvent::Closed { id, reason, ending } => {
@@ -179,10 +188,12 @@ impl Running {
     }
 
     fn on_admitted(&mut self, new: NewLink) {
+        let pair = Pair { remote: new.address, local: new.local };
         let info = LinkInfo {
             id: new.id,
             peer: new.peer,
             address: new.address,
+            local: simplified(pair, &mut self.parts.routing, &self.parts.engine).local,
             dialled: new.dialled.clone(),
             boot_id: new.boot_id,
             dial_number: new.dial_number,
@@ -252,7 +263,9 @@ impl Running {
             );
         }
         if self.parts.engine.poll_timeout().is_some_and(|due| due <= now) {
-            self.parts.engine.handle_timeout(now);
+            let Components { engine, links, .. } = &mut self.parts;
+            engine.mesh.read_arrivals(|link| Some(links.traffic(link)?.arrivals()), now);
+            engine.handle_timeout(now);
         }
     }
 
@@ -275,6 +288,7 @@ impl Running {
         }
         if self.parts.history.is_due(now) {
             let sample = traffic::sample(&self.parts.dataplane);
+            self.parts.history.note_day(sample.time, self.parts.dataplane.upkeep());
             self.parts.history.add(sample, now);
         }
         let Components { engine, links, dns, dataplane, host, .. } = &mut self.parts;
@@ -298,8 +312,11 @@ impl Running {
                     engine.mesh.handle_report(peer, epochs.used(), missing);
                 }
             }
-            DataEvent::ProbeRequest { peer, via, urgent } => {
-                engine.mesh.handle_probe(peer, via, urgent, now);
+            DataEvent::ProbeRequest { peer, mut via, kind } => {
+                if let Arrival::Direct(pair) = &mut via {
+                    *pair = simplified(*pair, &mut self.parts.routing, engine);
+                }
+                engine.mesh.handle_probe(peer, via, kind, now);
             }
             DataEvent::Datagram { origin, datagram } => {
                 if let Some(peer) = engine.mesh.peer_of_id(origin) {
@@ -310,8 +327,9 @@ impl Running {
             DataEvent::Failed { direction, error } => engine.handle_data_failure(format!(
                 "the data plane's {direction} stopped: {error}: restart weft"
             )),
-            DataEvent::SourceChanged { peer, from } => {
-                engine.mesh.handle_source_address(peer, from, now)
+            DataEvent::SourceChanged { peer, via } => {
+                let via = simplified(via, &mut self.parts.routing, engine);
+                engine.mesh.handle_source_address(peer, via, now);
             }
             DataEvent::SessionWanted { peer } => engine.mesh.want_session(peer, now),
             DataEvent::DeviceLost => self.parts.host.order(Order::Check),

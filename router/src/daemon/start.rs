@@ -255,6 +255,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         DataplaneConfig {
             datagram: weft_path::datagram_len(mtu),
             realtime: config.realtime,
+            uplink_rate: config.uplink_rate,
             ..DataplaneConfig::default()
         },
     )
@@ -268,17 +269,33 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
     let clock = Clock::start();
     let settings = settings(&config, &identity, bridge.mac(), mtu, &dataplane, warnings);
     let gossip = gossip_config(&config, boot_id, trust.clone());
-    let engine = Engine::new(settings, gossip, identity.clone(), random(), restored, clock.now())?;
+    let mut engine =
+        Engine::new(settings, gossip, identity.clone(), random(), restored, clock.now())?;
+    let (network_reports, network_in) = mpsc::channel(1);
+    let (ranges, bridge_name) = (config.ipalloc_range.clone(), config.bridge.clone());
+    engine
+        .mesh
+        .handle_network(weft_host::watch_network(ranges, bridge_name, network_reports).await?);
+    let routing = weft_host::Routing::new()?;
     let local = LocalNode {
         name: identity.name(),
         boot_id,
         trust: ArcSwap::from_pointee(trust),
         levels: ArcSwap::from_pointee(engine.mesh.node.levels()),
         offer: config.cipher.offer(),
-        settings: SharedSettings { mtu: Some(mtu), dns_domain: config.served_domain().cloned() },
+        settings: SharedSettings {
+            mtu: Some(mtu),
+            dns_domain: config.served_domain().cloned(),
+            knows_uplinks: true,
+        },
         rekey: RekeyTimes::with_max_age(config.rekey_interval),
     };
-    let ends = (dataplane.relay_sender(), dataplane.tunnel_receiver());
+    let senders = links::Senders {
+        relay: dataplane.relay_sender(),
+        pair: dataplane.pair_sender(),
+        upkeep: dataplane.upkeep().clone(),
+    };
+    let ends = (senders, dataplane.tunnel_receiver());
     let commands = CommandSender::new(commands);
     let answerer = api::answerer(commands.clone());
     let links = ControlLinks::start(port.control, &identity, local, ends, answerer, link_events)?;
@@ -310,6 +327,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         data: data_in,
         commands: commands_in,
         host: host_in,
+        network: network_in,
         policy: policy_in,
         kubernetes: kubernetes_in,
     };
@@ -323,6 +341,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         writer,
         store,
         host,
+        routing,
         enforcer,
         dns,
         kubernetes,
@@ -359,6 +378,8 @@ fn settings(
         expose_to: config.expose_to.clone(),
         trusted_subnets: config.trusted_subnets.clone(),
         plain_routes: config.plain_routes,
+        metered: config.metered.clone(),
+        copy_dscp: config.copy_dscp,
         cipher: cipher(config.cipher),
         tunnel: config.tunnel,
         offload: dataplane.offload().to_string(),

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 use weft_crypto::PeerName;
-use weft_dataplane::{Hop, PathSize, PeerPath, PeerSlot, Route, RxSession, Tables, TablesSpec};
+use weft_dataplane::{
+    ECN_BITS, Hop, Outer, PathSize, PeerPath, PeerSlot, Route, RxSession, Tables, TablesSpec,
+};
 use weft_engine::Engine;
 use weft_path::PeerGroups;
 
@@ -37,7 +39,11 @@ pub(super) fn build(
             let size = PathSize { limit: limit.bytes, known: limit.known, used };
             let (path, sealer) = (path.clone(), epochs.sealer().clone());
             let traffic = links.traffic(link.id).cloned().unwrap_or_default();
-            peers.push(PeerPath { name, sealer, path, size, traffic });
+            // A peer that would discard a mark of congestion must not attract any (RFC 6040, section 4.3).
+            let ecn = if link.settings.knows_uplinks { ECN_BITS } else { 0 };
+            let copied_bits = ecn | if engine.copies_dscp() { !ECN_BITS } else { 0 };
+            let outer = Outer { copied_bits, uses_uplink: engine.mesh.uses_uplink(name) };
+            peers.push(PeerPath { name, sealer, path, size, traffic, outer });
         }
         for (receiver, opener) in epochs.openers() {
             sessions.push(RxSession { receiver, opener: opener.clone(), peer: name });
@@ -81,5 +87,7 @@ pub(super) fn build(
         us: Some(us),
         relays: engine.mesh.paths().relays().collect(),
         tunnels,
+        uplinks: engine.mesh.network().uplinks.clone(),
+        is_metered: engine.mesh.is_metered(),
     })
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use weft_api::attach::{Attachment, EXPOSED};
 use weft_api::enforcement::DropCount;
 use weft_api::traffic::{PeerTraffic, PodTraffic, Sample, Traffic};
-use weft_dataplane::Dataplane;
+use weft_dataplane::{Dataplane, Upkeep};
 use weft_engine::{Engine, KernelTraffic, LinkId, LinkTraffic, TrafficCounters};
 use weft_gossip::Time;
 use weft_host::is_kernel_port;
@@ -31,9 +31,24 @@ const INTERFACES: &str = "/proc/net/dev";
 pub(super) struct History {
     samples: VecDeque<Sample>,
     due: Option<Time>,
+    /// The number of the present day, and the bytes that Weft had used for itself before it.
+    day: Option<(u64, u64)>,
 }
 
 impl History {
+    /// Handles the time, in seconds since the Unix epoch.
+    pub(super) fn note_day(&mut self, time: u64, upkeep: &Upkeep) {
+        let today = time / (24 * 3600);
+        if self.day.get_or_insert((today, 0)).0 != today {
+            self.day = Some((today, upkeep.sent() + upkeep.received()));
+        }
+    }
+
+    /// Returns the bytes that Weft has used for itself since midnight (UTC).
+    pub(super) fn own_bytes_today(&self, upkeep: &Upkeep) -> u64 {
+        upkeep.sent() + upkeep.received() - self.day.map_or(0, |(_, before)| before)
+    }
+
     /// Returns the samples, oldest first.
     pub(super) fn samples(&self) -> impl Iterator<Item = &Sample> {
         self.samples.iter()
@@ -185,6 +200,17 @@ vethweft0:12345      67    0    0    0     0          0         0     6789      
         let expected = expected.map(|(name, row)| (name.to_owned(), row)).into();
         assert_eq!(parse(listing, BYTES), expected);
         assert_eq!(parse(listing, SENT_PACKETS)["vethweft0"], [10]);
+    }
+
+    #[test]
+    fn own_bytes_count_from_midnight() {
+        let (mut history, upkeep) = (History::default(), Upkeep::default());
+        for (time, today) in [(86_000, 30), (86_399, 60), (86_400, 0), (86_410, 30)] {
+            upkeep.add_sent(10);
+            upkeep.add_received(20);
+            history.note_day(time, &upkeep);
+            assert_eq!(history.own_bytes_today(&upkeep), today);
+        }
     }
 
     #[test]

@@ -109,6 +109,7 @@ mod trusted_interfaces;
 mod tunnel;
 mod unequal_mtu;
 mod upgrade;
+mod uplinks;
 mod vxlan;
 mod waits;
 mod workers;

@@ -272,6 +272,7 @@ impl World {
             Event::RoutesChanged
             | Event::GroupsChanged
             | Event::HostsChanged
+            | Event::UplinksChanged
             | Event::ObjectsChanged
             | Event::ObjectsWritten(_)
             | Event::PodsChanged => {}

@@ -184,6 +184,12 @@ fn facts(status: &Status, nodes: &[NodeStatus]) -> Vec<(&'static str, String)> {
             ),
         ),
     ];
+    facts.extend(router.uplink.iter().filter(|it| !it.interfaces.is_empty()).map(|uplink| {
+        let (names, own) =
+            (clean(&uplink.interfaces.join(", ")), grouped(uplink.own_bytes_today.div_ceil(1000)));
+        let metered = if uplink.metered { ", metered" } else { "" };
+        ("Uplink", format!("{names}{metered}; Weft itself has used {own} kB today"))
+    }));
     facts.extend(status.upgrade.iter().flat_map(upgrade::facts));
     // Completed removals are only shown if the node was not named by an operator.
     let removals = removals.iter().filter(|removal| !removal.complete || removal.forced);

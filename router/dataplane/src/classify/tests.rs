@@ -373,7 +373,10 @@ fn spec() -> TablesSpec {
         peers: vec![PeerPath {
             name: Identity::from_seed([1; 32]).name(),
             sealer: Arc::new(keys.sealer(ReceiverIndex(1), Suite::ChaCha20Poly1305)),
-            path: weft_path::Path::Direct("192.0.2.1:6783".parse().unwrap()),
+            path: weft_path::Path::Direct(
+                std::net::SocketAddr::from(([192, 0, 2, 1], 6783)).into(),
+            ),
+            outer: Default::default(),
             size: PathSize::default(),
             traffic: Arc::default(),
         }],

@@ -17,7 +17,7 @@ pub(crate) fn sum(bytes: &[u8], start: u16) -> u16 {
 }
 
 /// Returns `sum` after its summand `old` was replaced with `new`.
-pub(super) fn replaced(sum: u16, old: u16, new: u16) -> u16 {
+pub(crate) fn replaced(sum: u16, old: u16, new: u16) -> u16 {
     fold(u64::from(sum) + u64::from(!old) + u64::from(new))
 }
 

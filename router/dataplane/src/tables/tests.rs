@@ -14,7 +14,8 @@ pub(crate) fn peer(n: u8) -> PeerPath {
     PeerPath {
         name: name(n),
         sealer: Arc::new(keys.sealer(ReceiverIndex(1), Suite::ChaCha20Poly1305)),
-        path: Path::Direct(([192, 0, 2, n], 6783).into()),
+        path: Path::Direct(std::net::SocketAddr::from(([192, 0, 2, n], 6783)).into()),
+        outer: Default::default(),
         size: PathSize::default(),
         traffic: Arc::default(),
     }

@@ -1,15 +1,14 @@
 //! The egress worker: moves frames from the TAP to peers.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use weft_crypto::PeerName;
-use weft_netio::batch::{Buckets, SendBatch};
+use weft_netio::batch::{Buckets, Marks, SendBatch};
 use weft_netio::tap::VNET_HEADER_LEN;
 use weft_netio::wait::readable_or_raised;
-use weft_path::Path;
+use weft_path::{Local, Path};
 
 use super::errors::{seal_error_reason, send_error_reason};
 use super::pacing::Pacer;
@@ -23,7 +22,7 @@ use crate::frame::{MAX_FRAME, MAX_SEALED, reflect};
 use crate::offload::{GsoState, VnetHeader, gso_state, split};
 use crate::relay::RelayHeader;
 use crate::too_big::{self, Notices};
-use crate::{Action, Counters, DropReason, PeerPath, Tables, classify, kernel_probe};
+use crate::{Action, Counters, DropReason, PeerPath, Tables, classify, ecn, kernel_probe};
 
 /// The pause between two attempts to read from a TAP that was deleted.
 const WITHOUT_DEVICE: Duration = Duration::from_millis(100);
@@ -56,9 +55,9 @@ pub(super) struct Outbox {
     shared: Arc<Shared>,
     queue_pair: Arc<QueuePair>,
     batch: SendBatch,
-    /// The number of buckets, and that of the current frame.
     buckets: u8,
-    bucket: u8,
+    /// The outer headers of the current frame.
+    marks: Marks,
     /// A buffer for packets that are sealed a second time, for a relay.
     inner: Vec<u8>,
     notices: Notices,
@@ -152,7 +151,7 @@ impl Outbox {
             queue_pair,
             batch,
             buckets: buckets.count(),
-            bucket: 0,
+            marks: Marks::default(),
             inner: Vec::new(),
             notices,
             tally,
@@ -282,8 +281,39 @@ impl Outbox {
 
     /// Sends a frame, or all its segments, to a peer.
     fn send(&mut self, tables: &Tables, peer: &PeerPath, gso: GsoState, frame: &[u8]) {
+        let Some(shaper) = self.shared.shaper.as_ref().filter(|_| peer.outer.uses_uplink) else {
+            return self.send_now(tables, peer, gso, frame);
+        };
+        let mut push = |with_header: Option<Vec<u8>>| {
+            let queued =
+                with_header.ok_or(DropReason::Offload).and_then(|it| shaper.push((peer.name, it)));
+            queued.unwrap_or_else(|reason| self.tally.drops.count(reason));
+        };
+        match gso {
+            GsoState::Single(header) => push(Some([&header, frame].concat())),
+            GsoState::Segments(size) => split(frame, size).for_each(|segment| {
+                let mut place = vec![0; segment.len()];
+                push(segment.write(&mut place).map(|header| [&header[..], &place].concat()));
+            }),
+        }
+    }
+
+    /// Sends a frame that has waited for the uplink.
+    pub(super) fn send_queued(&mut self, tables: &Tables, peer: &PeerName, with_header: &[u8]) {
+        match tables.peer_named(peer).zip(with_header.split_first_chunk()) {
+            Some((peer, (header, frame))) => {
+                self.send_now(tables, peer, GsoState::Single(*header), frame)
+            }
+            None => self.tally.drops.count(DropReason::Unreachable),
+        }
+        self.flush();
+        self.shared.counters.absorb(&mut self.tally);
+    }
+
+    fn send_now(&mut self, tables: &Tables, peer: &PeerPath, gso: GsoState, frame: &[u8]) {
         let before = self.tally.sent.bytes;
-        self.bucket = bucket(frame, self.buckets);
+        self.marks.bucket = bucket(frame, self.buckets);
+        self.marks.tos = ecn::tos(frame) & peer.outer.copied_bits;
         match gso {
             GsoState::Single(header) => self.seal(tables, peer, frame.len(), |place| {
                 place.copy_from_slice(frame);
@@ -308,11 +338,15 @@ impl Outbox {
         write: impl FnOnce(&mut [u8]) -> Option<VnetHeader>,
     ) {
         let packet_len = weft_path::FRAME_OVERHEAD + len;
-        let address = match &peer.path {
-            Path::Direct(address) if packet_len <= peer.size.limit => *address,
+        let pair = match &peer.path {
+            Path::Direct(pair)
+                if packet_len <= peer.size.limit && pair.local != Local::FreshPort =>
+            {
+                pair
+            }
             path => {
                 let outcome = self.seal_apart(peer, len, write, |out, packet| match path {
-                    Path::Direct(_) => {
+                    Path::Direct(_) if packet_len > peer.size.limit => {
                         let header = relay::direct_header(tables, &peer.name);
                         out.push_relayed(tables, &peer.name, header, packet)
                     }
@@ -341,7 +375,7 @@ impl Outbox {
         if let Err(error) = peer.sealer.seal(packet) {
             return self.tally.drops.count(seal_error_reason(error));
         }
-        self.push(packet_len, address, peer);
+        relay::push(&mut self.batch, packet_len, pair, peer, self.marks);
         self.tally.sent.packets += 1;
         self.tally.sent.bytes += len as u64;
     }
@@ -372,15 +406,6 @@ impl Outbox {
         Ok(())
     }
 
-    /// Adds a packet to the batch. The packet is already in the batch's free space.
-    fn push(&mut self, len: usize, to: SocketAddr, neighbour: &PeerPath) {
-        if neighbour.size.is_limited() {
-            self.batch.push_alone(len, to);
-        } else {
-            self.batch.push_in_bucket(len, to, self.bucket);
-        }
-    }
-
     /// Sends a packet inside packets to the neighbour `first`, in fragments if it is too long for one.
     fn push_relayed(
         &mut self,
@@ -389,21 +414,22 @@ impl Outbox {
         header: RelayHeader,
         inner: &[u8],
     ) -> Result<(), DropReason> {
-        // A relay shares its processors fairly among senders only within one worker.
-        self.bucket = 0;
+        // A relay shares its processors fairly among senders only within one worker. A mark of congestion would not reach
+        // the frame.
+        let marks = Marks { tos: self.marks.tos & !ecn::ECN_BITS, ..Marks::default() };
         let first = relay::next_hop(tables.peer_named(first))?;
         first.size.note(inner.len());
         let shared = Arc::clone(&self.shared);
         for outer in relay::relay_packets(&shared, first, header, inner) {
             match &first.path {
-                Path::Direct(address) => {
+                Path::Direct(pair) if pair.local != Local::FreshPort => {
                     let len = outer.len();
                     if self.batch.room(len).is_none() {
                         self.flush();
                     }
                     let packet = self.batch.room(len).ok_or(DropReason::TooBig)?;
                     outer.seal(packet, &first.sealer)?;
-                    self.push(len, *address, first);
+                    relay::push(&mut self.batch, len, pair, first, marks);
                 }
                 path => shared.send(tables, &first.name, path, &outer.sealed(&first.sealer)?)?,
             }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use weft_crypto::{Header, Replayed};
 use weft_netio::batch::RecvBatch;
-use weft_netio::udp::canonical;
+use weft_netio::tap::VNET_HEADER_LEN;
 use weft_netio::wait::{readable_or_raised, readable_woken_or_raised};
 use weft_path::Path;
 
@@ -17,11 +17,12 @@ use super::payload::Payload;
 use super::placement::Placement;
 use super::priority::Priority;
 use super::relay::Relay;
+use super::single::arrival;
 use super::sources::SourceCache;
 use super::{DataEvent, QueuePair, Shared};
 use crate::frame::MAX_SEALED;
 use crate::tables::Session;
-use crate::{Counters, DropReason, Tables, Traffic};
+use crate::{Counters, DropReason, Tables, Traffic, ecn};
 pub(super) use delivery::check_frame;
 use delivery::{Delivery, ReplyPath};
 
@@ -159,7 +160,7 @@ impl Ingress {
         self.source_cache.follow(&tables);
         let mut delivery = Delivery::new(shared, queue_pair, &tables, &mut self.tally);
         let mut arrived = Traffic::default();
-        for (from, packet) in self.batch.datagrams() {
+        for (envelope, packet) in self.batch.datagrams() {
             arrived.packets += 1;
             arrived.bytes += packet.as_ref().map_or(0, |packet| packet.len() as u64);
             let outcome = match packet {
@@ -177,16 +178,30 @@ impl Ingress {
                 session.last_worker.store(self.number, Ordering::Relaxed);
                 self.changes += 1;
             }
-            if self.source_cache.moved(&shared.sources, place, from) {
-                let (peer, from) = (session.rx.peer, canonical(from));
-                (shared.events)(DataEvent::SourceChanged { peer, from });
+            let via = || arrival(envelope.from, envelope.to, &tables);
+            if self.source_cache.moved(&shared.sources, place, envelope.from) {
+                (shared.events)(DataEvent::SourceChanged { peer: session.rx.peer, via: via() });
             }
+            let is_from_there =
+                |path: &Path| matches!(path, Path::Direct(pair) if pair.remote == envelope.from);
             match payload {
-                Payload::Frame(frame) => delivery.pass(place, session, frame),
-                Payload::Relay(body) => delivery.unpack(body, session, &mut self.relay),
+                Payload::Frame(frame) => {
+                    delivery.note_arrival(session, is_from_there);
+                    match ecn::inherit(
+                        frame.get_mut(VNET_HEADER_LEN..).unwrap_or_default(),
+                        envelope.tos,
+                    ) {
+                        Ok(()) => delivery.pass(place, session, frame),
+                        Err(reason) => delivery.tally.drops.count(reason),
+                    }
+                }
+                Payload::Relay(body) => {
+                    delivery.note_arrival(session, is_from_there);
+                    delivery.unpack(body, session, &mut self.relay);
+                }
                 payload => {
                     let opened = Opened { session, place, payload };
-                    let answered = delivery.answer(opened, &ReplyPath::Same(Path::Direct(from)));
+                    let answered = delivery.answer(opened, &ReplyPath::Same(Path::Direct(via())));
                     answered.unwrap_or_else(|reason| delivery.tally.drops.count(reason));
                 }
             }
@@ -196,8 +211,8 @@ impl Ingress {
         arrived
     }
 
-    /// Opens, checks and forwards the packets that arrived inside control connections. On kernel paths, only probes
-    /// arrive sealed.
+    /// Opens, checks and forwards the packets that arrived inside control connections or at the fresh port. On
+    /// kernel paths, only probes arrive sealed.
     fn take_tunnelled(&mut self) {
         let (shared, queue_pair) = (&*self.shared, &*self.queue_pair);
         let mut packets = shared.tunnel_queue.take();
@@ -208,11 +223,19 @@ impl Ingress {
         let mut delivery = Delivery::new(shared, queue_pair, &tables, &mut self.tally);
         for (packet, via) in &mut packets {
             let outcome = open(packet, &tables).and_then(|opened| match (opened, &*via) {
-                (Opened { session, payload: Payload::Relay(body), .. }, Path::Tunnel) => {
+                (
+                    Opened { session, payload: Payload::Relay(body), .. },
+                    Path::Tunnel | Path::Direct(_),
+                ) => {
+                    delivery.note_arrival(session, |path| path == via);
                     delivery.unpack(body, session, &mut self.relay);
                     Ok(())
                 }
-                (Opened { session, place, payload: Payload::Frame(frame) }, Path::Tunnel) => {
+                (
+                    Opened { session, place, payload: Payload::Frame(frame) },
+                    Path::Tunnel | Path::Direct(_),
+                ) => {
+                    delivery.note_arrival(session, |path| path == via);
                     delivery.pass(place, session, frame);
                     Ok(())
                 }

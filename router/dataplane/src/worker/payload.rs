@@ -2,7 +2,7 @@
 
 use weft_crypto::{HEADER_LEN, TAG_LEN};
 use weft_netio::tap::VNET_HEADER_LEN;
-use weft_path::{FRAME_OVERHEAD, SEAL_OVERHEAD};
+use weft_path::{FRAME_OVERHEAD, ProbeKind, SEAL_OVERHEAD};
 
 use crate::DropReason;
 use crate::offload::VnetHeader;
@@ -12,7 +12,7 @@ const KIND_AT: usize = HEADER_LEN;
 /// The length of a probe's contents, in bytes: a token, and a number of packets.
 const PROBE_BODY_LEN: usize = 8;
 /// The length of a sealed probe, in bytes.
-const PROBE_LEN: usize = SEAL_OVERHEAD + PROBE_BODY_LEN;
+pub(super) const PROBE_LEN: usize = SEAL_OVERHEAD + PROBE_BODY_LEN;
 
 const _: () = assert!(FRAME_OVERHEAD == SEAL_OVERHEAD + VNET_HEADER_LEN);
 
@@ -26,6 +26,7 @@ pub(super) enum Kind {
     UrgentRequest = 0x04,
     Relay = 0x05,
     MtuProbe = 0x06,
+    ChosenRequest = 0x07,
 }
 
 /// A parsed payload.
@@ -35,11 +36,11 @@ pub(super) enum Payload<'a> {
     Frame(&'a mut [u8]),
     ProbeRequest {
         probe: Probe,
-        urgent: bool,
+        kind: ProbeKind,
     },
     ProbeReply(Probe),
     /// An MTU probe: the peer replies if a packet of this length arrives.
-    MtuProbe(Probe),
+    MtuProbe(Probe, usize),
     /// A relay header and the datagram behind it.
     Relay(&'a mut [u8]),
 }
@@ -50,20 +51,22 @@ impl<'a> Payload<'a> {
         let (kind, body) = plaintext.split_first_mut().ok_or(DropReason::UnknownKind)?;
         match *kind {
             kind if kind == Kind::Frame as u8 => Ok(Payload::Frame(body)),
-            kind if kind == Kind::ProbeRequest as u8 => {
-                Probe::parse(body).map(|probe| Payload::ProbeRequest { probe, urgent: false })
-            }
-            kind if kind == Kind::UrgentRequest as u8 => {
-                Probe::parse(body).map(|probe| Payload::ProbeRequest { probe, urgent: true })
-            }
+            kind if kind == Kind::ProbeRequest as u8 => Self::request(body, ProbeKind::Normal),
+            kind if kind == Kind::UrgentRequest as u8 => Self::request(body, ProbeKind::Urgent),
+            kind if kind == Kind::ChosenRequest as u8 => Self::request(body, ProbeKind::Chosen),
             kind if kind == Kind::Relay as u8 => Ok(Payload::Relay(body)),
             kind if kind == Kind::MtuProbe as u8 => {
                 let probe = body.get(..PROBE_BODY_LEN).unwrap_or_default();
-                Probe::parse(probe).map(Payload::MtuProbe)
+                Probe::parse(probe)
+                    .map(|probe| Payload::MtuProbe(probe, SEAL_OVERHEAD + body.len()))
             }
             kind if kind == Kind::ProbeReply as u8 => Probe::parse(body).map(Payload::ProbeReply),
             _ => Err(DropReason::UnknownKind),
         }
+    }
+
+    fn request(body: &[u8], kind: ProbeKind) -> Result<Self, DropReason> {
+        Probe::parse(body).map(|probe| Payload::ProbeRequest { probe, kind })
     }
 }
 

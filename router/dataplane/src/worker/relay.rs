@@ -9,10 +9,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use weft_crypto::{HEADER_LEN, PeerName, Sealer, TAG_LEN};
-use weft_netio::batch::SendBatch;
-use weft_path::{Path, RelayRoute, SEAL_OVERHEAD, ShortId, relayed_within};
+use weft_netio::batch::{Marks, SendBatch};
+use weft_path::{Local, Pair, Path, RelayRoute, SEAL_OVERHEAD, ShortId, relayed_within};
 
 use super::payload::Kind;
+use super::single::source_of;
 use super::{Shared, errors};
 use crate::reassembly::Fragment;
 use crate::relay::RelayHeader;
@@ -72,6 +73,22 @@ pub(super) fn relay_packets<'a>(
         header: header.for_fragment(Fragment { index, count }, id),
         datagram,
     })
+}
+
+/// Adds a packet for a neighbour to a batch. The packet is already in the batch's free space.
+pub(super) fn push(
+    batch: &mut SendBatch,
+    len: usize,
+    pair: &Pair,
+    neighbour: &PeerPath,
+    marks: Marks,
+) {
+    let marks = Marks { from: source_of(pair), ..marks };
+    if neighbour.size.is_limited() {
+        batch.push_alone(len, pair.remote, Marks { bucket: 0, ..marks });
+    } else {
+        batch.push_marked(len, pair.remote, marks);
+    }
 }
 
 /// Returns the length of the longest packet that is not fragmented on `route`.
@@ -174,6 +191,9 @@ impl Relay {
             };
             return Ok(Some(RelayedDatagram { origin, reply_header, datagram }));
         }
+        if tables.is_metered {
+            return Err(DropReason::RelayNoRoute);
+        }
         // Otherwise a neighbour could use up another node's share.
         if header.is_at_first_relay() && header.origin != ShortId::from(&session.rx.peer) {
             return Err(DropReason::Spoofed);
@@ -192,18 +212,14 @@ impl Relay {
                 let direct = direct_header(tables, &next.name);
                 shared.send_relayed(tables, &next.name, direct, &packet)?;
             }
-            Path::Direct(address) => {
+            Path::Direct(pair) if pair.local != Local::FreshPort => {
                 let len = outer.len();
                 if self.out.room(len).is_none() {
                     self.flush(socket, tally);
                 }
                 let packet = self.out.room(len).ok_or(DropReason::TooBig)?;
                 outer.seal(packet, &next.sealer)?;
-                if next.size.is_limited() {
-                    self.out.push_alone(len, *address);
-                } else {
-                    self.out.push(len, *address);
-                }
+                push(&mut self.out, len, pair, next, Marks::default());
             }
             path => shared.send(tables, &next.name, path, &outer.sealed(&next.sealer)?)?,
         }

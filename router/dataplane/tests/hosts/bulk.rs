@@ -173,7 +173,8 @@ fn multicast_reaches_a_thousand_peers() {
         crowded.peers.push(PeerPath {
             name,
             sealer: Arc::clone(&sealer),
-            path: Path::Direct(path),
+            path: Path::Direct(path.into()),
+            outer: Default::default(),
             size: PathSize::default(),
             traffic: Arc::default(),
         });

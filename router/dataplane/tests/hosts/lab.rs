@@ -149,7 +149,8 @@ pub(crate) fn spec_of(index: usize, underlays: [SocketAddr; 2], suite: Suite) ->
         peers: vec![PeerPath {
             name: peer,
             sealer: Arc::new(keys.sealer(other.session, suite)),
-            path: Path::Direct(underlays[1 - index]),
+            path: Path::Direct(underlays[1 - index].into()),
+            outer: Default::default(),
             size: PathSize::default(),
             traffic: Arc::default(),
         }],
@@ -167,7 +168,8 @@ pub(crate) fn spec_of(index: usize, underlays: [SocketAddr; 2], suite: Suite) ->
         spec.peers.push(PeerPath {
             name: name(2),
             sealer: Arc::new(third.sealer(ReceiverIndex(1), suite)),
-            path: Path::Direct(SocketAddr::new([192, 0, 2, 9].into(), 9)),
+            path: Path::Direct(SocketAddr::new([192, 0, 2, 9].into(), 9).into()),
+            outer: Default::default(),
             size: PathSize::default(),
             traffic: Arc::default(),
         });

@@ -124,7 +124,7 @@ fn kernel_reports_its_groups_at_once_and_after_a_query() {
 #[ignore = "needs root"]
 fn probes_are_reported_with_their_source() {
     let [a, b] = hosts_with(Workers::ByProcessor);
-    assert!(a.dataplane.probe(name(1), &Path::Direct(b.underlay), 42, ProbeKind::Normal));
+    assert!(a.dataplane.probe(name(1), &Path::Direct(b.underlay.into()), 42, ProbeKind::Normal));
     until("the reply comes", || {
         a.events.lock().unwrap().iter().any(
             |event| matches!(event, DataEvent::ProbeReply { peer, token: 42, .. } if *peer == name(1)),
@@ -138,24 +138,24 @@ fn probes_are_reported_with_their_source() {
     };
     assert_eq!((source_changes(&a), source_changes(&b)), (1, 1), "an address is reported once");
     until("the reply is counted", || b.counters().probes_answered == 1);
-    assert!(a.dataplane.probe(name(1), &Path::Direct(b.underlay), 44, ProbeKind::Urgent));
-    let probed = |kind| {
+    assert!(a.dataplane.probe(name(1), &Path::Direct(b.underlay.into()), 44, ProbeKind::Urgent));
+    let probed = |urgent| {
         let events = b.events.lock().unwrap();
         let mut probes = events.iter().filter(|event| {
-            matches!(event, DataEvent::ProbeRequest { peer, via, urgent }
-                if *peer == name(0) && *via == Arrival::Direct(a.underlay) && *urgent == kind)
+            matches!(event, DataEvent::ProbeRequest { peer, via: Arrival::Direct(pair), kind }
+                if *peer == name(0) && pair.remote == a.underlay && (*kind == ProbeKind::Urgent) == urgent)
         });
         probes.next().is_some()
     };
     until("both probes are reported", || probed(false) && probed(true));
     assert_eq!(a.counters().probes_sent, 2);
     assert!(
-        !a.dataplane.probe(name(9), &Path::Direct(b.underlay), 1, ProbeKind::Normal),
+        !a.dataplane.probe(name(9), &Path::Direct(b.underlay.into()), 1, ProbeKind::Normal),
         "no peer has this name"
     );
     // A probe for the right peer at the wrong address gets no reply.
     let before = a.drops(DropReason::UnknownSession);
-    assert!(a.dataplane.probe(name(1), &Path::Direct(a.underlay), 43, ProbeKind::Normal));
+    assert!(a.dataplane.probe(name(1), &Path::Direct(a.underlay.into()), 43, ProbeKind::Normal));
     until("the stray probe is counted", || a.drops(DropReason::UnknownSession) == before + 1);
 }
 
@@ -164,7 +164,12 @@ fn probes_are_reported_with_their_source() {
 fn reply_reports_how_many_packets_are_missing() {
     let [a, b] = hosts_with(Workers::ByProcessor);
     let missing = |token: u32| {
-        assert!(a.dataplane.probe(name(1), &Path::Direct(b.underlay), token, ProbeKind::Normal));
+        assert!(a.dataplane.probe(
+            name(1),
+            &Path::Direct(b.underlay.into()),
+            token,
+            ProbeKind::Normal
+        ));
         let mut reported = None;
         until("the reply comes", || {
             reported = a.events.lock().unwrap().iter().find_map(|event| match event {
@@ -190,7 +195,7 @@ fn reply_reports_how_many_packets_are_missing() {
     let lost = missing(2);
     assert!((5..10).contains(&lost), "{lost}");
     // Lost probes do not count.
-    assert!(a.dataplane.probe(name(1), &Path::Direct(a.underlay), 3, ProbeKind::Normal));
+    assert!(a.dataplane.probe(name(1), &Path::Direct(a.underlay.into()), 3, ProbeKind::Normal));
     assert_eq!(missing(4), lost);
 }
 
@@ -224,7 +229,7 @@ fn packets_use_the_control_connection_if_the_tables_say_so() {
     });
     assert!(seen(
         &b,
-        |event| matches!(event, DataEvent::ProbeRequest { peer, via: Arrival::Tunnel, urgent: true }
+        |event| matches!(event, DataEvent::ProbeRequest { peer, via: Arrival::Tunnel, kind: ProbeKind::Urgent }
             if *peer == name(0))
     ));
     for host in [&a, &b] {
@@ -252,7 +257,7 @@ fn packets_of_a_removed_session_are_dropped() {
     without.sessions.clear();
     b.tables.store(Arc::new(Tables::new(without)));
     let before = b.drops(DropReason::UnknownSession);
-    assert!(a.dataplane.probe(name(1), &Path::Direct(b.underlay), 1, ProbeKind::Normal));
+    assert!(a.dataplane.probe(name(1), &Path::Direct(b.underlay.into()), 1, ProbeKind::Normal));
     until("its packets are dropped", || b.drops(DropReason::UnknownSession) > before);
     let old = Arc::downgrade(&a.tables.load_full());
     a.tables.store(Arc::new(Tables::empty()));

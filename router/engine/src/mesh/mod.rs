@@ -5,6 +5,7 @@
 //! | `peers`, `link_use` | the links to connected peers, and the purpose of each |
 //! | `neighbours`, `growth` | which nodes this one is connected to, and for what |
 //! | `paths` | the paths to each peer |
+//! | `uplink` | this node's addresses and uplinks |
 //! | `rejoin` | finds peers again |
 //! | `shared_settings` | compares the settings of peers |
 //! | `vacated` | targets whose node is gone |
@@ -22,6 +23,7 @@ mod ping;
 mod quarantine;
 mod rejoin;
 mod shared_settings;
+mod uplink;
 mod vacated;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -31,7 +33,7 @@ use tracing::info;
 use weft_api::problem::{Code, Problem};
 use weft_crypto::PeerName;
 use weft_effects::kernel_paths::KernelFailures;
-use weft_gossip::{Connector, ConnectorConfig, Groups, Node, Time};
+use weft_gossip::{Connector, ConnectorConfig, Endpoint, Groups, Node, Time};
 use weft_path::PeerGroups;
 
 use super::output::Output;
@@ -134,13 +136,13 @@ impl Mesh {
         self.end_quarantines(now);
         self.handle_rejoin_timeout(now);
         self.handle_neighbours_timeout(now);
-        self.paths.handle_timeout(self.node.topology(), now);
+        self.paths.handle_timeout(&self.node, now);
         self.end_pings(now);
     }
 
     /// Carries out the events of the paths. They can change the records of the gossip node.
     pub(super) fn settle_paths(&mut self, now: Time) {
-        self.paths.settle(self.node.topology(), now);
+        self.paths.settle(&self.node, now);
         while let Some((peer, event)) = self.paths.poll_event() {
             self.handle_path_event(peer, event, now);
         }
@@ -164,7 +166,17 @@ impl Mesh {
     /// Starts the dials that are due.
     pub(super) fn dial(&mut self, now: Time) {
         while let Some(endpoint) = self.connector.poll_dial(now) {
-            self.outputs.push_back(Output::Dial(endpoint));
+            // A router may hold a wrong state for the usual port. Hole punching needs that port, but also other nodes.
+            let is_alone = matches!(endpoint, Endpoint::Target(_)) || !self.is_connected();
+            if is_alone
+                && self.connector.silences(&endpoint) % 2 == 1
+                && self.settings.trusted_subnets.is_empty()
+            {
+                self.renew_fresh_port();
+                self.outputs.push_back(Output::DialFromFreshPort(endpoint));
+            } else {
+                self.outputs.push_back(Output::Dial(endpoint));
+            }
         }
     }
 
@@ -179,6 +191,11 @@ impl Mesh {
     /// Handles a change of the links that the nodes have published.
     pub(super) fn handle_links_changed(&mut self) {
         self.neighbourhood.handle_links_changed();
+    }
+
+    /// Handles a change of the addresses that nodes announce, or of those that are metered.
+    pub(super) fn handle_uplinks_changed(&mut self) {
+        self.neighbourhood.handle_reachable_changed();
     }
 
     /// Checks all connected peers against the changed trust.

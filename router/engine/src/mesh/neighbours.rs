@@ -5,8 +5,10 @@
 //! other links are [`sessions`]: they are opened when Pods talk, and closed when they have been idle for a while.
 //!
 //! A link carries gossip if one of its ends wants it. Each end tells the other when that changes. Besides its chosen
-//! neighbours, a node keeps the links that hold the mesh together, such as those between the gateways of two sites.
+//! neighbours, a node keeps the links that hold the mesh together, such as those between the gateways of two sites. A
+//! [`metered`] node has fewer neighbours, and is not chosen.
 
+mod metered;
 mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,6 +66,8 @@ pub(super) struct Neighbourhood {
     seed: u64,
     limit: usize,
     chosen: Neighbours,
+    /// The reachable nodes that are metered.
+    metered: BTreeSet<PeerName>,
     growth: Growth,
     /// The chosen neighbours to which a direct path is sought, and since when.
     missing: BTreeMap<PeerName, Time>,
@@ -92,6 +96,7 @@ impl Neighbourhood {
             seed: u64::from_le_bytes([a, b, c, d, e, f, g, h]),
             limit,
             chosen: Neighbours::All,
+            metered: BTreeSet::new(),
             growth: Growth::default(),
             missing: BTreeMap::new(),
             avoided: BTreeMap::new(),
@@ -150,9 +155,19 @@ impl Neighbourhood {
     pub(super) fn chosen(&self, topology: &Topology) -> BTreeSet<PeerName> {
         match &self.chosen {
             // The mesh may have grown since the choice.
-            Neighbours::All => topology.reachable().take(weft_gossip::FULL_MESH).collect(),
+            Neighbours::All => topology
+                .reachable()
+                .filter(|peer| !self.metered.contains(peer))
+                .take(weft_gossip::FULL_MESH)
+                .collect(),
             Neighbours::Chosen(chosen) => chosen.clone(),
         }
+    }
+
+    /// Returns whether this node wants to exchange gossip with a peer in any case.
+    fn is_chosen(&self, peer: PeerName) -> bool {
+        self.chosen.contains(&peer)
+            && (self.chosen != Neighbours::All || !self.metered.contains(&peer))
     }
 
     /// Returns the nodes for which packets are waiting.
@@ -209,7 +224,7 @@ impl Mesh {
     /// Returns how much a new link is needed. Nodes in the mesh open links because Pods talk. These must not interrupt other
     /// Pods. For any other node, the link may be its only one.
     pub(super) fn need_for_new(&self, peer: PeerName) -> Need {
-        let is_chosen = self.neighbourhood.chosen.contains(&peer);
+        let is_chosen = self.neighbourhood.is_chosen(peer);
         let is_inside = self.is_in_mesh(peer);
         if is_inside && !is_chosen { Need::Busy } else { Need::Required }
     }
@@ -269,12 +284,13 @@ impl Mesh {
             // Packets are held only for reachable nodes.
             self.tables_changed |= hood.has_reachable_changed;
             hood.must_choose |= std::mem::take(&mut hood.has_reachable_changed);
-            self.paths.handle_links_changed(now);
+            self.paths.handle_links_changed(&self.node, now);
         } else if hood.have_links_changed {
             hood.due = Some(hood.members_due(topology));
         }
         // A node with enough neighbours does not give them up for those that failed before.
-        let has_few = hood.chosen(topology).len() < DETOURS;
+        let is_metered = self.node.is_metered(self.settings.name);
+        let has_few = hood.chosen(topology).len() < if is_metered { 1 } else { DETOURS };
         let is_over = |peer: &PeerName, until: &mut Time| {
             *until <= now && (has_few || !topology.is_reachable(*peer))
         };
@@ -283,11 +299,24 @@ impl Mesh {
         hood.must_dial |=
             hood.wanted.extract_if(.., |peer, _| self.paths.is_established(*peer)).count() > 0;
         // A node that has just found a large mesh must not dial everybody.
-        if std::mem::take(&mut hood.must_choose) || hood.chosen == Neighbours::All {
+        if std::mem::take(&mut hood.must_choose) || hood.chosen == Neighbours::All || is_metered {
             hood.growth.handle_size(topology.reachable().count(), self.paths.slack(), now);
             let before = hood.chosen.clone();
-            let is_avoided = |peer: &PeerName| hood.avoided.contains_key(peer);
-            hood.chosen.update(topology.reachable(), is_avoided, hood.limit, hood.seed);
+            hood.metered =
+                topology.reachable().filter(|peer| self.node.is_metered(*peer)).collect();
+            let is_avoided =
+                |peer: &PeerName| hood.avoided.contains_key(peer) || hood.metered.contains(peer);
+            if is_metered {
+                hood.chosen = metered::choose(
+                    &self.node,
+                    self.settings.name,
+                    &before,
+                    &hood.avoided,
+                    hood.seed,
+                );
+            } else {
+                hood.chosen.update(topology.reachable(), is_avoided, hood.limit, hood.seed);
+            }
             hood.must_dial |= hood.chosen != before;
         }
         self.update_missing(now);
@@ -333,7 +362,7 @@ impl Mesh {
     /// Returns whether a new link must carry gossip until it is known to be redundant.
     pub(super) fn may_be_bridge(&self, peer: PeerName) -> bool {
         let hood = &self.neighbourhood;
-        !self.is_in_mesh(peer) || hood.chosen.contains(&peer) || hood.missing.contains_key(&peer)
+        !self.is_in_mesh(peer) || hood.is_chosen(peer) || hood.missing.contains_key(&peer)
     }
 
     /// Determines which links the mesh needs although this node has not chosen them.
@@ -343,16 +372,25 @@ impl Mesh {
         let kept = self.peers.iter().filter(|(_, link)| link.purpose.ours).map(|(peer, _)| peer);
         let mut firm: BTreeSet<PeerName> =
             kept.filter(|peer| self.node.has_published_link(*peer)).collect();
-        let detours = DETOURS.min(hood.limit / 3);
+        let is_metered = self.node.is_metered(self.settings.name);
         for (peer, link) in self.peers.iter_mut() {
+            let detours = if is_metered || hood.metered.contains(&peer) {
+                1
+            } else {
+                DETOURS.min(hood.limit / 3)
+            };
             link.purpose.role = match link.purpose.role {
-                _ if hood.chosen.contains(&peer) => Role::Bridge { since: now },
+                _ if hood.is_chosen(peer) => Role::Bridge { since: now },
                 Role::Redundant
                     if !topology.is_reachable(peer) && self.paths.is_established(peer) =>
                 {
                     // Each node waits for another time, so that they do not give up their links together again.
                     let part = u32::try_from(hood.seed % 64).unwrap_or(0);
                     Role::Restored { until: now + IDLE_TIME * part / 32 }
+                }
+                // The peer keeps the links that it needs.
+                Role::Bridge { .. } if hood.metered.contains(&peer) && !link.outbound => {
+                    Role::Redundant
                 }
                 Role::Bridge { .. } if topology.has_detours(peer, detours, &firm) => {
                     firm.remove(&peer);
@@ -378,7 +416,9 @@ impl Mesh {
     pub(super) fn choose_use(&mut self, peer: PeerName, now: Time) {
         let Some(link) = self.peers.link_to(peer) else { return };
         let is_wanted = match &self.neighbourhood.chosen {
-            Neighbours::All => true,
+            Neighbours::All if self.neighbourhood.is_chosen(peer) => true,
+            Neighbours::All if self.paths.get(peer).is_some_and(PeerPaths::is_relayed) => false,
+            Neighbours::All => link.purpose.role != Role::Redundant,
             // The links between the relays carry gossip already.
             Neighbours::Chosen(_) if self.paths.get(peer).is_some_and(PeerPaths::is_relayed) => {
                 false

@@ -8,6 +8,8 @@ use tracing::{debug, info, warn};
 use weft_crypto::{PeerName, Suite};
 use weft_gossip::{Credentials, DialError, Endpoint, Levels, Retry, Time};
 
+use weft_path::{Local, Pair};
+
 use super::link_use::{LinkUse, Need};
 use super::{Mesh, SharedSettings};
 use crate::link::{CloseCode, LinkId, host_at, is_virtual};
@@ -29,6 +31,8 @@ pub struct LinkInfo {
     pub peer: PeerName,
     /// The peer's address, as this node sees it.
     pub address: SocketAddr,
+    /// This node's end of the connection.
+    pub local: Local,
     /// The endpoint that this node dialled; `None` if the peer dialled.
     pub dialled: Option<Endpoint>,
     /// The peer's boot ID.
@@ -69,7 +73,8 @@ pub struct PeerLink {
     pub suite: Suite,
     /// The peer's feature levels when it connected.
     pub levels: Levels,
-    pub(super) settings: SharedSettings,
+    /// The peer's settings.
+    pub settings: SharedSettings,
     /// The certificates that the peer showed when it connected.
     pub(super) credentials: Credentials,
     /// Whether the peer may send packets from addresses outside the mesh.
@@ -295,6 +300,16 @@ impl Mesh {
                 // The dialled endpoint belongs to a connected peer, so it must not be dialled again.
                 let address = existing.address;
                 self.connector.handle_connected(new.peer, address, target_of(new), now);
+                // The link that stays may have no direct path.
+                if !is_virtual(&new.address)
+                    && self.paths.get(new.peer).is_some_and(|it| it.live_address().is_none())
+                {
+                    self.handle_source_address(
+                        new.peer,
+                        Pair { remote: new.address, local: new.local },
+                        now,
+                    );
+                }
                 LinkDecision::Decline(CloseCode::Duplicate)
             }
             None if self.peers.links.len() >= self.peers.limit => {

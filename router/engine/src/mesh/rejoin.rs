@@ -105,10 +105,15 @@ impl Mesh {
         needed.extend(
             hood.chosen(topology).into_iter().filter(|peer| self.peers.link_to(*peer).is_some()),
         );
-        let mut wanted: Addresses =
-            needed.iter().map(|peer| (*peer, topology.addresses_of(*peer))).collect();
+        let mut wanted: Addresses = needed
+            .iter()
+            .map(|peer| (*peer, self.paths.underlay.dialled_addresses_of(&self.node, *peer)))
+            .collect();
         let is_unneeded = |peer: &PeerName| !needed.contains(peer) && topology.is_reachable(*peer);
-        // Unreachable nodes are always dialled: perhaps they are in another part of a mesh that has fallen apart.
+        // Unreachable nodes are dialled: perhaps they are in another part of a mesh that has fallen apart. A metered node leaves
+        // that to others while it has any.
+        let is_thrifty =
+            self.node.is_metered(self.settings.name) && topology.reachable().next().is_some();
         let Rejoin { restored, lost, sought, .. } = &mut self.rejoin;
         let may_return = |name: &PeerName| !ipam.is_removed(*name) && !ipam.is_gone(*name);
         restored.retain(|name, _| may_return(name));
@@ -117,7 +122,7 @@ impl Mesh {
         let lost = lost.iter().map(|(name, (_, address))| (name, address));
         let sought = sought.iter().map(|(name, address)| (name, address));
         for (name, address) in
-            restored.chain(lost).chain(sought).filter(|(name, _)| !is_unneeded(name))
+            restored.chain(lost).chain(sought).filter(|(name, _)| !is_unneeded(name) && !is_thrifty)
         {
             wanted.entry(*name).or_default().insert(*address);
         }
@@ -149,7 +154,7 @@ impl Mesh {
         self.save_peers(now);
     }
 
-    /// Chooses the next unreachable nodes to try, if this node reaches less than half of a large mesh.
+    /// Chooses the next unreachable nodes to try, if this node reaches less than half of a mesh in which it has few neighbours.
     fn update_search(&mut self, now: Time) {
         let (topology, ipam, rejoin) = (self.node.topology(), self.node.ipam(), &mut self.rejoin);
         if rejoin.search_at.is_some() {
@@ -159,10 +164,9 @@ impl Mesh {
             std::mem::take(&mut rejoin.sought).pop().map_or(self.settings.name, |(name, _)| name);
         let (known, reached) = (topology.nodes().len(), 1 + topology.reachable().count());
         // While a new node receives the records of the mesh, most nodes only seem to be unreachable.
-        if rejoin.lost.is_empty()
-            || known <= FULL_MESH.min(self.settings.conn_limit.saturating_add(1))
-            || 2 * reached >= known
-        {
+        let is_sparse = known > FULL_MESH.min(self.settings.conn_limit.saturating_add(1))
+            || self.node.is_metered(self.settings.name);
+        if rejoin.lost.is_empty() || !is_sparse || 2 * reached >= known {
             return;
         }
         let is_missed = |name: &PeerName| !topology.is_reachable(*name) && !ipam.is_gone(*name);

@@ -8,6 +8,7 @@ mod scenarios;
 mod simulator;
 mod transport;
 mod underlay;
+mod uplinks;
 
 use std::str::FromStr;
 

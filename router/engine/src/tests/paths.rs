@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use weft_path::{Arrival, KernelPath, Path, ProbeKind, RelayRoute};
+use weft_path::{Arrival, KernelPath, Local, Pair, Path, ProbeKind, RelayRoute};
 
 use super::*;
 
@@ -171,8 +171,7 @@ impl Mesh {
                     }
                     Output::Probe { peer, path, token, kind } => {
                         let to = self.index_of(peer);
-                        let urgent = kind == ProbeKind::Urgent;
-                        self.probe(network, [from, to], &path, token, urgent);
+                        self.probe(network, [from, to], &path, token, kind);
                     }
                     _ => {}
                 }
@@ -187,17 +186,19 @@ impl Mesh {
         [from, to]: [usize; 2],
         path: &Path,
         token: u32,
-        urgent: bool,
+        kind: ProbeKind,
     ) {
         let via = match path {
-            Path::Direct(address) => {
+            // No router here holds a wrong state.
+            Path::Direct(Pair { local: Local::FreshPort, .. }) => None,
+            Path::Direct(Pair { remote: address, .. }) => {
                 self.probes += 1;
                 let source = self.addresses[from];
                 self.sent[from].iter_mut().for_each(|sent| sent.extend([*address]));
                 let is_accepted = self.sent[to].as_ref().is_none_or(|sent| sent.contains(&source));
                 let arrives =
                     *address == self.addresses[to] && is_accepted && (network.data)(from, to);
-                arrives.then_some(Arrival::Direct(source))
+                arrives.then_some(Arrival::Direct(source.into()))
             }
             Path::Relay(route) => {
                 self.relayed(network, [from, to], route).then_some(Arrival::Relay)
@@ -211,7 +212,7 @@ impl Mesh {
         };
         if let Some(via) = via {
             let (sender, receiver, now) = (self.name(from), self.name(to), self.now);
-            self.engines[to].mesh.handle_probe(sender, via, urgent, now);
+            self.engines[to].mesh.handle_probe(sender, via, kind, now);
             self.engines[from].mesh.handle_probe_reply(receiver, token, now);
         }
     }
@@ -338,7 +339,7 @@ fn busy_host_waits_longer_for_replies() {
     let seconds = Duration::from_secs;
     assert!(time_to_failure(Duration::ZERO) < seconds(4));
     let busy = time_to_failure(Duration::from_millis(500));
-    assert!(busy > seconds(6) && busy < seconds(15), "{busy:?}");
+    assert!(busy > seconds(5) && busy < seconds(15), "{busy:?}");
 }
 
 #[test]
@@ -404,7 +405,7 @@ fn tunnel_is_used_only_while_the_direct_path_fails() {
 
     let took =
         mesh.run_until(WORKING, "direct path", |mesh| mesh.is_direct(0, 1) && mesh.is_direct(1, 0));
-    assert!(took < Duration::from_secs(10), "{took:?}");
+    assert!(took < Duration::from_secs(35), "an idle path is probed rarely: {took:?}");
     assert!(took >= Duration::from_millis(900), "a trial comes first: {took:?}");
     mesh.run_for(WORKING, Duration::from_millis(100));
     assert!((0..2).all(|from| !mesh.probes_tunnel(from, 1 - from)));

@@ -32,7 +32,7 @@ fn new_address_of_a_peer_is_used_and_published() {
     let newer: SocketAddr = "198.51.100.9:40001".parse().unwrap();
     mesh.addresses[1] = newer;
     let started = mesh.now;
-    mesh.engines[0].mesh.handle_source_address(name, newer, started);
+    mesh.engines[0].mesh.handle_source_address(name, newer.into(), started);
     mesh.run_until(WORKING, "the newer address", |mesh| direct_address(mesh, 0, 1) == Some(newer));
     let took = mesh.now.since(started);
     assert!(took < Duration::from_secs(1), "{took:?}");
@@ -42,7 +42,7 @@ fn new_address_of_a_peer_is_used_and_published() {
 fn forwarded_packets_do_not_change_the_peer_address() {
     let mut mesh = Mesh::new(2, Transport::Udp);
     mesh.run_for(WORKING, Duration::from_secs(5));
-    let (peer, attacker) = (mesh.name(1), "203.0.113.66:6783".parse().unwrap());
+    let (peer, attacker) = (mesh.name(1), SocketAddr::from(([203, 0, 113, 66], 6783)).into());
     for _ in 0..100 {
         let now = mesh.now;
         mesh.engines[0].mesh.handle_source_address(peer, attacker, now);
@@ -56,7 +56,7 @@ fn forwarded_packets_do_not_change_the_peer_address() {
         let now = mesh.now;
         mesh.engines[0].mesh.handle_source_address(
             peer,
-            SocketAddr::from(([203, 0, 113, 7], n)),
+            SocketAddr::from(([203, 0, 113, 7], n)).into(),
             now,
         );
         mesh.run_for(WORKING, Duration::from_millis(10));
@@ -70,7 +70,7 @@ fn forwarded_packets_do_not_change_the_peer_address() {
 fn candidate_path_does_not_replace_a_working_direct_path() {
     let mut mesh = Mesh::new(2, Transport::Udp);
     mesh.run_for(WORKING, Duration::from_secs(5));
-    let (peer, attacker) = (mesh.name(1), "203.0.113.66:6783".parse().unwrap());
+    let (peer, attacker) = (mesh.name(1), SocketAddr::from(([203, 0, 113, 66], 6783)).into());
     let now = mesh.now;
     mesh.engines[0].mesh.handle_source_address(peer, attacker, now);
     for output in drain(&mut mesh.engines[0], &mut BTreeMap::new(), now) {

@@ -5,7 +5,7 @@ use std::num::NonZeroU8;
 
 use socket2::SockRef;
 
-use super::{Control, control};
+use super::control::Controls;
 
 /// The maximum number of buckets.
 const MAX_BUCKETS: u8 = 16;
@@ -44,17 +44,17 @@ impl Buckets {
         self.count
     }
 
-    /// Returns the control message that puts a datagram into a bucket, or `None` if it needs none.
-    pub(super) fn control(self, bucket: u8, to: SocketAddr) -> Option<Control> {
+    /// Adds the control message that puts a datagram into a bucket, if it needs one.
+    pub(super) fn mark(self, bucket: u8, to: SocketAddr, controls: &mut Controls) {
         if bucket == 0 || bucket >= self.count {
-            return None;
+            return;
         }
         let [v4, v6] = self.hop_limits;
         let (level, kind, own) = match to.ip().to_canonical().is_ipv4() {
             true => (libc::SOL_IP, libc::IP_TTL, v4),
             false => (libc::SOL_IPV6, libc::IPV6_HOPLIMIT, v6),
         };
-        Some(control(level, kind, &libc::c_int::from(hop_limit(own, bucket)).to_ne_bytes()))
+        controls.push(level, kind, &libc::c_int::from(hop_limit(own, bucket)).to_ne_bytes());
     }
 }
 

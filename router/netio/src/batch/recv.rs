@@ -4,8 +4,9 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
 
+use super::control::{Controls, LocalEnd, ROOM};
 use super::name::{NAME_LEN, Name, decode, socklen};
-use super::{CONTROL_HEADER, Control, EMPTY_CONTROL, EMPTY_IOVEC, EMPTY_MESSAGE, MAX_BATCH};
+use super::{EMPTY_IOVEC, EMPTY_MESSAGE, MAX_BATCH};
 
 /// Received datagrams with their senders.
 ///
@@ -16,6 +17,7 @@ pub struct RecvBatch {
     bytes: Vec<u8>,
     buffer_len: usize,
     names: [Name; MAX_BATCH],
+    controls: [Controls; MAX_BATCH],
     messages: [Received; MAX_BATCH],
     len: usize,
 }
@@ -27,6 +29,18 @@ struct Received {
     len: Option<usize>,
     /// The length of each datagram except the last.
     each: usize,
+    envelope: Envelope,
+}
+
+/// The headers of a received datagram. Only `from` is known without [`crate::udp::report_headers`].
+#[derive(Clone, Copy, Debug)]
+pub struct Envelope {
+    /// The sender. An IPv4 address never has the mapped form.
+    pub from: SocketAddr,
+    /// The address and the interface at which it arrived.
+    pub to: Option<LocalEnd>,
+    /// The byte with DSCP and ECN.
+    pub tos: u8,
 }
 
 impl RecvBatch {
@@ -34,11 +48,13 @@ impl RecvBatch {
     /// each.
     pub fn new(capacity: usize, buffer_len: usize) -> Self {
         let (capacity, buffer_len) = (capacity.clamp(1, MAX_BATCH), buffer_len.max(1));
+        let envelope = Envelope { from: decode(&[0; NAME_LEN]), to: None, tos: 0 };
         Self {
             bytes: vec![0; capacity * buffer_len],
             buffer_len,
             names: [[0; NAME_LEN]; MAX_BATCH],
-            messages: [Received { len: None, each: 1 }; MAX_BATCH],
+            controls: [Controls::EMPTY; MAX_BATCH],
+            messages: [Received { len: None, each: 1, envelope }; MAX_BATCH],
             len: 0,
         }
     }
@@ -55,9 +71,8 @@ impl RecvBatch {
         self.len = 0;
         let mut iovecs = [EMPTY_IOVEC; MAX_BATCH];
         let mut messages = [EMPTY_MESSAGE; MAX_BATCH];
-        let mut controls = [EMPTY_CONTROL; MAX_BATCH];
         let buffers = self.bytes.chunks_exact_mut(self.buffer_len);
-        let parts = buffers.zip(&mut self.names).zip(&mut iovecs).zip(&mut controls);
+        let parts = buffers.zip(&mut self.names).zip(&mut iovecs).zip(&mut self.controls);
         let mut count = 0;
         for ((((buffer, name), iovec), control), message) in parts.zip(&mut messages) {
             iovec.iov_base = buffer.as_mut_ptr().cast();
@@ -66,8 +81,8 @@ impl RecvBatch {
             message.msg_hdr.msg_namelen = socklen(NAME_LEN);
             message.msg_hdr.msg_iov = iovec;
             message.msg_hdr.msg_iovlen = 1;
-            message.msg_hdr.msg_control = control.as_mut_ptr().cast();
-            message.msg_hdr.msg_controllen = size_of::<Control>();
+            message.msg_hdr.msg_control = control.bytes.as_mut_ptr().cast();
+            message.msg_hdr.msg_controllen = ROOM;
             count += 1;
         }
         // SAFETY: each of the first `count` messages points to one `iovec`, one name and one control
@@ -82,25 +97,29 @@ impl RecvBatch {
             )
         };
         let received = usize::try_from(received).map_err(|_| io::Error::last_os_error())?;
-        let parts = self.messages.iter_mut().zip(&messages).zip(&controls);
-        for ((slot, message), control) in parts.take(received) {
+        let parts =
+            self.messages.iter_mut().zip(&messages).zip(&mut self.controls).zip(&self.names);
+        for (((slot, message), control), name) in parts.take(received) {
             let len = message.msg_len as usize;
             let truncated = message.msg_hdr.msg_flags & libc::MSG_TRUNC != 0;
-            let joined = joined_len(control, message.msg_hdr.msg_controllen);
-            *slot =
-                Received { len: (!truncated).then_some(len), each: joined.unwrap_or(len).max(1) };
+            control.len = message.msg_hdr.msg_controllen;
+            let read = control.read();
+            *slot = Received {
+                len: (!truncated).then_some(len),
+                each: read.each.map_or(len, |each| each as usize).max(1),
+                envelope: Envelope { from: decode(name), to: read.to, tos: read.tos },
+            };
         }
         self.len = received;
         Ok(received)
     }
 
-    /// Returns the received datagrams with their senders. IPv4 senders never have IPv6-mapped
-    /// addresses. A message that was longer than its buffer appears once, without content.
-    pub fn datagrams(&mut self) -> impl Iterator<Item = (SocketAddr, Option<&mut [u8]>)> {
+    /// Returns the received datagrams with their headers. A message that was longer than its buffer
+    /// appears once, without content.
+    pub fn datagrams(&mut self) -> impl Iterator<Item = (&Envelope, Option<&mut [u8]>)> {
         let buffers = self.bytes.chunks_exact_mut(self.buffer_len);
-        let parts = buffers.zip(&self.messages).zip(&self.names).take(self.len);
-        parts.flat_map(|((buffer, received), name)| {
-            let from = decode(name);
+        buffers.zip(&self.messages).take(self.len).flat_map(|(buffer, received)| {
+            let from = &received.envelope;
             let batch = received.len.and_then(|len| buffer.get_mut(..len));
             // An empty datagram counts as one datagram, but has no chunks.
             let single = batch.as_ref().is_none_or(|batch| batch.is_empty());
@@ -109,18 +128,4 @@ impl RecvBatch {
             truncated_or_empty.into_iter().chain(datagrams).map(move |datagram| (from, datagram))
         })
     }
-}
-
-/// Returns the length of the datagrams that the kernel joined, from the control message `UDP_GRO`,
-/// or `None` for a single datagram. These sockets request no other control messages, so looking at
-/// the first one is sufficient.
-fn joined_len(control: &Control, len: usize) -> Option<usize> {
-    let [_, level_and_type, value] = control.map(u64::to_ne_bytes);
-    let (level, kind) = level_and_type.split_at(4);
-    let named = level == libc::SOL_UDP.to_ne_bytes() && kind == libc::UDP_GRO.to_ne_bytes();
-    if len < CONTROL_HEADER + 4 || !named {
-        return None;
-    }
-    let each = i32::from_ne_bytes(*value.first_chunk()?);
-    usize::try_from(each).ok().filter(|each| *each > 0)
 }

@@ -4,14 +4,29 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
 
+use super::control::{Controls, LocalEnd};
 use super::name::{NAME_LEN, NAME_LEN_V4, Name, encode, socklen};
-use super::{Buckets, Control, EMPTY_CONTROL, EMPTY_IOVEC, EMPTY_MESSAGE, MAX_BATCH, control};
+use super::{Buckets, EMPTY_IOVEC, EMPTY_MESSAGE, MAX_BATCH};
 use crate::udp::mapped_for;
 
 /// The maximum number of datagrams in one message (`UDP_MAX_SEGMENTS` before Linux 6.9).
 const MAX_SEGMENTS: usize = 64;
 /// The maximum length of a message in bytes: the payload of the longest IPv4 packet.
 const MAX_MESSAGE_LEN: usize = 65_507;
+
+/// The length of the control message with the segment size.
+const SEGMENT_SIZE_LEN: usize = 24;
+
+/// The headers of a datagram that differ from those of its socket.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Marks {
+    /// The bucket. One that does not exist counts as bucket 0.
+    pub bucket: u8,
+    /// The byte with DSCP and ECN.
+    pub tos: u8,
+    /// The source, unless routing chooses it.
+    pub from: Option<LocalEnd>,
+}
 
 /// Datagrams to send, each with its receiver.
 ///
@@ -23,6 +38,7 @@ pub struct SendBatch {
     /// The number of bytes in use. The datagrams are stored without gaps.
     used: usize,
     names: [Name; MAX_BATCH],
+    controls: [Controls; MAX_BATCH],
     batches: [GsoBatch; MAX_BATCH],
     len: usize,
     local: SocketAddr,
@@ -34,7 +50,7 @@ pub struct SendBatch {
 #[derive(Clone, Copy, Debug)]
 struct GsoBatch {
     to: SocketAddr,
-    bucket: u8,
+    marks: Marks,
     /// The total length in bytes.
     bytes: usize,
     /// The length of each datagram except the last, which may be shorter.
@@ -61,7 +77,9 @@ impl SendBatch {
             bytes: vec![0; capacity],
             used: 0,
             names: [[0; NAME_LEN]; MAX_BATCH],
-            batches: [GsoBatch { to: local, bucket: 0, bytes: 0, each: 0, count: 0 }; MAX_BATCH],
+            controls: [Controls::EMPTY; MAX_BATCH],
+            batches: [GsoBatch { to: local, marks: Marks::default(), bytes: 0, each: 0, count: 0 };
+                MAX_BATCH],
             len: 0,
             local,
             gso,
@@ -69,7 +87,7 @@ impl SendBatch {
         }
     }
 
-    /// Sets the buckets for [`SendBatch::push_in_bucket`].
+    /// Sets the buckets for [`Marks::bucket`].
     #[must_use]
     pub fn with_buckets(self, buckets: Buckets) -> Self {
         Self { buckets, ..self }
@@ -97,40 +115,40 @@ impl SendBatch {
     /// Appends the first `len` bytes of that space as a datagram to `to`. Does nothing if there is
     /// not enough room.
     pub fn push(&mut self, len: usize, to: SocketAddr) {
-        self.push_in_bucket(len, to, 0);
+        self.push_marked(len, to, Marks::default());
     }
 
-    /// Appends a datagram like [`SendBatch::push`]. A bucket that does not exist counts as bucket 0.
-    pub fn push_in_bucket(&mut self, len: usize, to: SocketAddr, bucket: u8) {
+    /// Appends a datagram like [`SendBatch::push`], with other headers.
+    pub fn push_marked(&mut self, len: usize, to: SocketAddr, marks: Marks) {
         if self.room(len).is_none() {
             return;
         }
         let last = self.len.checked_sub(1).and_then(|last| self.batches.get_mut(last));
         match last {
-            Some(batch) if self.gso && batch.bucket == bucket && batch.accepts(len, to) => {
+            Some(batch) if self.gso && batch.marks == marks && batch.accepts(len, to) => {
                 batch.bytes += len;
                 batch.count += 1;
                 self.used += len;
             }
-            _ => self.begin(len, to, bucket, len),
+            _ => self.begin(len, to, marks, len),
         }
     }
 
-    /// Appends a datagram like [`SendBatch::push`], but always as a separate message. Between two
+    /// Appends a datagram like [`SendBatch::push_marked`], but always as a separate message. Between two
     /// virtual devices, software that drops long packets would otherwise see the whole message,
     /// before the kernel splits it.
-    pub fn push_alone(&mut self, len: usize, to: SocketAddr) {
+    pub fn push_alone(&mut self, len: usize, to: SocketAddr, marks: Marks) {
         if self.room(len).is_some() {
             // No datagram has length 0, so none is appended to this message.
-            self.begin(len, to, 0, 0);
+            self.begin(len, to, marks, 0);
         }
     }
 
-    fn begin(&mut self, len: usize, to: SocketAddr, bucket: u8, each: usize) {
+    fn begin(&mut self, len: usize, to: SocketAddr, marks: Marks, each: usize) {
         let place = (self.names.get_mut(self.len), self.batches.get_mut(self.len));
         let (Some(name), Some(batch)) = place else { return };
         *name = encode(mapped_for(self.local, to));
-        *batch = GsoBatch { to, bucket, bytes: len, each, count: 1 };
+        *batch = GsoBatch { to, marks, bytes: len, each, count: 1 };
         self.len += 1;
         self.used += len;
     }
@@ -142,11 +160,10 @@ impl SendBatch {
     pub fn send(&mut self, socket: &UdpSocket, mut failed: impl FnMut(io::Error)) {
         let mut iovecs = [EMPTY_IOVEC; MAX_BATCH];
         let mut messages = [EMPTY_MESSAGE; MAX_BATCH];
-        let mut controls = [[EMPTY_CONTROL; 2]; MAX_BATCH];
         let name_len = socklen(if self.local.is_ipv6() { NAME_LEN } else { NAME_LEN_V4 });
         let mut rest = self.bytes.as_mut_slice();
         let batches = self.batches.get(..self.len).unwrap_or_default();
-        let parts = batches.iter().zip(&mut self.names).zip(&mut iovecs).zip(&mut controls);
+        let parts = batches.iter().zip(&mut self.names).zip(&mut iovecs).zip(&mut self.controls);
         for ((((batch, name), iovec), controls), message) in parts.zip(&mut messages) {
             let Some((buffer, after)) = std::mem::take(&mut rest).split_at_mut_checked(batch.bytes)
             else {
@@ -159,15 +176,22 @@ impl SendBatch {
             message.msg_hdr.msg_namelen = name_len;
             message.msg_hdr.msg_iov = iovec;
             message.msg_hdr.msg_iovlen = 1;
-            // The segment size comes last, so that `send_singly` can leave it out.
-            let bucket = self.buckets.control(batch.bucket, batch.to);
-            let needed =
-                bucket.into_iter().chain((batch.count > 1).then(|| segment_size(batch.each)));
-            for (place, control) in controls.iter_mut().zip(needed) {
-                *place = control;
-                message.msg_hdr.msg_controllen += size_of::<Control>();
+            let Marks { bucket, tos, from } = batch.marks;
+            controls.len = 0;
+            self.buckets.mark(bucket, batch.to, controls);
+            if tos != 0 {
+                controls.push_tos(tos, batch.to.ip().to_canonical().is_ipv4());
             }
-            message.msg_hdr.msg_control = controls.as_mut_ptr().cast();
+            if let Some(from) = from {
+                controls.push_source(from);
+            }
+            // The segment size comes last, so that `send_singly` can leave it out.
+            if batch.count > 1 {
+                let each = u16::try_from(batch.each).unwrap_or(u16::MAX);
+                controls.push(libc::SOL_UDP, libc::UDP_SEGMENT, &each.to_ne_bytes());
+            }
+            message.msg_hdr.msg_controllen = controls.len;
+            message.msg_hdr.msg_control = controls.bytes.as_mut_ptr().cast();
         }
         let mut rest = messages.get_mut(..self.len).unwrap_or_default();
         let mut batches = batches;
@@ -212,7 +236,7 @@ unsafe fn send_singly(
     failed: &mut impl FnMut(io::Error),
 ) {
     let controls = &mut message.msg_hdr.msg_controllen;
-    *controls = controls.saturating_sub(size_of::<Control>());
+    *controls = controls.saturating_sub(SEGMENT_SIZE_LEN);
     let iovec = message.msg_hdr.msg_iov;
     // SAFETY: the message has one vector.
     let base: *mut u8 = unsafe { (*iovec).iov_base }.cast();
@@ -249,14 +273,23 @@ unsafe fn send_messages(socket: &UdpSocket, messages: &mut [libc::mmsghdr]) -> i
     usize::try_from(sent).map_err(|_| io::Error::last_os_error())
 }
 
-/// Creates the control message `UDP_SEGMENT`, which makes the kernel split the message into
-/// datagrams of `each` bytes.
-fn segment_size(each: usize) -> Control {
-    control(
-        libc::SOL_UDP,
-        libc::UDP_SEGMENT,
-        &u16::try_from(each).unwrap_or(u16::MAX).to_ne_bytes(),
-    )
+/// Sends one datagram without blocking, on a socket of the same address family as `local`.
+///
+/// # Errors
+/// The kernel's error.
+pub fn send_one(
+    socket: &UdpSocket,
+    local: SocketAddr,
+    datagram: &[u8],
+    to: SocketAddr,
+    from: Option<LocalEnd>,
+) -> io::Result<()> {
+    let mut controls = Controls::EMPTY;
+    from.into_iter().for_each(|from| controls.push_source(from));
+    let (to, content) = (mapped_for(local, to).into(), [io::IoSlice::new(datagram)]);
+    let message = socket2::MsgHdr::new().with_addr(&to).with_buffers(&content);
+    let message = message.with_control(controls.bytes.get(..controls.len).unwrap_or_default());
+    socket2::SockRef::from(socket).sendmsg(&message, libc::MSG_DONTWAIT).map(drop)
 }
 
 #[cfg(test)]
@@ -283,7 +316,7 @@ mod tests {
     fn gso_batch_has_one_receiver_and_one_segment_length() {
         let to: SocketAddr = "192.0.2.1:1".parse().unwrap();
         let other = "192.0.2.2:1".parse().unwrap();
-        let batch = GsoBatch { to, bucket: 0, bytes: 20, each: 10, count: 2 };
+        let batch = GsoBatch { to, marks: Marks::default(), bytes: 20, each: 10, count: 2 };
         assert!(batch.accepts(10, to) && batch.accepts(1, to));
         assert!(!batch.accepts(11, to) && !batch.accepts(0, to) && !batch.accepts(10, other));
         assert!(
@@ -291,9 +324,9 @@ mod tests {
             "a shorter datagram ends the batch"
         );
         assert!(!GsoBatch { each: 0, bytes: 20, count: 1, ..batch }.accepts(10, to), "alone");
-        let many = GsoBatch { to, bucket: 0, bytes: 64, each: 1, count: 64 };
+        let many = GsoBatch { to, marks: Marks::default(), bytes: 64, each: 1, count: 64 };
         assert!(!many.accepts(1, to));
-        let long = GsoBatch { to, bucket: 0, bytes: 65_000, each: 32_500, count: 2 };
+        let long = GsoBatch { to, marks: Marks::default(), bytes: 65_000, each: 32_500, count: 2 };
         assert!(long.accepts(507, to) && !long.accepts(508, to));
     }
 }

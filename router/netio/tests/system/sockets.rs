@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::num::NonZeroU8;
 use std::time::{Duration, Instant};
 
-use weft_netio::batch::{Buckets, MAX_BATCH, RecvBatch, SendBatch};
+use weft_netio::batch::{Buckets, MAX_BATCH, Marks, RecvBatch, SendBatch};
 use weft_netio::processors::Processors;
 use weft_netio::steer::{Steering, steer};
 use weft_netio::udp::{
@@ -31,7 +31,11 @@ fn first_byte_selects_the_socket() {
             };
             let mut batch = receive(chosen);
             let (from, datagram) = batch.datagrams().next().unwrap();
-            assert_eq!(from, sender.local_addr().unwrap(), "IPv4 senders have no mapped addresses");
+            assert_eq!(
+                from.from,
+                sender.local_addr().unwrap(),
+                "IPv4 senders have no mapped addresses"
+            );
             assert_eq!(datagram.unwrap(), [first, 1, 2]);
             let nothing = other.recv(&mut [0]).unwrap_err();
             assert_eq!(nothing.kind(), io::ErrorKind::WouldBlock, "first byte {first:#x}");
@@ -88,7 +92,11 @@ fn buckets_of_a_session_go_to_different_sockets() {
         // These are equally long, so they would all become one message without buckets.
         for bucket in [0, 0, 1, 1, 2, 0, 1, 2, 2] {
             batch.room(10).unwrap().copy_from_slice(&[1, 0, 0, 0, 9, 9, 9, 9, bucket, 0]);
-            batch.push_in_bucket(10, SocketAddr::new(ip, receiver.local.port()), bucket);
+            batch.push_marked(
+                10,
+                SocketAddr::new(ip, receiver.local.port()),
+                Marks { bucket, ..Marks::default() },
+            );
         }
         batch.send(socket, |error| panic!("{error}"));
         // Loopback delivers at once.
@@ -194,8 +202,8 @@ fn batches_preserve_order_content_and_addresses() {
         let mut batch = receive(socket);
         for (sender, datagram) in batch.datagrams() {
             let number = expected.next().unwrap();
-            assert_eq!(sender.port(), local.port());
-            assert_eq!(sender.is_ipv4(), parity == 0);
+            assert_eq!(sender.from.port(), local.port());
+            assert_eq!(sender.from.is_ipv4(), parity == 0);
             assert_eq!(datagram.unwrap(), vec![u8::try_from(number).unwrap(); number]);
         }
         assert_eq!(expected.next(), None);
@@ -246,7 +254,7 @@ fn gso_batches_arrive_as_separate_datagrams() {
                 for (sender, datagram) in batch.datagrams() {
                     let datagram = datagram.unwrap();
                     let number = u8::try_from(seen.len()).unwrap();
-                    assert_eq!(sender, from.local);
+                    assert_eq!(sender.from, from.local);
                     assert!(datagram.iter().all(|byte| *byte == number & !0x40));
                     seen.push(datagram.len());
                 }

@@ -2,7 +2,7 @@
 
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Json, Query, State};
-use axum::routing::{get, post};
+use axum::routing::{MethodRouter, get, post};
 use tokio::sync::oneshot;
 use weft_api::attach::{Attachment, AttachmentQuery};
 use weft_api::dns::NamedAddress;
@@ -10,6 +10,7 @@ use weft_api::enforcement::{DropsQuery, PolicyStatus};
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::path;
 use weft_api::ping::{PingReply, PingRequest};
+use weft_api::status::Status;
 use weft_api::traffic::Traffic;
 use weft_engine::{Caller, statement_log};
 
@@ -19,17 +20,41 @@ use crate::daemon::dns::Dns;
 use crate::daemon::metrics::collect;
 use crate::daemon::traffic::{self, drop_counts, read_interfaces};
 
+/// Creates a route that returns data about paths. Idle ones are probed, so that the next look shows their present state.
+fn inspect<T: serde::Serialize + Send + 'static>(
+    read: fn(&Components) -> T,
+) -> MethodRouter<CommandSender> {
+    get(async move |State(commands): State<CommandSender>| {
+        let command = move |node: &mut Components, reply: oneshot::Sender<T>| {
+            node.engine.mesh.check_paths(node.clock.now());
+            // Sending fails if the client has disconnected.
+            drop(reply.send(read(node)));
+        };
+        commands.request(command).await
+    })
+}
+
+fn status(node: &Components) -> Status {
+    let mut status = node.engine.status(node.clock.now());
+    if let Some(uplink) = &mut status.router.uplink {
+        uplink.own_bytes_today = node.history.own_bytes_today(node.dataplane.upkeep());
+    }
+    status
+}
+
 /// Returns the routes that change nothing.
 pub(super) fn views() -> axum::Router<CommandSender> {
     axum::Router::new()
-        .route(path::STATUS, read(|node| node.engine.status(node.clock.now())))
+        .route(path::STATUS, inspect(status))
         .route(
             path::NODES,
-            read(|node| node.engine.mesh.node_list(&|id| node.links.rtt(id), node.clock.now())),
+            inspect(|node| node.engine.mesh.node_list(&|id| node.links.rtt(id), node.clock.now())),
         )
         .route(
             path::CONNECTIONS,
-            read(|node| node.engine.mesh.connections(&|id| node.links.rtt(id), node.clock.now())),
+            inspect(|node| {
+                node.engine.mesh.connections(&|id| node.links.rtt(id), node.clock.now())
+            }),
         )
         .route(path::METRICS, read(|node| collect(node).encode().unwrap_or_else(|e| e.to_string())))
         .route(path::PEERS, read(|node| node.engine.mesh.peer_list()))

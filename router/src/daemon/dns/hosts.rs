@@ -47,7 +47,7 @@ pub(in crate::daemon) fn nodes(engine: &Engine) -> Vec<(PeerName, Named)> {
     let own = engine.pods.host_addresses();
     let peers = linked(engine).filter_map(|(peer, link)| {
         let (path, _) = engine.mesh.paths().selected(peer)?;
-        let address = if let Path::Direct(address) = path { *address } else { link.address };
+        let address = if let Path::Direct(pair) = path { pair.remote } else { link.address };
         // The address of a peer that was found through a relay may be unknown.
         let known = (!is_virtual(&address)).then(|| address.ip().to_canonical());
         Some((peer, host(engine, peer, known.into_iter().collect())))

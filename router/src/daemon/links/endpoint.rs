@@ -1,6 +1,6 @@
 //! The QUIC endpoint for all control connections, incoming and outgoing.
 
-use std::net::{IpAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,22 +8,50 @@ use aws_lc_rs::hmac::{HMAC_SHA256, Key};
 use quinn::Runtime as _;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
-    ClientConfig, ConnectionId, Endpoint, EndpointConfig, IdleTimeout, ServerConfig,
+    AsyncUdpSocket, ClientConfig, Connection, ConnectionId, EndpointConfig, ServerConfig,
     TransportConfig,
 };
 use quinn_proto::HashedConnectionIdGenerator;
 use weft_crypto::Identity;
-use weft_dataplane::RelaySender;
-use weft_netio::udp::has_ipv6;
+use weft_netio::udp::bind_free_port;
 
-use super::socket::{PathSocket, SharedPaths};
+use super::handshake::HandshakeError;
+use super::pieces::PieceSocket;
+use super::socket::PathSocket;
 
-/// The idle timeout of a control connection. It matters only if QUIC fails while probes get through. Otherwise
-/// [`weft_engine::Engine::check_traffic`] ends the connection much sooner.
-const IDLE: Duration = Duration::from_secs(45);
+/// The time without an answer after which the path may be too narrow for the handshake.
+const PIECES_AFTER: Duration = Duration::from_secs(2);
 
-/// The interval between keep-alives on an idle connection. Only the node that dialled sends them.
-const KEEP_ALIVE: Duration = Duration::from_secs(20);
+/// A QUIC endpoint.
+#[derive(Clone)]
+pub(super) struct Endpoint {
+    pub(super) quic: quinn::Endpoint,
+    socket: Arc<PieceSocket>,
+}
+
+impl Endpoint {
+    fn new(
+        config: EndpointConfig,
+        (server, client): (Option<ServerConfig>, ClientConfig),
+        socket: Arc<dyn AsyncUdpSocket>,
+    ) -> std::io::Result<Self> {
+        let (socket, runtime) = (Arc::new(PieceSocket::new(socket)), Arc::new(quinn::TokioRuntime));
+        let mut quic =
+            quinn::Endpoint::new_with_abstract_socket(config, server, socket.clone(), runtime)?;
+        quic.set_default_client_config(client);
+        Ok(Self { quic, socket })
+    }
+
+    /// Opens a connection. The caller limits the time.
+    pub(super) async fn connect(&self, address: SocketAddr) -> Result<Connection, HandshakeError> {
+        let mut connecting = self.quic.connect(address, weft_crypto::SERVER_NAME)?;
+        if let Ok(connected) = tokio::time::timeout(PIECES_AFTER, &mut connecting).await {
+            return Ok(connected?);
+        }
+        self.socket.offer(address);
+        Ok(connecting.await?)
+    }
+}
 
 /// The QUIC endpoint could not be created.
 #[derive(Debug, thiserror::Error)]
@@ -44,9 +72,7 @@ pub(super) type DialIds = Arc<dyn Fn() -> ConnectionId + Send + Sync>;
 
 /// Creates the endpoint on a bound socket. Must be called inside the runtime.
 pub(super) fn bind(
-    socket: UdpSocket,
-    paths: SharedPaths,
-    relay: RelaySender,
+    socket: PathSocket,
     identity: &Identity,
     ids: DialIds,
 ) -> Result<Endpoint, EndpointError> {
@@ -65,7 +91,7 @@ pub(super) fn bind(
 
     // The keys for connection IDs and reset tokens do not change when the daemon restarts. A daemon that was killed
     // therefore answers packets of its former connections with a stateless reset (RFC 9000, section 10.3), so that its
-    // peers do not have to wait for `IDLE`.
+    // peers notice at once.
     let reset_key = Key::new(HMAC_SHA256, identity.local_key(b"quic reset")[..].as_ref());
     let mut config = EndpointConfig::new(Arc::new(reset_key));
     let [a, b, c, d, e, f, g, h, ..] = *identity.local_key(b"quic connection id");
@@ -73,27 +99,20 @@ pub(super) fn bind(
     config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(id_key)));
     // The QUIC bit distinguishes QUIC from data packets on the shared port, so peers must not clear it (RFC 9287).
     config.grease_quic_bit(false);
-    let runtime = Arc::new(quinn::TokioRuntime);
-    let socket = Arc::new(PathSocket::new(runtime.wrap_udp_socket(socket)?, paths, relay)?);
-    let mut endpoint = Endpoint::new_with_abstract_socket(config, Some(server), socket, runtime)?;
-    endpoint.set_default_client_config(client);
-    Ok(endpoint)
+    Ok(Endpoint::new(config, (Some(server), client), Arc::new(socket))?)
 }
 
 /// Creates an endpoint that only dials, on a port of its own. Must be called inside the runtime.
 pub(super) fn client(identity: &Identity, ids: DialIds) -> Result<Endpoint, EndpointError> {
-    let any = if has_ipv6() { IpAddr::from([0; 16]) } else { IpAddr::from([0; 4]) };
-    let mut endpoint = Endpoint::client((any, 0).into())?;
-    endpoint.set_default_client_config(client_config(identity, ids)?);
-    Ok(endpoint)
+    let socket =
+        quinn::TokioRuntime.wrap_udp_socket(bind_free_port().map_err(std::io::Error::other)?)?;
+    Ok(Endpoint::new(EndpointConfig::default(), (None, client_config(identity, ids)?), socket)?)
 }
 
 fn client_config(identity: &Identity, ids: DialIds) -> Result<ClientConfig, EndpointError> {
-    let mut transport = transport();
-    transport.keep_alive_interval(Some(KEEP_ALIVE));
     let tls = QuicClientConfig::try_from(weft_crypto::client_config(identity)?)?;
     let mut client = ClientConfig::new(Arc::new(tls));
-    client.transport_config(Arc::new(transport)).initial_dst_cid_provider(ids);
+    client.transport_config(Arc::new(transport())).initial_dst_cid_provider(ids);
     Ok(client)
 }
 
@@ -118,7 +137,8 @@ const DATAGRAMS_OUT: usize = 64 << 10;
 fn transport() -> TransportConfig {
     let mut transport = TransportConfig::default();
     transport
-        .max_idle_timeout(Some(IdleTimeout::try_from(IDLE).expect("invariant: a minute fits")))
+        // Probes show whether the peer lives, and `link` ends a connection whose frames are not acknowledged.
+        .max_idle_timeout(None)
         // One stream carries all frames.
         .max_concurrent_bidi_streams(1u8.into())
         .max_concurrent_uni_streams(0u8.into())

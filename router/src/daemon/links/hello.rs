@@ -2,9 +2,9 @@
 //!
 //! ```text
 //!  0         8             16      20      22          24     26    28       29
-//! +---------+-------------+-------+-------+-----------+------+-----+--------+------------+
-//! | boot id | dial number | index | offer | supported | used | MTU | length | DNS domain |   all little endian
-//! +---------+-------------+-------+-------+-----------+------+-----+--------+------------+
+//! +---------+-------------+-------+-------+-----------+------+-----+--------+------------+-------+
+//! | boot id | dial number | index | offer | supported | used | MTU | length | DNS domain | flags |   all little endian
+//! +---------+-------------+-------+-------+-----------+------+-----+--------+------------+-------+
 //! ```
 //!
 //! 0.1.0 ends it after the offer, and 0.2.0 after the two feature levels. Further bytes are reserved for later versions and ignored.
@@ -42,11 +42,12 @@ impl Hello {
         bytes[20..22].copy_from_slice(&self.offer.encode());
         bytes[22..24].copy_from_slice(&self.levels.supported.0.to_le_bytes());
         bytes[24..].copy_from_slice(&self.levels.used.0.to_le_bytes());
-        let SharedSettings { mtu, dns_domain } = &self.settings;
+        let SharedSettings { mtu, dns_domain, knows_uplinks } = &self.settings;
         let mtu = mtu.and_then(|mtu| u16::try_from(mtu).ok()).unwrap_or(0);
         let domain = dns_domain.as_ref().map(ToString::to_string).unwrap_or_default();
         let len = u8::try_from(domain.len()).unwrap_or(0);
-        [&bytes[..], &mtu.to_le_bytes(), &[len], domain.as_bytes()].concat()
+        [&bytes[..], &mtu.to_le_bytes(), &[len], domain.as_bytes(), &[u8::from(*knows_uplinks)]]
+            .concat()
     }
 
     /// Decodes a hello. Returns `None` if it is too short. Everything from the offer on may be missing.
@@ -74,7 +75,8 @@ fn settings(bytes: &[u8]) -> Option<SharedSettings> {
     let (&[low, high, len], rest) = bytes.split_first_chunk()?;
     let mtu = Some(u16::from_le_bytes([low, high]).into()).filter(|mtu| *mtu > 0);
     let domain = str::from_utf8(rest.get(..len.into())?).ok()?;
-    Some(SharedSettings { mtu, dns_domain: domain.parse().ok() })
+    let knows_uplinks = rest.get(usize::from(len)).is_some_and(|flags| flags & 1 != 0);
+    Some(SharedSettings { mtu, dns_domain: domain.parse().ok(), knows_uplinks })
 }
 
 #[cfg(test)]
@@ -91,7 +93,11 @@ mod tests {
             receiver: ReceiverIndex(9),
             offer: SuitePolicy::Auto.offer_on(true),
             levels: Levels { supported: Level(0x0304), used: Level(2) },
-            settings: SharedSettings { mtu: Some(1395), dns_domain: "weft.internal".parse().ok() },
+            settings: SharedSettings {
+                mtu: Some(1395),
+                dns_domain: "weft.internal".parse().ok(),
+                knows_uplinks: true,
+            },
         };
         let mut bytes = hello.encode();
         assert_eq!(Hello::decode(&bytes), Some(hello.clone()));
@@ -100,8 +106,9 @@ mod tests {
         for cut in 0..20 {
             assert_eq!(Hello::decode(&bytes[..cut]), None);
         }
+        assert!(!Hello::decode(&bytes[..bytes.len() - 2]).unwrap().settings.knows_uplinks);
         let hello = Hello { settings: SharedSettings::default(), ..hello };
-        for cut in LEN..bytes.len() - 1 {
+        for cut in LEN..bytes.len() - 2 {
             assert_eq!(Hello::decode(&bytes[..cut]).as_ref(), Some(&hello));
         }
         let first_release = Hello { levels: Levels::default(), ..hello };

@@ -83,14 +83,14 @@ pub(in crate::daemon) async fn redeem(
 }
 
 async fn ask(
-    endpoint: &quinn::Endpoint,
+    endpoint: &endpoint::Endpoint,
     address: SocketAddr,
     identity: &Identity,
     token: &JoinToken,
 ) -> Result<Answer, HandshakeError> {
     let exchange = async {
         let address = canonical(address);
-        let connection = endpoint.connect(address, weft_crypto::SERVER_NAME)?.await?;
+        let connection = endpoint.connect(address).await?;
         let answer = exchange(&connection, identity, token).await;
         connection.close(error_code(CloseCode::Shutdown), b"");
         answer

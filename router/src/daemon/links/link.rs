@@ -8,8 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
 use tracing::trace;
-use weft_crypto::{Epochs, ReceiverIndices};
+use weft_crypto::{Epochs, ReceiverIndices, Role};
 use weft_dataplane::{PeerTraffic, Tunnel};
 use weft_engine::{CloseCode, LinkId};
 
@@ -23,7 +24,15 @@ use crate::daemon::random::random;
 /// dropped, and anti-entropy repairs the loss.
 const QUEUE: usize = 256;
 
-/// An active link. If it is dropped without [`Link::close`], the connection ends with its idle timeout.
+/// The time without an acknowledgement after which the path is checked, and that after which the connection ends. The latter
+/// matters only if QUIC fails while probes get through.
+const STALLED_AFTER: Duration = Duration::from_millis(500);
+const SILENT_AFTER: Duration = Duration::from_secs(45);
+
+/// The interval between keep-alives for a peer that ends idle connections. Only the node that dialled sends them.
+const KEEP_ALIVE: Duration = Duration::from_secs(20);
+
+/// An active link. If it is dropped, the connection ends.
 pub(super) struct Link {
     connection: Connection,
     queue: mpsc::Sender<(FrameType, Bytes)>,
@@ -51,7 +60,8 @@ impl Link {
         let jitter = u16::from_le_bytes(random());
         let epochs = Epochs::new(&keys, role, suite, indices, shared.local.rekey, jitter, now);
         let (queue, messages) = mpsc::channel(QUEUE);
-        tokio::spawn(write(send, messages, shared.counters.clone()));
+        let keeps_alive = role == Role::Client && !hello.settings.knows_uplinks;
+        tokio::spawn(write(id, (send, connection.clone()), messages, shared.clone(), keeps_alive));
         let tunnel = tunnel::start(&connection, shared.receiver.clone());
         let gossip_enabled = Arc::new(AtomicBool::new(true));
         connection.set_max_concurrent_bi_streams(MAX_STREAMS.into());
@@ -97,22 +107,53 @@ impl Link {
     }
 }
 
+/// Writes the frames, and watches whether the peer acknowledges them.
 async fn write(
-    mut stream: SendStream,
+    id: LinkId,
+    (mut stream, connection): (SendStream, Connection),
     mut messages: mpsc::Receiver<(FrameType, Bytes)>,
-    counters: Arc<Counters>,
+    shared: Arc<SharedState>,
+    keeps_alive: bool,
 ) {
-    while let Some((kind, message)) = messages.recv().await {
-        let length = message.len();
+    let acks = || connection.stats().frame_rx.acks;
+    // The acknowledgements before the first frame that lacks one, the time to look again, and whether that is the last time.
+    let mut unanswered: Option<(u64, Instant, bool)> = None;
+    let mut written = Instant::now();
+    loop {
+        let due = unanswered.map_or(written + KEEP_ALIVE, |(_, at, _)| at);
+        let (kind, message) = tokio::select! {
+            message = messages.recv() => match message {
+                Some(message) => message,
+                None => break,
+            },
+            () = sleep_until(due), if keeps_alive || unanswered.is_some() => match unanswered.take() {
+                None => (FrameType::Ping, Bytes::new()),
+                Some((before, ..)) if before != acks() => continue,
+                Some((_, _, true)) => break,
+                Some((before, at, false)) => {
+                    unanswered = Some((before, at + SILENT_AFTER, true));
+                    // Probes follow in any case if the event is lost.
+                    let _ = shared.events.try_send(LinkEvent::Stalled { id });
+                    continue;
+                }
+            },
+        };
+        let before = acks();
+        written = Instant::now();
+        unanswered = unanswered
+            .filter(|(known, ..)| *known == before)
+            .or_else(|| Some((before, written + STALLED_AFTER + 2 * connection.rtt(), false)));
         // The task that reads reports the end of the connection.
         if frame::write(&mut stream, kind, &message).await.is_err() {
             return;
         }
         if kind == FrameType::Gossip {
-            Counters::add(&counters.messages_out, 1);
-            Counters::add(&counters.bytes_out, length);
+            Counters::add(&shared.counters.messages_out, 1);
+            Counters::add(&shared.counters.bytes_out, message.len());
         }
     }
+    // This has no effect on a connection that was closed for another reason.
+    connection.close(error_code(CloseCode::Silent), b"");
 }
 
 async fn read(
@@ -197,6 +238,15 @@ fn describe(error: &FrameError) -> String {
         Some(CloseCode::Silent) => "the packets of this node did not reach the peer".into(),
         Some(CloseCode::Idle) => "no Pod has used it for a while".into(),
         Some(CloseCode::Level) => "the peer uses a feature level that this node lacks".into(),
+        _ if matches!(
+            error,
+            FrameError::Read(quinn::ReadError::ConnectionLost(
+                quinn::ConnectionError::LocallyClosed
+            ))
+        ) =>
+        {
+            "connection lost: the peer acknowledges nothing".into()
+        }
         _ => error.to_string(),
     }
 }

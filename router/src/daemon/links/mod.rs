@@ -5,13 +5,16 @@
 //! to it are dropped, and anti-entropy repairs the loss. If a peer sends too much, QUIC's flow control slows it down.
 
 mod accept;
+mod dial;
 mod dial_tag;
 mod endpoint;
 mod frame;
+mod fresh_port;
 mod handshake;
 mod hello;
 mod join;
 mod link;
+mod pieces;
 mod query;
 mod reach;
 mod rekey;
@@ -29,23 +32,25 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tracing::debug;
-use weft_crypto::{Epochs, Identity, PeerName, Role, Suite};
-use weft_dataplane::{PathSize, PeerTraffic, RelaySender, Tunnel, TunnelReceiver};
-use weft_engine::{CloseCode, LinkId, SharedSettings, is_virtual, virtual_address};
-use weft_gossip::{Credentials, DialError, Endpoint, Levels, Retry, Trust};
-use weft_netio::udp::{canonical, has_ipv6};
-use weft_path::Path;
+use weft_crypto::{Epochs, Identity, PeerName, Suite};
+use weft_dataplane::{PathSize, PeerTraffic, Tunnel, TunnelReceiver};
+use weft_engine::{CloseCode, LinkId, SharedSettings, virtual_address};
+use weft_gossip::{Credentials, DialError, Endpoint, Levels, Trust};
+use weft_netio::udp::canonical;
+use weft_path::{Local, Pair, Path};
 
 pub use endpoint::EndpointError;
 use frame::FrameType;
-use handshake::{Admitted, HandshakeError, error_code};
+use fresh_port::FreshPort;
+use handshake::{Admitted, error_code};
 pub(super) use handshake::{Answer, LocalNode, Redemption};
 pub use join::JoinError;
 pub(super) use join::redeem;
 use link::Link;
 pub(super) use query::{Answer as QueryAnswer, Answerer, MAX_ANSWER, Query, QuerySender};
 pub(super) use reach::{Reached, reach};
-use socket::SharedPaths;
+pub(super) use socket::Senders;
+use socket::{FRESH_PORT, PathSocket, Routes, SharedPaths};
 
 /// An admitted connection. The engine decides whether it is kept.
 pub(super) struct NewLink {
@@ -53,6 +58,8 @@ pub(super) struct NewLink {
     pub(super) peer: PeerName,
     /// The peer's address, as this node sees it.
     pub(super) address: SocketAddr,
+    /// This node's end of the connection.
+    pub(super) local: Local,
     /// The endpoint that this node dialled; `None` if the peer dialled.
     pub(super) dialled: Option<Endpoint>,
     /// The peer's boot ID.
@@ -94,6 +101,8 @@ pub(super) enum LinkEvent {
     Punch { id: LinkId },
     /// The peer wants to exchange gossip on this link, or no longer does.
     Neighbour { id: LinkId, wanted: bool },
+    /// A frame was not acknowledged in time.
+    Stalled { id: LinkId },
     /// A link ended.
     Closed { id: LinkId, reason: String, ending: Ending },
 }
@@ -138,7 +147,8 @@ impl Counters {
 
 /// All control connections of this node.
 pub(super) struct ControlLinks {
-    endpoint: quinn::Endpoint,
+    endpoint: endpoint::Endpoint,
+    fresh_port: FreshPort,
     shared: Arc<SharedState>,
     links: BTreeMap<LinkId, Link>,
     paths: SharedPaths,
@@ -170,6 +180,11 @@ impl SharedState {
             id: self.next_id.fetch_add(1, Ordering::Relaxed),
             peer: admitted.peer,
             address: admitted.address,
+            local: match admitted.connection.local_ip() {
+                None => Local::Routed,
+                Some(FRESH_PORT) => Local::FreshPort,
+                Some(address) => Local::Fixed { address: address.to_canonical(), interface: 0 },
+            },
             dialled,
             boot_id: admitted.hello.boot_id,
             dial_number: admitted.dial_number,
@@ -189,11 +204,12 @@ impl ControlLinks {
         socket: std::net::UdpSocket,
         identity: &Identity,
         local: LocalNode,
-        (relay, receiver): (RelaySender, TunnelReceiver),
+        (senders, receiver): (Senders, TunnelReceiver),
         answerer: Answerer,
         events: mpsc::Sender<LinkEvent>,
     ) -> Result<Self, EndpointError> {
         let paths = SharedPaths::default();
+        let fresh_port = FreshPort::new(senders.pair.clone(), receiver.clone(), paths.clone());
         let shared = Arc::new(SharedState {
             local,
             events,
@@ -206,40 +222,14 @@ impl ControlLinks {
         let dialler = shared.clone();
         let ids =
             Arc::new(move || dial_tag::connection_id(&dialler.local.trust.load().authorities));
-        let endpoint = endpoint::bind(socket, paths.clone(), relay, identity, ids)?;
-        let accept = tokio::spawn(accept::run(endpoint.clone(), shared.clone()));
-        Ok(Self { endpoint, shared, links: BTreeMap::new(), paths, dials: 0, accept })
+        let endpoint =
+            endpoint::bind(PathSocket::new(socket, paths.clone(), senders)?, identity, ids)?;
+        let accept = tokio::spawn(accept::run(endpoint.quic.clone(), shared.clone()));
+        Ok(Self { endpoint, fresh_port, shared, links: BTreeMap::new(), paths, dials: 0, accept })
     }
 
     pub(super) fn counters(&self) -> Arc<Counters> {
         self.shared.counters.clone()
-    }
-
-    /// Dials an endpoint. The result is reported as an event.
-    pub(super) fn dial(&mut self, to: Endpoint) {
-        self.dials += 1;
-        let (endpoint, shared, number) = (self.endpoint.clone(), self.shared.clone(), self.dials);
-        tokio::spawn(async move {
-            let event = match dial(&endpoint, &shared, &to, number).await {
-                Ok(admitted) => LinkEvent::Admitted(shared.new_link(admitted, Some(to))),
-                Err(e) => {
-                    if let HandshakeError::Copy { boot_id } = e {
-                        let _ = shared.events.send(LinkEvent::Copy { boot_id }).await;
-                    }
-                    let retry = match e {
-                        HandshakeError::Ourselves => Retry::Never,
-                        HandshakeError::WrongSecret { .. }
-                        | HandshakeError::Revoked { .. }
-                        | HandshakeError::WeAreRevoked => Retry::Slow,
-                        _ => Retry::Backoff,
-                    };
-                    let error = DialError { text: e.to_string(), retry };
-                    LinkEvent::DialFailed { endpoint: to, error }
-                }
-            };
-            // The receiver is gone only when the daemon stops.
-            let _ = shared.events.send(event).await;
-        });
     }
 
     /// Keeps an admitted connection as a link.
@@ -306,41 +296,32 @@ impl ControlLinks {
         self.links.remove(&id);
     }
 
-    /// Sets the path of control connections to each peer. `linked` contains the peers with a link, their paths, and the
-    /// length in bytes above which a datagram is sent in fragments. The peers in `relayed` have no link yet, and are
-    /// reached through relays.
+    /// Sets the path of control connections to each peer. `linked` contains the peers with a link, their paths with the
+    /// length in bytes above which a datagram is sent in fragments, and the ends of their direct paths. The peers in `relayed`
+    /// have no link yet, and are reached through relays.
     pub(super) fn set_paths<'a>(
         &self,
-        linked: impl Iterator<Item = (PeerName, LinkId, Option<(&'a Path, usize)>)>,
+        linked: impl Iterator<Item = (PeerName, LinkId, Option<(&'a Path, usize)>, Option<Pair>)>,
         relayed: impl Iterator<Item = &'a PeerName>,
     ) {
-        let mut relayed: BTreeMap<SocketAddr, PeerName> =
-            relayed.map(|peer| (virtual_address(peer), *peer)).collect();
-        let mut direct = BTreeMap::new();
-        let mut remotes = BTreeMap::new();
-        let mut sizes = BTreeMap::new();
-        for (peer, id, path) in linked {
+        let relayed = relayed.map(|peer| (virtual_address(peer), *peer)).collect();
+        let (mut routes, mut remotes) = (Routes { relayed, ..Routes::default() }, BTreeMap::new());
+        for (peer, id, path, pair) in linked {
             let Some(link) = self.links.get(&id) else { continue };
-            let remote = link.remote();
-            remotes.insert(peer, remote);
-            match path {
-                Some((Path::Relay(_), _)) => {
-                    relayed.insert(canonical(remote), peer);
-                }
-                Some((Path::Direct(address), limit)) => {
-                    let used = Arc::clone(&link.size_used);
-                    let size = PathSize { limit, known: true, used };
-                    sizes.insert(canonical(remote), (peer, size));
-                    // The connection started on a relayed path, or the peer's address has changed since.
-                    if canonical(remote) != *address {
-                        direct.insert(remote, *address);
-                    }
-                }
-                _ => {}
+            remotes.insert(peer, link.remote());
+            let remote = canonical(link.remote());
+            if let Some((Path::Relay(_), _)) = path {
+                routes.relayed.insert(remote, peer);
+                continue;
+            }
+            routes.direct.extend(pair.map(|pair| (remote, pair)));
+            if let Some((Path::Direct(_), limit)) = path {
+                let size = PathSize { limit, known: true, used: Arc::clone(&link.size_used) };
+                routes.sizes.insert(remote, (peer, size));
             }
         }
         *self.shared.remotes() = remotes;
-        self.paths.set(relayed, direct, sizes);
+        self.paths.set(routes);
     }
 
     /// Passes a datagram from `peer` that was relayed to this node on to QUIC.
@@ -395,69 +376,7 @@ impl ControlLinks {
     /// Closes all connections. Waits until the peers have been notified, for at most a second.
     pub(super) async fn shutdown(self) {
         self.accept.abort();
-        self.endpoint.close(error_code(CloseCode::Shutdown), b"");
-        let _ = tokio::time::timeout(Duration::from_secs(1), self.endpoint.wait_idle()).await;
+        self.endpoint.quic.close(error_code(CloseCode::Shutdown), b"");
+        let _ = tokio::time::timeout(Duration::from_secs(1), self.endpoint.quic.wait_idle()).await;
     }
-}
-
-async fn dial(
-    endpoint: &quinn::Endpoint,
-    shared: &SharedState,
-    to: &Endpoint,
-    number: u64,
-) -> Result<Admitted, HandshakeError> {
-    let (addresses, expected) = match to {
-        Endpoint::Address(address, peer) => (vec![*address], Some(*peer)),
-        Endpoint::Target(target) => {
-            let addresses = tokio::net::lookup_host(target.as_str())
-                .await
-                .map_err(|e| HandshakeError::Resolve { target: target.clone(), source: e })?;
-            (addresses.collect(), None)
-        }
-    };
-    let mut last = HandshakeError::NoAddress;
-    for address in addresses {
-        match tokio::time::timeout(
-            handshake::DEADLINE,
-            dial_address(endpoint, shared, address, expected, number),
-        )
-        .await
-        {
-            Ok(Ok(admitted)) => return Ok(admitted),
-            Ok(Err(e)) => last = e,
-            Err(_) => last = HandshakeError::TimedOut,
-        }
-    }
-    Err(last)
-}
-
-async fn dial_address(
-    endpoint: &quinn::Endpoint,
-    shared: &SharedState,
-    address: SocketAddr,
-    expected: Option<PeerName>,
-    number: u64,
-) -> Result<Admitted, HandshakeError> {
-    if canonical(address).is_ipv6() && !is_virtual(&address) && !has_ipv6() {
-        return Err(quinn::ConnectError::InvalidRemoteAddress(address).into());
-    }
-    let connection = endpoint
-        .connect(address, weft_crypto::SERVER_NAME)?
-        .await
-        .map_err(|e| HandshakeError::from(e).explain(expected))?;
-    let peer = handshake::peer_of(&connection).ok();
-    // If the dial took long, for example because of a NAT, the peer may have connected in the meantime. Without a proof
-    // from this node, the peer does not admit the new connection, so the existing one is not replaced.
-    if peer.is_some_and(|peer| expected == Some(peer) && shared.remotes().contains_key(&peer)) {
-        connection.close(error_code(CloseCode::Duplicate), b"");
-        return Err(HandshakeError::Duplicate);
-    }
-    let result = handshake::run(connection, Role::Client, number, &shared.local).await;
-    result.map_err(|e| {
-        let explained = e.explain(peer);
-        if matches!(explained, HandshakeError::WrongSecret { .. }) {
-            Counters::add(&shared.counters.admission_failures, 1);
-        }
-        explained
-    })
 }

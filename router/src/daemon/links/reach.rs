@@ -58,8 +58,7 @@ pub(in crate::daemon) async fn reach(
         .map_err(|error| Unreached { text: error.to_string(), is_stranger: false })?;
     let address = canonical(address);
     let connect = async {
-        let connection = endpoint.connect(address, weft_crypto::SERVER_NAME)?.await;
-        let connection = connection.map_err(|error| HandshakeError::from(error).explain(None))?;
+        let connection = endpoint.connect(address).await.map_err(|error| error.explain(None))?;
         let peer = handshake::peer_of(&connection)?;
         if !trust.certificates.is_empty() {
             let shown = show_certificates(&connection, trust, peer).await;
@@ -73,7 +72,7 @@ pub(in crate::daemon) async fn reach(
     let rtt = connection.rtt();
     connection.close(error_code(CloseCode::Shutdown), b"");
     // The peer should learn of the end. QUIC keeps the connection for longer.
-    let _ = timeout(CLOSE_TIMEOUT, endpoint.wait_idle()).await;
+    let _ = timeout(CLOSE_TIMEOUT, endpoint.quic.wait_idle()).await;
     Ok(Reached { peer, rtt })
 }
 

@@ -4,7 +4,7 @@
 //! change. If the connection started on a relayed path, this is a *virtual* address. It is derived from the peer's name
 //! and never appears on the wire. [`SocketPaths`] maps these addresses to the current paths.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -15,31 +15,62 @@ use std::task::{Context, Poll, Waker};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use weft_crypto::PeerName;
-use weft_dataplane::{PathSize, RelaySender};
+use weft_dataplane::{PairSender, PathSize, RelaySender, Upkeep};
 use weft_engine::is_virtual;
 use weft_netio::udp::mapped_for;
+use weft_path::{Local, Pair, udp_header_len};
 
 use super::canonical;
 
 /// The maximum number of relayed datagrams that wait for the endpoint. Further ones are dropped, and QUIC retransmits.
 const QUEUE: usize = 256;
 
-/// The current path for each remote address that QUIC knows, and the relayed datagrams that have arrived.
+/// The local address that QUIC sees for datagrams at the fresh port.
+pub(super) const FRESH_PORT: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
+
+/// The current path for each remote address that QUIC knows. The addresses are canonical.
+#[derive(Default)]
+pub(super) struct Routes {
+    /// The peers with a relayed path.
+    pub(super) relayed: BTreeMap<SocketAddr, PeerName>,
+    /// The ends of the direct paths of the other peers.
+    pub(super) direct: BTreeMap<SocketAddr, Pair>,
+    /// The maximum length of datagrams on direct paths. Longer ones are sent as fragments in data packets. A peer without an
+    /// entry has a tunnelled path, so its datagrams carry the packets of Pods.
+    pub(super) sizes: BTreeMap<SocketAddr, (PeerName, PathSize)>,
+}
+
+impl Routes {
+    fn carries_pods(&self, remote: &SocketAddr) -> bool {
+        self.direct.contains_key(remote) && !self.sizes.contains_key(remote)
+    }
+}
+
+/// The routes, and the datagrams that have arrived in other ways than at the socket.
 #[derive(Default)]
 pub(super) struct SocketPaths {
-    /// The peers with a relayed path.
-    relayed: BTreeMap<SocketAddr, PeerName>,
-    /// The real address of each peer whose remote address in QUIC is virtual or outdated.
-    direct: BTreeMap<SocketAddr, SocketAddr>,
-    /// The maximum length of datagrams on direct paths. Longer ones are sent as fragments in data packets.
-    sizes: BTreeMap<SocketAddr, (PeerName, PathSize)>,
-    /// The reverse of `direct`, for received datagrams.
+    routes: Routes,
+    /// The remote address that QUIC knows for each real one, if they differ.
     reverse: BTreeMap<SocketAddr, SocketAddr>,
-    /// This host's address to which each peer with a direct path last sent a datagram. QUIC keeps to the address at which
-    /// a connection began, which the host may have lost since.
-    own: BTreeMap<SocketAddr, IpAddr>,
-    arrived: VecDeque<(SocketAddr, Vec<u8>)>,
+    /// The addresses that are dialled from the fresh port.
+    fresh: BTreeSet<SocketAddr>,
+    /// Each with its sender and the local address.
+    arrived: VecDeque<(SocketAddr, Option<IpAddr>, Vec<u8>)>,
     waker: Option<Waker>,
+}
+
+impl SocketPaths {
+    /// Returns the address by which QUIC knows a sender.
+    fn remote(&self, from: SocketAddr) -> SocketAddr {
+        self.reverse.get(&from).copied().unwrap_or(from)
+    }
+
+    fn push(&mut self, from: SocketAddr, to: Option<IpAddr>, datagram: Vec<u8>) {
+        if self.arrived.len() < QUEUE {
+            self.arrived.push_back((from, to, datagram));
+            self.waker.take().into_iter().for_each(Waker::wake);
+        }
+    }
 }
 
 /// The handle through which the event loop changes the [`SocketPaths`].
@@ -52,38 +83,44 @@ impl SharedPaths {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Replaces the paths. The arguments become the fields of [`SocketPaths`] with the same names.
-    pub(super) fn set(
-        &self,
-        relayed: BTreeMap<SocketAddr, PeerName>,
-        direct: BTreeMap<SocketAddr, SocketAddr>,
-        sizes: BTreeMap<SocketAddr, (PeerName, PathSize)>,
-    ) {
+    /// Replaces the routes.
+    pub(super) fn set(&self, routes: Routes) {
         let mut paths = self.lock();
-        paths.own.retain(|peer, _| sizes.contains_key(peer));
-        paths.sizes = sizes;
-        paths.reverse = direct.iter().map(|(from, to)| (*to, *from)).collect();
-        paths.relayed = relayed;
-        paths.direct = direct.into_iter().map(|(from, to)| (canonical(from), to)).collect();
+        let moved = routes.direct.iter().filter(|(remote, pair)| **remote != pair.remote);
+        paths.reverse = moved.map(|(remote, pair)| (pair.remote, *remote)).collect();
+        paths.fresh.retain(|remote| !routes.direct.contains_key(remote));
+        paths.routes = routes;
+    }
+
+    /// Sets whether connections that this node dials to an address leave by the fresh port, until they are links.
+    pub(super) fn set_fresh(&self, remote: SocketAddr, is_fresh: bool) {
+        let fresh = &mut self.lock().fresh;
+        if is_fresh {
+            fresh.insert(remote)
+        } else {
+            fresh.remove(&remote)
+        };
     }
 
     /// Passes a relayed datagram to the endpoint as if it came from the address `from`.
     pub(super) fn deliver(&self, from: SocketAddr, datagram: Vec<u8>) {
+        self.lock().push(from, None, datagram);
+    }
+
+    /// Passes a datagram from the fresh port to the endpoint.
+    pub(super) fn deliver_fresh(&self, from: SocketAddr, datagram: Vec<u8>) {
         let mut paths = self.lock();
-        if paths.arrived.len() < QUEUE {
-            paths.arrived.push_back((from, datagram));
-            if let Some(waker) = paths.waker.take() {
-                waker.wake();
-            }
-        }
+        let from = paths.remote(from);
+        paths.push(from, Some(FRESH_PORT), datagram);
     }
 }
 
-/// Returns whether this host no longer has an address. Only then may a datagram, which anybody can forge, decide about the
-/// source address of replies.
-fn is_lost(address: IpAddr) -> bool {
-    let bound = UdpSocket::bind((address.to_canonical(), 0));
-    bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
+/// The ways into the data plane.
+#[derive(Clone)]
+pub(in crate::daemon) struct Senders {
+    pub(in crate::daemon) relay: RelaySender,
+    pub(in crate::daemon) pair: PairSender,
+    pub(in crate::daemon) upkeep: Arc<Upkeep>,
 }
 
 /// The socket that QUIC uses. It always presents itself as one for both address families, because QUIC would otherwise refuse
@@ -92,17 +129,16 @@ pub(super) struct PathSocket {
     inner: Arc<dyn AsyncUdpSocket>,
     /// The address of the real socket.
     local: SocketAddr,
+    /// The same socket, for datagrams with a fixed local end.
+    socket: UdpSocket,
     paths: SharedPaths,
-    relay: RelaySender,
+    senders: Senders,
 }
 
 impl PathSocket {
-    pub(super) fn new(
-        inner: Arc<dyn AsyncUdpSocket>,
-        paths: SharedPaths,
-        relay: RelaySender,
-    ) -> io::Result<Self> {
-        Ok(Self { local: inner.local_addr()?, inner, paths, relay })
+    pub(super) fn new(socket: UdpSocket, paths: SharedPaths, senders: Senders) -> io::Result<Self> {
+        let inner = quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, socket.try_clone()?)?;
+        Ok(Self { local: inner.local_addr()?, inner, socket, paths, senders })
     }
 
     /// Returns the address that QUIC takes for its own.
@@ -129,36 +165,47 @@ impl AsyncUdpSocket for PathSocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let to = canonical(transmit.destination);
         let each = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
-        let (relayed, direct, own) = {
-            let paths = self.paths.lock();
-            let too_long = paths.sizes.get(&to).and_then(|(peer, size)| {
+        let datagrams = transmit.contents.chunks(each);
+        let (relayed, pair, carries_pods) = {
+            let SocketPaths { routes, fresh, .. } = &*self.paths.lock();
+            let too_long = routes.sizes.get(&to).and_then(|(peer, size)| {
                 size.note(each);
                 (each > size.limit).then_some(*peer)
             });
-            let relayed = too_long.or(paths.relayed.get(&to).copied());
-            (relayed, paths.direct.get(&to).copied(), paths.own.get(&to).copied())
+            // Only the end that was dialled has a source.
+            let is_fresh = transmit.src_ip.map_or(fresh.contains(&to), |ip| ip == FRESH_PORT);
+            let pair = routes
+                .direct
+                .get(&to)
+                .copied()
+                .or(is_fresh.then_some(Pair { remote: to, local: Local::FreshPort }));
+            (too_long.or(routes.relayed.get(&to).copied()), pair, routes.carries_pods(&to))
         };
         if let Some(peer) = relayed {
-            for datagram in transmit.contents.chunks(each) {
-                self.relay.send(&peer, datagram);
-            }
+            datagrams.for_each(|datagram| self.senders.relay.send(&peer, datagram));
             return Ok(());
         }
-        match direct {
-            Some(address) => {
-                let destination = mapped_for(self.local, address);
-                self.inner.try_send(&Transmit { destination, src_ip: None, ..transmit.clone() })
+        // There is no path to the peer at the moment. QUIC retransmits.
+        let remote = pair.map_or(to, |pair| pair.remote);
+        if is_virtual(&remote) {
+            return Ok(());
+        }
+        let bytes = transmit.contents.len() + datagrams.len() * udp_header_len(remote.ip());
+        match pair {
+            Some(pair) if pair.local != Local::Routed => {
+                datagrams
+                    .for_each(|datagram| self.senders.pair.send(&self.socket, &pair, datagram));
             }
-            // There is no path to the peer at the moment. QUIC retransmits.
-            None if is_virtual(&to) => Ok(()),
-            None => {
-                let is_lost = |first: IpAddr| own.is_some_and(|own| own != first) && is_lost(first);
-                let src_ip =
-                    if transmit.src_ip.is_some_and(is_lost) { own } else { transmit.src_ip };
-                let destination = if self.local.is_ipv6() { transmit.destination } else { to };
-                self.inner.try_send(&Transmit { destination, src_ip, ..transmit.clone() })
+            _ => {
+                let is_same = remote == to && self.local.is_ipv6();
+                let destination =
+                    if is_same { transmit.destination } else { mapped_for(self.local, remote) };
+                let src_ip = transmit.src_ip.filter(|_| pair.is_none());
+                self.inner.try_send(&Transmit { destination, src_ip, ..transmit.clone() })?;
             }
         }
+        self.senders.upkeep.add_sent(if carries_pods { 0 } else { bytes });
+        Ok(())
     }
 
     fn poll_recv(
@@ -171,11 +218,17 @@ impl AsyncUdpSocket for PathSocket {
             let mut paths = self.paths.lock();
             let mut count = 0;
             for (buf, meta) in bufs.iter_mut().zip(meta.iter_mut()) {
-                let Some((addr, datagram)) = paths.arrived.pop_front() else { break };
+                let Some((addr, dst_ip, datagram)) = paths.arrived.pop_front() else { break };
                 let Some(room) = buf.get_mut(..datagram.len()) else { continue };
                 room.copy_from_slice(&datagram);
                 let len = datagram.len();
-                *meta = RecvMeta { addr, len, stride: len, ecn: None, dst_ip: None };
+                *meta = RecvMeta {
+                    addr: mapped_for(self.dual_stack(), addr),
+                    len,
+                    stride: len,
+                    ecn: None,
+                    dst_ip,
+                };
                 count += 1;
             }
             if count > 0 {
@@ -185,17 +238,14 @@ impl AsyncUdpSocket for PathSocket {
         }
         let received = self.inner.poll_recv(cx, bufs, meta);
         if let Poll::Ready(Ok(count)) = received {
-            let mut paths = self.paths.lock();
+            let paths = self.paths.lock();
             for meta in meta.iter_mut().take(count) {
-                let from = canonical(meta.addr);
-                meta.addr = mapped_for(self.dual_stack(), meta.addr);
-                if let Some(own) = meta.dst_ip
-                    && paths.sizes.contains_key(&from)
-                {
-                    paths.own.insert(from, own);
-                }
-                if let Some(address) = paths.reverse.get(&from) {
-                    meta.addr = *address;
+                let (from, remote) = (canonical(meta.addr), paths.remote(canonical(meta.addr)));
+                meta.addr =
+                    mapped_for(self.dual_stack(), if from == remote { meta.addr } else { remote });
+                if !paths.routes.carries_pods(&remote) {
+                    let headers = meta.len.div_ceil(meta.stride.max(1)) * udp_header_len(from.ip());
+                    self.senders.upkeep.add_received(meta.len + headers);
                 }
             }
         }
@@ -216,17 +266,5 @@ impl AsyncUdpSocket for PathSocket {
 
     fn may_fragment(&self) -> bool {
         self.inner.may_fragment()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_addresses_of_other_hosts_are_lost() {
-        assert!(!is_lost([127, 0, 0, 1].into()));
-        assert!(!is_lost("::ffff:127.0.0.1".parse().unwrap()));
-        assert!(is_lost([192, 0, 2, 1].into()));
     }
 }

@@ -140,7 +140,8 @@ impl Lab {
         Path::new("/run/netns").join(self.router(host)).exists()
     }
 
-    fn router(&self, host: usize) -> String {
+    /// Returns the name of the namespace of a host's router.
+    pub fn router(&self, host: usize) -> String {
         format!("weft-{}-r{host}", self.tag)
     }
 }

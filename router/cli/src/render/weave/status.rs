@@ -162,6 +162,7 @@ pub(super) mod tests {
                 offload: "tap +csum +tso +uso, udp +gso +gro".into(),
                 scheduling: "real-time".into(),
                 workers: 2,
+                uplink: None,
             },
             ipam: Ipam {
                 state: "ready".into(),

@@ -13,10 +13,10 @@ use crate::offload::{Joiner, Written, complete_checksum, has_partial_checksum};
 use crate::relay::RelayHeader;
 use crate::tables::Session;
 use crate::worker::errors::seal_error_reason;
-use crate::worker::payload::{Kind, Payload, Probe};
+use crate::worker::payload::{Kind, PROBE_LEN, Payload, Probe};
 use crate::worker::relay::{Relay, RelayedBytes, RelayedDatagram};
-use crate::worker::{DataEvent, QueuePair, Shared};
-use crate::{Counters, DropReason, Tables};
+use crate::worker::{DataEvent, QueuePair, RELAYED_HEADERS, Shared};
+use crate::{Counters, DropReason, PeerSlot, Tables};
 
 /// The bit that is set in the first byte of every QUIC packet (RFC 9000 section 17).
 const QUIC_BIT: u8 = 0x40;
@@ -29,6 +29,20 @@ pub(super) enum ReplyPath {
     Relay { relay: PeerName, header: RelayHeader },
 }
 
+impl ReplyPath {
+    fn header_len(&self) -> usize {
+        match self {
+            Self::Same(path) => path.header_len(),
+            Self::Relay { .. } => RELAYED_HEADERS,
+        }
+    }
+
+    /// Returns whether it begins with the same relay as another path.
+    fn shares_relay(&self, other: &Path) -> bool {
+        matches!((self, other), (Self::Relay { relay, .. }, Path::Relay(route)) if route.first == *relay)
+    }
+}
+
 /// Writes the frames of one batch to the TAP, and handles its other payloads.
 pub(super) struct Delivery<'p, 'a> {
     shared: &'a Shared,
@@ -38,6 +52,8 @@ pub(super) struct Delivery<'p, 'a> {
     pub(super) tally: &'a mut Counters,
     /// The position of the session from which the last frame arrived, and the length of its frames since another one.
     latest: (usize, u64),
+    /// The last peer whose data was noted as a sign of life.
+    noted: Option<PeerSlot>,
 }
 
 impl<'p, 'a> Delivery<'p, 'a> {
@@ -48,7 +64,7 @@ impl<'p, 'a> Delivery<'p, 'a> {
         tally: &'a mut Counters,
     ) -> Self {
         let joiner = Joiner::new(shared.offload.tap);
-        Self { shared, queue_pair, tables, joiner, tally, latest: (0, 0) }
+        Self { shared, queue_pair, tables, joiner, tally, latest: (0, 0), noted: None }
     }
 
     /// Checks a frame with its virtio-net header, and writes it to the TAP with [`Delivery::finish`] at the latest.
@@ -75,12 +91,25 @@ impl<'p, 'a> Delivery<'p, 'a> {
         self.write(frame);
     }
 
+    /// Notes data of a peer as a sign of life, if it came on the path that packets to the peer take.
+    #[inline]
+    pub(super) fn note_arrival(&mut self, session: &Session, is_same: impl FnOnce(&Path) -> bool) {
+        if self.noted != session.slot
+            && let Some(peer) = session.slot.and_then(|slot| self.tables.peer(slot))
+            && is_same(&peer.path)
+        {
+            self.noted = session.slot;
+            peer.traffic.add_arrival();
+        }
+    }
+
     /// Sends the reply to a probe. Probes are rare, so each reply has its own system call.
     fn reply(&mut self, session: &Session, probe: Probe, path: &ReplyPath) {
         let (shared, tables) = (self.shared, self.tables);
         let Some(peer) = session.slot.and_then(|slot| tables.peer(slot)) else { return };
         let mut packet = probe.reply(session.rx.opener.used()).packet(Kind::ProbeReply);
         let sealed = peer.sealer.seal_upkeep(&mut packet).map_err(seal_error_reason);
+        shared.upkeep.add_sent(PROBE_LEN + path.header_len());
         let sent = sealed.and_then(|_| match path {
             ReplyPath::Same(path) => shared.send(tables, &peer.name, path, &packet),
             ReplyPath::Relay { relay, header } => {
@@ -143,6 +172,7 @@ impl<'p, 'a> Delivery<'p, 'a> {
                 self.unpack_inner(body, session, reply_path, relay)
             }
             (Some(Opened { session, place, payload: Payload::Frame(frame) }), _) => {
+                self.note_arrival(session, |path| reply_path.shares_relay(path));
                 self.pass(place, session, frame);
                 Ok(())
             }
@@ -165,6 +195,7 @@ impl<'p, 'a> Delivery<'p, 'a> {
                 self.unpack_inner(body, session, reply_path, relay)
             }
             (Some(Opened { session, place, payload: Payload::Frame(frame) }), _) => {
+                self.note_arrival(session, |path| reply_path.shares_relay(path));
                 self.count_from(place, frame);
                 // The pending frames arrived earlier.
                 self.flush();
@@ -185,6 +216,7 @@ impl<'p, 'a> Delivery<'p, 'a> {
         datagram: &'b mut [u8],
     ) -> Result<Option<Opened<'b, 'a>>, DropReason> {
         if datagram.first().is_some_and(|first| first & QUIC_BIT != 0) {
+            self.shared.upkeep.add_received(datagram.len() + RELAYED_HEADERS);
             let datagram = datagram.to_vec();
             (self.shared.events)(DataEvent::Datagram { origin, datagram });
             return Ok(None);
@@ -230,22 +262,26 @@ impl<'p, 'a> Delivery<'p, 'a> {
             ReplyPath::Same(path) => Arrival::from(path),
             ReplyPath::Relay { .. } => Arrival::Relay,
         };
+        let len = if let Payload::MtuProbe(_, len) = payload { len } else { PROBE_LEN };
+        self.shared.upkeep.add_received(len + path.header_len());
         match payload {
-            Payload::ProbeRequest { probe, urgent } => {
+            Payload::ProbeRequest { probe, kind } => {
                 self.reply(session, probe, path);
-                (self.shared.events)(DataEvent::ProbeRequest { peer, via, urgent });
+                (self.shared.events)(DataEvent::ProbeRequest { peer, via, kind });
             }
             Payload::ProbeReply(Probe { token, packets: missing }) => {
                 self.tally.probes_confirmed += 1;
                 (self.shared.events)(DataEvent::ProbeReply { peer, token, missing });
             }
             // MTU probes are sent only where no relay or connection limits the length of packets itself.
-            Payload::MtuProbe(probe) if matches!(via, Arrival::Direct(_) | Arrival::Kernel(_)) => {
+            Payload::MtuProbe(probe, _)
+                if matches!(via, Arrival::Direct(_) | Arrival::Kernel(_)) =>
+            {
                 self.reply(session, probe, path);
             }
             // No node puts a relayed packet into another one. Callers handle frames, because they know the lifetime of
             // the buffer.
-            Payload::Frame(_) | Payload::Relay(_) | Payload::MtuProbe(_) => {
+            Payload::Frame(_) | Payload::Relay(_) | Payload::MtuProbe(..) => {
                 return Err(DropReason::Malformed);
             }
         }

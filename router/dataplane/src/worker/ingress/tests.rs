@@ -59,7 +59,7 @@ fn unknown_and_malformed_payloads_have_different_reasons() {
         side.open(&packet)
     };
     assert_eq!(sealed(&[]), Err(DropReason::UnknownKind));
-    for kind in [0, 7, 0xff] {
+    for kind in [0, 8, 0xff] {
         assert_eq!(sealed(&[kind, 1, 2, 3]), Err(DropReason::UnknownKind));
     }
     for len in [0, 7, 9] {
@@ -180,11 +180,12 @@ impl Side {
         let opened = open(&mut packet, &self.tables)?;
         Ok(match opened.payload {
             Payload::Frame(_) => Kind::Frame,
-            Payload::ProbeRequest { urgent: false, .. } => Kind::ProbeRequest,
-            Payload::ProbeRequest { urgent: true, .. } => Kind::UrgentRequest,
+            Payload::ProbeRequest { kind: weft_path::ProbeKind::Normal, .. } => Kind::ProbeRequest,
+            Payload::ProbeRequest { kind: weft_path::ProbeKind::Urgent, .. } => Kind::UrgentRequest,
+            Payload::ProbeRequest { .. } => Kind::ChosenRequest,
             Payload::ProbeReply(_) => Kind::ProbeReply,
             Payload::Relay(_) => Kind::Relay,
-            Payload::MtuProbe(_) => Kind::MtuProbe,
+            Payload::MtuProbe(..) => Kind::MtuProbe,
         })
     }
 }

@@ -6,9 +6,13 @@
 //! [`Paths`] is a state machine of its own: the engine passes in what it learns about peers and probes, and carries out
 //! the events.
 
+mod budget;
+mod cadence;
 mod delivery;
+mod events;
 mod monitor;
 mod mtu;
+mod own_end;
 mod path;
 mod peer_paths;
 mod punch;
@@ -18,52 +22,32 @@ mod routes;
 mod rtt_class;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use tracing::field::display;
-use tracing::{debug, info, warn};
 use weft_crypto::PeerName;
-use weft_gossip::{Endpoint, LinkState, Time, Topology};
+use weft_effects::network::{Egress, HostNetwork};
+use weft_gossip::{Endpoint, LinkState, Node, Time};
 
-use super::{LinkInfo, Mesh};
-use crate::link::{LinkId, virtual_address};
+use super::LinkInfo;
+use super::uplink::Underlay;
+use crate::link::virtual_address;
 use crate::output::Output;
 use crate::settings::Settings;
-use monitor::Patience;
+use budget::Budget;
+use cadence::Witnesses;
 pub(super) use path::{MonitoredPath, describe};
 pub(crate) use peer_paths::PeerPaths;
 pub(super) use quality::Quality;
 use relays::Relays;
-use routes::relays_of;
 use weft_path::{
-    Arrival, KernelPath, Path, ProbeKind, RelayRoute, ShortId, Transport, datagram_len,
-    relayed_within,
+    KernelPath, Local, Pair, Path, ProbeKind, RelayRoute, Transport, datagram_len, relayed_within,
 };
 
 /// The interval between checks of the traffic to each peer.
 pub(crate) const TRAFFIC_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The number of suspected paths above which this node may be the cause.
-const MANY_SUSPECTED: usize = 8;
-
-/// The interval between probes on a suspected path while most paths of this node are suspected. Then this host or its
-/// network is the cause, and no other path is better. Quick probes would only add to the load.
-const PATIENT_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The time that replies may take in addition while this host is busy, as a multiple of the delay of its own timers. A
-/// reply waits for several threads of both hosts.
-const LAG_SLACK: u32 = 4;
-
-/// The maximum delay that counts, so that a host that was suspended soon notices dead paths.
-const MAX_LAG: Duration = Duration::from_secs(2);
-
-/// The mean delay of timers from which operators are warned, and the number of checks for the mean. A single pause causes
-/// no warning.
-const OVERLOAD_LAG: Duration = Duration::from_millis(300);
-const LAG_CHECKS: u32 = 64;
 
 /// The time for which a node without a link gets replies through relays after its last datagram.
 const CALLER_TIME: Duration = Duration::from_secs(15);
@@ -93,12 +77,16 @@ pub(super) enum PathEvent {
     Up(Path),
     /// A path that worked has failed.
     Down(Path),
-    /// The peer has replied on a kernel path for the first time.
-    KernelPathConfirmed,
+    /// Only the forwarding tables change.
+    TablesChanged,
+    /// The direct path to this address was given up, because the host routes it through the mesh.
+    Loop(SocketAddr),
+    /// A path without replies will be tried from a port that no router knows yet.
+    NeedsFreshPort,
     /// The relays on this route forward probes, but not most other packets.
     Lossy(Arc<RelayRoute>),
-    /// The peer was found at another address, and the path to it works.
-    Moved { before: Option<SocketAddr>, address: SocketAddr },
+    /// The direct path has other ends, and works.
+    Moved { before: Option<SocketAddr>, pair: Pair },
     /// The path MTU has changed or was found. `mtu` is that for packets of Pods.
     MtuChanged { mtu: u32, known: bool },
     /// Other nodes must learn the new state of the link.
@@ -167,11 +155,8 @@ pub struct Paths {
     callers: BTreeMap<PeerName, Time>,
     /// The token of the next probe.
     next_token: u32,
-    /// The time of the last check of the traffic, and the recent delay of these checks. It shows how busy this host is.
-    checked: Option<Time>,
-    lag: Duration,
-    /// The mean delay over about [`LAG_CHECKS`] checks.
-    mean_lag: Duration,
+    budget: Budget,
+    pub(super) underlay: Underlay,
     timers: Timers,
     events: VecDeque<(PeerName, PathEvent)>,
     tables_changed: bool,
@@ -196,9 +181,8 @@ impl Paths {
             unsettled: BTreeSet::new(),
             callers: BTreeMap::new(),
             next_token: 0,
-            checked: None,
-            lag: Duration::ZERO,
-            mean_lag: Duration::ZERO,
+            budget: Budget::default(),
+            underlay: Underlay::default(),
             timers: Timers::default(),
             events: VecDeque::new(),
             tables_changed: false,
@@ -269,21 +253,19 @@ impl Paths {
     }
 
     /// Handles everything that is due at `now`.
-    pub(super) fn handle_timeout(&mut self, topology: &Topology, now: Time) {
+    pub(super) fn handle_timeout(&mut self, node: &Node, now: Time) {
         let due = self.timers.due(now);
-        let many = due.iter().any(|peer| self.get(*peer).is_some_and(PeerPaths::is_suspected)) && {
-            let suspected = self.peers.values().filter(|paths| paths.is_suspected()).count();
-            suspected > MANY_SUSPECTED && 2 * suspected > self.peers.len()
-        };
-        let pace = if many { PATIENT_INTERVAL } else { Duration::ZERO };
-        let patience = Patience { slack: self.slack(), pace: pace.max(self.lag) };
+        let is_any =
+            due.iter().any(|peer| self.get(*peer).is_some_and(|paths| paths.hurried() > 0));
+        let hurried = if is_any { self.peers.values().map(PeerPaths::hurried).sum() } else { 0 };
+        let patience = self.budget.patience(hurried);
         for peer in &due {
             self.change(*peer, |paths| {
                 paths.set_patience(patience);
                 paths.handle_timeout(now);
             });
         }
-        self.settle(topology, now);
+        self.settle(node, now);
         for peer in due {
             let Some(paths) = self.peers.get_mut(&peer) else { continue };
             while let Some((path, kind)) = paths.poll_probe(self.next_token, now) {
@@ -295,29 +277,54 @@ impl Paths {
         }
     }
 
-    /// Handles a check of the traffic. Its delay shows how busy this host is.
-    fn handle_check(&mut self, now: Time) {
-        if let Some(before) = self.checked.replace(now) {
-            let late = now.since(before).saturating_sub(TRAFFIC_INTERVAL).min(MAX_LAG);
-            self.lag = late.max(self.lag / 2);
-            self.mean_lag = (self.mean_lag * (LAG_CHECKS - 1) + late) / LAG_CHECKS;
-        }
-    }
-
     /// Returns the time that replies may take in addition, because this host is busy.
     pub(super) fn slack(&self) -> Duration {
-        LAG_SLACK * self.lag
+        self.budget.slack()
+    }
+
+    /// Returns the time that replies may take in addition, because queues are full.
+    pub(crate) fn queue_time(&self) -> Duration {
+        self.budget.patience(0).idle_slack - self.budget.slack()
     }
 
     /// Returns a warning if this host has been too busy for a while.
     pub(super) fn overload_warning(&self) -> Option<String> {
-        (self.mean_lag >= OVERLOAD_LAG).then(|| {
-            format!(
-                "this host is overloaded: the daemon's timers are {} ms late on average, so it notices failures later, \
-                 and other nodes may take it for dead: reduce the load, or raise the daemon's CPU limit",
-                self.mean_lag.as_millis()
-            )
-        })
+        self.budget.overload_warning()
+    }
+
+    /// Probes the paths to all peers whose state is not known from a recent probe. Relayed paths follow the links of their relays.
+    pub(super) fn check_all(&mut self, now: Time) {
+        for (peer, paths) in self.peers.iter_mut().filter(|(_, paths)| paths.unrelayed().is_some())
+        {
+            paths.check(now);
+            self.timers.update(*peer, paths);
+        }
+    }
+
+    /// Adapts the direct paths to the host's routes.
+    pub(super) fn follow_routes(
+        &mut self,
+        egress: &mut dyn FnMut(IpAddr, &HostNetwork) -> Option<Egress>,
+        now: Time,
+    ) {
+        for (peer, paths) in &mut self.peers {
+            if let Some(address) = paths.direct_address()
+                && paths.handle_egress(
+                    egress(address.ip(), &self.underlay.host),
+                    &self.underlay.host,
+                    now,
+                )
+            {
+                self.unsettled.insert(*peer);
+            }
+        }
+    }
+
+    /// Returns whether a path that works leaves by the fresh port.
+    pub(super) fn uses_fresh_port(&self) -> bool {
+        let is_fresh =
+            |paths: &PeerPaths| paths.pair().is_some_and(|pair| pair.local == Local::FreshPort);
+        self.peers.values().any(|paths| is_fresh(paths) && paths.live_address().is_some())
     }
 
     /// Handles a new link. It replaces an existing one to the same peer.
@@ -343,8 +350,21 @@ impl Paths {
     }
 
     /// Handles a change of other nodes' links.
-    pub(super) fn handle_links_changed(&mut self, now: Time) {
+    pub(super) fn handle_links_changed(&mut self, node: &Node, now: Time) {
         self.relays.handle_links_changed(now);
+        let witnesses = |(peer, paths): (&PeerName, &PeerPaths)| {
+            let found = Witnesses::of(node, self.config.name, *peer);
+            Witnesses { is_watcher: found.is_watcher && paths.unrelayed().is_some(), ..found }
+        };
+        let all: Vec<Witnesses> = self.peers.iter().map(witnesses).collect();
+        let watched = cadence::shares(all.iter().filter(|it| it.is_watcher).count(), node);
+        for ((peer, paths), witnesses) in self.peers.iter_mut().zip(all) {
+            paths.handle_witnesses(witnesses, watched, now);
+            self.timers.update(*peer, paths);
+            if let Some(address) = paths.live_address() {
+                self.underlay.learn_nat64(node, *peer, address);
+            }
+        }
     }
 
     /// Replaces the reachable nodes that need a link and have none, each with whether relays must wait longer for it.
@@ -369,8 +389,8 @@ impl Paths {
         }
     }
 
-    fn handle_punch(&mut self, peer: PeerName, topology: &Topology, now: Time) {
-        let addresses = || topology.addresses_of(peer);
+    fn handle_punch(&mut self, peer: PeerName, node: &Node, now: Time) {
+        let addresses = || self.underlay.addresses_of(node, self.config.name, peer);
         let Some(paths) = self.peers.get_mut(&peer) else { return };
         let punch = paths.punch(addresses, true, now).map(PathEvent::Output);
         self.events.extend(punch.map(|punch| (peer, punch)));
@@ -378,16 +398,19 @@ impl Paths {
     }
 
     /// Collects the events of changed paths, and updates the relay routes if that is due.
-    pub(super) fn settle(&mut self, topology: &Topology, now: Time) {
-        let mut peers = std::mem::take(&mut self.unsettled);
+    pub(super) fn settle(&mut self, node: &Node, now: Time) {
+        let (mut peers, mut has_failed) = (std::mem::take(&mut self.unsettled), false);
         loop {
             for peer in &peers {
                 let events = self.peers.get_mut(peer).map(PeerPaths::take_events);
                 for event in events.into_iter().flatten() {
                     self.tables_changed = true;
+                    has_failed |= matches!(event, PathEvent::Down(Path::Direct(_)));
                     match &event {
                         PathEvent::MtuChanged { .. }
-                        | PathEvent::KernelPathConfirmed
+                        | PathEvent::TablesChanged
+                        | PathEvent::NeedsFreshPort
+                        | PathEvent::Output(_)
                         | PathEvent::Up(Path::Kernel(_))
                         | PathEvent::Down(Path::Kernel(_)) => {}
                         PathEvent::Lossy(route) => {
@@ -407,8 +430,12 @@ impl Paths {
             if self.relays.poll_timeout().is_none_or(|at| at > now) {
                 break;
             }
-            self.update_relays(topology, now);
+            self.update_relays(node, now);
             peers = self.peers.keys().copied().collect();
+        }
+        if has_failed {
+            // The cause may concern other peers too.
+            self.check_all(now);
         }
         for peer in peers {
             let Some(paths) = self.peers.get_mut(&peer) else { continue };
@@ -419,7 +446,7 @@ impl Paths {
     }
 
     /// Updates the relay routes, and continues the search for peers without a direct path.
-    fn update_relays(&mut self, topology: &Topology, now: Time) {
+    fn update_relays(&mut self, node: &Node, now: Time) {
         let us = self.config.name;
         let own = self.peers.iter().filter_map(|(peer, paths)| {
             Some((*peer, paths.unrelayed()?.monitor.quality().rtt().unwrap_or_default()))
@@ -427,11 +454,18 @@ impl Paths {
         self.callers.retain(|_, until| *until > now);
         let linked = self.peers.iter().map(|(peer, paths)| (*peer, paths.needs_discovery(now)));
         let others = linked.chain(self.callers.keys().map(|peer| (*peer, true)));
-        self.tables_changed |= self.relays.update(us, topology, own.collect(), others, now);
+        self.tables_changed |= self.relays.update(
+            us,
+            (node.topology(), &|it| !node.is_metered(it)),
+            own.collect(),
+            others,
+            now,
+        );
         for (peer, paths) in &mut self.peers {
             self.tables_changed |= paths.set_relay(self.relays.route_to(*peer), now);
-            let punch =
-                paths.punch(|| topology.addresses_of(*peer), false, now).map(PathEvent::Output);
+            let punch = paths
+                .punch(|| self.underlay.addresses_of(node, us, *peer), false, now)
+                .map(PathEvent::Output);
             self.events.extend(punch.map(|punch| (*peer, punch)));
         }
         if self.config.discovery {
@@ -440,121 +474,6 @@ impl Paths {
                 let dial = Output::Dial(Endpoint::Address(virtual_address(&peer), peer));
                 self.events.push_back((peer, PathEvent::Output(dial)));
             }
-        }
-    }
-}
-
-impl Mesh {
-    /// Handles a datagram of a control connection that came through relays.
-    pub fn handle_caller(&mut self, peer: PeerName, now: Time) {
-        self.paths.handle_caller(peer, now);
-    }
-
-    /// Returns the member with this ID. Returns `None` if there is none, or more than one.
-    pub fn peer_of_id(&self, id: ShortId) -> Option<PeerName> {
-        let mut names = self.node.topology().names_with(&id.0);
-        names.next().filter(|_| names.next().is_none())
-    }
-
-    /// Returns the paths to all peers.
-    pub fn paths(&self) -> &Paths {
-        &self.paths
-    }
-
-    /// Handles the reply to the probe with this token. It arrived in the session with `peer`, so no other node can have
-    /// sent it.
-    pub fn handle_probe_reply(&mut self, peer: PeerName, token: u32, now: Time) {
-        self.handle_ping_reply(peer, token, now);
-        self.paths.change(peer, |paths| paths.handle_reply(token, now));
-    }
-
-    /// Handles a probe that the data plane has already answered.
-    pub fn handle_probe(&mut self, peer: PeerName, via: Arrival, urgent: bool, now: Time) {
-        self.paths.change(peer, |paths| paths.handle_probe(via, urgent, now));
-    }
-
-    /// Handles an authentic packet from a new source address.
-    pub fn handle_source_address(&mut self, peer: PeerName, from: SocketAddr, now: Time) {
-        self.paths.change(peer, |paths| paths.handle_source_address(from, now));
-    }
-
-    /// Handles a peer's report of missing packets. `sent` is the number of packets sent to the peer so far, without
-    /// probes and replies.
-    pub fn handle_report(&mut self, peer: PeerName, sent: u64, missing: u32) {
-        self.paths.change(peer, |paths| paths.handle_report(sent, missing));
-    }
-
-    /// Handles the traffic since the last call. Call this every [`TRAFFIC_INTERVAL`]. For each peer, `sent` contains the
-    /// number of packets sent so far, without probes and replies, and whether there were long ones since the last call.
-    /// `kernel` is the number of packets that the kernel paths have sent since then, without probes.
-    pub(crate) fn handle_traffic(
-        &mut self,
-        sent: impl Iterator<Item = (PeerName, u64, bool)>,
-        kernel: u64,
-        now: Time,
-    ) {
-        self.paths.handle_check(now);
-        for (peer, sent, long) in sent {
-            if let Some(paths) = self.paths.peers.get_mut(&peer)
-                && paths.handle_traffic(sent, long, kernel, now)
-            {
-                self.paths.timers.update(peer, paths);
-            }
-        }
-    }
-
-    /// Handles the request of a peer to join a round of hole punching.
-    pub fn handle_punch(&mut self, link: LinkId, now: Time) {
-        if let Some(peer) = self.peers.peer_of_link(link) {
-            self.paths.handle_punch(peer, self.node.topology(), now);
-        }
-    }
-
-    /// Carries out an event about the paths to a peer.
-    pub(super) fn handle_path_event(&mut self, peer: PeerName, event: PathEvent, now: Time) {
-        let label = || self.label(peer);
-        match event {
-            PathEvent::Up(path) => {
-                let (transport, path, _) = describe(&path);
-                info!(peer = label(), transport, path, "data path established");
-                self.release_callers(now);
-            }
-            PathEvent::Down(path) => {
-                let (transport, path, _) = describe(&path);
-                warn!(peer = label(), transport, path, "data path failed, no reply to probes");
-            }
-            // Only the tables change.
-            PathEvent::KernelPathConfirmed => {}
-            PathEvent::Lossy(route) => {
-                let relays: Vec<_> = relays_of(&route).map(|relay| self.label(*relay)).collect();
-                warn!(
-                    peer = label(),
-                    ?relays,
-                    "relays forward probes but drop packets, avoiding them"
-                );
-            }
-            PathEvent::Moved { before, address } => {
-                let before = before.map(display);
-                info!(peer = label(), before, %address, "data path established at a new address");
-                // Other nodes may reach the peer at the new address too.
-                self.node.handle_address(peer, address, now);
-            }
-            PathEvent::MtuChanged { mtu, known: true } => {
-                info!(peer = label(), mtu, "path carries Pod packets up to this MTU");
-            }
-            PathEvent::MtuChanged { mtu, known: false } => {
-                debug!(peer = label(), mtu, "path carries Pod packets of at least this MTU");
-            }
-            PathEvent::LinkState(state) => {
-                self.reconsider_neighbours();
-                if state.is_established() {
-                    self.rejoin.found(peer);
-                } else {
-                    self.close_double(peer);
-                }
-                self.node.handle_link_state(peer, state, now);
-            }
-            PathEvent::Output(output) => self.outputs.push_back(output),
         }
     }
 }

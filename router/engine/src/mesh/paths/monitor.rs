@@ -3,23 +3,24 @@
 //! | state | meaning | next state |
 //! |---|---|---|
 //! | `Unconfirmed` | There was no reply yet. | `Alive` after a reply |
-//! | `Alive` | The path works. | `Suspect` without a reply or a probe in time, or after an urgent probe |
-//! | `Suspect` | The path is still used, but probed quickly. | `Alive` after a reply, `Dead` without one |
-//! | `Dead` | The path is not used. | `Trial` after a reply |
+//! | `Alive` | The path works. | `Suspect` without a reply in time, or after an urgent probe |
+//! | `Suspect` | The path is still used, but probed quickly. | `Alive` after a reply or data, `Dead` without them |
+//! | `Dead` | The path is not used. | `Trial` after a reply; `Alive` if that was only late |
 //! | `Trial` | The path is probed quickly, but not used yet. | `Alive` at the end of the trial, `Dead` after a gap |
 //!
 //! **Cost.** The two ends take turns: the end that received a probe sends the next one. So both ends measure the
-//! round-trip time, although only one probe and one reply are sent in each interval. [`super::path::idle_interval`]
-//! limits the cost.
+//! round-trip time, although only one probe and one reply are sent in each interval. [`super::cadence`] chooses the interval
+//! of an idle path. Packets to the peer cause a probe if there was none for [`CHECK_AFTER`].
 //!
-//! **Speed.** A path becomes `Suspect` at most one interval and [`PROBE_TOLERANCE`] after the last sign of life, and
-//! `Dead` after [`SUSPECT_PROBES`] probes, which take half a second. The time for a reply is added to both. This also
-//! holds if the path fails in one direction only: the end that receives nothing sends *urgent* probes, so the other end
+//! **Speed.** A path is `Dead` after [`SUSPECT_PROBES`] probes, which take half a second, and the time for two replies. This
+//! also holds if the path fails in one direction only: the end that receives nothing sends *urgent* probes, so the other end
 //! checks the path too.
 //!
 //! **False alarms.** A path fails only after eleven failed round trips: one, and [`SUSPECT_PROBES`] more. If packets are
 //! lost independently with probability `p`, this happens in an interval with probability `(1 - (1 - p)^2)^11`. At 5 %
 //! loss, this is 8e-12, or one false alarm in 7,000 years. At 20 % loss, it is 1e-5, or one in two days.
+//!
+//! **Late is not dead.** All times grow with the round-trip time, so a full queue causes fewer probes, not more.
 //!
 //! **Flapping.** A failed path must pass a trial without a gap before it is used again. The trial doubles each time
 //! that the path fails again soon.
@@ -31,6 +32,7 @@ use weft_crypto::PeerName;
 use weft_gossip::Time;
 use weft_path::ProbeKind;
 
+use super::budget::Patience;
 use super::quality::Quality;
 
 /// The interval between probes on a path with traffic, for each end that sends. The cost is negligible beside the
@@ -38,38 +40,46 @@ use super::quality::Quality;
 /// 1.4 s, RFC 6298).
 const BUSY_INTERVAL: Duration = Duration::from_millis(300);
 
-/// The interval between probes on an unconfirmed path.
-const UNCONFIRMED_INTERVAL: Duration = Duration::from_millis(500);
+/// The time for which a probe or reply shows that a path works.
+const CHECK_AFTER: Duration = Duration::from_secs(1);
 
-/// The time for which an unconfirmed path is probed at this interval.
+/// The interval between probes on an unconfirmed path, and the time for which it applies.
+const UNCONFIRMED_INTERVAL: Duration = Duration::from_millis(500);
 const UNCONFIRMED_TIME: Duration = Duration::from_secs(10);
 
 /// The maximum delay of the peer's probe. Timers on a busy host are late.
 const PROBE_TOLERANCE: Duration = Duration::from_millis(120);
 
-/// The interval between probes on a suspected path, and the number of probes before it counts as dead.
+/// The interval between probes on a suspected path, and the number of probes before it counts as dead. Fewer are enough if
+/// another node has lost the same peer.
 const SUSPECT_INTERVAL: Duration = Duration::from_millis(50);
 const SUSPECT_PROBES: usize = 10;
+const CONFIRMING_PROBES: usize = 5;
 
 /// The time that a reply may take in addition to the estimated round-trip time.
 const REPLY_MARGIN: Duration = Duration::from_millis(50);
 
-/// The maximum time to wait for a reply before a path is suspected, and before it counts as dead. Only peers whose recent
-/// replies were that late, such as overloaded ones, get so much time.
-const MAX_REPLY_TIMEOUT: Duration = Duration::from_millis(800);
-const MAX_FAILURE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time for which data from the peer ends a suspicion, and the time without a reply after which it no longer does.
+const DATA_GRACE: Duration = Duration::from_millis(400);
+const MAX_UNANSWERED: Duration = Duration::from_secs(15);
 
-/// The interval between probes on a dead path: at first, and after a longer time.
+/// The least time that a reply may take on an idle path.
+const IDLE_REPLY_TIME: Duration = Duration::from_millis(150);
+
+/// The time for which an idle path waits as long for replies as one took that came after the path had counted as dead, and
+/// the maximum for such a reply.
+const LATENESS_MEMORY: Duration = Duration::from_secs(24 * 3600);
+const MAX_LATENESS: Duration = Duration::from_secs(5);
+
+/// The interval between probes on a dead path: at first, and after a longer time with and without traffic.
 const DEAD_INTERVAL: Duration = Duration::from_secs(1);
 const LONG_DEAD_INTERVAL: Duration = Duration::from_secs(5);
+const IDLE_DEAD_INTERVAL: Duration = Duration::from_secs(30);
 const LONG_DEAD_AFTER: Duration = Duration::from_secs(60);
 
 /// The interval between probes during a trial, and the length of the first trial.
 const TRIAL_INTERVAL: Duration = Duration::from_millis(100);
 const MIN_TRIAL: Duration = Duration::from_secs(1);
-
-/// The maximum time without a reply during a trial. On a working path, three probes in a row are rarely lost.
-const MAX_TRIAL_GAP: Duration = TRIAL_INTERVAL.saturating_mul(4);
 
 /// A path that worked for this long is not flapping, and its next trial is short again. Otherwise the trial doubles, up
 /// to this many times.
@@ -94,13 +104,13 @@ impl PathEnd {
     }
 }
 
-/// The allowances while this host or its network seems to be the cause of missing replies.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Patience {
-    /// The time that replies may take in addition.
-    pub(super) slack: Duration,
-    /// The minimum interval between probes on a suspected path.
-    pub(super) pace: Duration,
+/// How much this end sends on a path, or would if it worked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Load {
+    Idle,
+    /// Quick probes would cost more than these packets.
+    Light,
+    Busy,
 }
 
 /// A change in the state of a path.
@@ -112,13 +122,24 @@ pub(super) enum PathChange {
     Down,
 }
 
+/// The reason for a suspicion.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Suspicion {
+    /// A reply is missing.
+    Silence,
+    /// The peer misses replies, or something has changed.
+    Hint,
+    /// The peer has not replied to another node.
+    Witness,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PathState {
-    Unconfirmed { since: Time },
-    Alive { since: Time },
-    Suspect { alive_since: Time, since: Time, urgent: bool },
-    Dead { since: Time },
-    Trial { since: Time, dead_since: Time },
+    Unconfirmed,
+    Alive,
+    Suspect(Suspicion),
+    Dead,
+    Trial,
 }
 
 /// The state machine of one path.
@@ -128,20 +149,28 @@ enum PathState {
 #[derive(Debug, Clone)]
 pub(crate) struct Monitor {
     end: PathEnd,
+    /// The interval between probes while the path is idle.
     interval: Duration,
     state: PathState,
+    /// The time at which the state was entered. Earlier probes do not end it.
+    entered: Time,
+    /// The time at which the path began to work, or ceased to.
+    changed: Time,
     /// The time of the next probe.
     next: Time,
     /// The time of the last sign of life: a reply, or on a path that is alive, a probe from the peer.
     last_alive: Time,
     /// The tokens and times of probes without a reply, oldest first.
     pending: VecDeque<(u32, Time)>,
-    last_probe: Option<Time>,
+    last_probe: Time,
     quality: Quality,
+    /// The time that a very late reply took, and the time until which that matters.
+    lateness: (Duration, Time),
     doublings: u32,
-    /// Whether this end sends traffic on the path.
-    busy: bool,
+    load: Load,
     patience: Patience,
+    /// Whether the peer must be told that this end has chosen the path.
+    is_choice_untold: bool,
 }
 
 impl Monitor {
@@ -150,21 +179,25 @@ impl Monitor {
         Self {
             end,
             interval,
-            state: PathState::Unconfirmed { since: now },
+            state: PathState::Unconfirmed,
+            entered: now,
+            changed: now,
             next: now,
             last_alive: now,
             pending: VecDeque::new(),
-            last_probe: None,
+            last_probe: now,
             quality: Quality::default(),
+            lateness: (Duration::ZERO, now),
             doublings: 0,
-            busy: false,
+            load: Load::Idle,
             patience: Patience::default(),
+            is_choice_untold: false,
         }
     }
 
-    /// Returns whether the path is used, but may have failed.
-    pub(super) fn is_suspected(&self) -> bool {
-        matches!(self.state, PathState::Suspect { .. })
+    /// Returns whether the path is probed quickly, because its state is in doubt.
+    pub(super) fn is_hurried(&self) -> bool {
+        matches!(self.state, PathState::Suspect(_) | PathState::Trial)
     }
 
     /// Sets the allowances for missing replies.
@@ -172,34 +205,41 @@ impl Monitor {
         self.patience = patience;
     }
 
+    /// Sets the interval between probes while the path is idle.
+    pub(super) fn set_interval(&mut self, interval: Duration) {
+        self.interval = interval;
+        if self.state == PathState::Alive {
+            self.next = self.next.min(self.last_alive + self.turn());
+        }
+    }
+
     /// Returns whether the path may be used. This includes a suspected path.
     pub(super) fn is_alive(&self) -> bool {
-        matches!(self.state, PathState::Alive { .. } | PathState::Suspect { .. })
+        matches!(self.state, PathState::Alive | PathState::Suspect(_))
     }
 
     /// Returns whether the peer has ever replied.
     pub(super) fn is_confirmed(&self) -> bool {
-        !matches!(self.state, PathState::Unconfirmed { .. })
+        self.state != PathState::Unconfirmed
     }
 
     /// Returns the time since which the path has been dead. Returns `None` if it never worked.
     pub(crate) fn dead_since(&self) -> Option<Time> {
-        match self.state {
-            PathState::Dead { since } => Some(since),
-            PathState::Trial { dead_since, .. } => Some(dead_since),
-            PathState::Unconfirmed { .. } | PathState::Alive { .. } | PathState::Suspect { .. } => {
-                None
-            }
-        }
+        matches!(self.state, PathState::Dead | PathState::Trial).then_some(self.changed)
+    }
+
+    /// Returns whether no reply arrives at present, and none is expected.
+    pub(super) fn is_silent(&self) -> bool {
+        matches!(self.state, PathState::Unconfirmed | PathState::Dead)
     }
 
     /// Returns whether the path may not work: it is suspected or dead, or its first probe has had no reply for the time
     /// `timeout`.
     pub(crate) fn is_unreliable(&self, timeout: Duration, now: Time) -> bool {
         match self.state {
-            PathState::Unconfirmed { since } => now.since(since) >= timeout + self.patience.slack,
-            PathState::Alive { .. } => false,
-            PathState::Suspect { .. } | PathState::Dead { .. } | PathState::Trial { .. } => true,
+            PathState::Unconfirmed => now.since(self.entered) >= timeout + self.slack(),
+            PathState::Alive => false,
+            PathState::Suspect(_) | PathState::Dead | PathState::Trial => true,
         }
     }
 
@@ -218,40 +258,51 @@ impl Monitor {
         if self.next > now {
             return None;
         }
-        if self.pending.len() >= MAX_PENDING
-            && self.is_suspected()
-            && self.state_deadline().is_some()
-        {
-            // The first probes determine when the path counts as dead, so they must stay in the list.
-            self.next = now + DEAD_INTERVAL;
-            return None;
-        }
         if self.pending.len() >= MAX_PENDING {
+            if self.state != PathState::Trial
+                && self
+                    .pending
+                    .front()
+                    .is_some_and(|(_, at)| self.is_alive() && *at >= self.entered)
+            {
+                // The first probes determine when the state ends, so they must stay in the list.
+                self.next = now + DEAD_INTERVAL;
+                return None;
+            }
             self.pending.pop_front();
             self.quality.record_loss();
         }
         self.pending.push_back((token, now));
-        self.last_probe = Some(now);
+        self.last_probe = now;
         self.next = now + self.probe_interval(now);
-        let is_urgent = matches!(self.state, PathState::Suspect { urgent: true, .. });
-        Some(if is_urgent { ProbeKind::Urgent } else { ProbeKind::Normal })
+        Some(match self.state {
+            _ if self.is_choice_untold => ProbeKind::Chosen,
+            PathState::Suspect(Suspicion::Silence) => ProbeKind::Urgent,
+            _ => ProbeKind::Normal,
+        })
     }
 
     /// Returns the time until the probe after this one.
     fn probe_interval(&self, now: Time) -> Duration {
-        match self.state {
-            PathState::Unconfirmed { since } if now.since(since) < UNCONFIRMED_TIME => {
-                UNCONFIRMED_INTERVAL
-            }
-            PathState::Unconfirmed { .. } => LONG_DEAD_INTERVAL,
-            PathState::Alive { .. } if self.busy => BUSY_INTERVAL,
+        let (rtt, age) = (self.quality.rtt().unwrap_or_default(), now.since(self.changed));
+        let interval = match self.state {
+            PathState::Alive if self.load == Load::Busy => return BUSY_INTERVAL.max(rtt),
             // The peer sends the next probe. This end sends one only if that does not arrive.
-            PathState::Alive { .. } => 2 * self.interval,
-            PathState::Suspect { .. } => SUSPECT_INTERVAL.max(self.patience.pace),
-            PathState::Dead { since } if now.since(since) < LONG_DEAD_AFTER => DEAD_INTERVAL,
-            PathState::Dead { .. } => LONG_DEAD_INTERVAL,
-            PathState::Trial { .. } => TRIAL_INTERVAL,
-        }
+            PathState::Alive => return self.turn(),
+            PathState::Suspect(_) => SUSPECT_INTERVAL.max(rtt.max(self.quality.queue_time()) / 2),
+            PathState::Trial => TRIAL_INTERVAL.max(rtt / 4),
+            PathState::Unconfirmed if age < UNCONFIRMED_TIME => UNCONFIRMED_INTERVAL,
+            PathState::Dead if age < LONG_DEAD_AFTER => DEAD_INTERVAL,
+            _ if self.load == Load::Idle => IDLE_DEAD_INTERVAL,
+            _ => LONG_DEAD_INTERVAL,
+        };
+        interval.max(self.patience.pace)
+    }
+
+    /// Returns the time after a probe within which the peer's next one is expected.
+    fn turn(&self) -> Duration {
+        let tie_break = if self.end == PathEnd::Low { Duration::ZERO } else { PROBE_TOLERANCE / 2 };
+        self.interval + self.quality.rtt().unwrap_or_default() + PROBE_TOLERANCE + tie_break
     }
 
     /// Handles a reply. Replies to expired probes are ignored.
@@ -261,82 +312,118 @@ impl Monitor {
         for _ in 0..index {
             self.quality.record_loss();
         }
-        self.quality.record_reply(now.since(sent));
-        self.last_alive = now;
-        match self.state {
-            PathState::Unconfirmed { .. } => {
-                self.enter_alive(now, now);
-                Some(PathChange::Up)
-            }
-            PathState::Suspect { alive_since, .. } => {
-                self.enter_alive(alive_since, now);
-                None
-            }
-            PathState::Dead { since } => {
-                self.enter(
-                    PathState::Trial { since: now, dead_since: since },
-                    now + TRIAL_INTERVAL,
-                );
-                None
-            }
-            PathState::Trial { since, .. } if now.since(since) >= self.trial_time() => {
-                self.enter_alive(now, now);
-                Some(PathChange::Up)
-            }
-            PathState::Alive { .. } | PathState::Trial { .. } => None,
+        self.quality.record_reply(now.since(sent), now);
+        if self.lateness.1 > now {
+            self.lateness.0 = self.lateness.0.max(now.since(sent));
         }
+        self.last_alive = now;
+        self.is_choice_untold &= sent < self.entered;
+        match self.state {
+            PathState::Alive => return None,
+            PathState::Suspect(_) => {
+                self.enter_alive(now);
+                return None;
+            }
+            PathState::Dead if sent < self.changed => {
+                self.lateness = (now.since(sent).max(self.lateness.0), now + LATENESS_MEMORY);
+                self.doublings = self.doublings.saturating_sub(1);
+            }
+            PathState::Dead => {
+                self.enter(PathState::Trial, now + TRIAL_INTERVAL, now);
+                return None;
+            }
+            PathState::Trial if now.since(self.entered) < self.trial_time() => return None,
+            PathState::Unconfirmed | PathState::Trial => {}
+        }
+        self.changed = now;
+        // An idle path would show them for a long time.
+        self.quality.forget_losses();
+        self.enter_alive(now);
+        Some(PathChange::Up)
     }
 
     /// Handles a probe from the peer, which the data plane has already answered.
     pub(super) fn handle_probe(&mut self, urgent: bool, now: Time) {
         match self.state {
-            PathState::Alive { since } => {
+            PathState::Alive => {
                 self.last_alive = now;
-                let crossed = self.last_probe.is_some_and(|at| now.since(at) < self.interval / 2);
+                let rtt = self.quality.rtt().unwrap_or_default();
+                let crossed = now.since(self.last_probe) < rtt.max(self.interval / 2);
                 if urgent {
-                    self.suspect(since, now);
-                } else if !self.busy && (!crossed || self.end == PathEnd::Low) {
+                    self.handle_suspicion(Suspicion::Hint, now);
+                } else if self.load != Load::Busy && (!crossed || self.end == PathEnd::Low) {
                     // It is this end's turn now. If both ends sent a probe at the same time, it is the turn of the low
-                    // end.
-                    self.next = now + self.interval;
+                    // end. A peer that probes more often must not keep this end from measuring.
+                    self.next = (now + self.interval).min(self.last_probe + 2 * self.turn());
                 }
             }
             // The path works again, at least in one direction, so it is worth a probe.
-            PathState::Dead { .. } => self.next = now,
+            PathState::Dead => self.next = self.next.min(self.last_probe + self.patience.pace),
             // The first probe may have arrived before the peer had the keys, and packets wait for this path.
-            PathState::Unconfirmed { .. } if self.pending.len() == 1 => self.next = now,
-            PathState::Unconfirmed { .. } | PathState::Suspect { .. } | PathState::Trial { .. } => {
+            PathState::Unconfirmed if self.pending.len() == 1 => self.next = now,
+            PathState::Unconfirmed => {
+                self.next = self.next.min(self.last_probe + UNCONFIRMED_INTERVAL)
             }
+            PathState::Suspect(_) | PathState::Trial => {}
         }
     }
 
-    /// Suspects a path that is alive, because there is another sign that it may have failed. It is probed at once.
-    pub(super) fn handle_suspicion(&mut self, now: Time) {
-        if let PathState::Alive { since } = self.state {
-            self.suspect(since, now);
+    /// Handles data from the peer that arrived on this path between `after` and `now`. It shows only one direction. But if the
+    /// other one has failed, the peer soon takes another path.
+    pub(super) fn handle_data(&mut self, after: Time, now: Time) {
+        if matches!(self.state, PathState::Suspect(_))
+            && after >= self.entered
+            && now.since(self.last_alive) < MAX_UNANSWERED
+        {
+            self.enter(PathState::Alive, now + DATA_GRACE, now);
         }
     }
 
-    fn suspect(&mut self, alive_since: Time, now: Time) {
-        self.enter(PathState::Suspect { alive_since, since: now, urgent: false }, now);
+    /// Suspects a path that is alive, because there is a sign that it may have failed. It is probed at once.
+    pub(super) fn handle_suspicion(&mut self, why: Suspicion, now: Time) {
+        if self.state == PathState::Alive {
+            self.enter(PathState::Suspect(why), now, now);
+        }
     }
 
-    fn enter_alive(&mut self, since: Time, now: Time) {
-        // Either end may send the next probe. The low end does so a little earlier.
-        let grace = match self.end {
-            PathEnd::Low => Duration::ZERO,
-            PathEnd::High => PROBE_TOLERANCE / 2,
+    /// Sends a probe, unless the state of the path is known from a recent one.
+    pub(super) fn check(&mut self, now: Time) {
+        let known_until = match self.state {
+            PathState::Alive => {
+                self.last_alive.max(self.last_probe) + CHECK_AFTER.max(self.reply_time())
+            }
+            PathState::Unconfirmed | PathState::Dead => self.last_probe + LONG_DEAD_INTERVAL,
+            PathState::Suspect(_) | PathState::Trial => return,
         };
-        let pause = if self.busy { BUSY_INTERVAL } else { self.interval + grace };
-        self.enter(PathState::Alive { since }, now + pause);
+        if known_until <= now {
+            self.next = self.next.min(now);
+        }
     }
 
-    /// Sets whether this end currently sends traffic on the path.
-    pub(super) fn handle_traffic(&mut self, busy: bool, now: Time) {
-        if busy && !self.busy && matches!(self.state, PathState::Alive { .. }) {
+    /// Asks the peer to use this path, until it replies.
+    pub(super) fn tell_choice(&mut self, now: Time) {
+        (self.is_choice_untold, self.entered, self.next) = (true, now, now);
+    }
+
+    fn enter_alive(&mut self, now: Time) {
+        let pause = match (self.load, self.end) {
+            (Load::Busy, _) => BUSY_INTERVAL,
+            // Either end may send the next probe. The low end does so a little earlier.
+            (_, PathEnd::Low) => self.interval,
+            (_, PathEnd::High) => self.turn(),
+        };
+        self.enter(PathState::Alive, now + pause, now);
+    }
+
+    /// Sets how much this end currently sends on the path.
+    pub(super) fn handle_traffic(&mut self, load: Load, now: Time) {
+        if load == Load::Busy && self.load != load && self.state == PathState::Alive {
             self.next = self.next.min(now + BUSY_INTERVAL);
         }
-        self.busy = busy;
+        self.load = load;
+        if load != Load::Idle {
+            self.check(now);
+        }
     }
 
     /// Returns the time at which [`Monitor::handle_timeout`] or a probe is due.
@@ -346,37 +433,36 @@ impl Monitor {
 
     /// Returns the time at which the current state ends if nothing arrives.
     fn state_deadline(&self) -> Option<Time> {
-        match self.state {
-            PathState::Alive { .. } => {
-                let silent = self.last_alive + self.interval + PROBE_TOLERANCE + self.reply_time();
-                let unanswered = self.pending.front().map(|(_, sent)| *sent + self.reply_timeout());
-                Some(unanswered.map_or(silent, |at| at.min(silent)))
+        // On a busy host, the probes themselves may be late. Only those that were sent count.
+        let mut sent = self.pending.iter().map(|(_, at)| *at).filter(|at| *at >= self.entered);
+        let waited = match self.state {
+            PathState::Alive => sent.next()?,
+            PathState::Suspect(why) => {
+                let probes =
+                    if why == Suspicion::Witness { CONFIRMING_PROBES } else { SUSPECT_PROBES };
+                sent.nth(probes - 1)? + SUSPECT_INTERVAL
             }
-            // On a busy host, the probes themselves may be late. Only those that were sent count.
-            PathState::Suspect { since, .. } => {
-                let mut sent = self.pending.iter().map(|(_, at)| *at).filter(|at| *at >= since);
-                Some(sent.nth(SUSPECT_PROBES - 1)? + SUSPECT_INTERVAL + self.failure_timeout())
-            }
-            PathState::Trial { .. } => {
-                Some(self.last_alive + MAX_TRIAL_GAP + self.failure_timeout())
-            }
-            PathState::Unconfirmed { .. } | PathState::Dead { .. } => None,
-        }
+            // On a working path, three probes in a row are rarely lost.
+            PathState::Trial => self.last_alive + 4 * self.probe_interval(self.entered),
+            PathState::Unconfirmed | PathState::Dead => return None,
+        };
+        Some(waited + REPLY_MARGIN + self.reply_time())
     }
 
     /// Returns the time that a reply usually takes at most.
     pub(super) fn reply_time(&self) -> Duration {
-        self.quality.reply_timeout(MAX_REPLY_TIMEOUT) + self.patience.slack
+        let (late, until) = self.lateness;
+        let late = if self.last_probe < until { late } else { Duration::ZERO };
+        let least = if self.load == Load::Idle {
+            late.clamp(IDLE_REPLY_TIME, MAX_LATENESS)
+        } else {
+            Duration::ZERO
+        };
+        self.quality.reply_timeout().max(least) + self.slack()
     }
 
-    /// Returns the time to wait for a reply.
-    fn reply_timeout(&self) -> Duration {
-        REPLY_MARGIN + self.reply_time()
-    }
-
-    /// Returns the time to wait for the last reply before the path counts as dead.
-    fn failure_timeout(&self) -> Duration {
-        REPLY_MARGIN + self.quality.reply_timeout(MAX_FAILURE_TIMEOUT) + self.patience.slack
+    fn slack(&self) -> Duration {
+        if self.load == Load::Idle { self.patience.idle_slack } else { self.patience.slack }
     }
 
     fn trial_time(&self) -> Duration {
@@ -389,34 +475,24 @@ impl Monitor {
             return None;
         }
         match self.state {
-            PathState::Alive { since } => {
-                // The sent probes stay in the list, so that a late reply still counts.
-                self.state = PathState::Suspect { alive_since: since, since: now, urgent: true };
-                self.next = now;
-                None
-            }
-            PathState::Suspect { alive_since, .. } => {
-                let stable = now.since(alive_since) >= STABLE_TIME;
+            PathState::Alive => self.handle_suspicion(Suspicion::Silence, now),
+            PathState::Suspect(_) => {
+                let stable = now.since(self.changed) >= STABLE_TIME;
                 self.doublings = if stable { 1 } else { (self.doublings + 1).min(MAX_DOUBLINGS) };
-                for _ in 0..self.pending.len() {
-                    self.quality.record_loss();
-                }
-                self.enter(PathState::Dead { since: now }, now + DEAD_INTERVAL);
-                Some(PathChange::Down)
+                self.changed = now;
+                self.pending.iter().for_each(|_| self.quality.record_loss());
+                self.enter(PathState::Dead, now + DEAD_INTERVAL, now);
+                return Some(PathChange::Down);
             }
-            PathState::Trial { dead_since, .. } => {
-                self.enter(PathState::Dead { since: dead_since }, now + DEAD_INTERVAL);
-                None
-            }
-            PathState::Unconfirmed { .. } | PathState::Dead { .. } => None,
+            PathState::Trial => self.enter(PathState::Dead, now + DEAD_INTERVAL, now),
+            PathState::Unconfirmed | PathState::Dead => {}
         }
+        None
     }
 
-    /// Enters a new state. Probes from the previous state no longer count.
-    fn enter(&mut self, state: PathState, next: Time) {
-        self.state = state;
-        self.next = next;
-        self.pending.clear();
+    /// Enters a new state. The sent probes stay in the list, so that a late reply still counts.
+    fn enter(&mut self, state: PathState, next: Time, now: Time) {
+        (self.state, self.next, self.entered) = (state, next, now);
     }
 }
 

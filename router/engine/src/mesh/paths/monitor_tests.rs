@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use weft_path::Path;
 
 use super::*;
-use crate::mesh::paths::path::{PROBE_LEN, idle_interval};
+use crate::mesh::paths::cadence::{Cadence, PROBE_LEN};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -96,8 +96,11 @@ impl<F: FnMut(usize, Time) -> bool> SimulatedPath<F> {
     }
 }
 
+/// Returns the interval of a watched path.
 fn interval(address: &str) -> Duration {
-    idle_interval(&Path::Direct(address.parse().unwrap()))
+    let mut cadence = Cadence::new(true);
+    cadence.watched = Some(1);
+    cadence.interval(&Path::Direct(address.parse::<std::net::SocketAddr>().unwrap().into()))
 }
 
 /// Returns a random number between 0 and 1. The generator (splitmix64) is deterministic, so that tests can be repeated.
@@ -132,11 +135,11 @@ fn probes_of_the_peer_cause_only_one_early_probe_on_a_new_path() {
 #[test]
 fn idle_path_costs_less_than_100_bytes_per_second() {
     for (address, headers) in [(V4, 28), (V6, 48)] {
-        for delay in [MS / 10, 20 * MS, 150 * MS] {
+        for delay in [MS / 10, 20 * MS, 150 * MS, 500 * MS, 2000 * MS] {
             let mut path = SimulatedPath::new(delay, address, |_, _| true);
-            path.run(Duration::from_secs(10));
+            path.run(Duration::from_secs(30));
             let before = path.sent;
-            path.run(Duration::from_secs(610));
+            path.run(Duration::from_secs(630));
             let bytes = (path.sent - before) * (PROBE_LEN + headers);
             assert!(bytes < 600 * 100, "{address} {delay:?}: {} bytes/s", bytes / 600);
             assert!(path.ends.iter().all(|end| end.is_alive() && end.quality().rtt().is_some()));
@@ -161,7 +164,7 @@ fn both_ends_detect_a_failure_in_either_direction() {
                         2,
                         "{address} {delay:?} {cut_low} {cut_high}: {failures:?}"
                     );
-                    let bound = interval(address) + 900 * MS + 6 * delay;
+                    let bound = interval(address) + 1100 * MS + 6 * delay;
                     for (at, end) in failures {
                         let took = at.since(cut);
                         assert!(took <= bound, "end {end}, {address}, {delay:?}: {took:?}");
@@ -205,7 +208,7 @@ fn figures_of_a_lossy_day() {
 fn path_with_very_late_replies_still_fails() {
     let cut = Time::from_start(Duration::from_secs(60));
     let mut path = SimulatedPath::new(700 * MS, V4, |_, now| now < cut);
-    path.run(Duration::from_secs(70));
+    path.run(Duration::from_secs(75));
     assert_eq!(path.failures().len(), 2);
     assert!(path.failures().iter().all(|(at, _)| *at > cut));
 }
@@ -227,7 +230,11 @@ fn flapping_path_needs_longer_trials() {
     // Each trial is longer than the one before, until the path does not work long enough to pass one.
     assert!(recoveries.len() <= 7, "{recoveries:?}");
     let trials: Vec<_> = recoveries.windows(2).map(|pair| pair[1].since(pair[0])).collect();
-    assert!(trials.is_sorted(), "{trials:?}");
+    assert!(
+        trials.is_sorted_by(|one, next| *one < *next + DEAD_INTERVAL)
+            && trials.last() > trials.first(),
+        "{trials:?}"
+    );
 }
 
 #[test]
@@ -245,7 +252,7 @@ fn unexpected_replies_are_ignored() {
 #[test]
 fn path_without_replies_stays_unconfirmed() {
     let mut path = SimulatedPath::new(MS, V4, |_, _| false);
-    path.run(Duration::from_secs(600));
+    path.run(Duration::from_secs(900));
     assert_eq!(path.changes, []);
     assert!(!path.ends[0].is_alive() && path.ends[0].dead_since().is_none());
     assert_eq!(path.ends[0].pending.len(), MAX_PENDING);
@@ -260,7 +267,7 @@ fn failure_under_traffic_is_detected_within_a_second() {
                 let cut = Time::from_start(begin * MS);
                 let mut path = SimulatedPath::new(delay, V4, |_, now| now < cut);
                 for (end, busy) in path.ends.iter_mut().zip(busy) {
-                    end.handle_traffic(busy, Time::START);
+                    end.handle_traffic(if busy { Load::Busy } else { Load::Idle }, Time::START);
                 }
                 path.run(begin * MS + Duration::from_secs(6));
                 let failures = path.failures();
@@ -272,4 +279,31 @@ fn failure_under_traffic_is_detected_within_a_second() {
             }
         }
     }
+}
+
+#[test]
+fn late_reply_revives_a_path_at_once_and_is_expected_from_then_on() {
+    let mut path = SimulatedPath::new(MS, V4, |_, _| true);
+    for (minute, delay) in (1..=20).zip([MS, 1000 * MS].into_iter().cycle()) {
+        path.delay = delay;
+        path.run(Duration::from_secs(60 * minute));
+    }
+    let failures = path.failures();
+    assert!((1..=2).contains(&failures.len()), "{failures:?}");
+    let (last, ..) = path.changes.last().unwrap();
+    assert!(last.since(failures[0].0) < Duration::from_secs(4), "{:?}", path.changes);
+}
+
+#[test]
+fn data_keeps_a_path_alive_for_a_while_without_replies() {
+    let cut = Time::from_start(Duration::from_secs(5));
+    let mut path = SimulatedPath::new(MS, V4, |_, now| now < cut);
+    path.ends[0].handle_traffic(Load::Busy, Time::START);
+    for step in 1..500 {
+        let before = path.now;
+        path.run(step * 50 * MS);
+        path.ends[0].handle_data(before, path.now);
+    }
+    let (at, _) = path.failures().into_iter().find(|(_, end)| *end == 0).unwrap();
+    assert!((14..17).contains(&at.since(cut).as_secs()), "{:?}", at.since(cut));
 }

@@ -9,7 +9,7 @@
 //! A new path carries packets of full size from the start, and is probed with one at once. On most paths this is right.
 //! A path with a smaller MTU loses its long packets for a second.
 //!
-//! While long packets are sent, their length is confirmed twice a second ([`CONFIRM_INTERVAL`]). If this fails although
+//! While long packets are sent, their length is confirmed regularly ([`CONFIRM_INTERVAL`]). If this fails although
 //! short probes get replies, the path is an MTU black hole. Long packets are then sent in fragments that every path
 //! carries, until the search has found the new limit.
 //!
@@ -20,9 +20,11 @@ use std::time::Duration;
 use weft_gossip::Time;
 use weft_path::SURE_DATAGRAM;
 
-/// The interval between confirmations while long packets are sent. They cost 24 kbit/s. If the path MTU decreases, long
-/// packets get through again within three seconds.
+/// The interval between confirmations after [`MANY_PACKETS`], and after fewer. So they cost a hundredth of the traffic or 8 kbit/s,
+/// and less behind a full queue. If the path MTU of a fast link decreases, long packets get through again within three seconds.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
+const SLOW_CONFIRM_INTERVAL: Duration = Duration::from_millis(1400);
+const MANY_PACKETS: u64 = 100;
 
 /// The number of successive probes without a reply that show that the path does not carry a length. A confirmation
 /// needs more, because the length worked before. At 5 % loss, one of about 100,000 confirmations fails wrongly.
@@ -99,6 +101,8 @@ pub(super) struct PathMtu {
     known: bool,
     state: MtuState,
     sent: Option<SentProbes>,
+    /// The number of packets since the last confirmation.
+    packets: u64,
     /// The time of the next probe. It has no meaning in the state `Settled`.
     next: Time,
     /// The time of the next search for a higher limit, and the interval since the last one.
@@ -117,6 +121,7 @@ impl PathMtu {
             known: true,
             state: MtuState::Confirm,
             sent: None,
+            packets: 0,
             next: now,
             raise_at: None,
             raise_interval: MIN_RAISE_INTERVAL,
@@ -151,12 +156,19 @@ impl PathMtu {
         }
     }
 
-    /// Starts a confirmation if it is due, because long packets were sent since the last call.
-    pub(super) fn handle_long_packets(&mut self, now: Time) {
+    /// Starts a confirmation if it is due, because this number of packets was sent since the last call, long ones among them.
+    pub(super) fn handle_long_packets(&mut self, packets: u64, rtt: Duration, now: Time) {
+        self.packets = self.packets.saturating_add(packets);
+        let interval = if self.packets >= MANY_PACKETS {
+            CONFIRM_INTERVAL
+        } else {
+            SLOW_CONFIRM_INTERVAL.max(8 * rtt)
+        };
         if let MtuState::Settled { since } = self.state
             && self.limit > SURE_DATAGRAM
-            && now.since(since) >= CONFIRM_INTERVAL
+            && now.since(since) >= interval
         {
+            self.packets = 0;
             self.state = MtuState::Confirm;
             self.next = now;
         }

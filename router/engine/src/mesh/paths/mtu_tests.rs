@@ -52,7 +52,7 @@ impl Sim {
                 self.last_alive = now;
             }
             if self.long_packets {
-                self.mtu.handle_long_packets(now);
+                self.mtu.handle_long_packets(MANY_PACKETS, Duration::ZERO, now);
             }
             let (due, later): (Vec<_>, Vec<_>) =
                 self.replies.drain(..).partition(|(at, _)| *at <= now);

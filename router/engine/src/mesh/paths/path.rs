@@ -8,32 +8,10 @@ use std::time::Duration;
 use weft_crypto::PeerName;
 use weft_gossip::Time;
 
-use super::monitor::{Monitor, PathChange, PathEnd};
+use super::monitor::{Monitor, PathChange, PathEnd, Suspicion};
 use super::mtu::PathMtu;
 use super::{DatagramLimit, PathEvent};
 use weft_path::{Arrival, KernelPath, Path, ProbeKind, Transport, pod_mtu_within};
-
-/// The maximum cost of an idle path, in bytes per second: the probes and replies of both ends, with all headers.
-const BUDGET: u32 = 90;
-
-/// The interval between probes on a kernel path without traffic. Only trusted networks pay for it, so it need not keep to
-/// [`BUDGET`]. The kernel closes a path without probes after twice this time ([`weft_policy::nft::PROBED`]).
-const KERNEL_INTERVAL: Duration = Duration::from_millis(1500);
-
-/// The length of a sealed probe in bytes (`docs/dev/protocol/data.md`).
-pub(super) const PROBE_LEN: u32 = 41;
-
-/// Returns the interval between probes on an idle path. It depends on the number of bytes around a sealed probe.
-pub(super) fn idle_interval(path: &Path) -> Duration {
-    let headers = match path {
-        Path::Direct(address) if address.ip().to_canonical().is_ipv6() => 48,
-        Path::Direct(_) => 28,
-        // The cost is limited on each link that the path uses. Two relays add 63 bytes, and a QUIC packet fewer.
-        Path::Relay(_) | Path::Tunnel => 28 + 63,
-        Path::Kernel(_) => return KERNEL_INTERVAL,
-    };
-    Duration::from_secs(1) * (2 * (PROBE_LEN + headers)) / BUDGET
-}
 
 /// Returns the transport, the kind of path and the first relay, as `weft status connections` shows them.
 pub(crate) fn describe(path: &Path) -> (&'static str, &'static str, Option<PeerName>) {
@@ -92,14 +70,25 @@ pub(crate) struct MonitoredPath {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Validation {
     pub(super) until: Time,
-    /// Whether a packet from the peer revealed the address. Such an address takes precedence over addresses from other
-    /// nodes.
-    pub(super) from_packet: bool,
+    pub(super) origin: Origin,
+}
+
+/// The reason for a candidate path, from the weakest to the strongest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Origin {
+    /// Other nodes report the address, or it is only a guess.
+    Report,
+    /// A packet of the peer came from there.
+    Packet,
+    /// The peer has chosen it.
+    Peer,
+    /// This node prefers it.
+    Own,
 }
 
 impl MonitoredPath {
-    pub(super) fn new(path: Path, end: PathEnd, now: Time) -> Self {
-        let monitor = Monitor::new(end, idle_interval(&path), now);
+    pub(super) fn new(path: Path, end: PathEnd, interval: Duration, now: Time) -> Self {
+        let monitor = Monitor::new(end, interval, now);
         Self { path, monitor, mtu: None, validation: None }
     }
 
@@ -122,7 +111,7 @@ impl MonitoredPath {
     /// Returns whether a probe from the peer belongs to this path, given the way in which it arrived.
     pub(super) fn carries(&self, via: Arrival) -> bool {
         match (&self.path, via) {
-            (Path::Direct(address), Arrival::Direct(from)) => *address == from,
+            (Path::Direct(pair), Arrival::Direct(other)) => pair.has_ends_of(&other),
             (Path::Kernel(path), Arrival::Kernel(via)) => *path == via,
             (Path::Relay(_), Arrival::Relay) | (Path::Tunnel, Arrival::Tunnel) => true,
             _ => false,
@@ -150,7 +139,7 @@ impl MonitoredPath {
         let mtu = self.mtu.as_mut();
         if let Some(probe) = mtu.and_then(|mtu| mtu.poll_probe(token, reply_timeout, now)) {
             if probe.doubtful {
-                self.monitor.handle_suspicion(now);
+                self.monitor.handle_suspicion(Suspicion::Hint, now);
             }
             return Some(ProbeKind::Mtu(probe.len));
         }
@@ -195,7 +184,7 @@ mod tests {
 
     #[test]
     fn preferred_path_depends_on_what_works_and_on_the_transport() {
-        let direct = Path::Direct("192.0.2.1:6783".parse().unwrap());
+        let direct = Path::Direct(std::net::SocketAddr::from(([192, 0, 2, 1], 6783)).into());
         let first = PeerName::from_bytes([1; 32]);
         let relay = Path::Relay(Arc::new(RelayRoute { first, then: Vec::new() }));
         let tunnel = Path::Tunnel;
@@ -204,7 +193,12 @@ mod tests {
             let paths: Vec<MonitoredPath> = paths
                 .iter()
                 .map(|(path, works)| {
-                    let mut path = MonitoredPath::new(Path::clone(path), PathEnd::Low, now);
+                    let mut path = MonitoredPath::new(
+                        Path::clone(path),
+                        PathEnd::Low,
+                        Duration::from_secs(1),
+                        now,
+                    );
                     if *works {
                         path.poll_probe(1, now).unwrap();
                         path.handle_reply(1, now).unwrap();

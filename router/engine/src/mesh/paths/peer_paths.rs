@@ -17,30 +17,28 @@
 //! **The control connection takes the same path as the packets.** So a tunnelled path cannot be probed while the peer
 //! is reached through relays.
 //!
-//! **Candidate paths.** A peer may be reachable at another address: it sent a packet from there because it moved or its
-//! NAT assigned a new port, or other nodes report the address ([`super::punch`]). Such an address is a candidate path
-//! until it is validated (RFC 9000, section 8.2): only the peer can reply to its probes. It replaces the direct path if
-//! it gets replies while the direct path gets none. An attacker who forwards packets of the peer from another address
-//! can therefore only cause a few probes (RFC 9000, section 9.3.1). Replayed packets are rejected before they reach
-//! this code. There is one candidate path at a time.
+//! [`moves`] changes the addresses of the direct path.
 
-use std::collections::BTreeSet;
+mod moves;
+
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use weft_gossip::{LinkState, Time};
 
+use super::budget::Patience;
+use super::cadence::{Cadence, Witnesses};
 use super::delivery::Delivery;
-use super::monitor::{PathEnd, Patience};
+use super::monitor::{Load, PathEnd, Suspicion};
 use super::mtu::PathMtu;
-use super::path::{MonitoredPath, Validation, select, select_kernel};
+use super::own_end::OwnEnd;
+use super::path::{MonitoredPath, select, select_kernel};
 use super::punch::Punch;
 use super::{PathConfig, PathEvent, rtt_class};
 use crate::link::{LinkId, is_virtual};
 use crate::mesh::LinkInfo;
-use crate::output::Output;
-use weft_path::{Arrival, KernelPath, Path, ProbeKind, RelayRoute, Transport};
+use weft_path::{Arrival, KernelPath, Pair, Path, ProbeKind, RelayRoute, Transport};
 
 /// The time to wait for the first reply on a direct path before the tunnelled path is probed.
 const TUNNEL_DELAY: Duration = Duration::from_secs(1);
@@ -55,17 +53,12 @@ const KERNEL_SETUP_TIME: Duration = Duration::from_millis(200);
 /// and accepts the packets of Pods.
 const KERNEL_ACCEPT_TIME: Duration = Duration::from_secs(1);
 
-/// The time in which a candidate path must be validated. It is longer than the time until a failed direct path is
-/// recognised as dead.
-const VALIDATION_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The time for which an address is ignored after its validation ended while the direct path still worked. A peer with
-/// two addresses may send from one of them and be reachable at the other.
-const IGNORE_TIME: Duration = Duration::from_secs(60);
-
 /// The maximum number of packets between two checks that do not count as traffic on a direct path. Quick probes would
 /// cost more than these packets.
 const MAX_IDLE_PACKETS: u64 = 6;
+
+/// The time after a sign of life in which the report of another node counts for nothing.
+const WITNESS_AFTER: Duration = Duration::from_millis(700);
 
 /// The minimum time between two changes of the published class of a link's round-trip time.
 const MIN_CLASS_TIME: Duration = Duration::from_secs(10);
@@ -89,8 +82,13 @@ pub struct PeerPaths {
     /// The kernel path that carries the packets of Pods.
     kernel_path: Option<KernelPath>,
     candidate: Option<MonitoredPath>,
-    /// An address whose validation failed, and the time until which it is ignored.
-    ignored: Option<(SocketAddr, Time)>,
+    /// A pair whose validation failed, and the time until which it is ignored.
+    ignored: Option<(Pair, Time)>,
+    own_end: OwnEnd,
+    /// See [`crate::SharedSettings::knows_uplinks`].
+    knows_uplinks: bool,
+    cadence: Cadence,
+    witnesses: Witnesses,
     punch: Punch,
     /// The last published state of the link, and the time at which it was published.
     published: (LinkState, Time),
@@ -98,6 +96,10 @@ pub struct PeerPaths {
     sent: u64,
     /// Whether that check found no traffic.
     is_idle: bool,
+    /// The time of the last check that found some.
+    used: Time,
+    /// The counter of the peer's data on the selected path, and the time at which it was read.
+    arrivals: (u64, Time),
     /// The time of this peer's entry in [`super::Timers`].
     pub(super) timer: Option<Time>,
     delivery: Delivery,
@@ -110,27 +112,39 @@ impl PeerPaths {
         let end = PathEnd::new(config.name, link.peer);
         let is_relayed = is_virtual(&link.address);
         let direct =
-            (!is_relayed).then(|| MonitoredPath::new(Path::Direct(link.address), end, now));
+            (!is_relayed).then_some(Path::Direct(Pair { remote: link.address, local: link.local }));
         let mut paths = Self {
             link: link.id,
             end,
             config: config.clone(),
             can_tunnel: link.carries_packets && !is_relayed,
-            paths: direct.into_iter().collect(),
+            paths: Vec::new(),
             confirmed: 0,
             kernel_path: None,
             candidate: None,
             ignored: None,
+            own_end: OwnEnd::default(),
+            knows_uplinks: link.settings.knows_uplinks,
+            cadence: Cadence::new(link.settings.knows_uplinks),
+            witnesses: Witnesses::default(),
             punch: Punch::default(),
             published: (LinkState::Pending, now),
             sent: 0,
             is_idle: true,
+            used: Time::START,
+            arrivals: (0, now),
             timer: None,
             delivery: Delivery::default(),
             events: Vec::new(),
         };
+        paths.paths.extend(direct.map(|path| paths.new_path(path, now)));
         paths.update(now);
         paths
+    }
+
+    fn new_path(&self, path: Path, now: Time) -> MonitoredPath {
+        let interval = self.cadence.interval(&path);
+        MonitoredPath::new(path, self.end, interval, now)
     }
 
     /// Returns the path for sealed packets. It may not work. Returns `None` if there is none.
@@ -153,10 +167,15 @@ impl PeerPaths {
         self.find(|path| matches!(path, Path::Direct(_)))
     }
 
-    /// Returns the address of the direct path.
+    /// Returns the ends of the direct path.
+    pub fn pair(&self) -> Option<Pair> {
+        let Path::Direct(pair) = self.direct()?.path else { return None };
+        Some(pair)
+    }
+
+    /// Returns the peer's address on the direct path.
     pub(crate) fn direct_address(&self) -> Option<SocketAddr> {
-        let Path::Direct(address) = self.direct()?.path else { return None };
-        Some(address)
+        self.pair().map(|pair| pair.remote)
     }
 
     /// Returns the address at which the peer replies.
@@ -236,9 +255,46 @@ impl PeerPaths {
         self.direct().is_none() || self.relay().is_some_and(MonitoredPath::is_alive)
     }
 
-    /// Returns whether the selected path may have failed.
-    pub(super) fn is_suspected(&self) -> bool {
-        self.selected().is_some_and(|path| path.monitor.is_suspected())
+    /// Returns the number of paths that are probed quickly.
+    pub(super) fn hurried(&self) -> usize {
+        self.paths
+            .iter()
+            .filter(|path| path.monitor.is_hurried() && path.kernel().is_none())
+            .count()
+    }
+
+    /// Probes the paths whose state is not known from a recent probe.
+    pub(super) fn check(&mut self, now: Time) {
+        self.paths.iter_mut().for_each(|path| path.monitor.check(now));
+    }
+
+    /// Handles what the peer's other neighbours report, and [`super::cadence::shares`].
+    pub(super) fn handle_witnesses(&mut self, witnesses: Witnesses, watched: u32, now: Time) {
+        let before = std::mem::replace(&mut self.witnesses, witnesses);
+        self.cadence.watched = witnesses.is_watcher.then_some(watched);
+        for path in self.paths.iter_mut().filter(|path| path.kernel().is_none()) {
+            path.monitor.set_interval(self.cadence.interval(&path.path));
+            // A path in use has probes of its own, and a false alarm would cost more there.
+            let has_failed = witnesses.failed > before.failed && self.is_idle;
+            match witnesses.direct < before.direct {
+                true if has_failed && now.since(path.monitor.last_alive()) > WITNESS_AFTER => {
+                    path.monitor.handle_suspicion(Suspicion::Witness, now);
+                }
+                true => path.monitor.check(now),
+                false => {}
+            }
+        }
+    }
+
+    /// Handles the counter of the peer's data on the selected path.
+    pub(super) fn handle_arrivals(&mut self, count: u64, now: Time) {
+        let (before, after) = std::mem::replace(&mut self.arrivals, (count, now));
+        if before != count
+            && let Some(selected) = self.selected().map(|path| path.path.clone())
+        {
+            let paths = self.paths.iter_mut().filter(|path| path.path == selected);
+            paths.for_each(|path| path.monitor.handle_data(after, now));
+        }
     }
 
     /// Sets the allowances for missing replies on all paths.
@@ -260,7 +316,12 @@ impl PeerPaths {
 
     /// Returns the time at which [`PeerPaths::handle_timeout`] is due.
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.paths.iter().chain(&self.candidate).map(MonitoredPath::poll_timeout).min()
+        self.paths
+            .iter()
+            .chain(&self.candidate)
+            .map(MonitoredPath::poll_timeout)
+            .chain(self.own_end.poll_timeout())
+            .min()
     }
 
     /// Returns the next probe that is due, and its path. `token` identifies its reply.
@@ -295,8 +356,11 @@ impl PeerPaths {
         }
         let has_failed = |path: &MonitoredPath| path.monitor.dead_since().is_some();
         match self.relay() {
-            // If the link was established, a new relayed path counts as working until it fails.
-            Some(relay) if relay.is_alive() || before.is_established() => LinkState::Relayed,
+            // If the link was established, a new relayed path counts as working until it fails. An idle link
+            // can wait for the reply, and its peer may be dead.
+            Some(relay) if relay.is_alive() || before.is_established() && !self.is_idle => {
+                LinkState::Relayed
+            }
             _ if before == LinkState::Pending && !self.direct().is_some_and(has_failed) => {
                 LinkState::Pending
             }
@@ -312,46 +376,35 @@ impl PeerPaths {
         self.update(now);
     }
 
-    /// Handles the reply to the probe with this token.
-    pub(super) fn handle_reply(&mut self, token: u32, now: Time) {
+    /// Handles the reply to the probe with this token. Returns the time that it has spent in queues.
+    pub(super) fn handle_reply(&mut self, token: u32, now: Time) -> Duration {
+        let mut waited = Duration::ZERO;
         for path in self.paths.iter_mut().chain(&mut self.candidate) {
+            let before = path.monitor.last_alive();
             self.events.extend(path.handle_reply(token, now));
+            if path.monitor.last_alive() != before {
+                waited = path.monitor.quality().queue_time();
+            }
         }
         self.update(now);
+        waited
     }
 
     /// Handles a probe from the peer, which the data plane has already answered.
-    pub(super) fn handle_probe(&mut self, via: Arrival, urgent: bool, now: Time) {
-        if let Arrival::Direct(from) = via {
-            self.handle_source_address(from, now);
+    pub(super) fn handle_probe(&mut self, via: Arrival, kind: ProbeKind, now: Time) {
+        if let Arrival::Direct(pair) = via {
+            self.handle_source(pair, kind == ProbeKind::Chosen, now);
         }
         // A peer with several addresses may send its probes for the direct path from another one.
         let is_known = self.paths.iter().chain(&self.candidate).any(|path| path.carries(via));
-        let via = match (via, self.direct_address()) {
-            (Arrival::Direct(_), Some(address)) if !is_known => Arrival::Direct(address),
+        let via = match (via, self.pair()) {
+            (Arrival::Direct(_), Some(pair)) if !is_known => Arrival::Direct(pair),
             _ => via,
         };
         let paths = self.paths.iter_mut().chain(&mut self.candidate);
         for path in paths.filter(|path| path.carries(via)) {
-            path.monitor.handle_probe(urgent, now);
+            path.monitor.handle_probe(kind == ProbeKind::Urgent, now);
         }
-        self.update(now);
-    }
-
-    /// Handles an authentic packet from this address. Somebody else may have forwarded it, so a new address is only
-    /// validated.
-    pub(super) fn handle_source_address(&mut self, from: SocketAddr, now: Time) {
-        let is_known = self.paths.iter().chain(&self.candidate).any(|path| {
-            path.path == Path::Direct(from) || path.validation.is_some_and(|v| v.from_packet)
-        });
-        if is_known || self.ignored.is_some_and(|(other, until)| other == from && until > now) {
-            return;
-        }
-        // If the peer has moved, the old path must be recognised as dead quickly.
-        for path in self.paths.iter_mut().filter(|path| matches!(path.path, Path::Direct(_))) {
-            path.monitor.handle_suspicion(now);
-        }
-        self.validate(from, true, now);
         self.update(now);
     }
 
@@ -376,6 +429,9 @@ impl PeerPaths {
         if was_idle && self.is_idle {
             return false;
         }
+        if !self.is_idle {
+            self.used = now;
+        }
         let is_routed = self.kernel_path.is_some_and(KernelPath::is_route);
         for path in self.paths.iter_mut().chain(&mut self.candidate) {
             let (new, long) = match path.path {
@@ -385,9 +441,14 @@ impl PeerPaths {
             };
             // A relay may drop packets on purpose, so it is watched even if there are only a few.
             let max_idle = if let Path::Relay(_) = path.path { 0 } else { MAX_IDLE_PACKETS };
-            path.monitor.handle_traffic(new > max_idle, now);
+            let load = match new {
+                0 => Load::Idle,
+                new if new <= max_idle => Load::Light,
+                _ => Load::Busy,
+            };
+            path.monitor.handle_traffic(load, now);
             if let Some(mtu) = path.mtu.as_mut().filter(|_| long) {
-                mtu.handle_long_packets(now);
+                mtu.handle_long_packets(new, path.monitor.quality().rtt().unwrap_or_default(), now);
             }
         }
         true
@@ -402,62 +463,31 @@ impl PeerPaths {
             return false;
         }
         self.paths.retain(|path| !matches!(path.path, Path::Relay(_)));
-        self.paths.extend(path.map(|path| MonitoredPath::new(path, self.end, now)));
+        self.paths.extend(path.map(|path| self.new_path(path, now)));
         self.delivery.restart();
         self.update(now);
         true
     }
 
-    /// Continues hole punching if the peer has no direct path. `addresses` returns those that other nodes report, and
-    /// `requested` is whether the peer has asked this node to join a round. Returns the request to the peer, if it must
-    /// join one.
-    pub(super) fn punch(
-        &mut self,
-        addresses: impl FnOnce() -> BTreeSet<SocketAddr>,
-        requested: bool,
-        now: Time,
-    ) -> Option<Output> {
-        if !self.needs_discovery(now) {
-            self.punch = Punch::default();
-            return None;
-        }
-        // The address of the direct path is probed anyway.
-        let direct = self.direct_address();
-        let others = addresses().into_iter().filter(|address| Some(*address) != direct);
-        let must_ask = self.punch.update(others.collect(), self.end, requested, now);
-        if self.candidate.is_none()
-            && let Some(address) = self.punch.next_address()
-        {
-            self.validate(address, false, now);
-        }
-        must_ask.then_some(Output::Punch { link: self.link })
-    }
-
-    /// Starts the validation of a candidate path. It replaces the current one.
-    fn validate(&mut self, address: SocketAddr, from_packet: bool, now: Time) {
-        let validation = Some(Validation { until: now + VALIDATION_TIMEOUT, from_packet });
-        let path = MonitoredPath::new(Path::Direct(address), self.end, now);
-        self.candidate = Some(MonitoredPath { validation, ..path });
-    }
-
     /// Adds and removes paths after a change.
     fn update(&mut self, now: Time) {
         self.finish_validation(now);
+        self.try_own_end(now);
         let needs_relay = self.unrelayed().is_none();
         self.paths.retain(|path| {
             !matches!(path.path, Path::Relay(_))
                 || needs_relay && path.monitor.dead_since().is_none()
         });
         match (self.needs_tunnel(now), self.tunnel().is_some()) {
-            (true, false) => self.paths.push(MonitoredPath::new(Path::Tunnel, self.end, now)),
+            (true, false) => self.paths.push(self.new_path(Path::Tunnel, now)),
             (false, true) => self.paths.retain(|path| path.path != Path::Tunnel),
             (true, true) | (false, false) => {}
         }
         match (self.trusted_address().is_some(), self.vxlan().is_some()) {
             (true, false) => {
-                let (end, start) = (self.end, now + KERNEL_SETUP_TIME);
-                let paths = self.config.kernel_paths.iter().copied().map(Path::Kernel);
-                self.paths.extend(paths.map(|path| MonitoredPath::new(path, end, start)));
+                let new =
+                    |path: &KernelPath| self.new_path(Path::Kernel(*path), now + KERNEL_SETUP_TIME);
+                self.paths.extend(self.config.kernel_paths.iter().map(new).collect::<Vec<_>>());
             }
             (false, true) => self.paths.retain(|path| path.kernel().is_none()),
             (true, true) | (false, false) => {}
@@ -482,7 +512,7 @@ impl PeerPaths {
     fn update_kernel_path(&mut self) {
         let confirmed = self.confirmed_kernel_paths().count();
         if std::mem::replace(&mut self.confirmed, confirmed) != confirmed {
-            self.events.push(PathEvent::KernelPathConfirmed);
+            self.events.push(PathEvent::TablesChanged);
         }
         let path = select_kernel(&self.paths).and_then(MonitoredPath::kernel);
         let before = std::mem::replace(&mut self.kernel_path, path);
@@ -491,25 +521,6 @@ impl PeerPaths {
             let failed = before.filter(|_| !path.is_some_and(KernelPath::is_route));
             self.events.extend(failed.map(Path::Kernel).map(PathEvent::Down));
             self.events.extend(path.map(Path::Kernel).map(PathEvent::Up));
-        }
-    }
-
-    /// Replaces the direct path by the candidate path if only the latter works. Ends a validation that has expired.
-    fn finish_validation(&mut self, now: Time) {
-        let direct_works = self.direct().is_some_and(MonitoredPath::is_alive);
-        let is_finished = |path: &mut MonitoredPath| {
-            let replaces_direct = path.is_alive() && !direct_works;
-            path.validation.is_none_or(|validation| validation.until <= now || replaces_direct)
-        };
-        let Some(candidate) = self.candidate.take_if(is_finished) else { return };
-        let Path::Direct(address) = candidate.path else { return };
-        if candidate.is_alive() && !direct_works {
-            let before = self.direct_address();
-            self.paths.retain(|path| !matches!(path.path, Path::Direct(_)));
-            self.paths.push(MonitoredPath { validation: None, ..candidate });
-            self.events.push(PathEvent::Moved { before, address });
-        } else if direct_works && candidate.validation.is_some_and(|v| v.from_packet) {
-            self.ignored = Some((address, now + IGNORE_TIME));
         }
     }
 }

@@ -8,8 +8,8 @@
 //! Some NATs use a different port for each destination. Then the records do not contain the right address. But if the
 //! other node's NAT accepts packets from unknown addresses, the peer's probe arrives there and reveals the address.
 //!
-//! The pauses between unsuccessful rounds increase, so that a hopeless search costs little. A new address of the peer
-//! starts a new round at once.
+//! The pauses between unsuccessful rounds increase, so that a hopeless search costs little. They end while no Pod
+//! sends to the peer. A new address of the peer starts a new round at once.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -45,13 +45,14 @@ pub(super) struct Punch {
 }
 
 impl Punch {
-    /// Replaces the known addresses, and starts a round if it is due or `requested` by the peer. Returns whether the
-    /// peer must be asked to join the round.
+    /// Replaces the known addresses, and starts a round if it is due or `requested` by the peer. `used` is the time of
+    /// the last packet to the peer. Returns whether the peer must be asked to join the round.
     pub(super) fn update(
         &mut self,
         addresses: BTreeSet<SocketAddr>,
         end: PathEnd,
         requested: bool,
+        used: Time,
         now: Time,
     ) -> bool {
         let has_new = !addresses.is_subset(&self.addresses);
@@ -59,8 +60,18 @@ impl Punch {
         if self.turns_left > 0 || self.addresses.is_empty() {
             return false;
         }
-        // The node with the lower name starts the rounds. The other node does so only if it knows a new address.
-        let is_due = end == PathEnd::Low && self.next_round.is_none_or(|next| next <= now);
+        // The node with the lower name starts the rounds. The other node does so only if it knows a new address, or
+        // if it sends packets and the peer has missed its turn.
+        let is_used = self.round_started.is_none_or(|started| used > started);
+        let is_due = match end {
+            PathEnd::Low => {
+                (is_used || self.pause <= MIN_PAUSE)
+                    && self.next_round.is_none_or(|next| next <= now)
+            }
+            PathEnd::High => {
+                is_used && self.next_round.is_some_and(|next| next + MIN_REQUESTED_PAUSE <= now)
+            }
+        };
         let joins =
             requested && self.round_started.is_none_or(|at| now.since(at) >= MIN_REQUESTED_PAUSE);
         if !(has_new || is_due || joins) {

@@ -2,14 +2,21 @@
 
 use std::time::Duration;
 
+use weft_gossip::Time;
+
 /// The number of recent probes from which the loss is calculated.
 const WINDOW: u32 = 32;
 
-/// The number of replies in each of the two periods from which the shortest round-trip time is taken.
+/// The least number of replies in each of the two periods from which the shortest round-trip time is taken, and their least
+/// duration. An upload fills a queue for minutes.
 const PERIOD: u32 = 16;
+const PERIOD_TIME: Duration = Duration::from_secs(300);
 
 /// The time to wait for a reply before any has arrived.
 const FIRST_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The maximum time to wait for a reply.
+const MAX_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The smoothed round-trip time (RFC 6298), and the losses among recent probes.
 #[derive(Debug, Clone, Default)]
@@ -17,8 +24,11 @@ pub(crate) struct Quality {
     rtt: Option<RttEstimate>,
     /// The shortest round-trip times of the current period and of the one before.
     shortest: [Option<Duration>; 2],
-    /// The number of replies in the current period.
+    /// The round-trip time of the last reply.
+    latest: Duration,
+    /// The number of replies in the current period, and its start.
     replies: u32,
+    since: Time,
     /// One bit for each of the last [`WINDOW`] probes. The newest is the lowest bit, and 1 means that the probe was
     /// lost.
     losses: u32,
@@ -49,12 +59,18 @@ impl Quality {
         u8::try_from(percent).ok()
     }
 
-    /// Returns the time to wait for a reply, but at most `max`. This is the timeout of RFC 6298 without its minimum.
-    pub(super) fn reply_timeout(&self, max: Duration) -> Duration {
-        self.rtt.map_or(FIRST_TIMEOUT, |rtt| (rtt.smoothed + 4 * rtt.variance).min(max))
+    /// Returns the time that the last reply has spent in queues.
+    pub(super) fn queue_time(&self) -> Duration {
+        self.latest.saturating_sub(self.shortest_rtt().unwrap_or_default())
     }
 
-    pub(super) fn record_reply(&mut self, sample: Duration) {
+    /// Returns the time to wait for a reply. This is the timeout of RFC 6298, with a minimum that follows the round trip.
+    pub(super) fn reply_timeout(&self) -> Duration {
+        let timeout = |rtt: RttEstimate| rtt.smoothed + (4 * rtt.variance).max(rtt.smoothed / 8);
+        self.rtt.map_or(FIRST_TIMEOUT, timeout).min(MAX_TIMEOUT)
+    }
+
+    pub(super) fn record_reply(&mut self, sample: Duration, now: Time) {
         self.rtt = Some(match self.rtt {
             None => RttEstimate { smoothed: sample, variance: sample / 2 },
             Some(rtt) => RttEstimate {
@@ -62,17 +78,21 @@ impl Quality {
                 smoothed: (7 * rtt.smoothed + sample) / 8,
             },
         });
-        if self.replies == PERIOD {
+        if self.replies >= PERIOD && now.since(self.since) >= PERIOD_TIME {
             self.shortest = [None, self.shortest[0]];
-            self.replies = 0;
+            (self.replies, self.since) = (0, now);
         }
-        self.replies += 1;
+        (self.replies, self.latest) = (self.replies.saturating_add(1), sample);
         self.shortest[0] = self.shortest[0].into_iter().chain([sample]).min();
         self.push(0);
     }
 
     pub(super) fn record_loss(&mut self) {
         self.push(1);
+    }
+
+    pub(super) fn forget_losses(&mut self) {
+        (self.losses, self.known) = (0, 1);
     }
 
     fn push(&mut self, bit: u32) {
@@ -91,10 +111,10 @@ mod tests {
         assert_eq!(quality.loss_percent(), None);
         quality.record_loss();
         assert_eq!(quality.loss_percent(), Some(100));
-        quality.record_reply(Duration::from_millis(1));
+        quality.record_reply(Duration::from_millis(1), Time::START);
         assert_eq!(quality.loss_percent(), Some(50));
         for _ in 0..WINDOW {
-            quality.record_reply(Duration::from_millis(1));
+            quality.record_reply(Duration::from_millis(1), Time::START);
         }
         assert_eq!(quality.loss_percent(), Some(0));
     }
@@ -104,29 +124,33 @@ mod tests {
         let mut quality = Quality::default();
         assert_eq!(quality.shortest_rtt(), None);
         let short = Duration::from_micros(300);
+        let mut now = Time::START;
         for delay in (0..10 * PERIOD).map(|n| Duration::from_millis((n % PERIOD).into())) {
-            quality.record_reply(short + delay);
+            now += PERIOD_TIME / PERIOD;
+            quality.record_reply(short + delay, now);
             assert_eq!(quality.shortest_rtt(), Some(short));
         }
         let long = Duration::from_millis(20);
+        (0..10 * PERIOD).for_each(|_| quality.record_reply(long, now));
+        assert_eq!(quality.shortest_rtt(), Some(short), "this may be a queue");
         for _ in 0..2 * PERIOD {
-            quality.record_reply(long);
+            now += PERIOD_TIME / PERIOD;
+            quality.record_reply(long, now);
         }
         assert_eq!(quality.shortest_rtt(), Some(long));
     }
 
     #[test]
     fn reply_timeout_follows_the_round_trip_time() {
-        let max = Duration::from_millis(800);
         let mut quality = Quality::default();
-        assert_eq!(quality.reply_timeout(max), Duration::from_millis(100));
-        quality.record_reply(Duration::from_millis(40));
-        assert_eq!(quality.reply_timeout(max), Duration::from_millis(120));
+        assert_eq!(quality.reply_timeout(), Duration::from_millis(100));
+        quality.record_reply(Duration::from_millis(40), Time::START);
+        assert_eq!(quality.reply_timeout(), Duration::from_millis(120));
         for _ in 0..50 {
-            quality.record_reply(Duration::from_millis(40));
+            quality.record_reply(Duration::from_millis(40), Time::START);
         }
-        assert!(quality.reply_timeout(max) < Duration::from_millis(45));
-        quality.record_reply(Duration::from_secs(9));
-        assert_eq!(quality.reply_timeout(max), max);
+        assert!(quality.reply_timeout() < Duration::from_millis(46));
+        quality.record_reply(Duration::from_secs(9), Time::START);
+        assert!(quality.reply_timeout() > Duration::from_secs(9));
     }
 }

@@ -109,6 +109,8 @@ impl Relays {
     /// Handles a change of other nodes' links.
     pub(super) fn handle_links_changed(&mut self, now: Time) {
         if self.update_at.is_some() {
+            // Other nodes may be metered now.
+            self.links = DirectLinks::default();
             self.handle_change(now);
         }
     }
@@ -177,7 +179,7 @@ impl Relays {
     pub(super) fn update(
         &mut self,
         us: PeerName,
-        topology: &Topology,
+        (topology, may_relay): (&Topology, &dyn Fn(PeerName) -> bool),
         own: BTreeMap<PeerName, Duration>,
         others: impl Iterator<Item = (PeerName, bool)>,
         now: Time,
@@ -204,6 +206,7 @@ impl Relays {
             }
             if self.links.generation != topology.generation() {
                 self.links = DirectLinks::new(us, topology);
+                self.links.keep_relays(may_relay);
             }
             self.links.set_own(us, &own);
             let blocked = self.failures.iter().filter(|(_, failure)| failure.is_blocked(now));
@@ -302,7 +305,13 @@ mod tests {
         let topology =
             topology(&[(2, &[(4, 0), (1, 0)]), (3, &[(4, 9), (1, 9)]), (4, &[(2, 0), (3, 9)])]);
         let own = [(2, 1), (3, 100)].map(|(n, ms)| (name(n), Duration::from_millis(ms)));
-        relays.update(name(1), &topology, own.into(), [(name(4), true)].into_iter(), at(seconds));
+        relays.update(
+            name(1),
+            (&topology, &|_| true),
+            own.into(),
+            [(name(4), true)].into_iter(),
+            at(seconds),
+        );
     }
 
     /// Returns the relay for packets to node 4 at this time, and the other one for the control connection.

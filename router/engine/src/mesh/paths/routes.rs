@@ -60,6 +60,12 @@ impl DirectLinks {
         all
     }
 
+    /// Lets no route lead on from nodes that do not relay.
+    pub(super) fn keep_relays(&mut self, may_relay: &dyn Fn(PeerName) -> bool) {
+        let nodes = self.names.iter().zip(&mut self.links);
+        nodes.filter(|(name, _)| !may_relay(**name)).for_each(|(_, links)| links.clear());
+    }
+
     /// Sets the links of this node, `us`. Its own data is newer than what it has published.
     pub(super) fn set_own(&mut self, us: PeerName, own: &BTreeMap<PeerName, Duration>) {
         let known = own.iter().filter_map(|(peer, time)| Some((self.number(*peer)?, *time)));

@@ -161,7 +161,7 @@ fn two_sites_stay_one_mesh_through_their_gateways() {
     let mut mesh = LargeMesh::empty(CONN_LIMIT);
     // Even and odd nodes are in different sites. Nodes 0 and 1 are one pair of gateways, 2 and 3 another.
     for node in 0..nodes() {
-        let place = Place { site: node % 2, is_gateway: node < 4, nat: None };
+        let place = Place { site: node % 2, is_gateway: node < 4, ..Place::default() };
         mesh.add(place, &[place.site, if place.is_gateway { node ^ 1 } else { place.site }]);
     }
     let mut mesh = mesh.settled();

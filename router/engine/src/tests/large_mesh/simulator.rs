@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 
 use weft_gossip::RecordPool;
-use weft_path::Arrival;
+use weft_path::{Arrival, Path};
 
 use super::transport::{Connection, Dial, Frame, Probe};
 use super::*;
@@ -78,6 +78,8 @@ pub(super) struct LargeMesh {
     pub(super) dials: u64,
     /// The dials that need no further attempt.
     pub(super) answered: BTreeSet<LinkId>,
+    /// The setting of the nodes that start from now on.
+    pub(super) metered: weft_path::Metered,
     conn_limit: usize,
     seed: u16,
     pool: RecordPool,
@@ -102,6 +104,7 @@ impl LargeMesh {
             now: at(0),
             dials: 0,
             answered: BTreeSet::new(),
+            metered: weft_path::Metered::Never,
             conn_limit,
             seed,
             pool: RecordPool::default(),
@@ -125,6 +128,7 @@ impl LargeMesh {
         let host = self.boot(index, targets.collect(), BTreeMap::new());
         self.names.insert(host.engine.name(), index);
         self.underlay.places.push(place);
+        self.underlay.bytes.push(0);
         self.hosts.push(host);
         self.wake(index, self.now);
         index
@@ -150,6 +154,7 @@ impl LargeMesh {
             settings.nickname = format!("h{index}");
             settings.conn_limit = self.conn_limit;
             settings.launch_peers = targets;
+            settings.metered = self.metered.clone();
         });
         engine.mesh.node.share_records(self.pool.clone());
         SimulatedNode {
@@ -266,9 +271,7 @@ impl LargeMesh {
         for report in reports.drain(..) {
             match report {
                 Report::Probe(_, _, ProbeKind::Mtu(_)) => {}
-                Report::Probe(peer, via, kind) => {
-                    engine.mesh.handle_probe(peer, via, kind == ProbeKind::Urgent, now)
-                }
+                Report::Probe(peer, via, kind) => engine.mesh.handle_probe(peer, via, kind, now),
                 Report::Reply(peer, token) => engine.mesh.handle_probe_reply(peer, token, now),
             }
         }
@@ -284,10 +287,15 @@ impl LargeMesh {
             self.check_traffic(at);
             self.check_connections(at);
         }
+        self.read_arrivals(at);
         let host = &mut self.hosts[at];
-        for output in drain(&mut host.engine, &mut host.disk, now) {
-            self.carry_out(at, output);
+        let mut outputs = drain(&mut host.engine, &mut host.disk, now);
+        if host.engine.take_tables_changed() {
+            self.follow_routes(at);
+            let host = &mut self.hosts[at];
+            outputs.extend(drain(&mut host.engine, &mut host.disk, now));
         }
+        outputs.into_iter().for_each(|output| self.carry_out(at, output));
         let busy = work(self) + self.hosts[at].stall.mul_f64(self.underlay.chance());
         let host = &mut self.hosts[at];
         if !self.has_disks {
@@ -298,6 +306,27 @@ impl LargeMesh {
         let due =
             host.engine.poll_timeout().into_iter().chain(waiting).fold(host.check_at, Time::min);
         self.wake(at, due);
+    }
+
+    /// Lets data arrive from the peers with which a host talks in both directions, if it takes the path of the host's own packets.
+    fn read_arrivals(&mut self, at: usize) {
+        let (mut arriving, now) = (Vec::new(), self.now);
+        for peer in self.hosts[at].talks_to.clone() {
+            let far = self.names[&peer];
+            if self.hosts[far].is_alive
+                && self.hosts[far].talks_to.contains(&self.name(at))
+                && let Some(Path::Direct(pair)) = self.selected(far, at)
+                && self.selected(at, far) == Some(Path::Direct(self.underlay.reversed(far, pair)))
+                && self.underlay.passes(far, pair, now)
+            {
+                arriving.extend(self.hosts[at].engine.mesh.link_to(peer).map(|link| link.id));
+            }
+        }
+        let count = u64::try_from(now.since_start().as_millis() / 100).unwrap();
+        self.hosts[at]
+            .engine
+            .mesh
+            .read_arrivals(|link| arriving.contains(&link).then_some(count), now);
     }
 
     fn check_traffic(&mut self, at: usize) {

@@ -1,8 +1,8 @@
 //! Stand-ins for QUIC and the data plane. They send on the paths that the engines select, so a connection through a NAT
-//! or through relays works only if the real one would. Bandwidth is unlimited.
+//! or through relays works only if the real one would. Only [`super::underlay::Line`]s limit the bandwidth.
 
 use weft_gossip::{DialError, Retry};
-use weft_path::{Arrival, Path};
+use weft_path::{Arrival, Local, Path};
 
 use super::simulator::{Arriving, Report};
 use super::underlay::host_at;
@@ -16,9 +16,15 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(2500);
 /// The length of a full packet, in bytes.
 const PACKET: usize = 1400;
 
+/// The length of a probe without headers, that of QUIC's headers or of an acknowledgement, and that of a dial's first datagrams.
+const PROBE: usize = 41;
+const QUIC: usize = 40;
+const HELLO: usize = 2400;
+
 /// One end of a control connection.
 pub(super) struct Connection {
     far: usize,
+    name: PeerName,
     /// The address of the other end when the connection began.
     remote: SocketAddr,
     /// The time at which the last frame arrives at the other end.
@@ -27,6 +33,8 @@ pub(super) struct Connection {
     heard: Time,
     /// The frames that wait for a working path.
     unsent: Vec<Frame>,
+    /// Whether the engine knows that they wait.
+    is_stalled: bool,
 }
 
 /// An event on a control connection.
@@ -57,6 +65,9 @@ pub(super) struct Dial {
 pub(super) struct Probe {
     from: usize,
     via: Arrival,
+    /// The hosts on its way, from the receiver to the sender, and its length there.
+    way: Vec<usize>,
+    len: usize,
     hops: u32,
     token: u32,
     kind: ProbeKind,
@@ -66,14 +77,13 @@ impl LargeMesh {
     /// Sends a packet on a path. Returns the number of its hops if it can get through.
     pub(super) fn travel(&mut self, from: usize, to: usize, path: &Path) -> Option<u32> {
         match path {
-            Path::Direct(address) => {
-                let passes = self.underlay.passes(from, *address, self.now);
-                (passes && host_at(*address) == to && self.hosts[to].is_alive).then_some(1)
+            Path::Direct(pair) => {
+                let passes = self.underlay.passes(from, *pair, self.now);
+                (passes && host_at(pair.remote) == to && self.hosts[to].is_alive).then_some(1)
             }
             Path::Tunnel => {
-                let address =
-                    self.hosts[from].engine.mesh.paths().get(self.name(to))?.direct_address()?;
-                self.travel(from, to, &Path::Direct(address))
+                let pair = self.hosts[from].engine.mesh.paths().get(self.name(to))?.pair()?;
+                self.travel(from, to, &Path::Direct(pair))
             }
             Path::Relay(route) => {
                 let relays = [&route.first].into_iter().chain(&route.then).map(|it| self.names[it]);
@@ -91,6 +101,13 @@ impl LargeMesh {
         }
     }
 
+    /// Returns the hosts on a path, in order.
+    fn way(&self, from: usize, to: usize, path: &Path) -> Vec<usize> {
+        let Path::Relay(route) = path else { return vec![from, to] };
+        let relays = [&route.first].into_iter().chain(&route.then).map(|it| self.names[it]);
+        [from].into_iter().chain(relays).chain([to]).collect()
+    }
+
     /// Returns the path that a host has selected for packets to another.
     pub(super) fn selected(&self, from: usize, to: usize) -> Option<Path> {
         Some(self.hosts[from].engine.mesh.paths().selected(self.name(to))?.0.clone())
@@ -106,7 +123,7 @@ impl LargeMesh {
     ) -> Option<u32> {
         match path {
             Some(path @ (Path::Direct(_) | Path::Tunnel)) => self.travel(from, to, &path),
-            None if !is_virtual(&remote) => self.travel(from, to, &Path::Direct(remote)),
+            None if !is_virtual(&remote) => self.travel(from, to, &Path::Direct(remote.into())),
             _ => {
                 let routes = self.hosts[from].engine.mesh.paths().relays();
                 let routes: Vec<_> = routes.filter(|(peer, _)| *peer == self.name(to)).collect();
@@ -134,20 +151,24 @@ impl LargeMesh {
                 self.send(at, link, Frame::Closed(Some(code)));
                 self.hosts[at].connections.remove(&link);
             }
-            Output::Dial(endpoint) => self.dial(at, endpoint),
+            Output::Dial(endpoint) | Output::DialFromFreshPort(endpoint) => self.dial(at, endpoint),
             Output::Probe { peer, path, token, kind } => {
                 let to = self.names[&peer];
                 self.hosts[at].probes += 1;
                 let hops = self.travel(at, to, &path);
+                let (mut way, len) = (self.way(at, to, &path), PROBE + path.header_len());
+                let long = if let ProbeKind::Mtu(long) = kind { long } else { len };
+                let Some(waited) = self.underlay.carry(&way, long, self.now) else { return };
                 let Some(hops) = hops.filter(|hops| !self.underlay.loses(*hops)) else { return };
+                way.reverse();
                 let via = match path {
-                    Path::Direct(_) => Arrival::Direct(self.underlay.seen(at, to)),
+                    Path::Direct(pair) => Arrival::Direct(self.underlay.reversed(at, pair)),
                     Path::Relay(_) => Arrival::Relay,
                     Path::Tunnel => Arrival::Tunnel,
                     Path::Kernel(path) => Arrival::Kernel(path),
                 };
-                let probe = Probe { from: at, via, hops, token, kind };
-                self.push(to, self.underlay.latency * hops, Arriving::Probe(probe));
+                let probe = Probe { from: at, via, way, len, hops, token, kind };
+                self.push(to, waited + self.underlay.latency * hops, Arriving::Probe(probe));
             }
             _ => {}
         }
@@ -155,7 +176,7 @@ impl LargeMesh {
 
     /// Replies to a probe after a delay, on the path by which it came.
     pub(super) fn answer_probe(&mut self, at: usize, probe: &Probe, delay: Duration) {
-        let &Probe { from, via, hops, token, kind } = probe;
+        let &Probe { from, via, ref way, len, hops, token, kind } = probe;
         if self.hosts[at].engine.mesh.link_to(self.name(from)).is_none() {
             return;
         }
@@ -165,9 +186,12 @@ impl LargeMesh {
             Arrival::Direct(source) => self.underlay.passes(at, source, self.now),
             _ => true,
         };
-        if passes && !self.underlay.loses(hops) {
+        if let Some(waited) = self.underlay.carry(way, len, self.now)
+            && passes
+            && !self.underlay.loses(hops)
+        {
             let reply = Arriving::Report(Report::Reply(self.name(at), token));
-            self.push(from, delay + self.underlay.latency * hops, reply);
+            self.push(from, delay + waited + self.underlay.latency * hops, reply);
         }
     }
 
@@ -181,11 +205,17 @@ impl LargeMesh {
 
     fn flush(&mut self, at: usize, link: LinkId) {
         let Some(hops) = self.travel_link(at, link) else { return };
-        let one_way = self.underlay.latency * hops;
+        let (one_way, far) = (self.underlay.latency * hops, self.connection(at, link).far);
+        let path = self.selected(at, far).unwrap_or(Path::Direct(address(far).into()));
+        let way = self.way(at, far, &path);
+        self.connection(at, link).is_stalled = false;
         for frame in std::mem::take(&mut self.connection(at, link).unsent) {
-            let mut packets =
-                if let Frame::Gossip(bytes) = &frame { bytes.len().div_ceil(PACKET) } else { 1 };
-            let mut time = self.now + one_way;
+            let len = if let Frame::Gossip(bytes) = &frame { bytes.len() } else { 1 };
+            let mut packets = len.div_ceil(PACKET);
+            let len = len + (packets + 1) * (QUIC + path.header_len());
+            let tries =
+                (1..=8).find_map(|tries| Some(tries * self.underlay.carry(&way, len, self.now)?));
+            let mut time = self.now + one_way + tries.unwrap_or(TIMEOUT);
             // QUIC sends lost packets again after about one and a half round trips. Later frames wait for them.
             while packets > 0 {
                 packets = (0..packets).filter(|_| self.underlay.loses(hops)).count();
@@ -202,10 +232,21 @@ impl LargeMesh {
         self.hosts[at].connections.get_mut(&link).unwrap()
     }
 
-    /// Sends waiting frames, and ends the connections whose other end is gone or silent.
+    /// Sends waiting frames, and ends the connections whose other end is gone or silent. Idle ones send nothing.
     pub(super) fn check_connections(&mut self, at: usize) {
         let now = self.now;
-        let all = self.hosts[at].connections.iter();
+        let SimulatedNode { engine, connections, .. } = &mut self.hosts[at];
+        let has_path = |it: &Connection| engine.mesh.paths().is_established(it.name);
+        connections
+            .values_mut()
+            .filter(|it| has_path(it) && it.unsent.is_empty())
+            .for_each(|it| it.heard = now);
+        for (link, connection) in connections.iter_mut().filter(|(_, it)| !it.unsent.is_empty()) {
+            if !std::mem::replace(&mut connection.is_stalled, true) {
+                engine.mesh.handle_stalled(*link, now);
+            }
+        }
+        let all = connections.iter();
         let due =
             all.filter(|(_, it)| now.since(it.heard) >= CHECK_INTERVAL || !it.unsent.is_empty());
         for (link, far, heard) in
@@ -293,8 +334,10 @@ impl LargeMesh {
             );
         }
         let hops = self.travel_control(from, to, remote, None);
-        if let Some(hops) = hops.filter(|hops| !self.underlay.loses(*hops)) {
-            self.push(to, self.underlay.latency * hops, Arriving::Call(dial.clone()));
+        if let Some(queued) = self.underlay.carry(&[from, to], HELLO, self.now)
+            && let Some(hops) = hops.filter(|hops| !self.underlay.loses(*hops))
+        {
+            self.push(to, queued + self.underlay.latency * hops, Arriving::Call(dial.clone()));
         }
         self.push(
             from,
@@ -309,7 +352,7 @@ impl LargeMesh {
         if self.hosts[at].connections.contains_key(&link) {
             return;
         }
-        let mut source = self.underlay.seen(from, at);
+        let mut source = self.underlay.seen(from, at, Local::Routed);
         if is_virtual(&dial.remote) {
             source = virtual_address(&caller);
             self.command(at, |engine, now| engine.mesh.handle_caller(caller, now));
@@ -328,18 +371,27 @@ impl LargeMesh {
         let one_way = self.underlay.latency * hops;
         for (end, far, remote, dialled, trips) in ends {
             let last = self.now + 3 * one_way;
-            let connection = Connection { far, remote, last, heard: last, unsent: Vec::new() };
+            let connection = Connection {
+                far,
+                name: self.name(far),
+                remote,
+                last,
+                heard: last,
+                unsent: Vec::new(),
+                is_stalled: false,
+            };
             self.hosts[end].connections.insert(link, connection);
             let info = LinkInfo {
                 id: link,
                 peer: self.name(far),
                 address: remote,
+                local: Local::Routed,
                 dialled,
                 boot_id: self.hosts[far].boot_id,
                 dial_number: link,
                 suite: weft_crypto::Suite::ChaCha20Poly1305,
                 levels: weft_gossip::Levels::default(),
-                settings: SharedSettings::default(),
+                settings: SharedSettings { knows_uplinks: true, ..SharedSettings::default() },
                 credentials: rights::credentials(self.name(far)),
                 carries_packets: true,
             };

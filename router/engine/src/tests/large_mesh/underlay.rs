@@ -1,10 +1,11 @@
-//! The simulated network between the hosts: latency, loss, sites and NATs.
+//! The simulated network between the hosts: latency, loss, sites, NATs, and uplinks with a rate and a queue.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use weft_gossip::Time;
+use weft_path::{Local, Pair};
 
 /// The time for which a NAT lets replies in.
 const MAPPING_TIME: Duration = Duration::from_secs(30);
@@ -25,6 +26,43 @@ pub(super) struct Place {
     pub(super) site: usize,
     pub(super) is_gateway: bool,
     pub(super) nat: Option<Nat>,
+    /// The numbers of the uplinks that work, the preferred one first. If there are none, the host has only uplink 0.
+    pub(super) uplinks: &'static [u8],
+}
+
+impl Place {
+    fn preferred(&self) -> u8 {
+        self.uplinks.first().copied().unwrap_or(0)
+    }
+
+    fn has(&self, uplink: u8) -> bool {
+        self.preferred() == uplink || self.uplinks.contains(&uplink)
+    }
+}
+
+/// A slow line from a host, with a queue that drops what exceeds it.
+#[derive(Debug)]
+pub(super) struct Line {
+    /// The bytes per second that it carries, and those that Pods send.
+    rate: u32,
+    load: u32,
+    limit: Duration,
+    /// The time that a packet would have waited at the last update.
+    backlog: Duration,
+    updated: Time,
+}
+
+impl Line {
+    pub(super) fn new(rate: u32, limit: Duration, now: Time) -> Self {
+        Self { rate, load: 0, limit, backlog: Duration::ZERO, updated: now }
+    }
+
+    fn update(&mut self, now: Time) {
+        let passed = now.since(self.updated);
+        self.backlog =
+            (self.backlog + passed * self.load / self.rate).saturating_sub(passed).min(self.limit);
+        self.updated = self.updated.max(now);
+    }
 }
 
 pub(super) struct Underlay {
@@ -33,15 +71,28 @@ pub(super) struct Underlay {
     /// The probability that a packet is lost.
     pub(super) loss: f64,
     pub(super) places: Vec<Place>,
-    /// The time of the last packet from each host behind a NAT to each address.
-    mappings: BTreeMap<(usize, SocketAddr), Time>,
+    pub(super) lines: BTreeMap<usize, Line>,
+    /// The bytes that each host has sent and received, with the headers from IP on.
+    pub(super) bytes: Vec<usize>,
+    /// The time of the last packet from each address behind a NAT to each address.
+    mappings: BTreeMap<(IpAddr, SocketAddr), Time>,
     random: u64,
 }
 
 /// Returns the address at which a host listens.
 pub(super) fn address(host: usize) -> SocketAddr {
+    address_on(host, 0)
+}
+
+/// Returns the address of a host on one of its uplinks.
+pub(super) fn address_on(host: usize, uplink: u8) -> SocketAddr {
     let [.., high, low] = host.to_be_bytes();
-    SocketAddr::from(([10, 0, high, low], 6783))
+    SocketAddr::from(([10, uplink, high, low], 6783))
+}
+
+fn uplink_of(ip: IpAddr) -> u8 {
+    let IpAddr::V4(ip) = ip else { panic!("no host has {ip}") };
+    ip.octets()[1]
 }
 
 /// Returns the host with an address.
@@ -54,7 +105,15 @@ impl Underlay {
     /// Creates a network with the latency and loss that `docs/dev/performance.md` describes.
     pub(super) fn new(seed: u64) -> Self {
         let latency = Duration::from_millis(50);
-        Self { latency, loss: 0.01, places: Vec::new(), mappings: BTreeMap::new(), random: seed }
+        Self {
+            latency,
+            loss: 0.01,
+            places: Vec::new(),
+            lines: BTreeMap::new(),
+            bytes: Vec::new(),
+            mappings: BTreeMap::new(),
+            random: seed,
+        }
     }
 
     /// Returns a random number from 0 to 1 (SplitMix64).
@@ -70,25 +129,69 @@ impl Underlay {
         (0..hops).any(|_| self.chance() < self.loss)
     }
 
-    /// Returns the address at which `viewer` sees a host.
-    pub(super) fn seen(&self, host: usize, viewer: usize) -> SocketAddr {
-        let mut seen = address(host);
-        if self.places[host].nat == Some(Nat::Symmetric) {
+    /// Sets the bytes per second that the Pods of a host send into its line. They begin with a burst that fills half of the queue.
+    pub(super) fn set_load(&mut self, host: usize, load: u32, now: Time) {
+        let line = self.lines.get_mut(&host).unwrap();
+        line.update(now);
+        line.load = load;
+        line.backlog = line.backlog.max(line.limit / 2 * u32::from(load > 0));
+    }
+
+    /// Counts a packet on its way along these hosts. Returns the time that it waits in the first one's line, unless it is dropped.
+    pub(super) fn carry(&mut self, hosts: &[usize], len: usize, now: Time) -> Option<Duration> {
+        hosts.windows(2).flatten().for_each(|host| self.bytes[*host] += len);
+        let Some(line) = self.lines.get_mut(&hosts[0]) else { return Some(Duration::ZERO) };
+        line.update(now);
+        let (is_full, excess) =
+            (line.backlog >= line.limit, 1.0 - f64::from(line.rate) / f64::from(line.load.max(1)));
+        line.backlog += Duration::from_secs(len as u64) / line.rate;
+        let waited = line.backlog;
+        (!is_full || excess > 0.0 && self.chance() > excess).then_some(waited)
+    }
+
+    /// Returns the address at which `viewer` sees the packets from one end of a host.
+    pub(super) fn seen(&self, host: usize, viewer: usize, local: Local) -> SocketAddr {
+        let place = self.places[host];
+        let mut seen = address_on(
+            host,
+            if let Local::Fixed { address, .. } = local {
+                uplink_of(address)
+            } else {
+                place.preferred()
+            },
+        );
+        if place.nat == Some(Nat::Symmetric) {
             seen.set_port(10_000 + u16::try_from(viewer).unwrap());
         }
         seen
     }
 
-    /// Sends a packet. Returns whether firewalls and NATs let it through.
-    pub(super) fn passes(&mut self, from: usize, destination: SocketAddr, now: Time) -> bool {
-        let to = host_at(destination);
+    /// Returns a pair as the host at its remote end sees it.
+    pub(super) fn reversed(&self, from: usize, pair: Pair) -> Pair {
+        let (to, address) = (host_at(pair.remote), pair.remote.ip());
+        let is_routed = uplink_of(address) == self.places[to].preferred();
+        let local = if is_routed {
+            Local::Routed
+        } else {
+            Local::Fixed { address, interface: u32::from(uplink_of(address)) + 1 }
+        };
+        Pair { remote: self.seen(from, to, pair.local), local }
+    }
+
+    /// Sends a packet. Returns whether firewalls and NATs let it through. No router holds a wrong state, so the fresh port is left out.
+    pub(super) fn passes(&mut self, from: usize, pair: Pair, now: Time) -> bool {
+        let (to, back) = (host_at(pair.remote), self.reversed(from, pair));
         let (here, there) = (self.places[from], self.places[to]);
-        if here.nat.is_some() {
-            self.mappings.insert((from, destination), now);
+        if pair.local == Local::FreshPort || !here.has(uplink_of(back.remote.ip())) {
+            return false;
         }
-        let mapping = self.mappings.get(&(to, self.seen(from, to)));
+        if here.nat.is_some() {
+            self.mappings.insert((back.remote.ip(), pair.remote), now);
+        }
+        let mapping = self.mappings.get(&(pair.remote.ip(), back.remote));
         (here.site == there.site || here.is_gateway && there.is_gateway)
-            && destination == self.seen(to, from)
+            && there.has(uplink_of(pair.remote.ip()))
+            && pair.remote == self.seen(to, from, back.local)
             && (there.nat.is_none() || mapping.is_some_and(|at| now.since(*at) < MAPPING_TIME))
     }
 }

@@ -1,0 +1,58 @@
+//! What nodes announce about their place on the underlay.
+
+use std::net::SocketAddr;
+
+use bincode::{Decode, Encode};
+use weft_crypto::PeerName;
+
+use super::{Node, decoded::read};
+use crate::{
+    Event, Time, codec,
+    limits::MAX_CANDIDATES,
+    membership::is_dialable,
+    record::{Key, Kind, Record},
+};
+
+/// The value of a record of [`Kind::UPLINK`].
+#[derive(Debug, Default, Encode, Decode)]
+pub(super) struct Uplink {
+    addresses: Vec<SocketAddr>,
+    is_metered: bool,
+}
+
+impl Node {
+    /// Announces the addresses at which this node listens, the most useful first, and whether each byte costs money.
+    pub fn set_uplink(&mut self, mut addresses: Vec<SocketAddr>, is_metered: bool, now: Time) {
+        addresses.truncate(MAX_CANDIDATES);
+        let has_news = is_metered || !addresses.is_empty();
+        let value = has_news.then(|| codec::encode(&Uplink { addresses, is_metered }));
+        self.stage_if_new(Key::of(Kind::UPLINK), value);
+        self.settle(now);
+    }
+
+    /// Returns the addresses that a node has announced. They change with [`Event::UplinksChanged`].
+    pub fn announced_addresses(&self, node: PeerName) -> &[SocketAddr] {
+        self.decoded.uplinks.get(&node).map_or(&[], |uplink| &uplink.addresses)
+    }
+
+    /// Returns whether a node has announced that its uplink is metered.
+    pub fn is_metered(&self, node: PeerName) -> bool {
+        self.decoded.uplinks.get(&node).is_some_and(|uplink| uplink.is_metered)
+    }
+
+    /// Applies a record of [`Kind::UPLINK`].
+    pub(super) fn apply_uplink(&mut self, record: &Record) -> Result<(), String> {
+        self.decoded.uplinks.remove(&record.origin());
+        self.events.push_back(Event::UplinksChanged);
+        if let Some(mut uplink) = read::<Uplink>(record)? {
+            if uplink.addresses.len() > MAX_CANDIDATES {
+                return Err("too many addresses".into());
+            }
+            uplink.addresses.retain(|address| {
+                is_dialable(address) && !address.ip().to_canonical().is_loopback()
+            });
+            self.decoded.uplinks.insert(record.origin(), uplink);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,114 @@
+//! Sends single packets, outside of the workers' batches: probes, replies and rare kinds of paths.
+
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+
+use weft_crypto::PeerName;
+use weft_netio::batch::{LocalEnd, send_one};
+use weft_netio::tap::VNET_HEADER_LEN;
+use weft_path::{KernelPath, Local, Pair, Path, ProbeKind};
+
+use super::{Shared, errors, payload, relay};
+use crate::{DropReason, PeerPath, Tables, kernel_probe};
+
+/// Sends datagrams of control connections from the local end of a path. Works as long as the data plane runs.
+#[derive(Clone, Debug)]
+pub struct PairSender(pub(super) Weak<Shared>);
+
+impl PairSender {
+    /// Sends a datagram. `control` is the socket for the node's usual port. A datagram that cannot be sent is lost.
+    pub fn send(&self, control: &UdpSocket, pair: &Pair, datagram: &[u8]) {
+        if let Some(shared) = self.0.upgrade() {
+            let _ = shared.send_from(control, datagram, pair);
+        }
+    }
+
+    /// Replaces the socket for [`Local::FreshPort`].
+    pub fn set_fresh_port(&self, socket: UdpSocket) {
+        if let Some(shared) = self.0.upgrade() {
+            shared.fresh_port.store(Some(Arc::new(socket)));
+        }
+    }
+}
+
+/// Returns the address and interface that a pair prescribes.
+pub(super) fn source_of(pair: &Pair) -> Option<LocalEnd> {
+    let Local::Fixed { address, interface } = pair.local else { return None };
+    Some(LocalEnd { address, interface })
+}
+
+/// Returns the pair on which a datagram has arrived. A reply leaves by the same interface only if that has a default route.
+pub(super) fn arrival(from: SocketAddr, to: Option<LocalEnd>, tables: &Tables) -> Pair {
+    let local = to.map_or(Local::Routed, |LocalEnd { address, interface }| Local::Fixed {
+        address,
+        interface: if tables.is_one_of_several_uplinks(interface) { interface } else { 0 },
+    });
+    Pair { remote: from, local }
+}
+
+impl Shared {
+    pub(super) fn probe(
+        &self,
+        tables: &Tables,
+        peer: &PeerPath,
+        path: &Path,
+        token: u32,
+        kind: ProbeKind,
+    ) -> Result<(), DropReason> {
+        let probe = payload::Probe::request(token, peer.sealer.used());
+        let mut packet = match kind {
+            ProbeKind::Normal => probe.packet(payload::Kind::ProbeRequest).to_vec(),
+            ProbeKind::Urgent => probe.packet(payload::Kind::UrgentRequest).to_vec(),
+            ProbeKind::Chosen => probe.packet(payload::Kind::ChosenRequest).to_vec(),
+            ProbeKind::Mtu(len) => probe.mtu_packet(len),
+        };
+        peer.sealer.seal_upkeep(&mut packet).map_err(errors::seal_error_reason)?;
+        self.upkeep.add_sent(packet.len() + path.header_len());
+        self.send(tables, &peer.name, path, &packet)
+    }
+
+    /// Sends a sealed packet to a peer along `path`.
+    pub(super) fn send(
+        &self,
+        tables: &Tables,
+        to: &PeerName,
+        path: &Path,
+        packet: &[u8],
+    ) -> Result<(), DropReason> {
+        match path {
+            Path::Direct(pair) => self.send_from(&self.queue_pair.socket, packet, pair),
+            Path::Relay(route) => {
+                self.send_relayed(tables, &route.first, relay::header(tables, to, route), packet)
+            }
+            Path::Tunnel => tables.tunnel_to(to).ok_or(DropReason::TunnelFull)?.send(packet),
+            Path::Kernel(path) => self.send_to_bridge(tables, to, *path, packet),
+        }
+    }
+
+    /// Writes a frame with a sealed packet to the bridge, which passes it to a kernel path.
+    fn send_to_bridge(
+        &self,
+        tables: &Tables,
+        to: &PeerName,
+        path: KernelPath,
+        packet: &[u8],
+    ) -> Result<(), DropReason> {
+        let from = tables.data_plane_mac().ok_or(DropReason::NoRoute)?;
+        let frame = kernel_probe::frame(path, from, to, tables.ranges(), packet)
+            .ok_or(DropReason::NoRoute)?;
+        let frame = [&[0; VNET_HEADER_LEN][..], &frame].concat();
+        self.kernel_probes.fetch_add(1, Ordering::Relaxed);
+        self.queue_pair.tap.send(&frame).map(|_| ()).map_err(|_| DropReason::TapFailed)
+    }
+
+    fn send_from(&self, usual: &UdpSocket, packet: &[u8], pair: &Pair) -> Result<(), DropReason> {
+        let fresh = self.fresh_port.load();
+        let socket = match pair.local {
+            Local::FreshPort => fresh.as_deref().ok_or(DropReason::SendFailed)?,
+            Local::Routed | Local::Fixed { .. } => usual,
+        };
+        let sent = send_one(socket, self.local, packet, pair.remote, source_of(pair));
+        sent.map_err(|error| errors::send_error_reason(&error))
+    }
+}

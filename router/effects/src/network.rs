@@ -1,0 +1,50 @@
+//! The host's place on the underlay.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
+/// The host's addresses and uplinks.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HostNetwork {
+    /// All addresses, except link-local ones.
+    pub addresses: BTreeSet<IpAddr>,
+    /// The addresses at which other hosts may reach this one, with their prefixes. Those of uplinks come first. Those of the mesh
+    /// and of container bridges are left out.
+    pub useful: Vec<IpNet>,
+    /// The indices of the interfaces with a default route, the preferred one first.
+    pub uplinks: Vec<u32>,
+    /// The indices of the interfaces that lead into the mesh: the bridge, and tunnels with an end in the mesh.
+    pub inside: BTreeSet<u32>,
+    /// The names of the interfaces with an address.
+    pub names: BTreeMap<u32, String>,
+}
+
+impl HostNetwork {
+    /// Returns whether the host has an address.
+    pub fn has_address(&self, ip: IpAddr) -> bool {
+        self.addresses.contains(&ip)
+    }
+
+    /// Returns whether an address is in one of the host's own networks.
+    pub fn is_on_link(&self, ip: IpAddr) -> bool {
+        self.useful.iter().any(|net| net.contains(&ip))
+    }
+
+    /// Returns whether the host has a useful IPv4 address.
+    pub fn has_ipv4(&self) -> bool {
+        self.useful.iter().any(|net| net.addr().is_ipv4())
+    }
+}
+
+/// The way on which the host routes packets to an address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Egress {
+    /// Their source address.
+    pub source: IpAddr,
+    /// The index of the interface.
+    pub interface: u32,
+    /// Whether they would travel through the mesh.
+    pub is_inside: bool,
+}

@@ -1,0 +1,216 @@
+//! Moves the direct path to other addresses.
+//!
+//! A peer may be reachable at another address: it sent a packet from there because it moved or its NAT assigned a new port, or
+//! other nodes report the address ([`super::super::punch`]). This node may have a better end too ([`super::super::own_end`]). Such
+//! a pair is a *candidate path* until it is validated (RFC 9000, section 8.2): only the peer can reply to its probes. There is one
+//! at a time.
+//!
+//! It replaces the direct path if it gets replies while the direct path gets none, or if one of the two nodes has chosen it. An
+//! attacker who forwards ordinary packets of the peer from another address can therefore only cause a few probes (RFC 9000,
+//! section 9.3.1). Replayed packets are rejected before they reach this code.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use weft_effects::network::{Egress, HostNetwork};
+use weft_gossip::Time;
+use weft_path::{Arrival, Local, Pair, Path};
+
+use super::PeerPaths;
+use crate::mesh::paths::PathEvent;
+use crate::mesh::paths::monitor::Suspicion;
+use crate::mesh::paths::own_end::Rerouting;
+use crate::mesh::paths::path::{MonitoredPath, Origin, Validation};
+use crate::mesh::paths::punch::Punch;
+use crate::output::Output;
+
+/// The time in which a candidate path must be validated. It is longer than the time until a failed direct path is
+/// recognised as dead.
+const VALIDATION_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The time for which a pair is ignored after its validation ended while the direct path still worked. A peer with
+/// two addresses may send from one of them and be reachable at the other.
+const IGNORE_TIME: Duration = Duration::from_secs(60);
+
+impl PeerPaths {
+    /// Returns the interface by which the direct path leaves, if it works.
+    pub(crate) fn interface(&self) -> Option<u32> {
+        self.live_address().and_then(|_| self.own_end.interface(&self.pair()?))
+    }
+
+    fn direct_mut(&mut self) -> Option<&mut MonitoredPath> {
+        self.paths.iter_mut().find(|path| matches!(path.path, Path::Direct(_)))
+    }
+
+    /// Handles an authentic packet between these addresses. Somebody else may have forwarded it, so a new pair is only
+    /// validated. `is_chosen` is whether the packet asks for this pair.
+    pub(in crate::mesh::paths) fn handle_source(&mut self, pair: Pair, is_chosen: bool, now: Time) {
+        let carries = |path: &MonitoredPath| path.carries(Arrival::Direct(pair));
+        if self.direct().is_some_and(carries) {
+            return;
+        }
+        let origin = if is_chosen { Origin::Peer } else { Origin::Packet };
+        let is_taken = match &mut self.candidate {
+            Some(known) if carries(known) => {
+                known.validation.iter_mut().filter(|_| is_chosen).for_each(|it| it.origin = origin);
+                true
+            }
+            Some(other) => {
+                !is_chosen && other.validation.is_some_and(|it| it.origin >= Origin::Packet)
+            }
+            None => false,
+        };
+        let is_ignored =
+            !is_chosen && self.ignored.is_some_and(|(other, until)| other == pair && until > now);
+        if !is_taken && !is_ignored {
+            // If the peer has moved, the old path must be recognised as dead quickly.
+            self.direct_mut()
+                .into_iter()
+                .for_each(|it| it.monitor.handle_suspicion(Suspicion::Hint, now));
+            self.validate(pair, origin, now);
+        }
+        self.update(now);
+    }
+
+    /// Handles the present route to the peer's address. Returns whether anything has changed.
+    pub(in crate::mesh::paths) fn handle_egress(
+        &mut self,
+        egress: Option<Egress>,
+        host: &HostNetwork,
+        now: Time,
+    ) -> bool {
+        let Some(pair) = self.pair() else { return false };
+        match self.own_end.handle_egress(&pair, egress, host, now) {
+            Rerouting::Unchanged => return false,
+            Rerouting::Continue(local) => self.set_own_end(local, now),
+            Rerouting::Loop => {
+                self.paths.retain(|path| !matches!(path.path, Path::Direct(_)));
+                self.events.push(PathEvent::Loop(pair.remote));
+            }
+        }
+        self.update(now);
+        true
+    }
+
+    /// Changes this node's end of the direct path without a validation, and checks the path.
+    fn set_own_end(&mut self, local: Local, now: Time) {
+        let may_tell = self.knows_uplinks;
+        let Some(MonitoredPath { path: Path::Direct(pair), monitor, .. }) = self.direct_mut()
+        else {
+            return;
+        };
+        pair.local = local;
+        if may_tell && !matches!(local, Local::Fixed { .. }) && monitor.is_alive() {
+            monitor.tell_choice(now);
+        }
+        monitor.check(now);
+        self.events.push(PathEvent::TablesChanged);
+    }
+
+    /// Tries another end of this node if that is due.
+    pub(super) fn try_own_end(&mut self, now: Time) {
+        if self.own_end.must_leave(now) {
+            self.set_own_end(Local::Routed, now);
+        }
+        let (pair, is_silent) =
+            (self.pair(), self.direct().is_some_and(|it| it.monitor.is_silent()));
+        // The port of VXLAN follows from the one at which the peer sees this node.
+        let is_free = |pair: &Pair| pair.local != Local::Routed || self.trusted_address().is_none();
+        let path = pair.filter(is_free).map(|pair| (pair.local, is_silent));
+        let Some((local, pair)) = self.own_end.poll_attempt(path, now).zip(pair) else { return };
+        if is_silent && (local == Local::FreshPort || pair.local == Local::FreshPort) {
+            self.events.push(PathEvent::NeedsFreshPort);
+        }
+        if self.own_end.is_leaving() {
+            // A NAT in front of the peer does not know the new uplink yet.
+            self.events.push(PathEvent::Output(Output::Punch { link: self.link }));
+        }
+        let is_reported =
+            |path: &MonitoredPath| path.validation.is_some_and(|it| it.origin == Origin::Report);
+        if self.candidate.as_ref().is_none_or(|it| !is_silent && is_reported(it)) {
+            self.validate(
+                Pair { local, ..pair },
+                if is_silent { Origin::Report } else { Origin::Own },
+                now,
+            );
+        }
+    }
+
+    /// Continues hole punching if the peer has no direct path. `addresses` returns those that other nodes report, and
+    /// `requested` is whether the peer has asked this node to join a round. Returns the request to the peer, if it must
+    /// join one.
+    pub(in crate::mesh::paths) fn punch(
+        &mut self,
+        addresses: impl FnOnce() -> BTreeSet<SocketAddr>,
+        requested: bool,
+        now: Time,
+    ) -> Option<Output> {
+        let is_needed = self.needs_discovery(now);
+        if !is_needed {
+            self.punch = Punch::default();
+        }
+        if !is_needed && !requested {
+            return None;
+        }
+        // The address of the direct path is probed anyway.
+        let direct = self.direct_address();
+        let others = addresses().into_iter().filter(|address| Some(*address) != direct);
+        let must_ask = self.punch.update(others.collect(), self.end, requested, self.used, now);
+        if self.candidate.is_none()
+            && let Some(address) = self.punch.next_address()
+        {
+            self.validate(address.into(), Origin::Report, now);
+        }
+        (must_ask && is_needed).then_some(Output::Punch { link: self.link })
+    }
+
+    /// Starts the validation of a candidate path. It replaces the current one.
+    fn validate(&mut self, pair: Pair, origin: Origin, now: Time) {
+        // The direct path needs longer to fail if its replies are late.
+        let late = self.direct().filter(|it| it.is_alive()).map(|it| 2 * it.monitor.reply_time());
+        let validation =
+            Some(Validation { until: now + VALIDATION_TIMEOUT + late.unwrap_or_default(), origin });
+        self.candidate =
+            Some(MonitoredPath { validation, ..self.new_path(Path::Direct(pair), now) });
+    }
+
+    /// Replaces the direct path by the candidate path if that is better. Ends a validation that has expired.
+    pub(super) fn finish_validation(&mut self, now: Time) {
+        let direct_works = self.direct().is_some_and(MonitoredPath::is_alive);
+        let Some(Validation { until, origin }) =
+            self.candidate.as_ref().and_then(|it| it.validation)
+        else {
+            return;
+        };
+        let is_better =
+            |path: &MonitoredPath| path.is_alive() && (!direct_works || origin > Origin::Packet);
+        let Some(mut candidate) = self.candidate.take_if(|path| until <= now || is_better(path))
+        else {
+            return;
+        };
+        let Path::Direct(pair) = candidate.path else { return };
+        if !is_better(&candidate) {
+            self.ignored = (direct_works && origin == Origin::Packet)
+                .then_some((pair, now + IGNORE_TIME))
+                .or(self.ignored);
+            return;
+        }
+        let before = self.pair();
+        let is_remapped =
+            |before: Pair| before.remote != pair.remote && before.remote.ip() == pair.remote.ip();
+        if origin == Origin::Packet && before.is_some_and(is_remapped) {
+            self.cadence.handle_new_mapping();
+        }
+        if self.knows_uplinks
+            && before.is_some_and(|before| before.remote == pair.remote)
+            && origin != Origin::Peer
+        {
+            candidate.monitor.tell_choice(now);
+        }
+        candidate.monitor.set_interval(self.cadence.interval(&candidate.path));
+        self.paths.retain(|path| !matches!(path.path, Path::Direct(_)));
+        self.paths.push(MonitoredPath { validation: None, ..candidate });
+        self.events.push(PathEvent::Moved { before: before.map(|it| it.remote), pair });
+    }
+}

@@ -1,0 +1,140 @@
+//! This node's place on the underlay: its addresses, its uplinks, and whether bytes cost money there.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+
+use weft_crypto::PeerName;
+use weft_effects::network::{Egress, HostNetwork};
+use weft_gossip::{Node, Time};
+use weft_path::{Metered, Path};
+
+use super::Mesh;
+
+/// The maximum number of addresses of a peer that are tried.
+const MAX_TRIED: usize = 10;
+
+/// The host's network, and what follows from it for the addresses of peers.
+#[derive(Debug, Default)]
+pub(super) struct Underlay {
+    pub(super) host: HostNetwork,
+    /// The first 96 bits of the IPv6 addresses at which a NAT64 offers the IPv4 Internet (RFC 6052).
+    nat64: Option<u128>,
+}
+
+impl Underlay {
+    /// Returns the addresses at which a peer may be reached: those at which others see it, and its own that lead there from here.
+    pub(super) fn addresses_of(
+        &self,
+        node: &Node,
+        us: PeerName,
+        peer: PeerName,
+    ) -> BTreeSet<SocketAddr> {
+        let mut all = node.topology().addresses_of(peer);
+        let shares_nat =
+            node.topology().sightings(us).any(|own| all.iter().any(|it| it.ip() == own.ip()));
+        // Many sites use the same private addresses.
+        let is_useful = |ip: IpAddr| {
+            !self.host.has_address(ip) && (shares_nat || is_public(ip) || self.host.is_on_link(ip))
+        };
+        all.extend(node.announced_addresses(peer).iter().filter(|it| is_useful(it.ip())));
+        all.into_iter().map(|address| self.translated(address)).take(MAX_TRIED).collect()
+    }
+
+    /// Returns the addresses at which a peer is dialled. A dial takes long, so the others are left to probes.
+    pub(super) fn dialled_addresses_of(&self, node: &Node, peer: PeerName) -> BTreeSet<SocketAddr> {
+        node.topology()
+            .addresses_of(peer)
+            .into_iter()
+            .map(|address| self.translated(address))
+            .collect()
+    }
+
+    fn translated(&self, address: SocketAddr) -> SocketAddr {
+        match (address.ip(), self.nat64) {
+            (IpAddr::V4(ip), Some(prefix)) if !self.host.has_ipv4() => {
+                (Ipv6Addr::from_bits(prefix | u128::from(ip.to_bits())), address.port()).into()
+            }
+            _ => address,
+        }
+    }
+
+    /// Learns the prefix of a NAT64, if a peer replies at an IPv6 address that ends with one of its IPv4 addresses.
+    pub(super) fn learn_nat64(&mut self, node: &Node, peer: PeerName, address: SocketAddr) {
+        let IpAddr::V6(ip) = address.ip() else { return };
+        let [.., a, b, c, d] = ip.octets();
+        let announced = node.announced_addresses(peer).iter().copied();
+        if announced
+            .chain(node.topology().sightings(peer))
+            .any(|it| it.ip() == IpAddr::from([a, b, c, d]))
+        {
+            self.nat64 = Some(ip.to_bits() >> 32 << 32);
+        }
+    }
+}
+
+/// Returns whether an address means the same host everywhere.
+fn is_public(ip: IpAddr) -> bool {
+    match ip {
+        // The second range is that of carriers' NATs (RFC 6598).
+        IpAddr::V4(ip) => {
+            !(ip.is_private() || ip.is_link_local() || ip.to_bits() >> 22 == 0x6440_0000 >> 22)
+        }
+        IpAddr::V6(ip) => !(ip.is_unique_local() || ip.is_unicast_link_local()),
+    }
+}
+
+impl Mesh {
+    /// Handles the host's addresses and uplinks. Call [`Mesh::follow_routes`] afterwards.
+    pub fn handle_network(&mut self, host: HostNetwork) {
+        self.paths.underlay.host = host;
+        self.tables_changed = true;
+    }
+
+    /// Returns the host's addresses and uplinks.
+    pub fn network(&self) -> &HostNetwork {
+        &self.paths.underlay.host
+    }
+
+    /// Adapts the direct paths to the host's routes, and announces this node's addresses. Call this after each change of the paths
+    /// or the routes.
+    pub fn follow_routes(
+        &mut self,
+        mut egress: impl FnMut(IpAddr, &HostNetwork) -> Option<Egress>,
+        now: Time,
+    ) {
+        self.paths.follow_routes(&mut egress, now);
+        let is_metered = match &self.settings.metered {
+            Metered::Never => false,
+            Metered::Always => true,
+            Metered::On(names) => self.uplinks().iter().any(|name| names.contains(name)),
+        };
+        let addresses =
+            self.network().useful.iter().map(|net| (net.addr(), self.settings.port).into());
+        self.node.set_uplink(addresses.collect(), is_metered, now);
+    }
+
+    /// Returns the interfaces that carry packets to peers outside of the host's own networks. Without such peers, it is the one
+    /// with the best default route.
+    pub fn uplinks(&self) -> Vec<String> {
+        let distant = self.peers.iter().filter(|(peer, _)| self.uses_uplink(*peer));
+        let mut used: BTreeSet<u32> =
+            distant.filter_map(|(peer, _)| self.paths.get(peer)?.interface()).collect();
+        used.extend(self.network().uplinks.first().filter(|_| used.is_empty()));
+        used.iter().filter_map(|index| self.network().names.get(index).cloned()).collect()
+    }
+
+    /// Returns whether packets to a peer pass a router.
+    pub fn uses_uplink(&self, peer: PeerName) -> bool {
+        let first = match self.paths.selected(peer) {
+            Some((Path::Relay(route), _)) => route.first,
+            _ => peer,
+        };
+        let address = self.paths.get(first).and_then(|paths| paths.direct_address());
+        address.is_none_or(|address| !self.network().is_on_link(address.ip()))
+    }
+
+    /// Returns whether this node's uplink is metered.
+    pub fn is_metered(&self) -> bool {
+        self.node.is_metered(self.settings.name)
+    }
+}

@@ -1,0 +1,266 @@
+//! Watches the host's addresses and uplinks, and tells on which way it routes packets to an address.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+use ipnet::IpNet;
+use netlink_packet_route::RouteNetlinkMessage as Message;
+use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressScope};
+use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
+use netlink_packet_route::route::{
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteType,
+};
+use netlink_sys::{Socket, protocols::NETLINK_ROUTE};
+use rtnetlink::packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload, Nla, NlasIterator};
+use rtnetlink::{Handle, MulticastGroup, RouteMessageBuilder};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+use tracing::warn;
+use weft_effects::network::{Egress, HostNetwork};
+
+use crate::changes::Notifications;
+use crate::routes::{destination, device, is_announcement, routes};
+use crate::{HostError, connect, link_at, name_of};
+
+/// The time in which changes are collected, and the least time between two reports.
+const GATHERING: Duration = Duration::from_millis(10);
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// The maximum number of remembered routes.
+const MAX_CACHED: usize = 4096;
+
+const GROUPS: &[MulticastGroup] = &[
+    MulticastGroup::Ipv4Route,
+    MulticastGroup::Ipv6Route,
+    MulticastGroup::Ipv4Rule,
+    MulticastGroup::Ipv6Rule,
+    MulticastGroup::Link,
+    MulticastGroup::Ipv4Ifaddr,
+    MulticastGroup::Ipv6Ifaddr,
+];
+
+/// Returns the host's network. A task then reports it again whenever any route may have changed.
+///
+/// # Errors
+/// No netlink socket can be opened, or the kernel does not answer.
+pub async fn watch_network(
+    ranges: Vec<IpNet>,
+    bridge: String,
+    reports: mpsc::Sender<HostNetwork>,
+) -> Result<HostNetwork, HostError> {
+    let (handle, mut notifications) = (connect()?, Notifications::subscribe(GROUPS)?);
+    let first = survey(&handle, &ranges, &bridge).await?;
+    let mut known = first.clone();
+    tokio::spawn(async move {
+        let (mut due, mut must_survey, mut paused_until) = (None, false, Instant::now());
+        loop {
+            tokio::select! {
+                notification = notifications.next() => {
+                    if let Some(is_large) = notification.map_or(Some(true), |it| weigh(&it, &known)) {
+                        must_survey |= is_large;
+                        due.get_or_insert(paused_until.max(Instant::now() + GATHERING));
+                    }
+                }
+                () = sleep_until(due.unwrap_or(paused_until)), if due.is_some() => {
+                    let started = Instant::now();
+                    if std::mem::take(&mut must_survey) {
+                        match survey(&handle, &ranges, &bridge).await {
+                            Ok(found) => known = found,
+                            Err(error) => warn!(%error, "cannot read the host's addresses and routes"),
+                        }
+                    }
+                    // A router with a million routes needs seconds to list them.
+                    (due, paused_until) = (None, Instant::now() + PAUSE.max(10 * started.elapsed()));
+                    if reports.send(known.clone()).await.is_err() {
+                        return;
+                    }
+                }
+            }
+        }
+    });
+    Ok(first)
+}
+
+/// Returns whether a change needs a new survey, or `None` if it does not even concern routes. Those of containers do not.
+fn weigh(message: &Message, known: &HostNetwork) -> Option<bool> {
+    match message {
+        Message::NewRoute(route) | Message::DelRoute(route) => {
+            let to = destination(route).filter(|_| !is_announcement(route))?;
+            let is_of_link = matches!(to.addr(), IpAddr::V6(ip) if ip.is_unicast_link_local() || ip.is_multicast());
+            (!is_of_link).then_some(to.prefix_len() == 0 || route.header.kind == RouteType::Local)
+        }
+        Message::NewLink(link) | Message::DelLink(link) => {
+            known.names.contains_key(&link.header.index).then_some(true)
+        }
+        Message::NewAddress(address) | Message::DelAddress(address) => {
+            network_of(address).map(|_| true)
+        }
+        _ => Some(false),
+    }
+}
+
+async fn survey(handle: &Handle, ranges: &[IpNet], bridge: &str) -> Result<HostNetwork, HostError> {
+    let is_mesh = |ip: IpAddr| ranges.iter().any(|range| range.contains(&ip));
+    let mut network = HostNetwork::default();
+    let mut defaults = routes(handle, default_route).await?;
+    defaults.sort_unstable();
+    for (.., interface) in defaults {
+        network.uplinks.extend((!network.uplinks.contains(&interface)).then_some(interface));
+    }
+    let listed = handle.address().get().execute().try_collect::<Vec<_>>().await;
+    let mut addresses = listed.map_err(HostError::during("list the addresses"))?;
+    addresses.sort_by_key(|it| {
+        network.uplinks.iter().position(|index| *index == it.header.index).unwrap_or(usize::MAX)
+    });
+    let mut links = BTreeMap::new();
+    for (address, net) in addresses.iter().filter_map(|it| Some((it, network_of(it)?))) {
+        let index = address.header.index;
+        network.addresses.insert(net.addr());
+        if let std::collections::btree_map::Entry::Vacant(entry) = links.entry(index) {
+            entry.insert(link_at(handle, index).await?);
+        }
+        let Some(Some(link)) = links.get(&index) else { continue };
+        let name = name_of(link).unwrap_or_default();
+        network.names.insert(index, name.to_owned());
+        if name == bridge || tunnel_ends(link).any(is_mesh) {
+            network.inside.insert(index);
+        } else if is_lasting(address)
+            && !is_mesh(net.addr())
+            && (network.uplinks.contains(&index) || !is_for_guests(link))
+        {
+            network.useful.push(net);
+        }
+    }
+    Ok(network)
+}
+
+/// Returns the rank and the interface of a default route that works.
+fn default_route(route: &RouteMessage) -> Option<(bool, bool, u32, u32)> {
+    let to = destination(route)
+        .filter(|to| to.prefix_len() == 0 && !route.header.flags.contains(RouteFlags::Linkdown))?;
+    let metric = route.attributes.iter().find_map(|it| {
+        if let RouteAttribute::Priority(metric) = it { Some(*metric) } else { None }
+    });
+    Some((
+        route.header.table != RouteHeader::RT_TABLE_MAIN,
+        to.addr().is_ipv6(),
+        metric.unwrap_or(0),
+        device(route)?,
+    ))
+}
+
+/// Returns an address with its prefix, unless it is link-local.
+fn network_of(address: &AddressMessage) -> Option<IpNet> {
+    // On a point-to-point link, `Address` is the far end.
+    let ips = address.attributes.iter().filter_map(|attribute| match attribute {
+        AddressAttribute::Local(ip) => Some((false, *ip)),
+        AddressAttribute::Address(ip) => Some((true, *ip)),
+        _ => None,
+    });
+    let (_, ip) =
+        ips.min().filter(|(_, ip)| !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local()))?;
+    IpNet::new(ip, address.header.prefix_len).ok()
+}
+
+fn is_lasting(address: &AddressMessage) -> bool {
+    let passing = AddressFlags::Tentative | AddressFlags::Deprecated | AddressFlags::Dadfailed;
+    let is_passing = |it: &AddressAttribute| match it {
+        // For IPv6, the flag of secondary addresses marks temporary ones.
+        AddressAttribute::Flags(flags) => {
+            flags.intersects(passing)
+                || flags.contains(AddressFlags::Secondary)
+                    && network_of(address).is_some_and(|it| it.addr().is_ipv6())
+        }
+        _ => false,
+    };
+    address.header.scope == AddressScope::Universe && !address.attributes.iter().any(is_passing)
+}
+
+fn link_info(link: &LinkMessage) -> impl Iterator<Item = &LinkInfo> {
+    link.attributes
+        .iter()
+        .flat_map(|it| if let LinkAttribute::LinkInfo(info) = it { info.as_slice() } else { &[] })
+}
+
+/// Returns whether an interface is of a kind that hosts create for containers, virtual machines and Services.
+fn is_for_guests(link: &LinkMessage) -> bool {
+    link_info(link).any(|info| matches!(info, LinkInfo::Kind(InfoKind::Bridge | InfoKind::Dummy)))
+}
+
+/// Returns the addresses of a tunnel's ends. Each kind of tunnel has other numbers for them, so all values of their length count.
+fn tunnel_ends(link: &LinkMessage) -> impl Iterator<Item = IpAddr> {
+    let data =
+        link_info(link).filter(|info| matches!(info, LinkInfo::Data(_)) && !is_for_guests(link));
+    data.flat_map(|info| {
+        let mut bytes = vec![0; info.value_len()];
+        info.emit_value(&mut bytes);
+        let values = NlasIterator::new(bytes.as_slice()).map_while(Result::ok);
+        let ends = values.filter_map(|it| {
+            <[u8; 4]>::try_from(it.value())
+                .map(IpAddr::from)
+                .or(<[u8; 16]>::try_from(it.value()).map(IpAddr::from))
+                .ok()
+        });
+        ends.collect::<Vec<_>>()
+    })
+}
+
+/// The host's routes to single addresses. The kernel answers at once, without its lock for changes.
+#[derive(Debug)]
+pub struct Routing {
+    socket: Socket,
+    cache: BTreeMap<IpAddr, Option<(IpAddr, u32)>>,
+}
+
+impl Routing {
+    /// Opens the socket for the questions.
+    ///
+    /// # Errors
+    /// No netlink socket can be opened.
+    pub fn new() -> Result<Self, HostError> {
+        let socket = Socket::new(NETLINK_ROUTE).map_err(HostError::Socket)?;
+        socket.set_non_blocking(true).map_err(HostError::Socket)?;
+        Ok(Self { socket, cache: BTreeMap::new() })
+    }
+
+    /// Forgets all answers, because routes may have changed.
+    pub fn forget(&mut self) {
+        self.cache.clear();
+    }
+
+    /// Returns the way to an address, if the host has one.
+    pub fn egress(&mut self, to: IpAddr, host: &HostNetwork) -> Option<Egress> {
+        if self.cache.len() >= MAX_CACHED {
+            self.forget();
+        }
+        let (source, interface) =
+            (*self.cache.entry(to).or_insert_with(|| ask(&self.socket, to).ok().flatten()))?;
+        Some(Egress { source, interface, is_inside: host.inside.contains(&interface) })
+    }
+}
+
+fn ask(socket: &Socket, to: IpAddr) -> io::Result<Option<(IpAddr, u32)>> {
+    let route =
+        RouteMessageBuilder::<IpAddr>::new().destination_prefix(to, IpNet::from(to).prefix_len());
+    let mut request =
+        NetlinkMessage::from(Message::GetRoute(route.map_err(io::Error::other)?.build()));
+    request.header.flags = NLM_F_REQUEST;
+    request.finalize();
+    let mut bytes = vec![0; request.buffer_len()];
+    request.serialize(&mut bytes);
+    socket.send(&bytes, 0)?;
+    let reply = NetlinkMessage::<Message>::deserialize(&socket.recv_from_full()?.0)
+        .map_err(io::Error::other)?;
+    let NetlinkPayload::InnerMessage(Message::NewRoute(route)) = reply.payload else {
+        return Ok(None);
+    };
+    let source = route.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::PrefSource(RouteAddress::Inet(ip)) => Some(IpAddr::V4(*ip)),
+        RouteAttribute::PrefSource(RouteAddress::Inet6(ip)) => Some(IpAddr::V6(*ip)),
+        _ => None,
+    });
+    Ok(source.zip(device(&route)))
+}

@@ -1,0 +1,233 @@
+//! Carries handshakes across paths that are too narrow for QUIC, whose first datagrams have 1,200 bytes.
+//!
+//! A node whose dial gets no answer also sends its datagrams in pieces. A node that receives a handshake in pieces answers in pieces,
+//! until the path MTU is known and the data plane takes over.
+//!
+//! ```text
+//!  0      1               5       7       8
+//! +------+---------------+-------+-------+--------------
+//! | 0xff | 0x7a 0x7a ... | id    | place | piece        place: the index in the upper four bits, the count in the lower
+//! +------+---------------+-------+-------+--------------
+//! ```
+//!
+//! To QUIC this is a long header with a reserved version (RFC 9000, section 15).
+
+use std::collections::BTreeMap;
+use std::io::{self, IoSliceMut};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use quinn::udp::{RecvMeta, Transmit};
+use quinn::{AsyncUdpSocket, UdpPoller};
+use weft_dataplane::{Drops, Fragment, Reassembly};
+use weft_path::SURE_DATAGRAM;
+
+use super::canonical;
+
+/// The first bytes of a piece, and the length of its header.
+const MARK: [u8; 5] = [0xff, 0x7a, 0x7a, 0x7a, 0x7a];
+const HEADER: usize = MARK.len() + 3;
+
+/// The maximum number of pieces of a datagram.
+const MAX_PIECES: u8 = 4;
+
+/// The maximum number of incomplete datagrams, and of addresses that get pieces. Anybody can send pieces.
+const MAX_INCOMPLETE: usize = 64;
+const MAX_NARROW: usize = 256;
+
+/// The time for which a dial sends pieces as well, and the time for which answers are in pieces. QUIC repeats its first datagrams
+/// after 1, 3 and 7 seconds.
+const OFFER_TIME: Duration = Duration::from_secs(3);
+const ANSWER_TIME: Duration = Duration::from_secs(20);
+
+/// The bit that is set in the first byte of a QUIC packet during the handshake.
+const LONG_HEADER: u8 = 0x80;
+
+#[derive(Debug)]
+struct State {
+    /// The addresses that get pieces, each with the time until which, and whether they get whole datagrams too.
+    narrow: BTreeMap<SocketAddr, (Instant, bool)>,
+    reassembly: Reassembly<(SocketAddr, [u8; 2])>,
+    next_id: u16,
+}
+
+impl State {
+    fn add(&mut self, address: SocketAddr, time: Duration, also_whole: bool) {
+        let now = Instant::now();
+        self.narrow.retain(|_, (until, _)| *until > now);
+        if self.narrow.len() < MAX_NARROW {
+            let entry = self.narrow.entry(address).or_insert((now + time, also_whole));
+            if !also_whole {
+                *entry = (now + time, false);
+            }
+        }
+    }
+}
+
+/// A socket that sends and receives pieces where they are needed.
+#[derive(Debug)]
+pub(super) struct PieceSocket {
+    inner: Arc<dyn AsyncUdpSocket>,
+    state: Mutex<State>,
+    started: Instant,
+}
+
+impl PieceSocket {
+    pub(super) fn new(inner: Arc<dyn AsyncUdpSocket>) -> Self {
+        let state = State {
+            narrow: BTreeMap::new(),
+            reassembly: Reassembly::new(MAX_INCOMPLETE),
+            next_id: 0,
+        };
+        Self { inner, state: Mutex::new(state), started: Instant::now() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        // No code that holds the lock can panic in the middle of a change.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends the next long datagrams to an address in pieces as well.
+    pub(super) fn offer(&self, to: SocketAddr) {
+        self.lock().add(canonical(to), OFFER_TIME, true);
+    }
+
+    /// Replaces the pieces in a received buffer by the datagram that they complete, or by nothing.
+    fn join(&self, buffer: &mut [u8], meta: &mut RecvMeta) {
+        let (from, now, mut whole) = (canonical(meta.addr), self.started.elapsed(), None);
+        let (mut state, mut drops) = (self.lock(), Drops::default());
+        state.reassembly.expire(now, &mut drops);
+        for piece in buffer.get(..meta.len).unwrap_or_default().chunks(meta.stride.max(1)) {
+            if let Some((id, fragment, bytes)) = parse(piece) {
+                whole =
+                    whole.or(state.reassembly.join((from, id), fragment, bytes, now, &mut drops));
+            }
+        }
+        let whole = whole.filter(|whole| whole.len() <= buffer.len()).unwrap_or_default();
+        if whole.first().is_some_and(|first| first & LONG_HEADER != 0) {
+            state.add(from, ANSWER_TIME, false);
+        }
+        buffer.iter_mut().zip(&whole).for_each(|(place, byte)| *place = *byte);
+        (meta.len, meta.stride) = (whole.len(), whole.len().max(1));
+    }
+}
+
+/// Returns the pieces of a datagram, or none if it needs too many. The last one is shorter than the others, so that a kernel never
+/// joins the pieces of two datagrams.
+fn split(datagram: &[u8], id: u16) -> impl Iterator<Item = Vec<u8>> {
+    let room = SURE_DATAGRAM - HEADER;
+    let each = if datagram.len().is_multiple_of(room) { room - 1 } else { room };
+    let count = u8::try_from(datagram.len().div_ceil(each))
+        .ok()
+        .filter(|count| *count <= MAX_PIECES)
+        .unwrap_or(0);
+    (0..count).zip(datagram.chunks(each)).map(move |(index, piece)| {
+        [&MARK[..], &id.to_le_bytes(), &[index << 4 | count], piece].concat()
+    })
+}
+
+fn parse(piece: &[u8]) -> Option<([u8; 2], Fragment, &[u8])> {
+    let (&[low, high, place], bytes) = piece.strip_prefix(&MARK)?.split_first_chunk()?;
+    let (index, count) = (place >> 4, place & 0xf);
+    (index < count && count <= MAX_PIECES && piece.len() <= SURE_DATAGRAM).then_some((
+        [low, high],
+        Fragment { index, count },
+        bytes,
+    ))
+}
+
+impl AsyncUdpSocket for PieceSocket {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        Arc::clone(&self.inner).create_io_poller()
+    }
+
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let each = transmit.segment_size.unwrap_or(transmit.contents.len());
+        let narrow = (each > SURE_DATAGRAM)
+            .then(|| self.lock().narrow.get(&canonical(transmit.destination)).copied());
+        let Some((_, also_whole)) = narrow.flatten().filter(|(until, _)| *until > Instant::now())
+        else {
+            return self.inner.try_send(transmit);
+        };
+        for datagram in transmit.contents.chunks(each) {
+            let id = {
+                let mut state = self.lock();
+                state.next_id = state.next_id.wrapping_add(1);
+                state.next_id
+            };
+            for piece in split(datagram, id) {
+                // QUIC repeats what is lost.
+                let _ = self.inner.try_send(&Transmit {
+                    contents: &piece,
+                    segment_size: None,
+                    ..transmit.clone()
+                });
+            }
+        }
+        if also_whole { self.inner.try_send(transmit) } else { Ok(()) }
+    }
+
+    fn poll_recv(
+        &self,
+        cx: &mut Context<'_>,
+        bufs: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        let count = std::task::ready!(self.inner.poll_recv(cx, bufs, meta))?;
+        for (buffer, meta) in bufs.iter_mut().zip(meta).take(count) {
+            if meta.len > HEADER && buffer.starts_with(&MARK) {
+                self.join(buffer, meta);
+            }
+        }
+        Poll::Ready(Ok(count))
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.inner.local_addr()
+    }
+
+    fn max_transmit_segments(&self) -> usize {
+        self.inner.max_transmit_segments()
+    }
+
+    fn max_receive_segments(&self) -> usize {
+        self.inner.max_receive_segments()
+    }
+
+    fn may_fragment(&self) -> bool {
+        self.inner.may_fragment()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn pieces_fit_every_path_and_give_the_datagram_in_any_order(datagram in prop::collection::vec(any::<u8>(), 1..1500), turn in 0..3_usize) {
+            let mut pieces: Vec<_> = split(&datagram, 7).collect();
+            prop_assert!(pieces.iter().all(|piece| piece.len() <= 548));
+            let turn = turn % pieces.len();
+            pieces.rotate_left(turn);
+            let mut reassembly = Reassembly::new(1);
+            let joined = pieces.iter().filter_map(|piece| {
+                let (id, fragment, bytes) = parse(piece).unwrap();
+                reassembly.join(id, fragment, bytes, Duration::ZERO, &mut Drops::default())
+            });
+            prop_assert_eq!(joined.collect::<Vec<_>>(), [datagram]);
+        }
+
+        #[test]
+        fn only_possible_pieces_are_accepted(rest in prop::collection::vec(any::<u8>(), 0..600)) {
+            if let Some((_, Fragment { index, count }, bytes)) = parse(&[&MARK[..], &rest].concat()) {
+                prop_assert!(index < count && usize::from(count) * bytes.len() < 2200);
+            }
+        }
+    }
+}

@@ -1,0 +1,22 @@
+//! Connects the engine's paths with the host's routing.
+
+use std::net::SocketAddr;
+
+use weft_engine::{Engine, is_virtual};
+use weft_host::Routing;
+use weft_path::{Local, Pair};
+
+/// Returns a pair in its simplest form: a local end that routing would choose anyway is not fixed.
+pub(super) fn simplified(pair: Pair, routing: &mut Routing, engine: &Engine) -> Pair {
+    let Local::Fixed { address, interface } = pair.local else { return pair };
+    let egress = routing.egress(pair.remote.ip(), engine.mesh.network());
+    let is_routed =
+        egress.is_some_and(|it| it.source == address && [0, it.interface].contains(&interface));
+    if is_routed { pair.remote.into() } else { pair }
+}
+
+/// Returns whether the host would send packets for an address through the mesh.
+pub(super) fn is_inside(address: SocketAddr, routing: &mut Routing, engine: &Engine) -> bool {
+    !is_virtual(&address)
+        && routing.egress(address.ip(), engine.mesh.network()).is_some_and(|it| it.is_inside)
+}

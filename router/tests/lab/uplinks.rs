@@ -1,0 +1,353 @@
+//! Sites on real uplinks: slow, metered, double and narrow ones, and confused routers. h1 is a hub with a public address.
+
+use weft_lab::Nat;
+use weft_lab::namespace::{inside, run};
+
+use crate::harness::{Lab, PATIENCE, eventually};
+use crate::paths::{await_path, connection, longest_pause, pings};
+
+/// Creates hosts, and puts these behind routers.
+fn sites(name: &str, hosts: usize, nats: &[(usize, Nat)]) -> Lab {
+    let lab = Lab::up(name, hosts);
+    nats.iter().for_each(|(host, kind)| lab.nat(*host, *kind).unwrap());
+    lab
+}
+
+impl Lab {
+    /// Runs a script on the router of a host.
+    #[track_caller]
+    fn on_router(&self, host: usize, script: &str) -> String {
+        run(inside(&self.router(host), "sh").args(["-ec", script]), "")
+            .unwrap_or_else(|error| panic!("{error:#}"))
+    }
+
+    /// Starts the hub, and then these hosts with a Pod each. Returns the address of the hub's Pod.
+    fn join_hub(
+        &self,
+        hosts: impl IntoIterator<Item = usize> + Clone,
+        arguments: &[&str],
+    ) -> String {
+        self.launch(1, &["--ipalloc-init", "founder"]);
+        hosts.clone().into_iter().for_each(|host| self.launch(host, arguments));
+        let hub = self.pod(1, "a");
+        for host in hosts {
+            await_path(self, [1, host], "direct");
+            self.pod(host, "a");
+            self.await_ping(host, "a", &hub);
+        }
+        hub
+    }
+
+    /// Moves a host into the LAN of another one, with the address 192.168.SITE.3.
+    fn move_into_lan(&self, host: usize, site: usize) {
+        self.shell(host, "ip link delete eth0");
+        let (namespace, lan) = (self.namespace(host), format!("192.168.{site}"));
+        self.on_router(site, &format!(
+            "ip address flush dev lan; ip link add home up type bridge; ip address add {lan}.1/24 dev home; ip link set lan master home
+            ip link add second up master home type veth peer name eth0 netns {namespace}
+            sysctl -qw net.bridge.bridge-nf-call-iptables=0 || true"));
+        self.shell(host, &format!("ip address add {lan}.3/24 dev eth0; ip link set eth0 up; ip route add default via {lan}.1"));
+    }
+
+    /// Counts the packets of a host that match, in a table with this name.
+    fn count(&self, host: usize, name: &str, hook: &str, matching: &str) {
+        let chain =
+            format!("chain {hook} {{ type filter hook {hook} priority 0; {matching} counter; }}");
+        self.shell(host, &format!("nft 'table inet {name} {{ {chain}; }}'"));
+    }
+
+    /// Returns the bytes that the counters of a table have seen.
+    fn counted(&self, host: usize, name: &str) -> u64 {
+        let listing = self.shell(host, &format!("nft list table inet {name}"));
+        listing
+            .split("bytes ")
+            .skip(1)
+            .map(|rest| rest.split_whitespace().next().unwrap().parse::<u64>().unwrap())
+            .sum()
+    }
+
+    fn count_uplink(&self, host: usize, interface: &str) {
+        self.count(host, interface, "prerouting", &format!("iifname {interface} meta l4proto udp"));
+        self.count(
+            host,
+            interface,
+            "postrouting",
+            &format!("oifname {interface} meta l4proto udp"),
+        );
+    }
+
+    /// Waits until a host's interface carries at most these bytes while it pings itself for four seconds.
+    #[track_caller]
+    fn await_quiet(&self, host: usize, interface: &str, most: u64) {
+        eventually("a quiet uplink", 3 * PATIENCE, || {
+            let before = self.counted(host, interface);
+            self.shell(host, "ping -qc 5 127.0.0.1");
+            let bytes = self.counted(host, interface) - before;
+            if bytes <= most { Ok(()) } else { Err(format!("{bytes} bytes")) }
+        });
+    }
+
+    /// Waits until a host reaches another one directly at an address that begins like this.
+    #[track_caller]
+    fn await_address(&self, host: usize, to: usize, start: &str) {
+        eventually(&format!("h{to} at {start}, as h{host} sees it"), 3 * PATIENCE, || {
+            let row = connection(self, host, to)?;
+            let is_direct = row["path"] == "direct"
+                && row["transport"] == "udp"
+                && row["state"] == "established";
+            let is_there =
+                row["address"].as_str().is_some_and(|address| address.starts_with(start));
+            if is_direct && is_there && row["detail"].is_null() {
+                Ok(())
+            } else {
+                Err(row.to_string())
+            }
+        });
+    }
+
+    /// Sends this many bytes from the Pod of a host to that of the hub, and waits until all have arrived.
+    fn upload(&self, host: usize, hub: &str, bytes: usize) {
+        let file = self.host_dir(1).join("uploaded");
+        let _server = self.podspawn(
+            1,
+            "a",
+            &["socat", "-u", "TCP-LISTEN:9", &format!("CREATE:{}", file.display())],
+        );
+        let (from, to) = (
+            format!("OPEN:/dev/zero,readbytes={bytes}"),
+            format!("TCP:{hub}:9,retry=100,interval=0.1"),
+        );
+        let _client = self.podspawn(host, "a", &["socat", "-u", &from, &to]);
+        eventually("the upload", 2 * PATIENCE, || {
+            let len = std::fs::metadata(&file).map_or(0, |data| data.len());
+            if len == bytes as u64 { Ok(()) } else { Err(format!("{len} bytes")) }
+        });
+    }
+}
+
+#[test]
+fn idle_node_is_quiet_before_and_after_its_slow_uplink_was_full() {
+    let lab = sites("slowlink", 6, &[(6, Nat::Restricted)]);
+    lab.count_uplink(6, "eth0");
+    let hub = lab.join_hub(2..=6, &["h1"]);
+    lab.await_mesh(PATIENCE);
+    // This is 30 MB a day.
+    lab.await_quiet(6, "eth0", 1400);
+    let own = lab.status(6).unwrap()["router"]["uplink"]["own_bytes_today"].as_u64().unwrap();
+    let counted = lab.counted(6, "eth0");
+    assert!(own.abs_diff(counted) < counted / 10, "status shows {own} of {counted} bytes");
+
+    lab.on_router(6, "tc qdisc add dev eth0 root tbf rate 128kbit burst 3000 limit 32k");
+    lab.upload(6, &hub, 150_000);
+    lab.await_quiet(6, "eth0", 1400);
+    (1..6).for_each(|host| lab.assert_stayed_connected([host, 6]));
+}
+
+#[test]
+fn pods_wait_in_a_fair_queue_instead_of_that_of_the_line() {
+    let lab = sites("fair", 2, &[(2, Nat::Restricted)]);
+    let hub = lab.join_hub([2], &["h1", "--uplink-rate", "900kbit"]);
+    lab.pod(2, "b");
+    // The line's queue is too short for TCP's first window.
+    lab.on_router(2, "tc qdisc add dev eth0 root tbf rate 1mbit burst 4000 limit 6000");
+    let pings = pings(&lab, 2, "b", &hub);
+    lab.upload(2, &hub, 400_000);
+    println!("longest pause {:.2} s", longest_pause(pings));
+    let line = lab.on_router(2, "tc -s qdisc show dev eth0");
+    assert!(line.contains("(dropped 0,"), "{line}");
+    assert!(lab.metric(2, "weft_dataplane_drops_total{reason=\"congestion\"}") > Some(0.0));
+}
+
+#[test]
+fn traffic_follows_the_default_route_to_lte_and_back() {
+    // The router of h3 serves as the mobile network.
+    let lab = sites("failback", 3, &[(2, Nat::Restricted), (3, Nat::Restricted)]);
+    let edge = lab.namespace(2);
+    lab.on_router(3, &format!("ip link add lte up type veth peer name wwan0 netns {edge}; ip address add 192.168.8.1/24 dev lte"));
+    lab.shell(2, "ip address add 192.168.8.2/24 dev wwan0; ip link set wwan0 up; ip route add default via 192.168.8.1 metric 700
+        sysctl -qw net.ipv4.conf.all.rp_filter=2");
+    lab.count_uplink(2, "wwan0");
+    let hub = lab.join_hub([2], &["h1", "--metered", "wwan0"]);
+    let pings = pings(&lab, 2, "a", &hub);
+    for (change, address, uplink) in [
+        ("ip link set eth0 down", "10.99.0.3:", "wwan0, metered;"),
+        ("ip link set eth0 up; ip route add default via 192.168.2.1", "10.99.0.2:", "eth0;"),
+    ] {
+        lab.shell(2, change);
+        lab.await_address(1, 2, address);
+        lab.await_ping(2, "a", &hub);
+        eventually("the uplink in the status", PATIENCE, || {
+            let status = lab.weft(2, &["status"]).stdout;
+            if status.contains(&format!("Uplink      {uplink}")) { Ok(()) } else { Err(status) }
+        });
+    }
+    // The control connection has moved too: a new Pod causes gossip.
+    lab.await_quiet(2, "wwan0", 0);
+    let before = lab.counted(2, "wwan0");
+    let new = lab.pod(2, "b");
+    lab.await_ping(1, "a", &new);
+    assert_eq!(lab.counted(2, "wwan0"), before);
+    println!("longest pause {:.2} s", longest_pause(pings));
+    lab.assert_stayed_connected([1, 2]);
+}
+
+#[test]
+fn hub_answers_from_the_address_that_was_dialled() {
+    for (floating, length, target) in
+        [("10.99.0.200", 24, "10.99.0.200:6783"), ("fd99::200", 64, "[fd99::200]:6783")]
+    {
+        let lab = Lab::up("floating", 2);
+        // The kernel does not choose a deprecated address.
+        lab.shell(
+            1,
+            &format!(
+                "ip address add {floating}/{length} dev eth0 preferred_lft 0 {}",
+                if length == 64 { "nodad" } else { "" }
+            ),
+        );
+        lab.shell(2, "nft 'table inet replies { chain input { type filter hook input priority 0; iifname eth0 meta l4proto udp ct state new drop; }; }'");
+        let hub = lab.join_hub([2], &[target]);
+        lab.await_address(2, 1, target);
+        lab.await_address(1, 2, "");
+        lab.upload(2, &hub, 1_000_000);
+        // Without the address, the hub takes the other one.
+        lab.shell(2, "nft delete table inet replies");
+        lab.shell(1, &format!("ip address delete {floating}/{length} dev eth0"));
+        lab.await_address(2, 1, &target.replace("200", "1"));
+        lab.await_ping(2, "a", &hub);
+    }
+}
+
+#[test]
+fn flow_that_a_router_does_not_translate_is_tried_from_a_fresh_port() {
+    let lab = sites("reboot", 2, &[(2, Nat::Restricted)]);
+    // The hub's network has no route to the LAN.
+    let hub = lab.join_hub([2], &["h1"]);
+    let forget_nat = || {
+        lab.on_router(2, "nft flush chain ip nat out; conntrack -F");
+        eventually("a flow without NAT", PATIENCE, || {
+            let flows = lab
+                .on_router(2, "conntrack -L -p udp --orig-port-src 6783 --reply-dst 192.168.2.2");
+            if flows.is_empty() { Err("none yet".to_owned()) } else { Ok(()) }
+        });
+        lab.on_router(2, "nft add rule ip nat out oifname eth0 masquerade");
+    };
+    let is_at_usual_port =
+        || connection(&lab, 1, 2).is_ok_and(|row| row["address"] == "10.99.0.2:6783");
+    forget_nat();
+    lab.await_sized_ping(2, "a", &hub, "3000");
+    assert!(!is_at_usual_port());
+    lab.on_router(2, "conntrack -D -p udp --orig-port-src 6783");
+    lab.await_address(1, 2, "10.99.0.2:6783");
+
+    // A daemon that starts behind such a router has no link yet.
+    lab.ok(["stop", "1"]);
+    forget_nat();
+    lab.ok(["stop", "2"]);
+    lab.launch(1, &[]);
+    lab.launch(2, &["h1"]);
+    lab.await_mesh(2 * PATIENCE);
+    lab.await_ping(2, "a", &hub);
+    assert!(!is_at_usual_port());
+}
+
+#[test]
+fn nodes_behind_one_nat_talk_within_their_lan() {
+    let lab = sites("samenat", 3, &[(2, Nat::Restricted)]);
+    lab.move_into_lan(3, 2);
+    lab.join_hub([2, 3], &["h1"]);
+    lab.await_address(2, 3, "192.168.2.3:");
+    lab.await_address(3, 2, "192.168.2.2:");
+    lab.on_router(2, "ip link set eth0 down");
+    let new = lab.pod(3, "b");
+    eventually("the loss of the hub", PATIENCE, || match connection(&lab, 2, 1) {
+        Ok(row) if row["state"] == "established" => Err(row.to_string()),
+        _ => Ok(()),
+    });
+    lab.await_ping(2, "a", &new);
+    lab.assert_stayed_connected([2, 3]);
+}
+
+#[test]
+fn address_that_is_routed_through_the_mesh_is_not_used() {
+    let lab = sites("inside", 4, &[(2, Nat::Symmetric), (3, Nat::Symmetric)]);
+    lab.move_into_lan(4, 3);
+    lab.join_hub(2..=4, &["h1"]);
+    // From then on, h4 reports the address of h3 in the LAN.
+    lab.await_address(4, 3, "192.168.3.2:");
+    await_path(&lab, [2, 3], "relay");
+    let ends = [2, 3].map(|host| {
+        lab.weft_ok(host, &["expose"], "").split('/').next().unwrap().trim().to_owned()
+    });
+    for (host, far, own_end, far_end) in [(2, 3, &ends[0], &ends[1]), (3, 2, &ends[1], &ends[0])] {
+        lab.count(host, "inside", "postrouting", "oifname s2s udp dport 6783");
+        lab.shell(host, &format!(
+            "ip link add s2s mtu 1300 type vxlan id 5 local {own_end} remote {far_end} dstport 4789; ip link set s2s up
+            ip address add 192.168.99.{host}/24 dev s2s
+            ip route add 192.168.{far}.0/24 via 192.168.99.{far} src 192.168.{host}.2"));
+    }
+    eventually("the LAN through the mesh", PATIENCE, || {
+        let ping = lab.exec(2, &["ping", "-c1", "-W1", "192.168.3.2"]);
+        if ping.code == 0 { Ok(()) } else { Err(ping.stdout) }
+    });
+    // A new link starts a search at once. It sends one probe to the outside address for each one to that in the LAN.
+    let before = lab.counted(2, "inside");
+    lab.ok(["stop", "2"]);
+    lab.count(2, "outside", "postrouting", "ip daddr 10.99.0.3 udp length 49");
+    lab.launch(2, &["h1"]);
+    eventually("a round of hole punching", 2 * PATIENCE, || {
+        let bytes = lab.counted(2, "outside");
+        if bytes >= 24 * 69 { Ok(()) } else { Err(format!("{bytes} bytes")) }
+    });
+    assert_eq!(lab.counted(2, "inside"), before);
+    await_path(&lab, [2, 3], "relay");
+}
+
+#[test]
+fn node_joins_where_only_576_bytes_pass() {
+    let lab = Lab::up("narrow", 2);
+    // As on a wire, the network sees single datagrams.
+    (1..=2).for_each(|host| drop(lab.shell(host, "ethtool -K eth0 tx-udp-segmentation off")));
+    lab.ok(["cut", "1", "2", "--over", "576"]);
+    let hub = lab.join_hub([2], &["h1"]);
+    lab.upload(2, &hub, 200_000);
+    let check = lab.weft(2, &["check", "--peer", "10.99.0.1"]).stdout;
+    assert!(check.contains("answers at 10.99.0.1:6783"), "{check}");
+}
+
+#[test]
+fn node_behind_nat64_reaches_all_ipv4_nodes_directly() {
+    let lab = sites("nat64", 3, &[(2, Nat::Restricted)]);
+    lab.shell(2, "ip -4 address flush dev eth0; ip address add 2001:db8:1::a/64 dev eth0 nodad; ip route add default via 2001:db8:1::1");
+    let config = lab.dir().join("tayga.conf");
+    std::fs::write(&config, "tun-device nat64\nipv4-addr 192.168.255.1\nprefix 2001:db8:64::/96\nmap 192.168.255.10 2001:db8:1::a\n").unwrap();
+    lab.on_router(2, &format!(
+        "sysctl -qw net.ipv6.conf.all.forwarding=1; ip address add 2001:db8:1::1/64 dev lan nodad; tayga -c {} --mktun
+        ip link set nat64 up; ip route add 192.168.255.0/24 dev nat64; ip route add 2001:db8:64::/96 dev nat64", config.display()));
+    let _tayga =
+        crate::harness::Background::start(inside(&lab.router(2), "tayga").arg("-dc").arg(&config));
+    let hub = lab.join_hub([3], &["h1"]);
+    lab.launch(2, &["[2001:db8:64::10.99.0.1]:6783"]);
+    lab.await_address(2, 3, "[2001:db8:64::a63:3]");
+    lab.pod(2, "a");
+    lab.await_sized_ping(2, "a", &hub, "1300");
+}
+
+#[test]
+fn marks_of_congestion_cross_the_tunnel_and_dscp_only_if_wanted() {
+    for (target, family, copy, dscp) in
+        [("10.99.0.1", "ip", "off", "cs0"), ("[fd99::1]", "ip6", "on", "ef")]
+    {
+        let lab = Lab::up("ecn", 2);
+        let hub = lab.join_hub([2], &[&format!("{target}:6783"), "--copy-dscp", copy]);
+        let rule = format!(
+            "iifname eth0 {family} dscp {dscp} {family} ecn ect1 counter {family} ecn set ce"
+        );
+        lab.shell(1, &format!("nft 'table inet router {{ chain in {{ type filter hook prerouting priority -400; {rule}; }}; }}'"));
+        let only_marked = "table ip pod { chain in { type filter hook input priority 0; icmp type echo-request ip ecn != ce drop; }; }";
+        assert_eq!(lab.podexec(1, "a", &["nft", only_marked]).code, 0);
+        let ping = lab.podexec(2, "a", &["ping", "-c1", "-w20", "-Q", "0xb9", &hub]);
+        assert_eq!(ping.code, 0, "{}", ping.stdout);
+        assert!(lab.counted(1, "router") > 0);
+    }
+}
