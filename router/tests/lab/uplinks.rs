@@ -241,9 +241,9 @@ fn flow_that_a_router_does_not_translate_is_tried_from_a_fresh_port() {
     lab.await_address(1, 2, "10.99.0.2:6783");
 
     // A daemon that starts behind such a router has no link yet.
-    lab.ok(["stop", "1"]);
+    lab.ok(["kill", "1"]);
     forget_nat();
-    lab.ok(["stop", "2"]);
+    lab.ok(["kill", "2"]);
     lab.launch(1, &[]);
     lab.launch(2, &["h1"]);
     lab.await_mesh(2 * PATIENCE);
@@ -292,7 +292,7 @@ fn address_that_is_routed_through_the_mesh_is_not_used() {
     });
     // A new link starts a search at once. It sends one probe to the outside address for each one to that in the LAN.
     let before = lab.counted(2, "inside");
-    lab.ok(["stop", "2"]);
+    lab.ok(["kill", "2"]);
     lab.count(2, "outside", "postrouting", "ip daddr 10.99.0.3 udp length 49");
     lab.launch(2, &["h1"]);
     eventually("a round of hole punching", 2 * PATIENCE, || {
@@ -335,19 +335,19 @@ fn node_behind_nat64_reaches_all_ipv4_nodes_directly() {
 
 #[test]
 fn marks_of_congestion_cross_the_tunnel_and_dscp_only_if_wanted() {
-    for (target, family, copy, dscp) in
-        [("10.99.0.1", "ip", "off", "cs0"), ("[fd99::1]", "ip6", "on", "ef")]
-    {
+    // Some kernels ignore `ip6 ecn set`.
+    for (target, family, copy, dscp, mark) in [
+        ("10.99.0.1", "ip", "off", "cs0", "ip ecn set ce"),
+        ("[fd99::1]", "ip6", "on", "ef", "@nh,0,16 set 0x6bb0"),
+    ] {
         let lab = Lab::up("ecn", 2);
         let hub = lab.join_hub([2], &[&format!("{target}:6783"), "--copy-dscp", copy]);
-        let rule = format!(
-            "iifname eth0 {family} dscp {dscp} {family} ecn ect1 counter {family} ecn set ce"
-        );
+        let rule = format!("iifname eth0 {family} dscp {dscp} {family} ecn ect1 counter {mark}");
         lab.shell(1, &format!("nft 'table inet router {{ chain in {{ type filter hook prerouting priority -400; {rule}; }}; }}'"));
         let only_marked = "table ip pod { chain in { type filter hook input priority 0; icmp type echo-request ip ecn != ce drop; }; }";
         assert_eq!(lab.podexec(1, "a", &["nft", only_marked]).code, 0);
         let ping = lab.podexec(2, "a", &["ping", "-c1", "-w20", "-Q", "0xb9", &hub]);
-        assert_eq!(ping.code, 0, "{}", ping.stdout);
+        assert_eq!(ping.code, 0, "{}", lab.shell(1, "nft list table inet router"));
         assert!(lab.counted(1, "router") > 0);
     }
 }
