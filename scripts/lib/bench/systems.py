@@ -34,10 +34,14 @@ class Running(NamedTuple):
 
 def install():
     """Installs and builds the missing systems. If this fails for a system, it cannot start later."""
+    install_packages([command for program, command in SOURCES.items() if not program.exists()])
+
+
+def install_packages(builds=()):
+    """Installs the missing systems that Debian has, and then runs further commands."""
     packages = [package for program, package in PACKAGES.items() if shutil.which(program) is None]
     commands = [["apt-get", "install", "-yq", "--no-install-recommends", package] for package in packages]
-    commands += [command for program, command in SOURCES.items() if not program.exists()]
-    for command in commands:
+    for command in [*commands, *builds]:
         say("Running", *command)
         try:
             run(*command, cwd=REPOSITORY, env={**os.environ, "DEBIAN_FRONTEND": "noninteractive", "GOBIN": str(CACHE / "bin")})
@@ -218,7 +222,7 @@ def tinc(hosts):
     return Running(hosts.ends("10.83.0"), debian_version("tinc"), pids)
 
 
-def nebula(hosts):
+def nebula(hosts, behind_nat=False):
     certificates, folder, pids = program("nebula-cert"), hosts.folder, []
     run(certificates, "ca", "-name", "bench", "-out-crt", folder / "ca.crt", "-out-key", folder / "ca.key")
     for host in (1, 2):
@@ -227,7 +231,8 @@ def nebula(hosts):
         (folder / f"{host}.yml").write_text(f"""
 pki: {{ ca: "{folder}/ca.crt", cert: "{folder}/{host}.crt", key: "{folder}/{host}.key" }}
 static_host_map: {{ "10.84.0.{3 - host}": ["10.99.0.{3 - host}:4242"] }}
-lighthouse: {{ am_lighthouse: false, hosts: [] }}
+lighthouse: {{ am_lighthouse: {behind_nat and host == 1}, hosts: {["10.84.0.1"] if behind_nat and host == 2 else []} }}
+punchy: {{ punch: {behind_nat} }}
 listen: {{ host: 0.0.0.0, port: 4242 }}
 tun: {{ dev: nebula0 }}
 firewall:

@@ -1,0 +1,205 @@
+"""the bytes of an idle node, an upload on a slow line, and the change between two uplinks
+
+Bytes are counted in both directions, from the IP header on. All idle meshes run at the same time.
+"""
+
+import argparse
+import collections
+import contextlib
+import fcntl
+import os
+import re
+import select
+import struct
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import systems
+from failover import longest_pauses
+from lab import (
+    Ends,
+    Lab,
+    answers,
+    build,
+    inside,
+    iperf,
+    percent_busy,
+    percentile,
+    run,
+    say,
+    start,
+    wait_until,
+)
+from report import Measure, Report
+
+NODES = 20
+# The time for the first rounds of gossip and hole punching, in seconds.
+SETTLING = 150
+UPLOAD_SECONDS = 30
+LINE = "tbf rate 256kbit burst 3000 limit 32k"
+UPLINK_RATE = "250kbit"
+# linux/if_tun.h: TUNSETIFF, and IFF_TAP with IFF_NO_PI.
+SET_INTERFACE, TAP = 0x400454CA, 0x1002
+
+
+def flags(parser: argparse.ArgumentParser, number: Callable[[int, int], Callable[[str], int]]) -> None:
+    parser.add_argument("--seconds", type=number(10, 86400), default=360, help="time for which idle bytes are counted (default: 360)")
+
+
+def shell(namespace: str, script: str) -> str:
+    with inside(namespace):
+        return str(run("sh", "-ec", script))
+
+
+def router(lab: Lab, host: int) -> str:
+    return f"weft-{lab.tag}-r{host}"
+
+
+@contextlib.contextmanager
+def delayed(lab: Lab, host: int, seconds: float) -> Iterator[None]:
+    """Delays the packets of a host in each direction. This works on kernels without netem."""
+    switch, taps, done = f"weft-{lab.tag}-net", [], threading.Event()
+    with inside(switch):
+        for name in (b"near", b"far"):
+            taps.append(os.open("/dev/net/tun", os.O_RDWR))
+            fcntl.ioctl(taps[-1], SET_INTERFACE, struct.pack("16sH", name, TAP))
+    shell(switch, f"ip link add line up type bridge; ip link set h{host} master line; ip link set near up master line; ip link set far up master underlay")
+
+    def carry() -> None:
+        waiting: collections.deque[tuple[float, int, bytes]] = collections.deque()
+        while not done.is_set():
+            for tap in select.select(taps, [], [], max(0, waiting[0][0] - time.monotonic()) if waiting else 0.2)[0]:
+                waiting.append((time.monotonic() + seconds, sum(taps) - tap, os.read(tap, 65536)))
+            while waiting and waiting[0][0] <= time.monotonic():
+                os.write(*waiting.popleft()[1:])
+
+    thread = threading.Thread(target=carry)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
+        for tap in taps:
+            os.close(tap)
+
+
+def launch(lab: Lab, hosts: range) -> None:
+    for host in hosts:
+        lab("launch", host, *(["--ipalloc-init", "founder"] if host == 1 else ["h1"]), "--workers", 1)
+    wait_until(90, "the nodes do not connect", lambda: lab.status(hosts[-1])["router"]["connections"]["established"] == hosts[-1] - 1)
+    lab.pod(hosts[-1])
+
+
+def rivals(stack: contextlib.ExitStack, folder: Path) -> dict[tuple[str, str], str]:
+    """Starts other networks with their settings for a host behind NAT, and returns the namespaces of these hosts."""
+    nebula, wireguard = (stack.enter_context(systems.Hosts(name, folder)) for name in ("nebula", "wg"))
+    running = {"Nebula": systems.nebula(nebula, behind_nat=True), "wireguard-go": systems.wireguard_debian(wireguard)}
+    shell(wireguard.namespace(2), 'link=$(wg show interfaces | tr " " "\\n" | grep "h2$"); wg set "$link" peer "$(wg show "$link" peers)" persistent-keepalive 25')
+    for one in running.values():
+        wait_until(20, "another network does not work", answers, one.ends)
+    return {(f"{name} {one.version}", "2 nodes"): one.ends.b for name, one in running.items()}
+
+
+def idle_bytes(report: Report, folder: Path, seconds: int) -> None:
+    with contextlib.ExitStack() as stack:
+        two, far, full, star = (stack.enter_context(Lab(*it)) for it in (("two", 2), ("far", 2), ("full", NODES + 1), ("star", NODES, "star")))
+        stack.enter_context(delayed(far, 2, 0.5))
+        stack.enter_context(delayed(full, 2, 0.5))
+        for lab in (two, far, full, star):
+            launch(lab, range(1, min(lab.hosts, NODES) + 1))
+        full("launch", NODES + 1, "h1", "--metered", "on", "--workers", 1)
+        weft = {
+            "2 nodes": (two.namespace(2), 10), "2 nodes, round trip of 1 s": (far.namespace(2), 10),
+            "20 nodes": (full.namespace(NODES), 30), "20 nodes, round trip of 1 s": (full.namespace(2), 30),
+            "20 nodes, all relayed": (star.namespace(NODES), 30), "the relay of those": (star.namespace(1), 30),
+            "metered, among 20 others": (full.namespace(NODES + 1), 2),
+        }
+        hosts = {("Weft", name): namespace for name, (namespace, _) in weft.items()} | rivals(stack, folder)
+        say(f"Counting the bytes of idle nodes, after {SETTLING} s for {seconds} s")
+        time.sleep(SETTLING)
+        for namespace in hosts.values():
+            chains = (f"chain {hook} {{ type filter hook {hook} priority 0; {way} eth0 meta l4proto udp counter; }};" for hook, way in (("input", "iifname"), ("output", "oifname")))
+            shell(namespace, f"nft 'table inet bytes {{ {' '.join(chains)} }}'")
+        time.sleep(seconds)
+        daily = {name: sum(map(int, re.findall(r"bytes (\d+)", shell(namespace, "nft list table inet bytes")))) * 0.0864 / seconds for name, namespace in hosts.items()}
+    report.table("An idle node", ["network", "mesh"], [Measure("in both directions", "MB a day", 1)], [(name, [value]) for name, value in daily.items()],
+                 f"Counted for {seconds} s. Nebula has a lighthouse and `punchy`, and wireguard-go a keep-alive every 25 s.")
+    for name, (_, limit) in weft.items():
+        report.check(f"idle, {name}", daily["Weft", name], limit, unit="MB a day", digits=1)
+
+
+def upload(ends: Ends, pinging: Ends, log: Path) -> list[float]:
+    """Returns the rate of an upload in kbit/s, and by how many milliseconds it delays 95 % of the pings between other ends."""
+    def times(text: str) -> list[float]:
+        return [float(it) for it in re.findall(r"time=([\d.]+)", text)]
+
+    idle = min(times(shell(pinging.a, f"ping -nc 5 -i 0.2 {pinging.address}")))
+    with log.open("wb") as file:
+        ping = start(pinging.a, "ping", "-n", "-i", 0.5, "-w", UPLOAD_SECONDS, pinging.address, log=file)
+        rate = iperf(ends, UPLOAD_SECONDS, "--congestion", "cubic", "--length", 4096, "--window", "32K")["sum_received"]["bits_per_second"] / 1000
+        ping.wait()
+    return [rate, percentile(times(log.read_text(encoding="ascii")), 0.95) - idle]
+
+
+def slow_line(report: Report, folder: Path) -> None:
+    say("Uploading on a slow line")
+    with Lab("slow", NODES) as lab:
+        lab("nat", NODES, "restricted")
+        launch(lab, range(1, NODES + 1))
+        hub = lab.pod(1)
+        lab.pod(NODES, "b")
+        for interface in ("eth0", "lan"):
+            shell(router(lab, NODES), f"tc qdisc add dev {interface} root {LINE}")
+        uploading, pinging = (Ends(lab.namespace(NODES, pod), lab.namespace(1, "a"), hub) for pod in "ab")
+        time.sleep(20)
+        rows = {"Weft": upload(uploading, pinging, folder / "pings")}
+        lab("kill", NODES)
+        time.sleep(5)
+        hosts = Ends(lab.namespace(NODES), lab.namespace(1), "10.99.0.1")
+        rows["without Weft"] = upload(hosts, hosts, folder / "pings")
+        lab("launch", NODES, "h1", "--uplink-rate", UPLINK_RATE)
+        wait_until(90, "the node does not return", lab.is_meshed)
+        time.sleep(20)
+        rows[f"Weft, uplink-rate {UPLINK_RATE}"] = upload(uploading, pinging, folder / "pings")
+    report.table("An upload on a slow line", ["network"], [Measure("upload", "kbit/s", 0, "more"), Measure("delay of another Pod's pings", "ms")],
+                 [([name], values) for name, values in rows.items()],
+                 f"One of {NODES} nodes is behind `{LINE}`. TCP sends for {UPLOAD_SECONDS} s. The delay is the 95th percentile, less the idle round trip.")
+    report.check("upload, divided by that without Weft", rows["Weft"][0] / rows["without Weft"][0], 0.85, better="more")
+    report.check("delay of pings with uplink-rate", rows[f"Weft, uplink-rate {UPLINK_RATE}"][1], 150, unit="ms", digits=0)
+
+
+def two_uplinks(report: Report) -> None:
+    say("Changing between two uplinks")
+    with Lab("lte", 4) as lab:
+        for host in (2, 3, 4):
+            lab("nat", host, "restricted")
+        edge = lab.namespace(3)
+        shell(router(lab, 4), f"ip link add lte up type veth peer name wwan0 netns {edge}; ip address add 192.168.8.1/24 dev lte")
+        shell(edge, "ip address add 192.168.8.2/24 dev wwan0; ip link set wwan0 up; ip route add default via 192.168.8.1 metric 700; "
+              "sysctl -qw net.ipv4.conf.all.rp_filter=2")
+        launch(lab, range(1, 4))
+        pods = [(lab.namespace(host, "b"), lab.pod(host, "b")) for host in (1, 2, 3)]
+        rows = []
+        for name, change in (("the fibre fails", "ip link set eth0 down"), ("it returns", "ip link set eth0 up; ip route add default via 192.168.3.1"),
+                             ("LTE goes down", "ip link set wwan0 down")):
+            def apply(change: str = change) -> None:
+                shell(edge, change)
+
+            wait_until(90, "the paths are not direct", lambda: all(it["path"] == "direct" for it in lab.status(3, "connections")))
+            rows.append(([name], longest_pauses(pods, apply)))
+    report.table("Two uplinks", ["change"], [Measure("ping", "s", 2), Measure("TCP", "s", 2)], rows,
+                 "A host has two uplinks with NAT. Its Pod talks with those of a public node and of one behind NAT. The table has the longest time without a reply.")
+    report.check("longest pause", max(max(pauses) for _, pauses in rows), 3, unit="s")
+
+
+def bench(given: argparse.Namespace, folder: Path) -> Report:
+    build(folder)
+    systems.install_packages()
+    report = Report("links", "Slow, metered and double uplinks", "", percent_busy())
+    two_uplinks(report)
+    slow_line(report, folder)
+    idle_bytes(report, folder, given.seconds)
+    return report
