@@ -221,7 +221,6 @@ fn hub_answers_from_the_address_that_was_dialled() {
 #[test]
 fn flow_that_a_router_does_not_translate_is_tried_from_a_fresh_port() {
     let lab = sites("reboot", 2, &[(2, Nat::Restricted)]);
-    // The hub's network has no route to the LAN.
     let hub = lab.join_hub([2], &["h1"]);
     let forget_nat = || {
         lab.on_router(2, "nft flush chain ip nat out; conntrack -F");

@@ -15,18 +15,18 @@ use quinn_proto::HashedConnectionIdGenerator;
 use weft_crypto::Identity;
 use weft_netio::udp::bind_free_port;
 
+use super::fragments::FragmentSocket;
 use super::handshake::HandshakeError;
-use super::pieces::PieceSocket;
 use super::socket::PathSocket;
 
 /// The time without an answer after which the path may be too narrow for the handshake.
-const PIECES_AFTER: Duration = Duration::from_secs(2);
+const FRAGMENTS_AFTER: Duration = Duration::from_secs(2);
 
 /// A QUIC endpoint.
 #[derive(Clone)]
 pub(super) struct Endpoint {
     pub(super) quic: quinn::Endpoint,
-    socket: Arc<PieceSocket>,
+    socket: Arc<FragmentSocket>,
 }
 
 impl Endpoint {
@@ -35,7 +35,8 @@ impl Endpoint {
         (server, client): (Option<ServerConfig>, ClientConfig),
         socket: Arc<dyn AsyncUdpSocket>,
     ) -> std::io::Result<Self> {
-        let (socket, runtime) = (Arc::new(PieceSocket::new(socket)), Arc::new(quinn::TokioRuntime));
+        let (socket, runtime) =
+            (Arc::new(FragmentSocket::new(socket)), Arc::new(quinn::TokioRuntime));
         let mut quic =
             quinn::Endpoint::new_with_abstract_socket(config, server, socket.clone(), runtime)?;
         quic.set_default_client_config(client);
@@ -45,7 +46,7 @@ impl Endpoint {
     /// Opens a connection. The caller limits the time.
     pub(super) async fn connect(&self, address: SocketAddr) -> Result<Connection, HandshakeError> {
         let mut connecting = self.quic.connect(address, weft_crypto::SERVER_NAME)?;
-        if let Ok(connected) = tokio::time::timeout(PIECES_AFTER, &mut connecting).await {
+        if let Ok(connected) = tokio::time::timeout(FRAGMENTS_AFTER, &mut connecting).await {
             return Ok(connected?);
         }
         self.socket.offer(address);

@@ -1,12 +1,12 @@
 //! Carries handshakes across paths that are too narrow for QUIC, whose first datagrams have 1,200 bytes.
 //!
-//! A node whose dial gets no answer also sends its datagrams in pieces. A node that receives a handshake in pieces answers in pieces,
+//! A node whose dial gets no answer also sends its datagrams in fragments. A node that receives a handshake in fragments answers in fragments,
 //! until the path MTU is known and the data plane takes over.
 //!
 //! ```text
 //!  0      1               5       7       8
 //! +------+---------------+-------+-------+--------------
-//! | 0xff | 0x7a 0x7a ... | id    | place | piece        place: the index in the upper four bits, the count in the lower
+//! | 0xff | 0x7a 0x7a ... | id    | place | bytes        place: the index in the upper four bits, the count in the lower
 //! +------+---------------+-------+-------+--------------
 //! ```
 //!
@@ -27,18 +27,18 @@ use weft_path::SURE_DATAGRAM;
 
 use super::canonical;
 
-/// The first bytes of a piece, and the length of its header.
+/// The first bytes of a fragment, and the length of its header.
 const MARK: [u8; 5] = [0xff, 0x7a, 0x7a, 0x7a, 0x7a];
 const HEADER: usize = MARK.len() + 3;
 
-/// The maximum number of pieces of a datagram.
-const MAX_PIECES: u8 = 4;
+/// The maximum number of fragments of a datagram.
+const MAX_FRAGMENTS: u8 = 4;
 
-/// The maximum number of incomplete datagrams, and of addresses that get pieces. Anybody can send pieces.
+/// The maximum number of incomplete datagrams, and of addresses that get fragments. Anybody can send fragments.
 const MAX_INCOMPLETE: usize = 64;
 const MAX_NARROW: usize = 256;
 
-/// The time for which a dial sends pieces as well, and the time for which answers are in pieces. QUIC repeats its first datagrams
+/// The time for which a dial sends fragments as well, and the time for which answers are in fragments. QUIC repeats its first datagrams
 /// after 1, 3 and 7 seconds.
 const OFFER_TIME: Duration = Duration::from_secs(3);
 const ANSWER_TIME: Duration = Duration::from_secs(20);
@@ -48,7 +48,7 @@ const LONG_HEADER: u8 = 0x80;
 
 #[derive(Debug)]
 struct State {
-    /// The addresses that get pieces, each with the time until which, and whether they get whole datagrams too.
+    /// The addresses that get fragments, each with the time until which, and whether they get whole datagrams too.
     narrow: BTreeMap<SocketAddr, (Instant, bool)>,
     reassembly: Reassembly<(SocketAddr, [u8; 2])>,
     next_id: u16,
@@ -67,15 +67,15 @@ impl State {
     }
 }
 
-/// A socket that sends and receives pieces where they are needed.
+/// A socket that sends and receives fragments where they are needed.
 #[derive(Debug)]
-pub(super) struct PieceSocket {
+pub(super) struct FragmentSocket {
     inner: Arc<dyn AsyncUdpSocket>,
     state: Mutex<State>,
     started: Instant,
 }
 
-impl PieceSocket {
+impl FragmentSocket {
     pub(super) fn new(inner: Arc<dyn AsyncUdpSocket>) -> Self {
         let state = State {
             narrow: BTreeMap::new(),
@@ -90,18 +90,18 @@ impl PieceSocket {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends the next long datagrams to an address in pieces as well.
+    /// Sends the next long datagrams to an address in fragments as well.
     pub(super) fn offer(&self, to: SocketAddr) {
         self.lock().add(canonical(to), OFFER_TIME, true);
     }
 
-    /// Replaces the pieces in a received buffer by the datagram that they complete, or by nothing.
+    /// Replaces the fragments in a received buffer by the datagram that they complete, or by nothing.
     fn join(&self, buffer: &mut [u8], meta: &mut RecvMeta) {
         let (from, now, mut whole) = (canonical(meta.addr), self.started.elapsed(), None);
         let (mut state, mut drops) = (self.lock(), Drops::default());
         state.reassembly.expire(now, &mut drops);
-        for piece in buffer.get(..meta.len).unwrap_or_default().chunks(meta.stride.max(1)) {
-            if let Some((id, fragment, bytes)) = parse(piece) {
+        for datagram in buffer.get(..meta.len).unwrap_or_default().chunks(meta.stride.max(1)) {
+            if let Some((id, fragment, bytes)) = parse(datagram) {
                 whole =
                     whole.or(state.reassembly.join((from, id), fragment, bytes, now, &mut drops));
             }
@@ -115,31 +115,31 @@ impl PieceSocket {
     }
 }
 
-/// Returns the pieces of a datagram, or none if it needs too many. The last one is shorter than the others, so that a kernel never
-/// joins the pieces of two datagrams.
+/// Returns the fragments of a datagram, or none if it needs too many. The last one is shorter than the others, so that a kernel never
+/// joins the fragments of two datagrams.
 fn split(datagram: &[u8], id: u16) -> impl Iterator<Item = Vec<u8>> {
     let room = SURE_DATAGRAM - HEADER;
     let each = if datagram.len().is_multiple_of(room) { room - 1 } else { room };
     let count = u8::try_from(datagram.len().div_ceil(each))
         .ok()
-        .filter(|count| *count <= MAX_PIECES)
+        .filter(|count| *count <= MAX_FRAGMENTS)
         .unwrap_or(0);
-    (0..count).zip(datagram.chunks(each)).map(move |(index, piece)| {
-        [&MARK[..], &id.to_le_bytes(), &[index << 4 | count], piece].concat()
+    (0..count).zip(datagram.chunks(each)).map(move |(index, bytes)| {
+        [&MARK[..], &id.to_le_bytes(), &[index << 4 | count], bytes].concat()
     })
 }
 
-fn parse(piece: &[u8]) -> Option<([u8; 2], Fragment, &[u8])> {
-    let (&[low, high, place], bytes) = piece.strip_prefix(&MARK)?.split_first_chunk()?;
+fn parse(datagram: &[u8]) -> Option<([u8; 2], Fragment, &[u8])> {
+    let (&[low, high, place], bytes) = datagram.strip_prefix(&MARK)?.split_first_chunk()?;
     let (index, count) = (place >> 4, place & 0xf);
-    (index < count && count <= MAX_PIECES && piece.len() <= SURE_DATAGRAM).then_some((
+    (index < count && count <= MAX_FRAGMENTS && datagram.len() <= SURE_DATAGRAM).then_some((
         [low, high],
         Fragment { index, count },
         bytes,
     ))
 }
 
-impl AsyncUdpSocket for PieceSocket {
+impl AsyncUdpSocket for FragmentSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         Arc::clone(&self.inner).create_io_poller()
     }
@@ -158,10 +158,10 @@ impl AsyncUdpSocket for PieceSocket {
                 state.next_id = state.next_id.wrapping_add(1);
                 state.next_id
             };
-            for piece in split(datagram, id) {
+            for bytes in split(datagram, id) {
                 // QUIC repeats what is lost.
                 let _ = self.inner.try_send(&Transmit {
-                    contents: &piece,
+                    contents: &bytes,
                     segment_size: None,
                     ..transmit.clone()
                 });
@@ -210,21 +210,21 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pieces_fit_every_path_and_give_the_datagram_in_any_order(datagram in prop::collection::vec(any::<u8>(), 1..1500), turn in 0..3_usize) {
-            let mut pieces: Vec<_> = split(&datagram, 7).collect();
-            prop_assert!(pieces.iter().all(|piece| piece.len() <= 548));
-            let turn = turn % pieces.len();
-            pieces.rotate_left(turn);
+        fn fragments_fit_every_path_and_give_the_datagram_in_any_order(datagram in prop::collection::vec(any::<u8>(), 1..1500), turn in 0..3_usize) {
+            let mut fragments: Vec<_> = split(&datagram, 7).collect();
+            prop_assert!(fragments.iter().all(|bytes| bytes.len() <= 548));
+            let turn = turn % fragments.len();
+            fragments.rotate_left(turn);
             let mut reassembly = Reassembly::new(1);
-            let joined = pieces.iter().filter_map(|piece| {
-                let (id, fragment, bytes) = parse(piece).unwrap();
+            let joined = fragments.iter().filter_map(|bytes| {
+                let (id, fragment, bytes) = parse(bytes).unwrap();
                 reassembly.join(id, fragment, bytes, Duration::ZERO, &mut Drops::default())
             });
             prop_assert_eq!(joined.collect::<Vec<_>>(), [datagram]);
         }
 
         #[test]
-        fn only_possible_pieces_are_accepted(rest in prop::collection::vec(any::<u8>(), 0..600)) {
+        fn only_possible_fragments_are_accepted(rest in prop::collection::vec(any::<u8>(), 0..600)) {
             if let Some((_, Fragment { index, count }, bytes)) = parse(&[&MARK[..], &rest].concat()) {
                 prop_assert!(index < count && usize::from(count) * bytes.len() < 2200);
             }
