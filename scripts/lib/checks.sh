@@ -7,7 +7,7 @@ readonly ALLOWED_LICENCES='["MIT", "MIT-0", "Apache-2.0", "Apache-2.0 WITH LLVM-
 
 # Crates that a pure crate must not depend on: async runtimes, sockets and netlink.
 readonly IMPURE='tokio|mio|async-std|smol|socket2|quinn(-udp)?|rtnetlink|netlink-[a-z-]+|nix|rustix|hyper|weft-netio'
-readonly PURE_CRATES=(weft-{api,crypto,dns,effects,engine,gossip,names,path,policy,rate})
+readonly PURE_CRATES=(weft-{api,crypto,dns,effects,engine,gossip,input,names,path,policy,rate})
 
 # The Python files that ruff and mypy do not check.
 readonly PYTHON_EXEMPT=$WEFT_REPO/scripts/lib/python-exempt.txt

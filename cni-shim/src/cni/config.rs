@@ -7,6 +7,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::{Map, Value};
+use weft_api::cni::check_keys;
 use weft_api::publish::PublishedPort;
 use weft_client::RESTART_TIMEOUT;
 
@@ -15,8 +16,7 @@ use super::error::{CniError, Code};
 use super::result::{CniResult, RouteEntry};
 use super::version::Version;
 
-/// The validated configuration. Keys that are not listed here are ignored, because runtimes and
-/// other plugins of a chain add their own.
+/// The validated configuration. Other keys are ignored, unless [`check_keys`] refuses them.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
     /// `cniVersion`.
@@ -221,11 +221,16 @@ impl Config {
 
     fn from_document(mut document: Value, command: Command) -> Result<Self, CniError> {
         const FOR_DEL: [&str; 4] = ["cniVersion", "name", "socket", "retrySeconds"];
+        let keys = document.as_object_mut().map(check_keys);
         if let (Command::Del, Some(keys)) = (command, document.as_object_mut()) {
             keys.retain(|key, _| FOR_DEL.contains(&key.as_str()));
         }
         let requested = document.get("cniVersion").and_then(Value::as_str).unwrap_or_default();
         let version = Version::parse(requested)?;
+        // The other commands must go on serving the Pods that exist.
+        if let (Command::Add, Some(Err(why))) = (command, keys) {
+            return Err(CniError::new(Code::FIELD, why));
+        }
         let raw: Raw = serde_json::from_value(document).map_err(|error| {
             CniError::new(Code::CONFIG, format!("invalid network configuration: {error}"))
         })?;
@@ -260,7 +265,7 @@ impl Config {
             dns: raw.dns.filter(|dns| !dns.is_null()),
             ips: requested.iter().map(|ip| parse_ip(ip)).collect::<Result<_, _>>()?,
             subnets: parse_subnets(&raw.subnet)?,
-            labels: raw.args.cni.labels.into_iter().map(|label| (label.key, label.value)).collect(),
+            labels: parse_labels(raw.args.cni.labels, command)?,
             published: raw
                 .runtime_config
                 .port_mappings
@@ -304,7 +309,7 @@ impl Config {
 /// # Errors
 /// [`Code::DECODE`] if it is not one.
 pub(super) fn decode(input: &[u8]) -> Result<Value, CniError> {
-    let document: Value = serde_json::from_slice(input).map_err(|error| {
+    let document = weft_input::strict_json(input).map_err(|error| {
         CniError::new(Code::DECODE, format!("the network configuration is not JSON: {error}"))
     })?;
     if !document.is_object() {
@@ -337,6 +342,25 @@ pub(super) fn unsupported_mac(field: &str, mac: &str) -> CniError {
             "unsupported field {field} \"{mac}\": a Pod's MAC address follows from its IP address"
         ),
     )
+}
+
+/// Collects the labels. The daemon checks their syntax.
+fn parse_labels(
+    labels: Vec<Label>,
+    command: Command,
+) -> Result<BTreeMap<String, String>, CniError> {
+    let mut all = BTreeMap::new();
+    for Label { key, value } in labels {
+        if all.insert(key.clone(), value.clone()).is_some_and(|earlier| earlier != value)
+            && command == Command::Add
+        {
+            return Err(CniError::new(
+                Code::CONFIG,
+                format!("the label {key:?} is given twice: a Pod has one value for each key"),
+            ));
+        }
+    }
+    Ok(all)
 }
 
 /// Parses one subnet, or a list with one subnet of each range.

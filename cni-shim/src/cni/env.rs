@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use ipnet::IpNet;
-use weft_wiring::validate_ifname;
+use weft_input::{NamespaceName, PodInterface};
 
 use super::error::{CniError, Code};
 use super::version::Version;
@@ -131,9 +131,9 @@ impl Environment {
             errors.push("CNI_NETNS is missing".into());
         }
         match get("CNI_IFNAME") {
-            Some(name) => match validate_ifname(&name) {
-                Ok(()) => environment.ifname = name,
-                Err(error) => errors.push(format!("invalid CNI_IFNAME: {error}")),
+            Some(name) => match name.parse::<PodInterface>() {
+                Ok(name) => environment.ifname = name.into(),
+                Err(why) => errors.push(format!("invalid CNI_IFNAME {name:?}: {why}")),
             },
             None => errors.push("CNI_IFNAME is missing".into()),
         }
@@ -162,7 +162,7 @@ impl Environment {
             let filled = Some(value.to_owned()).filter(|value| !value.is_empty());
             match key {
                 "IgnoreUnknown" => {
-                    ignore_unknown = ["1", "true"].contains(&value.to_ascii_lowercase().as_str());
+                    ignore_unknown = weft_input::switch(value) == Ok(true);
                 }
                 "NOMAD_JOB_ID" => drop(self.nomad.insert("nomad/job".into(), value.into())),
                 "NOMAD_GROUP_NAME" => drop(self.nomad.insert(NOMAD_GROUP.into(), value.into())),
@@ -178,6 +178,11 @@ impl Environment {
                 "K8S_POD_INFRA_CONTAINER_ID" => {}
                 _ => unknown.push(key),
             }
+        }
+        // Podman 3 passes the container's name as its namespace.
+        if self.namespace == self.pod {
+            self.namespace =
+                self.pod.as_deref().and_then(NamespaceName::derived_from).map(String::from);
         }
         if ignore_unknown || unknown.is_empty() {
             Ok(())

@@ -86,7 +86,9 @@ impl From<WireError> for CniError {
             WireError::NoBridge { .. } => Code::TRY_AGAIN,
             WireError::Missing(_) => Code::CHECK,
             WireError::Invalid(_) => Code::CONFIG,
-            WireError::Kernel { .. } | WireError::NotUndone { .. } => Code::IO,
+            WireError::Kernel { .. }
+            | WireError::BridgeFull { .. }
+            | WireError::NotUndone { .. } => Code::IO,
         };
         Self::new(code, error.to_string())
     }

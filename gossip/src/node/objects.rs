@@ -180,22 +180,48 @@ impl Node {
     /// Publishes the complete set of this node's Pods. The caller chooses a key for each Pod that stays the same during
     /// its life. Only changes are sent. Returns the keys of Pods that cannot be published, because [`PodInfo::check`]
     /// refuses them, they are longer than [`MAX_POD`], or there are too many.
-    pub fn set_pods(&mut self, mut pods: BTreeMap<String, PodInfo>, now: Time) -> Vec<String> {
-        let mut left_out = Vec::new();
-        pods.retain(|key, pod| {
-            let fits = pod.check().is_ok() && codec::encode(pod).len() <= MAX_POD;
-            if !fits {
-                left_out.push(key.clone());
+    pub fn set_pods(&mut self, pods: BTreeMap<String, PodInfo>, now: Time) -> Vec<String> {
+        let gone: Vec<_> = self
+            .shared
+            .pods
+            .own_keys()
+            .filter(|key| !pods.contains_key(*key))
+            .map(|key| (key.clone(), None))
+            .collect();
+        self.change_pods(
+            gone.into_iter().chain(pods.into_iter().map(|(key, pod)| (key, Some(pod)))),
+            now,
+        )
+    }
+
+    /// Like [`Self::set_pods`], but leaves the other Pods as they are. `None` withdraws a Pod.
+    pub fn change_pods(
+        &mut self,
+        changes: impl IntoIterator<Item = (String, Option<PodInfo>)>,
+        now: Time,
+    ) -> Vec<String> {
+        let (mut left_out, mut records, mut placed) = (Vec::new(), BTreeMap::new(), Vec::new());
+        for (key, pod) in changes {
+            let value = pod
+                .as_ref()
+                .filter(|pod| pod.check().is_ok())
+                .map(codec::encode)
+                .filter(|value| value.len() <= MAX_POD);
+            if let Some(value) = value {
+                placed.push((key, value));
+                continue;
             }
-            fits
-        });
-        let (slots, freed, unplaced) = self.shared.pods.assign(pods.keys().cloned().collect());
-        left_out.extend(unplaced);
-        for slot in freed {
-            self.stage_if_new(Key::numbered(Kind::POD, slot), None);
+            records.extend(self.shared.pods.free_slot(&key).map(|slot| (slot, None)));
+            left_out.extend(pod.map(|_| key));
         }
-        for (key, slot) in slots {
-            let value = pods.get(&key).map(codec::encode);
+        let slots = self.shared.pods.slots_for(placed.iter().map(|(key, _)| key));
+        for ((key, value), slot) in placed.into_iter().zip(slots) {
+            match slot {
+                Some(slot) => drop(records.insert(slot, Some(value))),
+                None => left_out.push(key),
+            }
+        }
+        for (slot, value) in records {
             self.stage_if_new(Key::numbered(Kind::POD, slot), value);
         }
         self.settle(now);

@@ -172,31 +172,27 @@ impl Pods {
         self.held.keys().filter_map(|place| Some((place.0, self.view(*place)?)))
     }
 
-    /// Assigns a slot to each key. Keys that have one keep it. Returns all assignments, the slots that became free, and
-    /// the keys for which there is no slot.
-    pub(crate) fn assign(
+    /// Returns the keys of this node's Pods that have a slot.
+    pub(crate) fn own_keys(&self) -> impl Iterator<Item = &String> {
+        self.own.keys()
+    }
+
+    /// Frees the slot of a key, and returns it.
+    pub(crate) fn free_slot(&mut self, key: &str) -> Option<Slot> {
+        self.own.remove(key)
+    }
+
+    /// Returns the slot of each key. A new key gets the lowest free one, if there is any.
+    pub(crate) fn slots_for<'a>(
         &mut self,
-        keys: BTreeSet<String>,
-    ) -> (BTreeMap<String, Slot>, Vec<Slot>, Vec<String>) {
-        let gone: Vec<String> =
-            self.own.keys().filter(|key| !keys.contains(*key)).cloned().collect();
-        let mut freed: BTreeSet<Slot> =
-            gone.iter().filter_map(|key| self.own.remove(key)).collect();
+        keys: impl Iterator<Item = &'a String>,
+    ) -> Vec<Option<Slot>> {
         let used: BTreeSet<Slot> = self.own.values().copied().collect();
         let mut free = (0..MAX_PODS).filter(|slot| !used.contains(slot));
-        let mut left_out = Vec::new();
-        for key in keys {
-            if self.own.contains_key(&key) {
-                continue;
-            }
-            match free.next() {
-                Some(slot) => {
-                    freed.remove(&slot);
-                    self.own.insert(key, slot);
-                }
-                None => left_out.push(key),
-            }
-        }
-        (self.own.clone(), freed.into_iter().collect(), left_out)
+        let slot = |key: &String| match self.own.get(key) {
+            Some(slot) => Some(*slot),
+            None => Some(*self.own.entry(key.clone()).or_insert(free.next()?)),
+        };
+        keys.map(slot).collect()
     }
 }

@@ -213,6 +213,11 @@ pub struct PodChange {
 }
 
 impl PodInfo {
+    /// Returns the length of its record in bytes, which [`crate::limits::MAX_POD`] limits.
+    pub fn record_len(&self) -> usize {
+        crate::codec::encode(self).len()
+    }
+
     /// Checks that a node may publish this Pod.
     ///
     /// # Errors
@@ -221,7 +226,7 @@ impl PodInfo {
         check_text(&self.namespace)?;
         check_text(&self.name)?;
         if self.labels.len() > MAX_POD_ENTRIES || self.ports.len() > MAX_POD_ENTRIES {
-            return Err("too many labels or ports");
+            return Err("more than 256 labels or ports");
         }
         if self.addresses.len() > MAX_POD_ADDRESSES {
             return Err("too many addresses");

@@ -87,6 +87,9 @@ pub const OBJECTS: &str = "/v1/objects";
 /// [`crate::policy::ChangeReply`].
 pub const DELETE_OBJECTS: &str = "/v1/objects/delete";
 
+/// `POST` a [`crate::policy::ApplyRequest`]: changes nothing, and returns a [`crate::policy::Preview`].
+pub const PREVIEW_OBJECTS: &str = "/v1/objects/preview";
+
 /// `GET`: [`crate::members::Membership`].
 pub const MEMBERS: &str = "/v1/members";
 /// `POST` [`crate::members::PermitRequest`]. Returns [`crate::members::Accepted`].

@@ -72,6 +72,44 @@ pub struct ChangeReply {
     /// If there are any, nothing has changed yet: the caller must sign and publish these statements, which are in hex.
     #[serde(default)]
     pub statements: Vec<String>,
+    /// What may not be as the caller meant it, such as a policy that selects no Pod.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+/// The effect that an [`ApplyRequest`] would have.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Preview {
+    /// The result for each object.
+    pub objects: Vec<Changed>,
+    /// As in [`ChangeReply`].
+    pub warnings: Vec<String>,
+    /// The changes of connections between the present Pods.
+    pub connections: Vec<ConnectionChange>,
+    /// Whether there are more changes than these.
+    pub is_truncated: bool,
+}
+
+/// A change for all connections from some Pods to some others.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConnectionChange {
+    /// The sources.
+    pub from: PodSample,
+    /// The destinations.
+    pub to: PodSample,
+    /// Whether the traffic would be allowed. At present, the opposite holds.
+    pub allowed: bool,
+    /// The traffic, for people: `TCP/80, UDP`, or `everything but TCP/80 over IPv6`.
+    pub traffic: String,
+}
+
+/// Pods that no policy can tell apart.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PodSample {
+    /// The first of them, as `NAMESPACE/NAME`.
+    pub first: String,
+    /// Their number.
+    pub count: usize,
 }
 
 /// An object as this node has it.

@@ -117,6 +117,8 @@ codes! {
     NotEnforced = "not-enforced",
     /// A policy cannot be read, or is not in force here.
     InvalidPolicy = "invalid-policy",
+    /// A Pod has a namespace, label or port that no policy can name.
+    InvalidPod = "invalid-pod",
     /// Other nodes may enforce other policies.
     PoliciesDiffer = "policies-differ",
     /// The Kubernetes API is unreachable, or returns errors.

@@ -5,19 +5,18 @@ mod host;
 mod join;
 mod members;
 mod pods;
+mod policy;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::builder::{NonEmptyStringValueParser, Resettable};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use weft_api::policy::ObjectName;
 use weft_config::{Config, PeerAddr};
-use weft_policy::PortSpec;
 
 use super::parse;
-use super::parse::object_name;
 use host::{AFTER_CHECK_HELP, AFTER_PING_HELP, AFTER_ROUTES_HELP, AFTER_TRACE_HELP};
 pub(super) use host::{
     CheckArgs, CniDirs, PingArgs, RoutesArgs, RoutingDaemon, SetupCniArgs, Switch, TraceArgs,
@@ -29,6 +28,10 @@ pub(super) use members::{
     TokenCommand, TokenNewArgs,
 };
 pub(super) use pods::{AttachArgs, DetachArgs, DnsArgs, DnsCommand, LabelArgs, NameArgs};
+pub(super) use policy::{
+    DeletePolicyArgs, DropsArgs, ExplainArgs, FilesArgs, GetPolicyArgs, MatrixArgs, ObjectFormat,
+    PolicyArgs, PolicyCommand,
+};
 
 const AFTER_HELP: &str = "\
 Exit codes: 0 done, 1 failed, 2 usage, 3 daemon not reachable.
@@ -271,8 +274,8 @@ pub(super) struct StatusArgs {
     #[arg(long, conflicts_with = "json")]
     pub(super) weave: bool,
     /// Wait until this node can give addresses to Pods, at most this time
-    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "60")]
-    pub(super) wait: Option<u64>,
+    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "60", value_parser = weft_input::duration)]
+    pub(super) wait: Option<Duration>,
     /// Ask another node instead: full name, its first ten digits, or a unique nickname
     #[arg(long, value_name = "NODE")]
     pub(super) node: Option<String>,
@@ -392,126 +395,6 @@ pub(super) struct MergeArgs {
     /// A node of the other mesh: full name, its first ten digits, or a unique nickname
     #[arg(value_name = "PEER")]
     pub(super) peer: String,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct PolicyArgs {
-    #[command(subcommand)]
-    pub(super) command: PolicyCommand,
-}
-
-#[derive(Debug, Subcommand)]
-pub(super) enum PolicyCommand {
-    /// Create or update NetworkPolicies and Namespaces on all nodes
-    ///
-    /// Applies all objects in the files, or none if one of them is invalid. Objects of the same
-    /// name are replaced. The command returns when the objects are saved on this node; the other
-    /// nodes receive them by gossip.
-    Apply(FilesArgs),
-    /// Show the applied NetworkPolicies and Namespaces
-    Get(GetPolicyArgs),
-    /// Delete NetworkPolicies and Namespaces on all nodes
-    ///
-    /// Deletes all named objects, or none if one of them does not exist.
-    Delete(DeletePolicyArgs),
-    /// Explain why a connection between two Pods is allowed or denied
-    ///
-    /// Asks this node's daemon, which uses the policies and Pods that it knows.
-    Explain(ExplainArgs),
-    /// List the packets that policies dropped most recently
-    ///
-    /// The log is limited to a few packets per second; `weft status policy` counts all of them.
-    Drops(DropsArgs),
-    /// Show which Pods in a set of manifests may connect to each other
-    ///
-    /// Reads manifests of Pods, Namespaces and NetworkPolicies. No daemon is needed.
-    Matrix(MatrixArgs),
-}
-
-#[derive(Debug, Args)]
-pub(super) struct ExplainArgs {
-    /// Source: name or NAMESPACE/NAME of a Pod, or an IP address
-    #[arg(long, value_name = "NS/POD")]
-    pub(super) from: String,
-    /// Destination: name or NAMESPACE/NAME of a Pod, or an IP address
-    #[arg(long, value_name = "NS/POD")]
-    pub(super) to: String,
-    /// Port of the destination: a number or a name, with tcp, udp or sctp
-    #[arg(long, value_name = "80/tcp", value_parser = parse::port_spec)]
-    pub(super) port: PortSpec,
-    /// Print JSON
-    #[arg(long)]
-    pub(super) json: bool,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct DropsArgs {
-    /// Continue with new packets until interrupted
-    #[arg(long)]
-    pub(super) follow: bool,
-    /// Include the packets that all other nodes dropped
-    #[arg(long)]
-    pub(super) all: bool,
-    /// Print JSON: a list, or with --follow one object per line
-    #[arg(long)]
-    pub(super) json: bool,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct FilesArgs {
-    /// Manifests in YAML or JSON; repeatable; - is standard input
-    #[arg(short = 'f', long = "file", value_name = "FILE", required = true, num_args = 1..)]
-    pub(super) files: Vec<String>,
-    /// File with the secret of the mesh, on a node that may not write policies
-    #[arg(long, value_name = "FILE")]
-    pub(super) secret_file: Option<PathBuf>,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct GetPolicyArgs {
-    /// NAMESPACE/NAME of a policy, or NAME of a Namespace [default: all]
-    #[arg(value_name = "NS/NAME", value_parser = object_name)]
-    pub(super) names: Vec<ObjectName>,
-    /// Output format; `weft policy apply` accepts yaml and json
-    #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "table")]
-    pub(super) output: ObjectFormat,
-}
-
-/// An output format for objects.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(super) enum ObjectFormat {
-    /// One line per object
-    Table,
-    /// Kubernetes YAML, one document per object
-    Yaml,
-    /// Kubernetes JSON: a single object if one is named, otherwise a List
-    Json,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct DeletePolicyArgs {
-    /// NAMESPACE/NAME of a policy, or NAME of a Namespace
-    #[arg(value_name = "NS/NAME", required_unless_present = "files", value_parser = object_name)]
-    pub(super) names: Vec<ObjectName>,
-    /// Manifests of the objects to delete; repeatable; - is standard input
-    #[arg(short = 'f', long = "file", value_name = "FILE", num_args = 1..)]
-    pub(super) files: Vec<String>,
-    /// File with the secret of the mesh, on a node that may not write policies
-    #[arg(long, value_name = "FILE")]
-    pub(super) secret_file: Option<PathBuf>,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct MatrixArgs {
-    /// Manifests in YAML or JSON; repeatable; - is standard input
-    #[arg(short = 'f', long = "file", value_name = "FILE", required = true, num_args = 1..)]
-    pub(super) files: Vec<String>,
-    /// Port of the destination: a number or a name, with tcp, udp or sctp
-    #[arg(long, value_name = "80/tcp", value_parser = parse::port_spec)]
-    pub(super) port: PortSpec,
-    /// Print JSON
-    #[arg(long)]
-    pub(super) json: bool,
 }
 
 #[derive(Debug, Args)]

@@ -7,22 +7,24 @@ use weft_api::attach::{AttachReply, AttachRequest, AttachmentQuery, DetachReply,
 use weft_api::dns::{DnsSettings, NAME_LABEL};
 use weft_api::path;
 use weft_client::{ATTACH_TIMEOUT, Client};
+use weft_input::for_shell;
 use weft_wiring::{Plan, WireError};
 
 use super::args::{AttachArgs, DetachArgs};
-use super::{Failure, block_on, output, render};
+use super::{Failure, block_on, output, parse, render};
 
 /// Reserves addresses and creates the interface. If one of them fails, nothing is left.
 pub(super) fn attach(client: &Client, args: &AttachArgs) -> Result<(), Failure> {
+    let mut labels = parse::distinct(args.labels.iter().cloned())?;
+    labels.extend(args.names.iter().map(|name| (format!("{NAME_LABEL}{name}"), String::new())));
     let netns = existing(&args.interface.netns)?;
     args.published.iter().try_for_each(weft_wiring::check_free).map_err(Failure::Failed)?;
-    let names = args.names.iter().map(|name| (format!("{NAME_LABEL}{name}"), String::new()));
     let request = AttachRequest {
         container: key(&netns)?,
-        ifname: args.interface.ifname.clone(),
-        namespace: args.namespace.clone(),
-        pod: args.pod.clone(),
-        labels: args.labels.iter().cloned().chain(names).collect(),
+        ifname: args.interface.ifname.to_string(),
+        namespace: args.namespace.clone().map(String::from),
+        pod: args.pod.clone().map(String::from),
+        labels,
         ports: args.ports.clone(),
         ips: args.ips.clone(),
         hairpin: Some(!args.published.is_empty()),
@@ -99,7 +101,8 @@ async fn reserve_and_connect(
         text = format!(
             "{text}; releasing the addresses failed too ({undo}): \
              run `weft detach --netns {} --ifname {}`",
-            request.container, request.ifname
+            for_shell(&request.container),
+            for_shell(&request.ifname)
         );
     }
     Err(Failure::Failed(text))

@@ -67,7 +67,7 @@ pub(super) fn bugreport(client: &Client, args: &BugreportArgs) -> Result<(), Fai
         // A number in place of a name could make a secret unrecognisable.
         text = hide(&redact(&text), &names.flatten().chain(policies).collect());
     }
-    Ok(output::print(&text)?)
+    Ok(output::print(&weft_input::lines_for_terminal(&text))?)
 }
 
 /// Returns the status of another node, or the reason why there is none.

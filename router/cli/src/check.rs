@@ -150,6 +150,7 @@ fn host(config: Option<&Config>, running: Option<&Daemon>) -> (HostSettings, Opt
     let defaults = Sources {
         flags: &|_| None,
         environment: &|_| None,
+        variables: Vec::new(),
         default_file: PathBuf::new(),
         hostname: "localhost".to_owned(),
     };
@@ -158,7 +159,7 @@ fn host(config: Option<&Config>, running: Option<&Daemon>) -> (HostSettings, Opt
     let mut host = HostSettings {
         port: config.port,
         status_addr: Some(config.status_addr),
-        bridge: config.bridge,
+        bridge: config.bridge.into(),
         ranges: config.ipalloc_range.clone(),
         data_dir: config.data_dir,
         is_running: false,
@@ -303,7 +304,8 @@ fn secret(
 fn cni(dirs: &CniDirs) -> Check {
     const NAME: &str = "cni";
     match setup_cni::check(dirs) {
-        Ok(()) => Check::ok(NAME, "runtimes with CNI use Weft for new Pods"),
+        Ok(Some(warning)) => Check::from_text(NAME, State::Warn, &warning),
+        Ok(None) => Check::ok(NAME, "runtimes with CNI use Weft for new Pods"),
         Err(error) => {
             let is_set_up = dirs.conf_dir.join(CONFLIST).exists();
             let state = if is_set_up { State::Fail } else { State::Warn };

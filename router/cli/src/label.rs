@@ -4,13 +4,13 @@ use weft_api::attach::ChangeRequest;
 use weft_client::Client;
 
 use super::args::LabelArgs;
-use super::{Failure, block_on, output, render};
+use super::{Failure, block_on, output, parse, render};
 
 /// Applies the changes, and prints all labels.
 pub(super) fn label(client: &Client, args: LabelArgs) -> Result<(), Failure> {
     let request = ChangeRequest {
         pod: args.pod,
-        labels: args.changes.into_iter().collect(),
+        labels: parse::distinct(args.changes)?,
         ..ChangeRequest::default()
     };
     let pod = block_on(async { Ok(client.change(&request).await?) })?.attachment;

@@ -1,52 +1,68 @@
 //! Parsers for the arguments of the client commands. Their errors say what is expected.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use ipnet::IpNet;
 use weft_api::attach::NamedPort;
 use weft_api::policy::ObjectName;
 use weft_config::{PeerAddr, PeerAddrError};
+use weft_input::PortName;
 use weft_policy::{InvalidPort, PortSpec};
+
+use crate::Failure;
 
 /// Parses the address of a peer.
 pub(super) fn peer(text: &str) -> Result<PeerAddr, PeerAddrError> {
     text.parse()
 }
 
-/// Parses the name of an interface.
-pub(super) fn ifname(text: &str) -> Result<String, String> {
-    match weft_wiring::validate_ifname(text) {
-        Ok(()) => Ok(text.to_owned()),
-        Err(error) => Err(error.to_string()),
-    }
-}
-
-/// Parses a label, `key=value`. The value may be empty.
-pub(super) fn label(text: &str) -> Result<(String, String), &'static str> {
-    match text.split_once('=') {
-        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err("write key=value"),
-    }
+/// Parses a label, `key=value`.
+pub(super) fn label(text: &str) -> Result<(String, String), String> {
+    weft_input::label(text).map(|(key, value)| (key.into(), value.into()))
 }
 
 /// Parses the change of a label as `kubectl label` does: `key=value`, or `key-` to remove it.
-pub(super) fn label_change(text: &str) -> Result<(String, Option<String>), &'static str> {
-    match (label(text), text.strip_suffix('-')) {
-        (Ok((key, value)), _) => Ok((key, Some(value))),
-        (_, Some(key)) => Ok((key.to_owned(), None)),
-        _ => Err("write key=value, or key- to remove the label"),
+pub(super) fn label_change(text: &str) -> Result<(String, Option<String>), String> {
+    match text.strip_suffix('-') {
+        _ if text.contains('=') => label(text).map(|(key, value)| (key, Some(value))),
+        // The key is not checked, because an earlier release may have stored an invalid one.
+        Some(key) => Ok((key.to_owned(), None)),
+        None => Err("write key=value, or key- to remove the label".to_owned()),
     }
 }
 
+/// Collects labels or their changes. A key may be repeated only with the same value.
+pub(super) fn distinct<V: PartialEq>(
+    labels: impl IntoIterator<Item = (String, V)>,
+) -> Result<BTreeMap<String, V>, Failure> {
+    let mut all = BTreeMap::new();
+    for (key, value) in labels {
+        if all.get(&key).is_some_and(|earlier| *earlier != value) {
+            return Err(Failure::Usage(format!(
+                "the label {key} is given twice: a Pod has one value for each key"
+            )));
+        }
+        all.insert(key, value);
+    }
+    Ok(all)
+}
+
 /// Parses a named port, `name=80/tcp`. The default protocol is TCP, as in a Pod's manifest.
-pub(super) fn named_port(text: &str) -> Result<NamedPort, &'static str> {
+pub(super) fn named_port(text: &str) -> Result<NamedPort, String> {
     const FORM: &str = "write name=80/tcp, with tcp, udp or sctp";
     let (name, target) = text.split_once('=').ok_or(FORM)?;
-    let (port, protocol) = target.split_once('/').unwrap_or((target, "tcp"));
-    let port: u16 = port.parse().map_err(|_| FORM)?;
-    let protocol = protocol.to_ascii_uppercase();
-    if name.is_empty() || port == 0 || !["TCP", "UDP", "SCTP"].contains(&protocol.as_str()) {
-        return Err(FORM);
-    }
-    Ok(NamedPort { name: name.to_owned(), port, protocol })
+    let Ok(PortSpec::Number(port, protocol)) = target.parse() else { return Err(FORM.to_owned()) };
+    let name = name.parse::<PortName>().map_err(|why| format!("{name:?} {why}"))?;
+    Ok(NamedPort { name: name.into(), port, protocol: protocol.to_string() })
+}
+
+/// Parses the lifetime of a join token. It needs a unit, because few would mean seconds.
+pub(super) fn lifetime(text: &str) -> Result<Duration, &'static str> {
+    let lifetime = weft_input::duration(text)?;
+    let is_valid =
+        text.ends_with(char::is_alphabetic) && (1..=9999 * 86_400).contains(&lifetime.as_secs());
+    is_valid.then_some(lifetime).ok_or("must be from 1s to 9999d, with its unit: s, m, h or d")
 }
 
 /// Parses a port for `weft policy`.
@@ -87,7 +103,7 @@ mod tests {
     fn labels_are_parsed() {
         assert_eq!(label("app=web"), Ok(("app".into(), "web".into())));
         assert_eq!(label("app="), Ok(("app".into(), String::new())));
-        assert_eq!(label("a=b=c"), Ok(("a".into(), "b=c".into())));
+        assert!(label("a=b=c").is_err());
         assert!(label("app").is_err());
         assert!(label("=web").is_err());
     }

@@ -1,29 +1,27 @@
 //! `weft policy matrix`, which evaluates manifests without a daemon. The commands that need a
 //! daemon are in [`objects`].
 
+mod files;
 pub(super) mod objects;
 
-use std::fs;
-use std::io::{self, Read};
-use std::path::Path;
+use std::collections::BTreeMap;
 
-use weft_policy::{Cluster, Matrix, Parsed, Peer, PortSpec, Severity, parse};
+use weft_policy::{Cluster, Manifest, Matrix, Object, Peer, Pod, PortSpec, Severity};
 
 use super::args::MatrixArgs;
 use super::{Failure, output, render};
+use files::Remarks;
 
-/// The file name for standard input.
-const STDIN: &str = "-";
 /// The maximum number of Pods; the table has one cell for each pair.
 const MAX_PODS: usize = 5_000;
 
 /// Prints the table for the Pods in the files.
 pub(super) fn matrix(args: &MatrixArgs) -> Result<(), Failure> {
-    let (cluster, mut warnings) = read(&args.files)?;
-    warnings.extend(unknown_port(&cluster, &args.port));
-    output::eprint_lines(&warnings.join("\n"));
+    let (cluster, mut remarks) = read(&args.files)?;
+    remarks.notes.extend(unknown_port(&cluster, &args.port));
+    remarks.finish()?;
     let matrix = Matrix::new(&cluster, &args.port);
-    let pods: Vec<_> = cluster.pods.iter().map(weft_policy::Pod::full_name).collect();
+    let pods: Vec<_> = cluster.pods.iter().map(Pod::full_name).collect();
     if args.json {
         let port = args.port.to_string();
         let answer = weft_api::enforcement::Matrix { port, pods, matrix: matrix.rows() };
@@ -35,56 +33,76 @@ pub(super) fn matrix(args: &MatrixArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Reads the files. Returns their running Pods, namespaces and policies, and warnings.
-fn read(files: &[String]) -> Result<(Cluster, Vec<String>), Failure> {
-    let mut cluster = Cluster::default();
-    let (mut problems, mut warnings) = (Vec::new(), Vec::new());
-    for file in files {
-        let parsed = contents(file)
-            .and_then(|text| parse(shown(file), &text).map_err(|error| error.to_string()));
-        let Parsed { objects, faults, ignored } = match parsed {
-            Ok(parsed) => parsed,
-            Err(problem) => {
-                problems.push(problem);
-                continue;
-            }
-        };
-        for fault in faults {
+/// Reads the files. Returns their running Pods, namespaces and policies.
+fn read(files: &[String]) -> Result<(Cluster, Remarks), Failure> {
+    let (mut objects, mut workloads) = (Vec::new(), Vec::new());
+    let mut seen = BTreeMap::new();
+    let mut remarks = files::read(files, |source, Manifest { value, parsed }, remarks| {
+        for fault in parsed.faults {
             match fault.severity {
-                Severity::Invalid => problems.push(fault.to_string()),
-                Severity::Unknown => warnings.push(fault.to_string()),
+                Severity::Invalid => remarks.problems.push(fault.to_string()),
+                Severity::Unknown => remarks.notes.push(fault.to_string()),
             }
         }
-        if !ignored.is_empty() {
-            warnings.push(format!("{}: ignored: {}", shown(file), ignored.join(", ")));
+        remarks.skipped.extend(parsed.ignored);
+        // The owner of a ReplicaSet or Job stands for its Pods.
+        let stands_alone = |pod: &Pod| {
+            value.pointer("/metadata/ownerReferences/0").is_none() && !is_patch(&value, pod)
+        };
+        let templates =
+            parsed.workloads.into_iter().filter(stands_alone).map(|pod| (Object::Pod(pod), true));
+        for (object, is_template) in
+            parsed.objects.into_iter().map(|it| (it, false)).chain(templates)
+        {
+            match seen.insert(title(&object), (object.clone(), source.to_owned())) {
+                Some((earlier, _)) if earlier == object => {}
+                Some((_, other)) => remarks.problems.push(format!("{source}: {} is given twice, and differs from that in {other}: leave one of them out", title(&object))),
+                None if is_template => workloads.push(object),
+                None => objects.push(object),
+            }
         }
-        if let Err(error) = cluster.add(objects) {
-            problems.push(format!("{}: {error}", shown(file)));
-        }
+        Ok(())
+    })?;
+    let mut cluster = Cluster::default();
+    remarks.problems.extend(cluster.add(objects).err().map(|error| error.to_string()));
+    remove_finished(&mut cluster, &mut remarks.notes);
+    remarks.problems.extend(no_table(&cluster).filter(|_| !cluster.pods.is_empty()));
+    if remarks.problems.is_empty() {
+        // The output of `kubectl get all` has both a workload and its Pods.
+        workloads.retain(|it| !matches!(it, Object::Pod(template) if cluster.pods.iter().any(|pod| is_made_from(pod, template))));
+        remarks.problems.extend(cluster.add(workloads).err().map(|error| error.to_string()));
+        remarks.problems.extend(no_table(&cluster));
     }
-    if problems.is_empty() {
-        remove_finished(&mut cluster, &mut warnings);
-        problems.extend(no_table(&cluster));
+    if remarks.problems.is_empty() {
+        remarks.notes.extend(unknown_addresses(&cluster));
+        remarks
+            .notes
+            .extend(cluster.policies.values().filter_map(|policy| cluster.why_unused(policy)));
     }
-    if !problems.is_empty() {
-        return Err(Failure::Failed(problems.join("\n")));
-    }
-    warnings.extend(unknown_addresses(&cluster));
-    Ok((cluster, warnings))
+    Ok((cluster, remarks))
 }
 
-fn contents(file: &str) -> Result<String, String> {
-    let read = if file == STDIN {
-        let mut text = String::new();
-        io::stdin().lock().read_to_string(&mut text).map(|_| text)
-    } else {
-        fs::read_to_string(Path::new(file))
-    };
-    read.map_err(|error| format!("cannot read {}: {error}", shown(file)))
+fn title(object: &Object) -> String {
+    match object {
+        Object::NetworkPolicy(policy) => {
+            format!("NetworkPolicy {}/{}", policy.namespace, policy.name)
+        }
+        Object::Namespace(namespace) => format!("Namespace {}", namespace.name),
+        Object::Pod(pod) => format!("Pod {}", pod.full_name()),
+    }
 }
 
-fn shown(file: &str) -> &str {
-    if file == STDIN { "standard input" } else { file }
+/// Returns whether a workload is only a patch of Kustomize. A whole one has labels, unless it is a Job.
+fn is_patch(workload: &serde_json::Value, template: &Pod) -> bool {
+    let is_job = workload["kind"].as_str().is_some_and(|kind| kind.ends_with("Job"));
+    !is_job && template.labels.is_empty()
+}
+
+fn is_made_from(pod: &Pod, template: &Pod) -> bool {
+    let workload = template.name.split('[').next().unwrap_or_default();
+    pod.namespace == template.namespace
+        && pod.name.strip_prefix(workload).is_some_and(|rest| rest.starts_with('-'))
+        && template.labels.iter().all(|(key, value)| pod.labels.get(key) == Some(value))
 }
 
 /// Removes finished Pods, which neither send nor receive.
@@ -100,7 +118,7 @@ fn remove_finished(cluster: &mut Cluster, warnings: &mut Vec<String>) {
 /// Returns the reason if no table can be printed.
 fn no_table(cluster: &Cluster) -> Option<String> {
     match cluster.pods.len() {
-        0 => Some("the files contain no Pod: add the manifests of some Pods".into()),
+        0 => Some("the files contain no Pod: add the manifests of some Pods or workloads".into()),
         1..=MAX_PODS => None,
         many => Some(format!("the files contain {many} Pods: use at most {MAX_PODS}")),
     }

@@ -23,7 +23,7 @@ pub(super) fn status(client: &Client, args: &StatusArgs) -> Result<(), Failure> 
     let (json, weave) = (args.json, args.weave);
     // The tables of nodes begin with this one, whose name is in the status.
     let status = match args.wait {
-        Some(seconds) => await_ready(client, Duration::from_secs(seconds))?,
+        Some(patience) => await_ready(client, patience)?,
         None => get(client, path::STATUS)?,
     };
     let own = &status.router.name;

@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 
 use weft_api::check::{Check, State};
 use weft_docker::{Docker, Network};
+use weft_input::for_shell;
 
 /// The files by which Docker finds a plugin named weft, and the directories of netavark's plugins.
 const SPECS: [&str; 2] = ["/etc/docker/plugins/weft.spec", "/usr/lib/docker/plugins/weft.spec"];
@@ -39,7 +40,8 @@ async fn docker(control: &Path) -> Check {
     let address = format!("unix://{}", weft_docker::socket_path(control).display());
     let spec = SPECS.into_iter().find_map(|file| std::fs::read_to_string(file).ok());
     if spec.is_none_or(|spec| spec.trim() != address) {
-        let cure = format!("mkdir -p /etc/docker/plugins && echo {address} >{}", SPECS[0]);
+        let cure =
+            format!("mkdir -p /etc/docker/plugins && echo {} >{}", for_shell(address), SPECS[0]);
         return Check::bad(NAME, State::Warn, "Docker cannot find the driver weft", cure);
     }
     let docker = Docker::from_env();
@@ -53,7 +55,12 @@ async fn docker(control: &Path) -> Check {
         let message = format!(
             "the network {name} has addresses of the mesh, but was created without -d weft"
         );
-        return Check::bad(NAME, State::Fail, message, format!("docker network rm {name}"));
+        return Check::bad(
+            NAME,
+            State::Fail,
+            message,
+            format!("docker network rm {}", for_shell(name)),
+        );
     }
     usable(
         NAME,
@@ -95,8 +102,11 @@ fn podman(has_cni: bool) -> Check {
         }
         _ if !PLUGIN_DIRS.iter().any(|dir| Path::new(dir).join("weft").exists()) => {
             let plugin = std::env::current_exe().unwrap_or_default().with_file_name("weft-net");
-            let cure =
-                format!("mkdir -p {0} && ln -sf {1} {0}/weft", PLUGIN_DIRS[0], plugin.display());
+            let cure = format!(
+                "mkdir -p {0} && ln -sf {1} {0}/weft",
+                PLUGIN_DIRS[0],
+                for_shell(plugin.display())
+            );
             Check::bad(NAME, State::Warn, "Podman cannot find the plugin weft", cure)
         }
         _ => {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use weft_api::path::DEFAULT_SOCKET;
 use weft_client::Client;
+use weft_input::for_shell;
 
 use super::args::{CniDirs, SetupCniArgs};
 use super::{Failure, block_on, output};
@@ -38,7 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Installs, removes or checks the configuration.
 pub(super) fn setup_cni(client: &Client, args: &SetupCniArgs) -> Result<(), Failure> {
     if args.check {
-        return check(&args.dirs);
+        return check(&args.dirs).map(|warning| output::eprint_lines(&warning.unwrap_or_default()));
     }
     let done = if args.remove { remove(&args.dirs)? } else { install(client, args)? };
     Ok(output::print(&done.iter().map(|line| format!("{line}\n")).collect::<String>())?)
@@ -148,8 +149,9 @@ async fn await_ready(client: &Client) -> Result<(), Failure> {
     }
 }
 
-/// Checks that runtimes can start Pods with Weft: the plugins exist, and Weft's conflist exists and precedes all others.
-pub(super) fn check(dirs: &CniDirs) -> Result<(), Failure> {
+/// Checks that runtimes can start Pods with Weft: the plugins exist, and Weft's conflist is valid and precedes all others.
+/// Returns a warning about keys without effect.
+pub(super) fn check(dirs: &CniDirs) -> Result<Option<String>, Failure> {
     let dir = &dirs.conf_dir;
     let plugins = [PLUGINS[0], LOOPBACK].map(|plugin| dirs.bin_dir.join(plugin));
     if let Some(missing) = plugins.iter().chain([&dir.join(CONFLIST)]).find(|path| !is_there(path))
@@ -160,12 +162,18 @@ pub(super) fn check(dirs: &CniDirs) -> Result<(), Failure> {
             dirs.flags()
         )));
     }
+    let list = dir.join(CONFLIST);
+    let ignored = conflist::check(&list).map_err(|why| {
+        Failure::Failed(format!("{0} {why}, so runtimes cannot connect Pods: correct it, or run `rm {0}` and `weft setup-cni{1}`", for_shell(list.display()), dirs.flags()))
+    })?;
     match preferred_configurations(dir).map_err(|e| failed("read", dir, &e))?.first() {
-        None => Ok(()),
+        None => Ok((!ignored.is_empty()).then(|| {
+            format!("weft-net ignores these keys in {}: {}", list.display(), ignored.join(", "))
+        })),
         Some(first) => Err(Failure::Failed(format!(
             "new Pods do not use weft, because {0} comes before {CONFLIST}: run `mv {0} {0}.off`, or `weft setup-cni \
              --remove` to use the other network",
-            dir.join(first).display()
+            for_shell(dir.join(first).display())
         ))),
     }
 }
@@ -276,8 +284,25 @@ mod tests {
         put("05-notes.txt");
         put("20-other.conf");
         assert!(error().contains("/10-weft.conflist does not exist"), "{}", error());
-        put(CONFLIST);
-        check(&dirs).unwrap();
+        let list = |text: &str| fs::write(dir.path().join(CONFLIST), text).unwrap();
+        let with = |keys: &str| {
+            format!(
+                r#"{{"cniVersion": "1.0.0", "name": "weft", "plugins": [{{"type": "weft-net"{keys}}}]}}"#
+            )
+        };
+        for (text, why) in [
+            ("", "is empty"),
+            ("{}", "has no cniVersion"),
+            (&with(r#", "mtu": 1, "mtu": 2"#), "given twice"),
+            (&with(r#", "subnets": 1"#), "did you mean subnet?"),
+        ] {
+            list(text);
+            assert!(error().contains("10-weft.conflist") && error().contains(why), "{}", error());
+        }
+        list(&with(r#", "isGateway": true"#));
+        assert!(check(&dirs).unwrap().unwrap().ends_with("10-weft.conflist: isGateway"));
+        list(&with(""));
+        assert_eq!(check(&dirs).unwrap(), None);
         put("05-other.conflist");
         assert!(error().contains("05-other.conflist comes before 10-weft.conflist"), "{}", error());
     }

@@ -1,10 +1,11 @@
 //! The places on this host from which the daemon gets its settings and its join token.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, IsTerminal, Read};
+use std::io::{self, BufRead, IsTerminal, Read};
 use std::path::Path;
 
 use weft_config::Sources;
+use weft_input::{ReadError, read_text};
 use zeroize::Zeroizing;
 
 use super::{Failure, output};
@@ -23,6 +24,7 @@ pub(super) fn sources(flags: &dyn Fn(&str) -> Option<String>) -> Sources<'_> {
     Sources {
         flags,
         environment: &|name| std::env::var_os(name),
+        variables: std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).collect(),
         default_file: DEFAULT_FILE.into(),
         hostname: nix::unistd::gethostname()
             .map(|name| name.to_string_lossy().into_owned())
@@ -32,18 +34,24 @@ pub(super) fn sources(flags: &dyn Fn(&str) -> Option<String>) -> Sources<'_> {
 
 /// Reads a token from a file or from standard input. It is the last word there, so the whole command may be given.
 pub(super) fn read_token(file: Option<&Path>) -> Result<Zeroizing<String>, Failure> {
-    let mut text = Zeroizing::new(String::new());
-    let (stdin, limit) = (io::stdin(), MAX_TOKEN as u64);
+    let stdin = io::stdin();
     let read = match file {
-        Some(file) => File::open(file).and_then(|file| file.take(limit).read_to_string(&mut text)),
+        Some(file) => read_text(File::open(file), MAX_TOKEN),
         None if stdin.is_terminal() => {
             output::eprint_lines("paste the join token, and press Enter");
-            BufReader::new(stdin.take(limit)).read_line(&mut text)
+            let mut line = Zeroizing::new(String::new());
+            stdin
+                .lock()
+                .take(MAX_TOKEN as u64)
+                .read_line(&mut line)
+                .map(|_| line)
+                .map_err(ReadError::Io)
         }
-        None => stdin.take(limit).read_to_string(&mut text),
+        None => read_text(Ok(stdin), MAX_TOKEN),
     };
     let place = file.map_or_else(|| "standard input".to_owned(), |it| it.display().to_string());
-    read.map_err(|why| Failure::Usage(format!("cannot read the join token from {place}: {why}")))?;
+    let text = read
+        .map_err(|why| Failure::Usage(format!("cannot read the join token from {place}: {why}")))?;
     let token = text.split_whitespace().next_back().map(|word| Zeroizing::new(word.to_owned()));
     token.ok_or_else(|| {
         Failure::Usage(format!(

@@ -23,6 +23,7 @@ use clap::{ArgAction, Args};
 use ipnet::IpNet;
 use weft_crypto::{JoinToken, SuitePolicy};
 use weft_gossip::ipam::Init;
+use weft_input::{Interface, Nickname, Subdomain};
 use weft_path::Transport;
 
 pub use host::HostSettings;
@@ -30,7 +31,7 @@ pub use peer::{PeerAddr, PeerAddrError};
 pub use resolve::read_secrets;
 pub use resolve::{Problems, Sources};
 pub use value::{AutoOr, DnsMode, PolicyEstablished, Ranges};
-pub use value::{join_token, nickname, ranges};
+pub use value::{join_token, ranges};
 
 /// The validated settings of `weft launch`. Nothing in it was checked with the kernel.
 ///
@@ -50,8 +51,8 @@ pub struct Config {
     /// Name of this node for people
     ///
     /// Several nodes may have the same name. The default is the host's name.
-    #[arg(long, value_name = "NAME", value_parser = value::nickname)]
-    pub nickname: String,
+    #[arg(long, value_name = "NAME")]
+    pub nickname: Nickname,
 
     /// UDP port for all traffic between nodes, and default port of peers
     #[arg(long, value_name = "PORT", default_value = "6783", value_parser = value::port)]
@@ -107,8 +108,8 @@ pub struct Config {
     pub ipalloc_init: Init,
 
     /// Name of the bridge that connects the Pods
-    #[arg(long, value_name = "NAME", default_value = "weft", value_parser = value::interface)]
-    pub bridge: String,
+    #[arg(long, value_name = "NAME", default_value = "weft")]
+    pub bridge: Interface,
 
     /// MTU of the Pods' network: auto, or 576 to 65535 bytes
     // Every IPv4 host must accept packets of 576 bytes (RFC 791, section 3.1).
@@ -147,14 +148,14 @@ pub struct Config {
     ///
     /// They are used only where the network carries packets with the addresses of Pods.
     #[arg(long, value_name = "on|off", default_value = "on", action = ArgAction::Set)]
-    #[arg(value_parser = PossibleValuesParser::new(["on", "off"]).map(|text| text == "on"))]
+    #[arg(value_parser = value::switch())]
     pub plain_routes: bool,
 
     /// Let network cards compute checksums within VXLAN: on or off
     ///
     /// Some compute wrong ones. Then pings work, but TCP does not.
     #[arg(long, value_name = "on|off", default_value = "on", action = ArgAction::Set)]
-    #[arg(value_parser = PossibleValuesParser::new(["on", "off"]).map(|text| text == "on"))]
+    #[arg(value_parser = value::switch())]
     pub vxlan_offload: bool,
 
     /// Save bytes: on, off, or the interfaces on which they cost money, such as wwan0
@@ -173,7 +174,7 @@ pub struct Config {
     ///
     /// Routers can then prefer some packets, and observers can tell them apart.
     #[arg(long, value_name = "on|off", default_value = "off", action = ArgAction::Set)]
-    #[arg(value_parser = PossibleValuesParser::new(["on", "off"]).map(|text| text == "on"))]
+    #[arg(value_parser = value::switch())]
     pub copy_dscp: bool,
 
     /// Cipher suite of data packets: auto, aes-256-gcm or chacha20-poly1305
@@ -197,12 +198,12 @@ pub struct Config {
     ///
     /// A stolen key decrypts the packets of at most this time. Low values are for tests.
     #[arg(long, value_name = "SECONDS", default_value = "120")]
-    #[arg(value_parser = value::number(2..=120_u64).map(Duration::from_secs))]
+    #[arg(value_parser = value::rekey_interval)]
     pub rekey_interval: Duration,
 
     /// Run data-plane threads with real-time priority: on or off
     #[arg(long, value_name = "on|off", default_value = "on", action = ArgAction::Set)]
-    #[arg(value_parser = PossibleValuesParser::new(["on", "off"]).map(|text| text == "on"))]
+    #[arg(value_parser = value::switch())]
     pub realtime: bool,
 
     /// Data-plane threads for each direction: auto (one per processor, at most 8) or 1 to 64
@@ -237,8 +238,8 @@ pub struct Config {
     pub kubeconfig: Option<PathBuf>,
 
     /// Name of this node's Node object; the nickname by default
-    #[arg(long, value_name = "NAME", value_parser = value::node_name)]
-    pub kubernetes_node: Option<String>,
+    #[arg(long, value_name = "NAME")]
+    pub kubernetes_node: Option<Subdomain>,
 
     /// The Pod of the DaemonSet in which the daemon runs; the manifest sets it
     ///
@@ -281,7 +282,7 @@ pub struct Config {
 impl Config {
     /// Returns the name of this node's Node object in the Kubernetes API.
     pub fn node_object(&self) -> &str {
-        self.kubernetes_node.as_ref().unwrap_or(&self.nickname)
+        self.kubernetes_node.as_deref().unwrap_or(&self.nickname)
     }
 
     /// Returns the domain of the DNS server for Pods, or `None` if there is none.

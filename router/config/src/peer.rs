@@ -50,6 +50,9 @@ pub enum PeerAddrError {
     /// There is no text before the port, or none at all.
     #[error("the host is missing, write host[:port]")]
     NoHost,
+    /// The text is a URL.
+    #[error("leave out https:// or the like, write host[:port]")]
+    Url,
     /// The port is not a number from 1 to 65535.
     #[error("the port must be a number from 1 to 65535")]
     Port,
@@ -71,6 +74,9 @@ impl FromStr for PeerAddr {
     type Err = PeerAddrError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text.contains("://") {
+            return Err(PeerAddrError::Url);
+        }
         if let Some(rest) = text.strip_prefix('[') {
             let (address, rest) = rest.split_once(']').ok_or(PeerAddrError::Brackets)?;
             let address: Ipv6Addr = address.parse().map_err(|_| PeerAddrError::NotIpv6)?;
@@ -167,7 +173,7 @@ mod tests {
             ("a b", PeerAddrError::NotHost),
             ("h1..example", PeerAddrError::NotHost),
             ("-h1", PeerAddrError::NotHost),
-            ("http://h1", PeerAddrError::Port),
+            ("http://h1", PeerAddrError::Url),
             ("nœud", PeerAddrError::NotHost),
         ] {
             assert_eq!(text.parse::<PeerAddr>(), Err(error), "{text}");
@@ -179,6 +185,16 @@ mod tests {
         for text in ["10.0.0.1", "h1:7000", "[fd99::1]:6783", "fd99::1"] {
             let peer: PeerAddr = text.parse().unwrap();
             assert_eq!(peer.to_string(), text);
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn accepted_address_keeps_its_meaning_and_needs_no_quotes(text in "[a-fA-F0-9:.\\[\\]_; '-]{0,12}") {
+            if let Ok(peer) = text.parse::<PeerAddr>() {
+                proptest::prop_assert_eq!(weft_input::for_shell(&peer.host), &*peer.host);
+                proptest::prop_assert_eq!(peer.to_string().parse(), Ok(peer));
+            }
         }
     }
 

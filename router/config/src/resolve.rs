@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::ffi::OsString;
-use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use clap::error::{ContextKind, ContextValue};
+use clap::builder::PossibleValue;
+use clap::error::ContextKind;
 use clap::parser::ValueSource;
 use clap::{ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use toml::{Table, Value};
 use weft_crypto::Secrets;
+use weft_input::{Nickname, ReadError, Subdomain, for_shell, read_text};
 use zeroize::Zeroizing;
 
 use super::{Config, value};
@@ -23,7 +24,9 @@ const SECRET_VARIABLE: &str = "WEFT_SECRET";
 const FILE_VARIABLE: &str = "WEFT_CONFIG";
 /// The maximum length of the secret's file in bytes. It is longer than any secret, and prevents
 /// reading a large file by mistake.
-const MAX_SECRET_FILE: u64 = 4096;
+const MAX_SECRET_FILE: usize = 4096;
+/// The maximum length of the configuration file in bytes.
+const MAX_FILE: usize = 1 << 20;
 
 /// The sources of the settings. Tests replace them.
 pub struct Sources<'a> {
@@ -32,6 +35,8 @@ pub struct Sources<'a> {
     pub flags: &'a dyn Fn(&str) -> Option<String>,
     /// Looks up an environment variable.
     pub environment: &'a dyn Fn(&str) -> Option<OsString>,
+    /// The names of all environment variables.
+    pub variables: Vec<String>,
     /// The file that is read if it exists and no other is given.
     pub default_file: PathBuf,
     /// The host's name, which is the default nickname.
@@ -132,8 +137,8 @@ impl<'a> Resolver<'a> {
             match setting.get_action() {
                 ArgAction::SetTrue => setting
                     .action(ArgAction::Set)
-                    .default_value("false")
-                    .value_parser(value::switch),
+                    .default_value("off")
+                    .value_parser(value::switch()),
                 _ => setting,
             }
         });
@@ -148,6 +153,7 @@ impl<'a> Resolver<'a> {
         let (path, mut file) = self.read_file();
         let ids: Vec<_> =
             self.command.get_arguments().map(|setting| setting.get_id().to_string()).collect();
+        self.note_slips(&ids);
         for id in ids {
             let (key, variable) = (id.replace('_', "-"), format!("WEFT_{}", id.to_uppercase()));
             let in_file = file.remove(&key);
@@ -174,15 +180,35 @@ impl<'a> Resolver<'a> {
         }
     }
 
+    /// Warns about variables that resemble a setting. They are no error, because other software sets some that begin with `WEFT_`.
+    fn note_slips(&mut self, ids: &[String]) {
+        let known: Vec<_> = ids
+            .iter()
+            .map(|id| id.to_uppercase())
+            .chain(["SECRET".into(), "CONFIG".into()])
+            .collect();
+        for name in self.sources.variables.iter().filter_map(|name| name.strip_prefix("WEFT_")) {
+            if let Some(near) = weft_input::nearest(name, known.iter().map(String::as_str))
+                .filter(|near| *near != name)
+            {
+                self.warnings.push(format!(
+                    "the variable WEFT_{name} is ignored; did you mean WEFT_{near}?"
+                ));
+            }
+        }
+    }
+
     /// Returns the configuration file's path and content.
     fn read_file(&mut self) -> (PathBuf, Table) {
         let named = (self.sources.flags)("config").map(OsString::from);
         let named = named.or_else(|| (self.sources.environment)(FILE_VARIABLE));
         let named = named.filter(|path| !path.is_empty()).map(PathBuf::from);
         let path = named.clone().unwrap_or_else(|| self.sources.default_file.clone());
-        let table = match std::fs::read_to_string(&path) {
+        let table = match read_text(std::fs::File::open(&path), MAX_FILE) {
             Ok(text) => toml::from_str(&text).map_err(|error| syntax_error(&text, &error)),
-            Err(error) if named.is_none() && error.kind() == std::io::ErrorKind::NotFound => {
+            Err(ReadError::Io(error))
+                if named.is_none() && error.kind() == std::io::ErrorKind::NotFound =>
+            {
                 Ok(Table::new())
             }
             Err(error) => Err(format!("cannot be read: {error}")),
@@ -225,7 +251,7 @@ impl<'a> Resolver<'a> {
             return;
         }
         let (name, text) = ("nickname".to_owned(), self.sources.hostname.clone());
-        match value::nickname(&text) {
+        match Nickname::check(&text) {
             Ok(_) => drop(self.given.insert(name.clone(), Given { name, text, file: None })),
             Err(why) => self.problems.push(format!(
                 "the host's name \"{}\" is not valid as a nickname ({why}): set --nickname NAME",
@@ -241,17 +267,23 @@ impl<'a> Resolver<'a> {
             let Some(given) = self.given.get(setting.get_id().as_str()) else { continue };
             let key = setting.get_long().unwrap_or_default();
             let items: Vec<_> = match setting.get_action() {
-                // A comma at the end is no error.
-                ArgAction::Append => {
-                    given.text.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
-                }
+                ArgAction::Append => value::items(&given.text).collect(),
                 _ => vec![given.text.trim()],
             };
+            let words = setting.get_possible_values();
+            let words: Vec<_> = words.iter().map(PossibleValue::get_name).collect();
             for item in items {
-                let argument = format!("--{key}={item}");
-                match self.command.clone().try_get_matches_from([&argument]) {
-                    Ok(_) => arguments.push(argument),
-                    Err(error) => self.problems.push(given.invalid(item, &reason(&error))),
+                let word =
+                    if words.is_empty() { Ok(item) } else { weft_input::choice(item, &words) };
+                let argument = word.map(|word| format!("--{key}={word}")).and_then(|argument| {
+                    let parsed = self.command.clone().try_get_matches_from([&argument]);
+                    parsed.map(|_| argument).map_err(|error| {
+                        error.source().map_or_else(|| error.to_string(), ToString::to_string)
+                    })
+                });
+                match argument {
+                    Ok(argument) => arguments.push(argument),
+                    Err(why) => self.problems.push(given.invalid(item, &why)),
                 }
             }
         }
@@ -288,7 +320,7 @@ impl<'a> Resolver<'a> {
             for id in ["kubernetes_node", "kubernetes_api"] {
                 self.reject(id, "it needs --kubernetes or --kubeconfig FILE");
             }
-        } else if let Err(why) = value::node_name(config.node_object()) {
+        } else if let Err(why) = Subdomain::check(config.node_object()) {
             self.problems.push(format!(
                 "the nickname \"{}\" is not valid as the name of a Node ({why}): set \
                  --kubernetes-node NAME",
@@ -346,6 +378,8 @@ impl<'a> Resolver<'a> {
                 (SECRET_VARIABLE.to_owned(), secrets)
             }
             (None, Some(given)) => {
+                // The check of all settings reports an invalid path.
+                value::path(&given.text).ok()?;
                 let secrets = read_secrets(Path::new(&given.text)).map(|(secrets, warning)| {
                     self.warnings.extend(warning);
                     secrets
@@ -367,17 +401,6 @@ fn text_of(value: &Value) -> String {
     }
 }
 
-/// Returns why clap rejects a value, and what would be valid.
-fn reason(error: &clap::Error) -> String {
-    match error.get(ContextKind::ValidValue) {
-        Some(ContextValue::Strings(values)) => {
-            let (last, others) = values.split_last().map_or(("", &[][..]), |(l, o)| (l, o));
-            format!("must be {} or {last}", others.join(", "))
-        }
-        _ => error.source().map_or_else(|| error.to_string(), ToString::to_string),
-    }
-}
-
 /// Shortens the parser's error message to one line.
 fn syntax_error(text: &str, error: &toml::de::Error) -> String {
     let start = error.span().map_or(0, |span| span.start);
@@ -391,19 +414,15 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> String {
 /// # Errors
 /// The reason, without the name of the file.
 pub fn read_secrets(path: &Path) -> Result<(Secrets, Option<String>), String> {
-    let io = |error: std::io::Error| format!("the secret cannot be read: {error}");
-    let file = std::fs::File::open(path).map_err(io)?;
-    let mode = file.metadata().map_err(io)?.permissions().mode() & 0o7777;
-    let mut text = Zeroizing::new(String::new());
-    let length = file.take(MAX_SECRET_FILE + 1).read_to_string(&mut text).map_err(io)?;
-    if length as u64 > MAX_SECRET_FILE {
-        return Err(format!(
-            "the file is longer than {MAX_SECRET_FILE} bytes: check that it is the secret's file"
-        ));
+    if weft_api::redact::redact(&path.to_string_lossy()) != path.to_string_lossy() {
+        return Err("this is a secret, not a path: save it in a file, and name that".to_owned());
     }
+    let text = read_text(std::fs::File::open(path), MAX_SECRET_FILE)
+        .map_err(|error| format!("the secret cannot be read: {error}"))?;
+    let mode = path.metadata().map_or(0, |it| it.permissions().mode() & 0o7777);
     let secrets = Secrets::parse(&text).map_err(|why| why.to_string())?;
     let warning = (mode & 0o077 != 0).then(|| {
-        let name = path.display();
+        let name = for_shell(path.display());
         format!(
             "other users can read the secret file {name} (mode {mode:04o}): run `chmod 600 {name}`"
         )

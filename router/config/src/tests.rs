@@ -10,6 +10,7 @@ use weft_crypto::{Secrets, Suite};
 use super::*;
 
 mod secrets;
+mod spellings;
 
 const SECRET: (&str, &str) = (
     "WEFT_SECRET",
@@ -287,8 +288,8 @@ fn invalid_values_are_rejected_with_a_hint() {
 fn kubernetes_is_enabled_by_switch_or_kubeconfig() {
     assert!(!Launch::new().env("WEFT_KUBERNETES", "0").config().kubernetes);
     let config = Launch::new().flag("kubernetes", "true").config();
+    assert_eq!(config.node_object(), "the-host");
     assert_eq!((config.kubernetes, config.kubeconfig), (true, None));
-    assert_eq!(config.kubernetes_node.unwrap_or(config.nickname), "the-host");
     let config = Launch::new().env("WEFT_KUBECONFIG", "/k").flag("nickname", "n2").config();
     assert_eq!((config.kubernetes, config.node_object()), (true, "n2"));
     assert_eq!(config.kubernetes_api, None);
@@ -495,6 +496,7 @@ impl Launch {
             flags: &|setting| self.flags.get(setting).cloned(),
             default_file: self.path().into(),
             environment: &|name| self.env.get(name).cloned(),
+            variables: self.env.keys().cloned().collect(),
             hostname: self.hostname.clone(),
         })
     }

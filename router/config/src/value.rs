@@ -1,18 +1,21 @@
 //! Parsers of the settings' values. Their errors say what would be valid.
 
 use std::fmt::Display;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::num::{NonZeroU8, NonZeroU64};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use clap::ValueEnum;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use ipnet::IpNet;
+use weft_api::redact::redact;
 use weft_crypto::{JoinToken, TokenError};
 use weft_gossip::ipam::Init;
+use weft_input::{Interface, NamespaceName, Subdomain};
 use weft_path::{Metered, Transport};
 
 /// The maximum number of data-plane workers for each direction.
@@ -102,7 +105,7 @@ where
 {
     let number = number(range);
     move |text| match text {
-        "auto" => Ok(None),
+        _ if text.eq_ignore_ascii_case("auto") => Ok(None),
         _ => number(text).map(Some).map_err(|why| why.replace("must be", "must be auto or")),
     }
 }
@@ -118,19 +121,22 @@ pub(super) fn port(text: &str) -> Result<u16, String> {
     })
 }
 
-/// Parses a switch in the environment or in the file.
-pub(super) fn switch(text: &str) -> Result<bool, &'static str> {
-    match text.to_ascii_lowercase().as_str() {
-        "1" | "true" | "yes" | "on" => Ok(true),
-        "0" | "false" | "no" | "off" => Ok(false),
-        _ => Err("must be true or false"),
-    }
+/// Returns a parser of a switch. [`super::resolve`] turns its other words into these two.
+pub(super) fn switch() -> impl TypedValueParser<Value = bool> {
+    PossibleValuesParser::new(["on", "off"]).map(|text| text == "on")
+}
+
+/// Parses the maximum age of keys.
+pub(super) fn rekey_interval(text: &str) -> Result<Duration, &'static str> {
+    let interval = weft_input::duration(text).ok().filter(|it| (2..=120).contains(&it.as_secs()));
+    interval.ok_or("must be a number from 2 to 120, or such a time as 30s or 2m")
 }
 
 /// Parses the method for creating the address ring.
 pub(super) fn ipalloc_init(text: &str) -> Result<Init, &'static str> {
+    let text = text.to_ascii_lowercase();
     match text.split_once('=') {
-        None => match text {
+        None => match text.as_str() {
             "auto" => Ok(Init::Auto),
             "founder" => Ok(Init::Founder),
             "observer" => Ok(Init::Observer),
@@ -153,38 +159,14 @@ pub(super) fn ipalloc_init(text: &str) -> Result<Init, &'static str> {
     }
 }
 
-/// Checks a nickname. It appears in tables and in `name(nickname)`, so it must not contain spaces
-/// or parentheses.
-pub fn nickname(text: &str) -> Result<String, &'static str> {
-    if text.is_empty() || text.len() > 63 {
-        return Err("must have 1 to 63 characters");
-    }
-    if !text.chars().all(|c| c.is_ascii_graphic() && !"()".contains(c)) {
-        return Err("must consist of ASCII letters, digits and punctuation without parentheses");
-    }
-    Ok(text.to_owned())
-}
-
-/// Checks the name of an interface by the kernel's rules (`dev_valid_name`).
-pub(super) fn interface(text: &str) -> Result<String, &'static str> {
-    if text.is_empty() || text.len() > 15 {
-        return Err("must have 1 to 15 characters");
-    }
-    let refused = |c: char| !c.is_ascii_graphic() || "/:%".contains(c);
-    if text == "." || text == ".." || text.contains(refused) {
-        return Err("must be the name of an interface: ASCII without spaces, / : or %");
-    }
-    Ok(text.to_owned())
-}
-
 /// Parses the metered uplinks: a switch, or the names of interfaces.
 pub(super) fn metered(text: &str) -> Result<Metered, String> {
-    match text.to_ascii_lowercase().as_str() {
-        "on" | "true" | "yes" | "1" => return Ok(Metered::Always),
-        "off" | "false" | "no" | "0" | "" => return Ok(Metered::Never),
-        _ => {}
+    match weft_input::switch(if text.is_empty() { "off" } else { text }) {
+        Ok(true) => return Ok(Metered::Always),
+        Ok(false) => return Ok(Metered::Never),
+        Err(_) => {}
     }
-    let names = text.split(',').map(str::trim).filter(|name| !name.is_empty()).map(interface);
+    let names = items(text).map(|name| name.parse::<Interface>().map(String::from));
     let why = |why| format!("must be on, off or names of interfaces, and each {why}");
     names.collect::<Result<_, _>>().map(Metered::On).map_err(why)
 }
@@ -193,7 +175,7 @@ pub(super) fn metered(text: &str) -> Result<Metered, String> {
 pub(super) fn rate(text: &str) -> Result<Option<NonZeroU64>, &'static str> {
     const RULE: &str = "must be off, or from 16kbit to 1gbit with the unit kbit, mbit or gbit, such as 250kbit or 2.5mbit";
     let text = text.to_ascii_lowercase();
-    if text == "off" || text == "false" {
+    if weft_input::switch(&text) == Ok(false) {
         return Ok(None);
     }
     let (number, unit) =
@@ -208,18 +190,9 @@ pub(super) fn rate(text: &str) -> Result<Option<NonZeroU64>, &'static str> {
     Ok(NonZeroU64::new(bits.ok_or(RULE)? / 8))
 }
 
-/// Checks the name of a Node by the rules of the Kubernetes API (a DNS subdomain).
-pub(super) fn node_name(text: &str) -> Result<String, &'static str> {
-    let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-    let part = |part: &str| {
-        part.starts_with(plain)
-            && part.ends_with(plain)
-            && part.chars().all(|c| plain(c) || c == '-')
-    };
-    if text.len() > 253 || !text.split('.').all(part) {
-        return Err("must be the name of a Node: at most 253 lower-case letters, digits, - and .");
-    }
-    Ok(text.to_owned())
+/// Returns the items of a list. Commas or spaces separate them, and may also end it.
+pub(super) fn items(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| c == ',' || c.is_whitespace()).filter(|item| !item.is_empty())
 }
 
 /// Checks the format of the API server's URL.
@@ -238,6 +211,13 @@ pub(super) fn url(text: &str) -> Result<String, &'static str> {
 pub(super) fn path(text: &str) -> Result<PathBuf, String> {
     match std::path::absolute(text) {
         _ if text.is_empty() => Err("must not be empty".to_owned()),
+        _ if text.starts_with("~/") => {
+            Err("must not begin with ~, which only a shell replaces: write the whole path"
+                .to_owned())
+        }
+        _ if redact(text) != text => {
+            Err("this is a secret, not a path: save it in a file, and name that".to_owned())
+        }
         path => path.map_err(|error| error.to_string()),
     }
 }
@@ -261,7 +241,15 @@ pub(super) fn network(text: &str) -> Result<IpNet, String> {
     match text.parse::<IpNet>() {
         Ok(network) if network == network.trunc() => Ok(network),
         Ok(network) => Err(format!("the host bits are not zero, write {}", network.trunc())),
-        Err(_) => Err("must be a network, for example 10.32.0.0/12 or fd00:77::/48".to_owned()),
+        Err(_) => {
+            let hint = text
+                .parse::<IpAddr>()
+                .map(|address| format!("; did you mean {}?", IpNet::from(address)));
+            Err(format!(
+                "must be a network, for example 10.32.0.0/12 or fd00:77::/48{}",
+                hint.unwrap_or_default()
+            ))
+        }
     }
 }
 
@@ -303,8 +291,11 @@ fn range(text: &str) -> Result<IpNet, String> {
 /// Parses the namespace and the name of a Pod.
 pub(super) fn pod(text: &str) -> Result<(String, String), String> {
     let (namespace, name) = text.split_once('/').ok_or("must be NAMESPACE/NAME")?;
-    let part = |text| node_name(text).map_err(|_| "must be NAMESPACE/NAME, in lower case");
-    Ok((part(namespace)?, part(name)?))
+    let why = |_| "must be NAMESPACE/NAME, in lower case";
+    Ok((
+        namespace.parse::<NamespaceName>().map_err(why)?.into(),
+        name.parse::<Subdomain>().map_err(why)?.into(),
+    ))
 }
 
 /// Parses a join token.

@@ -72,7 +72,7 @@ pub use output::{Caller, Output, Reset, ResetCause};
 pub use pods::{HostAtStart, Pods};
 pub use pods::{list_connected_pods, read_attachments, released_reason};
 pub use policy::Policy;
-use policy::{local_pod, port};
+use policy::local_pod;
 pub use saved::{Kind, Machine, Place, SavedPeers, SavedStart, SavedTargets};
 use saving::Saving;
 pub use settings::{KubernetesSettings, Settings};
@@ -365,23 +365,27 @@ impl Engine {
             known.unwrap_or_else(|| local_pod(attachment, &name))
         };
         if pods_changed || data_changed {
-            let keyed = |a: &Attachment| (format!("{}/{}", a.container, a.ifname), pod(a));
             let own = self.pods.host_attachment().into_iter().flat_map(|own| &own.ips);
             self.mesh.node.set_host_addresses(&own.map(IpNet::addr).collect::<Vec<_>>(), now);
-            self.policy.publish(self.pods.connected().map(keyed), &mut self.mesh.node, now);
+            let keys = self.pods.take_touched(data_changed);
+            let changes = keys.into_iter().map(|key| {
+                let found = self
+                    .pods
+                    .find(&key)
+                    .map(|(attachment, is_connected)| (attachment, pod(attachment), is_connected));
+                (key, found)
+            });
+            self.policy.update_own(changes, &mut self.mesh.node, now);
         }
-        let changed = self.policy.take_changed() | pods_changed | data_changed;
+        let changed = self.policy.take_changed() | data_changed
+            || pods_changed && !self.policy.has_gateway(&self.pods.gateway());
         if changed && kubernetes.is_none_or(ApiMode::knows_policies) {
-            let pods = self.pods.connected_or_prepared();
-            let ports = self.pods.connected_or_prepared().filter_map(port);
-            let policy_set = kubernetes.map(ApiMode::policy_set);
-            let gateway = self.pods.gateway();
-            self.policy.enforce(pods.map(pod).collect(), ports.collect(), gateway, policy_set);
+            self.policy.enforce(self.pods.gateway(), kubernetes.map(ApiMode::policy_set));
         }
         while let Some((caller, reply)) = self.pods.poll_ready() {
             self.policy.reply_when_enforced(caller, reply);
         }
-        changed
+        changed || pods_changed
     }
 
     /// Reacts to changes elsewhere in API mode, for example of the ring, of reachable peers or of the rules in force.

@@ -210,7 +210,7 @@ impl Cluster {
         }
     }
 
-    fn decide(&self, direction: Direction, connection: &Connection<'_>) -> Decision {
+    pub(crate) fn decide(&self, direction: Direction, connection: &Connection<'_>) -> Decision {
         let (subject, other) = match direction {
             Direction::Ingress => (connection.destination, connection.source),
             Direction::Egress => (connection.source, connection.destination),

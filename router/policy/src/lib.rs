@@ -2,7 +2,8 @@
 //!
 //! [`parse()`] reads `NetworkPolicy`, `Namespace` and `Pod` from YAML or JSON, with the validation of the Kubernetes
 //! API. A [`Cluster`] holds these objects. [`Cluster::evaluate`] decides whether one [`Connection`] may be opened, and
-//! names the policy and rule that decided. [`Matrix`] does that for every pair of Pods. [`nft::Ruleset`] makes the
+//! names the policy and rule that decided. [`Matrix`] does that for every pair of Pods, and [`differences`]
+//! compares two sets of policies. [`nft::Ruleset`] makes the
 //! kernel of a node decide in the same way, with nftables.
 //!
 //! The crate is pure: it uses no files, no sockets and no clock. A policy that cannot be understood never
@@ -28,6 +29,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+mod delta;
+mod difference;
 mod evaluate;
 mod matrix;
 mod model;
@@ -37,6 +40,8 @@ mod parse;
 mod port;
 mod selector;
 
+pub use delta::Delta;
+pub use difference::{Difference, Ports, differences};
 pub use evaluate::{
     Connection, Decision, Endpoint, Family, FlowState, PolicyRef, Reason, Traffic, Verdict,
 };
@@ -49,8 +54,8 @@ pub use object::{
     Protocol, Rule, RulePort, link_local,
 };
 pub use parse::{
-    Fault, Manifest, Parsed, SERVER_METADATA, Severity, SyntaxError, label_key, label_value,
-    manifests, parse, parse_value,
+    Fault, MAX_OBJECTS, Manifest, Parsed, Severity, SyntaxError, is_workload, manifests, normalize,
+    parse, parse_value,
 };
 pub use port::{InvalidPort, PortSpec};
 pub use selector::{Expression, Labels, Operator, Selector};

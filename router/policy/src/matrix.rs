@@ -1,6 +1,6 @@
 //! The verdicts for all pairs of Pods on one port.
 
-use crate::{Cluster, Connection, Endpoint, Family, Pod, PortSpec, Traffic, Verdict};
+use crate::{Cluster, Connection, Direction, Endpoint, Family, Pod, PortSpec, Traffic, Verdict};
 
 /// The verdicts for all pairs of Pods, in the order of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,8 +50,9 @@ impl From<&Verdict> for Cell {
 impl Matrix {
     /// Evaluates all pairs. A connection uses IPv4, unless one end has only IPv6 addresses.
     pub fn new(cluster: &Cluster, port: &PortSpec) -> Self {
-        let row = |source| cluster.all_pods().map(move |to| cell(cluster, source, to, port));
-        Self { cells: cluster.all_pods().map(|source| row(source).collect()).collect() }
+        let ends: Vec<_> = cluster.all_pods().map(|pod| End::new(cluster, pod)).collect();
+        let row = |source| ends.iter().map(|to| cell(source, to, port)).collect();
+        Self { cells: ends.iter().map(row).collect() }
     }
 
     /// Returns the cells: one row for each source, with one cell for each destination.
@@ -65,7 +66,30 @@ impl Matrix {
     }
 }
 
-fn cell(cluster: &Cluster, source: &Pod, destination: &Pod, port: &PortSpec) -> Cell {
+/// A Pod with the policies that select it.
+pub(crate) struct End<'a> {
+    pub(crate) pod: &'a Pod,
+    pub(crate) cluster: Cluster,
+}
+
+impl<'a> End<'a> {
+    pub(crate) fn new(cluster: &Cluster, pod: &'a Pod) -> Self {
+        Self { pod, cluster: cluster.seen_by(pod) }
+    }
+
+    /// Decides on a connection from this Pod to another.
+    pub(crate) fn to(&self, other: &Self, family: Family, traffic: Traffic) -> Verdict {
+        let connection =
+            Connection::new(Endpoint::Pod(self.pod), Endpoint::Pod(other.pod), family, traffic);
+        Verdict {
+            egress: self.cluster.decide(Direction::Egress, &connection),
+            ingress: other.cluster.decide(Direction::Ingress, &connection),
+        }
+    }
+}
+
+fn cell(from: &End<'_>, to: &End<'_>, port: &PortSpec) -> Cell {
+    let (source, destination) = (from.pod, to.pod);
     let traffic = match port {
         PortSpec::Number(number, protocol) => Traffic::Port(*protocol, *number),
         PortSpec::Name(name, protocol) => match destination.numbers(name, *protocol).next() {
@@ -77,8 +101,7 @@ fn cell(cluster: &Cluster, source: &Pod, destination: &Pod, port: &PortSpec) -> 
         !pod.addresses.is_empty() && pod.addresses.iter().all(|address| address.is_ipv6())
     };
     let family = if only_v6(source) || only_v6(destination) { Family::V6 } else { Family::V4 };
-    let (source, destination) = (Endpoint::Pod(source), Endpoint::Pod(destination));
-    Cell::from(&cluster.evaluate(&Connection::new(source, destination, family, traffic)))
+    Cell::from(&from.to(to, family, traffic))
 }
 
 #[cfg(test)]

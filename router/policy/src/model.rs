@@ -97,6 +97,40 @@ impl Cluster {
             .map(|(_, policy)| policy.as_ref())
     }
 
+    /// Returns the cluster without Pods, and with only the policies that select this Pod. It decides about the Pod in the
+    /// same way, at a cost that does not depend on the other policies.
+    pub(crate) fn seen_by(&self, pod: &Pod) -> Self {
+        let own = self
+            .policies
+            .range((pod.namespace.clone(), String::new())..)
+            .take_while(|((of, _), _)| *of == pod.namespace);
+        let selecting = own.filter(|(_, policy)| policy.subjects.matches(&pod.labels));
+        Self {
+            namespaces: self.namespaces.clone(),
+            policies: Arc::new(
+                selecting.map(|(key, policy)| (key.clone(), policy.clone())).collect(),
+            ),
+            admin: self.admin.clone(),
+            baseline: self.baseline.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the reason why a policy has no effect, if it selects none of the Pods.
+    pub fn why_unused(&self, policy: &NetworkPolicy) -> Option<String> {
+        let NetworkPolicy { namespace, name, subjects, .. } = policy;
+        let mut pods = self
+            .all_pods()
+            .filter(|pod| pod.is_selectable() && pod.namespace == *namespace)
+            .peekable();
+        let why = match pods.peek() {
+            None => format!("none is in the namespace {namespace}"),
+            Some(_) => "none in its namespace has the labels of its podSelector".to_owned(),
+        };
+        (!pods.any(|pod| subjects.matches(&pod.labels)))
+            .then(|| format!("NetworkPolicy {namespace}/{name} selects no Pod: {why}"))
+    }
+
     /// Returns whether a selector matches a namespace's labels.
     pub(crate) fn selects_namespace(&self, selector: &Selector, name: &str) -> bool {
         match self.namespaces.get(name) {

@@ -133,6 +133,11 @@ pub struct NetworkPolicy {
 }
 
 impl NetworkPolicy {
+    /// Returns whether the Pod is in its namespace and has the labels of its subjects.
+    pub fn selects(&self, pod: &Pod) -> bool {
+        self.namespace == pod.namespace && self.subjects.matches(&pod.labels)
+    }
+
     /// Returns the rules of a direction; `None` if the policy does not isolate in that direction.
     pub fn rules(&self, direction: Direction) -> Option<&[Rule]> {
         match direction {

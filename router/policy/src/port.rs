@@ -32,7 +32,7 @@ impl FromStr for PortSpec {
         match port.parse() {
             Ok(0) => Err(InvalidPort),
             Ok(number) => Ok(Self::Number(number, protocol)),
-            Err(_) if crate::parse::names::port_name(port).is_ok() => {
+            Err(_) if weft_input::PortName::check(port).is_ok() => {
                 Ok(Self::Name(port.to_owned(), protocol))
             }
             Err(_) => Err(InvalidPort),

@@ -82,8 +82,8 @@ pub(super) async fn start(
     let trust = trust(&config, secrets.as_ref(), &store, &identity).await?;
     let names =
         trust.certificates.iter().map(|certificate| &certificate.permit().terms().rights.nickname);
-    if let Some(name) = names.into_iter().find(|name| !name.is_empty()) {
-        config.nickname.clone_from(name);
+    if let Some(name) = names.into_iter().find_map(|name| name.parse().ok()) {
+        config.nickname = name;
     }
     let permits = Arc::new(Permits::load(config.data_dir.clone(), identity.clone())?);
     let status = retry_briefly(
@@ -220,7 +220,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
     let (host_events, host_in) = mpsc::channel(EVENTS);
     let (policy_events, policy_in) = mpsc::channel(EVENTS);
     let options = Options {
-        bridge: config.bridge.clone(),
+        bridge: config.bridge.to_string(),
         ranges: config.ipalloc_range.clone(),
         cut: config.policy_established == PolicyEstablished::Cut,
     };
@@ -262,7 +262,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
     .map_err(LaunchError::Dataplane)?;
     let domain = config.served_domain().cloned();
     let dns = domain.map(|domain| {
-        let (bridge, ranges) = (config.bridge.clone(), config.ipalloc_range.clone());
+        let (bridge, ranges) = (config.bridge.to_string(), config.ipalloc_range.clone());
         Dns::start(bridge, domain, ranges, tables.clone())
     });
     let dns = dns.transpose().map_err(LaunchError::Runtime)?;
@@ -272,7 +272,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
     let mut engine =
         Engine::new(settings, gossip, identity.clone(), random(), restored, clock.now())?;
     let (network_reports, network_in) = mpsc::channel(1);
-    let (ranges, bridge_name) = (config.ipalloc_range.clone(), config.bridge.clone());
+    let (ranges, bridge_name) = (config.ipalloc_range.clone(), config.bridge.to_string());
     engine
         .mesh
         .handle_network(weft_host::watch_network(ranges, bridge_name, network_reports).await?);
@@ -313,7 +313,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
     api::serve_status(status, commands);
     info!(
         name = %identity.name(),
-        nickname = config.nickname,
+        nickname = &*config.nickname,
         port = port.local.port(),
         offload = %dataplane.offload(),
         scheduling = %dataplane.scheduling(),
@@ -367,10 +367,10 @@ fn settings(
 ) -> Settings {
     Settings {
         name: identity.name(),
-        nickname: config.nickname.clone(),
+        nickname: config.nickname.to_string(),
         port: config.port,
         ranges: config.ipalloc_range.clone(),
-        bridge: config.bridge.clone(),
+        bridge: config.bridge.to_string(),
         bridge_mac,
         mtu,
         discovery: !config.no_discovery,
@@ -466,7 +466,7 @@ fn cipher(policy: SuitePolicy) -> String {
 
 fn gossip_config(config: &Config, boot_id: u64, trust: Trust) -> weft_gossip::Config {
     weft_gossip::Config {
-        nickname: config.nickname.clone(),
+        nickname: config.nickname.to_string(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         level: config.feature_level.map_or(Level::LATEST, |limit| Level(limit).min(Level::LATEST)),
         boot_id,

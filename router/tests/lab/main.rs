@@ -16,7 +16,7 @@
 //! - Address ring: [`removal`], [`rings`].
 //! - Paths: [`paths`], [`partition`], [`shapes`], [`tunnel`], [`vxlan`], [`plain_routes`], [`nat`], [`mtu`].
 //! - Data plane: [`neighbours`], [`multicast`], [`workers`].
-//! - Faults and attacks: [`faults`], [`bad_input`], [`crash`], [`disk`], [`garbage`], [`flood`], [`hostile`], [`captured`],
+//! - Faults and attacks: [`faults`], [`bad_input`], [`inputs`], [`crash`], [`disk`], [`garbage`], [`flood`], [`hostile`], [`captured`],
 //!   [`bounds`], [`hostile_pod`], [`starvation`].
 //! - Pods and container runtimes: [`cli`], [`cni`], [`chains`], [`containers`], [`podman`], [`cri`], [`expose`],
 //!   [`dns`].
@@ -58,6 +58,7 @@ mod harness;
 mod host;
 mod hostile;
 mod hostile_pod;
+mod inputs;
 mod install;
 mod joining;
 mod kept;

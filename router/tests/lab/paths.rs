@@ -36,14 +36,14 @@ pub(crate) fn name(lab: &Lab, host: usize) -> String {
 
 /// Starts a ping that sends ten packets a second until it is stopped.
 pub(crate) fn pings(lab: &Lab, host: usize, pod: &str, address: &str) -> Background {
-    lab.podspawn(host, pod, &["ping", "-n", "-D", "-i", "0.1", "-W", "1", address])
+    lab.podspawn(host, pod, &["ping", "-n", "-D", "-i", "0.1", "-W", "1", "-w", "600", address])
 }
 
 /// Stops [`pings`], and returns the longest pause between two replies in seconds. There must be more than ten.
 #[track_caller]
-pub(crate) fn longest_pause(pings: Background) -> f64 {
-    let times: Vec<f64> = pings
-        .stop()
+pub(crate) fn longest_pause(mut pings: Background) -> f64 {
+    // Without replies, ping prints nothing, and ends at its deadline.
+    let times: Vec<f64> = (pings.read_lines(20) + &pings.stop())
         .lines()
         .filter(|line| line.contains("bytes from"))
         .filter_map(|line| line.strip_prefix('[')?.split_once(']')?.0.parse().ok())

@@ -129,6 +129,29 @@ fn blocked_vxlan_port_interrupts_neither_pings_nor_tcp() {
     survive_outage(&Lab::pair("vxlancut", &TRUST), &["--vxlan"], ["vxlan", "udp"]);
 }
 
+#[test]
+fn path_returns_to_the_trusted_network_after_an_outage() {
+    let lab = Lab::pair("home", &TRUST);
+    lab.pod(1, "a");
+    let two = lab.pod(2, "a");
+    await_transport(&lab, "vxlan");
+    let _pings = pings(&lab, 1, "a", &two);
+    let outage = "table ip outage { chain in { type filter hook prerouting priority 0; iifname eth0 drop; }; }";
+    assert!(lab.exec(2, &["nft", outage]).stderr.is_empty());
+    for (host, to) in [(1, 2), (2, 1)] {
+        eventually("a path over IPv6", PATIENCE, || {
+            let row = connection(&lab, host, to)?;
+            if row["address"] == format!("[fd99::{to}]:6783") {
+                Ok(())
+            } else {
+                Err(row.to_string())
+            }
+        });
+    }
+    assert!(lab.exec(2, &["nft", "delete table ip outage"]).stderr.is_empty());
+    await_transport(&lab, "vxlan");
+}
+
 /// Cuts the link between the hosts 1 and 2 with these flags and heals it, while their Pods use ping and TCP.
 pub(crate) fn survive_outage(lab: &Lab, cut: &[&str], [usual, instead]: [&str; 2]) {
     lab.pod(1, "a");

@@ -189,6 +189,9 @@ async fn create(
                 Err(WireError::HostInterfaceExists { name: plan.host_ifname.clone() })
             }
         }
+        Err(error) if errno(&error) == Some(Errno::EXFULL) => {
+            Err(WireError::BridgeFull { bridge: plan.bridge.clone() })
+        }
         Err(error) => {
             Err(refused(format!("create interface \"{}\" in the Pod", plan.ifname), error))
         }

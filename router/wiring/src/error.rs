@@ -47,6 +47,15 @@ pub enum WireError {
         /// The bridge.
         bridge: String,
     },
+    /// The bridge has as many ports as Linux allows. Nothing was changed.
+    #[error(
+        "bridge \"{bridge}\" has all of its 1,023 ports, so a node has room for 1,021 Pods, or a few less with \
+         trusted-subnets: remove a Pod, or use another node"
+    )]
+    BridgeFull {
+        /// The bridge.
+        bridge: String,
+    },
     /// A check found something missing or different.
     #[error("{0}")]
     Missing(String),

@@ -6,12 +6,10 @@ use std::path::PathBuf;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use weft_api::attach::AttachReply;
+use weft_input::PodInterface;
 use weft_names::{Mac, host_ifname};
 
 use super::WireError;
-
-/// The longest name of an interface: `IFNAMSIZ` without the terminating zero.
-pub const MAX_IFNAME: usize = 15;
 
 /// The smallest MTU that the kernel accepts for a veth (`ETH_MIN_MTU`), in bytes of the IP packet.
 pub const MIN_MTU: u32 = 68;
@@ -147,7 +145,9 @@ impl Plan {
     /// [`WireError::Invalid`], naming the invalid value.
     pub fn validate(&self) -> Result<(), WireError> {
         for name in [&self.ifname, &self.host_ifname, &self.bridge] {
-            validate_ifname(name)?;
+            PodInterface::check(name).map_err(|why| {
+                WireError::Invalid(format!("invalid interface name {name:?}: {why}"))
+            })?;
         }
         if !MTU_RANGE.contains(&self.mtu) {
             return Err(WireError::Invalid(format!(
@@ -179,24 +179,6 @@ impl Plan {
         }
         Ok(())
     }
-}
-
-/// Checks the name of an interface by the kernel's rules.
-///
-/// # Errors
-/// [`WireError::Invalid`], naming the invalid name.
-pub fn validate_ifname(name: &str) -> Result<(), WireError> {
-    let bad = name.is_empty()
-        || name.len() > MAX_IFNAME
-        || name == "."
-        || name == ".."
-        || name.chars().any(|c| c == '/' || c == ':' || c.is_whitespace() || c.is_control());
-    if bad {
-        return Err(WireError::Invalid(format!(
-            "invalid interface name \"{name}\": 1 to {MAX_IFNAME} bytes, no space, slash or colon"
-        )));
-    }
-    Ok(())
 }
 
 #[cfg(test)]

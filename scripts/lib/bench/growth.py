@@ -74,6 +74,7 @@ def changes(rounds: int) -> list[list[list[float]]]:
             say(f"Creating {pods} Pods and {policies} policies")
             lab("launch", host, "--ipalloc-init", "founder")
             lab("ready", host)
+            lab("weft", host, "expose")
             nodes.append(node := Node(lab, host))
             list(pool.map(node.attach, node.new_namespaces(pods)))
             node.apply([policy(number) for number in range(policies)])

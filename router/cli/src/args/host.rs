@@ -63,7 +63,7 @@ pub(crate) struct SetupCniArgs {
     #[command(flatten)]
     pub(crate) dirs: CniDirs,
     /// Give traffic from Pods to destinations outside the mesh the address of their host [default: as it is, at first on]
-    #[arg(long, value_name = "on|off")]
+    #[arg(long, ignore_case = true, value_name = "on|off")]
     pub(crate) ip_masq: Option<Switch>,
 }
 
@@ -99,7 +99,7 @@ impl CniDirs {
         [("--bin-dir", &self.bin_dir, bin_dir()), ("--conf-dir", &self.conf_dir, conf_dir())]
             .into_iter()
             .filter(|(_, dir, default)| *dir != default)
-            .map(|(flag, dir, _)| format!(" {flag} {}", dir.display()))
+            .map(|(flag, dir, _)| format!(" {flag} {}", weft_input::for_shell(dir.display())))
             .collect()
     }
 }
@@ -108,8 +108,10 @@ impl CniDirs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Switch {
     /// Enabled
+    #[value(aliases = weft_input::ON)]
     On,
     /// Disabled
+    #[value(aliases = weft_input::OFF)]
     Off,
 }
 
@@ -171,13 +173,13 @@ pub(crate) struct RoutesArgs {
     #[arg(value_enum)]
     pub(crate) daemon: RoutingDaemon,
     /// AS number of this host
-    #[arg(long = "as", value_name = "NUMBER")]
+    #[arg(long = "as", value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) local_as: u32,
     /// Address of a router; repeatable. It gets the mesh's ranges of its own address family
     #[arg(long, value_name = "ADDRESS", required = true)]
     pub(crate) neighbor: Vec<IpAddr>,
     /// AS number of these routers
-    #[arg(long, value_name = "NUMBER")]
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) neighbor_as: u32,
     /// Announce only the addresses that this host owns, instead of the whole mesh. Needs bird,
     /// and plain routes

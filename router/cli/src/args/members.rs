@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 use weft_config::PeerAddr;
 use weft_crypto::Rights;
+use weft_input::{NamespaceName, Nickname};
 
 use super::{JsonArgs, Switch};
 use crate::parse;
@@ -28,11 +30,11 @@ pub(crate) enum TokenCommand {
 #[derive(Debug, Args)]
 pub(crate) struct TokenNewArgs {
     /// Time until the token expires, such as 30m or 1d
-    #[arg(long, value_name = "TIME", default_value = "1h")]
-    pub(crate) ttl: Lifetime,
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse::lifetime)]
+    pub(crate) ttl: Duration,
     /// Nickname of the new node
-    #[arg(long, value_name = "NICKNAME", value_parser = weft_config::nickname)]
-    pub(crate) name: Option<String>,
+    #[arg(long, value_name = "NICKNAME")]
+    pub(crate) name: Option<Nickname>,
     /// Let the new node write NetworkPolicies for the whole mesh
     #[arg(long)]
     pub(crate) policies: bool,
@@ -49,32 +51,6 @@ pub(crate) struct TokenNewArgs {
     /// File with the secret of the mesh (default: the daemon's)
     #[arg(long, value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
-}
-
-/// The lifetime of a join token.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Lifetime(pub(crate) std::time::Duration);
-
-impl std::str::FromStr for Lifetime {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let unit = text.chars().last().and_then(|unit| match unit {
-            's' => Some(1),
-            'm' => Some(60),
-            'h' => Some(3600),
-            'd' => Some(86_400),
-            _ => None,
-        });
-        let count =
-            text.get(..text.len().saturating_sub(1)).and_then(|count| count.parse::<u64>().ok());
-        match (count, unit) {
-            (Some(count @ 1..=9999), Some(unit)) => {
-                Ok(Self(std::time::Duration::from_secs(count * unit)))
-            }
-            _ => Err("expected a number and a unit: s, m, h or d, such as 30m".to_owned()),
-        }
-    }
 }
 
 #[derive(Debug, Args)]
@@ -126,17 +102,17 @@ pub(crate) struct SetMemberArgs {
     #[arg(value_name = "NAME")]
     pub(crate) node: String,
     /// Whether it may write NetworkPolicies for the whole mesh
-    #[arg(long, value_enum, value_name = "on|off", group = "rights")]
+    #[arg(long, value_enum, ignore_case = true, value_name = "on|off", group = "rights")]
     pub(crate) policies: Option<Switch>,
     /// Namespaces in which it may have Pods, such as shop,edge, or '*' for all
     #[arg(long, value_name = "LIST", group = "rights")]
     pub(crate) namespaces: Option<Namespaces>,
     /// Whether it may send packets from addresses outside the mesh, as a gateway does
-    #[arg(long, value_enum, value_name = "on|off", group = "rights")]
+    #[arg(long, value_enum, ignore_case = true, value_name = "on|off", group = "rights")]
     pub(crate) outside_sources: Option<Switch>,
     /// Its only nickname
-    #[arg(long, value_name = "NICKNAME", group = "rights", value_parser = weft_config::nickname)]
-    pub(crate) name: Option<String>,
+    #[arg(long, value_name = "NICKNAME", group = "rights")]
+    pub(crate) name: Option<Nickname>,
     /// File with the secret of the mesh
     #[arg(long, value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
@@ -160,13 +136,13 @@ impl std::str::FromStr for Namespaces {
         if text == "*" {
             return Ok(Self(None));
         }
-        let is_plain =
-            |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-        let is_name = |name: &String| (1..=63).contains(&name.len()) && name.bytes().all(is_plain);
-        let names: BTreeSet<String> = text.split(',').map(|name| name.trim().to_owned()).collect();
-        if !names.iter().all(is_name) {
-            return Err("must be '*', or names of lower-case letters, digits and hyphens, such as shop,edge".into());
-        }
+        let parse = |name: &str| {
+            name.parse::<NamespaceName>().map(String::from).map_err(|why| {
+                format!("must be '*', or names such as shop,edge, and {name:?} {why}")
+            })
+        };
+        let names: BTreeSet<String> =
+            text.split(',').map(str::trim).map(parse).collect::<Result<_, _>>()?;
         if names.iter().map(|name| name.len() + 1).sum::<usize>() > Rights::MAX_NAMESPACES {
             return Err(format!("must be shorter than {} characters", Rights::MAX_NAMESPACES));
         }

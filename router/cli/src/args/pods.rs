@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use ipnet::IpNet;
 use weft_api::attach::NamedPort;
 use weft_api::publish::PublishedPort;
+use weft_input::{NamespaceName, PodInterface, PodName};
 
 use super::JsonArgs;
 use crate::parse;
@@ -17,8 +18,8 @@ pub(crate) struct InterfaceArgs {
     #[arg(long, value_name = "PATH")]
     pub(crate) netns: PathBuf,
     /// Name of the interface in the namespace
-    #[arg(long, value_name = "NAME", default_value = "eth0", value_parser = parse::ifname)]
-    pub(crate) ifname: String,
+    #[arg(long, value_name = "NAME", default_value = "eth0")]
+    pub(crate) ifname: PodInterface,
 }
 
 #[derive(Debug, Args)]
@@ -27,12 +28,12 @@ pub(crate) struct AttachArgs {
     pub(crate) interface: InterfaceArgs,
     /// Kubernetes namespace of the Pod, for policies
     #[arg(long, value_name = "N")]
-    pub(crate) namespace: Option<String>,
+    pub(crate) namespace: Option<NamespaceName>,
     /// Name of the Pod
     #[arg(long, value_name = "N")]
-    pub(crate) pod: Option<String>,
-    /// Label of the Pod; repeatable
-    #[arg(long = "label", value_name = "K=V", value_parser = parse::label)]
+    pub(crate) pod: Option<PodName>,
+    /// Labels of the Pod, separated by commas; repeatable
+    #[arg(long = "label", value_name = "K=V", value_delimiter = ',', value_parser = parse::label)]
     pub(crate) labels: Vec<(String, String)>,
     /// Name under which other Pods find this one, such as web; repeatable
     ///
@@ -73,7 +74,7 @@ pub(crate) struct LabelArgs {
     #[arg(value_name = "POD")]
     pub(crate) pod: String,
     /// Label to set, or with a hyphen at its end to remove
-    #[arg(value_name = "K=V|K-", value_parser = parse::label_change)]
+    #[arg(value_name = "K=V|K-", value_delimiter = ',', value_parser = parse::label_change)]
     pub(crate) changes: Vec<(String, Option<String>)>,
     /// Print the same JSON object as `weft ps --json`
     #[arg(long)]

@@ -44,7 +44,7 @@ pub(super) fn token_new(client: &Client, args: &TokenNewArgs) -> Result<(), Fail
             Failure::Failed(format!("cannot get random numbers from the system: {error}"))
         })?;
         let key = OneTimeKey::from_seed(seed);
-        let expires = now().saturating_add(args.ttl.0.as_secs());
+        let expires = now().saturating_add(args.ttl.as_secs());
         let permit = operator.authority.permit(Terms {
             key: key.public(),
             rights,
@@ -59,7 +59,7 @@ pub(super) fn token_new(client: &Client, args: &TokenNewArgs) -> Result<(), Fail
 
 /// Returns the rights of the node that a token admits.
 fn token_rights(args: &TokenNewArgs, plan: &Plan) -> Result<Rights, Failure> {
-    let nickname = args.name.clone().unwrap_or_default();
+    let nickname = args.name.clone().map(String::from).unwrap_or_default();
     let unlimited = Rights { policies: args.policies, nickname, ..Rights::ALL };
     if plan.supported {
         // Limits cannot hold a node that writes the policies.

@@ -41,7 +41,7 @@ async fn set(client: &Client, args: &SetMemberArgs) -> Result<(), Failure> {
     rights.outside_sources =
         args.outside_sources.map_or(rights.outside_sources, |it| it == Switch::On);
     rights.namespaces = args.namespaces.clone().map_or(rights.namespaces, |it| it.0);
-    rights.nickname = args.name.clone().unwrap_or(rights.nickname);
+    rights.nickname = args.name.clone().map_or(rights.nickname, String::from);
 
     let demoted = (before.policies && !rights.policies).then(|| before.peer.clone());
     let change = MembershipChange { demoted: demoted.into_iter().collect(), ..Default::default() };

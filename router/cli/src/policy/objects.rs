@@ -1,21 +1,22 @@
 //! `weft policy apply`, `get` and `delete`: policies and namespaces that the nodes share.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use weft_api::path;
 use weft_api::policy::{
-    ApplyRequest, ChangeReply, DeleteRequest, ObjectName, Outcome, StoredObject,
+    ApplyRequest, ChangeReply, Changed, DeleteRequest, ObjectName, Outcome, Preview, StoredObject,
 };
 use weft_client::Client;
-use weft_policy::{Manifest, Object, manifests};
+use weft_gossip::limits::{MAX_OBJECT, MAX_OBJECT_BYTES, MAX_OBJECTS};
+use weft_policy::{Manifest, Object, normalize};
 
-use super::{contents, shown};
+use super::files::{self, Remarks};
 use crate::args::{DeletePolicyArgs, FilesArgs, GetPolicyArgs, ObjectFormat};
 use crate::members::{Operator, proposed};
-use crate::parse::{NAMESPACE, POLICY};
+use crate::parse::POLICY;
 use crate::{Failure, block_on, output, render};
 
 /// The time limit for writing, even with a busy disk and the largest allowed number of objects.
@@ -25,7 +26,17 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) fn apply(client: &Client, args: &FilesArgs) -> Result<(), Failure> {
     let objects = read(&args.files)?.into_iter().map(|(_, value)| value).collect();
     let request = ApplyRequest { objects, can_sign: args.secret_file.is_some() };
+    if args.dry_run {
+        let preview: Preview = block_on(async {
+            Ok(client.post(path::PREVIEW_OBJECTS, &request, WRITE_TIMEOUT).await?)
+        })?;
+        output::eprint_lines(&files::first_of(preview.warnings.clone()));
+        return Ok(output::print(
+            &(outcomes(&preview.objects, " (dry run)") + &render::preview(&preview)),
+        )?);
+    }
     let reply = block_on(change(client, path::OBJECTS, &request, args.secret_file.as_deref()))?;
+    output::eprint_lines(&files::first_of(reply.warnings.clone()));
     let written = reply.objects.iter().any(|object| object.outcome != Outcome::Unchanged);
     print_changes(&reply, written)
 }
@@ -62,8 +73,16 @@ async fn change(
 
 /// Prints the result for each object.
 fn print_changes(reply: &ChangeReply, written: bool) -> Result<(), Failure> {
-    let mut text = String::new();
-    for changed in &reply.objects {
+    let end = if written {
+        "saved on this node; the other nodes receive the change by gossip\n"
+    } else {
+        ""
+    };
+    Ok(output::print(&(outcomes(&reply.objects, "") + end))?)
+}
+
+fn outcomes(objects: &[Changed], suffix: &str) -> String {
+    let line = |changed: &Changed| {
         let outcome = match changed.outcome {
             Outcome::Created => "created",
             Outcome::Configured => "configured",
@@ -71,12 +90,9 @@ fn print_changes(reply: &ChangeReply, written: bool) -> Result<(), Failure> {
             Outcome::Deleted => "deleted",
             Outcome::Unknown => "done",
         };
-        text.push_str(&format!("{} {outcome}\n", title(&changed.object)));
-    }
-    if written {
-        text.push_str("saved on this node; the other nodes receive the change by gossip\n");
-    }
-    Ok(output::print(&text)?)
+        format!("{} {outcome}{suffix}\n", title(&changed.object))
+    };
+    objects.iter().map(line).collect()
 }
 
 /// Prints the objects that this node knows, or only the named ones.
@@ -135,72 +151,79 @@ fn title(name: &ObjectName) -> String {
     }
 }
 
-/// Reads the objects of all files. Fails if any of them would be rejected by the Kubernetes API
+/// Reads the policies and namespaces of all files. Fails if any of them would be rejected by the Kubernetes API
 /// with strict validation.
 fn read(files: &[String]) -> Result<Vec<(ObjectName, Value)>, Failure> {
-    let mut objects = Vec::new();
-    let mut problems = Vec::new();
-    let mut seen = BTreeSet::new();
-    for file in files {
-        let source = shown(file);
-        let read = contents(file)
-            .and_then(|text| manifests(source, &text).map_err(|error| error.to_string()));
-        let found = match read {
-            Ok(found) => found,
-            Err(problem) => {
-                problems.push(problem);
-                continue;
+    let (mut objects, mut seen, mut bytes) = (Vec::new(), BTreeMap::new(), 0);
+    let mut remarks = files::read(files, |source, manifest, remarks| {
+        let Some((name, value)) = validate(source, manifest, remarks) else { return Ok(()) };
+        let (text, shown) = (value.to_string(), title(&name));
+        match seen.get(&name) {
+            _ if text.len() > MAX_OBJECT => {
+                remarks.problems.push(format!(
+                    "{source}: {shown}: has {} bytes as JSON, more than {MAX_OBJECT}: split it",
+                    text.len()
+                ));
             }
+            Some((earlier, _)) if *earlier == text => {}
+            Some((_, other)) => {
+                remarks.problems.push(format!("{source}: {shown}: is defined twice, and differs from that in {other}: remove one of the definitions"));
+            }
+            None => {
+                bytes += text.len();
+                seen.insert(name.clone(), (text, source.to_owned()));
+                objects.push((name, value));
+            }
+        }
+        match objects.len() > MAX_OBJECTS.into() || bytes > MAX_OBJECT_BYTES {
+            true => Err(format!(
+                "{source}: the files have more than a node can apply: {MAX_OBJECTS} objects, with {} MiB as JSON",
+                MAX_OBJECT_BYTES >> 20
+            )),
+            false => Ok(()),
+        }
+    })?;
+    if objects.is_empty() && remarks.problems.is_empty() {
+        let kinds = Vec::from_iter(remarks.skipped.iter().map(String::as_str)).join(", ");
+        let only = if kinds.is_empty() {
+            kinds
+        } else {
+            format!(", only what cannot be applied: {kinds}")
         };
-        if found.is_empty() {
-            problems.push(format!("{source}: contains no object"));
-        }
-        for manifest in found {
-            match validate(source, manifest) {
-                Ok((name, _)) if !seen.insert(name.clone()) => {
-                    problems.push(format!(
-                        "{source}: {}: is defined twice: remove one of the definitions",
-                        title(&name)
-                    ));
-                }
-                Ok(object) => objects.push(object),
-                Err(found) => problems.extend(found),
-            }
-        }
+        remarks.problems.push(format!(
+            "the files contain no NetworkPolicy (networking.k8s.io/v1) and no Namespace{only}"
+        ));
     }
-    if problems.is_empty() { Ok(objects) } else { Err(Failure::Failed(problems.join("\n"))) }
+    remarks.finish().map(|()| objects)
 }
 
-/// Returns the object, or all problems with it.
-fn validate(source: &str, manifest: Manifest) -> Result<(ObjectName, Value), Vec<String>> {
-    let parsed = manifest.parsed;
-    if !parsed.faults.is_empty() {
-        return Err(parsed.faults.iter().map(ToString::to_string).collect());
+/// Returns a valid policy or Namespace as the daemon would store it.
+fn validate(
+    source: &str,
+    manifest: Manifest,
+    remarks: &mut Remarks,
+) -> Option<(ObjectName, Value)> {
+    let Manifest { mut value, parsed } = manifest;
+    let kind = value.get("kind").and_then(Value::as_str).unwrap_or_default().to_owned();
+    if let Some(other) = parsed.ignored.first().filter(|_| kind.ends_with(POLICY)) {
+        remarks.problems.push(format!(
+            "{source}: {other}: cannot be applied, so its Pods would stay open: rewrite it as a NetworkPolicy (networking.k8s.io/v1), or leave it out"
+        ));
+        return None;
     }
-    let name = match parsed.objects.into_iter().next() {
-        Some(Object::NetworkPolicy(policy)) => {
-            ObjectName { kind: POLICY.into(), namespace: Some(policy.namespace), name: policy.name }
-        }
-        Some(Object::Namespace(namespace)) => {
-            ObjectName { kind: NAMESPACE.into(), namespace: None, name: namespace.name }
-        }
-        Some(Object::Pod(pod)) => {
-            return Err(vec![format!(
-                "{source}: Pod {}: cannot be applied: remove it from the file, \
-                 weft learns about Pods from `weft attach` and the CNI plugin",
-                pod.full_name()
-            )]);
-        }
-        None => {
-            let kind = parsed.ignored.first().map_or("object", String::as_str);
-            return Err(vec![format!(
-                "{source}: {}: cannot be applied: remove it from the file, only \
-                 NetworkPolicy (networking.k8s.io/v1) and Namespace are supported",
-                kind.escape_debug()
-            )]);
-        }
-    };
-    Ok((name, manifest.value))
+    if kind == "Pod" || !parsed.ignored.is_empty() || weft_policy::is_workload(&kind) {
+        remarks.skipped.insert(kind);
+        return None;
+    }
+    remarks.problems.extend(parsed.faults.iter().map(ToString::to_string));
+    let (namespace, name) =
+        match parsed.objects.into_iter().next().filter(|_| parsed.faults.is_empty())? {
+            Object::NetworkPolicy(policy) => (Some(policy.namespace), policy.name),
+            Object::Namespace(namespace) => (None, namespace.name),
+            Object::Pod(_) => return None,
+        };
+    normalize(&mut value, namespace.as_deref());
+    Some((ObjectName { kind, namespace, name }, value))
 }
 
 #[cfg(test)]
@@ -246,7 +269,7 @@ mod tests {
                 {} ] },
         });
         let text = yaml(&[stored(object.clone()), stored(object.clone())]).unwrap();
-        let read = manifests("out", &text).unwrap();
+        let read: Vec<_> = weft_policy::manifests("out", &text).unwrap().collect();
         assert_eq!(read.len(), 2, "{text}");
         for manifest in read {
             assert_eq!(manifest.value, object, "{text}");
@@ -280,19 +303,20 @@ mod tests {
         );
         let two = file(
             "two",
-            &format!("{policy}}}}}\n---\n{policy}}}}}\n---\n{{kind: ConfigMap, apiVersion: v1}}"),
+            &format!(
+                "{policy}}}}}\n---\n{policy}, ingress: []}}}}\n---\n{{kind: CiliumNetworkPolicy, apiVersion: cilium.io/v2}}"
+            ),
         );
         let empty = file("three", "# nothing\n");
         let Err(Failure::Failed(text)) = read(&[one, two, empty, "/nowhere".into()]) else {
             panic!("the files are invalid")
         };
         let lines: Vec<_> = text.lines().collect();
-        assert_eq!(lines.len(), 6, "{text}");
+        assert_eq!(lines.len(), 5, "{text}");
         for (line, part) in lines.iter().zip([
             "/one: NetworkPolicy default/web: spec.polcyTypes: is not a known field",
-            "/one: Pod default/p: cannot be applied",
             "/two: NetworkPolicy default/web: is defined twice",
-            "/two: ConfigMap (v1): cannot be applied",
+            "/two: CiliumNetworkPolicy (cilium.io/v2): cannot be applied",
             "/three: contains no object",
             "cannot read /nowhere",
         ]) {

@@ -24,13 +24,14 @@ pub(super) use checks::checks;
 pub(super) use enforcement::{drop_counts, dropped, explanation};
 pub(super) use matrix::matrix;
 pub(super) use members::{kept_objects, members, names};
-pub(super) use objects::objects;
+pub(super) use objects::{objects, preview};
 pub(super) use overview::{label as node_label, nodes, overview, row as node_row};
 pub(super) use ping::{Round, is_connected, ping};
 pub(super) use ps::{addresses, ps};
 pub(super) use removals::removals;
 pub(super) use tables::{connections, ipam, peers, policies, targets};
 pub(super) use trace::{Note, Step, Trace, Verdict, trace};
+pub(super) use weft_input::for_terminal as clean;
 
 /// The number of digits of a full name that are shown.
 const SHORT_NAME: usize = 10;
@@ -48,19 +49,6 @@ pub(super) fn name(peer: &str, nickname: &str) -> String {
 /// Returns a node's name for commands and tables: its nickname, if it has one.
 pub(super) fn named(nickname: &str, peer: &str) -> String {
     if nickname.is_empty() { name(peer, "") } else { clean(nickname) }
-}
-
-/// Escapes the control characters in a text.
-pub(super) fn clean(text: &str) -> String {
-    let mut clean = String::with_capacity(text.len());
-    for c in text.chars() {
-        if c.is_control() {
-            clean.extend(c.escape_default());
-        } else {
-            clean.push(c);
-        }
-    }
-    clean
 }
 
 /// Adds colours for a terminal: lines that need attention are red, headings are bold.

@@ -1,6 +1,6 @@
 //! The table of shared policies and namespaces.
 
-use weft_api::policy::StoredObject;
+use weft_api::policy::{PodSample, Preview, StoredObject};
 use weft_api::utc::utc;
 use weft_policy::{Expression, Labels, NetworkPolicy, Object, Operator, Selector, parse_value};
 
@@ -17,6 +17,28 @@ pub(crate) fn objects(objects: &[StoredObject]) -> String {
     });
     let headings = ["KIND", "NAME", "SELECTS", "CHANGED", "BY"];
     Table { headings, rows: rows.collect() }.to_string()
+}
+
+/// Renders the connections that `weft policy apply --dry-run` would change.
+pub(crate) fn preview(preview: &Preview) -> String {
+    if preview.connections.is_empty() {
+        return "no connection between the present Pods would change\n".to_owned();
+    }
+    let pods = |pods: &PodSample| match pods.count {
+        0 | 1 => clean(&pods.first),
+        count => format!("{} and {} alike", clean(&pods.first), count - 1),
+    };
+    let rows = preview.connections.iter().map(|it| {
+        [
+            pods(&it.from),
+            pods(&it.to),
+            if it.allowed { "allowed" } else { "denied" }.to_owned(),
+            clean(&it.traffic),
+        ]
+    });
+    let table = Table { headings: ["FROM", "TO", "WOULD BE", "TRAFFIC"], rows: rows.collect() };
+    let end = if preview.is_truncated { "and more: apply fewer objects to see all\n" } else { "" };
+    format!("\n{table}{end}")
 }
 
 fn summary(row: &StoredObject) -> String {

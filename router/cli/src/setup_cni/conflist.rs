@@ -68,6 +68,27 @@ pub(super) fn update(
     Ok(list.into())
 }
 
+/// Returns the keys in a conflist that `weft-net` ignores, or the reason why runtimes cannot connect Pods with it.
+pub(super) fn check(path: &Path) -> Result<Vec<String>, String> {
+    let text = std::fs::read(path).map_err(|error| format!("cannot be read ({error})"))?;
+    if text.iter().all(|byte| *byte == 0 || byte.is_ascii_whitespace()) {
+        return Err("is empty".to_owned());
+    }
+    let mut list =
+        weft_input::strict_json(&text).map_err(|error| format!("is invalid JSON ({error})"))?;
+    if let Some(key) =
+        ["cniVersion", "name"].iter().find(|key| !list.get(key).is_some_and(Value::is_string))
+    {
+        return Err(format!("has no {key}"));
+    }
+    let plugins = list.get_mut("plugins").and_then(Value::as_array_mut).into_iter().flatten();
+    let mut ours = plugins
+        .filter_map(Value::as_object_mut)
+        .filter(|it| it.get("type").is_some_and(|kind| kind == PLUGINS[0]));
+    let ours = ours.next().ok_or_else(|| format!("has no plugin of the type {}", PLUGINS[0]))?;
+    weft_api::cni::check_keys(ours).map_err(|why| format!("has a mistake ({why})"))
+}
+
 /// Adds what is missing in the configuration of `weft-net`. Services need the hairpin mode.
 fn complete(
     ours: &mut Map<String, Value>,

@@ -243,9 +243,20 @@ fn check_repeated(existing: &Attachment, request: &AttachRequest) -> Result<(), 
             "{pod} is already attached with another name or other labels: detach it first"
         ));
     }
-    if !request.published.is_empty() && request.published != existing.published {
+    let others = [
+        (
+            "other published ports",
+            !request.published.is_empty() && request.published != existing.published,
+        ),
+        ("other named ports", !request.ports.iter().all(|port| existing.ports.contains(port))),
+        (
+            "another MAC address",
+            request.mac.as_ref().is_some_and(|mac| !mac.eq_ignore_ascii_case(&existing.mac)),
+        ),
+    ];
+    if let Some((what, _)) = others.iter().find(|(_, differs)| *differs) {
         return Err(format!(
-            "{} is already attached with other published ports: detach it first",
+            "{} is already attached with {what}: detach it first",
             describe_pod(existing)
         ));
     }

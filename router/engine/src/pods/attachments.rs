@@ -7,7 +7,7 @@ use weft_gossip::Saved;
 use weft_gossip::ipam::RequestId;
 
 /// The container and the name of the interface.
-pub(super) type AttachmentKey = (String, String);
+pub(crate) type AttachmentKey = (String, String);
 
 /// The attachments.
 ///
@@ -20,6 +20,8 @@ pub(super) struct Attachments {
     /// addresses, which costs only one sync. It moves to `attached` when the addresses are on disk.
     prepared: BTreeMap<AttachmentKey, Prepared>,
     changed: BTreeSet<AttachmentKey>,
+    /// The keys of the entries that have changed in any way since the last [`Self::take_touched`].
+    touched: BTreeSet<AttachmentKey>,
 }
 
 #[derive(Debug)]
@@ -67,22 +69,36 @@ pub fn read_attachments(saved: &Saved) -> Result<Vec<Attachment>, serde_json::Er
 
 impl Attachments {
     pub(super) fn new(attached: Vec<Attachment>) -> Self {
+        let touched = attached.iter().map(key_of).collect();
         let attached = attached.into_iter().map(|a| (key_of(&a), a)).collect();
-        Self { attached, prepared: BTreeMap::new(), changed: BTreeSet::new() }
+        Self { attached, prepared: BTreeMap::new(), changed: BTreeSet::new(), touched }
+    }
+
+    fn mark(&mut self, key: AttachmentKey) {
+        self.touched.insert(key.clone());
+        self.changed.insert(key);
+    }
+
+    /// Returns the keys whose entries have changed since the last call.
+    pub(super) fn take_touched(&mut self) -> BTreeSet<AttachmentKey> {
+        std::mem::take(&mut self.touched)
+    }
+
+    /// Returns the attached or else the prepared interface, and whether it is attached.
+    pub(super) fn get_any(&self, key: &AttachmentKey) -> Option<(&Attachment, bool)> {
+        let prepared = || self.prepared.get(key).map(|it| (&it.attachment, false));
+        self.attached.get(key).map(|it| (it, true)).or_else(prepared)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Attachment> {
         self.attached.values()
     }
 
-    /// Returns the attached and the prepared interfaces, sorted by key. The result does not change when a prepared one
-    /// becomes attached, so nothing has to be updated then.
+    /// Returns the attached and the prepared interfaces.
     pub(super) fn with_prepared(&self) -> impl Iterator<Item = &Attachment> {
-        let attached = self.attached.iter();
-        let prepared = self.prepared.iter().map(|(key, prepared)| (key, &prepared.attachment));
         // If a key is in both maps, the attached interface counts.
-        let all: BTreeMap<&AttachmentKey, &Attachment> = prepared.chain(attached).collect();
-        all.into_values()
+        let prepared = self.prepared.iter().filter(|(key, _)| !self.attached.contains_key(*key));
+        self.attached.values().chain(prepared.map(|(_, prepared)| &prepared.attachment))
     }
 
     /// Returns all attachments as a snapshot for [`read_attachments`].
@@ -96,21 +112,21 @@ impl Attachments {
 
     /// Returns an attachment for modification, and marks it as changed.
     pub(super) fn get_mut(&mut self, key: &AttachmentKey) -> Option<&mut Attachment> {
-        let found = self.attached.get_mut(key)?;
-        self.changed.insert(key.clone());
-        Some(found)
+        self.attached.get(key)?;
+        self.mark(key.clone());
+        self.attached.get_mut(key)
     }
 
     pub(super) fn insert(&mut self, attachment: Attachment) {
         let key = key_of(&attachment);
-        self.changed.insert(key.clone());
+        self.mark(key.clone());
         self.attached.insert(key, attachment);
     }
 
     pub(super) fn remove(&mut self, key: &AttachmentKey) -> Option<Attachment> {
         let removed = self.attached.remove(key);
         if removed.is_some() {
-            self.changed.insert(key.clone());
+            self.mark(key.clone());
         }
         removed
     }
@@ -123,14 +139,14 @@ impl Attachments {
     /// Adds the attachment of a request whose addresses are not yet on disk.
     pub(super) fn prepare(&mut self, id: RequestId, attachment: Attachment) {
         let key = key_of(&attachment);
-        self.changed.insert(key.clone());
+        self.mark(key.clone());
         self.prepared.insert(key, Prepared { id, attachment, token: 0 });
     }
 
     /// Removes the prepared attachment of a request. Unless it is added again, this must be written to disk.
     pub(super) fn take_prepared(&mut self, key: &AttachmentKey, id: RequestId) -> Option<Prepared> {
         self.prepared.get(key).filter(|prepared| prepared.id == id)?;
-        self.changed.insert(key.clone());
+        self.mark(key.clone());
         self.prepared.remove(key)
     }
 
@@ -138,6 +154,7 @@ impl Attachments {
     pub(super) fn insert_written(&mut self, attachment: Attachment) {
         let key = key_of(&attachment);
         self.changed.remove(&key);
+        self.touched.insert(key.clone());
         self.attached.insert(key, attachment);
     }
 

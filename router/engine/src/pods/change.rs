@@ -6,11 +6,10 @@ use weft_api::attach::{AttachReply, Attachment, ChangeRequest};
 use weft_api::dns::{NAME_LABEL, NameRequest};
 use weft_api::error::{ErrorBody, ErrorCode};
 
-use weft_policy::{label_key, label_value};
-
 use super::attachments::key_of;
 use super::container::name_labels;
 use super::request::WaitingReply;
+use super::syntax::check_label;
 use super::{Caller, Output, Pods};
 use crate::naming::find_pod;
 use crate::policy::check_attachment;
@@ -73,8 +72,7 @@ impl Pods {
                     pod.labels.remove(key);
                     continue;
                 };
-                label_key(key).map_err(|why| invalid(format!("{key:?} {why}")))?;
-                label_value(value).map_err(|why| invalid(format!("{value:?} {why}")))?;
+                check_label(key, value).map_err(invalid)?;
                 pod.labels.insert(key.clone(), value.clone());
             }
             pod.labels.extend(name_labels(

@@ -3,7 +3,7 @@
 use weft_api::attach::AttachRequest;
 use weft_api::container::{Description, PROJECT_LABEL};
 use weft_api::dns::NAME_LABEL;
-use weft_policy::{label_key, label_value};
+use weft_input::{LabelKey, LabelValue, NamespaceName, PodName};
 
 /// The labels with which Compose names the service of a container, and marks one of `docker compose run`.
 const SERVICE_LABEL: &str = "com.docker.compose.service";
@@ -24,22 +24,23 @@ const SHORT_ID: usize = 12;
 /// Moves the description of a container into the namespace and the labels of its request.
 pub(crate) fn apply_description(request: &mut AttachRequest) {
     let Some(Description { labels, mut aliases }) = request.description.take() else { return };
-    if request.namespace.is_none() {
-        request.namespace = labels.get(PROJECT_LABEL).and_then(|project| namespace_of(project));
-    }
+    let namespace = request.namespace.as_ref().or(labels.get(PROJECT_LABEL));
+    request.namespace =
+        namespace.and_then(|name| NamespaceName::derived_from(name)).map(String::from);
+    request.pod = request.pod.as_deref().and_then(PodName::derived_from).map(String::from);
     // An image that Compose has built passes the labels of project and service on to all its containers, but not this one.
     if labels.get(ONE_OFF_LABEL).is_some_and(|it| it == "False") {
         aliases.extend(labels.get(SERVICE_LABEL).cloned());
     }
     aliases.extend(request.pod.clone());
     let is_selectable = |key: &str| {
-        label_key(key).is_ok()
+        LabelKey::check(key).is_ok()
             && ([PROJECT_LABEL, SERVICE_LABEL].contains(&key)
                 || !BOOKKEEPING.iter().any(|it| key.starts_with(it)))
     };
     for (key, value) in labels.into_iter().filter(|(key, _)| is_selectable(key)) {
         // No policy can name such a value, but one may ask whether the label exists.
-        request.labels.entry(key).or_insert(if label_value(&value).is_ok() {
+        request.labels.entry(key).or_insert(if LabelValue::check(&value).is_ok() {
             value
         } else {
             String::new()
@@ -61,14 +62,6 @@ pub(super) fn name_labels(
     let names =
         aliases.filter_map(move |alias| weft_dns::given_name(&format!("{alias}{suffix}")).ok());
     names.map(|name| (format!("{NAME_LABEL}{name}"), String::new()))
-}
-
-/// Returns the name of a project in the form that policies can name.
-fn namespace_of(project: &str) -> Option<String> {
-    const MAX_LEN: usize = 63;
-    let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
-    let name: String = project.chars().map(plain).take(MAX_LEN).collect();
-    Some(name.trim_matches('-').to_owned()).filter(|name| !name.is_empty())
 }
 
 #[cfg(test)]

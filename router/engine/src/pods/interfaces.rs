@@ -61,6 +61,7 @@ pub(super) struct Interfaces(BTreeMap<String, Interface>);
 #[derive(Debug)]
 struct Interface {
     key: AttachmentKey,
+    port: Option<PodPort>,
     evidence: Evidence,
     missing_since: Option<Time>,
     mtu: Option<u32>,
@@ -101,7 +102,16 @@ impl Interfaces {
         let (missing_since, mtu) =
             self.0.get(&name).map_or((None, None), |it| (it.missing_since, it.mtu));
         let evidence = deadline.map_or(Evidence::None, Evidence::Promised);
-        self.0.insert(name, Interface { key: key_of(attachment), evidence, missing_since, mtu });
+        self.0.insert(
+            name,
+            Interface {
+                key: key_of(attachment),
+                port: port_of(attachment),
+                evidence,
+                missing_since,
+                mtu,
+            },
+        );
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {
@@ -141,39 +151,43 @@ impl Pods {
         }
     }
 
-    /// Returns the ports of the connected Pods by their names, and stops watching all others.
-    pub(crate) fn ports(&mut self) -> BTreeMap<String, PodPort> {
-        let attachments = &self.attachments;
-        let is_watched = |it: &Attachment| it.fenced.is_none();
-        self.interfaces.0.retain(|_, it| attachments.get(&it.key).is_some_and(is_watched));
-        let port = |(name, interface): (&String, &Interface)| {
-            let attachment = attachments.get(&interface.key)?;
-            Some((
-                name.clone(),
-                PodPort { mac: attachment.mac.parse().ok()?, hairpin: attachment.hairpin },
-            ))
-        };
-        self.interfaces.0.iter().filter_map(port).collect()
+    /// Returns the ports of the connected Pods by their names.
+    pub(crate) fn ports(&self) -> BTreeMap<String, PodPort> {
+        self.interfaces.0.iter().filter_map(|(name, it)| Some((name.clone(), it.port?))).collect()
     }
 
-    /// Returns the Pods whose MTU is known, with that MTU.
-    fn mtus(&self) -> impl Iterator<Item = (&Attachment, u32)> {
+    /// Updates the port of an attachment that has changed, or stops watching it.
+    pub(super) fn update_interface(&mut self, key: &AttachmentKey) {
+        let name = host_ifname(&key.0, &key.1);
+        match self.attachments.get(key).filter(|it| it.fenced.is_none()) {
+            Some(attachment) => self
+                .interfaces
+                .0
+                .get_mut(&name)
+                .into_iter()
+                .for_each(|it| it.port = port_of(attachment)),
+            None => drop(self.interfaces.0.remove(&name)),
+        }
+    }
+
+    /// Returns the Pods whose MTU is known and wanted, with that MTU.
+    fn mtus(&self, is_wanted: impl Fn(u32) -> bool) -> impl Iterator<Item = (&Attachment, u32)> {
         let present = self.interfaces.0.values().filter(|it| it.missing_since.is_none());
         present
-            .filter_map(|it| Some((it.mtu?, &it.key)))
+            .filter_map(move |it| Some((it.mtu.filter(|mtu| is_wanted(*mtu))?, &it.key)))
             .filter_map(|(mtu, key)| Some((self.attachments.get(key)?, mtu)))
     }
 
     /// Returns the addresses of Pods with a smaller MTU than the node, and that MTU.
     pub fn narrow_addresses(&self) -> BTreeMap<IpAddr, u32> {
-        let narrow = self.mtus().filter(|(_, mtu)| *mtu < self.settings.mtu);
+        let narrow = self.mtus(|mtu| mtu < self.settings.mtu);
         narrow.flat_map(|(pod, mtu)| pod.ips.iter().map(move |ip| (ip.addr(), mtu))).collect()
     }
 
     /// Returns a warning if the bridge drops large packets of a Pod, because another port has a smaller MTU.
     pub(super) fn mtu_warning(&self) -> Option<String> {
-        let (widest, most) = self.mtus().max_by_key(|(_, mtu)| *mtu)?;
-        let (narrowest, least) = self.mtus().min_by_key(|(_, mtu)| *mtu)?;
+        let (widest, most) = self.mtus(|_| true).max_by_key(|(_, mtu)| *mtu)?;
+        let (narrowest, least) = self.mtus(|_| true).min_by_key(|(_, mtu)| *mtu)?;
         let (own, wide) = (self.settings.mtu, describe_pod(widest));
         if most > own {
             return Some(format!(
@@ -278,4 +292,8 @@ impl Pods {
 
 fn port_name(attachment: &Attachment) -> String {
     host_ifname(&attachment.container, &attachment.ifname)
+}
+
+fn port_of(attachment: &Attachment) -> Option<PodPort> {
+    Some(PodPort { mac: attachment.mac.parse().ok()?, hairpin: attachment.hairpin })
 }

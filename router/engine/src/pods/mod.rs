@@ -5,6 +5,7 @@
 //! | `attachments` | the interfaces of Pods, and their form on disk |
 //! | `attach`, `request` | requests for addresses |
 //! | `container` | the Pod that a container of Docker or Podman is |
+//! | `syntax` | the rules for names, labels and ports |
 //! | `change` | changes of labels, names and published ports |
 //! | `publish` | the ports of the host that lead to Pods |
 //! | `kept` | the addresses of Pods that have ended |
@@ -24,8 +25,9 @@ mod interfaces;
 mod kept;
 mod publish;
 mod request;
+mod syntax;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,8 +43,9 @@ use super::orders::Orders;
 use super::output::{Caller, Output};
 use super::settings::Settings;
 use crate::saved::Kind;
+pub(super) use attachments::AttachmentKey;
 pub use attachments::read_attachments;
-use attachments::{AttachmentKey, Attachments, allocation_key};
+use attachments::{Attachments, allocation_key, key_of};
 pub(super) use container::apply_description;
 use disconnected::DisconnectedPods;
 pub use disconnected::{list_connected_pods, released_reason};
@@ -53,6 +56,7 @@ use interfaces::Interfaces;
 use kept::KeptAddresses;
 pub(super) use request::AttachCall;
 use request::{WaitingReply, selects};
+pub(super) use syntax::check_request;
 
 /// The maximum time that a request for an address may take. It is part of the contract of `attach` and of CNI ADD.
 pub(super) const ATTACH_DEADLINE: Duration = Duration::from_secs(30);
@@ -133,6 +137,19 @@ impl Pods {
         self.with_prepared().filter(|attachment| is_pod(attachment))
     }
 
+    /// Returns the keys of the attachments that have changed since the last call, and with `all` those of the others too.
+    pub(super) fn take_touched(&mut self, all: bool) -> BTreeSet<AttachmentKey> {
+        let mut keys = self.attachments.take_touched();
+        keys.extend(all.then(|| self.with_prepared().map(key_of)).into_iter().flatten());
+        keys.iter().for_each(|key| self.update_interface(key));
+        keys
+    }
+
+    /// Returns the attachment of a connected or prepared Pod, and whether it is connected.
+    pub(super) fn find(&self, key: &AttachmentKey) -> Option<(&Attachment, bool)> {
+        self.attachments.get_any(key).filter(|(attachment, _)| is_pod(attachment))
+    }
+
     /// Returns the selected attachments, beginning with the host's own.
     pub(super) fn select(&self, query: &AttachmentQuery) -> Vec<Attachment> {
         let selected = self.attachments.iter().filter(|a| selects(query, a)).cloned();
@@ -188,6 +205,9 @@ impl Pods {
         all.extend(Code::PodDisconnected.each(self.gateway_warning()));
         all.extend(Code::LeakedAddresses.each(self.interfaces.warning(now)));
         all.extend(Code::PodMtu.each(self.mtu_warning()));
+        all.extend(
+            Code::InvalidPod.each(self.connected().filter_map(syntax::warning).take(MAX_NAMED)),
+        );
         all.extend(Code::ManyGroups.each(self.groups.warning()));
         all.extend(Code::PodUnconfirmed.each(self.carried_warnings(node)));
         all

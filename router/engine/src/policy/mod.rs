@@ -5,6 +5,7 @@
 //! | `objects` | shared policies and namespaces |
 //! | `parse` | parses them, also those from the Kubernetes API |
 //! | `pods` | the Pods of all nodes, as policies see them |
+//! | `own_pods` | those of this node, and their publication |
 //! | `hosts` | the addresses by which policies know hosts |
 //! | `names` | the names that nodes with limited namespaces may give to Pods |
 //! | `explain` | which policy decides about a connection |
@@ -16,10 +17,11 @@ mod explain;
 pub(super) mod hosts;
 mod names;
 mod objects;
+mod own_pods;
 pub(super) mod parse;
 mod pods;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -30,18 +32,20 @@ use weft_api::problem::{Code, Problem};
 use weft_crypto::PeerName;
 use weft_effects::policy::{InForce, PolicyEvent, PolicyState, Warnings};
 use weft_gossip::{DiskWrite, Node, Saved, Time};
-use weft_policy::nft::{Gateway, Port};
-use weft_policy::{Cluster, Pod};
+use weft_policy::Cluster;
+use weft_policy::nft::Gateway;
 
 use super::orders::Orders;
 use super::output::{Caller, HeldReply, Output};
 use super::settings::Settings;
+use crate::pods::AttachmentKey;
 use crate::saved::Kind;
 use hosts::HostAddresses;
 use objects::Objects;
+use own_pods::{Found, OwnPods};
 use parse::PolicySet;
-use pods::{RemotePods, pod_info};
-pub(super) use pods::{check_attachment, check_publishable, local_pod, port};
+use pods::RemotePods;
+pub(super) use pods::{check_attachment, check_publishable, local_pod};
 
 /// The policies, and the state of their enforcement.
 pub struct Policy {
@@ -51,8 +55,7 @@ pub struct Policy {
     remote_pods: RemotePods,
     /// The hosts that the ordered policies know.
     hosts: Arc<[HostAddresses]>,
-    /// The keys of this node's Pods that cannot be published.
-    unpublished: BTreeSet<String>,
+    own_pods: OwnPods,
     /// The newest state that was ordered to be enforced.
     ordered: Arc<PolicyState>,
     /// The orders, and the replies for new Pods that wait for them.
@@ -63,7 +66,7 @@ pub struct Policy {
     failure: Option<String>,
     /// Warnings about other software that changes the rules or drops packets of Pods.
     interference: Warnings,
-    /// Whether shared objects or Pods of other nodes have changed since the last [`Policy::take_changed`].
+    /// Whether shared objects or Pods have changed since the last [`Policy::take_changed`].
     changed: bool,
     outputs: VecDeque<Output>,
 }
@@ -90,7 +93,7 @@ impl Policy {
             objects: Objects::default(),
             remote_pods: RemotePods::default(),
             hosts: Arc::default(),
-            unpublished: BTreeSet::new(),
+            own_pods: OwnPods::default(),
             ordered: Arc::default(),
             orders: Orders::default(),
             in_force: None,
@@ -121,31 +124,30 @@ impl Policy {
         self.changed = true;
     }
 
-    /// Returns whether shared objects or Pods of other nodes have changed since the last call.
+    /// Returns whether shared objects or Pods have changed since the last call.
     pub(super) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.changed)
     }
 
-    /// Publishes this node's Pods, each with its key.
-    pub(super) fn publish(
+    /// Takes changes of this node's Pods, and publishes them.
+    pub(super) fn update_own<'a>(
         &mut self,
-        pods: impl Iterator<Item = (String, Pod)>,
+        changes: impl Iterator<Item = (AttachmentKey, Found<'a>)>,
         node: &mut Node,
         now: Time,
     ) {
-        let pods = pods.filter(|(_, pod)| !pod.finished).map(|(key, pod)| (key, pod_info(&pod)));
-        self.unpublished = node.set_pods(pods.collect(), now).into_iter().collect();
+        self.changed |= self.own_pods.update(changes, node, now);
     }
 
-    /// Orders the enforcement of the current state if it has changed. `pods` and `ports` are those of this node. In API
-    /// mode, `policy_set` contains the policies and namespaces from the API.
-    pub(super) fn enforce(
-        &mut self,
-        pods: Vec<Pod>,
-        ports: BTreeMap<String, Port>,
-        gateway: Gateway,
-        policy_set: Option<&PolicySet>,
-    ) {
+    /// Returns whether the ordered state has this gateway.
+    pub(super) fn has_gateway(&self, gateway: &Gateway) -> bool {
+        self.ordered.gateway == *gateway
+    }
+
+    /// Orders the enforcement of the current state if it has changed. In API mode, `policy_set` contains the policies and
+    /// namespaces from the API.
+    pub(super) fn enforce(&mut self, gateway: Gateway, policy_set: Option<&PolicySet>) {
+        let (pods, ports) = (self.own_pods.pods(), self.own_pods.ports.clone());
         let others = self.remote_pods.groups();
         let mut cluster = Cluster { pods, others, ..Cluster::default() };
         let policy_set = policy_set.unwrap_or(&self.objects.policy_set);
@@ -263,7 +265,7 @@ impl Policy {
         let rights = node.rights_of(node.name());
         let forbidden = rights.and_then(|it| names::warning(it, &self.ordered.cluster.pods));
         all.extend(Code::ForbiddenNamespace.each(forbidden));
-        all.extend(self.unpublished.iter().map(|key| {
+        all.extend(self.own_pods.unpublished.iter().map(|key| {
             Code::PodUnpublished.with(format!(
                 "other nodes do not receive {key}, so their policies do not match it: shorten its \
                  names and labels, or run fewer Pods on this node"

@@ -74,33 +74,44 @@ impl Policy {
     pub fn apply(
         &mut self,
         caller: Caller<ChangeReply>,
-        objects: Vec<(ObjectKey, Value)>,
+        objects: Vec<(ObjectKey, Vec<u8>)>,
         can_sign: bool,
         node: &mut Node,
         now: Time,
     ) {
-        let names = objects.iter().map(|(key, _)| name_of(key));
-        if let Some(body) = self.refuse_write(names, "apply") {
-            self.outputs.push_back(Output::reply(caller, Err(body)));
-            return;
+        let reply = match self.outcomes(&objects, node, now) {
+            Ok(reply) => reply,
+            Err(body) => return self.outputs.push_back(Output::reply(caller, Err(body))),
+        };
+        let changed =
+            objects.into_iter().zip(&reply).filter(|(_, it)| it.outcome != Outcome::Unchanged);
+        let changes = changed.map(|((key, body), _)| (key, Some(body))).collect();
+        self.write(caller, changes, reply, can_sign, node, now);
+    }
+
+    /// Returns what [`Self::apply`] would do with each object.
+    ///
+    /// # Errors
+    /// This node takes its policies from the Kubernetes API.
+    pub fn outcomes(
+        &self,
+        objects: &[(ObjectKey, Vec<u8>)],
+        node: &Node,
+        now: Time,
+    ) -> Result<Vec<Changed>, ErrorBody> {
+        if let Some(body) = self.refuse_write(objects.iter().map(|(key, _)| name_of(key)), "apply")
+        {
+            return Err(body);
         }
-        let mut changes = Vec::new();
-        let mut reply = Vec::new();
-        for (key, value) in objects {
-            let body = serde_json::to_vec(&value)
-                .expect("invariant: what was JSON can be written as JSON");
-            let held = node.object(&key, now);
-            let outcome = match &held {
-                Some(held) if *held.body == *body && !node.is_retained(&key) => Outcome::Unchanged,
+        let outcome = |(key, body): &(ObjectKey, Vec<u8>)| {
+            let outcome = match node.object(key, now) {
+                Some(held) if *held.body == **body && !node.is_retained(key) => Outcome::Unchanged,
                 Some(_) => Outcome::Configured,
                 None => Outcome::Created,
             };
-            reply.push(Changed { object: name_of(&key), outcome });
-            if outcome != Outcome::Unchanged {
-                changes.push((key, Some(body)));
-            }
-        }
-        self.write(caller, changes, reply, can_sign, node, now);
+            Changed { object: name_of(key), outcome }
+        };
+        Ok(objects.iter().map(outcome).collect())
     }
 
     /// Deletes objects, and replies when this is on disk.
@@ -158,16 +169,19 @@ impl Policy {
         };
         if can_sign && !node.may_write_objects() {
             let encode = |statement: &Statement| weft_api::hex::encode(&statement.encode());
-            let reply = node.plan_objects(changes, now).map_err(refusal).map(|statements| {
-                ChangeReply { objects, statements: statements.iter().map(encode).collect() }
-            });
+            let reply =
+                node.plan_objects(changes, now).map_err(refusal).map(|statements| ChangeReply {
+                    objects,
+                    statements: statements.iter().map(encode).collect(),
+                    warnings: Vec::new(),
+                });
             return self.outputs.push_back(Output::reply(caller, reply));
         }
         let count = changes.len();
         match node.write_objects(changes, now) {
             Ok(id) => {
                 info!(count, "shared objects changed");
-                let reply = ChangeReply { objects, statements: Vec::new() };
+                let reply = ChangeReply { objects, statements: Vec::new(), warnings: Vec::new() };
                 self.objects.waiting.insert(id, HeldReply::new(caller, reply));
             }
             Err(error) => self.outputs.push_back(Output::reply(caller, Err(refusal(error)))),

@@ -1,12 +1,14 @@
 //! Pods as policies see them: those of this node, and those that other nodes publish.
 
 use std::collections::BTreeMap;
+use std::net::Ipv6Addr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
 use weft_api::attach::{AttachRequest, Attachment};
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_crypto::PeerName;
+use weft_gossip::limits::MAX_POD;
 use weft_gossip::{PodChange, PodInfo, PodPort};
 use weft_names::{Mac, host_ifname, mac_for};
 use weft_policy::nft::Port;
@@ -63,12 +65,19 @@ pub(crate) fn check_publishable(request: &AttachRequest) -> Result<(), ErrorBody
 
 /// Refuses changes after which a Pod could not be published any more.
 pub(crate) fn check_attachment(attachment: &Attachment) -> Result<(), ErrorBody> {
-    pod_info(&local_pod(attachment, "")).check().map_err(|why| {
-        let pod =
-            attachment.pod.as_ref().unwrap_or(&attachment.container).escape_debug().to_string();
-        let message = format!("Pod {pod}: {why} in its names, labels or ports");
-        ErrorBody { code: ErrorCode::Invalid, message }
-    })
+    // The addresses may not be assigned yet.
+    let info = PodInfo {
+        addresses: vec![Ipv6Addr::UNSPECIFIED.into(); 2],
+        ..pod_info(&local_pod(attachment, ""))
+    };
+    info.check()
+        .and_then(|()| (info.record_len() <= MAX_POD).then_some(()).ok_or("more than 8 KiB"))
+        .map_err(|why| {
+            let pod =
+                attachment.pod.as_ref().unwrap_or(&attachment.container).escape_debug().to_string();
+            let message = format!("Pod {pod}: {why} in its names, labels or ports");
+            ErrorBody { code: ErrorCode::Invalid, message }
+        })
 }
 
 /// Converts a Pod to the form in which it is published.

@@ -124,3 +124,18 @@ fn port_of_an_earlier_release_is_recorded_when_it_is_seen() {
     node.restart(Some(HostAtStart { is_new_bridge: true, ..HostAtStart::default() }));
     assert_eq!(node.pods(0), ["external"]);
 }
+
+#[test]
+fn pod_with_a_label_of_an_earlier_release_stays_with_a_warning() {
+    let mut stored = restored(&Node::new().disk);
+    stored.attachments[0].labels.insert("app".into(), "db,tier=back".into());
+    let mut engine = founder(1, stored);
+    engine.settle(at(1));
+    let problems = engine.problems(at(1));
+    let warning = problems.iter().find(|it| it.code == "invalid-pod").unwrap();
+    assert!(
+        warning.message.contains("the label app: \"db,tier=back\" is no value of a label"),
+        "{warning:?}"
+    );
+    assert_eq!(engine.policy.state().cluster.pods.len(), 3);
+}

@@ -21,6 +21,8 @@ fn policy(name: &str) -> (ObjectKey, Value) {
 }
 
 fn apply(engine: &mut Engine, objects: Vec<(ObjectKey, Value)>) -> Call<ChangeReply> {
+    let objects =
+        objects.into_iter().map(|(key, value)| (key, value.to_string().into_bytes())).collect();
     call(|caller| engine.policy.apply(caller, objects, false, &mut engine.mesh.node, at(0)))
 }
 

@@ -1,5 +1,6 @@
 //! The tables in the kernel: how they follow the desired state, and whether they are still in force.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
@@ -20,6 +21,7 @@ use super::compare::{self, Counts};
 use super::conntrack::{Conntrack, Flow};
 use super::content::Fingerprint;
 use super::netlink::Netfilter;
+use super::step::{Installed, Rules, Step, is_local};
 use super::transaction::{self, NftError};
 use super::{Options, PolicyError};
 use crate::sysctl::{ignore_routers, is_rp_filter_strict, route_loopback};
@@ -56,14 +58,6 @@ pub(super) struct Kernel {
     /// The rules and intervals of each table as `nft` last wrote them, by its name.
     fingerprints: BTreeMap<&'static str, Fingerprint>,
     unverified: Option<String>,
-}
-
-/// The tables of policies and ports, and the state that they enforce.
-#[derive(Debug)]
-struct Installed {
-    state: Arc<PolicyState>,
-    ruleset: Ruleset,
-    ports: Table<String>,
 }
 
 impl Kernel {
@@ -105,56 +99,39 @@ impl Kernel {
 
     fn install(&mut self, state: Arc<PolicyState>) -> Result<InForce, PolicyError> {
         compare::bridge_settings()?;
-        let local = |pod: &weft_policy::Pod| pod.node.as_deref() == Some(state.node.as_str());
-        let Options { bridge, ranges, .. } = &self.options;
-        let external = state.ports.values().filter(|port| port.external);
-        let external = external.flat_map(|port| &port.addresses).copied().collect();
-        let mut ruleset = Ruleset::recompile(&mut self.selections, &state.cluster, bridge, local)
-            .with_gateway(bridge, ranges, &state.gateway, &external);
-        if self.resets {
-            ruleset = ruleset.with_resets();
-        }
-        let mut ports = nft::ports(&state.ports);
-        if self.log {
-            (ruleset, ports) = (ruleset.with_drop_log(), ports.with_drop_log());
-        }
+        let rules = Rules { options: &self.options, log: self.log, resets: self.resets };
         let known = self.installed.take();
-        let mut changes = vec![
-            ruleset.transaction_from(known.as_ref().map(|known| &known.ruleset)),
-            ports.transaction_from(known.as_ref().map(|known| &known.ports)),
-        ];
-        if known.is_none() {
-            changes.extend(nft::FORMER.iter().map(TableId::deletion));
-        }
+        let before = known.as_ref().map(|known| known.state.clone());
+        let Step { installed, changes, mut tightening, moved } =
+            rules.step(&mut self.selections, known, state);
+        let Installed { state, ruleset, ports } = &installed;
         if self.execute(&changes)? {
-            self.take_fingerprint(&ruleset, &changes);
-            self.take_fingerprint(&ports, &changes);
+            self.take_fingerprint(ruleset, &changes);
+            self.take_fingerprint(ports, &changes);
         }
         // The old rules allowed all established flows, so only the flows of addresses for which the new rules may
         // deny more are checked. If the old rules are unknown, all flows are checked.
-        let mut tightening = Tightening::Anywhere;
-        match &known {
+        match &before {
             None => info!(policies = state.cluster.policies.len(), "enforcing policies"),
-            Some(known) => {
-                let moved = moved(&known.state.ports, &state.ports);
+            Some(before) => {
                 self.conntrack.forget(&moved).map_err(PolicyError::Conntrack)?;
-                tightening = if self.options.cut {
-                    ruleset.tightening(&known.ruleset, &changes[0])
-                } else {
+                if !self.options.cut {
                     // Connections may outlast a change of the policies, but not their Pod.
-                    Tightening::At(vacated(&known.state.cluster.others, &state.cluster.others))
-                };
+                    tightening =
+                        Tightening::At(vacated(&before.cluster.others, &state.cluster.others));
+                }
                 if let Tightening::At(addresses) = &mut tightening {
                     addresses.retain(|address| !moved.contains(address));
                 }
             }
         }
-        if self.options.cut || known.is_some() {
-            self.cut_flows(&tightening, &ruleset).map_err(PolicyError::Conntrack)?;
+        if self.options.cut || before.is_some() {
+            self.cut_flows(&tightening, ruleset).map_err(PolicyError::Conntrack)?;
         }
-        let isolated = state.cluster.pods.iter().filter(|pod| local(pod) && ruleset.isolates(pod));
+        let isolated =
+            state.cluster.pods.iter().filter(|pod| is_local(state, pod) && ruleset.isolates(pod));
         let isolated_pods = isolated.count();
-        self.installed = Some(Installed { state, ruleset, ports });
+        self.installed = Some(installed);
         Ok(InForce { isolated_pods })
     }
 
@@ -434,7 +411,8 @@ impl Kernel {
             Tightening::At(addresses) => Some(addresses),
             Tightening::Anywhere => None,
         };
-        let own = own_addresses()?;
+        // Listing them takes long on a host with many Pods.
+        let own = OnceCell::new();
         let bridge = &self.options.bridge;
         let forbidden = |flow: &Flow| {
             let packet = Packet {
@@ -447,24 +425,16 @@ impl Kernel {
                 receiver: None,
             };
             // Policies do not apply to the traffic of the node itself.
-            ![flow.source, flow.destination].iter().any(|end| own.contains(end))
-                && ruleset.run(&packet) == PacketVerdict::Dropped
+            let is_foreign = |own: &BTreeSet<IpAddr>| {
+                !own.contains(&flow.source) && !own.contains(&flow.destination)
+            };
+            ruleset.run(&packet) == PacketVerdict::Dropped
+                && own.get_or_init(own_addresses).as_ref().is_ok_and(is_foreign)
         };
         let deleted = self.conntrack.delete(at, forbidden)?;
         debug!(deleted, "deleted connections that policies no longer allow");
-        Ok(())
+        own.into_inner().transpose().map(drop)
     }
-}
-
-/// Returns the addresses that were added to a port or removed from one.
-fn moved(before: &BTreeMap<String, Port>, after: &BTreeMap<String, Port>) -> BTreeSet<IpAddr> {
-    let [before, after] = [before, after].map(|ports| {
-        let pairs = ports
-            .iter()
-            .flat_map(|(name, port)| port.addresses.iter().map(move |address| (name, *address)));
-        pairs.collect::<BTreeSet<_>>()
-    });
-    before.symmetric_difference(&after).map(|(_, address)| *address).collect()
 }
 
 /// Returns the addresses of other nodes' Pods that have ended.

@@ -39,6 +39,7 @@ mod monitor;
 mod netlink;
 mod objects;
 mod passage;
+mod step;
 #[cfg(test)]
 mod tests;
 mod transaction;

@@ -7,10 +7,12 @@
 //! | `outside` | its rules for packets from the host's other interfaces |
 //! | `ports` | the table at the Pods' ports |
 //! | `table` | what the tables have in common: sets, chains, and transactions |
+//! | `excerpt` | small changes without compiling everything |
 //! | `rule` | the rules of the table of policies |
 //! | `interpret` | evaluates a packet by these rules, as the kernel would |
 //! | `tighten` | finds the addresses where a change may deny connections that were allowed |
 
+mod excerpt;
 mod interpret;
 mod outside;
 mod policies;
@@ -21,6 +23,7 @@ mod selections;
 mod table;
 mod tighten;
 
+pub use excerpt::changed_ports;
 pub use interpret::{Packet, PacketState, PacketVerdict, Payload};
 pub use outside::Gateway;
 pub use ports::{PORTS, PROBED, Port, ports};

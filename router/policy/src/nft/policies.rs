@@ -531,7 +531,7 @@ const fn word(direction: Direction) -> &'static str {
     }
 }
 
-fn map_name(direction: Direction, family: Family) -> String {
+pub(super) fn map_name(direction: Direction, family: Family) -> String {
     format!("{}{}", word(direction), digit(family))
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
+use weft_input::nearest;
 
 use super::{Fault, Severity};
 
@@ -167,10 +168,25 @@ impl<'v> Fields<'v> {
     pub(super) fn finish(self, reader: &mut Reader) {
         for key in self.map.into_iter().flatten().map(|(key, _)| key) {
             if !self.known.contains(key.as_str()) {
-                reader.unknown(&self.at(key), "is not a known field");
+                let hint = match nearest(key, self.known.iter().copied()) {
+                    Some(field) => format!("; did you mean {field}?"),
+                    None if ["labels", "namespace", "name"].contains(&key.as_str()) => {
+                        ": check its indentation".to_owned()
+                    }
+                    None => String::new(),
+                };
+                reader.unknown(&self.at(key), format!("is not a known field{hint}"));
             }
         }
     }
+}
+
+/// Returns the rule for a value that is none of these words. Their case matters.
+pub(super) fn one_of(value: &Value, words: &[&str]) -> String {
+    let (last, others) = words.split_last().unwrap_or((&"", &[]));
+    let near = value.as_str().and_then(|text| nearest(text, words.iter().copied()));
+    let hint = near.map(|word| format!("; did you mean {word}?")).unwrap_or_default();
+    format!("must be {} or {last}{hint}", others.join(", "))
 }
 
 /// Returns the advice for a common mistake in YAML: a value that needs quotes.

@@ -4,32 +4,44 @@
 //! so that the fault cannot allow more. The caller decides what to do with faults: refuse the object if it comes
 //! from an operator, or enforce the restricted object and report the fault if others accepted it before.
 
+mod documents;
 mod field;
-pub(crate) mod names;
 mod objects;
 mod policy;
 
 use std::fmt;
 
-use serde::Deserialize;
 use serde_json::Value;
+use weft_input::nearest;
 
-use crate::Object;
+use crate::{Object, Pod};
+use documents::Document;
+pub use documents::MAX_OBJECTS;
 use field::{Fields, Reader};
-pub use names::{label_key, label_value};
-pub use objects::SERVER_METADATA;
+pub use objects::normalize;
 
-/// The maximum number of documents in a YAML text: enough for a cluster with 10,000 Pods.
-const MAX_DOCUMENTS: usize = 100_000;
-/// The maximum number of nodes in a YAML text: about 400 for each of 10,000 Pods. The parser itself limits nodes
-/// that aliases repeat to far fewer.
-const MAX_NODES: usize = 4_000_000;
+/// The kinds that stand for their Pods, each with the fields that lead to its template.
+const WORKLOADS: [(&str, &[&str]); 7] = [
+    ("Deployment", TEMPLATE),
+    ("StatefulSet", TEMPLATE),
+    ("DaemonSet", TEMPLATE),
+    ("ReplicaSet", TEMPLATE),
+    ("ReplicationController", TEMPLATE),
+    ("Job", TEMPLATE),
+    ("CronJob", &["spec", "jobTemplate", "spec", "template"]),
+];
+const TEMPLATE: &[&str] = &["spec", "template"];
+
+/// The groups of the API that have the kinds which Weft reads. That of Pods has no name.
+const GROUPS: [&str; 5] = ["", "networking.k8s.io", "extensions", "apps", "batch"];
 
 /// The result of reading one source.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Parsed {
     /// The objects that could be read, in the order of the source.
     pub objects: Vec<Object>,
+    /// One Pod for each workload, such as `web[Deployment]`.
+    pub workloads: Vec<Pod>,
     /// The faults, in the order of the source.
     pub faults: Vec<Fault>,
     /// The kinds of objects that were left out because no verdict depends on them.
@@ -76,7 +88,7 @@ impl fmt::Display for Fault {
 
 impl std::error::Error for Fault {}
 
-/// The text is neither YAML nor JSON.
+/// The text is neither YAML nor JSON, or exceeds a limit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{source_name}: {reason}")]
 pub struct SyntaxError {
@@ -91,15 +103,14 @@ pub struct SyntaxError {
 /// # Errors
 /// The text is neither valid YAML nor JSON.
 pub fn parse(source: &str, text: &str) -> Result<Parsed, SyntaxError> {
-    let documents =
-        documents(text).map_err(|reason| SyntaxError { source_name: source.to_owned(), reason })?;
-    let mut parsed = Parsed::default();
-    for (index, document) in documents.iter().enumerate() {
-        if !document.is_null() {
-            read(source, &format!("document {}", index + 1), document, None, &mut parsed);
-        }
+    let mut all = Parsed::default();
+    for Manifest { parsed, .. } in manifests(source, text)? {
+        all.objects.extend(parsed.objects);
+        all.workloads.extend(parsed.workloads);
+        all.faults.extend(parsed.faults);
+        parsed.ignored.into_iter().for_each(|kind| all.ignore(&kind, None));
     }
-    Ok(parsed)
+    Ok(all)
 }
 
 /// Reads one object or one list of objects from a JSON value. `source` is its name in faults.
@@ -118,89 +129,69 @@ pub struct Manifest {
     pub parsed: Parsed,
 }
 
-/// Like [`parse()`], but also returns each object as written. Lists are split.
+/// Like [`parse()`], but returns one object after the other, also as written. Lists are split.
 ///
 /// # Errors
 /// The text is neither valid YAML nor JSON.
-pub fn manifests(source: &str, text: &str) -> Result<Vec<Manifest>, SyntaxError> {
-    let documents =
-        documents(text).map_err(|reason| SyntaxError { source_name: source.to_owned(), reason })?;
-    let mut manifests = Vec::new();
-    for (index, document) in documents.into_iter().enumerate() {
-        if !document.is_null() {
-            let called = format!("document {}", index + 1);
-            take_apart(source, &called, document, None, &mut manifests);
-        }
-    }
-    Ok(manifests)
+pub fn manifests<'a>(
+    source: &'a str,
+    text: &str,
+) -> Result<impl Iterator<Item = Manifest> + use<'a>, SyntaxError> {
+    let documents = documents::split(text)
+        .map_err(|reason| SyntaxError { source_name: source.to_owned(), reason })?;
+    let of_document = move |(index, document): (usize, Document)| {
+        let called = format!("document {}", index + 1);
+        let (head, items) = document.into_values();
+        let alone =
+            head.get("kind").and_then(Value::as_str).is_none_or(|kind| !kind.ends_with("List"))
+                || items.is_none();
+        let own =
+            (alone && !head.is_null()).then(|| take_apart(source, &called, head.clone(), None));
+        let items = items.filter(|_| !alone).into_iter().flatten().enumerate();
+        let items = items.flat_map(move |(index, item)| {
+            take_apart(source, &format!("{called}, items[{index}]"), item, item_kind(&head))
+        });
+        own.into_iter().flatten().chain(items)
+    };
+    Ok(documents.into_iter().enumerate().flat_map(of_document))
+}
+
+/// Returns the version and kind that the items of a list have, if its own kind tells.
+fn item_kind(list: &Value) -> Option<(&str, &str)> {
+    let text = |key| list.get(key).and_then(Value::as_str);
+    let kind = text("kind")?.strip_suffix("List").filter(|kind| !kind.is_empty())?;
+    Some((text("apiVersion").unwrap_or_default(), kind))
 }
 
 fn take_apart(
     source: &str,
     called: &str,
     mut value: Value,
-    item_kind: Option<(&str, &str)>,
-    manifests: &mut Vec<Manifest>,
-) {
-    let text = |value: &Value, key: &str| value.get(key).and_then(Value::as_str).map(str::to_owned);
-    let kind = text(&value, "kind").or(item_kind.map(|(_, kind)| kind.to_owned()));
-    let version = text(&value, "apiVersion").or(item_kind.map(|(version, _)| version.to_owned()));
-    if kind.as_deref().is_some_and(|kind| kind.ends_with("List"))
-        && let Some(Value::Array(items)) = value.get_mut("items").map(Value::take)
+    kind_of_list: Option<(&str, &str)>,
+) -> Vec<Manifest> {
+    if value.get("kind").and_then(Value::as_str).is_some_and(|kind| kind.ends_with("List"))
+        && let Some(Value::Array(items)) = value.get("items")
     {
-        let kind = kind.as_deref().and_then(|kind| kind.strip_suffix("List"));
-        let version = version.unwrap_or_default();
-        let item_kind = kind.filter(|kind| !kind.is_empty()).map(|kind| (version.as_str(), kind));
-        for (index, item) in items.into_iter().enumerate() {
-            let called = format!("{called}, items[{index}]");
-            take_apart(source, &called, item, item_kind, manifests);
-        }
-        return;
+        let of_item = |(index, item): (usize, &Value)| {
+            take_apart(
+                source,
+                &format!("{called}, items[{index}]"),
+                item.clone(),
+                item_kind(&value),
+            )
+        };
+        return items.iter().enumerate().flat_map(of_item).collect();
     }
     let mut parsed = Parsed::default();
-    read(source, called, &value, item_kind, &mut parsed);
-    if let Value::Object(fields) = &mut value {
+    read(source, called, &value, kind_of_list, &mut parsed);
+    if let (Value::Object(fields), Some((version, kind))) = (&mut value, kind_of_list) {
         for (key, text) in [("kind", kind), ("apiVersion", version)] {
-            if let (false, Some(text)) = (fields.get(key).is_some_and(Value::is_string), text) {
-                fields.insert(key.to_owned(), Value::String(text));
+            if !fields.get(key).is_some_and(Value::is_string) {
+                fields.insert(key.to_owned(), text.into());
             }
         }
     }
-    manifests.push(Manifest { value, parsed });
-}
-
-fn documents(text: &str) -> Result<Vec<Value>, String> {
-    // Text that starts with a brace is read as JSON first, then as YAML.
-    if text.trim_start().starts_with('{')
-        && let Ok(values) = serde_json::Deserializer::from_str(text).into_iter().collect()
-    {
-        return Ok(values);
-    }
-    // In YAML 1.2, `y` and `no` are strings. Namespaces and labels have such names.
-    let options = serde_saphyr::options! {
-        strict_booleans: true,
-        budget: serde_saphyr::budget! {
-            max_documents: MAX_DOCUMENTS,
-            max_nodes: MAX_NODES,
-            max_events: 2 * MAX_NODES,
-        },
-    };
-    serde_saphyr::from_multiple_with_options::<Document>(text, options)
-        .map(|documents| documents.into_iter().map(|Document(value)| value).collect())
-        .map_err(|error| {
-            one_line(
-                &error.without_snippet().render_with_formatter(&serde_saphyr::UserMessageFormatter),
-            )
-        })
-}
-
-/// A YAML document. An empty document is null.
-#[derive(Deserialize)]
-#[serde(transparent)]
-struct Document(Value);
-
-fn one_line(text: &str) -> String {
-    text.split_whitespace().collect::<Vec<_>>().join(" ")
+    vec![Manifest { value, parsed }]
 }
 
 /// Reads one object. `called` is its name in faults until its own is known. `item_kind` is its kind according to
@@ -227,8 +218,8 @@ fn read(
                 read(source, &called, item, item_kind, parsed);
             }
         }
-        Some("NetworkPolicy") if names_another_api(version) => {
-            parsed.ignore("NetworkPolicy", version)
+        Some(kind) if names_another_api(version) && !["Namespace", "Pod"].contains(&kind) => {
+            parsed.ignore(kind, version)
         }
         Some("NetworkPolicy") => {
             objects::check_version(&mut reader, version, "networking.k8s.io/v1");
@@ -242,15 +233,42 @@ fn read(
             objects::check_version(&mut reader, version, "v1");
             parsed.objects.extend(objects::pod(&mut reader, top).map(Object::Pod));
         }
-        Some(other) => parsed.ignore(other, version),
+        Some(other) => {
+            match (WORKLOADS.iter().find(|(kind, _)| *kind == other), nearest(other, known_kinds()))
+            {
+                (Some((kind, path)), _) => {
+                    parsed.workloads.extend(objects::workload(&mut reader, top, kind, path))
+                }
+                (None, _) if other.ends_with("List") => {
+                    top.allow(&["items", "metadata"]);
+                    top.finish(&mut reader);
+                }
+                (None, Some(kind)) => {
+                    reader.invalid("kind", format!("{other:?} is not known; did you mean {kind}?"))
+                }
+                (None, None) => parsed.ignore(other, version),
+            }
+        }
     }
     parsed.faults.extend(reader.into_faults());
 }
 
-/// Returns whether a NetworkPolicy belongs to another API, such as Calico's.
+/// Returns whether objects of this kind stand for their Pods.
+pub fn is_workload(kind: &str) -> bool {
+    WORKLOADS.iter().any(|(known, _)| *known == kind)
+}
+
+fn known_kinds() -> impl Iterator<Item = &'static str> {
+    ["NetworkPolicy", "Namespace", "Pod", "List"].into_iter().chain(WORKLOADS.map(|(kind, _)| kind))
+}
+
+/// Returns whether an object belongs to another API, such as Calico's NetworkPolicy. A group with one slip does not count.
 fn names_another_api(version: Option<&str>) -> bool {
-    let group = version.and_then(|version| version.split_once('/')).map(|(group, _)| group);
-    group.is_some_and(|group| group != "networking.k8s.io" && group != "extensions")
+    let group = version.and_then(|version| version.split_once('/')).map_or("", |(group, _)| group);
+    // networking.gke.io, networking.istio.io and networking.x-k8s.io are as near as a slip, but exist.
+    let is_slip = !["gke", "istio", "x-k8s"].iter().any(|other| group.contains(other))
+        && nearest(group, GROUPS).is_some();
+    !GROUPS.contains(&group) && !is_slip
 }
 
 impl Parsed {

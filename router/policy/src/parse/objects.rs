@@ -1,16 +1,18 @@
-//! Metadata, namespaces and Pods.
+//! Metadata, namespaces, Pods and workloads.
 
 use std::net::IpAddr;
 
-use super::field::{Fields, Reader};
-use super::names;
+use serde_json::Value;
+use weft_input::{LabelKey, LabelValue, NamespaceName, PortName, Subdomain};
+
+use super::field::{Fields, Reader, one_of};
 use crate::{Labels, NamedPort, Namespace, Pod, Protocol};
 
 /// The namespace of objects that name none.
 const DEFAULT_NAMESPACE: &str = "default";
 
 /// The fields of `metadata` that only the Kubernetes API server uses.
-pub const SERVER_METADATA: [&str; 11] = [
+const SERVER_METADATA: [&str; 11] = [
     "creationTimestamp",
     "deletionGracePeriodSeconds",
     "deletionTimestamp",
@@ -63,14 +65,14 @@ pub(super) fn metadata(
         };
         reader.name(shown.escape_debug().to_string());
     }
-    let syntax = if namespaced { names::dns_subdomain } else { names::dns_label };
+    let syntax = if namespaced { Subdomain::check } else { NamespaceName::check };
     match name.map(syntax) {
         Some(Ok(())) => {}
         Some(Err(rule)) => reader.invalid("metadata.name", rule),
         None if reader.count() == before => reader.invalid("metadata.name", "is missing"),
         None => {}
     }
-    if let Err(rule) = names::dns_label(namespace) {
+    if let Err(rule) = NamespaceName::check(namespace) {
         reader.invalid("metadata.namespace", rule);
     }
     let named = reader.count() == before;
@@ -87,7 +89,7 @@ pub(super) fn labels(reader: &mut Reader, fields: &mut Fields<'_>, key: &'static
     let path = fields.at(key);
     let mut labels = Labels::new();
     for (name, value) in fields.texts(reader, key) {
-        for rule in [names::label_key(name), names::label_value(value)] {
+        for rule in [LabelKey::check(name), LabelValue::check(value)] {
             if let Err(rule) = rule {
                 reader.invalid(&format!("{path}[{}]", name.escape_debug()), rule);
             }
@@ -99,6 +101,12 @@ pub(super) fn labels(reader: &mut Reader, fields: &mut Fields<'_>, key: &'static
 
 pub(super) fn namespace(reader: &mut Reader, mut top: Fields<'_>) -> Option<Namespace> {
     let metadata = metadata(reader, &mut top, "Namespace", false)?;
+    if let Some(mut spec) = top.object(reader, "spec") {
+        spec.allow(&["finalizers"]);
+        spec.finish(reader);
+    }
+    top.allow(&["status"]);
+    top.finish(reader);
     Some(Namespace::new(&metadata.name, metadata.labels))
 }
 
@@ -111,6 +119,46 @@ pub(super) fn pod(reader: &mut Reader, mut top: Fields<'_>) -> Option<Pod> {
         labels: metadata.labels,
         ..Pod::default()
     };
+    pod_spec(reader, &mut top, &mut pod);
+    if let Some(mut status) = top.object(reader, "status") {
+        let phase = status.text(reader, "phase");
+        pod.finished = matches!(phase, Some("Succeeded" | "Failed"));
+        for (value, path) in status.list(reader, "podIPs") {
+            let mut entry = Fields::new(reader, value, &path);
+            pod.addresses.extend(address(reader, &mut entry, "ip"));
+        }
+        if let Some(primary) = address(reader, &mut status, "podIP")
+            && !pod.addresses.contains(&primary)
+        {
+            pod.addresses.insert(0, primary);
+        }
+    }
+    top.finish(reader);
+    Some(pod)
+}
+
+/// Reads a workload as one of its Pods. `path` leads to the template. `None` if it has none, as a patch of Kustomize.
+pub(super) fn workload(
+    reader: &mut Reader,
+    mut top: Fields<'_>,
+    kind: &str,
+    path: &[&'static str],
+) -> Option<Pod> {
+    let Metadata { namespace, name, .. } = metadata(reader, &mut top, kind, true)?;
+    let mut template = path.iter().try_fold(top, |mut outer, key| outer.object(reader, key))?;
+    let mut pod = Pod { namespace, name: format!("{name}[{kind}]"), ..Pod::default() };
+    if let Some(mut fields) = template.object(reader, "metadata") {
+        pod.labels = labels(reader, &mut fields, "labels");
+        fields.allow(&SERVER_METADATA);
+        fields.allow(&["annotations", "name", "namespace"]);
+        fields.finish(reader);
+    }
+    pod_spec(reader, &mut template, &mut pod);
+    template.finish(reader);
+    Some(pod)
+}
+
+fn pod_spec(reader: &mut Reader, top: &mut Fields<'_>, pod: &mut Pod) {
     if let Some(mut spec) = top.object(reader, "spec") {
         pod.host_network = spec.boolean(reader, "hostNetwork").unwrap_or(false);
         pod.node = spec.text(reader, "nodeName").map(str::to_owned);
@@ -125,20 +173,6 @@ pub(super) fn pod(reader: &mut Reader, mut top: Fields<'_>) -> Option<Pod> {
             }
         }
     }
-    if let Some(mut status) = top.object(reader, "status") {
-        let phase = status.text(reader, "phase");
-        pod.finished = matches!(phase, Some("Succeeded" | "Failed"));
-        for (value, path) in status.list(reader, "podIPs") {
-            let mut entry = Fields::new(reader, value, &path);
-            pod.addresses.extend(address(reader, &mut entry, "ip"));
-        }
-        if let Some(primary) = address(reader, &mut status, "podIP")
-            && !pod.addresses.contains(&primary)
-        {
-            pod.addresses.insert(0, primary);
-        }
-    }
-    Some(pod)
 }
 
 fn address(reader: &mut Reader, fields: &mut Fields<'_>, key: &'static str) -> Option<IpAddr> {
@@ -155,7 +189,7 @@ fn named_ports(reader: &mut Reader, mut container: Fields<'_>) -> Vec<NamedPort>
     for (value, path) in container.list(reader, "ports") {
         let mut fields = Fields::new(reader, value, &path);
         let protocol = protocol(reader, &mut fields);
-        let number = fields.value("containerPort").and_then(serde_json::Value::as_u64);
+        let number = fields.value("containerPort").and_then(Value::as_u64);
         let number = number.and_then(|number| u16::try_from(number).ok()).filter(|&n| n != 0);
         if number.is_none() {
             reader.invalid(&fields.at("containerPort"), "must be a number from 1 to 65535");
@@ -163,7 +197,7 @@ fn named_ports(reader: &mut Reader, mut container: Fields<'_>) -> Vec<NamedPort>
         let Some(name) = fields.text(reader, "name").filter(|name| !name.is_empty()) else {
             continue;
         };
-        if let Err(rule) = names::port_name(name) {
+        if let Err(rule) = PortName::check(name) {
             reader.invalid(&fields.at("name"), rule);
         }
         if let (Some(protocol), Some(number)) = (protocol, number) {
@@ -178,7 +212,28 @@ pub(super) fn protocol(reader: &mut Reader, fields: &mut Fields<'_>) -> Option<P
     let Some(value) = fields.value("protocol") else { return Some(Protocol::Tcp) };
     let protocol = value.as_str().and_then(Protocol::from_api);
     if protocol.is_none() {
-        reader.invalid(&fields.at("protocol"), "must be TCP, UDP or SCTP");
+        reader.invalid(&fields.at("protocol"), one_of(value, &Protocol::ALL.map(Protocol::as_str)));
     }
     protocol
+}
+
+/// Adds the default namespace to a valid object, and removes the fields that only a Kubernetes API server uses. Otherwise
+/// copies of the same object could differ.
+pub fn normalize(value: &mut Value, namespace: Option<&str>) {
+    let Some(fields) = value.as_object_mut() else { return };
+    fields.remove("status");
+    let Some(metadata) = fields.get_mut("metadata").and_then(Value::as_object_mut) else { return };
+    for field in SERVER_METADATA {
+        metadata.remove(field);
+    }
+    if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) {
+        annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
+        if annotations.is_empty() {
+            metadata.remove("annotations");
+        }
+    }
+    match namespace {
+        Some(namespace) => metadata.insert("namespace".to_owned(), namespace.into()),
+        None => metadata.remove("namespace"),
+    };
 }

@@ -1,12 +1,13 @@
 //! NetworkPolicy, with the validation of `pkg/apis/networking/validation` in Kubernetes.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 use serde_json::Value;
+use weft_input::{LabelKey, LabelValue, PortName};
 
-use super::field::{Fields, Reader};
-use super::names;
+use super::field::{Fields, Reader, one_of};
 use super::objects::{self, metadata};
 use crate::{
     Direction, Expression, IpBlock, NetworkPolicy, Operator, Peer, PortMatch, Rule, RulePort,
@@ -73,7 +74,7 @@ fn types(reader: &mut Reader, spec: &mut Fields<'_>) -> Option<BTreeSet<Directio
             Some("Ingress") => types.insert(Direction::Ingress),
             Some("Egress") => types.insert(Direction::Egress),
             _ => {
-                reader.invalid(&path, "must be Ingress or Egress");
+                reader.invalid(&path, one_of(value, &["Ingress", "Egress"]));
                 false
             }
         };
@@ -160,9 +161,19 @@ fn ip_block(reader: &mut Reader, mut fields: Fields<'_>) -> Option<IpBlock> {
 
 /// Reads a network. Host bits are cleared.
 fn network(reader: &mut Reader, value: &Value, path: &str) -> Option<IpNet> {
-    let network = value.as_str().and_then(|text| text.parse::<IpNet>().ok());
+    let text = value.as_str().unwrap_or_default();
+    let network = text.parse::<IpNet>().ok();
     if network.is_none() {
-        reader.invalid(path, "must be a network such as 10.0.0.0/8 or 2001:db8::/32");
+        let hint = text
+            .parse::<IpAddr>()
+            .map(|address| format!("; did you mean {}?", IpNet::from(address)));
+        reader.invalid(
+            path,
+            format!(
+                "must be a network such as 10.0.0.0/8 or 2001:db8::/32{}",
+                hint.unwrap_or_default()
+            ),
+        );
     }
     network.map(|network| network.trunc())
 }
@@ -191,8 +202,16 @@ fn port(reader: &mut Reader, value: &Value, path: &str) -> Option<RulePort> {
             return None;
         }
         (Some(Value::String(name)), None) => {
-            if let Err(rule) = names::port_name(name) {
-                reader.invalid(&port_at, rule);
+            if let Err(rule) = PortName::check(name) {
+                let is_number = name.parse::<u16>().is_ok();
+                reader.invalid(
+                    &port_at,
+                    if is_number {
+                        "is a number in quotes, which means the name of a port: remove the quotes"
+                    } else {
+                        rule
+                    },
+                );
                 return None;
             }
             PortMatch::Named(name.clone())
@@ -235,7 +254,7 @@ fn expression(reader: &mut Reader, value: &Value, path: &str) -> Option<Expressi
     let (key_at, operator_at, values_at) =
         (fields.at("key"), fields.at("operator"), fields.at("values"));
     let key = fields.text(reader, "key").unwrap_or_default();
-    if let Err(rule) = names::label_key(key) {
+    if let Err(rule) = LabelKey::check(key) {
         reader.invalid(&key_at, rule);
     }
     let operator = match fields.text(reader, "operator") {
@@ -243,8 +262,11 @@ fn expression(reader: &mut Reader, value: &Value, path: &str) -> Option<Expressi
         Some("NotIn") => Some(Operator::NotIn),
         Some("Exists") => Some(Operator::Exists),
         Some("DoesNotExist") => Some(Operator::DoesNotExist),
-        _ => {
-            reader.invalid(&operator_at, "must be In, NotIn, Exists or DoesNotExist");
+        other => {
+            reader.invalid(
+                &operator_at,
+                one_of(&other.into(), &["In", "NotIn", "Exists", "DoesNotExist"]),
+            );
             None
         }
     };
@@ -253,7 +275,7 @@ fn expression(reader: &mut Reader, value: &Value, path: &str) -> Option<Expressi
         match value
             .as_str()
             .ok_or("must be a string: put it in quotes")
-            .map(|text| (text, names::label_value(text)))
+            .map(|text| (text, LabelValue::check(text)))
         {
             Ok((text, Ok(()))) => {
                 values.insert(text.to_owned());

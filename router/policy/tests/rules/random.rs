@@ -155,6 +155,25 @@ proptest! {
         }
     }
 
+    #[test]
+    fn ruleset_that_follows_excerpts_equals_a_new_one(
+        mut cluster in arbitrary_cluster(),
+        edits in prop::collection::vec(arbitrary_edit(), 1..8),
+    ) {
+        let compile = |cluster: &Cluster| Ruleset::compile(cluster, BRIDGE, is_local);
+        for edit in edits {
+            let (before, mut ruleset) = (cluster.clone(), compile(&cluster));
+            edit.apply(&mut cluster);
+            let Some([old, new]) = ruleset.excerpts(&before, &cluster, is_local).map(|both| both.each_ref().map(compile)) else { continue };
+            let transaction = new.transaction_from(Some(&old));
+            if transaction.holds_for_whole() {
+                prop_assert_eq!(&transaction, &compile(&cluster).transaction_from(Some(&ruleset)));
+                ruleset.follow(&transaction, new);
+                prop_assert_eq!(ruleset, compile(&cluster));
+            }
+        }
+    }
+
     /// Only connections of the addresses that [`Tightening`] names may lose their permission, because the others are
     /// not checked.
     #[test]

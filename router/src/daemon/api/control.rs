@@ -23,6 +23,7 @@ use weft_policy::PortSpec;
 use super::views::views;
 use super::{
     ApiError, ApiResult, CommandSender, JsonBody, call, invalid, members, objects, read, remote,
+    unreadable,
 };
 use crate::daemon::components::Components;
 use crate::daemon::dns::host_search;
@@ -64,6 +65,7 @@ pub(super) fn router() -> axum::Router<CommandSender> {
         )
         .route(path::KEPT_ADDRESSES, read(|node| node.engine.pods.kept_addresses()))
         .route(path::OBJECTS, post(objects::apply).layer(long_requests()))
+        .route(path::PREVIEW_OBJECTS, post(objects::preview).layer(long_requests()))
         .route(path::DELETE_OBJECTS, call(objects::delete).layer(long_requests()))
         .route(
             path::NAMES,
@@ -92,7 +94,7 @@ async fn matrix(
     State(commands): State<CommandSender>,
     request: JsonBody<MatrixQuery>,
 ) -> ApiResult<Matrix> {
-    let Json(MatrixQuery { port }) = request.map_err(|e| invalid(e.body_text()))?;
+    let Json(MatrixQuery { port }) = request.map_err(unreadable)?;
     let port: PortSpec =
         port.parse().map_err(|e| invalid(format!("invalid port {port:?}: {e}")))?;
     let Json(state) = commands.read(|node| node.engine.policy.state()).await?;
@@ -113,7 +115,7 @@ async fn attach(
     State(commands): State<CommandSender>,
     request: JsonBody<AttachRequest>,
 ) -> ApiResult<AttachReply> {
-    let Json(request) = request.map_err(|e| invalid(e.body_text()))?;
+    let Json(request) = request.map_err(unreadable)?;
     for (what, value) in [("container", &request.container), ("ifname", &request.ifname)] {
         if value.is_empty() || value.len() > 4096 {
             return Err(invalid(format!("{what} must have 1 to 4096 bytes")));
@@ -180,7 +182,7 @@ async fn connect(
     State(commands): State<CommandSender>,
     request: JsonBody<ConnectRequest>,
 ) -> ApiResult<TargetsReply> {
-    let Json(ConnectRequest { peers, replace }) = request.map_err(|e| invalid(e.body_text()))?;
+    let Json(ConnectRequest { peers, replace }) = request.map_err(unreadable)?;
     let peers = parse_peers(&peers)?;
     let connect = move |node: &mut Components, caller| {
         node.engine.connect(caller, targets(&peers, node), replace, node.clock.now());
@@ -192,7 +194,7 @@ async fn forget(
     State(commands): State<CommandSender>,
     request: JsonBody<ForgetRequest>,
 ) -> ApiResult<TargetsReply> {
-    let Json(request) = request.map_err(|e| invalid(e.body_text()))?;
+    let Json(request) = request.map_err(unreadable)?;
     let peers = parse_peers(&request.peers)?;
     let forget = move |node: &mut Components, caller| {
         node.engine.forget(caller, &targets(&peers, node), node.clock.now());

@@ -119,7 +119,7 @@ where
     T: Serialize + Send + 'static,
 {
     post(async move |State(commands): State<CommandSender>, request: JsonBody<R>| -> ApiResult<T> {
-        let Json(request) = request.map_err(|e| invalid(e.body_text()))?;
+        let Json(request) = request.map_err(unreadable)?;
         commands.call(move |node, caller| call(node, request, caller)).await
     })
 }
@@ -129,4 +129,15 @@ type JsonBody<T> = Result<Json<T>, JsonRejection>;
 
 fn invalid(message: String) -> ApiError {
     ApiError(ErrorBody { code: ErrorCode::Invalid, message })
+}
+
+/// Returns the error for a request that cannot be read.
+fn unreadable(error: JsonRejection) -> ApiError {
+    invalid(match error.status() {
+        StatusCode::PAYLOAD_TOO_LARGE => format!(
+            "the request is too long: the limit is 2 MiB, and {} MiB for policies and namespaces",
+            objects::MAX_REQUEST >> 20
+        ),
+        _ => error.body_text(),
+    })
 }

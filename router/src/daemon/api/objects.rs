@@ -2,46 +2,176 @@
 //! line, because other programs can send requests too.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
+use axum::body::Bytes;
+use axum::extract::rejection::BytesRejection;
 use axum::extract::{Json, State};
-use serde_json::{Map, Value};
-use weft_api::policy::{ApplyRequest, ChangeReply, DeleteRequest};
+use serde::Deserialize;
+use serde_json::Value;
+use serde_json::value::RawValue;
+use weft_api::policy::{ChangeReply, ConnectionChange, DeleteRequest, PodSample, Preview};
 use weft_engine::Caller;
 use weft_gossip::ObjectKey;
-use weft_policy::{Object, Parsed, SERVER_METADATA, parse_value};
+use weft_gossip::limits::{MAX_OBJECT, MAX_OBJECT_BYTES, MAX_OBJECTS};
+use weft_policy::{
+    Cluster, Difference, Family, Object, Parsed, Pod, differences, normalize, parse_value,
+};
 
-use super::{ApiResult, CommandSender, JsonBody, invalid};
+use super::{ApiError, ApiResult, CommandSender, invalid, unreadable};
 use crate::daemon::components::Components;
 
 /// The maximum length of a request, in bytes. It is enough for all objects that one node can write, with whitespace.
 pub(super) const MAX_REQUEST: usize = 16 << 20;
 
+/// The maximum number of pairs of Pods in a preview.
+const MAX_PREVIEW: usize = 1000;
+
+/// A [`weft_api::policy::ApplyRequest`] whose objects are still text, so that the limits apply before they take memory.
+#[derive(Deserialize)]
+struct RawRequest<'a> {
+    #[serde(borrow)]
+    objects: Vec<&'a RawValue>,
+    #[serde(default)]
+    can_sign: bool,
+}
+
+/// A valid request.
+struct Request {
+    /// The objects as they are stored.
+    bodies: Vec<(ObjectKey, Vec<u8>)>,
+    objects: Vec<Object>,
+    can_sign: bool,
+}
+
+impl Request {
+    fn parse(body: Result<Bytes, BytesRejection>) -> Result<Self, ApiError> {
+        let body = body.map_err(|error| unreadable(error.into()))?;
+        let RawRequest { objects, can_sign } = serde_json::from_slice(&body)
+            .map_err(|error| invalid(format!("invalid request: {error}")))?;
+        let too_many = || {
+            invalid(format!(
+                "a node can apply {MAX_OBJECTS} objects, with {} MiB as JSON; nothing was written",
+                MAX_OBJECT_BYTES >> 20
+            ))
+        };
+        if objects.len() > MAX_OBJECTS.into() {
+            return Err(too_many());
+        }
+        let mut request = Self { bodies: Vec::new(), objects: Vec::new(), can_sign };
+        let (mut seen, mut bytes) = (BTreeSet::new(), 0);
+        for raw in objects {
+            let mut value = weft_input::strict_json(raw.get().as_bytes())
+                .map_err(|error| invalid(format!("invalid object: {error}")))?;
+            let (key, object) = validate(&value).map_err(invalid)?;
+            if !seen.insert(key.clone()) {
+                return Err(invalid(format!(
+                    "{key} is defined twice: remove one of the definitions"
+                )));
+            }
+            normalize(&mut value, Some(&*key.namespace).filter(|it| !it.is_empty()));
+            let body = value.to_string().into_bytes();
+            bytes += body.len();
+            // The gossip node names a single object that is too long.
+            if bytes > MAX_OBJECT_BYTES && body.len() <= MAX_OBJECT {
+                return Err(too_many());
+            }
+            request.bodies.push((key, body));
+            request.objects.push(object);
+        }
+        Ok(request)
+    }
+}
+
 pub(super) async fn apply(
     State(commands): State<CommandSender>,
-    request: JsonBody<ApplyRequest>,
+    body: Result<Bytes, BytesRejection>,
 ) -> ApiResult<ChangeReply> {
-    let Json(request) = request.map_err(|e| invalid(e.body_text()))?;
-    let mut objects = Vec::new();
-    let mut seen = BTreeSet::new();
-    for mut value in request.objects {
-        let key = validate(&value).map_err(invalid)?;
-        if !seen.insert(key.clone()) {
-            return Err(invalid(format!("{key} is defined twice: remove one of the definitions")));
-        }
-        normalize(&mut value, &key);
-        objects.push((key, value));
-    }
-    let can_sign = request.can_sign;
+    let Request { bodies, objects, can_sign } = Request::parse(body)?;
     let apply = move |node: &mut Components, caller| {
         node.engine.policy.apply(
             caller,
-            objects,
+            bodies,
             can_sign,
             &mut node.engine.mesh.node,
             node.clock.now(),
         );
     };
-    commands.call(apply).await
+    let Json(reply) = commands.call::<ChangeReply>(apply).await?;
+    let Json(state) = commands.read(|node| node.engine.policy.state()).await?;
+    let warnings = tokio::task::spawn_blocking(move || unused(&state.cluster, &objects))
+        .await
+        .unwrap_or_default();
+    Ok(Json(ChangeReply { warnings, ..reply }))
+}
+
+/// Compares the present policies with those after a request. This can take seconds, so the event loop does not do it.
+pub(super) async fn preview(
+    State(commands): State<CommandSender>,
+    body: Result<Bytes, BytesRejection>,
+) -> ApiResult<Preview> {
+    let Request { bodies, objects, .. } = Request::parse(body)?;
+    let read = move |node: &Components| {
+        let policy = &node.engine.policy;
+        (policy.outcomes(&bodies, &node.engine.mesh.node, node.clock.now()), policy.state())
+    };
+    let Json((outcomes, state)) = commands.read(read).await?;
+    let outcomes = outcomes.map_err(ApiError)?;
+    let compare = move || {
+        let warnings = unused(&state.cluster, &objects);
+        let mut after = state.cluster.clone();
+        for object in objects {
+            match object {
+                Object::Namespace(it) => {
+                    drop(Arc::make_mut(&mut after.namespaces).insert(it.name.clone(), it))
+                }
+                Object::NetworkPolicy(it) => drop(
+                    Arc::make_mut(&mut after.policies)
+                        .insert((it.namespace.clone(), it.name.clone()), it.into()),
+                ),
+                Object::Pod(_) => {}
+            }
+        }
+        let found = differences(&state.cluster, &after, MAX_PREVIEW + 1);
+        let connections = found.iter().take(MAX_PREVIEW).flat_map(changes).collect();
+        Preview {
+            objects: outcomes,
+            warnings,
+            connections,
+            is_truncated: found.len() > MAX_PREVIEW,
+        }
+    };
+    tokio::task::spawn_blocking(compare).await.map(Json).map_err(|error| invalid(error.to_string()))
+}
+
+/// Returns a warning for each policy that selects no Pod.
+fn unused(cluster: &Cluster, objects: &[Object]) -> Vec<String> {
+    let warning = |object: &Object| match object {
+        Object::NetworkPolicy(policy) => cluster.why_unused(policy),
+        Object::Namespace(_) | Object::Pod(_) => None,
+    };
+    objects.iter().filter_map(warning).collect()
+}
+
+fn changes(difference: &Difference<'_>) -> impl Iterator<Item = ConnectionChange> {
+    let sample = |pods: &[&Pod]| PodSample {
+        first: pods.first().map(|pod| pod.full_name()).unwrap_or_default(),
+        count: pods.len(),
+    };
+    let family = match difference.family {
+        Some(Family::V4) => " over IPv4",
+        Some(Family::V6) => " over IPv6",
+        None => "",
+    };
+    let parts = [(true, &difference.opened), (false, &difference.closed)]
+        .into_iter()
+        .filter(|(_, ports)| !ports.is_empty());
+    parts.map(move |(allowed, ports)| ConnectionChange {
+        from: sample(&difference.from),
+        to: sample(&difference.to),
+        allowed,
+        traffic: format!("{ports}{family}"),
+    })
 }
 
 pub(super) fn delete(
@@ -60,54 +190,30 @@ pub(super) fn delete(
     );
 }
 
-/// Validates an object as strictly as the Kubernetes API, and returns its key.
-fn validate(value: &Value) -> Result<ObjectKey, String> {
-    let Parsed { objects, faults, ignored } = parse_value("request", value);
+/// Validates an object as strictly as the Kubernetes API, and returns it with its key.
+fn validate(value: &Value) -> Result<(ObjectKey, Object), String> {
+    let Parsed { mut objects, faults, .. } = parse_value("request", value);
     if let Some(fault) = faults.first() {
         return Err(fault.to_string());
     }
-    let key = |kind: &str, namespace: &str, name: &str| ObjectKey {
-        kind: kind.to_owned(),
-        namespace: namespace.to_owned(),
-        name: name.to_owned(),
+    let kind = value.get("kind").and_then(Value::as_str).unwrap_or_default();
+    let (namespace, name) = match objects.as_slice() {
+        _ if kind.ends_with("List") => {
+            return Err("each element of the list must be one object".to_owned());
+        }
+        [Object::NetworkPolicy(policy)] => (policy.namespace.clone(), policy.name.clone()),
+        [Object::Namespace(namespace)] => (String::new(), namespace.name.clone()),
+        [Object::Pod(pod)] => {
+            return Err(format!(
+                "Pod {} cannot be applied: weft learns about Pods from `weft attach` and the CNI plugin",
+                pod.full_name()
+            ));
+        }
+        _ => {
+            return Err(format!(
+                "{kind} cannot be applied: only NetworkPolicy (networking.k8s.io/v1) and Namespace are supported"
+            ));
+        }
     };
-    match objects.as_slice() {
-        [Object::NetworkPolicy(policy)] => {
-            Ok(key("NetworkPolicy", &policy.namespace, &policy.name))
-        }
-        [Object::Namespace(namespace)] => Ok(key("Namespace", "", &namespace.name)),
-        [Object::Pod(pod)] => Err(format!(
-            "Pod {} cannot be applied: weft learns about Pods from `weft attach` and the CNI plugin",
-            pod.full_name()
-        )),
-        _ => match ignored.first() {
-            Some(kind) => Err(format!(
-                "{kind} cannot be applied: only NetworkPolicy and Namespace are supported"
-            )),
-            None => Err("each element of the list must be one object".to_owned()),
-        },
-    }
-}
-
-/// Adds the default namespace, and removes the fields that only a Kubernetes API server uses. Otherwise copies of the
-/// same object could differ.
-fn normalize(value: &mut Value, key: &ObjectKey) {
-    let Some(fields) = value.as_object_mut() else { return };
-    fields.remove("status");
-    let metadata = fields.entry("metadata").or_insert_with(|| Value::Object(Map::new()));
-    let Some(metadata) = metadata.as_object_mut() else { return };
-    for field in SERVER_METADATA {
-        metadata.remove(field);
-    }
-    if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) {
-        annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
-        if annotations.is_empty() {
-            metadata.remove("annotations");
-        }
-    }
-    if key.namespace.is_empty() {
-        metadata.remove("namespace");
-    } else {
-        metadata.insert("namespace".to_owned(), Value::String(key.namespace.clone()));
-    }
+    Ok((ObjectKey { kind: kind.to_owned(), namespace, name }, objects.remove(0)))
 }

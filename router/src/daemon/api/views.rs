@@ -14,7 +14,7 @@ use weft_api::status::Status;
 use weft_api::traffic::Traffic;
 use weft_engine::{Caller, statement_log};
 
-use super::{ApiResult, CommandSender, JsonBody, call, invalid, read};
+use super::{ApiResult, CommandSender, JsonBody, call, invalid, read, unreadable};
 use crate::daemon::components::Components;
 use crate::daemon::dns::Dns;
 use crate::daemon::metrics::collect;
@@ -98,7 +98,7 @@ async fn ping(
     State(commands): State<CommandSender>,
     request: JsonBody<PingRequest>,
 ) -> ApiResult<PingReply> {
-    let Json(PingRequest { target }) = request.map_err(|e| invalid(e.body_text()))?;
+    let Json(PingRequest { target }) = request.map_err(unreadable)?;
     let name = target.clone();
     commands.connect(move |node| node.engine.mesh.pinged_node(&name)).await?;
     let ping = move |node: &mut Components, caller: Caller<PingReply>| {

@@ -171,8 +171,10 @@ async fn leftovers() -> Result<Vec<Check>, HostError> {
         return Ok(vec![Check::ok(NAME, "no interfaces of other container networks")]);
     }
     let describe = |(network, interfaces): (&str, Vec<String>)| {
-        let deletions: Vec<_> =
-            interfaces.iter().map(|name| format!("ip link delete {name}")).collect();
+        let deletions: Vec<_> = interfaces
+            .iter()
+            .map(|name| format!("ip link delete {}", weft_input::for_shell(name)))
+            .collect();
         let text = format!(
             "{network} has interfaces on this host ({}), delete them if Weft replaces it",
             interfaces.join(", ")

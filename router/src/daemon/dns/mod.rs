@@ -39,7 +39,7 @@ use weft_effects::policy::PolicyState;
 use weft_engine::Engine;
 use weft_gossip::Time;
 use weft_names::RESOLVER;
-use weft_policy::{Connection, Endpoint, Family, Pod, PodGroup, Protocol, Traffic};
+use weft_policy::{Connection, Delta, Endpoint, Family, Pod, PodGroup, Protocol, Traffic};
 
 pub(super) use hosts::{nodes, reachable};
 
@@ -109,8 +109,9 @@ pub(super) struct Dns {
     addresses: watch::Sender<Vec<IpAddr>>,
     /// The newest policies and Pods.
     state: Arc<PolicyState>,
-    /// The number of this node's Pods in the table of names.
-    local: usize,
+    /// The numbers of this node's Pods in the table of names, and the next free one.
+    local: Vec<usize>,
+    next_local: usize,
     /// This node, and those to which a path works.
     nodes: Vec<(PeerName, Named)>,
     /// The other nodes of a large mesh.
@@ -151,7 +152,8 @@ impl Dns {
             state: Arc::default(),
             distant: BTreeMap::new(),
             distant_read: (0, Time::START),
-            local: 0,
+            local: Vec::new(),
+            next_local: 0,
             nodes: Vec::new(),
         })
     }
@@ -160,13 +162,13 @@ impl Dns {
     pub(super) fn listen(&self, addresses: Vec<IpAddr>) {
         if *self.addresses.borrow() != addresses {
             self.addresses.send_replace(addresses);
-            self.apply_policies();
+            self.apply_policies(&[], |_| true);
         }
     }
 
     /// Finds out which Pods may not ask. The kernel never drops traffic between a Pod and its own node, so the server
-    /// itself decides, as if it were elsewhere.
-    fn apply_policies(&self) {
+    /// itself decides, as if it were elsewhere. Only the Pods that are `gone`, and those that `is_changed` names, are looked at.
+    fn apply_policies(&self, gone: &[Pod], is_changed: impl Fn((usize, &Pod)) -> bool) {
         let servers = self.addresses.borrow().clone();
         let cluster = &self.state.cluster;
         let is_denied = |pod: &Pod| {
@@ -177,13 +179,40 @@ impl Dns {
                 !cluster.evaluate(&Connection::new(pod, server, family, dns)).egress.allowed
             })
         };
-        let denied = cluster.pods.iter().filter(|pod| is_denied(pod));
-        *lock(&self.shared.denied) = denied.flat_map(|pod| pod.addresses.clone()).collect();
+        let changed = cluster
+            .pods
+            .iter()
+            .enumerate()
+            .filter(|it| is_changed(*it))
+            .map(|(_, pod)| (pod, is_denied(pod)));
+        let verdicts: Vec<_> = gone.iter().map(|pod| (pod, false)).chain(changed).collect();
+        let mut denied = lock(&self.shared.denied);
+        for (pod, is_denied) in verdicts {
+            for address in &pod.addresses {
+                if is_denied {
+                    denied.insert(*address)
+                } else {
+                    denied.remove(address)
+                };
+            }
+        }
     }
 
-    /// Applies new policies, and replaces the names of all Pods. Only nodes whose Pods have changed cost time.
+    /// Applies new policies, and replaces the names of all Pods. Only what has changed costs time.
     pub(super) fn set_pods(&mut self, state: Arc<PolicyState>) {
+        let earlier = std::mem::replace(&mut self.state, state.clone());
+        let delta = Delta::new(&earlier.cluster, &state.cluster);
         let mut names = lock(&self.shared.names);
+        let node = Arc::<str>::from(&*state.node);
+        let (first, added) =
+            (self.next_local, state.cluster.pods.get(delta.added.clone()).unwrap_or_default());
+        self.next_local += added.len();
+        for gone in self.local.splice(delta.removed.clone(), first..self.next_local) {
+            names.set(&HostId::Pod(node.clone(), gone), None);
+        }
+        for (number, pod) in (first..).zip(added) {
+            names.set(&HostId::Pod(node.clone(), number), hosts::pod(pod));
+        }
         let mut set = |node: &str, before: usize, pods: &mut dyn Iterator<Item = &Pod>| {
             let (node, mut count) = (Arc::<str>::from(node), 0);
             for pod in pods {
@@ -191,10 +220,8 @@ impl Dns {
                 count += 1;
             }
             (count..before).for_each(|gone| names.set(&HostId::Pod(node.clone(), gone), None));
-            count
         };
-        self.local = set(&state.node, self.local, &mut state.cluster.pods.iter());
-        let (before, after) = (&self.state.cluster.others, &state.cluster.others);
+        let (before, after) = (&earlier.cluster.others, &state.cluster.others);
         let mut gone: BTreeMap<&str, usize> =
             only_in(before, after).map(|(node, group)| (node, group.len())).collect();
         for (node, group) in only_in(after, before) {
@@ -204,6 +231,13 @@ impl Dns {
             set(node, count, &mut std::iter::empty());
         }
         drop(names);
+        let gone = earlier.cluster.pods.get(delta.removed.clone()).unwrap_or_default();
+        self.apply_policies(gone, |(index, pod)| {
+            delta.added.contains(&index) || delta.concerns(pod)
+        });
+        if gone.is_empty() && added.is_empty() {
+            return;
+        }
         let pods = &state.cluster.pods;
         let namespaces = pods.iter().flat_map(|pod| {
             pod.addresses.iter().map(|it| (*it, pod.namespace.to_ascii_lowercase()))
@@ -217,8 +251,6 @@ impl Dns {
             projects.push("default".to_owned());
         }
         *lock(&self.shared.local) = LocalPods { namespaces: namespaces.collect(), projects };
-        self.state = state;
-        self.apply_policies();
     }
 
     /// Returns whether these are the nodes that have names.

@@ -90,8 +90,9 @@ pub enum StoreError {
     },
     /// A file is damaged.
     #[error(
-        "{path} is damaged ({problem}): run `weft reset --force --data-dir {dir}` to start as a new \
-         node, then `weft rmpeer` with the old name on another node"
+        "{path} is damaged ({problem}): run `weft reset --force --data-dir {}` to start as a new \
+         node, then `weft rmpeer` with the old name on another node",
+        weft_input::for_shell(.dir.display())
     )]
     Damaged {
         /// The file.

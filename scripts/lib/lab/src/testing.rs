@@ -87,6 +87,21 @@ impl Background {
         Self(command.spawn().unwrap_or_else(|error| panic!("{command:?}: {error}")))
     }
 
+    /// Waits for the next lines of the standard output. There are fewer if the process ends.
+    pub fn read_lines(&mut self, count: usize) -> String {
+        let (mut printed, mut byte) = (Vec::new(), [0]);
+        for _ in 0..count {
+            while self.0.stdout.as_mut().is_some_and(|stdout| stdout.read_exact(&mut byte).is_ok())
+            {
+                printed.extend(byte);
+                if byte == *b"\n" {
+                    break;
+                }
+            }
+        }
+        String::from_utf8_lossy(&printed).into_owned()
+    }
+
     /// Kills the process and returns its standard output.
     pub fn stop(mut self) -> String {
         // The process may have ended already.

@@ -60,9 +60,6 @@ const MAX_IDLE_PACKETS: u64 = 6;
 /// The time after a sign of life in which the report of another node counts for nothing.
 const WITNESS_AFTER: Duration = Duration::from_millis(700);
 
-/// The minimum time between two changes of the published class of a link's round-trip time.
-const MIN_CLASS_TIME: Duration = Duration::from_secs(10);
-
 /// The state machine of all paths to one peer.
 ///
 /// After each call that changes it, call [`PeerPaths::take_events`], [`PeerPaths::poll_probe`] and
@@ -84,6 +81,8 @@ pub struct PeerPaths {
     candidate: Option<MonitoredPath>,
     /// A pair whose validation failed, and the time until which it is ignored.
     ignored: Option<(Pair, Time)>,
+    /// A better address of the peer, which the direct path has left.
+    home: Option<moves::Home>,
     own_end: OwnEnd,
     /// See [`crate::SharedSettings::knows_uplinks`].
     knows_uplinks: bool,
@@ -123,6 +122,7 @@ impl PeerPaths {
             kernel_path: None,
             candidate: None,
             ignored: None,
+            home: None,
             own_end: OwnEnd::default(),
             knows_uplinks: link.settings.knows_uplinks,
             cadence: Cadence::new(link.settings.knows_uplinks),
@@ -321,6 +321,7 @@ impl PeerPaths {
             .chain(&self.candidate)
             .map(MonitoredPath::poll_timeout)
             .chain(self.own_end.poll_timeout())
+            .chain(self.home.map(|home| home.due))
             .min()
     }
 
@@ -347,8 +348,7 @@ impl PeerPaths {
         if let Some(path) = self.unrelayed() {
             let rtt = path.monitor.quality().shortest_rtt().unwrap_or_default();
             return LinkState::Direct(match before {
-                LinkState::Direct(class) if now.since(since) < MIN_CLASS_TIME => class,
-                LinkState::Direct(class) => rtt_class::update(class, rtt),
+                LinkState::Direct(class) => rtt_class::update(class, now.since(since), rtt),
                 LinkState::Pending | LinkState::Relayed | LinkState::Dead => {
                     rtt_class::from_rtt(rtt)
                 }
@@ -473,6 +473,7 @@ impl PeerPaths {
     fn update(&mut self, now: Time) {
         self.finish_validation(now);
         self.try_own_end(now);
+        self.try_home(now);
         let needs_relay = self.unrelayed().is_none();
         self.paths.retain(|path| {
             !matches!(path.path, Path::Relay(_))

@@ -8,13 +8,23 @@ const UNIT: Duration = Duration::from_millis(1);
 /// The highest class. It begins at 4 s and has no upper bound.
 const MAX: u8 = 13;
 
+/// The least age of a class before an urgent change, and before any other. Each change costs every node a record.
+const URGENT_AGE: Duration = Duration::from_secs(10);
+const USUAL_AGE: Duration = Duration::from_secs(600);
+
+/// The round-trip time from which a slower link is urgent. A busy host can cause less, and so it does when a mesh starts.
+const SLOW: Duration = Duration::from_millis(16);
+
 /// Returns the class of a round-trip time. The upper bound of a class is [`UNIT`] times 2^class.
 pub(super) fn from_rtt(rtt: Duration) -> u8 {
     (0..MAX).find(|class| rtt <= to_rtt(*class)).unwrap_or(MAX)
 }
 
 /// Returns the class after a new measurement. It changes only if the round-trip time is far outside the old class.
-pub(super) fn update(old: u8, rtt: Duration) -> u8 {
+pub(super) fn update(old: u8, age: Duration, rtt: Duration) -> u8 {
+    if age < if rtt > to_rtt(old).max(SLOW) { URGENT_AGE } else { USUAL_AGE } {
+        return old;
+    }
     let upper = to_rtt(old) + to_rtt(old) / 2;
     let lower = to_rtt(old) / 3;
     if (rtt > upper && old < MAX) || (rtt < lower && old > 0) { from_rtt(rtt) } else { old }
@@ -30,8 +40,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_a_link_that_became_slow_is_published_soon() {
+        let after = |seconds, old, millis| {
+            update(old, Duration::from_secs(seconds), Duration::from_millis(millis))
+        };
+        assert_eq!([after(9, 0, 100), after(10, 0, 100)], [0, 7]);
+        assert_eq!([after(599, 0, 5), after(599, 7, 1), after(600, 7, 1)], [0, 7, 0]);
+    }
+
+    #[test]
     fn small_rtt_changes_keep_the_class() {
-        let us = Duration::from_micros;
+        let (us, update) = (Duration::from_micros, |old, rtt| update(old, USUAL_AGE, rtt));
         assert_eq!(
             [us(0), us(1000), us(1001), us(4000), us(80_000)].map(from_rtt),
             [0, 0, 1, 2, 7]

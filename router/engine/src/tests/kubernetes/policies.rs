@@ -124,7 +124,13 @@ fn object_changes_are_refused_in_api_mode() {
         name: "web".into(),
     };
     let applied = call(|caller| {
-        engine.policy.apply(caller, vec![(key, json!({}))], false, &mut engine.mesh.node, at(2));
+        engine.policy.apply(
+            caller,
+            vec![(key, b"{}".to_vec())],
+            false,
+            &mut engine.mesh.node,
+            at(2),
+        );
     });
     let name = ObjectName { kind: "Namespace".into(), namespace: None, name: "prod".into() };
     let deleted =

@@ -8,9 +8,11 @@
 //! It replaces the direct path if it gets replies while the direct path gets none, or if one of the two nodes has chosen it. An
 //! attacker who forwards ordinary packets of the peer from another address can therefore only cause a few probes (RFC 9000,
 //! section 9.3.1). Replayed packets are rejected before they reach this code.
+//!
+//! After an outage, any address may be the first to work again. So a path that has left a trusted or private address keeps trying it.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use weft_effects::network::{Egress, HostNetwork};
@@ -32,6 +34,17 @@ const VALIDATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time for which a pair is ignored after its validation ended while the direct path still worked. A peer with
 /// two addresses may send from one of them and be reachable at the other.
 const IGNORE_TIME: Duration = Duration::from_secs(60);
+
+/// The first and the longest pause between two attempts to return to a better address.
+const HOME_PAUSES: [Duration; 2] = [Duration::from_secs(4), Duration::from_secs(300)];
+
+/// An address to which the direct path should return, and the next attempt.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Home {
+    address: SocketAddr,
+    pub(super) due: Time,
+    pause: Duration,
+}
 
 impl PeerPaths {
     /// Returns the interface by which the direct path leaves, if it works.
@@ -137,6 +150,27 @@ impl PeerPaths {
         }
     }
 
+    /// Returns how good an address of the peer is. Only trusted ones have kernel paths, and private ones need no uplink.
+    fn rank(&self, address: SocketAddr) -> (bool, bool) {
+        let ip = address.ip().to_canonical();
+        let is_private = match ip {
+            IpAddr::V4(ip) => ip.is_private(),
+            IpAddr::V6(ip) => ip.is_unique_local(),
+        };
+        (self.config.trusted.iter().any(|subnet| subnet.contains(&ip)), is_private)
+    }
+
+    /// Tries the better address that the direct path has left, if that is due.
+    pub(super) fn try_home(&mut self, now: Time) {
+        let Some(home) = self.home.as_mut().filter(|home| home.due <= now) else { return };
+        home.pause = (2 * home.pause).min(HOME_PAUSES[1]);
+        home.due = now + home.pause;
+        let address = home.address;
+        if self.candidate.is_none() {
+            self.validate(address.into(), Origin::Own, now);
+        }
+    }
+
     /// Continues hole punching if the peer has no direct path. `addresses` returns those that other nodes report, and
     /// `requested` is whether the peer has asked this node to join a round. Returns the request to the peer, if it must
     /// join one.
@@ -197,6 +231,15 @@ impl PeerPaths {
             return;
         }
         let before = self.pair();
+        let left = before.map(|it| it.remote).into_iter().chain(self.home.map(|home| home.address));
+        let better = left
+            .filter(|it| self.rank(*it) > self.rank(pair.remote))
+            .max_by_key(|it| self.rank(*it));
+        self.home = better.map(|address| Home {
+            address,
+            due: now + HOME_PAUSES[0],
+            pause: HOME_PAUSES[0],
+        });
         let is_remapped =
             |before: Pair| before.remote != pair.remote && before.remote.ip() == pair.remote.ip();
         if origin == Origin::Packet && before.is_some_and(is_remapped) {

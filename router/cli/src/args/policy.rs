@@ -1,0 +1,133 @@
+//! The arguments of `weft policy`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, ValueEnum};
+use weft_api::policy::ObjectName;
+use weft_policy::PortSpec;
+
+use crate::parse::{self, object_name};
+
+#[derive(Debug, Args)]
+pub(crate) struct PolicyArgs {
+    #[command(subcommand)]
+    pub(crate) command: PolicyCommand,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum PolicyCommand {
+    /// Create or update NetworkPolicies and Namespaces on all nodes
+    ///
+    /// Applies all objects in the files, or none if one of them is invalid. Objects of the same
+    /// name are replaced. The command returns when the objects are saved on this node; the other
+    /// nodes receive them by gossip. Other kinds of objects are skipped with a note.
+    Apply(FilesArgs),
+    /// Show the applied NetworkPolicies and Namespaces
+    Get(GetPolicyArgs),
+    /// Delete NetworkPolicies and Namespaces on all nodes
+    ///
+    /// Deletes all named objects, or none if one of them does not exist.
+    Delete(DeletePolicyArgs),
+    /// Explain why a connection between two Pods is allowed or denied
+    ///
+    /// Asks this node's daemon, which uses the policies and Pods that it knows.
+    Explain(ExplainArgs),
+    /// List the packets that policies dropped most recently
+    ///
+    /// The log is limited to a few packets per second; `weft status policy` counts all of them.
+    Drops(DropsArgs),
+    /// Show which Pods in a set of manifests may connect to each other
+    ///
+    /// Reads manifests of Pods, Namespaces and NetworkPolicies. Deployments and other workloads stand
+    /// for their Pods. No daemon is needed.
+    Matrix(MatrixArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ExplainArgs {
+    /// Source: name or NAMESPACE/NAME of a Pod, or an IP address
+    #[arg(long, value_name = "NS/POD")]
+    pub(crate) from: String,
+    /// Destination: name or NAMESPACE/NAME of a Pod, or an IP address
+    #[arg(long, value_name = "NS/POD")]
+    pub(crate) to: String,
+    /// Port of the destination: a number or a name, with tcp, udp or sctp
+    #[arg(long, value_name = "80/tcp", value_parser = parse::port_spec)]
+    pub(crate) port: PortSpec,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DropsArgs {
+    /// Continue with new packets until interrupted
+    #[arg(long)]
+    pub(crate) follow: bool,
+    /// Include the packets that all other nodes dropped
+    #[arg(long)]
+    pub(crate) all: bool,
+    /// Print JSON: a list, or with --follow one object per line
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct FilesArgs {
+    /// Manifests in YAML or JSON, or directories with them; repeatable; - is standard input
+    #[arg(short = 'f', long = "file", value_name = "FILE", required = true, num_args = 1..)]
+    pub(crate) files: Vec<String>,
+    /// Change nothing; show which connections between the present Pods would be allowed or denied
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// File with the secret of the mesh, on a node that may not write policies
+    #[arg(long, value_name = "FILE")]
+    pub(crate) secret_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct GetPolicyArgs {
+    /// NAMESPACE/NAME of a policy, or NAME of a Namespace [default: all]
+    #[arg(value_name = "NS/NAME", value_parser = object_name)]
+    pub(crate) names: Vec<ObjectName>,
+    /// Output format; `weft policy apply` accepts yaml and json
+    #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "table")]
+    pub(crate) output: ObjectFormat,
+}
+
+/// An output format for objects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ObjectFormat {
+    /// One line per object
+    Table,
+    /// Kubernetes YAML, one document per object
+    Yaml,
+    /// Kubernetes JSON: a single object if one is named, otherwise a List
+    Json,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DeletePolicyArgs {
+    /// NAMESPACE/NAME of a policy, or NAME of a Namespace
+    #[arg(value_name = "NS/NAME", required_unless_present = "files", value_parser = object_name)]
+    pub(crate) names: Vec<ObjectName>,
+    /// Manifests of the objects to delete, or directories with them; repeatable; - is standard input
+    #[arg(short = 'f', long = "file", value_name = "FILE", num_args = 1..)]
+    pub(crate) files: Vec<String>,
+    /// File with the secret of the mesh, on a node that may not write policies
+    #[arg(long, value_name = "FILE")]
+    pub(crate) secret_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MatrixArgs {
+    /// Manifests in YAML or JSON, or directories with them; repeatable; - is standard input
+    #[arg(short = 'f', long = "file", value_name = "FILE", required = true, num_args = 1..)]
+    pub(crate) files: Vec<String>,
+    /// Port of the destination: a number or a name, with tcp, udp or sctp
+    #[arg(long, value_name = "80/tcp", value_parser = parse::port_spec)]
+    pub(crate) port: PortSpec,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}

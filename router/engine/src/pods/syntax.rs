@@ -1,0 +1,55 @@
+//! The syntax of a Pod's names, labels and ports. A Pod that breaks it would escape the policies that were meant for it.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+
+use weft_api::attach::{AttachRequest, Attachment, NamedPort};
+use weft_api::dns::NAME_LABEL;
+use weft_api::error::{ErrorBody, ErrorCode};
+use weft_input::{LabelKey, LabelValue, NamespaceName, PodName, PortName};
+use weft_policy::Protocol;
+
+use super::disconnected::describe_pod;
+
+/// Refuses a request whose Pod no policy could select as its owner expects.
+pub(crate) fn check_request(request: &AttachRequest) -> Result<(), ErrorBody> {
+    let name = request.pod.as_deref().map_or(Ok(()), |name| parse::<PodName>("the name", name));
+    name.and_then(|()| check(request.namespace.as_deref(), &request.labels, &request.ports))
+        .map_err(|message| ErrorBody { code: ErrorCode::Invalid, message })
+}
+
+/// Returns a warning about a Pod that an earlier release has accepted with such a fault.
+pub(super) fn warning(pod: &Attachment) -> Option<String> {
+    let why = check(pod.namespace.as_deref(), &pod.labels, &pod.ports).err()?;
+    Some(format!("policies may miss {}, so attach it again: {why}", describe_pod(pod)))
+}
+
+pub(super) fn check_label(key: &str, value: &str) -> Result<(), String> {
+    // Names for DNS may also begin or end with an underscore.
+    if key.strip_prefix(NAME_LABEL).is_none_or(|name| weft_dns::given_name(name).is_err()) {
+        parse::<LabelKey>("the key", key)?;
+    }
+    parse::<LabelValue>(&format!("the label {key}:"), value)
+}
+
+fn check(
+    namespace: Option<&str>,
+    labels: &BTreeMap<String, String>,
+    ports: &[NamedPort],
+) -> Result<(), String> {
+    namespace.map_or(Ok(()), |name| parse::<NamespaceName>("the namespace", name))?;
+    labels.iter().try_for_each(|(key, value)| check_label(key, value))?;
+    ports.iter().try_for_each(|NamedPort { name, port, protocol }| {
+        parse::<PortName>("the port", name)?;
+        match *port != 0 && Protocol::ALL.map(Protocol::as_str).contains(&protocol.as_str()) {
+            true => Ok(()),
+            false => Err(format!("the port {name} must have a number from 1 to 65535, and the protocol TCP, UDP or SCTP")),
+        }
+    })
+}
+
+fn parse<T: FromStr<Err = String>>(what: &str, text: &str) -> Result<(), String> {
+    text.parse::<T>()
+        .map(drop)
+        .map_err(|why| format!("{what} \"{:.300}\" {why}", text.escape_debug().to_string()))
+}

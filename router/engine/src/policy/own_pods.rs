@@ -1,0 +1,82 @@
+//! This node's Pods in the forms that policies and other nodes need. A change converts only the Pods that it concerns.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_api::attach::Attachment;
+use weft_gossip::{Node, Time};
+use weft_policy::Pod;
+use weft_policy::nft::Port;
+
+use super::pods::{pod_info, port};
+use crate::pods::AttachmentKey;
+
+/// The connected and the prepared Pods.
+#[derive(Debug, Default)]
+pub(super) struct OwnPods {
+    pods: BTreeMap<AttachmentKey, Own>,
+    pub(super) ports: BTreeMap<String, Port>,
+    /// The keys of the Pods that cannot be published.
+    pub(super) unpublished: BTreeSet<String>,
+}
+
+#[derive(Debug, PartialEq)]
+struct Own {
+    pod: Pod,
+    port: Option<String>,
+    is_published: bool,
+}
+
+/// The present state of an attachment: its Pod, and whether that is connected. `None` if it is neither that nor prepared.
+pub(crate) type Found<'a> = Option<(&'a Attachment, Pod, bool)>;
+
+impl OwnPods {
+    pub(super) fn pods(&self) -> Vec<Pod> {
+        self.pods.values().map(|own| own.pod.clone()).collect()
+    }
+
+    /// Takes and publishes changes. Returns whether the rules depend on any of them.
+    pub(super) fn update<'a>(
+        &mut self,
+        changes: impl Iterator<Item = (AttachmentKey, Found<'a>)>,
+        node: &mut Node,
+        now: Time,
+    ) -> bool {
+        let (mut is_changed, mut news) = (false, Vec::new());
+        for (key, found) in changes {
+            let before = self.pods.remove(&key);
+            let old_port = before.as_ref().and_then(|own| self.ports.remove(own.port.as_ref()?));
+            let new_port = found.as_ref().and_then(|(attachment, ..)| port(attachment));
+            let after = found.map(|(_, pod, is_connected)| Own {
+                is_published: is_connected && !pod.finished,
+                port: new_port.as_ref().map(|(name, _)| name.clone()),
+                pod,
+            });
+            let [old, new] = [&before, &after].map(Option::as_ref);
+            is_changed |= old.map(|own| &own.pod) != new.map(|own| &own.pod)
+                || old_port.as_ref() != new_port.as_ref().map(|(_, port)| port);
+            let [old, new] =
+                [old, new].map(|own| own.filter(|own| own.is_published).map(|own| &own.pod));
+            if old != new {
+                news.push((label(&key), new.map(pod_info)));
+            }
+            self.ports.extend(new_port);
+            self.pods.extend(after.map(|own| (key, own)));
+        }
+        // A Pod that has ended may leave room for one that had none.
+        if self.unpublished.is_empty() {
+            self.unpublished.extend(node.change_pods(news, now));
+        } else {
+            let all = self
+                .pods
+                .iter()
+                .filter(|(_, own)| own.is_published)
+                .map(|(key, own)| (label(key), pod_info(&own.pod)));
+            self.unpublished = node.set_pods(all.collect(), now).into_iter().collect();
+        }
+        is_changed
+    }
+}
+
+fn label((container, ifname): &AttachmentKey) -> String {
+    format!("{container}/{ifname}")
+}

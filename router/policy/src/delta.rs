@@ -1,0 +1,66 @@
+//! Finds the few parts in which a cluster differs from an earlier one, so that work can be limited to them.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use crate::{Cluster, NetworkPolicy, Pod};
+
+/// The number of changed policies from which it costs less to look at everything.
+const MANY_POLICIES: usize = 16;
+
+/// The differences in [`Cluster::pods`] and in the policies.
+#[derive(Debug)]
+pub struct Delta<'a> {
+    /// The former Pods that `added` replaces, by their indices. Those before and after them have stayed.
+    pub removed: Range<usize>,
+    /// The indices of the new Pods.
+    pub added: Range<usize>,
+    /// The policies that differ, each before and after; `None` if there are many, or if namespaces or tiers differ.
+    pub policies: Option<Vec<[Option<&'a NetworkPolicy>; 2]>>,
+}
+
+impl<'a> Delta<'a> {
+    /// Compares two clusters, apart from [`Cluster::others`].
+    pub fn new(before: &'a Cluster, after: &'a Cluster) -> Self {
+        let (old, new) = (&before.pods, &after.pods);
+        let start = old.iter().zip(new).take_while(|(old, new)| old == new).count();
+        let from_end = old.iter().skip(start).rev().zip(new.iter().skip(start).rev());
+        let end = from_end.take_while(|(old, new)| old == new).count();
+        let is_rest_equal = (&before.namespaces, &before.admin, &before.baseline)
+            == (&after.namespaces, &after.admin, &after.baseline);
+        let policies = is_rest_equal
+            .then(|| changed_policies(before, after))
+            .filter(|all| all.len() < MANY_POLICIES);
+        Self { removed: start..old.len() - end, added: start..new.len() - end, policies }
+    }
+
+    /// Returns whether a policy that selects the Pod, before or after, may differ.
+    pub fn concerns(&self, pod: &Pod) -> bool {
+        self.policies
+            .as_ref()
+            .is_none_or(|all| all.iter().flatten().flatten().any(|policy| policy.selects(pod)))
+    }
+}
+
+fn changed_policies<'a>(
+    before: &'a Cluster,
+    after: &'a Cluster,
+) -> Vec<[Option<&'a NetworkPolicy>; 2]> {
+    let mut changed = Vec::new();
+    if Arc::ptr_eq(&before.policies, &after.policies) {
+        return changed;
+    }
+    let mut old = before.policies.iter().peekable();
+    for (key, policy) in after.policies.iter() {
+        changed.extend(
+            std::iter::from_fn(|| old.next_if(|(other, _)| *other < key))
+                .map(|(_, gone)| [Some(&**gone), None]),
+        );
+        let known = old.next_if(|(other, _)| *other == key).map(|(_, known)| known);
+        if known != Some(policy) {
+            changed.push([known.map(Arc::as_ref), Some(policy)]);
+        }
+    }
+    changed.extend(old.map(|(_, gone)| [Some(&**gone), None]));
+    changed
+}

@@ -1,0 +1,143 @@
+//! Changes the tables at a cost that depends on the change, and hardly on the number of Pods.
+//!
+//! Each Pod adds its own elements to the sets, and the chains depend only on the classes that occur. So an *excerpt* of a cluster,
+//! with the Pods that change and one other Pod of each class, has the same chains and sets as the whole. The transaction between
+//! two excerpts is that between the whole tables, unless it creates a set, which needs the elements of all Pods.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::policies::map_name;
+use super::{Command, Key, Port, Ruleset, Table, Transaction, pod_number};
+use crate::{Cluster, Delta, Direction, Family, NetworkPolicy, Pod};
+
+impl Ruleset {
+    /// Returns excerpts of `before`, from which this ruleset was compiled, and of `after`. `None` if they differ too much.
+    pub fn excerpts(
+        &self,
+        before: &Cluster,
+        after: &Cluster,
+        is_local: impl Fn(&Pod) -> bool,
+    ) -> Option<[Cluster; 2]> {
+        let Delta { removed, added, policies } = Delta::new(before, after);
+        let policies = policies.filter(|_| before.others == after.others)?;
+        let (old, new) = (before.pods.get(removed.clone())?, after.pods.get(added)?);
+        let staying =
+            || before.pods.iter().take(removed.start).chain(before.pods.iter().skip(removed.end));
+        let changes_class = |pod: &Pod| {
+            let directions = |policy: Option<&NetworkPolicy>| {
+                policy
+                    .filter(|it| it.selects(pod))
+                    .map_or([false; 2], |it| [it.ingress.is_some(), it.egress.is_some()])
+            };
+            policies.iter().any(|[old, new]| directions(*old) != directions(*new))
+        };
+        let maps = [Direction::Ingress, Direction::Egress].map(|way| {
+            [Family::V4, Family::V6].map(|family| self.sets.get(&map_name(way, family)))
+        });
+        let class = |address: IpAddr| {
+            maps.map(|[v4, v6]| {
+                if address.is_ipv4() { v4 } else { v6 }?.elements.get(&Key::Address(address))
+            })
+        };
+        let (mut classes, mut kept, mut changed) =
+            (BTreeSet::new(), Vec::new(), Vec::from_iter(old.iter().chain(new)));
+        let grouped = || before.others.iter().flat_map(|group| group.iter().map(Arc::as_ref));
+        for pod in staying().chain(grouped()).filter(|pod| pod.is_selectable() && is_local(pod)) {
+            let is_changed = changes_class(pod);
+            if is_changed
+                || pod.addresses.first().is_none_or(|address| classes.insert(class(*address)))
+            {
+                kept.push(pod.clone());
+                changed.extend(is_changed.then_some(pod));
+            }
+        }
+        // An element that two Pods share belongs to neither.
+        let mut holders: BTreeMap<Key, usize> =
+            changed.into_iter().flat_map(keys).map(|key| (key, 0)).collect();
+        let is_any = !holders.is_empty();
+        for cluster in [before, after].into_iter().filter(|_| is_any) {
+            holders.values_mut().for_each(|count| *count = 0);
+            for key in cluster.all_pods().flat_map(keys) {
+                holders.entry(key).and_modify(|count| *count += 1);
+            }
+            if holders.values().any(|count| *count > 1) {
+                return None;
+            }
+        }
+        Some([(before, old), (after, new)].map(|(cluster, own)| Cluster {
+            pods: [&kept, own].concat(),
+            others: Vec::new(),
+            namespaces: cluster.namespaces.clone(),
+            policies: cluster.policies.clone(),
+            admin: cluster.admin.clone(),
+            baseline: cluster.baseline.clone(),
+        }))
+    }
+}
+
+/// Returns what identifies a Pod in the elements of sets.
+fn keys(pod: &Pod) -> impl Iterator<Item = Key> {
+    pod.all_addresses().map(Key::Address).chain(pod.mac.map(|mac| Key::Pod(pod_number(mac))))
+}
+
+/// Returns the ports that differ, before and after, with those that share an address with them.
+pub fn changed_ports(
+    before: &BTreeMap<String, Port>,
+    after: &BTreeMap<String, Port>,
+) -> [BTreeMap<String, Port>; 2] {
+    let mut old = before.iter().peekable();
+    let mut changed = Vec::new();
+    for (name, port) in after {
+        changed.extend(
+            std::iter::from_fn(|| old.next_if(|(other, _)| *other < name)).map(|(_, gone)| gone),
+        );
+        let known = old.next_if(|(other, _)| *other == name).map(|(_, known)| known);
+        if known != Some(port) {
+            changed.extend(known.into_iter().chain([port]));
+        }
+    }
+    changed.extend(old.map(|(_, gone)| gone));
+    let addresses: BTreeSet<_> = changed.into_iter().flat_map(|port| &port.addresses).collect();
+    let is_concerned = |port: &Port| {
+        !addresses.is_empty() && port.addresses.iter().any(|address| addresses.contains(address))
+    };
+    [before, after].map(|ports| {
+        ports
+            .iter()
+            .filter(|(_, port)| is_concerned(port))
+            .map(|(name, port)| (name.clone(), port.clone()))
+            .collect()
+    })
+}
+
+impl Transaction {
+    /// Returns whether a transaction between excerpts is also that between the whole tables.
+    pub fn holds_for_whole(&self) -> bool {
+        !self.commands.iter().any(|command| matches!(command, Command::AddSet(..)))
+    }
+}
+
+impl<R> Table<R> {
+    /// Applies the transaction that leads to an excerpt.
+    pub fn follow(&mut self, transaction: &Transaction, excerpt: Self) {
+        self.chains = excerpt.chains;
+        for command in &transaction.commands {
+            match command {
+                Command::AddElements(set, elements) => self
+                    .sets
+                    .get_mut(set)
+                    .into_iter()
+                    .for_each(|set| set.elements.extend(elements.iter().cloned())),
+                Command::DeleteElements(set, elements) => {
+                    self.sets.get_mut(set).into_iter().for_each(|set| {
+                        elements.iter().for_each(|(key, _)| drop(set.elements.remove(key)))
+                    });
+                }
+                Command::DeleteSet(set) => drop(self.sets.remove(set)),
+                _ => {}
+            }
+        }
+    }
+}
