@@ -249,8 +249,8 @@ mod tests {
         assert_eq!(error.code, Code::ENVIRONMENT);
         assert_eq!(
             error.msg,
-            "invalid CNI_CONTAINERID \"-c\"; CNI_NETNS is missing; invalid CNI_IFNAME: invalid \
-             interface name \"a/b\": 1 to 15 bytes, no space, slash or colon; unknown CNI_ARGS: \
+            "invalid CNI_CONTAINERID \"-c\"; CNI_NETNS is missing; invalid CNI_IFNAME \"a/b\": \
+             must be the name of an interface: 1 to 15 bytes, without a space, /, : or %; unknown CNI_ARGS: \
              XY (IgnoreUnknown is not set)"
         );
         let error = parse(Command::Check, &[("CNI_ARGS", "nonsense")]).unwrap_err();

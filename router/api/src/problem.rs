@@ -115,10 +115,10 @@ codes! {
     ManyGroups = "many-groups",
     /// The rules of policies may be missing in the kernel.
     NotEnforced = "not-enforced",
-    /// A policy cannot be read, or is not in force here.
-    InvalidPolicy = "invalid-policy",
     /// A Pod has a namespace, label or port that no policy can name.
     InvalidPod = "invalid-pod",
+    /// A policy cannot be read, or is not in force here.
+    InvalidPolicy = "invalid-policy",
     /// Other nodes may enforce other policies.
     PoliciesDiffer = "policies-differ",
     /// The Kubernetes API is unreachable, or returns errors.

@@ -21,7 +21,7 @@ pub(super) fn matrix(args: &MatrixArgs) -> Result<(), Failure> {
     remarks.notes.extend(unknown_port(&cluster, &args.port));
     remarks.finish()?;
     let matrix = Matrix::new(&cluster, &args.port);
-    let pods: Vec<_> = cluster.pods.iter().map(Pod::full_name).collect();
+    let pods: Vec<_> = cluster.all_pods().map(Pod::full_name).collect();
     if args.json {
         let port = args.port.to_string();
         let answer = weft_api::enforcement::Matrix { port, pods, matrix: matrix.rows() };

@@ -164,18 +164,21 @@ fn all_forms_of_ipalloc_init_are_accepted() {
 #[test]
 fn invalid_values_are_rejected_with_a_hint() {
     let cases = [
-        ("peers", "a b", "invalid peer \"a b\": not a host name or address, write host[:port]"),
+        ("peers", "a;b", "invalid peer \"a;b\": not a host name or address, write host[:port]"),
         ("peers", "h1:x", "invalid peer \"h1:x\": the port must be a number from 1 to 65535"),
-        ("nickname", "", "invalid --nickname \"\": must have 1 to 63 characters"),
+        (
+            "nickname",
+            "",
+            "invalid --nickname \"\": must be 1 to 63 ASCII letters, digits and punctuation without parentheses",
+        ),
         (
             "nickname",
             "a\nb",
-            "invalid --nickname \"a\\nb\": must consist of ASCII letters, digits and punctuation \
-             without parentheses",
+            "invalid --nickname \"a\\nb\": must be 1 to 63 ASCII letters, digits and punctuation without parentheses",
         ),
         ("port", "99999", "invalid --port \"99999\": must be a number from 1 to 65535"),
         ("port", "0", "invalid --port \"0\": must be a number from 1 to 65535"),
-        ("realtime", "no", "invalid --realtime \"no\": must be on or off"),
+        ("realtime", "maybe", "invalid --realtime \"maybe\": must be on or off"),
         ("data_dir", "", "invalid --data-dir \"\": must not be empty"),
         (
             "status_addr",
@@ -238,16 +241,19 @@ fn invalid_values_are_rejected_with_a_hint() {
         (
             "bridge",
             "a-name-too-long-",
-            "invalid --bridge \"a-name-too-long-\": must have 1 to 15 characters",
+            "invalid --bridge \"a-name-too-long-\": must be the name of an interface: 1 to 15 of a-z, A-Z, 0-9, -, _ and .",
         ),
         (
             "bridge",
             "a/b",
-            "invalid --bridge \"a/b\": must be the name of an interface: ASCII without spaces, \
-             / : or %",
+            "invalid --bridge \"a/b\": must be the name of an interface: 1 to 15 of a-z, A-Z, 0-9, -, _ and .",
         ),
         ("mtu", "575", "invalid --mtu \"575\": must be auto or a number from 576 to 65535"),
-        ("rekey_interval", "1", "invalid --rekey-interval \"1\": must be a number from 2 to 120"),
+        (
+            "rekey_interval",
+            "1",
+            "invalid --rekey-interval \"1\": must be a number from 2 to 120, or such a time as 30s or 2m",
+        ),
         ("conn_limit", "0", "invalid --conn-limit \"0\": must be a number from 1 to 65535"),
         (
             "trusted_subnets",
@@ -314,14 +320,12 @@ fn conflicting_kubernetes_settings_are_rejected() {
         ),
         (
             on().flag("nickname", "Node_1"),
-            "the nickname \"Node_1\" is not valid as the name of a Node (must be the name of a Node: at most \
-             253 lower-case letters, digits, - and .): set --kubernetes-node NAME"
+            "the nickname \"Node_1\" is not valid as the name of a Node (must be 1 to 253 of a-z, 0-9, - and ., a letter or digit first and last in each part): set --kubernetes-node NAME"
                 .to_owned(),
         ),
         (
             on().flag("kubernetes_node", "n1."),
-            "invalid --kubernetes-node \"n1.\": must be the name of a Node: at most 253 lower-case \
-             letters, digits, - and ."
+            "invalid --kubernetes-node \"n1.\": must be 1 to 253 of a-z, 0-9, - and ., a letter or digit first and last in each part"
                 .to_owned(),
         ),
         (
@@ -351,8 +355,8 @@ fn error_names_the_source_of_the_value() {
             "invalid WEFT_PEERS \":1\": the host is missing, write host[:port]".to_owned(),
             format!("invalid port \"0\" in {path}: must be a number from 1 to 65535"),
             format!("invalid mtu \"1.5\" in {path}: must be auto or a number from 576 to 65535"),
-            "invalid WEFT_NO_DISCOVERY \"maybe\": must be true or false".to_owned(),
-            format!("invalid stand-by \"x\" in {path}: must be true or false"),
+            "invalid WEFT_NO_DISCOVERY \"maybe\": must be on or off".to_owned(),
+            format!("invalid stand-by \"x\" in {path}: must be on or off"),
         ]
     );
 }
@@ -418,8 +422,7 @@ fn invalid_host_name_requires_a_nickname() {
     assert_eq!(
         launch.problems(),
         [
-            "the host's name \"my host\" is not valid as a nickname (must consist of ASCII letters, digits \
-          and punctuation without parentheses): set --nickname NAME"
+            "the host's name \"my host\" is not valid as a nickname (must be 1 to 63 ASCII letters, digits and punctuation without parentheses): set --nickname NAME"
         ]
     );
     assert_eq!(launch.flag("nickname", "h1").config().nickname, "h1");

@@ -270,7 +270,9 @@ pub fn ranges(text: &str) -> Result<Ranges, String> {
 /// A range smaller than a /29 has no addresses left after a few nodes have a block each. A range
 /// larger than a /8 or /16 cannot be private unicast addresses.
 fn range(text: &str) -> Result<IpNet, String> {
-    let range = network(text)?;
+    // A single address is no range either.
+    let range =
+        network(text).map_err(|why| why.split(';').next().unwrap_or_default().to_owned())?;
     let (least, greatest) = match range {
         IpNet::V4(_) => (8, 29),
         IpNet::V6(_) => (16, 120),

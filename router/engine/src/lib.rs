@@ -353,8 +353,9 @@ impl Engine {
         let kubernetes = self.kubernetes.as_mut();
         let data_changed = kubernetes.is_some_and(ApiMode::take_changed);
         let pods_changed = self.pods.take_changed(now);
-        self.tables_changed |= pods_changed;
-        self.may_connect_ports.take_if(|_| pods_changed);
+        let are_attached_changed = pods_changed && !self.pods.are_only_prepared_touched();
+        self.tables_changed |= are_attached_changed;
+        self.may_connect_ports.take_if(|_| are_attached_changed);
         if pods_changed && self.pods.with_prepared().any(|it| it.fenced.is_none()) {
             self.set_provisional(false);
         }

@@ -1,6 +1,9 @@
 //! The kernel's notifications about interfaces, addresses and forwarding tables.
 
+use std::future::ready;
+
 use futures_util::stream::{BoxStream, StreamExt};
+use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkEvent, LinkInfo};
 use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourFlags, NeighbourMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
 use rtnetlink::MulticastGroup;
@@ -25,6 +28,8 @@ impl Notifications {
             NetlinkPayload::InnerMessage(message) => Some(message),
             _ => None,
         });
+        let messages =
+            messages.filter(|message| ready(!message.as_ref().is_some_and(is_about_features)));
         Ok(Self { groups, messages: messages.boxed() })
     }
 
@@ -41,6 +46,14 @@ impl Notifications {
         }
         None
     }
+}
+
+/// Returns whether a bridge only reports that it has computed its features again, as it does for each port that comes or goes.
+fn is_about_features(message: &Message) -> bool {
+    let Message::NewLink(link) = message else { return false };
+    let is_bridge = |it: &LinkAttribute| matches!(it, LinkAttribute::LinkInfo(all) if all.contains(&LinkInfo::Kind(InfoKind::Bridge)));
+    link.attributes.contains(&LinkAttribute::Event(LinkEvent::Features))
+        && link.attributes.iter().any(is_bridge)
 }
 
 /// A change on the host. Most are not Weft's concern.

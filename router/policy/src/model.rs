@@ -25,7 +25,7 @@ pub struct Cluster {
     /// Namespaces by name. A namespace that is missing here has only the label with its name.
     pub namespaces: Arc<Namespaces>,
     /// Pods, in the order in which they were added.
-    pub pods: Vec<Pod>,
+    pub pods: Vec<Arc<Pod>>,
     /// Groups of further Pods, which follow [`Self::pods`] in the order.
     pub others: Vec<PodGroup>,
     /// NetworkPolicies, by namespace and name.
@@ -66,7 +66,7 @@ impl Cluster {
                     if !pods.insert(name(&pod)) {
                         return Err(Duplicate { kind: "Pod", name: pod.full_name() });
                     }
-                    self.pods.push(pod);
+                    self.pods.push(pod.into());
                 }
                 Object::NetworkPolicy(policy) => {
                     let key = (policy.namespace.clone(), policy.name.clone());
@@ -83,7 +83,7 @@ impl Cluster {
 
     /// Returns all Pods, in order.
     pub fn all_pods(&self) -> impl Iterator<Item = &Pod> + Clone {
-        self.pods.iter().chain(self.others.iter().flat_map(|group| group.iter().map(Arc::as_ref)))
+        self.pods.iter().chain(self.others.iter().flat_map(|group| group.iter())).map(Arc::as_ref)
     }
 
     /// Returns the policies of a namespace, ordered by name.

@@ -232,11 +232,11 @@ mod tests {
         assert!(plan().validate().is_ok());
         rejects(
             |plan| plan.ifname = "a-very-long-name".into(),
-            "invalid interface name \"a-very-long-name\": 1 to 15 bytes, no space, slash or colon",
+            "invalid interface name \"a-very-long-name\": must be the name of an interface: 1 to 15 bytes, without a space, /, : or %",
         );
         rejects(
             |plan| plan.bridge = "a/b".into(),
-            "invalid interface name \"a/b\": 1 to 15 bytes, no space, slash or colon",
+            "invalid interface name \"a/b\": must be the name of an interface: 1 to 15 bytes, without a space, /, : or %",
         );
         rejects(|plan| plan.mtu = 67, "MTU 67 is outside 68 to 65535");
         rejects(

@@ -102,7 +102,7 @@ def matrix(folder: Path, pods: int) -> float:
 
 def bench(given: argparse.Namespace, folder: Path) -> Report:
     build(folder)
-    report = Report("growth", "Growth of costs with Pods and policies", "", percent_busy())
+    report = Report("growth", "Growth of costs with Pods and policies", "All nodes share the processors.", percent_busy())
     costs = changes(given.rounds)
     report.table("The daemon's processor time", ["Pods", "policies"], [Measure("`weft attach`", "ms", 1), Measure("a port in one policy", "ms", 1)],
                  [([f"{pods:,}", f"{policies:,}"], values) for (pods, policies), values in zip(SIZES, costs)],

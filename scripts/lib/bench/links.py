@@ -198,7 +198,7 @@ def two_uplinks(report: Report) -> None:
 def bench(given: argparse.Namespace, folder: Path) -> Report:
     build(folder)
     systems.install_packages()
-    report = Report("links", "Slow, metered and double uplinks", "", percent_busy())
+    report = Report("links", "Slow, metered and double uplinks", "All hosts share the processors.", percent_busy())
     two_uplinks(report)
     slow_line(report, folder)
     idle_bytes(report, folder, given.seconds)

@@ -34,7 +34,7 @@ fn objects_of_all_files_are_combined_in_order() {
     let other = POD.replace("name: a", "name: z, namespace: x");
     let (cluster, warnings) = read_texts(&[POD, &other, POLICY]);
     let cluster = cluster.unwrap();
-    let names: Vec<_> = cluster.pods.iter().map(Pod::full_name).collect();
+    let names: Vec<_> = cluster.all_pods().map(Pod::full_name).collect();
     assert_eq!(names, ["default/a", "x/z"]);
     assert_eq!(cluster.policies.len(), 1);
     assert_eq!(warnings, [""; 0]);

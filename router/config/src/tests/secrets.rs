@@ -106,7 +106,9 @@ fn secret_file_overrides_the_variable_only_as_a_flag() {
     std::fs::write(&path, vec![b'x'; 5000]).unwrap();
     assert_eq!(
         by_flag.problems(),
-        [format!("{name}: the file is longer than 4096 bytes: check that it is the secret's file")]
+        [format!(
+            "{name}: the secret cannot be read: it is longer than 4096 bytes: check that it is the right file"
+        )]
     );
 }
 

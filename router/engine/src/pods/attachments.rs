@@ -84,6 +84,11 @@ impl Attachments {
         std::mem::take(&mut self.touched)
     }
 
+    pub(super) fn are_only_prepared_touched(&self) -> bool {
+        !self.touched.is_empty()
+            && self.touched.iter().all(|key| matches!(self.get_any(key), Some((_, false))))
+    }
+
     /// Returns the attached or else the prepared interface, and whether it is attached.
     pub(super) fn get_any(&self, key: &AttachmentKey) -> Option<(&Attachment, bool)> {
         let prepared = || self.prepared.get(key).map(|it| (&it.attachment, false));

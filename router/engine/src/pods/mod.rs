@@ -145,6 +145,11 @@ impl Pods {
         keys
     }
 
+    /// Returns whether [`Self::take_touched`] would return keys, but only those of prepared attachments.
+    pub(super) fn are_only_prepared_touched(&self) -> bool {
+        self.attachments.are_only_prepared_touched()
+    }
+
     /// Returns the attachment of a connected or prepared Pod, and whether it is connected.
     pub(super) fn find(&self, key: &AttachmentKey) -> Option<(&Attachment, bool)> {
         self.attachments.get_any(key).filter(|(attachment, _)| is_pod(attachment))

@@ -196,6 +196,8 @@ fn direction_verdict(decision: &Decision) -> DirectionVerdict {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     fn explained(from: &str, to: &str, port: &str) -> Result<String, String> {
@@ -212,7 +214,7 @@ spec: {podSelector: {matchLabels: {app: web}}, ingress: [{ports: [{port: 80}]}]}
         let mut cluster = Cluster::default();
         cluster.add(weft_policy::parse("test", text).unwrap().objects).unwrap();
         let [from, to, port] = [from, to, port].map(str::to_owned);
-        cluster.pods[1].mac = Some([0x0a, 0x58, 10, 0, 0, 2]);
+        Arc::make_mut(&mut cluster.pods[1]).mac = Some([0x0a, 0x58, 10, 0, 0, 2]);
         let ranges = ["10.0.0.0/24".parse().unwrap()];
         let explanation = explain(&cluster, &ranges, &[], &ExplainQuery { from, to, port });
         let text =

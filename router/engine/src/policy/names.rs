@@ -3,6 +3,8 @@
 //! Given names are the same in the whole mesh. `web.shop` belongs to the namespace `shop`, and a name without a dot to
 //! `default`.
 
+use std::sync::Arc;
+
 use weft_api::dns::NAME_LABEL;
 use weft_crypto::Rights;
 use weft_policy::Pod;
@@ -16,7 +18,7 @@ pub(super) fn allows_label(rights: &Rights, label: &str) -> bool {
 }
 
 /// Returns a warning if other nodes ignore a name of one of this node's Pods.
-pub(super) fn warning(rights: &Rights, pods: &[Pod]) -> Option<String> {
+pub(super) fn warning(rights: &Rights, pods: &[Arc<Pod>]) -> Option<String> {
     let mut pods = pods.iter().filter(|pod| rights.allows_namespace(&pod.namespace));
     pods.find_map(|pod| {
         let refused = pod.labels.keys().find(|label| !allows_label(rights, label))?;

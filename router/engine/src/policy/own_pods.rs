@@ -1,6 +1,7 @@
 //! This node's Pods in the forms that policies and other nodes need. A change converts only the Pods that it concerns.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use weft_api::attach::Attachment;
 use weft_gossip::{Node, Time};
@@ -21,7 +22,7 @@ pub(super) struct OwnPods {
 
 #[derive(Debug, PartialEq)]
 struct Own {
-    pod: Pod,
+    pod: Arc<Pod>,
     port: Option<String>,
     is_published: bool,
 }
@@ -30,7 +31,7 @@ struct Own {
 pub(crate) type Found<'a> = Option<(&'a Attachment, Pod, bool)>;
 
 impl OwnPods {
-    pub(super) fn pods(&self) -> Vec<Pod> {
+    pub(super) fn pods(&self) -> Vec<Arc<Pod>> {
         self.pods.values().map(|own| own.pod.clone()).collect()
     }
 
@@ -49,7 +50,7 @@ impl OwnPods {
             let after = found.map(|(_, pod, is_connected)| Own {
                 is_published: is_connected && !pod.finished,
                 port: new_port.as_ref().map(|(name, _)| name.clone()),
-                pod,
+                pod: pod.into(),
             });
             let [old, new] = [&before, &after].map(Option::as_ref);
             is_changed |= old.map(|own| &own.pod) != new.map(|own| &own.pod)
@@ -57,7 +58,7 @@ impl OwnPods {
             let [old, new] =
                 [old, new].map(|own| own.filter(|own| own.is_published).map(|own| &own.pod));
             if old != new {
-                news.push((label(&key), new.map(pod_info)));
+                news.push((label(&key), new.map(|pod| pod_info(pod))));
             }
             self.ports.extend(new_port);
             self.pods.extend(after.map(|own| (key, own)));

@@ -128,9 +128,10 @@ impl Kernel {
         if self.options.cut || before.is_some() {
             self.cut_flows(&tightening, ruleset).map_err(PolicyError::Conntrack)?;
         }
-        let isolated =
-            state.cluster.pods.iter().filter(|pod| is_local(state, pod) && ruleset.isolates(pod));
-        let isolated_pods = isolated.count();
+        let isolated_pods = {
+            let isolates = ruleset.isolates();
+            state.cluster.pods.iter().filter(|pod| is_local(state, pod) && isolates(pod)).count()
+        };
         self.installed = Some(installed);
         Ok(InForce { isolated_pods })
     }

@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use super::policies::map_name;
 use super::{Command, Key, Port, Ruleset, Table, Transaction, pod_number};
@@ -43,7 +42,7 @@ impl Ruleset {
         };
         let (mut classes, mut kept, mut changed) =
             (BTreeSet::new(), Vec::new(), Vec::from_iter(old.iter().chain(new)));
-        let grouped = || before.others.iter().flat_map(|group| group.iter().map(Arc::as_ref));
+        let grouped = || before.others.iter().flat_map(|group| group.iter());
         for pod in staying().chain(grouped()).filter(|pod| pod.is_selectable() && is_local(pod)) {
             let is_changed = changes_class(pod);
             if is_changed
@@ -55,7 +54,7 @@ impl Ruleset {
         }
         // An element that two Pods share belongs to neither.
         let mut holders: BTreeMap<Key, usize> =
-            changed.into_iter().flat_map(keys).map(|key| (key, 0)).collect();
+            changed.into_iter().flat_map(|pod| keys(pod)).map(|key| (key, 0)).collect();
         let is_any = !holders.is_empty();
         for cluster in [before, after].into_iter().filter(|_| is_any) {
             holders.values_mut().for_each(|count| *count = 0);

@@ -78,12 +78,15 @@ impl Ruleset {
         }
     }
 
-    /// Returns whether policies apply to a Pod of the node in either direction.
-    pub fn isolates(&self, pod: &Pod) -> bool {
-        pod.all_addresses().any(|address| {
-            let set = self.sets.get(&isolated_name(Family::of(address)));
-            set.is_some_and(|set| set.elements.contains_key(&Key::Address(address)))
-        })
+    /// Returns a function that tells whether policies apply to a Pod of the node in either direction.
+    pub fn isolates(&self) -> impl Fn(&Pod) -> bool {
+        let [v4, v6] = [Family::V4, Family::V6].map(|family| self.sets.get(&isolated_name(family)));
+        move |pod| {
+            pod.all_addresses().any(|address| {
+                let set = if address.is_ipv4() { v4 } else { v6 };
+                set.is_some_and(|set| set.elements.contains_key(&Key::Address(address)))
+            })
+        }
     }
 
     fn chain(&self, name: &str, packet: &Packet, depth: usize) -> Outcome {

@@ -91,11 +91,11 @@ impl<'a> Update<'a> {
             with_local.extend(known.1.then_some(group));
             next.groups.insert(address, known);
         }
-        let local = cluster.pods.iter().chain(pods_of(with_local));
+        let local = cluster.pods.iter().map(Arc::as_ref).chain(pods_of(with_local));
         Self {
             cluster,
             local: local.filter(|pod| pod.is_selectable() && is_local(pod)).collect(),
-            single: Index::new(cluster.pods.iter()),
+            single: Index::new(cluster.pods.iter().map(Arc::as_ref)),
             added: Index::new(pods_of(added)),
             removed: Index::new(pods_of(before.groups.values().map(|(group, _)| group))),
             all: OnceCell::new(),

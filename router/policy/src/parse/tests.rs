@@ -201,8 +201,7 @@ fn invalid_field_is_named_and_allows_nothing() {
         ),
         (
             "ports: [{port: '80'}]",
-            "ports[0].port: is no name of a port: 1 to 15 of a-z, 0-9 and single -, a letter among \
-             them, a letter or digit first and last",
+            "ports[0].port: is a number in quotes, which means the name of a port: remove the quotes",
         ),
         ("ports: [{port: 80, protocol: ICMP}]", "ports[0].protocol: must be TCP, UDP or SCTP"),
         ("ports: [{port: 80, protocol: tcp}]", "ports[0].protocol: must be TCP, UDP or SCTP"),
@@ -275,7 +274,10 @@ fn policy_with_invalid_selector_or_types_isolates_its_namespace() {
             "spec.podSelector.matchLabels[a b]: is no key of a label: 1 to 63 of a-z, A-Z, 0-9, -, _ \
              and ., a letter or digit first and last, optionally after a DNS name and a slash",
         ),
-        ("podSelector: {matchLabel: {a: b}}", "spec.podSelector.matchLabel: is not a known field"),
+        (
+            "podSelector: {matchLabel: {a: b}}",
+            "spec.podSelector.matchLabel: is not a known field; did you mean matchLabels?",
+        ),
         ("policyTypes: [Ingres]", "spec.policyTypes[0]: must be Ingress or Egress"),
         ("policyTypes: Ingress", "spec.policyTypes: must be a list"),
     ];
@@ -297,8 +299,16 @@ fn unknown_fields_are_reported_with_their_own_severity() {
     assert_eq!(
         faults,
         [
-            (Severity::Unknown, "f: NetworkPolicy x/p: metadata.nam: is not a known field".into()),
-            (Severity::Unknown, "f: NetworkPolicy x/p: spec.ingres: is not a known field".into()),
+            (
+                Severity::Unknown,
+                "f: NetworkPolicy x/p: metadata.nam: is not a known field; did you mean name?"
+                    .into()
+            ),
+            (
+                Severity::Unknown,
+                "f: NetworkPolicy x/p: spec.ingres: is not a known field; did you mean ingress?"
+                    .into()
+            ),
         ]
     );
     assert_eq!(parsed.objects.len(), 1);
@@ -311,7 +321,7 @@ fn unknown_fields_are_reported_with_their_own_severity() {
 fn objects_without_valid_names_are_left_out() {
     let cases = [
         ("{apiVersion: v1}", "f: document 1: kind: is missing"),
-        ("[]", "f: document 1: must be an object"),
+        ("{kind: List, items: [[]]}", "f: document 1, items[0]: must be an object"),
         ("{apiVersion: v1, kind: 3}", "f: document 1: kind: must be a string: put it in quotes"),
         ("{apiVersion: v1, kind: Pod}", "f: document 1: metadata: is missing"),
         ("{apiVersion: v1, kind: Pod, metadata: {}}", "f: document 1: metadata.name: is missing"),
@@ -349,9 +359,9 @@ fn other_api_versions_and_kinds_are_reported_or_ignored() {
     assert_eq!(parsed.faults[0].severity, Severity::Unknown);
     assert_eq!(parsed.objects.len(), 1);
     let calico = policy("{}").replace("networking.k8s.io/v1", "projectcalico.org/v3");
-    let others = "{apiVersion: apps/v1, kind: Deployment, metadata: {name: d}}";
+    let others = "{apiVersion: v1, kind: Node, metadata: {name: d}}";
     let parsed = parse("f", &format!("{calico}---\n{others}\n---\n{others}")).unwrap();
-    assert_eq!(parsed.ignored, ["NetworkPolicy (projectcalico.org/v3)", "Deployment (apps/v1)"]);
+    assert_eq!(parsed.ignored, ["NetworkPolicy (projectcalico.org/v3)", "Node (v1)"]);
     assert_eq!((parsed.objects.len(), parsed.faults.len()), (0, 0));
 }
 

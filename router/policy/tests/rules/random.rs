@@ -143,8 +143,8 @@ proptest! {
         for edit in edits {
             edit.apply(&mut cluster);
             // Groups that have not changed stay at their place in memory, as in the daemon.
-            let group = |pods: &[Pod]| {
-                let new: PodGroup = pods.iter().cloned().map(Into::into).collect();
+            let group = |pods: &[std::sync::Arc<Pod>]| {
+                let new = PodGroup::from(pods);
                 let known = groups.iter().position(|known| *known == new);
                 known.map_or(new, |at| groups.remove(at))
             };
@@ -223,7 +223,7 @@ fn both_ends<'a>(
 ) -> Vec<([Endpoint<'a>; 2], IpAddr)> {
     let of_node = [before, after].into_iter().flat_map(|cluster| {
         let of_node = cluster.pods.iter().filter(|pod| !pod.is_selectable());
-        of_node.flat_map(Pod::all_addresses)
+        of_node.flat_map(|pod| pod.all_addresses())
     });
     let of_node: BTreeSet<IpAddr> = of_node.collect();
     let [before, after] = [before, after].map(|cluster| -> BTreeMap<IpAddr, Endpoint<'a>> {

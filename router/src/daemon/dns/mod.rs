@@ -168,7 +168,7 @@ impl Dns {
 
     /// Finds out which Pods may not ask. The kernel never drops traffic between a Pod and its own node, so the server
     /// itself decides, as if it were elsewhere. Only the Pods that are `gone`, and those that `is_changed` names, are looked at.
-    fn apply_policies(&self, gone: &[Pod], is_changed: impl Fn((usize, &Pod)) -> bool) {
+    fn apply_policies(&self, gone: &[Arc<Pod>], is_changed: impl Fn((usize, &Pod)) -> bool) {
         let servers = self.addresses.borrow().clone();
         let cluster = &self.state.cluster;
         let is_denied = |pod: &Pod| {
@@ -183,7 +183,7 @@ impl Dns {
             .pods
             .iter()
             .enumerate()
-            .filter(|it| is_changed(*it))
+            .filter(|it| is_changed((it.0, it.1)))
             .map(|(_, pod)| (pod, is_denied(pod)));
         let verdicts: Vec<_> = gone.iter().map(|pod| (pod, false)).chain(changed).collect();
         let mut denied = lock(&self.shared.denied);
@@ -235,22 +235,24 @@ impl Dns {
         self.apply_policies(gone, |(index, pod)| {
             delta.added.contains(&index) || delta.concerns(pod)
         });
-        if gone.is_empty() && added.is_empty() {
-            return;
+        let mut local = lock(&self.shared.local);
+        for address in gone.iter().flat_map(|pod| &pod.addresses) {
+            local.namespaces.remove(address);
         }
-        let pods = &state.cluster.pods;
-        let namespaces = pods.iter().flat_map(|pod| {
-            pod.addresses.iter().map(|it| (*it, pod.namespace.to_ascii_lowercase()))
-        });
-        let projects = pods
-            .iter()
-            .filter(|pod| pod.labels.contains_key(PROJECT_LABEL))
-            .map(|pod| pod.namespace.clone());
-        let mut projects: Vec<_> = projects.collect::<BTreeSet<_>>().into_iter().collect();
-        if projects.is_empty() {
-            projects.push("default".to_owned());
+        for pod in added {
+            local
+                .namespaces
+                .extend(pod.addresses.iter().map(|it| (*it, pod.namespace.to_ascii_lowercase())));
         }
-        *lock(&self.shared.local) = LocalPods { namespaces: namespaces.collect(), projects };
+        let is_of_project = |pod: &&Arc<Pod>| pod.labels.contains_key(PROJECT_LABEL);
+        if local.projects.is_empty() || gone.iter().chain(added).any(|pod| is_of_project(&pod)) {
+            let projects =
+                state.cluster.pods.iter().filter(is_of_project).map(|pod| pod.namespace.clone());
+            local.projects = projects.collect::<BTreeSet<_>>().into_iter().collect();
+            if local.projects.is_empty() {
+                local.projects.push("default".to_owned());
+            }
+        }
     }
 
     /// Returns whether these are the nodes that have names.

@@ -173,8 +173,13 @@ impl Passage {
     /// Returns the packet for a way, unless the host has no such way.
     fn packet(&mut self, way: Way, range: IpNet, state: &PolicyState) -> Option<Packet> {
         let gateway = gateway(state, range);
-        let local: BTreeSet<IpAddr> =
-            state.ports.values().flat_map(|port| &port.addresses).copied().collect();
+        let local: BTreeSet<IpAddr> = state
+            .ports
+            .values()
+            .flat_map(|port| &port.addresses)
+            .filter(|it| range.contains(*it))
+            .copied()
+            .collect();
         let [source, other] = spare_addresses(range, gateway, &local)?;
         // If Weft's rule is missing, the hop limit ends the packet at the next router at the latest.
         let (next_hop, destination, hop_limit) = match way {

@@ -64,15 +64,18 @@ fn segment(policies: &str) {
         let port = port(last);
         let labels =
             if last == 3 { [("app".to_owned(), "db".to_owned())].into() } else { [].into() };
-        cluster.pods.push(weft_policy::Pod {
-            namespace: "default".to_owned(),
-            name: last.to_string(),
-            labels,
-            addresses: vec![IpAddr::from([10, 32, 0, last])],
-            mac: Some(port.mac),
-            node: Some("here".to_owned()),
-            ..weft_policy::Pod::default()
-        });
+        cluster.pods.push(
+            weft_policy::Pod {
+                namespace: "default".to_owned(),
+                name: last.to_string(),
+                labels,
+                addresses: vec![IpAddr::from([10, 32, 0, last])],
+                mac: Some(port.mac),
+                node: Some("here".to_owned()),
+                ..weft_policy::Pod::default()
+            }
+            .into(),
+        );
         ports.insert(format!("wv{last}"), port);
     }
     // Counts the frames of each Pod, without the IPv6 messages that the interfaces send by themselves.

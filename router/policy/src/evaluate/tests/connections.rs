@@ -41,8 +41,8 @@ fn c3_policies_apply_to_a_pod_that_connects_to_itself() {
 fn c4_host_network_pod_is_treated_as_a_node() {
     let open_to_pods = "{podSelector: {}, ingress: [{from: [{namespaceSelector: {}}]}]}";
     let mut cluster = with(&[open_to_pods]);
-    cluster.pods[1].host_network = true;
-    cluster.pods[1].node = Some("n1".into());
+    Arc::make_mut(&mut cluster.pods[1]).host_network = true;
+    Arc::make_mut(&mut cluster.pods[1]).node = Some("n1".into());
     // No policy isolates this Pod, and no selector matches it as a peer.
     assert_eq!(table(&cluster, "80/tcp"), ["....", "I...", "....", "...."]);
     // A block that contains its address, which is the node's, matches it.
@@ -51,22 +51,22 @@ fn c4_host_network_pod_is_treated_as_a_node() {
     assert_eq!(table(&cluster, "80/tcp"), OPEN);
     // For the Pods on the same node, it counts as their own node.
     let mut cluster = with(&[CLOSED]);
-    cluster.pods[1].host_network = true;
+    Arc::make_mut(&mut cluster.pods[1]).host_network = true;
     assert_eq!(table(&cluster, "80/tcp"), ["XEEE", "I...", "I...", "I..."]);
-    cluster.pods[1].node = Some("n1".into());
-    cluster.pods[0].node = Some("n1".into());
+    Arc::make_mut(&mut cluster.pods[1]).node = Some("n1".into());
+    Arc::make_mut(&mut cluster.pods[0]).node = Some("n1".into());
     assert_eq!(table(&cluster, "80/tcp"), ["X.EE", "....", "I...", "I..."]);
     // Its named ports are ignored.
     let named = "{podSelector: {}, policyTypes: [Egress], egress: [{ports: [{port: web}]}]}";
     let mut cluster = with(&[named]);
-    cluster.pods[3].host_network = true;
+    Arc::make_mut(&mut cluster.pods[3]).host_network = true;
     assert_eq!(table(&cluster, "80/tcp"), ["...E", "...E", "....", "...."]);
 }
 
 #[test]
 fn c6_pod_without_address_is_isolated() {
     let mut cluster = with(&[CLOSED]);
-    cluster.pods[0].addresses.clear();
+    Arc::make_mut(&mut cluster.pods[0]).addresses.clear();
     assert_eq!(table(&cluster, "80/tcp"), ["XXEE", "XXEE", "II..", "II.."]);
 }
 
@@ -74,10 +74,10 @@ fn c6_pod_without_address_is_isolated() {
 fn c7_finished_pod_is_neither_subject_nor_peer() {
     let from_pods = "{podSelector: {}, ingress: [{from: [{namespaceSelector: {}}]}]}";
     let mut cluster = with(&[from_pods]);
-    cluster.pods[2].finished = true;
+    Arc::make_mut(&mut cluster.pods[2]).finished = true;
     assert_eq!(table(&cluster, "80/tcp"), ["....", "....", "II..", "...."]);
     // It is not isolated either, because another Pod may get its address.
-    cluster.pods[0].finished = true;
+    Arc::make_mut(&mut cluster.pods[0]).finished = true;
     assert_eq!(table(&cluster, "80/tcp"), [".I..", "....", ".I..", "...."]);
 }
 
@@ -91,7 +91,7 @@ fn c8_verdict_follows_changes_of_labels_and_namespaces() {
     let y = Arc::make_mut(&mut cluster.namespaces).get_mut("y").unwrap();
     y.labels.insert("team".into(), "t".into());
     assert_eq!(table(&cluster, "80/tcp"), ["II..", "II..", "II..", "...."]);
-    cluster.pods[2].labels = labels(&[("pod", "b")]);
+    Arc::make_mut(&mut cluster.pods[2]).labels = labels(&[("pod", "b")]);
     assert_eq!(table(&cluster, "80/tcp"), ["II..", "II..", "....", "...."]);
     Arc::make_mut(&mut cluster.namespaces).remove("y");
     assert_eq!(table(&cluster, "80/tcp"), closed);

@@ -135,7 +135,7 @@ fn r10_named_port_is_looked_up_at_the_destination_with_its_protocol() {
     assert_eq!(table(&cluster, "80/tcp"), OPEN);
     assert_eq!(table(&cluster, "53/tcp"), CLOSED);
     // On this Pod, the name stands for another number.
-    cluster.pods[1].ports[0].number = 8080;
+    Arc::make_mut(&mut cluster.pods[1]).ports[0].number = 8080;
     assert_eq!(table(&cluster, "80/tcp"), [".I..", ".I..", ".I..", ".I.."]);
     assert_eq!(table(&cluster, "8080/tcp"), ["I...", "I...", "I...", "I..."]);
     // A name belongs to one protocol.
@@ -145,7 +145,7 @@ fn r10_named_port_is_looked_up_at_the_destination_with_its_protocol() {
     // Addresses have no named ports.
     let spec = "{podSelector: {}, policyTypes: [Egress], egress: [{ports: [{port: web}]}]}";
     let mut cluster = with(&[spec]);
-    cluster.pods[3].ports.clear();
+    Arc::make_mut(&mut cluster.pods[3]).ports.clear();
     assert_eq!(table(&cluster, "80/tcp"), ["...E", "...E", "....", "...."]);
     assert!(!http(&cluster, Endpoint::Pod(pod(&cluster, "x/a")), outside("192.0.2.1")));
 }
@@ -197,7 +197,7 @@ fn r14_traffic_without_ports_needs_a_rule_without_ports() {
 fn r15_all_requirements_of_a_selector_must_match() {
     let matches = |selector: &str, pairs: &[(&str, &str)]| {
         let mut cluster = with(&[&format!("{{podSelector: {selector}}}")]);
-        cluster.pods[0].labels = labels(pairs);
+        Arc::make_mut(&mut cluster.pods[0]).labels = labels(pairs);
         !http(&cluster, outside("192.0.2.1"), Endpoint::Pod(pod(&cluster, "x/a")))
     };
     let key = |operator: &str| format!("{{matchExpressions: [{{key: k, operator: {operator}}}]}}");

@@ -79,7 +79,7 @@ fn upstream_test(
     for name in &test.model.pods {
         let label = name.split_once('/').unwrap().1;
         let labels = [("pod".to_owned(), label.to_owned())].into();
-        cluster.pods.push(pod(name, file.ips[name], labels, &test.model.ports, &protocols));
+        cluster.pods.push(pod(name, file.ips[name], labels, &test.model.ports, &protocols).into());
     }
     for pod in &cluster.pods {
         let labels = [("ns".to_owned(), pod.namespace.clone())].into();
@@ -105,7 +105,7 @@ fn change(cluster: &mut Cluster, step: &UpstreamStep) {
     }
     if let Some(add) = &step.add_pod_labels {
         let index = index_of(cluster, &add.pod);
-        cluster.pods[index].labels.extend(add.labels.clone());
+        Arc::make_mut(&mut cluster.pods[index]).labels.extend(add.labels.clone());
     }
     if let Some(set) = &step.set_ns_label {
         let namespace = Arc::make_mut(&mut cluster.namespaces).get_mut(&set.namespace).unwrap();
@@ -180,7 +180,7 @@ fn cyclonus_step(
     let served = |given: &super::data::CyclonusPod| {
         pod(&given.name, given.ip, given.labels.clone(), &[80, 81], &Protocol::ALL)
     };
-    cluster.pods = step.pods.iter().map(served).collect();
+    cluster.pods = step.pods.iter().map(served).map(Into::into).collect();
 
     let decide = decider(cluster);
     let mut cells = 0;

@@ -62,7 +62,7 @@ impl Edit {
                 }
                 pod.mac = pod.mac.map(|_| [10, 88, 0, 0, 0, 9]);
                 cluster.pods.retain(|pod| pod.name != "new");
-                cluster.pods.push(pod);
+                cluster.pods.push(pod.into());
             }
             Self::RemovePod(index) => {
                 if !cluster.pods.is_empty() {
@@ -72,7 +72,7 @@ impl Edit {
             Self::LabelPod(index, labels) => {
                 if !cluster.pods.is_empty() {
                     let index = index.index(cluster.pods.len());
-                    cluster.pods[index].labels = labels;
+                    Arc::make_mut(&mut cluster.pods[index]).labels = labels;
                 }
             }
             Self::LabelNamespace(name, labels) => {
