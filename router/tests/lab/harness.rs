@@ -300,8 +300,15 @@ pub(crate) fn binaries() -> &'static Path {
         }
         let dir =
             Path::new(env!("CARGO_BIN_EXE_weft")).parent().expect("a binary is in a directory");
-        let sources = ["cni-shim", "router/api", "router/client", "router/names", "router/wiring"]
-            .map(|part| repository().join(part).join("src"));
+        let sources = [
+            "cni-shim",
+            "router/api",
+            "router/client",
+            "router/input",
+            "router/names",
+            "router/wiring",
+        ]
+        .map(|part| repository().join(part).join("src"));
         let newest = sources.iter().map(|part| newest(part)).max();
         let built = std::fs::metadata(dir.join("weft-net")).and_then(|data| data.modified()).ok();
         if built < newest {

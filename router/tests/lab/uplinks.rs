@@ -9,7 +9,7 @@ use crate::paths::{await_path, connection, longest_pause, pings};
 /// Creates hosts, and puts these behind routers.
 fn sites(name: &str, hosts: usize, nats: &[(usize, Nat)]) -> Lab {
     let lab = Lab::up(name, hosts);
-    nats.iter().for_each(|(host, kind)| lab.nat(*host, *kind).unwrap());
+    nats.iter().for_each(|(host, kind)| lab.nat(*host, *kind).expect("the NAT is set up"));
     lab
 }
 
@@ -62,7 +62,9 @@ impl Lab {
         listing
             .split("bytes ")
             .skip(1)
-            .map(|rest| rest.split_whitespace().next().unwrap().parse::<u64>().unwrap())
+            .map(|rest| {
+                rest.split_whitespace().next().expect("a number").parse::<u64>().expect("a number")
+            })
             .sum()
     }
 

@@ -54,9 +54,14 @@ impl HostAtStart {
     }
 }
 
-/// The veths of the connected Pods, by the name of their port.
+/// The veths of the connected Pods.
 #[derive(Debug, Default)]
-pub(super) struct Interfaces(BTreeMap<String, Interface>);
+pub(super) struct Interfaces {
+    /// By the name of their port.
+    all: BTreeMap<String, Interface>,
+    /// The names of those that were last reported as missing.
+    missing: BTreeSet<String>,
+}
 
 #[derive(Debug)]
 struct Interface {
@@ -100,9 +105,9 @@ impl Interfaces {
         }
         let name = port_name(attachment);
         let (missing_since, mtu) =
-            self.0.get(&name).map_or((None, None), |it| (it.missing_since, it.mtu));
+            self.all.get(&name).map_or((None, None), |it| (it.missing_since, it.mtu));
         let evidence = deadline.map_or(Evidence::None, Evidence::Promised);
-        self.0.insert(
+        self.all.insert(
             name,
             Interface {
                 key: key_of(attachment),
@@ -115,7 +120,7 @@ impl Interfaces {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.0.values().filter_map(Interface::end).min()
+        self.missing.iter().filter_map(|name| self.all.get(name)?.end()).min()
     }
 
     /// Returns a warning about addresses without an interface that only an operator can release.
@@ -123,7 +128,7 @@ impl Interfaces {
         let is_leaked = |it: &&Interface| {
             it.evidence == Evidence::None && it.missing_since.is_some_and(|at| at + WARNING <= now)
         };
-        let gone = self.0.values().filter(is_leaked).count();
+        let gone = self.all.values().filter(is_leaked).count();
         (gone > 0).then(|| {
             format!(
                 "addresses still belong to Pods that no longer exist (number of Pods: {gone}): run `weft ipam check --release`"
@@ -153,7 +158,7 @@ impl Pods {
 
     /// Returns the ports of the connected Pods by their names.
     pub(crate) fn ports(&self) -> BTreeMap<String, PodPort> {
-        self.interfaces.0.iter().filter_map(|(name, it)| Some((name.clone(), it.port?))).collect()
+        self.interfaces.all.iter().filter_map(|(name, it)| Some((name.clone(), it.port?))).collect()
     }
 
     /// Updates the port of an attachment that has changed, or stops watching it.
@@ -162,17 +167,20 @@ impl Pods {
         match self.attachments.get(key).filter(|it| it.fenced.is_none()) {
             Some(attachment) => self
                 .interfaces
-                .0
+                .all
                 .get_mut(&name)
                 .into_iter()
                 .for_each(|it| it.port = port_of(attachment)),
-            None => drop(self.interfaces.0.remove(&name)),
+            None => {
+                self.interfaces.all.remove(&name);
+                self.interfaces.missing.remove(&name);
+            }
         }
     }
 
     /// Returns the Pods whose MTU is known and wanted, with that MTU.
     fn mtus(&self, is_wanted: impl Fn(u32) -> bool) -> impl Iterator<Item = (&Attachment, u32)> {
-        let present = self.interfaces.0.values().filter(|it| it.missing_since.is_none());
+        let present = self.interfaces.all.values().filter(|it| it.missing_since.is_none());
         present
             .filter_map(move |it| Some((it.mtu.filter(|mtu| is_wanted(*mtu))?, &it.key)))
             .filter_map(|(mtu, key)| Some((self.attachments.get(key)?, mtu)))
@@ -208,12 +216,14 @@ impl Pods {
     pub(crate) fn handle_ports(&mut self, news: Vec<(String, PortNews)>, now: Time) -> bool {
         let mut is_narrow = false;
         for (name, news) in news {
-            let Some(interface) = self.interfaces.0.get_mut(&name) else { continue };
+            let Some(interface) = self.interfaces.all.get_mut(&name) else { continue };
             let PortNews::Present { hairpin, mtu } = news else {
                 interface.missing_since = Some(now);
+                self.interfaces.missing.insert(name);
                 continue;
             };
             (interface.evidence, interface.missing_since) = (Evidence::Seen, None);
+            self.interfaces.missing.remove(&name);
             let before = std::mem::replace(&mut interface.mtu, mtu);
             is_narrow |= before.into_iter().chain(mtu).any(|mtu| mtu < self.settings.mtu);
             // Callers of earlier releases did not say that they create a veth.
@@ -272,7 +282,7 @@ impl Pods {
         now: Time,
     ) {
         let attachments = &self.attachments;
-        let gone = self.interfaces.0.extract_if(.., |_, it| {
+        let gone = self.interfaces.all.extract_if(.., |_, it| {
             it.missing_since.is_some()
                 && attachments.get(&it.key).is_none_or(|found| is_gone(it, found))
         });

@@ -21,7 +21,7 @@ use super::compare::{self, Counts};
 use super::conntrack::{Conntrack, Flow};
 use super::content::Fingerprint;
 use super::netlink::Netfilter;
-use super::step::{Installed, Rules, Step, is_local};
+use super::step::{Installed, Rules, Step};
 use super::transaction::{self, NftError};
 use super::{Options, PolicyError};
 use crate::sysctl::{ignore_routers, is_rp_filter_strict, route_loopback};
@@ -128,10 +128,14 @@ impl Kernel {
         if self.options.cut || before.is_some() {
             self.cut_flows(&tightening, ruleset).map_err(PolicyError::Conntrack)?;
         }
-        let isolated_pods = {
-            let isolates = ruleset.isolates();
-            state.cluster.pods.iter().filter(|pod| is_local(state, pod) && isolates(pod)).count()
-        };
+        let isolated_pods = state
+            .cluster
+            .pods
+            .iter()
+            .map(Arc::as_ref)
+            .map(ruleset.isolates())
+            .filter(|it| *it)
+            .count();
         self.installed = Some(installed);
         Ok(InForce { isolated_pods })
     }

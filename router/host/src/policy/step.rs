@@ -109,7 +109,7 @@ impl Rules<'_> {
     }
 }
 
-pub(super) fn is_local(state: &PolicyState, pod: &Pod) -> bool {
+fn is_local(state: &PolicyState, pod: &Pod) -> bool {
     pod.node.as_deref() == Some(state.node.as_str())
 }
 

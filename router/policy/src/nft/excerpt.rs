@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use super::policies::map_name;
 use super::{Command, Key, Port, Ruleset, Table, Transaction, pod_number};
@@ -43,27 +44,24 @@ impl Ruleset {
         let (mut classes, mut kept, mut changed) =
             (BTreeSet::new(), Vec::new(), Vec::from_iter(old.iter().chain(new)));
         let grouped = || before.others.iter().flat_map(|group| group.iter());
-        for pod in staying().chain(grouped()).filter(|pod| pod.is_selectable() && is_local(pod)) {
-            let is_changed = changes_class(pod);
-            if is_changed
-                || pod.addresses.first().is_none_or(|address| classes.insert(class(*address)))
+        for pod in staying().chain(grouped()).filter(|pod| pod.is_selectable()) {
+            let (is_changed, class) =
+                (changes_class(pod), pod.addresses.first().copied().map(class));
+            if (is_changed || class.is_none_or(|class| !classes.contains(&class))) && is_local(pod)
             {
                 kept.push(pod.clone());
+                classes.extend(class.filter(|_| !is_changed));
                 changed.extend(is_changed.then_some(pod));
             }
         }
         // An element that two Pods share belongs to neither.
         let mut holders: BTreeMap<Key, usize> =
             changed.into_iter().flat_map(|pod| keys(pod)).map(|key| (key, 0)).collect();
-        let is_any = !holders.is_empty();
-        for cluster in [before, after].into_iter().filter(|_| is_any) {
-            holders.values_mut().for_each(|count| *count = 0);
-            for key in cluster.all_pods().flat_map(keys) {
-                holders.entry(key).and_modify(|count| *count += 1);
-            }
-            if holders.values().any(|count| *count > 1) {
-                return None;
-            }
+        if !holders.is_empty() {
+            count(&mut holders, staying().chain(grouped()));
+        }
+        if [old, new].iter().any(|own| count(&mut holders.clone(), own.iter()) > 1) {
+            return None;
         }
         Some([(before, old), (after, new)].map(|(cluster, own)| Cluster {
             pods: [&kept, own].concat(),
@@ -74,6 +72,17 @@ impl Ruleset {
             baseline: cluster.baseline.clone(),
         }))
     }
+}
+
+/// Adds the Pods to the numbers of holders of these keys, and returns the highest number.
+fn count<'a>(
+    holders: &mut BTreeMap<Key, usize>,
+    pods: impl Iterator<Item = &'a Arc<Pod>>,
+) -> usize {
+    for key in pods.flat_map(|pod| keys(pod)) {
+        holders.get_mut(&key).into_iter().for_each(|count| *count += 1);
+    }
+    holders.values().copied().max().unwrap_or(0)
 }
 
 /// Returns what identifies a Pod in the elements of sets.

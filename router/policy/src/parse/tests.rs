@@ -204,7 +204,10 @@ fn invalid_field_is_named_and_allows_nothing() {
             "ports[0].port: is a number in quotes, which means the name of a port: remove the quotes",
         ),
         ("ports: [{port: 80, protocol: ICMP}]", "ports[0].protocol: must be TCP, UDP or SCTP"),
-        ("ports: [{port: 80, protocol: tcp}]", "ports[0].protocol: must be TCP, UDP or SCTP"),
+        (
+            "ports: [{port: 80, protocol: tcp}]",
+            "ports[0].protocol: must be TCP, UDP or SCTP; did you mean TCP?",
+        ),
         ("ports: {}", "ports: must be a list"),
         ("ports: [80]", "ports[0]: must be an object"),
         ("from: [{}]", "from[0]: must have podSelector, namespaceSelector or ipBlock"),
@@ -220,7 +223,7 @@ fn invalid_field_is_named_and_allows_nothing() {
         ("from: [{ipBlock: {}}]", "from[0].ipBlock.cidr: is missing"),
         (
             "from: [{ipBlock: {cidr: 10.0.0.0}}]",
-            "from[0].ipBlock.cidr: must be a network such as 10.0.0.0/8 or 2001:db8::/32",
+            "from[0].ipBlock.cidr: must be a network such as 10.0.0.0/8 or 2001:db8::/32; did you mean 10.0.0.0/32?",
         ),
         (
             "from: [{ipBlock: {cidr: 10.0.0.0/8, except: [11.0.0.0/16]}}]",
@@ -278,7 +281,10 @@ fn policy_with_invalid_selector_or_types_isolates_its_namespace() {
             "podSelector: {matchLabel: {a: b}}",
             "spec.podSelector.matchLabel: is not a known field; did you mean matchLabels?",
         ),
-        ("policyTypes: [Ingres]", "spec.policyTypes[0]: must be Ingress or Egress"),
+        (
+            "policyTypes: [Ingres]",
+            "spec.policyTypes[0]: must be Ingress or Egress; did you mean Ingress?",
+        ),
         ("policyTypes: Ingress", "spec.policyTypes: must be a list"),
     ];
     for (field, fault) in cases {
