@@ -75,7 +75,7 @@ impl Mesh {
         self.paths.change(peer, |paths| paths.handle_report(sent, missing));
     }
 
-    /// Handles the traffic since the last call. Call this every [`TRAFFIC_INTERVAL`]. For each peer, `sent` contains the
+    /// Handles the traffic since the last call. Call this every [`super::TRAFFIC_INTERVAL`]. For each peer, `sent` contains the
     /// number of packets sent so far, without probes and replies, and whether there were long ones since the last call.
     /// `kernel` is the number of packets that the kernel paths have sent since then, without probes.
     pub(crate) fn handle_traffic(
