@@ -62,7 +62,7 @@ pub struct Config {
     ///
     /// All nodes need the same secret. `weft secret new` creates one. Only root should be able to
     /// read the file. Alternatively, the environment variable WEFT_SECRET contains the secret itself.
-    #[arg(long, value_name = "FILE", value_parser = value::path)]
+    #[arg(long, value_name = "FILE", value_parser = value::secret_path)]
     pub secret_file: Option<PathBuf>,
 
     /// Join token from `weft token new` on a member, instead of a secret

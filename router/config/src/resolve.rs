@@ -379,7 +379,7 @@ impl<'a> Resolver<'a> {
             }
             (None, Some(given)) => {
                 // The check of all settings reports an invalid path.
-                value::path(&given.text).ok()?;
+                value::secret_path(&given.text).ok()?;
                 let secrets = read_secrets(Path::new(&given.text)).map(|(secrets, warning)| {
                     self.warnings.extend(warning);
                     secrets
@@ -414,9 +414,7 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> String {
 /// # Errors
 /// The reason, without the name of the file.
 pub fn read_secrets(path: &Path) -> Result<(Secrets, Option<String>), String> {
-    if weft_api::redact::redact(&path.to_string_lossy()) != path.to_string_lossy() {
-        return Err("this is a secret, not a path: save it in a file, and name that".to_owned());
-    }
+    value::secret_path(&path.to_string_lossy())?;
     let text = read_text(std::fs::File::open(path), MAX_SECRET_FILE)
         .map_err(|error| format!("the secret cannot be read: {error}"))?;
     let mode = path.metadata().map_or(0, |it| it.permissions().mode() & 0o7777);

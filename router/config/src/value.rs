@@ -215,11 +215,16 @@ pub(super) fn path(text: &str) -> Result<PathBuf, String> {
             Err("must not begin with ~, which only a shell replaces: write the whole path"
                 .to_owned())
         }
-        _ if redact(text) != text => {
-            Err("this is a secret, not a path: save it in a file, and name that".to_owned())
-        }
         path => path.map_err(|error| error.to_string()),
     }
+}
+
+/// Parses the path of the secret's file, in whose place people paste the secret.
+pub(super) fn secret_path(text: &str) -> Result<PathBuf, String> {
+    if !text.contains('/') && redact(text) != text {
+        return Err("this is a secret, not a path: save it in a file, and name that".to_owned());
+    }
+    path(text)
 }
 
 /// Parses the path of a socket, which must fit into the kernel's socket address.
