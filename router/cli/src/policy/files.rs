@@ -124,19 +124,19 @@ pub(super) fn read(
     Ok(remarks)
 }
 
-/// Returns whether a text has a line that only a policy or a Namespace would have.
+/// Returns whether a text has words that only a policy or a Namespace would have. Its syntax may be broken.
 fn looks_like_policy(text: &str) -> bool {
-    let fields = text.lines().filter_map(|line| line.split_once(':'));
-    let mut fields = fields.map(|(key, value)| {
-        [key, value].map(|it| it.trim_matches([' ', '\t', '"', '\'', ',', '-']))
-    });
-    let is_compact = text.contains(r#""kind":"NetworkPolicy""#);
-    is_compact
-        || fields.any(|[key, value]| match key {
-            "kind" => ["NetworkPolicy", "Namespace"].contains(&value),
-            "apiVersion" => value == "networking.k8s.io/v1" && text.contains("podSelector"),
-            _ => false,
-        })
+    let lines = || text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let words = || {
+        let all = lines().flat_map(|line| line.split(|it: char| !it.is_alphanumeric()));
+        all.filter(|word| !word.is_empty())
+    };
+    let is_kind =
+        |word: &str| ["NetworkPolicy", "Namespace"].contains(&word.trim_end_matches("List"));
+    words().zip(words().skip(1)).any(|(key, value)| key == "kind" && is_kind(value))
+        || ["networking.k8s.io/v1", "podSelector"]
+            .iter()
+            .all(|part| lines().any(|line| line.contains(part)))
 }
 
 /// Returns the files in order, each with whether it was named. Hidden directories, such as `.git`, are left out.

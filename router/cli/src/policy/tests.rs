@@ -152,6 +152,25 @@ fn directory_is_read_recursively_and_only_harmless_files_are_skipped() {
 }
 
 #[test]
+fn broken_policy_in_a_directory_is_a_problem_in_every_style() {
+    let root = tempfile::tempdir().unwrap();
+    std::fs::write(root.path().join("pod.yaml"), POD).unwrap();
+    for (text, is_problem) in [
+        ("{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, spec: {", true),
+        ("kind: NetworkPolicy # for web\nspec: {", true),
+        (r#"{"apiVersion": "v1", "kind": "Namespace", "metadata": {"#, true),
+        ("kind: NetworkPolicyList\nitems: [", true),
+        ("{apiVersion: networking.k8s.io/v1, knid: NetworkPolicy, spec: {podSelector: {}}}", true),
+        ("# kind: NetworkPolicy\nreplicas: 2", false),
+        ("networkPolicy: {podSelector: {}}", false),
+    ] {
+        std::fs::write(root.path().join("other.yaml"), text).unwrap();
+        let (_, remarks) = read(&[root.path().to_str().unwrap().to_owned()]).unwrap();
+        assert_eq!(!remarks.problems.is_empty(), is_problem, "{text}: {remarks:?}");
+    }
+}
+
+#[test]
 fn unknown_port_name_causes_a_warning() {
     let port = "spec: {containers: [{ports: [{name: http, containerPort: 80}]}]}";
     let (cluster, _) = read_texts(&[&POD.replace("status:", &format!("{port}, status:"))]);
