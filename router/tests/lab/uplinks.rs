@@ -45,7 +45,7 @@ impl Lab {
         self.on_router(site, &format!(
             "ip address flush dev lan; ip link add home up type bridge; ip address add {lan}.1/24 dev home; ip link set lan master home
             ip link add second up master home type veth peer name eth0 netns {namespace}
-            sysctl -qw net.bridge.bridge-nf-call-iptables=0 || true"));
+            sysctl --ignore -qw net.bridge.bridge-nf-call-iptables=0"));
         self.shell(host, &format!("ip address add {lan}.3/24 dev eth0; ip link set eth0 up; ip route add default via {lan}.1"));
     }
 

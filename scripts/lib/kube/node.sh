@@ -68,7 +68,7 @@ kube_node_up() {
         mount --bind "$1/lib" /var/lib
         mount --bind "$1/log" /var/log
         # crun refuses a host with both versions of cgroups.
-        umount /sys/fs/cgroup/unified 2>/dev/null || true
+        if mountpoint -q /sys/fs/cgroup/unified; then umount /sys/fs/cgroup/unified; fi
         mount --make-rshared /
         : >"$1/mounted"
         exec sleep infinity' sh "$dir"
