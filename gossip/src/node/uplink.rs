@@ -1,4 +1,4 @@
-//! What nodes announce about their place on the underlay.
+//! The records in which nodes announce their place on the underlay.
 
 use std::net::SocketAddr;
 

@@ -72,7 +72,7 @@ pub struct ChangeReply {
     /// If there are any, nothing has changed yet: the caller must sign and publish these statements, which are in hex.
     #[serde(default)]
     pub statements: Vec<String>,
-    /// What may not be as the caller meant it, such as a policy that selects no Pod.
+    /// Signs of a mistake, such as a policy that selects no Pod.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }

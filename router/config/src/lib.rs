@@ -160,7 +160,7 @@ pub struct Config {
 
     /// Save bytes: on, off, or the interfaces on which they cost money, such as wwan0
     ///
-    /// A metered node keeps only two neighbours, connects to others when Pods talk, and relays for nobody.
+    /// A metered node keeps only two neighbours, connects to others when Pods talk, and is not used as a relay.
     #[arg(long, value_name = "on|off|NAME,..", default_value = "off", value_parser = value::metered)]
     pub metered: weft_path::Metered,
 

@@ -15,9 +15,9 @@ pub struct Difference<'a> {
     pub to: Vec<&'a Pod>,
     /// The address family, if the change differs between the two.
     pub family: Option<Family>,
-    /// What is allowed only afterwards.
+    /// The traffic that is allowed only after the change.
     pub opened: Ports,
-    /// What is allowed only before.
+    /// The traffic that is allowed only before the change.
     pub closed: Ports,
 }
 

@@ -25,7 +25,7 @@ const MAX_ENTRIES: usize = 100_000;
 /// The maximum number of problems, and of notes, that are shown.
 const MAX_SHOWN: usize = 50;
 
-/// What a command has to say about its files.
+/// The problems and notes that a command has found in its files.
 #[derive(Debug, Default)]
 pub(super) struct Remarks {
     pub(super) problems: Vec<String>,

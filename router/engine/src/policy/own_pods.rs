@@ -63,10 +63,10 @@ impl OwnPods {
             self.ports.extend(new_port);
             self.pods.extend(after.map(|own| (key, own)));
         }
-        // A Pod that has ended may leave room for one that had none.
         if self.unpublished.is_empty() {
             self.unpublished.extend(node.change_pods(news, now));
         } else {
+            // A Pod that has ended may leave room in the records for one that had none.
             let all = self
                 .pods
                 .iter()

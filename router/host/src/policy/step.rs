@@ -28,7 +28,7 @@ pub(super) struct Step {
     pub(super) moved: BTreeSet<IpAddr>,
 }
 
-/// What the rules depend on besides the state.
+/// The inputs of the rules besides the state.
 pub(super) struct Rules<'a> {
     pub(super) options: &'a Options,
     /// Whether the kernel can log dropped packets, and reset TCP connections.

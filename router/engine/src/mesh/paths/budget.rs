@@ -1,4 +1,4 @@
-//! What all paths of this node share: the signs that its host or its uplink is overloaded, and one budget for quick probes.
+//! The state that all paths of this node share: the signs that its host or its uplink is overloaded, and one budget for quick probes.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! How often idle paths are probed, and how the death of an idle node becomes known all the same.
+//! The intervals of probes on idle paths, and the watcher that notices the death of an idle node.
 //!
 //! Most paths are probed only to keep NATs and firewalls open. But each node has one *watcher* among its neighbours, which probes it
 //! quickly. When that one reports a failure, the other neighbours check their own paths.
@@ -68,7 +68,7 @@ pub(super) fn shares(watched: usize, node: &Node) -> u32 {
     u32::try_from(watched.div_ceil(budgets)).unwrap_or(u32::MAX)
 }
 
-/// What the other neighbours of a peer report about it.
+/// The reports about a peer from its other neighbours.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Witnesses {
     /// The numbers of those that have a direct path, and of those whose link has none.

@@ -104,7 +104,7 @@ impl PathEnd {
     }
 }
 
-/// How much this end sends on a path, or would if it worked.
+/// The amount that this end sends on a path, or would send if the path worked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Load {
     Idle,
