@@ -156,6 +156,8 @@ run_tests() {
         # The reasons are repeated here, because the end of a long log is often all that is kept.
         grep -h -A 8 "^thread .* panicked at" "$logs"/* | cut -c 1-300 >&2 || say "no test has panicked" >&2
         awk '/^test .* \.\.\. FAILED$/ { print "failed: " $2 }' "$logs"/* | sort -u >&2
+        df --block-size=1M --output=avail,target "$logs" /run "$WEFT_REPO" | sort -u |
+            awk '$1 ~ /^[0-9]+$/ && $1 < 200 { print $2 " has only " $1 " MiB left, which makes tests fail" }' >&2
         # A test program that cannot be built, crashes or runs out of time prints no result.
         ((TESTS_FAILED > 0)) || TESTS_FAILED=1
     fi

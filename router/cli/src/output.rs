@@ -45,11 +45,13 @@ pub(super) fn eprint_lines(lines: &str) {
 }
 
 /// The destination of the log: stderr. Each write must be a whole event, so that no secret is split.
+///
+/// An event that cannot be written is lost. The subscriber would report the error to stderr, and panic.
 pub(super) struct Log;
 
 impl Write for Log {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
-        io::stderr().write_all(redact(&String::from_utf8_lossy(event)).as_bytes())?;
+        let _ = io::stderr().write_all(redact(&String::from_utf8_lossy(event)).as_bytes());
         Ok(event.len())
     }
 

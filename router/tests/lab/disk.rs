@@ -71,3 +71,22 @@ fn full_disk_rejects_new_pods_and_keeps_existing_ones() {
     assert_eq!(known_containers(&lab), after);
     lab.await_ping(1, "new", &a);
 }
+
+#[test]
+fn daemon_works_while_its_log_cannot_be_written() {
+    let lab = Lab::up("fulllog", 1);
+    let disk = SmallDisk::mount(&lab.host_dir(1).join("logs"));
+    std::os::unix::fs::symlink(disk.0.join("log"), lab.host_dir(1).join("log")).expect("a link");
+    lab.launch(1, &["--ipalloc-init", "founder"]);
+    let a = lab.pod(1, "a");
+    // Appending leaves no room in the log's last block either.
+    let mut log = fs::File::options().append(true).open(disk.0.join("log")).expect("the log");
+    let full = std::io::Write::write_all(&mut log, &vec![b'\n'; 1 << 20]).expect_err("it is small");
+    assert_eq!(full.kind(), std::io::ErrorKind::StorageFull);
+
+    lab.pod(1, "b");
+    lab.await_ping(1, "b", &a);
+    log.set_len(0).expect("the log is emptied");
+    lab.pod(1, "c");
+    assert!(lab.log_end(1, 20).contains("pod=\"c\""), "{}", lab.log_end(1, 20));
+}
