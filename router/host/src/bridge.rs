@@ -5,9 +5,12 @@ use tracing::info;
 use weft_names::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::tap::Tap;
 
-use crate::interface::{Interface, Role, is_bridge};
+use crate::interface::{Interface, Role, is_bridge, subject};
 use crate::repairs::Repairs;
-use crate::{HostError, is_own_port, link, mac_of, mtu_of, name_of, ports_of};
+use crate::{HostError, controller_of, is_own_port, link, mac_of, mtu_of, name_of, ports_of};
+
+/// The number of ports that a bridge of Linux can have.
+const MAX_PORTS: usize = 1023;
 
 /// The bridge of this node. It stays when the daemon ends while Pods are attached, so that their traffic on this host
 /// continues.
@@ -102,16 +105,24 @@ impl Bridge {
         Ok(())
     }
 
-    /// Makes the TAP for test packets a port. The bridge learns their MAC address, and sends it nothing else.
+    /// Makes the TAP for test packets a port, unless the bridge is full. Returns whether it is one. The bridge learns their
+    /// MAC address, and sends it nothing else.
     pub(crate) async fn ensure_test_port(
         &self,
         tap: &Tap,
         repairs: &mut Repairs,
-    ) -> Result<(), HostError> {
+    ) -> Result<bool, HostError> {
+        let found = link(&self.handle, CHECK_PORT).await?;
+        if found.as_ref().and_then(controller_of) != Some(self.index)
+            && ports_of(&self.handle, self.index).await?.len() >= MAX_PORTS
+        {
+            repairs.forget(&subject(CHECK_PORT));
+            return Ok(false);
+        }
         let role = Role::port(self.index, true, false);
         let wanted = Interface { name: CHECK_PORT, role, mtu: Some(self.mtu) };
         let create = async { Ok(Tap::create_again(std::slice::from_ref(tap))?) };
-        wanted.ensure(&self.handle, repairs, create).await.map(drop)
+        wanted.ensure(&self.handle, repairs, create).await.map(|_| true)
     }
 
     /// Deletes the bridge if no Pod is connected to it. Returns whether it did.

@@ -3,7 +3,11 @@
 //! A round is the same at the first start, after a restart, for a new order and after damage: it compares, and changes what
 //! differs. To stay cheap, it looks only at the parts that orders and notifications have put in doubt.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use ipnet::IpNet;
+use tracing::warn;
 use weft_api::problem::Code;
 use weft_effects::host::{DisconnectedPort, HostEvent, HostProblems, HostState, PodPorts};
 use weft_effects::kernel_paths::KernelState;
@@ -44,6 +48,8 @@ pub struct DesiredHost {
     tap: Vec<Tap>,
     /// The port for test packets.
     test_port: Tap,
+    /// Whether that port has left its place at the bridge to a Pod.
+    is_full: Arc<AtomicBool>,
     ranges: Vec<IpNet>,
     /// `None` before the first order: the addresses of an earlier daemon stay until then.
     host: Option<HostState>,
@@ -79,6 +85,7 @@ impl DesiredHost {
             bridge,
             tap,
             test_port,
+            is_full: Arc::default(),
             ranges,
             host: None,
             host_token: None,
@@ -94,6 +101,11 @@ impl DesiredHost {
         };
         desired.reconcile_devices().await?;
         Ok(desired)
+    }
+
+    /// Returns a flag that is set while the bridge has no room for the port of the test packets.
+    pub fn is_full(&self) -> Arc<AtomicBool> {
+        self.is_full.clone()
     }
 
     pub(crate) fn ranges(&self) -> &[IpNet] {
@@ -123,6 +135,7 @@ impl DesiredHost {
     pub(crate) fn notice(&mut self, change: Change) {
         match change {
             Change::Interface { name, index } => {
+                self.is_in_doubt |= self.is_full.load(Ordering::Relaxed);
                 // After a rename, only the index tells which interface it was.
                 let former =
                     self.repairs.subject_at(index).and_then(|it| it.strip_prefix(&subject("")));
@@ -212,7 +225,11 @@ impl DesiredHost {
             self.kernel_paths.iter_mut().for_each(KernelPaths::retry_now);
         }
         self.bridge.ensure_tap(&self.tap, &mut self.repairs).await?;
-        self.bridge.ensure_test_port(&self.test_port, &mut self.repairs).await
+        let is_full = !self.bridge.ensure_test_port(&self.test_port, &mut self.repairs).await?;
+        if !self.is_full.swap(is_full, Ordering::Relaxed) && is_full {
+            warn!("the bridge is full, so weft sends no test packets until a Pod is removed");
+        }
+        Ok(())
     }
 
     async fn reconcile_host(&mut self, tables: &OptionalTables) -> Result<(), HostError> {

@@ -226,6 +226,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
     };
     let test_port = TestPort {
         tap,
+        is_full: desired.is_full(),
         data_plane: weft_path::data_plane_mac(&identity.name()),
         bridge: bridge.mac(),
         has_dns: config.served_domain().is_some(),

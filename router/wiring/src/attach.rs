@@ -14,7 +14,7 @@ use netlink_packet_route::link::{
 use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteMetric, RouteScope};
 use nix::errno::Errno;
 use rtnetlink::{LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
-use weft_names::{Mac, host_ifname};
+use weft_names::{CHECK_PORT, Mac, host_ifname};
 
 use super::detach;
 use super::namespace::Namespace;
@@ -179,7 +179,12 @@ async fn create(
         .mtu(plan.mtu)
         .controller(bridge)
         .build();
-    match host.handle.link().add(pair).execute().await {
+    let mut added = host.handle.link().add(pair.clone()).execute().await;
+    if added.as_ref().is_err_and(|error| errno(error) == Some(Errno::EXFULL)) {
+        free_test_port(host, bridge).await?;
+        added = host.handle.link().add(pair).execute().await;
+    }
+    match added {
         Ok(()) => Ok(()),
         // One of the two names already exists.
         Err(error) if errno(&error) == Some(Errno::EEXIST) => {
@@ -196,6 +201,17 @@ async fn create(
             Err(refused(format!("create interface \"{}\" in the Pod", plan.ifname), error))
         }
     }
+}
+
+/// Takes the daemon's port for test packets off a full bridge, because a Pod matters more. The daemon puts it back when
+/// there is room.
+async fn free_test_port(host: &Netlink, bridge: u32) -> Result<(), WireError> {
+    let Some(port) = host.link(CHECK_PORT).await?.filter(|it| it.master == Some(bridge)) else {
+        return Ok(());
+    };
+    let message = LinkUnspec::new_with_index(port.index).nocontroller().build();
+    let freed = host.handle.link().set(message).execute().await;
+    freed.map_err(|error| refused(format!("take \"{CHECK_PORT}\" off the full bridge"), error))
 }
 
 /// Configures the veth's host end as a bridge port that knows only the Pod's MAC address.

@@ -49,7 +49,7 @@ pub enum WireError {
     },
     /// The bridge has as many ports as Linux allows. Nothing was changed.
     #[error(
-        "bridge \"{bridge}\" has all of its 1,023 ports, so a node has room for 1,021 Pods, or a few less with \
+        "bridge \"{bridge}\" has all of its 1,023 ports, so a node has room for 1,022 Pods, or a few less with \
          trusted-subnets: remove a Pod, or use another node"
     )]
     BridgeFull {

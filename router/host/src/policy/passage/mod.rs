@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use ipnet::IpNet;
@@ -40,6 +42,8 @@ const QUEUE: usize = 1000;
 pub struct TestPort {
     /// The port. The reconciler keeps it at the bridge.
     pub tap: Tap,
+    /// Whether the bridge has no room for the port.
+    pub is_full: Arc<AtomicBool>,
     /// The MAC address at which the data plane reflects packets.
     pub data_plane: Mac,
     /// The bridge's MAC address.
@@ -96,7 +100,9 @@ impl Passage {
     pub(super) fn check(&mut self, state: Option<&PolicyState>, masquerades: bool) -> Vec<Problem> {
         let is_blocked = self.tests.iter().any(|((way, _), it)| *way == Way::Pods && it.misses > 1);
         let has_changed = self.firewall.open(&mut self.netlink, is_blocked);
-        if let Some(state) = state {
+        if self.port.is_full.load(Ordering::Relaxed) {
+            self.tests.clear();
+        } else if let Some(state) = state {
             let mut before = std::mem::take(&mut self.tests);
             for range in self.ranges.clone() {
                 let has_gateway = gateway(state, range).is_some();
