@@ -6,6 +6,7 @@ use serde_json::json;
 
 use crate::cni::{Sandbox, network};
 use crate::harness::{Lab, Outcome, PATIENCE, binaries, eventually};
+use crate::waits::await_text;
 
 const PODS: &str = "
 {apiVersion: v1, kind: Pod, metadata: {name: web, labels: {app: web}}}
@@ -213,6 +214,14 @@ fn data_directory_may_have_other_files_and_a_lost_cache() {
     assert_says(&lab.run(1, &[]), 1, "written by a newer Weft");
 }
 
+/// Prints the time that a refusal takes, which `--nocapture` shows.
+fn timed<T>(cause: &str, refuse: impl FnOnce() -> T) -> T {
+    let started = std::time::Instant::now();
+    let result = refuse();
+    println!("{:.2} s: {cause}", started.elapsed().as_secs_f64());
+    result
+}
+
 #[test]
 fn input_beyond_a_limit_is_refused_with_little_memory() {
     let lab = Lab::single("limits", &[]);
@@ -266,7 +275,7 @@ fn input_beyond_a_limit_is_refused_with_little_memory() {
             weft.display()
         );
         assert_says(
-            &lab.exec(1, &["sh", "-c", &script]),
+            &timed(cause, || lab.exec(1, &["sh", "-c", &script])),
             if command.starts_with("policy") { 1 } else { 2 },
             cause,
         );
@@ -274,6 +283,12 @@ fn input_beyond_a_limit_is_refused_with_little_memory() {
     let socket = lab.host_dir(1).join("weft.sock").display().to_string();
     for (route, body, cause) in [
         ("objects", format!(r#"{{"objects": [{}null]}}"#, repeated(70_000, item)), "4096 objects"),
+        ("objects", format!(r#"{{"objects": [{}0]}}"#, "0,".repeat(8_380_000)), "4096 objects"),
+        (
+            "objects",
+            format!(r#"{{"objects": [[{}0]]}}"#, r#"{"a":0},"#.repeat(2_000_000)),
+            "150000 values",
+        ),
         ("objects", " ".repeat(17 << 20), "16 MiB"),
         ("attachments", " ".repeat(3 << 20), "2 MiB"),
     ] {
@@ -290,9 +305,18 @@ fn input_beyond_a_limit_is_refused_with_little_memory() {
             &body,
             &url,
         ];
-        let answer = lab.exec(1, &curl).stdout;
+        let answer = timed(cause, || lab.exec(1, &curl).stdout);
         assert!(answer.contains(cause), "{answer}");
     }
+    let status = std::fs::read_to_string(format!(
+        "/proc/{}/status",
+        lab.daemon(1).running().expect("the daemon runs")
+    ));
+    let status = status.expect("the daemon runs");
+    let peak = status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1);
+    let peak: u64 = peak.and_then(|kib| kib.parse().ok()).expect("a number");
+    println!("the daemon's memory: {peak} KiB at most");
+    assert!(peak < 160 << 10, "{peak} KiB");
 }
 
 #[test]
@@ -304,13 +328,21 @@ fn full_bridge_is_named_with_its_limit() {
         "sysctl -qw net.ipv6.conf.default.disable_ipv6=1; one='numtxqueues 1 numrxqueues 1'
          for i in $(seq 510); do echo link add f${i}a master weft $one type veth peer name f${i}b $one; echo link set f${i}b master weft; done | ip -batch -",
     );
+    let first = lab.pod(1, "first");
     let [last, over] = ["last", "over"].map(|name| Sandbox::new(&lab, name));
     last.add(&lab, &network());
     let before = lab.ps(1);
     assert!(
-        over.call(&lab, 1, "ADD", &network()).failed(5).contains("a node has room for 1,021 Pods")
+        over.call(&lab, 1, "ADD", &network()).failed(5).contains("a node has room for 1,022 Pods")
     );
     assert_eq!(lab.ps(1), before);
+    lab.ok(["kill", "1"]);
+    lab.launch(1, &[]);
+    await_text("the bridge is full", || lab.log_end(1, 20));
     last.call(&lab, 1, "DEL", &network()).ok();
-    over.add(&lab, &network());
+    await_text("master weft", || lab.shell(1, "ip link show weft-check"));
+    lab.pod(1, "again");
+    lab.await_ping(1, "again", &first);
+    let status = lab.status(1).expect("the daemon answers");
+    assert!(status["ready"] == true && status["problems"] == serde_json::json!([]), "{status}");
 }

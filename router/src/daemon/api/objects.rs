@@ -8,6 +8,7 @@ use axum::body::Bytes;
 use axum::extract::rejection::BytesRejection;
 use axum::extract::{Json, State};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use weft_api::policy::{ChangeReply, ConnectionChange, DeleteRequest, PodSample, Preview};
@@ -36,6 +37,12 @@ struct RawRequest<'a> {
     can_sign: bool,
 }
 
+/// The number of objects in a request. A list of them takes no memory.
+#[derive(Deserialize)]
+struct Count {
+    objects: Vec<IgnoredAny>,
+}
+
 /// A valid request.
 struct Request {
     /// The objects as they are stored.
@@ -47,17 +54,18 @@ struct Request {
 impl Request {
     fn parse(body: Result<Bytes, BytesRejection>) -> Result<Self, ApiError> {
         let body = body.map_err(|error| unreadable(error.into()))?;
-        let RawRequest { objects, can_sign } = serde_json::from_slice(&body)
-            .map_err(|error| invalid(format!("invalid request: {error}")))?;
+        let malformed = |error| invalid(format!("invalid request: {error}"));
         let too_many = || {
             invalid(format!(
                 "a node can apply {MAX_OBJECTS} objects, with {} MiB as JSON; nothing was written",
                 MAX_OBJECT_BYTES >> 20
             ))
         };
+        let Count { objects } = serde_json::from_slice(&body).map_err(malformed)?;
         if objects.len() > MAX_OBJECTS.into() {
             return Err(too_many());
         }
+        let RawRequest { objects, can_sign } = serde_json::from_slice(&body).map_err(malformed)?;
         let mut request = Self { bodies: Vec::new(), objects: Vec::new(), can_sign };
         let (mut seen, mut bytes) = (BTreeSet::new(), 0);
         for raw in objects {
