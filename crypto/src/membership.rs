@@ -7,7 +7,9 @@
 use std::fmt;
 
 use crate::identity::{BadSignature, Identity, PeerName, Signature};
-use crate::rights::{Rights, decode_namespaces, encode_namespaces};
+use crate::rights::{
+    Rights, decode_namespaces, decode_networks, encode_namespaces, encode_networks,
+};
 
 /// The context of the authority's signature below a permit.
 const PERMIT_CONTEXT: &[u8] = b"weft permit v1";
@@ -30,8 +32,11 @@ const NO_OUTSIDE_SOURCES: u8 = 8;
 /// The flag in an encoded permit that ends with namespaces.
 const HAS_NAMESPACES: u8 = 16;
 
+/// The flag in an encoded permit that has networks after them.
+const HAS_NETWORKS: u8 = 32;
+
 /// All flags.
-const FLAGS: u8 = 31;
+const FLAGS: u8 = 63;
 
 /// The public key of a mesh's authority. It identifies the mesh.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -102,13 +107,14 @@ pub struct Terms {
 
 impl Terms {
     fn encode(&self) -> Vec<u8> {
-        let Rights { policies, outside_sources, namespaces, nickname } = &self.rights;
+        let Rights { policies, outside_sources, namespaces, networks, nickname } = &self.rights;
         let flags = [
             (*policies, MAY_WRITE_POLICIES),
             (self.sponsor.is_some(), HAS_SPONSOR),
             (self.needs_proof, NEEDS_PROOF),
             (!outside_sources, NO_OUTSIDE_SOURCES),
             (namespaces.is_some(), HAS_NAMESPACES),
+            (!networks.is_empty(), HAS_NETWORKS),
         ];
         let mut bytes = self.key.as_bytes().to_vec();
         bytes.push(flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).sum());
@@ -120,6 +126,9 @@ impl Terms {
         bytes.extend_from_slice(nickname.as_bytes());
         if let Some(namespaces) = namespaces {
             encode_namespaces(namespaces, &mut bytes);
+        }
+        if !networks.is_empty() {
+            encode_networks(networks, &mut bytes);
         }
         bytes
     }
@@ -142,7 +151,12 @@ impl Terms {
             0 => (None, bytes),
             _ => decode_namespaces(bytes).map(|(namespaces, rest)| (Some(namespaces), rest))?,
         };
+        let (networks, rest) = match flags & HAS_NETWORKS {
+            0 => (Default::default(), rest),
+            _ => decode_networks(rest)?,
+        };
         let rights = Rights {
+            networks,
             policies: flags & MAY_WRITE_POLICIES != 0,
             outside_sources: flags & NO_OUTSIDE_SOURCES == 0,
             namespaces,
@@ -151,7 +165,7 @@ impl Terms {
         let needs_proof = flags & NEEDS_PROOF != 0;
         let terms = Self { key: PeerName::from_bytes(*key), rights, sponsor, needs_proof };
         // Unknown flags would be lost, and the signature would not match any more.
-        (flags & !FLAGS == 0).then_some((terms, rest))
+        (flags & !FLAGS == 0 && terms.rights.has_room()).then_some((terms, rest))
     }
 }
 
@@ -286,7 +300,7 @@ impl Proof {
 impl Certificate {
     /// The maximum length of an encoded certificate, in bytes: the permit with its terms, and the admission.
     pub const MAX_LEN: usize =
-        96 + (33 + 40 + 1 + Rights::MAX_NICKNAME + 2 + Rights::MAX_NAMESPACES) + (64 + 72);
+        96 + (33 + 40 + 1 + Rights::MAX_NICKNAME + 2 + 1 + Rights::MAX_LISTS) + (64 + 72);
 
     /// Returns the permit that made the node a member. Check the certificate first.
     pub fn permit(&self) -> &Permit {

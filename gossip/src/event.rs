@@ -88,6 +88,8 @@ pub enum Event {
     HostsChanged,
     /// A node has announced other addresses on the underlay, or that it is metered or no longer is.
     UplinksChanged,
+    /// The result of [`crate::Node::networks`] may have changed.
+    NetworksChanged,
     /// The result of [`crate::Node::trust`] or [`crate::Node::is_member`] has changed.
     TrustChanged,
     /// This node uses a higher feature level. Close the links to peers that fail [`crate::Levels::check`].

@@ -52,9 +52,11 @@ impl Feature {
     pub const EXTENSIONS: Self = Self { level: Level(2), name: "extensions", release: "0.2.0" };
     /// Grants of a single address have room of their own in each ledger.
     pub const MOVES: Self = Self { level: Level(3), name: "moves", release: "0.3.0" };
+    /// Nodes follow announcements of networks, and exits. Certificates have networks.
+    pub const NETWORKS: Self = Self { level: Level(4), name: "networks", release: "0.3.0" };
 
     /// All features, by level.
-    pub const ALL: [Self; 3] = [Self::BASE, Self::EXTENSIONS, Self::MOVES];
+    pub const ALL: [Self; 4] = [Self::BASE, Self::EXTENSIONS, Self::MOVES, Self::NETWORKS];
 }
 
 /// The feature levels of a node.

@@ -57,6 +57,7 @@ pub use crate::{
     feature::{Feature, Level, LevelMismatch, Levels},
     groups::Groups,
     membership::{LinkState, LinkView, Member},
+    node::networks::{Announcement, Behind, Networks},
     node::{Concern, MembershipChange, MergePlan, Node, Plan, host_of},
     objects::types::{
         ObjectError, ObjectKey, ObjectView, ObjectWrite, PodChange, PodInfo, PodPort, Stamp,

@@ -87,6 +87,12 @@ pub(crate) const MAX_POD_ADDRESSES: usize = 16;
 /// Pod joins a few, and the Pods of a node mostly the same ones.
 pub const MAX_GROUPS: usize = 256;
 
+/// The maximum number of prefixes that one node announces. They fit into [`MAX_VALUE`].
+pub const MAX_PREFIXES: usize = 1024;
+
+/// The maximum number of its host's own networks that an exposed node announces.
+pub(crate) const MAX_EXPOSED_NETWORKS: usize = 16;
+
 /// The maximum difference, in milliseconds, by which a stamp may be ahead of this node's clock and still be accepted. A
 /// day covers a wrong time zone and most other errors.
 pub(crate) const MAX_SKEW: u64 = 24 * 60 * 60 * 1000;

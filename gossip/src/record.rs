@@ -61,6 +61,8 @@ impl Kind {
     pub const HOST: Self = Self(15);
     /// The addresses that the origin's host has on the underlay, and whether its uplink is metered.
     pub const UPLINK: Self = Self(16);
+    /// The networks outside the mesh to which the origin leads.
+    pub const NETWORKS: Self = Self(17);
 
     /// The lowest number of the permanent kinds that releases after the first one add.
     const FIRST_ADDED_PERMANENT: Self = Self(0x8000);
@@ -107,6 +109,7 @@ impl fmt::Debug for Kind {
             Self::LEVELS => f.write_str("feature levels"),
             Self::HOST => f.write_str("host addresses"),
             Self::UPLINK => f.write_str("uplink"),
+            Self::NETWORKS => f.write_str("networks"),
             Self(other) => write!(f, "kind {other}"),
         }
     }

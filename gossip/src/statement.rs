@@ -149,6 +149,9 @@ impl Statement {
     /// Returns the feature level that every member needs to read the statement.
     pub fn level(&self) -> Level {
         match self {
+            Self::Admit(_, it) if !it.permit().terms().rights.networks.is_empty() => {
+                Feature::NETWORKS.level
+            }
             Self::Admit(_, it) if it.permit().terms().rights.has_limits() => {
                 Feature::EXTENSIONS.level
             }

@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use weft_api::cni::check_keys;
+use weft_api::networks::parse_prefix;
 use weft_api::publish::PublishedPort;
 use weft_client::RESTART_TIMEOUT;
 
@@ -48,6 +49,8 @@ pub struct Config {
     pub ips: Vec<IpNet>,
     /// `subnet`: the parts of the mesh's ranges that this network takes its addresses from.
     pub subnets: Vec<IpNet>,
+    /// `allowedAddresses`: the prefixes outside the mesh that the Pod may use besides its addresses.
+    pub allowed_addresses: Vec<IpNet>,
     /// `args.cni.labels`: the Pod's labels.
     pub labels: BTreeMap<String, String>,
     /// `runtimeConfig.portMappings`: the ports of the host that lead to the Pod.
@@ -80,6 +83,8 @@ struct Raw {
     dns: Option<Value>,
     #[serde(default)]
     subnet: Value,
+    #[serde(default)]
+    allowed_addresses: Vec<String>,
     ipam: Option<Map<String, Value>>,
     #[serde(default)]
     runtime_config: RuntimeConfig,
@@ -265,6 +270,18 @@ impl Config {
             dns: raw.dns.filter(|dns| !dns.is_null()),
             ips: requested.iter().map(|ip| parse_ip(ip)).collect::<Result<_, _>>()?,
             subnets: parse_subnets(&raw.subnet)?,
+            allowed_addresses: raw
+                .allowed_addresses
+                .iter()
+                .map(|text| {
+                    parse_prefix(text).map_err(|why| {
+                        CniError::new(
+                            Code::CONFIG,
+                            format!("invalid allowedAddresses {text:?}: {why}"),
+                        )
+                    })
+                })
+                .collect::<Result<_, _>>()?,
             labels: parse_labels(raw.args.cni.labels, command)?,
             published: raw
                 .runtime_config

@@ -150,6 +150,7 @@ impl State {
         }
         let last = self.attachments.len() + 1;
         let attachment = Attachment {
+            allowed_addresses: Default::default(),
             container: request.container.clone(),
             ifname: request.ifname.clone(),
             namespace: request.namespace,

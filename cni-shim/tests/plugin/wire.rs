@@ -12,6 +12,7 @@ use crate::netns::{BridgeNetns, Netns};
 
 fn plan(pod: &Netns, last: u8) -> Plan {
     Plan {
+        reaches_networks: false,
         netns: pod.path(),
         ifname: "eth0".into(),
         host_ifname: weft_names::host_ifname(pod.name(), "eth0"),

@@ -22,6 +22,7 @@ pub(super) struct DecodedRecords {
     /// The addresses that each node claims for its host.
     pub(super) hosts: BTreeMap<PeerName, Vec<IpAddr>>,
     pub(super) uplinks: BTreeMap<PeerName, Uplink>,
+    pub(super) networks: BTreeMap<PeerName, crate::Networks>,
     /// Records with a valid signature but invalid content, with the reason.
     pub(super) quarantined: BTreeMap<(PeerName, Key), String>,
 }
@@ -119,6 +120,7 @@ impl Node {
             }
             Kind::HOST => self.apply_host(record)?,
             Kind::UPLINK => self.apply_uplink(record)?,
+            Kind::NETWORKS => self.apply_networks(record, now)?,
             Kind::DISPUTES => self.handle_votes(record, now)?,
             Kind::LEVELS => self.apply_levels(record, now)?,
             // This node's own records come from `ipam`, so there is nothing to apply.

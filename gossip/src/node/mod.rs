@@ -16,6 +16,7 @@ mod joins;
 mod levels;
 mod links;
 mod members;
+pub(crate) mod networks;
 mod objects;
 mod orders;
 mod own_records;
@@ -416,6 +417,7 @@ impl Node {
                 | Event::GroupsChanged
                 | Event::HostsChanged
                 | Event::UplinksChanged
+                | Event::NetworksChanged
                 | Event::ObjectsChanged
                 | Event::PodsChanged
         ) {

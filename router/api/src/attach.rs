@@ -91,6 +91,9 @@ pub struct AttachRequest {
     /// The ports of the host that lead to the Pod. They need [`Self::outbound`], for the replies.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub published: Vec<PublishedPort>,
+    /// The prefixes outside the mesh that the Pod may use besides its addresses. The mesh routes them to it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allowed_addresses: Vec<IpNet>,
     /// The labels and aliases of a container of Docker or Podman.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<Description>,
@@ -157,6 +160,9 @@ pub struct Attachment {
     /// The ports of the host that lead to the Pod.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub published: Vec<PublishedPort>,
+    /// The prefixes outside the mesh that the Pod may use besides its addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allowed_addresses: Vec<IpNet>,
     /// The reason that the interface was disconnected: its addresses were revoked. It can only be
     /// detached.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use weft_input::nearest;
 
 /// The keys that Weft reads.
-const OWN: [&str; 13] = [
+const OWN: [&str; 14] = [
     "socket",
     "mtu",
     "routes",
@@ -17,6 +17,7 @@ const OWN: [&str; 13] = [
     "retrySeconds",
     "dns",
     "subnet",
+    "allowedAddresses",
     "ipam",
     "runtimeConfig",
     "args",

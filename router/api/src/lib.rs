@@ -23,6 +23,7 @@ pub mod enforcement;
 pub mod error;
 pub mod hex;
 pub mod members;
+pub mod networks;
 pub mod nodes;
 pub mod path;
 pub mod peers;
@@ -52,6 +53,7 @@ mod tests {
     #[test]
     fn new_values_of_enums_are_read() {
         assert_eq!(unknown::<error::ErrorCode>(), error::ErrorCode::Internal);
+        assert_eq!(unknown::<networks::GatewayState>(), networks::GatewayState::Unknown);
         assert_eq!(unknown::<nodes::NodeState>(), nodes::NodeState::Unknown);
         assert_eq!(unknown::<policy::Outcome>(), policy::Outcome::Unknown);
         assert_eq!(unknown::<status::ConnectionState>(), status::ConnectionState::Unknown);

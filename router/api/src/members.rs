@@ -129,6 +129,9 @@ pub struct Member {
     /// Whether it may send packets from addresses outside the mesh.
     #[serde(default = "unlimited")]
     pub outside_sources: bool,
+    /// The prefixes within which it may announce networks in a locked mesh.
+    #[serde(default)]
+    pub networks: Vec<ipnet::IpNet>,
     /// Whether its certificate prescribes the nickname.
     #[serde(default)]
     pub fixed_nickname: bool,

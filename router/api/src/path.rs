@@ -68,6 +68,14 @@ pub const EXPOSE: &str = "/v1/expose";
 /// [`crate::attach::AttachReply`].
 pub const EXPOSE_OUTSIDE: &str = "/v1/expose/outside";
 
+/// `GET`: a list of [`crate::networks::NetworkRow`]. `POST` [`crate::networks::RoutesRequest`]: changes the networks to which
+/// this node is the gateway. Returns [`crate::networks::RoutesReply`].
+pub const NETWORKS: &str = "/v1/networks";
+
+/// `GET`: a list of [`crate::networks::ExitRow`]. `POST` [`crate::networks::ExitRequest`]. Returns
+/// [`crate::policy::ChangeReply`].
+pub const EXITS: &str = "/v1/exits";
+
 /// `GET`: a list of [`crate::dns::NamedAddress`]. `POST` [`crate::dns::NameRequest`]: gives a name to a Pod
 /// of this node, or removes it. Returns the changed [`crate::attach::Attachment`].
 pub const NAMES: &str = "/v1/names";

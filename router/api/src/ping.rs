@@ -44,4 +44,7 @@ pub struct PingedPod {
     pub name: String,
     /// Its address.
     pub address: std::net::IpAddr,
+    /// The announced network with that address, if it is outside the mesh.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<ipnet::IpNet>,
 }

@@ -83,6 +83,10 @@ codes! {
     OutsideBlocked = "outside-blocked",
     /// A route of the host overlaps the mesh's ranges.
     RouteConflict = "route-conflict",
+    /// An announced network, or an exit, cannot be reached.
+    NetworkDown = "network-down",
+    /// The announcement of a network is not allowed, or collides with another network.
+    NetworkIgnored = "network-ignored",
     /// Connection tracking is nearly full.
     ConntrackFull = "conntrack-full",
     /// The DNS server cannot listen.

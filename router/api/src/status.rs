@@ -21,6 +21,9 @@ pub struct Status {
     pub ipam: Ipam,
     /// NetworkPolicy.
     pub policy: Policy,
+    /// The networks outside the mesh, and the exits; absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub networks: Option<crate::networks::Summary>,
     /// The connection to the Kubernetes API; absent if this node does not use one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<Kubernetes>,

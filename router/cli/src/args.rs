@@ -4,6 +4,7 @@
 mod host;
 mod join;
 mod members;
+mod networks;
 mod pods;
 mod policy;
 
@@ -27,6 +28,8 @@ pub(super) use members::{
     LockArgs, MemberArgs, MemberCommand, RevokeArgs, SecretFileArgs, SetMemberArgs, TokenArgs,
     TokenCommand, TokenNewArgs,
 };
+pub(super) use networks::{AddRouteArgs, ExitCommand, NamedExitArgs, RouteCommand};
+use networks::{ExitArgs, RouteArgs};
 pub(super) use pods::{AttachArgs, DetachArgs, DnsArgs, DnsCommand, LabelArgs, NameArgs};
 pub(super) use policy::{
     DeletePolicyArgs, DropsArgs, ExplainArgs, FilesArgs, GetPolicyArgs, MatrixArgs, ObjectFormat,
@@ -75,13 +78,13 @@ pub(super) enum Command {
     /// command fails if one of them says FAIL.
     #[command(after_help = AFTER_CHECK_HELP)]
     Check(CheckArgs),
-    /// Measure the round-trip times to a node or Pod, and show the path that packets take
+    /// Measure the round-trip times to a node, a Pod or a host in an announced network, and show the path that packets take
     ///
     /// Prints the round-trip times of the control connection (averaged), of a packet through the
     /// tunnel, and for a Pod that of a ping from this host. Fails if there is no answer.
     #[command(after_help = AFTER_PING_HELP)]
     Ping(PingArgs),
-    /// Show each step of a packet between two Pods, and where it is stopped
+    /// Show each step of a packet between Pods or announced networks, and where it is stopped
     ///
     /// Asks the nodes at both ends about interfaces, policies, routes and dropped packets. Fails if
     /// the packet does not arrive.
@@ -170,11 +173,16 @@ pub(super) enum Command {
         #[arg(long)]
         keep_address: bool,
     },
+    /// Connect networks outside the mesh, such as the LAN of a site
+    Route(RouteArgs),
+    /// Let some Pods reach the Internet through certain nodes
+    Exit(ExitArgs),
     /// Print a configuration with which a routing daemon announces the Pods' addresses by BGP
     ///
     /// Hosts outside the mesh can then reach Pods through this host, which needs an address in the mesh
     /// (`weft expose`). Several hosts can announce the addresses; if one fails, the others take over.
-    #[command(after_help = AFTER_ROUTES_HELP)]
+    /// For the other direction, from Pods to a network, see `weft route`.
+    #[command(after_help = AFTER_ROUTES_HELP, visible_alias = "bgp")]
     Routes(RoutesArgs),
     /// Install the CNI plugins and their configuration for container runtimes
     ///

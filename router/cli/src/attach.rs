@@ -32,6 +32,7 @@ pub(super) fn attach(client: &Client, args: &AttachArgs) -> Result<(), Failure> 
         outbound: (!args.published.is_empty())
             .then(|| Outbound { masquerade: true, exempt: Vec::new() }),
         published: args.published.clone(),
+        allowed_addresses: args.allowed_addresses.clone(),
         ..AttachRequest::default()
     };
     let reply = block_on(reserve_and_connect(client, netns, &request))?;
@@ -113,8 +114,11 @@ async fn create_interface(
     reply: &AttachReply,
     repeated: bool,
 ) -> Result<(), WireError> {
-    let plan =
-        Plan { default_via: reply.attachment.gateways.clone(), ..Plan::from_reply(netns, reply)? };
+    let plan = Plan {
+        default_via: reply.attachment.gateways.clone(),
+        reaches_networks: true,
+        ..Plan::from_reply(netns, reply)?
+    };
     if repeated && weft_wiring::check(&plan).await.is_ok() {
         return Ok(());
     }

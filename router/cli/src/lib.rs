@@ -7,6 +7,7 @@
 
 mod args;
 mod attach;
+mod bgp;
 mod bugreport;
 mod check;
 mod dns;
@@ -20,6 +21,7 @@ mod launch;
 mod local;
 mod members;
 mod merge;
+mod networks;
 mod output;
 mod parse;
 mod ping;
@@ -28,7 +30,6 @@ mod query;
 mod render;
 mod reset;
 mod rmpeer;
-mod routes;
 mod runtimes;
 mod sandbox;
 mod setup_cni;
@@ -114,7 +115,8 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, local: &dyn Local) -> 
     let arguments: Vec<_> = arguments.into_iter().collect();
     let result = match Cli::try_parse_from(&arguments) {
         Ok(cli) => dispatch(cli, local),
-        Err(error) => usage_error(&error, &command_named(&arguments)),
+        Err(error) => confused_route(&arguments)
+            .and_then(|()| usage_error(&error, &command_named(&arguments))),
     };
     match result {
         Ok(()) => Exit::Done,
@@ -166,7 +168,9 @@ fn dispatch(cli: Cli, local: &dyn Local) -> Result<(), Failure> {
         },
         Command::Expose(args) => attach::expose(&client(socket), args.json),
         Command::Hide { keep_address } => attach::hide(&client(socket), keep_address),
-        Command::Routes(args) => routes::routes(&client(socket), &args),
+        Command::Route(args) => networks::route(&client(socket), &args.command),
+        Command::Exit(args) => networks::exit(&client(socket), &args.command),
+        Command::Routes(args) => bgp::bgp(&client(socket), &args),
         Command::SetupCni(args) => setup_cni::setup_cni(&client(socket), &args),
         Command::Secret(args) => match args.command {
             SecretCommand::New => secret_new(),
@@ -243,6 +247,19 @@ fn secret_reload(client: &Client) -> Result<(), Failure> {
         two => format!("the daemon accepts {two} secrets, the old and the new one\n"),
     };
     Ok(output::print(&text)?)
+}
+
+/// Refuses a subcommand of `weft route` after `weft routes`, which is also called `weft bgp`, and the reverse.
+fn confused_route(arguments: &[OsString]) -> Result<(), Failure> {
+    let words: Vec<_> = arguments.iter().filter_map(|word| word.to_str()).collect();
+    let meant = words.windows(2).find_map(|pair| match pair {
+        ["routes", word @ ("add" | "remove" | "list")] => Some(format!("route {word}")),
+        ["route", word @ ("bird" | "frr")] => Some(format!("bgp {word}")),
+        _ => None,
+    });
+    meant.map_or(Ok(()), |meant| {
+        Err(Failure::Usage(format!("unknown command: did you mean `weft {meant}`?")))
+    })
 }
 
 /// Handles arguments that are not a command. Help and version are printed as results. Everything

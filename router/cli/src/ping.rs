@@ -43,6 +43,14 @@ pub(super) fn ping(client: &Client, args: &PingArgs) -> Result<(), Failure> {
         Some(Round { reply, .. }) if !reply.local && reply.tunnel_us.is_none() => {
             Err(Failure::Failed(silence(reply)))
         }
+        Some(Round { reply: PingReply { exposed: true, pod: Some(pod), .. }, pod_us: None })
+            if pod.network.is_some() =>
+        {
+            Err(Failure::Failed(format!(
+                "{} does not answer, although its gateway does: see `weft route list`, and ping the address there",
+                pod.address
+            )))
+        }
         Some(Round { reply: PingReply { exposed: true, pod: Some(pod), .. }, pod_us: None }) => {
             Err(Failure::Failed(format!(
                 "{} does not answer this host: check that the Pod exists, and that no NetworkPolicy denies it, with \

@@ -1,14 +1,17 @@
-//! `weft trace`: the steps of a packet between two Pods. The nodes at both ends are asked, whichever node runs this.
+//! `weft trace`: the steps of a packet between Pods or announced networks. The nodes at both ends are asked,
+//! whichever node runs this.
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use weft_api::attach::{Attachment, AttachmentQuery};
 use weft_api::enforcement::{
     DirectionVerdict, DroppedPacket, DropsQuery, ExplainQuery, Explanation,
 };
 use weft_api::error::ErrorCode;
+use weft_api::networks::{ExitNode, ExitRow, GatewayState, NetworkRow, overlap};
 use weft_api::path;
-use weft_api::ping::{PingReply, PingRequest};
+use weft_api::ping::{PingReply, PingRequest, PingedPod};
 use weft_api::problem::{Code, Problem};
 use weft_api::status::Status;
 use weft_client::{Client, ClientError, DEFAULT_TIMEOUT};
@@ -26,6 +29,10 @@ struct End {
     /// The Pod, or the address if it has no name.
     title: String,
     address: Option<IpAddr>,
+    /// The announced network with that address, if it is outside the mesh.
+    network: Option<IpNet>,
+    /// The node's full name.
+    peer: String,
     /// The node's name for people.
     node: String,
     client: Client,
@@ -54,9 +61,9 @@ pub(super) fn trace(client: &Client, args: &TraceArgs) -> Result<(), Failure> {
 }
 
 async fn follow(client: &Client, query: &ExplainQuery) -> Result<Trace, Failure> {
-    let source = End::new(client, &ping(client, &query.from).await?, &query.from);
+    let source = End::new(client, &find_source(client, &query.from).await?, &query.from);
     let found = ping(&source.client, &query.to).await;
-    let mut steps = vec![source.interface().await];
+    let mut steps = vec![source.interface(true).await];
     steps.push(source.policy(query, "egress policy", |answer| answer.egress).await);
     let mut ends = vec![source];
     let mut stops = vec![Code::PodsBlocked, Code::HostDamaged, Code::DataPlaneStopped];
@@ -67,7 +74,7 @@ async fn follow(client: &Client, query: &ExplainQuery) -> Result<Trace, Failure>
             to.clone_from(&target.title);
             steps.push(route(&reply, &ends[0].node));
             steps.push(target.policy(query, "ingress policy", |answer| answer.ingress).await);
-            steps.push(target.interface().await);
+            steps.push(target.interface(false).await);
             if target.node != ends[0].node {
                 ends.push(target);
             }
@@ -75,8 +82,7 @@ async fn follow(client: &Client, query: &ExplainQuery) -> Result<Trace, Failure>
         Err(ClientError::Api(error))
             if error.code == ErrorCode::NotFound && query.to.parse::<IpAddr>().is_ok() =>
         {
-            let reason = "not in the mesh: the node's own routes and firewall decide".to_owned();
-            steps.push(ends[0].step("route", Verdict::Ok, reason));
+            steps.push(ends[0].way_out().await);
             stops.push(Code::OutsideBlocked);
         }
         Err(error) => return Err(error.into()),
@@ -91,6 +97,19 @@ async fn follow(client: &Client, query: &ExplainQuery) -> Result<Trace, Failure>
     }
     let passes = steps.iter().all(|step| step.verdict == Verdict::Ok);
     Ok(Trace { passes, steps, warnings, dropped })
+}
+
+/// Finds the node of a source. A node in an announced network does not use its gateway, but the packets of other hosts there do.
+async fn find_source(client: &Client, text: &str) -> Result<PingReply, ClientError> {
+    let (error, address) = match (ping(client, text).await, text.parse::<IpAddr>()) {
+        (Err(error), Ok(address)) => (error, address),
+        (found, _) => return found,
+    };
+    let rows: Vec<NetworkRow> = client.get(path::NETWORKS).await.unwrap_or_default();
+    let rows = rows.into_iter().filter(|row| row.prefix.contains(&address));
+    let row = rows.rev().max_by_key(|row| row.prefix.prefix_len()).ok_or(error)?;
+    let pod = PingedPod { name: String::new(), address, network: Some(row.prefix) };
+    Ok(PingReply { pod: Some(pod), ..ping(client, &row.gateway.peer).await? })
 }
 
 async fn ping(client: &Client, target: &str) -> Result<PingReply, ClientError> {
@@ -127,6 +146,8 @@ impl End {
         Self {
             title: named.map_or_else(|| text.to_owned(), |pod| pod.name.clone()),
             address: reply.pod.as_ref().map(|pod| pod.address),
+            network: reply.pod.as_ref().and_then(|pod| pod.network),
+            peer: reply.node.peer.clone(),
             node: render::named(&reply.node.nickname, &reply.node.peer),
             client: client.at(&reply.node.peer),
         }
@@ -164,7 +185,13 @@ impl End {
     }
 
     /// Checks the Pod's interface, and the rules at its port.
-    async fn interface(&self) -> Step {
+    async fn interface(&self, is_source: bool) -> Step {
+        if let Some(network) = self.network {
+            let outcome = self.gateway(network, is_source).await;
+            let (verdict, reason) =
+                outcome.unwrap_or_else(|error| (Verdict::Unknown, error.to_string()));
+            return self.step(&format!("gateway to {network}"), verdict, reason);
+        }
         let what = format!("interface of {}", self.title);
         let (verdict, reason) = match self.attachment().await {
             Err(error) => (Verdict::Unknown, error.to_string()),
@@ -178,6 +205,80 @@ impl End {
             }
         };
         self.step(&what, verdict, reason)
+    }
+
+    /// Checks that the node reaches the network that it announces, and lets a source there into the mesh.
+    async fn gateway(
+        &self,
+        network: IpNet,
+        is_source: bool,
+    ) -> Result<(Verdict, String), ClientError> {
+        let rows: Vec<NetworkRow> = self.client.get(path::NETWORKS).await?;
+        let Some(row) =
+            rows.into_iter().find(|row| row.prefix == network && row.gateway.peer == self.peer)
+        else {
+            return Ok((Verdict::Stopped, "the node no longer announces the network".to_owned()));
+        };
+        if !matches!(row.state, GatewayState::Active | GatewayState::Standby) {
+            return Ok((
+                Verdict::Stopped,
+                row.detail.unwrap_or_else(|| render::state_word(row.state).to_owned()),
+            ));
+        }
+        let exposed_to = self.client.status().await?.policy.exposed_to;
+        let address =
+            self.address.filter(|_| row.network == row.prefix).map_or(row.network, IpNet::from);
+        Ok(match row.pod {
+            Some(pod) => (Verdict::Ok, format!("at the Pod {pod}, whose policies apply too")),
+            None if !is_source => (
+                Verdict::Ok,
+                format!(
+                    "reaches {}, {}",
+                    row.network,
+                    if row.masquerade { "masquerades" } else { "keeps addresses" }
+                ),
+            ),
+            None if exposed_to.iter().any(|it| overlap(*it, address)) => {
+                (Verdict::Ok, format!("exposed to {}", row.network))
+            }
+            None => (
+                Verdict::Stopped,
+                format!("the host is not exposed to {address}: run `weft expose` there"),
+            ),
+        })
+    }
+
+    /// Describes the way of a Pod's packet to an address that no node announces.
+    async fn way_out(&self) -> Step {
+        // An older daemon has no exits.
+        let exits: Vec<ExitRow> = self.client.get(path::EXITS).await.unwrap_or_default();
+        let exit = exits
+            .into_iter()
+            .find(|it| self.address.is_some_and(|pod| it.local_addresses.contains(&pod)));
+        let Some(ExitRow { name, nodes, .. }) = exit else {
+            return self.step(
+                "route",
+                Verdict::Ok,
+                "not in the mesh: the node's own routes and firewall decide".to_owned(),
+            );
+        };
+        match nodes.iter().find(|it| it.state == GatewayState::Active) {
+            Some(ExitNode { node, .. }) => {
+                let node = render::named(&node.nickname, &node.peer);
+                self.step(
+                    "route",
+                    Verdict::Ok,
+                    format!(
+                        "by the exit {name} at {node}, unless the address is in the node's own LAN"
+                    ),
+                )
+            }
+            None => self.step(
+                "route",
+                Verdict::Stopped,
+                format!("no node of the exit {name} is reachable"),
+            ),
+        }
     }
 
     /// Returns the Pod's attachment, with the rules that it lacks.

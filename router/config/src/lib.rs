@@ -137,6 +137,18 @@ pub struct Config {
     #[arg(long, value_name = "CIDR,..", value_parser = value::network)]
     pub expose_to: Vec<IpNet>,
 
+    /// Networks that all Pods reach through this node, each as NETWORK[+as=PREFIX][+keep-addresses]
+    ///
+    /// It has the effect of `weft route add`, with its options --as and --keep-addresses.
+    #[arg(long, value_name = "NETWORK,..")]
+    pub gateway_to: Vec<weft_api::networks::Route>,
+
+    /// Networks from which Pods of Kubernetes may take further addresses by an annotation
+    ///
+    /// Whoever can create a Pod can then attract the packets to these networks, and send packets from them.
+    #[arg(long, value_name = "CIDR,..", value_parser = value::network)]
+    pub annotated_addresses: Vec<IpNet>,
+
     /// Networks on which the packets of Pods need no encryption
     ///
     /// Between two nodes that trust their network, the kernel carries them, which is faster: by

@@ -1,7 +1,7 @@
 //! Parsers of the settings' values. Their errors say what would be valid.
 
 use std::fmt::Display;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::num::{NonZeroU8, NonZeroU64};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -12,6 +12,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use ipnet::IpNet;
+pub(super) use weft_api::networks::parse_network as network;
 use weft_api::redact::redact;
 use weft_crypto::{JoinToken, TokenError};
 use weft_gossip::ipam::Init;
@@ -239,23 +240,6 @@ pub(super) fn socket_path(text: &str) -> Result<PathBuf, String> {
 /// Parses an address and port to listen on.
 pub(super) fn socket_addr(text: &str) -> Result<SocketAddr, &'static str> {
     text.parse().map_err(|_| "must be address:port, for example 127.0.0.1:6782 or [::1]:6782")
-}
-
-/// Parses a network whose host bits are zero.
-pub(super) fn network(text: &str) -> Result<IpNet, String> {
-    match text.parse::<IpNet>() {
-        Ok(network) if network == network.trunc() => Ok(network),
-        Ok(network) => Err(format!("the host bits are not zero, write {}", network.trunc())),
-        Err(_) => {
-            let hint = text
-                .parse::<IpAddr>()
-                .map(|address| format!("; did you mean {}?", IpNet::from(address)));
-            Err(format!(
-                "must be a network, for example 10.32.0.0/12 or fd00:77::/48{}",
-                hint.unwrap_or_default()
-            ))
-        }
-    }
 }
 
 /// Parses the address ranges for Pods, which are separated by commas.

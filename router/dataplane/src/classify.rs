@@ -2,13 +2,14 @@
 
 use std::net::IpAddr;
 
-use weft_names::{CHECK_MAC, Mac, ring_address};
+use weft_names::{CHECK_MAC, Mac, ROUTER, ROUTER_MAC, ring_address};
 use weft_path::KernelPath;
 
 use crate::arp::ArpRequest;
 use crate::frame::{Arp, Content, Frame, Malformed, Operation};
 use crate::groups::{is_igmp, is_mld, is_tracked};
 use crate::nd::{Discovery, Solicitation, discovery};
+use crate::networks::Flow;
 use crate::{DropReason, Hop, PeerSlot, Tables, kernel_probe};
 
 /// The action for a frame that the bridge sent to the TAP.
@@ -32,6 +33,10 @@ pub enum Action {
     Open(KernelPath),
     /// Return it to the bridge as its own reply. It is a test packet of this node.
     Reflect,
+    /// Report that the sender has taken this address, which Pods may share, and drop the frame.
+    Claim(Mac, IpAddr),
+    /// Tell the sender that no node leads to the destination, and drop the frame.
+    Refuse,
     /// Drop the frame and count it.
     Drop(DropReason),
 }
@@ -45,8 +50,8 @@ impl From<Malformed> for DropReason {
 /// Decides on an Ethernet frame from the bridge, without its virtio-net header.
 ///
 /// A unicast frame follows the route of its destination IP address. If that address is outside the mesh's ranges, the
-/// frame follows the route of the IPv4 address from which its destination MAC address was derived. This allows a Pod to
-/// be a gateway. A frame with the source address of a peer's Pod came from the mesh, and is never sent back into it.
+/// frame goes to a gateway: see `route_outside`. A frame with the source address of a peer's Pod came from the mesh, and is
+/// never sent back into it.
 pub fn classify(frame: &[u8], tables: &Tables) -> Action {
     decide(frame, tables).unwrap_or_else(Action::Drop)
 }
@@ -70,7 +75,7 @@ fn decide(bytes: &[u8], tables: &Tables) -> Result<Action, DropReason> {
             if frame.destination.is_group() && is_igmp(bytes) {
                 return Ok(Action::Membership);
             }
-            forward(frame.destination, Some(destination.into()), tables)
+            forward_packet(bytes, frame.destination, source.into(), destination.into(), tables)
         }
         Content::Ipv6 { source, destination, hop_limit, icmp } => {
             check_not_from_peer(source.into(), tables)?;
@@ -81,21 +86,25 @@ fn decide(bytes: &[u8], tables: &Tables) -> Result<Action, DropReason> {
                 Some(Discovery::Router) => return Err(DropReason::RouterDiscovery),
                 Some(Discovery::Invalid) => return Err(DropReason::Malformed),
                 Some(Discovery::Solicitation { target }) => {
+                    let solicitation =
+                        Solicitation { sender_mac: frame.source, sender: source, target };
                     if let Some(hop) = tables.hop(target.into()) {
-                        let solicitation =
-                            Solicitation { sender_mac: frame.source, sender: source, target };
                         return answer(hop, Action::AnswerNeighbour(solicitation));
+                    } else if ROUTER.contains(&target.into()) {
+                        return Ok(Action::AnswerNeighbour(solicitation));
                     }
                 }
                 Some(Discovery::Advertisement { target }) => {
                     check_not_from_peer(target.into(), tables)?;
                     if frame.destination.is_group() && tables.hop(target.into()).is_some() {
                         return Err(DropReason::Gratuitous);
+                    } else if frame.destination.is_group() && is_shared(target.into(), tables) {
+                        return Ok(Action::Claim(frame.source, target.into()));
                     }
                 }
                 None => {}
             }
-            forward(frame.destination, Some(destination.into()), tables)
+            forward_packet(bytes, frame.destination, source.into(), destination.into(), tables)
         }
         Content::Sealed | Content::Other => forward(frame.destination, None, tables),
     }
@@ -118,12 +127,16 @@ fn probed_path(frame: &Frame<'_>, tables: &Tables) -> Option<KernelPath> {
 fn decide_arp(frame: &Frame<'_>, arp: &Arp, tables: &Tables) -> Result<Action, DropReason> {
     check_not_from_peer(arp.sender.into(), tables)?;
     let hop = tables.hop(arp.target.into());
+    let request = ArpRequest { sender_mac: arp.sender_mac, sender: arp.sender, target: arp.target };
     match (arp.operation, hop) {
         // An announcement (RFC 5227). Peers do not need it, because MAC addresses are derived from IP addresses.
         (_, Some(_)) if arp.sender == arp.target => Err(DropReason::Gratuitous),
-        (Operation::Request, Some(hop)) => {
-            let (sender_mac, sender, target) = (arp.sender_mac, arp.sender, arp.target);
-            answer(hop, Action::AnswerArp(ArpRequest { sender_mac, sender, target }))
+        (_, None) if arp.sender == arp.target && is_shared(arp.target.into(), tables) => {
+            Ok(Action::Claim(frame.source, arp.target.into()))
+        }
+        (Operation::Request, Some(hop)) => answer(hop, Action::AnswerArp(request)),
+        (Operation::Request, None) if ROUTER.contains(&arp.target.into()) => {
+            Ok(Action::AnswerArp(request))
         }
         (Operation::Request, None) | (Operation::Reply, _) => {
             forward(frame.destination, Some(arp.target.into()), tables)
@@ -143,7 +156,67 @@ fn answer(hop: Hop, answer: Action) -> Result<Action, DropReason> {
 fn check_not_from_peer(source: IpAddr, tables: &Tables) -> Result<(), DropReason> {
     match tables.hop(ring_address(source)) {
         Some(Hop::Peer(_) | Hop::Awaited(_)) => Err(DropReason::Spoofed),
+        None if tables.networks.gateways_to(source).is_some_and(|it| !it.is_shared) => {
+            Err(DropReason::Spoofed)
+        }
         Some(Hop::Local | Hop::Unreachable) | None => Ok(()),
+    }
+}
+
+/// Returns whether a Pod of this node may use an outside address.
+fn is_shared(address: IpAddr, tables: &Tables) -> bool {
+    tables.networks.gateways_to(address).is_some_and(|it| it.is_shared)
+}
+
+#[inline]
+fn forward_packet(
+    frame: &[u8],
+    mac: Mac,
+    source: IpAddr,
+    destination: IpAddr,
+    tables: &Tables,
+) -> Result<Action, DropReason> {
+    if mac.is_group() {
+        return forward(mac, Some(destination), tables);
+    }
+    match tables.hop(destination).or_else(|| route_outside(frame, mac, source, destination, tables))
+    {
+        None if mac == ROUTER_MAC => Ok(Action::Refuse),
+        hop => send(hop),
+    }
+}
+
+/// Returns the way of a packet to an address outside the mesh. The first of these applies:
+///
+/// 1. The Pod or host that the sender has chosen as the next hop, unless the sender must take an exit.
+/// 2. The gateways of the longest announced prefix.
+/// 3. The sender's exit.
+/// 4. The node from which the other end's packets came.
+#[cold]
+fn route_outside(
+    frame: &[u8],
+    mac: Mac,
+    source: IpAddr,
+    destination: IpAddr,
+    tables: &Tables,
+) -> Option<Hop> {
+    let (networks, flow) = (&tables.networks, Flow::outbound(frame, source, destination));
+    let exit = networks.exit_of(source);
+    // A link-local address is one on the bridge.
+    let is_on_link = is_link_scoped(destination);
+    let chosen = mac.pod_ipv4().filter(|_| exit.is_none() || is_on_link);
+    if let Some(hop) = chosen.and_then(|next| tables.hop(next.into())) {
+        return Some(hop);
+    }
+    if let Some(gateways) = networks.gateways_to(destination) {
+        return Some(networks.choose(gateways, flow));
+    }
+    let origin = || networks.origin(flow).filter(|_| mac == ROUTER_MAC).map(Hop::Peer);
+    match exit.filter(|_| !is_on_link) {
+        // The other end has opened the connection, through an exposed host.
+        Some(_) if networks.returns_to(destination) && origin().is_some() => origin(),
+        Some(exit) => Some(networks.choose(exit, flow)),
+        None => origin(),
     }
 }
 
@@ -155,7 +228,11 @@ fn forward(mac: Mac, ip: Option<IpAddr>, tables: &Tables) -> Result<Action, Drop
         });
     }
     let by_mac = || tables.hop(mac.pod_ipv4()?.into());
-    match ip.and_then(|ip| tables.hop(ip)).or_else(by_mac) {
+    send(ip.and_then(|ip| tables.hop(ip)).or_else(by_mac))
+}
+
+fn send(hop: Option<Hop>) -> Result<Action, DropReason> {
+    match hop {
         Some(Hop::Peer(slot)) => Ok(Action::Send(slot)),
         Some(Hop::Awaited(place)) => Ok(Action::Hold(place)),
         Some(Hop::Local) => Err(DropReason::Local),
@@ -172,8 +249,8 @@ fn is_link_scoped(source: IpAddr) -> bool {
 /// Checks a frame that the peer in `slot` sealed. Returns the actual MAC address of the destination if it is known
 /// here, because it may differ from the one in the frame.
 ///
-/// A source address within the mesh's ranges must belong to that peer, and one outside of them needs a right. So a
-/// compromised member cannot send packets from the addresses of others.
+/// A source address within the mesh's ranges must belong to that peer, and so must an announced one. Others need a
+/// right. So a compromised member cannot send packets from the addresses of others.
 pub(crate) fn admit(
     bytes: &[u8],
     slot: Option<PeerSlot>,
@@ -184,45 +261,89 @@ pub(crate) fn admit(
         return Err(DropReason::LinkControl);
     }
     let sender = || slot.and_then(|slot| tables.peer(slot)).map(|peer| &peer.name);
-    let from_its_owner = |source: IpAddr| match tables.hop(ring_address(source)) {
-        None if tables.accepts_outside_sources(slot) || is_link_scoped(source) => Ok(()),
+    let check_source = |source: IpAddr, to: Option<IpAddr>| match tables.hop(ring_address(source)) {
+        None if is_link_scoped(source) => Ok(()),
+        None => admit_outside(bytes, source, to, slot, tables),
         Some(Hop::Peer(owner)) if Some(owner) == slot => Ok(()),
         // The peer may have tested the path before this node has.
         Some(Hop::Awaited(place)) if tables.awaited(place) == sender() => Ok(()),
-        None | Some(Hop::Local | Hop::Peer(_) | Hop::Awaited(_) | Hop::Unreachable) => {
+        Some(Hop::Local | Hop::Peer(_) | Hop::Awaited(_) | Hop::Unreachable) => {
             Err(DropReason::Spoofed)
         }
     };
-    let destination: IpAddr = match frame.content {
+    let (source, destination): (IpAddr, IpAddr) = match frame.content {
         Content::Vlan => return Err(DropReason::Vlan),
         Content::Sealed | Content::Other => return Ok(None),
         Content::Arp(Arp { sender, target, .. }) => {
-            from_its_owner(sender.into())?;
-            target.into()
+            check_source(sender.into(), None)?;
+            return Ok(tables.local_mac(target.into()).filter(|_| !frame.destination.is_group()));
         }
         Content::Ipv4 { source, destination } => {
-            from_its_owner(source.into())?;
+            check_source(source.into(), Some(destination.into()))?;
             if frame.destination.is_group() && is_igmp(bytes) {
                 return Err(DropReason::Membership);
             }
-            destination.into()
+            (source.into(), destination.into())
         }
         Content::Ipv6 { source, destination, hop_limit, icmp } => {
-            from_its_owner(source.into())?;
+            check_source(source.into(), Some(destination.into()))?;
             if icmp.as_ref().is_some_and(is_mld) {
                 return Err(DropReason::Membership);
             }
             match icmp.and_then(|icmp| discovery(&icmp, hop_limit)) {
                 Some(Discovery::Router) => return Err(DropReason::RouterDiscovery),
                 Some(Discovery::Invalid) => return Err(DropReason::Malformed),
-                Some(Discovery::Advertisement { target }) => from_its_owner(target.into())?,
+                Some(Discovery::Advertisement { target }) => check_source(target.into(), None)?,
                 Some(Discovery::Solicitation { .. }) | None => {}
             }
-            destination.into()
+            (source.into(), destination.into())
         }
     };
-    let group = frame.destination.is_group();
-    Ok(if group { None } else { tables.local_mac(destination) })
+    if frame.destination.is_group() {
+        return Ok(None);
+    }
+    Ok(tables
+        .local_mac(destination)
+        .or_else(|| next_hop(frame.destination, source, destination, tables)))
+}
+
+/// Checks that a peer may send from an address outside the mesh, and remembers the way back.
+#[cold]
+fn admit_outside(
+    frame: &[u8],
+    source: IpAddr,
+    destination: Option<IpAddr>,
+    slot: Option<PeerSlot>,
+    tables: &Tables,
+) -> Result<(), DropReason> {
+    let (networks, slot) = (&tables.networks, slot.ok_or(DropReason::Spoofed)?);
+    let is_exit = || {
+        destination
+            .and_then(|pod| networks.exit_of(pod))
+            .is_some_and(|it| it.senders.contains(&slot))
+    };
+    let is_allowed = match networks.gateways_to(source) {
+        Some(gateways) => gateways.senders.contains(&slot),
+        None => tables.accepts_outside_sources(Some(slot)) || is_exit(),
+    };
+    if !is_allowed {
+        return Err(DropReason::Spoofed);
+    }
+    destination.inspect(|to| networks.note(Flow::inbound(frame, source, *to), slot));
+    Ok(())
+}
+
+/// Returns the MAC address of the host or Pod that forwards a packet to an address which is not at this bridge. `mac` stays if
+/// the sender has chosen a Pod as the next hop.
+#[cold]
+fn next_hop(mac: Mac, source: IpAddr, destination: IpAddr, tables: &Tables) -> Option<Mac> {
+    if mac.pod_ipv4().and_then(|pod| tables.local_mac(pod.into())) == Some(mac) {
+        return None;
+    }
+    tables.networks.server_of(destination).or_else(|| {
+        let host = tables.gateway(source.is_ipv6()).filter(|_| tables.networks.is_visitor(source));
+        tables.local_mac(host.filter(|_| tables.hop(destination).is_none())?)
+    })
 }
 
 #[cfg(test)]

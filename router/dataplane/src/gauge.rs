@@ -11,8 +11,11 @@ use weft_crypto::{
 };
 use weft_netio::tap::{TapOffload, VNET_HEADER_LEN};
 
+use crate::classify::admit;
 use crate::offload::{GsoState, Joiner, gso_state, has_partial_checksum, split};
-use crate::{Hop, PathSize, PeerPath, PeerSlot, Route, RxSession, Tables, TablesSpec, classify};
+use crate::{
+    Gateways, Hop, PathSize, PeerPath, PeerSlot, Route, RxSession, Tables, TablesSpec, classify,
+};
 
 /// The number of peers in the tables. Each has an address range and a session.
 pub const PEERS: u16 = 1000;
@@ -30,6 +33,12 @@ pub enum Step {
     Route,
     /// Decides on a frame to a Pod on another node.
     Classify,
+    /// The same while the peers announce a prefix each.
+    ClassifyAmongPrefixes,
+    /// Checks the same frame at its receiver, without and with these prefixes.
+    Admit,
+    /// See [`Step::Admit`].
+    AdmitAmongPrefixes,
     /// Selects the bucket of the same frame.
     Bucket,
     /// Seals a packet of 1,334 bytes with AES-256-GCM.
@@ -48,9 +57,12 @@ pub enum Step {
 
 impl Step {
     /// All steps with their names. `scripts/lib/gauge.tsv` uses the names.
-    pub const ALL: [(&'static str, Step); 9] = [
+    pub const ALL: [(&'static str, Step); 12] = [
         ("route", Step::Route),
         ("classify", Step::Classify),
+        ("classify-among-prefixes", Step::ClassifyAmongPrefixes),
+        ("admit", Step::Admit),
+        ("admit-among-prefixes", Step::AdmitAmongPrefixes),
         ("bucket", Step::Bucket),
         ("seal-aes-256-gcm", Step::SealAes),
         ("open-aes-256-gcm", Step::OpenAes),
@@ -65,6 +77,10 @@ impl Step {
 #[derive(Debug)]
 pub struct Gauge {
     tables: Tables,
+    /// The same with the prefixes.
+    announced: Tables,
+    /// A frame from the first peer.
+    arrived: Vec<u8>,
     aes: (Sealer, Opener),
     chacha: (Sealer, Opener),
     packet: Vec<u8>,
@@ -98,7 +114,9 @@ impl Gauge {
         });
         let gso_frame = gso_frame();
         let mut gauge = Self {
-            tables: tables(),
+            tables: tables(false),
+            announced: tables(true),
+            arrived: arrived_frame(),
             aes,
             chacha,
             scratch: packet.clone(),
@@ -123,10 +141,16 @@ impl Gauge {
                 let hop = self.tables.hop(black_box(IpAddr::V4(Ipv4Addr::new(10, 33, 44, 5))));
                 assert!(matches!(black_box(hop), Some(Hop::Peer(_))));
             }
-            Step::Classify => {
+            Step::Classify | Step::ClassifyAmongPrefixes => {
+                let tables = if step == Step::Classify { &self.tables } else { &self.announced };
                 let frame = self.segments.first().and_then(|s| s.get(VNET_HEADER_LEN..));
-                let action = classify(black_box(frame.unwrap_or_default()), &self.tables);
+                let action = classify(black_box(frame.unwrap_or_default()), tables);
                 assert!(matches!(black_box(action), crate::Action::Send(_)));
+            }
+            Step::Admit | Step::AdmitAmongPrefixes => {
+                let tables = if step == Step::Admit { &self.tables } else { &self.announced };
+                let mac = admit(black_box(&self.arrived), Some(PeerSlot(0)), tables);
+                assert!(matches!(black_box(mac), Ok(Some(_))));
             }
             Step::Bucket => {
                 let frame = black_box(&self.gso_frame);
@@ -181,8 +205,8 @@ impl Gauge {
     }
 }
 
-/// Returns tables with a peer for each `/24` from `10.32.0.0` on.
-fn tables() -> Tables {
+/// Returns tables with a peer for each `/24` from `10.32.0.0` on. Each peer may also announce a prefix.
+fn tables(has_prefixes: bool) -> Tables {
     let keys = SessionKeys::derive(&[2; 32], Role::Client);
     let mut spec = TablesSpec::default();
     spec.ranges.extend("10.32.0.0/12".parse::<ipnet::IpNet>());
@@ -195,6 +219,11 @@ fn tables() -> Tables {
         let address = |last| IpAddr::V4(Ipv4Addr::new(10, 32 + high, low, last));
         let to = Hop::Peer(PeerSlot(usize::from(index)));
         spec.routes.push(Route { start: address(0), end: address(255), to });
+        if has_prefixes {
+            let prefix = ipnet::IpNet::new(Ipv4Addr::new(172, 16 + high, low, 0).into(), 24);
+            spec.networks.routed.extend(prefix.map(|it| (it, usize::from(index))));
+            spec.networks.gateways.push(Gateways { hops: vec![to], ..Gateways::default() });
+        }
         spec.peers.push(PeerPath {
             name,
             sealer: Arc::new(keys.sealer(receiver, Suite::ChaCha20Poly1305)),
@@ -208,7 +237,16 @@ fn tables() -> Tables {
         let opener = Arc::new(keys.opener(Suite::ChaCha20Poly1305));
         spec.sessions.push(RxSession { receiver, opener, peer: name });
     }
+    let pod = IpAddr::from([10, 47, 0, 1]);
+    spec.local.push((pod, weft_names::mac_for(pod)));
     Tables::new(spec)
+}
+
+/// Returns the headers of a frame from a Pod of the first peer to one on this node.
+fn arrived_frame() -> Vec<u8> {
+    let mut frame = vec![0x0a, 0x58, 10, 47, 0, 1, 0x0a, 0x58, 10, 32, 0, 5, 8, 0, 0x45, 0, 0, 20];
+    frame.extend([0, 1, 0x40, 0, 64, 6, 0, 0, 10, 32, 0, 5, 10, 47, 0, 1]);
+    frame
 }
 
 /// Returns a TCP GSO frame, with a partial checksum, from outside the mesh to a Pod on another node.

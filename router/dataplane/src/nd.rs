@@ -2,7 +2,7 @@
 
 use std::net::Ipv6Addr;
 
-use weft_names::{Mac, mac_for};
+use weft_names::{Mac, mac_for, ring_address};
 use weft_path::{ETHERNET_LEN, IPV6_LEN};
 
 use crate::frame::{ICMPV6, Icmp, ethertype, part};
@@ -76,7 +76,7 @@ impl Solicitation {
     /// the sender of the request, or to all nodes of the link if the sender has no address yet (RFC 4861 section
     /// 7.2.4).
     pub fn reply(&self) -> [u8; REPLY_LEN] {
-        let mac = mac_for(self.target.into());
+        let mac = mac_for(ring_address(self.target.into()));
         let (to_mac, to, flags) = if self.sender.is_unspecified() {
             (ALL_NODES_MAC, ALL_NODES, OVERRIDE)
         } else {

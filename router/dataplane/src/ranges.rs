@@ -1,6 +1,9 @@
 //! A map from ranges of keys to values. Where ranges overlap, the narrowest one applies.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
 
 /// The key of a [`RangeMap`]: an unsigned integer.
 pub(crate) trait Key: Copy + Ord {
@@ -67,6 +70,37 @@ impl<K: Key, V: Copy + PartialEq> RangeMap<K, V> {
         let after = self.entries.partition_point(|(first, _, _)| *first <= key);
         let (_, last, value) = self.entries.get(after.checked_sub(1)?)?;
         (key <= *last).then_some(*value)
+    }
+}
+
+/// Prefixes of both families, each with a value. The longest one applies.
+#[derive(Debug)]
+pub(crate) struct PrefixMap<V> {
+    v4: RangeMap<u32, V>,
+    v6: RangeMap<u128, V>,
+}
+
+impl<V: Copy + PartialEq> PrefixMap<V> {
+    pub(crate) fn new(prefixes: &[(IpNet, V)]) -> Self {
+        let (mut v4, mut v6) = (Vec::new(), Vec::new());
+        for (prefix, value) in prefixes {
+            match prefix {
+                IpNet::V4(it) => {
+                    v4.push((it.network().to_bits(), it.broadcast().to_bits(), *value))
+                }
+                IpNet::V6(it) => {
+                    v6.push((it.network().to_bits(), it.broadcast().to_bits(), *value))
+                }
+            }
+        }
+        Self { v4: RangeMap::new(v4), v6: RangeMap::new(v6) }
+    }
+
+    pub(crate) fn get(&self, address: IpAddr) -> Option<V> {
+        match address {
+            IpAddr::V4(it) => self.v4.get(it.to_bits()),
+            IpAddr::V6(it) => self.v6.get(it.to_bits()),
+        }
     }
 }
 

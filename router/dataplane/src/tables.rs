@@ -12,6 +12,7 @@ use weft_path::{ETHERNET_LEN, Path, PeerGroups, RelayRoute, ShortId, data_plane_
 
 use crate::PeerTraffic;
 use crate::frame::{Content, Frame};
+use crate::networks::{Networks, NetworksSpec};
 use crate::ranges::{Key, RangeMap};
 use crate::tunnel::Tunnel;
 
@@ -119,8 +120,10 @@ pub struct RxSession {
 /// The contents of a snapshot. Only the order of `peers` matters, because routes refer to their positions.
 #[derive(Clone, Default, Debug)]
 pub struct TablesSpec {
-    /// The destinations of the addresses in `ranges`. Addresses outside `ranges` have no route.
+    /// The destinations of the addresses in `ranges`.
     pub routes: Vec<Route>,
+    /// The destinations of the addresses outside `ranges`.
+    pub networks: NetworksSpec,
     /// The peers to which packets can be sent.
     pub peers: Vec<PeerPath>,
     /// The nodes for which packets are held back: they are reachable, but have no session with this node yet, or their
@@ -164,6 +167,7 @@ pub struct Tables {
     generation: u64,
     v4: RangeMap<u32, Hop>,
     v6: RangeMap<u128, Hop>,
+    pub(crate) networks: Networks,
     peers: Vec<PeerPath>,
     slots: BTreeMap<PeerName, PeerSlot>,
     awaited: Vec<PeerName>,
@@ -236,6 +240,7 @@ impl Tables {
     pub fn new(spec: TablesSpec) -> Self {
         let TablesSpec {
             routes,
+            networks,
             peers,
             awaited,
             mut awaited_groups,
@@ -316,6 +321,7 @@ impl Tables {
             generation,
             v4,
             v6,
+            networks: Networks::new(networks, &peers),
             peers,
             slots,
             awaited,

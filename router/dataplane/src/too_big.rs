@@ -1,7 +1,7 @@
 //! ICMP errors for packets that are longer than the path MTU: "fragmentation needed" (RFC 792, RFC 1191) and "packet
-//! too big" (RFC 4443 section 3.2).
+//! too big" (RFC 4443 section 3.2). The same for packets to a network that no node leads to.
 //!
-//! An error only saves work. The packet is sent in fragments anyway, so a Pod that ignores the error loses nothing.
+//! An error about the length only saves work. The packet is sent in fragments anyway, so a Pod that ignores the error loses nothing.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
@@ -67,19 +67,40 @@ pub(crate) fn notice(
     room: usize,
     gateway: impl FnOnce(bool) -> Option<IpAddr>,
 ) -> Option<Vec<u8>> {
+    let lengths = (longest.checked_sub(ETHERNET_LEN)?, room.saturating_sub(ETHERNET_LEN));
+    error(frame, Some(lengths), gateway)
+}
+
+/// Returns the frame with the error "network unreachable" for the sender of `frame`, as [`notice`] does.
+pub(crate) fn refusal(
+    frame: &[u8],
+    gateway: impl FnOnce(bool) -> Option<IpAddr>,
+) -> Option<Vec<u8>> {
+    error(frame, None, gateway)
+}
+
+/// Returns an error. `lengths` has that of the longest packet and the MTU, if the error is about them.
+fn error(
+    frame: &[u8],
+    lengths: Option<(usize, usize)>,
+    gateway: impl FnOnce(bool) -> Option<IpAddr>,
+) -> Option<Vec<u8>> {
     let parsed = Frame::parse(frame).ok()?;
     if parsed.destination.is_group() {
         return None;
     }
     let packet = frame.get(ETHERNET_LEN..)?;
     let quote = packet.get(..QUOTE.min(packet.len()))?;
-    let (longest, mtu) = (longest.checked_sub(ETHERNET_LEN)?, room.saturating_sub(ETHERNET_LEN));
+    let fits = |least| lengths.is_some_and(|(longest, _)| longest <= least);
+    let mtu = |least: usize| lengths.map(|(_, mtu)| mtu.max(least));
     let mut out = Vec::with_capacity(MAX_LEN);
     out.extend(parsed.source.octets());
     out.extend(parsed.destination.octets());
     match parsed.content {
         Content::Ipv4 { source, destination } => {
-            if longest <= MIN_MTU_V4 || !needs_error_v4(packet, source, destination) {
+            let may_split =
+                lengths.is_some() && packet.get(6).is_none_or(|flags| flags & 0x40 == 0);
+            if fits(MIN_MTU_V4) || may_split || !needs_error_v4(packet, source, destination) {
                 return None;
             }
             let from = match gateway(false) {
@@ -87,13 +108,13 @@ pub(crate) fn notice(
                 _ => destination,
             };
             out.extend(ethertype::IPV4.to_be_bytes());
-            ipv4(&mut out, from, source, mtu.max(MIN_MTU_V4), quote)?;
+            ipv4(&mut out, from, source, mtu(MIN_MTU_V4), quote)?;
         }
         Content::Ipv6 { source, destination, icmp, .. } => {
             let unicast = |ip: Ipv6Addr| !ip.is_multicast() && !ip.is_unspecified();
             // RFC 4443 section 2.1: types below 128 are errors.
             let error = icmp.is_some_and(|icmp| icmp.kind < 128);
-            if longest <= MIN_MTU_V6 || error || !unicast(source) || !unicast(destination) {
+            if fits(MIN_MTU_V6) || error || !unicast(source) || !unicast(destination) {
                 return None;
             }
             let from = match gateway(true) {
@@ -101,26 +122,32 @@ pub(crate) fn notice(
                 _ => destination,
             };
             out.extend(ethertype::IPV6.to_be_bytes());
-            ipv6(&mut out, from, source, mtu.max(MIN_MTU_V6), quote)?;
+            ipv6(&mut out, from, source, mtu(MIN_MTU_V6), quote)?;
         }
         Content::Arp(_) | Content::Sealed | Content::Vlan | Content::Other => return None,
     }
     Some(out)
 }
 
-/// Returns whether the sender of an IPv4 packet gets an error. The packet must forbid fragmentation, must not be a
+/// Returns whether the sender of an IPv4 packet gets an error. The packet must not be a
 /// later fragment, and must have a unicast source address.
 fn needs_error_v4(packet: &[u8], source: Ipv4Addr, destination: Ipv4Addr) -> bool {
     let Some(header) = packet.first_chunk::<IPV4_LEN>() else { return false };
     let flags = u16::from_be_bytes([header[6], header[7]]);
-    let (fixed, offset) = (flags & 0x4000 != 0, flags & 0x1fff);
+    let offset = flags & 0x1fff;
     let kind = packet.get(usize::from(header[0] & 0x0f) * 4);
     let error = header[9] == ICMP && kind.is_none_or(|kind| ERRORS.contains(kind));
     let group = |ip: Ipv4Addr| ip.is_multicast() || ip.is_broadcast() || ip.is_unspecified();
-    fixed && offset == 0 && !error && !group(source) && !group(destination)
+    offset == 0 && !error && !group(source) && !group(destination)
 }
 
-fn ipv4(out: &mut Vec<u8>, from: Ipv4Addr, to: Ipv4Addr, mtu: usize, quote: &[u8]) -> Option<()> {
+fn ipv4(
+    out: &mut Vec<u8>,
+    from: Ipv4Addr,
+    to: Ipv4Addr,
+    mtu: Option<usize>,
+    quote: &[u8],
+) -> Option<()> {
     let len = u16::try_from(IPV4_LEN + ICMP_LEN + quote.len()).ok()?.to_be_bytes();
     let mut header = [0x45, CONTROL, len[0], len[1], 0, 0, 0x40, 0, HOPS, ICMP]
         .into_iter()
@@ -130,21 +157,28 @@ fn ipv4(out: &mut Vec<u8>, from: Ipv4Addr, to: Ipv4Addr, mtu: usize, quote: &[u8
         .collect::<Vec<u8>>();
     put_sum(&mut header, 10, 0)?;
     out.extend(header);
-    let mtu = u16::try_from(mtu).unwrap_or(u16::MAX).to_be_bytes();
-    let mut message = vec![3, 4, 0, 0, 0, 0, mtu[0], mtu[1]];
+    let code = if mtu.is_some() { 4 } else { 0 };
+    let mtu = u16::try_from(mtu.unwrap_or(0)).unwrap_or(u16::MAX).to_be_bytes();
+    let mut message = vec![3, code, 0, 0, 0, 0, mtu[0], mtu[1]];
     message.extend(quote);
     put_sum(&mut message, 2, 0)?;
     out.extend(message);
     Some(())
 }
 
-fn ipv6(out: &mut Vec<u8>, from: Ipv6Addr, to: Ipv6Addr, mtu: usize, quote: &[u8]) -> Option<()> {
+fn ipv6(
+    out: &mut Vec<u8>,
+    from: Ipv6Addr,
+    to: Ipv6Addr,
+    mtu: Option<usize>,
+    quote: &[u8],
+) -> Option<()> {
     let len = u16::try_from(ICMP_LEN + quote.len()).ok()?.to_be_bytes();
     out.extend([0x60, 0, 0, 0, len[0], len[1], ICMPV6, HOPS]);
     out.extend(from.octets());
     out.extend(to.octets());
-    let mut message = vec![2, 0, 0, 0];
-    message.extend(u32::try_from(mtu).ok()?.to_be_bytes());
+    let mut message = vec![if mtu.is_some() { 2 } else { 1 }, 0, 0, 0];
+    message.extend(u32::try_from(mtu.unwrap_or(0)).ok()?.to_be_bytes());
     message.extend(quote);
     // RFC 8200 section 8.1.
     let pseudo = [&from.octets()[..], &to.octets(), &[0, 0, len[0], len[1], 0, 0, 0, ICMPV6]];

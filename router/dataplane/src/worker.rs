@@ -123,6 +123,13 @@ pub enum DataEvent {
         /// The node that has the destination.
         peer: PeerName,
     },
+    /// A Pod has announced that it now has an outside address, which other Pods may have had before.
+    AddressClaimed {
+        /// The Pod's MAC address.
+        pod: weft_names::Mac,
+        /// The address.
+        address: std::net::IpAddr,
+    },
     /// Pods reported multicast groups. [`Dataplane::take_group_reports`] returns them.
     GroupsReported,
     /// The TAP was deleted. Workers continue when it exists again ([`Tap::create_again`]), and repeat this until then.

@@ -7,4 +7,5 @@ pub mod host;
 pub mod kernel_paths;
 pub mod kubernetes;
 pub mod network;
+pub mod networks;
 pub mod policy;

@@ -13,6 +13,10 @@ pub struct HostNetwork {
     /// The addresses at which other hosts may reach this one, with their prefixes. Those of uplinks come first. Those of the mesh
     /// and of container bridges are left out.
     pub useful: Vec<IpNet>,
+    /// The networks of all its addresses outside the mesh, also those of container bridges.
+    pub networks: BTreeSet<IpNet>,
+    /// Those of them on an interface with a default route.
+    pub uplink_networks: BTreeSet<IpNet>,
     /// The indices of the interfaces with a default route, the preferred one first.
     pub uplinks: Vec<u32>,
     /// The indices of the interfaces that lead into the mesh: the bridge, and tunnels with an end in the mesh.

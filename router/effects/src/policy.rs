@@ -1,10 +1,13 @@
 //! The orders to the thread that enforces policies, and its reports.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use weft_api::problem::Problem;
 use weft_policy::Cluster;
 use weft_policy::nft::{Gateway, Port};
+
+use crate::networks::NetworkState;
 
 /// The state that a node enforces.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -19,6 +22,8 @@ pub struct PolicyState {
     pub ports: BTreeMap<String, Port>,
     /// The host's addresses in the mesh, and the networks to which it is exposed.
     pub gateway: Gateway,
+    /// The host's part in the traffic with networks outside the mesh.
+    pub networks: Arc<NetworkState>,
 }
 
 /// An event from the thread.

@@ -10,9 +10,10 @@ use weft_api::dns::NameRequest;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::members::Accepted;
 use weft_api::peers::{MergeReply, MergeRequest, RemoveReply, RemoveRequest, TargetsReply};
-use weft_api::ping::PingReply;
+use weft_api::ping::{PingReply, PingedPod};
 use weft_api::policy::StoredObject;
 use weft_api::reset::ResetReply;
+use weft_crypto::PeerName;
 use weft_gossip::{Time, Trust};
 
 use super::membership::publish_statements;
@@ -26,7 +27,9 @@ impl Engine {
     /// Requests addresses for an interface. Repeating the call returns the same addresses.
     pub fn attach(&mut self, caller: Caller<AttachReply>, mut request: AttachRequest, now: Time) {
         apply_description(&mut request);
-        if let Err(body) = check_publishable(&request).and_then(|()| check_request(&request)) {
+        if let Err(body) = check_publishable(&request)
+            .and_then(|()| check_request(&request, &self.settings.ranges))
+        {
             self.outputs.push_back(Output::reply(caller, Err(body)));
             return;
         }
@@ -142,7 +145,22 @@ impl Engine {
     /// Sends a probe to a node, or to that of a Pod, and replies with the result.
     pub fn ping(&mut self, caller: Caller<PingReply>, target: &str, rtt: RttLookup<'_>, now: Time) {
         let exposed = self.pods.iter().any(|it| it.container == EXPOSED && it.fenced.is_none());
-        self.mesh.ping(caller, target, exposed, rtt, now);
+        match self.ping_target(target) {
+            Ok(found) => self.mesh.ping(caller, found, exposed, rtt, now),
+            Err(body) => self.outputs.push_back(Output::reply(caller, Err(body))),
+        }
+    }
+
+    /// Returns the node that [`Self::ping`] probes for a target, and the Pod or the address in an announced network.
+    pub fn ping_target(&self, target: &str) -> Result<(PeerName, Option<PingedPod>), ErrorBody> {
+        let announced = target.parse().ok().and_then(|address| {
+            let (gateway, network) = self.networks.gateway_to(address)?;
+            Some((
+                gateway,
+                Some(PingedPod { name: String::new(), address, network: Some(network) }),
+            ))
+        });
+        self.mesh.find_target(target).or_else(|error| announced.ok_or(error))
     }
 
     /// Replaces the configured authorities and certificates, after the secret file was read again.

@@ -9,6 +9,7 @@
 //! | `mesh` | gossip and the address ring; the links to peers, and their paths |
 //! | `pods` | the interfaces and addresses of Pods |
 //! | `policy` | shared objects, and the enforcement of policies |
+//! | `networks` | networks outside the mesh, and exits |
 //! | `kubernetes` | API mode: policies, Pods and Nodes from the Kubernetes API |
 //! | `membership` | removals, merges and resets; the statements of the authority |
 //! | `copies` | data directories that were copied or moved |
@@ -32,6 +33,7 @@ mod local;
 mod membership;
 mod mesh;
 mod naming;
+mod networks;
 mod orders;
 mod output;
 mod pods;
@@ -68,6 +70,7 @@ pub use membership::{SavedMembership, plan_orders, statement_log};
 pub use mesh::Mesh;
 pub use mesh::{Fault, LinkDecision, LinkInfo, PeerLink, SharedSettings};
 pub use naming::resolve;
+pub use networks::{Forwarding, Gateways, Networks, SavedNetworks};
 pub use output::{Caller, Output, Reset, ResetCause};
 pub use pods::{HostAtStart, Pods};
 pub use pods::{list_connected_pods, read_attachments, released_reason};
@@ -90,6 +93,8 @@ pub struct Restored {
     pub kept: Vec<KeptAddress>,
     /// The targets.
     pub targets: Option<SavedTargets>,
+    /// The routes of `weft route add`.
+    pub networks: SavedNetworks,
     /// The last known addresses of other members.
     pub peers: SavedPeers,
     /// The policies, namespaces and Pods that other nodes published.
@@ -117,6 +122,8 @@ pub struct Engine {
     pub pods: Pods,
     /// Shared objects, and the policies in force.
     pub policy: Policy,
+    /// The networks outside the mesh.
+    pub networks: Networks,
     /// The state of API mode; `None` outside of it.
     pub kubernetes: Option<ApiMode>,
     saving: Saving,
@@ -165,6 +172,7 @@ impl Engine {
                 now,
             ),
             policy: Policy::new(settings.clone(), &restored.peer_records, &mut node, now),
+            networks: Networks::new(settings.clone(), restored.networks, &node, now),
             kubernetes: ApiMode::new(
                 &settings,
                 restored.kubernetes,
@@ -288,17 +296,25 @@ impl Engine {
             .or_else(|| self.copies.poll_output())
             .or_else(|| self.pods.poll_output())
             .or_else(|| self.policy.poll_output())
+            .or_else(|| self.networks.poll_output())
             .or_else(|| self.kubernetes.as_mut()?.poll_output())
     }
 
     /// Handles the completion of all writes of a kind up to this token.
     pub fn handle_saved(&mut self, kind: Kind, token: u64, now: Time) {
+        if kind == Kind::Networks {
+            self.networks.handle_saved(token);
+        }
         self.saving.handle_saved(kind, token, &mut self.pods, &mut self.mesh.node, now);
     }
 
     /// Handles a failed write. It is retried until it succeeds.
     pub fn handle_save_failed(&mut self, kind: Kind, why: &str, now: Time) {
-        self.saving.handle_save_failed(kind, why, &mut self.pods, &mut self.mesh.node, now);
+        let body =
+            self.saving.handle_save_failed(kind, why, &mut self.pods, &mut self.mesh.node, now);
+        if kind == Kind::Networks {
+            self.networks.handle_save_failed(&body);
+        }
     }
 
     /// Returns the current trust if it has changed since the last call.
@@ -311,6 +327,9 @@ impl Engine {
         let (mut any, mut nodes_changed) = (false, false);
         while let Some(event) = self.mesh.node.poll_event() {
             any = true;
+            if !matches!(event, Event::GroupsChanged | Event::UplinksChanged | Event::Warning(_)) {
+                self.networks.doubt();
+            }
             nodes_changed |= matches!(event, Event::LinksChanged | Event::RoutesChanged);
             match event {
                 Event::Allocated { id, result } => {
@@ -322,6 +341,7 @@ impl Engine {
                 }
                 Event::LinksChanged => self.mesh.handle_links_changed(),
                 Event::UplinksChanged => self.mesh.handle_uplinks_changed(),
+                Event::NetworksChanged => {}
                 Event::GroupsChanged => self.tables_changed = true,
                 Event::RoutesChanged | Event::HostsChanged => {
                     self.tables_changed = true;
@@ -332,7 +352,10 @@ impl Engine {
                     self.mesh.handle_trust_changed(now);
                 }
                 Event::LevelChanged => self.mesh.handle_level_changed(now),
-                Event::ObjectsChanged => self.policy.handle_objects_changed(&self.mesh.node, now),
+                Event::ObjectsChanged => {
+                    self.policy.handle_objects_changed(&self.mesh.node, now);
+                    self.networks.handle_objects_changed(&self.mesh.node, now);
+                }
                 Event::PodsChanged => self.policy.handle_pods_changed(&mut self.mesh.node),
                 Event::ObjectsWritten(id) => self.policy.handle_written(id),
                 Event::AddressesRevoked { key, addresses } => {
@@ -370,23 +393,32 @@ impl Engine {
             self.mesh.node.set_host_addresses(&own.map(IpNet::addr).collect::<Vec<_>>(), now);
             let keys = self.pods.take_touched(data_changed);
             let changes = keys.into_iter().map(|key| {
-                let found = self
-                    .pods
-                    .find(&key)
-                    .map(|(attachment, is_connected)| (attachment, pod(attachment), is_connected));
+                let found = self.pods.find(&key).map(|(attachment, is_connected)| {
+                    let annotated = kubernetes.map(|it| it.annotated(attachment, &self.settings).0);
+                    (attachment, pod(attachment), is_connected, annotated.unwrap_or_default())
+                });
                 (key, found)
             });
             self.policy.update_own(changes, &mut self.mesh.node, now);
+            self.networks.doubt();
         }
-        let changed = self.policy.take_changed() | data_changed
+        let is_due = self.networks.is_due();
+        let networks_changed =
+            self.networks.update(&mut self.mesh, &mut self.pods, &self.policy, now);
+        self.tables_changed |= networks_changed;
+        let changed = self.policy.take_changed() | data_changed | networks_changed
             || pods_changed && !self.policy.has_gateway(&self.pods.gateway());
         if changed && kubernetes.is_none_or(ApiMode::knows_policies) {
-            self.policy.enforce(self.pods.gateway(), kubernetes.map(ApiMode::policy_set));
+            self.policy.enforce(
+                self.pods.gateway(),
+                self.networks.state().clone(),
+                kubernetes.map(ApiMode::policy_set),
+            );
         }
         while let Some((caller, reply)) = self.pods.poll_ready() {
             self.policy.reply_when_enforced(caller, reply);
         }
-        changed || pods_changed
+        changed || pods_changed || is_due
     }
 
     /// Reacts to changes elsewhere in API mode, for example of the ring, of reachable peers or of the rules in force.
@@ -443,7 +475,10 @@ impl Engine {
     /// Handles a report about the host.
     pub fn handle_host(&mut self, event: HostEvent, now: Time) {
         match event {
-            HostEvent::Configured { token, result } => self.pods.handle_host(token, result),
+            HostEvent::Configured { token, result } => {
+                self.pods.handle_host(token, result);
+                self.networks.doubt();
+            }
             HostEvent::Disconnected { token, result } => {
                 self.pods.handle_disconnected(token, result)
             }

@@ -24,11 +24,13 @@ pub enum Kind {
     Start,
     /// The addresses that Pods which have ended get back.
     Addresses,
+    /// The networks to which this node leads.
+    Networks,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Gossip,
         Self::Attachments,
         Self::Targets,
@@ -38,6 +40,7 @@ impl Kind {
         Self::Membership,
         Self::Start,
         Self::Addresses,
+        Self::Networks,
     ];
 
     /// Returns whether this kind is in the journal. Each other kind has its own file.
@@ -57,6 +60,7 @@ impl Kind {
             Self::Membership => "membership",
             Self::Start => "start",
             Self::Addresses => "addresses",
+            Self::Networks => "networks",
         }
     }
 
@@ -72,6 +76,7 @@ impl Kind {
             Self::Membership => 7,
             Self::Start => 8,
             Self::Addresses => 9,
+            Self::Networks => 10,
         }
     }
 

@@ -126,6 +126,7 @@ impl Saving {
             | Kind::Kubernetes
             | Kind::Membership
             | Kind::Start
+            | Kind::Networks
             | Kind::Addresses => Vec::new(),
         };
         self.outputs.extend(replies.into_iter().map(|reply| reply.complete(Ok(()))));
@@ -135,7 +136,7 @@ impl Saving {
     ///
     /// Pending requests for addresses fail, because a crash could make the node forget an address that a Pod uses. A
     /// detach succeeds anyway. If the node crashes before the release is on disk, the addresses stay allocated until
-    /// they are detached again. Other changes fail, but may still happen.
+    /// they are detached again. Other changes fail, but may still happen. Returns their error.
     pub(super) fn handle_save_failed(
         &mut self,
         kind: Kind,
@@ -143,7 +144,7 @@ impl Saving {
         pods: &mut Pods,
         node: &mut Node,
         now: Time,
-    ) {
+    ) -> ErrorBody {
         let text =
             format!("cannot save the node's state: {why}: free disk space, or repair the disk");
         let body = ErrorBody { code: ErrorCode::NotReady, message: text.clone() };
@@ -158,6 +159,7 @@ impl Saving {
             if kind == Kind::Targets { self.targets.fail(u64::MAX) } else { Vec::new() }
         };
         self.outputs.extend(replies.into_iter().map(|reply| reply.complete(Err(body.clone()))));
+        body
     }
 
     /// Returns a checkpoint if the journal has grown so long that the cost of a checkpoint is small in comparison.

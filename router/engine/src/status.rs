@@ -81,6 +81,7 @@ impl Engine {
                 removals: removal_list(&self.mesh.node),
             },
             policy: self.policy.status(),
+            networks: self.networks.summary(),
             kubernetes: self
                 .kubernetes
                 .as_ref()
@@ -119,6 +120,12 @@ impl Engine {
         all.extend(Code::Clock.each(node.clock_warnings(now)));
         all.extend(self.policy.warnings(node));
         all.extend(self.kubernetes.iter().flat_map(|kubernetes| kubernetes.warnings(node)));
+        all.extend(self.networks.warnings(&self.mesh));
+        for (kubernetes, pod) in
+            self.kubernetes.iter().flat_map(|it| self.pods.connected().map(move |pod| (it, pod)))
+        {
+            all.extend(Code::NetworkIgnored.each(kubernetes.annotated(pod, &self.settings).1));
+        }
         all.extend(self.membership.warnings(node));
         all.extend(self.pods.warnings(node, now));
         all.extend(Code::CopiedData.each(self.copies.warnings(node, now)));

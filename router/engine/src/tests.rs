@@ -90,6 +90,8 @@ fn engine_of(
     let identity = identity_of(n);
     let [low, high] = n.to_le_bytes();
     let mut settings = Settings {
+        annotated_addresses: Default::default(),
+        gateway_to: Default::default(),
         name: identity.name(),
         nickname: format!("h{n}"),
         port: 6783,

@@ -11,12 +11,14 @@ use tracing::warn;
 use weft_api::problem::Code;
 use weft_effects::host::{DisconnectedPort, HostEvent, HostProblems, HostState, PodPorts};
 use weft_effects::kernel_paths::KernelState;
+use weft_effects::networks::NetworkState;
 use weft_netio::tap::Tap;
 
 use crate::announce::announce;
 use crate::changes::Change;
 use crate::interface::subject;
 use crate::kernel_paths::KernelPaths;
+use crate::networks::NetworkRoutes;
 use crate::pod_ports::Ports;
 use crate::policy::OptionalTables;
 use crate::repairs::Repairs;
@@ -28,6 +30,8 @@ use crate::{Bridge, HostError, addresses, is_own_port};
 pub enum Order {
     /// The host's addresses, forwarding and masquerading. [`HostEvent::Configured`] returns the token.
     Host(u64, HostState),
+    /// The routes to networks outside the mesh, with the daemon's UDP port.
+    Networks(u16, Arc<NetworkState>),
     /// The ports of Pods.
     Ports(PodPorts),
     /// The ports that must not be connected. [`HostEvent::Disconnected`] returns the token.
@@ -59,6 +63,9 @@ pub struct DesiredHost {
     addresses: Vec<IpNet>,
     /// Whether `rp_filter` was strict at the last look.
     is_strict: bool,
+    networks: NetworkRoutes,
+    /// The error of the last look at these routes, if it failed.
+    networks_failure: Option<String>,
     ports: Ports,
     disconnect: Option<(u64, Vec<DisconnectedPort>)>,
     pub(crate) kernel_paths: Option<KernelPaths>,
@@ -91,6 +98,8 @@ impl DesiredHost {
             host_token: None,
             addresses: Vec::new(),
             is_strict: false,
+            networks: NetworkRoutes::default(),
+            networks_failure: None,
             ports: Ports::default(),
             disconnect: None,
             kernel_paths: None,
@@ -118,6 +127,7 @@ impl DesiredHost {
             Order::Host(token, state) => {
                 (self.host, self.host_token, self.is_in_doubt) = (Some(state), Some(token), true);
             }
+            Order::Networks(port, state) => self.is_in_doubt |= self.networks.set(port, state),
             Order::Ports(ports) => self.ports.set(ports, &mut self.repairs),
             Order::Disconnect(token, ports) => self.disconnect = Some((token, ports)),
             Order::KernelPaths(state) => self.kernel_paths.iter_mut().for_each(|it| it.set(&state)),
@@ -194,8 +204,12 @@ impl DesiredHost {
             self.disconnect = result.is_err().then_some((token, ports));
             events.push(HostEvent::Disconnected { token, result });
         }
-        if self.is_in_doubt {
+        if self.is_in_doubt || self.networks_failure.is_some() {
             let result = self.reconcile_host(tables).await.map_err(|error| error.to_string());
+            // Pods reach each other without these routes, so the node stays ready.
+            let routed = self.networks.reconcile(&self.bridge, &self.ranges).await;
+            self.networks_failure =
+                routed.err().filter(|_| result.is_ok()).map(|it| it.to_string());
             (self.is_in_doubt, self.failure) = (result.is_err(), result.clone().err());
             events.extend(
                 self.host_token.take().map(|token| HostEvent::Configured { token, result }),
@@ -209,7 +223,10 @@ impl DesiredHost {
         }
         let damaged = Code::HostDamaged.each(ports.err().map(|error| error.to_string()));
         let repaired = self.repairs.end_round().filter(|_| self.failure.is_none());
-        let warnings = damaged.chain(Code::HostRepaired.each(repaired)).collect();
+        let warnings = damaged
+            .chain(Code::NetworkDown.each(&self.networks_failure))
+            .chain(Code::HostRepaired.each(repaired))
+            .collect();
         let problems = HostProblems { failure: self.failure.clone(), warnings };
         if problems != self.reported {
             self.reported.clone_from(&problems);

@@ -14,6 +14,7 @@
 //! | `kernel_paths` | VXLAN and plain routes |
 //! | `routes`, `route_watch` | the routes of other software |
 //! | `network` | the addresses and uplinks of the host, and its routes to peers |
+//! | `networks` | the routes to announced networks and to exits |
 //! | [`policy`] | puts all nftables tables into the kernel; connection tracking; other firewalls |
 //! | `tables` | the content of the tables for VXLAN, plain routes and masquerading |
 
@@ -26,6 +27,7 @@ mod disconnect;
 mod interface;
 mod kernel_paths;
 mod network;
+mod networks;
 mod pod_ports;
 pub mod policy;
 mod reconciler;

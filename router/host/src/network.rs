@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use ipnet::IpNet;
-use netlink_packet_route::RouteNetlinkMessage as Message;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressScope};
 use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteType,
 };
+use netlink_packet_route::{IpProtocol, RouteNetlinkMessage as Message};
 use netlink_sys::{Socket, protocols::NETLINK_ROUTE};
 use rtnetlink::packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload, Nla, NlasIterator};
 use rtnetlink::{Handle, MulticastGroup, RouteMessageBuilder};
@@ -22,8 +22,8 @@ use tracing::warn;
 use weft_effects::network::{Egress, HostNetwork};
 
 use crate::changes::Notifications;
-use crate::routes::{destination, device, is_announcement, routes};
-use crate::{HostError, connect, link_at, name_of};
+use crate::routes::{NETWORK_PREFIX, destination, device, is_announcement, routes};
+use crate::{HostError, connect, link, link_at, name_of};
 
 /// The time in which changes are collected, and the least time between two reports.
 const GATHERING: Duration = Duration::from_millis(10);
@@ -115,6 +115,7 @@ async fn survey(handle: &Handle, ranges: &[IpNet], bridge: &str) -> Result<HostN
     addresses.sort_by_key(|it| {
         network.uplinks.iter().position(|index| *index == it.header.index).unwrap_or(usize::MAX)
     });
+    network.inside.extend(link(handle, bridge).await?.map(|it| it.header.index));
     let mut links = BTreeMap::new();
     for (address, net) in addresses.iter().filter_map(|it| Some((it, network_of(it)?))) {
         let index = address.header.index;
@@ -125,6 +126,10 @@ async fn survey(handle: &Handle, ranges: &[IpNet], bridge: &str) -> Result<HostN
         let Some(Some(link)) = links.get(&index) else { continue };
         let name = name_of(link).unwrap_or_default();
         network.names.insert(index, name.to_owned());
+        if name != bridge && !is_mesh(net.addr()) && !net.addr().is_loopback() {
+            network.networks.insert(net.trunc());
+            network.uplink_networks.extend(network.uplinks.contains(&index).then(|| net.trunc()));
+        }
         if name == bridge || tunnel_ends(link).any(is_mesh) {
             network.inside.insert(index);
         } else if is_lasting(address)
@@ -208,27 +213,32 @@ fn tunnel_ends(link: &LinkMessage) -> impl Iterator<Item = IpAddr> {
     })
 }
 
-/// The host's routes to single addresses. The kernel answers at once, without its lock for changes.
+/// The host's routes to single addresses, for packets from the daemon's port. The kernel answers at once, without its lock for
+/// changes.
 #[derive(Debug)]
 pub struct Routing {
     socket: Socket,
+    port: u16,
     cache: BTreeMap<IpAddr, Option<(IpAddr, u32)>>,
+    /// The interfaces of particular routes that work.
+    particular: BTreeMap<IpAddr, Option<u32>>,
 }
 
 impl Routing {
-    /// Opens the socket for the questions.
+    /// Opens the socket for the questions. `port` is the daemon's.
     ///
     /// # Errors
     /// No netlink socket can be opened.
-    pub fn new() -> Result<Self, HostError> {
+    pub fn new(port: u16) -> Result<Self, HostError> {
         let socket = Socket::new(NETLINK_ROUTE).map_err(HostError::Socket)?;
         socket.set_non_blocking(true).map_err(HostError::Socket)?;
-        Ok(Self { socket, cache: BTreeMap::new() })
+        Ok(Self { socket, port, cache: BTreeMap::new(), particular: BTreeMap::new() })
     }
 
     /// Forgets all answers, because routes may have changed.
     pub fn forget(&mut self) {
         self.cache.clear();
+        self.particular.clear();
     }
 
     /// Returns the way to an address, if the host has one.
@@ -236,17 +246,46 @@ impl Routing {
         if self.cache.len() >= MAX_CACHED {
             self.forget();
         }
-        let (source, interface) =
-            (*self.cache.entry(to).or_insert_with(|| ask(&self.socket, to).ok().flatten()))?;
+        let (source, interface) = (*self.cache.entry(to).or_insert_with(|| {
+            let route = ask(&self.socket, to, self.port, RouteFlags::empty()).ok()??;
+            let source = route.attributes.iter().find_map(|attribute| match attribute {
+                RouteAttribute::PrefSource(RouteAddress::Inet(ip)) => Some(IpAddr::V4(*ip)),
+                RouteAttribute::PrefSource(RouteAddress::Inet6(ip)) => Some(IpAddr::V6(*ip)),
+                _ => None,
+            });
+            source.zip(device(&route))
+        }))?;
         Some(Egress { source, interface, is_inside: host.inside.contains(&interface) })
+    }
+
+    /// Returns whether a route other than a default route leads to an address, through an interface outside the mesh that has a
+    /// carrier.
+    pub fn has_particular_route(&mut self, to: IpAddr, host: &HostNetwork) -> bool {
+        let interface = self.particular.entry(to).or_insert_with(|| {
+            let route = ask(&self.socket, to, self.port, RouteFlags::FibMatch).ok()??;
+            let works = route.header.destination_prefix_length >= NETWORK_PREFIX
+                && !route.header.flags.contains(RouteFlags::Linkdown);
+            // A route with several next hops names no interface.
+            works.then(|| device(&route).unwrap_or(0))
+        });
+        interface.is_some_and(|it| !host.inside.contains(&it))
     }
 }
 
-fn ask(socket: &Socket, to: IpAddr) -> io::Result<Option<(IpAddr, u32)>> {
+fn ask(
+    socket: &Socket,
+    to: IpAddr,
+    port: u16,
+    flags: RouteFlags,
+) -> io::Result<Option<RouteMessage>> {
     let route =
         RouteMessageBuilder::<IpAddr>::new().destination_prefix(to, IpNet::from(to).prefix_len());
-    let mut request =
-        NetlinkMessage::from(Message::GetRoute(route.map_err(io::Error::other)?.build()));
+    let mut route = route.map_err(io::Error::other)?.build();
+    route.header.flags |= flags;
+    route
+        .attributes
+        .extend([RouteAttribute::IpProto(IpProtocol::Udp.into()), RouteAttribute::Sport(port)]);
+    let mut request = NetlinkMessage::from(Message::GetRoute(route));
     request.header.flags = NLM_F_REQUEST;
     request.finalize();
     let mut bytes = vec![0; request.buffer_len()];
@@ -257,10 +296,5 @@ fn ask(socket: &Socket, to: IpAddr) -> io::Result<Option<(IpAddr, u32)>> {
     let NetlinkPayload::InnerMessage(Message::NewRoute(route)) = reply.payload else {
         return Ok(None);
     };
-    let source = route.attributes.iter().find_map(|attribute| match attribute {
-        RouteAttribute::PrefSource(RouteAddress::Inet(ip)) => Some(IpAddr::V4(*ip)),
-        RouteAttribute::PrefSource(RouteAddress::Inet6(ip)) => Some(IpAddr::V6(*ip)),
-        _ => None,
-    });
-    Ok(source.zip(device(&route)))
+    Ok(Some(route))
 }

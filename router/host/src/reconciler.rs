@@ -1,5 +1,6 @@
 //! The task that keeps the host as Weft wants it. Orders, notifications and timers decide when it runs a round.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
@@ -11,6 +12,7 @@ use weft_effects::host::HostEvent;
 use crate::changes::{Change, Notifications};
 use crate::desired::{DesiredHost, Order};
 use crate::kernel_paths::{KernelPaths, KernelSettings};
+use crate::networks::remove_rules;
 use crate::policy::OptionalTables;
 use crate::route_watch::watch_routes;
 use crate::{Bridge, HostError, sysctl};
@@ -32,6 +34,8 @@ pub struct Reconciler {
     bridge: Bridge,
     tables: OptionalTables,
     kernel: Option<KernelSettings>,
+    /// Whether the routing rules keep packets from leaving unencrypted, and so must outlast the daemon.
+    keeps_rules: AtomicBool,
 }
 
 impl Reconciler {
@@ -61,11 +65,14 @@ impl Reconciler {
         desired.doubt_all();
         let task =
             tokio::spawn(run(desired, tables.clone(), queue, notifications, sysctls, events));
-        Ok(Self { orders, task, bridge, tables, kernel })
+        Ok(Self { orders, task, bridge, tables, kernel, keeps_rules: AtomicBool::new(true) })
     }
 
     /// Changes the desired state.
     pub fn order(&self, order: Order) {
+        if let Order::Networks(_, state) = &order {
+            self.keeps_rules.store(state.has_exits || !state.routes.is_empty(), Ordering::Relaxed);
+        }
         if self.orders.send(order).is_err() {
             error!("the task that configures the host has ended: restart weft");
         }
@@ -92,7 +99,11 @@ impl Reconciler {
         if self.kernel.is_some() {
             self.bridge.end_kernel_paths(&self.tables).await;
         }
-        self.bridge.remove_if_unused().await
+        let is_removed = self.bridge.remove_if_unused().await;
+        if !self.keeps_rules.load(Ordering::Relaxed) || matches!(is_removed, Ok(true)) {
+            remove_rules(self.bridge.handle()).await;
+        }
+        is_removed
     }
 }
 

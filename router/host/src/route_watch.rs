@@ -26,11 +26,14 @@ const LONG_PAUSE: Duration = Duration::from_secs(60);
 const GROUPS: &[MulticastGroup] = &[
     MulticastGroup::Ipv4Route,
     MulticastGroup::Ipv6Route,
+    MulticastGroup::Ipv4Rule,
+    MulticastGroup::Ipv6Rule,
     MulticastGroup::Link,
     MulticastGroup::Ipv4Ifaddr,
 ];
 
-/// Starts a task that reports each change of the conflict. If one of Weft's own routes is deleted, it orders a check.
+/// Starts a task that reports each change of the conflict. If one of Weft's own routes or any routing rule is deleted,
+/// it orders a check.
 ///
 /// # Errors
 /// No netlink socket can be opened.
@@ -49,6 +52,10 @@ pub(crate) fn watch_routes(
                 notification = notifications.next() => match notification {
                     Some(Message::DelRoute(route)) if is_announcement(&route) => {
                         // The reconciler is gone only when the daemon stops.
+                        let _ = orders.send(Order::Check);
+                        continue;
+                    }
+                    Some(Message::DelRule(_)) => {
                         let _ = orders.send(Order::Check);
                         continue;
                     }

@@ -9,13 +9,13 @@ use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType,
 };
 use rtnetlink::{Handle, RouteMessageBuilder};
-use weft_names::{OWN_ROUTES_TABLE, ROUTES_TABLE};
+use weft_names::{DIVERTED_TABLE, NETWORKS_TABLE, OWN_ROUTES_TABLE, ROUTES_TABLE};
 
 use super::{HostError, link, link_at, links, mtu_of, name_of};
 
 /// The shortest prefix of a route to a particular network. Shorter ones stand in for the default route, such as the two
 /// halves of the address space with which a VPN overrides it.
-const NETWORK_PREFIX: u8 = 8;
+pub(crate) const NETWORK_PREFIX: u8 = 8;
 
 /// A route of the host that overlaps a range of the mesh.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,9 +92,9 @@ pub(crate) fn overlapped_range(route: &RouteMessage, ranges: &[IpNet]) -> Option
     ranges.iter().copied().find(|range| range.contains(&to) || to.contains(range))
 }
 
-/// Returns whether a route is in one of Weft's own tables, which route nothing.
+/// Returns whether a route is in one of Weft's own tables.
 pub(crate) fn is_announcement(route: &RouteMessage) -> bool {
-    [ROUTES_TABLE, OWN_ROUTES_TABLE].contains(&route.header.table)
+    [ROUTES_TABLE, OWN_ROUTES_TABLE, NETWORKS_TABLE, DIVERTED_TABLE].contains(&route.header.table)
 }
 
 fn is_used(route: &RouteMessage) -> bool {
@@ -138,8 +138,16 @@ pub async fn underlay_mtu(handle: &Handle, peers: &[IpAddr]) -> Result<u32, Host
     Ok(smallest.min(9216))
 }
 
-/// Lists the routes, and returns what `select` makes of them. A router has too many to keep all.
+/// Lists the routes of other software, and returns what `select` makes of them. A router has too many to keep all.
 pub(crate) async fn routes<T>(
+    handle: &Handle,
+    select: impl Fn(&RouteMessage) -> Option<T>,
+) -> Result<Vec<T>, HostError> {
+    all_routes(handle, |route| is_used(route).then(|| select(route)).flatten()).await
+}
+
+/// The same with Weft's own routes.
+pub(crate) async fn all_routes<T>(
     handle: &Handle,
     select: impl Fn(&RouteMessage) -> Option<T>,
 ) -> Result<Vec<T>, HostError> {
@@ -151,7 +159,7 @@ pub(crate) async fn routes<T>(
         while let Some(route) =
             routes.try_next().await.map_err(HostError::during("list the routes"))?
         {
-            selected.extend(is_used(&route).then(|| select(&route)).flatten());
+            selected.extend(select(&route));
         }
     }
     Ok(selected)

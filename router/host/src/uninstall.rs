@@ -41,6 +41,7 @@ pub async fn uninstall(bridge: &str, force: bool) -> Result<Vec<String>, String>
             removed.push(format!("the interface {name}"));
         }
     }
+    crate::networks::remove_rules(&handle).await;
     // The rules go last, so no Pod is ever connected without them.
     crate::policy::remove_tables()
         .map_err(|error| format!("cannot delete the nftables tables: {error}"))?;

@@ -5,6 +5,8 @@
 
 mod mac;
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
 use sha2::{Digest, Sha256};
 
 pub use mac::{InvalidMac, Mac, mac_for, ring_address};
@@ -26,8 +28,31 @@ pub const ROUTES_TABLE: u8 = 67;
 /// The number of the table with only the addresses that this node owns. It is filled if the node tries plain routes.
 pub const OWN_ROUTES_TABLE: u8 = 68;
 
+/// The numbers of the routing tables for announced networks, and for packets that rules have diverted to the data plane.
+pub const NETWORKS_TABLE: u8 = 69;
+/// See [`NETWORKS_TABLE`].
+pub const DIVERTED_TABLE: u8 = 70;
+
+/// The bit in the marks of diverted packets, and of connections whose replies are diverted. Kubernetes, Calico, Cilium and
+/// Tailscale use higher ones.
+pub const DIVERTED_MARK: u32 = 0x80;
+
+/// The next hop for packets that the data plane routes to networks outside the mesh, on every host. The data plane answers
+/// for these addresses with [`ROUTER_MAC`].
+pub const ROUTER: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::new(169, 254, 0, 67)),
+    IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0x858, 0xa9ff, 0xfefe, 67)),
+];
+/// The MAC address that follows from [`ROUTER`].
+pub const ROUTER_MAC: Mac = Mac::new([0x0a, 0x58, 169, 254, 0, 67]);
+
+/// Returns the address of [`ROUTER`] in the family of another one.
+pub fn router_for(address: IpAddr) -> IpAddr {
+    ROUTER[usize::from(address.is_ipv6())]
+}
+
 /// The address at which containers reach the DNS server of their node, on every host.
-pub const RESOLVER: std::net::Ipv4Addr = std::net::Ipv4Addr::new(169, 254, 0, 53);
+pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 0, 53);
 
 /// The UDP port at the loopback addresses to which the host's own DNS queries about the mesh are redirected. Only root can take
 /// it while the daemon is down.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use ipnet::IpNet;
 use weft_crypto::PeerName;
-use weft_dataplane::{Dataplane, Tables};
+use weft_dataplane::{Arrivals, Dataplane, Tables};
 use weft_engine::{Engine, Output, Reset};
 use weft_gossip::{DialError, Endpoint, Retry};
 use weft_host::policy::Enforcer;
@@ -21,7 +21,7 @@ use super::permits::Permits;
 use super::store::{Store, WriteRequest, Writer};
 use super::tables;
 use super::traffic::History;
-use super::underlay::is_inside;
+use super::underlay::{is_inside, may_be_captured};
 
 /// The components of a running node.
 pub(super) struct Components {
@@ -30,6 +30,8 @@ pub(super) struct Components {
     pub(super) links: ControlLinks,
     pub(super) dataplane: Dataplane,
     pub(super) tables: Arc<ArcSwap<Tables>>,
+    /// The nodes from which the packets of outside addresses came. All tables share this.
+    pub(super) arrivals: Arc<Arrivals>,
     pub(super) writer: Writer,
     pub(super) store: Store,
     pub(super) host: Reconciler,
@@ -67,6 +69,8 @@ impl Components {
             dataplane,
             writer,
             tables,
+            arrivals,
+            default_port,
             name,
             ranges,
             host,
@@ -81,6 +85,8 @@ impl Components {
         let mut paths_changed = engine.take_tables_changed();
         if paths_changed {
             engine.mesh.follow_routes(|to, network| routing.egress(to, network), clock.now());
+            let network = engine.mesh.network();
+            engine.networks.follow_routes(network, |to| routing.has_particular_route(to, network));
             engine.settle(clock.now());
         }
         if let Some(trust) = engine.take_trust() {
@@ -90,7 +96,7 @@ impl Components {
         // Both calls reset their flag, so neither may be skipped.
         paths_changed |= engine.take_tables_changed() | links.take_keys_changed();
         if paths_changed {
-            tables.store(Arc::new(tables::build(*name, ranges, engine, links)));
+            tables.store(Arc::new(tables::build(*name, ranges, engine, links, arrivals)));
             dataplane.send_held();
             let paths = engine.mesh.paths();
             let linked = engine.mesh.links().map(|(peer, link)| {
@@ -114,6 +120,9 @@ impl Components {
         links.send_rekeys();
         if let Some(ports) = engine.take_ports() {
             host.order(Order::Ports(ports));
+        }
+        if let Some(state) = engine.networks.take_state() {
+            host.order(Order::Networks(*default_port, state));
         }
         // Writes that the engine requests together are executed atomically. The engine holds back all outputs that
         // depend on them, so nothing here has to wait.
@@ -144,11 +153,17 @@ impl Components {
                     );
                 }
                 Output::Dial(endpoint) => links.dial(endpoint, Local::Routed),
+                // Only packets from the usual port escape the routes to announced networks.
+                Output::DialFromFreshPort(endpoint) if may_be_captured(&endpoint, engine) => {
+                    links.dial(endpoint, Local::Routed)
+                }
                 Output::DialFromFreshPort(endpoint) => links.dial(endpoint, Local::FreshPort),
                 Output::RenewFreshPort => links.renew_fresh_port(),
                 // The path would work until it is used.
                 Output::Probe { path: Path::Direct(pair), .. }
-                    if is_inside(pair.remote, routing, engine) => {}
+                    if is_inside(pair.remote, routing, engine)
+                        || pair.local == Local::FreshPort
+                            && engine.networks.captures(pair.remote.ip()) => {}
                 Output::Probe { peer, path, token, kind } => {
                     // A probe that could not be sent counts as lost.
                     let _ = dataplane.probe(peer, &path, token, kind);

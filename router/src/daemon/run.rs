@@ -332,6 +332,9 @@ impl Running {
                 engine.mesh.handle_source_address(peer, via, now);
             }
             DataEvent::SessionWanted { peer } => engine.mesh.want_session(peer, now),
+            DataEvent::AddressClaimed { pod, address } => {
+                engine.networks.handle_claim(pod, address, &engine.policy)
+            }
             DataEvent::DeviceLost => self.parts.host.order(Order::Check),
             DataEvent::GroupsReported => self.take_group_reports(),
             _ => {}

@@ -277,7 +277,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
     engine
         .mesh
         .handle_network(weft_host::watch_network(ranges, bridge_name, network_reports).await?);
-    let routing = weft_host::Routing::new()?;
+    let routing = weft_host::Routing::new(config.port)?;
     let local = LocalNode {
         name: identity.name(),
         boot_id,
@@ -353,6 +353,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         knows_secret,
         permits,
         history: History::default(),
+        arrivals: Arc::new(weft_dataplane::Arrivals::with_room()),
         reset: None,
     };
     Ok(Running { parts, inputs, socket, docker, is_pod })
@@ -377,6 +378,8 @@ fn settings(
         discovery: !config.no_discovery,
         conn_limit: config.conn_limit.max(MIN_CONNECTIONS),
         expose_to: config.expose_to.clone(),
+        gateway_to: config.gateway_to.clone(),
+        annotated_addresses: config.annotated_addresses.clone(),
         trusted_subnets: config.trusted_subnets.clone(),
         plain_routes: config.plain_routes,
         metered: config.metered.clone(),
@@ -517,6 +520,11 @@ fn restore(
         "containers that start again may get other addresses",
         notes,
     )?;
+    let networks = store.load_cache(
+        Kind::Networks,
+        "the networks of `weft route add` are forgotten",
+        notes,
+    )?;
     let kubernetes = api_mode.then(|| {
         store.load_cache(Kind::Kubernetes, "this node waits for the Kubernetes API", notes)
     });
@@ -533,6 +541,7 @@ fn restore(
         journal_bytes: recovered.bytes,
         kept: kept.unwrap_or_default(),
         targets,
+        networks: networks.unwrap_or_default(),
         peers: peers.unwrap_or_default(),
         peer_records: recovered.saved.remove(&Kind::PeerRecords).unwrap_or_default(),
         kubernetes,

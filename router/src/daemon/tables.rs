@@ -1,11 +1,13 @@
 //! Creates the data plane's forwarding tables from the engine's state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use weft_crypto::PeerName;
 use weft_dataplane::{
-    ECN_BITS, Hop, Outer, PathSize, PeerPath, PeerSlot, Route, RxSession, Tables, TablesSpec,
+    Arrivals, ECN_BITS, Gateways, Hop, NetworksSpec, Outer, PathSize, PeerPath, PeerSlot, Route,
+    RxSession, Tables, TablesSpec,
 };
 use weft_engine::Engine;
 use weft_path::PeerGroups;
@@ -19,6 +21,7 @@ pub(super) fn build(
     ranges: &[IpNet],
     engine: &Engine,
     links: &ControlLinks,
+    arrivals: &Arc<Arrivals>,
 ) -> Tables {
     let mut slots: BTreeMap<PeerName, PeerSlot> = BTreeMap::new();
     let mut groups = BTreeMap::new();
@@ -52,7 +55,10 @@ pub(super) fn build(
     let routes = engine.routes();
     // While Pods must be disconnected, nothing is held back for peers either.
     let may_hold = !engine.pods.has_pods_to_disconnect();
-    let owners: BTreeSet<PeerName> = routes.iter().map(|route| route.owner).collect();
+    let (forwarding, state) = (engine.networks.forwarding(), engine.networks.state());
+    let gateways = forwarding.gateways.iter().flat_map(|group| group.chosen.iter().copied());
+    let owners: BTreeSet<PeerName> =
+        routes.iter().map(|route| route.owner).chain(gateways).collect();
     let is_awaited = |owner: &PeerName| may_hold && *owner != us && engine.mesh.is_awaited(*owner);
     let awaited: Vec<PeerName> = owners.into_iter().filter(is_awaited).collect();
     let hop = |owner: PeerName| match (awaited.binary_search(&owner), slots.get(&owner)) {
@@ -65,6 +71,20 @@ pub(super) fn build(
         .into_iter()
         .map(|route| Route { start: route.start, end: route.end, to: hop(route.owner) })
         .collect();
+    let group = |group: &weft_engine::Gateways| Gateways {
+        hops: group.chosen.iter().copied().map(hop).collect(),
+        senders: group.all.iter().filter_map(|node| slots.get(node).copied()).collect(),
+        is_shared: group.all.contains(&us),
+    };
+    let networks = NetworksSpec {
+        gateways: forwarding.gateways.iter().map(group).collect(),
+        routed: forwarding.routed.iter().map(|(prefix, place)| (*prefix, *place)).collect(),
+        leaving: forwarding.leaving.clone(),
+        served: forwarding.served.clone(),
+        visitors: state.visitors.clone(),
+        returns: state.returns.clone(),
+        arrivals: arrivals.clone(),
+    };
     let unlinked = awaited.iter().filter(|peer| !slots.contains_key(peer));
     let awaited_groups = unlinked.flat_map(|peer| match engine.mesh.groups_of(*peer) {
         PeerGroups::Joined(groups) => groups.into_iter().map(|group| (group, *peer)).collect(),
@@ -73,6 +93,7 @@ pub(super) fn build(
     let awaited_groups = awaited_groups.collect();
     Tables::new(TablesSpec {
         routes,
+        networks,
         peers,
         awaited,
         awaited_groups,

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use weft_engine::{Engine, is_virtual};
+use weft_gossip::Endpoint;
 use weft_host::Routing;
 use weft_path::{Local, Pair};
 
@@ -19,4 +20,14 @@ pub(super) fn simplified(pair: Pair, routing: &mut Routing, engine: &Engine) -> 
 pub(super) fn is_inside(address: SocketAddr, routing: &mut Routing, engine: &Engine) -> bool {
     !is_virtual(&address)
         && routing.egress(address.ip(), engine.mesh.network()).is_some_and(|it| it.is_inside)
+}
+
+/// Returns whether the route to an announced network may apply to an endpoint. The address of a name is not known yet.
+pub(super) fn may_be_captured(endpoint: &Endpoint, engine: &Engine) -> bool {
+    let address = match endpoint {
+        Endpoint::Address(address, _) => Some(*address),
+        Endpoint::Target(target) => target.parse::<SocketAddr>().ok(),
+    };
+    address
+        .map_or(!engine.networks.state().routes.is_empty(), |it| engine.networks.captures(it.ip()))
 }

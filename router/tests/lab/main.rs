@@ -22,7 +22,7 @@
 //!   [`dns`].
 //! - Obstacles on the host: [`install`], [`firewall`], [`host`], [`sandbox`], [`damage`], [`reboot`].
 //! - Diagnosis: [`check`], [`diagnosis`], [`ping`].
-//! - Other networks: [`routes`], [`outside`], [`trusted_interfaces`].
+//! - Other networks: [`networks`], [`routes`], [`outside`], [`trusted_interfaces`].
 //! - NetworkPolicies and port checks: [`objects`], [`kubernetes`], [`policies`], [`ports`], [`statements`],
 //!   [`netpol`].
 //! - Other releases: [`stored_data`], [`upgrade`].
@@ -75,6 +75,7 @@ mod multicast;
 mod nat;
 mod neighbours;
 mod netpol;
+mod networks;
 mod objects;
 mod odd_hosts;
 mod outside;

@@ -108,6 +108,7 @@ impl NamespacePair {
         let host_mac = set_port(plan, &self.host).await?;
         fault::point("port");
         let defaults = set_routes(plan, &self.pod, index).await?;
+        super::routing::complete(plan, &self.pod, index).await?;
         fault::point("routes");
         await_carrier(&self.host, &plan.host_ifname).await?;
         await_carrier(&self.pod, &plan.ifname).await?;
@@ -385,7 +386,7 @@ pub(super) async fn loopback_up(pod: &Netlink) -> Result<(), WireError> {
         .map_err(|error| refused("bring up interface \"lo\"", error))
 }
 
-fn route(wanted: &Route, index: u32) -> Result<RouteMessage, WireError> {
+pub(super) fn route(wanted: &Route, index: u32) -> Result<RouteMessage, WireError> {
     let invalid = |error| WireError::Invalid(format!("the route to {}: {error}", wanted.dst));
     let (dst, settings) = (wanted.dst.trunc(), &wanted.settings);
     let mut builder = RouteMessageBuilder::<IpAddr>::new()

@@ -25,6 +25,7 @@ mod netlink;
 mod plan;
 mod port;
 mod published;
+mod routing;
 
 pub use attach::{AttachOutcome, NamespacePair, attach, attach_port, interface_mac};
 pub use check::check;

@@ -102,6 +102,9 @@ pub struct Plan {
     /// The gateways of default routes, at most one per address family. A route is created only if
     /// the Pod has no default route of that family.
     pub default_via: Vec<IpAddr>,
+    /// Whether a Pod without such a gateway sends to the data plane what it has no other route for. So it reaches the networks
+    /// that nodes announce, now or later.
+    pub reaches_networks: bool,
     /// Whether the bridge sends the Pod's own frames back to it.
     pub hairpin: bool,
     /// Whether ports of the host lead to the Pod.
@@ -130,6 +133,7 @@ impl Plan {
             mtu: reply.mtu,
             routes: Vec::new(),
             default_via: Vec::new(),
+            reaches_networks: false,
             hairpin: attachment.hairpin.unwrap_or(false),
             publishes: !attachment.published.is_empty(),
             multicast_route: attachment.ips.iter().any(|ip| ip.addr().is_ipv4()),
@@ -187,6 +191,7 @@ mod tests {
 
     fn plan() -> Plan {
         Plan {
+            reaches_networks: false,
             netns: "/run/netns/p".into(),
             ifname: "eth0".into(),
             host_ifname: "wv0123456789".into(),

@@ -102,6 +102,7 @@ pub(in crate::cni) fn request(call: &Call) -> Result<AttachRequest, CniError> {
         // A Pod with a default gateway can use the DNS server at its address.
         dns: false,
         published: config.published.clone(),
+        allowed_addresses: config.allowed_addresses.clone(),
         description,
     })
 }

@@ -62,6 +62,7 @@ fn plan(call: &Call, previous: &CniResult) -> Result<Plan, CniError> {
         pod.mac.as_deref().ok_or_else(|| differs(format!("\"{ifname}\" has no MAC address")))?;
     let ips = previous.ips.iter().filter(|ip| ip.interface == Some(index));
     Ok(Plan {
+        reaches_networks: false,
         netns: environment.netns.clone().unwrap_or_default(),
         ifname: ifname.clone(),
         host_ifname,

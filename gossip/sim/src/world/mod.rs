@@ -273,6 +273,7 @@ impl World {
             | Event::GroupsChanged
             | Event::HostsChanged
             | Event::UplinksChanged
+            | Event::NetworksChanged
             | Event::ObjectsChanged
             | Event::ObjectsWritten(_)
             | Event::PodsChanged => {}

@@ -27,7 +27,7 @@ Examples:
 
 pub(super) const AFTER_ROUTES_HELP: &str = "\
 Example:
-  weft routes bird --as 64512 --neighbor 192.0.2.1 --neighbor-as 64513";
+  weft bgp bird --as 64512 --neighbor 192.0.2.1 --neighbor-as 64513";
 
 /// The directories in which container runtimes look for plugins and for configurations.
 const USUAL_DIRS: [&str; 2] = ["/opt/cni/bin", "/etc/cni/net.d"];

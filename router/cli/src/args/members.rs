@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
+use ipnet::IpNet;
+use weft_api::networks::parse_network;
 use weft_config::PeerAddr;
 use weft_crypto::Rights;
 use weft_input::{NamespaceName, Nickname};
@@ -45,6 +47,9 @@ pub(crate) struct TokenNewArgs {
     /// Let the new node send packets from addresses outside the mesh, as a gateway does
     #[arg(long)]
     pub(crate) outside_sources: bool,
+    /// Prefixes within which the new node may announce networks in a locked mesh
+    #[arg(long, value_name = "CIDR,..")]
+    pub(crate) networks: Option<Prefixes>,
     /// Address at which the new host reaches this one (default: that of the default route, or the only one)
     #[arg(long, value_name = "HOST[:PORT]", value_parser = parse::peer)]
     pub(crate) address: Option<PeerAddr>,
@@ -110,6 +115,9 @@ pub(crate) struct SetMemberArgs {
     /// Whether it may send packets from addresses outside the mesh, as a gateway does
     #[arg(long, value_enum, ignore_case = true, value_name = "on|off", group = "rights")]
     pub(crate) outside_sources: Option<Switch>,
+    /// Prefixes within which it may announce networks, or none
+    #[arg(long, value_name = "CIDR,..", group = "rights")]
+    pub(crate) networks: Option<Prefixes>,
     /// Its only nickname
     #[arg(long, value_name = "NICKNAME", group = "rights")]
     pub(crate) name: Option<Nickname>,
@@ -147,5 +155,20 @@ impl std::str::FromStr for Namespaces {
             return Err(format!("must be shorter than {} characters", Rights::MAX_NAMESPACES));
         }
         Ok(Self(Some(names)))
+    }
+}
+
+/// The prefixes within which a node may announce networks.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Prefixes(pub(crate) BTreeSet<IpNet>);
+
+impl std::str::FromStr for Prefixes {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text.eq_ignore_ascii_case("none") {
+            return Ok(Self::default());
+        }
+        text.split(',').map(|item| parse_network(item.trim())).collect::<Result<_, _>>().map(Self)
     }
 }

@@ -57,6 +57,11 @@ pub(crate) struct AttachArgs {
     /// Requested address; repeatable [default: one from each range, chosen by the daemon]
     #[arg(long = "ip", value_name = "CIDR", value_parser = parse::cidr)]
     pub(crate) ips: Vec<IpNet>,
+    /// Addresses or networks outside the mesh that the Pod may also use, and that the mesh routes to it; repeatable
+    ///
+    /// A router or a VPN needs this for the network behind it, and keepalived for its address.
+    #[arg(long, value_name = "CIDR,..", value_delimiter = ',', value_parser = weft_api::networks::parse_prefix)]
+    pub(crate) allowed_addresses: Vec<IpNet>,
     /// Print the same JSON object as `weft ps --json`
     #[arg(long)]
     pub(crate) json: bool,

@@ -10,11 +10,14 @@ mod rights;
 
 use std::path::Path;
 
+use ipnet::IpNet;
+use weft_api::error::ErrorCode;
 use weft_api::members::{
     Accepted, Member, Membership, MembershipChange, OrdersRequest, PermitRequest, Plan,
 };
+use weft_api::networks::NetworkRow;
 use weft_api::{hex, path};
-use weft_client::Client;
+use weft_client::{Client, ClientError};
 use weft_crypto::{OneTimeKey, PeerName, Rights, Terms};
 use weft_gossip::{Statement, sign_order_again};
 
@@ -37,7 +40,7 @@ pub(super) fn token_new(client: &Client, args: &TokenNewArgs) -> Result<(), Fail
         let invitation = Invitation::new(client, args.address.as_ref()).await?;
         let confirmation = operator.confirmation()?;
         let plan = operator.plan(MembershipChange::default()).await?;
-        let rights = token_rights(args, &plan)?;
+        let rights = token_rights(args, &plan).and_then(with_room)?;
         operator.publish(&[confirmation, proposed(&plan.statements)?].concat()).await?;
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).map_err(|error| {
@@ -60,7 +63,8 @@ pub(super) fn token_new(client: &Client, args: &TokenNewArgs) -> Result<(), Fail
 /// Returns the rights of the node that a token admits.
 fn token_rights(args: &TokenNewArgs, plan: &Plan) -> Result<Rights, Failure> {
     let nickname = args.name.clone().map(String::from).unwrap_or_default();
-    let unlimited = Rights { policies: args.policies, nickname, ..Rights::ALL };
+    let networks = args.networks.clone().unwrap_or_default().0;
+    let unlimited = Rights { policies: args.policies, networks, nickname, ..Rights::ALL };
     if plan.supported {
         // Limits cannot hold a node that writes the policies.
         let default = (!args.policies).then(|| ["default".to_owned()].into());
@@ -112,10 +116,24 @@ pub(super) fn lock(client: &Client, args: &LockArgs) -> Result<(), Failure> {
             ));
         }
         let mesh = operator.mesh.clone();
+        let announced: Vec<NetworkRow> = match client.get(path::NETWORKS).await {
+            // An older daemon has no networks.
+            Err(ClientError::Api(error)) if error.code == ErrorCode::NotFound => Vec::new(),
+            rows => rows?,
+        };
         let admit = |member: &Member| {
             let node = peer(&member.peer)?;
             // Only this node may write policies from now on.
-            let rights = Rights { policies: member.peer == mesh.name, ..rights_of(member) };
+            let mut rights = Rights { policies: member.peer == mesh.name, ..rights_of(member) };
+            if !mesh.locked {
+                let own = announced
+                    .iter()
+                    .filter(|row| row.gateway.peer == member.peer)
+                    .map(|row| row.prefix);
+                rights.networks =
+                    IpNet::aggregate(&own.chain(rights.networks).collect()).into_iter().collect();
+            }
+            let rights = with_room(rights)?;
             Ok(Statement::Admit(node, Box::new(new.certify(node, rights))))
         };
         let admissions = mesh.members.iter().map(admit).collect::<Result<Vec<_>, Failure>>()?;
@@ -139,6 +157,14 @@ pub(super) fn lock(client: &Client, args: &LockArgs) -> Result<(), Failure> {
              old secret file on each of them\n",
             args.new_secret_file.display()
         ))?)
+    })
+}
+
+/// Refuses rights that do not fit into a certificate.
+fn with_room(rights: Rights) -> Result<Rights, Failure> {
+    let count = rights.networks.len();
+    Some(rights).filter(Rights::has_room).ok_or_else(|| {
+        Failure::Failed(format!("a certificate has no room for {count} networks: name fewer and larger ones; nothing was changed"))
     })
 }
 
@@ -205,6 +231,7 @@ fn rights_of(member: &Member) -> Rights {
     Rights {
         policies: member.policies,
         outside_sources: member.outside_sources,
+        networks: member.networks.iter().copied().collect(),
         namespaces: member.namespaces.as_ref().map(|names| names.iter().cloned().collect()),
         nickname: if member.fixed_nickname { member.nickname.clone() } else { String::new() },
     }

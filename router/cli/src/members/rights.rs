@@ -6,7 +6,7 @@ use weft_client::Client;
 use weft_gossip::Statement;
 
 use super::operator::{Operator, obstacle, proposed};
-use super::{check_locked, check_policies_stay, find, peer, rights_of};
+use super::{check_locked, check_policies_stay, find, peer, rights_of, with_room};
 use crate::args::{MemberCommand, SecretFileArgs, SetMemberArgs, Switch};
 use crate::{Failure, block_on, get, output, render};
 
@@ -42,6 +42,8 @@ async fn set(client: &Client, args: &SetMemberArgs) -> Result<(), Failure> {
         args.outside_sources.map_or(rights.outside_sources, |it| it == Switch::On);
     rights.namespaces = args.namespaces.clone().map_or(rights.namespaces, |it| it.0);
     rights.nickname = args.name.clone().map_or(rights.nickname, String::from);
+    rights.networks = args.networks.clone().map_or(rights.networks, |it| it.0);
+    let rights = with_room(rights)?;
 
     let demoted = (before.policies && !rights.policies).then(|| before.peer.clone());
     let change = MembershipChange { demoted: demoted.into_iter().collect(), ..Default::default() };

@@ -53,7 +53,7 @@ pub(crate) fn delete(client: &Client, args: &DeletePolicyArgs) -> Result<(), Fai
 }
 
 /// Sends a change to the daemon. If that may not write policies, signs the change with the secret.
-async fn change(
+pub(crate) async fn change(
     client: &Client,
     path: &str,
     request: &(impl serde::Serialize + Sync),

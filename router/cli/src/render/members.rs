@@ -21,9 +21,11 @@ pub(crate) fn members(members: &[Member], all: &[Member]) -> String {
             switch(member.outside_sources),
             if member.fixed_nickname { "fixed" } else { "any" }.to_owned(),
             member.sponsor.as_ref().map(sponsor).unwrap_or_default(),
+            member.networks.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
         ]
     });
-    let headings = ["NODE", "POLICIES", "NAMESPACES", "OUTSIDE SOURCES", "NICKNAME", "TOKEN OF"];
+    let headings =
+        ["NODE", "POLICIES", "NAMESPACES", "OUTSIDE SOURCES", "NICKNAME", "TOKEN OF", "NETWORKS"];
     Table { headings, rows: rows.collect() }.to_string()
 }
 

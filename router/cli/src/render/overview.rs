@@ -204,6 +204,7 @@ fn facts(status: &Status, nodes: &[NodeStatus]) -> Vec<(&'static str, String)> {
             ),
         ));
     }
+    facts.extend(status.networks.iter().flat_map(super::networks::facts));
     if !status.policy.exposed_to.is_empty() {
         let networks: Vec<_> = status.policy.exposed_to.iter().map(ToString::to_string).collect();
         facts

@@ -37,16 +37,17 @@ pub(crate) fn ping(round: &Round) -> (String, String) {
         line(&mut times, "tunnel", reply.tunnel_us, "");
     }
     if let Some(pod) = &reply.pod {
-        let address = match pod.name.as_str() {
-            "" => pod.address.to_string(),
-            name => format!("{} ({})", pod.address, clean(name)),
+        let (what, address) = match (pod.name.as_str(), pod.network) {
+            (_, Some(network)) => ("host", format!("{} (in {network})", pod.address)),
+            ("", None) => ("pod", pod.address.to_string()),
+            (name, None) => ("pod", format!("{} ({})", pod.address, clean(name))),
         };
         if reply.exposed {
-            line(&mut times, "pod", round.pod_us, &format!("  {address}"));
+            line(&mut times, what, round.pod_us, &format!("  {address}"));
         } else {
             let _ = writeln!(
                 times,
-                "pod      not asked, because this host has no address in the mesh: run `weft expose`, or ping \
+                "{what:<8} not asked, because this host has no address in the mesh: run `weft expose`, or ping \
                  {address} in a Pod"
             );
         }

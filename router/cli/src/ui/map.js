@@ -80,6 +80,22 @@ function pods(mesh, node, [x, y]) {
   });
 }
 
+// Returns whether a text is an IPv4 address within a prefix.
+function contains(prefix, text) {
+  const [first, length] = prefix.split("/");
+  const block = (address) =>
+    Math.floor(address.split(".").reduce((sum, part) => sum * 256 + Number(part), 0) / 2 ** (32 - length));
+  return /^\d+(\.\d+){3}$/.test(text) && block(first) === block(text);
+}
+
+// Returns the line below a node's name that names the networks to which it leads.
+function networks(rows, [x, y]) {
+  if (!rows.length) return "";
+  const works = rows.every((row) => row.state === "active" || row.state === "standby");
+  return svg("text", { class: `network ${works ? "" : "down"}`, x, y: y + NODE + 36 },
+    rows[0].prefix + (rows.length > 1 ? ` +${rows.length - 1}` : ""));
+}
+
 export function drawMap(map, mesh) {
   const places = arrange(mesh.nodes);
   const isCrowded = mesh.nodes.length > 80;
@@ -88,8 +104,10 @@ export function drawMap(map, mesh) {
     const [x, y] = places.get(key);
     const name = node.nickname || key.slice(0, 15);
     const list = mesh.pods.get(node.peer) ?? [];
-    const found = !mesh.search || [name, ...list.map((pod) => `${pod.pod} ${pod.address}`)]
-      .some((text) => text.toLowerCase().includes(mesh.search));
+    const rows = mesh.networks.filter((row) => row.gateway.peer === node.peer);
+    const found = !mesh.search || rows.some((row) => contains(row.prefix, mesh.search)) ||
+      [name, ...list.map((pod) => `${pod.pod} ${pod.address}`), ...rows.map((row) => row.prefix)]
+        .some((text) => text.toLowerCase().includes(mesh.search));
     const kind = { own: "self", reachable: "" }[node.state] ?? "lost";
     const isSelected = mesh.selected?.node === key && !mesh.selected.pod;
     const select = () => mesh.select({ node: key });
@@ -102,7 +120,7 @@ export function drawMap(map, mesh) {
       onkeydown: (event) => event.key === "Enter" && select(),
     }, svg("circle", { r: NODE, cx: x, cy: y }), svg("title", {}, name),
     isCrowded && node.state === "reachable" ? "" : svg("text", { x, y: y + NODE + 22 }, name));
-    return svg("g", { class: found ? "" : "dimmed" }, shape, pods(mesh, node, [x, y]));
+    return svg("g", { class: found ? "" : "dimmed" }, shape, networks(rows, [x, y]), pods(mesh, node, [x, y]));
   });
   const reach = Math.max(150, ...[...places.values()].map(([x, y]) => Math.hypot(x, y))) + 50;
   map.setAttribute("viewBox", `${-reach} ${-reach} ${2 * reach} ${2 * reach}`);

@@ -39,6 +39,10 @@ export function nodePanel(mesh, node) {
       ["Round trip", node.rtt_us === null ? "" : `${(node.rtt_us / 1000).toFixed(2)} ms`],
       ["Loss", node.loss_percent ? `${node.loss_percent} %` : ""],
       ["Addresses", `${node.active} in use`],
+      ["Gateway to", mesh.networks.filter((row) => row.gateway.peer === node.peer).slice(0, 20)
+        .map((row) => `${row.prefix} (${row.state})`).join(", ")],
+      ["Exit for", mesh.exits.filter((exit) => exit.nodes.some((one) => one.peer === node.peer))
+        .map((exit) => exit.name).join(", ")],
       ["Version", node.version],
       ["Name", node.peer?.slice(0, 10)],
       ["Reason", node.detail],

@@ -227,6 +227,20 @@ impl Outbox {
                 reflect(frame)?;
                 self.write_to_tap(frame);
             }
+            Action::Claim(pod, address) => {
+                if self.notices.allow(|| self.shared.started.elapsed()) {
+                    (self.shared.events)(DataEvent::AddressClaimed { pod, address });
+                }
+                return Err(DropReason::Gratuitous);
+            }
+            Action::Refuse => {
+                if self.notices.allow(|| self.shared.started.elapsed())
+                    && let Some(refusal) = too_big::refusal(frame, |v6| tables.gateway(v6))
+                {
+                    self.write_to_tap(&refusal);
+                }
+                return Err(DropReason::NoRoute);
+            }
             Action::Drop(reason) => return Err(reason),
         }
         Ok(())

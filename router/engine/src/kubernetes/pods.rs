@@ -6,13 +6,17 @@
 
 use std::collections::BTreeMap;
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 use weft_api::attach::{Attachment, NamedPort};
+use weft_api::networks::{ADDRESSES_ANNOTATION, parse_prefix};
 use weft_effects::kubernetes::Object;
 use weft_policy::{Pod, parse_value};
 
 use super::ApiMode;
+use crate::Settings;
+use crate::pods::check_prefixes;
 use crate::policy::local_pod;
 
 /// The annotation with the UID that the runtime uses for a static Pod. The kubelet creates such a Pod itself, and the
@@ -36,6 +40,9 @@ pub(super) struct KnownPod {
     finished: bool,
     /// The UID that the runtime uses, if it differs from the one in the API.
     static_uid: Option<String>,
+    /// The annotation with further addresses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    allowed_addresses: Option<String>,
     /// Whether the Pod was deleted from the API.
     pub(super) gone: bool,
 }
@@ -73,6 +80,7 @@ impl KnownPod {
             ports: pod.ports.into_iter().map(port).collect(),
             finished: pod.finished,
             static_uid: annotations[STATIC_UID].as_str().map(str::to_owned),
+            allowed_addresses: annotations[ADDRESSES_ANNOTATION].as_str().map(str::to_owned),
             gone: false,
         })
     }
@@ -114,6 +122,39 @@ impl ApiMode {
         let known = self.pod_of(attachment)?;
         let pod = local_pod(&with_known_pod(attachment, known), node);
         Some(Pod { finished: known.finished, ..pod })
+    }
+
+    /// Returns the further addresses that a Pod has by its annotation, or the warning why it has none.
+    pub(crate) fn annotated(
+        &self,
+        attachment: &Attachment,
+        settings: &Settings,
+    ) -> (Vec<IpNet>, Option<String>) {
+        let text = self.pod_of(attachment).and_then(|pod| pod.allowed_addresses.as_deref());
+        let parse = |text: &str| {
+            let prefix = parse_prefix(text)
+                .map_err(|why| format!("\"{:.60}\": {why}", text.escape_debug().to_string()))?;
+            let is_allowed = settings.annotated_addresses.iter().any(|it| it.contains(&prefix));
+            is_allowed
+                .then_some(prefix)
+                .ok_or(format!("{prefix} is not within the setting annotated-addresses"))
+        };
+        let items = text
+            .into_iter()
+            .flat_map(|text| text.split(','))
+            .map(str::trim)
+            .filter(|it| !it.is_empty());
+        let prefixes = items.map(parse).collect::<Result<Vec<_>, String>>();
+        match prefixes.and_then(|all| check_prefixes(&all, &settings.ranges).map(|()| all)) {
+            Ok(prefixes) => (prefixes, None),
+            Err(why) => (
+                Vec::new(),
+                Some(format!(
+                    "the annotation {ADDRESSES_ANNOTATION} of {} is ignored: {why}",
+                    attachment.full_name()
+                )),
+            ),
+        }
     }
 
     /// Returns the attachment with the Pod's labels and ports from the API.

@@ -69,6 +69,7 @@ pub(crate) fn describe_membership(node: &Node, settings: &Settings) -> Membershi
             policies: rights.policies,
             namespaces: rights.namespaces.as_ref().map(|names| names.iter().cloned().collect()),
             outside_sources: rights.outside_sources,
+            networks: rights.networks.iter().copied().collect(),
             fixed_nickname: !rights.nickname.is_empty(),
             sponsor: sponsors.get(&member.name).map(ToString::to_string),
         })
@@ -149,10 +150,12 @@ fn describe(statement: &Statement) -> Description {
 fn describe_rights(rights: &Rights) -> String {
     let namespaces =
         rights.namespaces.as_ref().map(|names| names.iter().cloned().collect::<Vec<_>>());
+    let networks: Vec<_> = rights.networks.iter().map(ToString::to_string).collect();
     let parts = [
         rights.policies.then(|| "writes policies".to_owned()),
         namespaces.map(|names| format!("only in {}", names.join(","))),
         (!rights.outside_sources).then(|| "no outside sources".to_owned()),
+        (!networks.is_empty()).then(|| format!("announces {}", networks.join(","))),
         (!rights.nickname.is_empty()).then(|| format!("always called {}", rights.nickname)),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")

@@ -53,6 +53,7 @@ pub use quarantine::Fault;
 use quarantine::Quarantine;
 use rejoin::Rejoin;
 pub use shared_settings::SharedSettings;
+pub(crate) use uplink::is_public;
 
 /// The state machine of this node's place in the mesh.
 pub struct Mesh {

@@ -48,15 +48,11 @@ impl Mesh {
     pub(crate) fn ping(
         &mut self,
         caller: Caller<PingReply>,
-        target: &str,
+        (peer, pod): (PeerName, Option<PingedPod>),
         exposed: bool,
         rtt: RttLookup<'_>,
         now: Time,
     ) {
-        let (peer, pod) = match self.find_target(target) {
-            Ok(found) => found,
-            Err(body) => return self.outputs.push_back(Output::reply(caller, Err(body))),
-        };
         let control = self.link_to(peer).and_then(|link| rtt(link.id));
         let ping = Ping { caller, peer, pod, control, exposed, sent: now };
         match self.paths.probe(peer) {
@@ -106,13 +102,11 @@ impl Mesh {
         self.outputs.push_back(Output::reply(caller, Ok(reply)));
     }
 
-    /// Returns the node that [`crate::Engine::ping`] probes for this target.
-    pub fn pinged_node(&self, target: &str) -> Result<PeerName, ErrorBody> {
-        self.find_target(target).map(|(peer, _)| peer)
-    }
-
     /// Returns the node that an operator named, and the Pod if it is one.
-    fn find_target(&self, text: &str) -> Result<(PeerName, Option<PingedPod>), ErrorBody> {
+    pub(crate) fn find_target(
+        &self,
+        text: &str,
+    ) -> Result<(PeerName, Option<PingedPod>), ErrorBody> {
         if let Ok(address) = text.parse() {
             return self.find_address(address);
         }
@@ -127,14 +121,24 @@ impl Mesh {
         });
         let (node, pod, address) =
             find_pod(text, pods)?.ok_or_else(|| self.unknown_target(text))?;
-        Ok((node, Some(PingedPod { name: format!("{}/{}", pod.namespace, pod.name), address })))
+        Ok((
+            node,
+            Some(PingedPod {
+                name: format!("{}/{}", pod.namespace, pod.name),
+                address,
+                network: None,
+            }),
+        ))
     }
 
     fn find_address(&self, address: IpAddr) -> Result<(PeerName, Option<PingedPod>), ErrorBody> {
         if let Some(owner) = self.node.owner_of(address) {
             let pod = self.node.pods().find(|(_, pod)| pod.addresses.contains(&address));
             let name = pod.map(|(_, pod)| format!("{}/{}", pod.namespace, pod.name));
-            return Ok((owner, Some(PingedPod { name: name.unwrap_or_default(), address })));
+            return Ok((
+                owner,
+                Some(PingedPod { name: name.unwrap_or_default(), address, network: None }),
+            ));
         }
         let is_there = |peer: PeerName, linked: IpAddr| {
             let live = self.paths.get(peer).and_then(|paths| paths.live_address());

@@ -73,7 +73,7 @@ impl Underlay {
 }
 
 /// Returns whether an address means the same host everywhere.
-fn is_public(ip: IpAddr) -> bool {
+pub(crate) fn is_public(ip: IpAddr) -> bool {
     match ip {
         // The second range is that of carriers' NATs (RFC 6598).
         IpAddr::V4(ip) => {

@@ -147,6 +147,7 @@ impl Pods {
             gateways,
             masqueraded,
             published: request.published,
+            allowed_addresses: request.allowed_addresses,
             fenced: None,
             unprotected: None,
             exposed: None,
@@ -247,6 +248,10 @@ fn check_repeated(existing: &Attachment, request: &AttachRequest) -> Result<(), 
         (
             "other published ports",
             !request.published.is_empty() && request.published != existing.published,
+        ),
+        (
+            "other allowed addresses",
+            !request.allowed_addresses.iter().all(|it| existing.allowed_addresses.contains(it)),
         ),
         ("other named ports", !request.ports.iter().all(|port| existing.ports.contains(port))),
         (

@@ -8,6 +8,7 @@
 //! An address alone does not expose the host to other networks. That needs `weft expose` or the setting `expose-to`.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use ipnet::IpNet;
 use tracing::{info, warn};
@@ -54,6 +55,9 @@ pub(super) struct Exposure {
     stage: Stage,
     waiting: Vec<Waiter>,
     ordered: HostState,
+    /// Whether the host is a gateway or an exit for other nodes, and the time from which it may ask for addresses for that.
+    forwards: bool,
+    may_ask: Option<Time>,
     /// The orders, and the replies for Pods with a gateway that wait for them.
     orders: Orders<(Caller<AttachReply>, AttachReply)>,
 }
@@ -64,6 +68,8 @@ impl Exposure {
             stage: Stage::Hidden,
             waiting: Vec::new(),
             ordered: HostState::default(),
+            forwards: false,
+            may_ask: None,
             orders: Orders::default(),
         }
     }
@@ -146,8 +152,10 @@ impl Pods {
         let uses_gateway = |a: &&Attachment| !a.gateways.is_empty() && a.fenced.is_none();
         let users = self.attachments.iter().filter(uses_gateway).count();
         let busy = matches!(self.exposure.stage, Stage::Allocating(_) | Stage::Saving(_));
-        if users > 0 || busy || !self.exposure.waiting.is_empty() {
-            let message = if users > 0 {
+        if users > 0 || busy || !self.exposure.waiting.is_empty() || self.exposure.forwards {
+            let message = if self.exposure.forwards {
+                "this host is a gateway or an exit: see `weft route list` and `weft exit list`, or add --keep-address".to_owned()
+            } else if users > 0 {
                 format!(
                     "{users} Pods use this host as their default gateway: remove them first, or add --keep-address"
                 )
@@ -217,8 +225,38 @@ impl Pods {
         node: &mut Node,
         now: Time,
     ) {
+        if self.exposure.is_configured() {
+            return self.serve(waiter, node, now);
+        }
+        self.request_addresses(deadline, node, now);
+        self.exposure.waiting.push(waiter);
+    }
+
+    /// Sets whether the host is a gateway or an exit for other nodes. If so, it gets addresses and an open firewall.
+    pub(crate) fn set_forwarding(&mut self, forwards: bool, node: &mut Node, now: Time) {
+        if std::mem::replace(&mut self.exposure.forwards, forwards) != forwards {
+            self.update_host();
+        }
+        // A request can fail at once.
+        let may_ask = self.exposure.may_ask.is_none_or(|at| at <= now);
+        if forwards && may_ask && node.ready() && self.exposure.stage == Stage::Hidden {
+            self.exposure.may_ask = Some(now + Duration::from_secs(1));
+            self.request_addresses(now + ATTACH_DEADLINE, node, now);
+        }
+    }
+
+    /// Returns the networks to which an operator has exposed the host. Weft 0.1.0 did not record whether one has.
+    pub(crate) fn exposed_on_purpose(&self) -> Vec<IpNet> {
+        let is_known = self.host_attachment().is_some_and(|own| own.exposed.is_some());
+        if is_known || !self.settings.expose_to.is_empty() {
+            self.gateway().exposed_to
+        } else {
+            Vec::new()
+        }
+    }
+
+    fn request_addresses(&mut self, deadline: Time, node: &mut Node, now: Time) {
         match &self.exposure.stage {
-            Stage::Configured => return self.serve(waiter, node, now),
             Stage::Hidden => {
                 let allocation = allocation_key(&self.own_key());
                 let id = node.allocate(&allocation, Request::default(), deadline, now);
@@ -228,9 +266,9 @@ impl Pods {
                 let token = self.order_host();
                 self.exposure.stage = Stage::Configuring(token);
             }
-            Stage::Allocating(_) | Stage::Saving(_) | Stage::Configuring(_) => {}
+            Stage::Allocating(_) | Stage::Saving(_) | Stage::Configuring(_) | Stage::Configured => {
+            }
         }
-        self.exposure.waiting.push(waiter);
     }
 
     /// Serves the calls that waited for the host's addresses, if it has them now. Returns whether there were any.
@@ -377,6 +415,7 @@ impl Pods {
             exempt,
             opens_firewall: before.opens_firewall
                 || has_containers
+                || self.exposure.forwards
                 || published.is_some() && self.settings.kubernetes.is_none(),
             published,
             redirected_domain: self

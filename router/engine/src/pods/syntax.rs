@@ -3,19 +3,32 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
+use ipnet::IpNet;
 use weft_api::attach::{AttachRequest, Attachment, NamedPort};
 use weft_api::dns::NAME_LABEL;
 use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::networks::{MAX_POD_PREFIXES, check_prefix};
 use weft_input::{LabelKey, LabelValue, NamespaceName, PodName, PortName};
 use weft_policy::Protocol;
 
 use super::disconnected::describe_pod;
 
 /// Refuses a request whose Pod no policy could select as its owner expects.
-pub(crate) fn check_request(request: &AttachRequest) -> Result<(), ErrorBody> {
+pub(crate) fn check_request(request: &AttachRequest, ranges: &[IpNet]) -> Result<(), ErrorBody> {
     let name = request.pod.as_deref().map_or(Ok(()), |name| parse::<PodName>("the name", name));
     name.and_then(|()| check(request.namespace.as_deref(), &request.labels, &request.ports))
+        .and_then(|()| check_prefixes(&request.allowed_addresses, ranges))
         .map_err(|message| ErrorBody { code: ErrorCode::Invalid, message })
+}
+
+/// Checks the prefixes that a Pod wants to use besides its addresses.
+pub(crate) fn check_prefixes(prefixes: &[IpNet], ranges: &[IpNet]) -> Result<(), String> {
+    if prefixes.len() > MAX_POD_PREFIXES {
+        return Err(format!(
+            "a Pod can have {MAX_POD_PREFIXES} further prefixes: name fewer and larger ones"
+        ));
+    }
+    prefixes.iter().try_for_each(|prefix| check_prefix(*prefix, ranges))
 }
 
 /// Returns a warning about a Pod that an earlier release has accepted with such a fault.

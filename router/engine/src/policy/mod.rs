@@ -21,7 +21,7 @@ mod own_pods;
 pub(super) mod parse;
 mod pods;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -30,10 +30,12 @@ use weft_api::attach::AttachReply;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::problem::{Code, Problem};
 use weft_crypto::PeerName;
+use weft_effects::networks::NetworkState;
 use weft_effects::policy::{InForce, PolicyEvent, PolicyState, Warnings};
 use weft_gossip::{DiskWrite, Node, Saved, Time};
-use weft_policy::Cluster;
-use weft_policy::nft::Gateway;
+use weft_names::Mac;
+use weft_policy::nft::{Gateway, Port};
+use weft_policy::{Cluster, Pod};
 
 use super::orders::Orders;
 use super::output::{Caller, HeldReply, Output};
@@ -146,14 +148,20 @@ impl Policy {
 
     /// Orders the enforcement of the current state if it has changed. In API mode, `policy_set` contains the policies and
     /// namespaces from the API.
-    pub(super) fn enforce(&mut self, gateway: Gateway, policy_set: Option<&PolicySet>) {
+    pub(super) fn enforce(
+        &mut self,
+        gateway: Gateway,
+        networks: Arc<NetworkState>,
+        policy_set: Option<&PolicySet>,
+    ) {
         let (pods, ports) = (self.own_pods.pods(), self.own_pods.ports.clone());
         let others = self.remote_pods.groups();
         let mut cluster = Cluster { pods, others, ..Cluster::default() };
         let policy_set = policy_set.unwrap_or(&self.objects.policy_set);
         policy_set.apply_to(&mut cluster);
         self.hosts = policy_set.hosts.clone();
-        let state = PolicyState { cluster, node: self.settings.name.to_string(), ports, gateway };
+        let state =
+            PolicyState { cluster, node: self.settings.name.to_string(), ports, gateway, networks };
         if *self.ordered != state {
             self.ordered = Arc::new(state);
             let (token, state) = (self.orders.start(), self.ordered.clone());
@@ -213,6 +221,29 @@ impl Policy {
 
     pub(super) fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
+    }
+
+    /// Returns the Pods of this node.
+    pub(crate) fn own_pods(&self) -> impl Iterator<Item = &Pod> {
+        self.own_pods.iter()
+    }
+
+    /// Returns their ports.
+    pub(crate) fn ports(&self) -> &BTreeMap<String, Port> {
+        &self.own_pods.ports
+    }
+
+    /// Returns the MAC address of this node's Pod with an address.
+    pub(crate) fn mac_of(&self, address: IpAddr) -> Option<Mac> {
+        self.ports()
+            .values()
+            .find(|port| port.addresses.contains(&address))
+            .map(|port| Mac::new(port.mac))
+    }
+
+    /// Returns the Pods of all other nodes.
+    pub(crate) fn remote_pods(&self) -> impl Iterator<Item = &Pod> {
+        self.remote_pods.nodes().flat_map(|node| self.remote_pods.of(node))
     }
 
     /// Returns the other nodes that have Pods.

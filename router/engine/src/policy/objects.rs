@@ -11,6 +11,7 @@ use weft_gossip::{Node, ObjectError, ObjectKey, Stamp, Statement, Time, WriteId}
 
 use super::parse::{PolicyObject, PolicySet, key_of, name_of, read_object};
 use super::{Caller, HeldReply, Output, Policy};
+use crate::networks::EXIT_KIND;
 
 /// The shared objects, as they were last read from the gossip node.
 #[derive(Default)]
@@ -46,7 +47,7 @@ impl Objects {
     /// Parses the objects that have changed.
     pub(super) fn update(&mut self, node: &Node, now: Time) {
         let mut before = std::mem::take(&mut self.parsed);
-        for view in node.objects(now) {
+        for view in node.objects(now).filter(|it| it.key.kind != EXIT_KIND) {
             let same = before
                 .remove(&view.key)
                 .filter(|known| known.stamp == view.stamp && known.writer == view.writer);
@@ -154,6 +155,21 @@ impl Policy {
         );
     }
 
+    /// Writes or deletes an object that is no policy, as [`Self::apply`] does. This also works in API mode.
+    pub(crate) fn write_other(
+        &mut self,
+        caller: Caller<ChangeReply>,
+        key: ObjectKey,
+        body: Option<Vec<u8>>,
+        can_sign: bool,
+        node: &mut Node,
+        now: Time,
+    ) {
+        let outcome = if body.is_some() { Outcome::Configured } else { Outcome::Deleted };
+        let reply = vec![Changed { object: name_of(&key), outcome }];
+        self.write(caller, vec![(key, body)], reply, can_sign, node, now);
+    }
+
     fn write(
         &mut self,
         caller: Caller<ChangeReply>,
@@ -197,14 +213,15 @@ impl Policy {
 
     /// Returns the rows of `weft policy get`, sorted by kind, namespace and name.
     pub(crate) fn object_list(&self, node: &Node, now: Time) -> Vec<StoredObject> {
-        let objects = node.objects(now).map(|view| StoredObject {
-            id: name_of(&view.key),
-            written_ms: view.stamp.millis,
-            writer: view.writer.to_string(),
-            nickname: node.nickname(view.writer).unwrap_or_default().to_owned(),
-            object: serde_json::from_slice(&view.body)
-                .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(&view.body).into())),
-        });
+        let objects =
+            node.objects(now).filter(|it| it.key.kind != EXIT_KIND).map(|view| StoredObject {
+                id: name_of(&view.key),
+                written_ms: view.stamp.millis,
+                writer: view.writer.to_string(),
+                nickname: node.nickname(view.writer).unwrap_or_default().to_owned(),
+                object: serde_json::from_slice(&view.body)
+                    .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(&view.body).into())),
+            });
         // Objects are sorted by kind first, and "Namespace" sorts before "NetworkPolicy".
         objects.collect()
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ipnet::IpNet;
 use weft_api::attach::Attachment;
 use weft_gossip::{Node, Time};
 use weft_policy::Pod;
@@ -27,12 +28,17 @@ struct Own {
     is_published: bool,
 }
 
-/// The present state of an attachment: its Pod, and whether that is connected. `None` if it is neither that nor prepared.
-pub(crate) type Found<'a> = Option<(&'a Attachment, Pod, bool)>;
+/// The present state of an attachment: its Pod, whether that is connected, and the prefixes of its annotation.
+/// `None` if it is neither that nor prepared.
+pub(crate) type Found<'a> = Option<(&'a Attachment, Pod, bool, Vec<IpNet>)>;
 
 impl OwnPods {
     pub(super) fn pods(&self) -> Vec<Arc<Pod>> {
         self.pods.values().map(|own| own.pod.clone()).collect()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Pod> {
+        self.pods.values().map(|own| &*own.pod)
     }
 
     /// Takes and publishes changes. Returns whether the rules depend on any of them.
@@ -46,8 +52,9 @@ impl OwnPods {
         for (key, found) in changes {
             let before = self.pods.remove(&key);
             let old_port = before.as_ref().and_then(|own| self.ports.remove(own.port.as_ref()?));
-            let new_port = found.as_ref().and_then(|(attachment, ..)| port(attachment));
-            let after = found.map(|(_, pod, is_connected)| Own {
+            let new_port =
+                found.as_ref().and_then(|(attachment, .., annotated)| port(attachment, annotated));
+            let after = found.map(|(_, pod, is_connected, _)| Own {
                 is_published: is_connected && !pod.finished,
                 port: new_port.as_ref().map(|(name, _)| name.clone()),
                 pod: pod.into(),

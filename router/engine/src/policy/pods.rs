@@ -35,7 +35,7 @@ pub(crate) fn local_pod(attachment: &Attachment, node: &str) -> Pod {
 
 /// Returns the port of a Pod and its name. An attachment with an invalid MAC address has no port, so nothing gets
 /// through.
-pub(crate) fn port(attachment: &Attachment) -> Option<(String, Port)> {
+pub(crate) fn port(attachment: &Attachment, annotated: &[IpNet]) -> Option<(String, Port)> {
     let mac: Mac = attachment.mac.parse().ok()?;
     let name = host_ifname(&attachment.container, &attachment.ifname);
     // These must be the addresses in `Pod::all_addresses`. A Pod may use only addresses that policies know.
@@ -45,6 +45,7 @@ pub(crate) fn port(attachment: &Attachment) -> Option<(String, Port)> {
         Port {
             mac: mac.octets(),
             addresses: assigned.chain([link_local(mac.octets()).into()]).collect(),
+            prefixes: attachment.allowed_addresses.iter().chain(annotated).copied().collect(),
             external: attachment.external,
         },
     ))

@@ -10,6 +10,7 @@ use nix::ifaddrs::getifaddrs;
 use tracing::{debug, info, warn};
 use weft_api::publish::Transport;
 use weft_effects::host::HostState;
+use weft_effects::networks::NetworkState;
 use weft_effects::policy::{InForce, PolicyState};
 use weft_policy::nft::{
     self, Key, POLICIES, PORTS, Packet, PacketState, PacketVerdict, Payload, Port, Ruleset,
@@ -25,10 +26,15 @@ use super::step::{Installed, Rules, Step};
 use super::transaction::{self, NftError};
 use super::{Options, PolicyError};
 use crate::sysctl::{ignore_routers, is_rp_filter_strict, route_loopback};
-use crate::tables::{MASQUERADE, VXLAN, host_nat, protocol};
+use crate::tables::{
+    LOCAL_NETWORKS, MASQUERADE, NETWORKS, VXLAN, host_nat, local_networks, networks, protocol,
+};
 
 /// The words with which `nft` reports an expression that the kernel does not have.
 const LACKING: &str = "No such file or directory";
+
+/// All tables except that for plain routes.
+const TABLES: [&TableId; 6] = [&POLICIES, &PORTS, &MASQUERADE, &VXLAN, &NETWORKS, &LOCAL_NETWORKS];
 
 /// The tables, as far as this daemon knows them.
 #[derive(Debug)]
@@ -44,6 +50,8 @@ pub(super) struct Kernel {
     masquerades: bool,
     /// The published ports of UDP and SCTP; `None` until any port is published.
     datagram_ports: Option<BTreeSet<(Protocol, u16)>>,
+    /// The state that the tables for networks follow, if that is known.
+    networks: Option<Arc<NetworkState>>,
     selections: Selections,
     /// The rules in force; `None` if they are unknown, at the start and after a failure.
     installed: Option<Installed>,
@@ -66,6 +74,7 @@ impl Kernel {
             resets: true,
             masquerades: false,
             datagram_ports: None,
+            networks: None,
             options,
             log,
             netlink: Netfilter::default(),
@@ -136,8 +145,24 @@ impl Kernel {
             .map(ruleset.isolates())
             .filter(|it| *it)
             .count();
+        let networks = state.networks.clone();
         self.installed = Some(installed);
+        self.follow_networks(networks)?;
         Ok(InForce { isolated_pods })
+    }
+
+    /// Updates the tables for networks outside the mesh. They belong to the policies, because a Pod must not start before the
+    /// rules of its exit.
+    fn follow_networks(&mut self, state: Arc<NetworkState>) -> Result<(), NftError> {
+        if self.networks.take().is_none_or(|known| known != state) {
+            let Options { bridge, ranges, .. } = &self.options;
+            let (routed, local) =
+                (networks(bridge, ranges, &state), local_networks(ranges, &state));
+            self.replace(&NETWORKS, routed)?;
+            self.replace(&LOCAL_NETWORKS, local)?;
+        }
+        self.networks = Some(state);
+        Ok(())
     }
 
     /// Translates the source addresses that a host in this state needs.
@@ -261,12 +286,12 @@ impl Kernel {
     /// is deleted with its interfaces, since not every kernel has its family.
     pub(super) fn remove(&mut self) -> Result<(), NftError> {
         self.doubt();
-        self.execute(&[&POLICIES, &PORTS, &MASQUERADE, &VXLAN].map(TableId::deletion)).map(drop)
+        self.execute(&TABLES.map(TableId::deletion)).map(drop)
     }
 
     /// Marks the content of the tables as unknown, so that the next change replaces them.
     pub(super) fn doubt(&mut self) {
-        self.installed = None;
+        (self.installed, self.networks) = (None, None);
         self.optional.clear();
     }
 
@@ -469,7 +494,5 @@ fn ip_of(address: nix::sys::socket::SockaddrStorage) -> Option<IpAddr> {
 pub(crate) fn remove_tables() -> Result<(), NftError> {
     // This fails if the kernel has no tables of this family.
     let _ = transaction::run(&crate::tables::PLAIN_ROUTES.deletion().to_string());
-    transaction::run(
-        &[&POLICIES, &PORTS, &MASQUERADE, &VXLAN].map(|id| id.deletion().to_string()).concat(),
-    )
+    transaction::run(&TABLES.map(|id| id.deletion().to_string()).concat())
 }

@@ -7,6 +7,7 @@
 //! - `bridge weft_ports`: the checks at the Pods' ports;
 //! - `inet weft_policy`: the connections that policies allow, and what may enter the mesh from other interfaces;
 //! - `inet weft_nat`: masquerading, as the task that configures the host orders it;
+//! - `inet weft_networks` and `bridge weft_networks_local`: networks outside the mesh, and exits;
 //! - `inet weft_vxlan`: the checks of packets over VXLAN;
 //! - `netdev weft_routes`: plain routes.
 //!

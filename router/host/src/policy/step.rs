@@ -56,8 +56,13 @@ impl Rules<'_> {
                 moved: BTreeSet::new(),
             };
         };
-        let excerpts =
-            ruleset.excerpts(&before.cluster, &state.cluster, |pod| is_local(&state, pod));
+        // An excerpt may lack the Pods whose prefixes have rules.
+        let is_plain = [&before, &state]
+            .iter()
+            .all(|it| it.ports.values().all(|port| port.prefixes.is_empty()));
+        let excerpts = is_plain
+            .then(|| ruleset.excerpts(&before.cluster, &state.cluster, |pod| is_local(&state, pod)))
+            .flatten();
         let small = excerpts.and_then(|[old, new]| {
             let [old, new] = [(old, &before), (new, &state)]
                 .map(|(cluster, of)| self.ruleset(&mut Selections::default(), &cluster, of));
@@ -98,7 +103,8 @@ impl Rules<'_> {
         let external = state.ports.values().filter(|port| port.external);
         let external = external.flat_map(|port| &port.addresses).copied().collect();
         let ruleset = Ruleset::recompile(selections, cluster, bridge, |pod| is_local(state, pod))
-            .with_gateway(bridge, ranges, &state.gateway, &external);
+            .with_gateway(bridge, ranges, &state.gateway, &external)
+            .with_prefixes(&state.ports);
         let ruleset = if self.resets { ruleset.with_resets() } else { ruleset };
         if self.log { ruleset.with_drop_log() } else { ruleset }
     }

@@ -4,16 +4,19 @@
 //! |---|---|
 //! | `masquerade` | the table that masquerades traffic that leaves the mesh |
 //! | `published`, `queries` | its rules for published ports, and for the DNS queries of container runtimes |
+//! | `networks` | the tables for networks outside the mesh, and for exits |
 //! | `plain_routes` | the table that carries packets between nodes over plain routes |
 //! | `vxlan` | the table that checks packets between nodes over VXLAN |
 
 mod masquerade;
+mod networks;
 mod plain_routes;
 mod published;
 mod queries;
 mod vxlan;
 
 pub(crate) use masquerade::{MASQUERADE, OUTSIDE, host_nat, masquerade};
+pub(crate) use networks::{LOCAL_NETWORKS, NETWORKS, local_networks, networks};
 pub(crate) use plain_routes::{
     Card, NextHop, PLAIN_ROUTES, ROUTE_END, ROUTE_USE_SECONDS, RouteEnds, USED_ROUTES, plain_routes,
 };

@@ -90,7 +90,8 @@ fn keys(pod: &Pod) -> impl Iterator<Item = Key> {
     pod.all_addresses().map(Key::Address).chain(pod.mac.map(|mac| Key::Pod(pod_number(mac))))
 }
 
-/// Returns the ports that differ, before and after, with those that share an address with them.
+/// Returns the ports that differ, before and after, with those that share an address with them, or have rules of
+/// their own.
 pub fn changed_ports(
     before: &BTreeMap<String, Port>,
     after: &BTreeMap<String, Port>,
@@ -109,7 +110,9 @@ pub fn changed_ports(
     changed.extend(old.map(|(_, gone)| gone));
     let addresses: BTreeSet<_> = changed.into_iter().flat_map(|port| &port.addresses).collect();
     let is_concerned = |port: &Port| {
-        !addresses.is_empty() && port.addresses.iter().any(|address| addresses.contains(address))
+        !port.prefixes.is_empty()
+            || !addresses.is_empty()
+                && port.addresses.iter().any(|address| addresses.contains(address))
     };
     [before, after].map(|ports| {
         ports

@@ -6,6 +6,7 @@
 //! | `policies` | the table of policies: [`Ruleset::compile`] makes it from a [`crate::Cluster`] |
 //! | `outside` | its rules for packets from the host's other interfaces |
 //! | `ports` | the table at the Pods' ports |
+//! | `further` | the rules of both for further addresses of Pods |
 //! | `table` | what the tables have in common: sets, chains, and transactions |
 //! | `excerpt` | small changes without compiling everything |
 //! | `rule` | the rules of the table of policies |
@@ -13,6 +14,7 @@
 //! | `tighten` | finds the addresses where a change may deny connections that were allowed |
 
 mod excerpt;
+mod further;
 mod interpret;
 mod outside;
 mod policies;

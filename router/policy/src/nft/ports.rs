@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use weft_names::ROUTE_PORT;
 
 use super::{Key, Set, Table, TableFamily, TableId, Value, pod_number};
@@ -40,8 +41,10 @@ pub const PROBED: &str = "probed";
 pub struct Port {
     /// The only MAC address that frames may come from.
     pub mac: [u8; 6],
-    /// The only addresses that the Pod may use. Policies know exactly the same ones.
+    /// The addresses that the Pod may use. Policies know exactly the same ones.
     pub addresses: BTreeSet<IpAddr>,
+    /// The prefixes that it may use besides. Its policies apply to them too.
+    pub prefixes: BTreeSet<IpNet>,
     /// Whether other software creates the interface, under another name. These rules then do not apply to it.
     pub external: bool,
 }
@@ -101,7 +104,9 @@ pub fn ports(ports: &BTreeMap<String, Port>) -> Table<String> {
     let drops = REASONS
         .iter()
         .map(|(reason, _)| (format!("drop_{reason}"), vec!["counter drop".to_owned()]));
-    Table { id: &PORTS, sets, chains: chains.chain(drops).collect() }
+    let mut table = Table { id: &PORTS, sets, chains: chains.chain(drops).collect() };
+    super::further::allow(&mut table, ports);
+    table
 }
 
 /// The reasons for drops: the suffix of the chain that drops the frame, and the text for `weft policy drops`.
@@ -402,7 +407,12 @@ mod tests {
             [[10, 32, 0, 1].into(), "fd00::1".parse().unwrap(), crate::link_local(mac).into()];
         let one = BTreeMap::from([(
             "wv1".to_owned(),
-            Port { mac, addresses: addresses.into(), external: false },
+            Port {
+                prefixes: Default::default(),
+                mac,
+                addresses: addresses.into(),
+                external: false,
+            },
         )]);
         let [none, one] = [BTreeMap::new(), one].map(|of| ports(&of));
         let added = one.transaction_from(Some(&none));

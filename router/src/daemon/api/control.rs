@@ -10,6 +10,7 @@ use weft_api::attach::{AttachReply, AttachRequest, AttachmentQuery, DetachReply,
 use weft_api::dns::NameRequest;
 use weft_api::enforcement::{Matrix, MatrixQuery};
 use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::networks::{RoutesReply, RoutesRequest};
 use weft_api::path;
 use weft_api::peers::{ConnectRequest, ForgetRequest, TargetsReply};
 use weft_api::reset::ResetRequest;
@@ -70,6 +71,13 @@ pub(super) fn router() -> axum::Router<CommandSender> {
         .route(
             path::NAMES,
             call(|node, request: NameRequest, caller| node.engine.set_name(caller, &request)),
+        )
+        .route(path::NETWORKS, call(change_routes))
+        .route(
+            path::EXITS,
+            call(|node, request, caller| {
+                node.engine.change_exit(caller, &request, node.clock.now())
+            }),
         )
         .route(path::EXPOSE, post(expose).delete(hide))
         .route(path::EXPOSE_OUTSIDE, delete(unexpose))
@@ -158,6 +166,15 @@ fn reject_host(container: &str) -> Result<(), ApiError> {
         return Err(invalid(message));
     }
     Ok(())
+}
+
+fn change_routes(node: &mut Components, request: RoutesRequest, caller: Caller<RoutesReply>) {
+    let Components { engine, routing, clock, .. } = node;
+    // The operator may have added a route just now.
+    routing.forget();
+    let host = engine.mesh.network().clone();
+    let has_route = |to| routing.has_particular_route(to, &host);
+    engine.networks.change_routes(caller, &request, &mut engine.mesh, has_route, clock.now());
 }
 
 async fn expose(State(commands): State<CommandSender>) -> ApiResult<AttachReply> {

@@ -23,11 +23,13 @@ pub(super) fn membership(node: &Components) -> Membership {
 
 /// Adds a permit, with which this node may admit another one.
 pub(super) fn add_permit(node: &mut Components, request: PermitRequest, caller: Caller<Accepted>) {
-    let needs_proof = weft_api::hex::decode(&request.permit)
-        .and_then(|bytes| Permit::decode(&bytes))
-        .is_some_and(|permit| permit.terms().needs_proof);
-    let level = Feature::EXTENSIONS.level;
-    if needs_proof && !node.engine.mesh.node.require(level, node.clock.now()) {
+    let permit = weft_api::hex::decode(&request.permit).and_then(|bytes| Permit::decode(&bytes));
+    let level = match permit.as_ref().map(Permit::terms) {
+        Some(terms) if !terms.rights.networks.is_empty() => Feature::NETWORKS.level,
+        Some(terms) if terms.needs_proof => Feature::EXTENSIONS.level,
+        _ => Feature::BASE.level,
+    };
+    if !node.engine.mesh.node.require(level, node.clock.now()) {
         let message = MessageError::Level(level).to_string();
         return caller.send(Err(ErrorBody { code: ErrorCode::Conflict, message }));
     }

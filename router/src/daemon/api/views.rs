@@ -77,6 +77,11 @@ pub(super) fn views() -> axum::Router<CommandSender> {
         .route(path::ATTACHMENTS, get(attachments))
         .route(path::OBJECTS, read(|node| node.engine.object_list(node.clock.now())))
         .route(path::LOG, read(|node| statement_log(&node.engine.mesh.node)))
+        .route(path::NETWORKS, inspect(|node| node.engine.networks.list(&node.engine.mesh)))
+        .route(
+            path::EXITS,
+            inspect(|node| node.engine.networks.exit_list(&node.engine.mesh, &node.engine.policy)),
+        )
         .route(path::NAMES, get(names))
         .route(path::PING, post(ping))
 }
@@ -100,7 +105,7 @@ async fn ping(
 ) -> ApiResult<PingReply> {
     let Json(PingRequest { target }) = request.map_err(unreadable)?;
     let name = target.clone();
-    commands.connect(move |node| node.engine.mesh.pinged_node(&name)).await?;
+    commands.connect(move |node| node.engine.ping_target(&name).map(|(peer, _)| peer)).await?;
     let ping = move |node: &mut Components, caller: Caller<PingReply>| {
         let (links, now) = (&node.links, node.clock.now());
         node.engine.ping(caller, &target, &|id| links.rtt(id), now);

@@ -34,12 +34,15 @@ pub(super) enum Client {
     Host,
     /// Another node with all its Pods.
     Peer(PeerName),
+    /// All machines outside the mesh to which the host is exposed. They could forge each other's addresses.
+    Outside,
 }
 
 impl Client {
-    /// Returns the client with this address. There is none outside the mesh.
+    /// Returns the client with this address.
     pub(super) fn at(address: IpAddr, tables: &Tables) -> Option<Self> {
-        match tables.hop(address)? {
+        let Some(hop) = tables.hop(address) else { return Some(Self::Outside) };
+        match hop {
             Hop::Local => Some(Self::Local(address)),
             Hop::Peer(slot) => tables.peers().get(slot.0).map(|peer| Self::Peer(peer.name)),
             Hop::Awaited(place) => tables.awaited(place).copied().map(Self::Peer),

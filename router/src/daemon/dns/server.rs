@@ -238,7 +238,7 @@ impl Server {
         let local = lock(&self.shared.local);
         let namespaces = match client {
             Client::Host => &local.projects[..],
-            Client::Local(_) | Client::Peer(_) => {
+            Client::Local(_) | Client::Peer(_) | Client::Outside => {
                 local.namespaces.get(&from).map(std::slice::from_ref).unwrap_or_default()
             }
         };
@@ -259,7 +259,7 @@ impl Server {
             Decision::Ignore => Reply::Never,
             // The host has name servers of its own. One of them may be what asks here, and would be asked again.
             Decision::Forward
-                if matches!(client, Client::Peer(_))
+                if matches!(client, Client::Peer(_) | Client::Outside)
                     || client != Client::Host && self.own.contains(&from) =>
             {
                 refuse()

@@ -13,6 +13,7 @@
 //! | `start` | the number of the last start, its machine and its boot, as JSON | at start |
 //! | `peers` | the last known addresses of the other members, as JSON | when they change |
 //! | `addresses` | the addresses that Pods which have ended get back, as JSON | when they change |
+//! | `networks` | the routes of `weft route add`, and the shared addresses that Pods have taken, as JSON | before the reply to `route add` |
 //! | `reset` | the new identity and the state that a reset keeps; deleted when the reset is complete | before a reset deletes anything |
 //!
 //! All files except `lock` and the journals are [`envelope`]s: a header with a checksum, then the content. Each is

@@ -142,6 +142,7 @@ pub(super) mod tests {
     /// Returns a node in a mesh of three, with one failed connection.
     pub(in crate::render) fn example() -> Status {
         Status {
+            networks: None,
             version: "0.1.0".into(),
             ready: true,
             router: Router {

@@ -182,6 +182,7 @@ fn idle_connections_of_the_pod_with_the_most_are_deleted() {
         std::fs::write(timeout, "200").unwrap();
         open(2, 16..31);
         let port = |last| Port {
+            prefixes: Default::default(),
             mac: [0x0a, 0x58, 127, 0, 0, last],
             addresses: [address(last)].into(),
             external: false,

@@ -1,4 +1,4 @@
-//! `weft routes`: configurations with which routing daemons announce the Pods' addresses to other networks.
+//! `weft bgp`: configurations with which routing daemons announce the Pods' addresses to other networks.
 
 use std::net::IpAddr;
 
@@ -14,7 +14,7 @@ use super::args::{RoutesArgs, RoutingDaemon};
 use super::{Failure, get, output};
 
 /// Prints the configuration.
-pub(super) fn routes(client: &Client, args: &RoutesArgs) -> Result<(), Failure> {
+pub(super) fn bgp(client: &Client, args: &RoutesArgs) -> Result<(), Failure> {
     let status: Status = get(client, path::STATUS)?;
     let host = AttachmentQuery { container: Some(EXPOSED.to_owned()), ..Default::default() };
     let exposed: Vec<Attachment> = super::block_on(async { Ok(client.attachments(&host).await?) })?;

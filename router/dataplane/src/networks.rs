@@ -1,0 +1,193 @@
+//! The forwarding tables for addresses outside the mesh's ranges. Packets between Pods never touch them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, Hash, RandomState};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use ipnet::IpNet;
+use weft_crypto::PeerName;
+use weft_names::Mac;
+use weft_path::{ETHERNET_LEN, IPV6_LEN};
+
+use crate::frame::part;
+use crate::ranges::PrefixMap;
+use crate::{Hop, PeerPath, PeerSlot};
+
+/// The number of flows whose node is remembered. Each packet from outside renews its entries.
+const FLOWS: usize = 1 << 16;
+
+/// The nodes that lead to some addresses.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Gateways {
+    /// The ways for packets, the best one first. A flow stays with the one on which its packets arrive.
+    pub hops: Vec<Hop>,
+    /// The peers that may send packets from these addresses.
+    pub senders: Vec<PeerSlot>,
+    /// Whether a Pod of this node may use the addresses too.
+    pub is_shared: bool,
+}
+
+/// The contents of [`crate::TablesSpec::networks`].
+#[derive(Clone, Default, Debug)]
+pub struct NetworksSpec {
+    /// The groups to which the next two fields refer by their places.
+    pub gateways: Vec<Gateways>,
+    /// The announced prefixes. The longest one applies.
+    pub routed: Vec<(IpNet, usize)>,
+    /// The addresses of local Pods whose other packets go to an exit.
+    pub leaving: BTreeMap<IpAddr, usize>,
+    /// The prefixes to which this node leads, with the MAC address of the host or of a Pod.
+    pub served: Vec<(IpNet, Mac)>,
+    /// The addresses of Pods for which this host is an exit.
+    pub visitors: BTreeSet<IpAddr>,
+    /// The networks from which other hosts let connections into the mesh.
+    pub returns: Vec<IpNet>,
+    /// The memory of flows, which outlasts a snapshot.
+    pub arrivals: Arc<Arrivals>,
+}
+
+/// The peers from which the packets of outside addresses came, so that replies pass the same NAT and firewall.
+///
+/// A flow can displace another one. The next packet from outside repairs that.
+#[derive(Debug, Default)]
+pub struct Arrivals {
+    keys: RandomState,
+    /// The upper half of a flow's hash, and the hash of the peer's name. Without entries, nothing is remembered.
+    entries: Box<[AtomicU64]>,
+}
+
+impl Arrivals {
+    /// Creates an empty memory of the usual size.
+    pub fn with_room() -> Self {
+        let entries = std::iter::repeat_with(AtomicU64::default).take(FLOWS).collect();
+        Self { keys: RandomState::new(), entries }
+    }
+
+    /// Returns the entry of a flow, and the upper half that it has if it belongs to the flow.
+    fn entry(&self, flow: impl Hash) -> Option<(&AtomicU64, u64)> {
+        let hash = self.keys.hash_one(flow);
+        let [low, high, ..] = hash.to_le_bytes();
+        let entry = self.entries.get(usize::from(u16::from_le_bytes([low, high])))?;
+        Some((entry, hash >> 32 << 32))
+    }
+}
+
+/// The two ends of packets between an outside address and the mesh.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Flow {
+    outside: IpAddr,
+    inside: IpAddr,
+    /// The ports in the same order, if the packet shows any.
+    ports: Option<[[u8; 2]; 2]>,
+}
+
+impl Flow {
+    pub(crate) fn inbound(frame: &[u8], source: IpAddr, destination: IpAddr) -> Self {
+        Self { outside: source, inside: destination, ports: ports(frame, source) }
+    }
+
+    pub(crate) fn outbound(frame: &[u8], source: IpAddr, destination: IpAddr) -> Self {
+        let ports = ports(frame, source).map(|[from, to]| [to, from]);
+        Self { outside: destination, inside: source, ports }
+    }
+
+    /// Returns the keys for this connection, and for any packets between its addresses.
+    fn keys(self) -> impl Iterator<Item = impl Hash> {
+        let ports = self.ports.map(Some).into_iter().chain([None]);
+        ports.map(move |ports| (self.outside, self.inside, ports))
+    }
+}
+
+/// Returns the source and destination ports of an unfragmented packet of TCP or UDP.
+fn ports(frame: &[u8], source: IpAddr) -> Option<[[u8; 2]; 2]> {
+    let packet = frame.get(ETHERNET_LEN..)?;
+    let (protocol, start) = if source.is_ipv4() {
+        let is_whole = u16::from_be_bytes(part(packet, 6)?).trailing_zeros() >= 14;
+        (packet.get(9).filter(|_| is_whole)?, usize::from(packet.first()? & 0x0f) * 4)
+    } else {
+        (packet.get(6)?, IPV6_LEN)
+    };
+    matches!(protocol, 6 | 17).then_some([part(packet, start)?, part(packet, start + 2)?])
+}
+
+/// The part of a snapshot for outside addresses.
+#[derive(Debug)]
+pub(crate) struct Networks {
+    gateways: Vec<Gateways>,
+    routed: PrefixMap<usize>,
+    leaving: BTreeMap<IpAddr, usize>,
+    served: PrefixMap<Mac>,
+    visitors: BTreeSet<IpAddr>,
+    returns: Vec<IpNet>,
+    arrivals: Arc<Arrivals>,
+    /// The hash of the name of the peer in each slot.
+    hashes: Vec<u64>,
+}
+
+impl Networks {
+    pub(crate) fn new(spec: NetworksSpec, peers: &[PeerPath]) -> Self {
+        let NetworksSpec { gateways, routed, leaving, served, visitors, returns, arrivals } = spec;
+        let hash = |name: &PeerName| arrivals.keys.hash_one(name.as_bytes()) >> 32;
+        let hashes = peers.iter().map(|peer| hash(&peer.name)).collect();
+        let (routed, served) = (PrefixMap::new(&routed), PrefixMap::new(&served));
+        Self { gateways, routed, leaving, served, visitors, returns, arrivals, hashes }
+    }
+
+    /// Returns the nodes that announce an address.
+    pub(crate) fn gateways_to(&self, address: IpAddr) -> Option<&Gateways> {
+        self.gateways.get(self.routed.get(address)?)
+    }
+
+    /// Returns the exit nodes of a local Pod.
+    pub(crate) fn exit_of(&self, pod: IpAddr) -> Option<&Gateways> {
+        self.gateways.get(*self.leaving.get(&pod)?)
+    }
+
+    /// Returns the MAC address of the host or the Pod that leads to an address.
+    pub(crate) fn server_of(&self, address: IpAddr) -> Option<Mac> {
+        self.served.get(address)
+    }
+
+    /// Returns whether this host is an exit for a Pod.
+    pub(crate) fn is_visitor(&self, pod: IpAddr) -> bool {
+        self.visitors.contains(&pod)
+    }
+
+    /// Returns whether another host lets connections from this address into the mesh.
+    pub(crate) fn returns_to(&self, address: IpAddr) -> bool {
+        self.returns.iter().any(|network| network.contains(&address))
+    }
+
+    /// Remembers that a packet of a flow came from a peer.
+    pub(crate) fn note(&self, flow: Flow, from: PeerSlot) {
+        let Some(peer) = self.hashes.get(from.0) else { return };
+        for (entry, tag) in flow.keys().filter_map(|key| self.arrivals.entry(key)) {
+            // A write would take the cache line from the workers that read it.
+            if entry.load(Ordering::Relaxed) != tag | peer {
+                entry.store(tag | peer, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Returns the peer from which the last packet of a flow came.
+    pub(crate) fn origin(&self, flow: Flow) -> Option<PeerSlot> {
+        flow.keys().filter_map(|key| self.arrivals.entry(key)).find_map(|(entry, tag)| {
+            let peer = Some(entry.load(Ordering::Relaxed) ^ tag).filter(|rest| rest >> 32 == 0)?;
+            self.hashes.iter().position(|hash| *hash == peer).map(PeerSlot)
+        })
+    }
+
+    /// Returns the way for a packet of a flow.
+    pub(crate) fn choose(&self, gateways: &Gateways, flow: Flow) -> Hop {
+        match gateways.hops[..] {
+            [] => Hop::Unreachable,
+            [only] => only,
+            [best, ..] => {
+                let known = self.origin(flow).map(Hop::Peer);
+                known.filter(|hop| gateways.hops.contains(hop)).unwrap_or(best)
+            }
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! The part of this host in the traffic with networks outside the mesh.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use weft_api::networks::Route;
+use weft_names::Mac;
+
+/// The routes and rules that announcements and exits need on this host.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NetworkState {
+    /// The announced addresses that the host must not route as usual. Each prefix leads to a Pod of this node, or else to
+    /// the data plane. The longest one applies.
+    pub routes: BTreeMap<IpNet, Option<IpAddr>>,
+    /// The networks to which this host is the gateway, and which it reaches.
+    pub gateway_to: Vec<Route>,
+    /// The addresses to which this node leads, with the MAC address of the host or of a Pod. The prefixes do not overlap.
+    pub served: Vec<(IpNet, Mac)>,
+    /// The networks from which other hosts let connections into the mesh. Replies go back through the mesh.
+    pub returns: Vec<IpNet>,
+    /// Whether the mesh has any exit.
+    pub has_exits: bool,
+    /// The addresses of this node's Pods that take an exit on another node.
+    pub leaving: BTreeSet<IpAddr>,
+    /// The addresses of this node's Pods for which it is the exit.
+    pub residents: BTreeSet<IpAddr>,
+    /// The addresses of other nodes' Pods for which this one is an exit.
+    pub visitors: BTreeSet<IpAddr>,
+    /// The destinations that are not the Internet, if any Pod takes an exit here. The prefixes do not overlap.
+    pub near: Vec<IpNet>,
+    /// The MAC address of the host, if it has an address in the mesh.
+    pub host: Option<Mac>,
+}
+
+impl NetworkState {
+    /// Returns whether rules may divert packets to the data plane, whatever their destination is.
+    pub fn diverts(&self) -> bool {
+        self.has_exits || !self.returns.is_empty()
+    }
+}

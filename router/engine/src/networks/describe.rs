@@ -1,0 +1,159 @@
+//! The networks and exits as operators see them: the rows of their lists, and the warnings.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use weft_api::networks::{ExitNode, ExitRow, GatewayState, NetworkRow, Summary};
+use weft_api::problem::{Code, Problem};
+use weft_crypto::PeerName;
+use weft_gossip::Behind;
+use weft_gossip::limits::MAX_PREFIXES;
+use weft_policy::Pod;
+
+use super::own::unreachable_text;
+use super::view::{MAX_ROUTED, Offer, Refusal, is_alive};
+use super::{Networks, exits, obstacle, prefixes};
+use crate::naming::named;
+use crate::{Mesh, Policy};
+
+impl Networks {
+    /// Returns the rows of `weft route list`, sorted by prefix.
+    pub fn list(&self, mesh: &Mesh) -> Vec<NetworkRow> {
+        let row = |(place, offer): (usize, &Offer)| {
+            let prefix = offer.announcement.prefix;
+            let (network, pod, masquerade) = match offer.announcement.behind {
+                Behind::Host { network, masquerades } => {
+                    (IpNet::new(network, prefix.prefix_len()).unwrap_or(prefix), None, masquerades)
+                }
+                Behind::Pod(pod) => (prefix, Some(pod), false),
+            };
+            let state = match offer {
+                Offer { refusal: Some(_), .. } => GatewayState::Ignored,
+                Offer { is_alive: false, .. } => GatewayState::Unreachable,
+                _ if offer.announcement.is_down => GatewayState::Down,
+                _ if place == 0 => GatewayState::Active,
+                _ => GatewayState::Standby,
+            };
+            let detail = offer.refusal.as_ref().map(|refusal| explain(refusal, offer, mesh));
+            NetworkRow {
+                prefix,
+                network,
+                gateway: named(&mesh.node, offer.node),
+                pod,
+                masquerade,
+                state,
+                detail,
+            }
+        };
+        self.offers.values().flat_map(|offers| offers.iter().enumerate().map(row)).collect()
+    }
+
+    /// Returns the rows of `weft exit list`, sorted by name.
+    pub fn exit_list(&self, mesh: &Mesh, policy: &Policy) -> Vec<ExitRow> {
+        let rows = self.exits.iter().map(|(name, exit)| {
+            let active = exits::chosen(exit, mesh).first().copied();
+            let node = |node| {
+                let state = match is_alive(mesh, node) {
+                    _ if active == Some(node) => GatewayState::Active,
+                    true => GatewayState::Standby,
+                    false => GatewayState::Unreachable,
+                };
+                ExitNode { node: named(&mesh.node, node), state }
+            };
+            let takes = |pod: &&Pod| self.exit_of(pod).is_some_and(|(taken, _)| taken == name);
+            ExitRow {
+                name: name.clone(),
+                namespace: exit.namespace.clone(),
+                labels: exit.labels.clone(),
+                nodes: exits::nodes(exit).map(node).collect(),
+                pods: policy.own_pods().chain(policy.remote_pods()).filter(takes).count(),
+                local_addresses: exits::addresses(policy.own_pods().filter(takes)),
+            }
+        });
+        rows.collect()
+    }
+
+    /// Returns the part of `weft status` about networks and exits, if there are any.
+    pub(crate) fn summary(&self) -> Option<Summary> {
+        let own: Vec<_> = self.own.announced.iter().map(|it| it.prefix).collect();
+        let others = self.offers.len().saturating_sub(own.len());
+        Some(Summary { own, others, exits: self.exits.keys().cloned().collect() })
+            .filter(|it| *it != Summary::default())
+    }
+
+    /// Returns the best gateway to an address, and the prefix that it announces. A gateway that fails still counts.
+    pub(crate) fn gateway_to(&self, address: IpAddr) -> Option<(PeerName, IpNet)> {
+        let best = |prefix| self.offers.get(&prefix)?.iter().find(|it| it.refusal.is_none());
+        let (offer, prefix) =
+            prefixes::around(address.into()).find_map(|prefix| Some((best(prefix)?, prefix)))?;
+        (offer.node == self.settings.name || self.captures(address)).then_some((offer.node, prefix))
+    }
+
+    /// Returns the warnings for the operator.
+    pub(crate) fn warnings(&self, mesh: &Mesh) -> Vec<Problem> {
+        let us = self.settings.name;
+        let mut all = Vec::new();
+        for route in self.routes().filter(|it| !self.reachable.contains(&it.network)) {
+            all.push(Code::NetworkDown.with(unreachable_text(route.network)));
+        }
+        if self.own.announced.len() > MAX_PREFIXES {
+            all.push(Code::NetworkIgnored.with(format!(
+                "this node and its Pods have more than {MAX_PREFIXES} prefixes, so not all are announced: name fewer and larger networks"
+            )));
+        }
+        for (prefix, offers) in &self.offers {
+            // A node in the same LAN is expected to announce it.
+            let is_distant = |it: &Offer| {
+                it.node == us
+                    || mesh.paths().get(it.node).is_some_and(|it| it.is_established())
+                        && mesh.uses_uplink(it.node)
+            };
+            for offer in
+                offers.iter().filter(|it| it.refusal != Some(Refusal::OwnNetwork) || is_distant(it))
+            {
+                all.extend(offer.refusal.as_ref().map(|refusal| {
+                    let (node, why) = (mesh.label(offer.node), explain(refusal, offer, mesh));
+                    Code::NetworkIgnored.with(format!("{prefix} of {node} is ignored: {why}"))
+                }));
+            }
+            let allowed = || offers.iter().filter(|it| it.refusal.is_none());
+            if let Some(best) =
+                allowed().next().filter(|it| !(it.is_usable() && it.is_alive) && it.node != us)
+            {
+                let why = if best.is_alive {
+                    "does not reach it: see `weft status` there"
+                } else {
+                    "is unreachable"
+                };
+                all.push(Code::NetworkDown.with(format!(
+                    "packets to {prefix} are dropped, because its gateway {} {why}",
+                    mesh.label(best.node)
+                )));
+            }
+        }
+        for (name, _) in self.exits.iter().filter(|(_, exit)| exits::chosen(exit, mesh).is_empty())
+        {
+            all.push(Code::NetworkDown.with(format!(
+                "the Pods of the exit {name} cannot reach the Internet, because none of its nodes is reachable: see `weft exit list`"
+            )));
+        }
+        all
+    }
+}
+
+/// Returns the cause of a refusal, and the fix.
+fn explain(refusal: &Refusal, offer: &Offer, mesh: &Mesh) -> String {
+    let prefix = offer.announcement.prefix;
+    match refusal {
+        Refusal::Invalid(why) => why.clone(),
+        Refusal::NoRight => format!(
+            "the node's certificate does not allow it: if it should, run `weft member set {} --networks {prefix}`",
+            offer.node.short()
+        ),
+        Refusal::Level => obstacle(&mesh.node),
+        Refusal::OwnNetwork => {
+            "this host is in that network itself: if it is another one with the same addresses, add it there with --as".to_owned()
+        }
+        Refusal::TooMany => format!("the mesh has more than {MAX_ROUTED} prefixes: name fewer and larger networks"),
+    }
+}

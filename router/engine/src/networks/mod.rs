@@ -1,0 +1,184 @@
+//! Networks outside the mesh that nodes and Pods lead to, and exits to the Internet. Decision 43 has the reasons.
+//!
+//! | module | content |
+//! |---|---|
+//! | `own` | the announcements of this node, and `weft route add` |
+//! | `view` | the way of each prefix from this node |
+//! | `exits` | the Pods that take an exit, and `weft exit add` |
+//! | `describe` | what operators see of all this |
+//! | `prefixes` | subtracts prefixes |
+//!
+//! Everything is computed anew from the records, the shared objects and the paths, whenever one of them may have changed.
+
+mod describe;
+mod exits;
+mod own;
+mod prefixes;
+mod view;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::networks::Exit;
+use weft_effects::networks::NetworkState;
+use weft_gossip::{Feature, Node, Time};
+
+use crate::orders::Orders;
+use crate::output::{HeldReply, Output};
+use crate::{Mesh, Pods, Policy, Settings};
+pub(crate) use exits::EXIT_KIND;
+pub use own::SavedNetworks;
+use view::Offer;
+pub use view::{Forwarding, Gateways};
+
+/// The state machine of the networks outside the mesh.
+pub struct Networks {
+    settings: Arc<Settings>,
+    saved: SavedNetworks,
+    /// The writes of `saved`, and the replies that wait for them.
+    writes: Orders<HeldReply>,
+    /// The networks of this node's routes that the host reaches.
+    reachable: BTreeSet<IpNet>,
+    /// The networks of this node, as far as it has any. The mesh may lack the feature level to announce them.
+    own: weft_gossip::Networks,
+    /// All announcements by their prefixes, the best one first.
+    offers: BTreeMap<IpNet, Vec<Offer>>,
+    /// The exits by their names.
+    exits: BTreeMap<String, Exit>,
+    forwarding: Forwarding,
+    state: Arc<NetworkState>,
+    /// The state that the host was last ordered to have.
+    ordered: Option<Arc<NetworkState>>,
+    is_due: bool,
+    outputs: VecDeque<Output>,
+}
+
+impl Networks {
+    pub(crate) fn new(
+        settings: Arc<Settings>,
+        saved: SavedNetworks,
+        node: &Node,
+        now: Time,
+    ) -> Self {
+        Self {
+            settings,
+            saved,
+            writes: Orders::default(),
+            reachable: BTreeSet::new(),
+            own: weft_gossip::Networks::default(),
+            offers: BTreeMap::new(),
+            exits: exits::read(node, now),
+            forwarding: Forwarding::default(),
+            state: Arc::default(),
+            ordered: None,
+            is_due: true,
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// Notes that announcements, rights, paths, Pods or the host may have changed.
+    pub(crate) fn doubt(&mut self) {
+        self.is_due = true;
+    }
+
+    /// Returns whether [`Self::update`] has work to do, which may also give the gossip node some.
+    pub(crate) fn is_due(&self) -> bool {
+        self.is_due
+    }
+
+    /// Handles a change of the shared objects.
+    pub(crate) fn handle_objects_changed(&mut self, node: &Node, now: Time) {
+        self.exits = exits::read(node, now);
+        self.doubt();
+    }
+
+    /// Follows all changes. Returns whether the forwarding tables or the host must follow them too.
+    pub(crate) fn update(
+        &mut self,
+        mesh: &mut Mesh,
+        pods: &mut Pods,
+        policy: &Policy,
+        now: Time,
+    ) -> bool {
+        if !std::mem::take(&mut self.is_due) {
+            return false;
+        }
+        self.announce(mesh, pods, policy, now);
+        let is_exit = self.exits.values().flat_map(exits::nodes).any(|it| it == self.settings.name);
+        pods.set_forwarding(is_exit || self.routes().next().is_some(), &mut mesh.node, now);
+        self.offers = self.collect_offers(mesh);
+        let host = pods.host_attachment().map(|_| self.settings.bridge_mac);
+        let (mut forwarding, mut state) =
+            (Forwarding::default(), NetworkState { host, ..NetworkState::default() });
+        self.add_routes(mesh, policy, &mut forwarding, &mut state);
+        self.add_exits(mesh, policy, &mut forwarding, &mut state);
+        // The host's address alone needs no routes or rules.
+        if state == (NetworkState { host, ..NetworkState::default() }) {
+            state.host = None;
+        }
+        let has_changed = forwarding != self.forwarding || state != *self.state;
+        if has_changed {
+            (self.forwarding, self.state) = (forwarding, Arc::new(state));
+        }
+        has_changed
+    }
+
+    /// Returns the ways of packets to addresses outside the mesh, for the data plane.
+    pub fn forwarding(&self) -> &Forwarding {
+        &self.forwarding
+    }
+
+    /// Returns the routes and rules that the host needs.
+    pub fn state(&self) -> &Arc<NetworkState> {
+        &self.state
+    }
+
+    /// Returns the same if it has changed since the last call.
+    pub fn take_state(&mut self) -> Option<Arc<NetworkState>> {
+        let before = self.ordered.replace(self.state.clone());
+        (before != self.ordered).then(|| self.state.clone())
+    }
+
+    /// Returns whether the host routes an address through the mesh, unless the packet comes from the node's usual port.
+    pub fn captures(&self, address: IpAddr) -> bool {
+        prefixes::around(address.to_canonical().into())
+            .any(|it| self.state.routes.contains_key(&it))
+    }
+
+    pub(crate) fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+}
+
+/// Starts to use the feature level for networks, unless a member lacks it.
+fn require_level(node: &mut Node, now: Time) -> Result<(), ErrorBody> {
+    let level = Feature::NETWORKS.level;
+    if node.could_use(level, &BTreeSet::new()) && node.require(level, now) {
+        return Ok(());
+    }
+    Err(ErrorBody {
+        code: ErrorCode::NotReady,
+        message: format!("{}; nothing was changed", obstacle(node)),
+    })
+}
+
+/// Returns the reason why the mesh does not use the feature level for networks.
+fn obstacle(node: &Node) -> String {
+    let names: Vec<_> = node
+        .held_back_by(Feature::NETWORKS.level)
+        .into_iter()
+        .take(5)
+        .map(|it| node.label(it))
+        .collect();
+    if names.is_empty() {
+        return "this node has not reached the others since its start".to_owned();
+    }
+    format!(
+        "{} would send these packets out unencrypted: run Weft {} or later there, without a lower --feature-level",
+        names.join(", "),
+        Feature::NETWORKS.release
+    )
+}

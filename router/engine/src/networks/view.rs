@@ -1,0 +1,227 @@
+//! Decides for each announced prefix where this node sends its packets, and from whom it accepts them.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use weft_api::networks::check_prefix;
+use weft_crypto::PeerName;
+use weft_effects::networks::NetworkState;
+use weft_gossip::{Announcement, Behind, Feature};
+use weft_names::Mac;
+
+use super::Networks;
+use super::prefixes::{covers, merged, without_longer};
+use crate::{Mesh, Policy};
+
+/// The maximum number of prefixes in a mesh. Each is a route on every host.
+pub(super) const MAX_ROUTED: usize = 16_384;
+
+/// The ways of packets to addresses outside the mesh. The fields are those of the data plane's tables.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Forwarding {
+    /// The groups to which the next two fields refer by their places.
+    pub gateways: Vec<Gateways>,
+    /// The announced prefixes. The longest one applies.
+    pub routed: BTreeMap<IpNet, usize>,
+    /// The addresses of local Pods whose other packets go to an exit.
+    pub leaving: BTreeMap<IpAddr, usize>,
+    /// The prefixes to which this node leads, with the MAC address of the host or of a Pod.
+    pub served: Vec<(IpNet, Mac)>,
+}
+
+/// The nodes that lead to some addresses.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Gateways {
+    /// The nodes to which packets may go now, the best one first.
+    pub chosen: Vec<PeerName>,
+    /// The nodes that may send packets from these addresses.
+    pub all: Vec<PeerName>,
+}
+
+impl Forwarding {
+    /// Returns the place of a group, which equal neighbours share.
+    pub(super) fn place_of(&mut self, group: Gateways) -> usize {
+        if self.gateways.last() != Some(&group) {
+            self.gateways.push(group);
+        }
+        self.gateways.len() - 1
+    }
+}
+
+/// An announcement, as this node judges it.
+#[derive(Debug, Clone)]
+pub(super) struct Offer {
+    pub(super) node: PeerName,
+    pub(super) announcement: Announcement,
+    /// Whether packets can get to the node.
+    pub(super) is_alive: bool,
+    pub(super) refusal: Option<Refusal>,
+}
+
+/// The reason why an announcement is ignored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Refusal {
+    /// No node may announce this prefix.
+    Invalid(String),
+    /// The node's certificate does not allow it.
+    NoRight,
+    /// It is this node's, and the mesh lacks the feature level.
+    Level,
+    /// This host is in that network itself.
+    OwnNetwork,
+    /// The mesh has more than [`MAX_ROUTED`] prefixes.
+    TooMany,
+}
+
+impl Offer {
+    pub(super) fn is_usable(&self) -> bool {
+        self.refusal.is_none() && !self.announcement.is_down
+    }
+
+    fn rank(&self) -> (bool, bool, Reverse<u32>) {
+        (!self.is_usable(), !self.is_alive, Reverse(self.announcement.claim))
+    }
+}
+
+/// Returns whether packets can get to a node, at once or after a session has been opened.
+pub(super) fn is_alive(mesh: &Mesh, node: PeerName) -> bool {
+    node == mesh.node.name()
+        || mesh.paths().get(node).is_some_and(|it| it.is_established())
+        || mesh.is_awaited(node)
+}
+
+/// Returns the addresses at which peers have answered. Those that they only claim could keep any packet out of the mesh.
+pub(super) fn peer_addresses(mesh: &Mesh) -> impl Iterator<Item = IpNet> {
+    let live = |peer| Some(mesh.paths().get(peer)?.live_address()?.ip().to_canonical());
+    mesh.links().filter_map(move |(peer, _)| live(peer)).map(IpNet::from)
+}
+
+impl Networks {
+    /// Returns the networks that this host reaches without the mesh, whoever announces them.
+    fn own_networks(&self, mesh: &Mesh) -> BTreeSet<IpNet> {
+        let translated = self.routes().filter(|it| it.alias.is_some()).map(|it| it.network);
+        let trusted = self.settings.trusted_subnets.iter().copied();
+        mesh.network().networks.iter().copied().chain(trusted).chain(translated).collect()
+    }
+
+    /// Returns all announcements by their prefixes, the best one first.
+    pub(super) fn collect_offers(&self, mesh: &Mesh) -> BTreeMap<IpNet, Vec<Offer>> {
+        let (us, own_networks) = (self.settings.name, self.own_networks(mesh));
+        let mut offers = BTreeMap::<IpNet, Vec<Offer>>::new();
+        let mut all: Vec<_> = mesh.node.networks().chain([(us, &self.own)]).collect();
+        // Those who announce most lose prefixes first.
+        all.sort_by_key(|(node, networks)| (networks.announced.len(), *node));
+        let mut count = 0;
+        for (node, networks) in all {
+            let is_alive = is_alive(mesh, node);
+            for announcement in networks.announced.iter().copied() {
+                let prefix = announcement.prefix;
+                let is_own_route = node == us && matches!(announcement.behind, Behind::Host { .. });
+                let refusal = match check_prefix(prefix, &self.settings.ranges) {
+                    Err(why) => Some(Refusal::Invalid(why)),
+                    Ok(()) if !mesh.node.may_announce(node, prefix) => Some(Refusal::NoRight),
+                    Ok(()) if node == us && !mesh.node.uses(Feature::NETWORKS.level) => {
+                        Some(Refusal::Level)
+                    }
+                    Ok(()) if !is_own_route && covers(&own_networks, prefix) => {
+                        Some(Refusal::OwnNetwork)
+                    }
+                    Ok(()) => (count >= MAX_ROUTED).then_some(Refusal::TooMany),
+                };
+                count += usize::from(refusal.is_none());
+                offers.entry(prefix).or_default().push(Offer {
+                    node,
+                    announcement,
+                    is_alive,
+                    refusal,
+                });
+            }
+        }
+        for offers in offers.values_mut() {
+            let is_own_route =
+                |it: &Offer| it.node == us && matches!(it.announcement.behind, Behind::Host { .. });
+            offers.sort_by_key(|it| (it.rank(), !is_own_route(it), it.node));
+        }
+        offers
+    }
+
+    /// Adds the ways of announced prefixes, and of replies to exposed hosts.
+    pub(super) fn add_routes(
+        &self,
+        mesh: &Mesh,
+        policy: &Policy,
+        forwarding: &mut Forwarding,
+        state: &mut NetworkState,
+    ) {
+        let us = self.settings.name;
+        let (gateway_to, own_prefixes) = self.working_routes();
+        state.gateway_to = gateway_to;
+        let own_networks = self.own_networks(mesh);
+        let mut holes: BTreeSet<IpNet> = &own_networks | &own_prefixes;
+        holes.extend(peer_addresses(mesh));
+        let is_followed = |offers: &&Vec<Offer>| offers.iter().any(|it| it.refusal.is_none());
+        let mut followed: Vec<_> =
+            self.offers.iter().filter(|(_, offers)| is_followed(offers)).collect();
+        // Holes can cut equal pieces out of two prefixes. The longer prefix must come last.
+        followed.sort_by_key(|(prefix, _)| prefix.prefix_len());
+        let mut served: BTreeMap<IpNet, Option<Mac>> = BTreeMap::new();
+        served.extend(self.own.exposed.iter().map(|lan| (*lan, state.host)));
+        for (prefix, offers) in followed {
+            served.insert(*prefix, state.host.filter(|_| own_prefixes.contains(prefix)));
+            if holes.contains(prefix) {
+                continue;
+            }
+            let allowed = || offers.iter().filter(|it| it.refusal.is_none());
+            let best = allowed().next().filter(|it| it.is_usable());
+            let own_pod = allowed().find_map(|offer| match offer.announcement.behind {
+                Behind::Pod(pod) if offer.node == us => Some((pod, policy.mac_of(pod)?)),
+                _ => None,
+            });
+            let local = own_pod.filter(|_| best.is_some_and(|best| best.node == us));
+            match (own_pod, local) {
+                (_, Some((_, mac))) => drop(served.insert(*prefix, Some(mac))),
+                // Another node may reach this one, but not the best.
+                (Some((_, mac)), None) => forwarding.served.push((*prefix, mac)),
+                (None, None) => {}
+            }
+            let is_chosen = |it: &&Offer| {
+                best.is_some_and(|best| {
+                    it.rank() == best.rank() && (it.node != us || best.node == us)
+                })
+            };
+            let nodes =
+                |offers: &mut dyn Iterator<Item = &Offer>| offers.map(|it| it.node).collect();
+            let place = forwarding.place_of(Gateways {
+                chosen: nodes(&mut allowed().filter(is_chosen)),
+                all: nodes(&mut allowed()),
+            });
+            for piece in without_longer(*prefix, &holes) {
+                forwarding.routed.insert(piece, place);
+                state.routes.insert(piece, local.map(|(pod, _)| pod));
+            }
+        }
+        let prefixes = served.keys().copied().collect();
+        for (prefix, mac) in served.into_iter().filter_map(|(prefix, mac)| Some((prefix, mac?))) {
+            state
+                .served
+                .extend(without_longer(prefix, &prefixes).into_iter().map(|piece| (piece, mac)));
+        }
+        forwarding.served.extend(&state.served);
+
+        // On a kernel path, the data plane would not see from which node a connection came.
+        if self.settings.trusted_subnets.is_empty() {
+            let may_forward = |node| mesh.node.rights_of(node).is_some_and(|it| it.outside_sources);
+            let exposed = mesh
+                .node
+                .networks()
+                .filter(|(node, _)| may_forward(*node))
+                .flat_map(|(_, it)| &it.exposed);
+            let is_foreign = |lan: &IpNet| {
+                !covers(&own_networks, *lan) && check_prefix(*lan, &self.settings.ranges).is_ok()
+            };
+            state.returns = merged(exposed.copied().filter(is_foreign));
+        }
+    }
+}

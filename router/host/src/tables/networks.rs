@@ -1,0 +1,243 @@
+//! The tables for networks outside the mesh and for exits. They exist only while this host has a part in that traffic.
+//!
+//! Routes take the packets of Pods to the data plane. If a route is missing, a rule here drops the packet, so that it never
+//! leaves unencrypted. These rules also stay while the daemon is down.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use weft_api::networks::Route;
+use weft_effects::networks::NetworkState;
+use weft_names::{DIVERTED_MARK, ROUTER_MAC};
+use weft_policy::nft::{Key, Set, Table, TableFamily, TableId, Value};
+
+/// The table for routed packets.
+pub(crate) const NETWORKS: TableId = TableId {
+    family: TableFamily::Inet,
+    name: "weft_networks",
+    hooks: &[
+        (ALIASES, "nat hook prerouting priority -101"),
+        (OWN_ALIASES, "nat hook output priority -101"),
+        // After DNAT, so that Services stay in the mesh.
+        (DIVERT, "filter hook prerouting priority -90"),
+        // After the policies.
+        (GUARD, "filter hook forward priority -4"),
+        (REDIRECTS, "filter hook output priority -4"),
+        // Before all other masquerading.
+        (SOURCES, "nat hook postrouting priority 99"),
+    ],
+};
+
+/// The table for frames that Pods without a gateway send to the data plane, although their destination is behind this bridge.
+pub(crate) const LOCAL_NETWORKS: TableId = TableId {
+    family: TableFamily::Bridge,
+    name: "weft_networks_local",
+    // After the checks at the ports.
+    hooks: &[("from_pods", "filter hook prerouting priority -290")],
+};
+
+const ALIASES: &str = "aliases";
+const OWN_ALIASES: &str = "own_aliases";
+const DIVERT: &str = "divert";
+const GUARD: &str = "guard";
+const REDIRECTS: &str = "redirects";
+const SOURCES: &str = "sources";
+
+/// Collects the sets and rules of one table, one address family at a time.
+struct Builder {
+    table: Table<String>,
+    /// The name of the family's header.
+    ip: &'static str,
+}
+
+impl Builder {
+    fn new(id: &'static TableId) -> Self {
+        Self { table: Table { id, sets: BTreeMap::new(), chains: BTreeMap::new() }, ip: "ip" }
+    }
+
+    fn select(&mut self, range: &IpNet) -> &'static str {
+        self.ip = if range.addr().is_ipv4() { "ip" } else { "ip6" };
+        self.ip
+    }
+
+    fn is_selected(&self, address: IpAddr) -> bool {
+        address.is_ipv4() == (self.ip == "ip")
+    }
+
+    /// Adds a set or map, and returns the word that refers to it.
+    fn set(&mut self, name: &str, rest: &str, elements: BTreeMap<Key, Option<Value>>) -> String {
+        let (name, kind) = (
+            format!("{name}_{}", self.ip),
+            if self.ip == "ip" { "ipv4_addr" } else { "ipv6_addr" },
+        );
+        self.table.sets.insert(name.clone(), Set { kind: format!("type {kind}{rest}"), elements });
+        format!("@{name}")
+    }
+
+    fn prefixes(&mut self, name: &str, prefixes: impl Iterator<Item = IpNet>) -> String {
+        let prefixes =
+            IpNet::aggregate(&prefixes.filter(|it| self.is_selected(it.addr())).collect());
+        self.set(
+            name,
+            "; flags interval",
+            prefixes.into_iter().map(|it| (Key::Prefix(it), None)).collect(),
+        )
+    }
+
+    fn addresses(&mut self, name: &str, addresses: &BTreeSet<IpAddr>) -> String {
+        let addresses = addresses.iter().filter(|it| self.is_selected(**it));
+        self.set(name, "", addresses.map(|it| (Key::Address(*it), None)).collect())
+    }
+
+    fn rule(&mut self, chain: &str, rule: String) {
+        self.table.chains.entry(chain.to_owned()).or_default().push(rule);
+    }
+
+    fn finish(self) -> Option<Table<String>> {
+        Some(self.table).filter(|table| !table.chains.is_empty())
+    }
+}
+
+/// Returns the content of [`NETWORKS`], if the host needs it.
+pub(crate) fn networks(
+    bridge: &str,
+    ranges: &[IpNet],
+    state: &NetworkState,
+) -> Option<Table<String>> {
+    // Without an address in the mesh, the host forwards nothing.
+    state.host?;
+    let mut table = Builder::new(&NETWORKS);
+    let (from, to) = (format!("iifname \"{bridge}\""), format!("oifname \"{bridge}\""));
+    let mark = format!("meta mark set meta mark | {DIVERTED_MARK:#x}");
+    if state.diverts() {
+        table.rule(DIVERT, format!("iifname != \"{bridge}\" return"));
+        if !state.returns.is_empty() {
+            table.rule(
+                DIVERT,
+                format!("ct direction reply ct mark & {DIVERTED_MARK:#x} != 0 {mark}"),
+            );
+        }
+        table.rule(DIVERT, "ct direction reply return".to_owned());
+        // VXLAN would pass the mark on to its own packet.
+        let unmark = format!("meta mark set meta mark & {:#x}", !DIVERTED_MARK);
+        table.rule(GUARD, format!("{from} meta mark & {DIVERTED_MARK:#x} != 0 {unmark}"));
+    }
+    if state.diverts() || !state.routes.is_empty() {
+        table.rule(GUARD, format!("{to} return"));
+        table.rule(GUARD, format!("iifname != \"{bridge}\" return"));
+        // These packets come from the bridge and return to it, but the Pod must go on sending them to the host.
+        table.rule(REDIRECTS, format!("{to} icmp type redirect drop"));
+        table.rule(REDIRECTS, format!("{to} icmpv6 type nd-redirect drop"));
+    }
+    for range in ranges {
+        let ip = table.select(range);
+        if !state.routes.is_empty() {
+            let routed = table.prefixes("routed", state.routes.keys().copied());
+            table.rule(GUARD, format!("{ip} daddr {routed} counter drop"));
+        }
+        if !state.returns.is_empty() {
+            let returns = table.prefixes("returns", state.returns.iter().copied());
+            table.rule(
+                DIVERT,
+                format!("{ip} saddr {returns} ct mark set ct mark | {DIVERTED_MARK:#x}"),
+            );
+        }
+        add_gateway(&mut table, bridge, range.trunc(), &state.gateway_to);
+        if state.has_exits {
+            let near = table.prefixes("near", state.near.iter().copied());
+            let leaving = table.addresses("leaving", &state.leaving);
+            table.rule(DIVERT, format!("{ip} saddr {leaving} {ip} daddr != {near} {mark}"));
+            table.rule(
+                GUARD,
+                format!("{ip} saddr {leaving} {ip} daddr != {near} jump unless_reply"),
+            );
+            let visitors = table.addresses("visitors", &state.visitors);
+            let lans = state
+                .gateway_to
+                .iter()
+                .map(|it| it.network)
+                .chain(state.served.iter().map(|it| it.0));
+            let lans = table.prefixes("lans", lans);
+            table.rule(
+                GUARD,
+                format!(
+                    "{ip} saddr {visitors} {ip} daddr {near} {ip} daddr != {lans} counter drop"
+                ),
+            );
+            if !state.visitors.is_empty() || !state.residents.is_empty() {
+                for pods in [visitors, table.addresses("residents", &state.residents)] {
+                    table.rule(SOURCES, format!("oifname != \"{bridge}\" {ip} saddr {pods} {ip} daddr != {near} masquerade"));
+                }
+            }
+        }
+    }
+    if state.has_exits {
+        // A published port answers where it was asked.
+        table.rule("unless_reply", "ct direction reply return".to_owned());
+        table.rule("unless_reply", "counter drop".to_owned());
+    }
+    table.finish()
+}
+
+/// Adds the translations for the networks to which this host is the gateway.
+fn add_gateway(table: &mut Builder, bridge: &str, range: IpNet, routes: &[Route]) {
+    let mut routes: Vec<_> =
+        routes.iter().filter(|it| table.is_selected(it.network.addr())).collect();
+    routes.sort_by_key(|it| std::cmp::Reverse(it.network.prefix_len()));
+    let ip = table.ip;
+    for Route { network, alias, keep_addresses } in routes {
+        if let Some(alias) = alias {
+            // Unlike a map of prefixes, this works with every kernel.
+            let (mask, [outside, inside]) = (network.hostmask(), [network, alias].map(IpNet::addr));
+            let translate =
+                format!("{ip} daddr {alias} dnat {ip} to {ip} daddr & {mask} | {outside}");
+            table.rule(ALIASES, format!("iifname \"{bridge}\" {translate}"));
+            table.rule(OWN_ALIASES, translate);
+            table.rule(SOURCES, format!("oifname \"{bridge}\" {ip} saddr {network} snat {ip} to {ip} saddr & {mask} | {inside}"));
+        }
+        // A translation to the same address keeps later chains from masquerading.
+        let action = if *keep_addresses {
+            format!("snat {ip} to {ip} saddr")
+        } else {
+            "masquerade".to_owned()
+        };
+        table.rule(&format!("to_lans_{ip}"), format!("{ip} daddr {network} {action}"));
+    }
+    if table.table.chains.contains_key(&format!("to_lans_{ip}")) {
+        table
+            .rule(SOURCES, format!("oifname != \"{bridge}\" {ip} saddr {range} jump to_lans_{ip}"));
+    }
+}
+
+/// Returns the content of [`LOCAL_NETWORKS`], if the host needs it.
+pub(crate) fn local_networks(ranges: &[IpNet], state: &NetworkState) -> Option<Table<String>> {
+    if state.served.is_empty() && state.residents.is_empty() {
+        return None;
+    }
+    let mut table = Builder::new(&LOCAL_NETWORKS);
+    table.rule("from_pods", format!("ether daddr {ROUTER_MAC} iifname \"wv*\" goto local"));
+    for range in ranges {
+        let ip = table.select(range);
+        let served = state.served.iter().filter(|(prefix, _)| table.is_selected(prefix.addr()));
+        let served = served
+            .map(|(prefix, mac)| (Key::Prefix(*prefix), Some(Value::Mac(mac.octets()))))
+            .collect();
+        let served = table.set("served", " : ether_addr; flags interval", served);
+        table.rule("local", format!("ether daddr set {ip} daddr map {served}"));
+        if let Some(host) = state.host {
+            let (residents, near) = (
+                table.addresses("residents", &state.residents),
+                table.prefixes("near", state.near.iter().copied()),
+            );
+            table.rule(
+                "local",
+                format!("{ip} saddr {residents} {ip} daddr != {near} ether daddr set {host}"),
+            );
+        }
+    }
+    if let Some(host) = state.host {
+        table.rule("local", format!("ether daddr {host} meta pkttype set host"));
+    }
+    table.finish()
+}

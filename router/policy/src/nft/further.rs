@@ -1,0 +1,88 @@
+//! The rules for the prefixes that Pods may use besides their addresses, as routers and keepalived do.
+//!
+//! Few Pods have any, so each prefix has rules of its own. Sets of ports with prefixes would need Linux 5.6.
+
+use std::collections::BTreeMap;
+
+use ipnet::IpNet;
+
+use super::policies::map_name;
+use super::{BASE, Key, Line, Port, Ruleset, Table, Value};
+use crate::{Direction, Family};
+
+fn prefixes(ports: &BTreeMap<String, Port>) -> impl Iterator<Item = (&String, &Port, IpNet)> {
+    ports
+        .iter()
+        .flat_map(|(name, port)| port.prefixes.iter().map(move |prefix| (name, port, *prefix)))
+}
+
+fn word(prefix: IpNet) -> &'static str {
+    if prefix.addr().is_ipv4() { "ip" } else { "ip6" }
+}
+
+/// Adds the exceptions to the table at the ports.
+pub(super) fn allow(table: &mut Table<String>, ports: &BTreeMap<String, Port>) {
+    if prefixes(ports).next().is_none() {
+        return;
+    }
+    for reason in ["arp", "ipv4", "ipv6"] {
+        let (drop, chain) = (format!("goto drop_{reason}"), format!("further_{reason}"));
+        let rules = table.chains.get_mut(&format!("check_{reason}")).into_iter().flatten();
+        for rule in rules.filter(|rule| rule.contains("!= @ipv")) {
+            *rule = rule.replace(&drop, &format!("jump {chain}"));
+        }
+        table.chains.insert(chain, vec![drop]);
+    }
+    for (name, _, prefix) in prefixes(ports) {
+        let (ip, raw) = (word(prefix), Key::RawRange(prefix.network(), prefix.broadcast()));
+        let conditions = if prefix.addr().is_ipv4() {
+            [
+                ("further_arp", format!("arp saddr ip {prefix}")),
+                ("further_ipv4", format!("ip saddr {prefix}")),
+                ("check_quoted4", format!("@th,192,32 {raw}")),
+            ]
+        } else {
+            [
+                ("check_target", format!("@th,64,128 {raw}")),
+                ("further_ipv6", format!("ip6 saddr {prefix}")),
+                ("check_quoted6", format!("@th,256,128 {raw}")),
+            ]
+        };
+        for (chain, condition) in conditions {
+            table
+                .chains
+                .entry(chain.to_owned())
+                .or_default()
+                .insert(0, format!("iifname \"{name}\" {condition} return"));
+        }
+        // The packet gets no number of a receiver, so its connection counts as for the Pod's own addresses.
+        let rules = table.chains.entry("receive".to_owned()).or_default();
+        rules.insert(
+            rules.len().saturating_sub(1),
+            format!("oifname \"{name}\" {ip} daddr {prefix} accept"),
+        );
+    }
+}
+
+impl Ruleset {
+    /// Applies the policies of this node's Pods to their further prefixes.
+    #[must_use]
+    pub fn with_prefixes(mut self, ports: &BTreeMap<String, Port>) -> Self {
+        let mut lines = Vec::new();
+        for (direction, end) in [(Direction::Egress, "saddr"), (Direction::Ingress, "daddr")] {
+            for (_, port, prefix) in prefixes(ports) {
+                let class = port.addresses.first().and_then(|address| {
+                    self.sets
+                        .get(&map_name(direction, Family::of(*address)))?
+                        .elements
+                        .get(&Key::Address(*address))
+                });
+                if let Some(Some(Value::Jump(chain))) = class {
+                    lines.push(Line::from(format!("{} {end} {prefix} jump {chain}", word(prefix))));
+                }
+            }
+        }
+        self.chains.entry(BASE.to_owned()).or_default().extend(lines);
+        self
+    }
+}

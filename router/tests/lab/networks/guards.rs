@@ -1,0 +1,218 @@
+//! Announcements that are wrong, forbidden or too early, and hosts that lose their routes.
+
+use serde_json::json;
+
+use super::{Capture, MASQUERADED, ask, await_answer, await_silence, serve, shell};
+use crate::harness::{Lab, PATIENCE, eventually};
+use crate::members::Locked;
+use crate::policies::policy;
+use crate::waits::await_text;
+
+const LAN: [[&str; 2]; 1] = [["192.168.7.1/24", "192.168.7.50/24"]];
+
+#[test]
+fn faulty_routes_are_refused_and_change_nothing() {
+    let lab = Lab::up("badroute", 2);
+    lab.lan(1, "device", &LAN);
+    lab.shell(
+        1,
+        "ip route replace default via 10.99.0.2; ip route add 172.16.0.0/12 via 192.168.7.50",
+    );
+    lab.launch(1, &["--ipalloc-init", "founder", "--gateway-to", "172.31.0.0/24"]);
+    lab.await_routes(1, &["active"]);
+    lab.shell(1, "ip route add 198.51.100.0/24 dev weft");
+    let many = |count: usize| {
+        (0..count)
+            .map(|n| format!("172.{}.{}.0/24", 16 + n / 256, n % 256))
+            .collect::<Vec<_>>()
+            .join(",")
+    };
+    for (arguments, code, cause) in [
+        ("route add 0.0.0.0/0", 2, "weft exit add"),
+        ("route add 192.168.7.50/24", 2, "write 192.168.7.0/24"),
+        ("route add 192.168.7.0/24 --as 10.201.0.0/16", 2, "the size of"),
+        ("route add 192.168.7.0/24 172.16.0.0/24 --as 10.201.0.0/24", 2, "once for each"),
+        ("route add 192.168.7.0/24 10.0.0.0/8", 1, "overlaps the mesh's range"),
+        ("route add fd01::/64", 1, "no address of the family"),
+        ("route add 192.168.8.0/24", 1, "does not reach 192.168.8.0/24"),
+        ("route add 198.51.100.0/24", 1, "does not reach 198.51.100.0/24"),
+        ("route add 192.168.7.0/24 --as 10.99.0.0/24", 1, "choose another prefix"),
+        ("route remove 192.168.7.0/24", 1, "has no route to"),
+        ("route remove 172.31.0.0/24", 1, "the setting gateway-to"),
+        (&format!("route add {}", many(1024)), 1, "1024 prefixes"),
+        ("routes add 192.168.7.0/24", 2, "did you mean `weft route add`"),
+        ("route bird", 2, "did you mean `weft bgp bird`"),
+        ("exit add out --via h1", 2, "--namespace"),
+        ("exit add out --via h9 --namespace x", 1, "unknown node \"h9\""),
+        ("exit remove out", 1, "there is no exit out"),
+    ] {
+        lab.says(1, arguments, code, cause);
+    }
+    lab.await_routes(1, &["active"]);
+    lab.says(1, "route add 10.99.0.0/24", 0, "the network of this node's uplink");
+
+    lab.launch(2, &["h1"]);
+    lab.await_mesh(PATIENCE);
+    lab.pod(2, "a");
+    lab.command(1, &format!("route add {}", many(1022)));
+    eventually("all routes", PATIENCE, || {
+        match lab.shell(2, "ip route show table 69 || true").lines().count() {
+            1023 => Ok(()),
+            count => Err(count.to_string()),
+        }
+    });
+    assert_eq!(lab.status(2).expect("the daemon answers")["problems"], json!([]));
+}
+
+#[test]
+fn routes_wait_for_nodes_of_an_older_release() {
+    let lab = Lab::up("oldroute", 2);
+    lab.lan(1, "device", &LAN);
+    lab.launch(2, &["--ipalloc-init", "founder", "--feature-level", "3"]);
+    lab.launch(1, &["h2", "--gateway-to", "192.168.7.0/25"]);
+    lab.await_mesh(PATIENCE);
+    lab.says(1, "route add 192.168.7.0/24", 1, "(h2) would send these packets out unencrypted");
+    lab.says(
+        1,
+        "exit add out --via h1 --namespace x",
+        1,
+        "(h2) would send these packets out unencrypted",
+    );
+    lab.await_warning(1, "192.168.7.0/25 of");
+    lab.await_routes(2, &[]);
+    lab.ok(["kill", "2"]);
+    lab.launch(2, &[]);
+    lab.await_routes(2, &["active"]);
+}
+
+/// h2 announces the network through which h1 and h3 reach each other.
+#[test]
+fn announcement_captures_neither_a_lan_nor_the_way_to_a_node() {
+    let lab = Lab::up("capture", 3);
+    lab.shell(3, "ip address flush dev eth0; ip address add 10.98.0.3/24 dev eth0; ip route replace default dev eth0");
+    lab.shell(1, "ip route replace default dev eth0; sysctl -qw net.ipv4.conf.all.rp_filter=1");
+    lab.shell(2, "ip route replace default dev eth0");
+    let far = lab.lan(2, "far", &[["192.168.0.1/16", "192.168.7.50/16"]]);
+    shell(&far, "ip address add 192.168.9.50/16 dev eth0");
+    lab.shell(2, "ip route add 10.98.0.0/23 via 192.168.7.50; ip route add 10.98.0.3 dev eth0");
+    let near = lab.lan(1, "near", &LAN);
+    let _servers = [serve(&far, "far"), serve(&near, "near"), serve(&lab.namespace(3), "h3")];
+    lab.launch(1, &["--ipalloc-init", "founder"]);
+    lab.launch(2, &["h1"]);
+    let (pod, _) = lab.pod_with(1, "a", MASQUERADED);
+    lab.command(2, "route add 192.168.0.0/16 10.98.0.0/23");
+    await_answer(&pod, "192.168.9.50", "far", "192.168.0.1");
+    await_answer(&pod, "192.168.7.50", "near", "192.168.7.1");
+
+    lab.launch(3, &["h1"]);
+    let address = lab.pod(3, "a");
+    lab.await_ping(1, "a", &address);
+    crate::paths::await_path(&lab, [1, 3], "direct");
+    await_answer(&lab.namespace(1), "10.98.0.3", "h3", "10.99.0.1");
+    lab.command(3, "route add 10.98.0.0/24");
+    lab.await_routes(1, &["active"; 3]);
+    await_answer(&pod, "10.98.0.3", "h3", "10.99.0.1");
+
+    // The same addresses at two sites need --as.
+    lab.shell(3, "ip route add 192.168.7.0/24 dev eth0");
+    lab.command(3, "route add 192.168.7.0/24");
+    lab.await_warning(1, "add it there with --as");
+    await_answer(&pod, "192.168.7.50", "near", "192.168.7.1");
+}
+
+#[test]
+fn no_packet_leaves_unencrypted_while_routes_or_the_daemon_are_missing() {
+    let lab = Lab::pair("noleak", &[]);
+    let device = lab.lan(2, "device", &LAN);
+    let _server = serve(&device, "device");
+    lab.shell(1, "ip route replace default via 10.99.0.2");
+    let (pod, _) = lab.pod_with(1, "a", MASQUERADED);
+    lab.command(2, "route add 192.168.7.0/24");
+    await_text("lookup 69", || lab.shell(1, "ip rule"));
+    let capture = Capture::start(&lab, &lab.namespace(1));
+    for damage in [
+        "ip route flush table 69",
+        "ip rule delete priority 6782",
+        "nft delete table inet weft_networks",
+    ] {
+        lab.shell(1, damage);
+        await_answer(&pod, "192.168.7.50", "device", "192.168.7.1");
+    }
+    await_text("weft_networks", || lab.shell(1, "nft list tables"));
+    lab.ok(["kill", "2"]);
+    lab.ok(["kill", "1"]);
+    assert!(ask(&pod, "192.168.7.50").is_err());
+    lab.shell(1, "ip route flush table 69");
+    assert!(ask(&pod, "192.168.7.50").is_err());
+    // After a reboot, the node knows the announcement from its disk.
+    lab.shell(1, "nft flush ruleset");
+    lab.launch(1, &[]);
+    lab.await_routes(1, &["unreachable"]);
+    await_text("weft_networks", || lab.shell(1, "nft list tables"));
+    assert!(ask(&pod, "192.168.7.50").is_err());
+    lab.launch(2, &[]);
+    await_answer(&pod, "192.168.7.50", "device", "192.168.7.1");
+    capture.assert_encrypted();
+
+    lab.ok(["kill", "1"]);
+    lab.command(
+        1,
+        &format!(
+            "uninstall --force --data-dir {0}/data --bin-dir {0}/cni --conf-dir {0}/cni",
+            lab.host_dir(1).display()
+        ),
+    );
+    let rest = lab.shell(1, "ip rule; nft list tables");
+    assert!(!rest.contains("678") && !rest.contains("weft"), "{rest}");
+}
+
+/// h3 joins with a token. Its setting makes it announce the prefix whatever its rights are.
+#[test]
+fn member_without_the_right_attracts_no_packet_and_passes_no_block() {
+    let lab = Lab::up("lockroute", 3);
+    let real = lab.lan(2, "real", &LAN);
+    let fake = lab.lan(3, "fake", &LAN);
+    let _servers = [serve(&real, "real"), serve(&fake, "fake")];
+    shell(&real, "ip route add 10.32.0.0/12 via 192.168.7.1");
+    shell(&fake, "ip route add 10.32.0.0/12 via 192.168.7.1");
+    lab.launch(1, &["--ipalloc-init", "founder"]);
+    lab.launch(2, &["h1"]);
+    lab.command(2, "route add 192.168.7.0/24");
+    lab.await_routes(1, &["active"]);
+    let mesh = Locked::of(lab, 2);
+    let lab = &mesh.lab;
+    let address = lab.attach(1, "db", &["--namespace", "x"]).remove(0);
+    let pod = lab.pod_namespace(1, "db");
+    let _server = serve(&pod, "db");
+    let spec = "{podSelector: {}, ingress: [{from: [{ipBlock: {cidr: 192.168.7.0/24}}]}]}";
+    lab.weft_ok(1, &["policy", "apply", "-f", "-"], &policy("lan", spec));
+    lab.launch(3, &["--join", &mesh.token(), "--gateway-to", "192.168.7.48/28"]);
+    lab.await_mesh(PATIENCE);
+    (2..=3).for_each(|host| drop(lab.command(host, "expose")));
+    lab.await_routes(1, &["active", "ignored"]);
+    lab.await_warning(1, "certificate does not allow it");
+    lab.says(3, "route add 192.168.7.0/25", 1, "weft member set");
+    await_answer(&pod, "192.168.7.50", "real", "192.168.7.1");
+    await_answer(&real, &address, "db", "192.168.7.50");
+
+    // The right to other outside sources does not cover a prefix that has an owner.
+    let spoofed = || lab.metric(1, "weft_dataplane_drops_total{reason=\"spoofed\"}").unwrap_or(0.0);
+    for right in ["off", "on"] {
+        mesh.signed_on(1, &["member", "set", "h3", "--outside-sources", right], "");
+        let before = spoofed();
+        eventually("a forged packet", PATIENCE, || {
+            assert!(ask(&fake, &address).is_err());
+            (spoofed() > before).then_some(()).ok_or(String::new())
+        });
+    }
+    mesh.signed_on(1, &["member", "set", "h3", "--networks", "192.168.7.32/27"], "");
+    await_answer(&pod, "192.168.7.50", "fake", "192.168.7.1");
+    await_answer(&fake, &address, "db", "192.168.7.50");
+    await_silence(&real, &address);
+    mesh.signed_on(1, &["member", "set", "h3", "--networks", "none"], "");
+    await_answer(&pod, "192.168.7.50", "real", "192.168.7.1");
+
+    mesh.signed_on(3, &["exit", "add", "out", "--via", "h2", "--namespace", "x"], "");
+    await_text("h2 (active)", || lab.command(1, "exit list"));
+    lab.says(3, "exit remove out", 1, "nothing was written");
+}
