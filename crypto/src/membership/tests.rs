@@ -75,6 +75,7 @@ fn longest_rights_fit_into_a_certificate() {
     let rights = Rights {
         nickname: "n".repeat(200),
         namespaces: Some((0..500).map(|n| format!("space-{n:03}")).collect()),
+        networks: (0..=255).map(|n| format!("192.168.{n}.0/24").parse().unwrap()).collect(),
         ..Rights::NONE
     };
     let permit = authority(1).permit(Terms { rights, ..permit.terms });
@@ -82,6 +83,17 @@ fn longest_rights_fit_into_a_certificate() {
     let certificate = permit.admit(&node(2), name, &key.redeem(name), AT).unwrap();
     assert_eq!(certificate.encode().len(), Certificate::MAX_LEN);
     assert_eq!(Certificate::decode(&certificate.encode()), Some(certificate));
+}
+
+#[test]
+fn certificate_allows_the_prefixes_within_its_networks() {
+    let networks = ["10.0.0.0/9", "192.0.2.7/32", "2001:db8::/61"].map(|it| it.parse().unwrap());
+    let rights = Rights { networks: networks.into(), ..Rights::ALL };
+    let encoded = authority(1).certify(node(3).name(), rights.clone()).encode();
+    assert_eq!(Certificate::decode(&encoded).unwrap().permit.terms.rights, rights);
+    let allows = |prefix: &str| rights.allows_network(prefix.parse().unwrap());
+    assert!(allows("10.127.0.0/16") && allows("192.0.2.7/32") && allows("2001:db8:0:7::/64"));
+    assert!(!allows("10.0.0.0/8") && !allows("192.0.2.6/31") && !allows("2001:db8:0:8::/64"));
 }
 
 #[test]

@@ -80,6 +80,8 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
         ("no_discovery", "true", "1"),
         ("conn_limit", "7", "7"),
         ("expose_to", "[\"192.0.2.0/24\"]", "192.0.2.0/24"),
+        ("gateway_to", "[\"192.0.2.0/24+as=100.64.1.0/24\"]", "192.0.2.0/24+as=100.64.1.0/24"),
+        ("annotated_addresses", "[\"198.51.100.0/24\"]", "198.51.100.0/24"),
         ("trusted_subnets", "[\"192.168.0.0/16\"]", "192.168.0.0/16"),
         ("plain_routes", "\"off\"", "off"),
         ("vxlan_offload", "\"off\"", "off"),
@@ -131,6 +133,8 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
     assert!(config.no_discovery);
     assert_eq!(config.conn_limit, 7);
     assert_eq!(shown(&config.expose_to), ["192.0.2.0/24"]);
+    assert_eq!(config.gateway_to[0].prefix().to_string(), "100.64.1.0/24");
+    assert_eq!(shown(&config.annotated_addresses), ["198.51.100.0/24"]);
     assert_eq!(shown(&config.trusted_subnets), ["192.168.0.0/16"]);
     assert_eq!(config.metered, weft_path::Metered::On(vec!["wwan0".into(), "ppp0".into()]));
     assert_eq!((config.uplink_rate.map(u64::from), config.copy_dscp), (Some(312_500), true));

@@ -190,8 +190,9 @@ fn forward_packet(
 ///
 /// 1. The Pod or host that the sender has chosen as the next hop, unless the sender must take an exit.
 /// 2. The gateways of the longest announced prefix.
-/// 3. The sender's exit.
-/// 4. The node from which the other end's packets came.
+/// 3. Another gateway to one of the host's own networks, if the packet is sent to the data plane on purpose.
+/// 4. The sender's exit.
+/// 5. The node from which the other end's packets came.
 #[cold]
 fn route_outside(
     frame: &[u8],
@@ -212,6 +213,9 @@ fn route_outside(
         return Some(networks.choose(gateways, flow));
     }
     let origin = || networks.origin(flow).filter(|_| mac == ROUTER_MAC).map(Hop::Peer);
+    if let Some(gateways) = networks.adjacent(destination).filter(|_| mac == ROUTER_MAC) {
+        return origin().or(Some(networks.choose(gateways, flow)));
+    }
     match exit.filter(|_| !is_on_link) {
         // The other end has opened the connection, through an exposed host.
         Some(_) if networks.returns_to(destination) && origin().is_some() => origin(),
@@ -322,9 +326,12 @@ fn admit_outside(
             .and_then(|pod| networks.exit_of(pod))
             .is_some_and(|it| it.senders.contains(&slot))
     };
-    let is_allowed = match networks.gateways_to(source) {
-        Some(gateways) => gateways.senders.contains(&slot),
-        None => tables.accepts_outside_sources(Some(slot)) || is_exit(),
+    let is_allowed = match (networks.gateways_to(source), networks.adjacent(source)) {
+        (Some(gateways), _) => gateways.senders.contains(&slot),
+        (None, Some(gateways)) if gateways.senders.contains(&slot) => true,
+        (None, Some(gateways)) if gateways.is_shared => false,
+        // The announcement of another site must not keep out the host's own LAN.
+        (None, _) => tables.accepts_outside_sources(Some(slot)) || is_exit(),
     };
     if !is_allowed {
         return Err(DropReason::Spoofed);

@@ -25,17 +25,19 @@ pub struct Gateways {
     pub hops: Vec<Hop>,
     /// The peers that may send packets from these addresses.
     pub senders: Vec<PeerSlot>,
-    /// Whether a Pod of this node may use the addresses too.
+    /// Whether this node announces the addresses too.
     pub is_shared: bool,
 }
 
 /// The contents of [`crate::TablesSpec::networks`].
 #[derive(Clone, Default, Debug)]
 pub struct NetworksSpec {
-    /// The groups to which the next two fields refer by their places.
+    /// The groups to which the next three fields refer by their places.
     pub gateways: Vec<Gateways>,
     /// The announced prefixes. The longest one applies.
     pub routed: Vec<(IpNet, usize)>,
+    /// The announced prefixes in which this host is itself. They apply only to packets that are sent to the data plane on purpose.
+    pub adjacent: Vec<(IpNet, usize)>,
     /// The addresses of local Pods whose other packets go to an exit.
     pub leaving: BTreeMap<IpAddr, usize>,
     /// The prefixes to which this node leads, with the MAC address of the host or of a Pod.
@@ -117,6 +119,7 @@ fn ports(frame: &[u8], source: IpAddr) -> Option<[[u8; 2]; 2]> {
 pub(crate) struct Networks {
     gateways: Vec<Gateways>,
     routed: PrefixMap<usize>,
+    adjacent: PrefixMap<usize>,
     leaving: BTreeMap<IpAddr, usize>,
     served: PrefixMap<Mac>,
     visitors: BTreeSet<IpAddr>,
@@ -128,16 +131,31 @@ pub(crate) struct Networks {
 
 impl Networks {
     pub(crate) fn new(spec: NetworksSpec, peers: &[PeerPath]) -> Self {
-        let NetworksSpec { gateways, routed, leaving, served, visitors, returns, arrivals } = spec;
+        let NetworksSpec {
+            gateways,
+            routed,
+            adjacent,
+            leaving,
+            served,
+            visitors,
+            returns,
+            arrivals,
+        } = spec;
         let hash = |name: &PeerName| arrivals.keys.hash_one(name.as_bytes()) >> 32;
         let hashes = peers.iter().map(|peer| hash(&peer.name)).collect();
         let (routed, served) = (PrefixMap::new(&routed), PrefixMap::new(&served));
-        Self { gateways, routed, leaving, served, visitors, returns, arrivals, hashes }
+        let adjacent = PrefixMap::new(&adjacent);
+        Self { gateways, routed, adjacent, leaving, served, visitors, returns, arrivals, hashes }
     }
 
     /// Returns the nodes that announce an address.
     pub(crate) fn gateways_to(&self, address: IpAddr) -> Option<&Gateways> {
         self.gateways.get(self.routed.get(address)?)
+    }
+
+    /// Returns the same for an address in one of the host's own networks.
+    pub(crate) fn adjacent(&self, address: IpAddr) -> Option<&Gateways> {
+        self.gateways.get(self.adjacent.get(address)?)
     }
 
     /// Returns the exit nodes of a local Pod.

@@ -79,6 +79,7 @@ pub(super) fn build(
     let networks = NetworksSpec {
         gateways: forwarding.gateways.iter().map(group).collect(),
         routed: forwarding.routed.iter().map(|(prefix, place)| (*prefix, *place)).collect(),
+        adjacent: forwarding.adjacent.clone(),
         leaving: forwarding.leaving.clone(),
         served: forwarding.served.clone(),
         visitors: state.visitors.clone(),

@@ -13,9 +13,10 @@ use crate::mesh::address_of;
 type Step = fn(&mut Cluster);
 
 /// The steps of the test. They run in this order on the same cluster.
-const STEPS: [(&str, Step); 4] = [
+const STEPS: [(&str, Step); 5] = [
     ("two daemons without targets form one ring and update their Node objects", one_ring),
     ("a NetworkPolicy is enforced and follows changes of labels", policies),
+    ("an annotation gives a Pod the further addresses that its node allows", annotation),
     ("policies stay in force without the API server, even after a restart", outage),
     ("both daemons warn about a Node that was deleted while its daemon runs", deleted_node),
 ];
@@ -87,6 +88,20 @@ fn policies(cluster: &mut Cluster) {
     assert!(cluster.lab.weft(1, &["policy", "get"]).stdout.contains("default/friends"));
 }
 
+fn annotation(cluster: &mut Cluster) {
+    let annotate = |value: &str| {
+        let pair = format!("weft.internal/allowed-addresses={value}");
+        cluster.kubectl(&["annotate", "pod", "client", &pair, "--overwrite"]);
+    };
+    annotate("192.0.2.10");
+    assert_eq!(cluster.lab.await_routes(1, &["active"])[0]["prefix"], "192.0.2.10/32");
+    annotate("192.0.2.10, 198.51.100.0/24");
+    cluster.lab.await_warning(2, "198.51.100.0/24 is not within the setting annotated-addresses");
+    cluster.lab.await_routes(1, &[]);
+    annotate("");
+    cluster.lab.await_status(2, "no warning", |status| status["warnings"] == json!([]));
+}
+
 fn outage(cluster: &mut Cluster) {
     cluster.kube_pod("later", 2, "stranger");
     let web = address_of(&cluster.lab, 1, "web");
@@ -148,7 +163,17 @@ impl Cluster {
     fn launch(&self, host: usize) {
         let kubeconfig = self.server.kubeconfig("admin").display().to_string();
         let node = format!("n{host}");
-        self.lab.launch(host, &["--kubeconfig", &kubeconfig, "--kubernetes-node", &node]);
+        self.lab.launch(
+            host,
+            &[
+                "--kubeconfig",
+                &kubeconfig,
+                "--annotated-addresses",
+                "192.0.2.0/24",
+                "--kubernetes-node",
+                &node,
+            ],
+        );
     }
 
     #[track_caller]

@@ -201,7 +201,10 @@ fn level_is_on_disk_before_it_is_announced() {
     let mut disk = Saved::default();
     let persist = node.poll_persist().unwrap();
     disk.write(persist.what);
-    assert_eq!(disk.writer(), Writer { level: EXTENSIONS, version: "0.3.0".into() });
+    assert_eq!(
+        disk.writer(),
+        Writer { level: EXTENSIONS, version: format!("0.{}.0", Level::LATEST) }
+    );
     node.persisted(persist.token, mesh.now);
     assert!(node.poll_transmit().is_some());
 }

@@ -10,6 +10,8 @@ use weft_names::mac_for;
 use super::*;
 use crate::{PathSize, PeerPath, Route, TablesSpec};
 
+mod outside;
+
 const LOCAL: [u8; 4] = [10, 32, 0, 1];
 const OTHER_LOCAL: [u8; 4] = [10, 32, 0, 2];
 const REMOTE: [u8; 4] = [10, 40, 0, 1];

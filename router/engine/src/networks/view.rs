@@ -21,10 +21,12 @@ pub(super) const MAX_ROUTED: usize = 16_384;
 /// The ways of packets to addresses outside the mesh. The fields are those of the data plane's tables.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Forwarding {
-    /// The groups to which the next two fields refer by their places.
+    /// The groups to which the next three fields refer by their places.
     pub gateways: Vec<Gateways>,
     /// The announced prefixes. The longest one applies.
     pub routed: BTreeMap<IpNet, usize>,
+    /// The announced prefixes in which this host is itself. Pods without a gateway use them, and replies to other gateways.
+    pub adjacent: Vec<(IpNet, usize)>,
     /// The addresses of local Pods whose other packets go to an exit.
     pub leaving: BTreeMap<IpAddr, usize>,
     /// The prefixes to which this node leads, with the MAC address of the host or of a Pod.
@@ -200,6 +202,27 @@ impl Networks {
             for piece in without_longer(*prefix, &holes) {
                 forwarding.routed.insert(piece, place);
                 state.routes.insert(piece, local.map(|(pod, _)| pod));
+            }
+        }
+        // The host reaches its own networks at their real addresses. Only replies to other gateways are left for an alias.
+        state.routes.extend(state.gateway_to.iter().filter_map(|route| Some((route.alias?, None))));
+        for (prefix, offers) in self
+            .offers
+            .iter()
+            .filter(|(it, _)| own_prefixes.contains(it) || covers(&own_networks, **it))
+        {
+            let allowed = || {
+                offers.iter().filter(|it| matches!(it.refusal, None | Some(Refusal::OwnNetwork)))
+            };
+            let chosen =
+                allowed().filter(|it| it.node != us && it.is_alive && !it.announcement.is_down);
+            let group = Gateways {
+                chosen: chosen.map(|it| it.node).collect(),
+                all: allowed().map(|it| it.node).collect(),
+            };
+            if !group.all.is_empty() {
+                let place = forwarding.place_of(group);
+                forwarding.adjacent.push((*prefix, place));
             }
         }
         let prefixes = served.keys().copied().collect();

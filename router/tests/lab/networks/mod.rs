@@ -161,7 +161,7 @@ impl Lab {
 
     /// Waits until the announcements that a host knows have these states.
     #[track_caller]
-    fn await_routes(&self, host: usize, states: &[&str]) -> Value {
+    pub(crate) fn await_routes(&self, host: usize, states: &[&str]) -> Value {
         self.await_json(
             host,
             &["route", "list", "--json"],

@@ -67,6 +67,9 @@ fn three_sites_reach_each_others_lans_and_survive_a_gateway() {
         let address = lab.attach(host, &name, &["--namespace", "x", "--pod", &name]).remove(0);
         pods.push((lab.pod_namespace(host, &name), address));
     }
+    // A Pod without a gateway also reaches the LAN that its own node is in.
+    lab.command(2, "route add 192.168.2.0/24");
+    await_answer(&lab.pod_namespace(3, "plain3"), "192.168.2.50", "a", "192.168.2.2");
     lab.command(2, "route add 192.168.2.0/24 --as 10.201.0.0/24");
     lab.command(4, "route add 192.168.2.0/24 --as 10.202.0.0/24");
     lab.await_routes(3, &["active"; 3]);
@@ -101,7 +104,9 @@ fn three_sites_reach_each_others_lans_and_survive_a_gateway() {
         await_text(address, || {
             shell(
                 &laptop,
-                &format!("busybox nslookup -type=a plain{host}.x.pod.weft.internal {resolver} || true"),
+                &format!(
+                    "busybox nslookup -type=a plain{host}.x.pod.weft.internal {resolver} || true"
+                ),
             )
         });
     }
