@@ -44,7 +44,7 @@ pub(crate) struct TokenNewArgs {
     /// --policies, all]
     #[arg(long, value_name = "LIST")]
     pub(crate) namespaces: Option<Namespaces>,
-    /// Let the new node send packets from addresses outside the mesh, as a gateway does
+    /// Let the new node send packets from addresses outside the mesh, as an exposed host does
     #[arg(long)]
     pub(crate) outside_sources: bool,
     /// Prefixes within which the new node may announce networks in a locked mesh
@@ -112,7 +112,7 @@ pub(crate) struct SetMemberArgs {
     /// Namespaces in which it may have Pods, such as shop,edge, or '*' for all
     #[arg(long, value_name = "LIST", group = "rights")]
     pub(crate) namespaces: Option<Namespaces>,
-    /// Whether it may send packets from addresses outside the mesh, as a gateway does
+    /// Whether it may send packets from addresses outside the mesh, as an exposed host does
     #[arg(long, value_enum, ignore_case = true, value_name = "on|off", group = "rights")]
     pub(crate) outside_sources: Option<Switch>,
     /// Prefixes within which it may announce networks, or none

@@ -1,0 +1,76 @@
+//! Checks the decisions on packets from and to addresses outside the mesh.
+
+use super::*;
+use crate::{Arrivals, Gateways, NetworksSpec};
+
+const SECOND: PeerSlot = PeerSlot(1);
+const THIRD: PeerSlot = PeerSlot(2);
+
+/// Returns tables with three peers. The first two lead to 198.51.0.0/16, and the third one to 198.51.100.0/24.
+fn sites(change: impl FnOnce(&mut NetworksSpec)) -> Tables {
+    let mut spec = spec();
+    for seed in [2, 3] {
+        let name = Identity::from_seed([seed; 32]).name();
+        spec.peers.push(PeerPath { name, ..spec.peers[0].clone() });
+    }
+    let group = |slots: &[PeerSlot]| Gateways {
+        hops: slots.iter().copied().map(Hop::Peer).collect(),
+        senders: slots.to_vec(),
+        is_shared: false,
+    };
+    spec.networks = NetworksSpec {
+        gateways: vec![group(&[PEER, SECOND]), group(&[THIRD])],
+        routed: vec![
+            ("198.51.0.0/16".parse().unwrap(), 0),
+            ("198.51.100.0/24".parse().unwrap(), 1),
+        ],
+        arrivals: Arc::new(Arrivals::with_room()),
+        ..NetworksSpec::default()
+    };
+    change(&mut spec.networks);
+    Tables::new(spec)
+}
+
+fn way_to(address: [u8; 4], tables: &Tables) -> Action {
+    classify(&ipv4(LOCAL, address, ROUTER_MAC.octets()), tables)
+}
+
+fn admits(source: [u8; 4], slot: PeerSlot, tables: &Tables) -> bool {
+    admit(&ipv4(source, LOCAL, mac(LOCAL)), Some(slot), tables).is_ok()
+}
+
+#[test]
+fn longest_prefix_decides_where_packets_go_and_who_may_send() {
+    let tables = sites(|_| {});
+    for (address, way, senders) in [
+        ([198, 51, 99, 255], PEER, [true, true, false]),
+        (OUTSIDE, THIRD, [false, false, true]),
+        ([198, 51, 101, 0], PEER, [true, true, false]),
+    ] {
+        assert_eq!(way_to(address, &tables), Action::Send(way), "{address:?}");
+        assert_eq!([PEER, SECOND, THIRD].map(|slot| admits(address, slot, &tables)), senders);
+    }
+    assert_eq!(way_to([198, 52, 0, 0], &tables), Action::Refuse);
+}
+
+#[test]
+fn reply_returns_through_the_gateway_of_its_request() {
+    let (tables, laptop) = (sites(|_| {}), [198, 51, 0, 7]);
+    assert!(admits(laptop, SECOND, &tables));
+    assert_eq!(way_to(laptop, &tables), Action::Send(SECOND));
+    assert!(!admits(laptop, THIRD, &tables));
+    assert_eq!(way_to(laptop, &tables), Action::Send(SECOND));
+}
+
+#[test]
+fn pod_with_an_exit_has_no_other_way_out() {
+    let internet = [203, 0, 113, 1];
+    let tables = sites(|networks| networks.leaving = [(LOCAL.into(), 1)].into());
+    assert_eq!(way_to(internet, &tables), Action::Send(THIRD));
+    assert_eq!(classify(&ipv4(LOCAL, internet, mac(REMOTE)), &tables), Action::Send(THIRD));
+    let tables = sites(|networks| {
+        networks.leaving = [(LOCAL.into(), 1)].into();
+        networks.gateways[1].hops.clear();
+    });
+    assert_eq!(way_to(internet, &tables), Action::Drop(DropReason::Unreachable));
+}
