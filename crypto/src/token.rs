@@ -22,7 +22,7 @@ pub struct JoinToken {
     pub key: OneTimeKey,
     /// The authority of the mesh.
     pub authority: AuthorityKey,
-    /// The addresses of members, as `host:port`. The first one is that of the permit's sponsor.
+    /// The addresses of members, as `host:port` or as the URL of a listener on TCP. The first one is that of the permit's sponsor.
     pub peers: Vec<String>,
 }
 

@@ -6,6 +6,7 @@
 
 mod dns;
 mod gossip;
+mod stream;
 mod text;
 
 pub use weft_dataplane::fuzzing as dataplane;
@@ -21,7 +22,7 @@ pub struct Target {
 
 /// All targets. Together they cover every decoder of input from strangers, members, runtimes and
 /// files.
-pub const TARGETS: [Target; 9] = [
+pub const TARGETS: [Target; 10] = [
     Target { name: "datagrams", run: dataplane::datagrams },
     Target { name: "payloads", run: dataplane::payloads },
     Target { name: "bridge_frame", run: dataplane::bridge_frame },
@@ -31,6 +32,7 @@ pub const TARGETS: [Target; 9] = [
     Target { name: "cni_config", run: text::cni_config },
     Target { name: "policy_yaml", run: text::policy_yaml },
     Target { name: "dns_message", run: dns::message },
+    Target { name: "stream_message", run: stream::message },
 ];
 
 /// Runs the target `name`.

@@ -86,7 +86,7 @@ pub enum Event {
     GroupsChanged,
     /// The result of [`crate::Node::host_addresses`] may have changed.
     HostsChanged,
-    /// A node has announced other addresses on the underlay, or that it is metered or no longer is.
+    /// A node has announced other addresses or URLs on the underlay, or that it is metered or no longer is.
     UplinksChanged,
     /// The result of [`crate::Node::networks`] may have changed.
     NetworksChanged,

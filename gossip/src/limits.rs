@@ -93,6 +93,10 @@ pub const MAX_PREFIXES: usize = 1024;
 /// The maximum number of its host's own networks that an exposed node announces.
 pub(crate) const MAX_EXPOSED_NETWORKS: usize = 16;
 
+/// The maximum number of URLs at which a node accepts streams, and the maximum length of each in bytes.
+pub(crate) const MAX_LISTENER_URLS: usize = 3;
+pub(crate) const MAX_URL: usize = 300;
+
 /// The maximum difference, in milliseconds, by which a stamp may be ahead of this node's clock and still be accepted. A
 /// day covers a wrong time zone and most other errors.
 pub(crate) const MAX_SKEW: u64 = 24 * 60 * 60 * 1000;

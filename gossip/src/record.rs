@@ -63,6 +63,8 @@ impl Kind {
     pub const UPLINK: Self = Self(16);
     /// The networks outside the mesh to which the origin leads.
     pub const NETWORKS: Self = Self(17);
+    /// The URLs at which the origin accepts streams.
+    pub const LISTENER: Self = Self(18);
 
     /// The lowest number of the permanent kinds that releases after the first one add.
     const FIRST_ADDED_PERMANENT: Self = Self(0x8000);
@@ -109,6 +111,7 @@ impl fmt::Debug for Kind {
             Self::LEVELS => f.write_str("feature levels"),
             Self::HOST => f.write_str("host addresses"),
             Self::UPLINK => f.write_str("uplink"),
+            Self::LISTENER => f.write_str("listener"),
             Self::NETWORKS => f.write_str("networks"),
             Self(other) => write!(f, "kind {other}"),
         }

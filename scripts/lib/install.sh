@@ -41,6 +41,8 @@ faketime faketime
 prometheus prometheus
 tmux tmux
 tayga tayga
+nginx nginx-light
+tinyproxy tinyproxy-bin
 bird bird2
 vtysh frr
 chromium-headless-shell chromium-headless-shell

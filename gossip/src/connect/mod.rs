@@ -192,13 +192,13 @@ impl Connector {
         }
     }
 
-    /// Replaces the operator's targets. New and failed ones are dialled at once.
+    /// Replaces the operator's targets. New and failed ones are dialled at once, except URLs: those are left to the caller.
     pub fn set_targets(&mut self, targets: BTreeSet<String>, now: Time) {
         self.due.take();
         let discovered = &self.discovered;
         let kept = |target: &String| targets.contains(target) || discovered.contains(target);
         forget_targets(&mut self.entries, kept);
-        for target in &targets {
+        for target in targets.iter().filter(|it| !it.contains("://")) {
             let entry = self
                 .entries
                 .entry(Endpoint::Target(target.clone()))
@@ -254,6 +254,19 @@ impl Connector {
     /// Returns the operator's targets.
     pub fn targets(&self) -> &BTreeSet<String> {
         &self.targets
+    }
+
+    /// Returns the node that was last found at a target.
+    pub fn peer_at(&self, target: &str) -> Option<PeerName> {
+        self.entries.get(&Endpoint::Target(target.to_owned()))?.peer
+    }
+
+    /// Records the node of a target, which is then not dialled while that node is connected in any way.
+    pub fn set_peer_at(&mut self, target: String, peer: PeerName) {
+        if let Some(entry) = self.entries.get_mut(&Endpoint::Target(target)) {
+            self.due.take();
+            entry.peer = Some(peer);
+        }
     }
 
     /// Returns for each target the node that was last found there, and its address, as far as they are known.

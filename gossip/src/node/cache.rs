@@ -36,7 +36,7 @@ impl PeerCache {
 
     /// Schedules a write, because a record of this kind has changed.
     pub(super) fn schedule(&mut self, kind: Kind, now: Time) {
-        let is_urgent = matches!(kind, Kind::OBJECT | Kind::NETWORKS);
+        let is_urgent = matches!(kind, Kind::OBJECT | Kind::NETWORKS | Kind::LISTENER);
         let delay = if is_urgent { CACHE_OBJECTS_DELAY } else { CACHE_PODS_DELAY };
         self.write_at = Some(self.write_at.map_or(now + delay, |at| at.min(now + delay)));
     }
@@ -99,7 +99,7 @@ impl PeerCache {
 /// Returns whether a restarted node needs this record of another node.
 pub(super) fn is_cached(record: &Record) -> bool {
     match record.key().kind {
-        Kind::NODE | Kind::LEVELS | Kind::NETWORKS => true,
+        Kind::NODE | Kind::LEVELS | Kind::NETWORKS | Kind::LISTENER => true,
         // Nothing else shows that such a node has left.
         Kind::ALLOCATOR => {
             read::<AllocatorRecord>(record).ok().flatten().is_some_and(|it| it.has_resigned())

@@ -22,6 +22,7 @@ pub(super) struct DecodedRecords {
     /// The addresses that each node claims for its host.
     pub(super) hosts: BTreeMap<PeerName, Vec<IpAddr>>,
     pub(super) uplinks: BTreeMap<PeerName, Uplink>,
+    pub(super) listeners: BTreeMap<PeerName, Vec<String>>,
     pub(super) networks: BTreeMap<PeerName, crate::Networks>,
     /// Records with a valid signature but invalid content, with the reason.
     pub(super) quarantined: BTreeMap<(PeerName, Key), String>,
@@ -120,6 +121,7 @@ impl Node {
             }
             Kind::HOST => self.apply_host(record)?,
             Kind::UPLINK => self.apply_uplink(record)?,
+            Kind::LISTENER => self.apply_listener(record, now)?,
             Kind::NETWORKS => self.apply_networks(record, now)?,
             Kind::DISPUTES => self.handle_votes(record, now)?,
             Kind::LEVELS => self.apply_levels(record, now)?,

@@ -15,6 +15,7 @@ mod host;
 mod joins;
 mod levels;
 mod links;
+mod listeners;
 mod members;
 pub(crate) mod networks;
 mod objects;

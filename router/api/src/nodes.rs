@@ -17,6 +17,9 @@ pub struct NodeStatus {
     pub address: Option<String>,
     /// `direct` or `relay`; null without a connection.
     pub path: Option<String>,
+    /// The transport of the connection, or of its first hop; null without a connection.
+    #[serde(default)]
+    pub transport: Option<String>,
     /// The relay's full name.
     pub via: Option<String>,
     /// The round-trip time in microseconds.

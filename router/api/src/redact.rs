@@ -15,9 +15,11 @@ const MIN_DIGITS: usize = 16;
 
 /// Returns the text without the secrets and join tokens in it, including those that have a typo, are cut short, or
 /// lack their prefix. The replacements need no escaping in JSON.
+/// The passwords in URLs are hidden too.
 pub fn redact(text: &str) -> String {
+    let text = without_passwords(text);
     let mut result = String::with_capacity(text.len());
-    let mut rest = text;
+    let mut rest = text.as_str();
     while let Some(start) = rest.find(|c: char| c.is_ascii_alphanumeric()) {
         let (before, from) = rest.split_at(start);
         let end = from.find(|c: char| !c.is_ascii_alphanumeric()).unwrap_or(from.len());
@@ -40,6 +42,30 @@ pub fn redact(text: &str) -> String {
     result
 }
 
+/// Hides what precedes the `@` in a URL. In a line about a proxy, the URL may lack its scheme.
+fn without_passwords(text: &str) -> String {
+    let mut result = String::with_capacity(text.len());
+    for line in text.split_inclusive('\n') {
+        let may_lack_scheme = line.contains('@') && line.to_ascii_lowercase().contains("proxy");
+        for word in line.split_inclusive(|c: char| c.is_whitespace() || c == '"') {
+            let start = match word.find("://") {
+                Some(scheme) => Some(scheme + 3),
+                None => may_lack_scheme.then(|| {
+                    word.find('=').filter(|at| word.find(':') > Some(*at)).map_or(0, |at| at + 1)
+                }),
+            };
+            let user = start.zip(word.rfind('@')).and_then(|(start, end)| word.get(start..end));
+            match user.filter(|user| user.contains(':')) {
+                Some(user) => {
+                    result.push_str(&word.replacen(user, "<user and password, not shown>", 1))
+                }
+                None => result.push_str(word),
+            }
+        }
+    }
+    result
+}
+
 fn ends_with(text: &str, suffix: &str) -> bool {
     let end = text.len().checked_sub(suffix.len()).and_then(|start| text.get(start..));
     end.is_some_and(|end| end.eq_ignore_ascii_case(suffix))
@@ -53,6 +79,22 @@ fn is_longer_than_names(digits: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn passwords_of_proxies_are_hidden() {
+        for text in [
+            "to http://me:p@ss=@proxy:1/",
+            "proxy = \"me:p@ss=@host:1\"",
+            "HTTPS_PROXY=me:p@ss=@host",
+        ] {
+            assert_eq!(redact(text), text.replace("me:p@ss=", "<user and password, not shown>"));
+        }
+        for text in
+            ["ssh://me@host:22", "image weft:1@sha256", "at 10.0.0.1:6783,https://10.0.0.1:443"]
+        {
+            assert_eq!(redact(text), text);
+        }
+    }
 
     #[test]
     fn secrets_and_tokens_are_hidden_even_if_damaged() {

@@ -46,6 +46,12 @@ pub struct Router {
     pub nickname: String,
     /// The UDP port.
     pub port: u16,
+    /// The URLs at which the node accepts connections over TCP.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub listeners: Vec<String>,
+    /// Whether the operator has named that URL, with `tcp-announce`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_listener_named: bool,
     /// Whether the daemon also dials the peers of its peers.
     pub discovery: bool,
     /// The addresses that the daemon dials, sorted.
@@ -247,7 +253,7 @@ pub struct Connection {
     pub peer: Option<String>,
     /// The peer's nickname.
     pub nickname: Option<String>,
-    /// `udp`, `quic`, `vxlan` or `route`.
+    /// `udp`, `quic`, `tcp`, `vxlan` or `route`.
     pub transport: Option<String>,
     /// `direct` or `relay`.
     pub path: Option<String>,

@@ -162,6 +162,7 @@ fn host(config: Option<&Config>, running: Option<&Daemon>) -> (HostSettings, Opt
         bridge: config.bridge.into(),
         ranges: config.ipalloc_range.clone(),
         data_dir: config.data_dir,
+        proxy: config.proxy,
         is_running: false,
     };
     let Some(Daemon { status, settings, membership, .. }) = running else {

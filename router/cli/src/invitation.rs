@@ -22,7 +22,7 @@ const DEFAULT_RANGE: &str = "10.32.0.0/12";
 
 /// The facts about this node that a new host needs.
 pub(super) struct Invitation {
-    /// The addresses, as `host:port`. IPv6 addresses have no brackets: those would need quotes in a shell, but programs
+    /// The addresses, as `host:port`, and the URLs of the listener. IPv6 addresses have no brackets: those would need quotes in a shell, but programs
     /// take the last word of the line as the token.
     peers: Vec<String>,
     ranges: Vec<String>,
@@ -33,13 +33,25 @@ impl Invitation {
     pub(super) async fn new(client: &Client, address: Option<&PeerAddr>) -> Result<Self, Failure> {
         let status = client.status().await?;
         let (port, ranges) = (status.router.port, status.ipam.ranges);
-        let peers = match address {
-            Some(address) => vec![format!("{}:{}", address.host, address.port_or(port))],
+        let mut peers = match address {
+            Some(PeerAddr { path: Some(_), .. }) if status.router.listeners.is_empty() => {
+                let text = "--address is a URL, but this node accepts no TCP: write host[:port], or set tcp-listen";
+                return Err(Failure::Usage(text.to_owned()));
+            }
+            Some(address) => vec![address.for_token(port)],
             None => {
                 let mesh: Vec<IpNet> = ranges.iter().filter_map(|it| it.parse().ok()).collect();
                 own_addresses(&mesh)?.iter().map(|address| format!("{address}:{port}")).collect()
             }
         };
+        let urls = status.router.listeners.iter().filter_map(|url| url.parse::<PeerAddr>().ok());
+        for mut url in urls.filter(|_| address.is_none_or(|it| it.path.is_none())) {
+            if let Some(address) = address.filter(|_| !status.router.is_listener_named) {
+                url.host.clone_from(&address.host);
+            }
+            let url = url.for_token(port);
+            peers.extend((!peers.contains(&url)).then_some(url));
+        }
         Ok(Self { peers, ranges })
     }
 

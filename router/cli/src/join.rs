@@ -102,7 +102,10 @@ fn start_service(text: &str, token: &JoinToken, local: &dyn Local) -> Result<(),
     let flags = |id: &str| (id == "join").then(|| text.to_owned());
     let (mut config, _) = Config::resolve(&sources(&flags))
         .map_err(|problems| Failure::Usage(problems.to_string()))?;
-    let settings = NewSettings::prepare(Path::new(DEFAULT_FILE), &token.peers)?;
+    // The service does not inherit this environment.
+    let has_urls = token.peers.iter().any(|peer| peer.contains("://"));
+    let proxy = config.proxy.get().filter(|it| it.is_from_environment && has_urls);
+    let settings = NewSettings::prepare(Path::new(DEFAULT_FILE), &token.peers, proxy)?;
     if settings.has_new_peers {
         config.peers = token.peers.iter().filter_map(|peer| peer.parse().ok()).collect();
     }

@@ -18,6 +18,8 @@ pub struct HostSettings {
     pub ranges: Vec<IpNet>,
     /// The data directory.
     pub data_dir: PathBuf,
+    /// The proxy for connections over TCP.
+    pub proxy: crate::ProxySetting,
     /// Whether the daemon runs.
     pub is_running: bool,
 }

@@ -6,6 +6,7 @@
 
 mod host;
 mod peer;
+mod proxy;
 mod resolve;
 mod value;
 
@@ -28,9 +29,10 @@ use weft_path::Transport;
 
 pub use host::HostSettings;
 pub use peer::{PeerAddr, PeerAddrError};
+pub use proxy::{Proxy, ProxySetting};
 pub use resolve::read_secrets;
 pub use resolve::{Problems, Sources};
-pub use value::{AutoOr, DnsMode, PolicyEstablished, Ranges};
+pub use value::{AutoOr, DnsMode, OffOr, PolicyEstablished, Ranges};
 pub use value::{join_token, ranges};
 
 /// The validated settings of `weft launch`. Nothing in it was checked with the kernel.
@@ -44,7 +46,7 @@ pub struct Config {
     /// Peers to dial, as host[:port], or [address]:port for IPv6
     ///
     /// One is enough: the daemon learns of the others. It also remembers the peers that `weft
-    /// connect` adds.
+    /// connect` adds. Where UDP is blocked, name a node with --tcp-listen as https://host[:port][/path].
     #[arg(long, value_name = "PEER")]
     pub peers: Vec<PeerAddr>,
 
@@ -57,6 +59,25 @@ pub struct Config {
     /// UDP port for all traffic between nodes, and default port of peers
     #[arg(long, value_name = "PORT", default_value = "6783", value_parser = value::port)]
     pub port: u16,
+
+    /// TCP port, or ADDR:PORT, on which nodes without UDP can connect to this one, or off
+    ///
+    /// It speaks TLS and WebSocket. Port 443 passes most firewalls and proxies.
+    #[arg(long, value_name = "[ADDR:]PORT", default_value = "off", value_parser = value::tcp_listen)]
+    pub tcp_listen: OffOr<SocketAddr>,
+
+    /// URL at which other nodes reach --tcp-listen, as https://host[:port][/path]
+    ///
+    /// Set it behind a reverse proxy or a NAT. The default is that port at this host's addresses.
+    #[arg(long, value_name = "URL", value_parser = value::tcp_announce)]
+    pub tcp_announce: Option<PeerAddr>,
+
+    /// HTTP proxy for connections over TCP: http://[USER:PASSWORD@]HOST[:PORT], auto or off
+    ///
+    /// With auto, the variables HTTPS_PROXY and NO_PROXY decide. Other users can read flags, so put a password into the
+    /// file or a variable.
+    #[arg(long, value_name = "URL", default_value = "auto")]
+    pub proxy: ProxySetting,
 
     /// File with the secret of the mesh, or with two, one per line
     ///

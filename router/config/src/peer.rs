@@ -4,7 +4,8 @@ use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
-/// The address of a peer: `host`, `host:port`, `[v6]:port`, `[v6]` or a bare IPv6 address.
+/// The address of a peer: `host`, `host:port`, `[v6]:port`, `[v6]` or a bare IPv6 address. That of a listener on TCP is
+/// `https://host[:port][/path]`.
 ///
 /// It is displayed as it was given. Only the brackets around an IPv6 address without a port are
 /// removed.
@@ -14,7 +15,12 @@ pub struct PeerAddr {
     pub host: String,
     /// The port, if one was given; see [`PeerAddr::port_or`].
     pub port: Option<u16>,
+    /// The path of a URL, which may be empty. `None` for an address of UDP.
+    pub path: Option<String>,
 }
+
+/// The maximum length of a URL, in bytes. Gossip carries no longer ones.
+const MAX_URL: usize = 300;
 
 impl PeerAddr {
     /// Returns the port to dial. `default` is the port of this node.
@@ -24,18 +30,43 @@ impl PeerAddr {
 
     /// Returns the address in the form of a target: `host:port`, always with a port.
     pub fn target(&self, default: u16) -> String {
-        Self { host: self.host.clone(), port: Some(self.port_or(default)) }.to_string()
+        Self { port: Some(self.port_or(default)), ..self.clone() }.to_string()
+    }
+
+    /// Returns the host and the port of a URL, or of another address with a port.
+    pub fn authority(&self) -> String {
+        Self { path: None, ..self.clone() }.to_string()
+    }
+
+    /// Returns the address as a join token has it. IPv6 addresses have no brackets there, which a shell would take for a pattern.
+    pub fn for_token(&self, default: u16) -> String {
+        self.target(default).replace(['[', ']'], "")
+    }
+
+    /// Parses what follows `https://`.
+    fn url(text: &str) -> Result<Self, PeerAddrError> {
+        let (authority, path) = text.split_at(text.find('/').unwrap_or(text.len()));
+        let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"/.-_~".contains(&byte);
+        if !path.bytes().all(fits) || text.len() + "https://:443".len() > MAX_URL {
+            return Err(PeerAddrError::Path);
+        }
+        let address: Self = authority.parse()?;
+        let path = Some(if path == "/" { "" } else { path }.to_owned());
+        Ok(Self { port: Some(address.port_or(443)), path, ..address })
     }
 
     /// Returns whether both addresses have the same host and port. `default` replaces missing
     /// ports.
     pub fn same_target(&self, other: &Self, default: u16) -> bool {
-        self.host == other.host && self.port_or(default) == other.port_or(default)
+        self.target(default) == other.target(default)
     }
 }
 
 impl fmt::Display for PeerAddr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(path) = &self.path {
+            return write!(f, "https://{}{path}", self.authority());
+        }
         match self.port {
             None => f.write_str(&self.host),
             Some(port) if self.host.contains(':') => write!(f, "[{}]:{port}", self.host),
@@ -50,9 +81,14 @@ pub enum PeerAddrError {
     /// There is no text before the port, or none at all.
     #[error("the host is missing, write host[:port]")]
     NoHost,
-    /// The text is a URL.
-    #[error("leave out https:// or the like, write host[:port]")]
+    /// The text is a URL of another scheme than `https`.
+    #[error("write host[:port], or https://host[:port][/path] for a node with tcp-listen")]
     Url,
+    /// The path of a URL has other characters, or the URL is too long.
+    #[error(
+        "the path may have only letters, digits and /.-_~, and the URL at most {MAX_URL} bytes"
+    )]
+    Path,
     /// The port is not a number from 1 to 65535.
     #[error("the port must be a number from 1 to 65535")]
     Port,
@@ -74,8 +110,10 @@ impl FromStr for PeerAddr {
     type Err = PeerAddrError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        if text.contains("://") {
-            return Err(PeerAddrError::Url);
+        match text.split_once("://") {
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => return Self::url(rest),
+            Some(_) => return Err(PeerAddrError::Url),
+            None => {}
         }
         if let Some(rest) = text.strip_prefix('[') {
             let (address, rest) = rest.split_once(']').ok_or(PeerAddrError::Brackets)?;
@@ -85,16 +123,16 @@ impl FromStr for PeerAddr {
                 None if rest.is_empty() => None,
                 None => return Err(PeerAddrError::Brackets),
             };
-            return Ok(Self { host: address.to_string(), port });
+            return Ok(Self { host: address.to_string(), port, path: None });
         }
         match text.split_once(':') {
-            None => Ok(Self { host: parse_host(text)?, port: None }),
+            None => Ok(Self { host: parse_host(text)?, port: None, path: None }),
             Some((_, rest)) if rest.contains(':') => {
                 let address: Ipv6Addr = text.parse().map_err(|_| PeerAddrError::NotIpv6)?;
-                Ok(Self { host: address.to_string(), port: None })
+                Ok(Self { host: address.to_string(), port: None, path: None })
             }
             Some((host, port)) => {
-                Ok(Self { host: parse_host(host)?, port: Some(parse_port(port)?) })
+                Ok(Self { host: parse_host(host)?, port: Some(parse_port(port)?), path: None })
             }
         }
     }
@@ -177,6 +215,26 @@ mod tests {
             ("nœud", PeerAddrError::NotHost),
         ] {
             assert_eq!(text.parse::<PeerAddr>(), Err(error), "{text}");
+        }
+    }
+
+    #[test]
+    fn urls_get_one_form() {
+        for (text, target) in [
+            ("HTTPS://Hub/", "https://hub:443"),
+            ("https://hub:8443/a/B-1", "https://hub:8443/a/B-1"),
+            ("https://[fd99::1]/weft", "https://[fd99::1]:443/weft"),
+        ] {
+            assert_eq!(text.parse::<PeerAddr>().unwrap().target(6783), target);
+        }
+        for text in [
+            "https://hub/a;b",
+            "https://hub/a?b",
+            "https://me@hub",
+            "https://",
+            "https://https://hub",
+        ] {
+            assert!(text.parse::<PeerAddr>().is_err(), "{text}");
         }
     }
 

@@ -109,8 +109,8 @@ struct Given {
 impl Given {
     /// Returns the problem with `value`, which is the text or an element of it.
     fn invalid(&self, value: &str, why: &str) -> String {
-        if self.name.to_lowercase().ends_with("join") {
-            // A join token is as good as a secret.
+        if ["join", "proxy"].iter().any(|it| self.name.to_lowercase().ends_with(it)) {
+            // A join token is as good as a secret, and the URL of a proxy may have a password.
             return format!("invalid {}: {why}", self.name);
         }
         let place = self.file.iter().map(|file| format!(" in {}", file.display()));
@@ -307,6 +307,19 @@ impl<'a> Resolver<'a> {
         }
         config.peers = peers;
         config.is_range_given = self.given.contains_key("ipalloc_range");
+        config.proxy.follow(|name| {
+            (self.sources.environment)(name)?.into_string().ok().filter(|it| !it.is_empty())
+        });
+        match config.tcp_listen {
+            None => self.reject("tcp_announce", "it needs --tcp-listen"),
+            Some(address) if address.ip().is_loopback() && config.tcp_announce.is_none() => {
+                self.reject(
+                    "tcp_listen",
+                    "other hosts cannot dial it: set tcp-announce to the URL of the reverse proxy",
+                );
+            }
+            Some(_) => {}
+        }
         if config.port == u16::MAX {
             self.reject("trusted_subnets", "VXLAN uses the port after --port: choose a lower one");
         }

@@ -70,6 +70,9 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
         ("peers", "\"h2\"", "h2"),
         ("nickname", "\"n\"", "n"),
         ("port", "7000", "7000"),
+        ("tcp_listen", "443", "443"),
+        ("tcp_announce", "\"https://hub/weft\"", "hub/weft"),
+        ("proxy", "\"http://me:pw@proxy:3128\"", "me:pw@proxy:3128"),
         ("data_dir", "\"/d\"", "/d"),
         ("socket", "\"/s\"", "/s"),
         ("status_addr", "\"[::1]:1\"", "[::1]:1"),
@@ -123,6 +126,9 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
     assert_eq!(config.nickname, "n");
     assert_eq!(config.served_domain().map(ToString::to_string).as_deref(), Some("mesh.example"));
     assert_eq!(config.port, 7000);
+    assert_eq!(config.tcp_listen.unwrap().to_string(), "[::]:443");
+    assert_eq!(config.tcp_announce.as_ref().unwrap().to_string(), "https://hub:443/weft");
+    assert_eq!(*config.proxy.get().unwrap().reveal(), "http://me:pw@proxy:3128");
     assert_eq!(config.data_dir, Path::new("/d"));
     assert_eq!(config.socket, Path::new("/s"));
     assert_eq!(config.status_addr.to_string(), "[::1]:1");

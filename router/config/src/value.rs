@@ -19,6 +19,8 @@ use weft_gossip::ipam::Init;
 use weft_input::{Interface, NamespaceName, Subdomain};
 use weft_path::{Metered, Transport};
 
+use super::{PeerAddr, PeerAddrError};
+
 /// The maximum number of data-plane workers for each direction.
 pub(super) const MAX_WORKERS: NonZeroU8 = NonZeroU8::new(64).expect("invariant: not zero");
 
@@ -41,6 +43,9 @@ const NOT_UNICAST: [&str; 8] = [
 
 /// A number, or `None` for `auto`: the daemon chooses it.
 pub type AutoOr<T> = Option<T>;
+
+/// A value, or `None` for `off`.
+pub type OffOr<T> = Option<T>;
 
 /// The address ranges for Pods: one IPv4 range, one IPv6 range, or both with IPv4 first. The host
 /// bits are zero.
@@ -242,6 +247,30 @@ pub(super) fn socket_addr(text: &str) -> Result<SocketAddr, &'static str> {
     text.parse().map_err(|_| "must be address:port, for example 127.0.0.1:6782 or [::1]:6782")
 }
 
+/// Parses the address of the listener for streams.
+pub(super) fn tcp_listen(text: &str) -> Result<OffOr<SocketAddr>, &'static str> {
+    if weft_input::switch(text) == Ok(false) {
+        return Ok(None);
+    }
+    let anywhere = text
+        .trim_start_matches(':')
+        .parse()
+        .map(|port| (std::net::Ipv6Addr::UNSPECIFIED, port).into());
+    let address = anywhere.or_else(|_| text.parse::<SocketAddr>()).ok().filter(|it| it.port() != 0);
+    address
+        .map(Some)
+        .ok_or("must be off, a port such as 443, or address:port such as 127.0.0.1:8443")
+}
+
+/// Parses the URL of this node's listener. Its scheme may be left out.
+pub(super) fn tcp_announce(text: &str) -> Result<PeerAddr, String> {
+    let url = if text.contains("://") { text.parse() } else { format!("https://{text}").parse() };
+    url.map_err(|why| match why {
+        PeerAddrError::Url => "must begin with https://".to_owned(),
+        why => why.to_string(),
+    })
+}
+
 /// Parses the address ranges for Pods, which are separated by commas.
 pub fn ranges(text: &str) -> Result<Ranges, String> {
     let items = text.trim_end_matches(',').split(',');
@@ -294,11 +323,10 @@ pub fn join_token(text: &str) -> Result<Arc<JoinToken>, TokenError> {
     let mut token = JoinToken::parse(text)?;
     // Tokens have IPv6 addresses without brackets, which a shell would take for a pattern.
     for peer in &mut token.peers {
-        let parts = peer.rsplit_once(':');
-        if let Some((host, port)) =
-            parts.filter(|(host, _)| host.parse::<std::net::Ipv6Addr>().is_ok())
-        {
-            *peer = format!("[{host}]:{port}");
+        let address = peer.trim_start_matches("https://").split('/').next().unwrap_or_default();
+        let host = address.rsplit_once(':').map(|(host, _)| host);
+        if let Some(host) = host.filter(|host| host.parse::<std::net::Ipv6Addr>().is_ok()) {
+            *peer = peer.replacen(host, &format!("[{host}]"), 1);
         }
     }
     Ok(Arc::new(token))

@@ -48,5 +48,5 @@ pub use tunnel::Tunnel;
 pub use worker::priority::Scheduling;
 pub use worker::{
     DataEvent, Dataplane, DataplaneConfig, Offload, PairSender, QueuePair, RelaySender,
-    TunnelReceiver,
+    StreamSender, TunnelReceiver,
 };

@@ -63,17 +63,19 @@ impl TunnelQueue {
 
     /// Adds a packet to the queue.
     pub(crate) fn push(&self, packet: Vec<u8>, via: Path) -> Result<(), DropReason> {
-        {
-            let mut packets = self.lock();
-            if packets.len() >= QUEUE {
-                return Err(DropReason::TunnelFull);
-            }
-            packets.push_back((packet, via));
-        }
-        if !self.pending.swap(true, Ordering::AcqRel) {
+        if self.push_all(vec![packet], &via) == 0 { Ok(()) } else { Err(DropReason::TunnelFull) }
+    }
+
+    /// Adds packets to the queue. Returns the number of those for which there is no room.
+    pub(crate) fn push_all(&self, new: Vec<Vec<u8>>, via: &Path) -> usize {
+        let (count, mut packets) = (new.len(), self.lock());
+        let room = QUEUE.saturating_sub(packets.len());
+        packets.extend(new.into_iter().take(room).map(|packet| (packet, via.clone())));
+        drop(packets);
+        if count > 0 && !self.pending.swap(true, Ordering::AcqRel) {
             self.wake.set();
         }
-        Ok(())
+        count.saturating_sub(room)
     }
 
     /// Removes and returns all packets.

@@ -19,7 +19,7 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::num::{NonZeroU8, NonZeroU64};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
@@ -29,12 +29,14 @@ use weft_netio::batch::MAX_BATCH;
 use weft_netio::tap::{Tap, TapOffload, VNET_HEADER_LEN};
 use weft_netio::udp::{UdpOffload, enable_offload, report_headers};
 use weft_netio::wait::Waker;
-use weft_path::{Arrival, GroupReports, Local, Pair, Path, ProbeKind, ShortId, datagram_len};
+use weft_path::{
+    Arrival, GroupReports, Local, Pair, Path, ProbeKind, ShortId, Stream, StreamId, datagram_len,
+};
 
 use crate::counters::SharedCounters;
 use crate::groups::{QUERIES, ReportQueue};
 use crate::tunnel::TunnelQueue;
-use crate::{Counters, Tables, Upkeep};
+use crate::{Counters, DropReason, Tables, Upkeep};
 use egress::{Egress, Outbox};
 use held::HeldFrames;
 use ingress::Ingress;
@@ -167,6 +169,10 @@ impl fmt::Display for Offload {
 /// The function that receives events.
 type Events = Box<dyn Fn(DataEvent) + Send + Sync>;
 
+/// The function that queues a packet for a stream without blocking, and returns whether there was room. Its last argument is
+/// whether the packet is control traffic, which overtakes that of Pods.
+pub type StreamSender = Box<dyn Fn(StreamId, &[u8], bool) -> bool + Send + Sync>;
+
 /// A queue pair: the TAP queue and the UDP socket between which one worker for each direction moves packets.
 #[derive(Debug)]
 pub struct QueuePair {
@@ -197,6 +203,7 @@ struct Shared {
     shaper: Option<Shaper>,
     /// The socket for [`Local::FreshPort`].
     fresh_port: ArcSwapOption<UdpSocket>,
+    streams: OnceLock<StreamSender>,
     upkeep: Arc<Upkeep>,
     /// The number of probes and replies that were sent on kernel paths.
     kernel_probes: AtomicU64,
@@ -250,6 +257,17 @@ impl TunnelReceiver {
     /// Does the same with a packet that arrived at the fresh port.
     pub fn deliver_fresh(&self, packet: Vec<u8>, remote: SocketAddr) {
         self.push(packet, Path::Direct(Pair { remote, local: Local::FreshPort }));
+    }
+
+    /// Does the same with the packets of one message on a stream.
+    pub fn deliver_streamed<'a>(&self, packets: impl Iterator<Item = &'a [u8]>, stream: Stream) {
+        let Some(shared) = self.0.upgrade() else { return };
+        let mut tally = Counters::default();
+        let packets = packets.map(<[u8]>::to_vec).collect();
+        for _ in 0..shared.tunnel_queue.push_all(packets, &Path::Stream(stream)) {
+            tally.drops.count(DropReason::TunnelFull);
+        }
+        shared.counters.absorb(&mut tally);
     }
 
     fn push(&self, packet: Vec<u8>, via: Path) {
@@ -335,6 +353,7 @@ impl Dataplane {
             held: HeldFrames::default(),
             shaper: config.uplink_rate.map(Shaper::new),
             fresh_port: ArcSwapOption::empty(),
+            streams: OnceLock::new(),
             upkeep: Arc::default(),
             kernel_probes: AtomicU64::new(0),
             stopping: AtomicBool::new(false),
@@ -425,6 +444,11 @@ impl Dataplane {
     /// Returns a sender for datagrams of control connections that do not leave by the usual address and port.
     pub fn pair_sender(&self) -> PairSender {
         PairSender(Arc::downgrade(&self.shared))
+    }
+
+    /// Sets the sender for [`Path::Stream`]. Only the first call has an effect.
+    pub fn set_stream_sender(&self, sender: StreamSender) {
+        let _ = self.shared.streams.set(sender);
     }
 
     /// Returns the counters of Weft's own traffic. Control connections add theirs.

@@ -115,7 +115,7 @@ impl Engine {
         now: Time,
     ) {
         let reply = TargetsReply { targets: targets.iter().cloned().collect() };
-        self.mesh.connector.set_targets(targets, now);
+        self.mesh.set_targets(targets, now);
         self.mesh.update_vacated();
         self.save_targets();
         self.saving.reply_when_targets_saved(caller, reply);
@@ -166,7 +166,7 @@ impl Engine {
     /// Replaces the configured authorities and certificates, after the secret file was read again.
     pub fn set_trust(&mut self, trust: Trust, now: Time) {
         self.mesh.node.set_trust(trust, now);
-        self.mesh.connector.retry_all(now);
+        self.mesh.retry_all(now);
     }
 
     /// Publishes statements of the authority. The reply follows when they are on disk, so that an operator who sees

@@ -64,9 +64,13 @@ use weft_gossip::{Event, Node, RestoreError, Saved, Time, Trust};
 
 use copies::Copies;
 pub use kubernetes::{ApiMode, SavedKubernetes};
-pub use link::{CloseCode, LinkId, host_at, is_virtual, virtual_address};
+pub use link::{
+    CloseCode, LinkId, count_targets, host_at, is_virtual, stream_address, stream_at,
+    virtual_address,
+};
 use membership::Membership;
 pub use membership::{SavedMembership, plan_orders, statement_log};
+pub use mesh::Listening;
 pub use mesh::Mesh;
 pub use mesh::{Fault, LinkDecision, LinkInfo, PeerLink, SharedSettings};
 pub use naming::resolve;
@@ -198,7 +202,7 @@ impl Engine {
             }
             _ => engine.settings.launch_peers.clone(),
         };
-        engine.mesh.connector.set_targets(targets, now);
+        engine.mesh.set_targets(targets, now);
         engine.save_targets();
         engine.mesh.update_candidates(now);
         engine.settle(now);

@@ -1,12 +1,14 @@
 //! The names of control connections, and the reasons for which they end.
 //!
 //! A connection that started on a relayed path has a *virtual* remote address. It is derived from the peer's name and never
-//! appears on the wire.
+//! appears on the wire. One that started on a stream has such an address too, with the stream's number.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use weft_crypto::PeerName;
 use weft_gossip::{NotMember, host_of};
+use weft_path::StreamId;
 
 /// The ID of a link. It is unique while the daemon runs.
 pub type LinkId = u64;
@@ -75,6 +77,40 @@ pub fn virtual_address(peer: &PeerName) -> SocketAddr {
         *place = *byte;
     }
     SocketAddr::new(Ipv6Addr::from(octets).into(), VIRTUAL_PORT)
+}
+
+/// The port of the virtual addresses of streams.
+const STREAM_PORT: u16 = 443;
+
+/// The beginning of a target that is the URL of a listener.
+pub(crate) const URL_PREFIX: &str = "https://";
+
+/// Returns the virtual address of a connection that starts on a stream.
+pub fn stream_address(id: StreamId) -> SocketAddr {
+    let [a, b, c, d, e] = VIRTUAL;
+    let prefix = u128::from(u64::from_be_bytes([a, b, c, d, e, 0, 0, 0])) << 64;
+    SocketAddr::new(Ipv6Addr::from_bits(prefix | u128::from(id.0)).into(), STREAM_PORT)
+}
+
+/// Returns the stream of such an address.
+pub fn stream_at(address: &SocketAddr) -> Option<StreamId> {
+    let IpAddr::V6(ip) = address.ip() else { return None };
+    let id = StreamId(u64::from_be_bytes(*ip.octets().last_chunk()?));
+    (stream_address(id) == *address).then_some(id)
+}
+
+/// Returns the host of a target, which is `host:port` or a URL with a port.
+pub(crate) fn host_of_target(target: &str) -> &str {
+    let address = target.trim_start_matches(URL_PREFIX).split('/').next().unwrap_or_default();
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+/// Returns the number of nodes that targets lead to. A URL counts only if no other target has its host.
+pub fn count_targets(targets: &BTreeSet<String>) -> usize {
+    let (urls, others): (Vec<_>, Vec<_>) =
+        targets.iter().partition(|it| it.starts_with(URL_PREFIX));
+    let mut hosts: BTreeSet<&str> = others.iter().map(|it| host_of_target(it)).collect();
+    others.len() + urls.iter().filter(|it| hosts.insert(host_of_target(it))).count()
 }
 
 /// Returns whether an address is virtual.

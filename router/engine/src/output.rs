@@ -92,6 +92,13 @@ pub enum Output {
     Dial(Endpoint),
     /// The same, from [`weft_path::Local::FreshPort`].
     DialFromFreshPort(Endpoint),
+    /// Open a stream, then call [`crate::Mesh::handle_stream_dialled`].
+    DialStream {
+        /// The URL of the listener.
+        url: String,
+        /// Whether the operator has named it. Otherwise it comes from gossip.
+        is_target: bool,
+    },
     /// Bind another port as [`weft_path::Local::FreshPort`], unless the present one is new.
     RenewFreshPort,
     /// Send a probe to a peer on this path. When the reply arrives, call [`crate::Mesh::handle_probe_reply`] with the

@@ -60,6 +60,8 @@ pub struct Settings {
     pub dns_domain: Option<weft_dns::Domain>,
     /// The targets of the command line and of the join token.
     pub launch_peers: BTreeSet<String>,
+    /// The place at which this node accepts streams, if it does.
+    pub listening: Option<crate::Listening>,
     /// Warnings about the configuration, for `weft status`.
     pub warnings: Vec<Problem>,
     /// The settings of API mode, in which policies and Pods come from the Kubernetes API; `None` outside of it.

@@ -47,6 +47,11 @@ impl Engine {
                 name: self.settings.name.to_string(),
                 nickname: self.settings.nickname.clone(),
                 port: self.settings.port,
+                listeners: self.mesh.own_urls().to_vec(),
+                is_listener_named: matches!(
+                    self.settings.listening,
+                    Some(crate::Listening::Url(_))
+                ),
                 discovery: self.settings.discovery,
                 targets: self.mesh.targets().cloned().collect(),
                 peers: members.len(),

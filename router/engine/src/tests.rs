@@ -90,6 +90,7 @@ fn engine_of(
     let identity = identity_of(n);
     let [low, high] = n.to_le_bytes();
     let mut settings = Settings {
+        listening: None,
         annotated_addresses: Default::default(),
         gateway_to: Default::default(),
         name: identity.name(),
@@ -229,6 +230,7 @@ fn link(id: u64, peer: u8, dialled: bool, boot_id: u64, dial_number: u64) -> Lin
     let address = "192.0.2.1:6783".parse().unwrap();
     let peer = identity(peer).name();
     LinkInfo {
+        stream: Default::default(),
         id,
         peer,
         address,

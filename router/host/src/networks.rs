@@ -1,7 +1,7 @@
 //! The routes and routing rules that take packets for announced networks and for exits to the data plane.
 //!
 //! The routes are in tables of their own. The rules apply them to Pods, and to the host's connections that have no source
-//! address yet. They never apply to the daemon's own port, or to replies from the host's other addresses. So no announcement
+//! address yet. They never apply to the daemon's own port and streams, or to replies from the host's other addresses. So no announcement
 //! can cut the mesh, or a login on the host.
 
 use std::collections::BTreeMap;
@@ -121,7 +121,18 @@ fn network_rules(range: IpNet, port: u16) -> Vec<RuleMessage> {
     if family.is_ipv6() {
         from_mesh.header.flags = RuleFlags::from_bits_retain(FIND_SOURCE);
     }
-    [rule(family, END, None, []), skip, from_mesh].into_iter().chain(unbound).collect()
+    let own_streams = [
+        RuleAttribute::Iifname("lo".to_owned()),
+        RuleAttribute::FwMark(DIVERTED_MARK),
+        RuleAttribute::FwMask(DIVERTED_MARK),
+        RuleAttribute::Goto(FIRST_RULE + END),
+    ];
+    let mut skip_streams = rule(family, 1, None, own_streams);
+    skip_streams.header.action = RuleAction::Goto;
+    [rule(family, END, None, []), skip, skip_streams, from_mesh]
+        .into_iter()
+        .chain(unbound)
+        .collect()
 }
 
 /// Returns a rule for the family of an address. Without a table, it does nothing.

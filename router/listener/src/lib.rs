@@ -33,7 +33,10 @@ pub static UI: Limits = Limits::new("ui", 64, 30, Eviction::AtOnce);
 pub static CONTROL: Limits =
     Limits::new("control", 512, 30, Eviction::IdleFor(Duration::from_secs(5)));
 
-/// The limit of open files that the daemon asks for. The listeners and the forwarded DNS queries need 2,900 at most.
+/// The setting `tcp-listen`, until a caller has proved to be a member. Anybody on the Internet may connect.
+pub static STREAMS: Limits = Limits::new("tcp", 256, 10, Eviction::AtOnce);
+
+/// The limit of open files that the daemon asks for. The listeners and the forwarded DNS queries need 3,200 at most.
 pub const OPEN_FILES: u64 = 4096;
 
 /// The time between two attempts to accept a connection, or to find one to evict.

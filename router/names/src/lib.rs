@@ -34,7 +34,7 @@ pub const NETWORKS_TABLE: u8 = 69;
 pub const DIVERTED_TABLE: u8 = 70;
 
 /// The bit in the marks of diverted packets, and of connections whose replies are diverted. Kubernetes, Calico, Cilium and
-/// Tailscale use higher ones.
+/// Tailscale use higher ones. On the daemon's own streams, it means that announced networks do not apply.
 pub const DIVERTED_MARK: u32 = 0x80;
 
 /// The next hop for packets that the data plane routes to networks outside the mesh, on every host. The data plane answers

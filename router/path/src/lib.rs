@@ -7,6 +7,7 @@ mod kernel;
 mod pair;
 mod relay;
 mod size;
+mod stream;
 
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ pub use size::{
     ETHERNET_LEN, FRAME_OVERHEAD, IPV4_LEN, IPV6_LEN, MIN_POD_MTU, SEAL_OVERHEAD, SURE_DATAGRAM,
     datagram_len, pod_mtu, pod_mtu_within, relay_header_len, relayed_within, udp_header_len,
 };
+pub use stream::{Stream, StreamId, is_quic};
 
 /// The path of sealed packets to a peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -28,6 +30,8 @@ pub enum Path {
     Relay(Arc<RelayRoute>),
     /// Inside the control connection to the peer.
     Tunnel,
+    /// In a TCP connection to the peer.
+    Stream(Stream),
     /// In frames that the kernel carries from bridge to bridge. The packets of Pods take this path without the data
     /// plane, so only probes are sealed for it.
     Kernel(KernelPath),
@@ -39,6 +43,7 @@ impl Path {
         match self {
             Self::Direct(pair) => udp_header_len(pair.remote.ip()),
             Self::Relay(route) => IPV4_LEN + 8 + SEAL_OVERHEAD + relay_header_len(route.then.len()),
+            Self::Stream(_) => Stream::HEADER_LEN,
             // The headers of QUIC and VXLAN are about as long.
             Self::Tunnel | Self::Kernel(_) => IPV4_LEN + 8 + SEAL_OVERHEAD,
         }
@@ -54,6 +59,8 @@ pub enum Arrival {
     Relay,
     /// Inside the control connection.
     Tunnel,
+    /// In a TCP connection.
+    Stream(Stream),
     /// On a kernel path.
     Kernel(KernelPath),
 }
@@ -64,6 +71,7 @@ impl From<&Path> for Arrival {
             Path::Direct(pair) => Self::Direct(*pair),
             Path::Relay(_) => Self::Relay,
             Path::Tunnel => Self::Tunnel,
+            Path::Stream(stream) => Self::Stream(*stream),
             Path::Kernel(path) => Self::Kernel(*path),
         }
     }

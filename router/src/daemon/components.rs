@@ -108,7 +108,9 @@ impl Components {
                     paths.get(peer).and_then(|paths| paths.pair()),
                 )
             });
-            links.set_paths(linked, paths.unlinked());
+            for id in links.set_paths(linked, paths.unlinked(), paths.streams()) {
+                engine.mesh.handle_stream_closed(id, "the TCP connection has ended", clock.now());
+            }
             if let Some(dns) = dns {
                 dns.set_nodes(dns::nodes(engine));
                 dns.doubt_distant();
@@ -158,6 +160,7 @@ impl Components {
                     links.dial(endpoint, Local::Routed)
                 }
                 Output::DialFromFreshPort(endpoint) => links.dial(endpoint, Local::FreshPort),
+                Output::DialStream { url, is_target } => links.dial_stream(url, is_target),
                 Output::RenewFreshPort => links.renew_fresh_port(),
                 // The path would work until it is used.
                 Output::Probe { path: Path::Direct(pair), .. }

@@ -65,7 +65,8 @@ pub async fn enrol(config: &Config, token: &JoinToken) -> Result<(), EnrolError>
     check_host(config).await?;
 
     let identity = identity.unwrap_or_else(|| Identity::from_seed(random()));
-    let certificate = links::redeem(&identity, token).await.map_err(LaunchError::from)?;
+    let certificate =
+        links::redeem(&identity, token, &config.proxy).await.map_err(LaunchError::from)?;
     let store = store.map_or_else(|| Store::open(dir), Ok)?;
     store.save_identity(&identity)?;
     // A reset has kept the peers, which may belong to another mesh.
@@ -87,6 +88,7 @@ async fn check_host(config: &Config) -> Result<(), LaunchError> {
     preflight::capabilities()?;
     preflight::ranges(&weft_host::connect()?, &config.ipalloc_range, &config.bridge, true).await?;
     udp::bind_group((Ipv6Addr::UNSPECIFIED, config.port).into(), NonZeroU8::MIN)?;
+    super::start::listen(config).await?;
     let address = config.status_addr;
     TcpListener::bind(address).map_err(|source| LaunchError::Status { address, source })?;
     Ok(())

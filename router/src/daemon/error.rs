@@ -50,6 +50,17 @@ pub enum LaunchError {
     /// The QUIC endpoint cannot be created.
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
+    /// The port for streams cannot be bound.
+    #[error(
+        "cannot listen on TCP {address}: {source}: change tcp-listen. To share a port with a web server, let that \
+         forward a path to 127.0.0.1:8443, and set tcp-announce"
+    )]
+    Listen {
+        /// The address.
+        address: SocketAddr,
+        /// The reason.
+        source: std::io::Error,
+    },
     /// The status port cannot be bound.
     #[error("cannot serve metrics on {address}: {source}: set another address with --status-addr")]
     Status {

@@ -146,6 +146,10 @@ impl Running {
             LinkEvent::DialFailed { endpoint, error } => {
                 engine.mesh.handle_dial_failed(&endpoint, error, now);
             }
+            LinkEvent::StreamDialled { url, result } => {
+                engine.mesh.handle_stream_dialled(&url, result, now)
+            }
+            LinkEvent::StreamClosed { id, why } => engine.mesh.handle_stream_closed(id, &why, now),
             LinkEvent::WrongSecret { peer, address } => {
                 engine.mesh.handle_wrong_secret(peer, address, now)
             }
@@ -194,6 +198,7 @@ impl Running {
             peer: new.peer,
             address: new.address,
             local: simplified(pair, &mut self.parts.routing, &self.parts.engine).local,
+            stream: new.stream,
             dialled: new.dialled.clone(),
             boot_id: new.boot_id,
             dial_number: new.dial_number,

@@ -15,7 +15,7 @@ use weft_config::{Config, PolicyEstablished};
 use weft_crypto::{Identity, MeshSecret, RekeyTimes, Secrets, Suite, SuitePolicy};
 use weft_dataplane::{DataEvent, Dataplane, DataplaneConfig, QueuePair, Tables};
 use weft_engine::{
-    Engine, HostAtStart, Kind, KubernetesSettings, Restored, SavedMembership, Settings,
+    Engine, HostAtStart, Kind, KubernetesSettings, Listening, Restored, SavedMembership, Settings,
     SharedSettings, read_attachments,
 };
 use weft_gossip::{Level, Trust};
@@ -79,6 +79,7 @@ pub(super) async fn start(
         async || udp::bind_group((Ipv6Addr::UNSPECIFIED, config.port).into(), workers),
     )
     .await?;
+    let listener = listen(&config).await?;
     let trust = trust(&config, secrets.as_ref(), &store, &identity).await?;
     let names =
         trust.certificates.iter().map(|certificate| &certificate.permit().terms().rights.nickname);
@@ -135,6 +136,7 @@ pub(super) async fn start(
         status,
         socket,
         port,
+        listener,
         workers,
         mtu,
         trust,
@@ -163,6 +165,7 @@ struct LaunchParts {
     status: TcpListener,
     socket: ControlSocket,
     port: udp::PortGroup,
+    listener: Option<weft_stream::Listener>,
     /// The number of data plane workers for each direction. `port` has one socket for each of them.
     workers: NonZeroU8,
     mtu: u32,
@@ -186,6 +189,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         status,
         mut socket,
         port,
+        listener,
         workers,
         mtu,
         trust,
@@ -291,7 +295,13 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         },
         rekey: RekeyTimes::with_max_age(config.rekey_interval),
     };
+    let streams = Arc::new(links::Streams::default());
+    let queues = streams.clone();
+    dataplane.set_stream_sender(Box::new(move |id, packet, is_control| {
+        queues.send(id, packet, is_control)
+    }));
     let senders = links::Senders {
+        streams,
         relay: dataplane.relay_sender(),
         pair: dataplane.pair_sender(),
         upkeep: dataplane.upkeep().clone(),
@@ -299,7 +309,17 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
     let ends = (senders, dataplane.tunnel_receiver());
     let commands = CommandSender::new(commands);
     let answerer = api::answerer(commands.clone());
-    let links = ControlLinks::start(port.control, &identity, local, ends, answerer, link_events)?;
+    let for_streams =
+        links::StreamSettings { proxy: config.proxy.clone(), ranges: config.ipalloc_range.clone() };
+    let links = ControlLinks::start(
+        (port.control, listener),
+        for_streams,
+        &identity,
+        local,
+        ends,
+        answerer,
+        link_events,
+    )?;
     // Sending fails only when the daemon stops.
     let writer =
         Writer::start(&store, journal, move |result| drop(saved_events.blocking_send(result)));
@@ -391,6 +411,11 @@ fn settings(
         workers: dataplane.queue_pairs().get().into(),
         dns_domain: config.served_domain().cloned(),
         launch_peers: targets(config),
+        listening: config.tcp_listen.map(|address| match &config.tcp_announce {
+            Some(url) => Listening::Url(url.to_string()),
+            None if address.ip().is_unspecified() => Listening::Port(address.port()),
+            None => Listening::Url(format!("https://{address}")),
+        }),
         warnings,
         kubernetes: config.kubernetes.then(|| KubernetesSettings {
             node: config.node_object().to_owned(),
@@ -450,6 +475,14 @@ fn start_kubernetes(
     Ok(Some(Kubernetes::start(settings, events)?))
 }
 
+/// Binds the port for streams, if there is one.
+pub(super) async fn listen(config: &Config) -> Result<Option<weft_stream::Listener>, LaunchError> {
+    let Some(address) = config.tcp_listen else { return Ok(None) };
+    let is_in_use = |error: &std::io::Error| error.kind() == std::io::ErrorKind::AddrInUse;
+    let bound = retry_briefly(is_in_use, async || weft_stream::bind(address)).await;
+    bound.map(Some).map_err(|source| LaunchError::Listen { address, source })
+}
+
 /// Returns the configured peers, and those in the join token.
 fn targets(config: &Config) -> BTreeSet<String> {
     let configured = config.peers.iter().map(|peer| peer.target(config.port));
@@ -478,7 +511,7 @@ fn gossip_config(config: &Config, boot_id: u64, trust: Trust) -> weft_gossip::Co
         ranges: config.ipalloc_range.clone(),
         init: config.ipalloc_init.clone(),
         // In API mode, the engine sets this number later. Until then, this node must not act as if it had no peers.
-        targets: targets(config).len().max(usize::from(config.kubernetes)),
+        targets: weft_engine::count_targets(&targets(config)).max(usize::from(config.kubernetes)),
         cool_down: COOL_DOWN,
         trust,
     }
@@ -499,7 +532,7 @@ async fn trust(
         return saved.trust().ok_or_else(|| store.invalid_json(Kind::Membership).into());
     }
     let token = config.join.as_ref().ok_or(LaunchError::NotAMember)?;
-    let certificate = links::redeem(identity, token).await?;
+    let certificate = links::redeem(identity, token, &config.proxy).await?;
     let trust = Trust::new([token.authority].into(), vec![certificate]);
     store.save_json(Kind::Membership, &SavedMembership::from(&trust))?;
     Ok(trust)

@@ -107,6 +107,7 @@ mod starts;
 mod starvation;
 mod statements;
 mod stored_data;
+mod tcp;
 mod trusted_interfaces;
 mod tunnel;
 mod unequal_mtu;

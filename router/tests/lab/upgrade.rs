@@ -133,7 +133,7 @@ fn build_previous_release() -> (String, PathBuf) {
 }
 
 /// Builds a release from git. Returns the directory with its programs.
-fn build_release(version: &str) -> PathBuf {
+pub(crate) fn build_release(version: &str) -> PathBuf {
     // Two tests must not unpack the same files at once.
     static BUILDING: Mutex<()> = Mutex::new(());
     let _building = BUILDING.lock();

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 use toml::de::DeTable;
+use weft_config::Proxy;
 
 use crate::Failure;
 
@@ -22,19 +23,36 @@ pub(super) struct NewSettings {
 }
 
 impl NewSettings {
-    /// Writes the changed file, with the owner and the mode of the present one.
-    pub(super) fn prepare(path: &Path, peers: &[String]) -> Result<Self, Failure> {
+    /// Writes the changed file, with the owner and the mode of the present one. `proxy` is added unless the file has the
+    /// key. If it has a password, only the owner may read the file.
+    pub(super) fn prepare(
+        path: &Path,
+        peers: &[String],
+        proxy: Option<&Proxy>,
+    ) -> Result<Self, Failure> {
         let prepare = || {
             // A symbolic link stays one.
             let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
             let present = fs::metadata(&path).ok();
             let text = if present.is_some() { fs::read_to_string(&path)? } else { String::new() };
-            let (text, has_new_peers) = changed(&text, peers).map_err(io::Error::other)?;
+            let (mut text, has_new_peers) = changed(&text, peers).map_err(io::Error::other)?;
+            let lacks_proxy =
+                |_: &&Proxy| text.parse().is_ok_and(|it: toml::Table| !it.contains_key("proxy"));
+            let proxy = proxy.filter(lacks_proxy);
+            if let Some(proxy) = proxy {
+                text = format!(
+                    "{}\nproxy = {}\n",
+                    text.trim_end(),
+                    toml::Value::from(proxy.reveal().as_str())
+                );
+            }
             let dir = path.parent().unwrap_or(&path);
             fs::create_dir_all(dir)?;
             let mut file = NamedTempFile::new_in(dir)?;
             file.write_all(text.as_bytes())?;
             let mode = present.as_ref().map_or(0o644, MetadataExt::mode);
+            let mode =
+                if proxy.and_then(Proxy::credentials).is_some() { mode & !0o077 } else { mode };
             file.as_file().set_permissions(PermissionsExt::from_mode(mode))?;
             if let Some(present) = present {
                 fchown(&file, Some(present.uid()), Some(present.gid()))?;

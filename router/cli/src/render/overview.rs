@@ -74,6 +74,8 @@ pub(crate) fn row(node: &NodeStatus, all: &[NodeStatus], full: bool) -> [String;
         format!("via {}", named(relay.map_or("", |relay| &relay.nickname), via))
     };
     let path = node.via.as_ref().map(relay).or_else(|| node.path.as_deref().map(clean));
+    let is_tcp = node.transport.as_deref() == Some("tcp");
+    let path = path.map(|path| if is_tcp { format!("{path}, tcp") } else { path });
     let since = node.since_s.map(|since| rounded(Duration::from_secs(since)));
     [
         label(node),
@@ -246,6 +248,7 @@ mod tests {
 
     fn node(peer: &str, nickname: &str, state: NodeState) -> NodeStatus {
         NodeStatus {
+            transport: Default::default(),
             peer: Some(peer.into()),
             nickname: nickname.into(),
             state,

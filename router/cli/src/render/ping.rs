@@ -73,6 +73,7 @@ fn path(round: &Round) -> String {
     let path = match (&reply.via, row.transport.as_deref()) {
         (Some(relay), _) => format!("relayed by {}", name(&relay.peer, &relay.nickname)),
         (None, Some("quic")) => format!("inside QUIC, directly to {}", clean(&row.address)),
+        (None, Some("tcp")) => format!("TCP, directly to {}", clean(&row.address)),
         (None, _) => format!("UDP, directly to {}", clean(&row.address)),
     };
     // Without an answer, the reason is in the error.

@@ -149,6 +149,7 @@ mod tests {
 
     fn reading(time_ms: u64, bytes: u64) -> Reading {
         let node = |name: &str, state| NodeStatus {
+            transport: Default::default(),
             peer: Some(name.repeat(64)),
             nickname: format!("n{name}"),
             state,

@@ -53,11 +53,12 @@ function links({ nodes, peers, rates }, places) {
     if (node.state !== "reachable" || !from || !to) continue;
     const bits = (rates.get(node.peer)?.sent ?? 0) + (rates.get(node.peer)?.received ?? 0);
     const relay = node.via && places.get(node.via);
-    const kind = `${relay ? "relay " : ""}${bits > 1000 ? "busy" : ""}`;
+    const isTcp = node.transport === "tcp";
+    const kind = `${relay ? "relay " : ""}${isTcp ? "tcp " : ""}${bits > 1000 ? "busy" : ""}`;
     const line = svg("path", {
       class: `link own ${kind}`,
       d: relay ? path(from, relay, to) : path(from, to),
-    }, svg("title", {}, `${node.nickname}: ${rate(bits)}`));
+    }, svg("title", {}, `${node.nickname}: ${rate(bits)}${isTcp ? " over TCP" : ""}`));
     line.style.strokeWidth = 1.5 + Math.min(Math.log2(1 + bits / 1e6) / 2, 5);
     lines.push(line);
   }

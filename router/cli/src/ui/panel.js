@@ -36,6 +36,7 @@ export function nodePanel(mesh, node) {
     facts([
       ["State", states[node.state] + (node.since_s === null ? "" : ` for ${age(node.since_s)}`)],
       ["Path", relay ? `through ${relay.nickname}` : node.path],
+      ["Transport", node.transport],
       ["Round trip", node.rtt_us === null ? "" : `${(node.rtt_us / 1000).toFixed(2)} ms`],
       ["Loss", node.loss_percent ? `${node.loss_percent} %` : ""],
       ["Addresses", `${node.active} in use`],

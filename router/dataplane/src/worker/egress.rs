@@ -368,6 +368,7 @@ impl Outbox {
                         let header = relay::header(tables, &peer.name, route);
                         out.push_relayed(tables, &route.first, header, packet)
                     }
+                    Path::Stream(stream) => out.shared.send_streamed(stream, packet, false),
                     path => out.shared.send(tables, &peer.name, path, packet),
                 });
                 return outcome.unwrap_or_else(|reason| self.tally.drops.count(reason));
@@ -444,6 +445,9 @@ impl Outbox {
                     let packet = self.batch.room(len).ok_or(DropReason::TooBig)?;
                     outer.seal(packet, &first.sealer)?;
                     relay::push(&mut self.batch, len, pair, first, marks);
+                }
+                Path::Stream(stream) => {
+                    shared.send_streamed(stream, &outer.sealed(&first.sealer)?, false)?
                 }
                 path => shared.send(tables, &first.name, path, &outer.sealed(&first.sealer)?)?,
             }

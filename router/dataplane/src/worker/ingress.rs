@@ -211,7 +211,7 @@ impl Ingress {
         arrived
     }
 
-    /// Opens, checks and forwards the packets that arrived inside control connections or at the fresh port. On
+    /// Opens, checks and forwards the packets that arrived inside control connections, on streams or at the fresh port. On
     /// kernel paths, only probes arrive sealed.
     fn take_tunnelled(&mut self) {
         let (shared, queue_pair) = (&*self.shared, &*self.queue_pair);
@@ -225,7 +225,7 @@ impl Ingress {
             let outcome = open(packet, &tables).and_then(|opened| match (opened, &*via) {
                 (
                     Opened { session, payload: Payload::Relay(body), .. },
-                    Path::Tunnel | Path::Direct(_),
+                    Path::Tunnel | Path::Direct(_) | Path::Stream(_),
                 ) => {
                     delivery.note_arrival(session, |path| path == via);
                     delivery.unpack(body, session, &mut self.relay);
@@ -233,7 +233,7 @@ impl Ingress {
                 }
                 (
                     Opened { session, place, payload: Payload::Frame(frame) },
-                    Path::Tunnel | Path::Direct(_),
+                    Path::Tunnel | Path::Direct(_) | Path::Stream(_),
                 ) => {
                     delivery.note_arrival(session, |path| path == via);
                     delivery.pass(place, session, frame);

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use weft_crypto::{HEADER_LEN, PeerName, Sealer, TAG_LEN};
 use weft_netio::batch::{Marks, SendBatch};
-use weft_path::{Local, Pair, Path, RelayRoute, SEAL_OVERHEAD, ShortId, relayed_within};
+use weft_path::{Local, Pair, Path, RelayRoute, SEAL_OVERHEAD, ShortId, is_quic, relayed_within};
 
-use super::payload::Kind;
+use super::payload::{Kind, PROBE_LEN};
 use super::single::source_of;
 use super::{Shared, errors};
 use crate::reassembly::Fragment;
@@ -220,6 +220,11 @@ impl Relay {
                 let packet = self.out.room(len).ok_or(DropReason::TooBig)?;
                 outer.seal(packet, &next.sealer)?;
                 push(&mut self.out, len, pair, next, Marks::default());
+            }
+            Path::Stream(stream) => {
+                let is_control = datagram.len() == PROBE_LEN
+                    || header.fragment == Fragment::ONLY && is_quic(datagram);
+                shared.send_streamed(stream, &outer.sealed(&next.sealer)?, is_control)?;
             }
             path => shared.send(tables, &next.name, path, &outer.sealed(&next.sealer)?)?,
         }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use weft_crypto::PeerName;
 use weft_netio::batch::{LocalEnd, send_one};
 use weft_netio::tap::VNET_HEADER_LEN;
-use weft_path::{KernelPath, Local, Pair, Path, ProbeKind};
+use weft_path::{KernelPath, Local, Pair, Path, ProbeKind, Stream};
 
 use super::{Shared, errors, payload, relay};
 use crate::{DropReason, PeerPath, Tables, kernel_probe};
@@ -68,7 +68,18 @@ impl Shared {
         self.send(tables, &peer.name, path, &packet)
     }
 
-    /// Sends a sealed packet to a peer along `path`.
+    /// Queues a sealed packet for a stream.
+    pub(super) fn send_streamed(
+        &self,
+        stream: &Stream,
+        packet: &[u8],
+        is_control: bool,
+    ) -> Result<(), DropReason> {
+        let is_taken = self.streams.get().is_some_and(|send| send(stream.id, packet, is_control));
+        if is_taken { Ok(()) } else { Err(DropReason::TunnelFull) }
+    }
+
+    /// Sends a sealed packet to a peer along `path`. On a stream, it counts as control traffic.
     pub(super) fn send(
         &self,
         tables: &Tables,
@@ -82,6 +93,7 @@ impl Shared {
                 self.send_relayed(tables, &route.first, relay::header(tables, to, route), packet)
             }
             Path::Tunnel => tables.tunnel_to(to).ok_or(DropReason::TunnelFull)?.send(packet),
+            Path::Stream(stream) => self.send_streamed(stream, packet, true),
             Path::Kernel(path) => self.send_to_bridge(tables, to, *path, packet),
         }
     }

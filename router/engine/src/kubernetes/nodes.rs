@@ -170,9 +170,9 @@ impl ApiMode {
             .collect();
         let nodes = self.nodes.others(&self.settings.node).count();
         let found = connector.discovered_targets();
-        let given = connector.targets().iter().filter(|target| !found.contains(*target));
+        let given = crate::count_targets(&(connector.targets() - found));
         let known = self.nodes.listed.is_some() && unreachable_peers.is_empty();
-        let count = known.then_some(nodes + given.count());
+        let count = known.then_some(nodes + given);
         self.nodes.unreachable_peers = unreachable_peers;
         let changed = self.nodes.target_count != count;
         if changed {

@@ -50,6 +50,17 @@ impl Mesh {
         let selected = paths.for_pods();
         let (transport, path, via) =
             selected.map_or(("udp", "direct", None), |path| describe(&path.path));
+        let stream = match self.paths.selected(via.unwrap_or(peer)) {
+            Some((Path::Stream(stream), _)) => Some(stream),
+            _ => None,
+        };
+        let transport = stream.map_or(transport, |_| "tcp");
+        let address = match stream.filter(|_| via.is_none()) {
+            Some(it) => {
+                self.streams.url_of(it.id).map_or_else(|| it.remote.to_string(), str::to_owned)
+            }
+            None => paths.live_address().unwrap_or(link.address).to_string(),
+        };
         let quality = selected.map(|path| path.monitor.quality());
         let sealed = self.paths.selected(peer).filter(|_| !paths.uses_kernel());
         let limit = sealed.map_or(usize::MAX, |(_, limit)| limit.bytes);
@@ -61,7 +72,7 @@ impl Mesh {
         let (faults, quarantine_s) = self.quarantine().summary(peer, now);
         Some(Connection {
             direction: direction(link.outbound),
-            address: paths.live_address().unwrap_or(link.address).to_string(),
+            address,
             state: if paths.is_established() {
                 ConnectionState::Established
             } else {
@@ -205,7 +216,9 @@ impl Mesh {
                     .peers
                     .iter()
                     .find(|(_, link)| link.address.to_string() == *target)
-                    .map(|(peer, _)| peer.to_string()),
+                    .map(|(peer, _)| peer)
+                    .or(self.streams.peer_at(target))
+                    .map(|peer| peer.to_string()),
             },
         });
         targets.collect()
@@ -221,6 +234,12 @@ fn detail(paths: &PeerPaths, transport: Transport, now: Time) -> Option<String> 
         _ if is_tunnelled && transport == Transport::Quic => None,
         _ if is_tunnelled => {
             Some("data packets over UDP get no reply: using QUIC instead".to_owned())
+        }
+        _ if paths
+            .selected()
+            .is_some_and(|it| matches!(it.path, Path::Stream(_)) && it.is_alive()) =>
+        {
+            Some("UDP gets no reply: using TCP instead, which is slower".to_owned())
         }
         Some(since) => {
             Some(format!("the direct path failed, no reply for {} s", now.since(since).as_secs()))

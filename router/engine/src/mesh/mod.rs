@@ -6,6 +6,7 @@
 //! | `neighbours`, `growth` | which nodes this one is connected to, and for what |
 //! | `paths` | the paths to each peer |
 //! | `uplink` | this node's addresses and uplinks |
+//! | `streams` | dials listeners on TCP while UDP is blocked |
 //! | `rejoin` | finds peers again |
 //! | `shared_settings` | compares the settings of peers |
 //! | `vacated` | targets whose node is gone |
@@ -23,6 +24,7 @@ mod ping;
 mod quarantine;
 mod rejoin;
 mod shared_settings;
+mod streams;
 mod uplink;
 mod vacated;
 
@@ -53,6 +55,8 @@ pub use quarantine::Fault;
 use quarantine::Quarantine;
 use rejoin::Rejoin;
 pub use shared_settings::SharedSettings;
+pub use streams::Listening;
+use streams::Streams;
 pub(crate) use uplink::is_public;
 
 /// The state machine of this node's place in the mesh.
@@ -68,6 +72,7 @@ pub struct Mesh {
     paths: Paths,
     pings: Pings,
     rejoin: Rejoin,
+    streams: Streams,
     /// The targets whose node has left the mesh or was removed.
     pub(super) vacated: BTreeSet<String>,
     quarantine: Quarantine,
@@ -94,6 +99,7 @@ impl Mesh {
             paths: Paths::new(&settings),
             pings: Pings::default(),
             rejoin: Rejoin::new(saved),
+            streams: Streams::default(),
             vacated: BTreeSet::new(),
             quarantine: Quarantine::default(),
             kernel_failures: KernelFailures::default(),
@@ -124,6 +130,7 @@ impl Mesh {
             self.pings.poll_timeout(),
             self.quarantine.poll_timeout(),
             self.rejoin.poll_timeout(),
+            self.streams.poll_timeout(),
         ];
         timeouts.into_iter().flatten().min()
     }
@@ -138,6 +145,7 @@ impl Mesh {
         self.handle_rejoin_timeout(now);
         self.handle_neighbours_timeout(now);
         self.paths.handle_timeout(&self.node, now);
+        self.handle_streams_timeout(now);
         self.end_pings(now);
     }
 
@@ -192,10 +200,12 @@ impl Mesh {
     /// Handles a change of the links that the nodes have published.
     pub(super) fn handle_links_changed(&mut self) {
         self.neighbourhood.handle_links_changed();
+        self.doubt_streams();
     }
 
     /// Handles a change of the addresses that nodes announce, or of those that are metered.
     pub(super) fn handle_uplinks_changed(&mut self) {
+        self.streams.doubt();
         self.neighbourhood.handle_reachable_changed();
     }
 

@@ -241,7 +241,7 @@ impl Mesh {
         let idle = now.since(link.purpose.used);
         let uses_kernel = || self.paths.get(peer).is_some_and(PeerPaths::uses_kernel);
         match link.purpose.is_neighbour() {
-            true if is_chosen || is_bridge => Need::Required,
+            true if is_chosen || is_bridge || self.streams.leads_to(peer) => Need::Required,
             true if self.node.link_count(peer) > ENOUGH => Need::Replaceable,
             true => Need::Required,
             false if idle < BUSY_TIME => Need::Busy,
@@ -416,6 +416,7 @@ impl Mesh {
     pub(super) fn choose_use(&mut self, peer: PeerName, now: Time) {
         let Some(link) = self.peers.link_to(peer) else { return };
         let is_wanted = match &self.neighbourhood.chosen {
+            _ if self.streams.leads_to(peer) => true,
             Neighbours::All if self.neighbourhood.is_chosen(peer) => true,
             Neighbours::All if self.paths.get(peer).is_some_and(PeerPaths::is_relayed) => false,
             Neighbours::All => link.purpose.role != Role::Redundant,

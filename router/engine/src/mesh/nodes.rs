@@ -68,6 +68,8 @@ impl Mesh {
         let name = member.name;
         let link = self.peers.link_to(name);
         let connection = link.and_then(|link| self.connection(name, link, rtt, now));
+        let transport =
+            connection.as_ref().filter(|_| member.reachable).and_then(|it| it.transport.clone());
         // The last path to an unreachable node does not work any more.
         let (path, via, rtt_us, loss_percent, detail) = match connection {
             Some(it) if !member.reachable => (None, None, None, None, it.detail),
@@ -90,6 +92,7 @@ impl Mesh {
             since_s: since.as_ref().map(Duration::as_secs),
             address: attempt.map(|attempt| dialled_address(&attempt.endpoint)),
             path,
+            transport,
             via,
             rtt_us,
             loss_percent,
@@ -121,6 +124,7 @@ fn failing_row(attempt: &Attempt, now: Time) -> NodeStatus {
         since_s: attempt.since.map(|since| now.since(since).as_secs()),
         address: Some(dialled_address(&attempt.endpoint)),
         path: None,
+        transport: None,
         via: None,
         rtt_us: None,
         loss_percent: None,

@@ -8,7 +8,7 @@ use tracing::{debug, info, warn};
 use weft_crypto::{PeerName, Suite};
 use weft_gossip::{Credentials, DialError, Endpoint, Levels, Retry, Time};
 
-use weft_path::{Local, Pair};
+use weft_path::{Local, Pair, Stream};
 
 use super::link_use::{LinkUse, Need};
 use super::{Mesh, SharedSettings};
@@ -33,6 +33,8 @@ pub struct LinkInfo {
     pub address: SocketAddr,
     /// This node's end of the connection.
     pub local: Local,
+    /// The stream on which the connection has started, if any.
+    pub stream: Option<Stream>,
     /// The endpoint that this node dialled; `None` if the peer dialled.
     pub dialled: Option<Endpoint>,
     /// The peer's boot ID.
@@ -296,6 +298,10 @@ impl Mesh {
             return LinkDecision::Decline(CloseCode::Protocol);
         }
         match self.peers.link_to(new.peer) {
+            // A node runs the handshake on a stream only if it has no link.
+            Some(_) if new.stream.is_some() && !self.paths.is_established(new.peer) => {
+                LinkDecision::Accept
+            }
             Some(existing) if !self.peers.prefers(existing, new) => {
                 // The dialled endpoint belongs to a connected peer, so it must not be dialled again.
                 let address = existing.address;
@@ -530,6 +536,7 @@ impl Mesh {
             self.rejoin.lost(peer, address, now);
         }
         self.replace_link();
+        self.doubt_streams();
     }
 }
 

@@ -88,6 +88,7 @@ impl Mesh {
     pub fn handle_network(&mut self, host: HostNetwork) {
         self.paths.underlay.host = host;
         self.tables_changed = true;
+        self.doubt_streams();
     }
 
     /// Returns the host's addresses and uplinks.
@@ -129,7 +130,9 @@ impl Mesh {
             Some((Path::Relay(route), _)) => route.first,
             _ => peer,
         };
-        let address = self.paths.get(first).and_then(|paths| paths.direct_address());
+        let paths = self.paths.get(first);
+        let address =
+            paths.and_then(|it| it.direct_address().or(it.stream().map(|(it, _)| it.remote)));
         address.is_none_or(|address| !self.network().is_on_link(address.ip()))
     }
 

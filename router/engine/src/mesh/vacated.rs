@@ -29,7 +29,8 @@ impl Mesh {
 
     /// Returns the attempts to connect, except those to nodes that are gone.
     pub(super) fn attempts(&self) -> Vec<Attempt> {
-        let mut attempts = self.connector.attempts();
+        let mut attempts: Vec<_> =
+            self.streams.attempts().chain(self.connector.attempts()).collect();
         attempts.retain(|attempt| !self.is_vacated(attempt));
         attempts
     }

@@ -190,7 +190,7 @@ impl Mesh {
     ) {
         let via = match path {
             // No router here holds a wrong state.
-            Path::Direct(Pair { local: Local::FreshPort, .. }) => None,
+            Path::Direct(Pair { local: Local::FreshPort, .. }) | Path::Stream(_) => None,
             Path::Direct(Pair { remote: address, .. }) => {
                 self.probes += 1;
                 let source = self.addresses[from];
@@ -247,7 +247,7 @@ impl Mesh {
     pub(super) fn via(&self, from: usize, to: usize) -> Option<usize> {
         match self.path(from, to) {
             Some(Path::Relay(route)) => Some(self.index_of(route.first)),
-            Some(Path::Direct(_) | Path::Tunnel | Path::Kernel(_)) | None => None,
+            Some(Path::Direct(_) | Path::Tunnel | Path::Stream(_) | Path::Kernel(_)) | None => None,
         }
     }
 }

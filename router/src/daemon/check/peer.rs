@@ -1,5 +1,7 @@
 //! Whether a peer answers this host.
 
+mod tcp;
+
 use std::net::SocketAddr;
 use std::path::Path;
 
@@ -10,7 +12,7 @@ use weft_crypto::Identity;
 use weft_engine::{Kind, SavedMembership};
 use weft_gossip::Trust;
 
-use crate::daemon::links::{self, Reached};
+use crate::daemon::links::{self, Reached, Way};
 use crate::daemon::random::random;
 use crate::daemon::store;
 
@@ -23,34 +25,83 @@ pub async fn check_peer(
     peer: &PeerAddr,
     secret_file: Option<&Path>,
 ) -> (Vec<Check>, Option<String>) {
+    let identity = store::read_identity(&host.data_dir).ok().flatten();
+    let is_new = identity.is_none();
+    let identity = identity.unwrap_or_else(|| Identity::from_seed(random()));
+    let caller =
+        Caller { trust: trust(host, secret_file, &identity), identity, is_new, secret_file };
+    let is_url = peer.path.is_some();
+    let udp = PeerAddr { host: peer.host.clone(), port: peer.port.filter(|_| !is_url), path: None };
+    let url = if is_url {
+        peer.clone()
+    } else {
+        PeerAddr { port: Some(443), path: Some(String::new()), ..udp.clone() }
+    };
+    let (mut checks, name, is_silent) = over_udp(&caller, &udp, host.port).await;
+    if !is_url && !is_silent {
+        return (checks, name);
+    }
+    let (others, tcp_name) = tcp::check(&caller, url, &host.proxy).await;
+    let works = name.is_some() || tcp_name.is_some();
+    if tcp_name.is_some() && name.is_none() {
+        let (peer, port) = (&udp.host, udp.port_or(host.port));
+        let text = format!(
+            "UDP does not get through, so Pods take TCP, which is slower: allow UDP to port {port} of {peer}"
+        );
+        checks = vec![Check::from_text(NAME, State::Warn, &text)];
+    }
+    // A way that is closed is no failure while another one is open.
+    let state = if works { State::Warn } else { State::Fail };
+    checks.extend(
+        others
+            .into_iter()
+            .map(|it| if it.state == State::Fail { Check { state, ..it } } else { it }),
+    );
+    (checks, name.or(tcp_name))
+}
+
+/// This host, as it presents itself to the peer.
+struct Caller<'a> {
+    identity: Identity,
+    trust: Trust,
+    /// Whether the host has never been a node.
+    is_new: bool,
+    secret_file: Option<&'a Path>,
+}
+
+/// Returns the checks, the name of the peer, and whether nothing has answered.
+async fn over_udp(
+    caller: &Caller<'_>,
+    peer: &PeerAddr,
+    port: u16,
+) -> (Vec<Check>, Option<String>, bool) {
+    let &Caller { ref identity, ref trust, is_new, secret_file } = caller;
     let name = &peer.host;
-    let addresses: Vec<SocketAddr> = match lookup_host(peer.target(host.port)).await {
+    let addresses: Vec<SocketAddr> = match lookup_host(peer.target(port)).await {
         Ok(addresses) => addresses.collect(),
         Err(error) => {
             let text = format!("cannot resolve {name}: {error}");
             let check = Check::bad(NAME, State::Fail, text, format!("getent ahosts {name}"));
-            return (vec![check], None);
+            return (vec![check], None, false);
         }
     };
-    let identity = store::read_identity(&host.data_dir).ok().flatten();
-    let is_new = identity.is_none();
-    let identity = identity.unwrap_or_else(|| Identity::from_seed(random()));
-    let trust = trust(host, secret_file, &identity);
+    let mut is_silent = true;
     let mut checks = Vec::new();
     for address in addresses {
-        let error = match links::reach(&identity, &trust, address).await {
+        let error = match links::reach(identity, trust, Way::Udp(address)).await {
             Ok(Reached { peer, .. }) if peer == identity.name() => {
                 let text = format!("{address} is this node itself: name another host");
                 let check = Check::from_text(NAME, State::Warn, &text);
-                return (vec![check], None);
+                return (vec![check], None, false);
             }
             Ok(Reached { peer, rtt }) => {
                 let rtt = rtt.as_secs_f64() * 1000.0;
                 let text = format!("{} answers at {address} after {rtt:.1} ms", peer.short());
-                return (vec![Check::ok(NAME, text)], Some(peer.to_string()));
+                return (vec![Check::ok(NAME, text)], Some(peer.to_string()), false);
             }
             Err(error) => error,
         };
+        is_silent &= !error.is_stranger;
         let cure = match secret_file {
             Some(file) if error.is_stranger && is_new => {
                 format!("scp {name}:{0} {0}", file.display())
@@ -63,7 +114,7 @@ pub async fn check_peer(
         };
         checks.push(Check::bad(NAME, State::Fail, format!("{address}: {error}"), cure));
     }
-    (checks, None)
+    (checks, None, is_silent)
 }
 
 /// Returns the certificates of this node, in the same way as at its start. A host that has never been a member has none.

@@ -10,12 +10,15 @@
 //! +---------------+-----------------------+
 //! ```
 //!
-//! A tag proves nothing about membership. It only decides who goes first while many handshakes are in progress.
+//! A tag proves nothing about membership. It only decides who goes first while many handshakes are in progress, and to whom a
+//! listener on TCP shows what it is.
 
 use std::collections::BTreeSet;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::hmac::{self, HMAC_SHA256};
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use quinn::ConnectionId;
 use weft_crypto::AuthorityKey;
 
@@ -46,6 +49,21 @@ pub(super) fn connection_id(authorities: &BTreeSet<AuthorityKey>) -> ConnectionI
 pub(super) fn is_valid(id: &ConnectionId, authorities: &BTreeSet<AuthorityKey>) -> bool {
     let Some(number) = id.first_chunk() else { return false };
     authorities.iter().any(|key| verify_slices_are_equal(id, &tagged(*number, key)).is_ok())
+}
+
+/// Returns the text with which a node asks a listener for a stream: a tagged ID for each authority, between dots.
+pub(super) fn pass(authorities: &BTreeSet<AuthorityKey>) -> String {
+    let ids = authorities
+        .iter()
+        .take(2)
+        .map(|key| BASE64_URL_SAFE_NO_PAD.encode(&*tagged(random(), key)));
+    ids.collect::<Vec<_>>().join(".")
+}
+
+/// Returns whether such a text has the tag of one of these authorities.
+pub(super) fn is_pass(text: &str, authorities: &BTreeSet<AuthorityKey>) -> bool {
+    let ids = text.split('.').take(2).filter_map(|it| BASE64_URL_SAFE_NO_PAD.decode(it).ok());
+    ids.filter(|id| id.len() == LENGTH).any(|id| is_valid(&ConnectionId::new(&id), authorities))
 }
 
 fn tagged(number: [u8; NUMBER], authority: &AuthorityKey) -> ConnectionId {

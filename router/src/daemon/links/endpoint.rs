@@ -18,6 +18,7 @@ use weft_netio::udp::bind_free_port;
 use super::fragments::FragmentSocket;
 use super::handshake::HandshakeError;
 use super::socket::PathSocket;
+use super::stream_socket::StreamSocket;
 
 /// The time without an answer after which the path may be too narrow for the handshake.
 const FRAGMENTS_AFTER: Duration = Duration::from_secs(2);
@@ -108,6 +109,16 @@ pub(super) fn client(identity: &Identity, ids: DialIds) -> Result<Endpoint, Endp
     let socket =
         quinn::TokioRuntime.wrap_udp_socket(bind_free_port().map_err(std::io::Error::other)?)?;
     Ok(Endpoint::new(EndpointConfig::default(), (None, client_config(identity, ids)?), socket)?)
+}
+
+/// Creates an endpoint that only dials, on a stream. Returns it with the address of the other end.
+pub(super) fn client_on(
+    stream: weft_stream::Connection,
+    identity: &Identity,
+    ids: DialIds,
+) -> Result<(Endpoint, SocketAddr), EndpointError> {
+    let (socket, config) = (Arc::new(StreamSocket::start(stream)), client_config(identity, ids)?);
+    Ok((Endpoint::new(EndpointConfig::default(), (None, config), socket)?, StreamSocket::remote()))
 }
 
 fn client_config(identity: &Identity, ids: DialIds) -> Result<ClientConfig, EndpointError> {

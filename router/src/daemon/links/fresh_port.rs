@@ -19,9 +19,6 @@ use super::socket::SharedPaths;
 /// The time for which a new port is kept, so that its probes can get replies.
 const MIN_LIFE: Duration = Duration::from_millis(3500);
 
-/// The bit that is set in the first byte of every QUIC packet (RFC 9000, section 17).
-const QUIC_BIT: u8 = 0x40;
-
 /// The port, which is bound when it is first needed.
 pub(super) struct FreshPort {
     sender: PairSender,
@@ -69,11 +66,9 @@ async fn receive(socket: UdpSocket, data: TunnelReceiver, control: SharedPaths) 
     let mut buffer = vec![0; u16::MAX.into()];
     while let Ok((len, from)) = socket.recv_from(&mut buffer).await {
         let datagram = buffer.get(..len).unwrap_or_default().to_vec();
-        match datagram.first() {
-            Some(first) if first & QUIC_BIT != 0 => {
-                control.deliver_fresh(canonical(from), datagram)
-            }
-            _ => data.deliver_fresh(datagram, canonical(from)),
+        match weft_path::is_quic(&datagram) {
+            true => control.deliver_fresh(canonical(from), datagram),
+            false => data.deliver_fresh(datagram, canonical(from)),
         }
     }
 }

@@ -2,25 +2,30 @@
 //!
 //! The new node dials the permit's sponsor, and sends the public part of the token's one-time key with a signature. The
 //! sponsor admits it, writes that to disk, and replies with the certificate. Both parts end there; the new node then
-//! dials like any other member.
+//! dials like any other member. If UDP gets no answer, it also tries the URLs in the token.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::Connection;
+use tokio::time::{sleep, timeout};
 use tracing::info;
-use weft_crypto::{Certificate, Identity, JoinToken};
+use weft_config::ProxySetting;
+use weft_crypto::{AuthorityKey, Certificate, Identity, JoinToken};
 use weft_engine::CloseCode;
 use weft_netio::udp::canonical;
 
 use super::frame::{self, FrameType, MAX_BEFORE_ADMISSION};
 use super::handshake::{Answer, HandshakeError, error_code};
+use super::stream_ends::{NO_WEFT, dial_for, on_streams, open};
 use super::{EndpointError, dial_tag, endpoint, handshake};
 
 /// The time after which an address that did not answer is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The time that UDP has before TCP is tried too.
+const HEAD_START: Duration = Duration::from_secs(2);
 
 /// The time for which a new node tries to reach the members that its token names.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -53,51 +58,104 @@ pub enum JoinError {
 pub(in crate::daemon) async fn redeem(
     identity: &Identity,
     token: &JoinToken,
+    proxy: &ProxySetting,
 ) -> Result<Certificate, JoinError> {
-    let authority = BTreeSet::from([token.authority]);
-    let ids = Arc::new(move || dial_tag::connection_id(&authority));
-    let endpoint = endpoint::client(identity, ids)?;
-    let started = tokio::time::Instant::now();
-    let mut last = "it has no address".to_owned();
+    let authorities = BTreeSet::from([token.authority]);
+    let dialler = Dialler {
+        identity,
+        proxy,
+        ids: {
+            let authorities = authorities.clone();
+            Arc::new(move || dial_tag::connection_id(&authorities))
+        },
+        authorities,
+    };
+    let endpoint = endpoint::client(identity, dialler.ids.clone())?;
+    let (urls, addresses): (Vec<_>, Vec<_>) = token.peers.iter().partition(|it| it.contains("://"));
+    let (mut udp_error, mut tcp_error) = (None, None);
     info!(peers = token.peers.join(", "), "joining with a token");
-    while started.elapsed() < PATIENCE {
-        for peer in &token.peers {
-            let addresses = match tokio::net::lookup_host(peer.as_str()).await {
-                Ok(addresses) => addresses.collect(),
-                Err(error) => {
-                    last = format!("cannot resolve {peer}: {error}");
-                    Vec::new()
-                }
+    let attempts = async {
+        loop {
+            let over_udp =
+                repeat(&addresses, Duration::ZERO, &mut udp_error, |it| over_udp(&endpoint, it));
+            let over_tcp = repeat(&urls, HEAD_START, &mut tcp_error, |it| dialler.over_tcp(it));
+            let connection = tokio::select! {
+                connection = over_udp => connection,
+                connection = over_tcp => connection,
             };
-            for address in addresses {
-                match ask(&endpoint, address, identity, token).await {
-                    Ok(Ok(certificate)) => return Ok(certificate),
-                    Ok(Err(why)) => return Err(JoinError::Refused(why)),
-                    Err(error) => last = error.to_string(),
-                }
+            let answer = timeout(handshake::DEADLINE, exchange(&connection, identity, token)).await;
+            connection.close(error_code(CloseCode::Shutdown), b"");
+            match answer.unwrap_or(Err(HandshakeError::TimedOut)) {
+                Ok(answer) => return answer,
+                Err(error) => udp_error = Some(error.to_string()),
             }
+            sleep(RETRY_INTERVAL).await;
         }
-        tokio::time::sleep(RETRY_INTERVAL).await;
+    };
+    if let Ok(answer) = timeout(PATIENCE, attempts).await {
+        return answer.map_err(JoinError::Refused);
     }
+    let errors: Vec<_> =
+        udp_error.into_iter().chain(tcp_error.map(|it| format!("over TCP, {it}"))).collect();
+    let last = if errors.is_empty() { "it has no address".to_owned() } else { errors.join("; ") };
     Err(JoinError::Unreachable { peers: token.peers.join(", "), last })
 }
 
-async fn ask(
-    endpoint: &endpoint::Endpoint,
-    address: SocketAddr,
-    identity: &Identity,
-    token: &JoinToken,
-) -> Result<Answer, HandshakeError> {
-    let exchange = async {
-        let address = canonical(address);
-        let connection = endpoint.connect(address).await?;
-        let answer = exchange(&connection, identity, token).await;
-        connection.close(error_code(CloseCode::Shutdown), b"");
-        answer
-    };
-    match tokio::time::timeout(handshake::DEADLINE, exchange).await {
-        Ok(answer) => answer,
-        Err(_) => Err(HandshakeError::TimedOut),
+/// Dials peers in turn until one answers. `last` gets the errors.
+async fn repeat<'a, F: Future<Output = Result<Connection, String>>>(
+    peers: &[&'a String],
+    delay: Duration,
+    last: &mut Option<String>,
+    dial: impl Fn(&'a str) -> F,
+) -> Connection {
+    sleep(delay).await;
+    loop {
+        for peer in peers {
+            match dial(peer).await {
+                Ok(connection) => return connection,
+                Err(error) if last.as_ref() == Some(&error) => {}
+                Err(error) => {
+                    info!(peer, error, "no connection yet");
+                    *last = Some(error);
+                }
+            }
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+async fn over_udp(endpoint: &endpoint::Endpoint, peer: &str) -> Result<Connection, String> {
+    let addresses = tokio::net::lookup_host(peer)
+        .await
+        .map_err(|error| format!("cannot resolve {peer}: {error}"))?;
+    let mut last = HandshakeError::NoAddress;
+    for address in addresses {
+        match timeout(handshake::DEADLINE, endpoint.connect(canonical(address))).await {
+            Ok(Ok(connection)) => return Ok(connection),
+            Ok(Err(error)) => last = error,
+            Err(_) => last = HandshakeError::TimedOut,
+        }
+    }
+    Err(last.to_string())
+}
+
+/// The parts that a dial over TCP needs.
+struct Dialler<'a> {
+    identity: &'a Identity,
+    proxy: &'a ProxySetting,
+    authorities: BTreeSet<AuthorityKey>,
+    ids: endpoint::DialIds,
+}
+
+impl Dialler<'_> {
+    async fn over_tcp(&self, url: &str) -> Result<Connection, String> {
+        let url = url.parse().map_err(|why| format!("{url} is invalid: {why}"))?;
+        let (dial, proxy) = (dial_for(url, &self.authorities), self.proxy.clone());
+        let stream = on_streams(async move { open(&dial, &proxy).await }).await?;
+        let (endpoint, address) = endpoint::client_on(stream, self.identity, self.ids.clone())
+            .map_err(|it| it.to_string())?;
+        let connected = timeout(handshake::DEADLINE, endpoint.connect(address)).await;
+        connected.map_err(|_| NO_WEFT)?.map_err(|error| error.to_string())
     }
 }
 

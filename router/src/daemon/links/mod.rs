@@ -20,9 +20,12 @@ mod reach;
 mod rekey;
 mod slots;
 mod socket;
+mod stream_ends;
+mod stream_socket;
+mod streams;
 mod tunnel;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -34,10 +37,10 @@ use tokio::task::JoinHandle;
 use tracing::debug;
 use weft_crypto::{Epochs, Identity, PeerName, Suite};
 use weft_dataplane::{PathSize, PeerTraffic, Tunnel, TunnelReceiver};
-use weft_engine::{CloseCode, LinkId, SharedSettings, virtual_address};
+use weft_engine::{CloseCode, LinkId, SharedSettings, stream_at, virtual_address};
 use weft_gossip::{Credentials, DialError, Endpoint, Levels, Trust};
 use weft_netio::udp::canonical;
-use weft_path::{Local, Pair, Path};
+use weft_path::{Local, Pair, Path, Stream, StreamId};
 
 pub use endpoint::EndpointError;
 use frame::FrameType;
@@ -48,9 +51,12 @@ pub use join::JoinError;
 pub(super) use join::redeem;
 use link::Link;
 pub(super) use query::{Answer as QueryAnswer, Answerer, MAX_ANSWER, Query, QuerySender};
-pub(super) use reach::{Reached, reach};
+pub(super) use reach::{Reached, Way, reach};
 pub(super) use socket::Senders;
 use socket::{FRESH_PORT, PathSocket, Routes, SharedPaths};
+pub(super) use stream_ends::{StreamSettings, dial_for, on_streams};
+use streams::Receivers;
+pub(super) use streams::Streams;
 
 /// An admitted connection. The engine decides whether it is kept.
 pub(super) struct NewLink {
@@ -60,6 +66,8 @@ pub(super) struct NewLink {
     pub(super) address: SocketAddr,
     /// This node's end of the connection.
     pub(super) local: Local,
+    /// The stream on which it has started, if any.
+    pub(super) stream: Option<Stream>,
     /// The endpoint that this node dialled; `None` if the peer dialled.
     pub(super) dialled: Option<Endpoint>,
     /// The peer's boot ID.
@@ -85,6 +93,10 @@ pub(super) enum LinkEvent {
     Admitted(NewLink),
     /// A dial failed.
     DialFailed { endpoint: Endpoint, error: DialError },
+    /// The dial of a listener has ended: with the node that has answered on the new stream, or with an error.
+    StreamDialled { url: String, result: Result<(PeerName, Stream), String> },
+    /// A stream that a path uses has ended.
+    StreamClosed { id: StreamId, why: String },
     /// A node with another secret dialled this one.
     WrongSecret { peer: PeerName, address: SocketAddr },
     /// A new node wants to redeem a join token.
@@ -155,6 +167,8 @@ pub(super) struct ControlLinks {
     /// The number of dials since the start.
     dials: u64,
     accept: JoinHandle<()>,
+    /// The task that accepts streams.
+    listener: Option<JoinHandle<()>>,
 }
 
 /// The state that the tasks of the connections share.
@@ -163,6 +177,9 @@ struct SharedState {
     events: mpsc::Sender<LinkEvent>,
     counters: Arc<Counters>,
     receiver: TunnelReceiver,
+    streams: Arc<Streams>,
+    receivers: Receivers,
+    stream_settings: StreamSettings,
     answerer: Answerer,
     next_id: AtomicU64,
     /// The remote address of the connection to each peer, as QUIC sees it.
@@ -185,6 +202,7 @@ impl SharedState {
                 Some(FRESH_PORT) => Local::FreshPort,
                 Some(address) => Local::Fixed { address: address.to_canonical(), interface: 0 },
             },
+            stream: stream_at(&admitted.address).and_then(|id| self.streams.get(id)),
             dialled,
             boot_id: admitted.hello.boot_id,
             dial_number: admitted.dial_number,
@@ -201,7 +219,8 @@ impl SharedState {
 impl ControlLinks {
     /// Starts to accept connections on the socket. Must be called inside the runtime.
     pub(super) fn start(
-        socket: std::net::UdpSocket,
+        (socket, listener): (std::net::UdpSocket, Option<weft_stream::Listener>),
+        stream_settings: StreamSettings,
         identity: &Identity,
         local: LocalNode,
         (senders, receiver): (Senders, TunnelReceiver),
@@ -212,6 +231,14 @@ impl ControlLinks {
         let fresh_port = FreshPort::new(senders.pair.clone(), receiver.clone(), paths.clone());
         let shared = Arc::new(SharedState {
             local,
+            streams: senders.streams.clone(),
+            receivers: Receivers {
+                control: paths.clone(),
+                data: receiver.clone(),
+                upkeep: senders.upkeep.clone(),
+                events: events.clone(),
+            },
+            stream_settings,
             events,
             counters: Arc::default(),
             receiver,
@@ -225,7 +252,17 @@ impl ControlLinks {
         let endpoint =
             endpoint::bind(PathSocket::new(socket, paths.clone(), senders)?, identity, ids)?;
         let accept = tokio::spawn(accept::run(endpoint.quic.clone(), shared.clone()));
-        Ok(Self { endpoint, fresh_port, shared, links: BTreeMap::new(), paths, dials: 0, accept })
+        let listener = listener.map(|it| stream_ends::serve(it, &shared)).transpose()?;
+        Ok(Self {
+            endpoint,
+            fresh_port,
+            shared,
+            links: BTreeMap::new(),
+            paths,
+            dials: 0,
+            accept,
+            listener,
+        })
     }
 
     pub(super) fn counters(&self) -> Arc<Counters> {
@@ -298,12 +335,14 @@ impl ControlLinks {
 
     /// Sets the path of control connections to each peer. `linked` contains the peers with a link, their paths with the
     /// length in bytes above which a datagram is sent in fragments, and the ends of their direct paths. The peers in `relayed`
-    /// have no link yet, and are reached through relays.
+    /// have no link yet, and are reached through relays. `streams` are those of the peers, whether or not they are their paths.
+    /// All other streams are closed. Returns those of `streams` that have ended.
     pub(super) fn set_paths<'a>(
         &self,
         linked: impl Iterator<Item = (PeerName, LinkId, Option<(&'a Path, usize)>, Option<Pair>)>,
         relayed: impl Iterator<Item = &'a PeerName>,
-    ) {
+        streams: impl Iterator<Item = (PeerName, StreamId)>,
+    ) -> BTreeSet<StreamId> {
         let relayed = relayed.map(|peer| (virtual_address(peer), *peer)).collect();
         let (mut routes, mut remotes) = (Routes { relayed, ..Routes::default() }, BTreeMap::new());
         for (peer, id, path, pair) in linked {
@@ -314,14 +353,22 @@ impl ControlLinks {
                 routes.relayed.insert(remote, peer);
                 continue;
             }
+            if let Some((Path::Stream(stream), _)) = path {
+                routes.streamed.insert(remote, stream.id);
+                continue;
+            }
             routes.direct.extend(pair.map(|pair| (remote, pair)));
             if let Some((Path::Direct(_), limit)) = path {
                 let size = PathSize { limit, known: true, used: Arc::clone(&link.size_used) };
                 routes.sizes.insert(remote, (peer, size));
             }
         }
+        routes.senders =
+            streams.filter_map(|(peer, id)| Some((id, canonical(*remotes.get(&peer)?)))).collect();
+        let used = routes.senders.keys().copied().collect();
         *self.shared.remotes() = remotes;
         self.paths.set(routes);
+        self.shared.streams.set_used(used)
     }
 
     /// Passes a datagram from `peer` that was relayed to this node on to QUIC.
@@ -376,7 +423,9 @@ impl ControlLinks {
     /// Closes all connections. Waits until the peers have been notified, for at most a second.
     pub(super) async fn shutdown(self) {
         self.accept.abort();
+        self.listener.iter().for_each(JoinHandle::abort);
         self.endpoint.quic.close(error_code(CloseCode::Shutdown), b"");
         let _ = tokio::time::timeout(Duration::from_secs(1), self.endpoint.quic.wait_idle()).await;
+        self.shared.streams.close_all();
     }
 }

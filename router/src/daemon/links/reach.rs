@@ -37,11 +37,17 @@ pub(in crate::daemon) struct Unreached {
     pub(in crate::daemon) is_stranger: bool,
 }
 
+/// The way to a peer.
+pub(in crate::daemon) enum Way {
+    Udp(SocketAddr),
+    Stream(Box<weft_stream::Connection>),
+}
+
 /// Connects to a peer. A node without certificates only checks that the peer answers.
 pub(in crate::daemon) async fn reach(
     identity: &Identity,
     trust: &Trust,
-    address: SocketAddr,
+    way: Way,
 ) -> Result<Reached, Unreached> {
     let failed = |error: &HandshakeError| Unreached {
         text: error.to_string(),
@@ -54,9 +60,12 @@ pub(in crate::daemon) async fn reach(
     };
     let authorities = trust.authorities.clone();
     let ids = Arc::new(move || dial_tag::connection_id(&authorities));
-    let endpoint = endpoint::client(identity, ids)
-        .map_err(|error| Unreached { text: error.to_string(), is_stranger: false })?;
-    let address = canonical(address);
+    let opened = match way {
+        Way::Udp(address) => endpoint::client(identity, ids).map(|it| (it, canonical(address))),
+        Way::Stream(stream) => endpoint::client_on(*stream, identity, ids),
+    };
+    let (endpoint, address) =
+        opened.map_err(|error| Unreached { text: error.to_string(), is_stranger: false })?;
     let connect = async {
         let connection = endpoint.connect(address).await.map_err(|error| error.explain(None))?;
         let peer = handshake::peer_of(&connection)?;

@@ -1,4 +1,4 @@
-//! The UDP socket of the QUIC endpoint. It sends datagrams on the current path to each peer, which may be relayed.
+//! The UDP socket of the QUIC endpoint. It sends datagrams on the current path to each peer, which may be relayed or a stream.
 //!
 //! QUIC sees one remote address for the whole life of a connection, although the path and the peer's address may
 //! change. If the connection started on a relayed path, this is a *virtual* address. It is derived from the peer's name
@@ -16,11 +16,11 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use weft_crypto::PeerName;
 use weft_dataplane::{PairSender, PathSize, RelaySender, Upkeep};
-use weft_engine::is_virtual;
+use weft_engine::{is_virtual, stream_address, stream_at};
 use weft_netio::udp::mapped_for;
-use weft_path::{Local, Pair, udp_header_len};
+use weft_path::{Local, Pair, Stream, StreamId, udp_header_len};
 
-use super::canonical;
+use super::{Streams, canonical};
 
 /// The maximum number of relayed datagrams that wait for the endpoint. Further ones are dropped, and QUIC retransmits.
 const QUEUE: usize = 256;
@@ -33,6 +33,10 @@ pub(super) const FRESH_PORT: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 pub(super) struct Routes {
     /// The peers with a relayed path.
     pub(super) relayed: BTreeMap<SocketAddr, PeerName>,
+    /// The peers whose path is a stream.
+    pub(super) streamed: BTreeMap<SocketAddr, StreamId>,
+    /// The peer at the other end of each stream, even if it has a better path.
+    pub(super) senders: BTreeMap<StreamId, SocketAddr>,
     /// The ends of the direct paths of the other peers.
     pub(super) direct: BTreeMap<SocketAddr, Pair>,
     /// The maximum length of datagrams on direct paths. Longer ones are sent as fragments in data packets. A peer without an
@@ -107,6 +111,13 @@ impl SharedPaths {
         self.lock().push(from, None, datagram);
     }
 
+    /// Passes a datagram from a stream to the endpoint.
+    pub(super) fn deliver_streamed(&self, id: StreamId, datagram: Vec<u8>) {
+        let mut paths = self.lock();
+        let from = paths.routes.senders.get(&id).copied().unwrap_or_else(|| stream_address(id));
+        paths.push(from, None, datagram);
+    }
+
     /// Passes a datagram from the fresh port to the endpoint.
     pub(super) fn deliver_fresh(&self, from: SocketAddr, datagram: Vec<u8>) {
         let mut paths = self.lock();
@@ -120,6 +131,7 @@ impl SharedPaths {
 pub(in crate::daemon) struct Senders {
     pub(in crate::daemon) relay: RelaySender,
     pub(in crate::daemon) pair: PairSender,
+    pub(in crate::daemon) streams: Arc<Streams>,
     pub(in crate::daemon) upkeep: Arc<Upkeep>,
 }
 
@@ -166,7 +178,7 @@ impl AsyncUdpSocket for PathSocket {
         let to = canonical(transmit.destination);
         let each = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         let datagrams = transmit.contents.chunks(each);
-        let (relayed, pair, carries_pods) = {
+        let (relayed, stream, pair, carries_pods) = {
             let SocketPaths { routes, fresh, .. } = &*self.paths.lock();
             let too_long = routes.sizes.get(&to).and_then(|(peer, size)| {
                 size.note(each);
@@ -179,10 +191,18 @@ impl AsyncUdpSocket for PathSocket {
                 .get(&to)
                 .copied()
                 .or(is_fresh.then_some(Pair { remote: to, local: Local::FreshPort }));
-            (too_long.or(routes.relayed.get(&to).copied()), pair, routes.carries_pods(&to))
+            let stream =
+                routes.streamed.get(&to).copied().or(stream_at(&to).filter(|_| pair.is_none()));
+            (too_long.or(routes.relayed.get(&to).copied()), stream, pair, routes.carries_pods(&to))
         };
         if let Some(peer) = relayed {
             datagrams.for_each(|datagram| self.senders.relay.send(&peer, datagram));
+            return Ok(());
+        }
+        if let Some(id) = stream {
+            for datagram in datagrams.filter(|it| self.senders.streams.send(id, it, true)) {
+                self.senders.upkeep.add_sent(datagram.len() + Stream::HEADER_LEN);
+            }
             return Ok(());
         }
         // There is no path to the peer at the moment. QUIC retransmits.

@@ -38,11 +38,28 @@ pub(in crate::daemon) fn collect(node: &Components) -> Snapshot {
 }
 
 fn listeners(snapshot: &mut Snapshot) {
-    let all = [&STATUS, &DNS, &CONTROL];
+    let all = [&STATUS, &DNS, &CONTROL, &weft_listener::STREAMS];
     let help = "Connections of clients closed to make room for new ones";
     snapshot.counters("listener_evictions", help, "listener", all.map(Limits::evictions));
     let help = "Connections of clients closed because they were idle or slow";
     snapshot.counters("listener_timeouts", help, "listener", all.map(Limits::timeouts));
+    let weft_stream::Counters { no_tls, strangers, bad_messages, failed_dials, late } =
+        &weft_stream::COUNTERS;
+    let failures = [
+        ("no_tls", no_tls),
+        ("stranger", strangers),
+        ("bad_message", bad_messages),
+        ("dial", failed_dials),
+    ];
+    let failures = failures.map(|(reason, count)| (reason, count.load(Ordering::Relaxed)));
+    snapshot.counters(
+        "tcp_failures",
+        "Connections over TCP that were refused or have failed",
+        "reason",
+        failures,
+    );
+    let help = "Packets of Pods dropped because their connection over TCP was too slow";
+    snapshot.counter("tcp_late_packets", help, late.load(Ordering::Relaxed));
 }
 
 fn control(snapshot: &mut Snapshot, engine: &Engine, links: &Counters, now: Time) {

@@ -200,6 +200,8 @@ impl Lab {
         self.check_host(host)?;
         let mut command = inside(&self.namespace(host), program);
         command.args(arguments).env("WEFT_SOCKET", self.host_dir(host).join("weft.sock"));
+        // The machine's proxy is not part of the lab.
+        command.env_remove("HTTPS_PROXY").env_remove("https_proxy");
         Ok(command)
     }
 

@@ -146,6 +146,8 @@ pub(super) mod tests {
             version: "0.1.0".into(),
             ready: true,
             router: Router {
+                is_listener_named: Default::default(),
+                listeners: Default::default(),
                 name: H1.into(),
                 nickname: "h1".into(),
                 port: 6783,

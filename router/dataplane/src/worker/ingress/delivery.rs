@@ -18,9 +18,6 @@ use crate::worker::relay::{Relay, RelayedBytes, RelayedDatagram};
 use crate::worker::{DataEvent, QueuePair, RELAYED_HEADERS, Shared};
 use crate::{Counters, DropReason, PeerSlot, Tables};
 
-/// The bit that is set in the first byte of every QUIC packet (RFC 9000 section 17).
-const QUIC_BIT: u8 = 0x40;
-
 /// The path of a reply, which is the one on which the request arrived.
 pub(super) enum ReplyPath {
     /// A path without relays, which is the same in both directions.
@@ -215,7 +212,7 @@ impl<'p, 'a> Delivery<'p, 'a> {
         origin: ShortId,
         datagram: &'b mut [u8],
     ) -> Result<Option<Opened<'b, 'a>>, DropReason> {
-        if datagram.first().is_some_and(|first| first & QUIC_BIT != 0) {
+        if weft_path::is_quic(datagram) {
             self.shared.upkeep.add_received(datagram.len() + RELAYED_HEADERS);
             let datagram = datagram.to_vec();
             (self.shared.events)(DataEvent::Datagram { origin, datagram });

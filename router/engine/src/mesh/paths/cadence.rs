@@ -21,6 +21,9 @@ const KERNEL_INTERVAL: Duration = Duration::from_millis(1500);
 const KEEP_ALIVE: Duration = Duration::from_secs(25);
 const MIN_KEEP_ALIVE: Duration = Duration::from_secs(6);
 
+/// The longest interval on a stream. Some proxies close connections that are idle for 30 s.
+const STREAM_KEEP_ALIVE: Duration = Duration::from_secs(20);
+
 /// The interval on a relayed path. The links between its relays have probes of their own.
 const RELAYED_INTERVAL: Duration = Duration::from_secs(1800);
 
@@ -42,7 +45,7 @@ impl Cadence {
         Self { is_patient, watched: None, keep_alive: KEEP_ALIVE }
     }
 
-    /// Handles a new port of the peer's NAT.
+    /// Handles a new port of the peer's NAT, or the end of an idle stream.
     pub(super) fn handle_new_mapping(&mut self) {
         self.keep_alive = MIN_KEEP_ALIVE.max(self.keep_alive / 2);
     }
@@ -51,12 +54,14 @@ impl Cadence {
     pub(super) fn interval(&self, path: &Path) -> Duration {
         let bytes = 2 * (PROBE_LEN + u32::try_from(path.header_len()).unwrap_or(0));
         let quick = Duration::from_secs(1) * bytes / BUDGET;
+        let longest = if let Path::Stream(_) = path { STREAM_KEEP_ALIVE } else { KEEP_ALIVE };
+        let keep_alive = self.keep_alive.min(longest);
         match (path, self.watched) {
             (Path::Kernel(_), _) => KERNEL_INTERVAL,
             _ if !self.is_patient => quick,
             (Path::Relay(_), _) => RELAYED_INTERVAL,
-            (_, Some(count)) => quick.saturating_mul(count).min(self.keep_alive),
-            (_, None) => self.keep_alive,
+            (_, Some(count)) => quick.saturating_mul(count).min(keep_alive),
+            (_, None) => keep_alive,
         }
     }
 }

@@ -115,6 +115,9 @@ impl Mesh {
         event: PathEvent,
         now: Time,
     ) {
+        if !matches!(event, PathEvent::Output(_)) {
+            self.doubt_streams();
+        }
         let label = || self.label(peer);
         match event {
             PathEvent::Up(path) => {
@@ -126,7 +129,7 @@ impl Mesh {
                 let (transport, path, _) = describe(&path);
                 warn!(peer = label(), transport, path, "data path failed, no reply to probes");
             }
-            PathEvent::TablesChanged => {}
+            PathEvent::TablesChanged | PathEvent::StreamChanged => {}
             PathEvent::Loop(address) => {
                 warn!(peer = label(), %address, "not using an address that this host routes through the mesh");
             }

@@ -43,7 +43,8 @@ pub(crate) use peer_paths::PeerPaths;
 pub(super) use quality::Quality;
 use relays::Relays;
 use weft_path::{
-    KernelPath, Local, Pair, Path, ProbeKind, RelayRoute, Transport, datagram_len, relayed_within,
+    KernelPath, Local, Pair, Path, ProbeKind, RelayRoute, Stream, StreamId, Transport,
+    datagram_len, relayed_within,
 };
 
 /// The interval between checks of the traffic to each peer.
@@ -79,6 +80,8 @@ pub(super) enum PathEvent {
     Down(Path),
     /// Only the forwarding tables change.
     TablesChanged,
+    /// The stream to the peer has begun or ended.
+    StreamChanged,
     /// The direct path to this address was given up, because the host routes it through the mesh.
     Loop(SocketAddr),
     /// A path without replies will be tried from a port that no router knows yet.
@@ -347,6 +350,31 @@ impl Paths {
         let mut lost = lost?;
         self.timers.set(peer, &mut lost, None);
         lost.direct_address()
+    }
+
+    /// Returns the streams that paths use.
+    pub fn streams(&self) -> impl Iterator<Item = (PeerName, StreamId)> {
+        self.peers.iter().filter_map(|(peer, paths)| Some((*peer, paths.stream()?.0.id)))
+    }
+
+    /// Replaces the stream to a peer.
+    pub(super) fn set_stream(&mut self, peer: PeerName, stream: Option<Stream>, now: Time) {
+        self.change(peer, |paths| paths.set_stream(stream, now));
+    }
+
+    /// Handles the end of a stream.
+    pub(super) fn handle_stream_closed(&mut self, id: StreamId, now: Time) {
+        let user =
+            self.peers.iter().find(|(_, paths)| paths.stream().is_some_and(|(it, _)| it.id == id));
+        if let Some(peer) = user.map(|(peer, _)| *peer) {
+            self.change(peer, |paths| paths.handle_stream_closed(now));
+        }
+    }
+
+    /// Continues the search for a direct path to a peer with a stream. `address` is the most likely one.
+    pub(super) fn seek_udp(&mut self, peer: PeerName, address: SocketAddr, now: Time) {
+        self.change(peer, |paths| paths.seek_udp(address, now));
+        self.relays.handle_change(now);
     }
 
     /// Handles a change of other nodes' links.

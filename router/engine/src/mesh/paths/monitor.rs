@@ -233,6 +233,16 @@ impl Monitor {
         matches!(self.state, PathState::Unconfirmed | PathState::Dead)
     }
 
+    /// Returns whether that has been so for this time, and for as long as replies take.
+    pub(crate) fn has_been_silent(&self, time: Duration, now: Time) -> bool {
+        self.is_silent() && now.since(self.changed) >= time + 2 * self.reply_time()
+    }
+
+    /// Returns the time since which the path has worked.
+    pub(super) fn alive_since(&self) -> Option<Time> {
+        self.is_alive().then_some(self.changed)
+    }
+
     /// Returns whether the path may not work: it is suspected or dead, or its first probe has had no reply for the time
     /// `timeout`.
     pub(crate) fn is_unreliable(&self, timeout: Duration, now: Time) -> bool {

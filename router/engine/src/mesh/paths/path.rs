@@ -19,6 +19,7 @@ pub(crate) fn describe(path: &Path) -> (&'static str, &'static str, Option<PeerN
         Path::Direct(_) => ("udp", "direct", None),
         Path::Relay(route) => ("udp", "relay", Some(route.first)),
         Path::Tunnel => ("quic", "direct", None),
+        Path::Stream(_) => ("tcp", "direct", None),
         Path::Kernel(KernelPath::Vxlan) => ("vxlan", "direct", None),
         Path::Kernel(KernelPath::Route4 | KernelPath::Route6) => ("route", "direct", None),
     }
@@ -35,12 +36,15 @@ pub(super) fn select<'a>(
         (Path::Tunnel, true, Transport::Quic) => 0,
         (Path::Direct(_), true, Transport::Auto | Transport::Udp) => 1,
         (Path::Tunnel, true, _) => 2,
-        (Path::Relay(_), ..) => 3,
+        (Path::Stream(_), true, _) => 3,
+        (Path::Relay(_), ..) => 4,
         // The configured transport is used even if it does not work.
-        (Path::Tunnel, false, Transport::Quic) => 4,
-        (Path::Direct(_), ..) => 5,
-        (Path::Tunnel, false, _) => 6,
-        (Path::Kernel(_), ..) => 7,
+        (Path::Tunnel, false, Transport::Quic) => 5,
+        (Path::Direct(_), true, _) => 6,
+        (Path::Stream(_), false, _) => 7,
+        (Path::Direct(_), false, _) => 8,
+        (Path::Tunnel, false, _) => 9,
+        (Path::Kernel(_), ..) => 10,
     })
 }
 
@@ -112,6 +116,7 @@ impl MonitoredPath {
     pub(super) fn carries(&self, via: Arrival) -> bool {
         match (&self.path, via) {
             (Path::Direct(pair), Arrival::Direct(other)) => pair.has_ends_of(&other),
+            (Path::Stream(stream), Arrival::Stream(via)) => *stream == via,
             (Path::Kernel(path), Arrival::Kernel(via)) => *path == via,
             (Path::Relay(_), Arrival::Relay) | (Path::Tunnel, Arrival::Tunnel) => true,
             _ => false,

@@ -8,6 +8,7 @@
 //! | direct | always, except to a peer whose address is not known yet |
 //! | relayed | while no other path works, if [`super::relays`] knows a route |
 //! | tunnelled | if the operator has configured it, or while the direct path is unreliable |
+//! | stream | while a TCP connection to the peer exists; see [`streamed`] |
 //! | kernel: VXLAN and plain routes | if the operator trusts the network of the peer's address |
 //!
 //! **Kernel paths** are not selected for sealed packets. While one works, the kernel carries the packets of Pods
@@ -15,11 +16,12 @@
 //! trusts this node's network as well. Probes over plain routes arrive only within a subnet.
 //!
 //! **The control connection takes the same path as the packets.** So a tunnelled path cannot be probed while the peer
-//! is reached through relays.
+//! is reached through relays or a stream.
 //!
 //! [`moves`] changes the addresses of the direct path.
 
 mod moves;
+mod streamed;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -137,7 +139,8 @@ impl PeerPaths {
             delivery: Delivery::default(),
             events: Vec::new(),
         };
-        paths.paths.extend(direct.map(|path| paths.new_path(path, now)));
+        let first = direct.or(link.stream.map(Path::Stream));
+        paths.paths.extend(first.map(|path| paths.new_path(path, now)));
         paths.update(now);
         paths
     }
@@ -235,12 +238,14 @@ impl PeerPaths {
     pub(super) fn needs_discovery(&self, now: Time) -> bool {
         self.unrelayed().is_none()
             && self.direct().is_none_or(|direct| direct.monitor.is_unreliable(DIRECT_TIMEOUT, now))
+            && self.stream().is_none_or(|(_, monitor)| monitor.is_unreliable(DIRECT_TIMEOUT, now))
     }
 
     /// Returns whether the tunnelled path must be probed.
     fn needs_tunnel(&self, now: Time) -> bool {
         self.can_tunnel
             && self.relay().is_none()
+            && self.stream().is_none()
             && match self.config.transport {
                 Transport::Udp => false,
                 Transport::Quic => true,
@@ -252,7 +257,8 @@ impl PeerPaths {
 
     /// Returns whether the peer is reached only through relays.
     pub(crate) fn is_relayed(&self) -> bool {
-        self.direct().is_none() || self.relay().is_some_and(MonitoredPath::is_alive)
+        self.direct().is_none() && self.stream().is_none()
+            || self.relay().is_some_and(MonitoredPath::is_alive)
     }
 
     /// Returns the number of paths that are probed quickly.
@@ -392,8 +398,10 @@ impl PeerPaths {
 
     /// Handles a probe from the peer, which the data plane has already answered.
     pub(super) fn handle_probe(&mut self, via: Arrival, kind: ProbeKind, now: Time) {
-        if let Arrival::Direct(pair) = via {
-            self.handle_source(pair, kind == ProbeKind::Chosen, now);
+        match via {
+            Arrival::Direct(pair) => self.handle_source(pair, kind == ProbeKind::Chosen, now),
+            Arrival::Stream(stream) => self.handle_streamed_probe(stream, now),
+            Arrival::Relay | Arrival::Tunnel | Arrival::Kernel(_) => {}
         }
         // A peer with several addresses may send its probes for the direct path from another one.
         let is_known = self.paths.iter().chain(&self.candidate).any(|path| path.carries(via));

@@ -77,6 +77,7 @@ impl LargeMesh {
     /// Sends a packet on a path. Returns the number of its hops if it can get through.
     pub(super) fn travel(&mut self, from: usize, to: usize, path: &Path) -> Option<u32> {
         match path {
+            Path::Stream(_) => None,
             Path::Direct(pair) => {
                 let passes = self.underlay.passes(from, *pair, self.now);
                 (passes && host_at(pair.remote) == to && self.hosts[to].is_alive).then_some(1)
@@ -165,6 +166,7 @@ impl LargeMesh {
                     Path::Direct(pair) => Arrival::Direct(self.underlay.reversed(at, pair)),
                     Path::Relay(_) => Arrival::Relay,
                     Path::Tunnel => Arrival::Tunnel,
+                    Path::Stream(stream) => Arrival::Stream(stream),
                     Path::Kernel(path) => Arrival::Kernel(path),
                 };
                 let probe = Probe { from: at, via, way, len, hops, token, kind };
@@ -382,6 +384,7 @@ impl LargeMesh {
             };
             self.hosts[end].connections.insert(link, connection);
             let info = LinkInfo {
+                stream: Default::default(),
                 id: link,
                 peer: self.name(far),
                 address: remote,

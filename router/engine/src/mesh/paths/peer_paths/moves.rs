@@ -180,7 +180,7 @@ impl PeerPaths {
         requested: bool,
         now: Time,
     ) -> Option<Output> {
-        let is_needed = self.needs_discovery(now);
+        let is_needed = self.lacks_udp(now);
         if !is_needed {
             self.punch = Punch::default();
         }
