@@ -8,6 +8,7 @@ import collections
 import contextlib
 import fcntl
 import os
+import random
 import re
 import select
 import struct
@@ -58,8 +59,8 @@ def router(lab: Lab, host: int) -> str:
 
 
 @contextlib.contextmanager
-def delayed(lab: Lab, host: int, seconds: float) -> Iterator[None]:
-    """Delays the packets of a host in each direction. This works on kernels without netem."""
+def delayed(lab: Lab, host: int, seconds: float, loss: float = 0) -> Iterator[None]:
+    """Delays the packets of a host in each direction, and loses a share of them. This works on kernels without netem."""
     switch, taps, done = f"weft-{lab.tag}-net", [], threading.Event()
     with inside(switch):
         for name in (b"near", b"far"):
@@ -71,7 +72,9 @@ def delayed(lab: Lab, host: int, seconds: float) -> Iterator[None]:
         waiting: collections.deque[tuple[float, int, bytes]] = collections.deque()
         while not done.is_set():
             for tap in select.select(taps, [], [], max(0, waiting[0][0] - time.monotonic()) if waiting else 0.2)[0]:
-                waiting.append((time.monotonic() + seconds, sum(taps) - tap, os.read(tap, 65536)))
+                packet = os.read(tap, 65536)
+                if random.random() >= loss:
+                    waiting.append((time.monotonic() + seconds, sum(taps) - tap, packet))
             while waiting and waiting[0][0] <= time.monotonic():
                 os.write(*waiting.popleft()[1:])
 
