@@ -449,6 +449,7 @@ fn example_file_contains_the_defaults() {
         "#nickname",
         "#secret-file",
         "#join",
+        "#tcp-announce",
         "#kubeconfig",
         "#kubernetes-node",
         "#kubernetes-pod",

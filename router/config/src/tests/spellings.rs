@@ -25,7 +25,9 @@ fn slips_are_named_with_their_cure() {
     for (setting, text, cure) in [
         ("log_level", "warning", "did you mean warn?"),
         ("bridge", "a\"b", "must be the name of an interface"),
-        ("peers", "https://host1", "leave out https://"),
+        ("peers", "http://host1", "write host[:port], or https://"),
+        ("tcp_listen", "localhost", "a port such as 443"),
+        ("tcp_listen", "127.0.0.1:8443", "set tcp-announce"),
         ("data_dir", "~/weft", "write the whole path"),
         ("expose_to", "192.0.2.7", "did you mean 192.0.2.7/32?"),
         ("secret_file", SECRET.1, "this is a secret, not a path"),

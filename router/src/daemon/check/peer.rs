@@ -50,6 +50,11 @@ pub async fn check_peer(
         );
         checks = vec![Check::from_text(NAME, State::Warn, &text)];
     }
+    if let Some(last) = checks.last_mut().filter(|_| !works && !is_url) {
+        // The peer may have no listener, so UDP remains the one problem.
+        last.message.extend(others.iter().map(|it| format!(". Over TCP, {}", it.message)));
+        return (checks, None);
+    }
     // A way that is closed is no failure while another one is open.
     let state = if works { State::Warn } else { State::Fail };
     checks.extend(
