@@ -54,7 +54,7 @@ pub struct Settings {
     pub offload: String,
     /// The scheduling of the data plane's threads, as text for `weft status`.
     pub scheduling: String,
-    /// The number of data plane threads for each direction.
+    /// The number of data plane threads.
     pub workers: usize,
     /// The domain of the DNS server for Pods; `None` if there is none.
     pub dns_domain: Option<weft_dns::Domain>,

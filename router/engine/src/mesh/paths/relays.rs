@@ -209,6 +209,10 @@ impl Relays {
                 self.links.keep_relays(may_relay);
             }
             self.links.set_own(us, &own);
+            // A link that has failed explains the silence. The route may be used as soon as it works again.
+            for ((peer, route), failure) in &mut self.failures {
+                failure.silent &= self.links.cost(us, *peer, route).is_some();
+            }
             let blocked = self.failures.iter().filter(|(_, failure)| failure.is_blocked(now));
             let blocked = blocked.map(|(route, _)| route.clone()).collect();
             for (peer, route) in self.links.routes(us, &wanted, &blocked) {
