@@ -81,7 +81,7 @@ pub struct Router {
     /// followed by what is missing for real-time scheduling.
     #[serde(default)]
     pub scheduling: String,
-    /// The number of data-plane threads for each direction; 0 if the daemon does not report it.
+    /// The number of data-plane threads, each for both directions; 0 if the daemon does not report it.
     #[serde(default)]
     pub workers: usize,
     /// The way to other networks.

@@ -234,12 +234,12 @@ pub struct Config {
     #[arg(value_parser = value::rekey_interval)]
     pub rekey_interval: Duration,
 
-    /// Run data-plane threads with real-time priority: on or off
+    /// Let data-plane threads use real-time priority: on or off
     #[arg(long, value_name = "on|off", default_value = "on", action = ArgAction::Set)]
     #[arg(value_parser = value::switch())]
     pub realtime: bool,
 
-    /// Data-plane threads for each direction: auto (one per processor, at most 8) or 1 to 64
+    /// Data-plane threads: auto (one per processor, at most 8) or 1 to 64
     // Each has a queue of the TAP, and the kernel allows 256 of these.
     #[arg(long, value_name = "N", default_value = "auto")]
     #[arg(value_parser = value::auto_or(NonZeroU8::MIN..=value::MAX_WORKERS))]

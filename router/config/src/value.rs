@@ -21,7 +21,7 @@ use weft_path::{Metered, Transport};
 
 use super::{PeerAddr, PeerAddrError};
 
-/// The maximum number of data-plane workers for each direction.
+/// The maximum number of data-plane workers.
 pub(super) const MAX_WORKERS: NonZeroU8 = NonZeroU8::new(64).expect("invariant: not zero");
 
 /// The maximum length of a socket's path. With the terminating zero it fills `sun_path` (unix(7)).

@@ -1,9 +1,8 @@
 //! The data plane: moves frames between the TAP device at the bridge and peers, to which they travel as sealed
 //! datagrams.
 //!
-//! The engine publishes an immutable [`Tables`] snapshot. Each queue pair has two threads that forward by it, one for
-//! each direction. Sealing and opening therefore use two cores, and the two threads of a queue pair do not share
-//! mutable state. Forwarding a packet allocates no memory, takes no lock, writes no log line and reads no clock.
+//! The engine publishes an immutable [`Tables`] snapshot. Each queue pair has a thread that forwards by it in both
+//! directions. Forwarding a packet allocates no memory, takes no lock, writes no log line and reads no clock.
 //! Without traffic, the threads sleep in the kernel.
 //!
 //! `docs/dev/protocol/data.md` specifies the packet format. `weft-crypto` has the cryptography, and `weft-netio` the

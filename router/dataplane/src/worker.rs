@@ -10,6 +10,7 @@ mod payload;
 mod placement;
 pub(crate) mod priority;
 pub(crate) mod relay;
+mod schedule;
 mod shaper;
 mod single;
 mod sources;
@@ -37,12 +38,12 @@ use crate::counters::SharedCounters;
 use crate::groups::{QUERIES, ReportQueue};
 use crate::tunnel::TunnelQueue;
 use crate::{Counters, DropReason, Tables, Upkeep};
-use egress::{Egress, Outbox};
+use egress::Outbox;
 use held::HeldFrames;
-use ingress::Ingress;
-use placement::{Placement, SharedLoad};
+use placement::SharedLoad;
 use priority::Scheduling;
 use relay::SharedFragments;
+use schedule::Worker;
 use shaper::Shaper;
 pub use single::PairSender;
 use sources::Sources;
@@ -136,10 +137,8 @@ pub enum DataEvent {
     GroupsReported,
     /// The TAP was deleted. Workers continue when it exists again ([`Tap::create_again`]), and repeat this until then.
     DeviceLost,
-    /// A worker stopped for good because a system call failed. Workers of the other direction may continue.
+    /// A worker stopped for good because a system call failed. Other workers may continue.
     Failed {
-        /// `"egress"` (from the bridge to peers) or `"ingress"` (from peers to the bridge).
-        direction: &'static str,
         /// The error from the kernel.
         error: io::Error,
     },
@@ -173,7 +172,7 @@ type Events = Box<dyn Fn(DataEvent) + Send + Sync>;
 /// whether the packet is control traffic, which overtakes that of Pods.
 pub type StreamSender = Box<dyn Fn(StreamId, &[u8], bool) -> bool + Send + Sync>;
 
-/// A queue pair: the TAP queue and the UDP socket between which one worker for each direction moves packets.
+/// A queue pair: the TAP queue and the UDP socket between which one worker moves packets.
 #[derive(Debug)]
 pub struct QueuePair {
     /// A queue of the TAP.
@@ -286,7 +285,7 @@ impl fmt::Debug for Shared {
     }
 }
 
-/// A running data plane. Each queue pair has two threads: one from the TAP to the socket, and one back.
+/// A running data plane. Each queue pair has one thread for both directions.
 ///
 /// A flow stays with one queue pair in each direction, which keeps its packets in order: the kernel puts its frames
 /// into one queue of the TAP, and all packets of a session and a bucket into one socket. Under light load, each real-time
@@ -334,7 +333,6 @@ impl Dataplane {
         queue_pairs.iter().try_for_each(|pair| report_headers(&pair.socket))?;
         let offload = Offload { tap: queue_pair.tap.offload(), udp };
         let scheduling = Scheduling::detect(config.realtime);
-        let realtime = scheduling == Scheduling::Realtime;
         let shared = Arc::new(Shared {
             queue_pair,
             queue_pairs: count,
@@ -364,14 +362,8 @@ impl Dataplane {
         let batch = config.batch.clamp(1, MAX_BATCH);
         let mut dataplane = Self { shared: Arc::clone(&shared), threads: Vec::new() };
         for (place, queue_pair) in queue_pairs.into_iter().enumerate() {
-            // A thread with ordinary priority gets a processor sooner if it may use all of them.
-            let placement = || realtime.then(|| Placement::new(place, count)).flatten();
-            let (to_peers, from_peers) = (Arc::clone(&shared), Arc::clone(&shared));
-            let egress =
-                Egress::new(to_peers, Arc::clone(&queue_pair), batch, realtime, placement());
-            dataplane.spawn("weft-egress", place, move || egress.run())?;
-            let ingress = Ingress::new(from_peers, queue_pair, place, batch, realtime, placement());
-            dataplane.spawn("weft-ingress", place, move || ingress.run())?;
+            let worker = Worker::new(Arc::clone(&shared), queue_pair, place, batch);
+            dataplane.spawn("weft-worker", place, move || worker.run())?;
         }
         if shared.shaper.is_some() {
             dataplane.spawn("weft-uplink", 0, move || shaper::run(&shared))?;
@@ -471,7 +463,7 @@ impl Dataplane {
         self.shared.offload
     }
 
-    /// Returns the number of queue pairs. Each has one worker for each direction.
+    /// Returns the number of queue pairs. Each has one worker.
     pub fn queue_pairs(&self) -> NonZeroU8 {
         self.shared.queue_pairs
     }
@@ -520,9 +512,5 @@ impl fmt::Debug for Dataplane {
 impl Shared {
     fn stopping(&self) -> bool {
         self.stopping.load(Ordering::Relaxed)
-    }
-
-    fn failed(&self, direction: &'static str, error: io::Error) {
-        (self.events)(DataEvent::Failed { direction, error });
     }
 }

@@ -1,6 +1,9 @@
 //! The scheduling policy of the calling thread.
 
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
 
 /// The lowest real-time priority. It precedes all ordinary threads, but no real-time thread of
 /// other software.
@@ -19,6 +22,28 @@ pub fn set_realtime(on: bool) -> io::Result<()> {
     // SAFETY: the kernel reads one `sched_param`, which outlives the call; 0 is the calling thread.
     let result = unsafe { libc::sched_setscheduler(0, policy, &raw const parameters) };
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
+/// The time for which one thread has waited for a processor.
+#[derive(Debug)]
+pub struct RunQueueClock(File);
+
+impl RunQueueClock {
+    /// Opens the clock of the calling thread.
+    ///
+    /// # Errors
+    /// The kernel lacks `CONFIG_SCHED_INFO`.
+    pub fn open() -> io::Result<Self> {
+        File::open("/proc/thread-self/schedstat").map(Self)
+    }
+
+    /// Returns the time, unless the kernel does not count it.
+    pub fn read(&self) -> Option<Duration> {
+        let mut bytes = [0; 64];
+        let len = self.0.read_at(&mut bytes, 0).ok()?;
+        let text = str::from_utf8(bytes.get(..len)?).ok().filter(|text| *text != "0 0 0\n")?;
+        text.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
+    }
 }
 
 /// Checks whether this process may use [`set_realtime`], on a thread that ends afterwards.

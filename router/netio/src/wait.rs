@@ -1,9 +1,9 @@
 //! Waiting for file descriptors, and waking up waiting threads.
 
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::time::Duration;
 
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 /// A flag that many threads can wait for. It stays raised.
@@ -53,7 +53,8 @@ impl WakeEvent {
         let _ = self.0.write(1);
     }
 
-    fn reset(&self) {
+    /// Resets the event. Only the thread that waits for it does this.
+    pub fn reset(&self) {
         // Reading fails only if the event is not set.
         let _ = self.0.read();
     }
@@ -74,44 +75,39 @@ pub struct Ready {
     pub raised: bool,
 }
 
-/// Blocks until `source` is readable, `event` is set, or `waker` is raised. Resets `event`. Returns
-/// whether `waker` is raised.
-///
-/// # Errors
-/// The error of `poll`. A signal does not end the wait.
-pub fn readable_woken_or_raised(
-    source: impl AsFd,
-    event: &WakeEvent,
-    waker: &Waker,
-) -> io::Result<bool> {
-    let [_, woken, raised] = wait([source.as_fd(), event.as_fd(), waker.as_fd()])?;
-    if woken {
-        event.reset();
-    }
-    Ok(raised)
-}
-
 /// Blocks until `source` is readable or `waker` is raised.
 ///
 /// # Errors
 /// The error of `poll`. A signal does not end the wait.
 pub fn readable_or_raised(source: impl AsFd, waker: &Waker) -> io::Result<Ready> {
-    let [source, raised] = wait([source.as_fd(), waker.as_fd()])?;
+    let [source, raised] = readable([Some(source.as_fd()), Some(waker.as_fd())], None)?;
     Ok(Ready { source, raised })
 }
 
-/// Blocks until at least one of the sources is readable. Returns for each whether it is.
-fn wait<const N: usize>(sources: [BorrowedFd<'_>; N]) -> io::Result<[bool; N]> {
-    let mut fds = sources.map(|source| PollFd::new(source, PollFlags::POLLIN));
-    loop {
-        match poll(&mut fds, PollTimeout::NONE) {
-            Ok(_) => break,
-            Err(nix::errno::Errno::EINTR) => {}
-            Err(error) => return Err(error.into()),
+/// Blocks until one of the sources that are present is readable, or the time is over. Returns for each whether it is.
+///
+/// # Errors
+/// The error of `poll`. A signal does not end the wait.
+pub fn readable<const N: usize>(
+    sources: [Option<BorrowedFd<'_>>; N],
+    timeout: Option<Duration>,
+) -> io::Result<[bool; N]> {
+    // The kernel skips negative descriptors.
+    let mut fds = sources.map(|source| libc::pollfd {
+        fd: source.map_or(-1, |it| it.as_raw_fd()),
+        events: libc::POLLIN,
+        revents: 0,
+    });
+    let millis = timeout.map_or(-1, |time| time.as_millis().try_into().unwrap_or(libc::c_int::MAX));
+    // SAFETY: the kernel uses the `N` entries of `fds`, which outlive the call, as do the borrowed descriptors.
+    while unsafe { libc::poll(fds.as_mut_ptr(), N as libc::nfds_t, millis) } < 0 {
+        let error = io::Error::last_os_error();
+        if error.kind() != io::ErrorKind::Interrupted {
+            return Err(error);
         }
     }
     // `poll` always reports errors and hang-ups. They count as ready too.
-    Ok(fds.each_ref().map(|fd| fd.any().unwrap_or(true)))
+    Ok(fds.map(|fd| fd.revents != 0))
 }
 
 #[cfg(test)]
@@ -134,16 +130,12 @@ mod tests {
     }
 
     #[test]
-    fn wake_event_ends_one_wait() {
-        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let (event, waker) = (WakeEvent::new().unwrap(), Waker::new().unwrap());
+    fn wake_event_is_readable_until_it_is_reset() {
+        let event = WakeEvent::new().unwrap();
         event.set();
         event.set();
-        assert!(!readable_woken_or_raised(&socket, &event, &waker).unwrap());
-        std::thread::scope(|scope| {
-            let waiter = scope.spawn(|| readable_woken_or_raised(&socket, &event, &waker).unwrap());
-            waker.raise();
-            assert!(waiter.join().unwrap(), "an event that is not set ends no wait");
-        });
+        assert_eq!(readable([None, Some(event.as_fd())], None).unwrap(), [false, true]);
+        event.reset();
+        assert_eq!(readable([Some(event.as_fd())], Some(Duration::ZERO)).unwrap(), [false]);
     }
 }

@@ -329,8 +329,8 @@ impl Running {
                     self.parts.links.deliver(&peer, datagram);
                 }
             }
-            DataEvent::Failed { direction, error } => engine.handle_data_failure(format!(
-                "the data plane's {direction} stopped: {error}: restart weft"
+            DataEvent::Failed { error } => engine.handle_data_failure(format!(
+                "a worker of the data plane stopped: {error}: restart weft"
             )),
             DataEvent::SourceChanged { peer, via } => {
                 let via = simplified(via, &mut self.parts.routing, engine);

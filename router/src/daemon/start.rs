@@ -166,7 +166,7 @@ struct LaunchParts {
     socket: ControlSocket,
     port: udp::PortGroup,
     listener: Option<weft_stream::Listener>,
-    /// The number of data plane workers for each direction. `port` has one socket for each of them.
+    /// The number of data plane workers. `port` has one socket for each of them.
     workers: NonZeroU8,
     mtu: u32,
     trust: Trust,

@@ -1,6 +1,6 @@
 //! The worker threads of the data plane.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde_json::Value;
 
@@ -18,7 +18,7 @@ fn realtime_option_sets_the_scheduling_of_workers() {
     assert!(lab.log(2).contains("scheduling=ordinary"), "{}", lab.log(2));
 }
 
-/// Runs several workers in each direction and sends packets on direct, relayed and tunnelled paths. On these paths,
+/// Runs several workers and sends packets on direct, relayed and tunnelled paths. On these paths,
 /// different workers handle the packets of the same session.
 #[test]
 fn several_workers_deliver_packets_on_every_kind_of_path() {
@@ -100,15 +100,14 @@ fn workers_are_bound_to_processors_only_under_light_load() {
         // When a machine stalls, ping sends what it missed at once. Such a burst counts as heavy load for ten seconds.
         eventually(what, 4 * PATIENCE, || {
             let now = workers(&lab, 2);
-            // A worker checks its placement at every 32nd wake-up, so an idle worker never does.
+            // A worker checks its placement when it wakes up, so an idle worker never does.
             let worked = now.iter().filter(|(name, worker)| {
                 before.get(*name).is_none_or(|then| then.wakeups + 100 < worker.wakeups)
             });
-            let directions: BTreeSet<_> =
-                worked.clone().map(|(name, _)| name.split('-').nth(1)).collect();
+            let has_worked = worked.clone().next().is_some();
             let all = worked.clone().all(|(_, worker)| wanted(worker.allowed));
             let seen = format!("{before:?}, then {now:?}");
-            if directions.len() == 2 {
+            if has_worked {
                 before = now;
                 if all { Ok(()) } else { Err(seen) }
             } else {
@@ -178,7 +177,7 @@ fn streams_between_two_nodes_use_all_workers_and_keep_their_order() {
     let (before, reordered) = (workers(&lab, 2), reordered_segments(&lab));
     await_packets(100_000.0);
     let (after, reordered) = (workers(&lab, 2), reordered_segments(&lab) - reordered);
-    let shares = ["weft-ingress", "weft-ingress-1"].map(|name| after[name].ran - before[name].ran);
+    let shares = ["weft-worker", "weft-worker-1"].map(|name| after[name].ran - before[name].ran);
     println!("the workers ran for {shares:?} ns, and {reordered} segments were out of order");
     assert!(shares.iter().all(|share| share * 20 > shares.iter().sum()), "{shares:?}");
     assert!(reordered < 100.0, "{reordered} segments out of order");
@@ -216,7 +215,7 @@ fn workers(lab: &Lab, host: usize) -> BTreeMap<String, Worker> {
             line.map(|text| text.trim().to_owned())
         };
         let Some(name) = field("Name:") else { continue };
-        if name.starts_with("weft-egress") || name.starts_with("weft-ingress") {
+        if name.starts_with("weft-worker") {
             // This is a bit mask in hexadecimal digits, with commas.
             let mask = field("Cpus_allowed:").expect("each thread has a mask");
             let bits = mask.chars().filter_map(|digit| digit.to_digit(16)).map(u32::count_ones);

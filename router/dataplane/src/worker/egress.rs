@@ -1,4 +1,4 @@
-//! The egress worker: moves frames from the TAP to peers.
+//! The egress of a worker: moves frames from the TAP to peers.
 
 use std::io;
 use std::sync::Arc;
@@ -7,15 +7,12 @@ use std::time::Duration;
 use weft_crypto::PeerName;
 use weft_netio::batch::{Buckets, Marks, SendBatch};
 use weft_netio::tap::VNET_HEADER_LEN;
-use weft_netio::wait::readable_or_raised;
 use weft_path::{Local, Path};
 
 use super::errors::{seal_error_reason, send_error_reason};
-use super::pacing::Pacer;
 use super::payload::FramePacket;
-use super::placement::Placement;
-use super::priority::Priority;
 use super::relay;
+use super::schedule::Batch;
 use super::{DataEvent, QueuePair, Shared};
 use crate::bucket::bucket;
 use crate::frame::{MAX_FRAME, MAX_SEALED, reflect};
@@ -23,9 +20,6 @@ use crate::offload::{GsoState, VnetHeader, gso_state, split};
 use crate::relay::RelayHeader;
 use crate::too_big::{self, Notices};
 use crate::{Action, Counters, DropReason, PeerPath, Tables, classify, ecn, kernel_probe};
-
-/// The pause between two attempts to read from a TAP that was deleted.
-const WITHOUT_DEVICE: Duration = Duration::from_millis(100);
 
 /// The size of the send buffer, in bytes: enough for the packets of two GSO frames. The buffer is filled and read all
 /// the time, so it should stay in a core's cache.
@@ -39,15 +33,12 @@ const SEND_AT: usize = 32 << 10;
 /// The length of the longest frame that this node creates: an ICMP error for a packet that is too long.
 const MAX_OWN_FRAME: usize = too_big::MAX_LEN;
 
-/// The egress worker.
+/// The egress of a worker.
 pub(super) struct Egress {
     out: Outbox,
     /// The current frame, behind its virtio-net header.
     frame: Vec<u8>,
     batch_len: usize,
-    priority: Priority,
-    pacer: Pacer,
-    placement: Option<Placement>,
 }
 
 /// The packets that wait to be sent, with the state that sending needs.
@@ -65,57 +56,17 @@ pub(super) struct Outbox {
 }
 
 impl Egress {
-    pub(super) fn new(
-        shared: Arc<Shared>,
-        queue_pair: Arc<QueuePair>,
-        batch_len: usize,
-        realtime: bool,
-        placement: Option<Placement>,
-    ) -> Self {
-        let out = Outbox::new(shared, queue_pair);
-        let priority = Priority::new(realtime);
-        let pacer = Pacer::new();
-        Self { out, frame: vec![0; MAX_FRAME], batch_len, priority, pacer, placement }
+    pub(super) fn new(shared: Arc<Shared>, queue_pair: Arc<QueuePair>, batch_len: usize) -> Self {
+        Self { out: Outbox::new(shared, queue_pair), frame: vec![0; MAX_FRAME], batch_len }
     }
 
-    /// Runs until shutdown, or until the kernel refuses to wait for frames.
-    pub(super) fn run(mut self) {
-        loop {
-            match self.run_once() {
-                Ok(true) => {}
-                Ok(false) => return,
-                Err(error) => return self.out.shared.failed("egress", error),
-            }
-        }
-    }
-
-    /// Sleeps until frames arrive, then moves all of them. Returns whether to continue.
-    fn run_once(&mut self) -> io::Result<bool> {
-        let Outbox { shared, queue_pair, .. } = &self.out;
-        if readable_or_raised(&queue_pair.tap, &shared.waker)?.raised {
-            return Ok(false);
-        }
-        self.priority.queue_emptied();
-        let load = self.pacer.count_wake_up();
-        if let Some(placement) = &mut self.placement {
-            placement.follow(load, shared, queue_pair);
-        }
-        let mut more = true;
-        while more && !self.out.shared.stopping() {
-            let filled = self.fill();
-            self.out.flush();
-            self.pacer.add_traffic(self.out.tally.sent);
-            self.out.shared.counters.absorb(&mut self.out.tally);
-            self.priority.batch_done();
-            more = filled.unwrap_or_else(|_| {
-                (self.out.shared.events)(DataEvent::DeviceLost);
-                // The kernel reports a queue without a device as readable.
-                std::thread::sleep(WITHOUT_DEVICE);
-                false
-            });
-        }
-        self.pacer.pause();
-        Ok(true)
+    /// Moves one batch. Fails if the TAP was deleted.
+    pub(super) fn step(&mut self) -> io::Result<Batch> {
+        let filled = self.fill();
+        self.out.flush();
+        let moved = self.out.tally.sent;
+        self.out.shared.counters.absorb(&mut self.out.tally);
+        Ok(Batch { moved, is_full: filled? })
     }
 
     /// Reads frames from the TAP until it is empty or the batch is full. Returns whether there may be more.

@@ -1,4 +1,4 @@
-//! The ingress worker: moves packets from peers to the TAP.
+//! The ingress of a worker: moves packets from peers to the TAP.
 
 mod delivery;
 
@@ -9,14 +9,11 @@ use std::sync::atomic::Ordering;
 use weft_crypto::{Header, Replayed};
 use weft_netio::batch::RecvBatch;
 use weft_netio::tap::VNET_HEADER_LEN;
-use weft_netio::wait::{readable_or_raised, readable_woken_or_raised};
 use weft_path::Path;
 
-use super::pacing::{Load, Pacer};
 use super::payload::Payload;
-use super::placement::Placement;
-use super::priority::Priority;
 use super::relay::Relay;
+use super::schedule::Batch;
 use super::single::arrival;
 use super::sources::SourceCache;
 use super::{DataEvent, QueuePair, Shared};
@@ -34,12 +31,7 @@ const MAX_ERRORS: usize = 16;
 /// should stay in a core's cache.
 const MAX_MESSAGES: usize = 16;
 
-/// The maximum number of packets, between two measurements of the load, whose session moved to this worker from another
-/// one. More of them mean that the kernel receives the session's packets on several processors, and could reorder them.
-/// A session may move once when workers move, and again when the forwarding tables change.
-const MAX_CHANGES: u32 = 4;
-
-/// The ingress worker.
+/// The ingress of a worker.
 pub(super) struct Ingress {
     shared: Arc<Shared>,
     queue_pair: Arc<QueuePair>,
@@ -54,9 +46,6 @@ pub(super) struct Ingress {
     batch_len: usize,
     source_cache: SourceCache,
     relay: Relay,
-    priority: Priority,
-    pacer: Pacer,
-    placement: Option<Placement>,
     /// The number of receive errors since the last success.
     errors: usize,
     tally: Counters,
@@ -68,8 +57,6 @@ impl Ingress {
         queue_pair: Arc<QueuePair>,
         number: usize,
         batch_len: usize,
-        realtime: bool,
-        placement: Option<Placement>,
     ) -> Self {
         let batch_len = batch_len.min(MAX_MESSAGES);
         Self {
@@ -80,9 +67,6 @@ impl Ingress {
             changes: 0,
             source_cache: SourceCache::default(),
             relay: Relay::new(&shared),
-            priority: Priority::new(realtime),
-            pacer: Pacer::new(),
-            placement,
             errors: 0,
             tally: Counters::default(),
             shared,
@@ -90,66 +74,39 @@ impl Ingress {
         }
     }
 
-    /// Runs until shutdown, or until the socket fails.
-    pub(super) fn run(mut self) {
-        loop {
-            match self.run_once() {
-                Ok(true) => {}
-                Ok(false) => return,
-                Err(error) => return self.shared.failed("ingress", error),
-            }
-        }
+    /// Returns whether this worker takes the packets that arrive in other ways than at its socket.
+    pub(super) fn has_queue(&self) -> bool {
+        self.tunnels
     }
 
-    /// Sleeps until packets arrive, then moves all of them. Returns whether to continue.
-    fn run_once(&mut self) -> io::Result<bool> {
-        let (shared, socket) = (&self.shared, &self.queue_pair.socket);
-        let stopping = if self.tunnels {
-            readable_woken_or_raised(socket, &shared.tunnel_queue.wake, &shared.waker)?
-        } else {
-            readable_or_raised(socket, &shared.waker)?.raised
+    /// Returns the number of packets since the last call whose session came from another worker.
+    pub(super) fn take_changes(&mut self) -> u32 {
+        std::mem::take(&mut self.changes)
+    }
+
+    /// Moves one batch. Fails if the socket is lost.
+    pub(super) fn step(&mut self, is_overloaded: bool) -> io::Result<Batch> {
+        self.relay.overloaded = is_overloaded;
+        let mut moved = if self.tunnels { self.take_tunnelled() } else { Traffic::default() };
+        let received = match self.batch.recv(&self.queue_pair.socket) {
+            Ok(received) => received,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                return Ok(Batch { moved, is_full: false });
+            }
+            Err(error)
+                if error.kind() == io::ErrorKind::Interrupted || self.errors < MAX_ERRORS =>
+            {
+                self.errors += usize::from(error.kind() != io::ErrorKind::Interrupted);
+                return Ok(Batch { moved, is_full: true });
+            }
+            Err(error) => return Err(error),
         };
-        if stopping {
-            return Ok(false);
-        }
-        self.priority.queue_emptied();
-        let mut load = self.pacer.count_wake_up();
-        if load.is_some()
-            && std::mem::take(&mut self.changes) > MAX_CHANGES
-            && self.pacer.is_dense()
-        {
-            // Under heavy load, the kernel assigns each flow to one worker.
-            load = Some(Load::Heavy);
-        }
-        if let Some(placement) = &mut self.placement {
-            placement.follow(load, shared, &self.queue_pair);
-        }
-        while !self.shared.stopping() {
-            if self.tunnels {
-                self.take_tunnelled();
-            }
-            let received = match self.batch.recv(&self.queue_pair.socket) {
-                Ok(received) => received,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(_) if self.errors < MAX_ERRORS => {
-                    self.errors += 1;
-                    continue;
-                }
-                Err(error) => return Err(error),
-            };
-            self.errors = 0;
-            self.relay.overloaded = self.priority.is_overloaded();
-            let arrived = self.deliver();
-            self.pacer.add_traffic(arrived);
-            self.shared.counters.absorb(&mut self.tally);
-            self.priority.batch_done();
-            if received < self.batch_len {
-                break;
-            }
-        }
-        self.pacer.pause();
-        Ok(true)
+        self.errors = 0;
+        let arrived = self.deliver();
+        moved.packets += arrived.packets;
+        moved.bytes += arrived.bytes;
+        self.shared.counters.absorb(&mut self.tally);
+        Ok(Batch { moved, is_full: received == self.batch_len })
     }
 
     /// Opens, checks and forwards the received packets. Returns their number and length, including those that were
@@ -213,11 +170,13 @@ impl Ingress {
 
     /// Opens, checks and forwards the packets that arrived inside control connections, on streams or at the fresh port. On
     /// kernel paths, only probes arrive sealed.
-    fn take_tunnelled(&mut self) {
+    fn take_tunnelled(&mut self) -> Traffic {
         let (shared, queue_pair) = (&*self.shared, &*self.queue_pair);
         let mut packets = shared.tunnel_queue.take();
+        let bytes = packets.iter().map(|(packet, _)| packet.len() as u64).sum();
+        let arrived = Traffic { packets: packets.len() as u64, bytes };
         if packets.is_empty() {
-            return;
+            return arrived;
         }
         let tables = shared.tables.load();
         let mut delivery = Delivery::new(shared, queue_pair, &tables, &mut self.tally);
@@ -246,6 +205,7 @@ impl Ingress {
         delivery.finish();
         self.relay.flush(&queue_pair.socket, &mut self.tally);
         shared.counters.absorb(&mut self.tally);
+        arrived
     }
 }
 

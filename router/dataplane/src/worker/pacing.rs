@@ -1,108 +1,140 @@
-//! Measures the load of a worker, and lets small packets gather when they cause too many wake-ups.
+//! Measures the load of a worker, and lets packets gather while that costs no throughput.
+//!
+//! A wake-up can cost more than the packets that cause it. So a busy worker tries what happens if it pauses whenever its queues are
+//! empty, as network cards do with their interrupts. Flows that wait for replies become slower, and then it stops. The rule compares
+//! rates and shares of time, so it suits any processor.
 
-use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::Traffic;
 
-/// The number of wake-ups between two measurements. The clock is read only then, so its cost for each packet is
-/// negligible.
-const WAKE_UPS: u32 = 32;
+/// The length of a pause, and so the most that a worker delays a packet on purpose.
+pub(super) const PAUSE: Duration = Duration::from_micros(150);
 
-/// Wake-ups with a shorter interval are frequent: 20,000 per second. A wake-up of another virtual processor costs up to
-/// a fifth of this interval.
-const FREQUENT: Duration = Duration::from_micros(50);
+/// The least time that a measurement covers.
+const PERIOD: Duration = Duration::from_millis(4);
 
-/// A worker that pauses continues to do so until the interval between its wake-ups, pauses included, is longer than
-/// this.
-const INFREQUENT: Duration = Duration::from_micros(100);
+/// A worker is busy from this share of its time, in per cent.
+const BUSY_PERCENT: u32 = 15;
 
-/// If the average wake-up moves fewer bytes than this, packets are small. Bulk data arrives in larger amounts, and
-/// gathers by itself.
-const SMALL_BYTES: u64 = 16 << 10;
+/// Packets queue up if a hundred batches have more than this number.
+const QUEUED_PERCENT: u64 = 125;
 
-/// The bytes and packets per second above which the load is heavy. These are arbitrary values, a few hundredths of what
-/// a processor can move.
-const HEAVY_BYTES: u128 = 32 << 20;
-const HEAVY_PACKETS: u128 = 20_000;
+/// The share of the throughput without pauses that must remain with them, in per cent. The rest is noise.
+const KEPT_PERCENT: u128 = 90;
 
-/// The length of a pause. All packets that arrive during a pause cost one wake-up, as with the interrupt moderation of
-/// network cards (`docs/dev/performance.md`).
-const PAUSE: Duration = Duration::from_micros(50);
+/// The greatest number of measurements between two trials.
+const MAX_SPACING: u32 = 64;
+
+/// The average length of a packet from which the traffic counts as bulk data, in bytes. Acknowledgements count too.
+const BULK_LEN: u64 = 800;
 
 /// The load of a worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Load {
-    /// The work needs a small part of one processor.
+    /// There is little work, or packets come one by one.
     Light,
-    /// The work, in bytes or in packets, is so heavy that the worker should have a processor to itself.
-    Heavy,
+    /// Small packets queue up.
+    Packets,
+    /// Long packets do.
+    Bytes,
 }
 
-/// Measures the load of one worker, and reduces its wake-ups.
-///
-/// If each of many small packets causes a wake-up, the wake-ups cost more than the packets. When wake-ups are frequent,
-/// a worker therefore pauses after it has emptied its queue. This delays a packet by [`PAUSE`] at most, and several
-/// packets share the next wake-up. A worker pauses only after work, so an idle one needs no timer.
+/// The work of a worker since the last measurement.
+#[derive(Clone, Copy, Default, Debug)]
+struct Work {
+    moved: Traffic,
+    /// The number of batches that had any packets.
+    batches: u64,
+    awake: Duration,
+}
+
+/// Measures the load of one worker, and decides about its pauses.
 #[derive(Debug)]
 pub(super) struct Pacer {
-    /// The number of wake-ups since the last measurement.
-    wake_ups: u32,
-    moved: Traffic,
+    work: Work,
     measured_at: Instant,
-    pausing: bool,
-    /// Whether packets follow each other so closely that one could overtake another.
-    dense: bool,
+    is_pausing: bool,
+    /// During a trial, the bytes per second before it.
+    before_trial: Option<u128>,
+    /// The number of measurements until the next trial, and between the last two.
+    until_trial: u32,
+    spacing: u32,
+    is_dense: bool,
 }
 
 impl Pacer {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(now: Instant) -> Self {
         Self {
-            wake_ups: 0,
-            moved: Traffic::default(),
-            measured_at: Instant::now(),
-            pausing: false,
-            dense: false,
+            work: Work::default(),
+            measured_at: now,
+            is_pausing: false,
+            before_trial: None,
+            until_trial: 0,
+            spacing: 1,
+            is_dense: false,
         }
     }
 
-    /// Counts a wake-up. Returns the load if it was measured now.
-    pub(super) fn count_wake_up(&mut self) -> Option<Load> {
-        self.wake_ups += 1;
-        (self.wake_ups == WAKE_UPS).then(|| self.measure(Instant::now()))
+    /// Counts a batch in one direction.
+    pub(super) fn add_batch(&mut self, traffic: Traffic) {
+        self.work.moved.packets += traffic.packets;
+        self.work.moved.bytes += traffic.bytes;
+        self.work.batches += u64::from(traffic.packets > 0);
     }
 
-    /// Counts the traffic that the worker moved.
-    pub(super) fn add_traffic(&mut self, traffic: Traffic) {
-        self.moved.packets += traffic.packets;
-        self.moved.bytes += traffic.bytes;
+    /// Counts the time from a wake-up until the queues were empty.
+    pub(super) fn add_awake(&mut self, time: Duration) {
+        self.work.awake += time;
     }
 
     /// Returns whether, at the last measurement, packets followed each other so closely that one could overtake another
     /// if different workers received them. Requests that wait for their replies do not.
     pub(super) fn is_dense(&self) -> bool {
-        self.dense
+        self.is_dense
     }
 
-    /// Pauses the worker, which has emptied its queue, if wake-ups are frequent.
-    pub(super) fn pause(&self) {
-        if self.pausing {
-            thread::sleep(PAUSE);
+    /// Returns whether the worker must pause when its queues are empty.
+    pub(super) fn is_pausing(&self) -> bool {
+        self.is_pausing
+    }
+
+    /// Returns the load, if a measurement is due.
+    pub(super) fn measure(&mut self, now: Instant) -> Option<Load> {
+        let time =
+            Some(now.saturating_duration_since(self.measured_at)).filter(|it| *it >= PERIOD)?;
+        let Work { moved: Traffic { packets, bytes }, batches, awake } =
+            std::mem::take(&mut self.work);
+        self.measured_at = now;
+        self.is_dense = packets * 100 > batches * QUEUED_PERCENT;
+        let is_busy = awake * 100 >= time * BUSY_PERCENT;
+        // A pause that gathers fewer packets saves no wake-up.
+        let is_frequent = u128::from(packets) * PAUSE.as_nanos() >= 2 * time.as_nanos();
+        let was_pausing = self.is_pausing;
+        self.decide(u128::from(bytes) * 1_000_000 / time.as_micros(), is_frequent, is_busy);
+        Some(match was_pausing && self.is_pausing || is_busy && self.is_dense && !was_pausing {
+            false => Load::Light,
+            true if bytes >= packets * BULK_LEN => Load::Bytes,
+            true => Load::Packets,
+        })
+    }
+
+    /// Starts and ends trials. `rate` is in bytes per second.
+    fn decide(&mut self, rate: u128, is_frequent: bool, is_busy: bool) {
+        if let Some(before) = self.before_trial.take() {
+            let (with, without) = if self.is_pausing { (rate, before) } else { (before, rate) };
+            let pays = with * 100 >= without * KEPT_PERCENT && (self.is_pausing || is_busy);
+            // A result that confirms the last one makes trials rarer.
+            self.spacing =
+                if pays == self.is_pausing { 1 } else { MAX_SPACING.min(2 * self.spacing) };
+            (self.is_pausing, self.until_trial) = (pays, self.spacing);
+        } else if !is_frequent || !self.is_pausing && !is_busy {
+            self.is_pausing = false;
+        } else if self.until_trial > 1 {
+            self.until_trial -= 1;
+        } else {
+            (self.before_trial, self.is_pausing) = (Some(rate), !self.is_pausing);
         }
-    }
-
-    fn measure(&mut self, now: Instant) -> Load {
-        let time = now.saturating_duration_since(self.measured_at);
-        let limit = if self.pausing { INFREQUENT } else { FREQUENT };
-        self.pausing =
-            time / WAKE_UPS < limit && self.moved.bytes / u64::from(WAKE_UPS) < SMALL_BYTES;
-        let beyond = |moved: u64, rate| u128::from(moved) * 1_000_000 > rate * time.as_micros();
-        self.dense =
-            time / WAKE_UPS < INFREQUENT || self.moved.packets > u64::from(WAKE_UPS) * 3 / 2;
-        let heavy =
-            beyond(self.moved.bytes, HEAVY_BYTES) || beyond(self.moved.packets, HEAVY_PACKETS);
-        (self.wake_ups, self.moved, self.measured_at) = (0, Traffic::default(), now);
-        if self.pausing || heavy { Load::Heavy } else { Load::Light }
     }
 }
 
@@ -110,57 +142,50 @@ impl Pacer {
 mod tests {
     use super::*;
 
-    /// Measures with this interval between wake-ups and these bytes for each. Returns whether the worker pauses.
-    fn pauses(pacer: &mut Pacer, gap: u64, bytes: u64) -> bool {
-        pacer.add_traffic(Traffic { packets: 0, bytes: bytes * u64::from(WAKE_UPS) });
-        pacer.measure(pacer.measured_at + Duration::from_micros(gap) * WAKE_UPS);
-        pacer.pausing
+    /// The packets of a period, their number in each batch, and the share of the time that they take, in per cent.
+    type Flow = (u64, u64, u32);
+
+    /// Runs 1,000 periods of a flow, with and without pauses. Returns the number of those with pauses, and the last load.
+    fn run(pacer: &mut Pacer, len: u64, without: Flow, with: Flow) -> (usize, Load) {
+        let (mut paused, mut load) = (0, Load::Light);
+        for _ in 0..1000 {
+            paused += usize::from(pacer.is_pausing());
+            let (packets, each, percent) = if pacer.is_pausing() { with } else { without };
+            (0..packets / each)
+                .for_each(|_| pacer.add_batch(Traffic { packets: each, bytes: each * len }));
+            pacer.add_awake(PERIOD * percent / 100);
+            assert_eq!(pacer.measure(pacer.measured_at + PERIOD / 2), None);
+            load = pacer.measure(pacer.measured_at + PERIOD).unwrap();
+        }
+        (paused, load)
     }
 
     #[test]
-    fn worker_pauses_while_small_packets_arrive_frequently() {
-        let mut pacer = Pacer::new();
-        assert!(!pauses(&mut pacer, 60, 100));
-        assert!(pauses(&mut pacer, 25, 100));
-        assert!(pauses(&mut pacer, 90, 400), "pauses make wake-ups less frequent");
-        assert!(!pauses(&mut pacer, 110, 400));
-        assert!(!pauses(&mut pacer, 90, 400));
+    fn pauses_stay_if_they_cost_no_throughput_whatever_the_speed_of_the_processor() {
+        for packets in [100, 4000] {
+            let (paused, load) =
+                run(&mut Pacer::new(Instant::now()), 64, (packets, 1, 30), (2 * packets, 20, 10));
+            assert!(paused > 950 && load == Load::Packets, "{packets}: {paused}, {load:?}");
+        }
+        let bulk = run(&mut Pacer::new(Instant::now()), 1400, (1600, 40, 50), (1600, 80, 40));
+        assert!(bulk.0 > 950 && bulk.1 == Load::Bytes, "{bulk:?}");
     }
 
     #[test]
-    fn worker_never_pauses_for_bulk_data() {
-        let mut pacer = Pacer::new();
-        assert!(!pauses(&mut pacer, 10, 60_000));
-        assert!(pauses(&mut pacer, 10, 1_000));
-        assert!(!pauses(&mut pacer, 10, 60_000));
+    fn requests_that_wait_for_replies_end_the_pauses() {
+        let mut pacer = Pacer::new(Instant::now());
+        run(&mut pacer, 64, (400, 1, 30), (800, 20, 10));
+        let (paused, load) = run(&mut pacer, 64, (400, 4, 30), (200, 8, 10));
+        assert!(paused < 100 && load == Load::Packets, "{paused}, {load:?}");
+        let (paused, load) = run(&mut pacer, 64, (100, 1, 30), (40, 1, 10));
+        assert!(paused < 30 && load == Load::Light, "{paused}, {load:?}");
     }
 
     #[test]
-    fn many_packets_or_bytes_are_a_heavy_load() {
-        let mut pacer = Pacer::new();
-        let mut load_of = |gap, packets, bytes| {
-            let wake_ups = u64::from(WAKE_UPS);
-            pacer.add_traffic(Traffic { packets: packets * wake_ups, bytes: bytes * wake_ups });
-            pacer.measure(pacer.measured_at + Duration::from_micros(gap) * WAKE_UPS)
-        };
-        assert_eq!(load_of(2000, 1, 100), Load::Light);
-        assert_eq!(load_of(60, 1, 100), Load::Light, "requests and replies, one after the other");
-        assert_eq!(load_of(25, 1, 100), Load::Heavy);
-        assert_eq!(load_of(90, 1, 100), Load::Heavy, "still pausing");
-        assert_eq!(load_of(110, 1, 100), Load::Light);
-        assert_eq!(load_of(110, 3, 300), Load::Heavy, "27,000 packets a second");
-        assert_eq!(load_of(100, 40, 60_000), Load::Heavy);
-        assert_eq!(load_of(2000, 39, 60_000), Load::Light, "240 Mbit/s");
-    }
-
-    #[test]
-    fn clock_is_read_once_in_many_wake_ups() {
-        let mut pacer = Pacer::new();
-        let before = pacer.measured_at;
-        assert!((1..WAKE_UPS).all(|_| pacer.count_wake_up().is_none()));
-        assert_eq!(pacer.measured_at, before);
-        assert!(pacer.count_wake_up().is_some());
-        assert!(pacer.measured_at > before);
-        assert_eq!(pacer.wake_ups, 0);
+    fn worker_with_time_to_spare_never_pauses() {
+        assert_eq!(
+            run(&mut Pacer::new(Instant::now()), 64, (400, 2, 10), (400, 20, 5)),
+            (0, Load::Light)
+        );
     }
 }

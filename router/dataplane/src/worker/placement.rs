@@ -8,7 +8,6 @@ use std::time::Duration;
 use weft_netio::processors::Processors;
 use weft_netio::steer::{Steering, steer};
 
-use super::pacing::Load;
 use super::{QueuePair, Shared};
 
 /// The time for which the data plane counts as busy after a worker was busy. Each change between the two modes can
@@ -44,9 +43,9 @@ impl SharedLoad {
     }
 
     /// Records a worker's load at `now`, the time since the start. Returns whether the load of all workers is light.
-    fn all_light(&self, load: Load, now: Duration) -> bool {
+    fn all_light(&self, is_light: bool, now: Duration) -> bool {
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        if load == Load::Heavy {
+        if !is_light {
             self.busy_until.fetch_max(micros(now + BUSY), Ordering::Relaxed);
         }
         self.busy_until.load(Ordering::Relaxed) <= micros(now)
@@ -90,14 +89,19 @@ impl Placement {
         Some(Self { allowed, home, at_home: false })
     }
 
-    /// Moves the calling worker to the processors that suit the current load. `load` is the worker's own load, if it
-    /// has just been measured.
+    /// Moves the calling worker to the processors that suit the current load. `is_light` tells the worker's own load, if
+    /// it has just been measured.
     ///
     /// Every worker moves at its next wake-up after a change. Until then, the kernel could receive the packets of one
     /// flow on several processors, and reorder them.
-    pub(super) fn follow(&mut self, load: Option<Load>, shared: &Shared, queue_pair: &QueuePair) {
-        if let Some(load) = load {
-            let light = shared.load.all_light(load, shared.started.elapsed());
+    pub(super) fn follow(
+        &mut self,
+        is_light: Option<bool>,
+        shared: &Shared,
+        queue_pair: &QueuePair,
+    ) {
+        if let Some(is_light) = is_light {
+            let light = shared.load.all_light(is_light, shared.started.elapsed());
             let steering = if light { Steering::ByProcessor } else { Steering::BySession };
             shared.load.steer(queue_pair, shared.queue_pairs, steering);
             shared.load.light.store(light, Ordering::Relaxed);
@@ -121,12 +125,12 @@ mod tests {
     fn load_is_heavy_for_a_time_after_one_worker_was_busy() {
         let shared = SharedLoad::new();
         let at = Duration::from_millis;
-        assert!(shared.all_light(Load::Light, at(0)));
-        assert!(!shared.all_light(Load::Heavy, at(100)));
-        assert!(!shared.all_light(Load::Light, at(200)));
-        assert!(!shared.all_light(Load::Heavy, at(400)));
-        assert!(!shared.all_light(Load::Light, at(899)));
-        assert!(shared.all_light(Load::Light, at(900)));
+        assert!(shared.all_light(true, at(0)));
+        assert!(!shared.all_light(false, at(100)));
+        assert!(!shared.all_light(true, at(200)));
+        assert!(!shared.all_light(false, at(400)));
+        assert!(!shared.all_light(true, at(899)));
+        assert!(shared.all_light(true, at(900)));
     }
 
     #[test]

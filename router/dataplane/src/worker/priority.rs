@@ -1,9 +1,13 @@
 //! The scheduling priority of workers.
 
+use std::cell::OnceCell;
 use std::fmt;
 use std::io;
+use std::time::{Duration, Instant};
 
-use weft_netio::priority::{set_realtime, try_realtime};
+use weft_netio::priority::{RunQueueClock, set_realtime, try_realtime};
+
+use super::pacing::Load;
 
 /// The number of batches in a row, without an empty queue in between, after which a worker loses its real-time
 /// priority: about 10 ms of bulk data or 50 ms of small frames. This is an arbitrary value, far above the length of
@@ -53,37 +57,63 @@ impl fmt::Display for Scheduling {
     }
 }
 
+/// The time that an ordinary worker may wait for a processor beyond a share of its time, and that share in per cent.
+const PATIENCE: Duration = Duration::from_millis(4);
+const WAITING_PERCENT: u32 = 65;
+
+/// The shortest and the longest time for which a worker stays real-time after it had to wait.
+const HOLD: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(8)];
+
+/// The time for which a worker stays ordinary after the last period with many small packets.
+const LINGER: Duration = Duration::from_millis(50);
+
 /// The scheduling priority of the calling worker.
 ///
 /// A packet waits until its worker runs. On a busy host this takes milliseconds, because each ordinary thread may first
-/// use up its time slice. A worker is therefore a real-time thread, but only while it keeps up with its queue. An
-/// overloaded worker becomes an ordinary thread, so that a flood of packets cannot take the processors away from all
-/// other programs. The kernel does the same with its own packet processing.
+/// use up its time slice. A worker is therefore a real-time thread, with two exceptions:
+///
+/// - It does not keep up with its queues. Otherwise a flood of packets could take the processors away from all other programs. The
+///   kernel does the same with its own packet processing.
+/// - It has many small packets, and the host has room. A real-time thread interrupts their sender even if another processor is idle.
 pub(super) struct Priority {
     /// Whether the process may use real-time priority.
     allowed: bool,
     raised: bool,
-    /// The number of batches since the queue was empty.
+    /// The number of batches since the queues were empty.
     busy: u32,
+    /// The clock of this thread. It is opened when it is first needed.
+    clock: OnceCell<Option<RunQueueClock>>,
+    courtesy: Courtesy,
 }
 
 impl Priority {
     /// Creates the state of a worker with ordinary priority.
-    pub(super) fn new(allowed: bool) -> Self {
-        Self { allowed, raised: false, busy: 0 }
-    }
-
-    /// Records that the queue was empty, and sets real-time priority if it is allowed.
-    pub(super) fn queue_emptied(&mut self) {
-        self.busy = 0;
-        if self.allowed && !self.raised {
-            self.raised = set_realtime(true).is_ok();
-            // A process that was refused once will be refused again.
-            self.allowed = self.raised;
+    pub(super) fn new(allowed: bool, now: Instant) -> Self {
+        Self {
+            allowed,
+            raised: false,
+            busy: 0,
+            clock: OnceCell::new(),
+            courtesy: Courtesy::new(now),
         }
     }
 
-    /// Returns whether the worker seems overloaded: its queue has not been empty for some time.
+    /// Records that the queues were empty, and sets the priority. `load` is present if it has just been measured.
+    pub(super) fn handle_wake_up(&mut self, load: Option<Load>, now: Instant) {
+        self.busy = 0;
+        if !self.allowed {
+            return;
+        }
+        let waited = || self.clock.get_or_init(|| RunQueueClock::open().ok()).as_ref()?.read();
+        let is_wanted = !self.courtesy.update(load, now, waited);
+        if is_wanted != self.raised {
+            // A process that was refused once will be refused again. A thread may always lower its priority.
+            self.allowed = set_realtime(is_wanted).is_ok();
+            self.raised = is_wanted && self.allowed;
+        }
+    }
+
+    /// Returns whether the worker seems overloaded: its queues have not been empty for some time.
     pub(super) fn is_overloaded(&self) -> bool {
         self.busy >= OVERLOADED_AFTER
     }
@@ -92,28 +122,80 @@ impl Priority {
     pub(super) fn batch_done(&mut self) {
         self.busy = self.busy.saturating_add(1);
         if self.raised && self.busy >= DEMOTE_AFTER {
-            // A thread may always lower its priority.
             self.raised = set_realtime(false).is_err();
         }
     }
 }
 
+/// Decides when a worker with many small packets does without real-time priority: until it has to wait for a processor.
+#[derive(Debug)]
+struct Courtesy {
+    /// The time until which the load is known to be of that kind.
+    wanted_until: Instant,
+    /// While the worker is ordinary: the last reading of the clock, its time, and the waiting beyond the share.
+    reading: Option<(Duration, Instant, Duration)>,
+    /// The end of the time in which it stays real-time, and the length of the next one.
+    held_until: Instant,
+    hold: Duration,
+}
+
+impl Courtesy {
+    fn new(now: Instant) -> Self {
+        Self { wanted_until: now, reading: None, held_until: now, hold: HOLD[0] }
+    }
+
+    /// Returns whether the worker is to be ordinary. `waited` returns the time for which it has ever waited for a processor.
+    fn update(
+        &mut self,
+        load: Option<Load>,
+        now: Instant,
+        waited: impl FnOnce() -> Option<Duration>,
+    ) -> bool {
+        match load {
+            Some(Load::Packets) => self.wanted_until = now + LINGER,
+            Some(Load::Bytes) => self.wanted_until = now,
+            Some(Load::Light) | None => {}
+        }
+        let before = self.reading.take();
+        let is_due = before.is_some() || (self.held_until..self.wanted_until).contains(&now);
+        let Some(waited) = is_due.then(waited).flatten() else { return false };
+        let (earlier, then, excess) = before.unwrap_or((waited, now, Duration::ZERO));
+        let excess = (excess + waited.saturating_sub(earlier))
+            .saturating_sub((now - then) * WAITING_PERCENT / 100);
+        if excess > PATIENCE {
+            let is_repeated = now < self.held_until + 2 * HOLD[0];
+            self.hold = if is_repeated { HOLD[1].min(2 * self.hold) } else { HOLD[0] };
+            self.held_until = now + self.hold;
+        } else if now < self.wanted_until {
+            self.reading = Some((waited, now, excess));
+        }
+        self.reading.is_some()
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use caps::{CapSet, Capability};
-
     use super::*;
 
+    /// Returns in how many of 10,000 milliseconds a worker is ordinary, if it then waits for this share of the time.
+    fn ordinary(load: Load, percent: Option<u32>) -> usize {
+        let (start, step) = (Instant::now(), Duration::from_millis(1));
+        let (mut courtesy, mut waited) = (Courtesy::new(start), percent.map(|_| Duration::ZERO));
+        let is_ordinary = |turn: &u32| {
+            let is_ordinary = courtesy.update(Some(load), start + step * *turn, || waited);
+            waited = waited
+                .zip(percent)
+                .map(|(sum, share)| sum + step * share * u32::from(is_ordinary) / 100);
+            is_ordinary
+        };
+        (0..10_000).filter(is_ordinary).count()
+    }
+
     #[test]
-    #[ignore = "needs root"]
-    fn refused_priority_names_the_missing_capability() {
-        let asked = std::thread::spawn(|| {
-            caps::drop(None, CapSet::Effective, Capability::CAP_SYS_NICE).unwrap();
-            [Scheduling::detect(true), Scheduling::detect(false)]
-        });
-        let [wanted, unwanted] = asked.join().unwrap();
-        assert!(wanted.to_string().starts_with("ordinary: CAP_SYS_NICE is missing"), "{wanted}");
-        assert_eq!(unwanted, Scheduling::Ordinary);
-        assert_eq!(Scheduling::detect(true).to_string(), "real-time", "needs CAP_SYS_NICE");
+    fn worker_with_small_packets_is_ordinary_only_while_it_hardly_waits() {
+        assert_eq!(ordinary(Load::Packets, Some(50)), 10_000);
+        assert!((1..100).contains(&ordinary(Load::Packets, Some(95))));
+        assert_eq!(ordinary(Load::Packets, None), 0);
+        assert_eq!([Load::Light, Load::Bytes].map(|load| ordinary(load, Some(0))), [0, 0]);
     }
 }

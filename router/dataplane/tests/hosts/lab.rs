@@ -82,15 +82,15 @@ pub(crate) fn third_keys() -> SessionKeys {
     SessionKeys::derive(&EXPORTED_THIRD, Role::Client)
 }
 
-/// The workers of host B. Host A has one for each direction.
+/// The workers of host B. Host A has one.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Workers {
-    /// One for each direction.
+    /// One.
     One,
-    /// Three for each direction, with ordinary priority. The kernel distributes packets among them by session, so they
+    /// Three, with ordinary priority. The kernel distributes packets among them by session, so they
     /// stay in order as with one worker.
     BySession,
-    /// Three for each direction, which keep to their own processors under light load. Only packets that the kernel
+    /// Three, which keep to their own processors under light load. Only packets that the kernel
     /// receives on one processor stay in order. In these tests, packets arrive on the processor that sends them.
     ByProcessor,
 }
