@@ -1,7 +1,8 @@
 """throughput, latency, processor time and memory of Weft and other encrypted overlay networks
 
 Each system runs between two network namespaces that are connected by a veth pair. Weft runs between two Pods, with 100
-policies in force. Other systems are Debian packages, except wireguard-go and vpncloud, which are built from source.
+policies in force. tinc is Debian's package, and the other systems are built from their newest releases. If Go cannot build
+Nebula, set WEFT_BENCH_NEBULA to a directory with nebula and nebula-cert.
 """
 
 import argparse
@@ -13,6 +14,7 @@ import statistics
 import time
 from pathlib import Path
 
+import services
 import systems
 from lab import TICKS, Ends, Failed, Lab, answers, build, gbps, inside, iperf, machine_busy, percent_busy, percentile, run, say, wait_until
 from policies import TABLE_POLICIES, apply, policies
@@ -34,17 +36,24 @@ THROUGHPUT = {
     "paced": Measure(f"UDP 64 B, {PACED_KPPS} kpps", "% lost", 3),
     "udp1200": Measure("UDP 1,200 B, overload", "Gbit/s", 2, "more"),
 }
+SERVICES = {
+    "requests": Measure("requests on one connection", "1,000/s", 1, "more"),
+    "connections": Measure("short connections", "1,000/s", 1, "more"),
+}
+# The measurements that are repeated while other programs use all processors.
+BUSY = {f"busy_{key}": measure._replace(name=f"busy: {measure.name}") for key, measure in {
+    "tcp": THROUGHPUT["tcp"], "udp64": THROUGHPUT["udp64"], "ping": Measure("ping, median", "µs"), **SERVICES}.items()}
 COST = {
-    "ping": Measure("ping, average", "µs"),
+    "ping": Measure("ping, median", "µs"),
     "ping_p99": Measure("ping, p99", "µs"),
     "loaded_p99": Measure("ping beside a stream, p99", "µs"),
     "cpu": Measure("CPU, machine", "s/GB", 2),
     "daemon_cpu": Measure("CPU, daemons", "s/GB", 2),
     "memory": Measure("memory of a daemon", "MiB", 1),
 }
-MEASURES = ("tcp", "tcp4", "reverse", "both", "udp64", "paced", "udp1200", "ping", "loaded", "idle", "relay")
+MEASURES = ("tcp", "tcp4", "reverse", "both", "udp64", "paced", "udp1200", "ping", "loaded", *SERVICES, "busy", "idle", "relay")
 # These vary most from round to round, and most ratios depend on them.
-MAIN_MEASURES = ("tcp", "ping")
+MAIN_MEASURES = ("tcp", "udp64", "ping")
 
 
 def flags(parser, number):
@@ -58,7 +67,7 @@ def flags(parser, number):
 
     parser.add_argument("--quick", action="store_true", help="runs one short round, which takes a few minutes instead of most of an hour. The results are less accurate")
     parser.add_argument("--rounds", type=number(1, 99), help="number of rounds (default: 3, or 1 with --quick). The results are medians over all rounds")
-    parser.add_argument("--main-rounds", type=number(1, 99), metavar="N", help="number of rounds for one TCP stream and for ping, if it is greater (default: 10, or that of --rounds)")
+    parser.add_argument("--main-rounds", type=number(1, 99), metavar="N", help="number of rounds for one TCP stream, 64-byte datagrams and ping, if it is greater (default: 10, or that of --rounds)")
     parser.add_argument("--only", type=names(systems.SYSTEMS), metavar="NAME,..", default=list(systems.SYSTEMS), help="measures only these systems: " + " ".join(systems.SYSTEMS))
     parser.add_argument("--baseline", type=Path, metavar="DIR", help="also measures another build of Weft, whose programs are in DIR, and compares the two")
     parser.add_argument("--measures", type=names(MEASURES), metavar="M,..", default=MEASURES, help="runs only these measurements: " + " ".join(MEASURES))
@@ -69,8 +78,9 @@ def flags(parser, number):
 class Bench:
     """Measures the running systems, and collects the results of all rounds."""
 
-    def __init__(self, quick):
-        self.tcp_seconds, self.seconds, self.pings, self.idle_seconds = (2, 2, 500, 10) if quick else (5, 3, 1000, 20)
+    def __init__(self, quick, folder):
+        self.tcp_seconds, self.seconds, self.pings, self.idle_seconds = (1, 1, 250, 10) if quick else (5, 3, 1000, 20)
+        self.folder = folder
         self.results = collections.defaultdict(list)
         self.errors = collections.Counter()
 
@@ -135,7 +145,7 @@ class Bench:
 
     def ping(self, running):
         times = self.round_trips(running)
-        return {"ping": statistics.mean(times), "ping_p99": percentile(times, 0.99)}
+        return {"ping": statistics.median(times), "ping_p99": percentile(times, 0.99)}
 
     def loaded(self, running):
         """Measures pings during a TCP stream."""
@@ -146,6 +156,17 @@ class Bench:
             times = self.round_trips(running)
             stream.result()
         return {"loaded_p99": percentile(times, 0.99)}
+
+    def requests(self, running):
+        return {"requests": services.requests(running.ends, self.seconds, self.folder, is_kept=True) / 1000}
+
+    def connections(self, running):
+        return {"connections": services.requests(running.ends, self.seconds, self.folder, is_kept=False) / 1000}
+
+    def busy(self, running):
+        with services.busy_machine():
+            figures = {key: getattr(self, key.removeprefix("busy_"))(running) for key in BUSY}
+        return {key: all[key.removeprefix("busy_")] for key, all in figures.items()}
 
     def idle(self, pids):
         """Measures the processor time of the busiest idle node, as a percentage of one processor."""
@@ -192,7 +213,7 @@ def bench(given, folder):
         systems.install()
     build(folder)
     busy = percent_busy()
-    measured, running, absent = Bench(given.quick), {}, {}
+    measured, running, absent = Bench(given.quick, folder), {}, {}
     with contextlib.ExitStack() as stack:
         say("Starting")
         for name in filter(given.only.__contains__, systems.SYSTEMS):
@@ -234,7 +255,7 @@ def page(measured, running, absent, busy, rounds, built):
     report = Report(
         "dataplane", "Performance of the data plane",
         f"TCP with one stream ran {measured.tcp_seconds} s, other throughput {measured.seconds} s, and there were {measured.pings} pings at 2 ms, in "
-        f"{rounds[1]} interleaved rounds for one stream and ping, and {rounds[0]} for all else. Daemons, load generator and both ends share the processors. Differences under 20 % are not significant.",
+        f"{rounds[1]} interleaved rounds for one stream, 64-byte datagrams and ping, and {rounds[0]} for all else. Daemons, load generator and both ends share the processors. Differences under 20 % are not significant.",
         busy, built=time.strftime("%Y-%m-%dT%H:%MZ", time.gmtime(built)), iperf3=run("iperf3", "--version").split()[1], congestion_control=own,
     )
 
@@ -246,40 +267,27 @@ def page(measured, running, absent, busy, rounds, built):
 
     table("Results", THROUGHPUT, "Medians, with the minimum and maximum of all rounds in parentheses.", ("tcp", "tcp4", "udp64", "udp1200"))
     table("", COST, "", ("cpu", "ping", "ping_p99", "loaded_p99"))
+    table("Services", SERVICES, f"wrk fetches two bytes from nginx, on one connection, or on a new one each time with {services.PARALLEL} at once.", tuple(SERVICES))
+    table("On a busy machine", BUSY, f"{services.SPINNERS} other processes for each processor compute all the time.", ())
 
     def median(system, figure):
         values = results.get((system, figure))
         return statistics.median(values) if values else None
 
-    def peers(figure):
-        """Returns the results of the other encrypted systems, the best one first."""
-        better = {**THROUGHPUT, **COST}[figure].better
-        found = [(median(name, figure), name) for name in running if systems.SYSTEMS[name][2] == "peer" and median(name, figure) is not None]
-        return sorted(found, reverse=better == "more")
-
     def ratio(system, figure, base):
-        """Returns the ratio of a system's median to that of another one, or to the best of the others."""
-        value = median(system, figure)
-        other = median(base, figure) if base != "best" else next(iter(peers(figure)), (None,))[0]
+        """Returns the ratio of a system's median to that of another one."""
+        value, other = median(system, figure), median(base, figure)
         return value / other if value is not None and other else None
 
-    columns = {
-        "TCP / raw veth": ("tcp", "veth"), "TCP / wireguard-go": ("tcp", "wggo"), "TCP / best peer": ("tcp", "best"),
-        "UDP 64 B / best peer": ("udp64", "best"), "ping avg / best peer": ("ping", "best"), "ping p99 / best peer": ("ping_p99", "best"),
-        "CPU / raw veth": ("cpu", "veth"), "CPU / wireguard-go": ("cpu", "wggo"),
-    }
+    every = {**THROUGHPUT, **SERVICES, **COST, **BUSY}
+    compared = [key for key in ("tcp", "udp64", "ping", *SERVICES, *BUSY) if median("weft", key) is not None]
+    pairs = [*(("weft", other) for other in ("nebulapods", "nebula", "wggopods", "wggo", "baseline")), ("weftvxlan", "flannel"), ("weftroutes", "flannel"),
+             *((other, "weft") for other in ("weftordinary", "weftone", "weftboth"))]
     report.table(
-        "Ratios", ["system"], [Measure(title, digits=2) for title in columns],
-        [([systems.SYSTEMS[name][1]], [ratio(name, *column) for column in columns.values()]) for name in running],
-        "For each measure, the *best peer* is the best of the other encrypted systems.",
+        "Ratios", ["system", "divided by"], [Measure(every[key].name, digits=2) for key in compared],
+        [([systems.SYSTEMS[name][1] for name in pair], [ratio(pair[0], key, pair[1]) for key in compared]) for pair in pairs if set(pair) <= set(running)],
+        "For ping, less is better.",
     )
-
-    if "baseline" in running:
-        compared = {key: measure.name for key, measure in {**THROUGHPUT, **COST}.items() if key != "paced" and ratio("weft", key, "baseline")}
-        report.table(
-            "Relative to the baseline", ["system"], [Measure(name, digits=3) for name in compared.values()],
-            [([systems.SYSTEMS["weft"][1]], [ratio("weft", key, "baseline") for key in compared])],
-        )
 
     def to_itself(figure, base="tcp"):
         """Compares only the rounds in which both were measured, because the speed of the machine changes."""
@@ -289,8 +297,6 @@ def page(measured, running, absent, busy, rounds, built):
     to_wireguard = ratio("weft", "tcp", "wggo")
     report.figure("TCP, 1 stream / Weave sleeve", to_wireguard and to_wireguard / SLEEVE_TO_WIREGUARD, digits=1,
                   note=f"computed from a separate run, in which Weave Net reached {SLEEVE_TO_WIREGUARD} of wireguard-go")
-    for system, path in (("bridged", "Pods on VXLAN, no rules"), ("weftvxlan", "VXLAN"), ("weftroutes", "plain routes")):
-        report.figure(f"ping, average, {path} / kernel VXLAN", ratio(system, "ping", "vxlan"))
     report.figure("TCP, 4 streams / 1 stream", to_itself("tcp4"))
     report.figure("TCP, reverse / forward", to_itself("reverse"))
     report.figure("TCP through one relay / direct", to_itself("relayed", "direct"))
@@ -310,7 +316,7 @@ def page(measured, running, absent, busy, rounds, built):
     ]))
     report.note(
         "Each system runs between two network namespaces that are connected by a veth pair (MTU 1500), with its default settings except for addresses and "
-        f"keys. Weft runs between two Pods, through veth, bridge and TAP on either side. It has {TABLE_POLICIES} policies in force, one of which selects and "
+        f"keys. Nebula has its offloads, buffers of 8 MiB and an MTU of 1420. Pods of other systems are behind a bridge, and all hosts with Pods masquerade. Weft runs between two Pods, through veth, bridge and TAP on either side. It has {TABLE_POLICIES} policies in force, one of which selects and "
         "allows these Pods. The processor time is that of the run with one TCP stream, for both ends together, per GB (10^9 bytes) received: from `/proc/stat` "
         "for the whole machine and from `/proc/PID/stat` for the daemons. The memory is the resident size of the larger daemon after this run. In the overload "
         "tests, the sender sends as fast as possible, and the result is the throughput at the receiver.",

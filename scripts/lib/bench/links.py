@@ -99,7 +99,7 @@ def launch(lab: Lab, hosts: range) -> None:
 def rivals(stack: contextlib.ExitStack, folder: Path) -> dict[tuple[str, str], str]:
     """Starts other networks with their settings for a host behind NAT, and returns the namespaces of these hosts."""
     nebula, wireguard = (stack.enter_context(systems.Hosts(name, folder)) for name in ("nebula", "wg"))
-    running = {"Nebula": systems.nebula(nebula, behind_nat=True), "wireguard-go": systems.wireguard_debian(wireguard)}
+    running = {"Nebula": systems.nebula(nebula, behind_nat=True), "wireguard-go": systems.wireguard_current(wireguard)}
     shell(wireguard.namespace(2), 'link=$(wg show interfaces | tr " " "\\n" | grep "h2$"); wg set "$link" peer "$(wg show "$link" peers)" persistent-keepalive 25')
     for one in running.values():
         wait_until(20, "another network does not work", answers, one.ends)
@@ -200,7 +200,7 @@ def two_uplinks(report: Report) -> None:
 
 def bench(given: argparse.Namespace, folder: Path) -> Report:
     build(folder)
-    systems.install_packages()
+    systems.install()
     report = Report("links", "Slow, metered and double uplinks", "All hosts share the processors.", percent_busy())
     two_uplinks(report)
     slow_line(report, folder)

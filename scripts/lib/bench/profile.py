@@ -19,7 +19,7 @@ LOADS = {
     # With shorter intervals, ping would not sleep between packets.
     "a ping every 20 ms": (["ping", "-q", "-n", "-i", "0.02", "-c", str(50 * (SECONDS + 1))], []),
 }
-THREADS = ("weft-egress", "weft-ingress", "iperf3", "ping", "swapper")
+THREADS = ("weft-worker", "iperf3", "ping", "swapper")
 
 # The tasks, with patterns for the names of functions. The first match counts. Kernel functions have no common prefix.
 TASKS = (
@@ -76,7 +76,7 @@ def profile(ends, folder, before, after):
         raise Failed(f"{before[0]} has failed")
     functions = shares(samples, "symbol")
     # The numbers of workers are removed, so that their shares are added.
-    threads = added((re.sub(r"(?<=gress)-\d+$", "", name), share) for name, share in shares(samples, "comm"))
+    threads = added((re.sub(r"(?<=worker)-\d+$", "", name), share) for name, share in shares(samples, "comm"))
     tasks = added((next(task for task, pattern in TASKS if re.search(pattern, name)), share) for name, share in functions)
     return threads, tasks, functions[:12], " ".join(result.split())
 
@@ -117,8 +117,8 @@ def bench(_, folder):
     )
     report.table(
         "By thread", [""], measures, rows(0, THREADS),
-        "`swapper` is idle time. The kernel's work for a packet is counted for the thread that sent it: for `weft-egress` until the packet reaches the "
-        "socket of the other host, for `weft-ingress` until it reaches that of the Pod.",
+        "`swapper` is idle time. The kernel's work for a packet is counted for the thread that sent it: for `weft-worker` until the packet reaches the "
+        "socket of the other host or of the Pod.",
     )
     report.note("## The most expensive functions")
     for title, (_, _, functions, result) in found.items():

@@ -15,13 +15,18 @@ from policies import TABLE_POLICIES, apply, policies
 
 CACHE = Path(os.environ.get("WEFT_BENCH_CACHE") or Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "weft-bench")
 # The programs, and the Debian packages that contain them.
-PACKAGES = {"wireguard-go": "wireguard-go", "wg": "wireguard-tools", "tincd": "tinc", "nebula": "nebula"}
+PACKAGES = {"wg": "wireguard-tools", "tincd": "tinc", "wrk": "wrk", "nginx": "nginx-light"}
+# The directory with the programs nebula and nebula-cert. The first release with offloads needs Go 1.27.
+NEBULA = Path(os.environ.get("WEFT_BENCH_NEBULA") or CACHE / "bin")
 # The programs that are built from source. Debian has no package for vpncloud. It is only measured, and is no dependency
 # of Weft.
 SOURCES = {
     CACHE / "bin/wireguard": ["go", "install", "golang.zx2c4.com/wireguard@latest"],
+    NEBULA / "nebula": ["go", "install", "github.com/slackhq/nebula/cmd/...@latest"],
     CACHE / "vpncloud/bin/vpncloud": ["cargo", "install", "--quiet", "--locked", "--root", CACHE / "vpncloud", "--version", "2.3.0", "vpncloud"],
 }
+# The first two bytes of the addresses of Pods, for other encrypted systems.
+PEER_PODS = "10.89"
 
 
 class Running(NamedTuple):
@@ -110,6 +115,21 @@ class Hosts(Lab):
         self.ip(host, f"link set {name} up")
 
 
+def pods(hosts, network, mtu):
+    """Gives each host a bridge with a Pod in NETWORK.HOST.0/24, and the rule that masquerades its traffic to other networks."""
+    for host in (1, 2):
+        pod = hosts.namespace(host, "a")
+        run("ip", "netns", "add", pod)
+        for command in ("link add cni0 up type bridge", f"address add {network}.{host}.1/24 dev cni0", f"link add vetha up master cni0 type veth peer name eth0 netns {pod}"):
+            hosts.ip(host, command)
+        for command in (f"address add {network}.{host}.2/24 dev eth0", f"link set eth0 mtu {mtu} up", f"route add default via {network}.{host}.1"):
+            run("ip", "-n", pod, *command.split())
+        with inside(hosts.namespace(host)):
+            run("sysctl", "-qw", "net.ipv4.ip_forward=1")
+            run("nft", f"table ip pods {{ chain out {{ type nat hook postrouting priority srcnat; ip saddr {network}.0.0/16 ip daddr != {network}.0.0/16 masquerade; }}; }}")
+    return Ends(hosts.namespace(1, "a"), hosts.namespace(2, "a"), f"{network}.2.2")
+
+
 def veth(hosts):
     return Running(hosts.ends("10.99.0"), os.uname().release)
 
@@ -128,23 +148,13 @@ def flannel(hosts):
         hosts.ip(host, f"link add flannel.1 type vxlan id 1 dev eth0 dstport 8472 local 10.99.0.{host} nolearning")
         hosts.interface(host, "flannel.1", f"10.86.{host}")
         macs[host] = run("ip", "-n", hosts.namespace(host), "-br", "link", "show", "flannel.1").split()[2]
-        hosts.ip(host, "link add cni0 type bridge")
-        hosts.ip(host, f"address add 10.87.{host}.1/24 dev cni0")
-        hosts.ip(host, "link set cni0 up")
-        pod = hosts.namespace(host, "a")
-        run("ip", "netns", "add", pod)
-        hosts.ip(host, f"link add vetha master cni0 type veth peer name eth0 netns {pod}")
-        hosts.ip(host, "link set vetha up")
-        for command in (f"address add 10.87.{host}.2/24 dev eth0", "link set eth0 mtu 1450 up", f"route add default via 10.87.{host}.1"):
-            run("ip", "-n", pod, *command.split())
-        with inside(hosts.namespace(host)):
-            run("sysctl", "-qw", "net.ipv4.ip_forward=1")
+    ends = pods(hosts, "10.87", 1450)
     for host in (1, 2):
         other = 3 - host
         hosts.ip(host, f"neighbour add 10.86.{other}.{other} lladdr {macs[other]} dev flannel.1")
         run("bridge", "-n", hosts.namespace(host), "fdb", "append", macs[other], "dev", "flannel.1", "dst", f"10.99.0.{other}")
         hosts.ip(host, f"route add 10.87.{other}.0/24 via 10.86.{other}.{other} dev flannel.1 onlink")
-    return Running(Ends(hosts.namespace(1, "a"), hosts.namespace(2, "a"), "10.87.2.2"), os.uname().release)
+    return Running(ends, os.uname().release)
 
 
 def bridged(hosts):
@@ -187,22 +197,18 @@ def configure_wireguard(hosts, links, network):
         key.write_text(keys[host], encoding="ascii")
         with inside(hosts.namespace(host)):
             run(wg, "set", link, "listen-port", 51820, "private-key", key, "peer", run(wg, "pubkey", input=keys[3 - host]).strip(),
-                "allowed-ips", f"{network}.0/24", "endpoint", f"10.99.0.{3 - host}:51820")
+                "allowed-ips", f"{network}.0/24,{PEER_PODS}.{3 - host}.0/24", "endpoint", f"10.99.0.{3 - host}:51820")
         hosts.ip(host, f"link set {link} mtu 1420")
         hosts.interface(host, link, network)
+        hosts.ip(host, f"route add {PEER_PODS}.{3 - host}.0/24 dev {link}")
 
 
-def wireguard_current(hosts):
+def wireguard_current(hosts, has_pods=False):
     binary = program(str(CACHE / "bin/wireguard"))
     pids = wireguard(hosts, binary, "10.81.0")
     built = run("go", "version", "-m", binary).split("\n") if shutil.which("go") else [""]
     module = next((line.split()[2] for line in built if line.split()[:1] == ["mod"]), "")
-    return Running(hosts.ends("10.81.0"), f"{run(binary, '--version').split()[1]} ({built[0].split(' ')[-1]} {module})", tuple(pids))
-
-
-def wireguard_debian(hosts):
-    pids = wireguard(hosts, program("/usr/bin/wireguard-go"), "10.82.0")
-    return Running(hosts.ends("10.82.0"), debian_version("wireguard-go"), tuple(pids))
+    return Running(pods(hosts, PEER_PODS, 1420) if has_pods else hosts.ends("10.81.0"), f"{run(binary, '--version').split()[1]} ({built[0].split(' ')[-1]} {module})", tuple(pids))
 
 
 def tinc(hosts):
@@ -222,25 +228,28 @@ def tinc(hosts):
     return Running(hosts.ends("10.83.0"), debian_version("tinc"), pids)
 
 
-def nebula(hosts, behind_nat=False):
-    certificates, folder, pids = program("nebula-cert"), hosts.folder, []
+def nebula(hosts, behind_nat=False, has_pods=False):
+    """Starts Nebula with its offloads, large buffers, and the largest MTU that fits."""
+    binary, certificates, folder, pids = program(str(NEBULA / "nebula")), program(str(NEBULA / "nebula-cert")), hosts.folder, []
+    if b"use_offloads" not in Path(binary).read_bytes():
+        raise Failed(f"{binary} has no offloads: set WEFT_BENCH_NEBULA to a directory with a newer one")
     run(certificates, "ca", "-name", "bench", "-out-crt", folder / "ca.crt", "-out-key", folder / "ca.key")
     for host in (1, 2):
-        run(certificates, "sign", "-ca-crt", folder / "ca.crt", "-ca-key", folder / "ca.key", "-name", f"h{host}", "-ip", f"10.84.0.{host}/24",
-            "-out-crt", folder / f"{host}.crt", "-out-key", folder / f"{host}.key")
+        run(certificates, "sign", "-ca-crt", folder / "ca.crt", "-ca-key", folder / "ca.key", "-name", f"h{host}", "-networks", f"10.84.0.{host}/24",
+            "-unsafe-networks", f"{PEER_PODS}.{host}.0/24", "-out-crt", folder / f"{host}.crt", "-out-key", folder / f"{host}.key")
         (folder / f"{host}.yml").write_text(f"""
 pki: {{ ca: "{folder}/ca.crt", cert: "{folder}/{host}.crt", key: "{folder}/{host}.key" }}
 static_host_map: {{ "10.84.0.{3 - host}": ["10.99.0.{3 - host}:4242"] }}
 lighthouse: {{ am_lighthouse: {behind_nat and host == 1}, hosts: {["10.84.0.1"] if behind_nat and host == 2 else []} }}
 punchy: {{ punch: {behind_nat} }}
-listen: {{ host: 0.0.0.0, port: 4242 }}
-tun: {{ dev: nebula0 }}
+listen: {{ host: 0.0.0.0, port: 4242, udp_offloads: true, read_buffer: 8388608, write_buffer: 8388608 }}
+tun: {{ dev: nebula0, mtu: 1420, use_offloads: true, unsafe_routes: [{{ route: "{PEER_PODS}.{3 - host}.0/24", via: "10.84.0.{3 - host}" }}] }}
 firewall:
-  outbound: [{{ port: any, proto: any, host: any }}]
-  inbound: [{{ port: any, proto: any, host: any }}]
+  outbound: [{{ port: any, proto: any, host: any, local_cidr: any }}]
+  inbound: [{{ port: any, proto: any, host: any, local_cidr: any }}]
 """, encoding="ascii")
-        pids.append(hosts.daemon(host, "nebula", "-config", folder / f"{host}.yml"))
-    return Running(hosts.ends("10.84.0"), debian_version("nebula"), tuple(pids))
+        pids.append(hosts.daemon(host, binary, "-config", folder / f"{host}.yml"))
+    return Running(pods(hosts, PEER_PODS, 1420) if has_pods else hosts.ends("10.84.0"), run(binary, "-version").split()[-1], tuple(pids))
 
 
 def vpncloud(hosts):
@@ -260,8 +269,10 @@ def weft(hosts, *flags, programs=None):
     if programs:
         hosts.environment["WEFT_BIN_DIR"] = str(programs)
     hosts.start(*flags)
-    hosts.pod(1)
-    ends = Ends(hosts.namespace(1, "a"), hosts.namespace(2, "a"), hosts.pod(2))
+    conflist = hosts.folder / "conflist"
+    conflist.write_text('{"cniVersion": "1.0.0", "name": "weft", "plugins": [{"type": "weft-net", "ipMasq": true}]}', encoding="ascii")
+    addresses = [hosts("pod", host, "a", conflist).strip() for host in (1, 2)]
+    ends = Ends(hosts.namespace(1, "a"), hosts.namespace(2, "a"), addresses[1])
     apply(hosts, hosts.folder, policies(TABLE_POLICIES), TABLE_POLICIES, (1, 2))
     ciphers = {connection["cipher"] for connection in hosts.status(1, "connections")} - {None}
     version = f"{hosts.status(1)['version']}, {', '.join(ciphers)}, {TABLE_POLICIES} policies enforced"
@@ -270,10 +281,6 @@ def weft(hosts, *flags, programs=None):
 
 def weft_chacha(hosts):
     return weft(hosts, "--cipher", "chacha20-poly1305")
-
-
-def weft_aes(hosts):
-    return weft(hosts, "--cipher", "aes-256-gcm")
 
 
 def weft_trusted(hosts, transport):
@@ -293,14 +300,17 @@ SYSTEMS = {
     "vxlan": (vxlan, "kernel VXLAN", "reference"),
     "bridged": (bridged, "Pods on VXLAN, no rules", "reference"),
     "flannel": (flannel, "Flannel's layout, VXLAN", "reference"),
-    "wggo": (wireguard_current, "wireguard-go, current", "peer"),
-    "wgdeb": (wireguard_debian, "wireguard-go, Debian", "peer"),
-    "tinc": (tinc, "tinc", "peer"),
-    "nebula": (nebula, "nebula", "peer"),
-    "vpncloud": (vpncloud, "vpncloud", "peer"),
+    "wggo": (wireguard_current, "wireguard-go, hosts", "peer"),
+    "wggopods": (functools.partial(wireguard_current, has_pods=True), "wireguard-go, Pods", "peer"),
+    "nebula": (nebula, "Nebula, hosts", "peer"),
+    "nebulapods": (functools.partial(nebula, has_pods=True), "Nebula, Pods", "peer"),
+    "tinc": (tinc, "tinc, hosts", "peer"),
+    "vpncloud": (vpncloud, "vpncloud, hosts", "peer"),
     "weft": (weft, "weft", "weft"),
     "weftchacha": (weft_chacha, "weft, ChaCha20-Poly1305", "weft"),
-    "weftaes": (weft_aes, "weft, AES-256-GCM", "weft"),
+    "weftordinary": (lambda hosts: weft(hosts, "--realtime", "off"), "weft, realtime off", "weft"),
+    "weftone": (lambda hosts: weft(hosts, "--workers", "1"), "weft, 1 worker", "weft"),
+    "weftboth": (lambda hosts: weft(hosts, "--realtime", "off", "--workers", "1"), "weft, realtime off, 1 worker", "weft"),
     "weftvxlan": (functools.partial(weft_trusted, transport="vxlan"), "weft, VXLAN", "weft"),
     "weftroutes": (functools.partial(weft_trusted, transport="route"), "weft, plain routes", "weft"),
 }
