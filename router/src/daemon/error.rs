@@ -52,7 +52,7 @@ pub enum LaunchError {
     Endpoint(#[from] EndpointError),
     /// The port for streams cannot be bound.
     #[error(
-        "cannot listen on TCP {address}: {source}: change tcp-listen. To share a port with a web server, let that \
+        "cannot listen on TCP {address}: {source}: change tcp-listen. A port below 1024 needs the capability NET_BIND_SERVICE. To share a port with a web server, let that \
          forward a path to 127.0.0.1:8443, and set tcp-announce"
     )]
     Listen {

@@ -14,6 +14,11 @@ pub(super) const PAUSE: Duration = Duration::from_micros(150);
 /// The least time that a measurement covers.
 const PERIOD: Duration = Duration::from_millis(4);
 
+/// A sleep counts with at most the first of these times, because a sender on a busy host runs in bursts. After one of the second
+/// length, the load is light.
+const GAP: Duration = Duration::from_micros(500);
+const IDLE: Duration = Duration::from_millis(100);
+
 /// A worker is busy from this share of its time, in per cent.
 const BUSY_PERCENT: u32 = 15;
 
@@ -47,13 +52,15 @@ struct Work {
     /// The number of batches that had any packets.
     batches: u64,
     awake: Duration,
+    asleep: Duration,
 }
 
 /// Measures the load of one worker, and decides about its pauses.
 #[derive(Debug)]
 pub(super) struct Pacer {
     work: Work,
-    measured_at: Instant,
+    /// The time of the last wake-up, or that at which the queues were empty after it.
+    changed_at: Instant,
     is_pausing: bool,
     /// During a trial, the bytes per second before it.
     before_trial: Option<u128>,
@@ -67,7 +74,7 @@ impl Pacer {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             work: Work::default(),
-            measured_at: now,
+            changed_at: now,
             is_pausing: false,
             before_trial: None,
             until_trial: 0,
@@ -83,9 +90,10 @@ impl Pacer {
         self.work.batches += u64::from(traffic.packets > 0);
     }
 
-    /// Counts the time from a wake-up until the queues were empty.
-    pub(super) fn add_awake(&mut self, time: Duration) {
-        self.work.awake += time;
+    /// Records that the queues are empty.
+    pub(super) fn handle_sleep(&mut self, now: Instant) {
+        self.work.awake +=
+            now.saturating_duration_since(std::mem::replace(&mut self.changed_at, now));
     }
 
     /// Returns whether, at the last measurement, packets followed each other so closely that one could overtake another
@@ -99,13 +107,17 @@ impl Pacer {
         self.is_pausing
     }
 
-    /// Returns the load, if a measurement is due.
-    pub(super) fn measure(&mut self, now: Instant) -> Option<Load> {
-        let time =
-            Some(now.saturating_duration_since(self.measured_at)).filter(|it| *it >= PERIOD)?;
-        let Work { moved: Traffic { packets, bytes }, batches, awake } =
+    /// Records a wake-up. Returns the load, if a measurement is due.
+    pub(super) fn handle_wake_up(&mut self, now: Instant) -> Option<Load> {
+        let slept = now.saturating_duration_since(std::mem::replace(&mut self.changed_at, now));
+        if slept >= IDLE {
+            *self = Self::new(now);
+            return Some(Load::Light);
+        }
+        self.work.asleep += slept.min(GAP);
+        let time = Some(self.work.awake + self.work.asleep).filter(|it| *it >= PERIOD)?;
+        let Work { moved: Traffic { packets, bytes }, batches, awake, .. } =
             std::mem::take(&mut self.work);
-        self.measured_at = now;
         self.is_dense = packets * 100 > batches * QUEUED_PERCENT;
         let is_busy = awake * 100 >= time * BUSY_PERCENT;
         // A pause that gathers fewer packets saves no wake-up.
@@ -153,9 +165,14 @@ mod tests {
             let (packets, each, percent) = if pacer.is_pausing() { with } else { without };
             (0..packets / each)
                 .for_each(|_| pacer.add_batch(Traffic { packets: each, bytes: each * len }));
-            pacer.add_awake(PERIOD * percent / 100);
-            assert_eq!(pacer.measure(pacer.measured_at + PERIOD / 2), None);
-            load = pacer.measure(pacer.measured_at + PERIOD).unwrap();
+            let step = PERIOD / 10;
+            for turn in 0..10 {
+                let woken = pacer.changed_at;
+                pacer.handle_sleep(woken + step * percent / 100);
+                let measured = pacer.handle_wake_up(woken + step);
+                assert_eq!(measured.is_some(), turn == 9);
+                load = measured.unwrap_or(load);
+            }
         }
         (paused, load)
     }
@@ -179,6 +196,17 @@ mod tests {
         assert!(paused < 100 && load == Load::Packets, "{paused}, {load:?}");
         let (paused, load) = run(&mut pacer, 64, (100, 1, 30), (40, 1, 10));
         assert!(paused < 30 && load == Load::Light, "{paused}, {load:?}");
+    }
+
+    #[test]
+    fn gap_between_bursts_does_not_end_the_pauses_but_idleness_does() {
+        let mut pacer = Pacer::new(Instant::now());
+        run(&mut pacer, 64, (400, 1, 30), (800, 20, 10));
+        pacer.add_batch(Traffic { packets: 20, bytes: 1280 });
+        assert_eq!(pacer.handle_wake_up(pacer.changed_at + IDLE / 2), None);
+        assert!(pacer.is_pausing());
+        assert_eq!(pacer.handle_wake_up(pacer.changed_at + IDLE), Some(Load::Light));
+        assert!(!pacer.is_pausing());
     }
 
     #[test]

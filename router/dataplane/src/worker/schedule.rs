@@ -88,8 +88,7 @@ impl Worker {
             shared.tunnel_queue.wake.reset();
             from_peers = true;
         }
-        let woken = Instant::now();
-        self.adapt(woken);
+        self.adapt(Instant::now());
         while (from_pods || from_peers) && !self.shared.stopping() {
             let mut is_full = false;
             if from_peers {
@@ -115,7 +114,7 @@ impl Worker {
             // One direction must not keep the other one waiting.
             (from_pods, from_peers) = (is_full, is_full);
         }
-        self.pacer.add_awake(woken.elapsed());
+        self.pacer.handle_sleep(Instant::now());
         if self.pacer.is_pausing() {
             std::thread::sleep(PAUSE);
         }
@@ -124,7 +123,7 @@ impl Worker {
 
     /// Adapts the scheduling after a wake-up.
     fn adapt(&mut self, now: Instant) {
-        let load = self.pacer.measure(now);
+        let load = self.pacer.handle_wake_up(now);
         self.priority.handle_wake_up(load, now);
         let is_light = load.map(|load| {
             let is_scattered = self.ingress.take_changes() > MAX_CHANGES;
