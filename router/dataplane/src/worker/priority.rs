@@ -175,7 +175,22 @@ impl Courtesy {
 
 #[cfg(test)]
 mod tests {
+    use caps::{CapSet, Capability};
+
     use super::*;
+
+    #[test]
+    #[ignore = "needs root"]
+    fn refused_priority_names_the_missing_capability() {
+        let asked = std::thread::spawn(|| {
+            caps::drop(None, CapSet::Effective, Capability::CAP_SYS_NICE).unwrap();
+            [Scheduling::detect(true), Scheduling::detect(false)]
+        });
+        let [wanted, unwanted] = asked.join().unwrap();
+        assert!(wanted.to_string().starts_with("ordinary: CAP_SYS_NICE is missing"), "{wanted}");
+        assert_eq!(unwanted, Scheduling::Ordinary);
+        assert_eq!(Scheduling::detect(true).to_string(), "real-time", "needs CAP_SYS_NICE");
+    }
 
     /// Returns in how many of 10,000 milliseconds a worker is ordinary, if it then waits for this share of the time.
     fn ordinary(load: Load, percent: Option<u32>) -> usize {
