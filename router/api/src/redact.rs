@@ -55,7 +55,10 @@ fn without_passwords(text: &str) -> String {
                 }),
             };
             let user = start.zip(word.rfind('@')).and_then(|(start, end)| word.get(start..end));
-            match user.filter(|user| user.contains(':')) {
+            // Messages show the form of a URL with these words.
+            match user.filter(|user| {
+                user.contains(':') && user.trim_start_matches('[') != "USER:PASSWORD"
+            }) {
                 Some(user) => {
                     result.push_str(&word.replacen(user, "<user and password, not shown>", 1))
                 }
@@ -89,9 +92,12 @@ mod tests {
         ] {
             assert_eq!(redact(text), text.replace("me:p@ss=", "<user and password, not shown>"));
         }
-        for text in
-            ["ssh://me@host:22", "image weft:1@sha256", "at 10.0.0.1:6783,https://10.0.0.1:443"]
-        {
+        for text in [
+            "http://[USER:PASSWORD@]HOST",
+            "ssh://me@host:22",
+            "image weft:1@sha256",
+            "at 10.0.0.1:6783,https://10.0.0.1:443",
+        ] {
             assert_eq!(redact(text), text);
         }
     }
