@@ -21,6 +21,7 @@ import systems
 from failover import longest_pauses
 from lab import (
     Ends,
+    Failed,
     Lab,
     answers,
     build,
@@ -99,7 +100,11 @@ def launch(lab: Lab, hosts: range) -> None:
 def rivals(stack: contextlib.ExitStack, folder: Path) -> dict[tuple[str, str], str]:
     """Starts other networks with their settings for a host behind NAT, and returns the namespaces of these hosts."""
     nebula, wireguard = (stack.enter_context(systems.Hosts(name, folder)) for name in ("nebula", "wg"))
-    running = {"Nebula": systems.nebula(nebula, behind_nat=True), "wireguard-go": systems.wireguard_current(wireguard)}
+    running = {"wireguard-go": systems.wireguard_current(wireguard)}
+    try:
+        running["Nebula"] = systems.nebula(nebula, behind_nat=True)
+    except Failed as error:
+        say(f"  Nebula: skipped, because {error}")
     shell(wireguard.namespace(2), 'link=$(wg show interfaces | tr " " "\\n" | grep "h2$"); wg set "$link" peer "$(wg show "$link" peers)" persistent-keepalive 25')
     for one in running.values():
         wait_until(20, "another network does not work", answers, one.ends)
