@@ -41,6 +41,7 @@ mod preflight;
 mod random;
 mod reset;
 mod run;
+mod settings;
 mod start;
 mod store;
 mod tables;

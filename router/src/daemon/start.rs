@@ -1,10 +1,8 @@
 //! Starts a node from its configuration.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 use std::num::NonZeroU8;
 use std::sync::Arc;
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tokio::net::TcpListener;
@@ -12,11 +10,10 @@ use tokio::sync::mpsc;
 use tracing::{info, warn};
 use weft_api::problem::{Code, Problem};
 use weft_config::{Config, PolicyEstablished};
-use weft_crypto::{Identity, MeshSecret, RekeyTimes, Secrets, Suite, SuitePolicy};
+use weft_crypto::{Identity, MeshSecret, RekeyTimes, Secrets};
 use weft_dataplane::{DataEvent, Dataplane, DataplaneConfig, QueuePair, Tables};
 use weft_engine::{
-    Engine, HostAtStart, Kind, KubernetesSettings, Listening, Restored, SavedMembership, Settings,
-    SharedSettings, read_attachments,
+    Engine, HostAtStart, Kind, Restored, SavedMembership, SharedSettings, read_attachments,
 };
 use weft_gossip::{Level, Trust};
 use weft_host::policy::{Enforcer, Options, TestPort};
@@ -39,22 +36,13 @@ use super::predecessor::retry_briefly;
 use super::preflight;
 use super::random::random;
 use super::run::{Inputs, Running};
+use super::settings::{gossip_config, limit_warning, settings};
 use super::store::{Journal, Recovered, Store, Writer, format0};
 use super::takeover::open_store;
 use super::traffic::History;
 
 /// The length of each queue to the event loop. When a queue is full, its senders wait or drop events.
 const EVENTS: usize = 1024;
-
-/// The environment variable in which the kubelet passes the address of the API server's Service to a Pod.
-const API_SERVICE: &str = "KUBERNETES_SERVICE_HOST";
-
-/// The lowest limit of connections that is used: room for two chosen neighbours, as many that choose this node, and two
-/// nodes with which Pods talk.
-const MIN_CONNECTIONS: usize = 6;
-
-/// The time before a released address is assigned again.
-const COOL_DOWN: Duration = Duration::from_secs(30);
 
 /// Starts a node. Steps that change the host come last, so that most failures leave nothing behind.
 pub(super) async fn start(
@@ -379,52 +367,6 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
     Ok(Running { parts, inputs, socket, docker, is_pod })
 }
 
-fn settings(
-    config: &Config,
-    identity: &Identity,
-    bridge_mac: Mac,
-    mtu: u32,
-    dataplane: &Dataplane,
-    warnings: Vec<Problem>,
-) -> Settings {
-    Settings {
-        name: identity.name(),
-        nickname: config.nickname.to_string(),
-        port: config.port,
-        ranges: config.ipalloc_range.clone(),
-        bridge: config.bridge.to_string(),
-        bridge_mac,
-        mtu,
-        discovery: !config.no_discovery,
-        conn_limit: config.conn_limit.max(MIN_CONNECTIONS),
-        expose_to: config.expose_to.clone(),
-        gateway_to: config.gateway_to.clone(),
-        annotated_addresses: config.annotated_addresses.clone(),
-        trusted_subnets: config.trusted_subnets.clone(),
-        plain_routes: config.plain_routes,
-        metered: config.metered.clone(),
-        copy_dscp: config.copy_dscp,
-        cipher: cipher(config.cipher),
-        tunnel: config.tunnel,
-        offload: dataplane.offload().to_string(),
-        scheduling: dataplane.scheduling().to_string(),
-        workers: dataplane.queue_pairs().get().into(),
-        dns_domain: config.served_domain().cloned(),
-        launch_peers: targets(config),
-        listening: config.tcp_listen.map(|address| match &config.tcp_announce {
-            Some(url) => Listening::Url(url.to_string()),
-            None if address.ip().is_unspecified() => Listening::Port(address.port()),
-            None => Listening::Url(format!("https://{address}")),
-        }),
-        warnings,
-        kubernetes: config.kubernetes.then(|| KubernetesSettings {
-            node: config.node_object().to_owned(),
-            service: std::env::var(API_SERVICE).ok().and_then(|address| address.parse().ok()),
-            pod: pod::of(config).map(|(_, name)| name.clone()),
-        }),
-    }
-}
-
 /// Raises `--feature-level` to the level that the node already uses, with a warning.
 fn keep_used_level(config: &mut Config, restored: &Restored) {
     let used = restored.gossip.as_ref().map_or(Level::FIRST, |saved| saved.writer().level);
@@ -434,17 +376,6 @@ fn keep_used_level(config: &mut Config, restored: &Restored) {
         ));
         *limit = used.0;
     }
-}
-
-/// Returns a warning if the connection limit is too low to keep a mesh together.
-fn limit_warning(config: &Config) -> Option<String> {
-    let given = config.conn_limit;
-    (given < MIN_CONNECTIONS).then(|| {
-        format!(
-            "--conn-limit {given} is too low to keep a mesh together, so {MIN_CONNECTIONS} is used: remove the setting, or \
-             raise it"
-        )
-    })
 }
 
 /// Returns a warning if the kernel cannot receive data packets in batches.
@@ -481,40 +412,6 @@ pub(super) async fn listen(config: &Config) -> Result<Option<weft_stream::Listen
     let is_in_use = |error: &std::io::Error| error.kind() == std::io::ErrorKind::AddrInUse;
     let bound = retry_briefly(is_in_use, async || weft_stream::bind(address)).await;
     bound.map(Some).map_err(|source| LaunchError::Listen { address, source })
-}
-
-/// Returns the configured peers, and those in the join token.
-fn targets(config: &Config) -> BTreeSet<String> {
-    let configured = config.peers.iter().map(|peer| peer.target(config.port));
-    let joined = config.join.iter().flat_map(|token| token.peers.iter().cloned());
-    configured.chain(joined).collect()
-}
-
-/// Returns the cipher suites for `weft status`. The first one is used with all peers that support it.
-fn cipher(policy: SuitePolicy) -> String {
-    const AES: Suite = Suite::Aes256Gcm;
-    const CHACHA: Suite = Suite::ChaCha20Poly1305;
-    match policy {
-        SuitePolicy::Force(suite) => suite.to_string(),
-        SuitePolicy::Auto if policy.offer().preferred.contains(AES) => format!("{AES} or {CHACHA}"),
-        SuitePolicy::Auto => format!("{CHACHA} or {AES}"),
-    }
-}
-
-fn gossip_config(config: &Config, boot_id: u64, trust: Trust) -> weft_gossip::Config {
-    weft_gossip::Config {
-        nickname: config.nickname.to_string(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: config.feature_level.map_or(Level::LATEST, |limit| Level(limit).min(Level::LATEST)),
-        boot_id,
-        port: config.port,
-        ranges: config.ipalloc_range.clone(),
-        init: config.ipalloc_init.clone(),
-        // In API mode, the engine sets this number later. Until then, this node must not act as if it had no peers.
-        targets: weft_engine::count_targets(&targets(config)).max(usize::from(config.kubernetes)),
-        cool_down: COOL_DOWN,
-        trust,
-    }
 }
 
 /// Returns whom this node trusts and its certificates: from the secret of the mesh, from an earlier start, or from a join

@@ -1,0 +1,115 @@
+//! Derives the settings of the engine and of gossip from the configuration.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use weft_api::problem::Problem;
+use weft_config::Config;
+use weft_crypto::{Identity, Suite, SuitePolicy};
+use weft_dataplane::Dataplane;
+use weft_engine::{KubernetesSettings, Listening, Settings};
+use weft_gossip::{Level, Trust};
+use weft_names::Mac;
+
+use super::pod;
+
+/// The environment variable in which the kubelet passes the address of the API server's Service to a Pod.
+const API_SERVICE: &str = "KUBERNETES_SERVICE_HOST";
+
+/// The lowest limit of connections that is used: room for two chosen neighbours, as many that choose this node, and two
+/// nodes with which Pods talk.
+const MIN_CONNECTIONS: usize = 6;
+
+/// The time before a released address is assigned again.
+const COOL_DOWN: Duration = Duration::from_secs(30);
+
+pub(super) fn settings(
+    config: &Config,
+    identity: &Identity,
+    bridge_mac: Mac,
+    mtu: u32,
+    dataplane: &Dataplane,
+    warnings: Vec<Problem>,
+) -> Settings {
+    Settings {
+        name: identity.name(),
+        nickname: config.nickname.to_string(),
+        port: config.port,
+        ranges: config.ipalloc_range.clone(),
+        bridge: config.bridge.to_string(),
+        bridge_mac,
+        mtu,
+        discovery: !config.no_discovery,
+        conn_limit: config.conn_limit.max(MIN_CONNECTIONS),
+        expose_to: config.expose_to.clone(),
+        gateway_to: config.gateway_to.clone(),
+        annotated_addresses: config.annotated_addresses.clone(),
+        trusted_subnets: config.trusted_subnets.clone(),
+        plain_routes: config.plain_routes,
+        metered: config.metered.clone(),
+        copy_dscp: config.copy_dscp,
+        cipher: cipher(config.cipher),
+        tunnel: config.tunnel,
+        offload: dataplane.offload().to_string(),
+        scheduling: dataplane.scheduling().to_string(),
+        workers: dataplane.queue_pairs().get().into(),
+        dns_domain: config.served_domain().cloned(),
+        launch_peers: targets(config),
+        listening: config.tcp_listen.map(|address| match &config.tcp_announce {
+            Some(url) => Listening::Url(url.to_string()),
+            None if address.ip().is_unspecified() => Listening::Port(address.port()),
+            None => Listening::Url(format!("https://{address}")),
+        }),
+        warnings,
+        kubernetes: config.kubernetes.then(|| KubernetesSettings {
+            node: config.node_object().to_owned(),
+            service: std::env::var(API_SERVICE).ok().and_then(|address| address.parse().ok()),
+            pod: pod::of(config).map(|(_, name)| name.clone()),
+        }),
+    }
+}
+
+/// Returns a warning if the connection limit is too low to keep a mesh together.
+pub(super) fn limit_warning(config: &Config) -> Option<String> {
+    let given = config.conn_limit;
+    (given < MIN_CONNECTIONS).then(|| {
+        format!(
+            "--conn-limit {given} is too low to keep a mesh together, so {MIN_CONNECTIONS} is used: remove the setting, or \
+             raise it"
+        )
+    })
+}
+
+/// Returns the configured peers, and those in the join token.
+fn targets(config: &Config) -> BTreeSet<String> {
+    let configured = config.peers.iter().map(|peer| peer.target(config.port));
+    let joined = config.join.iter().flat_map(|token| token.peers.iter().cloned());
+    configured.chain(joined).collect()
+}
+
+/// Returns the cipher suites for `weft status`. The first one is used with all peers that support it.
+fn cipher(policy: SuitePolicy) -> String {
+    const AES: Suite = Suite::Aes256Gcm;
+    const CHACHA: Suite = Suite::ChaCha20Poly1305;
+    match policy {
+        SuitePolicy::Force(suite) => suite.to_string(),
+        SuitePolicy::Auto if policy.offer().preferred.contains(AES) => format!("{AES} or {CHACHA}"),
+        SuitePolicy::Auto => format!("{CHACHA} or {AES}"),
+    }
+}
+
+pub(super) fn gossip_config(config: &Config, boot_id: u64, trust: Trust) -> weft_gossip::Config {
+    weft_gossip::Config {
+        nickname: config.nickname.to_string(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        level: config.feature_level.map_or(Level::LATEST, |limit| Level(limit).min(Level::LATEST)),
+        boot_id,
+        port: config.port,
+        ranges: config.ipalloc_range.clone(),
+        init: config.ipalloc_init.clone(),
+        // In API mode, the engine sets this number later. Until then, this node must not act as if it had no peers.
+        targets: weft_engine::count_targets(&targets(config)).max(usize::from(config.kubernetes)),
+        cool_down: COOL_DOWN,
+        trust,
+    }
+}
