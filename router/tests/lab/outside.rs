@@ -219,7 +219,7 @@ fn addresses_of_the_mesh_are_refused_from_other_interfaces() {
         assert!(arrives(&near.listener, (far_ip, 9).into(), &real, || 0));
 
         for address in [near_ip, far_ip] {
-            run(lab, 3, &format!("ip address add {address} dev lo"));
+            run(lab, 3, &format!("ip address add {address} dev lo nodad"));
         }
         let gateway = ip(GATEWAY[family]);
         run(lab, 3, &format!("ip route add {other} via {gateway}"));
@@ -237,7 +237,7 @@ fn addresses_of_the_mesh_are_refused_from_other_interfaces() {
             let absent = if from == near_ip { far_ip } else { near_ip };
             run(lab, 3, &format!("ip address delete {absent} dev lo"));
             assert!(!site.passes((from, 9), to.into(), listener, "spoofed"), "{from} to {to:?}");
-            run(lab, 3, &format!("ip address add {absent} dev lo"));
+            run(lab, 3, &format!("ip address add {absent} dev lo nodad"));
         }
     }
 }

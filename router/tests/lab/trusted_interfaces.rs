@@ -55,7 +55,7 @@ fn vxlan_from_the_address_of_a_peer_is_refused_on_another_interface() {
             panic!("the mesh has IPv4 addresses");
         };
         let listener = listen(&lab.pod_namespace(1, "a"));
-        run(&lab, 3, &format!("ip address add {peer} dev lo"));
+        run(&lab, 3, &format!("ip address add {peer} dev lo nodad"));
         let socket = bind(&lab.namespace(3), ip(peer), 0);
         let arrived = eventually("the fate of the packet", PATIENCE, || {
             let sent = socket.send_to(&forged(remote, victim, PORT), (ip(wan[0]), 6784));

@@ -16,7 +16,7 @@ use weft_names::mac_for;
 
 use super::attachments::{allocation_key, key_of};
 use super::disconnected::{describe_pod, is_allocated, join};
-use super::expose::Waiter;
+use super::expose::{HostReply, Waiter};
 use super::request::{AttachCall, WaitingReply, code_of, selects};
 use super::{Caller, Output, Pods};
 
@@ -36,7 +36,8 @@ impl Pods {
             match check_repeated(existing, request) {
                 Ok(()) => {
                     self.interfaces.expect(existing, request.hairpin.is_some(), now);
-                    self.reply_when_exposed(call.caller, self.reply_for(existing.clone()));
+                    let reply = Box::new(self.reply_for(existing.clone()));
+                    self.reply_when_configured(HostReply::Attached(call.caller, reply));
                 }
                 Err(message) => self.outputs.push_back(call.refuse(ErrorCode::Conflict, message)),
             }

@@ -49,6 +49,24 @@ pub(super) enum Waiter {
     Attach(Box<AttachCall>),
 }
 
+/// A reply that waits for the orders to the host.
+#[derive(Debug)]
+pub(super) enum HostReply {
+    Attached(Caller<AttachReply>, Box<AttachReply>),
+    Detached(Caller<DetachReply>, DetachReply),
+}
+
+impl HostReply {
+    /// Returns whether it is about the host's own addresses, or about a Pod that uses them as its gateway.
+    fn concerns_host(&self) -> bool {
+        let attachments = match self {
+            Self::Attached(_, reply) => std::slice::from_ref(&reply.attachment),
+            Self::Detached(_, reply) => &reply.detached,
+        };
+        attachments.iter().any(|it| it.container == EXPOSED || !it.gateways.is_empty())
+    }
+}
+
 /// The state of the host's own addresses.
 #[derive(Debug)]
 pub(super) struct Exposure {
@@ -58,8 +76,7 @@ pub(super) struct Exposure {
     /// Whether the host is a gateway or an exit for other nodes, and the time from which it may ask for addresses for that.
     forwards: bool,
     may_ask: Option<Time>,
-    /// The orders, and the replies for Pods with a gateway that wait for them.
-    orders: Orders<(Caller<AttachReply>, AttachReply)>,
+    orders: Orders<HostReply>,
 }
 
 impl Exposure {
@@ -427,13 +444,23 @@ impl Pods {
         }
     }
 
-    /// Replies to a call whose attachment is on disk. If the Pod uses the host as its gateway, the reply waits until
-    /// the host is configured.
-    pub(super) fn reply_when_exposed(&mut self, caller: Caller<AttachReply>, reply: AttachReply) {
-        if reply.attachment.gateways.is_empty() {
-            self.ready.push_back((caller, reply));
-        } else {
-            self.ready.extend(self.exposure.orders.wait((caller, reply)));
+    /// Replies to a call whose change is on disk. If it concerns the host, the reply waits until that is configured.
+    pub(super) fn reply_when_configured(&mut self, reply: HostReply) {
+        let due =
+            if reply.concerns_host() { self.exposure.orders.wait(reply) } else { Some(reply) };
+        due.into_iter().for_each(|reply| self.send_reply(reply, None));
+    }
+
+    /// Sends a reply on its way. A removal succeeds even after a `failure` of the host, which keeps trying.
+    fn send_reply(&mut self, reply: HostReply, failure: Option<&ErrorBody>) {
+        match (reply, failure) {
+            (HostReply::Attached(caller, reply), None) => self.ready.push_back((caller, *reply)),
+            (HostReply::Attached(caller, _), Some(body)) => {
+                self.outputs.push_back(Output::reply(caller, Err(body.clone())));
+            }
+            (HostReply::Detached(caller, reply), _) => {
+                self.outputs.push_back(Output::reply(caller, Ok(reply)));
+            }
         }
     }
 
@@ -442,7 +469,7 @@ impl Pods {
         // The host may stay as it is for long, so nothing waits for a failed order.
         let due = self.exposure.orders.finish(token);
         let Err(why) = result else {
-            self.ready.extend(due);
+            due.into_iter().for_each(|reply| self.send_reply(reply, None));
             if matches!(self.exposure.stage, Stage::Configuring(awaited) if awaited <= token) {
                 self.exposure.stage = Stage::Configured;
             }
@@ -450,9 +477,7 @@ impl Pods {
         };
         warn!("{why}");
         let body = ErrorBody { code: ErrorCode::Internal, message: why.clone() };
-        for (caller, _) in due {
-            self.outputs.push_back(Output::reply(caller, Err(body.clone())));
-        }
+        due.into_iter().for_each(|reply| self.send_reply(reply, Some(&body)));
         if matches!(self.exposure.stage, Stage::Configuring(_) | Stage::Configured) {
             self.exposure.stage = Stage::Failed(why);
             self.fail_waiters(&body);

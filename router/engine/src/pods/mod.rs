@@ -49,7 +49,7 @@ use attachments::{Attachments, allocation_key, key_of};
 pub(super) use container::apply_description;
 use disconnected::DisconnectedPods;
 pub use disconnected::{list_connected_pods, released_reason};
-use expose::Exposure;
+use expose::{Exposure, HostReply};
 use groups::JoinedGroups;
 pub use interfaces::HostAtStart;
 use interfaces::Interfaces;
@@ -288,10 +288,10 @@ impl Pods {
     fn handle_saved_reply(&mut self, reply: WaitingReply) {
         match reply {
             WaitingReply::Attach(caller, reply) | WaitingReply::Update(caller, reply) => {
-                self.reply_when_exposed(caller, *reply);
+                self.reply_when_configured(HostReply::Attached(caller, reply));
             }
             WaitingReply::Detach(caller, reply) => {
-                self.outputs.push_back(Output::reply(caller, Ok(reply)));
+                self.reply_when_configured(HostReply::Detached(caller, reply));
             }
             WaitingReply::Replace(caller, pod) => {
                 self.outputs.push_back(Output::reply(caller, Ok(*pod)));

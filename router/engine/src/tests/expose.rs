@@ -96,8 +96,32 @@ fn host_stays_exposed_until_it_is_hidden() {
     let hidden = call(|caller| engine.pods.hide(caller, &mut engine.mesh.node, at(4)));
     let orders = without_host(&mut engine, at(4));
     assert_eq!(orders[0].1, HostState::default());
+    assert!(hidden.is_waiting(), "the bridge still has the address");
+    engine.pods.handle_host(orders[0].0, Ok(()));
+    without_host(&mut engine, at(4));
     assert!(hidden.reply().is_ok());
     assert_eq!(engine.status(at(4)).ipam.active, 0);
+}
+
+#[test]
+fn changes_of_the_host_are_in_force_when_their_calls_return() {
+    let mut engine = founder(1, Restored::default());
+    attach(&mut engine, outbound("c1", true, &[]), at(1));
+    attach(&mut engine, outbound("c2", false, &[]), at(1));
+    drain(&mut engine, &mut BTreeMap::new(), at(1));
+    let exposed = call(|caller| engine.pods.expose(caller, &mut engine.mesh.node, at(2)));
+    let orders = without_host(&mut engine, at(2));
+    assert!(exposed.is_waiting());
+    engine.pods.handle_host(orders[0].0, Ok(()));
+    without_host(&mut engine, at(2));
+    assert!(exposed.reply().is_ok());
+
+    let detached = detach(&mut engine, &query("c2"), at(3));
+    let orders = without_host(&mut engine, at(3));
+    assert!(detached.is_waiting());
+    engine.pods.handle_host(orders[0].0, Err("no nft".to_owned()));
+    without_host(&mut engine, at(3));
+    assert!(detached.reply().is_ok(), "a runtime must be able to remove its Pods");
 }
 
 #[test]

@@ -44,8 +44,9 @@ impl Endpoint {
             ips.filter_map(|ip| ip.as_str()?.split('/').next().map(str::to_owned)).collect();
         let addresses = Addresses::parse(row["mac"].as_str().expect("a MAC address"), &ips);
         let namespace = lab.pod_namespace(host, name);
-        let elsewhere =
-            format!("address add {ELSEWHERE4}/32 dev lo\naddress add {ELSEWHERE6}/128 dev lo\n");
+        let elsewhere = format!(
+            "address add {ELSEWHERE4}/32 dev lo\naddress add {ELSEWHERE6}/128 dev lo nodad\n"
+        );
         run(&namespace, "ip -batch -", &elsewhere);
         let sockets = probe::open(&namespace).run(|| (packet_socket(ANY, Some("eth0")), member()));
         let (socket, member) = sockets.expect("the namespace can be entered");
