@@ -90,16 +90,13 @@ impl RelayHeader {
     pub(crate) fn write<'a>(&self, place: &'a mut [u8]) -> Option<&'a mut [u8]> {
         let (head, rest) = place.split_at_mut_checked(self.len())?;
         let counts = u8::try_from(self.passed << 4 | self.count).ok()?;
-        let named = self.named.iter().take(self.count).flat_map(|id| id.0);
-        let bytes = [self.fragment.index, self.fragment.count, counts]
-            .into_iter()
-            .chain(self.id.to_le_bytes())
-            .chain(self.origin.0)
-            .chain(self.destination.0)
-            .chain(named);
-        for (place, byte) in head.iter_mut().zip(bytes) {
-            *place = byte;
-        }
+        let (start, head) = head.split_first_chunk_mut()?;
+        *start = [self.fragment.index, self.fragment.count, counts];
+        let (id, head) = head.split_first_chunk_mut()?;
+        *id = self.id.to_le_bytes();
+        let ([origin, destination, named @ ..], _) = head.as_chunks_mut() else { return None };
+        (*origin, *destination) = (self.origin.0, self.destination.0);
+        named.iter_mut().zip(&self.named).for_each(|(place, id)| *place = id.0);
         Some(rest)
     }
 
