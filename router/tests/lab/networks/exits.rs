@@ -36,7 +36,7 @@ fn chosen_pods_leave_through_an_exit_and_never_directly() {
     // The Pod's own LAN is not the Internet, and that of the exit is closed to it.
     await_answer(&early, "192.168.3.1", "router", "192.168.3.2");
     assert!(ask(&early, "10.99.0.4").is_err());
-    lab.says(1, &format!("trace {address} {SERVER} 80"), 0, "by the exit fixed at h2");
+    lab.await_saying(1, &format!("trace {address} {SERVER} 80"), 0, "by the exit fixed at h2");
     assert!(!lab.command(1, "policy get").contains("fixed"));
 
     let capture = Capture::start(&lab, &lab.router(3));

@@ -99,6 +99,7 @@ fn announcement_captures_neither_a_lan_nor_the_way_to_a_node() {
     let _servers = [serve(&far, "far"), serve(&near, "near"), serve(&lab.namespace(3), "h3")];
     lab.launch(1, &["--ipalloc-init", "founder"]);
     lab.launch(2, &["h1"]);
+    lab.ok(["ready", "1", "2"]);
     let (pod, _) = lab.pod_with(1, "a", MASQUERADED);
     lab.command(2, "route add 192.168.0.0/16 10.98.0.0/23");
     await_answer(&pod, "192.168.9.50", "far", "192.168.0.1");
@@ -129,6 +130,7 @@ fn no_packet_leaves_unencrypted_while_routes_or_the_daemon_are_missing() {
     let (pod, _) = lab.pod_with(1, "a", MASQUERADED);
     lab.command(2, "route add 192.168.7.0/24");
     await_text("lookup 69", || lab.shell(1, "ip rule"));
+    await_text("weft_networks", || lab.shell(1, "nft list tables"));
     let capture = Capture::start(&lab, &lab.namespace(1));
     for damage in [
         "ip route flush table 69",
@@ -177,6 +179,7 @@ fn member_without_the_right_attracts_no_packet_and_passes_no_block() {
     shell(&fake, "ip route add 10.32.0.0/12 via 192.168.7.1");
     lab.launch(1, &["--ipalloc-init", "founder"]);
     lab.launch(2, &["h1"]);
+    lab.ok(["ready", "1", "2"]);
     lab.command(2, "route add 192.168.7.0/24");
     lab.await_routes(1, &["active"]);
     let mesh = Locked::of(lab, 2);

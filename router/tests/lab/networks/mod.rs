@@ -150,13 +150,22 @@ impl Lab {
     /// Runs a command of `weft`, and checks its exit code and a part of what it prints.
     #[track_caller]
     fn says(&self, host: usize, line: &str, code: i32, part: &str) {
+        if let Err(other) = self.compare(host, line, code, part) {
+            panic!("{other}");
+        }
+    }
+
+    /// Repeats a command that changes nothing until it has this result. What it reports may still be on its way to the host.
+    #[track_caller]
+    fn await_saying(&self, host: usize, line: &str, code: i32, part: &str) {
+        eventually(part, PATIENCE, || self.compare(host, line, code, part));
+    }
+
+    fn compare(&self, host: usize, line: &str, code: i32, part: &str) -> Result<(), String> {
         let outcome = self.weft(host, &line.split(' ').collect::<Vec<_>>());
         let text = outcome.stdout + &outcome.stderr;
-        assert!(
-            outcome.code == code && text.contains(part),
-            "weft {line}: exit {}: {text}",
-            outcome.code
-        );
+        let is_expected = outcome.code == code && text.contains(part);
+        is_expected.then_some(()).ok_or(format!("weft {line}: exit {}: {text}", outcome.code))
     }
 
     /// Waits until the announcements that a host knows have these states.

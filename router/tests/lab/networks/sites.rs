@@ -87,9 +87,9 @@ fn three_sites_reach_each_others_lans_and_survive_a_gateway() {
     await_answer(&lab.namespace(1), "10.202.0.50", "b", "192.168.2.2");
     await_answer(&lab.namespace(4), "10.202.0.50", "b", "192.168.2.2");
     lab.await_sized_ping(1, "web", "10.201.0.50", "9000");
-    lab.says(1, "ping 10.202.0.50 --count 1", 0, "10.202.0.50 (in 10.202.0.0/24)");
-    lab.says(5, "trace x/plain1 10.202.0.50 80", 0, "gateway to 10.202.0.0/24");
-    lab.says(1, "status", 0, "3 through other nodes");
+    lab.await_saying(1, "ping 10.202.0.50 --count 1", 0, "10.202.0.50 (in 10.202.0.0/24)");
+    lab.await_saying(5, "trace x/plain1 10.202.0.50 80", 0, "gateway to 10.202.0.0/24");
+    lab.await_saying(1, "status", 0, "3 through other nodes");
 
     // The laptop uses the gateway that the Pods do not prefer.
     let laptop = lab.machine("laptop");
@@ -97,7 +97,7 @@ fn three_sites_reach_each_others_lans_and_survive_a_gateway() {
     shell(&laptop, &format!("ip route add 10.32.0.0/12 via 192.168.2.{standby}"));
     let _servers: Vec<_> = pods.iter().map(|(pod, address)| serve(pod, address)).collect();
     assert!(ask(&laptop, &pods[2].1).is_err());
-    lab.says(1, "trace 10.201.0.60 x/plain1 80", 1, "run `weft expose` there");
+    lab.await_saying(1, "trace 10.201.0.60 x/plain1 80", 1, "run `weft expose` there");
     let resolver = lab.command(standby, "expose").split('/').next().expect("an address").to_owned();
     lab.command(active, "expose");
     for (host, (_, address)) in [1, 2, 3, 5].into_iter().zip(&pods[2..]) {
@@ -114,7 +114,7 @@ fn three_sites_reach_each_others_lans_and_survive_a_gateway() {
         await_answer(&laptop, address, address, "10.201.0.60");
         shell(&laptop, &format!("ping -c 1 -W 5 {address}"));
     }
-    lab.says(1, "trace 10.201.0.60 x/plain1 80", 0, "exposed to 192.168.2.0/24");
+    lab.await_saying(1, "trace 10.201.0.60 x/plain1 80", 0, "exposed to 192.168.2.0/24");
 
     let spec = "{podSelector: {}, ingress: [{from: [{ipBlock: {cidr: 192.168.5.0/24}}]}], egress: [{to: [{ipBlock: {cidr: 10.201.0.0/24}}]}]}";
     lab.weft_ok(1, &["policy", "apply", "-f", "-"], &policy("sites", spec));
@@ -175,7 +175,7 @@ fn gateway_serves_ipv6_and_gives_way_when_its_cable_is_pulled() {
     shell(&device, "ip link set eth0 down");
     lab.await_routes(1, &["down"; 2]);
     lab.await_warning(2, "this host does not reach 192.168.7.0/24");
-    lab.says(1, "trace 10.32.0.2 192.168.7.50 80", 1, "network down");
+    lab.await_saying(1, "trace 10.32.0.2 192.168.7.50 80", 1, "network down");
     shell(&device, "ip link set eth0 up");
     await_answer(&clients[0], "192.168.7.50", "device", "192.168.7.1");
 }
