@@ -1,19 +1,22 @@
-"""the distribution of processor time under four loads, measured with perf"""
+"""the distribution of processor time under several loads, measured with perf"""
 
 import re
 import shutil
 import subprocess
 import time
 
-from lab import Ends, Failed, Lab, answers, build, inside, listens, percent_busy, run, say, start, wait_until
-from policies import TABLE_POLICIES, apply, policies
+from dataplane import start_relay
+from lab import Failed, Lab, build, inside, listens, percent_busy, run, say, start, wait_until
+from policies import TABLE_POLICIES
 from report import Measure, Report
 
 SECONDS = 5
 IPERF = ["iperf3", "-t", str(SECONDS + 2), "-c"]
+RELAYED = "the same through a relay"
 # The title of each load, the program before the address of the target, and the one after it.
 LOADS = {
     "one TCP stream": (IPERF, []),
+    RELAYED: (IPERF, []),
     "UDP 64 B, overload": (IPERF, ["-u", "-l", "64", "-b", "0"]),
     "UDP 64 B, 40 kpps": (IPERF, ["-u", "-l", "64", "-b", "20480k"]),
     # With shorter intervals, ping would not sleep between packets.
@@ -90,19 +93,15 @@ def bench(_, folder):
     install_perf()
     build(folder)
     busy = percent_busy()
-    with Lab("profile", 2) as lab:
-        lab.start()
-        lab.pod(1)
-        ends = Ends(lab.namespace(1, "a"), lab.namespace(2, "a"), lab.pod(2))
-        apply(lab, folder, policies(TABLE_POLICIES), TABLE_POLICIES, (1, 2))
-        wait_until(20, "the two Pods do not reach each other", answers, ends)
+    with Lab("profile", 3, "line") as lab:
+        paths = start_relay(lab, folder)
         found = {}
         for title, (before, after) in LOADS.items():
             say(f"  {title}")
-            found[title] = profile(ends, folder, before, after)
+            found[title] = profile(paths["relayed" if title == RELAYED else "direct"], folder, before, after)
     report = Report(
         "profile", "Use of processor time",
-        f"`perf` took samples of all processors for {SECONDS} s (cpu-clock). Two hosts with a Pod each ran on this machine, with {TABLE_POLICIES} "
+        f"`perf` took samples of all processors for {SECONDS} s (cpu-clock). Three hosts in a line, with a Pod each, ran on this machine, with {TABLE_POLICIES} "
         "policies in force. The shares include idle time.", busy,
     )
     measures = [Measure(title, "%", 1) for title in LOADS]
