@@ -212,6 +212,31 @@ def kernel_path(transport, port, hosts):
     hosts.await_no_warnings()
 
 
+def networks(hosts: Hosts) -> None:
+    """Reaches a LAN under another prefix, a server behind an exit, and a further address of a Pod. All are at host 1."""
+    device, router = hosts.namespace(1, "device"), hosts.namespace(1, "router")
+    for namespace in (device, router):
+        run("ip", "netns", "add", namespace)
+    for command in (f"link add lan up type veth peer name eth0 netns {device}", "address add 192.168.7.1/24 dev lan", "route replace default via 192.168.7.50"):
+        hosts.ip(1, command)
+    for command in ("link set eth0 up", "address add 192.168.7.50/24 dev eth0", "address add 198.51.100.7/32 dev eth0"):
+        run("ip", "-n", device, *command.split())
+    pod = f"--netns /run/netns/{router}"
+    for add, address, remove in (
+        ("route add 192.168.7.0/24 --as 10.201.0.0/24", "10.201.0.50", "route remove 10.201.0.0/24"),
+        ("exit add out --via h1 --namespace default", "198.51.100.7", "exit remove out"),
+        (f"attach {pod} --allowed-addresses 192.0.2.10", "192.0.2.10", f"detach {pod}"),
+    ):
+        if hosts.pings((2, "a"), address):
+            raise Failed(f"{address} answers before `weft {add}`")
+        hosts("weft", 1, *add.split())
+        if add.startswith("attach"):
+            run("ip", "-n", router, "address", "add", f"{address}/32", "dev", "eth0")
+        wait_until(PATIENCE, f"{address} does not answer after `weft {add}`", hosts.pings, (2, "a"), address)
+        hosts.await_no_warnings()
+        hosts("weft", 1, *remove.split())
+
+
 def stop(hosts):
     for host in (1, 2):
         for name in ("a", "b"):
@@ -219,7 +244,8 @@ def stop(hosts):
         hosts("kill", host)
         with inside(hosts.namespace(host)):
             left = run("ip", "-brief", "link") + run("nft", "list", "tables") + run("iptables-save") + run("ip6tables-save")
-        if found := [line for line in left.splitlines() if "weft" in line]:
+        # The operator has written the rules in the chains of ufw for users.
+        if found := [line for line in left.splitlines() if "weft" in line and "-user-input " not in line]:
             raise Failed(f"left on h{host}: {'; '.join(found)}")
 
 
@@ -245,6 +271,7 @@ CHECKS = {
     "TCP throughput, relative to WireGuard in the kernel": throughput,
     "Streams and policies work over VXLAN": functools.partial(kernel_path, "vxlan", "weft-vxlan4"),
     "Streams and policies work over plain routes": functools.partial(kernel_path, "route", "weft-route"),
+    "Pods reach a LAN, an exit and a Pod's further address": networks,
     "Weft removes everything when it stops": stop,
     "The kernel logs no errors": kernel_log,
 }

@@ -45,6 +45,7 @@ class Hosts(systems.Hosts):
                 run(program, input=DOCKER)
         with inside(self.namespace(2)):
             run("ufw", "allow", "6783/udp")
+            run("ufw", *"allow in on weft to any port 53".split())
             run("ufw", "--force", "enable")
         return self
 
