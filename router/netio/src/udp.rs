@@ -17,10 +17,6 @@ pub const MESSAGE_TOO_LONG: i32 = libc::EMSGSIZE;
 /// Gbit/s.
 const SOCKET_BUFFER: usize = 8 << 20;
 
-/// The number of attempts to find a free port. Another process may take it between the search and
-/// the binding.
-const FREE_PORT_TRIES: usize = 8;
-
 /// The sockets that share a port. The kernel selects a socket by the first bytes of each datagram.
 #[derive(Debug)]
 pub struct PortGroup {
@@ -74,25 +70,12 @@ pub enum BindError {
 /// [`BindError::InUse`] also if the other process would share the port. Otherwise a second daemon
 /// would receive part of the first one's packets.
 pub fn bind_group(addr: SocketAddr, data: NonZeroU8) -> Result<PortGroup, BindError> {
-    let mut tries = if addr.port() == 0 { FREE_PORT_TRIES } else { 1 };
-    loop {
-        tries -= 1;
-        match try_bind_group(addr, data) {
-            Err(BindError::InUse { .. }) if tries > 0 => {}
-            result => return result,
-        }
-    }
-}
-
-fn try_bind_group(addr: SocketAddr, data: NonZeroU8) -> Result<PortGroup, BindError> {
-    // Only a socket that does not share its port is refused when another socket shares it.
-    let probe = bind(addr, false)?;
-    let local = local_addr(&probe, addr)?;
-    drop(probe);
-    // The filter numbers the sockets in the order in which they were bound.
-    let control = bind(local, true)?;
-    let sockets = (0..data.get()).map(|_| bind(local, true)).collect::<Result<Vec<_>, _>>()?;
     let failed = |step| move |source| BindError::Io { addr, step, source };
+    // The filter numbers the sockets in the order in which they were bound.
+    let control = bind(addr, false)?;
+    share_port(&control).map_err(failed("SO_REUSEPORT"))?;
+    let local = local_addr(&control, addr)?;
+    let sockets = (0..data.get()).map(|_| bind(local, true)).collect::<Result<Vec<_>, _>>()?;
     steer(&control, data, Steering::BySession).map_err(failed("SO_ATTACH_REUSEPORT_CBPF"))?;
     for data in &sockets {
         set_distinct_hop_limits(&control, data, local.is_ipv6()).map_err(failed("IP_TTL"))?;
@@ -107,20 +90,30 @@ fn try_bind_group(addr: SocketAddr, data: NonZeroU8) -> Result<PortGroup, BindEr
 /// # Errors
 /// The kernel's error, also if another process would share the port. No socket stays bound.
 pub fn bind_by_source(addr: SocketAddr, sockets: NonZeroU8) -> io::Result<Vec<UdpSocket>> {
-    let bind = |shared| {
+    let bind = |addr: SocketAddr, shared| {
         let kind = Type::DGRAM.nonblocking();
         let socket = Socket::new(Domain::for_address(addr), kind, Some(Protocol::UDP))?;
         socket.set_reuse_port(shared)?;
         socket.bind(&addr.into())?;
-        Ok(socket)
+        io::Result::Ok(UdpSocket::from(socket))
     };
-    // Only a socket that does not share its port is refused when another socket shares it.
-    drop(bind(false)?);
-    let bound = (0..sockets.get()).map(|_| bind(true)).collect::<io::Result<Vec<_>>>()?;
-    if let Some(first) = bound.first() {
-        steer_by_source(first, sockets, addr.is_ipv6())?;
+    let first = bind(addr, false)?;
+    share_port(&first)?;
+    let local = first.local_addr()?;
+    let others = (1..sockets.get()).map(|_| bind(local, true)).collect::<io::Result<Vec<_>>>()?;
+    if !others.is_empty() {
+        steer_by_source(&first, sockets, addr.is_ipv6())?;
     }
-    Ok(bound.into_iter().map(UdpSocket::from).collect())
+    Ok(std::iter::once(first).chain(others).collect())
+}
+
+/// Lets further sockets bind the port of this one.
+///
+/// The first socket is bound without sharing, because only then does the kernel refuse a port that another process
+/// shares. A separate socket cannot make that test: after it is closed, a child process that is just starting may still
+/// hold a copy, and so the port.
+fn share_port(first: &impl AsFd) -> io::Result<()> {
+    socket2::SockRef::from(first).set_reuse_port(true)
 }
 
 /// Sets different hop limits for data packets and QUIC.
@@ -190,17 +183,11 @@ fn no_ipv6(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EAFNOSUPPORT | libc::EADDRNOTAVAIL))
 }
 
-/// Sets the options that are required before binding.
+/// Sets the sizes of the buffers, and forbids fragmentation. If `shared`, the socket can join others on a port.
 fn prepare(socket: &Socket, v6: bool, shared: bool) -> io::Result<()> {
-    if !shared {
-        return Ok(());
+    if shared {
+        socket.set_reuse_port(true)?;
     }
-    socket.set_reuse_port(true)?;
-    tune(socket, v6)
-}
-
-/// Sets the sizes of the buffers, and forbids fragmentation.
-fn tune(socket: &Socket, v6: bool) -> io::Result<()> {
     // Only a privileged process may exceed the system's limit. Without privileges, the socket gets
     // as much as the limit allows.
     for (force, set) in [
@@ -277,11 +264,7 @@ pub fn report_headers(socket: &UdpSocket) -> io::Result<()> {
 /// # Errors
 /// See [`BindError`].
 pub fn bind_free_port() -> Result<UdpSocket, BindError> {
-    let addr = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), 0);
-    let socket = bind(addr, false)?;
-    let tuned = local_addr(&socket, addr).map(|local| tune(&socket, local.is_ipv6()))?;
-    tuned.map_err(|source| BindError::Io { addr, step: "setsockopt", source })?;
-    Ok(socket.into())
+    bind(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), 0), false).map(UdpSocket::from)
 }
 
 fn local_addr(socket: &Socket, requested: SocketAddr) -> Result<SocketAddr, BindError> {

@@ -3,13 +3,14 @@
 //! the test.
 
 use std::io;
-use std::net::UdpSocket;
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::num::NonZeroU8;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use weft_netio::netns::Netns;
 use weft_netio::tap::{Tap, TapError, VNET_HEADER_LEN};
+use weft_netio::udp::{bind_by_source, bind_group};
 use weft_netio::wait::{Waker, readable_or_raised};
 
 #[test]
@@ -132,6 +133,24 @@ fn flows_stay_on_one_queue_and_all_queues_are_used() {
             assert!(used.iter().all(|flows| *flows > 0), "{used:?}");
             drop(queues);
             until(|| !ip("link").contains("weft-tap"));
+        })
+        .unwrap();
+}
+
+#[test]
+#[ignore = "needs root"]
+fn free_port_is_bound_while_child_processes_start() {
+    let two = NonZeroU8::new(2).unwrap();
+    fresh_netns()
+        .run(|| {
+            std::thread::scope(|scope| {
+                let children = scope.spawn(|| (0..200).for_each(|_| drop(ip("-V"))));
+                for port in (1000..30_000).take_while(|_| !children.is_finished()) {
+                    let at = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
+                    assert_eq!(bind_group(at(port), two).unwrap().local.port(), port);
+                    assert_eq!(bind_by_source(at(port + 30_000), two).unwrap().len(), 2);
+                }
+            });
         })
         .unwrap();
 }

@@ -1,4 +1,7 @@
 //! Tests with real sockets: the shared port, the steering filter, batches.
+//!
+//! No test binds a port again that it has closed. Another process may have taken it, and a child process that another
+//! test is starting holds copies of all sockets.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -164,12 +167,9 @@ fn port_in_use_is_an_error_even_if_it_is_shared() {
     assert!(matches!(error, BindError::InUse { port: p } if p == port), "{error}");
     assert!(error.to_string().contains(&format!("UDP port {port} is in use")));
     assert!(error.to_string().contains("--port"));
-    drop(group);
-    let v4_only = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap();
-    let error = bind(SocketAddr::new(ANY.ip(), port)).unwrap_err();
+    let v4_only = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
+    let error = bind(SocketAddr::new(ANY.ip(), v4_only.local_addr().unwrap().port())).unwrap_err();
     assert!(matches!(error, BindError::InUse { .. }), "one family is enough: {error}");
-    drop(v4_only);
-    bind(SocketAddr::new(ANY.ip(), port)).unwrap();
 }
 
 #[test]
@@ -335,12 +335,14 @@ fn datagrams_of_one_address_go_to_one_socket() {
         ("::1", ["::1"; 4]),
     ] {
         let count = NonZeroU8::new(4).unwrap();
-        let probe = UdpSocket::bind((server, 0)).unwrap();
-        let address = probe.local_addr().unwrap();
-        assert!(bind_by_source(address, count).is_err(), "another socket has the port");
-        drop(probe);
-        let sockets = bind_by_source(address, count).unwrap();
-        assert!(bind_by_source(address, count).is_err());
+        let other = UdpSocket::bind((server, 0)).unwrap();
+        let taken = other.local_addr().unwrap();
+        assert!(bind_by_source(taken, count).is_err(), "another socket has the port");
+        let free = SocketAddr::new(taken.ip(), 0);
+        assert_eq!(bind_by_source(free, NonZeroU8::MIN).unwrap().len(), 1);
+        let sockets = bind_by_source(free, count).unwrap();
+        let address = sockets[0].local_addr().unwrap();
+        assert!(bind_by_source(address, count).is_err(), "the port is shared");
         for source in sources {
             // Each datagram comes from another port.
             for _ in 0..10 {

@@ -1,12 +1,13 @@
 //! A real etcd and kube-apiserver for tests. `scripts/test --only apiserver` installs the programs in `target/apiserver`.
 
 use std::fs;
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use serde_json::json;
+use socket2::{Domain, Socket, Type};
 
 use crate::namespace::{inside, run};
 use crate::testing::{Background, eventually};
@@ -33,6 +34,7 @@ pub struct ApiServer {
     // Fields are dropped in order: the API server ends before etcd.
     server: Option<Background>,
     _etcd: Background,
+    _ports: [Socket; 2],
 }
 
 impl ApiServer {
@@ -40,7 +42,8 @@ impl ApiServer {
     /// programs.
     pub fn start(dir: PathBuf, namespace: Option<String>, address: &str) -> Self {
         credentials(&dir, address);
-        let etcd_url = format!("http://127.0.0.1:{}", free_port());
+        let ((etcd_port, for_etcd), (port, for_server)) = (reserve_port(), reserve_port());
+        let etcd_url = format!("http://127.0.0.1:{etcd_port}");
         let mut etcd = command(namespace.as_deref(), "etcd");
         etcd.arg("--data-dir")
             .arg(dir.join("etcd"))
@@ -48,9 +51,9 @@ impl ApiServer {
             // There are no other members, so any free port will do.
             .args(["--listen-peer-urls", "http://127.0.0.1:0"]);
         let etcd = Background::logged(&mut etcd, &dir.join("etcd.log"));
-        let (address, port) = (address.to_owned(), free_port());
+        let (address, _ports) = (address.to_owned(), [for_etcd, for_server]);
         let mut cluster =
-            Self { dir, namespace, address, port, etcd_url, server: None, _etcd: etcd };
+            Self { dir, namespace, address, port, etcd_url, server: None, _etcd: etcd, _ports };
         cluster.serve();
         cluster
     }
@@ -135,10 +138,13 @@ fn command(namespace: Option<&str>, name: &str) -> Command {
     }
 }
 
-/// Returns a port that is free at the moment.
-fn free_port() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-    listener.expect("a port is free").port()
+/// Returns a free port, and a socket that keeps the kernel from giving it to others. A server can still listen there.
+fn reserve_port() -> (u16, Socket) {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket can be created");
+    socket.set_reuse_address(true).expect("the option exists");
+    socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).expect("a port is free");
+    let address = socket.local_addr().ok().and_then(|address| address.as_socket());
+    (address.expect("the socket is bound").port(), socket)
 }
 
 fn write(path: &Path, text: &str) {
