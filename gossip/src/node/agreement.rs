@@ -1,17 +1,13 @@
 //! Notices if neighbours enforce different objects. They may have the same records and still differ, because of retained
 //! versions or wrong clocks. So they tell each other a hash of the objects in force, whenever it has changed.
 
-use sha2::{Digest as _, Sha256};
-
-use crate::{ObjectView, Time, codec, limits::DISAGREEMENT_TIME, message::Message};
-
-/// The hash if there are no objects. A neighbour that has said nothing need not be told that.
-const NO_OBJECTS: u64 = 0;
+use crate::{Time, limits::DISAGREEMENT_TIME, message::Message};
 
 /// The hashes that this node and one neighbour have exchanged. Invariant: a difference is reported only after both
 /// have stayed the same for [`DISAGREEMENT_TIME`].
 #[derive(Clone, Debug, Default)]
 pub(super) struct Agreement {
+    /// It begins as 0, the hash of no objects. A neighbour that has said nothing need not be told that.
     sent: u64,
     /// `None` for a neighbour without objects that was not asked, and for one of the first release.
     received: Option<u64>,
@@ -46,12 +42,4 @@ impl Agreement {
     pub(super) fn is_reported(&self) -> bool {
         self.is_reported
     }
-}
-
-/// Returns the hash of the objects in force.
-pub(super) fn hash_objects(objects: impl Iterator<Item = ObjectView>) -> u64 {
-    objects.fold(NO_OBJECTS, |sum, object| {
-        let hash = Sha256::digest(codec::encode(&(&object.key, &*object.body)));
-        sum.wrapping_add(hash.first_chunk().map_or(0, |it| u64::from_le_bytes(*it)))
-    })
 }

@@ -90,8 +90,8 @@ impl Node {
         if let Statement::Object(write) = entry.statement
             && self.trust().authorities.contains(&entry.authority)
         {
+            self.shared.note_stamp(write.stamp, now);
             self.shared.objects.add_statement(entry.id, *write);
-            self.shared.schedule_acceptance(now);
             self.note_objects_changed();
         }
     }

@@ -9,15 +9,13 @@ use std::{
 use ipnet::IpNet;
 use weft_crypto::{PeerName, Rights};
 
-use super::{
-    Node, agreement::hash_objects, cache::is_cached, decoded::read, saved::decode_peer_records,
-};
+use super::{Node, cache::is_cached, decoded::read, saved::decode_peer_records};
 use crate::{
     DecodeError, Event, MessageError, NotMember, ObjectError, ObjectKey, ObjectView, PodChange,
-    PodInfo, Time, WriteId, codec,
+    PodInfo, Stamp, Time, WriteId, codec,
     ipam::Ipam,
     limits::{MAX_POD, MAX_SKEW},
-    objects::{ObjectValue, Objects, Slot, pods::Pods, slot_of},
+    objects::{ObjectValue, Objects, Slot, is_acceptable, pods::Pods, slot_of},
     record::{Key, Kind, Record},
 };
 
@@ -74,12 +72,23 @@ impl SharedState {
         self.epoch.saturating_add(since)
     }
 
-    pub(super) fn schedule_acceptance(&mut self, now: Time) {
-        let wall = self.wall(now);
-        self.accept_at = self.objects.next_acceptable(wall).map(|millis| {
-            let wait = millis.saturating_sub(MAX_SKEW).saturating_sub(wall);
-            now + std::time::Duration::from_millis(wait)
-        });
+    /// Sets `accept_at` from the stamps of all objects.
+    fn schedule_acceptance(&mut self, now: Time) {
+        let next = self.objects.next_acceptable(self.wall(now));
+        self.accept_at = next.map(|millis| self.acceptable_at(millis, now));
+    }
+
+    /// Moves `accept_at` forward if a new stamp needs that. If its version is replaced, the timeout only finds no change.
+    pub(super) fn note_stamp(&mut self, stamp: Stamp, now: Time) {
+        if !is_acceptable(stamp, self.wall(now)) {
+            let at = self.acceptable_at(stamp.millis, now);
+            self.accept_at = Some(self.accept_at.map_or(at, |earlier| earlier.min(at)));
+        }
+    }
+
+    fn acceptable_at(&self, millis: u64, now: Time) -> Time {
+        let wait = millis.saturating_sub(MAX_SKEW).saturating_sub(self.wall(now));
+        now + std::time::Duration::from_millis(wait)
     }
 }
 
@@ -135,7 +144,8 @@ impl Node {
 
     /// Tells the neighbours of a changed hash of the objects, and compares it with theirs. Call this regularly.
     pub(super) fn compare_objects(&mut self, now: Time) {
-        let hash = self.shared.hash.unwrap_or_else(|| hash_objects(self.objects(now)));
+        let wall = self.shared.wall(now);
+        let hash = self.shared.hash.unwrap_or_else(|| self.shared.objects.hash(wall));
         self.shared.hash = Some(hash);
         let messages = self.neighbours.iter_mut().filter_map(|(&name, neighbour)| {
             Some((name, neighbour.agreement.compare(hash, self.rounds.is_turn_of(name), now)?))
@@ -392,7 +402,9 @@ impl Node {
         if self.shared.objects.set(place, value.as_ref().ok().cloned().flatten()) {
             self.note_objects_changed();
         }
-        self.shared.schedule_acceptance(now);
+        if let Ok(Some(value)) = &value {
+            self.shared.note_stamp(value.stamp, now);
+        }
         value.map(drop)
     }
 

@@ -28,6 +28,7 @@ use std::{
 };
 
 use bincode::{Decode, Encode};
+use sha2::{Digest as _, Sha256};
 use weft_crypto::PeerName;
 
 use self::types::{ObjectError, ObjectKey, ObjectView, ObjectWrite, Stamp};
@@ -105,6 +106,18 @@ struct ObjectVersion {
     stamp: Stamp,
     writer: PeerName,
     body: Option<Arc<[u8]>>,
+    /// Its part of [`Objects::hash`]. It is kept, because hashing all bodies again can take longer than a round of gossip.
+    hash: u64,
+}
+
+impl ObjectVersion {
+    fn new(key: &ObjectKey, stamp: Stamp, writer: PeerName, body: Option<Vec<u8>>) -> Self {
+        let hash = body.as_deref().map_or(0, |body| {
+            let digest = Sha256::digest(codec::encode(&(key, body)));
+            digest.first_chunk().map_or(0, |it| u64::from_le_bytes(*it))
+        });
+        Self { stamp, writer, body: body.map(Arc::from), hash }
+    }
 }
 
 /// An object that this node wrote.
@@ -130,7 +143,7 @@ impl Objects {
             }
         }
         let Some(ObjectValue { key, stamp, body }) = value else { return gone.is_some() };
-        let held = ObjectVersion { stamp, writer: place.0, body: body.map(Arc::from) };
+        let held = ObjectVersion::new(&key, stamp, place.0, body);
         self.held.entry(key.clone()).or_default().insert(Place::Record(place), held);
         self.places.insert(place, key);
         true
@@ -157,6 +170,12 @@ impl Objects {
     /// epoch.
     pub(crate) fn iter(&self, wall: u64) -> impl Iterator<Item = ObjectView> + '_ {
         self.held.iter().filter_map(move |(key, places)| view(key, places, wall))
+    }
+
+    /// Returns a hash of the existing objects, which neighbours compare. It is 0 if there are none.
+    pub(crate) fn hash(&self, wall: u64) -> u64 {
+        let counting = self.held.values().filter_map(|places| greatest(places, wall));
+        counting.fold(0, |sum, (_, held)| sum.wrapping_add(held.hash))
     }
 
     /// Returns one object, if it exists.
@@ -353,7 +372,7 @@ fn view(key: &ObjectKey, places: &Versions, wall: u64) -> Option<ObjectView> {
 }
 
 /// Returns whether a stamp is acceptable, which means not too far ahead of this node's clock.
-fn is_acceptable(stamp: Stamp, wall: u64) -> bool {
+pub(crate) fn is_acceptable(stamp: Stamp, wall: u64) -> bool {
     stamp.millis <= wall.saturating_add(MAX_SKEW)
 }
 

@@ -3,8 +3,6 @@
 //! When a writer loses its membership or its right, its records are dropped. A version that was in force at that moment
 //! is **retained**: it stays in force on this node, until another place has the same version or a later one.
 
-use std::sync::Arc;
-
 use weft_crypto::PeerName;
 
 use super::{
@@ -26,7 +24,7 @@ impl Objects {
     }
 
     fn insert(&mut self, place: Place, ObjectWrite { key, stamp, writer, body }: ObjectWrite) {
-        let version = ObjectVersion { stamp, writer, body: body.map(Arc::from) };
+        let version = ObjectVersion::new(&key, stamp, writer, body);
         self.held.entry(key).or_default().insert(place, version);
     }
 

@@ -210,3 +210,18 @@ fn limit_errors_name_the_object() {
     let twice = vec![(key("o"), None), (key("o"), Some(vec![1]))];
     assert!(matches!(objects.plan(node(1), twice, 0), Err(ObjectError::Key { .. })));
 }
+
+/// Nodes of different releases compare this hash.
+#[test]
+fn hash_is_the_sum_of_those_of_the_objects_in_force() {
+    let mut objects = Objects::default();
+    assert_eq!(objects.hash(DAY), 0);
+    objects.set((node(1), 0), Some(value("a", 1, 0, Some("overruled"))));
+    objects.set((node(2), 0), Some(value("a", 2, 0, Some("x"))));
+    objects.set((node(3), 0), Some(value("a", 9 * DAY, 0, Some("set aside"))));
+    objects.set((node(1), 1), Some(value("gone", 1, 0, Some("x"))));
+    objects.set((node(2), 1), Some(value("gone", 2, 0, None)));
+    objects.add_retained(value("b", 1, 0, Some("y")).written_on(node(4)));
+    assert_eq!(objects.hash(DAY), 0x2437_afee_977a_e074);
+    assert_ne!(objects.hash(9 * DAY), objects.hash(DAY));
+}
