@@ -30,6 +30,7 @@ fn chosen_pods_leave_through_an_exit_and_never_directly() {
     let (early, address) = lab.pod_with(3, "early", CHOSEN);
     let (other, _) = lab.pod_with(3, "other", MASQUERADED);
     await_answer(&early, SERVER, "internet", "10.99.0.3");
+    lab.await_saying(3, "ping h2 --count 1", 0, "h2");
     lab.command(3, "exit add fixed --via h2,h1 --label exit=fixed");
     await_answer(&early, SERVER, "internet", "10.99.0.2");
     await_answer(&other, SERVER, "internet", "10.99.0.3");
