@@ -16,13 +16,13 @@ from policies import TABLE_POLICIES, apply, policies
 CACHE = Path(os.environ.get("WEFT_BENCH_CACHE") or Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "weft-bench")
 # The programs, and the Debian packages that contain them.
 PACKAGES = {"wg": "wireguard-tools", "tincd": "tinc", "wrk": "wrk", "nginx": "nginx-light"}
-# The directory with the programs nebula and nebula-cert. The first release with offloads needs Go 1.27.
+# The directory with the programs nebula and nebula-cert.
 NEBULA = Path(os.environ.get("WEFT_BENCH_NEBULA") or CACHE / "bin")
 # The programs that are built from source. Debian has no package for vpncloud. It is only measured, and is no dependency
 # of Weft.
 SOURCES = {
     CACHE / "bin/wireguard": ["go", "install", "golang.zx2c4.com/wireguard@latest"],
-    NEBULA / "nebula": ["go", "install", "github.com/slackhq/nebula/cmd/...@latest"],
+    **{NEBULA / name: ["go", "install", f"github.com/slackhq/nebula/cmd/{name}@latest"] for name in ("nebula", "nebula-cert")},
     CACHE / "vpncloud/bin/vpncloud": ["cargo", "install", "--quiet", "--locked", "--root", CACHE / "vpncloud", "--version", "2.3.0", "vpncloud"],
 }
 # The first two bytes of the addresses of Pods, for other encrypted systems.
@@ -46,10 +46,12 @@ def install_packages(builds=()):
     """Installs the missing systems that Debian has, and then runs further commands."""
     packages = [package for program, package in PACKAGES.items() if shutil.which(program) is None]
     commands = [["apt-get", "install", "-yq", "--no-install-recommends", package] for package in packages]
+    # With GOTOOLCHAIN, Go fetches a newer compiler if a release needs one.
+    environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive", "GOBIN": str(CACHE / "bin"), "GOTOOLCHAIN": "auto"}
     for command in [*commands, *builds]:
         say("Running", *command)
         try:
-            run(*command, cwd=REPOSITORY, env={**os.environ, "DEBIAN_FRONTEND": "noninteractive", "GOBIN": str(CACHE / "bin")})
+            run(*command, cwd=REPOSITORY, env=environment)
         except (Failed, OSError) as error:
             say(f"  {error}")
 
