@@ -155,6 +155,22 @@ fn free_port_is_bound_while_child_processes_start() {
         .unwrap();
 }
 
+/// The namespace keeps other processes from taking the port. A child process may hold a closed socket for a moment.
+#[test]
+#[ignore = "needs root"]
+fn port_is_free_again_when_its_sockets_are_closed() {
+    fresh_netns()
+        .run(|| {
+            let address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 6783));
+            let group = bind_group(address, NonZeroU8::MIN).unwrap();
+            assert!(UdpSocket::bind(address).is_err());
+            drop(group);
+            until(|| UdpSocket::bind(address).is_ok());
+            until(|| bind_group(address, NonZeroU8::MIN).is_ok());
+        })
+        .unwrap();
+}
+
 /// Empties a queue. Returns one item for each UDP frame from this port.
 fn udp_frames_from(queue: &Tap, port: u16) -> impl Iterator<Item = ()> {
     let mut frame = [0; 2048];
