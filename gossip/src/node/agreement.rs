@@ -7,7 +7,7 @@ use crate::{Time, limits::DISAGREEMENT_TIME, message::Message};
 /// have stayed the same for [`DISAGREEMENT_TIME`].
 #[derive(Clone, Debug, Default)]
 pub(super) struct Agreement {
-    /// It begins as 0, the hash of no objects. A neighbour that has said nothing need not be told that.
+    /// The last hash sent. It begins as 0, the hash of no objects, which a silent neighbour need not be told.
     sent: u64,
     /// `None` for a neighbour without objects that was not asked, and for one of the first release.
     received: Option<u64>,

@@ -78,7 +78,7 @@ impl SharedState {
         self.accept_at = next.map(|millis| self.acceptable_at(millis, now));
     }
 
-    /// Moves `accept_at` forward if a new stamp needs that. If its version is replaced, the timeout only finds no change.
+    /// Makes `accept_at` earlier if a new stamp needs that. A timeout for a version that is gone by then does no harm.
     pub(super) fn note_stamp(&mut self, stamp: Stamp, now: Time) {
         if !is_acceptable(stamp, self.wall(now)) {
             let at = self.acceptable_at(stamp.millis, now);
