@@ -342,8 +342,13 @@ fn new_pod_inherits_no_connections_of_its_address() {
     let (b4, _) = new_pod(&lab, "b");
     let flows = |address: &str| {
         let table = lab.exec(1, &["cat", "/proc/net/nf_conntrack"]).stdout;
+        // The daemon's test packets take addresses that no Pod has, and source ports that no Pod's socket gets.
+        let is_of_pod = |line: &&str| {
+            let port = line.split_whitespace().find_map(|word| word.strip_prefix("sport="));
+            port.is_none_or(|port| port.parse().is_ok_and(|port: u16| port < 61_000))
+        };
         let lines = table.lines().filter(|line| line.contains(&format!("={address} ")));
-        lines.map(str::to_owned).collect::<Vec<_>>()
+        lines.filter(is_of_pod).map(str::to_owned).collect::<Vec<_>>()
     };
     // The kernel prints IPv6 addresses without abbreviations.
     let full = |address: &str| {
