@@ -264,6 +264,19 @@ impl Lab {
             .reduce(|a, b| a + b)
     }
 
+    /// Returns a host's nftables rules as `nft` lists them with these options, without what packets change: counters, and
+    /// the content of dynamic sets.
+    #[track_caller]
+    pub(crate) fn ruleset(&self, host: usize, options: &[&str]) -> String {
+        let listing = self.shell(host, &format!("nft -s {} list ruleset", options.join(" ")));
+        let mut is_dynamic = false;
+        let constant = listing.lines().filter(|line| {
+            is_dynamic = line.trim().starts_with("flags dynamic") || is_dynamic && *line != "\t}";
+            !is_dynamic
+        });
+        constant.flat_map(|line| [line, "\n"]).collect()
+    }
+
     /// Returns the names of a host's network interfaces, sorted.
     pub(crate) fn links(&self, host: usize) -> Vec<String> {
         let listing = self.exec(host, &["ip", "-json", "link"]).stdout;

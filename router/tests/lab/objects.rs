@@ -147,10 +147,9 @@ fn rejected_manifests_change_neither_objects_nor_rules() {
                  spec: {podSelector: {}, ingress: [{ports: [{port: 80}]}]}}";
     apply(&lab, 1, sound);
     lab.await_status(1, "an isolated Pod", |status| status["policy"]["isolated_pods"] == 1);
-    // The ruleset contains the elements of sets and the handle of each rule, but no counters. A rule that is created
-    // again gets a new handle.
+    // A rule that is created again gets a new handle.
     let state = || {
-        let rules = lab.exec(1, &["nft", "-s", "-a", "list", "ruleset"]).stdout;
+        let rules = lab.ruleset(1, &["--handle"]);
         assert!(rules.contains("default/sound ingress[0]"), "{rules}");
         (rules, lab.json(1, &["policy", "get", "-o", "json"]).expect("it answers"))
     };

@@ -13,18 +13,7 @@ type HostState = (Vec<String>, String, String);
 /// Returns a host's network interfaces, its nftables rules without counters and rate limits, and the bridge's entries
 /// for Pods.
 fn host_state(lab: &Lab) -> HostState {
-    let rules = lab.ok(["exec", "1", "nft", "--stateless", "list", "ruleset"]);
-    // The kernel keeps a rate limit for each port that has sent broadcasts, and deletes it after a minute.
-    let mut in_limits = false;
-    let rules = rules.lines().filter(|line| {
-        in_limits = match line.trim() {
-            line if line.starts_with("flags dynamic") => true,
-            "}" => false,
-            _ => in_limits,
-        };
-        !in_limits
-    });
-    let rules = rules.map(|line| format!("{line}\n")).collect();
+    let rules = lab.ruleset(1, &[]);
     let entries = lab.ok(["exec", "1", "bridge", "fdb", "show", "br", "weft"]);
     let ours = entries.lines().filter(|entry| entry.contains("0a:58:"));
     (lab.links(1), rules, ours.map(|entry| format!("{entry}\n")).collect())
