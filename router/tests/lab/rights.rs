@@ -241,9 +241,14 @@ fn other_nodes_enforce_the_limits_of_a_certificate() {
     // A member from before the lock is free until an operator limits it, and a new secret does not free it again.
     pod(lab, 2, "old", &["role=admin"]);
     lab.await_ping(2, "old", &db);
-    mesh.signed_on(1, &["member", "set", "h2", "--namespaces", "default", "--name", "two"], "");
+    mesh.signed_on(1, &["member", "set", "h2", "--namespaces", "default"], "");
     await_no_ping(lab, 2, "old", &db);
-    await_text("two.node.", || lab.weft(1, &["dns", "list"]).stdout);
+    for (old, new) in [("h2", "second"), ("second", "two")] {
+        mesh.signed_on(1, &["member", "set", old, "--name", new], "");
+        for host in [1, 2] {
+            await_text(&format!("{new}.node."), || lab.weft(host, &["dns", "list"]).stdout);
+        }
+    }
     let rights =
         || lab.json(1, &["member", "list", "--json"]).unwrap().as_array().cloned().unwrap();
     let limits = |it: Value| json!([it["nickname"], it["namespaces"], it["outside_sources"]]);

@@ -48,6 +48,7 @@ pub(super) use link_use::Need;
 use neighbours::Neighbourhood;
 use nodes::Reachability;
 use paths::Paths;
+pub use paths::PeerPaths;
 pub use peers::{LinkDecision, LinkInfo, PeerLink};
 use peers::{OverLimit, Peers};
 use ping::Pings;
@@ -79,6 +80,7 @@ pub struct Mesh {
     /// The reasons why kernel paths cannot be used, if a network is trusted.
     kernel_failures: KernelFailures,
     tables_changed: bool,
+    members_generation: u64,
     outputs: VecDeque<Output>,
 }
 
@@ -104,6 +106,7 @@ impl Mesh {
             quarantine: Quarantine::default(),
             kernel_failures: KernelFailures::default(),
             tables_changed: false,
+            members_generation: 0,
             outputs: VecDeque::new(),
             node,
             settings,
@@ -191,10 +194,16 @@ impl Mesh {
 
     /// Handles a change of a member's records.
     pub(super) fn handle_member_changed(&mut self, member: PeerName, now: Time) {
+        self.members_generation += 1;
         self.check_rights(member, now);
         if self.reachability.update(&self.node, member, now) {
             self.neighbourhood.handle_reachable_changed();
         }
+    }
+
+    /// Returns a number that changes whenever the nickname or the rights of a member may have changed.
+    pub fn members_generation(&self) -> u64 {
+        self.members_generation
     }
 
     /// Handles a change of the links that the nodes have published.
@@ -211,6 +220,7 @@ impl Mesh {
 
     /// Checks all connected peers against the changed trust.
     pub(super) fn handle_trust_changed(&mut self, now: Time) {
+        self.members_generation += 1;
         for peer in self.peers.iter().map(|(peer, _)| peer).collect::<Vec<_>>() {
             self.check_rights(peer, now);
         }

@@ -118,6 +118,8 @@ pub(super) struct Dns {
     distant: BTreeMap<PeerName, Named>,
     /// The generation of the topology from which they were read, and the time.
     distant_read: (u64, Time),
+    /// The generation of the members whose nicknames were read.
+    members_read: u64,
 }
 
 impl Dns {
@@ -152,6 +154,7 @@ impl Dns {
             state: Arc::default(),
             distant: BTreeMap::new(),
             distant_read: (0, Time::START),
+            members_read: 0,
             local: Vec::new(),
             next_local: 0,
             nodes: Vec::new(),
@@ -286,8 +289,13 @@ impl Dns {
 
     /// Updates the names that change although the forwarding tables do not. Call this regularly.
     pub(super) fn refresh(&mut self, engine: &Engine, now: Time) {
+        let generation = engine.mesh.members_generation();
+        let may_be_renamed = std::mem::replace(&mut self.members_read, generation) != generation;
+        if may_be_renamed {
+            self.doubt_distant();
+        }
         self.update_distant(engine, now);
-        if !self.has_nodes(reachable(engine)) {
+        if may_be_renamed || !self.has_nodes(reachable(engine)) {
             self.set_nodes(nodes(engine));
         }
     }
