@@ -72,7 +72,7 @@ use membership::Membership;
 pub use membership::{SavedMembership, plan_orders, statement_log};
 pub use mesh::Listening;
 pub use mesh::Mesh;
-pub use mesh::{Fault, LinkDecision, LinkInfo, PeerLink, SharedSettings};
+pub use mesh::{Fault, LinkDecision, LinkInfo, PeerLink, PeerPaths, SharedSettings};
 pub use naming::resolve;
 pub use networks::{Forwarding, Gateways, Networks, SavedNetworks};
 pub use output::{Caller, Output, Reset, ResetCause};

@@ -101,12 +101,7 @@ impl Components {
             let paths = engine.mesh.paths();
             let linked = engine.mesh.links().map(|(peer, link)| {
                 let selected = paths.selected(peer);
-                (
-                    peer,
-                    link.id,
-                    selected.map(|(path, limit)| (path, limit.bytes)),
-                    paths.get(peer).and_then(|paths| paths.pair()),
-                )
+                (peer, link.id, selected.map(|(path, limit)| (path, limit.bytes)), paths.get(peer))
             });
             for id in links.set_paths(linked, paths.unlinked(), paths.streams()) {
                 engine.mesh.handle_stream_closed(id, "the TCP connection has ended", clock.now());

@@ -5,6 +5,8 @@ use weft_lab::namespace::{inside, run};
 
 use crate::harness::{Lab, PATIENCE, eventually};
 use crate::paths::{await_path, connection, longest_pause, pings};
+use crate::policies::policy;
+use crate::waits::await_text;
 
 /// Creates hosts, and puts these behind routers.
 fn sites(name: &str, hosts: usize, nats: &[(usize, Nat)]) -> Lab {
@@ -217,6 +219,27 @@ fn hub_answers_from_the_address_that_was_dialled() {
         lab.shell(1, &format!("ip address delete {floating}/{length} dev eth0"));
         lab.await_address(2, 1, &target.replace("200", "1"));
         lab.await_ping(2, "a", &hub);
+    }
+}
+
+#[test]
+fn gossip_continues_if_a_node_sends_from_its_second_address() {
+    // Host 2 dials, and QUIC treats the two ends of a connection differently.
+    for (sender, receiver) in [(1, 2), (2, 1)] {
+        let lab = Lab::up("second", 2);
+        lab.shell(sender, "ip address add 10.99.0.200/24 dev eth0");
+        lab.join_hub([2], &["h1"]);
+        lab.shell(
+            sender,
+            "nft 'table ip second { chain out { type filter hook postrouting priority 200; \
+             oifname eth0 udp sport 6783 ip saddr set 10.99.0.200; }; }'",
+        );
+        for (name, [from, to]) in [("there", [sender, receiver]), ("back", [receiver, sender])] {
+            let manifest = policy(name, "{podSelector: {}, ingress: [{}]}");
+            lab.weft_ok(from, &["policy", "apply", "-f", "-"], &manifest);
+            await_text(name, || lab.weft(to, &["policy", "get"]).stdout);
+        }
+        assert!(!lab.log(receiver).contains("peer disconnected"));
     }
 }
 

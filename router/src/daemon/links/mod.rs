@@ -37,10 +37,10 @@ use tokio::task::JoinHandle;
 use tracing::debug;
 use weft_crypto::{Epochs, Identity, PeerName, Suite};
 use weft_dataplane::{PathSize, PeerTraffic, Tunnel, TunnelReceiver};
-use weft_engine::{CloseCode, LinkId, SharedSettings, stream_at, virtual_address};
+use weft_engine::{CloseCode, LinkId, PeerPaths, SharedSettings, stream_at, virtual_address};
 use weft_gossip::{Credentials, DialError, Endpoint, Levels, Trust};
 use weft_netio::udp::canonical;
-use weft_path::{Local, Pair, Path, Stream, StreamId};
+use weft_path::{Local, Path, Stream, StreamId};
 
 pub use endpoint::EndpointError;
 use frame::FrameType;
@@ -334,18 +334,20 @@ impl ControlLinks {
     }
 
     /// Sets the path of control connections to each peer. `linked` contains the peers with a link, their paths with the
-    /// length in bytes above which a datagram is sent in fragments, and the ends of their direct paths. The peers in `relayed`
+    /// length in bytes above which a datagram is sent in fragments, and the state of all their paths. The peers in `relayed`
     /// have no link yet, and are reached through relays. `streams` are those of the peers, whether or not they are their paths.
     /// All other streams are closed. Returns those of `streams` that have ended.
     pub(super) fn set_paths<'a>(
         &self,
-        linked: impl Iterator<Item = (PeerName, LinkId, Option<(&'a Path, usize)>, Option<Pair>)>,
+        linked: impl Iterator<
+            Item = (PeerName, LinkId, Option<(&'a Path, usize)>, Option<&'a PeerPaths>),
+        >,
         relayed: impl Iterator<Item = &'a PeerName>,
         streams: impl Iterator<Item = (PeerName, StreamId)>,
     ) -> BTreeSet<StreamId> {
         let relayed = relayed.map(|peer| (virtual_address(peer), *peer)).collect();
         let (mut routes, mut remotes) = (Routes { relayed, ..Routes::default() }, BTreeMap::new());
-        for (peer, id, path, pair) in linked {
+        for (peer, id, path, paths) in linked {
             let Some(link) = self.links.get(&id) else { continue };
             remotes.insert(peer, link.remote());
             let remote = canonical(link.remote());
@@ -357,7 +359,8 @@ impl ControlLinks {
                 routes.streamed.insert(remote, stream.id);
                 continue;
             }
-            routes.direct.extend(pair.map(|pair| (remote, pair)));
+            routes.direct.extend(paths.and_then(PeerPaths::pair).map(|pair| (remote, pair)));
+            routes.second.extend(paths.and_then(PeerPaths::second_address).map(|it| (remote, it)));
             if let Some((Path::Direct(_), limit)) = path {
                 let size = PathSize { limit, known: true, used: Arc::clone(&link.size_used) };
                 routes.sizes.insert(remote, (peer, size));

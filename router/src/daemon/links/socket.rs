@@ -39,6 +39,8 @@ pub(super) struct Routes {
     pub(super) senders: BTreeMap<StreamId, SocketAddr>,
     /// The ends of the direct paths of the other peers.
     pub(super) direct: BTreeMap<SocketAddr, Pair>,
+    /// The further addresses from which some of these peers send. QUIC would ignore their datagrams.
+    pub(super) second: BTreeMap<SocketAddr, SocketAddr>,
     /// The maximum length of datagrams on direct paths. Longer ones are sent as fragments in data packets. A peer without an
     /// entry has a tunnelled path, so its datagrams carry the packets of Pods.
     pub(super) sizes: BTreeMap<SocketAddr, (PeerName, PathSize)>,
@@ -90,8 +92,11 @@ impl SharedPaths {
     /// Replaces the routes.
     pub(super) fn set(&self, routes: Routes) {
         let mut paths = self.lock();
-        let moved = routes.direct.iter().filter(|(remote, pair)| **remote != pair.remote);
-        paths.reverse = moved.map(|(remote, pair)| (pair.remote, *remote)).collect();
+        // A direct path comes last, so it wins over the second address of another peer.
+        let second = routes.second.iter().map(|(remote, real)| (*real, *remote));
+        let direct = routes.direct.iter().map(|(remote, pair)| (pair.remote, *remote));
+        paths.reverse = second.chain(direct).collect();
+        paths.reverse.retain(|real, remote| real != remote);
         paths.fresh.retain(|remote| !routes.direct.contains_key(remote));
         paths.routes = routes;
     }
@@ -220,7 +225,9 @@ impl AsyncUdpSocket for PathSocket {
                 let is_same = remote == to && self.local.is_ipv6();
                 let destination =
                     if is_same { transmit.destination } else { mapped_for(self.local, remote) };
-                let src_ip = transmit.src_ip.filter(|_| pair.is_none());
+                // QUIC keeps its source if it follows a peer to the other address family.
+                let fits = |ip: &IpAddr| ip.to_canonical().is_ipv4() == remote.is_ipv4();
+                let src_ip = transmit.src_ip.filter(|ip| pair.is_none() && fits(ip));
                 self.inner.try_send(&Transmit { destination, src_ip, ..transmit.clone() })?;
             }
         }

@@ -39,7 +39,7 @@ use crate::settings::Settings;
 use budget::Budget;
 use cadence::Witnesses;
 pub(super) use path::{MonitoredPath, describe};
-pub(crate) use peer_paths::PeerPaths;
+pub use peer_paths::PeerPaths;
 pub(super) use quality::Quality;
 use relays::Relays;
 use weft_path::{

@@ -83,6 +83,8 @@ pub struct PeerPaths {
     candidate: Option<MonitoredPath>,
     /// A pair whose validation failed, and the time until which it is ignored.
     ignored: Option<(Pair, Time)>,
+    /// See [`Self::second_address`], with the time at which it is forgotten.
+    second: Option<(SocketAddr, Time)>,
     /// A better address of the peer, which the direct path has left.
     home: Option<moves::Home>,
     own_end: OwnEnd,
@@ -124,6 +126,7 @@ impl PeerPaths {
             kernel_path: None,
             candidate: None,
             ignored: None,
+            second: None,
             home: None,
             own_end: OwnEnd::default(),
             knows_uplinks: link.settings.knows_uplinks,
@@ -480,6 +483,7 @@ impl PeerPaths {
     /// Adds and removes paths after a change.
     fn update(&mut self, now: Time) {
         self.finish_validation(now);
+        self.update_second_address(now);
         self.try_own_end(now);
         self.try_home(now);
         let needs_relay = self.unrelayed().is_none();

@@ -9,6 +9,8 @@
 //! attacker who forwards ordinary packets of the peer from another address can therefore only cause a few probes (RFC 9000,
 //! section 9.3.1). Replayed packets are rejected before they reach this code.
 //!
+//! So the two nodes can end up with different pairs, which both work. Each then receives packets from the peer's *second address*.
+//!
 //! After an outage, any address may be the first to work again. So a path that has left a trusted or private address keeps trying it.
 
 use std::collections::BTreeSet;
@@ -35,6 +37,9 @@ const VALIDATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// two addresses may send from one of them and be reachable at the other.
 const IGNORE_TIME: Duration = Duration::from_secs(60);
 
+/// The time for which a second address is kept without a sign of its use. After it, the pair is no longer ignored.
+const SECOND_ADDRESS_TIME: Duration = IGNORE_TIME.saturating_mul(2);
+
 /// The first and the longest pause between two attempts to return to a better address.
 const HOME_PAUSES: [Duration; 2] = [Duration::from_secs(4), Duration::from_secs(300)];
 
@@ -52,6 +57,27 @@ impl PeerPaths {
         self.live_address().and_then(|_| self.own_end.interface(&self.pair()?))
     }
 
+    /// Returns a validated address from which the peer sends, although the direct path works and leads to another one.
+    pub fn second_address(&self) -> Option<SocketAddr> {
+        self.second.map(|(address, _)| address)
+    }
+
+    /// Takes the second address from a candidate path that replies, and forgets one that another host may have by now.
+    pub(super) fn update_second_address(&mut self, now: Time) {
+        let (before, first) = (self.second_address(), self.live_address());
+        if let Some(candidate) = self.candidate.as_ref().filter(|it| it.is_alive())
+            && let Path::Direct(pair) = candidate.path
+            && first != Some(pair.remote)
+        {
+            self.second = Some((pair.remote, now + SECOND_ADDRESS_TIME));
+        }
+        self.second
+            .take_if(|(address, until)| *until <= now || first.is_none_or(|it| it == *address));
+        if self.second_address() != before {
+            self.events.push(PathEvent::TablesChanged);
+        }
+    }
+
     fn direct_mut(&mut self) -> Option<&mut MonitoredPath> {
         self.paths.iter_mut().find(|path| matches!(path.path, Path::Direct(_)))
     }
@@ -62,6 +88,9 @@ impl PeerPaths {
         let carries = |path: &MonitoredPath| path.carries(Arrival::Direct(pair));
         if self.direct().is_some_and(carries) {
             return;
+        }
+        if self.second_address() == Some(pair.remote) {
+            self.second = Some((pair.remote, now + SECOND_ADDRESS_TIME));
         }
         let origin = if is_chosen { Origin::Peer } else { Origin::Packet };
         let is_taken = match &mut self.candidate {
