@@ -153,7 +153,8 @@ run_tests() {
     mapfile -t TESTS_SKIPPED < <(sed -nE 's/^test (.*) \.\.\. (skipped, (.*)|(ignored.*))$/\1: \3\4/p' "$logs"/*)
     if ((status == 124)); then say "the tests did not end within $TEST_SECONDS s" >&2; fi
     if ((status != 0)); then
-        # The reasons are repeated here, because the end of a long log is often all that is kept.
+        # The daemons' logs and the reasons are repeated here, because the end of a long log is often all that is kept.
+        sed -n '/^---- the end of the log of host/,/^failures:/p' "$logs"/* | tail -n 90 | cut -c 1-220 >&2
         grep -h -A 8 "^thread .* panicked at" "$logs"/* | cut -c 1-300 >&2 || say "no test has panicked" >&2
         awk '/^test .* \.\.\. FAILED$/ { print "failed: " $2 }' "$logs"/* | sort -u >&2
         df --block-size=1M --output=avail,target "$logs" /run "$WEFT_REPO" | sort -u |
