@@ -64,9 +64,8 @@ const WITNESS_AFTER: Duration = Duration::from_millis(700);
 
 /// The state machine of all paths to one peer.
 ///
-/// After each call that changes it, call [`PeerPaths::take_events`], [`PeerPaths::poll_probe`] and
-/// [`PeerPaths::poll_link_state`]. Call [`PeerPaths::handle_timeout`] at the time that [`PeerPaths::poll_timeout`]
-/// returns.
+/// After each call that changes it, call `take_events`, `poll_probe` and `poll_link_state`. Call `handle_timeout` at the
+/// time that `poll_timeout` returns.
 #[derive(Debug)]
 pub struct PeerPaths {
     link: LinkId,
