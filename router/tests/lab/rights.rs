@@ -241,14 +241,18 @@ fn other_nodes_enforce_the_limits_of_a_certificate() {
     // A member from before the lock is free until an operator limits it, and a new secret does not free it again.
     pod(lab, 2, "old", &["role=admin"]);
     lab.await_ping(2, "old", &db);
-    mesh.signed_on(1, &["member", "set", "h2", "--namespaces", "default"], "");
+    mesh.signed_on(1, &["member", "set", "h2", "--namespaces", "default", "--name", "two"], "");
     await_no_ping(lab, 2, "old", &db);
-    for (old, new) in [("h2", "second"), ("second", "two")] {
+    await_text("two.node.", || lab.weft(1, &["dns", "list"]).stdout);
+    // A change of a path refreshes the names in DNS too, so a single new name could arrive by chance.
+    let names = ["two", "three", "four", "five", "six", "seven", "eight", "nine", "ten"];
+    for (old, new) in names.into_iter().zip(names.into_iter().skip(1)) {
         mesh.signed_on(1, &["member", "set", old, "--name", new], "");
         for host in [1, 2] {
             await_text(&format!("{new}.node."), || lab.weft(host, &["dns", "list"]).stdout);
         }
     }
+    assert!(!pings(lab, 2, "old", &db), "a new name keeps the limits");
     let rights =
         || lab.json(1, &["member", "list", "--json"]).unwrap().as_array().cloned().unwrap();
     let limits = |it: Value| json!([it["nickname"], it["namespaces"], it["outside_sources"]]);
