@@ -224,7 +224,7 @@ fn hub_answers_from_the_address_that_was_dialled() {
 
 #[test]
 fn gossip_continues_if_a_node_sends_from_its_second_address() {
-    // Host 2 dials, and QUIC treats the two ends of a connection differently.
+    // Host 2 is QUIC's client, which ignores unknown senders. Host 1 is the server, which follows them.
     for (sender, receiver) in [(1, 2), (2, 1)] {
         let lab = Lab::up("second", 2);
         lab.shell(sender, "ip address add 10.99.0.200/24 dev eth0");

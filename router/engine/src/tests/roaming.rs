@@ -50,7 +50,7 @@ fn forwarded_packets_do_not_change_the_peer_address() {
         assert_eq!(direct_address(&mesh, 0, 1), Some(initial_address(1)));
         assert!(mesh.is_direct(0, 1));
         let paths = mesh.engines[0].mesh.paths().get(peer).unwrap();
-        assert_eq!(paths.second_address(), None, "nobody has replied there");
+        assert_eq!(paths.second_address(), None, "an address needs a reply to a probe");
     }
     // Packets come from a new address every 10 ms for ten seconds. Only one address is probed at a time.
     let before = mesh.probes;

@@ -39,7 +39,7 @@ pub(super) struct Routes {
     pub(super) senders: BTreeMap<StreamId, SocketAddr>,
     /// The ends of the direct paths of the other peers.
     pub(super) direct: BTreeMap<SocketAddr, Pair>,
-    /// The further addresses from which some of these peers send. QUIC would ignore their datagrams.
+    /// The second addresses of these peers. Datagrams from there must appear to come from the address that QUIC knows.
     pub(super) second: BTreeMap<SocketAddr, SocketAddr>,
     /// The maximum length of datagrams on direct paths. Longer ones are sent as fragments in data packets. A peer without an
     /// entry has a tunnelled path, so its datagrams carry the packets of Pods.
@@ -225,7 +225,7 @@ impl AsyncUdpSocket for PathSocket {
                 let is_same = remote == to && self.local.is_ipv6();
                 let destination =
                     if is_same { transmit.destination } else { mapped_for(self.local, remote) };
-                // QUIC keeps its source if it follows a peer to the other address family.
+                // If a peer changes the address family, QUIC still asks for the old source address, which cannot be used.
                 let fits = |ip: &IpAddr| ip.to_canonical().is_ipv4() == remote.is_ipv4();
                 let src_ip = transmit.src_ip.filter(|ip| pair.is_none() && fits(ip));
                 self.inner.try_send(&Transmit { destination, src_ip, ..transmit.clone() })?;

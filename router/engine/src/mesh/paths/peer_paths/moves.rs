@@ -9,7 +9,7 @@
 //! attacker who forwards ordinary packets of the peer from another address can therefore only cause a few probes (RFC 9000,
 //! section 9.3.1). Replayed packets are rejected before they reach this code.
 //!
-//! So the two nodes can end up with different pairs, which both work. Each then receives packets from the peer's *second address*.
+//! Each node chooses its own pair, and the two choices may differ. Packets then arrive from the peer's *second address*.
 //!
 //! After an outage, any address may be the first to work again. So a path that has left a trusted or private address keeps trying it.
 
@@ -37,7 +37,8 @@ const VALIDATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// two addresses may send from one of them and be reachable at the other.
 const IGNORE_TIME: Duration = Duration::from_secs(60);
 
-/// The time for which a second address is kept without a sign of its use. After it, the pair is no longer ignored.
+/// The time for which an unused second address is kept. It exceeds [`IGNORE_TIME`], so that a forgotten address can be
+/// validated again at once.
 const SECOND_ADDRESS_TIME: Duration = IGNORE_TIME.saturating_mul(2);
 
 /// The first and the longest pause between two attempts to return to a better address.
