@@ -181,6 +181,9 @@ const CHAINS: [(&str, &[&str]); 24] = [
             // The fast path for nearly all packets. The lowest bit of a MAC address's first byte marks a group.
             "iifname \"wv*\" ether type ip ip hdrlength 5 ip protocol != icmp th sport != 67 @ll,0,8 & 0x01 == 0 \
              iifname . ether saddr . ip saddr @ipv4 accept",
+            // The same for pings, by which operators judge the network.
+            "iifname \"wv*\" ether type ip ip hdrlength 5 ip protocol icmp icmp type { echo-request, echo-reply } @ll,0,8 & 0x01 == 0 \
+             iifname . ether saddr . ip saddr @ipv4 accept",
             r#"iifname "wv*" goto check"#,
             r#"iifname "weft-vxlan*" goto from_vxlan"#,
             r#"iifname "weft-route" goto from_route"#,

@@ -148,6 +148,9 @@ pub(super) const FORGED: &[Attack] = &[
     row("another Pod's IPv4 address", ALL, &[Port("ipv4")], |a| {
         a.to_target(a.udp(a.other.v4, a.target.v4))
     }),
+    row("ping from another Pod's IPv4 address", ALL, &[Port("ipv4")], |a| {
+        a.to_target(Packet::icmp(a.other.v4, a.target.v4, (8, 0), &[0; 22], a.mark))
+    }),
     row("another Pod's IPv6 address", ALL, &[Port("ipv6")], |a| {
         a.to_target(a.udp(a.other.v6?, a.target.v6?))
     }),
