@@ -1,4 +1,4 @@
-//! The scheduling policy of the calling thread.
+//! The scheduling policy of the calling thread, and its competition for a processor.
 
 use std::fs::File;
 use std::io;
@@ -46,6 +46,38 @@ impl RunQueueClock {
     }
 }
 
+/// The threads of the whole host that run or wait for a processor.
+#[derive(Debug)]
+pub struct RunQueues {
+    loadavg: File,
+    processors: u64,
+}
+
+impl RunQueues {
+    /// Opens the kernel's count.
+    ///
+    /// # Errors
+    /// `/proc` hides it.
+    pub fn open() -> io::Result<Self> {
+        // SAFETY: takes a number and touches no memory.
+        let online = unsafe { libc::sysconf(libc::_SC_NPROCESSORS_ONLN) };
+        let processors = u64::try_from(online).unwrap_or(0).max(1);
+        Ok(Self { loadavg: File::open("/proc/loadavg")?, processors })
+    }
+
+    /// Returns their current number for each processor, rounded up.
+    pub fn length(&self) -> Option<u64> {
+        let mut bytes = [0; 64];
+        let len = self.loadavg.read_at(&mut bytes, 0).ok()?;
+        Some(runnable(str::from_utf8(bytes.get(..len)?).ok()?)?.div_ceil(self.processors))
+    }
+}
+
+/// Returns the number of runnable threads in the text of `/proc/loadavg`.
+fn runnable(loadavg: &str) -> Option<u64> {
+    loadavg.split([' ', '/']).nth(3)?.parse().ok()
+}
+
 /// Checks whether this process may use [`set_realtime`], on a thread that ends afterwards.
 ///
 /// # Errors
@@ -58,6 +90,12 @@ pub fn try_realtime() -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn run_queues_count_the_runnable_threads() {
+        assert!(RunQueues::open().unwrap().length() >= Some(1), "this thread runs");
+        assert_eq!(["0.52 12.00 0.59 7/1234 56789\n", ""].map(runnable), [Some(7), None]);
+    }
 
     #[test]
     #[ignore = "needs root"]

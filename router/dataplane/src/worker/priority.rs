@@ -5,7 +5,7 @@ use std::fmt;
 use std::io;
 use std::time::{Duration, Instant};
 
-use weft_netio::priority::{RunQueueClock, set_realtime, try_realtime};
+use weft_netio::priority::{RunQueueClock, RunQueues, set_realtime, try_realtime};
 
 use super::pacing::Load;
 
@@ -61,6 +61,10 @@ impl fmt::Display for Scheduling {
 const PATIENCE: Duration = Duration::from_millis(4);
 const WAITING_PERCENT: u32 = 65;
 
+/// A host is crowded above this number of runnable threads for each processor. The traffic alone causes up to two. A worker does not
+/// try ordinary priority there, because each trial would stop its packets for several time slices.
+const CROWD: u64 = 3;
+
 /// The shortest and the longest time for which a worker stays real-time after it had to wait.
 const HOLD: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(8)];
 
@@ -81,8 +85,9 @@ pub(super) struct Priority {
     raised: bool,
     /// The number of batches since the queues were empty.
     busy: u32,
-    /// The clock of this thread. It is opened when it is first needed.
+    /// The clock of this thread, and the host's queues. They are opened when they are first needed.
     clock: OnceCell<Option<RunQueueClock>>,
+    queues: OnceCell<Option<RunQueues>>,
     courtesy: Courtesy,
 }
 
@@ -94,6 +99,7 @@ impl Priority {
             raised: false,
             busy: 0,
             clock: OnceCell::new(),
+            queues: OnceCell::new(),
             courtesy: Courtesy::new(now),
         }
     }
@@ -105,7 +111,8 @@ impl Priority {
             return;
         }
         let waited = || self.clock.get_or_init(|| RunQueueClock::open().ok()).as_ref()?.read();
-        let is_wanted = !self.courtesy.update(load, now, waited);
+        let runnable = || self.queues.get_or_init(|| RunQueues::open().ok()).as_ref()?.length();
+        let is_wanted = !self.courtesy.update(load, now, waited, runnable);
         if is_wanted != self.raised {
             // A process that was refused once will be refused again. A thread may always lower its priority.
             self.allowed = set_realtime(is_wanted).is_ok();
@@ -144,16 +151,18 @@ impl Courtesy {
         Self { wanted_until: now, reading: None, held_until: now, hold: HOLD[0] }
     }
 
-    /// Returns whether the worker is to be ordinary. `waited` returns the time for which it has ever waited for a processor.
+    /// Returns whether the worker is to be ordinary. `waited` returns the time for which it has ever waited for a processor,
+    /// and `runnable` the number of threads that want each processor now.
     fn update(
         &mut self,
         load: Option<Load>,
         now: Instant,
         waited: impl FnOnce() -> Option<Duration>,
+        runnable: impl FnOnce() -> Option<u64>,
     ) -> bool {
         match load {
-            Some(Load::Packets) => self.wanted_until = now + LINGER,
-            Some(Load::Bytes) => self.wanted_until = now,
+            Some(Load::Packets) if runnable() <= Some(CROWD) => self.wanted_until = now + LINGER,
+            Some(Load::Packets | Load::Bytes) => self.wanted_until = now,
             Some(Load::Light) | None => {}
         }
         let before = self.reading.take();
@@ -197,7 +206,8 @@ mod tests {
         let (start, step) = (Instant::now(), Duration::from_millis(1));
         let (mut courtesy, mut waited) = (Courtesy::new(start), percent.map(|_| Duration::ZERO));
         let is_ordinary = |turn: &u32| {
-            let is_ordinary = courtesy.update(Some(load), start + step * *turn, || waited);
+            let is_ordinary =
+                courtesy.update(Some(load), start + step * *turn, || waited, || Some(1));
             waited = waited
                 .zip(percent)
                 .map(|(sum, share)| sum + step * share * u32::from(is_ordinary) / 100);
@@ -212,5 +222,19 @@ mod tests {
         assert!((1..100).contains(&ordinary(Load::Packets, Some(95))));
         assert_eq!(ordinary(Load::Packets, None), 0);
         assert_eq!([Load::Light, Load::Bytes].map(|load| ordinary(load, Some(0))), [0, 0]);
+    }
+
+    #[test]
+    fn worker_on_a_crowded_host_does_not_try_ordinary_priority() {
+        let now = Instant::now();
+        let tries = |runnable| {
+            Courtesy::new(now).update(
+                Some(Load::Packets),
+                now,
+                || Some(Duration::ZERO),
+                || runnable,
+            )
+        };
+        assert_eq!([None, Some(CROWD), Some(CROWD + 1)].map(tries), [true, true, false]);
     }
 }
