@@ -203,32 +203,38 @@ def start_relay(lab, folder):
     return paths
 
 
+def start_systems(stack, names, baseline, folder):
+    """Starts systems, and the build of Weft in `baseline` if there is one. Returns those that run, and why the others do not."""
+    if baseline:
+        systems.SYSTEMS["baseline"] = (functools.partial(systems.weft, programs=baseline.resolve()), "weft, baseline", "weft")
+    running, absent = {}, {}
+    say("Starting")
+    for name in filter([*names, "baseline"].__contains__, systems.SYSTEMS):
+        with contextlib.ExitStack() as attempt:
+            try:
+                found = systems.SYSTEMS[name][0](attempt.enter_context(systems.Hosts(name, folder)))
+                wait_until(20, "no ping succeeded within 20 s", answers, found.ends)
+                running[name] = found
+                stack.push(attempt.pop_all())
+                say(f"  {systems.SYSTEMS[name][1]} {found.version}")
+            except Failed as error:
+                absent[name] = error
+                say(f"  {systems.SYSTEMS[name][1]}: skipped, because {error}")
+    if not running or "weft" in absent:
+        raise Failed(f"weft could not start: {absent.get('weft')}" if "weft" in absent else "none of the systems could start")
+    return running, absent
+
+
 def bench(given, folder):
     rounds = given.rounds or (1 if given.quick else 3)
     main_rounds = max(rounds, given.main_rounds or (rounds if given.quick or given.rounds else 10))
-    if given.baseline:
-        systems.SYSTEMS["baseline"] = (functools.partial(systems.weft, programs=given.baseline.resolve()), "weft, baseline", "weft")
-        given.only = [*given.only, "baseline"]
     if not given.no_install:
         systems.install()
     build(folder)
     busy = percent_busy()
-    measured, running, absent = Bench(given.quick, folder), {}, {}
+    measured = Bench(given.quick, folder)
     with contextlib.ExitStack() as stack:
-        say("Starting")
-        for name in filter(given.only.__contains__, systems.SYSTEMS):
-            with contextlib.ExitStack() as attempt:
-                try:
-                    found = systems.SYSTEMS[name][0](attempt.enter_context(systems.Hosts(name, folder)))
-                    wait_until(20, "no ping succeeded within 20 s", answers, found.ends)
-                    running[name] = found
-                    stack.push(attempt.pop_all())
-                    say(f"  {systems.SYSTEMS[name][1]} {found.version}")
-                except Failed as error:
-                    absent[name] = error
-                    say(f"  {systems.SYSTEMS[name][1]}: skipped, because {error}")
-        if not running or "weft" in absent:
-            raise Failed(f"weft could not start: {absent.get('weft')}" if "weft" in absent else "none of the systems could start")
+        running, absent = start_systems(stack, given.only, given.baseline, folder)
         extra = {}
         if "weft" in running and "idle" in given.measures:
             extra["idle"] = start_idle(stack.enter_context(Lab("idle", 3)))
