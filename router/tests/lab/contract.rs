@@ -14,6 +14,7 @@
 //! | `route` | the status and the JSON of a reply on the control socket | [`steady`], [`changes`] |
 //! | `monitor` | the status port, with the metrics and their labels | [`monitor`] |
 //! | `cni` | the results, errors and effects of the plugins | [`cni`] |
+//! | `docker` | the replies of the drivers that Docker stores with a network | [`networks`] |
 //! | `chart` | the values of the Helm chart, and the keys of the ConfigMap | [`chart`] |
 //!
 //! Arguments and settings are tried as the snapshot names them, so a hidden alias keeps the promise. All other facts
@@ -26,6 +27,7 @@ mod chart;
 mod cni;
 mod commands;
 mod monitor;
+mod networks;
 mod settings;
 mod shape;
 mod snapshot;
@@ -65,6 +67,7 @@ fn everything_that_a_release_offered_is_still_served() {
     settings::survey(&mut survey);
     steady::survey(&mut survey);
     cni::survey(&mut survey);
+    networks::survey(&mut survey);
     changes::survey(&mut survey);
 
     let gone = survey.gone().map(|fact| {

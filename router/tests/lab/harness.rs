@@ -190,6 +190,31 @@ impl Lab {
         serde_json::from_str(&outcome.stdout).map_err(|e| format!("{e} in {}", outcome.stdout))
     }
 
+    /// Sends a request to a host's control socket: `POST` with a body, or else `GET`. Returns the JSON of the reply.
+    pub(crate) fn request(
+        &self,
+        host: usize,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, String> {
+        let mut curl = Command::new("curl");
+        curl.args([
+            "-sS",
+            "--fail-with-body",
+            "--noproxy",
+            "*",
+            "--max-time",
+            "60",
+            "--unix-socket",
+        ]);
+        curl.arg(self.host_dir(host).join("weft.sock")).arg(format!("http://localhost{path}"));
+        if let Some(body) = body {
+            curl.args(["-H", "content-type: application/json", "--data-raw", &body.to_string()]);
+        }
+        let reply = run(&mut curl, "").map_err(|error| format!("{error:#}"))?;
+        serde_json::from_str(&reply).map_err(|error| format!("{error} in {reply}"))
+    }
+
     /// Returns the output of `weft status --json`.
     pub(crate) fn status(&self, host: usize) -> Result<Value, String> {
         self.json(host, &["status", "--json"])
@@ -217,6 +242,14 @@ impl Lab {
         let outcome = self.exec(host, &["sh", "-ec", script]);
         assert_eq!(outcome.code, 0, "{script}: {}", outcome.stderr);
         outcome.stdout
+    }
+
+    /// Gives a host the interface `lan` in the network 192.168.7.0/24, which has no other machine.
+    pub(crate) fn add_lan(&self, host: usize) {
+        const ADD: &str = "ip link add lan up type veth peer name lan-end; ip link set lan-end up
+            ip address add 192.168.7.1/24 dev lan";
+        self.shell(host, ADD);
+        crate::waits::await_text("state UP", || self.shell(host, "ip link show lan"));
     }
 
     /// Creates a Pod and returns its address.

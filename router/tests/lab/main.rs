@@ -25,7 +25,7 @@
 //! - Other networks: [`networks`], [`routes`], [`outside`], [`trusted_interfaces`].
 //! - NetworkPolicies and port checks: [`objects`], [`kubernetes`], [`policies`], [`ports`], [`statements`],
 //!   [`netpol`].
-//! - Other releases: [`stored_data`], [`upgrade`].
+//! - Other releases: [`releases`], [`stored_data`], [`upgrade`].
 //! - Documentation and monitoring: [`docs`], [`monitoring`].
 //! - Promises of earlier releases: [`contract`].
 
@@ -91,6 +91,7 @@ mod probe;
 mod published;
 mod reboot;
 mod rekey;
+mod releases;
 mod removal;
 mod restart;
 mod rights;

@@ -10,19 +10,23 @@ mod archive;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Map, Value};
 use weft_lab::namespace::run;
 
-use crate::harness::{DUAL_STACK, Lab, PATIENCE, eventually, repository};
+use crate::harness::{DUAL_STACK, Lab, PATIENCE, eventually};
+use crate::releases::{numbers, recorded, releases};
 
 /// The release whose nodes create their address ring again, so that its owners change.
 const FORMAT_0: &str = "c26744c";
 
-/// The lists that must survive: a command, the field of its output with the list, and the fields of each row.
-const LISTS: [(&str, &str, &[&str]); 7] = [
+/// A command or a route, the field of its output with a list, and the fields of each row.
+type List = (&'static str, &'static str, &'static [&'static str]);
+
+/// The lists that must survive.
+const LISTS: [List; 12] = [
     (
         "ps --json",
         "",
@@ -34,25 +38,57 @@ const LISTS: [(&str, &str, &[&str]); 7] = [
     ("status --json", "/ipam/removals", &["peer", "at", "complete"]),
     ("status policy --json", "", &["namespace", "name", "pods"]),
     ("log --json", "", &["time", "by", "authority", "action", "subject"]),
+    (
+        "/v1/attachments",
+        "",
+        &[
+            "container",
+            "network",
+            "gateways",
+            "masqueraded",
+            "published",
+            "allowed_addresses",
+            "exposed",
+        ],
+    ),
+    ("/v1/attachments/kept", "", &["address", "namespace", "pod", "network"]),
+    ("route list --json", "", &["prefix", "network", "pod", "masquerade"]),
+    ("exit list --json", "", &["name", "namespace", "labels", "nodes/0/peer"]),
+    (
+        "/v1/members",
+        "/members",
+        &["peer", "policies", "namespaces", "outside_sources", "networks", "sponsor"],
+    ),
 ];
 
-/// The number of those lists that nodes of format 0 have on their own.
-const LISTS_OF_FORMAT_0: usize = 3;
+/// Returns those of the lists that the archives of a release have.
+fn lists(release: &str) -> &'static [List] {
+    match release {
+        FORMAT_0 => &LISTS[..3],
+        "0.1.0" => &LISTS[..7],
+        _ => &LISTS,
+    }
+}
 
-/// Returns the directory with what the tests keep of each release.
-pub(crate) fn releases() -> PathBuf {
-    repository().join("router/tests/releases")
+/// Returns whether the archives of a release have a gateway, an exit and containers.
+fn has_networks(release: &str) -> bool {
+    numbers(release) >= numbers("0.3.0")
 }
 
 /// Returns what a node of a release must not forget.
 fn facts(lab: &Lab, host: usize, release: &str) -> Result<Value, String> {
     let mut facts = Map::new();
     facts.insert("name".into(), lab.status(host)?["router"]["name"].clone());
-    let count = if release == FORMAT_0 { LISTS_OF_FORMAT_0 } else { LISTS.len() };
-    for (command, list, fields) in &LISTS[..count] {
-        let output = lab.json(host, &command.split(' ').collect::<Vec<_>>())?;
+    for (command, list, fields) in lists(release) {
+        let output = if command.starts_with('/') {
+            lab.request(host, command, None)?
+        } else {
+            lab.json(host, &command.split(' ').collect::<Vec<_>>())?
+        };
         let rows = output.pointer(list).and_then(Value::as_array).ok_or(output.to_string())?;
-        let row = |row: &Value| fields.iter().map(|field| row[field].clone()).collect();
+        let field =
+            |row: &Value, name| row.pointer(&format!("/{name}")).cloned().unwrap_or_default();
+        let row = |row: &Value| fields.iter().map(|name| field(row, name)).collect();
         let mut rows: Vec<Value> = rows.iter().map(row).collect();
         rows.sort_by_key(Value::to_string);
         facts.insert((*command).into(), rows.into());
@@ -78,6 +114,7 @@ struct Stored {
 impl Stored {
     fn unpack(archive: &Path) -> Self {
         let lab = Lab::up("stored", 3);
+        lab.add_lan(2);
         let mut tar = Command::new("tar");
         run(tar.args(["--no-same-owner", "-xzf"]).arg(archive).arg("-C").arg(lab.dir()), "")
             .unwrap();
@@ -87,6 +124,9 @@ impl Stored {
 
     /// Starts a node, and waits until it reports what it did before.
     fn start(&self, host: usize) {
+        // The directory must look restored at each start. Otherwise the node rightly releases the Pods without an interface.
+        let identity = self.lab.host_dir(host).join("data/identity");
+        run(Command::new("touch").arg(identity), "").unwrap();
         if self.is_locked && host > 1 {
             // These nodes have no secret, and ignore a token after their first start. The first still has the old secret.
             let token = fs::read_to_string(self.lab.dir().join("token")).unwrap();
@@ -172,23 +212,37 @@ fn check(archive: &Path) {
     }
     let exposed = stored.stored_facts(3)["ps --json"][0][7][0].as_str().unwrap().to_owned();
     lab.await_ping(1, "web", exposed.split('/').next().unwrap());
+    if has_networks(&stored.release) {
+        // The gateway and the published port are in force, and a container gets its address back.
+        lab.await_ping(1, "web", "10.201.7.1");
+        let nat = lab.shell(1, "nft list table inet weft_nat");
+        assert!(nat.contains("8080"), "{nat}");
+        let returned = archive::start_container(lab, "stopped")["attachment"]["ips"][0].clone();
+        let address = returned.as_str().unwrap().split('/').next().unwrap();
+        let kept = &stored.stored_facts(1)["/v1/attachments/kept"];
+        assert!(kept.as_array().unwrap().iter().any(|row| row[0] == address), "{address}: {kept}");
+    }
+}
+
+/// Checks the archives of one kind, or writes that of a new release.
+fn check_all(kind: &str) {
+    if let Ok(release) = std::env::var("WEFT_WRITE_RELEASE") {
+        return archive::write(&release, kind);
+    }
+    for release in recorded().iter().filter(|it| *it != FORMAT_0 || kind == "simple") {
+        println!("{release}");
+        check(&releases().join(release).join(format!("{kind}.tar.gz")));
+    }
 }
 
 #[test]
-fn data_directories_of_all_releases_open_whole() {
-    if let Ok(release) = std::env::var("WEFT_WRITE_RELEASE") {
-        return archive::write_all(&release);
-    }
-    let files = fs::read_dir(releases())
-        .unwrap()
-        .flat_map(|dir| fs::read_dir(dir.unwrap().path()).unwrap());
-    let mut archives: Vec<_> = files.map(|file| file.unwrap().path()).collect();
-    archives.retain(|file| file.extension().is_some_and(|extension| extension == "gz"));
-    assert!(archives.len() >= 3, "{archives:?}");
-    for archive in archives {
-        println!("{}", archive.display());
-        check(&archive);
-    }
+fn simple_meshes_of_all_releases_open_whole() {
+    check_all("simple");
+}
+
+#[test]
+fn locked_meshes_of_all_releases_open_whole() {
+    check_all("locked");
 }
 
 #[test]

@@ -4,8 +4,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -16,10 +15,10 @@ use weft_gossip::{Config, DiskWrite, Level, Node, Time, Trust};
 use weft_lab::namespace::run;
 use weft_router::daemon::SyncJournal;
 
-use crate::harness::{Lab, PATIENCE, binaries, eventually, repository};
+use crate::harness::{Lab, PATIENCE, eventually};
 use crate::members::{Locked, await_peers};
 use crate::policies::policy;
-use crate::stored_data::releases;
+use crate::releases::{build_release, numbers, previous};
 use crate::waits::{CONNECTIONS, await_text};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -118,42 +117,22 @@ fn data_directory_of_a_newer_release_is_explained_and_left_alone() {
     assert!(contents(&dir) == before);
 }
 
-/// Builds the latest release from git. Returns its version and the directory with its programs.
-fn build_previous_release() -> (String, PathBuf) {
-    let names = fs::read_dir(releases()).unwrap().map(|dir| dir.unwrap().file_name());
-    let names = names.map(|name| name.into_string().unwrap());
-    let numbers =
-        |name: &String| name.split('.').map(|it| it.parse().ok()).collect::<Vec<Option<u32>>>();
-    let version = names
-        .filter(|name| releases().join(name).join("commit").exists())
-        .max_by_key(numbers)
-        .unwrap();
-    let programs = build_release(&version);
-    (version, programs)
-}
-
-/// Builds a release from git. Returns the directory with its programs.
-pub(crate) fn build_release(version: &str) -> PathBuf {
-    // Two tests must not unpack the same files at once.
-    static BUILDING: Mutex<()> = Mutex::new(());
-    let _building = BUILDING.lock();
-    let commit = fs::read_to_string(releases().join(version).join("commit")).unwrap();
-    let dir = binaries().parent().unwrap().join("releases").join(version);
-    fs::create_dir_all(&dir).unwrap();
-    const BUILD: &str = r#"git archive "$0" | tar -x -C "$1" && cd "$1" &&
-        "$2" build --quiet --locked --target-dir target -p weft-router -p weft-cni-shim"#;
-    let mut build = Command::new("bash");
-    build.args(["-o", "pipefail", "-c", BUILD, commit.trim()]).arg(&dir).arg(env!("CARGO"));
-    run(build.current_dir(repository()), "").expect("the history of git has the release");
-    dir.join("target/debug")
+#[test]
+#[ignore = "run by scripts/test --long"]
+fn live_mesh_is_upgraded_from_the_previous_release_and_rolled_back() {
+    upgrade_and_roll_back(&previous());
 }
 
 #[test]
 #[ignore = "run by scripts/test --long"]
-fn live_mesh_is_upgraded_from_the_previous_release_and_rolled_back() {
+fn live_mesh_is_upgraded_from_the_first_release_and_rolled_back() {
+    upgrade_and_roll_back("0.1.0");
+}
+
+fn upgrade_and_roll_back(version: &str) {
     const DENY: &str = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: deny, \
                         namespace: closed}, spec: {podSelector: {}, policyTypes: [Ingress]}}";
-    let (version, programs) = build_previous_release();
+    let programs = build_release(version);
     let lab = Lab::up("rolling", 3);
     let old =
         weft_lab::Lab::new(lab.dir().file_name().unwrap().to_str().unwrap(), &programs).unwrap();
@@ -191,7 +170,8 @@ fn live_mesh_is_upgraded_from_the_previous_release_and_rolled_back() {
     for (step, (host, is_new)) in steps.into_iter().enumerate() {
         let (daemon, clients) = if is_new { (&*lab, &old) } else { (&old, &*lab) };
         if !is_new {
-            assert_eq!(lab.status(host).unwrap()["upgrade"]["rollback_to"], version);
+            let oldest = lab.status(host).unwrap()["upgrade"]["rollback_to"].clone();
+            assert!(numbers(oldest.as_str().unwrap()) <= numbers(version), "{oldest}");
         }
         lab.ok(["kill", &host.to_string()]);
         daemon.launch(host, &arguments(host)).unwrap();

@@ -84,6 +84,7 @@ fn removal(survey: &mut Survey<'_>) {
     });
     let situation = "a removal waits";
     survey.read(probe("weft status --json").when(situation).pin(&[".complete", ".warnings"]));
+    survey.read(probe("GET /v1/status").when(situation).pin(&[".problems"]));
     survey.read(probe("weft status ipam --json").when(situation));
     survey.read(probe("GET /v1/at/h3/status").when("unreachable").pin(&[".code"]));
     lab.launch(3, &DUAL_STACK.iter().copied().chain(["h1"]).collect::<Vec<_>>());
@@ -96,6 +97,14 @@ fn lock(survey: &mut Survey<'_>) {
     let secret = survey.lab.weft_ok(1, &["secret", "new"], "");
     std::fs::write(survey.expand("<dir>/lock"), secret).expect("the lab's directory is writable");
     survey.change(probe("weft secret lock <dir>/lock"));
+    let set = "weft member set h3 --policies off --namespaces shop --outside-sources off \
+               --networks 192.168.7.0/24 --secret-file <dir>/lock";
+    survey.change(probe(set));
+    survey.read(probe("weft member list --json").pin(&[
+        ".policies",
+        ".namespaces[]",
+        ".networks[]",
+    ]));
     survey.change(probe("weft revoke h3 --secret-file <dir>/lock"));
     survey.read(probe("weft log --json").pin(&[".action"]));
     survey.read(probe("GET /v1/members").when("locked").pin(&[".knows_secret"]));

@@ -87,7 +87,7 @@ pub(super) fn offered(entries: &[Entry]) -> Vec<String> {
         facts.push(format!("command {command}"));
         for flag in flags.iter().filter(|flag| !["-h", "--help"].contains(&flag.as_str())) {
             // The value is optional if its name is in brackets.
-            if placeholder.as_ref().is_none_or(|name| name.starts_with('[')) {
+            if placeholder.as_ref().is_none_or(|name| name.starts_with("[<")) {
                 facts.push(format!("flag {command} {flag}"));
             }
             if placeholder.is_some() {

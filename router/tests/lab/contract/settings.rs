@@ -13,10 +13,14 @@ use crate::harness::Outcome;
 const OBSTACLE: &str = "not-a-setting = 1";
 
 /// Values in TOML, in addition to the defaults and choices that the help lists.
-const EXAMPLES: [(&str, &[&str]); 21] = [
+const EXAMPLES: [(&str, &[&str]); 31] = [
+    ("annotated-addresses", &[r#"["192.0.2.0/24"]"#]),
     ("cipher", &[r#""aes-256-gcm""#, r#""chacha20-poly1305""#]),
     ("conn-limit", &["6", "65535"]),
     ("dns-domain", &[r#""mesh.example""#]),
+    ("expose-to", &[r#"["192.168.1.0/24"]"#]),
+    ("feature-level", &["1", "4"]),
+    ("gateway-to", &[r#"["192.168.1.0/24","192.168.2.0/24+as=10.201.2.0/24+keep-addresses"]"#]),
     ("ipalloc-init", &[r#""founder""#, r#""observer""#, r#""consensus""#, r#""consensus=3""#]),
     ("ipalloc-init", &[r#""seed=<name1>,<name2>""#]),
     ("ipalloc-range", &[r#""fd00:77::/48""#, r#"["10.64.0.0/16","fd00:77::/48"]"#]),
@@ -24,16 +28,22 @@ const EXAMPLES: [(&str, &[&str]); 21] = [
     ("kubeconfig", &[r#""<dir>/kubeconfig""#]),
     ("kubernetes-api", &[r#""https://api.example:6443""#]),
     ("kubernetes-node", &[r#""node-1.example""#]),
+    ("kubernetes-pod", &[r#""kube-system/weft-a""#]),
     ("log-level", &[r#""error""#, r#""warn""#, r#""debug""#, r#""trace""#]),
+    ("metered", &[r#"["wwan0","eth1"]"#]),
     ("mtu", &["576", "65535"]),
     ("nickname", &[r#""edge-1""#]),
     ("peers", &[r#"["a.example","b.example:7000","192.0.2.7","[2001:db8::7]:7000"]"#]),
+    ("proxy", &[r#""http://proxy.example:3128""#]),
     ("rekey-interval", &["2"]),
     ("secret-file", &[r#""<dir>/secret""#]),
     ("stand-by", &[r#""on""#, r#""off""#]),
     ("status-addr", &[r#""[::1]:9100""#]),
+    ("tcp-announce", &[r#""https://hub.example/weft""#]),
+    ("tcp-listen", &["443", r#""127.0.0.1:8443""#]),
     ("trusted-subnets", &[r#"["192.0.2.0/24","2001:db8::/64"]"#]),
     ("tunnel", &[r#""udp""#, r#""quic""#]),
+    ("uplink-rate", &[r#""900kbit""#]),
     ("workers", &["1", "64"]),
 ];
 
@@ -67,7 +77,9 @@ pub(super) fn offered(entries: &[Entry]) -> Vec<String> {
 fn values(key: &str, entry: &Entry) -> Vec<String> {
     let choices = match entry.placeholder.as_deref() {
         None => vec!["true", "false"],
-        Some(choices) if choices.contains('|') => choices.split('|').collect(),
+        Some(choices) if choices.contains('|') => {
+            choices.split('|').filter(|it| !it.contains(',')).collect()
+        }
         Some(_) => Vec::new(),
     };
     let listed = choices.into_iter().chain(entry.values.iter().map(String::as_str));

@@ -12,8 +12,8 @@ use serde_json::Value;
 
 /// The ends of paths whose content is described only if it is pinned: users choose the keys, or the content depends on
 /// timing or on the machine.
-const OPAQUE: [&str; 6] =
-    [".warnings", ".labels", ".matchLabels", ".faults", ".dropped_by_host", ".groups"];
+const OPAQUE: [&str; 7] =
+    [".warnings", ".problems", ".labels", ".matchLabels", ".faults", ".dropped_by_host", ".groups"];
 
 /// Returns the facts about a document. They include the values of the fields whose paths end with one of `pinned`.
 pub(super) fn describe(document: &Value, pinned: &[&str]) -> Vec<String> {

@@ -3,16 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::Write;
-use std::path::PathBuf;
 
 use super::shape;
 use crate::harness::repository;
+use crate::releases::releases;
 
 const FILE: &str = "contract.txt";
-
-fn releases() -> PathBuf {
-    repository().join("router/tests/releases")
-}
 
 /// Returns the facts of each release that has a snapshot, by version.
 pub(super) fn read_all() -> BTreeMap<String, BTreeSet<String>> {

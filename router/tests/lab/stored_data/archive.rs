@@ -6,25 +6,19 @@ use std::process::Command;
 use serde_json::{Value, json};
 use weft_lab::namespace::run;
 
-use super::{FORMAT_0, facts, launch, releases};
+use super::{facts, launch, releases};
 use crate::harness::{Lab, PATIENCE, binaries, eventually};
 
-/// Writes the archives. `release` is the name of their directory, or `1` for the version of the programs.
-pub(super) fn write_all(release: &str) {
+/// Writes an archive. `release` is the name of its directory, or `1` for the version of the programs.
+pub(super) fn write(release: &str, kind: &str) {
     let version = run(Command::new(binaries().join("weft")).arg("version"), "").unwrap();
     let release = if release == "1" { version.trim().trim_start_matches("weft ") } else { release };
-    write(release, "simple");
-    if release != FORMAT_0 {
-        write(release, "locked");
-    }
-}
-
-fn write(release: &str, kind: &str) {
     let archive = releases().join(release).join(format!("{kind}.tar.gz"));
     assert!(!archive.exists(), "{} exists, and must never change", archive.display());
     let lab = Lab::up("archive", 4);
     let secret = start(&lab, kind == "locked");
     fill(&lab);
+    add_networks(&lab, secret.as_deref());
     lab.ok(["kill", "4"]);
     match &secret {
         Some(secret) => lab.weft_ok(1, &["revoke", "h4", "--secret-file", secret], ""),
@@ -36,7 +30,14 @@ fn write(release: &str, kind: &str) {
     for host in 1..=3 {
         let facts = eventually("the same policies as on h1", PATIENCE, || {
             let (own, first) = (facts(&lab, host, release)?, facts(&lab, 1, release)?);
-            let shared = ["policy get -o json", "status policy --json", "status ipam --json"];
+            let shared = [
+                "policy get -o json",
+                "status policy --json",
+                "status ipam --json",
+                "route list --json",
+                "exit list --json",
+                "/v1/members",
+            ];
             let agree = shared.iter().all(|list| own[list] == first[list]);
             if agree { Ok(own) } else { Err(own.to_string()) }
         });
@@ -116,6 +117,35 @@ fn fill(lab: &Lab) {
     lab.await_json(3, &get, "the first version", |all| all.to_string().contains("other"));
     apply(3, policy("db", "db", "web"));
     lab.await_json(1, &get, "the second version", |all| !all.to_string().contains("other"));
+}
+
+/// Adds what 0.3.0 has brought: rights, a gateway, an exit, and two containers of Docker, of which one has stopped.
+fn add_networks(lab: &Lab, secret: Option<&str>) {
+    let weft = |host, line: &str| lab.weft_ok(host, &line.split(' ').collect::<Vec<_>>(), "");
+    if let Some(secret) = secret {
+        let rights = "--namespaces shop,edge --policies off --networks 10.201.0.0/16";
+        weft(2, &format!("member set h2 {rights} --secret-file {secret}"));
+    }
+    lab.add_lan(2);
+    weft(2, "route add 192.168.7.0/24 --as 10.201.7.0/24 --keep-addresses");
+    lab.await_routes(1, &["active"]);
+    weft(1, "exit add out --via h2 --namespace shop --label app=cache");
+    lab.attach(1, "front", &["--namespace", "shop", "--pod", "front", "--publish", "8080:80"]);
+    start_container(lab, "running");
+    start_container(lab, "stopped");
+    let socket = lab.host_dir(1).join("weft.sock");
+    let url = "http://localhost/v1/attachments?container=stopped";
+    lab.shell(1, &format!("curl -fsS -X DELETE --unix-socket {} {url}", socket.display()));
+}
+
+/// Attaches a container on host 1 with the request that the driver for Docker sends. Returns the reply.
+pub(super) fn start_container(lab: &Lab, name: &str) -> Value {
+    let request = json!({
+        "container": name, "pod": name, "ifname": format!("ep-{name}"), "network": "docker:back", "hairpin": true,
+        "description": {"labels": {"com.docker.compose.project": "shop"}, "aliases": ["store"]},
+        "outbound": {"masquerade": true},
+    });
+    lab.request(1, "/v1/attachments", Some(&request)).unwrap()
 }
 
 /// Returns a policy that lets only the Pods of one application reach those of another.

@@ -154,7 +154,7 @@ fn strangers_at_the_listener_cost_little_and_keep_no_member_out() {
 #[test]
 #[ignore = "run by scripts/test --long"]
 fn node_of_the_first_release_reaches_one_that_has_only_tcp() {
-    let programs = crate::upgrade::build_release("0.1.0");
+    let programs = crate::releases::build_release("0.1.0");
     let lab = sites("tcpold", 3, &[3], ONLY_HTTPS);
     let tag = lab.dir().file_name().expect("the lab's tag").to_string_lossy().into_owned();
     let old = weft_lab::Lab::new(&tag, &programs).expect("a tag");

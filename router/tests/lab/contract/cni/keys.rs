@@ -59,7 +59,19 @@ const BOTH_PLUGINS: [Case; 10] = [
     ),
 ];
 
-const WEFT_NET: [Case; 5] = [
+const WEFT_NET: [Case; 7] = [
+    (
+        "allowedAddresses",
+        &[r#"{"allowedAddresses": ["192.0.2.16/28"]}"#],
+        &["/ps/allowed_addresses"],
+    ),
+    (
+        "portMappings",
+        &[
+            r#"{"ipMasq": true, "runtimeConfig": {"portMappings": [{"hostPort": 8081, "containerPort": 80, "protocol": "tcp"}]}}"#,
+        ],
+        &["/ps/published"],
+    ),
     (
         "ipMasq and ipMasqExempt",
         &[r#"{"ipMasq": true, "ipMasqExempt": ["fd00:77::/48"]}"#, "CNI_ARGS=IP=10.32.6.5"],
