@@ -6,6 +6,7 @@ use std::{
 };
 
 use ipnet::IpNet;
+use sha2::{Digest as _, Sha256};
 use weft_crypto::PeerName;
 
 use super::Node;
@@ -218,6 +219,20 @@ impl Node {
     /// records. For tests and the simulator.
     pub fn fingerprints(&self) -> BTreeMap<PeerName, u64> {
         self.store.origins().map(|(name, origin)| (name, origin.fingerprint())).collect()
+    }
+
+    /// Returns a hash of all records and of the reachable nodes, this one included. Nodes that agree have the same one.
+    pub fn state_hash(&mut self) -> [u8; 32] {
+        let mut hasher = Sha256::new();
+        self.store.summary().iter().for_each(|hash| hasher.update(hash.to_le_bytes()));
+        let reachable: BTreeSet<_> = self.topology.reachable().chain([self.name]).collect();
+        reachable.iter().for_each(|name| hasher.update(name.as_bytes()));
+        hasher.finalize().into()
+    }
+
+    /// Returns whether none of this node's own records waits for the disk.
+    pub fn is_published(&self) -> bool {
+        self.own.is_published()
     }
 
     /// Returns the length of all stored records in bytes.

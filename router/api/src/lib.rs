@@ -30,6 +30,7 @@ pub mod peers;
 pub mod ping;
 pub mod policy;
 pub mod problem;
+pub mod progress;
 pub mod publish;
 pub mod redact;
 pub mod reset;

@@ -21,6 +21,10 @@ pub const HISTORY: &str = "/v1/traffic/history";
 /// `/v1/at/NODE/status` is `/v1/status` of another node, and so on for all paths that change nothing. NODE is a full
 /// name, its short form, or a unique nickname.
 pub const AT: &str = "/v1/at";
+/// `GET`: [`crate::progress::Progress`].
+pub const PROGRESS: &str = "/v1/progress";
+/// `POST` with an empty object. Returns [`crate::members::Accepted`] when the policies that this node knows are in force.
+pub const CONFIRM: &str = "/v1/confirm";
 /// `GET`: [`crate::settings::Settings`].
 pub const SETTINGS: &str = "/v1/settings";
 /// `POST` [`crate::ping::PingRequest`]: measures the round trip to a node. Returns

@@ -66,6 +66,13 @@ pub(super) enum Command {
     Join(JoinArgs),
     /// Show the state of this node and of the mesh
     Status(StatusArgs),
+    /// Wait until all changes so far are in force on every reachable node
+    ///
+    /// Other commands return when their change is in force on their own node. This one returns when
+    /// the reachable nodes agree on Pods, names, policies, routes, exits and members, wherever these
+    /// were changed. It names unreachable nodes, and does not wait for them. If the time runs out, it
+    /// fails, and says what each node still lacks.
+    Wait(WaitArgs),
     /// Show the output of all status commands at once
     Report(JsonArgs),
     /// Print everything that helps to find a fault: status, metrics, network, rules and log
@@ -287,6 +294,16 @@ pub(super) struct StatusArgs {
     /// Ask another node instead: full name, its first ten digits, or a unique nickname
     #[arg(long, value_name = "NODE")]
     pub(super) node: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct WaitArgs {
+    /// Fail after this time, for example 30s or 5m
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = weft_input::duration)]
+    pub(super) timeout: Duration,
+    /// Print JSON
+    #[arg(long)]
+    pub(super) json: bool,
 }
 
 /// A table of `weft status`.

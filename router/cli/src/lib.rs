@@ -38,6 +38,7 @@ mod top;
 mod trace;
 mod ui;
 mod uninstall;
+mod wait;
 
 #[cfg(test)]
 mod reference;
@@ -133,6 +134,7 @@ fn dispatch(cli: Cli, local: &dyn Local) -> Result<(), Failure> {
         Command::Launch(args) => launch::launch(&args, local),
         Command::Join(args) => join::join(socket, args, local),
         Command::Status(args) => query::status(&client_at(socket, args.node.as_ref()), &args),
+        Command::Wait(args) => wait::wait(&client(socket), &args),
         Command::Report(args) => query::report(&client(socket), args.json),
         Command::Bugreport(args) => bugreport::bugreport(&client(socket), &args),
         Command::Connect(args) => query::connect(&client(socket), &args),

@@ -7,11 +7,11 @@ use weft_api::networks::{
     Exit, ExitRequest, ExitRow, GatewayState, NetworkRow, Route, RoutesReply, RoutesRequest,
 };
 use weft_api::path;
-use weft_client::{Client, ClientError};
+use weft_client::{CHANGE_TIMEOUT, Client, ClientError};
 
 use super::args::{AddRouteArgs, ExitCommand, NamedExitArgs, RouteCommand};
 use super::policy::objects::change;
-use super::{Failure, block_on, get, output, parse, post, render};
+use super::{Failure, block_on, get, output, parse, render};
 
 /// The time for which a command waits until a node that has just started knows all members, or has an address.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -24,7 +24,7 @@ pub(super) fn route(client: &Client, command: &RouteCommand) -> Result<(), Failu
         RouteCommand::Remove(args) => {
             let request =
                 RoutesRequest { remove: args.networks.clone(), ..RoutesRequest::default() };
-            post::<RoutesReply>(client, path::NETWORKS, &request).map(drop)
+            change_routes(client, &request).map(drop)
         }
         RouteCommand::List(args) => {
             let rows: Vec<NetworkRow> = get(client, path::NETWORKS)?;
@@ -53,7 +53,7 @@ fn add_routes(client: &Client, args: &AddRouteArgs) -> Result<(), Failure> {
         ..RoutesRequest::default()
     };
     request.add.iter().try_for_each(|route| route.check(&[])).map_err(Failure::Usage)?;
-    let reply: RoutesReply = patiently(|| post(client, path::NETWORKS, &request))?;
+    let reply: RoutesReply = patiently(|| change_routes(client, &request))?;
     reply.warnings.iter().for_each(|warning| output::eprint_lines(&format!("warning: {warning}")));
     let own = block_on(async { Ok(client.status().await?) })?.router.name;
     let started = Instant::now();
@@ -121,4 +121,8 @@ fn patiently<T>(call: impl Fn() -> Result<T, Failure>) -> Result<T, Failure> {
             outcome => return outcome,
         }
     }
+}
+
+fn change_routes(client: &Client, request: &RoutesRequest) -> Result<RoutesReply, Failure> {
+    block_on(async { Ok(client.post(path::NETWORKS, request, CHANGE_TIMEOUT).await?) })
 }

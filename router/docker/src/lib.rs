@@ -28,7 +28,7 @@ use axum::routing::post;
 use axum::{Json, Router};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use weft_client::{Client, ClientError};
 use weft_wiring::WireError;
 
@@ -78,6 +78,26 @@ struct Driver {
     recovery: Recovery,
     /// Held while ports are chosen and published.
     publishing: Mutex<()>,
+    backlog: Backlog,
+}
+
+/// The work that the drivers do after they have answered Docker. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct Backlog(watch::Sender<()>);
+
+impl Backlog {
+    /// Returns whether all of it is done.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_closed()
+    }
+
+    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let unfinished = self.0.subscribe();
+        tokio::spawn(async move {
+            work.await;
+            drop(unfinished);
+        });
+    }
 }
 
 /// Returns the path of the drivers' socket, which is next to the control socket: `/run/weft/weft-docker.sock`.
@@ -89,12 +109,13 @@ pub fn socket_path(control: &Path) -> PathBuf {
 
 /// Returns the routes of the drivers. Starts a task on the current runtime that catches up on what Docker did while the daemon
 /// was down.
-pub fn start(control: PathBuf) -> Router {
+pub fn start(control: PathBuf, backlog: Backlog) -> Router {
     let driver = Arc::new(Driver {
         daemon: Client::new(control),
         docker: Docker::from_env(),
         recovery: Recovery::default(),
         publishing: Mutex::default(),
+        backlog,
     });
     tokio::spawn(driver.clone().recover_if_used());
     Router::new()

@@ -180,7 +180,7 @@ impl Driver {
             // Docker would otherwise add a second interface, which no policy covers.
             "DisableGatewayService": true,
         });
-        tokio::spawn(self.clone().add_aliases(reply.attachment));
+        self.backlog.spawn(self.clone().add_aliases(reply.attachment));
         Ok(joined)
     }
 

@@ -117,7 +117,7 @@ impl Driver {
         }
         for attachment in attached {
             if existing.contains(&attachment.ifname) {
-                tokio::spawn(self.clone().add_aliases(attachment));
+                self.backlog.spawn(self.clone().add_aliases(attachment));
             } else {
                 self.detach(attachment.container, attachment.ifname).await?;
             }

@@ -25,6 +25,7 @@
 //! event loop has confirmed the corresponding [`Output::Save`].
 
 mod calls;
+mod confirm;
 mod copies;
 mod kernel_paths;
 mod kubernetes;
@@ -62,6 +63,8 @@ use weft_effects::host::{HostEvent, HostProblems, PodPorts};
 use weft_gossip::ipam::Route;
 use weft_gossip::{Event, Node, RestoreError, Saved, Time, Trust};
 
+use confirm::Confirmation;
+pub use confirm::Scope;
 use copies::Copies;
 pub use kubernetes::{ApiMode, SavedKubernetes};
 pub use link::{
@@ -132,6 +135,7 @@ pub struct Engine {
     pub kubernetes: Option<ApiMode>,
     saving: Saving,
     traffic: Traffic,
+    confirmations: Vec<Confirmation>,
     /// The error that stopped the data plane, if it has stopped.
     data_failure: Option<String>,
     /// A warning about a route of the host that overlaps the mesh's ranges.
@@ -185,6 +189,7 @@ impl Engine {
             ),
             saving: Saving::new(restored.journal_bytes),
             traffic: Traffic::default(),
+            confirmations: Vec::new(),
             data_failure: None,
             route_conflict: None,
             host_problems: HostProblems::default(),
@@ -222,6 +227,7 @@ impl Engine {
             self.pods.poll_timeout(),
             self.kubernetes.as_ref().and_then(ApiMode::poll_timeout),
             self.membership.poll_timeout(),
+            self.confirmations.iter().map(|it| it.deadline).min(),
         ];
         timeouts.into_iter().flatten().min()
     }
@@ -287,7 +293,7 @@ impl Engine {
             }
             if !again && !self.mesh.is_unsettled() && self.outputs.len() == before {
                 self.outputs.extend(self.saving.poll_checkpoint(&self.pods, &self.mesh.node));
-                return;
+                return self.settle_confirmations(now);
             }
         }
     }

@@ -42,10 +42,15 @@ impl<W> Orders<W> {
         self.done < self.last
     }
 
+    /// Returns whether the order with this token was carried out.
+    pub(super) fn is_done(&self, token: u64) -> bool {
+        token <= self.done
+    }
+
     /// Lets `waiter` wait for the order with this token. Returns it if the order was already carried out.
     #[must_use = "nothing else handles a waiter that need not wait"]
     pub(super) fn wait_for(&mut self, token: u64, waiter: W) -> Option<W> {
-        if token <= self.done {
+        if self.is_done(token) {
             return Some(waiter);
         }
         self.waiting.push((token, waiter));

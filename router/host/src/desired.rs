@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ipnet::IpNet;
+use tokio::sync::oneshot;
 use tracing::warn;
 use weft_api::problem::Code;
 use weft_effects::host::{DisconnectedPort, HostEvent, HostProblems, HostState, PodPorts};
@@ -40,6 +41,8 @@ pub enum Order {
     KernelPaths(KernelState),
     /// A request for [`HostEvent::KernelUse`].
     CheckKernelUse,
+    /// A request for the result of all earlier orders, except those for ports.
+    Confirm(oneshot::Sender<Result<(), String>>),
     /// A hint that something is wrong which no notification may report.
     Check,
 }
@@ -75,6 +78,7 @@ pub struct DesiredHost {
     /// The error of the last look at the bridge, the TAP and the host's addresses, if it failed.
     failure: Option<String>,
     reported: HostProblems,
+    confirmations: Vec<oneshot::Sender<Result<(), String>>>,
 }
 
 impl DesiredHost {
@@ -107,6 +111,7 @@ impl DesiredHost {
             repairs: Repairs::new(),
             failure: None,
             reported: HostProblems::default(),
+            confirmations: Vec::new(),
         };
         desired.reconcile_devices().await?;
         Ok(desired)
@@ -134,10 +139,20 @@ impl DesiredHost {
             Order::CheckKernelUse => {
                 self.kernel_paths.iter_mut().for_each(KernelPaths::request_use)
             }
+            Order::Confirm(reply) => self.confirmations.push(reply),
             Order::Check => {
                 self.is_in_doubt = true;
                 self.kernel_paths.iter_mut().for_each(KernelPaths::doubt_devices);
             }
+        }
+    }
+
+    /// Answers each [`Order::Confirm`] with the result of the last round.
+    pub(crate) fn confirm(&mut self) {
+        let failure = self.failure.as_ref().or(self.networks_failure.as_ref());
+        for reply in self.confirmations.drain(..) {
+            // The caller may have gone away.
+            let _ = reply.send(failure.cloned().map_or(Ok(()), Err));
         }
     }
 

@@ -123,10 +123,16 @@ async fn run(
 ) {
     let (mut round_at, mut sweep_at) = (Instant::now(), Instant::now() + SWEEP);
     loop {
+        // Each order that needs a round at once has had it.
+        desired.confirm();
         tokio::select! {
             Some(order) = orders.recv() => {
-                // Nothing waits for ports, and a new Pod's does not exist yet.
-                let delay = if matches!(order, Order::Ports(_) | Order::Check) { GATHERING } else { Duration::ZERO };
+                let delay = match order {
+                    // Nothing waits for ports, and a new Pod's does not exist yet.
+                    Order::Ports(_) | Order::Check => GATHERING,
+                    Order::Confirm(_) => TICK,
+                    _ => Duration::ZERO,
+                };
                 round_at = round_at.min(Instant::now() + delay);
                 desired.order(order);
             }

@@ -49,6 +49,7 @@ pub(super) struct Components {
     pub(super) knows_secret: bool,
     pub(super) permits: Arc<Permits>,
     pub(super) history: History,
+    pub(super) docker_backlog: weft_docker::Backlog,
     /// The reset that the engine ordered. It follows when the node has stopped.
     pub(super) reset: Option<Reset>,
 }

@@ -313,9 +313,12 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         Writer::start(&store, journal, move |result| drop(saved_events.blocking_send(result)));
 
     socket.serve(commands.clone());
+    let docker_backlog = weft_docker::Backlog::default();
     // Nothing else depends on it.
-    let docker =
-        (!config.kubernetes).then(|| socket.serve_docker()).transpose().unwrap_or_else(|error| {
+    let docker = (!config.kubernetes)
+        .then(|| socket.serve_docker(docker_backlog.clone()))
+        .transpose()
+        .unwrap_or_else(|error| {
             warn!(%error, "Docker cannot use this node");
             None
         });
@@ -362,6 +365,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         permits,
         history: History::default(),
         arrivals: Arc::new(weft_dataplane::Arrivals::with_room()),
+        docker_backlog,
         reset: None,
     };
     Ok(Running { parts, inputs, socket, docker, is_pod })

@@ -12,7 +12,7 @@ use serde_json::Value;
 use weft_lab::command::Done;
 use weft_lab::namespace::{feed, inside, run};
 pub(crate) use weft_lab::project::repository;
-pub(crate) use weft_lab::testing::{Background, Outcome, PATIENCE, eventually};
+pub(crate) use weft_lab::testing::{Background, Outcome, PATIENCE, Promise, eventually};
 use weft_lab::testing::{Permit, require_root};
 
 /// The socat address of a server that answers each request with "hello". It reads the request first: if a command exits
@@ -128,6 +128,12 @@ impl Lab {
             }
             Ok(())
         });
+    }
+
+    /// Waits until all changes so far are in force on every node that a host reaches.
+    #[track_caller]
+    pub(crate) fn settle(&self, host: usize) {
+        self.weft_ok(host, &["wait"], "");
     }
 
     /// Executes a subcommand of `scripts/lab` for this lab.
@@ -295,6 +301,12 @@ impl Lab {
             .filter(|line| line.starts_with(prefix))
             .filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok())
             .reduce(|a, b| a + b)
+    }
+
+    /// Returns the same sum for metrics that must exist.
+    #[track_caller]
+    pub(crate) fn counter(&self, host: usize, prefix: &str) -> f64 {
+        self.metric(host, prefix).unwrap_or_else(|| panic!("host {host} exports no {prefix}"))
     }
 
     /// Returns a host's nftables rules as `nft` lists them with these options, without what packets change: counters, and

@@ -21,6 +21,7 @@
 //! - Pods and container runtimes: [`cli`], [`cni`], [`chains`], [`containers`], [`podman`], [`cri`], [`expose`],
 //!   [`dns`].
 //! - Obstacles on the host: [`install`], [`firewall`], [`host`], [`sandbox`], [`damage`], [`reboot`].
+//! - The end of a command, and `weft wait`: [`done`].
 //! - Diagnosis: [`check`], [`diagnosis`], [`ping`].
 //! - Other networks: [`networks`], [`routes`], [`outside`], [`trusted_interfaces`].
 //! - NetworkPolicies and port checks: [`objects`], [`kubernetes`], [`policies`], [`ports`], [`statements`],
@@ -49,6 +50,7 @@ mod diagnosis;
 mod disk;
 mod dns;
 mod docs;
+mod done;
 mod expose;
 mod faults;
 mod firewall;

@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
+use weft_api::error::ErrorCode;
 use weft_api::members::{
     Accepted, Membership, MembershipChange, OrdersReply, OrdersRequest, Plan, StatementsRequest,
 };
 use weft_api::{hex, path};
-use weft_client::Client;
+use weft_client::{CHANGE_TIMEOUT, Client, ClientError};
 use weft_config::read_secrets;
 use weft_crypto::Authority;
 use weft_gossip::Statement;
@@ -115,6 +116,16 @@ impl<'a> Operator<'a> {
             let _: Accepted = self.client.post(path::LOG, &call, TIMEOUT).await?;
         }
         Ok(())
+    }
+
+    /// Waits until the rules that follow from the published statements are in force on this node.
+    pub(crate) async fn await_in_force(&self) -> Result<(), Failure> {
+        match self.client.post(path::CONFIRM, &Accepted {}, CHANGE_TIMEOUT).await {
+            Ok(Accepted {}) => Ok(()),
+            // Daemons up to 0.3.0 lack this route.
+            Err(ClientError::Api(body)) if body.code == ErrorCode::NotFound => Ok(()),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Returns the statement that names the address ring of the mesh, unless there is one. Nodes that do not know the

@@ -63,6 +63,7 @@ async fn set(client: &Client, args: &SetMemberArgs) -> Result<(), Failure> {
     check_policies_stay(&after, &plan)?;
     let admission = Statement::Admit(node, Box::new(operator.authority.certify(node, rights)));
     operator.publish(&[proposed(&plan.statements)?, vec![admission]].concat()).await?;
+    operator.await_in_force().await?;
 
     let mesh: Membership = client.get(path::MEMBERS).await?;
     let changed: Vec<Member> =

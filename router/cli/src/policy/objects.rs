@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 use weft_api::path;
 use weft_api::policy::{
     ApplyRequest, ChangeReply, Changed, DeleteRequest, ObjectName, Outcome, Preview, StoredObject,
 };
-use weft_client::Client;
+use weft_client::{CHANGE_TIMEOUT, Client};
 use weft_gossip::limits::{MAX_OBJECT, MAX_OBJECT_BYTES, MAX_OBJECTS};
 use weft_policy::{Manifest, Object, normalize};
 
@@ -19,16 +18,13 @@ use crate::members::{Operator, proposed};
 use crate::parse::POLICY;
 use crate::{Failure, block_on, output, render};
 
-/// The time limit for writing, even with a busy disk and the largest allowed number of objects.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// Writes the objects in the files. If one is invalid, none is written.
 pub(crate) fn apply(client: &Client, args: &FilesArgs) -> Result<(), Failure> {
     let objects = read(&args.files)?.into_iter().map(|(_, value)| value).collect();
     let request = ApplyRequest { objects, can_sign: args.secret_file.is_some() };
     if args.dry_run {
         let preview: Preview = block_on(async {
-            Ok(client.post(path::PREVIEW_OBJECTS, &request, WRITE_TIMEOUT).await?)
+            Ok(client.post(path::PREVIEW_OBJECTS, &request, CHANGE_TIMEOUT).await?)
         })?;
         output::eprint_lines(&files::first_of(preview.warnings.clone()));
         return Ok(output::print(
@@ -63,10 +59,11 @@ pub(crate) async fn change(
         Some(file) => Some(Operator::new(client, Some(file)).await?),
         None => None,
     };
-    let reply: ChangeReply = client.post(path, request, WRITE_TIMEOUT).await?;
+    let reply: ChangeReply = client.post(path, request, CHANGE_TIMEOUT).await?;
     if let Some(mut operator) = operator.filter(|_| !reply.statements.is_empty()) {
         operator.await_features().await?;
         operator.publish(&proposed(&reply.statements)?).await?;
+        operator.await_in_force().await?;
     }
     Ok(reply)
 }

@@ -57,6 +57,23 @@ impl Mesh {
             .collect()
     }
 
+    /// Returns a node whose first dial or first probe has no result yet, and which may be about to become reachable.
+    pub(crate) fn first_contact(&self, now: Time) -> Option<String> {
+        let is_first = |it: &Attempt| {
+            it.error.is_none()
+                && it.state == AttemptState::Connecting
+                && !it.peer.is_some_and(|peer| self.is_in_mesh(peer))
+        };
+        let is_blocked = |peer| {
+            let path = self.paths().get(peer).and_then(|it| it.selected());
+            path.is_some_and(|path| path.monitor.has_been_silent(USUAL_TIME, now))
+        };
+        let untested = self.links().find(|(peer, _)| self.is_awaited(*peer) && !is_blocked(*peer));
+        untested.map(|(peer, _)| self.label(peer)).or_else(|| {
+            self.attempts().into_iter().find(is_first).map(|it| dialled_address(&it.endpoint))
+        })
+    }
+
     fn member_row(
         &self,
         member: Member,

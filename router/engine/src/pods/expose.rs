@@ -24,6 +24,7 @@ use super::attachments::{AttachmentKey, allocation_key};
 use super::disconnected::{is_allocated, join};
 use super::request::{AttachCall, WaitingReply, code_of};
 use super::{ATTACH_DEADLINE, Caller, Orders, Output, Pods};
+use crate::confirm::Unfinished;
 
 /// The progress of configuring the host's addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -259,6 +260,19 @@ impl Pods {
         if forwards && may_ask && node.ready() && self.exposure.stage == Stage::Hidden {
             self.exposure.may_ask = Some(now + Duration::from_secs(1));
             self.request_addresses(now + ATTACH_DEADLINE, node, now);
+        }
+    }
+
+    /// Checks whether the host has the addresses that it needs or has requested.
+    pub(crate) fn check_host_address(&self, node: &Node) -> Result<(), Unfinished> {
+        match &self.exposure.stage {
+            Stage::Configured => Ok(()),
+            Stage::Hidden | Stage::Failed(_) if !self.exposure.forwards => Ok(()),
+            Stage::Failed(why) => Err(Unfinished::Failed(why.clone())),
+            _ => Err(Unfinished::Pending(format!(
+                "the host has no address in the mesh yet (ipam: {})",
+                node.ipam_state()
+            ))),
         }
     }
 

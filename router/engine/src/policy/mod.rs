@@ -37,6 +37,7 @@ use weft_names::Mac;
 use weft_policy::nft::{Gateway, Port};
 use weft_policy::{Cluster, Pod};
 
+use super::confirm::Unfinished;
 use super::orders::Orders;
 use super::output::{Caller, HeldReply, Output};
 use super::settings::Settings;
@@ -64,6 +65,8 @@ pub struct Policy {
     orders: Orders<(Caller<AttachReply>, AttachReply)>,
     /// The rules in force; `None` if there are none yet.
     in_force: Option<InForce>,
+    /// The token of the last order with a result.
+    reported: u64,
     /// The error of the last order, if it failed.
     failure: Option<String>,
     /// Warnings about other software that changes the rules or drops packets of Pods.
@@ -99,6 +102,7 @@ impl Policy {
             ordered: Arc::default(),
             orders: Orders::default(),
             in_force: None,
+            reported: 0,
             failure: None,
             interference: Warnings::default(),
             changed: true,
@@ -176,6 +180,24 @@ impl Policy {
         }
     }
 
+    /// Returns the token of the last order.
+    pub(super) fn last_order(&self) -> u64 {
+        self.orders.last()
+    }
+
+    /// Checks whether the rules of an order, or of a later one, are in force.
+    pub(super) fn check_order(&self, token: u64) -> Result<(), Unfinished> {
+        match (self.orders.is_done(token), &self.failure, &self.interference.failure) {
+            // The failure of an earlier order says nothing about this one, which may remove its cause.
+            (_, Some(why), _) if token <= self.reported => Err(Unfinished::Failed(why.clone())),
+            (false, ..) => {
+                Err(Unfinished::Pending("the rules are not in the kernel yet".to_owned()))
+            }
+            (true, _, Some(why)) => Err(Unfinished::Pending(why.clone())),
+            (true, _, None) => Ok(()),
+        }
+    }
+
     /// Handles an event from the policy thread. If an order failed, the old rules stay in force and the thread retries.
     pub fn handle_event(&mut self, event: PolicyEvent) {
         let (token, result) = match event {
@@ -208,7 +230,7 @@ impl Policy {
                 .map_or(Ok(reply), |message| Err(ErrorBody { code: ErrorCode::NotReady, message }));
             self.outputs.push_back(Output::reply(caller, result));
         }
-        self.failure = failure;
+        (self.reported, self.failure) = (token, failure);
     }
 
     /// Requests a write of other nodes' changed records if that is due.

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{DefaultBodyLimit, Json, Query, State};
+use axum::middleware::from_fn_with_state;
 use axum::routing::{delete, get, post};
 use tracing::{info, warn};
 use weft_api::attach::{AttachReply, AttachRequest, AttachmentQuery, DetachReply, EXPOSED};
 use weft_api::dns::NameRequest;
 use weft_api::enforcement::{Matrix, MatrixQuery};
 use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::members::Accepted;
 use weft_api::networks::{RoutesReply, RoutesRequest};
 use weft_api::path;
 use weft_api::peers::{ConnectRequest, ForgetRequest, TargetsReply};
@@ -23,8 +25,8 @@ use weft_policy::PortSpec;
 
 use super::views::views;
 use super::{
-    ApiError, ApiResult, CommandSender, JsonBody, call, invalid, members, objects, read, remote,
-    unreadable,
+    ApiError, ApiResult, CommandSender, JsonBody, call, done, invalid, members, objects, read,
+    remote, unreadable,
 };
 use crate::daemon::components::Components;
 use crate::daemon::dns::host_search;
@@ -33,11 +35,30 @@ use crate::daemon::dns::host_search;
 const MAX_MATRIX: usize = 500;
 
 /// Returns all routes.
-pub(super) fn router() -> axum::Router<CommandSender> {
+pub(super) fn router(commands: CommandSender) -> axum::Router {
     views()
         .route(&format!("{}/{{node}}/{{*path}}", path::AT), get(remote::ask).post(remote::ask))
         .route(path::SETTINGS, read(settings))
         .route(path::MATRIX, post(matrix))
+        .route(
+            path::RESET,
+            call(|node, request: ResetRequest, caller| {
+                node.engine.reset(caller, request.force, node.clock.now());
+            }),
+        )
+        .route(path::MEMBERS, read(members::membership))
+        .route(path::ORDERS, call(members::orders))
+        .route(path::KEPT_ADDRESSES, read(|node| node.engine.pods.kept_addresses()))
+        .route(path::PREVIEW_OBJECTS, post(objects::preview).layer(long_requests()))
+        .merge(changes().route_layer(from_fn_with_state(commands.clone(), done::hold_reply)))
+        .fallback(unknown)
+        .with_state(commands)
+}
+
+/// Returns the routes that change the running node.
+fn changes() -> axum::Router<CommandSender> {
+    axum::Router::new()
+        .route(path::CONFIRM, post(async || Json(Accepted {})))
         .route(path::CONNECT, post(connect))
         .route(path::FORGET, post(forget))
         .route(
@@ -48,25 +69,15 @@ pub(super) fn router() -> axum::Router<CommandSender> {
             path::MERGE,
             call(|node, request, caller| node.engine.merge(caller, &request, node.clock.now())),
         )
-        .route(
-            path::RESET,
-            call(|node, request: ResetRequest, caller| {
-                node.engine.reset(caller, request.force, node.clock.now());
-            }),
-        )
         .route(path::RELOAD_SECRETS, post(reload_secrets))
-        .route(path::MEMBERS, read(members::membership))
         .route(path::PERMITS, call(members::add_permit))
-        .route(path::ORDERS, call(members::orders))
         .route(path::LOG, call(members::publish).layer(long_requests()))
         .route(path::ATTACHMENTS, post(attach).delete(detach))
         .route(
             path::CHANGE_ATTACHMENT,
             call(|node, request, caller| node.engine.pods.change(caller, &request)),
         )
-        .route(path::KEPT_ADDRESSES, read(|node| node.engine.pods.kept_addresses()))
         .route(path::OBJECTS, post(objects::apply).layer(long_requests()))
-        .route(path::PREVIEW_OBJECTS, post(objects::preview).layer(long_requests()))
         .route(path::DELETE_OBJECTS, call(objects::delete).layer(long_requests()))
         .route(
             path::NAMES,
@@ -81,7 +92,6 @@ pub(super) fn router() -> axum::Router<CommandSender> {
         )
         .route(path::EXPOSE, post(expose).delete(hide))
         .route(path::EXPOSE_OUTSIDE, delete(unexpose))
-        .fallback(unknown)
 }
 
 /// Returns the size limit for requests with objects. The default of axum is too small for many policies.

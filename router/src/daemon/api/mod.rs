@@ -4,6 +4,7 @@
 //! needs a method of the component that serves it, its types in `weft-api`, and a route in `views` or `control`.
 
 mod control;
+mod done;
 mod members;
 mod objects;
 mod remote;

@@ -80,13 +80,16 @@ impl ControlSocket {
 
     /// Serves requests until the socket is closed or the runtime ends.
     pub(in crate::daemon) fn serve(&mut self, commands: CommandSender) {
-        self.serve_routes(router().with_state(commands));
+        self.serve_routes(router(commands));
     }
 
     /// Serves Docker's drivers on a second socket next to this one.
-    pub(in crate::daemon) fn serve_docker(&self) -> Result<Self, SocketError> {
+    pub(in crate::daemon) fn serve_docker(
+        &self,
+        backlog: weft_docker::Backlog,
+    ) -> Result<Self, SocketError> {
         let mut socket = Self::bind(&weft_docker::socket_path(&self.path))?;
-        socket.serve_routes(weft_docker::start(self.path.clone()));
+        socket.serve_routes(weft_docker::start(self.path.clone(), backlog));
         Ok(socket)
     }
 

@@ -14,7 +14,7 @@ use weft_api::status::Status;
 use weft_api::traffic::Traffic;
 use weft_engine::{Caller, statement_log};
 
-use super::{ApiResult, CommandSender, JsonBody, call, invalid, read, unreadable};
+use super::{ApiResult, CommandSender, JsonBody, call, done, invalid, read, unreadable};
 use crate::daemon::components::Components;
 use crate::daemon::dns::Dns;
 use crate::daemon::metrics::collect;
@@ -57,6 +57,7 @@ pub(super) fn views() -> axum::Router<CommandSender> {
             }),
         )
         .route(path::METRICS, read(|node| collect(node).encode().unwrap_or_else(|e| e.to_string())))
+        .route(path::PROGRESS, get(done::progress))
         .route(path::PEERS, read(|node| node.engine.mesh.peer_list()))
         .route(path::TARGETS, read(|node| node.engine.mesh.target_list(node.clock.now())))
         .route(path::IPAM, read(|node| node.engine.ipam_owners()))

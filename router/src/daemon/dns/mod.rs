@@ -78,6 +78,8 @@ struct Shared {
     /// The warning about the last ambiguous name, and its time.
     ambiguity: Mutex<Option<(String, Instant)>>,
     queries: QueryCounts,
+    /// The addresses on which the server has last tried to listen.
+    applied: watch::Sender<Vec<IpAddr>>,
 }
 
 /// The Pods of this node, as far as names without a dot depend on them.
@@ -145,6 +147,7 @@ impl Dns {
             reachable: Mutex::default(),
             failure: Mutex::default(),
             queries: QueryCounts::default(),
+            applied: watch::Sender::default(),
         });
         let (addresses, wanted) = watch::channel(Vec::new());
         server::start(shared.clone(), wanted)?;
@@ -167,6 +170,13 @@ impl Dns {
             self.addresses.send_replace(addresses);
             self.apply_policies(&[], |_| true);
         }
+    }
+
+    /// Returns a future that ends when the server has followed [`Self::listen`], or has failed to.
+    pub(super) fn applied(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (mut applied, wanted) = (self.shared.applied.subscribe(), self.addresses.subscribe());
+        // This fails only when the daemon stops.
+        async move { drop(applied.wait_for(|it| *it == *wanted.borrow()).await) }
     }
 
     /// Finds out which Pods may not ask. The kernel never drops traffic between a Pod and its own node, so the server

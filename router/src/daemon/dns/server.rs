@@ -78,6 +78,11 @@ async fn run(shared: Arc<Shared>, mut wanted: watch::Receiver<Vec<IpAddr>>) {
         }
         let failed = listening.is_err();
         *lock(&shared.failure) = listening.err();
+        if !failed && routed != own {
+            resolved::route(shared.bridge.clone(), shared.domain.clone(), own.clone()).await;
+            routed.clone_from(&own);
+        }
+        shared.applied.send_replace(own);
         let changed = if failed {
             // Free the addresses that worked, for the next attempt.
             tasks.shutdown().await;
@@ -86,10 +91,6 @@ async fn run(shared: Arc<Shared>, mut wanted: watch::Receiver<Vec<IpAddr>>) {
                 () = sleep(RETRY) => Ok(()),
             }
         } else {
-            if routed != own {
-                resolved::route(shared.bridge.clone(), shared.domain.clone(), own.clone()).await;
-                routed = own;
-            }
             wanted.changed().await
         };
         if changed.is_err() {

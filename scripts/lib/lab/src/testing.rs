@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{Read, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Condvar, Mutex, PoisonError};
@@ -28,6 +29,27 @@ pub fn eventually<T>(
             Err(_) => std::thread::sleep(pause),
         }
         pause = (2 * pause).min(Duration::from_millis(100));
+    }
+}
+
+/// A promise that Weft must not break even once. A test that finds it broken is never run a second time.
+#[derive(Debug, Clone, Copy)]
+pub enum Promise {
+    /// No denied packet arrives.
+    Isolation,
+    /// No clear text is on a wire.
+    Encryption,
+    /// No data is lost.
+    Durability,
+}
+
+impl Promise {
+    /// Runs a check of this promise. If it panics, prints the line that `scripts/lib/run_tests.py` looks for.
+    pub fn check<T>(self, check: impl FnOnce() -> T) -> T {
+        catch_unwind(AssertUnwindSafe(check)).unwrap_or_else(|panic| {
+            println!("broken promise: {self:?}");
+            resume_unwind(panic)
+        })
     }
 }
 

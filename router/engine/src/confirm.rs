@@ -1,0 +1,81 @@
+//! Confirms that the changes so far are in force on this node.
+//!
+//! A call waits for the rules that were ordered before it, and not for later ones. So it also ends in a mesh that never
+//! stops changing.
+
+use weft_api::error::{ErrorBody, ErrorCode};
+use weft_gossip::Time;
+
+use super::{Caller, Engine, Output};
+
+/// The changes that a call of [`Engine::confirm`] waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// The rules in the kernel.
+    Rules,
+    /// The host's address, without which it is no gateway and no exit, and then the rules.
+    AddressAndRules,
+}
+
+/// A waiting call of [`Engine::confirm`].
+#[derive(Debug)]
+pub(super) struct Confirmation {
+    caller: Caller<()>,
+    /// The token of the awaited order for the rules; `None` while the host's address is awaited.
+    rules: Option<u64>,
+    pub(super) deadline: Time,
+}
+
+/// The reason why a change is not in force.
+#[derive(Debug)]
+pub(super) enum Unfinished {
+    /// The work goes on.
+    Pending(String),
+    /// The work has failed, and is tried again.
+    Failed(String),
+}
+
+impl Engine {
+    /// Replies when the changes so far are in force. The reply is an error if that fails, or has not happened by `deadline`.
+    pub fn confirm(&mut self, caller: Caller<()>, scope: Scope, deadline: Time, now: Time) {
+        self.settle(now);
+        let rules = (scope == Scope::Rules).then(|| self.policy.last_order());
+        self.confirmations.push(Confirmation { caller, rules, deadline });
+    }
+
+    /// Replies to the calls that need not wait any longer. All parts must have given their orders.
+    pub(super) fn settle_confirmations(&mut self, now: Time) {
+        for mut call in std::mem::take(&mut self.confirmations) {
+            let result = match self.check_confirmation(&mut call) {
+                Err(Unfinished::Pending(_)) if now < call.deadline => {
+                    self.confirmations.push(call);
+                    continue;
+                }
+                Err(Unfinished::Pending(message) | Unfinished::Failed(message)) => {
+                    Err(ErrorBody { code: ErrorCode::NotReady, message })
+                }
+                Ok(()) => Ok(()),
+            };
+            self.outputs.push_back(Output::reply(call.caller, result));
+        }
+    }
+
+    fn check_confirmation(&self, call: &mut Confirmation) -> Result<(), Unfinished> {
+        if call.rules.is_none() {
+            self.pods.check_host_address(&self.mesh.node)?;
+        }
+        if self.kubernetes.as_ref().is_some_and(|it| !it.knows_policies()) {
+            let why = "the NetworkPolicies of this cluster are not known yet";
+            return Err(Unfinished::Failed(why.to_owned()));
+        }
+        self.policy.check_order(*call.rules.get_or_insert(self.policy.last_order()))
+    }
+
+    /// Returns the reason why this node is about to publish or receive records, if there is one.
+    pub fn why_unsettled(&self, now: Time) -> Option<String> {
+        if !self.mesh.node.is_published() {
+            return Some(self.saving.failure().unwrap_or("it is saving a change").to_owned());
+        }
+        self.mesh.first_contact(now).map(|peer| format!("it is connecting to {peer}"))
+    }
+}
