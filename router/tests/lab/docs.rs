@@ -138,7 +138,9 @@ fn all_blocks(page: &str) -> Vec<Block> {
         if let Some(comment) = line.strip_prefix("<!-- ") {
             mark = comment.strip_suffix(" -->");
             if let Some(host) = comment.strip_suffix(':') {
-                blocks.extend(block(&place, number, Some(host), until("-->")));
+                let text = until("-->");
+                assert!(!text.contains("sleep"), "{place}: readers must wait too: show `weft wait`");
+                blocks.extend(block(&place, number, Some(host), text));
             }
         } else if line.starts_with("```") {
             let text = until("```");
