@@ -173,8 +173,8 @@ pub(super) enum Command {
     Expose(JsonArgs),
     /// Remove this host's address from the mesh
     ///
-    /// Fails while Pods use this host as their default gateway. Succeeds if the host has no
-    /// address.
+    /// Fails while Pods use this host as their default gateway, and on Kubernetes. Succeeds if the
+    /// host has no address.
     Hide {
         /// Keep the address, and only stop other machines from reaching Pods through this host
         #[arg(long)]

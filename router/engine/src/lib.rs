@@ -440,11 +440,15 @@ impl Engine {
         kubernetes.check_isolation(is_connected, now);
         kubernetes.update_hosts(&self.mesh.node);
         let isolation = kubernetes.isolation();
+        let mut again = self.why_not_assigning().is_none()
+            && self.pods.require_host_address(&mut self.mesh.node, now);
         let why_not_serving = self.why_not_serving().or(isolation);
         let Some(kubernetes) = &mut self.kubernetes else { return false };
-        kubernetes.publish_node_status(&self.mesh.node, why_not_serving);
-        let mut again =
-            kubernetes.update_target_count(&mut self.mesh.node, &self.mesh.connector, now);
+        // This takes a moment at each start, which must not make the Node unavailable.
+        if !self.pods.is_configuring_host() {
+            kubernetes.publish_node_status(&self.mesh.node, why_not_serving);
+        }
+        again |= kubernetes.update_target_count(&mut self.mesh.node, &self.mesh.connector, now);
         for call in kubernetes.retry_attaches(now) {
             self.start_attach(call, now);
             again = true;

@@ -30,6 +30,15 @@ impl Engine {
 
     /// Returns the first reason why this node cannot serve Pods, or `None` if it can.
     pub(super) fn why_not_serving(&self) -> Option<String> {
+        self.why_not_assigning().or_else(|| {
+            // Kubernetes requires that every node reaches every Pod, even a node that runs none.
+            let is_missing = self.kubernetes.is_some() && self.pods.host_addresses().is_empty();
+            is_missing.then(|| "the host has no address in the mesh yet".to_owned())
+        })
+    }
+
+    /// Returns the first reason why this node cannot assign and protect an address.
+    pub(super) fn why_not_assigning(&self) -> Option<String> {
         if !self.mesh.node.ready() {
             return Some(format!("ipam: {}", self.mesh.node.ipam_state()));
         }

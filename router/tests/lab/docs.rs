@@ -139,7 +139,10 @@ fn all_blocks(page: &str) -> Vec<Block> {
             mark = comment.strip_suffix(" -->");
             if let Some(host) = comment.strip_suffix(':') {
                 let text = until("-->");
-                assert!(!text.contains("sleep"), "{place}: readers must wait too: show `weft wait`");
+                assert!(
+                    !text.contains("sleep"),
+                    "{place}: readers must wait too: show `weft wait`"
+                );
                 blocks.extend(block(&place, number, Some(host), text));
             }
         } else if line.starts_with("```") {

@@ -25,7 +25,7 @@ kube_init() {
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: InitConfiguration
 localAPIEndpoint: {advertiseAddress: $(kube_node_address kn1)}
-nodeRegistration: {name: kn1, criSocket: "unix:///run/containerd/containerd.sock", imagePullPolicy: Never, taints: []}
+nodeRegistration: {name: kn1, criSocket: "unix:///run/containerd/containerd.sock", imagePullPolicy: Never}
 ---
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration

@@ -28,8 +28,25 @@ kube_life() {
 }
 
 life_install() {
+    # CoreDNS tolerates the taint of the control plane, so it could be the first Pod there.
+    kubectl cordon kn1 >/dev/null
     helm install weft "$KUBE_CHART" --set createSecret=true >/dev/null 2>&1 || die "helm cannot install the chart"
     kube_weft_wait
+    life_without_pods
+    kubectl uncordon kn1 >/dev/null
+}
+
+# life_without_pods: checks the node of the control plane, which has only run Pods on the host's network.
+life_without_pods() {
+    local port
+    life_pods kn2
+    kube_service_json first kn2 NodePort | in_ns apply -f - >/dev/null
+    port=$(in_ns get service first -o 'jsonpath={.spec.ports[0].nodePort}')
+    check 'kn1 has no Pod in the mesh' is '' kube_addresses kn1
+    check '... but reaches a Pod' wait_until 30 kube_on kn1 "${FETCH[@]}" "http://$(pod_address kn2):8080/"
+    check '... and its Service' wait_until 30 kube_on kn1 "${FETCH[@]}" "http://$(service_address first)/"
+    check '... and serves its NodePort' wait_until 30 kube_control "${FETCH[@]}" "http://$(kube_node_address kn1):$port/"
+    in_ns delete service first >/dev/null
 }
 
 life_has_helm() { helm status weft >/dev/null 2>&1; }
@@ -46,15 +63,15 @@ life_set() {
 
 life_rolled_out() { in_system rollout status daemonset/weft --timeout=180s; }
 
-# life_pods: starts a Pod on each node, with the name of its node.
+# life_pods [NODE...]: starts a Pod on each node, or on these, with the name of its node.
 life_pods() {
     local node
     # shellcheck disable=SC2034 # in_ns uses it.
     KUBE_NAMESPACE=weft-life
     kubectl create namespace weft-life >/dev/null 2>&1 || true
     wait_until 60 in_ns get serviceaccount default || die "the namespace has no service account"
-    for node in "${KUBE_NODES[@]}"; do kube_pod_json "$node" "$node"; done | in_ns apply -f - >/dev/null
-    check 'a Pod starts on each node' in_ns wait --for=condition=Ready pod --all --timeout=150s
+    for node in "${@:-${KUBE_NODES[@]}}"; do kube_pod_json "$node" "$node"; done | in_ns apply -f - >/dev/null
+    check "a Pod starts on ${*:-each node}" in_ns wait --for=condition=Ready pod --all --timeout=150s
 }
 
 life_reaches() { pod_run "$1" "${FETCH[@]}" --max-time 2 "http://$(pod_address "$2"):8080/"; }

@@ -170,8 +170,11 @@ impl Pods {
         let uses_gateway = |a: &&Attachment| !a.gateways.is_empty() && a.fenced.is_none();
         let users = self.attachments.iter().filter(uses_gateway).count();
         let busy = matches!(self.exposure.stage, Stage::Allocating(_) | Stage::Saving(_));
-        if users > 0 || busy || !self.exposure.waiting.is_empty() || self.exposure.forwards {
-            let message = if self.exposure.forwards {
+        let is_needed = self.exposure.forwards || self.settings.kubernetes.is_some();
+        if users > 0 || busy || !self.exposure.waiting.is_empty() || is_needed {
+            let message = if self.settings.kubernetes.is_some() {
+                "a node of Kubernetes needs its address to reach Pods and Services: add --keep-address".to_owned()
+            } else if self.exposure.forwards {
                 "this host is a gateway or an exit: see `weft route list` and `weft exit list`, or add --keep-address".to_owned()
             } else if users > 0 {
                 format!(
@@ -255,12 +258,27 @@ impl Pods {
         if std::mem::replace(&mut self.exposure.forwards, forwards) != forwards {
             self.update_host();
         }
+        if forwards {
+            self.require_host_address(node, now);
+        }
+    }
+
+    /// Requests addresses for the host, or configures them again after a failure. Returns whether it has started to.
+    pub(crate) fn require_host_address(&mut self, node: &mut Node, now: Time) -> bool {
         // A request can fail at once.
-        let may_ask = self.exposure.may_ask.is_none_or(|at| at <= now);
-        if forwards && may_ask && node.ready() && self.exposure.stage == Stage::Hidden {
+        let is_due = self.exposure.may_ask.is_none_or(|at| at <= now)
+            && matches!(self.exposure.stage, Stage::Hidden | Stage::Failed(_))
+            && node.ready();
+        if is_due {
             self.exposure.may_ask = Some(now + Duration::from_secs(1));
             self.request_addresses(now + ATTACH_DEADLINE, node, now);
         }
+        is_due
+    }
+
+    /// Returns whether the host's addresses are on their way to the bridge.
+    pub(crate) fn is_configuring_host(&self) -> bool {
+        matches!(self.exposure.stage, Stage::Configuring(_))
     }
 
     /// Checks whether the host has the addresses that it needs or has requested.

@@ -205,3 +205,35 @@ fn events_are_ignored_outside_of_api_mode() {
     assert!(attached.reply().is_ok());
     assert!(!disk.contains_key(&Kind::Kubernetes));
 }
+
+#[test]
+fn node_without_pods_has_its_address_before_it_is_ready() {
+    let (mut engine, mut disk) = (founder_in_api_mode(Restored::default()), BTreeMap::new());
+    collect(&mut engine, &mut disk, at(0));
+    assert!(engine.pods.host_attachment().is_none(), "no rules protect an address yet");
+    handle_lists(&mut engine, Vec::new(), Vec::new());
+    while let Some(output) = poll(&mut engine, at(1)) {
+        match output {
+            Output::Save { kind, token, what } => {
+                disk.entry(kind).or_default().write(what);
+                engine.handle_saved(kind, token, at(1));
+            }
+            Output::Policy { token, .. } => engine.policy.handle_event(enforced(token)),
+            Output::Host { token, .. } => engine.pods.handle_host(token, Err("busy".to_owned())),
+            Output::Kubernetes(StatusUpdate::Node { up, .. }) => assert!(!up),
+            _ => {}
+        }
+    }
+    assert!(!engine.ready(at(1)));
+    pass(&mut engine, &mut disk, at(3));
+    assert!(engine.ready(at(3)));
+    assert!(engine.pods.gateway().exposed_to.is_empty());
+    let hidden = call(|caller| engine.pods.hide(caller, &mut engine.mesh.node, at(3)));
+    collect(&mut engine, &mut disk, at(3));
+    assert_eq!(hidden.reply().unwrap_err().code, ErrorCode::Conflict);
+    assert_eq!(engine.pods.host_addresses().len(), 1);
+
+    pass(&mut engine, &mut disk, at(10));
+    let updates = collect(&mut founder_in_api_mode(restored(&disk)), &mut disk, at(0)).updates;
+    assert!(matches!(updates[..], [StatusUpdate::Node { up: true, .. }]), "{updates:?}");
+}

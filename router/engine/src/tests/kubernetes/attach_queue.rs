@@ -65,7 +65,7 @@ fn attach_of_an_unknown_pod_fails_after_the_deadline() {
     assert!(refused.is_waiting());
     pass(&mut engine, &mut disk, at(110));
     assert!(refused.reply().unwrap_err().message.contains("prod/web"));
-    assert_eq!(engine.status(at(110)).ipam.active, 0);
+    assert_eq!(engine.status(at(110)).ipam.active, 1, "only the host has an address");
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn new_pod_serves_nothing_until_it_knows_the_cluster() {
         attach(&mut engine, attach_request("c1", "web", None), at(1));
         collect(&mut engine, &mut disk.clone(), at(1));
         assert_eq!(
-            (engine.ready(at(1)), engine.pods.iter().count()),
+            (engine.ready(at(1)), engine.pods.connected().count()),
             (is_ready, usize::from(is_ready)),
             "{name}"
         );

@@ -220,7 +220,10 @@ fn node_publishes_its_status_once_it_knows_a_ring() {
     handle_lists(&mut engine, Vec::new(), Vec::new());
     let updates = collect(&mut engine, &mut disk, at(3)).updates;
     let message = "Weft assigns addresses and enforces policies".to_owned();
-    assert_eq!(updates, [StatusUpdate::Node { up: true, message }]);
+    assert_eq!(
+        updates,
+        [down("the host has no address in the mesh yet"), StatusUpdate::Node { up: true, message }]
+    );
     engine.handle_data_failure("the data plane has stopped".into());
     engine.handle_timeout(at(4));
     assert_eq!(
