@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::harness::{Lab, PATIENCE, binaries, eventually};
+use crate::harness::{Lab, PATIENCE, binaries, eventually, repository};
 
 /// A host whose container runtime looks for its plugins in directories of the lab.
 struct CheckedHost {
@@ -168,4 +168,28 @@ fn check_finds_what_would_keep_a_daemon_from_starting() {
 
     std::fs::write(&config, format!("{settings}prot = 1")).expect("the directory can be written");
     assert_eq!(names(&found(&host)), [USUAL[0], "settings fail", "secret fail", USUAL[1]]);
+}
+
+/// A stand-in for `nft` refuses what the kernel of WSL2 lacks.
+#[test]
+fn check_and_demo_name_the_option_that_the_kernel_lacks() {
+    const SET_UP: &str = r#"cat >nft <<'END'
+#!/bin/sh
+[ "$1" != -f ] || input=$(cat)
+case $input in *'bridge '*hook*) echo 'Error: Could not process rule: No such file or directory' >&2; exit 1;; esac
+echo "$input" | PATH=${PATH#*:} nft "$@"
+END
+        printf '#!/bin/sh\necho compiling >&2; exit 1' >cargo; chmod +x nft cargo"#;
+    let lab = Lab::up("nobridge", 1);
+    lab.shell(1, &format!("cd {}; {SET_UP}", lab.dir().display()));
+    let path = format!("PATH={}:{}", lab.dir().display(), std::env::var("PATH").expect("a PATH"));
+    for command in [binaries().join("weft check"), repository().join("scripts/demo")] {
+        let outcome = lab.exec(1, &["env", &path, "sh", "-c", &command.to_string_lossy()]);
+        let text = outcome.stdout + &outcome.stderr;
+        assert!(
+            outcome.code == 1 && text.contains("nftables for bridges (CONFIG_NF_TABLES_BRIDGE"),
+            "{text}"
+        );
+        assert!(text.matches("CONFIG_").count() == 1 && !text.contains("compiling"), "{text}");
+    }
 }

@@ -19,8 +19,8 @@ pub(crate) enum PolicyCommand {
     /// Create or update NetworkPolicies and Namespaces on all nodes
     ///
     /// Applies all objects in the files, or none if one of them is invalid. Objects of the same
-    /// name are replaced. The command returns when the objects are saved on this node; the other
-    /// nodes receive them by gossip. Other kinds of objects are skipped with a note.
+    /// name are replaced. The command returns when the objects are in force on this node;
+    /// `weft wait` waits for the others. Other kinds of objects are skipped with a note.
     Apply(FilesArgs),
     /// Show the applied NetworkPolicies and Namespaces
     Get(GetPolicyArgs),

@@ -60,3 +60,27 @@ pub fn try_tables(bridge: &str, ranges: &[IpNet]) -> Result<String, NftError> {
     // `nftables v1.0.6 (Lester Gooch #5)`
     Ok(version.split_whitespace().take(2).collect::<Vec<_>>().join(" "))
 }
+
+/// A part of the kernel that can be left out when it is built or installed.
+#[derive(Debug, Clone, Copy)]
+pub struct KernelFeature {
+    /// The name for people.
+    pub description: &'static str,
+    /// The option in the kernel's configuration.
+    pub option: &'static str,
+    /// The module that contains it.
+    pub module: &'static str,
+}
+
+/// Returns the first part of nftables that Weft needs and the kernel refuses. Call this in an unused network namespace.
+pub fn missing_feature() -> Option<KernelFeature> {
+    let mut lines =
+        include_str!("kernel-features.txt").lines().filter(|line| !line.starts_with('#'));
+    lines.find_map(|line| {
+        let [description, option, module, table] =
+            line.split(" | ").collect::<Vec<_>>().try_into().ok()?;
+        let is_refused =
+            matches!(transaction::run(&format!("{table}\n")), Err(NftError::Refused(_)));
+        is_refused.then_some(KernelFeature { description, option, module })
+    })
+}

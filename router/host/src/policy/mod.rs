@@ -49,7 +49,9 @@ mod way;
 use ipnet::IpNet;
 
 pub use enforcer::{Enforcer, OptionalTables};
-pub use examine::{disabled_settings, examine_firewall, try_tables};
+pub use examine::{
+    KernelFeature, disabled_settings, examine_firewall, missing_feature, try_tables,
+};
 pub use firewall::input::closed_chains;
 pub(crate) use kernel::remove_tables;
 pub use passage::TestPort;
@@ -74,7 +76,7 @@ pub enum PolicyError {
     Nft(#[from] NftError),
     /// A setting that sends bridged packets through the rules could not be changed.
     #[error(
-        "cannot enforce policies: cannot set {path}: {source}: run `modprobe br_netfilter` on the host"
+        "cannot enforce policies: cannot set {path}: {source}: run `modprobe br_netfilter` on the host; if there is no such module, `weft check` names its package"
     )]
     Bridge {
         /// The setting.

@@ -1,17 +1,27 @@
 //! Checks of the kernel: devices, nftables and `br_netfilter`.
 
+use std::path::Path;
+
 use weft_api::check::{Check, State};
 use weft_config::HostSettings;
+use weft_host::policy::KernelFeature;
 use weft_host::{Bridge, DesiredHost, policy};
 use weft_names::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::netns::Netns;
 use weft_netio::tap::Tap;
 
+use super::modules::lacking;
 use crate::daemon::preflight;
 
 const KERNEL: &str = "kernel";
 const NFT: &str = "nft";
 const NETFILTER: &str = "br_netfilter";
+
+const BRIDGE_NETFILTER: KernelFeature = KernelFeature {
+    description: "the filtering of bridged packets that NetworkPolicy needs",
+    option: "CONFIG_BRIDGE_NETFILTER",
+    module: NETFILTER,
+};
 
 pub(super) fn check(host: &HostSettings) -> Vec<Check> {
     if let Err(error) = preflight::capabilities() {
@@ -40,7 +50,10 @@ fn try_in(host: &HostSettings) -> Vec<Check> {
     };
     let rules = match policy::try_tables(&host.bridge, &host.ranges) {
         Ok(version) => Check::ok(NFT, format!("{version} installs Weft's rules")),
-        Err(error) => Check::from_text(NFT, State::Fail, &error.to_string()),
+        Err(error) => match policy::missing_feature() {
+            Some(feature) => lacking(NFT, feature, State::Fail, Path::new("/")),
+            None => Check::from_text(NFT, State::Fail, &error.to_string()),
+        },
     };
     vec![devices, rules]
 }
@@ -67,11 +80,9 @@ fn netfilter(is_running: bool) -> Check {
             Check::bad(NETFILTER, State::Warn, text, set.join(" && "))
         }
         // The daemon loads the module if it may.
-        Err(_) => Check::bad(
-            NETFILTER,
-            if is_running { State::Fail } else { State::Warn },
-            "the kernel module is not loaded, so Weft cannot enforce NetworkPolicy",
-            "modprobe br_netfilter",
-        ),
+        Err(_) => {
+            let state = if is_running { State::Fail } else { State::Warn };
+            lacking(NETFILTER, BRIDGE_NETFILTER, state, Path::new("/"))
+        }
     }
 }

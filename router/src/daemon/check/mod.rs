@@ -6,12 +6,14 @@
 //! | module | content |
 //! |---|---|
 //! | `kernel` | what Weft needs from the kernel |
+//! | `modules` | the option or the package that has a missing part of the kernel |
 //! | `network` | the host's firewall and routes, ports in use, and interfaces of other networks |
 //! | `disk` | the data directory |
 //! | `peer` | a handshake with another node |
 
 mod disk;
 mod kernel;
+mod modules;
 mod network;
 mod peer;
 

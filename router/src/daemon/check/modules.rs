@@ -1,0 +1,110 @@
+//! Names the option, the module or the package that has a missing part of the kernel.
+
+use std::path::Path;
+
+use weft_api::check::{Check, State};
+use weft_host::policy::KernelFeature;
+
+/// Returns the check for a feature that the running kernel lacks. `unloaded` is its state if loading a module may be enough.
+/// `root` is the host's root directory.
+pub(super) fn lacking(
+    name: &'static str,
+    feature: KernelFeature,
+    unloaded: State,
+    root: &Path,
+) -> Check {
+    let KernelFeature { description, option, module } = feature;
+    let read = |path: &str| std::fs::read_to_string(root.join(path)).unwrap_or_default();
+    let release = read("proc/sys/kernel/osrelease").trim().to_owned();
+    let modules = read(&format!("lib/modules/{release}/modules.dep"));
+    let os = read("etc/os-release");
+    let is_like = |family| os.lines().any(|line| line.starts_with("ID") && line.contains(family));
+    let is_present = root.join("sys/module").join(module).exists()
+        || read(&format!("lib/modules/{release}/modules.builtin"))
+            .contains(&format!("/{module}.ko"));
+    let is_left_out =
+        read(&format!("boot/config-{release}")).contains(&format!("# {option} is not set"));
+    let is_installed = modules.contains(&format!("/{module}.ko"));
+    let is_wsl = release.contains("microsoft");
+    let lacks = format!("the kernel lacks {description} ({option})");
+    let not_installed = |fix: String| {
+        Check::bad(
+            name,
+            State::Fail,
+            format!("{lacks}, because the module {module} is not installed"),
+            format!("{fix} && modprobe {module}"),
+        )
+    };
+    let could_be_module = !is_present && !is_left_out;
+    // A container does not see the modules of its host.
+    if could_be_module && (is_installed || modules.is_empty() && !is_wsl) {
+        Check::bad(
+            name,
+            unloaded,
+            format!("{lacks}, because the module {module} is not loaded"),
+            format!("modprobe {module}"),
+        )
+    } else if could_be_module && !is_wsl && (is_like("rhel") || is_like("fedora")) {
+        not_installed(format!("dnf install kernel-modules-extra-{release}"))
+    } else if could_be_module && !is_wsl && is_like("ubuntu") {
+        not_installed(format!("apt-get install linux-modules-extra-{release}"))
+    } else {
+        let fix = match is_wsl {
+            true => {
+                "build a kernel for WSL2 with this option and name it in .wslconfig, or use a virtual machine"
+            }
+            false => "boot a kernel that was built with this option",
+        };
+        Check { name, state: State::Fail, message: format!("{lacks}: {fix}"), cure: None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fix_depends_on_the_distribution_and_on_its_kernel() {
+        let feature =
+            KernelFeature { description: "a part", option: "CONFIG_PART", module: "part" };
+        let rocky = ("etc/os-release", "ID=\"rocky\"\nID_LIKE=\"rhel centos fedora\"\n");
+        let ubuntu = ("etc/os-release", "ID=ubuntu\nID_LIKE=debian\n");
+        let others = ("lib/modules/6.12/modules.dep", "kernel/net/other_part.ko.xz:\n");
+        let installed = (others.0, "kernel/net/part.ko.xz:\n");
+        let wsl = ("proc/sys/kernel/osrelease", "6.6.87.2-microsoft-standard-WSL2\n");
+        for (files, state, fix) in [
+            (
+                &[rocky, others][..],
+                State::Fail,
+                "dnf install kernel-modules-extra-6.12 && modprobe part",
+            ),
+            (&[ubuntu, others], State::Fail, "apt-get install linux-modules-extra-6.12"),
+            (&[rocky, installed], State::Warn, "modprobe part"),
+            (&[rocky], State::Warn, "modprobe part"),
+            (&[others], State::Fail, "boot a kernel"),
+            (&[rocky, installed, ("sys/module/part/refcnt", "1")], State::Fail, "boot a kernel"),
+            (
+                &[rocky, others, ("boot/config-6.12", "# CONFIG_PART is not set\n")],
+                State::Fail,
+                "boot a kernel",
+            ),
+            (&[ubuntu, wsl], State::Fail, ".wslconfig"),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            for (path, text) in [(wsl.0, "6.12\n")].iter().chain(files) {
+                let path = root.path().join(path);
+                std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+                std::fs::write(path, text).unwrap();
+            }
+            let check = lacking("test", feature, State::Warn, root.path());
+            assert!(
+                check.state == state && check.message.contains("CONFIG_PART"),
+                "{files:?}: {check:?}"
+            );
+            assert!(
+                check.cure.as_ref().unwrap_or(&check.message).contains(fix),
+                "{files:?}: {check:?}"
+            );
+        }
+    }
+}
