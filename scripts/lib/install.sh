@@ -1,40 +1,47 @@
 # shellcheck shell=bash
-# Installs the tools that the scripts need, and checks that the machine can run the namespace tests.
+# Installs the tools that the scripts need.
 
-# Each line: a command, and the Debian package that contains it.
-readonly WEFT_TOOLS='
+PATH=$PATH:/usr/sbin:/sbin
+
+# The tools of the demo. Each line: a command or a file, and the Debian package that contains it.
+readonly WEFT_DEMO_TOOLS='
 ip iproute2
 nft nftables
-conntrack conntrack
 ping iputils-ping
 iperf3 iperf3
 tcpdump tcpdump
 socat socat
 jq jq
 curl curl
+sysctl procps
+cc gcc
+'
+
+# The further tools of the labs.
+readonly WEFT_LAB_TOOLS='
+conntrack conntrack
 setpriv util-linux
-shellcheck shellcheck
 busybox busybox-static
 containerd containerd
 runc runc
 crun crun
-podman podman
 /usr/lib/cni/bridge containernetworking-plugins
 iptables iptables
 nc.openbsd netcat-openbsd
 openssl openssl
 dash dash
-flock util-linux
 python3 python3
-tc iproute2
 ethtool ethtool
-cc gcc
+git git
 mmdebstrap mmdebstrap
+/usr/share/keyrings/debian-archive-keyring.gpg debian-archive-keyring
 systemd-nspawn systemd-container
 '
 
-# The same for the tests, which need more.
+# The tools of single tests and checks. If the distribution lacks one, these are skipped.
 readonly WEFT_TEST_TOOLS='
+shellcheck shellcheck
+podman podman
 musl-gcc musl-tools
 valgrind valgrind
 faketime faketime
@@ -56,41 +63,40 @@ readonly API_SERVER_DIR=$WEFT_REPO/target/apiserver
 readonly PYTHON_TOOLS=(ruff==0.17.5 mypy==2.4.1)
 readonly PYTHON_TOOLS_DIR=$WEFT_REPO/target/python
 
-# missing_tools usual|tests: prints the packages of all missing commands, one per line.
+# missing_tools TABLE: prints the packages of the missing tools, one per line.
 missing_tools() {
-    local tool package tools=$WEFT_TOOLS
-    [[ $1 != tests ]] || tools+=$WEFT_TEST_TOOLS
+    local tool package
     while read -r tool package; do
-        [[ -n $tool ]] || continue
-        PATH=$PATH:/usr/sbin:/sbin command -v "$tool" >/dev/null || printf '%s\n' "$package"
-    done <<<"$tools"
+        [[ -z $tool || $tool == /* && -e $tool ]] || command -v "$tool" >/dev/null || say "$package"
+    done <<<"$1"
 }
 
-# install_packages PACKAGE...: installs packages with apt-get.
+# install_packages PACKAGE...: installs those of the packages that the distribution has.
 install_packages() {
-    command -v apt-get >/dev/null ||
-        die "apt-get does not exist here: install these packages by hand: $*"
+    local log package available=()
+    command -v apt-get >/dev/null || return 0
     require_root "installing $*"
-    say "Installing $*"
-    local log
-    log=$(mktemp)
-    if ! { apt-get update -q && DEBIAN_FRONTEND=noninteractive apt-get install -yq \
-        --no-install-recommends "$@"; } >"$log" 2>&1; then
-        tail -n 20 "$log" >&2
-        rm -f -- "$log"
-        die "apt-get could not install $*"
-    fi
-    rm -f -- "$log"
+    # The other sources may be enough if one is broken.
+    log=$(apt-get update -q 2>&1) || tail -n 5 <<<"$log" >&2
+    for package in $(LC_ALL=C apt-cache policy "$@" | awk -F: '/^[^ ]/ { name = $1 } /Candidate: [^(]/ { print name }'); do
+        available+=("$package")
+    done
+    ((${#available[@]})) || return 0
+    say "Installing ${available[*]}"
+    log=$("$WEFT_REPO/scripts/lib/apt-install" "${available[@]}" 2>&1) ||
+        { tail -n 20 <<<"$log" >&2 && die "apt-get could not install ${available[*]}"; }
 }
 
-# install_tools usual|tests: installs the missing tools with apt-get.
+# install_tools demo|usual|tests: installs the missing tools. Each of these sets includes the one before.
 install_tools() {
-    local packages
-    mapfile -t packages < <(missing_tools "$@")
+    local packages required=$WEFT_DEMO_TOOLS optional=''
+    [[ $1 == demo ]] || required+=$WEFT_LAB_TOOLS
+    [[ $1 != tests ]] || optional=$WEFT_TEST_TOOLS
+    mapfile -t packages < <(missing_tools "$required$optional")
     ((${#packages[@]})) || return 0
     install_packages "${packages[@]}"
-    mapfile -t packages < <(missing_tools "$@")
-    ((${#packages[@]} == 0)) || die "still missing after apt-get: ${packages[*]}"
+    mapfile -t packages < <(missing_tools "$required")
+    ((${#packages[@]} == 0)) || die "cannot install these Debian packages: install their programs by hand: ${packages[*]}"
 }
 
 # install_python_tools: installs ruff and mypy, unless the pinned versions are there.

@@ -45,9 +45,9 @@ def install():
 def install_packages(builds=()):
     """Installs the missing systems that Debian has, and then runs further commands."""
     packages = [package for program, package in PACKAGES.items() if shutil.which(program) is None]
-    commands = [["apt-get", "install", "-yq", "--no-install-recommends", package] for package in packages]
+    commands = [[REPOSITORY / "scripts/lib/apt-install", package] for package in packages]
     # With GOTOOLCHAIN, Go fetches a newer compiler if a release needs one.
-    environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive", "GOBIN": str(CACHE / "bin"), "GOTOOLCHAIN": "auto"}
+    environment = {**os.environ, "GOBIN": str(CACHE / "bin"), "GOTOOLCHAIN": "auto"}
     for command in [*commands, *builds]:
         say("Running", *command)
         try:
