@@ -29,6 +29,7 @@ kube_e2e() {
         focus=$(awk -v group="$group" '$1 == group { sub(/^[^ ]+ +/, ""); print }' <<<"$KUBE_E2E")
         [[ -n $focus ]] || usage_error "unknown group '$group'; the groups are $(awk 'NF { print $1 }' <<<"$KUBE_E2E" | xargs)"
     done
+    ((${#KUBE_NODES[@]} > 2)) || die "the upstream tests need two workers beside the control plane: use up --three-nodes"
     kube_build
     kube_test_image "$KUBE_DIR/images/agnhost.tar" "$(kube_cache)/bin/agnhost" "$(kube_e2e_image)"
     for node in "${KUBE_NODES[@]}"; do kube_import "$node" "$KUBE_DIR/images/agnhost.tar"; done

@@ -108,9 +108,18 @@ kube_import() {
         { tail -n 5 "$(kube_log import)" >&2 && die "containerd on $1 cannot import $2"; }
 }
 
-# kube_cgroups_up NODE: creates the kubelet's root cgroup in each hierarchy of cgroup v1, because the kubelet does not.
+# kube_cgroups_up NODE: creates the kubelet's root cgroup in each hierarchy, because the kubelet does not.
 kube_cgroups_up() {
     local hierarchy file
+    if [[ -e /sys/fs/cgroup/cgroup.controllers ]]; then
+        mkdir -p "/sys/fs/cgroup/weft-kube-$1"
+        # systemd takes a controller away from the root's children, unless one of them passes it on.
+        for hierarchy in /sys/fs/cgroup{,"/weft-kube-$1"}; do
+            sed 's/[^ ][^ ]*/+&/g' "$hierarchy/cgroup.controllers" >"$hierarchy/cgroup.subtree_control" ||
+                die "cannot enable the controllers of $hierarchy: in a container, first move its processes to a cgroup of their own"
+        done
+        return
+    fi
     for hierarchy in /sys/fs/cgroup/*/; do
         [[ -e ${hierarchy}cgroup.procs || -e ${hierarchy}tasks ]] || continue
         mkdir -p "${hierarchy}weft-kube-$1"
