@@ -131,57 +131,31 @@ check_licences() {
     say "the licences of all dependencies are permissive"
 }
 
-# on_cluster 'ARGUMENT...' 'COMMAND'...: starts the Kubernetes lab with these arguments, runs its commands, and removes it.
-on_cluster() {
-    local result=0 lab=$WEFT_REPO/scripts/kube-lab command
-    [[ ! -e /var/tmp/weft-kube ]] || die "a Kubernetes lab exists: run scripts/kube-lab down first"
-    # This builds the programs as the other steps do.
-    cargo test --workspace --tests --locked --no-run --quiet
-    local -x WEFT_BIN_DIR
-    WEFT_BIN_DIR=$(target_dir)/debug
-    # shellcheck disable=SC2086 # Each has several words.
-    if "$lab" up $1; then
-        for command in "${@:2}"; do heading "kube-lab $command" && "$lab" $command || result=1; done
-    else
-        result=1
-    fi
-    "$lab" down || result=1
-    return "$result"
-}
-
-# run_cluster: installs the chart on a real cluster, and tries a policy and a bad rollout.
-run_cluster() {
-    local missing
-    missing=$(missing_api_server)
-    [[ -z $missing ]] || { TESTS_SKIPPED+=("the step cluster: $missing") && return; }
-    on_cluster '--network none --pod-range 10.244.0.0/16' 'life short'
-}
-
 # run_kubernetes: tests Weft as the network of real clusters, with both modes of kube-proxy.
 run_kubernetes() {
-    local result=0
-    WEFT_KUBE_PROXY_MODE=iptables on_cluster '--three-nodes --network none --pod-range 10.244.0.0/16' 'life all' || result=1
-    WEFT_KUBE_PROXY_MODE=nftables on_cluster --three-nodes 'life all' || result=1
-    on_cluster '--three-nodes --network none' upgrade || result=1
-    on_cluster '--three-nodes --network none' docs || result=1
-    on_cluster '' check example 'e2e netpol' || result=1
+    local result=0 run=("$WEFT_REPO/scripts/kube-lab" run)
+    build_tests
+    local -x WEFT_BIN_DIR
+    WEFT_BIN_DIR=$(target_dir)/debug
+    WEFT_KUBE_PROXY_MODE=iptables "${run[@]}" '--three-nodes --network none --pod-range 10.244.0.0/16' 'life all' || result=1
+    WEFT_KUBE_PROXY_MODE=nftables "${run[@]}" --three-nodes 'life all' || result=1
+    "${run[@]}" '--three-nodes --network none' upgrade || result=1
+    "${run[@]}" '--three-nodes --network none' docs || result=1
+    "${run[@]}" '' check example || result=1
+    "${run[@]}" --three-nodes 'e2e netpol' || result=1
     return "$result"
 }
 
-# build_tests: builds all tests, and counts the instructions of the packet path.
-build_tests() {
-    local counts status=0
-    counts=$(mktemp)
-    # Towards the end, single large crates leave a processor idle. A pipeline runs both at the same time, although nothing
-    # passes through it.
-    { "$WEFT_REPO/scripts/gauge" >"$counts"; } | cargo test --workspace --tests --locked --no-run --quiet || status=$?
-    cat -- "$counts"
-    rm -f -- "$counts"
-    return "$status"
+build_tests() { cargo test --workspace --tests --locked --no-run --quiet; }
+
+# install_machines: installs the Debian systems that tests boot. Otherwise the first of these tests would, while others wait.
+install_machines() {
+    local name
+    for name in bookworm trixie containers; do "$WEFT_REPO/scripts/lib/docs/debian" "$WEFT_REPO/target/debian-machines/$name" "$name"; done
 }
 
 # run_long: runs simulations with new seeds, the long model check, transfers of a gigabyte, meshes of 300 simulated nodes
-# and of 100 daemons, the tests that are marked for this step, and the fuzz targets.
+# and of 100 daemons, and the fuzz targets.
 run_long() {
     local base=${WEFT_SIM_SEED:-} status=0
     [[ -n $base ]] || base=$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')
@@ -196,7 +170,6 @@ run_long() {
     cargo build --release --quiet --locked -p weft-router -p weft-cni-shim || status=$?
     WEFT_MESH_LONG=1 WEFT_BIN_DIR=$(target_dir)/release cargo test --quiet --locked --workspace --test lab sparse:: ||
         status=$?
-    run_marked_tests 'run by scripts/test --long' || status=$?
     "$WEFT_REPO/scripts/fuzz" --seconds 60 || status=$?
     return "$status"
 }

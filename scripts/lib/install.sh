@@ -59,6 +59,10 @@ chromium-headless-shell chromium-headless-shell
 readonly API_SERVER_PACKAGES=(kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-helm=4.2.0 coredns=1.8.4 etcd=3.4.16 nomad=1.11.3)
 readonly API_SERVER_DIR=$WEFT_REPO/target/apiserver
 
+# The runner of the tests.
+readonly NEXTEST_VERSION=0.9.132
+readonly NEXTEST_DIR=$WEFT_REPO/target/nextest-$NEXTEST_VERSION
+
 # The packages of PyPI that check Python files, and their virtual environment.
 readonly PYTHON_TOOLS=(ruff==0.17.5 mypy==2.4.1)
 readonly PYTHON_TOOLS_DIR=$WEFT_REPO/target/python
@@ -110,31 +114,37 @@ install_python_tools() {
     say "${PYTHON_TOOLS[*]}" >"$PYTHON_TOOLS_DIR/packages"
 }
 
-# missing_api_server: prints why the API server is not installed, and how to get it. Prints nothing if it is installed.
-missing_api_server() {
-    if [[ $(cat -- "$API_SERVER_DIR/packages" 2>/dev/null) == "${API_SERVER_PACKAGES[*]}" ]]; then
-        return
-    elif command -v micromamba >/dev/null; then
-        say "run scripts/test --only apiserver"
-    else
-        say "install micromamba (https://mamba.readthedocs.io) in the PATH, then run scripts/test --only apiserver"
-    fi
+# install_from_conda DIRECTORY 'PROGRAM...' PACKAGE...: takes programs from packages of conda-forge.
+install_from_conda() {
+    local dir=$1 new=$1.new program status=0
+    say "Installing ${*:3}"
+    rm -rf -- "$dir" "$new"
+    mkdir -p -- "$dir" "$new"
+    # The programs need only the C library, so the rest of the environment and micromamba's cache are not kept.
+    CONDA_PKGS_DIRS=$new/cache micromamba create --yes --quiet --root-prefix "$new" --prefix "$new/env" \
+        --override-channels --channel conda-forge "${@:3}" || status=$?
+    for program in $2; do ((status)) || mv -- "$new/env/bin/$program" "$dir" || status=$?; done
+    rm -rf -- "$new"
+    ((status == 0)) || say "micromamba could not install ${*:3}" >&2
+    return "$status"
 }
 
 # install_api_server: installs Kubernetes, Helm, CoreDNS, etcd and Nomad with micromamba. Fails if that is not possible.
 install_api_server() {
-    local new=$API_SERVER_DIR.new status=0
-    [[ -n $(missing_api_server) ]] || return 0
-    command -v micromamba >/dev/null || { say "cannot install the API server: $(missing_api_server)" >&2 && return 1; }
-    say "Installing ${API_SERVER_PACKAGES[*]}"
-    rm -rf -- "$API_SERVER_DIR" "$new"
-    # The programs need only the C library, so the rest of the environment and micromamba's cache are not kept.
-    mkdir -p -- "$new" "$API_SERVER_DIR" &&
-        CONDA_PKGS_DIRS=$new/cache micromamba create --yes --quiet --root-prefix "$new" \
-            --prefix "$new/env" --override-channels --channel conda-forge "${API_SERVER_PACKAGES[@]}" &&
-        mv -- "$new"/env/bin/{kube-apiserver,kube-controller-manager,kube-scheduler,kube-proxy,kube{let,adm,ctl},helm,coredns,etcd,nomad} "$API_SERVER_DIR" &&
-        say "${API_SERVER_PACKAGES[*]}" >"$API_SERVER_DIR/packages" || status=$?
-    rm -rf -- "$new"
-    ((status == 0)) || say "micromamba could not install the API server" >&2
-    return "$status"
+    [[ $(cat -- "$API_SERVER_DIR/packages" 2>/dev/null) != "${API_SERVER_PACKAGES[*]}" ]] || return 0
+    command -v micromamba >/dev/null ||
+        { say "Kubernetes and Nomad need micromamba (https://mamba.readthedocs.io) in the PATH" >&2 && return 1; }
+    install_from_conda "$API_SERVER_DIR" "$(say kube-{apiserver,controller-manager,scheduler,proxy} kube{let,adm,ctl} helm coredns etcd nomad)" \
+        "${API_SERVER_PACKAGES[@]}" && say "${API_SERVER_PACKAGES[*]}" >"$API_SERVER_DIR/packages"
+}
+
+# install_nextest: installs cargo-nextest under target/, and adds it to the PATH.
+install_nextest() {
+    PATH=$NEXTEST_DIR/bin:$PATH
+    [[ ! -x $NEXTEST_DIR/bin/cargo-nextest ]] || return 0
+    if command -v micromamba >/dev/null && install_from_conda "$NEXTEST_DIR/bin" cargo-nextest "cargo-nextest=$NEXTEST_VERSION"; then return; fi
+    say "Building cargo-nextest $NEXTEST_VERSION (once; this takes some minutes)"
+    # It only starts other programs, so optimising it would cost more time than it saves.
+    CARGO_PROFILE_DEV_DEBUG=false cargo install --quiet --locked --debug --no-default-features --features default-no-update \
+        --root "$NEXTEST_DIR" "cargo-nextest@$NEXTEST_VERSION"
 }

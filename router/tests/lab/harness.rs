@@ -12,8 +12,8 @@ use serde_json::Value;
 use weft_lab::command::Done;
 use weft_lab::namespace::{feed, inside, run};
 pub(crate) use weft_lab::project::repository;
+use weft_lab::testing::require_root;
 pub(crate) use weft_lab::testing::{Background, Outcome, PATIENCE, Promise, eventually};
-use weft_lab::testing::{Permit, require_root};
 
 /// The socat address of a server that answers each request with "hello". It reads the request first: if a command exits
 /// before socat has passed the request to it, socat drops the answer.
@@ -22,7 +22,7 @@ pub(crate) const ANSWER: &str = "SYSTEM:sed -n q; echo hello";
 /// The daemon's arguments for a mesh whose Pods have an IPv4 and an IPv6 address.
 pub(crate) const DUAL_STACK: [&str; 2] = ["--ipalloc-range", "10.32.0.0/12,fd00:77::/48"];
 
-/// Returns the transport if the tests run over a kernel path. `scripts/test` repeats some with `WEFT_TRUSTED_SUBNETS` and
+/// Returns the transport if the tests run over a kernel path. `scripts/test --long` repeats some with `WEFT_TRUSTED_SUBNETS` and
 /// `WEFT_PLAIN_ROUTES`, which all daemons of a lab take over.
 pub(crate) fn kernel_path() -> Option<&'static str> {
     std::env::var_os("WEFT_TRUSTED_SUBNETS")?;
@@ -34,7 +34,6 @@ pub(crate) fn kernel_path() -> Option<&'static str> {
 pub(crate) struct Lab {
     lab: weft_lab::Lab,
     hosts: usize,
-    _permit: Permit,
 }
 
 impl Deref for Lab {
@@ -46,18 +45,8 @@ impl Deref for Lab {
 }
 
 impl Lab {
-    /// Creates the hosts 1 to `hosts`, as soon as other tests leave room for them. `name` (a-z, 0-9) is part of the names
-    /// of their namespaces.
+    /// Creates the hosts 1 to `hosts`. `name` (a-z, 0-9) is part of the names of their namespaces.
     pub(crate) fn up(name: &str, hosts: usize) -> Self {
-        Self::with(Permit::wait(hosts), name, hosts)
-    }
-
-    /// Creates the hosts while no other test uses any: for tests that need a fixed share of the processors.
-    pub(crate) fn alone(name: &str, hosts: usize) -> Self {
-        Self::with(Permit::alone(), name, hosts)
-    }
-
-    fn with(permit: Permit, name: &str, hosts: usize) -> Self {
         require_root();
         static REAPED: OnceLock<()> = OnceLock::new();
         REAPED.get_or_init(weft_lab::Lab::reap);
@@ -65,7 +54,7 @@ impl Lab {
         let (own, number) = (std::process::id(), NUMBER.fetch_add(1, Ordering::Relaxed));
         let lab = weft_lab::Lab::new(&format!("{name}{own}x{number}"), binaries()).expect("a tag");
         lab.up(hosts, Some(own)).expect("the lab is created");
-        Self { lab, hosts, _permit: permit }
+        Self { lab, hosts }
     }
 
     /// Creates a host with a daemon that creates an address ring.
@@ -337,7 +326,7 @@ impl Drop for Lab {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for host in 1..=self.hosts {
-                println!("---- the end of the log of host {host}\n{}", self.log_end(host, 40));
+                println!("---- the end of the log of host {host}\n{}", self.log_end(host, 300));
             }
         }
         self.down();

@@ -24,7 +24,7 @@
 //! - The end of a command, and `weft wait`: [`done`].
 //! - Diagnosis: [`check`], [`diagnosis`], [`ping`].
 //! - Other networks: [`networks`], [`routes`], [`outside`], [`trusted_interfaces`].
-//! - NetworkPolicies and port checks: [`objects`], [`kubernetes`], [`policies`], [`ports`], [`statements`],
+//! - NetworkPolicies and port checks: [`objects`], [`kubernetes`], [`cluster`], [`policies`], [`ports`], [`statements`],
 //!   [`netpol`].
 //! - Other releases: [`releases`], [`stored_data`], [`upgrade`].
 //! - Documentation and monitoring: [`docs`], [`monitoring`].
@@ -38,6 +38,7 @@ mod chains;
 mod check;
 mod cipher;
 mod cli;
+mod cluster;
 mod cni;
 mod containers;
 mod contract;

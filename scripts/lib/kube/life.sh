@@ -126,17 +126,30 @@ life_node_policy() {
     # shellcheck disable=SC2317
     explained() { kube_weft kn2 policy explain --from "$(kube_node_address kn1)" --to weft-life/kn2 --port 8080 --json | jq -r .verdict; }
     life_admit '{"cidr": "10.98.0.0/24"}'
-    check "a block for the nodes' network does not admit Pods" wait_until 20 fails life_reaches kn1 kn2
+    check "a block for the nodes' network does not admit Pods" life_is_denied life_reaches kn1 kn2
     check '... but another node' wait_until 20 from_node
     check '... as explain says' is allowed explained
     check '... and trace' kube_weft kn2 trace "$(kube_node_address kn1)" "$target" 8080
     check "... and the API server's call of a webhook" wait_until 20 life_webhook_is_reached
     life_admit '{"cidr": "0.0.0.0/0", "except": ["10.98.0.0/24"]}'
-    check "an exception for the nodes' network keeps another node out" wait_until 20 fails from_node
+    check "an exception for the nodes' network keeps another node out" life_is_denied from_node
     check '... as explain says' is denied explained
     check '... and trace' fails kube_weft kn2 trace "$(kube_node_address kn1)" "$target" 8080
     in_ns delete networkpolicy block >/dev/null
     kubectl delete validatingwebhookconfiguration/weft-life >/dev/null
+}
+
+# life_is_denied COMMAND...: repeats a connection to the Pod on kn2 until that node records a drop. From then on, the
+# connection must fail. A timeout alone would not show that the policy is in force.
+life_is_denied() {
+    local before
+    last_drop() { kube_weft kn2 policy drops --json | jq '[.[] | select(.port == 8080) | .sequence] | max // 0'; }
+    before=$(last_drop)
+    # shellcheck disable=SC2317
+    is_dropped() { ! "$@" && (($(last_drop) > before)); }
+    wait_until 30 is_dropped "$@" && ! "$@" && return
+    if "$@"; then say 'broken promise: Isolation'; fi
+    return 1
 }
 
 # life_webhook_is_reached: makes the Pod on kn2 a webhook. It speaks no TLS, so its answer shows in the API server's error.

@@ -35,6 +35,18 @@ kube_up() {
     kubectl get nodes -o wide
 }
 
+# kube_run 'ARGUMENT...' 'COMMAND'...: starts the lab with these arguments, runs its commands, and removes it.
+# shellcheck disable=SC2086 # Each has several words.
+kube_run() {
+    local result=0 command
+    "$0" up $1
+    trap '"$0" down' EXIT
+    trap 'exit 130' INT
+    trap 'exit 143' TERM HUP
+    for command in "${@:2}"; do heading "kube-lab $command" && "$0" $command || result=1; done
+    return "$result"
+}
+
 # kube_create: creates the lab's directory, and installs Kubernetes.
 kube_create() {
     require_root "the Kubernetes lab"

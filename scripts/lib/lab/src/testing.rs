@@ -1,11 +1,10 @@
-//! Helpers for tests: waiting for conditions, background processes, and a limit for the load of the machine.
+//! Helpers for tests: waiting for conditions, checks that are never retried, and background processes.
 
 use std::fs::File;
 use std::io::{Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The time limit for conditions that take well under a second on an idle machine.
@@ -141,50 +140,5 @@ impl Drop for Background {
         // The process may have ended already.
         let _ = self.0.kill();
         let _ = self.0.wait();
-    }
-}
-
-/// The number of hosts that the tests of a process may use at the same time.
-const CAPACITY: usize = 8;
-
-static IN_USE: Mutex<usize> = Mutex::new(0);
-static RELEASED: Condvar = Condvar::new();
-
-/// The permission to use hosts, until this value is dropped.
-#[derive(Debug)]
-pub struct Permit {
-    hosts: usize,
-    _lock: Option<File>,
-}
-
-impl Permit {
-    /// Waits until there is capacity for this number of hosts. A number above the capacity takes all of it.
-    pub fn wait(hosts: usize) -> Self {
-        Self::take(hosts.min(CAPACITY), File::lock_shared)
-    }
-
-    /// Waits until no other test uses hosts, and keeps all others from it.
-    pub fn alone() -> Self {
-        Self::take(CAPACITY, File::lock)
-    }
-
-    /// Locks the file by which the test programs of `scripts/test` take turns, and then waits for capacity.
-    fn take(hosts: usize, lock: fn(&File) -> std::io::Result<()>) -> Self {
-        let file = std::env::var_os("WEFT_TESTS_LOCK").map(|path| {
-            let file = File::open(path).expect("scripts/test has created the file");
-            lock(&file).expect("the file can be locked");
-            file
-        });
-        let in_use = IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
-        let full = |in_use: &mut usize| *in_use + hosts > CAPACITY;
-        *RELEASED.wait_while(in_use, full).unwrap_or_else(PoisonError::into_inner) += hosts;
-        Self { hosts, _lock: file }
-    }
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        *IN_USE.lock().unwrap_or_else(PoisonError::into_inner) -= self.hosts;
-        RELEASED.notify_all();
     }
 }
