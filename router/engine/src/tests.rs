@@ -189,7 +189,9 @@ fn drain(engine: &mut Engine, disk: &mut BTreeMap<Kind, Saved>, now: Time) -> Ve
                 disk.entry(kind).or_default().write(what);
                 engine.handle_saved(kind, token, now);
             }
-            Output::Host { token, .. } => engine.pods.handle_host(token, Ok(())),
+            Output::Host { token, .. } => {
+                engine.handle_host(HostEvent::Configured { token, result: Ok(()) }, now)
+            }
             Output::DisconnectPods { token, .. } => engine.pods.handle_disconnected(token, Ok(())),
             Output::Policy { token, .. } => engine.policy.handle_event(enforced(token)),
             Output::Reply(reply) => reply.send(),

@@ -339,7 +339,7 @@ fn busy_host_waits_longer_for_replies() {
     let seconds = Duration::from_secs;
     assert!(time_to_failure(Duration::ZERO) < seconds(4));
     let busy = time_to_failure(Duration::from_millis(500));
-    assert!(busy > seconds(5) && busy < seconds(15), "{busy:?}");
+    assert!(busy > seconds(6) && busy < seconds(15), "{busy:?}");
 }
 
 #[test]
@@ -409,6 +409,28 @@ fn tunnel_is_used_only_while_the_direct_path_fails() {
     assert!(took >= Duration::from_millis(900), "a trial comes first: {took:?}");
     mesh.run_for(WORKING, Duration::from_millis(100));
     assert!((0..2).all(|from| !mesh.probes_tunnel(from, 1 - from)));
+}
+
+#[test]
+fn path_with_traffic_returns_from_the_tunnel_within_ten_seconds() {
+    // The repair falls at each place between two probes of a path that has been dead for long.
+    for outage in (70..100).step_by(3).chain([5]) {
+        let mut mesh = Mesh::new(2, Transport::Auto);
+        let run = |mesh: &mut Mesh, network, seconds| {
+            let end = mesh.now + Duration::from_secs(seconds);
+            while mesh.now < end {
+                let (peer, now) = (mesh.name(1), mesh.now);
+                let sent = u64::try_from(now.since_start().as_millis()).unwrap();
+                mesh.engines[0].mesh.handle_traffic([(peer, sent, false)].into_iter(), 0, now);
+                mesh.run_for(network, TRAFFIC_INTERVAL);
+            }
+        };
+        run(&mut mesh, WORKING, 20);
+        run(&mut mesh, Network { data: |_, _| false, ..WORKING }, outage);
+        assert!(mesh.is_tunnel(0, 1) && mesh.is_tunnel(1, 0));
+        run(&mut mesh, WORKING, 10);
+        assert!(mesh.is_direct(0, 1) && mesh.is_direct(1, 0), "after an outage of {outage} s");
+    }
 }
 
 #[test]

@@ -227,14 +227,15 @@ fn flapping_path_needs_longer_trials() {
     let repaired = Duration::from_secs(25);
     let first = recoveries[1].since_start() - repaired;
     assert!(first < Duration::from_millis(2200), "{first:?}");
-    // Each trial is longer than the one before, until the path does not work long enough to pass one.
-    assert!(recoveries.len() <= 7, "{recoveries:?}");
-    let trials: Vec<_> = recoveries.windows(2).map(|pair| pair[1].since(pair[0])).collect();
-    assert!(
-        trials.is_sorted_by(|one, next| *one < *next + DEAD_INTERVAL)
-            && trials.last() > trials.first(),
-        "{trials:?}"
-    );
+    // Each trial is twice as long as the one before, until the path does not work long enough to pass one. It begins with
+    // the first probe after the repair.
+    let delays =
+        recoveries[1..].iter().zip(1..).map(|(at, round)| at.since_start() - repaired * round);
+    let delays: Vec<_> = delays.collect();
+    assert_eq!(delays.len(), 5, "{recoveries:?}");
+    for (delay, trial) in delays.iter().zip([1, 2, 4, 8, 16].map(Duration::from_secs)) {
+        assert!((trial..trial + DEAD_INTERVAL + 2 * TRIAL_INTERVAL).contains(delay), "{delays:?}");
+    }
 }
 
 #[test]

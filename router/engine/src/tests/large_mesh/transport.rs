@@ -393,7 +393,7 @@ impl LargeMesh {
                 boot_id: self.hosts[far].boot_id,
                 dial_number: link,
                 suite: weft_crypto::Suite::ChaCha20Poly1305,
-                levels: weft_gossip::Levels::default(),
+                levels: self.hosts[far].engine.mesh.node.levels(),
                 settings: SharedSettings { knows_uplinks: true, ..SharedSettings::default() },
                 credentials: rights::credentials(self.name(far)),
                 carries_packets: true,

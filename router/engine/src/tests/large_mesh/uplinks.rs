@@ -8,7 +8,7 @@ use super::*;
 
 impl LargeMesh {
     /// Returns an idle mesh without loss. The first node has a public address, and the others are at this place.
-    fn calm(nodes: usize, place: Place) -> Self {
+    pub(super) fn calm(nodes: usize, place: Place) -> Self {
         let mut mesh = Self::empty(CONN_LIMIT);
         mesh.underlay.loss = 0.0;
         for node in 0..nodes {
@@ -50,18 +50,20 @@ impl LargeMesh {
             interface: u32::from(*it) + 1,
             is_inside: false,
         });
-        self.hosts[host].engine.mesh.follow_routes(|_, _| egress, self.now);
+        let engine = &mut self.hosts[host].engine;
+        engine.mesh.follow_routes(|_, _| egress, self.now);
+        engine.networks.follow_routes(engine.mesh.network(), |_| true);
     }
 
     /// Returns whether the packets of two hosts get through in both directions.
-    fn passes(&mut self, one: usize, other: usize) -> bool {
+    pub(super) fn passes(&mut self, one: usize, other: usize) -> bool {
         [(one, other), (other, one)].into_iter().all(|(from, to)| {
             self.selected(from, to).is_some_and(|path| self.travel(from, to, &path).is_some())
         })
     }
 
     /// Runs for a time, and returns for how long the packets between two hosts were lost.
-    fn gap(&mut self, one: usize, other: usize, seconds: u64) -> Duration {
+    pub(super) fn gap(&mut self, one: usize, other: usize, seconds: u64) -> Duration {
         let (end, mut gap) = (self.now + Duration::from_secs(seconds), Duration::ZERO);
         while self.now < end {
             self.run_until(self.now + self.underlay.latency);
@@ -70,7 +72,7 @@ impl LargeMesh {
         gap
     }
 
-    fn start_talking(&mut self, one: usize, other: usize) {
+    pub(super) fn start_talking(&mut self, one: usize, other: usize) {
         for (from, to) in [(one, other), (other, one)] {
             let peer = self.name(to);
             self.hosts[from].talks_to.insert(peer);
