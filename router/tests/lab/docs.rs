@@ -33,23 +33,47 @@ const NOMAD: &str = "docs/nomad.md";
 /// The valid reasons why commands cannot run in a lab.
 const NOT_RUN: [&str; 3] = ["needs a cluster", "needs a new host", "needs Rust"];
 
-#[test]
-fn commands_of_the_operators_pages_run_as_typed() {
-    let operators = |page: &String| {
-        page == QUICK_START
-            || page.starts_with("docs/")
-                && !page.starts_with("docs/dev/")
-                && !WITH_CONTAINERS.contains(&page.as_str())
+/// Defines a test for each page, and the list of these pages.
+macro_rules! pages {
+    ($($test:ident: $page:literal,)*) => {
+        const PAGES: &[&str] = &[$($page),*];
+
+        mod commands_run_as_typed {
+            $(#[test]
+            fn $test() {
+                super::follow($page).unwrap_or_else(|error| panic!("{error}"));
+            })*
+        }
     };
-    let pages = files("*.md").into_iter().filter(operators);
-    let failures: Vec<_> = pages.filter_map(|page| follow(&page).err()).collect();
-    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+}
+
+pages! {
+    dns: "docs/dns.md",
+    docker: "docs/docker.md",
+    install: "docs/install.md",
+    podman: "docs/podman.md",
+    policy: "docs/policy.md",
+    troubleshooting: "docs/troubleshooting.md",
+    upgrade: "docs/upgrade.md",
+    change_the_address_range: "docs/howto/change-the-address-range.md",
+    change_the_secret: "docs/howto/change-the-secret.md",
+    connect_a_site: "docs/howto/connect-a-site.md",
+    lock_the_mesh: "docs/howto/lock-the-mesh.md",
+    merge_two_meshes: "docs/howto/merge-two-meshes.md",
+    monitor: "docs/howto/monitor.md",
+    multicast: "docs/howto/multicast.md",
+    nat: "docs/howto/nat.md",
+    remove_a_node: "docs/howto/remove-a-node.md",
+    scripts: "docs/howto/scripts.md",
+    slow_or_metered_uplinks: "docs/howto/slow-or-metered-uplinks.md",
+    trust_a_network: "docs/howto/trust-a-network.md",
 }
 
 #[test]
-fn commands_of_the_pages_for_docker_and_podman_run_as_typed() {
-    let pages = WITH_CONTAINERS.into_iter().filter(|page| *page != NOMAD);
-    pages.for_each(|page| follow(page).unwrap_or_else(|error| panic!("{error}")));
+fn each_page_with_commands_has_a_test() {
+    let mut pages: BTreeSet<_> = files("docs/*.md").into_iter().collect();
+    pages.retain(|page| !page.starts_with("docs/dev/") && !blocks(page).is_empty());
+    assert_eq!(pages, PAGES.iter().chain([&NOMAD]).map(ToString::to_string).collect());
 }
 
 #[test]
@@ -80,9 +104,6 @@ fn reference_lists_every_metric_and_drop_reason() {
 /// Runs the commands of a page, one block after the other.
 fn follow(page: &str) -> Result<(), String> {
     let own = blocks(page);
-    if own.is_empty() {
-        return Ok(());
-    }
     let has_containers = WITH_CONTAINERS.contains(&page);
     let machines =
         if has_containers { Machines::with_containers(&[Nat::None; 2]) } else { Machines::up() };
@@ -91,7 +112,7 @@ fn follow(page: &str) -> Result<(), String> {
             machines.run(host, "ln -s $PWD/target/apiserver/nomad /usr/local/bin")
         })?;
     }
-    if ![QUICK_START, "docs/install.md"].contains(&page) {
+    if page != "docs/install.md" {
         let before = if has_containers { all_blocks(QUICK_START) } else { blocks(QUICK_START) };
         before.iter().try_for_each(|block| machines.type_in(QUICK_START, block))?;
     }
