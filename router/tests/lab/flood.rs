@@ -101,7 +101,7 @@ fn resident(lab: &Lab, host: usize) -> u64 {
 
 #[test]
 fn spoofed_handshakes_use_few_resources_and_block_no_node() {
-    let lab = Lab::alone("flood", 4);
+    let lab = Lab::up("flood", 4);
     lab.launch(1, &["--ipalloc-init", "founder"]);
     lab.launch(2, &["h1"]);
     lab.pod(1, "a");

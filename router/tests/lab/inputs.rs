@@ -321,7 +321,7 @@ fn input_beyond_a_limit_is_refused_with_little_memory() {
 
 #[test]
 fn full_bridge_is_named_with_its_limit() {
-    let lab = Lab::alone("fullbridge", 1);
+    let lab = Lab::up("fullbridge", 1);
     lab.launch(1, &[]);
     lab.shell(
         1,

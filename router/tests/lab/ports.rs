@@ -211,7 +211,7 @@ fn frames_to_reserved_groups_do_not_reach_the_host() {
 fn limit_for_broadcasts_does_not_affect_neighbour_discovery() {
     const SENT: u64 = 20_000;
     // The limit is per second, so other tests must not slow down the flood.
-    let lab = Lab::alone("bcast", 1);
+    let lab = Lab::up("bcast", 1);
     lab.launch(1, &[&DUAL_STACK[..], &["--ipalloc-init", "founder"]].concat());
     let (a4, _) = new_pod(&lab, "a");
     new_pod(&lab, "b");

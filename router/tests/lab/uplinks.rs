@@ -4,7 +4,7 @@ use weft_lab::Nat;
 use weft_lab::namespace::{inside, run};
 
 use crate::harness::{Lab, PATIENCE, eventually};
-use crate::paths::{await_path, connection, longest_pause, pings};
+use crate::paths::{assert_answered, await_path, connection, pings};
 use crate::policies::policy;
 use crate::waits::await_text;
 
@@ -70,27 +70,6 @@ impl Lab {
             .sum()
     }
 
-    fn count_uplink(&self, host: usize, interface: &str) {
-        self.count(host, interface, "prerouting", &format!("iifname {interface} meta l4proto udp"));
-        self.count(
-            host,
-            interface,
-            "postrouting",
-            &format!("oifname {interface} meta l4proto udp"),
-        );
-    }
-
-    /// Waits until a host's interface carries at most these bytes while it pings itself for four seconds.
-    #[track_caller]
-    fn await_quiet(&self, host: usize, interface: &str, most: u64) {
-        eventually("a quiet uplink", 3 * PATIENCE, || {
-            let before = self.counted(host, interface);
-            self.shell(host, "ping -qc 5 127.0.0.1");
-            let bytes = self.counted(host, interface) - before;
-            if bytes <= most { Ok(()) } else { Err(format!("{bytes} bytes")) }
-        });
-    }
-
     /// Waits until a host reaches another one directly at an address that begins like this.
     #[track_caller]
     fn await_address(&self, host: usize, to: usize, start: &str) {
@@ -129,37 +108,28 @@ impl Lab {
     }
 }
 
+// `scripts/bench scheduling` counts the bytes and the losses in the situations of the next three tests.
+
 #[test]
-fn idle_node_is_quiet_before_and_after_its_slow_uplink_was_full() {
+fn node_stays_connected_while_its_slow_uplink_is_full() {
     let lab = sites("slowlink", 6, &[(6, Nat::Restricted)]);
-    lab.count_uplink(6, "eth0");
     let hub = lab.join_hub(2..=6, &["h1"]);
     lab.await_mesh(PATIENCE);
-    // This is 30 MB a day.
-    lab.await_quiet(6, "eth0", 1400);
-    let own = lab.status(6).unwrap()["router"]["uplink"]["own_bytes_today"].as_u64().unwrap();
-    let counted = lab.counted(6, "eth0");
-    assert!(own.abs_diff(counted) < counted / 10, "status shows {own} of {counted} bytes");
-
+    assert!(lab.status(6).unwrap()["router"]["uplink"]["own_bytes_today"].as_u64() > Some(0));
     lab.on_router(6, "tc qdisc add dev eth0 root tbf rate 128kbit burst 3000 limit 32k");
     lab.upload(6, &hub, 150_000);
-    lab.await_quiet(6, "eth0", 1400);
     (1..6).for_each(|host| lab.assert_stayed_connected([host, 6]));
 }
 
 #[test]
-fn pods_wait_in_a_fair_queue_instead_of_that_of_the_line() {
+fn pods_wait_in_a_fair_queue_at_the_rate_of_the_uplink() {
     let lab = sites("fair", 2, &[(2, Nat::Restricted)]);
     let hub = lab.join_hub([2], &["h1", "--uplink-rate", "900kbit"]);
     lab.pod(2, "b");
-    // The line's queue is too short for TCP's first window.
-    lab.on_router(2, "tc qdisc add dev eth0 root tbf rate 1mbit burst 4000 limit 6000");
     let pings = pings(&lab, 2, "b", &hub);
     lab.upload(2, &hub, 400_000);
-    println!("longest pause {:.2} s", longest_pause(pings));
-    let line = lab.on_router(2, "tc -s qdisc show dev eth0");
-    assert!(line.contains("(dropped 0,"), "{line}");
-    assert!(lab.metric(2, "weft_dataplane_drops_total{reason=\"congestion\"}") > Some(0.0));
+    assert_answered(pings);
+    assert!(lab.counter(2, "weft_dataplane_drops_total{reason=\"congestion\"}") > 0.0);
 }
 
 #[test]
@@ -170,7 +140,6 @@ fn traffic_follows_the_default_route_to_lte_and_back() {
     lab.on_router(3, &format!("ip link add lte up type veth peer name wwan0 netns {edge}; ip address add 192.168.8.1/24 dev lte"));
     lab.shell(2, "ip address add 192.168.8.2/24 dev wwan0; ip link set wwan0 up; ip route add default via 192.168.8.1 metric 700
         sysctl -qw net.ipv4.conf.all.rp_filter=2");
-    lab.count_uplink(2, "wwan0");
     let hub = lab.join_hub([2], &["h1", "--metered", "wwan0"]);
     let pings = pings(&lab, 2, "a", &hub);
     for (change, address, uplink) in [
@@ -185,13 +154,12 @@ fn traffic_follows_the_default_route_to_lte_and_back() {
             if status.contains(&format!("Uplink      {uplink}")) { Ok(()) } else { Err(status) }
         });
     }
-    // The control connection has moved too: a new Pod causes gossip.
-    lab.await_quiet(2, "wwan0", 0);
-    let before = lab.counted(2, "wwan0");
+    // The control connection has moved too: gossip goes on without the mobile network.
+    lab.on_router(3, "ip link set eth0 down");
     let new = lab.pod(2, "b");
+    lab.settle(1);
     lab.await_ping(1, "a", &new);
-    assert_eq!(lab.counted(2, "wwan0"), before);
-    println!("longest pause {:.2} s", longest_pause(pings));
+    assert_answered(pings);
     lab.assert_stayed_connected([1, 2]);
 }
 

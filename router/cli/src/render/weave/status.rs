@@ -89,11 +89,8 @@ fn observed(addresses: &[ObservedAddress]) -> String {
     }
 }
 
-fn workers(each_way: usize) -> String {
-    match each_way {
-        0 => "unknown".to_owned(),
-        _ => format!("{each_way} in each direction"),
-    }
+fn workers(count: usize) -> String {
+    if count == 0 { "unknown".to_owned() } else { count.to_string() }
 }
 
 /// Returns the cipher suite. Encryption is always enabled, but the suite may not be known yet.
@@ -198,7 +195,7 @@ pub(super) mod tests {
         Seen at: 198.51.100.7:40001 (by 2), 10.99.0.1:6783 (by 1)
         Offload: tap +csum +tso +uso, udp +gso +gro
      Scheduling: real-time
-        Workers: 2 in each direction
+        Workers: 2
 
         Service: ipam
          Status: ready
