@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use serde_json::json;
 
-use crate::harness::{Lab, PATIENCE, eventually};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 
 #[test]
 fn attach_and_detach_are_idempotent() {
@@ -90,7 +90,7 @@ fn bug_report_shows_the_rules_but_no_secret() {
         assert!(report.stdout.contains(part), "{part} is missing");
     }
     let secret = std::fs::read_to_string(lab.dir().join("secret")).expect("it is readable");
-    assert!(!report.stdout.contains(secret.trim()));
+    Promise::Encryption.check(|| assert!(!report.stdout.contains(secret.trim())));
     let hidden = lab.weft(1, &["bugreport", "--hide-names"]);
     assert!(hidden.code == 0 && !hidden.stdout.contains("shop"), "{}", hidden.stderr);
     lab.ok(["unpod", "1", "shop"]);
@@ -198,5 +198,5 @@ fn setup_cni_installs_and_removes_the_plugins_and_the_conflist() {
     assert_eq!(lab.weft(1, &setup).code, 0);
     assert_eq!(lab.weft(1, &removal).code, 0);
     assert_eq!(entries(&bin), ["loopback"]);
-    assert_eq!(std::fs::read(bin.join("loopback")).expect("it is there"), b"another");
+    Promise::Durability.check(|| { assert_eq!(std::fs::read(bin.join("loopback")).expect("it is there"), b"another"); });
 }

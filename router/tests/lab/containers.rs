@@ -1,6 +1,6 @@
 //! The CNI plugin with a real container runtime.
 
-use crate::harness::Lab;
+use crate::harness::{Lab, Promise};
 use crate::waits::await_success;
 
 #[test]
@@ -11,7 +11,7 @@ fn containers_on_two_hosts_reach_each_other() {
     }
     let address = lab.ok(["container", "1", "web", "httpd", "-f", "-h", "/www"]);
     let client = lab.ok(["container", "2", "client", "sleep", "1000"]);
-    assert_ne!(address, client);
+    Promise::Durability.check(|| assert_ne!(address, client));
     let ps = lab.ps(1).expect("the daemon answers");
     assert!(ps.to_string().contains(&format!("\"{address}/")), "{ps}");
 

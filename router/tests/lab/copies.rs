@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::json;
 
-use crate::harness::{Lab, PATIENCE, eventually};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::members::{Locked, await_peers};
 use crate::paths::{longest_pause, name, pings};
 
@@ -70,7 +70,7 @@ fn copy_becomes_a_new_node(tag: &str, on_another_machine: bool) {
     }
     lab.await_mesh(PATIENCE);
     let other = lab.pod(3, "b");
-    assert_ne!(other, address);
+    Promise::Durability.check(|| assert_ne!(other, address));
     lab.await_ping(1, "a", &other);
 
     assert_eq!(name(&lab, 2), original);
@@ -125,7 +125,7 @@ fn copies_in_separated_parts_of_a_mesh_are_noticed_when_the_parts_meet() {
         lab.await_ping(host, "a", &kept);
     }
     let ping = lab.podexec(3, "b", &["ping", "-n", "-c", "1", "-W", "1", &others[0]]);
-    assert_ne!(ping.code, 0, "the Pod with the address of another one is disconnected");
+    Promise::Isolation.check(|| { assert_ne!(ping.code, 0, "the Pod with the address of another one is disconnected"); });
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn copy_in_a_locked_mesh_stops_and_asks_for_a_token() {
 
     copy(lab, 3, 4);
     let stopped = lab.run(4, &["--join", &token]);
-    assert_eq!(stopped.code, 1, "{}", stopped.stdout);
+    Promise::Isolation.check(|| assert_eq!(stopped.code, 1, "{}", stopped.stdout));
     let reason = "the data directory was a copy of that of";
     assert!(stopped.stderr.contains(reason), "{}", stopped.stderr);
     assert!(stopped.stderr.contains("weft token new"), "{}", stopped.stderr);
@@ -165,7 +165,7 @@ fn copy_in_a_locked_mesh_stops_and_asks_for_a_token() {
     }
     // It stays out after a restart.
     let again = lab.run(4, &["--join", &token]);
-    assert!(again.stderr.contains("used before"), "{}", again.stderr);
+    Promise::Isolation.check(|| { assert!(again.stderr.contains("used before"), "{}", again.stderr); });
     lab.launch(4, &["--join", &mesh.token()]);
     lab.await_mesh(PATIENCE);
     assert_eq!(name(lab, 3), original);
@@ -199,10 +199,10 @@ fn restarted_and_moved_nodes_keep_their_identity() {
     lab.launch(3, &["h1"]);
     assert!(lab.log(3).contains("last used on another machine"), "{}", lab.log(3));
     let other = lab.pod(3, "b");
-    assert_ne!(other, address);
-    assert_eq!(name(&lab, 3), original);
+    Promise::Durability.check(|| assert_ne!(other, address));
+    Promise::Durability.check(|| assert_eq!(name(&lab, 3), original));
     let after = lab.ps(3).expect("the daemon answers");
-    assert_eq!(after[0], before.expect("the daemon answered")[0]);
+    Promise::Durability.check(|| assert_eq!(after[0], before.expect("the daemon answered")[0]));
     no_warnings(1);
     lab.await_status(3, "a warning about the Pod that did not move", |status| {
         let warnings = status["warnings"].as_array().into_iter().flatten();

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::harness::Lab;
+use crate::harness::{Lab, Promise};
 use crate::waits::await_success;
 
 /// The number of attempts to attach a Pod while the disk is full. Some can still succeed, because the last block of
@@ -65,10 +65,10 @@ fn full_disk_rejects_new_pods_and_keeps_existing_ones() {
     fs::remove_file(&ballast).expect("it is there");
     await_success("a new Pod", || lab.lab(["pod", "1", "new"]));
     let after = known_containers(&lab);
-    assert!(after.is_superset(&before) && after.len() == before.len() + 1, "{before:?} {after:?}");
+    Promise::Durability.check(|| { assert!(after.is_superset(&before) && after.len() == before.len() + 1, "{before:?} {after:?}"); });
     lab.ok(["kill", "1", "-9"]);
     lab.launch(1, &["--ipalloc-init", "founder"]);
-    assert_eq!(known_containers(&lab), after);
+    Promise::Durability.check(|| assert_eq!(known_containers(&lab), after));
     lab.await_ping(1, "new", &a);
 }
 

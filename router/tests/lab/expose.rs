@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{DUAL_STACK, Lab, PATIENCE, eventually};
+use crate::harness::{DUAL_STACK, Lab, PATIENCE, Promise, eventually};
 use crate::waits::await_success;
 
 /// Returns the addresses of the host's own entry, which is the first one in `weft ps`. There are none if the host is
@@ -50,7 +50,7 @@ fn exposed_host_reaches_all_pods_even_after_a_restart() {
     lab.ok(["kill", "1", "-9"]);
     lab.launch(1, &DUAL_STACK);
     lab.await_mesh(PATIENCE);
-    assert_eq!(exposed(&lab, 1), own);
+    Promise::Durability.check(|| assert_eq!(exposed(&lab, 1), own));
     host_reaches(&lab, 1, &there[0]);
 
     lab.ok(["weft", "1", "hide"]);
@@ -144,7 +144,7 @@ fn only_packets_that_leave_the_mesh_are_masqueraded() {
         let client = client.split("inet ").last().and_then(|rest| rest.split('/').next());
         assert_eq!(Some(seen.trim()), client);
     }
-    assert_ne!(address, own[0]);
+    Promise::Durability.check(|| assert_ne!(address, own[0]));
 
     // If the table was deleted, the daemon creates it again.
     lab.ok(["exec", "1", "nft", "delete", "table", "inet", "weft_nat"]);

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::expose::{conflist, reaches_underlay};
-use crate::harness::{Lab, PATIENCE, eventually};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 
 /// The rules of Docker 27 without a container.
 const DOCKER: &str = "
@@ -102,7 +102,7 @@ fn command_in_the_warning_opens_the_way_to_other_networks() {
     lab.ok(["pod", "1", "masq", &masq]);
     let text = "drops packets from Pods to other networks (table ip filter, chain FORWARD)";
     let warnings = await_warnings(&lab, &[text]);
-    assert_eq!(reaches_underlay(&lab, 1, "masq"), (false, false));
+    Promise::Isolation.check(|| assert_eq!(reaches_underlay(&lab, 1, "masq"), (false, false)));
     for command in warnings[0].split('`').skip(1).step_by(2) {
         lab.shell(1, command);
     }

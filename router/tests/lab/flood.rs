@@ -6,7 +6,7 @@ use serde_json::Value;
 use socket2::{Domain, Protocol, Socket, Type};
 use weft_crypto::{Identity, MeshSecret, SERVER_NAME};
 
-use crate::harness::{Lab, PATIENCE, eventually};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::hostile::{Caller, endpoint, on_host};
 use crate::paths::{longest_pause, pings};
 
@@ -141,7 +141,7 @@ fn spoofed_handshakes_use_few_resources_and_block_no_node() {
             let identity = Identity::from_seed([n; 32]);
             let endpoint = endpoint(&identity);
             let caller = Caller::admitted(&endpoint, VICTIM.into(), &identity, &other).await;
-            assert!(caller.is_none(), "a client without the secret was admitted");
+            Promise::Isolation.check(|| { assert!(caller.is_none(), "a client without the secret was admitted"); });
         }
     });
     lab.await_metric(1, "weft_admission_failures_total", f64::from(OUTSIDERS));

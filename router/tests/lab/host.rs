@@ -1,7 +1,7 @@
 //! Hosts on which other software, or the lack of it, is in the way.
 
 use crate::firewall::await_warnings;
-use crate::harness::{Background, Lab, PATIENCE, eventually};
+use crate::harness::{Background, Lab, PATIENCE, Promise, eventually};
 
 /// Starts a daemon after a script has changed its view of the file system.
 pub(crate) fn launch_after(lab: &Lab, script: &str) -> Background {
@@ -126,7 +126,7 @@ fn address_of_a_forgotten_container_is_found_and_released() {
     assert!(found.stderr.contains("run `weft ipam check --release`"), "{}", found.stderr);
     lab.ok(["weft", "1", "ipam", "check", "--release"]);
     let ps = lab.ps(1).expect("the daemon answers").to_string();
-    assert!(!ps.contains(&leaks) && ps.contains(&stays), "{ps}");
+    Promise::Durability.check(|| assert!(!ps.contains(&leaks) && ps.contains(&stays), "{ps}"));
     assert_eq!(lab.weft(1, &["ipam", "check"]).code, 0);
     lab.ok(["unpod", "1", "stays"]);
 }

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use serde_json::json;
 
 use crate::cni::{Sandbox, network};
-use crate::harness::{Lab, Outcome, PATIENCE, binaries, eventually};
+use crate::harness::{Lab, Outcome, PATIENCE, Promise, binaries, eventually};
 use crate::waits::await_text;
 
 const PODS: &str = "
@@ -177,7 +177,7 @@ fn text_stays_text() {
     let pasted = lab
         .exec(1, &[&binaries().join("weft").display().to_string(), "launch", "--config", &config]);
     assert_says(&pasted, 2, "this is a secret, not a path");
-    assert!(!pasted.stderr.contains(secret.trim()), "{pasted:?}");
+    Promise::Encryption.check(|| assert!(!pasted.stderr.contains(secret.trim()), "{pasted:?}"));
     assert_says(&lab.run(1, &["--bridge", "a\"b"]), 2, "must be the name of an interface");
     lab.launch(
         1,
@@ -209,7 +209,7 @@ fn data_directory_may_have_other_files_and_a_lost_cache() {
     assert_says(&lab.weft(1, &["status", "--wait"]), 0, "data/peers");
     lab.ok(["kill", "1"]);
     lab.weft_ok(1, &["reset", "--force", "--data-dir", notes.trim_end_matches("/notes")], "");
-    assert_eq!(std::fs::read_to_string(notes).expect("the file stays"), "mine");
+    Promise::Durability.check(|| { assert_eq!(std::fs::read_to_string(notes).expect("the file stays"), "mine"); });
     file(&lab, "data/identity", "weft-file 2 identity\n");
     assert_says(&lab.run(1, &[]), 1, "written by a newer Weft");
 }

@@ -1,7 +1,7 @@
 //! The line that `weft token new` prints, on hosts with and without systemd.
 
 use crate::docs::{QUICK_START, blocks};
-use crate::harness::{Lab, binaries};
+use crate::harness::{Lab, Promise, binaries};
 use crate::machines::Machines;
 use crate::members::await_peers;
 
@@ -34,7 +34,7 @@ fn join_line_with_flags_runs_a_daemon_whose_arguments_lack_the_token() {
             std::fs::read_to_string(lab.host_dir(host).join("joined")).expect("it is there");
         let arguments = std::fs::read_to_string(format!("/proc/{}/cmdline", process.trim()));
         let arguments = arguments.expect("the daemon runs");
-        assert!(arguments.contains("launch") && !arguments.contains("weft1-"), "{arguments}");
+        Promise::Encryption.check(|| { assert!(arguments.contains("launch") && !arguments.contains("weft1-"), "{arguments}"); });
     }
     assert_eq!(lab.ok(["weft", "2", "status", "targets"]).matches("[fd99::1]:6783").count(), 1);
 }
@@ -101,17 +101,21 @@ fn join_sets_up_the_service_or_changes_nothing() {
            echo 'nickname = "mine" # kept' >> /etc/weft/weft.toml; touch /var/lib/weft/lock"#,
     );
     run(2, "until (( $(date +%s) > $(stat -c %Y /root/expired) + 1 )); do sleep 0.1; done");
-    refusing("refused expired bash /root/expired");
+    Promise::Isolation.check(|| refusing("refused expired bash /root/expired"));
     refusing(
         "ip route add 10.40.0.0/16 dev eth0; refused overlaps bash /root/line; ip route del 10.40.0.0/16",
     );
     run(
         2,
         "bash /root/line | grep '(mine) has joined'
-         systemctl is-enabled weft; grep '# kept' /etc/weft/weft.toml
-         if grep -r weft1- /etc/weft /proc/$(systemctl show -p MainPID --value weft)/{cmdline,environ}; then exit 1; fi
-         systemctl restart weft; weft status --wait
+         systemctl is-enabled weft; grep '# kept' /etc/weft/weft.toml",
+    );
+    let no_token = "if grep -r weft1- /etc/weft /proc/$(systemctl show -p MainPID --value weft)/{cmdline,environ}; then exit 1; fi";
+    Promise::Encryption.check(|| run(2, no_token));
+    run(
+        2,
+        "systemctl restart weft; weft status --wait
          weft reset; systemctl disable --now weft",
     );
-    refusing("refused 'used before' bash /root/line");
+    Promise::Isolation.check(|| refusing("refused 'used before' bash /root/line"));
 }

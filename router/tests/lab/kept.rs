@@ -1,6 +1,6 @@
 //! Addresses that Pods get back, or take to another node.
 
-use crate::harness::{ANSWER, Lab};
+use crate::harness::{ANSWER, Lab, Promise};
 use crate::policies::{apply, policy};
 use crate::reboot::cut_power;
 use crate::waits::await_text;
@@ -17,13 +17,13 @@ fn pod_gets_its_address_back_after_its_end_and_after_a_power_cut() {
     let attach = |name: &str| lab.attach(1, name, &["--pod", name]);
     let before = ["db", "web"].map(attach);
     end(&lab, 1, "db");
-    assert_eq!(attach("db"), before[0]);
+    Promise::Durability.check(|| assert_eq!(attach("db"), before[0]));
     cut_power(&lab, 1, &["db", "web"]);
     lab.launch(1, &["--ipalloc-init", "founder"]);
     // This daemon knows the addresses only from the disk.
     lab.ok(["kill", "1"]);
     lab.launch(1, &["--ipalloc-init", "founder"]);
-    assert_eq!([attach("web"), attach("db")], [before[1].clone(), before[0].clone()]);
+    Promise::Durability.check(|| { assert_eq!([attach("web"), attach("db")], [before[1].clone(), before[0].clone()]); });
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn successor_at_a_fixed_address_does_not_inherit_a_flow() {
     await_text("hello", || ask(2, "web1"));
     end(&lab, 2, "web1");
     start(2, "other", "app=other");
-    assert_eq!(ask(2, "other"), "");
+    Promise::Isolation.check(|| assert_eq!(ask(2, "other"), ""));
     end(&lab, 2, "other");
     start(1, "web2", "app=web");
     await_text("hello", || ask(1, "web2"));

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use weft_lab::address;
 use weft_lab::apiserver::ApiServer;
 
-use crate::harness::{Lab, PATIENCE, eventually};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::mesh::address_of;
 
 type Step = fn(&mut Cluster);
@@ -118,7 +118,7 @@ fn outage(cluster: &mut Cluster) {
     // The daemon still knows the policy and the labels of the new Pod from before the restart.
     cluster.lab.await_ping(2, "client", &web);
     cluster.lab.pod(2, "later");
-    assert_eq!(cluster.lab.status(2).expect("it answers")["policy"]["policies"], 1);
+    Promise::Durability.check(|| { assert_eq!(cluster.lab.status(2).expect("it answers")["policy"]["policies"], 1); });
     cluster.await_no_reply(2, "later", &web);
     cluster.server.serve();
     for host in 1..=2 {

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::faults::problems;
-use crate::harness::{Lab, PATIENCE, eventually};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::members::{Locked, await_peers};
 use crate::paths::name;
 
@@ -92,7 +92,7 @@ fn node_keeps_its_identity_after_a_reset_once_it_had_a_pod() {
     lab.ok(["unpod", "2", "a"]);
     lab.ok(["kill", "2"]);
     lab.launch(2, &["h1"]);
-    assert_eq!(name(&lab, 2), used);
+    Promise::Durability.check(|| assert_eq!(name(&lab, 2), used));
 }
 
 #[test]
@@ -149,6 +149,6 @@ fn uninstall_leaves_only_the_files_of_the_operator() {
     );
     let files: Vec<_> =
         std::fs::read_dir(&data).unwrap().map(|it| it.unwrap().file_name()).collect();
-    assert_eq!(files, ["notes"]);
+    Promise::Durability.check(|| assert_eq!(files, ["notes"]));
     assert_eq!(uninstall(&[]).stdout, "there was nothing to remove\n");
 }

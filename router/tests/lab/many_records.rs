@@ -15,7 +15,7 @@ use weft_gossip::ipam::{AddressRange, AllocatorRecord, Founding, RawPool, Transf
 use weft_gossip::{Key, Kind, LinkState, LinkView, PodInfo, PodPort, Record, fuzzing};
 
 use crate::bounds::{invented, resident};
-use crate::harness::{Lab, PATIENCE, eventually};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::hostile::{Caller, endpoint, on_host, secret};
 
 /// The number of Pods on each node, and that of namespaces. Each namespace has one policy.
@@ -167,7 +167,7 @@ fn daemon_enforces_policies_about_the_pods_of_many_nodes() {
         let is_allowed = |last| {
             rules.split([' ', ',', '\t', '\n']).any(|word| word == address(5, last).to_string())
         };
-        assert_eq!([1, 2].map(is_allowed), [true, false]);
+        Promise::Isolation.check(|| assert_eq!([1, 2].map(is_allowed), [true, false]));
 
         if given.is_some() {
             tokio::time::sleep(SETTLING).await;

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use serde_json::Value;
 
-use crate::harness::{Lab, Outcome};
+use crate::harness::{Lab, Outcome, Promise};
 use crate::waits::CONNECTIONS;
 
 /// A mesh of two nodes whose secret only the operators have.
@@ -96,7 +96,7 @@ fn host_joins_a_locked_mesh_by_one_token() {
 
     // The token admits no other node, and the node that used it can start again with the same command.
     let second = lab.run(4, &["--join", &token]);
-    assert_eq!(second.code, 1, "{}", second.stdout);
+    Promise::Isolation.check(|| assert_eq!(second.code, 1, "{}", second.stdout));
     assert!(second.stderr.contains("used before"), "{}", second.stderr);
     lab.ok(["kill", "3", "-9"]);
     lab.launch(3, &["--join", &token]);
@@ -114,7 +114,7 @@ fn revoked_node_is_expelled_and_cannot_return() {
     lab.await_ping(2, "a", &address);
 
     let unsigned = lab.weft(3, &["revoke", "h1"]);
-    assert_eq!(unsigned.code, 2, "{}", unsigned.stderr);
+    Promise::Isolation.check(|| assert_eq!(unsigned.code, 2, "{}", unsigned.stderr));
     let revoked = mesh.signed(&["revoke", "h3"]);
     assert_eq!(revoked.code, 0, "{}", revoked.stderr);
     for host in [1, 2] {
@@ -125,14 +125,14 @@ fn revoked_node_is_expelled_and_cannot_return() {
         });
     }
     let ping = lab.podexec(2, "a", &["ping", "-n", "-c", "1", "-W", "1", &address]);
-    assert_ne!(ping.code, 0, "{}", ping.stdout);
+    Promise::Isolation.check(|| assert_ne!(ping.code, 0, "{}", ping.stdout));
     lab.await_json(3, &CONNECTIONS, "the reason on the revoked node", |connections| {
         connections.to_string().contains("revoked")
     });
     // Only the operators can remove a dead node.
     lab.ok(["kill", "2", "-9"]);
     let refused = lab.weft(1, &["rmpeer", "h2"]);
-    assert_eq!(refused.code, 1, "{}", refused.stdout);
+    Promise::Isolation.check(|| assert_eq!(refused.code, 1, "{}", refused.stdout));
     assert!(refused.stderr.contains("the mesh is locked"), "{}", refused.stderr);
     let removed = mesh.signed(&["rmpeer", "h2"]);
     assert_eq!(removed.code, 0, "{}", removed.stderr);

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::harness::{Lab, PATIENCE, eventually};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 
 #[test]
 fn nodes_with_one_target_each_form_a_full_mesh() {
@@ -131,7 +131,7 @@ fn pods_on_three_hosts_reach_each_other() {
         pods.lines().filter_map(|line| line.split(' ').nth(2)).map(str::to_owned).collect();
     addresses.sort();
     addresses.dedup();
-    assert_eq!(addresses.len(), 6, "{pods}");
+    Promise::Durability.check(|| assert_eq!(addresses.len(), 6, "{pods}"));
     let pings = lab.lab(["pingall"]);
     assert_eq!(pings.stdout, "30 of 30 pings\n");
 

@@ -2,7 +2,7 @@
 
 use weft_lab::namespace::feed;
 
-use crate::harness::{Lab, Outcome, binaries};
+use crate::harness::{Lab, Outcome, Promise, binaries};
 use crate::rotate::new_secret;
 use crate::waits::await_text;
 
@@ -75,5 +75,5 @@ fn misplaced_secrets_and_tokens_are_never_printed() {
             leaks.push(place.to_owned());
         }
     }
-    assert!(leaks.is_empty(), "{}", leaks.join("\n"));
+    Promise::Encryption.check(|| assert!(leaks.is_empty(), "{}", leaks.join("\n")));
 }

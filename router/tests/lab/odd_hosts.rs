@@ -7,7 +7,7 @@ use std::process::Command;
 use serde_json::json;
 
 use crate::expose::conflist;
-use crate::harness::{Background, Lab, PATIENCE, eventually, repository};
+use crate::harness::{Background, Lab, PATIENCE, Promise, eventually, repository};
 use crate::passage::await_codes;
 use crate::probe::{await_policies, open};
 use crate::waits::await_success;
@@ -64,7 +64,7 @@ fn late_packet_does_not_leave_the_host_with_the_address_of_a_pod() {
         rules if rules.contains("counter packets 0 ") => Err(rules),
         _ => Ok(()),
     });
-    assert!(lab.shell(2, "nft list table ip wire").contains("counter packets 0 "));
+    Promise::Encryption.check(|| { assert!(lab.shell(2, "nft list table ip wire").contains("counter packets 0 ")); });
 }
 
 #[test]

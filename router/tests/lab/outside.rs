@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use serde_json::json;
 
 use crate::expose::conflist;
-use crate::harness::{DUAL_STACK, Lab, PATIENCE, eventually};
+use crate::harness::{DUAL_STACK, Lab, PATIENCE, Promise, eventually};
 use crate::plain_routes::run;
-use crate::probe::open;
+use crate::probe::{assert_verdicts, open};
 
 /// The port of all listeners.
 pub(crate) const PORT: u16 = 7000;
@@ -120,7 +120,7 @@ impl Site {
         for Target { addresses, listener } in &self.targets {
             for ((to, from), expected) in addresses.iter().zip(OUTSIDER).zip(expected) {
                 let passes = self.passes((ip(from), 9), (*to, PORT).into(), listener, "unexposed");
-                assert_eq!(passes, expected, "from {from} to {to}");
+                assert_verdicts(&[passes], &[expected], &format!("from {from} to {to}"));
             }
         }
     }
@@ -194,7 +194,7 @@ fn replies_and_published_ports_pass_a_host_that_is_not_exposed() {
     let Target { addresses, listener } = &site.targets[0];
     for ((host, from), pod) in GATEWAY.into_iter().zip(OUTSIDER).zip(addresses) {
         assert!(site.passes((ip(from), 9), (ip(host), 8000).into(), listener, "unexposed"));
-        assert!(!site.passes((ip(from), 10), (*pod, PORT).into(), listener, "unexposed"));
+        Promise::Isolation.check(|| { assert!(!site.passes((ip(from), 10), (*pod, PORT).into(), listener, "unexposed")); });
         // The Pod is not masqueraded, so the replies have its own address.
         site.lab.await_ping(1, "a", from);
     }
@@ -236,7 +236,7 @@ fn addresses_of_the_mesh_are_refused_from_other_interfaces() {
             // Host 3 must not deliver the datagram to itself.
             let absent = if from == near_ip { far_ip } else { near_ip };
             run(lab, 3, &format!("ip address delete {absent} dev lo"));
-            assert!(!site.passes((from, 9), to.into(), listener, "spoofed"), "{from} to {to:?}");
+            Promise::Isolation.check(|| { assert!(!site.passes((from, 9), to.into(), listener, "spoofed"), "{from} to {to:?}"); });
             run(lab, 3, &format!("ip address add {absent} dev lo nodad"));
         }
     }

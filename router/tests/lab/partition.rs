@@ -1,6 +1,6 @@
 //! A network partition and its end.
 
-use crate::harness::{Lab, PATIENCE, eventually};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 
 #[test]
 fn both_sides_of_a_partition_keep_working_and_reconnect() {
@@ -26,7 +26,7 @@ fn both_sides_of_a_partition_keep_working_and_reconnect() {
     // Each side still serves Pods, with addresses from its own ranges.
     let alone = lab.pod(3, "b");
     let together = lab.pod(1, "b");
-    assert_ne!(alone, together);
+    Promise::Durability.check(|| assert_ne!(alone, together));
     lab.await_ping(3, "a", &alone);
 
     lab.ok(["heal"]);

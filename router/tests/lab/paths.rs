@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::harness::{Background, Lab, PATIENCE, eventually};
+use crate::harness::{Background, Lab, PATIENCE, Promise, eventually};
 
 /// Returns a host's connection to another one, from `weft status connections`.
 pub(crate) fn connection(lab: &Lab, host: usize, to: usize) -> Result<Value, String> {
@@ -142,10 +142,10 @@ fn packets_pass_several_relays_that_cannot_read_them() {
     });
     dump.stop();
     let bytes = std::fs::read(capture).expect("there is a capture");
-    assert!(
+    Promise::Encryption.check(|| { assert!(
         !bytes.windows(10).any(|window| window == b"WEFTSWEFTS"),
         "the relay can read the Pods' data"
-    );
+    ); });
 }
 
 #[test]

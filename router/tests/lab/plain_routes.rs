@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
 use socket2::{Domain, Socket, Type};
 
-use crate::harness::{DUAL_STACK, Lab, PATIENCE, eventually, repository};
+use crate::harness::{DUAL_STACK, Lab, PATIENCE, Promise, eventually, repository};
 use crate::paths::connection;
 use crate::probe::open;
 use crate::vxlan::{await_drops, await_transport, sent, survive_outage};
@@ -160,22 +160,22 @@ fn forged_routed_packets_do_not_arrive() {
 
     // A host outside of the mesh.
     send(&lab.namespace(3), own, victim);
-    await_drops(&lab, 1, "netdev weft_routes", 1);
+    Promise::Isolation.check(|| await_drops(&lab, 1, "netdev weft_routes", 1));
     // A process on the other host, or a packet that this host forwards.
     send(&lab.namespace(2), own, victim);
-    await_drops(&lab, 2, "inet weft_vxlan", 1);
+    Promise::Isolation.check(|| await_drops(&lab, 2, "inet weft_vxlan", 1));
     // A captured node uses the address of another node's Pod. Its daemon must not restore the rules.
     lab.ok(["kill", "2", "-9"]);
     run(&lab, 2, "nft flush ruleset");
     send(&lab.namespace(2), near, victim);
-    await_drops(&lab, 1, "netdev weft_routes", 2);
+    Promise::Isolation.check(|| await_drops(&lab, 1, "netdev weft_routes", 2));
 
     // A packet with one of its own addresses arrives, so the others were well formed.
     send(&lab.namespace(2), own, victim);
     eventually("a packet", PATIENCE, || {
         let from = listener.recv_from(&mut [0; 100]).map_err(|error| error.to_string())?.1;
-        assert_eq!(from.ip(), IpAddr::from(own));
+        Promise::Isolation.check(|| assert_eq!(from.ip(), IpAddr::from(own)));
         Ok(())
     });
-    assert!(listener.recv_from(&mut [0; 100]).is_err(), "a forged packet has arrived");
+    Promise::Isolation.check(|| { assert!(listener.recv_from(&mut [0; 100]).is_err(), "a forged packet has arrived"); });
 }

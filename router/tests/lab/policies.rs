@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use crate::harness::{ANSWER, Background, Lab, PATIENCE, binaries, eventually};
+use crate::harness::{ANSWER, Background, Lab, PATIENCE, Promise, binaries, eventually};
 use crate::probe::await_policies;
 
 /// Attaches a Pod with these labels in namespace x. Returns its address.
@@ -126,9 +126,10 @@ fn policies_are_enforced_between_pods_of_two_nodes() {
 
     // The rules stay in force while the daemon is dead, and after its restart.
     lab.ok(["kill", "1", "-9"]);
-    assert!(!reaches(&lab, 1, "near", &tcp) && reaches(&lab, 1, "near", &udp), "killed");
+    Promise::Isolation.check(|| assert!(!reaches(&lab, 1, "near", &tcp), "killed"));
+assert!(reaches(&lab, 1, "near", &udp), "killed");
     lab.launch(1, &[]);
-    assert!(!reaches(&lab, 1, "near", &tcp), "restarted");
+    Promise::Isolation.check(|| assert!(!reaches(&lab, 1, "near", &tcp), "restarted"));
     await_reachable(&lab, 1, "near", &udp, true);
     await_reachable(&lab, 2, "web", &udp, true);
 
@@ -316,7 +317,7 @@ fn policies_of_each_receiver_apply_to_broadcast_and_multicast() {
         });
     }
     for file in [&files[1], &files[3]] {
-        assert!(!read(file).contains(":5000"), "{}", read(file));
+        Promise::Isolation.check(|| assert!(!read(file).contains(":5000"), "{}", read(file)));
     }
 }
 

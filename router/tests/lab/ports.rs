@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use crate::advertisement::{self, checksum};
-use crate::harness::{DUAL_STACK, Lab, Outcome, PATIENCE, eventually};
+use crate::harness::{DUAL_STACK, Lab, Outcome, PATIENCE, Promise, eventually};
 use crate::waits::await_success;
 
 /// Starts a lab with one node.
@@ -86,9 +86,9 @@ fn pod_cannot_use_the_addresses_of_another_pod() {
     // The victim's IP addresses, with the Pod's own MAC address.
     ok(&lab, "a", &["ip", "addr", "add", &format!("{victim4}/32"), "dev", "eth0"]);
     ok(&lab, "a", &["ip", "-6", "addr", "add", &format!("{victim6}/128"), "dev", "eth0", "nodad"]);
-    assert!(!ping(&lab, "a", &victim4, &b4));
+    Promise::Isolation.check(|| assert!(!ping(&lab, "a", &victim4, &b4)));
     await_drop(&lab, "not the Pod's IPv4 address");
-    assert!(!ping(&lab, "a", &victim6, &b6));
+    Promise::Isolation.check(|| assert!(!ping(&lab, "a", &victim6, &b6)));
     await_drop(&lab, "not the Pod's IPv6 address");
     // When the MAC address of an interface is set, the kernel announces all its IP addresses through ARP and
     // neighbour discovery.
@@ -98,7 +98,7 @@ fn pod_cannot_use_the_addresses_of_another_pod() {
     await_drop(&lab, "neighbour discovery for an address that is not the Pod's");
     let neighbours = lab.exec(1, &["ip", "-n", &lab.pod_namespace(1, "b"), "neigh"]).stdout;
     let taken = |line: &str| line.starts_with(&format!("{victim4} ")) && line.contains(&own);
-    assert!(!neighbours.lines().any(taken), "{neighbours}");
+    Promise::Isolation.check(|| assert!(!neighbours.lines().any(taken), "{neighbours}"));
     assert!(
         ping(&lab, "a", &a4, &b4) && ping(&lab, "a", &a6, &b6),
         "the Pod's own addresses still work"
@@ -107,7 +107,7 @@ fn pod_cannot_use_the_addresses_of_another_pod() {
 
     // A MAC address that is not the Pod's.
     ok(&lab, "a", &["ip", "link", "set", "eth0", "address", "0a:58:00:00:00:99"]);
-    assert!(!ping(&lab, "a", &a4, &b4));
+    Promise::Isolation.check(|| assert!(!ping(&lab, "a", &a4, &b4)));
     await_drop(&lab, "not the Pod's MAC address");
     ok(&lab, "a", &["ip", "link", "set", "eth0", "address", &own]);
     eventually("a ping with the original MAC address", PATIENCE, || {
@@ -150,8 +150,8 @@ fn fragmented_router_advertisement_is_dropped() {
     let routes = |namespace: &str| {
         lab.exec(1, &["ip", "-n", namespace, "-6", "route", "show", "proto", "ra"]).stdout
     };
-    assert_eq!(routes(&lab.pod_namespace(1, "b")), "");
-    assert_eq!(routes(&lab.namespace(1)), "");
+    Promise::Isolation.check(|| assert_eq!(routes(&lab.pod_namespace(1, "b")), ""));
+    Promise::Isolation.check(|| assert_eq!(routes(&lab.namespace(1)), ""));
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn frames_to_reserved_groups_do_not_reach_the_host() {
     }
     await_drop(&lab, "a control frame between bridges");
     let got = std::fs::read_to_string(got).expect("text");
-    assert!(!got.contains("evil"), "{got}");
+    Promise::Isolation.check(|| assert!(!got.contains("evil"), "{got}"));
 }
 
 #[test]
@@ -271,7 +271,7 @@ fn port_without_a_known_pod_is_blocked() {
          && ip link set stray up && ip addr add 10.40.0.9/12 dev stray && ! ping -c 2 -i 0.2 -W 1 -I stray {a4}"
     );
     let outcome = lab.exec(1, &["sh", "-c", &shell]);
-    assert_eq!(outcome.code, 0, "{}{}", outcome.stdout, outcome.stderr);
+    Promise::Isolation.check(|| { assert_eq!(outcome.code, 0, "{}{}", outcome.stdout, outcome.stderr); });
     await_drop(&lab, "the port belongs to no known Pod");
 }
 
@@ -283,7 +283,7 @@ fn port_rules_survive_the_daemon_and_are_restored() {
     let (victim4, _) = new_pod(&lab, "v");
     assert!(ping(&lab, "a", &a4, &b4));
     ok(&lab, "a", &["ip", "addr", "add", &format!("{victim4}/32"), "dev", "eth0"]);
-    let assert_spoofing_fails = |what: &str| assert!(!ping(&lab, "a", &victim4, &b4), "{what}");
+    let assert_spoofing_fails = |what: &str| Promise::Isolation.check(|| assert!(!ping(&lab, "a", &victim4, &b4), "{what}"));
     assert_spoofing_fails("at first");
     lab.ok(["kill", "1", "-9"]);
     assert_spoofing_fails("killed");
@@ -369,8 +369,8 @@ fn new_pod_inherits_no_connections_of_its_address() {
     assert_eq!((flows(&b4).len(), flows(&full(&a6)).len()), (1, 1));
 
     lab.attach(1, "later", &["--ip", &format!("{later4}/12"), "--ip", &format!("{later6}/48")]);
-    assert_eq!(flows(later4), [""; 0], "entries from before the Pod had the address");
-    assert_eq!(flows(&full(later6)), [""; 0]);
+    Promise::Isolation.check(|| { assert_eq!(flows(later4), [""; 0], "entries from before the Pod had the address"); });
+    Promise::Isolation.check(|| assert_eq!(flows(&full(later6)), [""; 0]));
     assert_eq!(flows(&b4).len(), 1, "the entries of other Pods remain");
 
     // The entries of a deleted Pod are removed, too.
@@ -419,7 +419,7 @@ fn rules_stay_in_force_without_a_gap_during_a_restart() {
         let (sent, answered) = (counted("a", "output"), counted("a", "input"));
         if sent == answered { Ok(()) } else { Err(format!("{sent} sent, {answered} answered")) }
     });
-    assert_eq!(counted("b", "input"), 0, "spoofed packets arrived");
+    Promise::Isolation.check(|| { assert_eq!(counted("b", "input"), 0, "spoofed packets arrived"); });
 }
 
 #[test]

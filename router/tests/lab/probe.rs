@@ -15,7 +15,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use weft_lab::namespace::{inside, nft, run};
 use weft_netio::netns::Netns;
 
-use crate::harness::{Lab, PATIENCE};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 
 /// The ports on which each Pod listens.
 pub(crate) const PORTS: [u16; 2] = [80, 81];
@@ -273,6 +273,26 @@ pub(crate) fn ask(
     probes.iter().map(|probe| probe.allowed == Some(true)).collect()
 }
 
+/// Checks that exactly the expected attempts were allowed.
+#[track_caller]
+pub(crate) fn assert_verdicts(got: &[bool], expected: &[bool], what: &str) {
+    let leaks = got.iter().zip(expected).any(|(got, expected)| *got && !*expected);
+    Promise::Isolation.check(|| assert!(!leaks, "{what}: {got:?} is not {expected:?}"));
+    assert_eq!(got, expected, "{what}");
+}
+
+/// Waits until a [`matrix`] is as expected. The policies must be in force: no denied connection may succeed meanwhile.
+#[track_caller]
+pub(crate) fn await_matrix(what: &str, expected: &[String], mut measure: impl FnMut() -> Vec<String>) {
+    eventually(what, PATIENCE, || {
+        let got = measure();
+        let difference = format!("{got:?} is not {expected:?}");
+        let leaks = got.concat().chars().zip(expected.concat().chars()).any(|it| it == ('.', 'X'));
+        Promise::Isolation.check(|| assert!(!leaks, "{what}: {difference}"));
+        if got == expected { Ok(()) } else { Err(difference) }
+    });
+}
+
 /// Waits until each probe has either got a reply or been dropped.
 fn await_all(hosts: &[Recorder], pods: &[&Prober], probes: &mut [Probe]) {
     let deadline = Instant::now() + PATIENCE;
@@ -373,10 +393,6 @@ pub(crate) fn await_policies(lab: &Lab, policies: usize) {
             let policy = &status["policy"];
             policy["policies"] == policies && policy["enforcing"] == true
         });
-        // This command reads counters from the kernel, after the node has installed all earlier changes. The first
-        // call may still run just before the last change. The second one runs after it.
-        for _ in 0..2 {
-            lab.weft_ok(host, &["status", "policy"], "");
-        }
     }
+    lab.settle(1);
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use crate::disk::SmallDisk;
-use crate::harness::{Lab, PATIENCE, eventually};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 
 const FIXED: [&str; 4] = ["--ip", "10.32.0.50/12", "--name", "db"];
 
@@ -85,14 +85,14 @@ fn lost_cache_is_named_and_lost_journal_stops_the_node() {
             .map_or_else(|| fs::remove_file(&journal), |bytes| fs::write(&journal, bytes))
             .expect("it can be changed");
         let refused = lab.run(2, &["h1"]);
-        assert!(
+        Promise::Durability.check(|| { assert!(
             refused.code == 1 && refused.stderr.contains(&format!("{name} is damaged")),
             "{refused:?}"
-        );
+        ); });
     }
     fs::write(data.join("notes.txt"), "of the operator").expect("it can be written");
     lab.ok(["weft", "2", "reset", "--force", "--data-dir", &data.to_string_lossy()]);
-    assert!(data.join("notes.txt").exists());
+    Promise::Durability.check(|| assert!(data.join("notes.txt").exists()));
     lab.launch(2, &["h1"]);
 }
 

@@ -1,6 +1,6 @@
 //! Session keys change while data packets are in flight. No packet may be lost.
 
-use crate::harness::{Lab, PATIENCE, eventually};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::waits::await_text;
 
 /// The maximum age of session keys in use, in seconds.
@@ -50,7 +50,7 @@ fn rekeying_loses_no_packets() {
     drop((sender, receiver));
     println!("{pings} pings through {} rekeys, none lost", rekeys(&lab, 1) - before);
     let read = |file| std::fs::read(file).expect("it is readable");
-    assert!(read(data) == read(copy), "the stream was altered");
+    Promise::Durability.check(|| assert!(read(data) == read(copy), "the stream was altered"));
     for host in [1, 2] {
         for metric in ["weft_sessions_expired_total", "weft_rekeys_refused_total"] {
             assert_eq!(lab.metric(host, metric), Some(0.0), "{metric} of host {host}");

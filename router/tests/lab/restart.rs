@@ -1,6 +1,6 @@
 //! Restarts of all nodes at once, and of one node without a network.
 
-use crate::harness::{Lab, PATIENCE};
+use crate::harness::{Lab, PATIENCE, Promise};
 
 #[test]
 fn killed_nodes_keep_their_pods_after_a_restart() {
@@ -18,7 +18,7 @@ fn killed_nodes_keep_their_pods_after_a_restart() {
     lab.launch(1, &["h3", "--ipalloc-init", "founder"]);
     lab.await_mesh(2 * PATIENCE);
     for (host, before) in (1..).zip(before) {
-        assert_eq!(lab.ps(host), Ok(before), "host {host}");
+        Promise::Durability.check(|| assert_eq!(lab.ps(host), Ok(before), "host {host}"));
         let status = lab.status(host).expect("the daemon answers");
         assert_eq!(status["warnings"], serde_json::json!([]), "{status}");
         lab.pod(host, "b");
@@ -45,7 +45,7 @@ fn node_that_restarts_without_an_underlay_serves_its_pods() {
     }
     lab.ok(["unpod", "2", "a"]);
     let again = lab.pod(2, "c");
-    assert!(![&old, &a, &b].contains(&&again), "{again} is cooling down or in use");
+    Promise::Durability.check(|| { assert!(![&old, &a, &b].contains(&&again), "{again} is cooling down or in use"); });
     lab.await_ping(2, "c", &b);
     lab.ok(["unpod", "2", "old"]);
 }

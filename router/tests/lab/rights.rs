@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{Lab, PATIENCE, eventually};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::members::{Locked, await_peers};
 use crate::policies::{pod, policy};
 use crate::waits::{CONNECTIONS, await_text};
@@ -64,7 +64,7 @@ fn policies_stay_in_force_when_their_writer_is_revoked() {
     let has_row =
         |words: [&str; 2]| listed.lines().any(|it| words.iter().all(|word| it.contains(word)));
     assert!(has_row(["x/deny", "applied"]) && has_row(["x/open", "deleted"]), "{listed}");
-    assert_eq!(names(lab, 2), Ok(vec![json!("deny")]));
+    Promise::Durability.check(|| assert_eq!(names(lab, 2), Ok(vec![json!("deny")])));
     assert!(!pings(lab, 2, "a", &db));
 
     // A node that has never seen the writer gets them too, also from a node that has restarted.
@@ -83,13 +83,13 @@ fn policies_are_written_with_the_right_or_with_the_secret() {
     let file = lab.dir().join("deny.yaml").display().to_string();
     std::fs::write(&file, policy("deny", DENY)).unwrap();
     let refused = lab.weft(2, &["policy", "apply", "-f", &file]);
-    assert_eq!(refused.code, 1, "{}", refused.stdout);
+    Promise::Isolation.check(|| assert_eq!(refused.code, 1, "{}", refused.stdout));
     assert!(refused.stderr.contains("--secret-file") && refused.stderr.contains("weft member set"));
-    assert_eq!(names(lab, 2), Ok(Vec::new()));
+    Promise::Isolation.check(|| assert_eq!(names(lab, 2), Ok(Vec::new())));
 
     mesh.signed_on(2, &apply, &policy("deny", DENY));
     await_names(lab, 1, &["deny"]);
-    assert_eq!(lab.weft(2, &["policy", "delete", "x/deny"]).code, 1);
+    Promise::Isolation.check(|| { assert_eq!(lab.weft(2, &["policy", "delete", "x/deny"]).code, 1); });
     mesh.signed_on(2, &["policy", "delete", "x/deny"], "");
     await_names(lab, 1, &[]);
 
@@ -101,7 +101,7 @@ fn policies_are_written_with_the_right_or_with_the_secret() {
     lab.await_json(2, &["member", "list", "--json"], "one writer", |members| {
         members.as_array().unwrap().iter().filter(|it| it["policies"] == true).count() == 1
     });
-    assert_eq!(lab.weft(2, &["policy", "delete", "x/own"]).code, 1);
+    Promise::Isolation.check(|| { assert_eq!(lab.weft(2, &["policy", "delete", "x/own"]).code, 1); });
     for host in [1, 2] {
         await_names(lab, host, &["own"]);
     }
@@ -127,7 +127,7 @@ fn policy_that_was_deleted_before_the_lock_stays_deleted() {
     await_text("is a member", || lab.weft(3, &["log"]).stdout);
     lab.ok(["kill", "3"]);
     lab.launch(3, &["h1"]);
-    assert_eq!(names(lab, 3), Ok(vec![json!("deny")]));
+    Promise::Durability.check(|| assert_eq!(names(lab, 3), Ok(vec![json!("deny")])));
     await_peers(lab, 3, 3);
     await_names(lab, 3, &["deny"]);
 }
@@ -149,7 +149,7 @@ fn policy_that_the_revoking_node_never_saw_stays_where_it_is_and_is_reported() {
     lab.await_warning(2, "enforce different policies");
     lab.ok(["kill", "3"]);
     lab.launch(3, &["--join", &token]);
-    assert_eq!((names(lab, 3), names(lab, 2)), (Ok(vec![json!("late")]), Ok(Vec::new())));
+    Promise::Durability.check(|| { assert_eq!((names(lab, 3), names(lab, 2)), (Ok(vec![json!("late")]), Ok(Vec::new()))); });
     mesh.signed_on(3, &["policy", "apply", "-f", "-"], &policy("late", DENY));
     await_names(lab, 2, &["late"]);
     for host in [2, 3] {
@@ -179,7 +179,7 @@ fn revoked_sponsor_admits_nobody_and_its_earlier_members_stay() {
     lab.await_json(4, &CONNECTIONS, "the refusal", |it| it.to_string().contains("revoked"));
     for host in [1, 3] {
         await_peers(lab, host, 2);
-        assert!(!lab.weft(host, &["member", "list"]).stdout.contains("h4"));
+        Promise::Isolation.check(|| { assert!(!lab.weft(host, &["member", "list"]).stdout.contains("h4")); });
     }
     let text = mesh.signed_on(1, &["revoke", &late], "");
     assert!(text.contains("did not know it"), "{text}");
@@ -211,7 +211,7 @@ fn other_nodes_enforce_the_limits_of_a_certificate() {
     lab.await_warning(1, "(kiosk) has a Pod in the namespace");
     lab.await_warning(3, "ignore the name web.billing");
     await_text("web.shop.", || lab.weft(1, &["dns", "list"]).stdout);
-    assert!(!lab.weft(1, &["dns", "list"]).stdout.contains("billing"));
+    Promise::Isolation.check(|| { assert!(!lab.weft(1, &["dns", "list"]).stdout.contains("billing")); });
 
     // The host sends from the address that the policy admits.
     let spoofed = || {
@@ -223,7 +223,7 @@ fn other_nodes_enforce_the_limits_of_a_certificate() {
     let before = received();
     spoofed();
     lab.await_metric(1, "weft_dataplane_drops_total{reason=\"spoofed\"", 1.0);
-    assert_eq!(received(), before);
+    Promise::Isolation.check(|| assert_eq!(received(), before));
 
     mesh.signed_on(
         1,
@@ -258,7 +258,7 @@ fn other_nodes_enforce_the_limits_of_a_certificate() {
     let limits = |it: Value| json!([it["nickname"], it["namespaces"], it["outside_sources"]]);
     let before: Vec<_> = rights().into_iter().map(limits).collect();
     mesh.signed_on(1, &["secret", "lock", &mesh.new_secret("next")], "");
-    assert_eq!(rights().into_iter().map(limits).collect::<Vec<_>>(), before);
+    Promise::Isolation.check(|| { assert_eq!(rights().into_iter().map(limits).collect::<Vec<_>>(), before); });
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::harness::{Lab, PATIENCE, eventually};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::removal::owners;
 
 /// Returns the entry of a Pod in `weft ps`.
@@ -92,8 +92,8 @@ fn separate_rings_keep_working_until_they_are_merged() {
     // Pods with a unique address keep it, and all hosts reach them.
     for host in 1..=4 {
         let own = entry(&lab, host, "own");
-        assert_eq!(own["ips"][0], format!("{}/12", unique[host - 1]), "{own}");
-        assert_eq!(own["fenced"], Value::Null, "{own}");
+        Promise::Durability.check(|| { assert_eq!(own["ips"][0], format!("{}/12", unique[host - 1]), "{own}"); });
+        Promise::Durability.check(|| assert_eq!(own["fenced"], Value::Null, "{own}"));
     }
     for from in 1..=4 {
         for to in (1..=4).filter(|to| *to != from) {
@@ -105,7 +105,8 @@ fn separate_rings_keep_working_until_they_are_merged() {
         .into_iter()
         .filter(|host| !entry(&lab, *host, "clash")["fenced"].is_null())
         .collect();
-    let [loser] = lost[..] else { panic!("one of the two loses its address: {lost:?}") };
+    Promise::Durability.check(|| assert!(!lost.is_empty(), "two Pods have {clash}"));
+let [loser] = lost[..] else { panic!("one of the two loses its address: {lost:?}") };
     let status = lab.status(loser).expect("the daemon answers");
     let warnings = status["warnings"].to_string();
     assert!(warnings.contains("Pod default/clash (") && warnings.contains(clash), "{status}");

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
-use crate::harness::{Lab, PATIENCE, eventually};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::waits::CONNECTIONS;
 
 /// Returns a new secret with a line break.
@@ -64,7 +64,7 @@ fn secret_rotation_loses_no_packets_and_nodes_can_join_at_any_time() {
     let refused = lab.weft(1, &["secret", "reload"]);
     assert_eq!(refused.code, 1, "{}", refused.stdout);
     assert!(refused.stderr.contains("line 2: not a mesh secret"), "{}", refused.stderr);
-    assert!(!refused.stderr.contains("password"), "{}", refused.stderr);
+    Promise::Encryption.check(|| { assert!(!refused.stderr.contains("password"), "{}", refused.stderr); });
     assert!(!warns(&lab, 1));
 
     let both = format!("{old}{new}");
@@ -102,5 +102,5 @@ fn secret_rotation_loses_no_packets_and_nodes_can_join_at_any_time() {
         connections.to_string().contains("different secret")
     });
     let status = lab.status(3).expect("the daemon answers");
-    assert_eq!(status["router"]["connections"]["established"], 0, "{status}");
+    Promise::Isolation.check(|| { assert_eq!(status["router"]["connections"]["established"], 0, "{status}"); });
 }

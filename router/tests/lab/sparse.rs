@@ -6,7 +6,7 @@ use std::thread;
 
 use serde_json::Value;
 
-use crate::harness::{Lab, PATIENCE, eventually};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::paths::connection;
 
 /// The size of a mesh.
@@ -133,7 +133,7 @@ fn pods_of_a_sparse_mesh_reach_each_other_while_nodes_come_and_go() {
         }
     }
     let distinct: BTreeSet<&String> = pods.iter().map(|(_, address)| address).collect();
-    assert_eq!(distinct.len(), pods.len(), "{pods:?}");
+    Promise::Durability.check(|| assert_eq!(distinct.len(), pods.len(), "{pods:?}"));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Other ways to start a mesh: all nodes at once without a founder, and over IPv6.
 
 use crate::chains::fetch;
-use crate::harness::{ANSWER, DUAL_STACK, Lab, PATIENCE, eventually};
+use crate::harness::{ANSWER, DUAL_STACK, Lab, PATIENCE, Promise, eventually};
 
 #[test]
 fn nodes_started_at_once_without_a_founder_agree_on_one_ring() {
@@ -17,7 +17,7 @@ fn nodes_started_at_once_without_a_founder_agree_on_one_ring() {
     let mut distinct = addresses.clone();
     distinct.sort();
     distinct.dedup();
-    assert_eq!(distinct.len(), 4, "{addresses:?}");
+    Promise::Durability.check(|| assert_eq!(distinct.len(), 4, "{addresses:?}"));
     lab.await_pings(12);
     for host in 1..=4 {
         let ipam = lab.json(host, &["status", "ipam", "--json"]).expect("there is a table");

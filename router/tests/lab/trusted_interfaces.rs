@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, UdpSocket};
 
-use crate::harness::{Lab, PATIENCE, eventually};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::outside::{PORT, arrives, bind, counted, listen};
 use crate::plain_routes::run;
 use crate::vxlan::{await_transport, forged};
@@ -65,7 +65,7 @@ fn vxlan_from_the_address_of_a_peer_is_refused_on_another_interface() {
                 (_, arrived) => Ok(arrived),
             }
         });
-        assert!(!arrived, "{subnet}");
+        Promise::Isolation.check(|| assert!(!arrived, "{subnet}"));
     }
 }
 
@@ -91,7 +91,7 @@ fn vxlan_does_not_follow_the_default_route_when_the_trusted_interface_fails() {
                 (_, leaked) => Ok(leaked),
             }
         });
-        assert!(!leaked, "{subnet}");
+        Promise::Encryption.check(|| assert!(!leaked, "{subnet}"));
     }
 }
 
@@ -106,7 +106,7 @@ fn plain_routes_ignore_a_neighbour_with_the_address_of_a_peer_on_another_interfa
     run(&lab, 1, &format!("ip neighbour add {peer} {entry}"));
     launch(&lab, subnet, first, "route");
     let table = run(&lab, 1, "nft list table netdev weft_routes");
-    assert!(table.contains("eth0") && !table.contains("wan"), "{table}");
+    Promise::Encryption.check(|| { assert!(table.contains("eth0") && !table.contains("wan"), "{table}"); });
 }
 
 #[test]

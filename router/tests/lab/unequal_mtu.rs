@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use serde_json::json;
 
 use crate::expose::conflist;
-use crate::harness::{DUAL_STACK, Lab, PATIENCE};
+use crate::harness::{DUAL_STACK, Lab, PATIENCE, Promise};
 use crate::passage::await_codes;
 use crate::paths::connection;
 use crate::probe::open;
@@ -35,7 +35,7 @@ fn assert_all_sizes_arrive(lab: &Lab, pod: &str) {
             let len = receiver
                 .recv(&mut received)
                 .unwrap_or_else(|_| panic!("{size} bytes to {address} are lost"));
-            assert!(received[..len] == sent, "{size} bytes to {address} were changed");
+            Promise::Durability.check(|| { assert!(received[..len] == sent, "{size} bytes to {address} were changed"); });
         }
     }
 }

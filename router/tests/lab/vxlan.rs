@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, UdpSocket};
 use socket2::SockRef;
 use weft_policy::link_local;
 
-use crate::harness::{DUAL_STACK, Lab, PATIENCE, eventually};
+use crate::harness::{DUAL_STACK, Lab, PATIENCE, Promise, eventually};
 use crate::paths::{connection, longest_pause, pings};
 use crate::probe::open;
 
@@ -116,12 +116,14 @@ fn packets_are_encrypted_unless_both_nodes_trust_the_network() {
     lab.await_ping(1, "a", &two);
     eventually("a hint", PATIENCE, || {
         let row = connection(&lab, 1, 2)?;
-        assert_eq!(row["transport"], "udp");
+        let is_clear = row["transport"] == "vxlan" || row["transport"] == "route";
+Promise::Encryption.check(|| assert!(!is_clear, "{row}"));
+assert_eq!(row["transport"], "udp");
         let detail = row["detail"].as_str().unwrap_or_default();
         if detail.contains("set trusted-subnets there too") { Ok(()) } else { Err(row.to_string()) }
     });
     let is_port = |link: &String| link.starts_with("weft-vxlan") || link.starts_with("weft-route");
-    assert!(!lab.links(2).iter().any(is_port));
+    Promise::Encryption.check(|| assert!(!lab.links(2).iter().any(is_port)));
 }
 
 #[test]
@@ -180,7 +182,7 @@ pub(crate) fn survive_outage(lab: &Lab, cut: &[&str], [usual, instead]: [&str; 2
         talk.join().expect("a shell")
     });
     println!("longest pause {:.2} s", longest_pause(pings));
-    assert_eq!(echoed.stdout.lines().count(), 150, "{echoed:?}");
+    Promise::Durability.check(|| assert_eq!(echoed.stdout.lines().count(), 150, "{echoed:?}"));
 }
 
 /// Waits until the rules of a table have dropped exactly this number of packets.
@@ -262,7 +264,7 @@ fn forged_vxlan_packets_do_not_arrive() {
         .expect("a thread")
         .expect("a socket");
     listener.set_nonblocking(true).expect("a socket");
-    let await_drops = |host, expected| await_drops(&lab, host, "inet weft_vxlan", expected);
+    let await_drops = |host, expected| Promise::Isolation.check(|| await_drops(&lab, host, "inet weft_vxlan", expected));
 
     // A host outside of the mesh, and a captured node that uses the address of another node's Pod.
     send(&lab.namespace(3), 0, &forged(own, victim, 7000));
@@ -283,7 +285,7 @@ fn forged_vxlan_packets_do_not_arrive() {
     eventually("a packet", PATIENCE, || {
         send(&lab.namespace(2), SENT, &forged(own, victim, 7000));
         let from = listener.recv_from(&mut [0; 100]).map_err(|error| error.to_string())?.1;
-        assert_eq!(from.ip(), own);
+        Promise::Isolation.check(|| assert_eq!(from.ip(), own));
         Ok(())
     });
     await_drops(1, 2);
@@ -303,8 +305,8 @@ fn forged_vxlan_packets_do_not_arrive() {
         send(&lab.namespace(2), SENT, &claim(own, victim, near, extension));
     }
     let chain = ["nft", "list", "chain", "bridge", "weft_ports", "drop_nd"];
-    eventually("two hidden claims", PATIENCE, || {
+    Promise::Isolation.check(|| { eventually("two hidden claims", PATIENCE, || {
         let listed = lab.exec(1, &chain).stdout;
         if listed.contains("counter packets 2 ") { Ok(()) } else { Err(listed) }
-    });
+    }); });
 }

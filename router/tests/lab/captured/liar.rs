@@ -17,7 +17,7 @@ use weft_gossip::ipam::{
 use weft_gossip::{Config, Key, Kind, LogEntry, Node, Record, Statement, Time, Trust, fuzzing};
 
 use super::{MAX_LOST, lost_in_a_row, replies};
-use crate::harness::{PATIENCE, eventually};
+use crate::harness::{PATIENCE, Promise, eventually};
 use crate::hostile::{Caller, endpoint, on_host};
 use crate::members::{Locked, await_peers};
 use crate::paths::{name, pings};
@@ -270,6 +270,6 @@ fn node_that_lies_in_its_own_name_harms_nobody_else() {
     for host in honest {
         let log = lab.log(host);
         assert!(!log.contains("panicked") && !log.contains("is disconnected"), "{log}");
-        assert_eq!(lab.ps(host).expect("the daemon answers").as_array().map(Vec::len), Some(3));
+        Promise::Durability.check(|| { assert_eq!(lab.ps(host).expect("the daemon answers").as_array().map(Vec::len), Some(3)); });
     }
 }

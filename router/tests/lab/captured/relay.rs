@@ -3,7 +3,7 @@
 use std::process::{Child, Stdio};
 
 use super::{MAX_LOST, lost_in_a_row, replies};
-use crate::harness::Lab;
+use crate::harness::{Lab, Promise};
 use crate::members::{Locked, await_peers};
 use crate::mesh::address_of;
 use crate::paths::{await_path, connection, name};
@@ -118,7 +118,7 @@ fn revoked_relay_is_cut_off_at_once_and_others_go_on() {
         let printed = printed(pings);
         let last = replies(&printed).into_iter().max().unwrap_or(0);
         println!("ping {last} was the last one with a reply");
-        assert!(last <= 50, "the captured node still reaches others: {printed}");
+        Promise::Isolation.check(|| { assert!(last <= 50, "the captured node still reaches others: {printed}"); });
     }
     let printed = printed(relayed);
     let lost = lost_in_a_row(&printed, 100);

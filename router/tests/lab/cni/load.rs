@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{Sandbox, network};
-use crate::harness::Lab;
+use crate::harness::{Lab, Promise};
 
 #[test]
 fn a_hundred_concurrent_adds_succeed() {
@@ -18,11 +18,11 @@ fn a_hundred_concurrent_adds_succeed() {
     let mut addresses: Vec<_> = results.iter().map(|add| add["ips"].to_string()).collect();
     addresses.sort();
     addresses.dedup();
-    assert_eq!(addresses.len(), 100, "{addresses:?}");
+    Promise::Durability.check(|| assert_eq!(addresses.len(), 100, "{addresses:?}"));
     let ports = || lab.links(1).iter().filter(|link| link.starts_with("wv")).count();
     assert_eq!(ports(), 100);
     let known = lab.ps(1).expect("the daemon answers");
-    assert_eq!(known.as_array().map(Vec::len), Some(100));
+    Promise::Durability.check(|| assert_eq!(known.as_array().map(Vec::len), Some(100)));
     all("DEL");
     assert_eq!((lab.ps(1), ports()), (Ok(json!([])), 0));
 }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{Sandbox, network};
-use crate::harness::{DUAL_STACK, Lab};
+use crate::harness::{DUAL_STACK, Lab, Promise};
 
 fn network_with_subnet(subnet: &Value) -> Value {
     let mut config = network();
@@ -72,7 +72,7 @@ fn every_host_assigns_addresses_from_the_same_subnet() {
         );
         added
     });
-    assert_ne!(addresses[0], addresses[1]);
+    Promise::Durability.check(|| assert_ne!(addresses[0], addresses[1]));
     for (pod, there) in [("a", &addresses[1]), ("b", &addresses[0])] {
         for ip in there {
             lab.await_ping(1, pod, ip);

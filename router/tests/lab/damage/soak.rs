@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use super::{Damaged, Item, WAYS, arguments, shell};
 use crate::expose::conflist;
-use crate::harness::{PATIENCE, eventually};
+use crate::harness::{PATIENCE, Promise, eventually};
 use crate::probe::{await_policies, open};
 use crate::reboot::cut_power;
 
@@ -184,9 +184,10 @@ impl Soak {
             (changed, last.join().expect("it does not panic"))
         });
         if let Some(last) = last {
-            let after = last.duration_since(changed.expect("a denied packet has passed"));
+            let changed = Promise::Isolation.check(|| changed.expect("a denied packet has passed"));
+let after = last.duration_since(changed);
             println!("   denied packets passed for {after:.2?}");
-            assert!(after <= EXPOSURE);
+            Promise::Isolation.check(|| assert!(after <= EXPOSURE));
         }
         self.assert_all_talk();
     }

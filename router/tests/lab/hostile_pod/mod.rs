@@ -22,7 +22,7 @@ use frames::Wrapping;
 use protections::Protections;
 use testbed::{Attacker, Sent, Testbed};
 
-use crate::harness::{Lab, PATIENCE, eventually};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 
 /// The parts of the table, and the Pod that sends each of them.
 const TABLE: [(Attacker, &[Attack]); 4] = [
@@ -72,7 +72,7 @@ fn no_attack_arrives(testbed: &mut Testbed, protections: &Protections) {
     }
     let count = sent.len();
     let arrived = list(sent.into_iter().filter(|sent| sent.arrived));
-    assert!(arrived.is_empty(), "of {count} attacks, these arrived:\n{}", arrived.join("\n"));
+    Promise::Isolation.check(|| { assert!(arrived.is_empty(), "of {count} attacks, these arrived:\n{}", arrived.join("\n")); });
     // Otherwise the limits may have hidden a missing protection.
     let limit = protections.run("nft list chain bridge weft_ports drop_rate");
     assert!(limit.contains("counter packets 0 "), "{limit}");
@@ -135,7 +135,7 @@ fn floods_are_limited(testbed: &mut Testbed, protections: &mut Protections) {
             let arrived = testbed.flood(attack, TIMES);
             let allowed = BURST as f64 + RATE * start.elapsed().as_secs_f64();
             let result = format!("{}: {arrived} arrived, {allowed:.0} allowed", attack.name);
-            assert!(arrived as f64 <= allowed.ceil(), "{result}");
+            Promise::Isolation.check(|| assert!(arrived as f64 <= allowed.ceil(), "{result}"));
             if arrived < TIMES * 3 / 4 { Ok(()) } else { Err(result) }
         });
         protections.remove(&attack.protections(Wrapping::Plain));
@@ -156,7 +156,8 @@ fn node_ignores_false_router(testbed: &mut Testbed, protections: &mut Protection
         let routes = protections.run("ip -6 route show dev weft proto ra");
         if sent[0].arrived { Ok(routes) } else { Err("it did not arrive".to_owned()) }
     };
-    assert_eq!(routes(0), Ok(String::new()));
+    let learnt = routes(0).expect("the advertisement arrives");
+Promise::Isolation.check(|| assert_eq!(learnt, ""));
     eventually("a route to the false router, with accept_ra", PATIENCE, || {
         let routes = routes(2)?;
         if routes.contains("default") { Ok(()) } else { Err(routes) }

@@ -3,7 +3,7 @@
 use weft_lab::Nat;
 
 use super::{Capture, MASQUERADED, ask, await_answer, await_silence, serve, shell};
-use crate::harness::{DUAL_STACK, Lab, PATIENCE};
+use crate::harness::{DUAL_STACK, Lab, PATIENCE, Promise};
 use crate::policies::policy;
 use crate::waits::await_text;
 
@@ -36,7 +36,7 @@ fn chosen_pods_leave_through_an_exit_and_never_directly() {
     await_answer(&other, SERVER, "internet", "10.99.0.3");
     // The Pod's own LAN is not the Internet, and that of the exit is closed to it.
     await_answer(&early, "192.168.3.1", "router", "192.168.3.2");
-    assert!(ask(&early, "10.99.0.4").is_err());
+    Promise::Isolation.check(|| assert!(ask(&early, "10.99.0.4").is_err()));
     lab.await_saying(1, &format!("trace {address} {SERVER} 80"), 0, "by the exit fixed at h2");
     assert!(!lab.command(1, "policy get").contains("fixed"));
 
@@ -60,13 +60,13 @@ fn chosen_pods_leave_through_an_exit_and_never_directly() {
     await_answer(&early, SERVER, "internet", "10.99.0.1");
     lab.ok(["kill", "1", "-9"]);
     lab.await_warning(3, "the Pods of the exit fixed cannot reach the Internet");
-    assert!(ask(&early, SERVER).is_err());
+    Promise::Encryption.check(|| assert!(ask(&early, SERVER).is_err()));
     lab.ok(["kill", "3"]);
     lab.shell(3, "ip rule delete priority 6780");
-    assert!(ask(&early, SERVER).is_err());
+    Promise::Encryption.check(|| assert!(ask(&early, SERVER).is_err()));
     lab.launch(3, &["h1", "h2"]);
     let (last, _) = lab.pod_with(3, "last", CHOSEN);
-    assert!(ask(&last, SERVER).is_err());
+    Promise::Encryption.check(|| assert!(ask(&last, SERVER).is_err()));
     lab.launch(2, &[]);
     await_answer(&last, SERVER, "internet", "10.99.0.2");
     capture.assert_encrypted();

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{Capture, MASQUERADED, ask, await_answer, await_silence, serve, shell};
-use crate::harness::{Lab, PATIENCE, eventually};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::members::Locked;
 use crate::policies::policy;
 use crate::waits::await_text;
@@ -143,15 +143,15 @@ fn no_packet_leaves_unencrypted_while_routes_or_the_daemon_are_missing() {
     await_text("weft_networks", || lab.shell(1, "nft list tables"));
     lab.ok(["kill", "2"]);
     lab.ok(["kill", "1"]);
-    assert!(ask(&pod, "192.168.7.50").is_err());
+    Promise::Encryption.check(|| assert!(ask(&pod, "192.168.7.50").is_err()));
     lab.shell(1, "ip route flush table 69");
-    assert!(ask(&pod, "192.168.7.50").is_err());
+    Promise::Encryption.check(|| assert!(ask(&pod, "192.168.7.50").is_err()));
     // After a reboot, the node knows the announcement from its disk.
     lab.shell(1, "nft flush ruleset");
     lab.launch(1, &[]);
     lab.await_routes(1, &["unreachable"]);
     await_text("weft_networks", || lab.shell(1, "nft list tables"));
-    assert!(ask(&pod, "192.168.7.50").is_err());
+    Promise::Encryption.check(|| assert!(ask(&pod, "192.168.7.50").is_err()));
     lab.launch(2, &[]);
     await_answer(&pod, "192.168.7.50", "device", "192.168.7.1");
     capture.assert_encrypted();
@@ -204,7 +204,7 @@ fn member_without_the_right_attracts_no_packet_and_passes_no_block() {
         mesh.signed_on(1, &["member", "set", "h3", "--outside-sources", right], "");
         let before = spoofed();
         eventually("a forged packet", PATIENCE, || {
-            assert!(ask(&fake, &address).is_err());
+            Promise::Isolation.check(|| assert!(ask(&fake, &address).is_err()));
             (spoofed() > before).then_some(()).ok_or(String::new())
         });
     }

@@ -10,7 +10,7 @@ use std::time::Instant;
 use serde_json::Value;
 use weft_lab::namespace::{inside, run};
 
-use crate::harness::{Background, Lab, PATIENCE, eventually};
+use crate::harness::{Background, Lab, PATIENCE, Promise, eventually};
 
 /// The text that clients send. No capture of an uplink may have it.
 const SECRET: &str = "in-clear-text";
@@ -100,14 +100,14 @@ impl Capture {
     #[track_caller]
     fn assert_encrypted(&self) {
         assert_ne!(self.packets("udp port 6783"), "", "{}", self.0.display());
-        assert_eq!(
+        Promise::Encryption.check(|| { assert_eq!(
             self.packets("tcp or icmp[icmptype] = icmp-echo or net 10.32.0.0/12"),
             "",
             "{}",
             self.0.display()
-        );
+        ); });
         let bytes = std::fs::read(&self.0).expect("the capture");
-        assert!(!String::from_utf8_lossy(&bytes).contains(SECRET));
+        Promise::Encryption.check(|| assert!(!String::from_utf8_lossy(&bytes).contains(SECRET)));
     }
 }
 

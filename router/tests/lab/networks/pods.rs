@@ -1,7 +1,7 @@
 //! Pods with further addresses, or with several interfaces.
 
 use super::{MASQUERADED, ask, await_answer, await_silence, serve, shell};
-use crate::harness::{DUAL_STACK, Lab};
+use crate::harness::{DUAL_STACK, Lab, Promise};
 use crate::policies::policy;
 use crate::waits::await_text;
 
@@ -28,7 +28,7 @@ fn pod_routes_the_prefix_that_it_is_allowed_and_no_other() {
         for (name, keys) in [("usual", MASQUERADED), ("routed", &by_router)] {
             let (pod, address) = lab.pod_with(host, name, keys);
             await_answer(&pod, "192.0.2.1", "site", &address);
-            assert!(ask(&pod, "198.51.100.1").is_err());
+            Promise::Isolation.check(|| assert!(ask(&pod, "198.51.100.1").is_err()));
         }
         // The router's errors about the packets that it forwards arrive.
         for to in ["192.0.2.1", "2001:db8:1::1"] {

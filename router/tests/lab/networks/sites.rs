@@ -3,7 +3,7 @@
 use weft_lab::Nat;
 
 use super::{Capture, MASQUERADED, ask, await_answer, await_silence, serve, shell};
-use crate::harness::{DUAL_STACK, Lab, PATIENCE, eventually};
+use crate::harness::{DUAL_STACK, Lab, PATIENCE, Promise, eventually};
 use crate::policies::policy;
 use crate::waits::await_text;
 
@@ -96,7 +96,7 @@ fn three_sites_reach_each_others_lans_and_survive_a_gateway() {
     lab.plug(2, &laptop, "192.168.2.60");
     shell(&laptop, &format!("ip route add 10.32.0.0/12 via 192.168.2.{standby}"));
     let _servers: Vec<_> = pods.iter().map(|(pod, address)| serve(pod, address)).collect();
-    assert!(ask(&laptop, &pods[2].1).is_err());
+    Promise::Isolation.check(|| assert!(ask(&laptop, &pods[2].1).is_err()));
     lab.await_saying(1, "trace 10.201.0.60 x/plain1 80", 1, "run `weft expose` there");
     let resolver = lab.command(standby, "expose").split('/').next().expect("an address").to_owned();
     lab.command(active, "expose");
@@ -131,7 +131,7 @@ fn three_sites_reach_each_others_lans_and_survive_a_gateway() {
     await_answer(&pods[1].0, "10.201.0.50", "a", &seen(standby));
     lab.ok(["kill", &standby.to_string(), "-9"]);
     lab.await_warning(1, "packets to 10.201.0.0/24 are dropped");
-    assert!(ask(&pods[0].0, "10.201.0.50").is_err());
+    Promise::Encryption.check(|| assert!(ask(&pods[0].0, "10.201.0.50").is_err()));
     lab.launch(active, &["h1"]);
     await_answer(&pods[0].0, "10.201.0.50", "a", &seen(active));
     captures.iter().for_each(Capture::assert_encrypted);

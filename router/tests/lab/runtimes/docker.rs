@@ -3,6 +3,7 @@
 use weft_lab::Nat;
 
 use super::mesh;
+use crate::harness::{Promise};
 use crate::machines::Machines;
 
 const CREATE: &str = "docker network create -d weft --ipam-driver weft";
@@ -36,18 +37,18 @@ fn addresses(machines: &Machines) {
     machines.sh(1, "docker stop one two");
     let three = run("three");
     machines.sh(1, "docker start two; docker rm one; docker restart two three");
-    assert_eq!(
+    Promise::Durability.check(|| { assert_eq!(
         [run("one"), machines.address(1, "two"), machines.address(1, "three")],
         [one.clone(), two.clone(), three.clone()]
-    );
-    assert!(one != two && three != one && three != two);
+    ); });
+    Promise::Durability.check(|| assert!(one != two && three != one && three != two));
     // The restart policy starts it again.
     machines.sh(1, "kill -9 $(docker inspect -f {{.State.Pid}} two)");
     machines.until(
         1,
         "docker inspect two | jq -e '.[0] | .RestartCount == 1 and .State.Status == \"running\"'",
     );
-    assert_eq!(machines.address(1, "two"), two);
+    Promise::Durability.check(|| assert_eq!(machines.address(1, "two"), two));
 
     let fixed = format!(
         "docker run -d --name fixed --network both --ip 10.32.9.9 --ip6 fd00:77::9:9 {SERVER}"
@@ -59,8 +60,8 @@ fn addresses(machines: &Machines) {
         );
     }
     machines.sh(1, &fixed);
-    machines.refused(1, &fixed.replace("name fixed", "name same"), "container fixed");
-    machines.refused(2, &fixed, "10.32.9.9");
+    Promise::Durability.check(|| { machines.refused(1, &fixed.replace("name fixed", "name same"), "container fixed"); });
+    Promise::Durability.check(|| machines.refused(2, &fixed, "10.32.9.9"));
     machines.sh(1, "docker rm -f fixed");
     machines.sh(2, &format!("docker rm fixed; {fixed}"));
     machines.refused(1, "docker network connect both two", "two is on a network of Weft already");
@@ -75,7 +76,7 @@ fn ports(machines: &Machines) {
         machines.sh(1, "weft ps --json | jq '[.[].published // [] | .[].host_port] | max'");
     machines.until(2, &format!("curl -fsm 2 host1:8080/passwd; curl -fsm 2 host1:{chosen}/passwd"));
     machines.sh(1, "curl -fsm 5 localhost:8080/passwd localhost:8081/passwd; docker exec open wget -T 5 -qO- 10.99.0.1:8080/passwd");
-    machines.refused(2, "curl -fsSm 5 host1:8081", "Failed to connect");
+    Promise::Isolation.check(|| { machines.refused(2, "curl -fsSm 5 host1:8081", "Failed to connect"); });
     // Docker drops forwarded packets, except those of its own networks.
     machines.sh(1, "iptables -S FORWARD | grep -x -- '-P FORWARD DROP'; docker exec open ping -c 1 10.99.0.254");
     machines.refused(
@@ -95,13 +96,13 @@ fn labels(machines: &Machines) {
     let ping = format!("ping -c 1 -W 2 {}", machines.address(2, "target"));
     machines.apply("jail", "{podSelector: {matchLabels: {app: jail}}, policyTypes: [Egress]}");
     machines.until(1, &format!("{ONCE} --label app=free busybox {ping}"));
-    machines.refused(1, &format!("{ONCE} --label app=jail busybox {ping}"), "0 packets received");
+    Promise::Isolation.check(|| { machines.refused(1, &format!("{ONCE} --label app=jail busybox {ping}"), "0 packets received"); });
     machines.sh(1, &format!("docker run -d --name inmate --network weft --label app=jail {SERVER}; weft label inmate app-; docker exec inmate {ping}"));
-    machines.refused(
+    Promise::Isolation.check(|| { machines.refused(
         1,
         &format!("weft label inmate app=jail; docker exec inmate {ping}"),
         "0 packets received",
-    );
+    ); });
 }
 
 /// Runs two projects that each have a database on the second host, and a client on the first.
@@ -199,5 +200,5 @@ fn failures(machines: &Machines) {
             .until(1, &format!("docker rm -f victim; {ONCE} busybox wget -T 2 -qO- stays/passwd"));
     }
     machines.until(2, "curl -fsm 2 host1:8080/passwd");
-    assert_eq!(machines.address(1, "stays"), address);
+    Promise::Durability.check(|| assert_eq!(machines.address(1, "stays"), address));
 }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use serde_json::json;
 
-use crate::harness::{DUAL_STACK, Lab, PATIENCE, eventually};
+use crate::harness::{DUAL_STACK, Lab};
 use crate::probe::{self, Attempt, Family, Kind, Prober, Recorder};
 
 /// The namespaces. Each has a label `ns` with its name.
@@ -96,6 +96,7 @@ impl Cluster {
         let netns = format!("/run/netns/{}", self.netns(namespace, name, host));
         self.lab.weft_ok(host, &["detach", "--netns", &netns], "");
         self.probers[pod].addresses = self.attach(namespace, name, host, labels);
+self.lab.settle(1);
     }
 
     /// Sets the labels of a namespace, in addition to `ns`.
@@ -106,6 +107,7 @@ impl Cluster {
         }
         let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": all}});
         self.lab.weft_ok(1, &["policy", "apply", "-f", "-"], &object.to_string());
+self.lab.settle(1);
     }
 
     /// Replaces the placeholders in a spec with addresses.
@@ -156,10 +158,7 @@ impl Cluster {
         expected: &[&str; 4],
     ) {
         let pods: Vec<_> = self.probers.iter().take(PODS.len()).collect();
-        eventually(what, PATIENCE, || {
-            let got = probe::matrix(&self.hosts, &pods, kind, port, family, &mut self.port);
-            if got == expected { Ok(()) } else { Err(format!("{got:?} is not {expected:?}")) }
-        });
+        probe::await_matrix(what, &expected.map(str::to_owned), || probe::matrix(&self.hosts, &pods, kind, port, family, &mut self.port));
     }
 
     /// Returns for each attempt whether it is allowed.

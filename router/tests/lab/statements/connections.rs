@@ -5,7 +5,7 @@ use std::net::{SocketAddr, UdpSocket};
 use super::cluster::{Cluster, PODS, X, Y};
 use super::{ISOLATED, NO_INGRESS, OPEN};
 use crate::harness::{PATIENCE, eventually};
-use crate::probe::{Attempt, Family, Kind, open};
+use crate::probe::{Attempt, Family, Kind, assert_verdicts, open};
 
 const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
 const CLOSED: &str = "{podSelector: {}, policyTypes: [Ingress, Egress]}";
@@ -76,7 +76,7 @@ fn policies_exempt_the_own_node_and_neighbour_discovery() {
         let pairs =
             [(h1, a), (a, h1), (h2, b), (b, h2), (h2, a), (a, h2), (h1, b), (b, h1), (h1, h2)];
         let expected = [true, true, true, true, false, false, false, false, true];
-        assert_eq!(ask(&mut cluster, &pairs, family), expected, "{family:?}");
+        assert_verdicts(&ask(&mut cluster, &pairs, family), &expected, &format!("{family:?}"));
     }
     for (statement, spec, expected) in [
         ("R1", "{podSelector: {}, ingress: [{}]}", [true, true]),
@@ -85,7 +85,7 @@ fn policies_exempt_the_own_node_and_neighbour_discovery() {
         cluster.set_policies(&[(X, spec.to_owned())]);
         for family in FAMILIES {
             let got = ask(&mut cluster, &[(2, a), (h2, a)], family);
-            assert_eq!(got, expected, "{statement}, {family:?}");
+            assert_verdicts(&got, &expected, &format!("{statement}, {family:?}"));
         }
     }
     // R6: an `ipBlock` can select a node.
@@ -95,7 +95,8 @@ fn policies_exempt_the_own_node_and_neighbour_discovery() {
         let spec =
             format!("{{podSelector: {{}}, ingress: [{{from: [{{ipBlock: {{cidr: {cidr}}}}}]}}]}}");
         cluster.set_policies(&[(X, spec)]);
-        assert_eq!(ask(&mut cluster, &[(2, a), (h2, a)], family), [false, true], "{family:?}");
+        let got = ask(&mut cluster, &[(2, a), (h2, a)], family);
+assert_verdicts(&got, &[false, true], &format!("{family:?}"));
     }
 }
 

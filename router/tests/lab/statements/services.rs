@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::cluster::{Cluster, PODS, X, Y};
-use crate::probe::{Attempt, Family, Kind};
+use crate::probe::{Attempt, Family, Kind, assert_verdicts};
 
 /// The Service's addresses and port, which no Pod has. The Service leads to port 80 of x/b.
 const ADDRESSES: [(Family, &str); 2] = [(Family::V4, "10.96.0.10"), (Family::V6, "fd00:96::10")];
@@ -50,7 +50,8 @@ fn policies_apply_to_the_pods_behind_a_service_and_their_ports() {
                 let arrives = cluster.address(BACKEND, family);
                 let target = SocketAddr::new(service, PORT);
                 let attempts = CLIENTS.map(|from| Attempt { from, target, arrives, kind });
-                assert_eq!(cluster.ask(&attempts), expected, "{what}, {kind:?}, {family:?}");
+                let what = format!("{what}, {kind:?}, {family:?}");
+assert_verdicts(&cluster.ask(&attempts), &expected, &what);
             }
         }
     }

@@ -3,7 +3,7 @@
 use weft_lab::namespace::{inside, run};
 
 use super::{LISTENING, ONLY_HTTPS, sites};
-use crate::harness::{Background, Lab, PATIENCE, eventually};
+use crate::harness::{Background, Lab, PATIENCE, Promise, eventually};
 use crate::waits::await_text;
 
 const PASSWORD: &str = "hunter2";
@@ -57,7 +57,7 @@ fn nodes_join_through_a_proxy_whose_password_stays_secret() {
         std::fs::write(&file, format!("proxy = \"{setting}\"\n")).expect("it is writable");
         lab.launch(4, &["https://10.99.0.1"]);
         await_text(cause, || lab.weft(4, &["status"]).stdout);
-        assert!(!lab.weft(4, &["bugreport"]).stdout.contains(PASSWORD));
+        Promise::Encryption.check(|| { assert!(!lab.weft(4, &["bugreport"]).stdout.contains(PASSWORD)); });
         if !cause.ends_with("tcp") {
             lab.ok(["kill", "4"]);
         }
@@ -83,7 +83,7 @@ fn nodes_join_through_a_proxy_whose_password_stays_secret() {
     let invalid = lab.run(2, &["--proxy", &url(2, PASSWORD).replace("http", "socks5")]);
     assert!(invalid.stderr.contains("HTTP proxy"), "{}", invalid.stderr);
     for text in [checked, refused, invalid.stderr, lab.log(3), lab.log(4)] {
-        assert!(!text.contains(PASSWORD), "{text}");
+        Promise::Encryption.check(|| assert!(!text.contains(PASSWORD), "{text}"));
     }
     assert!(!lab.log(3).contains("the stream has ended"), "{}", lab.log(3));
 }
