@@ -128,7 +128,7 @@ fn spoofed_handshakes_use_few_resources_and_block_no_node() {
     println!("{count} packets, {bytes} bytes; {grown} KiB more memory, {answered} bytes sent");
     assert!(grown < 64 << 10, "{grown} KiB more");
     assert!(answered < 3 * bytes, "{answered} bytes in answer to {bytes}");
-    let counted = |name: &str| lab.metric(1, name).unwrap_or_default();
+    let counted = |name: &str| lab.counter(1, name);
     assert!(
         counted("weft_handshakes_validated_total") > 100.0,
         "clients had to prove their addresses"

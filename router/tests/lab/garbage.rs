@@ -74,7 +74,7 @@ fn send_garbage(lab: &Lab, from: usize, to: SocketAddr) -> u32 {
 fn garbage_datagrams_are_counted_and_dropped() {
     let (lab, address) = two_nodes_and_an_outsider("garbage");
     let status = lab.status(1).expect("the daemon answers");
-    let before = lab.metric(1, "weft_dataplane_drops_total").unwrap_or(0.0);
+    let before = lab.counter(1, "weft_dataplane_drops_total");
 
     let ping = lab.podspawn(1, "a", &["ping", "-n", "-i", "0.2", "-W", "1", &address]);
     let sent = send_garbage(&lab, 3, SocketAddr::from(([10, 99, 0, 1], 6783)));

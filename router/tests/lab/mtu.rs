@@ -165,8 +165,8 @@ fn large_packets_pass_soon_after_the_path_mtu_shrinks() {
         lab.ok(["cut", "1", "2", "--over", limit]);
         let took = await_large_ping(&lab, address, "8000", RECOVERY_TIME);
         println!("{limit} bytes, {workers} workers, {address}: {:.1} s", took.as_secs_f64());
-        let lost = lab.metric(2, "weft_dataplane_drops_total{reason=\"fragment_overflow\"}");
-        assert_eq!(lost.unwrap_or(0.0), 0.0, "fragments displaced each other");
+        let lost = lab.counter(2, "weft_dataplane_drops_total{reason=\"fragment_overflow\"}");
+        assert_eq!(lost, 0.0, "fragments displaced each other");
     }
 }
 

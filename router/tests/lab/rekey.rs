@@ -10,7 +10,7 @@ const REKEYS: f64 = 4.0;
 
 /// Returns the number of a host's rekeys.
 fn rekeys(lab: &Lab, host: usize) -> f64 {
-    lab.metric(host, "weft_rekeys_total").unwrap_or(0.0)
+    lab.counter(host, "weft_rekeys_total")
 }
 
 #[test]

@@ -62,7 +62,8 @@ fn node_with_another_secret_gets_no_peer() {
             .collect();
         assert_eq!(warnings.len(), 1, "host {host} logs the outsider once: {warnings:#?}");
     }
-    Promise::Isolation.check(|| { assert_eq!(lab.metric(3, "weft_gossip_messages_total").unwrap_or(0.0), 0.0); });
+    let count = lab.counter(3, "weft_gossip_messages_total");
+Promise::Isolation.check(|| { assert_eq!(count, 0.0); });
 
     lab.pod(1, "a");
     let address = lab.pod(2, "a");
@@ -88,7 +89,8 @@ fn nodes_with_different_secrets_exchange_no_gossip() {
     lab.await_metric(1, "weft_admission_failures_total", 1.0);
     for host in [1, 2] {
         for metric in ["weft_gossip_messages_total", "weft_gossip_bytes_total"] {
-            Promise::Isolation.check(|| { assert_eq!(lab.metric(host, metric), Some(0.0), "{metric} of host {host}"); });
+            let count = lab.counter(host, metric);
+Promise::Isolation.check(|| { assert_eq!(count, 0.0, "{metric} of host {host}"); });
         }
     }
     drop(capture);

@@ -199,7 +199,7 @@ fn member_without_the_right_attracts_no_packet_and_passes_no_block() {
     await_answer(&real, &address, "db", "192.168.7.50");
 
     // The right to other outside sources does not cover a prefix that has an owner.
-    let spoofed = || lab.metric(1, "weft_dataplane_drops_total{reason=\"spoofed\"}").unwrap_or(0.0);
+    let spoofed = || lab.counter(1, "weft_dataplane_drops_total{reason=\"spoofed\"}");
     for right in ["off", "on"] {
         mesh.signed_on(1, &["member", "set", "h3", "--outside-sources", right], "");
         let before = spoofed();
