@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::members::{Locked, await_peers};
-use crate::paths::{longest_pause, name, pings};
+use crate::paths::{assert_answered, name, pings};
 
 /// Copies the data directory of a host to another one, as cloning its disk does.
 pub(crate) fn copy(lab: &Lab, from: usize, to: usize) {
@@ -76,7 +76,7 @@ fn copy_becomes_a_new_node(tag: &str, on_another_machine: bool) {
     assert_eq!(name(&lab, 2), original);
     assert_never_disconnected(&lab, 1, &original);
     lab.await_ping(1, "a", &address);
-    println!("longest pause of the original's Pod: {:.2} s", longest_pause(pings));
+    assert_answered(pings);
 }
 
 #[test]

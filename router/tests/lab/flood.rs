@@ -8,7 +8,7 @@ use weft_crypto::{Identity, MeshSecret, SERVER_NAME};
 
 use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::hostile::{Caller, endpoint, on_host};
-use crate::paths::{longest_pause, pings};
+use crate::paths::{assert_answered, pings};
 
 /// The number of datagrams, which are sent as fast as possible.
 const DATAGRAMS: u32 = 60_000;
@@ -147,7 +147,7 @@ fn spoofed_handshakes_use_few_resources_and_block_no_node() {
     lab.await_metric(1, "weft_admission_failures_total", f64::from(OUTSIDERS));
 
     lab.await_ping(1, "a", &two);
-    println!("longest pause {:.2} s", longest_pause(pings));
+    assert_answered(pings);
     lab.assert_stayed_connected([1, 2]);
     lab.assert_short_log(1);
 }

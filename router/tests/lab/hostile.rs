@@ -12,7 +12,7 @@ use weft_crypto::{Certificate, Identity, MeshSecret, Rights, SERVER_NAME};
 use weft_gossip::Level;
 
 use crate::harness::{Lab, PATIENCE, eventually};
-use crate::paths::{longest_pause, name, pings};
+use crate::paths::{assert_answered, name, pings};
 use crate::probe::open;
 
 /// Message types of the control connection.
@@ -225,7 +225,7 @@ fn member_that_violates_the_protocol_is_quarantined() {
     // The attacks may be over before the background ping has the replies that it needs.
     let after = lab.podexec(1, "a", &["ping", "-n", "-c", "12", "-i", "0.1", "-w", "30", &two]);
     assert_eq!(after.code, 0, "{}", after.stdout);
-    longest_pause(pings);
+    assert_answered(pings);
     lab.assert_stayed_connected([1, 2]);
     for host in [1, 2] {
         lab.assert_short_log(host);

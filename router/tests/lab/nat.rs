@@ -2,7 +2,7 @@
 //! changes.
 
 use crate::harness::{Lab, PATIENCE, eventually};
-use crate::paths::{await_path, connection, longest_pause, pings};
+use crate::paths::{await_path, connection, assert_answered, pings};
 
 /// The path between two nodes behind NATs of these kinds, if both can reach a third node. `docs/howto/nat.md`
 /// contains the same table.
@@ -89,7 +89,7 @@ fn sessions_survive_a_change_of_the_public_address() {
     // If the changes were fast, the background ping has sent only a few packets so far.
     let ping = lab.podexec(2, "a", &["ping", "-n", "-c", "20", "-i", "0.1", &three]);
     assert_eq!(ping.code, 0, "{}", ping.stdout);
-    println!("longest pause {:.2} s", longest_pause(pings));
+    assert_answered(pings);
     pairs.into_iter().for_each(|pair| lab.assert_stayed_connected(pair));
 }
 

@@ -39,17 +39,12 @@ pub(crate) fn pings(lab: &Lab, host: usize, pod: &str, address: &str) -> Backgro
     lab.podspawn(host, pod, &["ping", "-n", "-D", "-i", "0.1", "-W", "1", "-w", "600", address])
 }
 
-/// Stops [`pings`], and returns the longest pause between two replies in seconds. There must be more than ten.
+/// Stops [`pings`], and checks that more than ten were answered.
 #[track_caller]
-pub(crate) fn longest_pause(mut pings: Background) -> f64 {
+pub(crate) fn assert_answered(mut pings: Background) {
     // Without replies, ping prints nothing, and ends at its deadline.
-    let times: Vec<f64> = (pings.read_lines(20) + &pings.stop())
-        .lines()
-        .filter(|line| line.contains("bytes from"))
-        .filter_map(|line| line.strip_prefix('[')?.split_once(']')?.0.parse().ok())
-        .collect();
-    assert!(times.len() > 10, "{} pings were answered", times.len());
-    times.windows(2).map(|pair| pair[1] - pair[0]).fold(0.0, f64::max)
+    let replies = (pings.read_lines(20) + &pings.stop()).matches("bytes from").count();
+    assert!(replies > 10, "{replies} pings were answered");
 }
 
 #[test]
@@ -76,7 +71,7 @@ fn traffic_is_relayed_until_the_direct_path_works_again() {
         lab.ok(["heal"]);
         await_path(&lab, [1, 2], "direct");
         lab.await_ping(1, "a", &two);
-        println!("longest pause {:.2} s ({direction:?})", longest_pause(pings));
+        assert_answered(pings);
     }
     lab.assert_stayed_connected([1, 2]);
     assert!(lab.metric(3, "weft_dataplane_relayed_packets_total") > Some(0.0));

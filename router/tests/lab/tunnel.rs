@@ -2,7 +2,7 @@
 
 use crate::harness::{Lab, PATIENCE, eventually};
 use crate::mesh::address_of;
-use crate::paths::{connection, longest_pause, pings};
+use crate::paths::{connection, assert_answered, pings};
 
 /// Waits until both hosts use this transport for their packets to each other, on a direct path.
 #[track_caller]
@@ -48,7 +48,7 @@ fn data_packets_are_tunnelled_while_the_network_drops_them() {
     lab.ok(["heal"]);
     await_transport(&lab, [1, 2], "udp");
     lab.await_ping(1, "a", &two);
-    println!("longest pause {:.2} s", longest_pause(pings));
+    assert_answered(pings);
     lab.assert_stayed_connected([1, 2]);
 }
 

@@ -7,7 +7,7 @@ use socket2::SockRef;
 use weft_policy::link_local;
 
 use crate::harness::{DUAL_STACK, Lab, PATIENCE, Promise, eventually};
-use crate::paths::{connection, longest_pause, pings};
+use crate::paths::{connection, assert_answered, pings};
 use crate::probe::open;
 
 const TRUST: [&str; 4] = ["--trusted-subnets", "10.99.0.0/24", "--plain-routes", "off"];
@@ -181,7 +181,7 @@ pub(crate) fn survive_outage(lab: &Lab, cut: &[&str], [usual, instead]: [&str; 2
         lab.await_ping(1, "a", &two);
         talk.join().expect("a shell")
     });
-    println!("longest pause {:.2} s", longest_pause(pings));
+    assert_answered(pings);
     Promise::Durability.check(|| assert_eq!(echoed.stdout.lines().count(), 150, "{echoed:?}"));
 }
 

@@ -5,7 +5,7 @@ mod guards;
 mod pods;
 mod sites;
 
-use std::time::Instant;
+
 
 use serde_json::Value;
 use weft_lab::namespace::{inside, run};
@@ -50,15 +50,14 @@ fn ask(namespace: &str, to: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), seen.to_canonical().to_string()))
 }
 
-/// Waits until the server with this name answers, and sees this address. Prints the time that this took.
+/// Waits until the server with this name answers, and sees this address.
 #[track_caller]
 fn await_answer(namespace: &str, to: &str, name: &str, seen: &str) {
-    let (started, what) = (Instant::now(), format!("{name} at {to} to see {seen}"));
+    let what = format!("{name} at {to} to see {seen}");
     eventually(&what, PATIENCE, || match ask(namespace, to)? {
         answer if (answer.0.as_str(), answer.1.as_str()) == (name, seen) => Ok(()),
         other => Err(format!("{other:?}")),
     });
-    println!("{:.2} s for {what}", started.elapsed().as_secs_f64());
 }
 
 /// Waits until a connection fails.

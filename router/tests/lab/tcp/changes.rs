@@ -2,7 +2,7 @@
 
 use super::{LISTENING, ONLY_HTTPS, sites};
 use crate::harness::{Background, Lab, PATIENCE, eventually};
-use crate::paths::{longest_pause, pings};
+use crate::paths::{assert_answered, pings};
 
 /// A TCP connection between the Pods `a` of two hosts, which sends all the time and is never opened again.
 struct Flow(
@@ -58,7 +58,7 @@ fn connection_outlasts_the_loss_and_the_return_of_udp() {
         lab.await_way([3, 1], transport, "direct");
         flow.await_progress();
         lab.await_streams(3, usize::from(transport == "tcp"));
-        println!("to {transport}: longest pause {:.2} s", longest_pause(pings));
+        assert_answered(pings);
     }
     lab.assert_stayed_connected([1, 3]);
     lab.assert_stayed_connected([2, 3]);
@@ -94,7 +94,7 @@ fn second_listener_takes_over_and_a_stalled_stream_is_replaced() {
         crate::paths::connection(&lab, 4, 3).map_or(String::new(), |row| row["via"].to_string())
     });
     flow.await_progress();
-    println!("second listener: longest pause {:.2} s", longest_pause(during));
+    assert_answered(during);
 
     // A middlebox forgets the connection.
     let sockets = lab.shell(4, &format!("ss -Htn state established dst 10.99.0.{other}:443"));
@@ -107,5 +107,5 @@ fn second_listener_takes_over_and_a_stalled_stream_is_replaced() {
         lab.log(4)
     });
     flow.await_progress();
-    println!("stalled stream: longest pause {:.2} s", longest_pause(during));
+    assert_answered(during);
 }
