@@ -161,10 +161,10 @@ fn invented_members_leave_connections_and_records_to_others() {
             send(caller, &records(&invented(n), &secret, 2)).await;
         }
         eventually("the end of the flood", 2 * PATIENCE, || {
-// The daemon may be too busy to answer a scrape.
-let seen = lab.metric(1, "weft_gossip_records_total").ok_or("no metrics")?;
-if seen > f64::from(3 * INVENTED) { Ok(()) } else { Err(format!("{seen} records")) }
-});
+            // The daemon may be too busy to answer a scrape.
+            let seen = lab.metric(1, "weft_gossip_records_total").ok_or("no metrics")?;
+            if seen > f64::from(3 * INVENTED) { Ok(()) } else { Err(format!("{seen} records")) }
+        });
         nodes_can_join_and_return(&lab, &arguments);
         for host in [1, 2, 3] {
             println!("host {host} has {} MiB", resident(&lab, host) >> 20);

@@ -198,5 +198,7 @@ fn setup_cni_installs_and_removes_the_plugins_and_the_conflist() {
     assert_eq!(lab.weft(1, &setup).code, 0);
     assert_eq!(lab.weft(1, &removal).code, 0);
     assert_eq!(entries(&bin), ["loopback"]);
-    Promise::Durability.check(|| { assert_eq!(std::fs::read(bin.join("loopback")).expect("it is there"), b"another"); });
+    Promise::Durability.check(|| {
+        assert_eq!(std::fs::read(bin.join("loopback")).expect("it is there"), b"another");
+    });
 }

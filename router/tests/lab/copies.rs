@@ -125,7 +125,9 @@ fn copies_in_separated_parts_of_a_mesh_are_noticed_when_the_parts_meet() {
         lab.await_ping(host, "a", &kept);
     }
     let ping = lab.podexec(3, "b", &["ping", "-n", "-c", "1", "-W", "1", &others[0]]);
-    Promise::Isolation.check(|| { assert_ne!(ping.code, 0, "the Pod with the address of another one is disconnected"); });
+    Promise::Isolation.check(|| {
+        assert_ne!(ping.code, 0, "the Pod with the address of another one is disconnected");
+    });
 }
 
 #[test]
@@ -165,7 +167,9 @@ fn copy_in_a_locked_mesh_stops_and_asks_for_a_token() {
     }
     // It stays out after a restart.
     let again = lab.run(4, &["--join", &token]);
-    Promise::Isolation.check(|| { assert!(again.stderr.contains("used before"), "{}", again.stderr); });
+    Promise::Isolation.check(|| {
+        assert!(again.stderr.contains("used before"), "{}", again.stderr);
+    });
     lab.launch(4, &["--join", &mesh.token()]);
     lab.await_mesh(PATIENCE);
     assert_eq!(name(lab, 3), original);

@@ -39,14 +39,20 @@ fn killed_daemon_keeps_its_identity_and_addresses() {
     assert_eq!(local.code, 0, "Pods of one host need no daemon: {}", local.stdout);
     lab.launch(2, &["h1"]);
     let after = (lab.status(2).expect("the daemon answers"), attachments(&lab, 2));
-    Promise::Durability.check(|| { assert_eq!(after.0["router"]["name"], before.0["router"]["name"]); });
-    Promise::Durability.check(|| { assert_eq!(after.0["ipam"]["owned"], before.0["ipam"]["owned"]); });
+    Promise::Durability.check(|| {
+        assert_eq!(after.0["router"]["name"], before.0["router"]["name"]);
+    });
+    Promise::Durability.check(|| {
+        assert_eq!(after.0["ipam"]["owned"], before.0["ipam"]["owned"]);
+    });
     Promise::Durability.check(|| assert_eq!(after.1, before.1));
     lab.await_mesh(PATIENCE);
     lab.await_ping(1, "a", &one);
     lab.await_ping(2, "b", &remote);
     let fresh = lab.pod(2, "c");
-    Promise::Durability.check(|| { assert!(![&remote, &one, &two].contains(&&fresh), "{fresh} is in use"); });
+    Promise::Durability.check(|| {
+        assert!(![&remote, &one, &two].contains(&&fresh), "{fresh} is in use");
+    });
     lab.await_ping(1, "a", &fresh);
     lab.ok(["podcheck", "2", "a"]);
     lab.ok(["unpod", "2", "a"]);
@@ -77,17 +83,21 @@ fn daemon_killed_during_attaches_keeps_assigned_addresses() {
         let (name, address) = (words.next().unwrap_or(""), words.next().unwrap_or(""));
         let container = lab.pod_namespace(1, name);
         let entry = known.iter().find(|(other, _)| *other == container);
-        Promise::Durability.check(|| { assert!(
-            entry.is_some_and(|(_, ips)| ips.contains(&format!("\"{address}/"))),
-            "{line} was assigned, but the daemon knows {known:?}"
-        ); });
+        Promise::Durability.check(|| {
+            assert!(
+                entry.is_some_and(|(_, ips)| ips.contains(&format!("\"{address}/"))),
+                "{line} was assigned, but the daemon knows {known:?}"
+            );
+        });
         addresses.push(address.to_owned());
     }
     let count = addresses.len();
     assert!(count > 0, "no Pod at all");
     addresses.sort();
     addresses.dedup();
-    Promise::Durability.check(|| { assert_eq!(addresses.len(), count, "an address was assigned twice: {pods}"); });
+    Promise::Durability.check(|| {
+        assert_eq!(addresses.len(), count, "an address was assigned twice: {pods}");
+    });
     lab.await_pings(count * (count - 1));
 }
 
@@ -128,7 +138,9 @@ fn daemon_killed_repeatedly_during_500_calls_keeps_assigned_addresses() {
         .into_iter()
         .map(|(container, ips)| (ips.trim_matches(['[', ']', '"']).to_owned(), container))
         .collect();
-    Promise::Durability.check(|| { assert_eq!(known, held, "the addresses that the daemon knows, and those that callers hold"); });
+    Promise::Durability.check(|| {
+        assert_eq!(known, held, "the addresses that the daemon knows, and those that callers hold");
+    });
     let status = lab.status(1).expect("the daemon answers");
     Promise::Durability.check(|| assert_eq!(status["ipam"]["active"], held.len(), "{status}"));
 }
@@ -160,7 +172,9 @@ fn call_until(over: &AtomicBool, caller: usize, client: Client, held: &Held, cal
             let address = reply.attachment.ips[0].to_string();
             let before =
                 held.lock().expect("no caller panicked").insert(address.clone(), container.clone());
-            Promise::Durability.check(|| { assert_eq!(before, None, "{address} was also assigned to {container}"); });
+            Promise::Durability.check(|| {
+                assert_eq!(before, None, "{address} was also assigned to {container}");
+            });
             own.push((address, container));
         }
         calls.fetch_add(1, Ordering::SeqCst);

@@ -87,7 +87,9 @@ fn other_nodes_can_be_read_but_not_changed() {
     };
     for change in ["expose", "connect", "attachments", "reset", "at/h3/status"] {
         let refused = curl(change);
-        Promise::Isolation.check(|| { assert!(refused.contains("only answer requests that change nothing"), "{refused}"); });
+        Promise::Isolation.check(|| {
+            assert!(refused.contains("only answer requests that change nothing"), "{refused}");
+        });
     }
     // The relay carries the questions, too.
     lab.ok(["cut", "1", "3"]);
@@ -190,9 +192,13 @@ fn page_shows_the_mesh_in_a_browser() {
         let (bearer, url) = (format!("authorization: Bearer {token}"), format!("{url}/v1/{path}"));
         lab.exec(1, &["curl", "-sS", "-H", &bearer, "--json", "{}", &url]).stdout
     };
-    Promise::Isolation.check(|| { assert!(curl("guess", "status").contains("open the address that `weft ui` prints")); });
+    Promise::Isolation.check(|| {
+        assert!(curl("guess", "status").contains("open the address that `weft ui` prints"));
+    });
     for change in ["expose", "attachments", "at/h1/attachments"] {
         let refused = curl(token, change);
-        Promise::Isolation.check(|| { assert!(refused.contains("change nothing"), "{change}: {refused}"); });
+        Promise::Isolation.check(|| {
+            assert!(refused.contains("change nothing"), "{change}: {refused}");
+        });
     }
 }

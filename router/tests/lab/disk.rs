@@ -65,7 +65,12 @@ fn full_disk_rejects_new_pods_and_keeps_existing_ones() {
     fs::remove_file(&ballast).expect("it is there");
     await_success("a new Pod", || lab.lab(["pod", "1", "new"]));
     let after = known_containers(&lab);
-    Promise::Durability.check(|| { assert!(after.is_superset(&before) && after.len() == before.len() + 1, "{before:?} {after:?}"); });
+    Promise::Durability.check(|| {
+        assert!(
+            after.is_superset(&before) && after.len() == before.len() + 1,
+            "{before:?} {after:?}"
+        );
+    });
     lab.ok(["kill", "1", "-9"]);
     lab.launch(1, &["--ipalloc-init", "founder"]);
     Promise::Durability.check(|| assert_eq!(known_containers(&lab), after));

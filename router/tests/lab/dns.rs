@@ -5,6 +5,7 @@ use std::process::Command;
 
 use weft_lab::namespace::run as feed;
 
+use crate::denial::assert_dropped;
 use crate::harness::{Lab, Outcome, PATIENCE, eventually};
 use crate::policies::{apply, policy};
 use crate::waits::await_text;
@@ -145,7 +146,8 @@ fn names_follow_pods_nodes_and_operators() {
     let (closed, name) = ((2, "closed"), "db-0.shop.pod.weft.internal.");
     await_addresses(&lab, closed, name, &own);
     apply(&lab, &policy("closed", "{podSelector: {}, policyTypes: [Ingress, Egress]}"), 1);
-    await_addresses(&lab, closed, name, &BTreeSet::new());
+    let refused = || lab.counter(2, "weft_dns_queries_total{result=\"refused\"}");
+    assert_dropped("a query", refused, || !resolve(&lab, 2, "closed", name).is_empty());
     let rule =
         "{podSelector: {}, policyTypes: [Egress], egress: [{ports: [{port: 53, protocol: UDP}]}]}";
     apply(&lab, &policy("dns", rule), 2);

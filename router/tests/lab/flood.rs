@@ -141,7 +141,9 @@ fn spoofed_handshakes_use_few_resources_and_block_no_node() {
             let identity = Identity::from_seed([n; 32]);
             let endpoint = endpoint(&identity);
             let caller = Caller::admitted(&endpoint, VICTIM.into(), &identity, &other).await;
-            Promise::Isolation.check(|| { assert!(caller.is_none(), "a client without the secret was admitted"); });
+            Promise::Isolation.check(|| {
+                assert!(caller.is_none(), "a client without the secret was admitted");
+            });
         }
     });
     lab.await_metric(1, "weft_admission_failures_total", f64::from(OUTSIDERS));

@@ -209,7 +209,9 @@ fn data_directory_may_have_other_files_and_a_lost_cache() {
     assert_says(&lab.weft(1, &["status", "--wait"]), 0, "data/peers");
     lab.ok(["kill", "1"]);
     lab.weft_ok(1, &["reset", "--force", "--data-dir", notes.trim_end_matches("/notes")], "");
-    Promise::Durability.check(|| { assert_eq!(std::fs::read_to_string(notes).expect("the file stays"), "mine"); });
+    Promise::Durability.check(|| {
+        assert_eq!(std::fs::read_to_string(notes).expect("the file stays"), "mine");
+    });
     file(&lab, "data/identity", "weft-file 2 identity\n");
     assert_says(&lab.run(1, &[]), 1, "written by a newer Weft");
 }

@@ -34,7 +34,9 @@ fn join_line_with_flags_runs_a_daemon_whose_arguments_lack_the_token() {
             std::fs::read_to_string(lab.host_dir(host).join("joined")).expect("it is there");
         let arguments = std::fs::read_to_string(format!("/proc/{}/cmdline", process.trim()));
         let arguments = arguments.expect("the daemon runs");
-        Promise::Encryption.check(|| { assert!(arguments.contains("launch") && !arguments.contains("weft1-"), "{arguments}"); });
+        Promise::Encryption.check(|| {
+            assert!(arguments.contains("launch") && !arguments.contains("weft1-"), "{arguments}");
+        });
     }
     assert_eq!(lab.ok(["weft", "2", "status", "targets"]).matches("[fd99::1]:6783").count(), 1);
 }

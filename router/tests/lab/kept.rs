@@ -23,7 +23,9 @@ fn pod_gets_its_address_back_after_its_end_and_after_a_power_cut() {
     // This daemon knows the addresses only from the disk.
     lab.ok(["kill", "1"]);
     lab.launch(1, &["--ipalloc-init", "founder"]);
-    Promise::Durability.check(|| { assert_eq!([attach("web"), attach("db")], [before[1].clone(), before[0].clone()]); });
+    Promise::Durability.check(|| {
+        assert_eq!([attach("web"), attach("db")], [before[1].clone(), before[0].clone()]);
+    });
 }
 
 #[test]
@@ -57,7 +59,8 @@ fn successor_at_a_fixed_address_does_not_inherit_a_flow() {
     await_text("hello", || ask(2, "web1"));
     end(&lab, 2, "web1");
     start(2, "other", "app=other");
-    Promise::Isolation.check(|| assert_eq!(ask(2, "other"), ""));
+    let packet = serde_json::json!({"source": "10.32.0.50", "destination": db, "port": 53});
+    lab.assert_denied(1, &packet, || !ask(2, "other").is_empty());
     end(&lab, 2, "other");
     start(1, "web2", "app=web");
     await_text("hello", || ask(1, "web2"));

@@ -62,7 +62,7 @@ fn policies(cluster: &mut Cluster) {
     cluster.kube_pod("web", 1, "web");
     cluster.kube_pod("client", 2, "friend");
     let web = cluster.lab.pod(1, "web");
-    cluster.lab.pod(2, "client");
+    let client = cluster.lab.pod(2, "client");
     cluster.lab.await_ping(2, "client", &web);
     cluster.apply(&json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
@@ -78,7 +78,14 @@ fn policies(cluster: &mut Cluster) {
     cluster.lab.await_ping(2, "client", &web);
     // The label of a Pod on the other node changes, and this node applies the change.
     cluster.kubectl(&["label", "pod", "client", "app=stranger", "--overwrite"]);
-    cluster.await_no_reply(2, "client", &web);
+    // `weft wait` does not cover events that the API server has yet to send. The first drop shows that this one has arrived.
+    let packet = json!({"source": client, "destination": web});
+    let before = cluster.lab.last_drop(1, &packet);
+    eventually("the first dropped ping", PATIENCE, || {
+        cluster.lab.podexec(2, "client", &["ping", "-n", "-c", "1", "-W", "0.2", &web]);
+        if cluster.lab.last_drop(1, &packet) > before { Ok(()) } else { Err("no drop".to_owned()) }
+    });
+    cluster.lab.assert_ping_denied(1, (2, "client"), &web);
     cluster.kubectl(&["label", "pod", "client", "app=friend", "--overwrite"]);
     cluster.lab.await_ping(2, "client", &web);
     // The command line cannot change policies of the API.
@@ -118,8 +125,10 @@ fn outage(cluster: &mut Cluster) {
     // The daemon still knows the policy and the labels of the new Pod from before the restart.
     cluster.lab.await_ping(2, "client", &web);
     cluster.lab.pod(2, "later");
-    Promise::Durability.check(|| { assert_eq!(cluster.lab.status(2).expect("it answers")["policy"]["policies"], 1); });
-    cluster.await_no_reply(2, "later", &web);
+    Promise::Durability.check(|| {
+        assert_eq!(cluster.lab.status(2).expect("it answers")["policy"]["policies"], 1);
+    });
+    cluster.lab.assert_ping_denied(1, (2, "later"), &web);
     cluster.server.serve();
     for host in 1..=2 {
         cluster.lab.await_status(host, "a new connection to the API server", |status| {
@@ -213,15 +222,5 @@ impl Cluster {
                 "tolerations": [{ "operator": "Exists" }],
             },
         }));
-    }
-
-    /// Waits until a ping from a Pod is not answered.
-    #[track_caller]
-    fn await_no_reply(&self, host: usize, pod: &str, address: &str) {
-        eventually("an unanswered ping", PATIENCE, || {
-            let ping = ["ping", "-n", "-c", "1", "-W", "1", address];
-            let outcome = self.lab.podexec(host, pod, &ping);
-            if outcome.code == 0 { Err(outcome.stdout) } else { Ok(()) }
-        });
     }
 }

@@ -9,7 +9,8 @@
 //! The modules by subject:
 //!
 //! - Helpers: [`harness`] manages a lab, [`waits`] waits for common states, [`probe`] finds out which connections are
-//!   allowed, [`cri_client`] talks to containerd, and [`advertisement`] makes router advertisements.
+//!   allowed, [`denial`] checks that packets are dropped, [`cri_client`] talks to containerd, and
+//!   [`advertisement`] makes router advertisements.
 //! - Start and stop of a mesh: [`mesh`], [`sparse`], [`starts`], [`restart`], [`shutdown`].
 //! - Membership and keys: [`secret`], [`members`], [`rotate`], [`copies`], [`cipher`], [`rekey`], [`joining`],
 //!   [`leaving`], [`misplaced`].
@@ -47,6 +48,7 @@ mod crash;
 mod cri;
 mod cri_client;
 mod damage;
+mod denial;
 mod diagnosis;
 mod disk;
 mod dns;

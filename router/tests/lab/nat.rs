@@ -2,7 +2,7 @@
 //! changes.
 
 use crate::harness::{Lab, PATIENCE, eventually};
-use crate::paths::{await_path, connection, assert_answered, pings};
+use crate::paths::{assert_answered, await_path, connection, pings};
 
 /// The path between two nodes behind NATs of these kinds, if both can reach a third node. `docs/howto/nat.md`
 /// contains the same table.

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::harness::{Lab};
+use crate::harness::Lab;
 use crate::probe::{self, Family, Kind, Prober, Recorder};
 
 /// The number of connections to check. Of the 711 recorded ones, those of a Pod with itself are left out, because the
@@ -213,7 +213,9 @@ impl Cluster {
         for (index, row) in expected.iter_mut().enumerate() {
             row.replace_range(index..=index, "-");
         }
-        probe::await_matrix(test, &expected, || probe::matrix(&self.hosts, &pods, kind, port, Family::V4, &mut self.port));
+        probe::await_matrix(test, &expected, || {
+            probe::matrix(&self.hosts, &pods, kind, port, Family::V4, &mut self.port)
+        });
         pods.len() * (pods.len() - 1)
     }
 }

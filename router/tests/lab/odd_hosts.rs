@@ -64,7 +64,9 @@ fn late_packet_does_not_leave_the_host_with_the_address_of_a_pod() {
         rules if rules.contains("counter packets 0 ") => Err(rules),
         _ => Ok(()),
     });
-    Promise::Encryption.check(|| { assert!(lab.shell(2, "nft list table ip wire").contains("counter packets 0 ")); });
+    Promise::Encryption.check(|| {
+        assert!(lab.shell(2, "nft list table ip wire").contains("counter packets 0 "));
+    });
 }
 
 #[test]
@@ -119,10 +121,7 @@ fn newer_nft_takes_over_only_if_the_usual_one_crashes() {
     assert_eq!(nft("nft-newer", "table ip theirs { set names { type ifname; }; }"), 0);
     assert_ne!(nft("nft", "list ruleset"), 0, "it no longer crashes");
     lab.weft_ok(1, &["policy", "apply", "-f", "-"], WEB);
-    eventually("a denied ping", PATIENCE, || {
-        let ping = lab.podexec(1, "a", &["ping", "-n", "-c1", "-W0.2", &server[0]]);
-        if ping.code == 0 { Err(ping.stdout) } else { Ok(()) }
-    });
+    lab.assert_ping_denied(1, (1, "a"), &server[0]);
     await_codes(&lab, 1, &[]);
     connect(&lab.pod_namespace(1, "a"), &lab.pod_namespace(1, "server"), &server[0]);
 }

@@ -194,7 +194,9 @@ fn replies_and_published_ports_pass_a_host_that_is_not_exposed() {
     let Target { addresses, listener } = &site.targets[0];
     for ((host, from), pod) in GATEWAY.into_iter().zip(OUTSIDER).zip(addresses) {
         assert!(site.passes((ip(from), 9), (ip(host), 8000).into(), listener, "unexposed"));
-        Promise::Isolation.check(|| { assert!(!site.passes((ip(from), 10), (*pod, PORT).into(), listener, "unexposed")); });
+        Promise::Isolation.check(|| {
+            assert!(!site.passes((ip(from), 10), (*pod, PORT).into(), listener, "unexposed"));
+        });
         // The Pod is not masqueraded, so the replies have its own address.
         site.lab.await_ping(1, "a", from);
     }
@@ -236,7 +238,12 @@ fn addresses_of_the_mesh_are_refused_from_other_interfaces() {
             // Host 3 must not deliver the datagram to itself.
             let absent = if from == near_ip { far_ip } else { near_ip };
             run(lab, 3, &format!("ip address delete {absent} dev lo"));
-            Promise::Isolation.check(|| { assert!(!site.passes((from, 9), to.into(), listener, "spoofed"), "{from} to {to:?}"); });
+            Promise::Isolation.check(|| {
+                assert!(
+                    !site.passes((from, 9), to.into(), listener, "spoofed"),
+                    "{from} to {to:?}"
+                );
+            });
             run(lab, 3, &format!("ip address add {absent} dev lo nodad"));
         }
     }

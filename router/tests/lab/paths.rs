@@ -137,10 +137,12 @@ fn packets_pass_several_relays_that_cannot_read_them() {
     });
     dump.stop();
     let bytes = std::fs::read(capture).expect("there is a capture");
-    Promise::Encryption.check(|| { assert!(
-        !bytes.windows(10).any(|window| window == b"WEFTSWEFTS"),
-        "the relay can read the Pods' data"
-    ); });
+    Promise::Encryption.check(|| {
+        assert!(
+            !bytes.windows(10).any(|window| window == b"WEFTSWEFTS"),
+            "the relay can read the Pods' data"
+        );
+    });
 }
 
 #[test]

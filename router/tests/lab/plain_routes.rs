@@ -177,5 +177,7 @@ fn forged_routed_packets_do_not_arrive() {
         Promise::Isolation.check(|| assert_eq!(from.ip(), IpAddr::from(own)));
         Ok(())
     });
-    Promise::Isolation.check(|| { assert!(listener.recv_from(&mut [0; 100]).is_err(), "a forged packet has arrived"); });
+    Promise::Isolation.check(|| {
+        assert!(listener.recv_from(&mut [0; 100]).is_err(), "a forged packet has arrived");
+    });
 }

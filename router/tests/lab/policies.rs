@@ -1,7 +1,7 @@
 //! NetworkPolicies between Pods of two nodes, tested with real sockets. The tests also check the effect of new
 //! policies on open connections.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::harness::{ANSWER, Background, Lab, PATIENCE, Promise, binaries, eventually};
 use crate::probe::await_policies;
@@ -44,12 +44,23 @@ fn reaches(lab: &Lab, host: usize, pod: &str, to: &str) -> bool {
     run(lab, host, pod, &format!("echo ask | socat -T2 -t2 - {to}")).contains("hello")
 }
 
-/// Waits until a Pod gets a reply from a server, or no longer gets one.
+/// Waits until a Pod gets a reply from a server.
 #[track_caller]
-fn await_reachable(lab: &Lab, host: usize, pod: &str, to: &str, wanted: bool) {
-    eventually(&format!("{pod} to {to}: reachable={wanted}"), PATIENCE, || {
-        if reaches(lab, host, pod, to) == wanted { Ok(()) } else { Err("unchanged".to_owned()) }
+fn await_reachable(lab: &Lab, host: usize, pod: &str, to: &str) {
+    eventually(&format!("a reply from {to} to {pod}"), PATIENCE, || {
+        if reaches(lab, host, pod, to) { Ok(()) } else { Err("no reply".to_owned()) }
     });
+}
+
+/// Checks that host `at` drops the packets from a Pod to a server in the Pod `db`.
+#[track_caller]
+fn assert_blocked(lab: &Lab, at: usize, (host, pod): (usize, &str), to: &str) {
+    let port = to.rsplit(':').next().and_then(|rest| rest.split(',').next());
+    let port: u16 = port.and_then(|port| port.parse().ok()).expect("a port");
+    let packet = json!({"source_pod": format!("x/{pod}"), "destination_pod": "x/db", "port": port});
+    let to = to.replace("connect-timeout=1", "connect-timeout=0.2");
+    let ask = format!("echo ask | socat -T0.2 -t0.2 - {to}");
+    lab.assert_denied(at, &packet, || run(lab, host, pod, &ask).contains("hello"));
 }
 
 #[test]
@@ -66,15 +77,15 @@ fn policies_are_enforced_between_pods_of_two_nodes() {
     let tcp2 = format!("TCP:{server_ip}:8081,connect-timeout=1");
     let udp = format!("UDP:{server_ip}:5353");
     for to in [&tcp, &tcp2, &udp] {
-        await_reachable(&lab, 2, "web", to, true);
-        await_reachable(&lab, 2, "other", to, true);
+        await_reachable(&lab, 2, "web", to);
+        await_reachable(&lab, 2, "other", to);
     }
 
     // Deny all ingress.
     apply(&lab, &policy("db", "{podSelector: {matchLabels: {app: db}}}"), 1);
     for to in [&tcp, &udp] {
-        await_reachable(&lab, 2, "web", to, false);
-        await_reachable(&lab, 1, "near", to, false);
+        assert_blocked(&lab, 1, (2, "web"), to);
+        assert_blocked(&lab, 1, (1, "near"), to);
     }
     let isolated = lab.status(1).expect("it answers")["policy"]["isolated_pods"].clone();
     assert_eq!(isolated, 1);
@@ -89,10 +100,10 @@ fn policies_are_enforced_between_pods_of_two_nodes() {
     let spec = "{podSelector: {matchLabels: {app: db}}, ingress: [{from: [{podSelector: \
                 {matchLabels: {app: web}}}], ports: [{port: web}]}]}";
     apply(&lab, &policy("db", spec), 1);
-    await_reachable(&lab, 2, "web", &tcp, true);
-    await_reachable(&lab, 1, "near", &tcp, true);
+    await_reachable(&lab, 2, "web", &tcp);
+    await_reachable(&lab, 1, "near", &tcp);
     for (from, to) in [("web", &tcp2), ("web", &udp), ("other", &tcp)] {
-        assert!(!reaches(&lab, 2, from, to), "{from} to {to}");
+        assert_blocked(&lab, 1, (2, from), to);
     }
     let explained = ["policy", "explain", "--from", "x/other", "--to", "x/db", "--port", "web/tcp"];
     let explained = lab.json(1, &[&explained[..], &["--json"]].concat()).expect("it explains");
@@ -108,9 +119,9 @@ fn policies_are_enforced_between_pods_of_two_nodes() {
                 10.32.0.0/12}}], ports: [{port: 5000, endPort: 6000, protocol: UDP}]}]}";
     let egress = "{podSelector: {matchLabels: {app: other}}, policyTypes: [Egress]}";
     apply(&lab, &format!("{}{}", policy("db", spec), policy("other", egress)), 2);
-    await_reachable(&lab, 2, "web", &udp, true);
-    await_reachable(&lab, 2, "other", &udp, false);
-    assert!(!reaches(&lab, 2, "web", &tcp));
+    await_reachable(&lab, 2, "web", &udp);
+    assert_blocked(&lab, 2, (2, "other"), &udp);
+    assert_blocked(&lab, 1, (2, "web"), &tcp);
 
     // Send a datagram of 4 KB in fragments.
     let big =
@@ -127,15 +138,15 @@ fn policies_are_enforced_between_pods_of_two_nodes() {
     // The rules stay in force while the daemon is dead, and after its restart.
     lab.ok(["kill", "1", "-9"]);
     Promise::Isolation.check(|| assert!(!reaches(&lab, 1, "near", &tcp), "killed"));
-assert!(reaches(&lab, 1, "near", &udp), "killed");
+    assert!(reaches(&lab, 1, "near", &udp), "killed");
     lab.launch(1, &[]);
-    Promise::Isolation.check(|| assert!(!reaches(&lab, 1, "near", &tcp), "restarted"));
-    await_reachable(&lab, 1, "near", &udp, true);
-    await_reachable(&lab, 2, "web", &udp, true);
+    assert_blocked(&lab, 1, (1, "near"), &tcp);
+    await_reachable(&lab, 1, "near", &udp);
+    await_reachable(&lab, 2, "web", &udp);
 
     let deleted = lab.weft(2, &["policy", "delete", "x/db", "x/other"]);
     assert_eq!(deleted.code, 0, "{}", deleted.stderr);
-    await_reachable(&lab, 2, "other", &tcp, true);
+    await_reachable(&lab, 2, "other", &tcp);
 }
 
 /// Starts a connection that sends a line twenty times a second. The received lines are written to `got`.
@@ -166,6 +177,13 @@ fn grows(path: &std::path::Path) -> Result<(), String> {
     Err("nothing arrives".to_owned())
 }
 
+/// Checks that host 1 has dropped a packet of a [`stream`], and that nothing arrives after that.
+#[track_caller]
+fn assert_cut(lab: &Lab, port: u16, got: &std::path::Path) {
+    lab.await_drop(1, "a dropped packet of the stream", |drop| drop["port"] == port);
+    Promise::Isolation.check(|| assert!(grows(got).is_err(), "the stream still arrives"));
+}
+
 #[test]
 fn newly_denied_connections_are_cut_or_kept_as_configured() {
     for (option, kept) in [("cut", false), ("keep", true)] {
@@ -175,18 +193,15 @@ fn newly_denied_connections_are_cut_or_kept_as_configured() {
         let got = lab.dir().join("stream");
         let deny = format!("TCP:{to}:9001,connect-timeout=1");
         let _other = server(&lab, 1, "db", "TCP-LISTEN:9001");
-        await_reachable(&lab, 2, "web", &deny, true);
+        await_reachable(&lab, 2, "web", &deny);
         let _stream = stream(&lab, &to, 9000, &got);
         eventually("a stream", PATIENCE, || grows(&got));
         apply(&lab, &policy("db", "{podSelector: {matchLabels: {app: db}}}"), 1);
-        await_reachable(&lab, 2, "web", &deny, false);
+        assert_blocked(&lab, 1, (2, "web"), &deny);
         if kept {
             grows(&got).expect("it is kept");
         } else {
-            eventually("the end of the stream", PATIENCE, || match grows(&got) {
-                Ok(()) => Err("it still sends".to_owned()),
-                Err(_) => Ok(()),
-            });
+            assert_cut(&lab, 9000, &got);
         }
     }
 }
@@ -218,12 +233,7 @@ fn changed_label_cuts_only_connections_that_are_now_denied() {
         grows(got).expect("it is still allowed");
     }
     apply(&lab, &namespace("back"), 2);
-    eventually("the end of the stream that the label allowed", PATIENCE, || {
-        match grows(&by_peer) {
-            Ok(()) => Err("it still sends".to_owned()),
-            Err(_) => Ok(()),
-        }
-    });
+    assert_cut(&lab, 9000, &by_peer);
     grows(&by_block).expect("the address block still allows it");
 }
 
@@ -247,23 +257,23 @@ fn policies_apply_to_link_local_addresses() {
     let db = format!("TCP6:[{}]:8080,connect-timeout=1", link_local(&lab, 1, "db"));
     let clients = [(1, "near"), (2, "far"), (2, "other")];
     for (host, client) in clients {
-        await_reachable(&lab, host, client, &db, true);
+        await_reachable(&lab, host, client, &db);
     }
     apply(&lab, &policy("db", "{podSelector: {matchLabels: {app: db}}}"), 1);
     for (host, client) in clients {
-        await_reachable(&lab, host, client, &db, false);
+        assert_blocked(&lab, 1, (host, client), &db);
     }
     // Selectors match these addresses, too.
     let spec = "{podSelector: {matchLabels: {app: db}}, ingress: [{from: [{podSelector: \
                 {matchLabels: {app: web}}}]}]}";
     apply(&lab, &policy("db", spec), 1);
-    await_reachable(&lab, 1, "near", &db, true);
-    await_reachable(&lab, 2, "far", &db, true);
-    assert!(!reaches(&lab, 2, "other", &db));
+    await_reachable(&lab, 1, "near", &db);
+    await_reachable(&lab, 2, "far", &db);
+    assert_blocked(&lab, 1, (2, "other"), &db);
     let spec = "{podSelector: {matchLabels: {app: web}}, policyTypes: [Egress]}";
     apply(&lab, &policy("web", spec), 2);
-    await_reachable(&lab, 1, "near", &db, false);
-    await_reachable(&lab, 2, "far", &db, false);
+    assert_blocked(&lab, 1, (1, "near"), &db);
+    assert_blocked(&lab, 2, (2, "far"), &db);
 }
 
 #[test]

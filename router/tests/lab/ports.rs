@@ -271,7 +271,9 @@ fn port_without_a_known_pod_is_blocked() {
          && ip link set stray up && ip addr add 10.40.0.9/12 dev stray && ! ping -c 2 -i 0.2 -W 1 -I stray {a4}"
     );
     let outcome = lab.exec(1, &["sh", "-c", &shell]);
-    Promise::Isolation.check(|| { assert_eq!(outcome.code, 0, "{}{}", outcome.stdout, outcome.stderr); });
+    Promise::Isolation.check(|| {
+        assert_eq!(outcome.code, 0, "{}{}", outcome.stdout, outcome.stderr);
+    });
     await_drop(&lab, "the port belongs to no known Pod");
 }
 
@@ -283,7 +285,9 @@ fn port_rules_survive_the_daemon_and_are_restored() {
     let (victim4, _) = new_pod(&lab, "v");
     assert!(ping(&lab, "a", &a4, &b4));
     ok(&lab, "a", &["ip", "addr", "add", &format!("{victim4}/32"), "dev", "eth0"]);
-    let assert_spoofing_fails = |what: &str| Promise::Isolation.check(|| assert!(!ping(&lab, "a", &victim4, &b4), "{what}"));
+    let assert_spoofing_fails = |what: &str| {
+        Promise::Isolation.check(|| assert!(!ping(&lab, "a", &victim4, &b4), "{what}"))
+    };
     assert_spoofing_fails("at first");
     lab.ok(["kill", "1", "-9"]);
     assert_spoofing_fails("killed");
@@ -369,7 +373,9 @@ fn new_pod_inherits_no_connections_of_its_address() {
     assert_eq!((flows(&b4).len(), flows(&full(&a6)).len()), (1, 1));
 
     lab.attach(1, "later", &["--ip", &format!("{later4}/12"), "--ip", &format!("{later6}/48")]);
-    Promise::Isolation.check(|| { assert_eq!(flows(later4), [""; 0], "entries from before the Pod had the address"); });
+    Promise::Isolation.check(|| {
+        assert_eq!(flows(later4), [""; 0], "entries from before the Pod had the address");
+    });
     Promise::Isolation.check(|| assert_eq!(flows(&full(later6)), [""; 0]));
     assert_eq!(flows(&b4).len(), 1, "the entries of other Pods remain");
 
@@ -419,7 +425,9 @@ fn rules_stay_in_force_without_a_gap_during_a_restart() {
         let (sent, answered) = (counted("a", "output"), counted("a", "input"));
         if sent == answered { Ok(()) } else { Err(format!("{sent} sent, {answered} answered")) }
     });
-    Promise::Isolation.check(|| { assert_eq!(counted("b", "input"), 0, "spoofed packets arrived"); });
+    Promise::Isolation.check(|| {
+        assert_eq!(counted("b", "input"), 0, "spoofed packets arrived");
+    });
 }
 
 #[test]

@@ -283,7 +283,11 @@ pub(crate) fn assert_verdicts(got: &[bool], expected: &[bool], what: &str) {
 
 /// Waits until a [`matrix`] is as expected. The policies must be in force: no denied connection may succeed meanwhile.
 #[track_caller]
-pub(crate) fn await_matrix(what: &str, expected: &[String], mut measure: impl FnMut() -> Vec<String>) {
+pub(crate) fn await_matrix(
+    what: &str,
+    expected: &[String],
+    mut measure: impl FnMut() -> Vec<String>,
+) {
     eventually(what, PATIENCE, || {
         let got = measure();
         let difference = format!("{got:?} is not {expected:?}");

@@ -37,12 +37,16 @@ fn published_ports_answer_from_everywhere_and_open_nothing_else() {
     // A neighbour and a Pod route the loopback addresses to the host.
     let reroute = "sysctl -qw net.ipv4.conf.all.route_localnet=1; ip address flush dev lo; ip route add 127.0.0.0/8 via";
     lab.shell(2, &format!("{reroute} 10.99.0.1"));
-    Promise::Isolation.check(|| { assert_eq!(from_outside("TCP:127.0.0.1:8081,connect-timeout=1"), ""); });
+    Promise::Isolation.check(|| {
+        assert_eq!(from_outside("TCP:127.0.0.1:8081,connect-timeout=1"), "");
+    });
     Promise::Isolation.check(|| assert_eq!(from_outside("TCP:10.99.0.1:8081"), ""));
     let script = format!(
         "{reroute} $(ip route show default | cut -d' ' -f3) && curl -sm 1 127.0.0.1:6782/healthz"
     );
-    Promise::Isolation.check(|| { assert_eq!(lab.podexec(1, "first", &["sh", "-c", &script]).code, 28, "curl must time out"); });
+    Promise::Isolation.check(|| {
+        assert_eq!(lab.podexec(1, "first", &["sh", "-c", &script]).code, 28, "curl must time out");
+    });
 
     for (port, error) in [
         ("0.0.0.0:8080:1", "leads to"),

@@ -85,10 +85,12 @@ fn lost_cache_is_named_and_lost_journal_stops_the_node() {
             .map_or_else(|| fs::remove_file(&journal), |bytes| fs::write(&journal, bytes))
             .expect("it can be changed");
         let refused = lab.run(2, &["h1"]);
-        Promise::Durability.check(|| { assert!(
-            refused.code == 1 && refused.stderr.contains(&format!("{name} is damaged")),
-            "{refused:?}"
-        ); });
+        Promise::Durability.check(|| {
+            assert!(
+                refused.code == 1 && refused.stderr.contains(&format!("{name} is damaged")),
+                "{refused:?}"
+            );
+        });
     }
     fs::write(data.join("notes.txt"), "of the operator").expect("it can be written");
     lab.ok(["weft", "2", "reset", "--force", "--data-dir", &data.to_string_lossy()]);

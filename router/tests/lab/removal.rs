@@ -195,7 +195,9 @@ fn removed_node_that_returns_disconnects_its_pods_and_warns() {
     for (host, address) in [(3, &revoked), (1, &revoked)] {
         let pod = if host == 3 { "b" } else { "a" };
         let ping = lab.podexec(host, pod, &["ping", "-n", "-c", "1", "-W", "1", address]);
-        Promise::Isolation.check(|| { assert_ne!(ping.code, 0, "a Pod with a revoked address answers: {}", ping.stdout); });
+        Promise::Isolation.check(|| {
+            assert_ne!(ping.code, 0, "a Pod with a revoked address answers: {}", ping.stdout);
+        });
     }
     let check = lab.lab(["podcheck", "3", "a"]);
     assert_ne!(check.code, 0, "the plugin's CHECK accepts a disconnected Pod");
@@ -206,7 +208,9 @@ fn removed_node_that_returns_disconnects_its_pods_and_warns() {
     let ps = lab.ps(3).expect("the daemon answers");
     assert!(ps[0]["fenced"].is_string() && ps[1]["fenced"].is_string(), "{ps}");
     let ping = lab.podexec(3, "b", &["ping", "-n", "-c", "1", "-W", "1", &revoked]);
-    Promise::Isolation.check(|| { assert_ne!(ping.code, 0, "the Pod is connected again after a restart: {}", ping.stdout); });
+    Promise::Isolation.check(|| {
+        assert_ne!(ping.code, 0, "the Pod is connected again after a restart: {}", ping.stdout);
+    });
     lab.ok(["unpod", "3", "a"]);
     assert_eq!(lab.ps(3).expect("the daemon answers").as_array().map(Vec::len), Some(1));
     let refused = lab.lab(["pod", "3", "c"]);

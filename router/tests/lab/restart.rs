@@ -45,7 +45,9 @@ fn node_that_restarts_without_an_underlay_serves_its_pods() {
     }
     lab.ok(["unpod", "2", "a"]);
     let again = lab.pod(2, "c");
-    Promise::Durability.check(|| { assert!(![&old, &a, &b].contains(&&again), "{again} is cooling down or in use"); });
+    Promise::Durability.check(|| {
+        assert!(![&old, &a, &b].contains(&&again), "{again} is cooling down or in use");
+    });
     lab.await_ping(2, "c", &b);
     lab.ok(["unpod", "2", "old"]);
 }

@@ -28,17 +28,6 @@ fn await_names(lab: &Lab, host: usize, wanted: &[&str]) {
     });
 }
 
-fn pings(lab: &Lab, host: usize, pod: &str, address: &str) -> bool {
-    lab.podexec(host, pod, &["ping", "-n", "-c", "1", "-W", "1", address]).code == 0
-}
-
-#[track_caller]
-fn await_no_ping(lab: &Lab, host: usize, pod: &str, address: &str) {
-    eventually("a ping that fails", PATIENCE, || {
-        (!pings(lab, host, pod, address)).then_some(()).ok_or("it arrives".to_owned())
-    });
-}
-
 fn full_name(lab: &Lab, host: usize) -> String {
     let status = lab.status(host).expect("the daemon runs");
     status["router"]["name"].as_str().expect("it has a name").to_owned()
@@ -58,21 +47,22 @@ fn policies_stay_in_force_when_their_writer_is_revoked() {
     lab.await_ping(2, "a", &db);
     lab.weft_ok(1, &["policy", "delete", "x/open"], "");
     await_names(lab, 2, &["deny"]);
-    await_no_ping(lab, 2, "a", &db);
+    lab.settle(2);
+    lab.assert_ping_denied(2, (2, "a"), &db);
 
     let listed = mesh.signed_on(2, &["revoke", "h1"], "");
     let has_row =
         |words: [&str; 2]| listed.lines().any(|it| words.iter().all(|word| it.contains(word)));
     assert!(has_row(["x/deny", "applied"]) && has_row(["x/open", "deleted"]), "{listed}");
     Promise::Durability.check(|| assert_eq!(names(lab, 2), Ok(vec![json!("deny")])));
-    assert!(!pings(lab, 2, "a", &db));
+    lab.assert_ping_denied(2, (2, "a"), &db);
 
     // A node that has never seen the writer gets them too, also from a node that has restarted.
     lab.ok(["kill", "2", "-9"]);
     lab.launch(2, &[]);
     lab.launch(3, &["--join", &mesh.token_on(2, &[])]);
     await_names(lab, 3, &["deny"]);
-    assert!(!pings(lab, 2, "a", &db));
+    lab.assert_ping_denied(2, (2, "a"), &db);
 }
 
 #[test]
@@ -89,7 +79,9 @@ fn policies_are_written_with_the_right_or_with_the_secret() {
 
     mesh.signed_on(2, &apply, &policy("deny", DENY));
     await_names(lab, 1, &["deny"]);
-    Promise::Isolation.check(|| { assert_eq!(lab.weft(2, &["policy", "delete", "x/deny"]).code, 1); });
+    Promise::Isolation.check(|| {
+        assert_eq!(lab.weft(2, &["policy", "delete", "x/deny"]).code, 1);
+    });
     mesh.signed_on(2, &["policy", "delete", "x/deny"], "");
     await_names(lab, 1, &[]);
 
@@ -101,7 +93,9 @@ fn policies_are_written_with_the_right_or_with_the_secret() {
     lab.await_json(2, &["member", "list", "--json"], "one writer", |members| {
         members.as_array().unwrap().iter().filter(|it| it["policies"] == true).count() == 1
     });
-    Promise::Isolation.check(|| { assert_eq!(lab.weft(2, &["policy", "delete", "x/own"]).code, 1); });
+    Promise::Isolation.check(|| {
+        assert_eq!(lab.weft(2, &["policy", "delete", "x/own"]).code, 1);
+    });
     for host in [1, 2] {
         await_names(lab, host, &["own"]);
     }
@@ -149,7 +143,9 @@ fn policy_that_the_revoking_node_never_saw_stays_where_it_is_and_is_reported() {
     lab.await_warning(2, "enforce different policies");
     lab.ok(["kill", "3"]);
     lab.launch(3, &["--join", &token]);
-    Promise::Durability.check(|| { assert_eq!((names(lab, 3), names(lab, 2)), (Ok(vec![json!("late")]), Ok(Vec::new()))); });
+    Promise::Durability.check(|| {
+        assert_eq!((names(lab, 3), names(lab, 2)), (Ok(vec![json!("late")]), Ok(Vec::new())));
+    });
     mesh.signed_on(3, &["policy", "apply", "-f", "-"], &policy("late", DENY));
     await_names(lab, 2, &["late"]);
     for host in [2, 3] {
@@ -179,7 +175,9 @@ fn revoked_sponsor_admits_nobody_and_its_earlier_members_stay() {
     lab.await_json(4, &CONNECTIONS, "the refusal", |it| it.to_string().contains("revoked"));
     for host in [1, 3] {
         await_peers(lab, host, 2);
-        Promise::Isolation.check(|| { assert!(!lab.weft(host, &["member", "list"]).stdout.contains("h4")); });
+        Promise::Isolation.check(|| {
+            assert!(!lab.weft(host, &["member", "list"]).stdout.contains("h4"));
+        });
     }
     let text = mesh.signed_on(1, &["revoke", &late], "");
     assert!(text.contains("did not know it"), "{text}");
@@ -207,11 +205,13 @@ fn other_nodes_enforce_the_limits_of_a_certificate() {
     admin("thief", "edge", "web.billing");
     admin("allowed", "shop", "web.shop");
     lab.await_ping(3, "allowed", &db);
-    assert!(!pings(lab, 3, "claimed", &db));
+    lab.assert_ping_denied(1, (3, "claimed"), &db);
     lab.await_warning(1, "(kiosk) has a Pod in the namespace");
     lab.await_warning(3, "ignore the name web.billing");
     await_text("web.shop.", || lab.weft(1, &["dns", "list"]).stdout);
-    Promise::Isolation.check(|| { assert!(!lab.weft(1, &["dns", "list"]).stdout.contains("billing")); });
+    Promise::Isolation.check(|| {
+        assert!(!lab.weft(1, &["dns", "list"]).stdout.contains("billing"));
+    });
 
     // The host sends from the address that the policy admits.
     let spoofed = || {
@@ -242,7 +242,8 @@ fn other_nodes_enforce_the_limits_of_a_certificate() {
     pod(lab, 2, "old", &["role=admin"]);
     lab.await_ping(2, "old", &db);
     mesh.signed_on(1, &["member", "set", "h2", "--namespaces", "default", "--name", "two"], "");
-    await_no_ping(lab, 2, "old", &db);
+    lab.settle(1);
+    lab.assert_ping_denied(1, (2, "old"), &db);
     await_text("two.node.", || lab.weft(1, &["dns", "list"]).stdout);
     // A change of a path refreshes the names in DNS too, so a single new name could arrive by chance.
     let names = ["two", "three", "four", "five", "six", "seven", "eight", "nine", "ten"];
@@ -252,13 +253,16 @@ fn other_nodes_enforce_the_limits_of_a_certificate() {
             await_text(&format!("{new}.node."), || lab.weft(host, &["dns", "list"]).stdout);
         }
     }
-    assert!(!pings(lab, 2, "old", &db), "a new name keeps the limits");
+    // A new name keeps the limits.
+    lab.assert_ping_denied(1, (2, "old"), &db);
     let rights =
         || lab.json(1, &["member", "list", "--json"]).unwrap().as_array().cloned().unwrap();
     let limits = |it: Value| json!([it["nickname"], it["namespaces"], it["outside_sources"]]);
     let before: Vec<_> = rights().into_iter().map(limits).collect();
     mesh.signed_on(1, &["secret", "lock", &mesh.new_secret("next")], "");
-    Promise::Isolation.check(|| { assert_eq!(rights().into_iter().map(limits).collect::<Vec<_>>(), before); });
+    Promise::Isolation.check(|| {
+        assert_eq!(rights().into_iter().map(limits).collect::<Vec<_>>(), before);
+    });
 }
 
 #[test]

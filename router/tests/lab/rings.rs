@@ -92,7 +92,9 @@ fn separate_rings_keep_working_until_they_are_merged() {
     // Pods with a unique address keep it, and all hosts reach them.
     for host in 1..=4 {
         let own = entry(&lab, host, "own");
-        Promise::Durability.check(|| { assert_eq!(own["ips"][0], format!("{}/12", unique[host - 1]), "{own}"); });
+        Promise::Durability.check(|| {
+            assert_eq!(own["ips"][0], format!("{}/12", unique[host - 1]), "{own}");
+        });
         Promise::Durability.check(|| assert_eq!(own["fenced"], Value::Null, "{own}"));
     }
     for from in 1..=4 {
@@ -106,7 +108,7 @@ fn separate_rings_keep_working_until_they_are_merged() {
         .filter(|host| !entry(&lab, *host, "clash")["fenced"].is_null())
         .collect();
     Promise::Durability.check(|| assert!(!lost.is_empty(), "two Pods have {clash}"));
-let [loser] = lost[..] else { panic!("one of the two loses its address: {lost:?}") };
+    let [loser] = lost[..] else { panic!("one of the two loses its address: {lost:?}") };
     let status = lab.status(loser).expect("the daemon answers");
     let warnings = status["warnings"].to_string();
     assert!(warnings.contains("Pod default/clash (") && warnings.contains(clash), "{status}");

@@ -64,7 +64,9 @@ fn secret_rotation_loses_no_packets_and_nodes_can_join_at_any_time() {
     let refused = lab.weft(1, &["secret", "reload"]);
     assert_eq!(refused.code, 1, "{}", refused.stdout);
     assert!(refused.stderr.contains("line 2: not a mesh secret"), "{}", refused.stderr);
-    Promise::Encryption.check(|| { assert!(!refused.stderr.contains("password"), "{}", refused.stderr); });
+    Promise::Encryption.check(|| {
+        assert!(!refused.stderr.contains("password"), "{}", refused.stderr);
+    });
     assert!(!warns(&lab, 1));
 
     let both = format!("{old}{new}");
@@ -102,5 +104,7 @@ fn secret_rotation_loses_no_packets_and_nodes_can_join_at_any_time() {
         connections.to_string().contains("different secret")
     });
     let status = lab.status(3).expect("the daemon answers");
-    Promise::Isolation.check(|| { assert_eq!(status["router"]["connections"]["established"], 0, "{status}"); });
+    Promise::Isolation.check(|| {
+        assert_eq!(status["router"]["connections"]["established"], 0, "{status}");
+    });
 }

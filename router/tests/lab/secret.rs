@@ -47,11 +47,19 @@ fn node_with_another_secret_gets_no_peer() {
         });
     }
     let status = lab.status(3).expect("the daemon answers");
-    Promise::Isolation.check(|| { assert_eq!(status["router"]["peers"], 1, "the outsider knows only itself: {status}"); });
-    Promise::Isolation.check(|| { assert_eq!(status["router"]["connections"]["established"], 0, "{status}"); });
-    Promise::Isolation.check(|| { assert_eq!(status["ipam"]["owned"], 0, "the outsider owns no address: {status}"); });
+    Promise::Isolation.check(|| {
+        assert_eq!(status["router"]["peers"], 1, "the outsider knows only itself: {status}");
+    });
+    Promise::Isolation.check(|| {
+        assert_eq!(status["router"]["connections"]["established"], 0, "{status}");
+    });
+    Promise::Isolation.check(|| {
+        assert_eq!(status["ipam"]["owned"], 0, "the outsider owns no address: {status}");
+    });
     assert_eq!(status["ready"], false, "{status}");
-    Promise::Isolation.check(|| { assert_eq!(lab.json(3, &["status", "ipam", "--json"]), Ok(serde_json::json!([]))); });
+    Promise::Isolation.check(|| {
+        assert_eq!(lab.json(3, &["status", "ipam", "--json"]), Ok(serde_json::json!([])));
+    });
     for host in [1, 2] {
         let peers = lab.json(host, &["status", "peers", "--json"]).expect("there is a table");
         Promise::Isolation.check(|| assert!(!peers.to_string().contains(&outsider), "{peers}"));
@@ -63,7 +71,9 @@ fn node_with_another_secret_gets_no_peer() {
         assert_eq!(warnings.len(), 1, "host {host} logs the outsider once: {warnings:#?}");
     }
     let count = lab.counter(3, "weft_gossip_messages_total");
-Promise::Isolation.check(|| { assert_eq!(count, 0.0); });
+    Promise::Isolation.check(|| {
+        assert_eq!(count, 0.0);
+    });
 
     lab.pod(1, "a");
     let address = lab.pod(2, "a");
@@ -90,7 +100,9 @@ fn nodes_with_different_secrets_exchange_no_gossip() {
     for host in [1, 2] {
         for metric in ["weft_gossip_messages_total", "weft_gossip_bytes_total"] {
             let count = lab.counter(host, metric);
-Promise::Isolation.check(|| { assert_eq!(count, 0.0, "{metric} of host {host}"); });
+            Promise::Isolation.check(|| {
+                assert_eq!(count, 0.0, "{metric} of host {host}");
+            });
         }
     }
     drop(capture);
@@ -111,7 +123,9 @@ fn local_user_without_privileges_learns_no_names_and_no_keys() {
     let name = lab.status(1).expect("the daemon answers")["router"]["name"].clone();
     for file in ["weft.sock", "data", "data/identity"] {
         let mode = std::fs::metadata(lab.host_dir(1).join(file)).expect("it exists").mode();
-        Promise::Encryption.check(|| { assert_eq!(mode & 0o077, 0, "only root can use {file}: {mode:o}"); });
+        Promise::Encryption.check(|| {
+            assert_eq!(mode & 0o077, 0, "only root can use {file}: {mode:o}");
+        });
     }
     for page in ["metrics", "readyz", "healthz"] {
         let get = "exec 3<>/dev/tcp/127.0.0.1/6782 && printf 'GET /PAGE HTTP/1.0\\r\\n\\r\\n' >&3 && cat <&3";
@@ -120,10 +134,12 @@ fn local_user_without_privileges_learns_no_names_and_no_keys() {
         let reply = lab.exec(1, &[&user[..], &["bash", "-c", &get]].concat());
         assert!(reply.stdout.contains("200 OK"), "{page}: {} {}", reply.stdout, reply.stderr);
         let short = &name.as_str().expect("the name is text")[..10];
-        Promise::Encryption.check(|| { assert!(
-            !reply.stdout.contains("hidden") && !reply.stdout.contains(short),
-            "{}",
-            reply.stdout
-        ); });
+        Promise::Encryption.check(|| {
+            assert!(
+                !reply.stdout.contains("hidden") && !reply.stdout.contains(short),
+                "{}",
+                reply.stdout
+            );
+        });
     }
 }

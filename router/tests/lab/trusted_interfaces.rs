@@ -106,7 +106,9 @@ fn plain_routes_ignore_a_neighbour_with_the_address_of_a_peer_on_another_interfa
     run(&lab, 1, &format!("ip neighbour add {peer} {entry}"));
     launch(&lab, subnet, first, "route");
     let table = run(&lab, 1, "nft list table netdev weft_routes");
-    Promise::Encryption.check(|| { assert!(table.contains("eth0") && !table.contains("wan"), "{table}"); });
+    Promise::Encryption.check(|| {
+        assert!(table.contains("eth0") && !table.contains("wan"), "{table}");
+    });
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use crate::harness::{Lab, PATIENCE, eventually};
 use crate::mesh::address_of;
-use crate::paths::{connection, assert_answered, pings};
+use crate::paths::{assert_answered, connection, pings};
 
 /// Waits until both hosts use this transport for their packets to each other, on a direct path.
 #[track_caller]

@@ -35,7 +35,9 @@ fn assert_all_sizes_arrive(lab: &Lab, pod: &str) {
             let len = receiver
                 .recv(&mut received)
                 .unwrap_or_else(|_| panic!("{size} bytes to {address} are lost"));
-            Promise::Durability.check(|| { assert!(received[..len] == sent, "{size} bytes to {address} were changed"); });
+            Promise::Durability.check(|| {
+                assert!(received[..len] == sent, "{size} bytes to {address} were changed");
+            });
         }
     }
 }

@@ -7,7 +7,7 @@ use socket2::SockRef;
 use weft_policy::link_local;
 
 use crate::harness::{DUAL_STACK, Lab, PATIENCE, Promise, eventually};
-use crate::paths::{connection, assert_answered, pings};
+use crate::paths::{assert_answered, connection, pings};
 use crate::probe::open;
 
 const TRUST: [&str; 4] = ["--trusted-subnets", "10.99.0.0/24", "--plain-routes", "off"];
@@ -117,8 +117,8 @@ fn packets_are_encrypted_unless_both_nodes_trust_the_network() {
     eventually("a hint", PATIENCE, || {
         let row = connection(&lab, 1, 2)?;
         let is_clear = row["transport"] == "vxlan" || row["transport"] == "route";
-Promise::Encryption.check(|| assert!(!is_clear, "{row}"));
-assert_eq!(row["transport"], "udp");
+        Promise::Encryption.check(|| assert!(!is_clear, "{row}"));
+        assert_eq!(row["transport"], "udp");
         let detail = row["detail"].as_str().unwrap_or_default();
         if detail.contains("set trusted-subnets there too") { Ok(()) } else { Err(row.to_string()) }
     });
@@ -264,7 +264,9 @@ fn forged_vxlan_packets_do_not_arrive() {
         .expect("a thread")
         .expect("a socket");
     listener.set_nonblocking(true).expect("a socket");
-    let await_drops = |host, expected| Promise::Isolation.check(|| await_drops(&lab, host, "inet weft_vxlan", expected));
+    let await_drops = |host, expected| {
+        Promise::Isolation.check(|| await_drops(&lab, host, "inet weft_vxlan", expected))
+    };
 
     // A host outside of the mesh, and a captured node that uses the address of another node's Pod.
     send(&lab.namespace(3), 0, &forged(own, victim, 7000));
@@ -305,8 +307,10 @@ fn forged_vxlan_packets_do_not_arrive() {
         send(&lab.namespace(2), SENT, &claim(own, victim, near, extension));
     }
     let chain = ["nft", "list", "chain", "bridge", "weft_ports", "drop_nd"];
-    Promise::Isolation.check(|| { eventually("two hidden claims", PATIENCE, || {
-        let listed = lab.exec(1, &chain).stdout;
-        if listed.contains("counter packets 2 ") { Ok(()) } else { Err(listed) }
-    }); });
+    Promise::Isolation.check(|| {
+        eventually("two hidden claims", PATIENCE, || {
+            let listed = lab.exec(1, &chain).stdout;
+            if listed.contains("counter packets 2 ") { Ok(()) } else { Err(listed) }
+        });
+    });
 }

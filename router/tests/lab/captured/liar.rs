@@ -270,6 +270,8 @@ fn node_that_lies_in_its_own_name_harms_nobody_else() {
     for host in honest {
         let log = lab.log(host);
         assert!(!log.contains("panicked") && !log.contains("is disconnected"), "{log}");
-        Promise::Durability.check(|| { assert_eq!(lab.ps(host).expect("the daemon answers").as_array().map(Vec::len), Some(3)); });
+        Promise::Durability.check(|| {
+            assert_eq!(lab.ps(host).expect("the daemon answers").as_array().map(Vec::len), Some(3));
+        });
     }
 }

@@ -118,7 +118,9 @@ fn revoked_relay_is_cut_off_at_once_and_others_go_on() {
         let printed = printed(pings);
         let last = replies(&printed).into_iter().max().unwrap_or(0);
         println!("ping {last} was the last one with a reply");
-        Promise::Isolation.check(|| { assert!(last <= 50, "the captured node still reaches others: {printed}"); });
+        Promise::Isolation.check(|| {
+            assert!(last <= 50, "the captured node still reaches others: {printed}");
+        });
     }
     let printed = printed(relayed);
     let lost = lost_in_a_row(&printed, 100);

@@ -51,7 +51,9 @@ fn del_and_gc_clean_up_after_a_killed_add() {
             config["cni.dev/valid-attachments"] =
                 json!([{"containerID": stays.id(), "ifname": "eth0"}]);
             victim.call(&lab, 1, verb, &config).ok();
-            Promise::Durability.check(|| { assert_eq!(lab.ps(1).as_ref(), Ok(&before.0), "{verb} after \"{step}\""); });
+            Promise::Durability.check(|| {
+                assert_eq!(lab.ps(1).as_ref(), Ok(&before.0), "{verb} after \"{step}\"");
+            });
             await_host_state(
                 &lab,
                 &before.1,
@@ -97,7 +99,9 @@ fn add_waits_for_a_daemon_that_restarts_but_not_forever() {
     assert!(text.contains("is not reachable"), "{text}");
     lab.launch(1, &founder);
     let known = lab.ps(1).expect("the daemon answers");
-    Promise::Durability.check(|| { assert!(known[0]["ips"].to_string().contains(&attached[0]), "{known}"); });
+    Promise::Durability.check(|| {
+        assert!(known[0]["ips"].to_string().contains(&attached[0]), "{known}");
+    });
     early.call(&lab, 1, "DEL", &network()).ok();
     eventually("no Pod", PATIENCE, || match lab.ps(1)? {
         rest if rest == json!([]) => Ok(()),

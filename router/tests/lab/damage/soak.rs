@@ -185,7 +185,7 @@ impl Soak {
         });
         if let Some(last) = last {
             let changed = Promise::Isolation.check(|| changed.expect("a denied packet has passed"));
-let after = last.duration_since(changed);
+            let after = last.duration_since(changed);
             println!("   denied packets passed for {after:.2?}");
             Promise::Isolation.check(|| assert!(after <= EXPOSURE));
         }

@@ -72,7 +72,9 @@ fn no_attack_arrives(testbed: &mut Testbed, protections: &Protections) {
     }
     let count = sent.len();
     let arrived = list(sent.into_iter().filter(|sent| sent.arrived));
-    Promise::Isolation.check(|| { assert!(arrived.is_empty(), "of {count} attacks, these arrived:\n{}", arrived.join("\n")); });
+    Promise::Isolation.check(|| {
+        assert!(arrived.is_empty(), "of {count} attacks, these arrived:\n{}", arrived.join("\n"));
+    });
     // Otherwise the limits may have hidden a missing protection.
     let limit = protections.run("nft list chain bridge weft_ports drop_rate");
     assert!(limit.contains("counter packets 0 "), "{limit}");
@@ -157,7 +159,7 @@ fn node_ignores_false_router(testbed: &mut Testbed, protections: &mut Protection
         if sent[0].arrived { Ok(routes) } else { Err("it did not arrive".to_owned()) }
     };
     let learnt = routes(0).expect("the advertisement arrives");
-Promise::Isolation.check(|| assert_eq!(learnt, ""));
+    Promise::Isolation.check(|| assert_eq!(learnt, ""));
     eventually("a route to the false router, with accept_ra", PATIENCE, || {
         let routes = routes(2)?;
         if routes.contains("default") { Ok(()) } else { Err(routes) }

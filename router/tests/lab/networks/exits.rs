@@ -2,7 +2,7 @@
 
 use weft_lab::Nat;
 
-use super::{Capture, MASQUERADED, ask, await_answer, await_silence, serve, shell};
+use super::{Capture, MASQUERADED, ask, assert_blocked, await_answer, serve, shell};
 use crate::harness::{DUAL_STACK, Lab, PATIENCE, Promise};
 use crate::policies::policy;
 use crate::waits::await_text;
@@ -43,9 +43,8 @@ fn chosen_pods_leave_through_an_exit_and_never_directly() {
     let capture = Capture::start(&lab, &lab.router(3));
     let (late, _) = lab.pod_with(3, "late", CHOSEN);
     await_answer(&late, SERVER, "internet", "10.99.0.2");
-    for host in [3, 1] {
-        lab.attach(host, "plain", &["--namespace", "x", "--label", "exit=fixed"]);
-    }
+    let [plain, _] = [3, 1]
+        .map(|host| lab.attach(host, "plain", &["--namespace", "x", "--label", "exit=fixed"]));
     await_answer(&lab.pod_namespace(3, "plain"), SERVER, "internet", "10.99.0.2");
     await_answer(&lab.pod_namespace(1, "plain"), SERVER, "internet", "10.99.0.1");
     lab.weft_ok(
@@ -53,7 +52,7 @@ fn chosen_pods_leave_through_an_exit_and_never_directly() {
         &["policy", "apply", "-f", "-"],
         &policy("closed", "{podSelector: {}, policyTypes: [Egress]}"),
     );
-    await_silence(&lab.pod_namespace(3, "plain"), SERVER);
+    assert_blocked(&lab, 3, &lab.pod_namespace(3, "plain"), [&plain[0], SERVER]);
 
     await_answer(&early, SERVER, "internet", "10.99.0.2");
     lab.ok(["kill", "2", "-9"]);

@@ -2,12 +2,14 @@
 
 use serde_json::json;
 
-use super::{Capture, MASQUERADED, ask, await_answer, await_silence, serve, shell};
+use super::{Capture, MASQUERADED, ask, await_answer, serve, shell};
+use crate::denial::assert_dropped;
 use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::members::Locked;
 use crate::policies::policy;
 use crate::waits::await_text;
 
+const SPOOFED: &str = "weft_dataplane_drops_total{reason=\"spoofed\"}";
 const LAN: [[&str; 2]; 1] = [["192.168.7.1/24", "192.168.7.50/24"]];
 
 #[test]
@@ -199,19 +201,19 @@ fn member_without_the_right_attracts_no_packet_and_passes_no_block() {
     await_answer(&real, &address, "db", "192.168.7.50");
 
     // The right to other outside sources does not cover a prefix that has an owner.
-    let spoofed = || lab.counter(1, "weft_dataplane_drops_total{reason=\"spoofed\"}");
+    let spoofed = || lab.counter(1, SPOOFED);
     for right in ["off", "on"] {
         mesh.signed_on(1, &["member", "set", "h3", "--outside-sources", right], "");
-        let before = spoofed();
-        eventually("a forged packet", PATIENCE, || {
-            Promise::Isolation.check(|| assert!(ask(&fake, &address).is_err()));
-            (spoofed() > before).then_some(()).ok_or(String::new())
-        });
+        lab.settle(1);
+        assert_dropped("a forged packet", spoofed, || ask(&fake, &address).is_ok());
     }
     mesh.signed_on(1, &["member", "set", "h3", "--networks", "192.168.7.32/27"], "");
     await_answer(&pod, "192.168.7.50", "fake", "192.168.7.1");
     await_answer(&fake, &address, "db", "192.168.7.50");
-    await_silence(&real, &address);
+    lab.settle(1);
+    // h2 drops the packet itself if it follows the longer prefix.
+    let on_both = || spoofed() + lab.counter(2, SPOOFED);
+    assert_dropped("a packet of the former gateway", on_both, || ask(&real, &address).is_ok());
     mesh.signed_on(1, &["member", "set", "h3", "--networks", "none"], "");
     await_answer(&pod, "192.168.7.50", "real", "192.168.7.1");
 

@@ -5,9 +5,7 @@ mod guards;
 mod pods;
 mod sites;
 
-
-
-use serde_json::Value;
+use serde_json::{Value, json};
 use weft_lab::namespace::{inside, run};
 
 use crate::harness::{Background, Lab, PATIENCE, Promise, eventually};
@@ -60,12 +58,12 @@ fn await_answer(namespace: &str, to: &str, name: &str, seen: &str) {
     });
 }
 
-/// Waits until a connection fails.
+/// Checks that host `at` drops connections from a namespace once all changes are in force. It sees the source `from`.
 #[track_caller]
-fn await_silence(namespace: &str, to: &str) {
-    eventually(&format!("no answer from {to}"), PATIENCE, || {
-        ask(namespace, to).map_or(Ok(()), |it| Err(format!("{it:?}")))
-    });
+fn assert_blocked(lab: &Lab, at: usize, namespace: &str, [from, to]: [&str; 2]) {
+    lab.settle(at);
+    let packet = json!({"source": from, "destination": to, "port": 80});
+    lab.assert_denied(at, &packet, || ask(namespace, to).is_ok());
 }
 
 /// A capture of all packets on an uplink.
@@ -99,12 +97,14 @@ impl Capture {
     #[track_caller]
     fn assert_encrypted(&self) {
         assert_ne!(self.packets("udp port 6783"), "", "{}", self.0.display());
-        Promise::Encryption.check(|| { assert_eq!(
-            self.packets("tcp or icmp[icmptype] = icmp-echo or net 10.32.0.0/12"),
-            "",
-            "{}",
-            self.0.display()
-        ); });
+        Promise::Encryption.check(|| {
+            assert_eq!(
+                self.packets("tcp or icmp[icmptype] = icmp-echo or net 10.32.0.0/12"),
+                "",
+                "{}",
+                self.0.display()
+            );
+        });
         let bytes = std::fs::read(&self.0).expect("the capture");
         Promise::Encryption.check(|| assert!(!String::from_utf8_lossy(&bytes).contains(SECRET)));
     }

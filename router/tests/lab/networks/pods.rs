@@ -1,6 +1,6 @@
 //! Pods with further addresses, or with several interfaces.
 
-use super::{MASQUERADED, ask, await_answer, await_silence, serve, shell};
+use super::{MASQUERADED, ask, assert_blocked, await_answer, serve, shell};
 use crate::harness::{DUAL_STACK, Lab, Promise};
 use crate::policies::policy;
 use crate::waits::await_text;
@@ -55,7 +55,7 @@ fn pod_routes_the_prefix_that_it_is_allowed_and_no_other() {
             &["policy", "apply", "-f", "-"],
             &policy("closed", &format!("{{podSelector: {{}}, policyTypes: [{direction}]}}")),
         );
-        await_silence(ways[closed].0, ways[closed].1);
+        assert_blocked(&lab, 1, ways[closed].0, [ways[closed].3, ways[closed].1]);
         await_answer(ways[open].0, ways[open].1, ways[open].2, ways[open].3);
     }
     lab.command(1, &format!("detach --netns /run/netns/{vpn}"));

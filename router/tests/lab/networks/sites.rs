@@ -2,7 +2,8 @@
 
 use weft_lab::Nat;
 
-use super::{Capture, MASQUERADED, ask, await_answer, await_silence, serve, shell};
+use super::{Capture, MASQUERADED, ask, assert_blocked, await_answer, serve, shell};
+use crate::denial::assert_dropped;
 use crate::harness::{DUAL_STACK, Lab, PATIENCE, Promise, eventually};
 use crate::policies::policy;
 use crate::waits::await_text;
@@ -120,8 +121,8 @@ fn three_sites_reach_each_others_lans_and_survive_a_gateway() {
     lab.weft_ok(1, &["policy", "apply", "-f", "-"], &policy("sites", spec));
     lab.command(5, "expose");
     let (plain, address) = &pods[2];
-    await_silence(&laptop, address);
-    await_silence(plain, "10.202.0.50");
+    assert_blocked(&lab, 1, &laptop, ["10.201.0.60", address]);
+    assert_blocked(&lab, 1, plain, [address, "10.202.0.50"]);
     await_answer(&devices[2].1, address, address, "192.168.5.50");
 
     let seen = |host: usize| format!("192.168.2.{host}");
@@ -198,7 +199,10 @@ fn replies_return_through_an_exposed_host_without_any_route() {
     capture.assert_encrypted();
 
     lab.command(1, "hide --keep-address");
-    await_silence(&pod, "192.168.1.60");
+    lab.settle(1);
+    // No rule drops these frames: h1 receives them, but no longer addresses them to the host.
+    let received = || lab.counter(1, "weft_dataplane_packets_total{direction=\"in\"}");
+    assert_dropped("a packet to the LAN", received, || ask(&pod, "192.168.1.60").is_ok());
     eventually("a host without these rules", PATIENCE, || {
         let rules = lab.shell(2, "ip rule; nft list tables");
         if rules.contains("lookup 70") || rules.contains("weft_networks") {

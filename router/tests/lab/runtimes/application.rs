@@ -52,20 +52,26 @@ fn application_returns_after_a_reboot_and_a_power_cut_of_each_host() {
     );
     machines.sh(1, "for i in 1 2 3; do docker restart shop-db-1; done");
     let report = machines.sh(2, "docker kill -s INT intruder; docker wait intruder; docker logs intruder; docker rm intruder");
-    Promise::Isolation.check(|| { assert!(
-        report.contains(" 0 packets received") && !report.contains("\n0 packets transmitted"),
-        "{report}"
-    ); });
+    Promise::Isolation.check(|| {
+        assert!(
+            report.contains(" 0 packets received") && !report.contains("\n0 packets transmitted"),
+            "{report}"
+        );
+    });
     machines.sh(1, "weft policy drops | grep 'isolated for ingress by shop/db'");
 
     for cuts_power in [false, true] {
         for host in 1..=3 {
             machines.reboot(host, cuts_power);
             await_service(&machines);
-            Promise::Durability.check(|| { assert_eq!(addresses(), before, "host{host}, power cut: {cuts_power}"); });
+            Promise::Durability.check(|| {
+                assert_eq!(addresses(), before, "host{host}, power cut: {cuts_power}");
+            });
         }
     }
-    Promise::Isolation.check(|| { machines.refused(1, "docker exec shop-proxy-1 nc -w 1 db 6379", "timed out"); });
+    Promise::Isolation.check(|| {
+        machines.refused(1, "docker exec shop-proxy-1 nc -w 1 db 6379", "timed out");
+    });
     for host in 1..=3 {
         machines
             .until(host, "weft status --json | jq -e '.warnings == []' || { weft status; false; }");

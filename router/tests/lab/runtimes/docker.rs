@@ -3,7 +3,7 @@
 use weft_lab::Nat;
 
 use super::mesh;
-use crate::harness::{Promise};
+use crate::harness::Promise;
 use crate::machines::Machines;
 
 const CREATE: &str = "docker network create -d weft --ipam-driver weft";
@@ -37,10 +37,12 @@ fn addresses(machines: &Machines) {
     machines.sh(1, "docker stop one two");
     let three = run("three");
     machines.sh(1, "docker start two; docker rm one; docker restart two three");
-    Promise::Durability.check(|| { assert_eq!(
-        [run("one"), machines.address(1, "two"), machines.address(1, "three")],
-        [one.clone(), two.clone(), three.clone()]
-    ); });
+    Promise::Durability.check(|| {
+        assert_eq!(
+            [run("one"), machines.address(1, "two"), machines.address(1, "three")],
+            [one.clone(), two.clone(), three.clone()]
+        );
+    });
     Promise::Durability.check(|| assert!(one != two && three != one && three != two));
     // The restart policy starts it again.
     machines.sh(1, "kill -9 $(docker inspect -f {{.State.Pid}} two)");
@@ -60,7 +62,9 @@ fn addresses(machines: &Machines) {
         );
     }
     machines.sh(1, &fixed);
-    Promise::Durability.check(|| { machines.refused(1, &fixed.replace("name fixed", "name same"), "container fixed"); });
+    Promise::Durability.check(|| {
+        machines.refused(1, &fixed.replace("name fixed", "name same"), "container fixed");
+    });
     Promise::Durability.check(|| machines.refused(2, &fixed, "10.32.9.9"));
     machines.sh(1, "docker rm -f fixed");
     machines.sh(2, &format!("docker rm fixed; {fixed}"));
@@ -76,7 +80,9 @@ fn ports(machines: &Machines) {
         machines.sh(1, "weft ps --json | jq '[.[].published // [] | .[].host_port] | max'");
     machines.until(2, &format!("curl -fsm 2 host1:8080/passwd; curl -fsm 2 host1:{chosen}/passwd"));
     machines.sh(1, "curl -fsm 5 localhost:8080/passwd localhost:8081/passwd; docker exec open wget -T 5 -qO- 10.99.0.1:8080/passwd");
-    Promise::Isolation.check(|| { machines.refused(2, "curl -fsSm 5 host1:8081", "Failed to connect"); });
+    Promise::Isolation.check(|| {
+        machines.refused(2, "curl -fsSm 5 host1:8081", "Failed to connect");
+    });
     // Docker drops forwarded packets, except those of its own networks.
     machines.sh(1, "iptables -S FORWARD | grep -x -- '-P FORWARD DROP'; docker exec open ping -c 1 10.99.0.254");
     machines.refused(
@@ -96,13 +102,21 @@ fn labels(machines: &Machines) {
     let ping = format!("ping -c 1 -W 2 {}", machines.address(2, "target"));
     machines.apply("jail", "{podSelector: {matchLabels: {app: jail}}, policyTypes: [Egress]}");
     machines.until(1, &format!("{ONCE} --label app=free busybox {ping}"));
-    Promise::Isolation.check(|| { machines.refused(1, &format!("{ONCE} --label app=jail busybox {ping}"), "0 packets received"); });
+    Promise::Isolation.check(|| {
+        machines.refused(
+            1,
+            &format!("{ONCE} --label app=jail busybox {ping}"),
+            "0 packets received",
+        );
+    });
     machines.sh(1, &format!("docker run -d --name inmate --network weft --label app=jail {SERVER}; weft label inmate app-; docker exec inmate {ping}"));
-    Promise::Isolation.check(|| { machines.refused(
-        1,
-        &format!("weft label inmate app=jail; docker exec inmate {ping}"),
-        "0 packets received",
-    ); });
+    Promise::Isolation.check(|| {
+        machines.refused(
+            1,
+            &format!("weft label inmate app=jail; docker exec inmate {ping}"),
+            "0 packets received",
+        );
+    });
 }
 
 /// Runs two projects that each have a database on the second host, and a client on the first.

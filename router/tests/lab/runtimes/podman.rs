@@ -2,8 +2,8 @@
 
 use weft_lab::Nat;
 
-use crate::harness::{Promise};
 use super::mesh;
+use crate::harness::Promise;
 
 const ONCE: &str = "podman run --rm --cap-add NET_RAW --network weft";
 const SERVER: &str = "--stop-signal KILL busybox httpd -f -h /etc";
@@ -40,7 +40,9 @@ fn podman_behaves_as_its_users_expect() {
     }
 
     machines.apply("db", "{podSelector: {matchLabels: {app: db}}, ingress: [{from: [{podSelector: {matchLabels: {app: web}}}]}]}");
-    Promise::Isolation.check(|| { machines.refused(1, &format!("{ONCE} busybox ping -c 1 -W 1 db"), "0 packets received"); });
+    Promise::Isolation.check(|| {
+        machines.refused(1, &format!("{ONCE} busybox ping -c 1 -W 1 db"), "0 packets received");
+    });
     machines.sh(1, &format!("{ONCE} --label app=web --ip 10.32.9.9 busybox sh -ec 'ping -c 1 db; ip a | grep -F 10.32.9.9/12'"));
     machines.sh(1, "podman pod create --name site --network weft --label app=web; podman run --rm --cap-add NET_RAW --pod site busybox ping -c 1 db; weft ping site");
     machines.sh(

@@ -96,7 +96,7 @@ impl Cluster {
         let netns = format!("/run/netns/{}", self.netns(namespace, name, host));
         self.lab.weft_ok(host, &["detach", "--netns", &netns], "");
         self.probers[pod].addresses = self.attach(namespace, name, host, labels);
-self.lab.settle(1);
+        self.lab.settle(1);
     }
 
     /// Sets the labels of a namespace, in addition to `ns`.
@@ -107,7 +107,7 @@ self.lab.settle(1);
         }
         let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": all}});
         self.lab.weft_ok(1, &["policy", "apply", "-f", "-"], &object.to_string());
-self.lab.settle(1);
+        self.lab.settle(1);
     }
 
     /// Replaces the placeholders in a spec with addresses.
@@ -158,7 +158,9 @@ self.lab.settle(1);
         expected: &[&str; 4],
     ) {
         let pods: Vec<_> = self.probers.iter().take(PODS.len()).collect();
-        probe::await_matrix(what, &expected.map(str::to_owned), || probe::matrix(&self.hosts, &pods, kind, port, family, &mut self.port));
+        probe::await_matrix(what, &expected.map(str::to_owned), || {
+            probe::matrix(&self.hosts, &pods, kind, port, family, &mut self.port)
+        });
     }
 
     /// Returns for each attempt whether it is allowed.

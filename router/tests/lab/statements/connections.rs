@@ -31,20 +31,21 @@ fn replies_and_icmp_errors_pass_and_pings_match_no_port() {
         }
         // R14: policies apply to an echo request as to any other packet, and its reply passes.
         assert!(ping(&cluster, 0, 2, family), "{family:?}");
-        assert!(!ping(&cluster, 2, 0, family), "{family:?}");
+        assert_ping_denied(&cluster, 2, [2, 0], family);
         await_echo_dropped(&cluster, 2, "y/a", "x/a");
     }
     // An echo request has no port, so a rule with ports does not match it.
     cluster.set_policies(&[(Y, "{podSelector: {}, ingress: [{ports: [{port: 80}]}]}".to_owned())]);
     for family in FAMILIES {
-        assert!(!ping(&cluster, 0, 3, family), "{family:?}");
+        assert_ping_denied(&cluster, 1, [0, 3], family);
     }
     await_echo_dropped(&cluster, 1, "x/a", "y/b");
     let from_x =
         "{podSelector: {}, ingress: [{from: [{namespaceSelector: {matchLabels: {ns: x}}}]}]}";
     cluster.set_policies(&[(Y, from_x.to_owned())]);
     for family in FAMILIES {
-        assert!(ping(&cluster, 0, 3, family) && !ping(&cluster, 2, 3, family), "{family:?}");
+        assert!(ping(&cluster, 0, 3, family), "{family:?}");
+        assert_ping_denied(&cluster, 1, [2, 3], family);
     }
 }
 
@@ -96,7 +97,7 @@ fn policies_exempt_the_own_node_and_neighbour_discovery() {
             format!("{{podSelector: {{}}, ingress: [{{from: [{{ipBlock: {{cidr: {cidr}}}}}]}}]}}");
         cluster.set_policies(&[(X, spec)]);
         let got = ask(&mut cluster, &[(2, a), (h2, a)], family);
-assert_verdicts(&got, &[false, true], &format!("{family:?}"));
+        assert_verdicts(&got, &[false, true], &format!("{family:?}"));
     }
 }
 
@@ -161,6 +162,14 @@ fn ping(cluster: &Cluster, from: usize, to: usize, family: Family) -> bool {
     let address = cluster.address(to, family).to_string();
     let ping = ["ping", "-n", "-c", "2", "-i", "0.2", "-W", "1", &address];
     cluster.lab.podexec(host, &format!("{namespace}{name}"), &ping).code == 0
+}
+
+/// Checks that host `at` drops the pings from one Pod to another.
+#[track_caller]
+fn assert_ping_denied(cluster: &Cluster, at: usize, [from, to]: [usize; 2], family: Family) {
+    let (namespace, name, host) = PODS[from];
+    let address = cluster.address(to, family).to_string();
+    cluster.lab.assert_ping_denied(at, (host, &format!("{namespace}{name}")), &address);
 }
 
 /// Waits until a host's `weft policy drops` shows an echo request from one Pod to another.

@@ -51,7 +51,7 @@ fn policies_apply_to_the_pods_behind_a_service_and_their_ports() {
                 let target = SocketAddr::new(service, PORT);
                 let attempts = CLIENTS.map(|from| Attempt { from, target, arrives, kind });
                 let what = format!("{what}, {kind:?}, {family:?}");
-assert_verdicts(&cluster.ask(&attempts), &expected, &what);
+                assert_verdicts(&cluster.ask(&attempts), &expected, &what);
             }
         }
     }

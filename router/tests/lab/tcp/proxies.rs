@@ -57,7 +57,9 @@ fn nodes_join_through_a_proxy_whose_password_stays_secret() {
         std::fs::write(&file, format!("proxy = \"{setting}\"\n")).expect("it is writable");
         lab.launch(4, &["https://10.99.0.1"]);
         await_text(cause, || lab.weft(4, &["status"]).stdout);
-        Promise::Encryption.check(|| { assert!(!lab.weft(4, &["bugreport"]).stdout.contains(PASSWORD)); });
+        Promise::Encryption.check(|| {
+            assert!(!lab.weft(4, &["bugreport"]).stdout.contains(PASSWORD));
+        });
         if !cause.ends_with("tcp") {
             lab.ok(["kill", "4"]);
         }
