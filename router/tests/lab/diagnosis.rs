@@ -141,6 +141,7 @@ impl Terminal {
 }
 
 #[test]
+#[ignore = "needs tmux"]
 fn top_follows_nodes_and_pods_of_the_whole_mesh() {
     let lab = Lab::pair("top", &[]);
     pod(&lab, 1, "a", &[]);
@@ -162,6 +163,7 @@ fn top_follows_nodes_and_pods_of_the_whole_mesh() {
 }
 
 #[test]
+#[ignore = "needs chromium-headless-shell"]
 fn page_shows_the_mesh_in_a_browser() {
     let lab = Lab::pair("page", &[]);
     pod(&lab, 1, "a", &[]);

@@ -99,6 +99,7 @@ int main(int count, char **arguments) {
 "#;
 
 #[test]
+#[ignore = "needs musl-gcc"]
 fn programs_with_musl_resolve_names() {
     let lab = Lab::single("dnsmusl", &[]);
     let own = lab.attach(1, "db", &["--pod", "db-0", "--name", "db"]);

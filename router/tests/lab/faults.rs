@@ -166,6 +166,7 @@ fn full_disk_is_named() {
 }
 
 #[test]
+#[ignore = "needs faketime"]
 fn wrong_clock_is_named() {
     let lab = Lab::up("clocks", 2);
     lab.launch(1, &["--ipalloc-init", "founder"]);

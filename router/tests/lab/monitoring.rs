@@ -42,6 +42,7 @@ fn await_alerts(lab: &Lab, expected: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs prometheus"]
 fn alerts_and_dashboard_work_with_a_real_prometheus() {
     let lab = Lab::pair("monitoring", &[]);
     let _prometheus = prometheus(&lab);

@@ -17,6 +17,7 @@ fn reported_address(lab: &Lab, host: &str, name: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs Podman 4"]
 fn podman_containers_on_two_hosts_reach_each_other() {
     let lab = Lab::pair("podman", &[]);
     let run = |host: &str, name: &str, more: &[&str], command: &[&str]| {

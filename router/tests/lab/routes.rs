@@ -58,6 +58,7 @@ fn await_gateway(lab: &Lab, host: usize) {
 }
 
 #[test]
+#[ignore = "needs bird and vtysh"]
 fn router_reaches_pods_through_the_nodes_that_are_alive() {
     let lab = Lab::up("routes", 3);
     lab.launch(1, &["--ipalloc-init", "founder"]);
@@ -99,6 +100,7 @@ fn router_reaches_pods_through_the_nodes_that_are_alive() {
 }
 
 #[test]
+#[ignore = "needs bird"]
 fn router_reaches_each_pod_through_its_own_node() {
     let lab = Lab::up("ownroutes", 3);
     let trust = ["--trusted-subnets", "10.99.0.0/24"];

@@ -308,6 +308,7 @@ fn node_joins_where_only_576_bytes_pass() {
 }
 
 #[test]
+#[ignore = "needs tayga"]
 fn node_behind_nat64_reaches_all_ipv4_nodes_directly() {
     let lab = sites("nat64", 3, &[(2, Nat::Restricted)]);
     lab.shell(2, "ip -4 address flush dev eth0; ip address add 2001:db8:1::a/64 dev eth0 nodad; ip route add default via 2001:db8:1::1");

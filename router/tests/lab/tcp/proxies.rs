@@ -38,6 +38,7 @@ fn proxy(lab: &Lab, host: usize) -> Background {
 }
 
 #[test]
+#[ignore = "needs tinyproxy"]
 fn nodes_join_through_a_proxy_whose_password_stays_secret() {
     let lab = sites("tcpproxy", 4, &[3, 4], "drop");
     let _proxies = [3, 4].map(|host| proxy(&lab, host));
@@ -91,6 +92,7 @@ fn nodes_join_through_a_proxy_whose_password_stays_secret() {
 }
 
 #[test]
+#[ignore = "needs nginx"]
 fn listener_shares_its_port_with_a_web_site_behind_nginx() {
     let lab = sites("tcpnginx", 4, &[3, 4], ONLY_HTTPS);
     let dir = lab.dir().display().to_string();
