@@ -115,7 +115,11 @@ fn node_that_cannot_follow_is_named_with_its_reason() {
     lab.weft_ok(1, &["policy", "apply", "-f", "-"], &with_port(54321));
     lab.await_warning(2, "out of memory");
     let failed = lab.weft(1, &["wait", "--timeout", "1", "--json"]);
-    assert!(failed.code == 1 && failed.stderr.contains("(h2): cannot enforce policies: nft: out of memory"), "{failed:?}");
+    assert!(
+        failed.code == 1
+            && failed.stderr.contains("(h2): cannot enforce policies: nft: out of memory"),
+        "{failed:?}"
+    );
     let report: Value = serde_json::from_str(&failed.stdout).expect("JSON");
     assert!(report["pending"].to_string().contains("h2"), "{report}");
     let refused = lab.weft(2, &["exit", "add", "out", "--via", "h1", "--namespace", "x"]);

@@ -16,7 +16,7 @@ use std::process::Command;
 use serde_json::{Map, Value};
 use weft_lab::namespace::run;
 
-use crate::harness::{DUAL_STACK, Lab, PATIENCE, eventually};
+use crate::harness::{DUAL_STACK, Lab, PATIENCE, Promise, eventually};
 use crate::releases::{numbers, recorded, releases};
 
 /// The release whose nodes create their address ring again, so that its owners change.
@@ -144,9 +144,11 @@ impl Stored {
 
     fn await_facts(&self, host: usize) {
         let stored = self.stored_facts(host);
-        eventually(&format!("the data of {} on h{host}", self.release), PATIENCE, || {
-            let found = facts(&self.lab, host, &self.release)?;
-            if found == stored { Ok(()) } else { Err(format!("{found}\ninstead of\n{stored}")) }
+        Promise::Durability.check(|| {
+            eventually(&format!("the data of {} on h{host}", self.release), PATIENCE, || {
+                let found = facts(&self.lab, host, &self.release)?;
+                if found == stored { Ok(()) } else { Err(format!("{found}\ninstead of\n{stored}")) }
+            })
         });
     }
 
@@ -172,7 +174,7 @@ fn check(archive: &Path) {
     let owners = lab.json(1, &["status", "ipam", "--json"]).unwrap();
     let is_owner =
         |host| owners.to_string().contains(stored.stored_facts(host)["name"].as_str().unwrap());
-    assert!(is_owner(1) && is_owner(2), "{owners}");
+    Promise::Durability.check(|| assert!(is_owner(1) && is_owner(2), "{owners}"));
     stored.start(2);
     stored.start(3);
     lab.await_mesh(PATIENCE);
@@ -201,14 +203,16 @@ fn check(archive: &Path) {
     };
     let (web, db, other) = (pod(1, "web"), pod(2, "db"), pod(3, "other"));
     let mut used = stored.addresses();
-    assert!(
-        [&web, &db, &other].into_iter().flatten().all(|ip| used.insert(ip.clone())),
-        "{used:?}"
-    );
+    Promise::Durability.check(|| {
+        assert!(
+            [&web, &db, &other].into_iter().flatten().all(|ip| used.insert(ip.clone())),
+            "{used:?}"
+        )
+    });
     for (db, web) in db.iter().zip(&web) {
         lab.await_ping(1, "web", db);
         lab.await_ping(3, "other", web);
-        assert_ne!(lab.podexec(3, "other", &["ping", "-c1", "-W1", db]).code, 0, "db is open");
+        lab.assert_ping_denied(2, (3, "other"), db);
     }
     let exposed = stored.stored_facts(3)["ps --json"][0][7][0].as_str().unwrap().to_owned();
     lab.await_ping(1, "web", exposed.split('/').next().unwrap());

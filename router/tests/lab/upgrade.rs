@@ -15,7 +15,7 @@ use weft_gossip::{Config, DiskWrite, Level, Node, Time, Trust};
 use weft_lab::namespace::run;
 use weft_router::daemon::SyncJournal;
 
-use crate::harness::{Lab, PATIENCE, eventually};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::members::{Locked, await_peers};
 use crate::policies::policy;
 use crate::releases::{build_release, numbers, previous};
@@ -114,7 +114,7 @@ fn data_directory_of_a_newer_release_is_explained_and_left_alone() {
         );
         assert!(!text.contains("damaged") && !text.contains("reset"), "{text}");
     }
-    assert!(contents(&dir) == before);
+    Promise::Durability.check(|| assert!(contents(&dir) == before));
 }
 
 #[test]
@@ -194,7 +194,7 @@ fn upgrade_and_roll_back(version: &str) {
                 "{rows}"
             );
         }
-        assert_ne!(lab.podexec(host, &name, &["ping", "-c1", "-W1", &closed]).code, 0, "{name}");
+        lab.assert_ping_denied(1, (host, &name), &closed);
         used.push(address);
     }
 }
