@@ -470,9 +470,10 @@ impl Node {
             (Kind::OBJECT, mine) => self.adopt_object(record, mine.flatten().as_deref()),
             // The current value is right. Publish it again with a version above the lost one.
             (_, Some(value)) => self.stage(key.clone(), value),
-            // This node has no such record any more. A tombstone needs no further tombstone.
+            // This node has no such record any more.
             (_, None) if record.value().is_some() => self.stage(key.clone(), None),
-            (_, None) => {}
+            // Without this tombstone of an earlier run, the comparisons with neighbours would differ for ever.
+            (_, None) => drop(self.store.merge(Arc::new(record.clone()))),
         }
     }
 
