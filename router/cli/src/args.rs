@@ -71,7 +71,7 @@ pub(super) enum Command {
     /// Other commands return when their change is in force on their own node. This one returns when
     /// the reachable nodes agree on Pods, names, policies, routes, exits and members, wherever these
     /// were changed. It names unreachable nodes, and does not wait for them. If the time runs out, it
-    /// fails, and says what each node still lacks.
+    /// fails, and gives the reason for each node.
     Wait(WaitArgs),
     /// Show the output of all status commands at once
     Report(JsonArgs),
@@ -298,9 +298,12 @@ pub(super) struct StatusArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct WaitArgs {
-    /// Fail after this time, for example 30s or 5m
+    /// Fail after this time, for example 30s or 5m. With 0, ask once
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = weft_input::duration)]
     pub(super) timeout: Duration,
+    /// Also wait until this number of nodes is reachable, including this one
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    pub(super) nodes: usize,
     /// Print JSON
     #[arg(long)]
     pub(super) json: bool,

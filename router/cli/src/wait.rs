@@ -3,10 +3,12 @@
 //! In a round, each node must at some moment have the same records as this one, and have them in force. These moments may
 //! differ, so a mesh need not stand still as a whole. One round is enough if no record has changed during it.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
+use serde::de::DeserializeOwned;
+use tokio::time::{sleep, timeout};
 use weft_api::error::ErrorCode;
 use weft_api::nodes::{NamedNode, NodeState, NodeStatus};
 use weft_api::path;
@@ -26,24 +28,39 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The number of nodes that are asked at the same time.
 const PARALLEL: usize = 8;
 
+/// The time that the first answers get, however short the timeout is. A node takes 2 s to report work that is stuck.
+const FIRST_ANSWERS: Duration = Duration::from_secs(3);
+
 /// Runs `weft wait`.
 pub(super) fn wait(client: &Client, args: &WaitArgs) -> Result<(), Failure> {
-    let result = block_on(agree(client, Instant::now() + args.timeout))?;
+    let mut barrier = Barrier {
+        client,
+        deadline: Instant::now() + args.timeout,
+        least: args.nodes,
+        nodes: Vec::new(),
+        answers: BTreeMap::new(),
+    };
+    let limit = args.timeout.max(FIRST_ANSWERS);
+    let is_done = block_on(async { timeout(limit, barrier.pass()).await.unwrap_or(Ok(false)) })?;
+    if barrier.nodes.is_empty() {
+        return Err(ClientError::Timeout(limit).into());
+    }
+    let result = barrier.result();
     if args.json {
         output::print_json(&result)?;
-    } else if result.pending.is_empty() {
+    } else if is_done {
         output::print(&match result.agreed.len() {
             1 => "all changes are in force on this node, which reaches no other\n".to_owned(),
             count => format!("all changes are in force on {count} nodes\n"),
         })?;
     }
-    for node in &result.unreachable {
-        output::eprint_lines(&format!(
-            "{} is unreachable, and follows when it returns",
-            label(node)
-        ));
+    for row in barrier.nodes.iter().filter(|row| !is_reachable(row)) {
+        let name =
+            named(row).map(|node| label(&node)).or_else(|| row.address.clone()).unwrap_or_default();
+        let why = row.detail.as_deref().unwrap_or("it follows when it returns");
+        output::eprint_lines(&format!("{name} is unreachable: {why}"));
     }
-    if result.pending.is_empty() {
+    if is_done {
         return Ok(());
     }
     let lines = result
@@ -51,8 +68,9 @@ pub(super) fn wait(client: &Client, args: &WaitArgs) -> Result<(), Failure> {
         .iter()
         .map(|it| format!("\n{}: {}", label(&it.node), it.detail.replace('\n', " ")));
     Err(Failure::Failed(format!(
-        "these nodes have not confirmed all changes within {} s: see `weft status --node NODE`{}",
-        args.timeout.as_secs(),
+        "only {} of {} nodes have confirmed all changes in time: see `weft status`{}",
+        result.agreed.len(),
+        args.nodes.max(result.agreed.len() + result.pending.len()),
         lines.collect::<String>()
     )))
 }
@@ -61,58 +79,90 @@ fn label(node: &NamedNode) -> String {
     format!("{:.10}({})", node.peer, node.nickname)
 }
 
-async fn agree(client: &Client, deadline: Instant) -> Result<Agreement, Failure> {
-    let mut result = Agreement::default();
-    for _ in 0..ROUNDS {
-        let before = own_progress(client, deadline).await?;
-        result = round(client, deadline).await?;
-        if !result.pending.is_empty()
-            || before.pending.is_none() && own_progress(client, deadline).await? == before
-        {
-            break;
-        }
-    }
-    Ok(result)
+/// Returns the member of a row, unless the row is about an address that is dialled.
+fn named(row: &NodeStatus) -> Option<NamedNode> {
+    let peer = row.peer.clone().filter(|_| row.state != NodeState::Failing)?;
+    Some(NamedNode { peer, nickname: row.nickname.clone() })
 }
 
-/// Returns the progress of this node. It waits for a daemon that is starting.
-async fn own_progress(client: &Client, deadline: Instant) -> Result<Progress, ClientError> {
-    with_retry(deadline.saturating_duration_since(Instant::now()), || client.get(path::PROGRESS))
-        .await
+fn is_reachable(row: &NodeStatus) -> bool {
+    !matches!(row.state, NodeState::Failing | NodeState::Unreachable)
 }
 
-/// Asks the reachable nodes until each has agreed with this one once, or the time is over.
-async fn round(client: &Client, deadline: Instant) -> Result<Agreement, Failure> {
-    let mut agreed = BTreeSet::new();
-    loop {
-        let (mut result, mut open) = (Agreement::default(), Vec::new());
-        let left = deadline.saturating_duration_since(Instant::now());
-        let nodes: Vec<NodeStatus> = with_retry(left, || client.get(path::NODES)).await?;
-        for NodeStatus { peer, nickname, state, .. } in nodes {
-            let Some(node) = peer.map(|peer| NamedNode { peer, nickname }) else { continue };
-            match state {
-                NodeState::Failing => {}
-                NodeState::Unreachable => result.unreachable.push(node),
-                _ if agreed.contains(&node.peer) => result.agreed.push(node),
-                _ => open.push((node, state == NodeState::Own)),
+/// The state of the command, which has a result at whatever moment the time runs out.
+struct Barrier<'a> {
+    client: &'a Client,
+    deadline: Instant,
+    /// The number of nodes that must agree.
+    least: usize,
+    nodes: Vec<NodeStatus>,
+    /// The last answer of each node in this round.
+    answers: BTreeMap<String, Result<(), String>>,
+}
+
+impl Barrier<'_> {
+    /// Returns whether the nodes agree before the deadline.
+    async fn pass(&mut self) -> Result<bool, Failure> {
+        for _ in 0..ROUNDS {
+            self.answers.clear();
+            self.nodes = self.get(path::NODES).await?;
+            let before: Progress = self.get(path::PROGRESS).await?;
+            let own = self.own();
+            self.answers.extend(own.map(|it| it.peer).zip(before.pending.clone().map(Err)));
+            while !self.ask().await? {
+                if Instant::now() >= self.deadline {
+                    return Ok(false);
+                }
+                sleep(PAUSE).await;
+            }
+            if before.pending.is_none() && before == self.get(path::PROGRESS).await? {
+                break;
             }
         }
-        let ask =
-            async |(node, is_own): (NamedNode, bool)| (compare(client, &node, is_own).await, node);
-        let mut answers = stream::iter(open).map(ask).buffered(PARALLEL);
-        while let Some((answer, node)) = answers.next().await {
-            match answer {
-                Ok(()) => {
-                    agreed.insert(node.peer.clone());
-                    result.agreed.push(node);
-                }
+        Ok(true)
+    }
+
+    /// Queries this node, and waits for a daemon that is starting.
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
+        let left = self.deadline.saturating_duration_since(Instant::now() + PAUSE);
+        with_retry(left, || self.client.get(path)).await
+    }
+
+    /// Asks the reachable nodes that have not agreed in this round. Returns whether that completes it.
+    async fn ask(&mut self) -> Result<bool, ClientError> {
+        self.nodes = self.get(path::NODES).await?;
+        let (client, own) = (self.client, self.own());
+        let ask = async |PendingNode { node, .. }| {
+            let answer = compare(client, &node, Some(&node) == own.as_ref()).await;
+            (node.peer, answer)
+        };
+        let mut answers = stream::iter(self.result().pending).map(ask).buffer_unordered(PARALLEL);
+        while let Some((peer, answer)) = answers.next().await {
+            self.answers.insert(peer, answer);
+        }
+        let Agreement { agreed, pending, .. } = self.result();
+        Ok(pending.is_empty() && agreed.len() >= self.least)
+    }
+
+    fn own(&self) -> Option<NamedNode> {
+        self.nodes.iter().find(|row| row.state == NodeState::Own).and_then(named)
+    }
+
+    fn result(&self) -> Agreement {
+        let mut result = Agreement::default();
+        for (row, node) in self.nodes.iter().filter_map(|row| Some((row, named(row)?))) {
+            match self
+                .answers
+                .get(&node.peer)
+                .cloned()
+                .unwrap_or_else(|| Err("no answer yet".to_owned()))
+            {
+                _ if !is_reachable(row) => result.unreachable.push(node),
+                Ok(()) => result.agreed.push(node),
                 Err(detail) => result.pending.push(PendingNode { node, detail }),
             }
         }
-        if result.pending.is_empty() || Instant::now() >= deadline {
-            return Ok(result);
-        }
-        tokio::time::sleep(PAUSE).await;
+        result
     }
 }
 
@@ -122,7 +172,7 @@ async fn compare(client: &Client, node: &NamedNode, is_own: bool) -> Result<(), 
         ClientError::Api(body) if body.code == ErrorCode::Invalid => {
             "its release of Weft cannot confirm changes: upgrade it".to_owned()
         }
-        other => other.to_string(),
+        other => other.to_string().replace(&label(node), "it"),
     };
     let own: Progress = client.get(path::PROGRESS).await.map_err(describe)?;
     if is_own {
@@ -132,7 +182,7 @@ async fn compare(client: &Client, node: &NamedNode, is_own: bool) -> Result<(), 
     match theirs.pending {
         Some(why) => Err(why),
         None if theirs.digest != own.digest => {
-            Err("its records differ from this node's".to_owned())
+            Err("some changes have not passed between it and this node yet".to_owned())
         }
         None => Ok(()),
     }

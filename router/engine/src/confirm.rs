@@ -71,10 +71,14 @@ impl Engine {
         self.policy.check_order(*call.rules.get_or_insert(self.policy.last_order()))
     }
 
-    /// Returns the reason why this node is about to publish or receive records, if there is one.
+    /// Returns the reason why this node's records say nothing about the mesh yet, if there is one.
     pub fn why_unsettled(&self, now: Time) -> Option<String> {
         if !self.mesh.node.is_published() {
             return Some(self.saving.failure().unwrap_or("it is saving a change").to_owned());
+        }
+        let node = &self.mesh.node;
+        if !node.knows_ring() || node.own_removal().is_some() {
+            return Some(format!("it is not part of a mesh (ipam: {})", node.ipam_state()));
         }
         self.mesh.first_contact(now).map(|peer| format!("it is connecting to {peer}"))
     }

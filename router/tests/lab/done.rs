@@ -114,7 +114,7 @@ fn node_that_cannot_follow_is_named_with_its_reason() {
     before_nft(&lab, 2, "echo out of memory >&2; exit 1");
     lab.weft_ok(1, &["policy", "apply", "-f", "-"], &with_port(54321));
     lab.await_warning(2, "out of memory");
-    let failed = lab.weft(1, &["wait", "--timeout", "1", "--json"]);
+    let failed = lab.weft(1, &["wait", "--timeout", "5", "--json"]);
     assert!(
         failed.code == 1
             && failed.stderr.contains("(h2): cannot enforce policies: nft: out of memory"),
@@ -132,4 +132,15 @@ fn node_that_cannot_follow_is_named_with_its_reason() {
     let alone = lab.weft(1, &["wait"]);
     assert!(alone.code == 0 && alone.stderr.contains("(h2) is unreachable"), "{alone:?}");
     assert_eq!(lab.weft(2, &["wait", "--timeout", "0"]).code, 3);
+    assert_eq!(lab.weft(1, &["wait", "--timeout", "0", "--nodes", "2"]).code, 1);
+    lab.launch(2, &[]);
+    assert_eq!(weft(&lab, 1, "wait --nodes 2"), "all changes are in force on 2 nodes\n");
+}
+
+#[test]
+fn wait_fails_on_a_node_that_has_not_joined() {
+    let lab = Lab::up("unjoined", 2);
+    lab.launch(2, &["h1"]);
+    let failed = lab.weft(2, &["wait", "--timeout", "5"]);
+    assert!(failed.code == 1 && failed.stderr.contains("not part of a mesh"), "{failed:?}");
 }
