@@ -89,6 +89,9 @@ sandbox_image = "$KUBE_PAUSE_IMAGE"
 # With this, containerd also works on machines that do not allow lower values of oom_score_adj.
 restrict_oom_score_adj = true
 disable_apparmor = true
+# This is containerd's own default, which the build of Debian 13 changes.
+[plugins."io.containerd.grpc.v1.cri".cni]
+bin_dir = "/opt/cni/bin"
 [plugins."io.containerd.grpc.v1.cri".containerd]
 snapshotter = "$KUBE_SNAPSHOTTER"
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]

@@ -70,7 +70,11 @@ sandbox_image = "{pause}"
 # With this, containerd also works on machines that do not allow lower values of oom_score_adj.
 restrict_oom_score_adj = true
 disable_apparmor = true
+disable_cgroup = true
 stream_server_address = "127.0.0.1"
+# This is containerd's own default, which the build of Debian 13 changes.
+[plugins."io.containerd.grpc.v1.cri".cni]
+bin_dir = "/opt/cni/bin"
 [plugins."io.containerd.grpc.v1.cri".containerd]
 snapshotter = "native"
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
@@ -124,8 +128,9 @@ Root = "{path}/runc"
         let dir = self.containerd_dir(host);
         let runc = dir.join("runc").to_string_lossy().into_owned();
         let fixed = ["run", "--rm", "--cni", "--null-io", "--snapshotter", "native", "--runc-root"];
-        let mut ctr =
-            self.ctr_command(host, &[&fixed[..], &[&runc, IMAGES[0], name], command].concat())?;
+        // Without shares, the container needs no CPU controller, which a machine that is itself a container may lack.
+        let own = [&runc, "--cpu-shares=0", IMAGES[0], name];
+        let mut ctr = self.ctr_command(host, &[&fixed[..], &own, command].concat())?;
         let log = dir.join(format!("ctr-{name}.log"));
         let ctr_pid = PidFile::new(dir.join(format!("ctr-{name}.pid")));
         ctr_pid.write(start(&mut ctr, &log)?)?;
