@@ -24,9 +24,9 @@ pub(crate) struct Machines {
 }
 
 impl Machines {
-    /// Boots two machines with Debian 12.
+    /// Boots two machines with the oldest Debian on which the programs under test run.
     pub(crate) fn up() -> Self {
-        Self::with("bookworm")
+        Self::with("oldest")
     }
 
     /// Boots two machines with this release of Debian.
