@@ -8,7 +8,7 @@ use socket2::{Domain, Socket, Type};
 use crate::harness::{DUAL_STACK, Lab, PATIENCE, Promise, eventually, repository};
 use crate::paths::connection;
 use crate::probe::open;
-use crate::vxlan::{await_drops, await_transport, sent, survive_outage};
+use crate::vxlan::{await_transport, sent, survive_outage, watch_drops};
 
 const TRUST: [&str; 2] = ["--trusted-subnets", "10.99.0.0/24"];
 
@@ -158,17 +158,19 @@ fn forged_routed_packets_do_not_arrive() {
         run(&lab, host, &format!("ip route add {victim} via 10.99.0.1"));
     }
 
+    let await_arriving = watch_drops(&lab, 1, "netdev weft_routes");
+    let await_leaving = watch_drops(&lab, 2, "inet weft_vxlan");
     // A host outside of the mesh.
     send(&lab.namespace(3), own, victim);
-    Promise::Isolation.check(|| await_drops(&lab, 1, "netdev weft_routes", 1));
+    await_arriving(1);
     // A process on the other host, or a packet that this host forwards.
     send(&lab.namespace(2), own, victim);
-    Promise::Isolation.check(|| await_drops(&lab, 2, "inet weft_vxlan", 1));
+    await_leaving(1);
     // A captured node uses the address of another node's Pod. Its daemon must not restore the rules.
     lab.ok(["kill", "2", "-9"]);
     run(&lab, 2, "nft flush ruleset");
     send(&lab.namespace(2), near, victim);
-    Promise::Isolation.check(|| await_drops(&lab, 1, "netdev weft_routes", 2));
+    await_arriving(2);
 
     // A packet with one of its own addresses arrives, so the others were well formed.
     send(&lab.namespace(2), own, victim);

@@ -55,11 +55,12 @@ fn pods_talk_over_vxlan_if_both_nodes_trust_the_network() {
     }
 
     // The other node gets no packet for an IPv6 address that is not its own, even if the MAC address is that of its Pod.
+    let await_drops = watch_drops(&lab, 1, "inet weft_vxlan");
     let other = "fd00:77::99";
     let mac = weft_names::mac_for(addresses[1].parse().expect("an address")).to_string();
     lab.podexec(1, "a", &["ip", "neighbour", "add", other, "lladdr", &mac, "dev", "eth0"]);
     lab.podexec(1, "a", &["ping", "-c", "1", "-W", "0.1", other]);
-    await_drops(&lab, 1, "inet weft_vxlan", 1);
+    await_drops(1);
 }
 
 #[test]
@@ -185,17 +186,23 @@ pub(crate) fn survive_outage(lab: &Lab, cut: &[&str], [usual, instead]: [&str; 2
     Promise::Durability.check(|| assert_eq!(echoed.stdout.lines().count(), 150, "{echoed:?}"));
 }
 
-/// Waits until the rules of a table have dropped exactly this number of packets.
-#[track_caller]
-pub(crate) fn await_drops(lab: &Lab, host: usize, table: &str, expected: u64) {
-    eventually(&format!("{expected} drops on h{host}"), PATIENCE, || {
+/// Returns a function that waits until the rules of a table have dropped exactly a number of packets from now on. They may have
+/// dropped a peer's first probes already.
+pub(crate) fn watch_drops(lab: &Lab, host: usize, table: &str) -> impl Fn(u64) {
+    let count = move || {
         let listed = lab.exec(host, &["nft", &format!("list table {table}")]).stdout;
         let counted = listed.lines().filter_map(|line| line.split("counter packets ").nth(1));
-        match counted.filter_map(|rest| rest.split(' ').next()?.parse::<u64>().ok()).sum::<u64>() {
-            drops if drops == expected => Ok(()),
-            drops => Err(format!("{drops} dropped")),
-        }
-    });
+        counted.filter_map(|rest| rest.split(' ').next()?.parse::<u64>().ok()).sum::<u64>()
+    };
+    let before = count();
+    move |expected| {
+        Promise::Isolation.check(|| {
+            eventually(&format!("{expected} drops on h{host}"), PATIENCE, || match count() {
+                drops if drops == before + expected => Ok(()),
+                drops => Err(format!("{drops} dropped, {before} of them before")),
+            });
+        });
+    }
 }
 
 fn mac(ip: Ipv4Addr) -> [u8; 6] {
@@ -264,9 +271,9 @@ fn forged_vxlan_packets_do_not_arrive() {
         .expect("a thread")
         .expect("a socket");
     listener.set_nonblocking(true).expect("a socket");
-    let await_drops = |host, expected| {
-        Promise::Isolation.check(|| await_drops(&lab, host, "inet weft_vxlan", expected))
-    };
+    lab.await_ping(2, "a", &victim.to_string());
+    let watched = [1, 2].map(|host| watch_drops(&lab, host, "inet weft_vxlan"));
+    let await_drops = |host: usize, expected| watched[host - 1](expected);
 
     // A host outside of the mesh, and a captured node that uses the address of another node's Pod.
     send(&lab.namespace(3), 0, &forged(own, victim, 7000));
