@@ -149,6 +149,10 @@ fn sessions_over_plain_routes_give_way_to_new_ones_and_their_use_is_noticed() {
 fn use_more_sessions_than_allowed(transport: &str, plain_routes: &str) {
     const NODES: usize = 10;
     let lab = Lab::up(&format!("sparse{transport}"), NODES);
+    // Nodes may connect by any of their addresses, so all must be trusted.
+    for host in 1..=NODES {
+        lab.shell(host, "ip -6 address flush dev eth0 scope global");
+    }
     let trust = [
         "--trusted-subnets",
         "10.99.0.0/24",
