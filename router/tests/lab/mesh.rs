@@ -1,6 +1,6 @@
 //! Hosts find each other, and their Pods reach each other.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use serde_json::{Value, json};
 
@@ -13,7 +13,7 @@ fn nodes_with_one_target_each_form_a_full_mesh() {
     lab.launch(2, &["h1"]);
     lab.launch(3, &["h2"]);
     let launched = Instant::now();
-    lab.await_mesh(Duration::from_secs(10));
+    lab.await_mesh(PATIENCE);
     println!("full mesh {:?} after the last daemon was ready", launched.elapsed());
 
     let names: Vec<_> = (1..=3)

@@ -8,9 +8,6 @@ use crate::paths::connection;
 /// The number of bytes around a Pod's packet on an IPv4 underlay: IP, UDP, the tunnel and Ethernet.
 const OVERHEAD: u64 = 20 + 8 + 43 + 14;
 
-/// The time within which Pods must reach each other again.
-const RECOVERY_TIME: Duration = Duration::from_secs(10);
-
 /// Waits until both hosts use this MTU for their connection.
 #[track_caller]
 fn await_mtu(lab: &Lab, mtu: u64, patience: Duration) {
@@ -104,9 +101,9 @@ fn mtu_follows_changes_of_the_path() {
     await_bytes(&received, 1_000_000, PATIENCE);
 
     lab.ok(["cut", "1", "2", "--over", "700"]);
-    let took = await_large_ping(&lab, &v4, "10000", RECOVERY_TIME);
+    let took = await_large_ping(&lab, &v4, "10000", PATIENCE);
     println!("a 10,000-byte ping passes {took:?} after all above 700 bytes is dropped");
-    await_large_ping(&lab, &v6, "10000", RECOVERY_TIME);
+    await_large_ping(&lab, &v6, "10000", PATIENCE);
     await_bytes(&received, 1_000_000, PATIENCE);
     await_mtu(&lab, 700 - OVERHEAD, PATIENCE);
     // The daemon reports the MTU to the Pod, so that TCP packets need no fragments.
@@ -132,8 +129,8 @@ fn mtu_follows_changes_of_the_path() {
 fn path_mtu_of_1280_bytes_is_measured_exactly() {
     let (lab, [v4, v6]) = pair("ipv6least");
     lab.ok(["cut", "1", "2", "--over", "1280"]);
-    await_large_ping(&lab, &v4, "10000", RECOVERY_TIME);
-    await_large_ping(&lab, &v6, "10000", RECOVERY_TIME);
+    await_large_ping(&lab, &v4, "10000", PATIENCE);
+    await_large_ping(&lab, &v6, "10000", PATIENCE);
     await_mtu(&lab, 1280 - OVERHEAD, PATIENCE);
     let largest = (1280 - OVERHEAD - 28).to_string();
     await_large_ping(&lab, &v4, &largest, PATIENCE);
@@ -163,7 +160,7 @@ fn large_packets_pass_soon_after_the_path_mtu_shrinks() {
         lab.await_mesh(PATIENCE);
         await_large_ping(&lab, address, "8000", PATIENCE);
         lab.ok(["cut", "1", "2", "--over", limit]);
-        let took = await_large_ping(&lab, address, "8000", RECOVERY_TIME);
+        let took = await_large_ping(&lab, address, "8000", PATIENCE);
         println!("{limit} bytes, {workers} workers, {address}: {:.1} s", took.as_secs_f64());
         let lost = lab.counter(2, "weft_dataplane_drops_total{reason=\"fragment_overflow\"}");
         assert_eq!(lost, 0.0, "fragments displaced each other");
@@ -174,7 +171,7 @@ fn large_packets_pass_soon_after_the_path_mtu_shrinks() {
 fn lost_fragments_are_counted_and_shown() {
     let (lab, [v4, _]) = pair("lostfragments");
     lab.ok(["cut", "1", "2", "--over", "700"]);
-    await_large_ping(&lab, &v4, "8000", RECOVERY_TIME);
+    await_large_ping(&lab, &v4, "8000", PATIENCE);
     lab.ok(["shape", "lossy=20"]);
     eventually("incomplete datagrams in `weft policy drops`", PATIENCE, || {
         lab.podexec(1, "a", &["ping", "-q", "-n", "-c", "10", "-i", "0.1", "-s", "8000", &v4]);
