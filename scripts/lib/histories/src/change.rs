@@ -1,0 +1,92 @@
+//! The promises that hold during a step.
+
+use crate::world::{EDGE, Host};
+use crate::{Damage, End, Fate, Flow, Limits, Model, Name, Sender, Source, Step, Target};
+
+/// A step with the states around it.
+#[derive(Debug)]
+pub struct Change {
+    /// The settled state before the step.
+    pub before: Model,
+    /// The step.
+    pub step: Step,
+    /// The settled state after it.
+    pub after: Model,
+    old_flows: Vec<Flow>,
+}
+
+impl Change {
+    pub(crate) fn new(before: Model, step: Step, after: Model) -> Self {
+        Self { old_flows: before.flows(), before, step, after }
+    }
+
+    fn is_rebooted(&self, host: Host) -> bool {
+        self.step == Step::Restart(host, End::PowerCut)
+    }
+
+    /// Returns whether a host learns of several changes one by one, and may pass through states that nobody ordered.
+    fn learns_gradually(&self, host: Host) -> bool {
+        self.step == Step::Heal(host) && self.before.view(host) != self.after.view(host)
+    }
+
+    /// Returns the limits that hold from the beginning of the step for a flow of [`Self::after`].
+    pub fn limits(&self, flow: Flow) -> Limits {
+        let Limits { mut denied_at, mut secret_at } = self.after.limits(flow);
+        let (entry, is_from_host) = (self.after.entry(flow), matches!(flow.from, Sender::Host(_)));
+        if self.old_flows.contains(&flow) {
+            let old = self.before.limits(flow);
+            let is_new_server =
+                self.before.receiver(flow).is_none() && matches!(flow.to, Target::Port(_));
+            denied_at.retain(|host| is_new_server || old.denied_at.contains(host));
+            secret_at.retain(|host| old.secret_at.contains(host));
+        } else if is_from_host || matches!(flow.to, Target::Further(_)) {
+            // Nothing waits for a host's first address, or for other hosts to learn of a prefix.
+            secret_at.clear();
+        }
+        // These are the gaps that docs/security.md states.
+        denied_at.retain(|host| {
+            self.step != Step::Damage(*host, Damage::Firewall) && !self.learns_gradually(*host)
+        });
+        let has_no_rules =
+            self.is_rebooted(entry) || self.step == Step::Damage(entry, Damage::Rules);
+        if is_from_host && has_no_rules
+            || self.learns_gradually(entry) && !matches!(flow.to, Target::Pod(_))
+        {
+            secret_at.clear();
+        }
+        Limits { denied_at, secret_at }
+    }
+
+    /// Returns whether a connection that worked with this source must survive the step.
+    pub fn keeps(&self, flow: Flow, source: Source) -> bool {
+        let Fate::Arrives(sources) = self.after.fate(flow) else { return false };
+        let entry = self.after.entry(flow);
+        let translator = match (source, flow.to) {
+            (Source::Lan(host) | Source::Uplink(host), _) | (_, Target::Port(host)) => Some(host),
+            (Source::Alias, _) | (_, Target::Device(_)) => Some(EDGE),
+            (Source::Own, _) => None,
+        };
+        let hosts = [Some(entry), translator, self.after.receiver(flow).map(|(_, pod)| pod.host)];
+        let has_reason = match self.step {
+            // Without its translation, a packet meets a closed port.
+            Step::Damage(host, Damage::Firewall) => translator == Some(host),
+            // A daemon saves the gateways of new flows only once a second.
+            Step::Restart(host, End::Crash) => host == entry && sources.len() > 1,
+            _ => hosts
+                .into_iter()
+                .flatten()
+                .any(|host| self.is_rebooted(host) || self.learns_gradually(host)),
+        };
+        sources.contains(&source) && !has_reason
+    }
+
+    /// Returns whether a host must never answer during the step that a name has no address.
+    pub fn keeps_name(&self, host: Host, name: Name) -> bool {
+        let [before, after] =
+            [&self.before, &self.after].map(|model| model.resolve(host, name).reached);
+        before
+            .intersection(&after)
+            .filter_map(|id| self.after.pod(*id))
+            .any(|pod| !self.is_rebooted(pod.host))
+    }
+}

@@ -1,0 +1,123 @@
+//! Turns a seed into a history.
+
+use rand_chacha::ChaCha8Rng;
+use rand_core::{Rng, SeedableRng};
+
+use crate::world::HOSTS;
+use crate::{
+    Damage, End, Exit, History, Mesh, Mode, Model, Namespace, Peer, Pod, PodId, Policy, Step,
+};
+
+/// The number of names for Pods.
+pub(crate) const PODS: PodId = 8;
+
+/// The number of first steps that only build, so that the others have something to disturb.
+const OPENING: usize = 9;
+
+struct Dice(ChaCha8Rng);
+
+impl Dice {
+    fn below(&mut self, bound: u8) -> u8 {
+        u8::try_from(self.0.next_u32() % u32::from(bound)).unwrap_or(0)
+    }
+
+    fn percent(&mut self, chance: u8) -> bool {
+        self.below(100) < chance
+    }
+
+    fn pick<T: Copy>(&mut self, all: &[T]) -> T {
+        all[self.0.next_u32() as usize % all.len()]
+    }
+
+    fn mesh(&mut self) -> Mesh {
+        let nat = self.percent(45);
+        Mesh {
+            nat,
+            tcp_only: nat && self.percent(40),
+            metered: self.percent(20),
+            slow_line: self.percent(20),
+            trusted: self.percent(20),
+            dual_stack: self.percent(50),
+            locked: self.percent(35),
+            low_limit: self.percent(12),
+            salt: self.0.next_u32(),
+        }
+    }
+
+    /// Returns any step. The model rejects most of those that need a particular state, so these have more weight.
+    fn step(&mut self, is_opening: bool) -> Step {
+        let (host, id, app) = (self.pick(&HOSTS), self.below(PODS), self.below(2));
+        let namespace = self.pick(&[Namespace::Office, Namespace::Shop, Namespace::Shop]);
+        let [is_web, has_gateway, publishes, is_router] =
+            [30, 70, 30, 15].map(|it| self.percent(it));
+        let pod = Pod { host, namespace, app, is_web, has_gateway, publishes, is_router };
+        let end = self.pick(&[End::Clean, End::Clean, End::Crash, End::Crash, End::PowerCut]);
+        let adds = is_opening || self.percent(65);
+        match self.below(if is_opening { 80 } else { 255 }) {
+            0..30 => Step::Attach(id, pod),
+            30..55 => Step::Join(id, pod),
+            55..62 => {
+                let peer = Peer::App(self.below(2));
+                let allows = self.pick(&[
+                    Peer::Nobody,
+                    peer,
+                    peer,
+                    Peer::Namespace,
+                    Peer::Pods,
+                    Peer::Outside,
+                ]);
+                let policy = Policy {
+                    app: self.percent(60).then_some(app),
+                    is_egress: self.percent(25),
+                    allows,
+                };
+                Step::Policy(host, namespace, self.below(2), adds.then_some(policy))
+            }
+            62..76 => {
+                let mode =
+                    self.pick(&[Mode::Masquerade, Mode::Masquerade, Mode::Keep, Mode::Alias]);
+                Step::Route(host, adds.then_some(mode))
+            }
+            76..83 => {
+                let mut via = vec![self.pick(&HOSTS[..3]), self.pick(&HOSTS[..3])];
+                via.dedup();
+                Step::Exit(host, adds.then_some(Exit { app, via }))
+            }
+            83..89 => Step::Detach(id),
+            89..90 => Step::Vanish(id),
+            90..102 => Step::Move(id, pod),
+            102..112 => Step::Label(id, app),
+            112..117 => Step::Name(id, is_web),
+            117..124 => Step::Expose(host, adds),
+            124..127 => Step::Cable(host, false),
+            127..140 => Step::Cable(host, true),
+            140..142 => Step::Remove(host),
+            142..157 => Step::Restart(host, end),
+            157..159 => Step::Stop(host, end),
+            159..160 => Step::Partition(host),
+            160..165 => Step::Damage(host, Damage::Firewall),
+            165..169 => Step::Damage(
+                host,
+                self.pick(&[Damage::Routes, Damage::Rules, Damage::Bridge, Damage::Blockade]),
+            ),
+            169..212 => Step::Start(host),
+            _ => Step::Heal(host),
+        }
+    }
+}
+
+impl History {
+    /// Returns the first steps of the history of a seed.
+    pub fn generate(seed: u64, length: usize) -> Self {
+        let mut dice = Dice(ChaCha8Rng::seed_from_u64(seed));
+        let (mut model, mut steps) = (Model::new(dice.mesh()), Vec::new());
+        while steps.len() < length {
+            let step = dice.step(steps.len() < OPENING);
+            if model.allows(&step) {
+                model.apply(&step);
+                steps.push(step);
+            }
+        }
+        Self { mesh: model.mesh, steps }
+    }
+}

@@ -1,0 +1,28 @@
+//! Random histories of a mesh, and a reference model that says what must be true during and after each step.
+//!
+//! The model follows the operators' manual, and shares no code with the product. Two players use it: the lab tests
+//! `histories` on real hosts, and the engine's tests `histories` in virtual time.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`world`] | the hosts and networks, and their addresses |
+//! | `step` | the actions of operators and hosts |
+//! | `model` | the state after some steps |
+//! | `fate` | the fate of each flow in such a state, and the meaning of each name |
+//! | `change` | the promises that hold during a step |
+//! | `generate` | turns a seed into a history |
+//! | `search` | plays seeds, and shortens a history that fails |
+
+mod change;
+mod fate;
+mod generate;
+mod model;
+mod search;
+mod step;
+pub mod world;
+
+pub use change::Change;
+pub use fate::{Answer, Fate, Flow, Limits, Name, Sender, Source, Target};
+pub use model::Model;
+pub use search::{Failure, Fault, History, Search};
+pub use step::{Damage, End, Exit, Mesh, Mode, Namespace, Peer, Pod, PodId, Policy, Step};

@@ -1,0 +1,255 @@
+//! The state of a mesh after some steps.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::world::{EDGE, HUBS, Host, LOW_LIMIT, lan_of};
+use crate::{End, Exit, Mesh, Mode, Namespace, Pod, PodId, Policy, Step};
+
+/// The number of steps for which the further addresses of an ended Pod are watched. Weft protects them for far longer.
+const LINGERING_STEPS: u8 = 3;
+
+/// Everything that operators have ordered.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Orders {
+    pub(crate) pods: BTreeMap<PodId, Pod>,
+    pub(crate) policies: BTreeMap<(Namespace, u8), Policy>,
+    pub(crate) routes: BTreeMap<Host, Mode>,
+    pub(crate) exit: Option<Exit>,
+    pub(crate) exposed: BTreeSet<Host>,
+}
+
+/// The one host that is stopped or partitioned.
+#[derive(Debug, Clone)]
+struct Away {
+    host: Host,
+    /// The end of its daemon; `None` in a partition.
+    end: Option<End>,
+    /// The orders at the time when it left.
+    knows: Orders,
+}
+
+/// The state of a mesh.
+#[derive(Debug, Clone)]
+pub struct Model {
+    /// The properties that never change.
+    pub mesh: Mesh,
+    pub(crate) orders: Orders,
+    pub(crate) members: BTreeSet<Host>,
+    /// The hosts that have an address in the mesh.
+    pub(crate) addressed: BTreeSet<Host>,
+    unplugged: BTreeSet<Host>,
+    away: Option<Away>,
+    /// The Pods that have ended, each with the number of steps since.
+    ended: BTreeMap<PodId, (Pod, u8)>,
+}
+
+impl Model {
+    /// Returns the state before the first step: all hosts but the edge are members.
+    pub fn new(mesh: Mesh) -> Self {
+        Self {
+            mesh,
+            orders: Orders::default(),
+            members: (1..EDGE).collect(),
+            addressed: BTreeSet::new(),
+            unplugged: BTreeSet::new(),
+            away: None,
+            ended: BTreeMap::new(),
+        }
+    }
+
+    fn away(&self, host: Host) -> Option<&Away> {
+        self.away.as_ref().filter(|away| away.host == host)
+    }
+
+    /// Returns the orders as far as a host can know them.
+    pub(crate) fn view(&self, host: Host) -> &Orders {
+        self.away(host).map_or(&self.orders, |away| &away.knows)
+    }
+
+    /// Returns whether a host is a member that reaches the others.
+    pub fn is_present(&self, host: Host) -> bool {
+        self.members.contains(&host) && self.away(host).is_none()
+    }
+
+    /// Returns the number of such members, including those without steps.
+    pub fn present_nodes(&self) -> usize {
+        let others = if self.mesh.low_limit { LOW_LIMIT.1 - EDGE } else { 0 };
+        self.members.len() + others - usize::from(self.away.is_some())
+    }
+
+    /// Returns whether the daemon of a host runs.
+    pub fn is_running(&self, host: Host) -> bool {
+        self.members.contains(&host) && self.away(host).is_none_or(|away| away.end.is_none())
+    }
+
+    /// Returns whether a member has power.
+    pub fn is_on(&self, host: Host) -> bool {
+        self.members.contains(&host)
+            && self.away(host).is_none_or(|it| it.end != Some(End::PowerCut))
+    }
+
+    /// Returns whether a host has an address in the mesh.
+    pub fn has_address(&self, host: Host) -> bool {
+        self.addressed.contains(&host) && self.is_on(host)
+    }
+
+    /// Returns whether the interface of a host in its LAN is up.
+    pub fn is_plugged(&self, host: Host) -> bool {
+        !self.unplugged.contains(&host)
+    }
+
+    pub(crate) fn are_linked(&self, one: Host, other: Host) -> bool {
+        one == other || self.is_present(one) && self.is_present(other)
+    }
+
+    /// Returns the running Pods.
+    pub fn pods(&self) -> impl Iterator<Item = (PodId, Pod)> {
+        self.orders.pods.iter().filter(|(_, pod)| self.is_on(pod.host)).map(|(id, pod)| (*id, *pod))
+    }
+
+    /// Returns a running Pod.
+    pub fn pod(&self, id: PodId) -> Option<Pod> {
+        self.orders.pods.get(&id).copied().filter(|pod| self.is_on(pod.host))
+    }
+
+    /// Returns whether a Pod with further addresses has just ended.
+    pub(crate) fn lingers(&self, id: PodId) -> bool {
+        self.ended.get(&id).is_some_and(|(pod, age)| pod.is_router && *age < LINGERING_STEPS)
+    }
+
+    fn is_limited(&self, host: Host) -> bool {
+        self.mesh.locked && host == EDGE
+    }
+
+    /// Returns whether a step makes sense now.
+    pub fn allows(&self, step: &Step) -> bool {
+        let Orders { pods, policies, routes, exit, exposed } = &self.orders;
+        let is_whole = self.away.is_none();
+        let reached = |id| pods.get(id).filter(|pod| self.is_present(pod.host));
+        let may_write = |host: &Host| self.is_present(*host) && !self.is_limited(*host);
+        let fits = |id, pod: &Pod| {
+            let is_port_free = !pods.values().any(|it| it.host == pod.host && it.publishes);
+            !pods.contains_key(id)
+                && (!pod.publishes || pod.has_gateway && is_port_free)
+                && (pod.namespace == Namespace::Shop || !self.is_limited(pod.host))
+        };
+        // Kernel paths do not remember the gateway of a flow, so a trusted mesh gets no second gateway or exit node.
+        let most_gateways = if self.mesh.trusted { 1 } else { 2 };
+        match step {
+            Step::Attach(id, pod) => self.is_present(pod.host) && fits(id, pod),
+            Step::Move(id, pod) => {
+                let moves = self.ended.get(id).is_some_and(|(old, _)| old.host != pod.host);
+                is_whole && moves && self.is_present(pod.host) && fits(id, pod)
+            }
+            Step::Join(id, pod) => is_whole && !self.members.contains(&pod.host) && fits(id, pod),
+            Step::Detach(id) | Step::Vanish(id) => reached(id).is_some(),
+            Step::Label(id, app) => reached(id).is_some_and(|pod| pod.app != *app),
+            Step::Name(id, is_web) => reached(id).is_some_and(|pod| pod.is_web != *is_web),
+            Step::Policy(on, namespace, number, policy) => {
+                may_write(on) && policies.get(&(*namespace, *number)) != policy.as_ref()
+            }
+            Step::Route(host, None) => self.is_present(*host) && routes.contains_key(host),
+            Step::Route(host, Some(mode)) => {
+                let others =
+                    routes.keys().filter(|it| *it != host && lan_of(**it) == lan_of(*host));
+                self.is_present(*host)
+                    && lan_of(*host).is_some()
+                    && self.is_plugged(*host)
+                    && routes.get(host) != Some(mode)
+                    && (*mode == Mode::Masquerade || *host == EDGE)
+                    && others.count() < most_gateways
+            }
+            Step::Exit(on, new) => {
+                let via = new.as_ref().map_or(&[][..], |exit| &exit.via);
+                may_write(on)
+                    && new != exit
+                    && via.len() <= most_gateways
+                    && via.iter().all(|host| self.is_present(*host) && *host != EDGE)
+            }
+            Step::Expose(host, is_on) => self.is_present(*host) && exposed.contains(host) != *is_on,
+            Step::Cable(host, is_up) => {
+                self.is_present(*host)
+                    && lan_of(*host).is_some()
+                    && self.is_plugged(*host) != *is_up
+            }
+            Step::Remove(host) => is_whole && self.is_present(*host) && !HUBS.contains(host),
+            // After a crash, the disk may lack the last changes, and a node that is alone cannot learn them.
+            Step::Restart(host, end) => {
+                self.is_present(*host) || self.is_running(*host) && *end == End::Clean
+            }
+            Step::Stop(host, _) | Step::Partition(host) => is_whole && self.is_present(*host),
+            Step::Start(host) => self.away(*host).is_some_and(|away| away.end.is_some()),
+            Step::Heal(host) => self.away(*host).is_some_and(|away| away.end.is_none()),
+            Step::Damage(host, _) => self.is_present(*host),
+        }
+    }
+
+    /// Returns whether Weft must refuse a step: a member may not take an address that is kept for another namespace.
+    pub fn refuses(&self, step: &Step) -> bool {
+        matches!(step, Step::Move(id, pod) if self.is_limited(pod.host)
+            && self.ended.get(id).is_some_and(|(old, _)| old.namespace != Namespace::Shop))
+    }
+
+    /// Takes a step that the model [allows](Self::allows).
+    pub fn apply(&mut self, step: &Step) {
+        if self.refuses(step) {
+            return;
+        }
+        self.ended.values_mut().for_each(|(_, age)| *age = age.saturating_add(1));
+        let orders = &mut self.orders;
+        match step.clone() {
+            Step::Attach(id, pod) | Step::Move(id, pod) | Step::Join(id, pod) => {
+                self.members.insert(pod.host);
+                self.addressed.extend(pod.has_gateway.then_some(pod.host));
+                self.ended.remove(&id);
+                orders.pods.insert(id, pod);
+            }
+            Step::Detach(id) | Step::Vanish(id) => {
+                self.ended.extend(orders.pods.remove(&id).map(|pod| (id, (pod, 0))))
+            }
+            Step::Label(id, app) => _ = orders.pods.entry(id).and_modify(|pod| pod.app = app),
+            Step::Name(id, is_web) => {
+                _ = orders.pods.entry(id).and_modify(|pod| pod.is_web = is_web)
+            }
+            Step::Policy(_, namespace, number, Some(policy)) => {
+                _ = orders.policies.insert((namespace, number), policy)
+            }
+            Step::Policy(_, namespace, number, None) => {
+                _ = orders.policies.remove(&(namespace, number))
+            }
+            Step::Route(host, Some(mode)) => {
+                orders.routes.insert(host, mode);
+                self.addressed.insert(host);
+            }
+            Step::Route(host, None) => _ = orders.routes.remove(&host),
+            Step::Exit(_, exit) => {
+                self.addressed.extend(exit.iter().flat_map(|exit| &exit.via));
+                orders.exit = exit;
+            }
+            Step::Expose(host, true) => {
+                orders.exposed.insert(host);
+                self.addressed.insert(host);
+            }
+            Step::Expose(host, false) => _ = orders.exposed.remove(&host),
+            Step::Cable(host, true) => _ = self.unplugged.remove(&host),
+            Step::Cable(host, false) => _ = self.unplugged.insert(host),
+            Step::Remove(host) => {
+                for hosts in [&mut self.members, &mut self.addressed, &mut orders.exposed] {
+                    hosts.remove(&host);
+                }
+                orders.routes.remove(&host);
+                orders.pods.retain(|_, pod| pod.host != host);
+                orders.exit.iter_mut().for_each(|exit| exit.via.retain(|it| *it != host));
+                self.ended.retain(|_, (pod, _)| pod.host != host);
+            }
+            Step::Stop(host, end) => {
+                self.away = Some(Away { host, end: Some(end), knows: orders.clone() })
+            }
+            Step::Partition(host) => {
+                self.away = Some(Away { host, end: None, knows: orders.clone() })
+            }
+            Step::Start(_) | Step::Heal(_) => self.away = None,
+            Step::Restart(..) | Step::Damage(..) => {}
+        }
+    }
+}

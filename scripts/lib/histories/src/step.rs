@@ -1,0 +1,231 @@
+//! The actions of operators and hosts.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::world::{Host, OUTSIDE};
+
+/// The properties of a mesh that no step changes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Mesh {
+    /// Whether the edge is behind a NAT. Its uplink has no IPv6 then.
+    pub nat: bool,
+    /// Whether the router of that NAT also blocks Weft's UDP.
+    pub tcp_only: bool,
+    /// Whether the edge is metered.
+    pub metered: bool,
+    /// Whether the edge has a slow line, and the mesh many policies that select no Pod.
+    pub slow_line: bool,
+    /// Whether all hosts but the edge trust the network between them.
+    pub trusted: bool,
+    /// Whether Pods have IPv6 addresses too.
+    pub dual_stack: bool,
+    /// Whether the mesh is locked. The edge then writes no policies, and has only [`Namespace::Shop`].
+    pub locked: bool,
+    /// Whether further nodes make the mesh larger than the limit of connections.
+    pub low_limit: bool,
+    /// The number that decides which flows are watched, and in which address family.
+    pub salt: u32,
+}
+
+impl Mesh {
+    /// Returns for each address family whether it is IPv6.
+    pub fn families(self) -> impl Iterator<Item = bool> {
+        [false].into_iter().chain(self.dual_stack.then_some(true))
+    }
+
+    /// Returns the manifests of the policies that only take time to arrive.
+    pub fn ballast(self) -> Option<String> {
+        let rule = |port: u16| json!({"from": [{"podSelector": selector(Some(0))}], "ports": [{"port": port}]});
+        let spec = json!({"podSelector": {}, "ingress": (1..9).map(rule).collect::<Vec<_>>()});
+        let all = (0..60).map(|number| manifest("unused", number, &spec));
+        self.slow_line.then(|| all.collect::<Vec<_>>().join("\n---\n"))
+    }
+}
+
+/// The number of a Pod. Pod 3 has the name `p3`, and so has its successor.
+pub type PodId = u8;
+
+/// A namespace of Pods and policies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Namespace {
+    /// `office`.
+    Office,
+    /// `shop`.
+    Shop,
+}
+
+impl Namespace {
+    /// Returns its name.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Office => "office",
+            Self::Shop => "shop",
+        }
+    }
+}
+
+/// A Pod.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pod {
+    /// Its host.
+    pub host: Host,
+    /// Its namespace.
+    pub namespace: Namespace,
+    /// The value of its label `app`.
+    pub app: u8,
+    /// Whether it has the name `web.NAMESPACE`.
+    pub is_web: bool,
+    /// Whether its host is its default gateway, and masquerades it.
+    pub has_gateway: bool,
+    /// Whether it publishes the port of its host.
+    pub publishes: bool,
+    /// Whether it has further addresses.
+    pub is_router: bool,
+}
+
+/// A NetworkPolicy with at most one rule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Policy {
+    /// The label of the Pods that it selects; `None` selects the whole namespace.
+    pub app: Option<u8>,
+    /// Whether it is about egress instead of ingress.
+    pub is_egress: bool,
+    /// The peers that it allows.
+    pub allows: Peer,
+}
+
+/// The peers of a rule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Peer {
+    /// The policy has no rule.
+    Nobody,
+    /// The Pods of all namespaces with this label.
+    App(u8),
+    /// The Pods of the policy's namespace.
+    Namespace,
+    /// All Pods.
+    Pods,
+    /// The networks outside the mesh.
+    Outside,
+}
+
+impl Policy {
+    /// Returns the manifest. Policy 3 has the name `n3`.
+    pub fn manifest(self, namespace: Namespace, number: u8) -> String {
+        let (kind, list, end) = if self.is_egress {
+            ("Egress", "egress", "to")
+        } else {
+            ("Ingress", "ingress", "from")
+        };
+        let pods = |app| json!([{end: [{"namespaceSelector": {}, "podSelector": selector(app)}]}]);
+        let rules = match self.allows {
+            Peer::Nobody => json!([]),
+            Peer::App(app) => pods(Some(app)),
+            Peer::Pods => pods(None),
+            Peer::Namespace => json!([{end: [{"podSelector": {}}]}]),
+            Peer::Outside => json!([{end: OUTSIDE.map(|cidr| json!({"ipBlock": {"cidr": cidr}}))}]),
+        };
+        let spec = json!({"podSelector": selector(self.app), "policyTypes": [kind], list: rules});
+        manifest(namespace.as_str(), number, &spec)
+    }
+}
+
+fn selector(app: Option<u8>) -> Value {
+    app.map_or(json!({}), |app| json!({"matchLabels": {"app": app.to_string()}}))
+}
+
+fn manifest(namespace: &str, number: u8, spec: &Value) -> String {
+    let metadata = json!({"namespace": namespace, "name": format!("n{number}")});
+    json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": metadata, "spec": spec}).to_string()
+}
+
+/// The options of `weft route add`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Mode {
+    /// None.
+    Masquerade,
+    /// `--keep-addresses`.
+    Keep,
+    /// `--as`.
+    Alias,
+}
+
+/// An exit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exit {
+    /// The label of its Pods.
+    pub app: u8,
+    /// Its nodes.
+    pub via: Vec<Host>,
+}
+
+/// The end of a daemon.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum End {
+    /// SIGTERM.
+    Clean,
+    /// SIGKILL.
+    Crash,
+    /// The host loses everything but its disk. Its Pods start again with the next daemon.
+    PowerCut,
+}
+
+/// A change of a host by other software.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Damage {
+    /// A reload of the firewall flushes nftables.
+    Firewall,
+    /// A network manager deletes the routes through the bridge from tables that it does not know.
+    Routes,
+    /// A network manager deletes the routing rules that it does not know.
+    Rules,
+    /// The bridge is deleted.
+    Bridge,
+    /// Another firewall drops the packets of Pods until `weft status` reports it.
+    Blockade,
+}
+
+/// One step of a history.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Step {
+    /// A Pod starts.
+    Attach(PodId, Pod),
+    /// A Pod that has ended starts on another host, and asks for its former addresses.
+    Move(PodId, Pod),
+    /// A Pod ends.
+    Detach(PodId),
+    /// A Pod ends, and nobody tells Weft.
+    Vanish(PodId),
+    /// A Pod gets another label.
+    Label(PodId, u8),
+    /// A Pod gets or loses the name `web.NAMESPACE`.
+    Name(PodId, bool),
+    /// An operator on a host applies or deletes the policy with a namespace and a number.
+    Policy(Host, Namespace, u8, Option<Policy>),
+    /// A host announces its LAN, or ceases to.
+    Route(Host, Option<Mode>),
+    /// An operator on a host sets or removes the exit.
+    Exit(Host, Option<Exit>),
+    /// A host is exposed, or hidden with its address.
+    Expose(Host, bool),
+    /// The interface of a host in its LAN goes up or down.
+    Cable(Host, bool),
+    /// The host of a Pod joins the mesh, and starts the Pod at once.
+    Join(PodId, Pod),
+    /// A host is switched off for good, and an operator removes its node.
+    Remove(Host),
+    /// A daemon ends, and starts again at once.
+    Restart(Host, End),
+    /// A daemon ends.
+    Stop(Host, End),
+    /// The stopped daemon starts.
+    Start(Host),
+    /// A host loses the other hosts, but not the Internet.
+    Partition(Host),
+    /// The partition ends.
+    Heal(Host),
+    /// Other software changes a host.
+    Damage(Host, Damage),
+}
