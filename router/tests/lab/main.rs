@@ -11,6 +11,7 @@
 //! - Helpers: [`harness`] manages a lab, [`waits`] waits for common states, [`probe`] finds out which connections are
 //!   allowed, [`denial`] checks that packets are dropped, [`cri_client`] talks to containerd, and
 //!   [`advertisement`] makes router advertisements.
+//! - All features together, against a model: [`histories`].
 //! - Start and stop of a mesh: [`mesh`], [`sparse`], [`starts`], [`restart`], [`shutdown`].
 //! - Membership and keys: [`secret`], [`members`], [`rotate`], [`copies`], [`cipher`], [`rekey`], [`joining`],
 //!   [`leaving`], [`misplaced`].
@@ -60,6 +61,7 @@ mod firewall;
 mod flood;
 mod garbage;
 mod harness;
+mod histories;
 mod host;
 mod hostile;
 mod hostile_pod;

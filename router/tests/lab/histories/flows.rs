@@ -1,0 +1,156 @@
+//! The sockets of the clients and servers. None of them blocks.
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::time::Duration;
+
+use socket2::{Domain, Socket, Type};
+
+/// The port of all servers, and the one under which a host publishes it.
+pub(super) const PORT: u16 = 7000;
+pub(super) const PUBLISHED: u16 = 8000;
+
+const MARK: &[u8; 8] = b"READABLE";
+
+/// A request, or its echo.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Message {
+    /// The number of the flow.
+    pub(super) flow: u32,
+    /// The tick at which the request was sent.
+    pub(super) sent: u32,
+    /// The client's address as the server has seen it.
+    pub(super) seen: IpAddr,
+}
+
+impl Message {
+    const LEN: usize = 32;
+
+    pub(super) fn request(flow: u32, sent: u32) -> Self {
+        Self { flow, sent, seen: Ipv6Addr::UNSPECIFIED.into() }
+    }
+
+    fn encode(self) -> Vec<u8> {
+        let seen = match self.seen {
+            IpAddr::V4(four) => four.to_ipv6_mapped(),
+            IpAddr::V6(six) => six,
+        };
+        [&MARK[..], &self.flow.to_be_bytes(), &self.sent.to_be_bytes(), &seen.octets()].concat()
+    }
+
+    /// Returns the message at the end of a packet.
+    pub(super) fn decode(packet: &[u8]) -> Option<Self> {
+        let (flow, rest) =
+            packet.last_chunk::<{ Self::LEN }>()?.strip_prefix(MARK)?.split_first_chunk()?;
+        let (sent, seen) = rest.split_first_chunk()?;
+        let seen = IpAddr::from(*seen.first_chunk::<16>()?).to_canonical();
+        Some(Self { flow: u32::from_be_bytes(*flow), sent: u32::from_be_bytes(*sent), seen })
+    }
+}
+
+/// Opens a socket in the namespace of this thread, for the family of an address.
+fn socket(address: SocketAddr, kind: Type) -> Socket {
+    let socket =
+        Socket::new(Domain::for_address(address), kind.nonblocking(), None).expect("a socket");
+    // A closed connection must not keep the namespace of its Pod alive.
+    socket.set_linger(Some(Duration::ZERO)).expect("a socket option");
+    socket.set_freebind_v4(true).expect("a socket option");
+    socket
+}
+
+/// An echo server for UDP and TCP at one address.
+pub(super) struct Server {
+    datagrams: UdpSocket,
+    listener: TcpListener,
+    connections: Vec<(TcpStream, SocketAddr)>,
+}
+
+impl Server {
+    pub(super) fn bind(address: IpAddr) -> Self {
+        let address = SocketAddr::new(address, PORT);
+        let [datagrams, listener] = [Type::DGRAM, Type::STREAM].map(|kind| socket(address, kind));
+        datagrams.bind(&address.into()).expect("the port is free");
+        listener
+            .bind(&address.into())
+            .and_then(|()| listener.listen(128))
+            .expect("the port is free");
+        Self { datagrams: datagrams.into(), listener: listener.into(), connections: Vec::new() }
+    }
+
+    /// Answers the waiting requests, and adds them to `arrived`.
+    pub(super) fn serve(&mut self, arrived: &mut Vec<Message>) {
+        let mut buffer = [0; Message::LEN];
+        let mut echo = |request: &[u8], client: SocketAddr| {
+            let message = Message::decode(request).map(|it| Message { seen: client.ip(), ..it });
+            arrived.extend(message);
+            message.map(Message::encode).unwrap_or_default()
+        };
+        while let Ok((_, client)) = self.datagrams.recv_from(&mut buffer) {
+            let _ = self.datagrams.send_to(&echo(&buffer, client), client);
+        }
+        while let Ok((stream, client)) = self.listener.accept() {
+            stream.set_nonblocking(true).expect("a socket option");
+            self.connections.push((stream, client));
+        }
+        self.connections.retain_mut(|(stream, client)| match stream.read(&mut buffer) {
+            Ok(len) => len > 0 && stream.write_all(&echo(&buffer, *client)).is_ok(),
+            Err(error) => error.kind() == ErrorKind::WouldBlock,
+        });
+    }
+}
+
+/// A UDP stream or a TCP connection.
+pub(super) struct Client {
+    socket: Socket,
+    /// The server of a UDP stream. Like many programs, it does not connect its socket.
+    server: Option<SocketAddr>,
+    /// Whether a connection waits for an echo. It sends one request at a time.
+    is_waiting: bool,
+    /// The last echo.
+    pub(super) echo: Option<Message>,
+    /// The error that has ended a connection.
+    pub(super) error: Option<ErrorKind>,
+}
+
+impl Client {
+    /// Opens a client in the namespace of this thread.
+    pub(super) fn open(kind: Type, from: Option<IpAddr>, to: SocketAddr) -> Self {
+        let socket = socket(to, kind);
+        if let Some(from) = from {
+            socket.bind(&SocketAddr::new(from, 0).into()).expect("a free port");
+        }
+        if kind == Type::STREAM {
+            // The first read or write has the result.
+            let _ = socket.connect(&to.into());
+        }
+        Self {
+            socket,
+            server: (kind == Type::DGRAM).then_some(to),
+            is_waiting: false,
+            echo: None,
+            error: None,
+        }
+    }
+
+    pub(super) fn send(&mut self, request: Message) {
+        self.receive();
+        match self.server {
+            Some(server) => drop(self.socket.send_to(&request.encode(), &server.into())),
+            None => {
+                self.is_waiting = self.is_waiting || self.socket.send(&request.encode()).is_ok()
+            }
+        }
+    }
+
+    pub(super) fn receive(&mut self) {
+        let mut buffer = [0; Message::LEN];
+        while self.error.is_none() {
+            match self.socket.read(&mut buffer) {
+                Ok(0) => self.error = Some(ErrorKind::UnexpectedEof),
+                Ok(_) => (self.echo, self.is_waiting) = (Message::decode(&buffer), false),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return,
+                Err(error) => self.error = Some(error.kind()),
+            }
+        }
+    }
+}

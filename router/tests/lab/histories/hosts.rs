@@ -1,0 +1,242 @@
+//! The hosts, LANs and daemons of a history.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use weft_histories::world::{EDGE, HOSTS, HUBS, Host, LOW_LIMIT, MACHINE, Network, RANGES, lan_of};
+use weft_histories::{Fault, Mesh, Model};
+use weft_lab::Nat;
+use weft_lab::namespace::{inside, ip, nft, run};
+
+use super::Outcome;
+use super::traffic::{Machine, Traffic};
+use crate::harness::{DUAL_STACK, Lab, repository};
+
+pub(super) struct Hosts {
+    traffic: Arc<Mutex<Traffic>>,
+    pub(super) lab: Lab,
+    pub(super) mesh: Mesh,
+}
+
+/// Runs commands of `ip` in a namespace.
+#[track_caller]
+fn configure(namespace: &str, commands: &str) {
+    ip(Some(namespace), commands).expect("the lab can be configured");
+}
+
+/// Returns the commands that give an interface both addresses of a machine in a network.
+pub(super) fn add_addresses(network: Network, machine: usize, interface: &str) -> String {
+    let [four, six] = [false, true].map(|is_ipv6| network.cidr(machine, is_ipv6));
+    format!("address replace {four} dev {interface}\naddress replace {six} dev {interface} nodad\n")
+}
+
+impl Hosts {
+    pub(super) fn new(mesh: Mesh) -> Self {
+        let lab = Lab::up("history", if mesh.low_limit { LOW_LIMIT.1 } else { EDGE });
+        let hosts = Self { traffic: Traffic::start(&lab.switch()), lab, mesh };
+        let serve = |machine, network: Network, namespace: &str, interface| {
+            // A bridge would take the MAC address of a port, and ports come and go.
+            let mac = format!("link set {interface} address 02:00:00:00:00:fe\n");
+            configure(namespace, &(mac + &add_addresses(network, MACHINE, interface)));
+            let addresses = [false, true].map(|is_ipv6| network.address(MACHINE, is_ipv6));
+            hosts.traffic().add_machine(machine, namespace, addresses.into(), &[]);
+        };
+        serve(Machine::Internet, Network::Internet, &hosts.lab.switch(), "underlay");
+        for lan in [0, 1] {
+            ip(None, &format!("netns add {}", hosts.lan(lan))).expect("a namespace");
+            // The spare port keeps the carrier up.
+            let bridge = "link add lan up type bridge mcast_snooping 0
+                link add spare up master lan type veth peer name end
+                link set end up";
+            configure(&hosts.lan(lan), bridge);
+            serve(Machine::Device(lan), Network::Lan(lan), &hosts.lan(lan), "lan");
+        }
+        for (range, is_ipv6) in RANGES.into_iter().zip([false, true]) {
+            configure(
+                &hosts.lan(1),
+                &format!("route add {range} via {}", Network::Lan(1).address(EDGE, is_ipv6)),
+            );
+        }
+        hosts.lab.nat(EDGE, hosts.nat(EDGE)).expect("the NAT is set up");
+        HOSTS.into_iter().for_each(|host| hosts.wire(host, true));
+        hosts
+    }
+
+    pub(super) fn traffic(&self) -> MutexGuard<'_, Traffic> {
+        self.traffic.lock().expect("the traffic's thread does not panic")
+    }
+
+    fn lan(&self, lan: u8) -> String {
+        self.lab.pod_namespace(1, &format!("lan{lan}"))
+    }
+
+    fn nat(&self, host: Host) -> Nat {
+        if host == EDGE && self.mesh.nat { Nat::Restricted } else { Nat::None }
+    }
+
+    /// Sets up the uplink and the LAN of a host with a new network namespace.
+    fn wire(&self, host: Host, is_plugged: bool) {
+        let (namespace, mac) = (self.lab.namespace(host), format!("02:00:00:00:00:0{host}"));
+        let outer =
+            if self.nat(host) == Nat::None { namespace.clone() } else { self.lab.router(host) };
+        configure(
+            &outer,
+            &format!("link set eth0 address {mac}\nroute replace default via 10.99.0.254"),
+        );
+        if host == EDGE && self.mesh.tcp_only {
+            let wall = "table ip wall { chain c { type filter hook forward priority -1
+                ip daddr 10.99.0.0/24 meta l4proto udp drop; }; }";
+            nft(&outer, wall).expect("the firewall is set up");
+        }
+        if host == EDGE && self.mesh.slow_line {
+            let slow =
+                format!("qdisc add dev h{host} root tbf rate 500kbit burst 16k latency 200ms");
+            run(inside(&self.lab.switch(), "tc").args(slow.split(' ')), "").expect("tc works");
+        }
+        if let Some(lan) = lan_of(host) {
+            let cable = format!(
+                "link add h{host} up master lan type veth peer name lan address {mac} netns {namespace}
+                link set h{host} type bridge_slave isolated on"
+            );
+            configure(&self.lan(lan), &cable);
+            self.set_cable(host, is_plugged);
+        }
+    }
+
+    pub(super) fn set_cable(&self, host: Host, is_up: bool) {
+        let lan = Network::Lan(lan_of(host).expect("the host has a LAN"));
+        let up = format!("link set lan up\n{}", add_addresses(lan, host, "lan"));
+        configure(&self.lab.namespace(host), if is_up { &up } else { "link set lan down" });
+    }
+
+    /// Replaces everything that a host had in its kernel and in `/run`.
+    pub(super) fn renew(&self, host: Host, is_plugged: bool) {
+        self.traffic().remove_machine(Machine::Host(host));
+        lan_of(host)
+            .into_iter()
+            .for_each(|lan| configure(&self.lan(lan), &format!("link del h{host}")));
+        self.lab.renew(host, self.nat(host)).expect("the host is renewed");
+        let _ = std::fs::remove_file(self.lab.host_dir(host).join("weft.flows"));
+        self.wire(host, is_plugged);
+    }
+
+    /// Runs a command of `weft` with this standard input. Returns its output.
+    pub(super) fn weft(&self, host: Host, line: &str, input: &str) -> Outcome<String> {
+        let words: Vec<_> = line.split_whitespace().collect();
+        let mut command = self.lab.weft_command(host, &words).expect("the host exists");
+        run(&mut command, input).map_err(|error| (Fault::Command, format!("{error:#}")))
+    }
+
+    /// Returns the flag with the secret of the operators, if the mesh is locked.
+    pub(super) fn authority(&self) -> String {
+        let flag = format!("--secret-file {}", self.lab.dir().join("operators").display());
+        if self.mesh.locked { flag } else { String::new() }
+    }
+
+    /// Starts the mesh that [`Model::new`] describes.
+    pub(super) fn found(&self) -> Outcome {
+        self.launch(1)?;
+        if self.mesh.locked {
+            let file = self.lab.dir().join("operators");
+            let secret = self.weft(1, "secret new", "")?;
+            self.lab.shell(1, &format!("umask 077; echo {} > {}", secret.trim(), file.display()));
+            self.weft(1, &format!("secret lock {}", file.display()), "")?;
+            self.weft(
+                1,
+                &format!(
+                    "member set h1 --policies on --namespaces * --outside-sources on {}",
+                    self.rights()
+                ),
+                "",
+            )?;
+        }
+        let bystanders = (EDGE + 1..=LOW_LIMIT.1).filter(|_| self.mesh.low_limit);
+        (2..EDGE).chain(bystanders).try_for_each(|host| self.join(host))?;
+        if let Some(policies) = self.mesh.ballast() {
+            self.weft(2, "policy apply -f -", &policies)?;
+        }
+        self.await_quiet(&Model::new(self.mesh))
+    }
+
+    fn rights(&self) -> String {
+        format!("--networks {} {}", weft_histories::world::OUTSIDE[..2].join(","), self.authority())
+    }
+
+    /// Starts a new node.
+    pub(super) fn join(&self, host: Host) -> Outcome {
+        if self.mesh.locked {
+            let rights = if host == EDGE { "--namespaces shop" } else { "--policies" };
+            let line = self.weft(
+                1,
+                &format!("token new --outside-sources {rights} {}", self.rights()),
+                "",
+            )?;
+            let token = line.split_whitespace().last().expect("the output is a command");
+            std::fs::write(self.lab.host_dir(host).join("token"), token).expect("a file");
+        }
+        self.launch(host)
+    }
+
+    pub(super) fn launch(&self, host: Host) -> Outcome {
+        let (mesh, limit) = (self.mesh, LOW_LIMIT.0.to_string());
+        let token =
+            std::fs::read_to_string(self.lab.host_dir(host).join("token")).unwrap_or_default();
+        let options: [(bool, &[&str]); 9] = [
+            (host == 1, &["--ipalloc-init", "founder"]),
+            (host != 1, &["h1"]),
+            (!token.is_empty(), &["--join", &token]),
+            (mesh.dual_stack, &DUAL_STACK),
+            (mesh.low_limit, &["--conn-limit", &limit]),
+            (mesh.trusted && host != EDGE, &["--trusted-subnets", "10.99.0.0/30"]),
+            (mesh.metered && host == EDGE, &["--metered", "on"]),
+            (mesh.tcp_only && HUBS.contains(&host), &["--tcp-listen", "443"]),
+            (mesh.tcp_only && host == EDGE, &["https://10.99.0.1"]),
+        ];
+        let arguments: Vec<_> =
+            options.iter().filter(|it| it.0).flat_map(|it| it.1).copied().collect();
+        (*self.lab).launch(host, &arguments).map_err(|error| (Fault::Command, format!("{error:#}")))
+    }
+
+    /// Waits until all changes are in force on all nodes that are present.
+    pub(super) fn await_quiet(&self, model: &Model) -> Outcome {
+        let hub =
+            HUBS.into_iter().find(|hub| model.is_present(*hub)).expect("only one host is away");
+        let line = format!("wait --timeout 3 --nodes {}", model.present_nodes());
+        self.await_that(|| self.weft(hub, &line, "").map(drop).map_err(|(_, why)| why))
+    }
+
+    /// Lets a host with an address in the mesh send and ask for names, unless it does.
+    pub(super) fn watch_host(&self, host: Host) -> Outcome {
+        if self.traffic().has(Machine::Host(host)) {
+            return Ok(());
+        }
+        let rows = self.lab.json(host, &["ps", "--json"]).map_err(|why| (Fault::Command, why))?;
+        if rows[0]["container"] != "weft:expose" {
+            return Err((Fault::Unsettled, format!("h{host} has no address")));
+        }
+        let ips: Vec<ipnet::IpNet> =
+            serde_json::from_value(rows[0]["ips"].clone()).expect("addresses");
+        let addresses = ips.iter().map(ipnet::IpNet::addr).collect();
+        self.traffic().add_machine(Machine::Host(host), &self.lab.namespace(host), addresses, &[]);
+        Ok(())
+    }
+
+    /// Writes the log and the state of each host to a directory, and returns it.
+    pub(super) fn keep_evidence(&self) -> PathBuf {
+        const STATE: &str =
+            "for v in -4 -6; do ip $v rule; ip $v route show table all; done; ip neighbour
+            nft list ruleset; cat /proc/net/nf_conntrack || conntrack -L";
+        let dir =
+            repository().join("target/test-logs").join(self.lab.dir().file_name().expect("a tag"));
+        std::fs::create_dir_all(&dir).expect("a directory");
+        for host in HOSTS {
+            let views = [&["status"][..], &["status", "connections"], &["route", "list"], &["ps"]];
+            let state = views.map(|view| self.lab.weft(host, view).stdout).concat()
+                + &self.lab.exec(host, &["sh", "-c", STATE]).stdout;
+            for (kind, text) in [("log", self.lab.log(host)), ("state", state)] {
+                std::fs::write(dir.join(format!("h{host}.{kind}")), text).expect("a file");
+            }
+        }
+        dir
+    }
+}

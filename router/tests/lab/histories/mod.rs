@@ -1,0 +1,81 @@
+//! Random histories on real hosts, judged by the model of `weft-histories`.
+//!
+//! [`hosts`] builds the world, [`steps`] acts in it, and [`traffic`] keeps [`flows`] and [`queries`] going all the time.
+
+mod flows;
+mod hosts;
+mod queries;
+mod steps;
+mod traffic;
+
+use std::time::{Duration, Instant};
+
+use weft_histories::world::HOSTS;
+use weft_histories::{Change, Failure, Fault, History, Search};
+
+use crate::harness::{PATIENCE, Promise};
+use hosts::Hosts;
+
+type Outcome<T = ()> = Result<T, (Fault, String)>;
+
+fn play(history: &History) -> Result<(), Failure> {
+    let hosts = Hosts::new(history.mesh);
+    hosts.found().map_err(|(fault, detail)| Failure { steps: 0, fault, detail })?;
+    for (steps, change) in (1..).zip(history.changes()) {
+        let start = Instant::now();
+        if let Err((fault, detail)) = hosts.pass(&change) {
+            let detail = format!("{detail}; see {}", hosts.keep_evidence().display());
+            return Err(Failure { steps, fault, detail });
+        }
+        println!("{:010} {steps}: {:.1?} {:?}", history.mesh.salt, start.elapsed(), change.step);
+    }
+    Ok(())
+}
+
+impl Hosts {
+    /// Takes a step, and waits until flows and names agree with the model.
+    fn pass(&self, change: &Change) -> Outcome {
+        self.traffic().begin(change);
+        self.take_step(change)?;
+        self.traffic().open_flows(change);
+        self.await_quiet(&change.after)?;
+        for host in HOSTS.into_iter().filter(|host| change.after.has_address(*host)) {
+            self.watch_host(host)?;
+        }
+        self.traffic().open_flows(change);
+        self.traffic().expect(change);
+        self.await_that(|| self.traffic().compare(&change.after))
+    }
+
+    /// Waits for a condition, unless a promise is broken first.
+    fn await_that(&self, condition: impl Fn() -> Result<(), String>) -> Outcome {
+        // A metered node notices a failure late.
+        let deadline = Instant::now() + 2 * PATIENCE;
+        loop {
+            let result = condition();
+            self.traffic().check()?;
+            if result.is_ok() || Instant::now() > deadline {
+                return result.map_err(|why| (Fault::Unsettled, why));
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+}
+
+fn search(search: Search) {
+    let faults: Vec<_> = search.run(play).into_iter().map(|failure| failure.fault).collect();
+    Promise::Isolation.check(|| assert!(!faults.contains(&Fault::Admitted)));
+    Promise::Encryption.check(|| assert!(!faults.contains(&Fault::Readable)));
+    assert_eq!(faults, []);
+}
+
+#[test]
+fn fixed_histories_hold() {
+    search(Search { seeds: 0..4, steps: 40, jobs: 4, shortening: 120 });
+}
+
+#[test]
+#[ignore = "run by scripts/test --long"]
+fn new_histories_hold_on_real_hosts() {
+    search(Search { seeds: Search::new_seeds(30), steps: 100, jobs: 5, shortening: 600 });
+}

@@ -1,0 +1,370 @@
+//! Keeps all flows and queries going, watches the uplinks, and compares what happens with the model.
+//!
+//! Each request carries the tick at which it was sent. It breaks a limit only if that has held from then until it is seen, so
+//! no verdict depends on a delay.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsRawFd;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use nix::sys::socket::{LinkAddr, recvfrom, setsockopt, sockopt};
+use socket2::{Domain, Socket, Type};
+use weft_histories::world::{HOSTS, Host, MACHINE, Network, lan_of};
+use weft_histories::{
+    Change, Fate, Fault, Flow, Limits, Model, Name, PodId, Sender, Source, Target,
+};
+use weft_netio::netns::Netns;
+
+use super::Outcome;
+use super::flows::{Client, Message, PORT, PUBLISHED, Server};
+use super::queries::Query;
+use crate::probe::open;
+
+const TICK: Duration = Duration::from_millis(20);
+
+/// The number of ticks between two datagrams of a stream.
+const PERIOD: u32 = 7;
+
+/// A network namespace with clients or servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Machine {
+    Pod(PodId),
+    Host(Host),
+    Device(u8),
+    Internet,
+}
+
+impl From<Sender> for Machine {
+    fn from(sender: Sender) -> Self {
+        match sender {
+            Sender::Pod(id) => Self::Pod(id),
+            Sender::Host(host) => Self::Host(host),
+            Sender::Device => Self::Device(1),
+            Sender::Internet => Self::Internet,
+        }
+    }
+}
+
+/// A flow with its clients.
+struct Watched {
+    flow: Flow,
+    ends: (Option<IpAddr>, SocketAddr),
+    /// The UDP stream that is as old as the flow, and the one that has begun after the last step.
+    old: Client,
+    new: Option<Client>,
+    connection: Option<Client>,
+    /// The source address of the connection while it must survive.
+    kept: Option<Source>,
+    /// The tick of the newest request that has arrived.
+    arrived: u32,
+    /// The ticks since which the flow is denied, and since which it is secret on each uplink.
+    denied: Option<u32>,
+    secret: BTreeMap<Host, u32>,
+}
+
+impl Watched {
+    fn limit(&mut self, limits: Limits, tick: u32) {
+        self.denied = self.denied.or(Some(tick + 1)).filter(|_| !limits.denied_at.is_empty());
+        let since = |host| (host, self.secret.get(&host).copied().unwrap_or(tick + 1));
+        self.secret = limits.secret_at.into_iter().map(since).collect();
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Traffic {
+    machines: BTreeMap<Machine, (Netns, Vec<Server>)>,
+    /// The addresses of all machines, including those that are gone. IPv4 comes first.
+    addresses: BTreeMap<Machine, Vec<IpAddr>>,
+    flows: BTreeMap<u32, Watched>,
+    last_flow: u32,
+    queries: BTreeMap<(Host, Name), Query>,
+    tick: u32,
+    /// The tick at which the last step was in force everywhere.
+    settled: u32,
+    broken: Vec<(Fault, String)>,
+}
+
+impl Traffic {
+    /// Starts the thread, in the namespace of the switch. It ends when the result is dropped.
+    pub(super) fn start(switch: &str) -> Arc<Mutex<Self>> {
+        let traffic = Arc::<Mutex<Self>>::default();
+        let (shared, switch) = (Arc::downgrade(&traffic), open(switch));
+        let run = move || {
+            const ALL_PROTOCOLS: u16 = 3;
+            let protocol = i32::from(ALL_PROTOCOLS.to_be()).into();
+            let wire = Socket::new(Domain::PACKET, Type::RAW.nonblocking(), Some(protocol))
+                .expect("a socket");
+            setsockopt(&wire, sockopt::RcvBufForce, &(8 << 20)).expect("a socket option");
+            while shared
+                .upgrade()
+                .and_then(|it| it.lock().ok().map(|mut it| it.turn(&wire)))
+                .is_some()
+            {
+                std::thread::sleep(TICK);
+            }
+        };
+        std::thread::spawn(move || switch.run(run));
+        traffic
+    }
+
+    fn turn(&mut self, wire: &Socket) {
+        self.tick += 1;
+        self.watch_uplinks(wire);
+        let mut arrived = Vec::new();
+        self.machines
+            .values_mut()
+            .flat_map(|(_, servers)| servers)
+            .for_each(|it| it.serve(&mut arrived));
+        for message in arrived {
+            let Some(watched) = self.flows.get_mut(&message.flow) else { continue };
+            watched.arrived = watched.arrived.max(message.sent);
+            if watched.denied.is_some_and(|since| since <= message.sent) {
+                self.broken.push((Fault::Admitted, format!("{:?}", watched.flow)));
+            }
+        }
+        let is_due = |number: u32| (self.tick + number).is_multiple_of(PERIOD);
+        for (number, watched) in self.flows.iter_mut().filter(|(number, _)| is_due(**number)) {
+            let new = watched.new.iter_mut().filter(|it| it.echo.is_none());
+            for client in new.chain([&mut watched.old]).chain(&mut watched.connection) {
+                client.send(Message::request(*number, self.tick));
+            }
+            if let Some((source, error)) =
+                watched.kept.zip(watched.connection.as_ref().and_then(|it| it.error))
+            {
+                self.broken
+                    .push((Fault::Cut, format!("{:?} from {source:?}: {error}", watched.flow)));
+            }
+        }
+        for (_, ((host, name), query)) in
+            (0..).zip(&mut self.queries).filter(|(number, _)| is_due(*number))
+        {
+            if query.receive() && query.is_alive {
+                self.broken.push((Fault::Nameless, format!("{name} on h{host}")));
+            }
+            query.send();
+        }
+    }
+
+    fn watch_uplinks(&mut self, wire: &Socket) {
+        const OUTGOING: u8 = 4;
+        let mut frame = [0; 2048];
+        while let Ok((len, Some(from))) = recvfrom::<LinkAddr>(wire.as_raw_fd(), &mut frame) {
+            let message = Message::decode(&frame[..len]).filter(|_| from.pkttype() != OUTGOING);
+            let Some((message, watched)) =
+                message.and_then(|it| Some((it, self.flows.get(&it.flow)?)))
+            else {
+                continue;
+            };
+            let port =
+                nix::net::if_::if_indextoname(u32::try_from(from.ifindex()).expect("an index"));
+            let host =
+                port.ok().and_then(|name| name.to_str().ok()?.strip_prefix('h')?.parse().ok());
+            if let Some(host) =
+                host.filter(|it| watched.secret.get(it).is_some_and(|since| *since <= message.sent))
+            {
+                let header: String =
+                    frame[14..len - 32].iter().map(|byte| format!("{byte:02x}")).collect();
+                self.broken.push((
+                    Fault::Readable,
+                    format!("{:?} on the uplink of h{host}: {header}", watched.flow),
+                ));
+            }
+        }
+    }
+
+    /// Returns the first broken promise.
+    pub(super) fn check(&self) -> Outcome {
+        self.broken.first().cloned().map_or(Ok(()), Err)
+    }
+
+    pub(super) fn has(&self, machine: Machine) -> bool {
+        self.machines.contains_key(&machine)
+    }
+
+    pub(super) fn last_addresses(&self, machine: Machine) -> Vec<IpAddr> {
+        self.addresses[&machine].clone()
+    }
+
+    pub(super) fn add_machine(
+        &mut self,
+        machine: Machine,
+        namespace: &str,
+        addresses: Vec<IpAddr>,
+        further: &[IpAddr],
+    ) {
+        let netns = open(namespace);
+        let servers =
+            netns.run(|| addresses.iter().chain(further).copied().map(Server::bind).collect());
+        self.machines.insert(machine, (netns, servers.expect("the namespace exists")));
+        self.addresses.insert(machine, addresses);
+    }
+
+    pub(super) fn remove_machine(&mut self, machine: Machine) {
+        let is_server = |to| matches!(to, Target::Pod(id) if machine == Machine::Pod(id));
+        self.flows.retain(|_, it| machine != it.flow.from.into() && !is_server(it.flow.to));
+        self.queries.retain(|(host, _), _| machine != Machine::Host(*host));
+        self.machines.remove(&machine);
+    }
+
+    /// Lifts the limits and promises that a step may break.
+    pub(super) fn begin(&mut self, change: &Change) {
+        let flows = change.after.flows();
+        self.flows.retain(|_, it| flows.contains(&it.flow));
+        for watched in self.flows.values_mut() {
+            watched.limit(change.limits(watched.flow), self.tick);
+            watched.kept.take_if(|source| !change.keeps(watched.flow, *source));
+            watched.new = None;
+        }
+        for ((host, name), query) in &mut self.queries {
+            query.is_alive = change.keeps_name(*host, *name);
+        }
+    }
+
+    /// Begins the flows whose machines have appeared.
+    pub(super) fn open_flows(&mut self, change: &Change) {
+        for flow in change.after.flows() {
+            if !self.has(flow.from.into()) || self.flows.values().any(|it| it.flow == flow) {
+                continue;
+            }
+            let from =
+                (!matches!(flow.from, Sender::Host(_))).then(|| self.source(flow, Source::Own));
+            let ends = (from, self.server(flow));
+            let old = self.client(flow, Type::DGRAM, ends);
+            let mut watched = Watched {
+                flow,
+                ends,
+                old,
+                new: None,
+                connection: None,
+                kept: None,
+                arrived: 0,
+                denied: None,
+                secret: BTreeMap::new(),
+            };
+            watched.limit(change.limits(flow), self.tick);
+            self.last_flow += 1;
+            watched.old.send(Message::request(self.last_flow, self.tick + 1));
+            self.flows.insert(self.last_flow, watched);
+        }
+    }
+
+    /// Sets the limits after a step, and begins new streams and queries.
+    pub(super) fn expect(&mut self, Change { before, after, .. }: &Change) {
+        self.tick += 1;
+        self.settled = self.tick;
+        for (number, mut watched) in std::mem::take(&mut self.flows) {
+            watched.limit(after.limits(watched.flow), self.tick);
+            watched.new = Some(self.client(watched.flow, Type::DGRAM, watched.ends));
+            // A denied connection goes on sending, because none of that may arrive.
+            watched.connection.take_if(|_| watched.kept.is_none() && watched.denied.is_none());
+            self.flows.insert(number, watched);
+        }
+        let mut earlier = std::mem::take(&mut self.queries);
+        for host in HOSTS.into_iter().filter(|it| after.has_address(*it) && after.is_running(*it)) {
+            let (netns, server) =
+                (&self.machines[&Machine::Host(host)].0, self.addresses[&Machine::Host(host)][0]);
+            for name in &before.names() | &after.names() {
+                let new = || netns.run(|| Query::open(server, name)).expect("the namespace exists");
+                let mut query = earlier.remove(&(host, name)).unwrap_or_else(new);
+                query.answer = None;
+                self.queries.insert((host, name), query);
+            }
+        }
+    }
+
+    /// Returns the differences between the settled model and what flows and names do.
+    pub(super) fn compare(&mut self, model: &Model) -> Result<(), String> {
+        let mut differences = Vec::new();
+        for (number, mut watched) in std::mem::take(&mut self.flows) {
+            let fate = model.fate(watched.flow);
+            if let Err(why) = self.compare_flow(&mut watched, &fate) {
+                differences.push(format!(
+                    "{:?} {:?} should be {fate:?}, but {why}",
+                    watched.flow, watched.ends
+                ));
+            }
+            self.flows.insert(number, watched);
+        }
+        for ((host, name), query) in &self.queries {
+            let wanted = model.resolve(*host, *name);
+            let is_wanted = |address| {
+                wanted.reached.iter().any(|id| self.addresses[&Machine::Pod(*id)].contains(address))
+            };
+            let is_right = query.answer.as_ref().is_some_and(|got| match wanted.reached.len() {
+                0 => got.is_empty() || wanted.has_others,
+                _ => !got.is_empty() && got.iter().all(is_wanted),
+            });
+            differences.extend(
+                (!is_right)
+                    .then(|| format!("{name} on h{host} is {:?}, not {wanted:?}", query.answer)),
+            );
+        }
+        differences
+            .first()
+            .map_or(Ok(()), |first| Err(format!("{first} (1 of {})", differences.len())))
+    }
+
+    fn compare_flow(&self, watched: &mut Watched, fate: &Fate) -> Result<(), String> {
+        let is_silent = self.tick > watched.arrived.max(self.settled) + 2 * PERIOD;
+        let sources = match fate {
+            Fate::Arrives(sources) => sources,
+            Fate::Lost if !is_silent => return Err("it arrives".to_owned()),
+            Fate::Lost | Fate::Unspecified => return Ok(()),
+        };
+        let (flow, ends) = (watched.flow, watched.ends);
+        let source_of = |what: &str, client: &mut Client| {
+            client.receive();
+            let echo = client
+                .echo
+                .filter(|it| it.sent > self.settled)
+                .ok_or(format!("{what} gets no echo"))?;
+            let source = sources.iter().find(|it| self.source(flow, **it) == echo.seen);
+            source.copied().ok_or(format!("{what} comes from {}", echo.seen))
+        };
+        source_of("the old stream", &mut watched.old)?;
+        if let Some(new) = &mut watched.new {
+            source_of("a new stream", new).inspect_err(|_| new.echo = None)?;
+        }
+        watched.connection.take_if(|it| it.error.is_some() && watched.kept.is_none());
+        let connection =
+            watched.connection.get_or_insert_with(|| self.client(flow, Type::STREAM, ends));
+        let what = if watched.kept.is_some() { "the old connection" } else { "a new connection" };
+        watched.kept = Some(source_of(what, connection)?);
+        Ok(())
+    }
+
+    fn client(&self, flow: Flow, kind: Type, (from, to): (Option<IpAddr>, SocketAddr)) -> Client {
+        self.machines[&flow.from.into()]
+            .0
+            .run(|| Client::open(kind, from, to))
+            .expect("the namespace exists")
+    }
+
+    fn server(&self, flow: Flow) -> SocketAddr {
+        let network = match flow.to {
+            Target::Pod(id) => {
+                return (self.addresses[&Machine::Pod(id)][usize::from(flow.is_ipv6)], PORT).into();
+            }
+            Target::Port(host) => {
+                return (self.source(flow, Source::Uplink(host)), PUBLISHED).into();
+            }
+            Target::Further(id) => Network::Further(id),
+            Target::Device(lan) => Network::Lan(lan),
+            Target::Alias => Network::Alias,
+            Target::Internet => Network::Internet,
+        };
+        (network.address(MACHINE, flow.is_ipv6), PORT).into()
+    }
+
+    fn source(&self, Flow { from, is_ipv6, .. }: Flow, source: Source) -> IpAddr {
+        match source {
+            Source::Own => self.addresses[&from.into()][usize::from(is_ipv6)],
+            Source::Alias => Network::Alias.address(MACHINE, is_ipv6),
+            Source::Lan(host) => Network::Lan(lan_of(host).expect("a LAN")).address(host, is_ipv6),
+            Source::Uplink(host) if is_ipv6 => format!("fd99::{host}").parse().expect("an address"),
+            Source::Uplink(host) => weft_lab::address(host).parse().expect("an address"),
+        }
+    }
+}
