@@ -35,7 +35,7 @@ impl Local for Daemon {
 
     fn uninstall<'a>(
         &self,
-        data_dir: &'a Path,
+        data_dir: Option<&'a Path>,
         bridge: &'a str,
         force: bool,
     ) -> LocalBoxFuture<'a, Result<Vec<String>, String>> {

@@ -119,6 +119,14 @@ pub enum AllocateError {
         /// The key that has the address there.
         holder: String,
     },
+    /// The requested address belongs to another node, which keeps it for a Pod in a namespace that this node may not use.
+    #[error("{ip} is kept for a Pod on node {}, in a namespace that this node may not use: request another address, or allow the namespace with `weft member set`", owner.short())]
+    Kept {
+        /// The address.
+        ip: IpAddr,
+        /// The owner.
+        owner: PeerName,
+    },
     /// The requested address is in use on this node.
     #[error("{ip} is in use by {key}")]
     InUse {

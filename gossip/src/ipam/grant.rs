@@ -92,7 +92,9 @@ impl Ipam {
             return false;
         }
         let most = self.grantable(requester, part, pool_index, &pool);
-        let block = self.local.free_block(pool_index, &pool, (pool.start, pool.end), most);
+        let bounds = (pool.start, pool.end);
+        let withheld = self.kept.withheld_from(requester, bounds);
+        let block = self.local.free_block(pool_index, &pool, bounds, most, withheld);
         block.is_some_and(|(start, end)| self.grant(requester, start, end, now))
     }
 
@@ -104,6 +106,7 @@ impl Ipam {
     /// Grants an address that a Pod of another node has asked for. It must be owned, and not in use.
     pub(super) fn grant_move(&mut self, to: PeerName, number: u128, now: Time) -> bool {
         self.has_room_for(to, true)
+            && self.kept.withheld_from(to, (number, number)).next().is_none()
             && self.write_grant(to, AddressRange { start: number, end: number }, now)
     }
 

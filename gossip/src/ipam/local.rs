@@ -198,8 +198,11 @@ impl LocalAddresses {
         pool: &Pool,
         bounds: (u128, u128),
         most: u128,
+        withheld: impl Iterator<Item = u128>,
     ) -> Option<(u128, u128)> {
-        self.allocations.free_block(pool_index, pool, bounds, &self.owned, most)
+        let mut offered = std::borrow::Cow::Borrowed(&self.owned);
+        withheld.for_each(|address| offered.to_mut().remove(address, address));
+        self.allocations.free_block(pool_index, pool, bounds, &offered, most)
     }
 
     /// Panics if an invariant is violated.

@@ -11,6 +11,7 @@ mod consensus;
 mod counts;
 mod error;
 mod grant;
+mod kept;
 mod leave;
 mod ledger;
 mod limits;
@@ -109,6 +110,7 @@ pub struct Ipam {
     /// Whether inputs are only collected. See [`Ipam::begin_batch`].
     in_batch: bool,
     local: LocalAddresses,
+    kept: kept::Kept,
     queue: RequestQueue,
     outgoing: OutgoingRequest,
     specific: SpecificRequests,

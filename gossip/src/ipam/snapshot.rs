@@ -62,6 +62,7 @@ impl Ipam {
             local: LocalAddresses::new(&address_space),
             queue: RequestQueue::default(),
             outgoing: OutgoingRequest::after(saved.request_seq),
+            kept: Default::default(),
             specific: SpecificRequests::default(),
             has_moves: false,
             incoming: IncomingRequests::restore(&saved.served),

@@ -167,6 +167,9 @@ impl Ipam {
         self.queue.complete(|pending| {
             pending.wanted.iter().any(|(_, number)| *number == part.start).then(|| {
                 let (ip, holder) = (address(part.start), refusal.holder.clone());
+                if holder.is_empty() {
+                    return Err(AllocateError::Kept { ip, owner: granter });
+                }
                 Err(AllocateError::OwnedElsewhere { ip, owner: granter, holder })
             })
         });
@@ -193,7 +196,8 @@ impl Ipam {
             return false;
         }
         let most = self.free_in(pool_index, within).div_ceil(2).min(u128::from(part.count));
-        let block = self.local.free_block(pool_index, &pool, (low, high), most);
+        let withheld = self.kept.withheld_from(requester, (low, high));
+        let block = self.local.free_block(pool_index, &pool, (low, high), most, withheld);
         block.is_some_and(|(start, end)| match low == high {
             true => self.grant_move(requester, start, now),
             false => self.grant(requester, start, end, now),
@@ -240,7 +244,9 @@ impl Ipam {
         };
         if range.start == range.end {
             // An address that is cooling down will be granted soon, so it is not refused.
-            return self.local.allocations().holder(pool_index, range.start).map(refusal);
+            let holder = self.local.allocations().holder(pool_index, range.start);
+            let withheld = self.kept.withheld_from(requester, (range.start, range.end)).next();
+            return holder.or(withheld.map(|_| "")).map(refusal);
         }
         (self.free_in(pool_index, range) == 0).then(|| refusal(""))
     }

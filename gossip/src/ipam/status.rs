@@ -78,6 +78,13 @@ impl Ipam {
         self.ring.as_ref().is_some_and(|ring| self.orders.removal_of(ring.id, name).is_some())
     }
 
+    /// Returns whether this node is among the founders of its ring.
+    pub(crate) fn is_founder(&self) -> bool {
+        self.own_ring
+            .get()
+            .is_some_and(|ring| ring.founding.founders.contains(self.config.name.as_bytes()))
+    }
+
     pub(super) fn list_routes(&self) -> Vec<Route> {
         let entries = self.ring.iter().flat_map(Ring::entries);
         let route = |entry: RingEntry| Route {

@@ -28,6 +28,7 @@ mod kind {
     pub(super) const REQUEST: u8 = 7;
     pub(super) const PARENT: u8 = 8;
     pub(super) const OBJECTS: u8 = 9;
+    pub(super) const JOINING: u8 = 10;
 }
 
 /// A message between neighbours.
@@ -51,6 +52,8 @@ pub(crate) enum Message {
         hash: u64,
         answer: bool,
     },
+    /// Whether the sender is new, and may still lack records of the mesh.
+    Joining(bool),
     /// A message of an unknown type.
     Unknown(u8),
 }
@@ -129,6 +132,7 @@ impl Message {
             Self::Request(records) => codec::encode(&(kind::REQUEST, records)),
             Self::Parent(is_parent) => codec::encode(&(kind::PARENT, is_parent)),
             Self::Objects { hash, answer } => codec::encode(&(kind::OBJECTS, hash, answer)),
+            Self::Joining(is_joining) => codec::encode(&(kind::JOINING, is_joining)),
             Self::Unknown(kind) => codec::encode(kind),
         };
         debug_assert!(bytes.len() <= MAX_MESSAGE, "{} bytes", bytes.len());
@@ -157,6 +161,7 @@ impl Message {
                 let (_, hash, answer) = codec::decode::<(u8, _, _)>(bytes)?;
                 Self::Objects { hash, answer }
             }
+            kind::JOINING => Self::Joining(codec::decode::<(u8, _)>(bytes)?.1),
             other => Self::Unknown(other),
         })
     }

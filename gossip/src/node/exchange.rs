@@ -30,6 +30,7 @@ impl Node {
             Ok(Message::Parent(is_parent)) => self.handle_parent(from, is_parent),
             Ok(Message::Clock(millis)) => self.handle_clock(from, millis, now),
             Ok(Message::Objects { hash, answer }) => self.handle_objects_hash(from, hash, answer),
+            Ok(Message::Joining(is_joining)) => self.handle_joining(from, is_joining),
             Ok(Message::Unknown(_)) => self.stats.messages_unknown += 1,
             Err(error) => {
                 self.stats.messages_refused += 1;
@@ -72,6 +73,7 @@ impl Node {
         }
         if mask == 0 {
             self.stats.rounds_equal += 1;
+            self.note_comparison(from, &Digest::equal());
             self.ipam.handle_synced(from, now);
             self.features.handle_synced();
             self.send(from, &Message::Digest(Digest::equal()));
@@ -130,6 +132,7 @@ impl Node {
     }
 
     fn handle_digest(&mut self, from: PeerName, mut digest: Digest, now: Time) {
+        self.note_comparison(from, &digest);
         if digest.mask == 0 {
             self.own.mark_reconciled(from);
             self.ipam.handle_synced(from, now);
@@ -155,10 +158,11 @@ impl Node {
     }
 
     /// Merges records of a neighbour. Returns the valid ones, each with whether it is new. `result` becomes the last error,
-    /// if there is one.
+    /// if there is one. `replier` is the neighbour if this node has requested the records.
     pub(super) fn merge_run(
         &mut self,
         run: Run,
+        replier: Option<PeerName>,
         now: Time,
         result: &mut Result<(), MessageError>,
     ) -> Vec<(Arc<Record>, bool)> {
@@ -177,6 +181,13 @@ impl Node {
                 }
                 Err(error) => {
                     previous = None;
+                    if let (
+                        MessageError::NotMember(origin, _) | MessageError::Newer(origin),
+                        Some(from),
+                    ) = (&error, replier)
+                    {
+                        self.note_refusal(from, *origin);
+                    }
                     if let MessageError::NotMember(origin, _) = error {
                         // Either the sender does not know yet that the origin is no longer a member, or the certificate
                         // is missing here. The next comparison asks for all records, which include it.

@@ -44,7 +44,7 @@ pub(super) struct Features {
 }
 
 impl Features {
-    /// Handles a round of anti-entropy that found no difference.
+    /// Handles a round of anti-entropy that found no difference, or after which this node has caught up.
     pub(super) fn handle_synced(&mut self) {
         self.is_due |= !std::mem::replace(&mut self.has_synced, true);
     }

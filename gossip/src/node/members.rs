@@ -226,6 +226,7 @@ impl Node {
 
     /// Changes the rights of another node, and checks its objects and Pods against them. `None` makes it no member.
     pub(super) fn set_rights(&mut self, node: PeerName, rights: Option<Rights>, now: Time) {
+        self.ipam.set_namespaces(node, rights.as_ref().and_then(|it| it.namespaces.clone()));
         if self.rights.of(node) == rights.as_ref() {
             return;
         }

@@ -2,6 +2,7 @@
 
 mod agreement;
 mod cache;
+mod catch_up;
 mod clocks;
 mod concerns;
 mod copies;
@@ -20,6 +21,7 @@ mod members;
 pub(crate) mod networks;
 mod objects;
 mod orders;
+mod own_pods;
 mod own_records;
 mod permanent;
 mod plan;
@@ -53,10 +55,21 @@ pub use self::orders::MergePlan;
 pub use self::plan::{MembershipChange, Plan};
 pub use self::room::host_of;
 use self::{
-    agreement::Agreement, cache::PeerCache, copies::Copies, decoded::DecodedRecords,
-    disputes::Disputes, fetch::Fetches, forgotten::Forgotten, levels::Features,
-    links::PublishedLinks, objects::SharedState, own_records::OwnRecords, rights::MemberRights,
-    rounds::Rounds, spread::Spread,
+    agreement::Agreement,
+    cache::PeerCache,
+    catch_up::{Backlog, CatchUp},
+    copies::Copies,
+    decoded::DecodedRecords,
+    disputes::Disputes,
+    fetch::Fetches,
+    forgotten::Forgotten,
+    levels::Features,
+    links::PublishedLinks,
+    objects::SharedState,
+    own_records::OwnRecords,
+    rights::MemberRights,
+    rounds::Rounds,
+    spread::Spread,
 };
 use crate::{
     Config, Event, MessageError, Persist, RecordPool, RestoreError, Saved, Stats, Time, Transmit,
@@ -103,6 +116,7 @@ pub struct Node {
     /// The shared objects and the Pods of all nodes.
     shared: SharedState,
     cache: PeerCache,
+    catch_up: CatchUp,
     neighbours: BTreeMap<PeerName, Neighbour>,
     topology: Topology,
     /// The generation of `topology` at the last [`Event::LinksChanged`].
@@ -135,6 +149,7 @@ struct Neighbour {
     /// The number of milliseconds by which its clock is ahead of this node's, if it has told its time.
     clock: Option<i128>,
     agreement: Agreement,
+    backlog: Backlog,
 }
 
 impl Node {
@@ -185,6 +200,7 @@ impl Node {
             features: Features::default(),
             shared: SharedState::new(ceiling),
             cache: PeerCache::default(),
+            catch_up: CatchUp::default(),
             neighbours: BTreeMap::new(),
             topology: Topology::new(name),
             links_generation: 0,
@@ -245,11 +261,13 @@ impl Node {
             replies,
             clock: None,
             agreement,
+            backlog: Backlog::default(),
         };
         self.neighbours.insert(peer, neighbour);
         self.store.accept(peer);
         self.rights.add_neighbour(peer);
         self.link_added(state, now);
+        self.announce_joining(peer);
         self.send_urgent_statements(peer);
         self.send_clock(peer, now);
         // A comparison may not mention this node for a long time if the neighbour knows thousands of others.
@@ -344,6 +362,7 @@ impl Node {
                     // A full queue may have dropped the first message.
                     self.send(peer, &Message::Parent(true));
                 }
+                self.announce_joining(peer);
                 self.send_summary(peer);
             }
             self.compare_objects(now);
@@ -460,6 +479,12 @@ impl Node {
         let freed = self.ipam.release(key, now);
         self.settle(now);
         freed
+    }
+
+    /// Sets the free addresses that are kept for Pods, each with its Pod's namespace. They are granted only to members that
+    /// may use this namespace.
+    pub fn set_kept<'a>(&mut self, kept: impl Iterator<Item = (IpAddr, &'a str)>) {
+        self.ipam.set_kept(kept);
     }
 
     /// Sets the number of other nodes, for counting the majority that founds a ring; `None` if it is not known. See

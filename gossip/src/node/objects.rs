@@ -22,11 +22,16 @@ use crate::{
 /// The maximum number of nodes that a warning names.
 const MAX_NAMES: usize = 5;
 
+/// The version of a record, and the addresses of its Pod unless it is a tombstone.
+type EarlierPod = (u64, Option<Vec<IpAddr>>);
+
 /// A node's state of objects and Pods, in addition to their records.
 #[derive(Debug, Default)]
 pub(super) struct SharedState {
     pub(super) objects: Objects,
     pub(super) pods: Pods,
+    /// The Pod records of earlier runs that neighbours have returned; `None` once this run publishes its Pods.
+    pub(super) earlier_pods: Option<BTreeMap<Slot, EarlierPod>>,
     /// The time of day at [`Time::START`], in milliseconds since the Unix epoch. It may be far off.
     epoch: u64,
     next_write: u64,
@@ -49,7 +54,7 @@ pub(super) struct SharedState {
 impl SharedState {
     /// Creates the state. `ceiling` is the version ceiling of the previous run, or 0 if there was none.
     pub(super) fn new(ceiling: u64) -> Self {
-        Self { ceiling, ..Self::default() }
+        Self { ceiling, earlier_pods: (ceiling > 0).then(BTreeMap::new), ..Self::default() }
     }
 
     /// Returns whether a record of this node comes from a previous run and is newer than what the disk had, even if its
@@ -185,57 +190,6 @@ impl Node {
     /// Returns one object, if it exists.
     pub fn object(&self, key: &ObjectKey, now: Time) -> Option<ObjectView> {
         self.shared.objects.get(key, self.shared.wall(now))
-    }
-
-    /// Publishes the complete set of this node's Pods. The caller chooses a key for each Pod that stays the same during
-    /// its life. Only changes are sent. Returns the keys of Pods that cannot be published, because [`PodInfo::check`]
-    /// refuses them, they are longer than [`MAX_POD`], or there are too many.
-    pub fn set_pods(&mut self, pods: BTreeMap<String, PodInfo>, now: Time) -> Vec<String> {
-        let gone: Vec<_> = self
-            .shared
-            .pods
-            .own_keys()
-            .filter(|key| !pods.contains_key(*key))
-            .map(|key| (key.clone(), None))
-            .collect();
-        self.change_pods(
-            gone.into_iter().chain(pods.into_iter().map(|(key, pod)| (key, Some(pod)))),
-            now,
-        )
-    }
-
-    /// Like [`Self::set_pods`], but leaves the other Pods as they are. `None` withdraws a Pod.
-    pub fn change_pods(
-        &mut self,
-        changes: impl IntoIterator<Item = (String, Option<PodInfo>)>,
-        now: Time,
-    ) -> Vec<String> {
-        let (mut left_out, mut records, mut placed) = (Vec::new(), BTreeMap::new(), Vec::new());
-        for (key, pod) in changes {
-            let value = pod
-                .as_ref()
-                .filter(|pod| pod.check().is_ok())
-                .map(codec::encode)
-                .filter(|value| value.len() <= MAX_POD);
-            if let Some(value) = value {
-                placed.push((key, value));
-                continue;
-            }
-            records.extend(self.shared.pods.free_slot(&key).map(|slot| (slot, None)));
-            left_out.extend(pod.map(|_| key));
-        }
-        let slots = self.shared.pods.slots_for(placed.iter().map(|(key, _)| key));
-        for ((key, value), slot) in placed.into_iter().zip(slots) {
-            match slot {
-                Some(slot) => drop(records.insert(slot, Some(value))),
-                None => left_out.push(key),
-            }
-        }
-        for (slot, value) in records {
-            self.stage_if_new(Key::numbered(Kind::POD, slot), value);
-        }
-        self.settle(now);
-        left_out
     }
 
     /// Returns the Pods of all nodes, each with its node. Addresses that another node owns, or outside the address
@@ -388,14 +342,7 @@ impl Node {
         if kind == Kind::POD {
             // An invalid record must not leave the previous Pod in force.
             let pod = read_pod(record);
-            let published = pod.as_ref().ok().cloned().flatten();
-            let (pools, ipam) = (&self.config.ranges, &self.ipam);
-            let accepts = |origin, address| may_use(pools, ipam, origin, address);
-            let changed = self.shared.pods.set(place, published, accepts);
-            if changed && origin != self.name {
-                self.events.push_back(Event::PodsChanged);
-            }
-            self.check_namespaces(origin, slot..=slot);
+            self.set_pod(place, pod.as_ref().ok().cloned().flatten());
             return pod.map(drop);
         }
         let value = read_object(record);
@@ -406,6 +353,16 @@ impl Node {
             self.shared.note_stamp(value.stamp, now);
         }
         value.map(drop)
+    }
+
+    /// Stores or removes a Pod.
+    pub(super) fn set_pod(&mut self, (origin, slot): (PeerName, Slot), pod: Option<PodInfo>) {
+        let (pools, ipam) = (&self.config.ranges, &self.ipam);
+        let accepts = |origin, address| may_use(pools, ipam, origin, address);
+        if self.shared.pods.set((origin, slot), pod, accepts) && origin != self.name {
+            self.events.push_back(Event::PodsChanged);
+        }
+        self.check_namespaces(origin, slot..=slot);
     }
 
     /// Applies an object record of this node from a previous run.
@@ -512,7 +469,7 @@ fn read_object(record: &Record) -> Result<Option<ObjectValue>, String> {
     Ok(value)
 }
 
-fn read_pod(record: &Record) -> Result<Option<PodInfo>, String> {
+pub(super) fn read_pod(record: &Record) -> Result<Option<PodInfo>, String> {
     if record.value().is_some_and(|value| value.len() > MAX_POD) {
         return Err("Pod record too long".into());
     }

@@ -461,6 +461,9 @@ impl Node {
         if forgotten && self.copies.found().is_empty() {
             self.warn_lost_writes();
         }
+        if self.note_earlier_pod(record) {
+            return;
+        }
         match (key.kind, mine) {
             (Kind::TRANSFER, None) => self.adopt_transfer(record, now),
             (kind, None) if kind.is_added_permanent() => {

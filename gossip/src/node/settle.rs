@@ -18,6 +18,7 @@ impl Node {
         self.update_reachable(now);
         self.drain_ipam();
         self.raise_level();
+        self.settle_catch_up();
         self.commit_own(now);
         self.settle_retained(now);
         self.release_outcomes();

@@ -152,7 +152,7 @@ impl Node {
     ) -> Result<(), MessageError> {
         let mut result = Ok(());
         for run in runs {
-            let merged = self.merge_run(run, now, &mut result);
+            let merged = self.merge_run(run, None, now, &mut result);
             for (record, _) in merged.into_iter().filter(|(_, is_new)| *is_new) {
                 self.spread.add(record, Some(from));
             }

@@ -182,6 +182,28 @@ impl Pods {
         self.own.remove(key)
     }
 
+    /// Gives each Pod of this node the slot that `wanted` has for its addresses, or else a free one. Removes the Pods until
+    /// their records are applied, and returns them encoded, with their new slots.
+    pub(crate) fn renumber(
+        &mut self,
+        us: PeerName,
+        mut wanted: BTreeMap<Vec<IpAddr>, Slot>,
+    ) -> Vec<(Slot, Vec<u8>)> {
+        let mut pods = BTreeMap::new();
+        for (key, slot) in std::mem::take(&mut self.own) {
+            self.refused.remove(&(us, slot));
+            let Some(pod) = self.held.remove(&(us, slot)) else { continue };
+            self.own.extend(wanted.remove(&*pod.addresses).map(|slot| (key.clone(), slot)));
+            pods.insert(key, pod.encoded.into_vec());
+        }
+        let slots = self.slots_for(pods.keys());
+        slots
+            .into_iter()
+            .zip(pods.into_values())
+            .filter_map(|(slot, pod)| Some((slot?, pod)))
+            .collect()
+    }
+
     /// Returns the slot of each key. A new key gets the lowest free one, if there is any.
     pub(crate) fn slots_for<'a>(
         &mut self,

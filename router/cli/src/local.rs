@@ -26,7 +26,7 @@ pub trait Local {
     /// Removes interfaces, rules and state of a daemon that has ended. Returns what it has removed.
     fn uninstall<'a>(
         &self,
-        data_dir: &'a Path,
+        data_dir: Option<&'a Path>,
         bridge: &'a str,
         force: bool,
     ) -> LocalBoxFuture<'a, Result<Vec<String>, String>>;

@@ -14,7 +14,8 @@ pub(super) fn uninstall(args: &UninstallArgs, local: &dyn Local) -> Result<(), F
     };
     let config = Config::settings(&sources(&flags))
         .map_err(|problems| Failure::Usage(problems.to_string()))?;
-    let removal = local.uninstall(&config.data_dir, &config.bridge, args.force);
+    let removal =
+        local.uninstall((!args.keep_data).then_some(&config.data_dir), &config.bridge, args.force);
     let removed = block_on(async { removal.await.map_err(Failure::Failed) })?;
     let lines =
         removed.iter().map(|what| format!("removed {what}")).chain(setup_cni::remove(&args.dirs)?);

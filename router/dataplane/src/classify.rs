@@ -214,7 +214,10 @@ fn route_outside(
     }
     let origin = || networks.origin(flow).filter(|_| mac == ROUTER_MAC).map(Hop::Peer);
     if let Some(gateways) = networks.adjacent(destination).filter(|_| mac == ROUTER_MAC) {
-        return origin().or(Some(networks.choose(gateways, flow)));
+        return networks
+            .expected(gateways, flow)
+            .or_else(origin)
+            .or(Some(networks.choose(gateways, flow)));
     }
     match exit.filter(|_| !is_on_link) {
         // The other end has opened the connection, through an exposed host.
@@ -306,9 +309,10 @@ pub(crate) fn admit(
     if frame.destination.is_group() {
         return Ok(None);
     }
-    Ok(tables
-        .local_mac(destination)
-        .or_else(|| next_hop(frame.destination, source, destination, tables)))
+    match tables.local_mac(destination) {
+        None => next_hop(frame.destination, source, destination, tables),
+        local => Ok(local),
+    }
 }
 
 /// Checks that a peer may send from an address outside the mesh, and remembers the way back.
@@ -342,15 +346,28 @@ fn admit_outside(
 
 /// Returns the MAC address of the host or Pod that forwards a packet to an address which is not at this bridge. `mac` stays if
 /// the sender has chosen a Pod as the next hop.
+///
+/// A destination outside the mesh that this node does not lead to is refused. Otherwise any member could address its frames to the
+/// host, which would forward them.
 #[cold]
-fn next_hop(mac: Mac, source: IpAddr, destination: IpAddr, tables: &Tables) -> Option<Mac> {
-    if mac.pod_ipv4().and_then(|pod| tables.local_mac(pod.into())) == Some(mac) {
-        return None;
+fn next_hop(
+    mac: Mac,
+    source: IpAddr,
+    destination: IpAddr,
+    tables: &Tables,
+) -> Result<Option<Mac>, DropReason> {
+    if mac.pod_ipv4().and_then(|pod| tables.local_mac(pod.into())) == Some(mac)
+        || tables.hop(destination).is_some()
+        || is_link_scoped(destination)
+    {
+        return Ok(None);
     }
-    tables.networks.server_of(destination).or_else(|| {
-        let host = tables.gateway(source.is_ipv6()).filter(|_| tables.networks.is_visitor(source));
-        tables.local_mac(host.filter(|_| tables.hop(destination).is_none())?)
-    })
+    let exit = || {
+        tables.local_mac(
+            tables.gateway(source.is_ipv6()).filter(|_| tables.networks.is_visitor(source))?,
+        )
+    };
+    tables.networks.server_of(destination).or_else(exit).map(Some).ok_or(DropReason::NoRoute)
 }
 
 #[cfg(test)]

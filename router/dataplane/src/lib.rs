@@ -40,7 +40,7 @@ pub use classify::{Action, classify};
 pub use counters::{Counters, DropReason, Drops, PeerTraffic, Traffic, Upkeep};
 pub use ecn::ECN_BITS;
 pub use nd::Solicitation;
-pub use networks::{Arrivals, Gateways, NetworksSpec};
+pub use networks::{Arrivals, Expected, Gateways, NetworksSpec};
 pub use reassembly::{Fragment, Reassembly};
 pub use tables::{Hop, Outer, PathSize, PeerPath, PeerSlot, Route, RxSession, Tables, TablesSpec};
 pub use tunnel::Tunnel;

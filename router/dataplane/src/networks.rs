@@ -1,7 +1,7 @@
 //! The forwarding tables for addresses outside the mesh's ranges. Packets between Pods never touch them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher, Hash, RandomState};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,6 +18,9 @@ use crate::{Hop, PeerPath, PeerSlot};
 /// The number of flows whose node is remembered. Each packet from outside renews its entries.
 const FLOWS: usize = 1 << 16;
 
+const TCP: u8 = 6;
+const UDP: u8 = 17;
+
 /// The nodes that lead to some addresses.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Gateways {
@@ -27,6 +30,19 @@ pub struct Gateways {
     pub senders: Vec<PeerSlot>,
     /// Whether this node announces the addresses too.
     pub is_shared: bool,
+    /// The nodes that keep their flows, although no path to them works now.
+    pub expected: Vec<Expected>,
+}
+
+/// A gateway that may be restarting. Its connections would break at another one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Expected {
+    /// The node.
+    pub node: PeerName,
+    /// The way to it.
+    pub hop: Hop,
+    /// Whether it keeps UDP streams as well as TCP connections.
+    pub keeps_udp: bool,
 }
 
 /// The contents of [`crate::TablesSpec::networks`].
@@ -55,21 +71,59 @@ pub struct NetworksSpec {
 /// A flow can displace another one. The next packet from outside repairs that.
 #[derive(Debug, Default)]
 pub struct Arrivals {
-    keys: RandomState,
+    /// The secret that keeps senders from choosing the entries of their flows.
+    salt: [u8; 16],
     /// The upper half of a flow's hash, and the hash of the peer's name. Without entries, nothing is remembered.
     entries: Box<[AtomicU64]>,
 }
 
 impl Arrivals {
     /// Creates an empty memory of the usual size.
-    pub fn with_room() -> Self {
+    pub fn with_room(salt: [u8; 16]) -> Self {
         let entries = std::iter::repeat_with(AtomicU64::default).take(FLOWS).collect();
-        Self { keys: RandomState::new(), entries }
+        Self { salt, entries }
+    }
+
+    /// Returns the salt, and then the index and the value of each entry in use.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = self.salt.to_vec();
+        for (index, entry) in (0..=u16::MAX).zip(&self.entries) {
+            let value = entry.load(Ordering::Relaxed);
+            if value != 0 {
+                bytes.extend(index.to_le_bytes().into_iter().chain(value.to_le_bytes()));
+            }
+        }
+        bytes
+    }
+
+    /// Reads a result of [`Self::encode`]. Damaged entries, and those of a program with another hash function, match no flow.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (salt, entries) = bytes.split_first_chunk()?;
+        let mut arrivals = Self::with_room(*salt);
+        for [low, high, value @ ..] in entries.as_chunks::<10>().0 {
+            *arrivals.entries.get_mut(usize::from(u16::from_le_bytes([*low, *high])))? =
+                u64::from_le_bytes(*value).into();
+        }
+        Some(arrivals)
+    }
+
+    fn hash(&self, value: impl Hash) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::new().hash_one((u128::from_le_bytes(self.salt), value))
+    }
+
+    fn hash_of_peer(&self, peer: &PeerName) -> u64 {
+        self.hash(peer.as_bytes()) >> 32
+    }
+
+    /// Returns the hash of the peer from which the last packet of a flow came.
+    fn peer_of(&self, flow: impl Hash) -> Option<u64> {
+        let (entry, tag) = self.entry(flow)?;
+        Some(entry.load(Ordering::Relaxed) ^ tag).filter(|rest| rest >> 32 == 0)
     }
 
     /// Returns the entry of a flow, and the upper half that it has if it belongs to the flow.
     fn entry(&self, flow: impl Hash) -> Option<(&AtomicU64, u64)> {
-        let hash = self.keys.hash_one(flow);
+        let hash = self.hash(flow);
         let [low, high, ..] = hash.to_le_bytes();
         let entry = self.entries.get(usize::from(u16::from_le_bytes([low, high])))?;
         Some((entry, hash >> 32 << 32))
@@ -81,8 +135,8 @@ impl Arrivals {
 pub(crate) struct Flow {
     outside: IpAddr,
     inside: IpAddr,
-    /// The ports in the same order, if the packet shows any.
-    ports: Option<[[u8; 2]; 2]>,
+    /// The protocol, and the ports in the same order, if the packet shows any.
+    ports: Option<(u8, [[u8; 2]; 2])>,
 }
 
 impl Flow {
@@ -91,7 +145,7 @@ impl Flow {
     }
 
     pub(crate) fn outbound(frame: &[u8], source: IpAddr, destination: IpAddr) -> Self {
-        let ports = ports(frame, source).map(|[from, to]| [to, from]);
+        let ports = ports(frame, source).map(|(protocol, [from, to])| (protocol, [to, from]));
         Self { outside: destination, inside: source, ports }
     }
 
@@ -102,8 +156,8 @@ impl Flow {
     }
 }
 
-/// Returns the source and destination ports of an unfragmented packet of TCP or UDP.
-fn ports(frame: &[u8], source: IpAddr) -> Option<[[u8; 2]; 2]> {
+/// Returns the protocol and the source and destination ports of an unfragmented packet of TCP or UDP.
+fn ports(frame: &[u8], source: IpAddr) -> Option<(u8, [[u8; 2]; 2])> {
     let packet = frame.get(ETHERNET_LEN..)?;
     let (protocol, start) = if source.is_ipv4() {
         let is_whole = u16::from_be_bytes(part(packet, 6)?).trailing_zeros() >= 14;
@@ -111,7 +165,8 @@ fn ports(frame: &[u8], source: IpAddr) -> Option<[[u8; 2]; 2]> {
     } else {
         (packet.get(6)?, IPV6_LEN)
     };
-    matches!(protocol, 6 | 17).then_some([part(packet, start)?, part(packet, start + 2)?])
+    matches!(*protocol, TCP | UDP)
+        .then_some((*protocol, [part(packet, start)?, part(packet, start + 2)?]))
 }
 
 /// The part of a snapshot for outside addresses.
@@ -141,8 +196,7 @@ impl Networks {
             returns,
             arrivals,
         } = spec;
-        let hash = |name: &PeerName| arrivals.keys.hash_one(name.as_bytes()) >> 32;
-        let hashes = peers.iter().map(|peer| hash(&peer.name)).collect();
+        let hashes = peers.iter().map(|peer| arrivals.hash_of_peer(&peer.name)).collect();
         let (routed, served) = (PrefixMap::new(&routed), PrefixMap::new(&served));
         let adjacent = PrefixMap::new(&adjacent);
         Self { gateways, routed, adjacent, leaving, served, visitors, returns, arrivals, hashes }
@@ -191,14 +245,24 @@ impl Networks {
 
     /// Returns the peer from which the last packet of a flow came.
     pub(crate) fn origin(&self, flow: Flow) -> Option<PeerSlot> {
-        flow.keys().filter_map(|key| self.arrivals.entry(key)).find_map(|(entry, tag)| {
-            let peer = Some(entry.load(Ordering::Relaxed) ^ tag).filter(|rest| rest >> 32 == 0)?;
-            self.hashes.iter().position(|hash| *hash == peer).map(PeerSlot)
-        })
+        let mut peers = flow.keys().filter_map(|key| self.arrivals.peer_of(key));
+        peers.find_map(|peer| self.hashes.iter().position(|hash| *hash == peer).map(PeerSlot))
+    }
+
+    /// Returns the way of a flow that waits for its gateway. A new flow never does.
+    pub(crate) fn expected(&self, gateways: &Gateways, flow: Flow) -> Option<Hop> {
+        let (protocol, _) = flow.ports.filter(|_| !gateways.expected.is_empty())?;
+        let peer = self.arrivals.peer_of(flow.keys().next()?)?;
+        let found =
+            gateways.expected.iter().find(|it| self.arrivals.hash_of_peer(&it.node) == peer)?;
+        (protocol == TCP || found.keeps_udp).then_some(found.hop)
     }
 
     /// Returns the way for a packet of a flow.
     pub(crate) fn choose(&self, gateways: &Gateways, flow: Flow) -> Hop {
+        if let Some(hop) = self.expected(gateways, flow) {
+            return hop;
+        }
         match gateways.hops[..] {
             [] => Hop::Unreachable,
             [only] => only,

@@ -53,6 +53,13 @@ pub enum Decision {
     Ignore,
 }
 
+impl Decision {
+    /// Returns whether this is an answer without records.
+    pub fn is_empty(&self) -> bool {
+        matches!(self, Self::Answer(answer) if Message::from_slice(answer).is_ok_and(|it| it.header_counts().ancount() == 0))
+    }
+}
+
 /// Returns the answer to a query that is refused, or otherwise cannot be served. `None` if it is not a query.
 pub fn failure(query: &[u8], refused: bool) -> Option<Vec<u8>> {
     let query = Message::from_octets(query).ok().filter(|query| !query.header().qr())?;

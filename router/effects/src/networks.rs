@@ -15,6 +15,11 @@ pub struct NetworkState {
     pub routes: BTreeMap<IpNet, Option<IpAddr>>,
     /// The networks to which this host is the gateway, and which it reaches.
     pub gateway_to: Vec<Route>,
+    /// The announced networks that the host reaches without the mesh, or should. Packets of Pods to them never take a default
+    /// route.
+    pub lans: BTreeSet<IpNet>,
+    /// The addresses of this node's Pods without a default gateway, if there are such networks.
+    pub without_gateway: BTreeSet<IpAddr>,
     /// The addresses to which this node leads, with the MAC address of the host or of a Pod. The prefixes do not overlap.
     pub served: Vec<(IpNet, Mac)>,
     /// The networks from which other hosts let connections into the mesh. Replies go back through the mesh.

@@ -24,6 +24,21 @@ pub struct PolicyState {
     pub gateway: Gateway,
     /// The host's part in the traffic with networks outside the mesh.
     pub networks: Arc<NetworkState>,
+    /// The knowledge about other nodes on which all this rests.
+    pub basis: Basis,
+}
+
+/// The knowledge on which a [`PolicyState`] rests.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Basis {
+    /// The disk, and better knowledge is expected soon. If an earlier daemon has left its rules, they stay, and the order gets
+    /// no result.
+    Provisional,
+    /// The disk, which may be older than the rules of an earlier daemon. The connections that those allowed are not cut.
+    Stored,
+    /// The mesh.
+    #[default]
+    Current,
 }
 
 /// An event from the thread.

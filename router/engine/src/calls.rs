@@ -55,6 +55,9 @@ impl Engine {
                 let refusal = call.refuse(ErrorCode::NotReady, failure.to_owned());
                 self.outputs.push_back(refusal);
             }
+            _ if self.catch_up.why_waiting().is_some() && !self.pods.is_attached(&call) => {
+                self.catch_up.hold(call)
+            }
             _ => self.pods.attach(call, &mut self.mesh.node, now),
         }
     }
@@ -65,6 +68,7 @@ impl Engine {
             kubernetes.cancel_attaches(query);
         }
         self.copies.cancel_attaches(query);
+        self.catch_up.cancel_attaches(query);
         self.pods.detach(caller, query, &mut self.mesh.node, now);
     }
 
@@ -126,6 +130,7 @@ impl Engine {
             launch: self.settings.launch_peers.clone(),
             targets: self.mesh.connector.targets().clone(),
             vacated: self.mesh.vacated.clone(),
+            is_new: self.catch_up.is_new(),
         };
         self.saving.save_targets(&saved);
     }

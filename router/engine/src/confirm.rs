@@ -21,7 +21,8 @@ pub enum Scope {
 #[derive(Debug)]
 pub(super) struct Confirmation {
     caller: Caller<()>,
-    /// The token of the awaited order for the rules; `None` while the host's address is awaited.
+    scope: Scope,
+    /// The token of the awaited order for the rules; `None` while the mesh or the host's address is awaited.
     rules: Option<u64>,
     pub(super) deadline: Time,
 }
@@ -39,8 +40,8 @@ impl Engine {
     /// Replies when the changes so far are in force. The reply is an error if that fails, or has not happened by `deadline`.
     pub fn confirm(&mut self, caller: Caller<()>, scope: Scope, deadline: Time, now: Time) {
         self.settle(now);
-        let rules = (scope == Scope::Rules).then(|| self.policy.last_order());
-        self.confirmations.push(Confirmation { caller, rules, deadline });
+        self.confirmations.push(Confirmation { caller, scope, rules: None, deadline });
+        self.settle_confirmations(now);
     }
 
     /// Replies to the calls that need not wait any longer. All parts must have given their orders.
@@ -61,7 +62,10 @@ impl Engine {
     }
 
     fn check_confirmation(&self, call: &mut Confirmation) -> Result<(), Unfinished> {
-        if call.rules.is_none() {
+        if let Some(why) = self.catch_up.why_waiting().filter(|_| self.keeps_rules()) {
+            return Err(Unfinished::Pending(why.to_owned()));
+        }
+        if call.rules.is_none() && call.scope == Scope::AddressAndRules {
             self.pods.check_host_address(&self.mesh.node)?;
         }
         if self.kubernetes.as_ref().is_some_and(|it| !it.knows_policies()) {
@@ -80,6 +84,8 @@ impl Engine {
         if !node.knows_ring() || node.own_removal().is_some() {
             return Some(format!("it is not part of a mesh (ipam: {})", node.ipam_state()));
         }
-        self.mesh.first_contact(now).map(|peer| format!("it is connecting to {peer}"))
+        let connecting =
+            self.mesh.first_contact(now).map(|peer| format!("it is connecting to {peer}"));
+        self.catch_up.why_waiting().map(str::to_owned).or(connecting)
     }
 }

@@ -12,6 +12,7 @@
 //! | `networks` | networks outside the mesh, and exits |
 //! | `kubernetes` | API mode: policies, Pods and Nodes from the Kubernetes API |
 //! | `membership` | removals, merges and resets; the statements of the authority |
+//! | `catch_up` | the time between the start and the arrival of the mesh's records |
 //! | `copies` | data directories that were copied or moved |
 //! | `saving` | the journal, and replies that wait for it |
 //! | `traffic` | the regular check of the traffic with each peer |
@@ -25,6 +26,7 @@
 //! event loop has confirmed the corresponding [`Output::Save`].
 
 mod calls;
+mod catch_up;
 mod confirm;
 mod copies;
 mod kernel_paths;
@@ -33,6 +35,7 @@ mod link;
 mod local;
 mod membership;
 mod mesh;
+mod names;
 mod naming;
 mod networks;
 mod orders;
@@ -44,6 +47,7 @@ mod saved;
 mod saving;
 mod settings;
 mod status;
+mod tables;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -60,9 +64,12 @@ use weft_api::container::KeptAddress;
 use weft_api::problem::{Code, Problem};
 use weft_crypto::{Identity, PeerName};
 use weft_effects::host::{HostEvent, HostProblems, PodPorts};
+use weft_effects::networks::NetworkState;
+use weft_effects::policy::Basis;
 use weft_gossip::ipam::Route;
 use weft_gossip::{Event, Node, RestoreError, Saved, Time, Trust};
 
+use catch_up::CatchUp;
 use confirm::Confirmation;
 pub use confirm::Scope;
 use copies::Copies;
@@ -75,7 +82,8 @@ use membership::Membership;
 pub use membership::{SavedMembership, plan_orders, statement_log};
 pub use mesh::Listening;
 pub use mesh::Mesh;
-pub use mesh::{Fault, LinkDecision, LinkInfo, PeerLink, PeerPaths, SharedSettings};
+pub use mesh::{Fault, LinkDecision, LinkInfo, PeerLink, PeerPaths, Presence, SharedSettings};
+pub use names::{Directory, distant_names, pod_names};
 pub use naming::resolve;
 pub use networks::{Forwarding, Gateways, Networks, SavedNetworks};
 pub use output::{Caller, Output, Reset, ResetCause};
@@ -86,6 +94,7 @@ use policy::local_pod;
 pub use saved::{Kind, Machine, Place, SavedPeers, SavedStart, SavedTargets};
 use saving::Saving;
 pub use settings::{KubernetesSettings, Settings};
+pub use tables::{PlannedLink, TablePlan};
 use traffic::Traffic;
 pub use traffic::{KernelTraffic, LinkTraffic, TrafficCounters};
 
@@ -124,6 +133,7 @@ pub struct Engine {
     /// Gossip, the address ring, links and paths.
     pub mesh: Mesh,
     membership: Membership,
+    catch_up: CatchUp,
     copies: Copies,
     /// The interfaces and addresses of Pods.
     pub pods: Pods,
@@ -168,6 +178,9 @@ impl Engine {
             // The node must not vote on a new ring before the first list of Nodes shows how many nodes there are.
             node.set_targets(None, now);
         }
+        let is_new =
+            restored.gossip.is_none() || restored.targets.as_ref().is_some_and(|it| it.is_new);
+        let inherits_rules = restored.host.as_ref().is_some_and(|host| !host.is_new_bridge);
         let mut engine = Self {
             membership: Membership::new(settings.clone()),
             copies: Copies::new(restored.moved, now),
@@ -180,7 +193,14 @@ impl Engine {
                 now,
             ),
             policy: Policy::new(settings.clone(), &restored.peer_records, &mut node, now),
-            networks: Networks::new(settings.clone(), restored.networks, &node, now),
+            networks: Networks::new(
+                settings.clone(),
+                restored.networks,
+                inherits_rules,
+                &node,
+                now,
+            ),
+            catch_up: CatchUp::new(&mut node, is_new, !restored.peers.is_empty(), now),
             kubernetes: ApiMode::new(
                 &settings,
                 restored.kubernetes,
@@ -223,6 +243,8 @@ impl Engine {
     pub fn poll_timeout(&self) -> Option<Time> {
         let timeouts = [
             self.mesh.poll_timeout(),
+            self.catch_up.poll_timeout(),
+            self.networks.poll_timeout(),
             self.copies.poll_timeout(),
             self.pods.poll_timeout(),
             self.kubernetes.as_ref().and_then(ApiMode::poll_timeout),
@@ -276,6 +298,7 @@ impl Engine {
             self.policy.settle(&mut self.mesh.node, now);
             self.mesh.send_gossip();
             again |= self.handle_gossip_events(now);
+            again |= self.settle_catch_up(now);
             again |= self.settle_kubernetes(now);
             again |= self.settle_pods(now);
             for call in self.copies.settle(&self.settings, &self.mesh, &self.pods, now) {
@@ -303,6 +326,7 @@ impl Engine {
             .poll_output()
             .or_else(|| self.mesh.poll_output())
             .or_else(|| self.membership.poll_output())
+            .or_else(|| self.catch_up.poll_output())
             .or_else(|| self.copies.poll_output())
             .or_else(|| self.pods.poll_output())
             .or_else(|| self.policy.poll_output())
@@ -381,6 +405,33 @@ impl Engine {
         any
     }
 
+    /// Lets rules and new Pods follow when the node has caught up. Returns whether anything has changed.
+    fn settle_catch_up(&mut self, now: Time) -> bool {
+        let awaits_kubernetes = self.kubernetes.as_ref().is_some_and(|it| !it.is_synced());
+        let has_changed = self.catch_up.update(&mut self.mesh.node, awaits_kubernetes, now);
+        if has_changed {
+            self.policy.handle_pods_changed(&mut self.mesh.node);
+        }
+        if self.catch_up.take_joined(&self.mesh.node) {
+            self.policy.save_records(self.mesh.node.unsaved_peer_records());
+            self.save_targets();
+        }
+        for call in self.catch_up.release_attaches(&self.mesh.node, now) {
+            self.start_attach(call, now);
+        }
+        has_changed
+    }
+
+    /// Returns whether rules and names stay as they are, because records are about to arrive.
+    pub fn keeps_rules(&self) -> bool {
+        self.catch_up.basis() == Basis::Provisional && self.policy.last_order() > 0
+    }
+
+    /// Returns the routes that the host needs, if they have changed since the last call.
+    pub fn take_networks(&mut self) -> Option<Arc<NetworkState>> {
+        self.networks.take_state(self.keeps_rules())
+    }
+
     /// Passes changes of this node's Pods to the policies and to other nodes. Returns whether there were any.
     fn settle_pods(&mut self, now: Time) -> bool {
         let kubernetes = self.kubernetes.as_mut();
@@ -412,17 +463,19 @@ impl Engine {
             self.policy.update_own(changes, &mut self.mesh.node, now);
             self.networks.doubt();
         }
-        let is_due = self.networks.is_due();
+        let is_due = self.networks.is_due(&self.policy, now);
         let networks_changed =
             self.networks.update(&mut self.mesh, &mut self.pods, &self.policy, now);
         self.tables_changed |= networks_changed;
         let changed = self.policy.take_changed() | data_changed | networks_changed
             || pods_changed && !self.policy.has_gateway(&self.pods.gateway());
-        if changed && kubernetes.is_none_or(ApiMode::knows_policies) {
+        let basis = self.catch_up.basis();
+        if changed && !self.keeps_rules() && kubernetes.is_none_or(ApiMode::knows_policies) {
             self.policy.enforce(
                 self.pods.gateway(),
                 self.networks.state().clone(),
                 kubernetes.map(ApiMode::policy_set),
+                basis,
             );
         }
         while let Some((caller, reply)) = self.pods.poll_ready() {

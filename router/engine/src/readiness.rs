@@ -15,6 +15,7 @@ impl Engine {
     pub fn why_unproven(&self, now: Time) -> Option<String> {
         let is_unproven = self.kubernetes.as_ref().is_some_and(ApiMode::is_unproven);
         self.why_not_ready(now)
+            .or(self.catch_up.why_waiting().map(str::to_owned))
             .or_else(|| is_unproven.then(|| "no other node is connected yet".to_owned()))
     }
 
@@ -53,6 +54,8 @@ impl Engine {
         failure
             .or(self.policy.failure())
             .or(self.policy.blockage())
+            // A restarted node delays new Pods only for a moment.
+            .or(self.catch_up.why_waiting().filter(|_| self.mesh.node.is_joining()))
             .or(self.copies.why_listening())
             .or(self.kubernetes.as_ref().and_then(ApiMode::doubt))
             .map(str::to_owned)

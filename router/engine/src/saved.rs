@@ -100,6 +100,9 @@ pub struct SavedTargets {
     /// The targets whose node has left the mesh or was removed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub vacated: BTreeSet<String>,
+    /// Whether the node has never caught up with another one. It may then have addresses, but lack the policies.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_new: bool,
 }
 
 /// The IDs of a machine. Each is `None` if the host does not tell it.

@@ -19,7 +19,7 @@ use crate::announce::announce;
 use crate::changes::Change;
 use crate::interface::subject;
 use crate::kernel_paths::KernelPaths;
-use crate::networks::NetworkRoutes;
+use crate::networks::{NetworkRoutes, guard_range};
 use crate::pod_ports::Ports;
 use crate::policy::OptionalTables;
 use crate::repairs::Repairs;
@@ -222,7 +222,11 @@ impl DesiredHost {
         if self.is_in_doubt || self.networks_failure.is_some() {
             let result = self.reconcile_host(tables).await.map_err(|error| error.to_string());
             // Pods reach each other without these routes, so the node stays ready.
-            let routed = self.networks.reconcile(&self.bridge, &self.ranges).await;
+            let routed = self.networks.reconcile(&self.bridge, &self.ranges, self.is_strict).await;
+            if matches!(routed, Ok(true)) {
+                // This fails only when the daemon stops.
+                let _ = tables.follow_routes().await;
+            }
             self.networks_failure =
                 routed.err().filter(|_| result.is_ok()).map(|it| it.to_string());
             (self.is_in_doubt, self.failure) = (result.is_err(), result.clone().err());
@@ -269,9 +273,14 @@ impl DesiredHost {
         let Self { bridge, ranges, repairs, host: Some(host), .. } = self else { return Ok(()) };
         addresses::forget(self.addresses.iter().filter(|it| !host.addresses.contains(it)), repairs);
         self.addresses.clone_from(&host.addresses);
+        // A packet that is forwarded before its translation exists would leave with the address of its Pod.
+        let translated = tables.masquerade(host.clone()).await.map_err(HostError::Masquerade);
         addresses::set(bridge, ranges, &host.addresses, repairs).await?;
+        for range in ranges.iter() {
+            guard_range(bridge, *range, !host.addresses.is_empty()).await?;
+        }
         addresses::forward(&host.addresses, bridge.name(), repairs)?;
         announce(bridge, ranges, if host.is_exposed { &host.addresses } else { &[] }).await;
-        tables.masquerade(host.clone()).await.map_err(HostError::Masquerade)
+        translated
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::TryStreamExt;
 use ipnet::IpNet;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressScope};
-use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkInfo, LinkMessage};
+use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteType,
 };
@@ -126,7 +126,9 @@ async fn survey(handle: &Handle, ranges: &[IpNet], bridge: &str) -> Result<HostN
         let Some(Some(link)) = links.get(&index) else { continue };
         let name = name_of(link).unwrap_or_default();
         network.names.insert(index, name.to_owned());
-        if name != bridge && !is_mesh(net.addr()) && !net.addr().is_loopback() {
+        // An interface that is down keeps its IPv4 addresses, but not their routes.
+        let is_up = link.header.flags.contains(LinkFlags::Up);
+        if is_up && name != bridge && !is_mesh(net.addr()) && !net.addr().is_loopback() {
             network.networks.insert(net.trunc());
             network.uplink_networks.extend(network.uplinks.contains(&index).then(|| net.trunc()));
         }

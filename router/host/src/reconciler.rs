@@ -12,7 +12,7 @@ use weft_effects::host::HostEvent;
 use crate::changes::{Change, Notifications};
 use crate::desired::{DesiredHost, Order};
 use crate::kernel_paths::{KernelPaths, KernelSettings};
-use crate::networks::remove_rules;
+use crate::networks::{remove_guards, remove_rules};
 use crate::policy::OptionalTables;
 use crate::route_watch::watch_routes;
 use crate::{Bridge, HostError, sysctl};
@@ -71,7 +71,10 @@ impl Reconciler {
     /// Changes the desired state.
     pub fn order(&self, order: Order) {
         if let Order::Networks(_, state) = &order {
-            self.keeps_rules.store(state.has_exits || !state.routes.is_empty(), Ordering::Relaxed);
+            self.keeps_rules.store(
+                state.has_exits || !state.routes.is_empty() || !state.lans.is_empty(),
+                Ordering::Relaxed,
+            );
         }
         if self.orders.send(order).is_err() {
             error!("the task that configures the host has ended: restart weft");
@@ -88,20 +91,26 @@ impl Reconciler {
         self.kernel.as_ref()
     }
 
-    /// Ends the task, and removes what attached Pods do not need. Returns whether that includes the bridge.
+    /// Ends the task, and removes what neither attached Pods need, nor a host that `has_address` in the mesh. Returns whether that
+    /// includes the bridge.
     ///
     /// # Errors
     /// The bridge could not be removed.
-    pub async fn stop(mut self) -> Result<bool, HostError> {
+    pub async fn stop(mut self, has_address: bool) -> Result<bool, HostError> {
         self.task.abort();
         // It was cancelled, or has ended before.
         let _ = (&mut self.task).await;
         if self.kernel.is_some() {
             self.bridge.end_kernel_paths(&self.tables).await;
         }
-        let is_removed = self.bridge.remove_if_unused().await;
+        let is_removed = if has_address { Ok(false) } else { self.bridge.remove_if_unused().await };
         if !self.keeps_rules.load(Ordering::Relaxed) || matches!(is_removed, Ok(true)) {
             remove_rules(self.bridge.handle()).await;
+        }
+        if matches!(is_removed, Ok(true))
+            && let Err(error) = remove_guards(self.bridge.handle()).await
+        {
+            error!(%error, "cannot delete the guards");
         }
         is_removed
     }

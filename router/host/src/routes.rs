@@ -9,7 +9,7 @@ use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType,
 };
 use rtnetlink::{Handle, RouteMessageBuilder};
-use weft_names::{DIVERTED_TABLE, NETWORKS_TABLE, OWN_ROUTES_TABLE, ROUTES_TABLE};
+use weft_names::{DIVERTED_TABLE, EXIT_TABLE, NETWORKS_TABLE, OWN_ROUTES_TABLE, ROUTES_TABLE};
 
 use super::{HostError, link, link_at, links, mtu_of, name_of};
 
@@ -92,9 +92,11 @@ pub(crate) fn overlapped_range(route: &RouteMessage, ranges: &[IpNet]) -> Option
     ranges.iter().copied().find(|range| range.contains(&to) || to.contains(range))
 }
 
-/// Returns whether a route is in one of Weft's own tables.
+/// Returns whether a route is in one of Weft's own tables, or is one of its guards.
 pub(crate) fn is_announcement(route: &RouteMessage) -> bool {
-    [ROUTES_TABLE, OWN_ROUTES_TABLE, NETWORKS_TABLE, DIVERTED_TABLE].contains(&route.header.table)
+    [ROUTES_TABLE, OWN_ROUTES_TABLE, NETWORKS_TABLE, DIVERTED_TABLE, EXIT_TABLE]
+        .contains(&route.header.table)
+        || route.header.protocol == crate::networks::PROTOCOL.into()
 }
 
 fn is_used(route: &RouteMessage) -> bool {

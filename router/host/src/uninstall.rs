@@ -42,6 +42,7 @@ pub async fn uninstall(bridge: &str, force: bool) -> Result<Vec<String>, String>
         }
     }
     crate::networks::remove_rules(&handle).await;
+    crate::networks::remove_guards(&handle).await.map_err(|error| error.to_string())?;
     // The rules go last, so no Pod is ever connected without them.
     crate::policy::remove_tables()
         .map_err(|error| format!("cannot delete the nftables tables: {error}"))?;

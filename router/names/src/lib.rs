@@ -33,6 +33,18 @@ pub const NETWORKS_TABLE: u8 = 69;
 /// See [`NETWORKS_TABLE`].
 pub const DIVERTED_TABLE: u8 = 70;
 
+/// The number of the table that refuses packets to announced networks if [`NETWORKS_TABLE`] has lost their route.
+pub const GUARD_TABLE: u8 = 71;
+
+/// The number of the table for Pods that take an exit. It works without nftables.
+pub const EXIT_TABLE: u8 = 72;
+
+/// The number of the table that refuses packets of Pods to a LAN which the host has lost.
+pub const LAN_TABLE: u8 = 73;
+
+/// The bit in the marks of replies from Pods that take an exit. They leave where the request came in.
+pub const REPLY_MARK: u32 = 0x40;
+
 /// The bit in the marks of diverted packets, and of connections whose replies are diverted. Kubernetes, Calico, Cilium and
 /// Tailscale use higher ones. On the daemon's own streams, it means that announced networks do not apply.
 pub const DIVERTED_MARK: u32 = 0x80;

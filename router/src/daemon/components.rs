@@ -7,15 +7,16 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use ipnet::IpNet;
 use weft_crypto::PeerName;
-use weft_dataplane::{Arrivals, Dataplane, Tables};
+use weft_dataplane::{Dataplane, Tables};
 use weft_engine::{Engine, Output, Reset};
 use weft_gossip::{DialError, Endpoint, Retry};
 use weft_host::policy::Enforcer;
 use weft_host::{Order, Reconciler, Routing};
 use weft_path::{Local, Path};
 
+use super::arrivals::SavedArrivals;
 use super::clock::Clock;
-use super::dns::{self, Dns};
+use super::dns::Dns;
 use super::links::ControlLinks;
 use super::permits::Permits;
 use super::store::{Store, WriteRequest, Writer};
@@ -31,7 +32,7 @@ pub(super) struct Components {
     pub(super) dataplane: Dataplane,
     pub(super) tables: Arc<ArcSwap<Tables>>,
     /// The nodes from which the packets of outside addresses came. All tables share this.
-    pub(super) arrivals: Arc<Arrivals>,
+    pub(super) arrivals: SavedArrivals,
     pub(super) writer: Writer,
     pub(super) store: Store,
     pub(super) host: Reconciler,
@@ -97,7 +98,7 @@ impl Components {
         // Both calls reset their flag, so neither may be skipped.
         paths_changed |= engine.take_tables_changed() | links.take_keys_changed();
         if paths_changed {
-            tables.store(Arc::new(tables::build(*name, ranges, engine, links, arrivals)));
+            tables.store(Arc::new(tables::build(*name, ranges, engine, links, &arrivals.table)));
             dataplane.send_held();
             let paths = engine.mesh.paths();
             let linked = engine.mesh.links().map(|(peer, link)| {
@@ -108,8 +109,7 @@ impl Components {
                 engine.mesh.handle_stream_closed(id, "the TCP connection has ended", clock.now());
             }
             if let Some(dns) = dns {
-                dns.set_nodes(dns::nodes(engine));
-                dns.doubt_distant();
+                dns.set_directory(engine.directory());
             }
         }
         if let Some(dns) = dns {
@@ -119,7 +119,7 @@ impl Components {
         if let Some(ports) = engine.take_ports() {
             host.order(Order::Ports(ports));
         }
-        if let Some(state) = engine.networks.take_state() {
+        if let Some(state) = engine.take_networks() {
             host.order(Order::Networks(*default_port, state));
         }
         // Writes that the engine requests together are executed atomically. The engine holds back all outputs that
@@ -188,6 +188,9 @@ impl Components {
                 Output::Reset(order) => *reset = Some(order),
                 Output::Reply(reply) => reply.send(),
             }
+        }
+        if let Some(dns) = dns {
+            dns.set_behind(engine.keeps_rules());
         }
         if paths_changed && host.kernel_settings().is_some() {
             host.order(Order::KernelPaths(engine.kernel_state()));

@@ -73,7 +73,10 @@ pub async fn enrol(config: &Config, token: &JoinToken) -> Result<(), EnrolError>
     store.save_json(Kind::Peers, &SavedPeers::new())?;
     let launch: BTreeSet<_> = config.peers.iter().map(|peer| peer.target(config.port)).collect();
     let targets = launch.iter().chain(&token.peers).cloned().collect();
-    store.save_json(Kind::Targets, &SavedTargets { launch, targets, vacated: BTreeSet::new() })?;
+    store.save_json(
+        Kind::Targets,
+        &SavedTargets { is_new: true, launch, targets, vacated: BTreeSet::new() },
+    )?;
     let trust = Trust::new([token.authority].into(), vec![certificate]);
     Ok(store.save_json(Kind::Membership, &SavedMembership::from(&trust))?)
 }

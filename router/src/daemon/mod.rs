@@ -7,6 +7,7 @@
 //! | `components` | the components of a running node, and the execution of the engine's outputs |
 //! | `links` | QUIC control connections |
 //! | `tables` | creates the data plane's forwarding tables from the engine's state |
+//! | `arrivals` | keeps the gateways of flows through a restart |
 //! | `underlay` | connects the engine's paths with the host's routing |
 //! | `dns` | the DNS server for the names of Pods and nodes |
 //! | `store` | the data directory |
@@ -25,6 +26,7 @@
 //! | `predecessor` | waits until an earlier daemon releases its lock, port or TAP |
 
 pub mod api;
+mod arrivals;
 mod check;
 mod clock;
 mod components;

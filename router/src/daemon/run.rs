@@ -304,6 +304,7 @@ impl Running {
         let has_kernel_paths = host.kernel_settings().is_some();
         engine.check_traffic(&CounterSources { links, dataplane, has_kernel_paths }, now);
         self.parts.dataplane.send_held();
+        self.parts.arrivals.save(&self.parts.engine.networks);
     }
 
     fn on_data(&mut self, event: DataEvent) {
@@ -354,6 +355,7 @@ impl Running {
         }
         let Components {
             mut engine,
+            mut arrivals,
             links,
             dataplane,
             writer,
@@ -372,12 +374,14 @@ impl Running {
         let unsaved =
             [(Kind::PeerRecords, records), (Kind::Kubernetes, kubernetes.map(DiskWrite::Snapshot))];
         let was_connected = engine.mesh.links().next().is_some();
+        arrivals.save(&engine.networks);
+        let has_address = order.is_none() && !engine.gateways().is_empty();
         // Clients that wait for a reply get the error that the daemon is stopping.
         drop(engine);
         links.shutdown().await;
         dataplane.shutdown();
         // The next daemon needs the TAP's name as soon as the data directory is free.
-        let removed = host.stop().await;
+        let removed = host.stop(has_address).await;
         let write = |(kind, content): (_, Option<_>)| {
             Some(WriteRequest { kind, token: 0, content: content? })
         };
@@ -391,7 +395,7 @@ impl Running {
         enforcer.stop(matches!(removed, Ok(true)));
         match removed {
             Ok(true) => info!("bridge removed"),
-            Ok(false) => info!("keeping the bridge, because Pods are connected to it"),
+            Ok(false) => info!("keeping the bridge, because Pods or the host use it"),
             Err(e) => error!(error = %e, "cannot remove the bridge"),
         }
         responses_sent.await;

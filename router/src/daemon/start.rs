@@ -131,7 +131,7 @@ pub(super) async fn start(
         permits,
     };
     let running = start_on_bridge(parts, bridge.clone()).await;
-    if running.is_err() {
+    if running.is_err() && bridge.is_new() {
         // A second error is less important than the first.
         let _ = bridge.remove_if_unused().await;
     }
@@ -364,7 +364,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         knows_secret,
         permits,
         history: History::default(),
-        arrivals: Arc::new(weft_dataplane::Arrivals::with_room()),
+        arrivals: super::arrivals::SavedArrivals::load(&config.socket),
         docker_backlog,
         reset: None,
     };

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use weft_crypto::PeerName;
 use weft_dataplane::{
-    Arrivals, ECN_BITS, Gateways, Hop, NetworksSpec, Outer, PathSize, PeerPath, PeerSlot, Route,
-    RxSession, Tables, TablesSpec,
+    Arrivals, ECN_BITS, Expected, Gateways, Hop, NetworksSpec, Outer, PathSize, PeerPath, PeerSlot,
+    Route, RxSession, Tables, TablesSpec,
 };
-use weft_engine::Engine;
+use weft_engine::{Engine, TablePlan};
 use weft_path::PeerGroups;
 
 use super::links::ControlLinks;
@@ -29,38 +29,47 @@ pub(super) fn build(
     let mut peers = Vec::new();
     let mut sessions = Vec::new();
     let mut tunnels = Vec::new();
-    // While Pods with revoked addresses are still connected, no packet may go to or come from a peer.
-    for (name, link) in engine.mesh.links().filter(|_| !engine.pods.has_pods_to_disconnect()) {
+    let TablePlan {
+        links: planned,
+        routes,
+        awaited,
+        forwarding,
+        returns,
+        local,
+        narrow,
+        gateways,
+        relays,
+        uplinks,
+        is_metered,
+    } = engine.table_plan();
+    for (name, link) in planned {
         let Some(epochs) = links.epochs(link.id) else { continue };
         tunnels.extend(links.tunnel(link.id).map(|tunnel| (name, tunnel.clone())));
         // Without a path, this node can still receive packets from the peer.
-        if let Some((path, limit)) = engine.mesh.paths().selected(name) {
+        if let Some((path, limit, known)) = link.path {
             slots.insert(name, PeerSlot(peers.len()));
-            groups.insert(PeerSlot(peers.len()), engine.mesh.groups_of(name));
+            groups.insert(PeerSlot(peers.len()), link.groups);
             confined.extend((!link.outside_sources).then_some(PeerSlot(peers.len())));
             let used = links.size_used(link.id).cloned().unwrap_or_default();
-            let size = PathSize { limit: limit.bytes, known: limit.known, used };
-            let (path, sealer) = (path.clone(), epochs.sealer().clone());
+            let (size, sealer) = (PathSize { limit, known, used }, epochs.sealer().clone());
             let traffic = links.traffic(link.id).cloned().unwrap_or_default();
             // A peer that would discard a mark of congestion must not attract any (RFC 6040, section 4.3).
-            let ecn = if link.settings.knows_uplinks { ECN_BITS } else { 0 };
+            let ecn = if link.knows_ecn { ECN_BITS } else { 0 };
             let copied_bits = ecn | if engine.copies_dscp() { !ECN_BITS } else { 0 };
-            let outer = Outer { copied_bits, uses_uplink: engine.mesh.uses_uplink(name) };
+            let outer = Outer { copied_bits, uses_uplink: link.uses_uplink };
             peers.push(PeerPath { name, sealer, path, size, traffic, outer });
         }
         for (receiver, opener) in epochs.openers() {
             sessions.push(RxSession { receiver, opener: opener.clone(), peer: name });
         }
     }
-    let routes = engine.routes();
-    // While Pods must be disconnected, nothing is held back for peers either.
-    let may_hold = !engine.pods.has_pods_to_disconnect();
-    let (forwarding, state) = (engine.networks.forwarding(), engine.networks.state());
-    let gateways = forwarding.gateways.iter().flat_map(|group| group.chosen.iter().copied());
-    let owners: BTreeSet<PeerName> =
-        routes.iter().map(|route| route.owner).chain(gateways).collect();
-    let is_awaited = |owner: &PeerName| may_hold && *owner != us && engine.mesh.is_awaited(*owner);
-    let awaited: Vec<PeerName> = owners.into_iter().filter(is_awaited).collect();
+    let unlinked = awaited.iter().filter(|(peer, _)| !slots.contains_key(peer));
+    let awaited_groups = unlinked.flat_map(|(peer, groups)| match groups {
+        PeerGroups::Joined(groups) => groups.iter().map(|group| (*group, *peer)).collect(),
+        PeerGroups::NoPods | PeerGroups::All => Vec::new(),
+    });
+    let awaited_groups = awaited_groups.collect();
+    let awaited: Vec<PeerName> = awaited.into_keys().collect();
     let hop = |owner: PeerName| match (awaited.binary_search(&owner), slots.get(&owner)) {
         _ if owner == us => Hop::Local,
         (Ok(place), _) => Hop::Awaited(place),
@@ -74,24 +83,23 @@ pub(super) fn build(
     let group = |group: &weft_engine::Gateways| Gateways {
         hops: group.chosen.iter().copied().map(hop).collect(),
         senders: group.all.iter().filter_map(|node| slots.get(node).copied()).collect(),
+        expected: group
+            .expected
+            .iter()
+            .map(|&(node, keeps_udp)| Expected { node, hop: hop(node), keeps_udp })
+            .collect(),
         is_shared: group.all.contains(&us),
     };
     let networks = NetworksSpec {
         gateways: forwarding.gateways.iter().map(group).collect(),
         routed: forwarding.routed.iter().map(|(prefix, place)| (*prefix, *place)).collect(),
-        adjacent: forwarding.adjacent.clone(),
-        leaving: forwarding.leaving.clone(),
-        served: forwarding.served.clone(),
-        visitors: state.visitors.clone(),
-        returns: state.returns.clone(),
+        adjacent: forwarding.adjacent,
+        leaving: forwarding.leaving,
+        served: forwarding.served,
+        visitors: forwarding.visitors,
+        returns,
         arrivals: arrivals.clone(),
     };
-    let unlinked = awaited.iter().filter(|peer| !slots.contains_key(peer));
-    let awaited_groups = unlinked.flat_map(|peer| match engine.mesh.groups_of(*peer) {
-        PeerGroups::Joined(groups) => groups.into_iter().map(|group| (group, *peer)).collect(),
-        PeerGroups::NoPods | PeerGroups::All => Vec::new(),
-    });
-    let awaited_groups = awaited_groups.collect();
     Tables::new(TablesSpec {
         routes,
         networks,
@@ -101,15 +109,15 @@ pub(super) fn build(
         groups,
         sessions,
         confined,
-        local: engine.local_addresses(),
+        local,
         mtu: Some(engine.mtu()),
-        narrow: engine.pods.narrow_addresses(),
+        narrow,
         ranges: ranges.to_vec(),
-        gateways: engine.gateways(),
+        gateways,
         us: Some(us),
-        relays: engine.mesh.paths().relays().collect(),
+        relays: relays.into_iter().collect(),
         tunnels,
-        uplinks: engine.mesh.network().uplinks.clone(),
-        is_metered: engine.mesh.is_metered(),
+        uplinks,
+        is_metered,
     })
 }

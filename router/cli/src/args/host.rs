@@ -72,6 +72,9 @@ pub(crate) struct UninstallArgs {
     /// Disconnect the attached Pods
     #[arg(long)]
     pub(crate) force: bool,
+    /// Keep the data directory, so that the node can start again
+    #[arg(long)]
+    pub(crate) keep_data: bool,
     /// Data directory of the node [default: as for launch]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<String>,

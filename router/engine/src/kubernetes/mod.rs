@@ -122,6 +122,11 @@ impl ApiMode {
         self.cache.is_complete()
     }
 
+    /// Returns whether the API has listed all objects since the start.
+    pub(super) fn is_synced(&self) -> bool {
+        Resource::ALL.into_iter().all(|resource| self.watches.is_listed(resource))
+    }
+
     /// Returns the namespaces and policies from the API, which replace those from gossip.
     pub(super) fn policy_set(&self) -> &PolicySet {
         &self.cache.policy_set

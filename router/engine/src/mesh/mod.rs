@@ -7,6 +7,7 @@
 //! | `paths` | the paths to each peer |
 //! | `uplink` | this node's addresses and uplinks |
 //! | `streams` | dials listeners on TCP while UDP is blocked |
+//! | `presence` | nodes that may be restarting |
 //! | `rejoin` | finds peers again |
 //! | `shared_settings` | compares the settings of peers |
 //! | `vacated` | targets whose node is gone |
@@ -21,6 +22,7 @@ mod nodes;
 pub(super) mod paths;
 mod peers;
 mod ping;
+mod presence;
 mod quarantine;
 mod rejoin;
 mod shared_settings;
@@ -52,6 +54,8 @@ pub use paths::PeerPaths;
 pub use peers::{LinkDecision, LinkInfo, PeerLink};
 use peers::{OverLimit, Peers};
 use ping::Pings;
+use presence::Absences;
+pub use presence::Presence;
 pub use quarantine::Fault;
 use quarantine::Quarantine;
 use rejoin::Rejoin;
@@ -71,6 +75,7 @@ pub struct Mesh {
     neighbourhood: Neighbourhood,
     reachability: Reachability,
     paths: Paths,
+    absences: Absences,
     pings: Pings,
     rejoin: Rejoin,
     streams: Streams,
@@ -99,6 +104,7 @@ impl Mesh {
             neighbourhood: Neighbourhood::new(settings.conn_limit, seed),
             reachability: Reachability::default(),
             paths: Paths::new(&settings),
+            absences: Absences::default(),
             pings: Pings::default(),
             rejoin: Rejoin::new(saved),
             streams: Streams::default(),
@@ -130,6 +136,7 @@ impl Mesh {
             self.connector.poll_timeout(),
             self.neighbourhood.poll_timeout(),
             self.paths.poll_timeout(),
+            self.absences.poll_timeout(),
             self.pings.poll_timeout(),
             self.quarantine.poll_timeout(),
             self.rejoin.poll_timeout(),
@@ -149,6 +156,7 @@ impl Mesh {
         self.handle_neighbours_timeout(now);
         self.paths.handle_timeout(&self.node, now);
         self.handle_streams_timeout(now);
+        self.handle_presence_timeout(now);
         self.end_pings(now);
     }
 
@@ -157,6 +165,12 @@ impl Mesh {
         self.paths.settle(&self.node, now);
         while let Some((peer, event)) = self.paths.poll_event() {
             self.handle_path_event(peer, event, now);
+        }
+        if self.paths.take_tables_changed() {
+            self.tables_changed = true;
+            for peer in self.links().map(|(peer, _)| peer).collect::<Vec<_>>() {
+                self.update_presence(peer, now);
+            }
         }
     }
 
@@ -196,6 +210,7 @@ impl Mesh {
     pub(super) fn handle_member_changed(&mut self, member: PeerName, now: Time) {
         self.members_generation += 1;
         self.check_rights(member, now);
+        self.update_presence(member, now);
         if self.reachability.update(&self.node, member, now) {
             self.neighbourhood.handle_reachable_changed();
         }

@@ -235,9 +235,10 @@ impl Mesh {
             Neighbours::All => false,
             Neighbours::Chosen(chosen) => chosen.contains(&peer),
         };
-        // The detours to a new node take some seconds to become known.
-        let is_bridge =
-            matches!(link.purpose.role, Role::Bridge { since } if now.since(since) > IDLE_TIME);
+        // The detours to a new node take some seconds to become known. Nobody looks for those of a chosen link, so a full mesh
+        // at its limit could never make room for another node.
+        let is_bridge = !self.neighbourhood.is_chosen(peer)
+            && matches!(link.purpose.role, Role::Bridge { since } if now.since(since) > IDLE_TIME);
         let idle = now.since(link.purpose.used);
         let uses_kernel = || self.paths.get(peer).is_some_and(PeerPaths::uses_kernel);
         match link.purpose.is_neighbour() {

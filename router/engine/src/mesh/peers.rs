@@ -201,12 +201,14 @@ impl Peers {
         }
         let count = |address: &SocketAddr| counts.get(&host_at(address)).copied().unwrap_or(0);
         let has_none = |peer: &PeerName| !owners.contains(peer);
-        let rank = |(peer, link): (&PeerName, &PeerLink)| {
-            ((count(&link.address), need(*peer, link), has_none(peer)), link.id)
-        };
-        let (highest, link) = self.links.iter().map(rank).max()?;
-        let new = (count(&new.address) + 1, new_need, has_none(&new.peer));
-        (highest > new).then_some(link)
+        let ranked = self.links.iter().filter_map(|(peer, link)| {
+            let rank = (count(&link.address), need(*peer, link), has_none(peer));
+            // All nodes in one IPv6 subnet count as one host, and must be able to take turns.
+            let gain = usize::from(host_at(&link.address) != host_at(&new.address));
+            (rank > (count(&new.address) + gain, new_need, has_none(&new.peer)))
+                .then_some((rank, link.id))
+        });
+        ranked.max().map(|(_, link)| link)
     }
 
     fn insert(&mut self, peer: PeerName, link: PeerLink) -> Option<PeerLink> {
@@ -535,6 +537,7 @@ impl Mesh {
         if let Some(address) = address.filter(|_| is_known && link.purpose.is_neighbour()) {
             self.rejoin.lost(peer, address, now);
         }
+        self.update_presence(peer, now);
         self.replace_link();
         self.doubt_streams();
     }

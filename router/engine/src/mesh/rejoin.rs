@@ -118,6 +118,8 @@ impl Mesh {
         let may_return = |name: &PeerName| !ipam.is_removed(*name) && !ipam.is_gone(*name);
         restored.retain(|name, _| may_return(name));
         lost.retain(|name, _| may_return(name));
+        // These peers are not dialling at the same time, and Pods may be waiting.
+        let urgent = restored.keys().copied().chain(hood.urgent()).collect();
         let restored = restored.iter().flat_map(|(name, all)| all.iter().map(move |at| (name, at)));
         let lost = lost.iter().map(|(name, (_, address))| (name, address));
         let sought = sought.iter().map(|(name, address)| (name, address));
@@ -137,7 +139,7 @@ impl Mesh {
             others.entry(peer).or_default().insert(address);
         }
         others.retain(|peer, _| is_unneeded(peer));
-        self.connector.handle_candidates(Candidates { wanted, urgent: hood.urgent(), others }, now);
+        self.connector.handle_candidates(Candidates { wanted, urgent, others }, now);
         needed.retain(|peer| self.peers.link_to(*peer).is_none());
         let unlinked =
             needed.into_iter().map(|peer| (peer, hood.is_patient(self.settings.name, peer)));

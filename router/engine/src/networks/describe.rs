@@ -11,7 +11,7 @@ use weft_gossip::limits::MAX_PREFIXES;
 use weft_policy::Pod;
 
 use super::own::unreachable_text;
-use super::view::{MAX_ROUTED, Offer, Refusal, is_alive};
+use super::view::{MAX_ROUTED, Offer, Refusal};
 use super::{Networks, exits, obstacle, prefixes};
 use crate::naming::named;
 use crate::{Mesh, Policy};
@@ -35,6 +35,8 @@ impl Networks {
                 _ => GatewayState::Standby,
             };
             let detail = offer.refusal.as_ref().map(|refusal| explain(refusal, offer, mesh));
+            let ended = "its Pod has ended: the prefix stays for ten minutes, or until `weft route remove` on that node";
+            let detail = detail.or_else(|| offer.lingers().then(|| ended.to_owned()));
             NetworkRow {
                 prefix,
                 network,
@@ -53,7 +55,7 @@ impl Networks {
         let rows = self.exits.iter().map(|(name, exit)| {
             let active = exits::chosen(exit, mesh).first().copied();
             let node = |node| {
-                let state = match is_alive(mesh, node) {
+                let state = match mesh.is_alive(node) {
                     _ if active == Some(node) => GatewayState::Active,
                     true => GatewayState::Standby,
                     false => GatewayState::Unreachable,
@@ -116,7 +118,7 @@ impl Networks {
                     Code::NetworkIgnored.with(format!("{prefix} of {node} is ignored: {why}"))
                 }));
             }
-            let allowed = || offers.iter().filter(|it| it.refusal.is_none());
+            let allowed = || offers.iter().filter(|it| it.refusal.is_none() && !it.lingers());
             if let Some(best) =
                 allowed().next().filter(|it| !(it.is_usable() && it.is_alive) && it.node != us)
             {

@@ -16,7 +16,7 @@ use weft_gossip::{Node, ObjectKey, Time};
 use weft_input::{LabelKey, LabelValue, NamespaceName, Subdomain};
 use weft_policy::Pod;
 
-use super::view::{Forwarding, Gateways, is_alive, peer_addresses};
+use super::view::{Forwarding, Gateways, expected, peer_addresses};
 use super::{Networks, prefixes, require_level};
 use crate::mesh::is_public;
 use crate::output::{Caller, Output};
@@ -47,7 +47,7 @@ pub(super) fn nodes(exit: &Exit) -> impl Iterator<Item = PeerName> {
 pub(super) fn chosen(exit: &Exit, mesh: &Mesh) -> Vec<PeerName> {
     let us = mesh.node.name();
     let is_own = nodes(exit).any(|node| node == us);
-    nodes(exit).filter(|node| if is_own { *node == us } else { is_alive(mesh, *node) }).collect()
+    nodes(exit).filter(|node| if is_own { *node == us } else { mesh.is_alive(*node) }).collect()
 }
 
 impl Networks {
@@ -74,7 +74,11 @@ impl Networks {
         let is_here = |exit: &Exit| nodes(exit).any(|node| node == self.settings.name);
         let mut places = BTreeMap::new();
         for (name, exit) in self.exits.iter().filter(|(_, exit)| !is_here(exit)) {
-            let group = Gateways { chosen: chosen(exit, mesh), all: nodes(exit).collect() };
+            let group = Gateways {
+                chosen: chosen(exit, mesh),
+                all: nodes(exit).collect(),
+                expected: expected(mesh, nodes(exit)),
+            };
             places.insert(name, forwarding.place_of(group));
         }
         for pod in policy.own_pods() {
@@ -94,6 +98,11 @@ impl Networks {
                 .visitors
                 .extend(policy.remote_pods().filter(is_visitor).flat_map(|pod| &pod.addresses));
         }
+        forwarding.visitors = match &self.in_force {
+            Some(in_force) => &state.visitors & &in_force.visitors,
+            None if self.inherits_rules => state.visitors.clone(),
+            None => Default::default(),
+        };
         if [&state.leaving, &state.residents, &state.visitors].iter().any(|pods| !pods.is_empty()) {
             state.near = self.near(mesh, state);
         }

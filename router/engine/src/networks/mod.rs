@@ -3,6 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | `own` | the announcements of this node, and `weft route add` |
+//! | `lingering` | the further addresses of Pods that have ended |
 //! | `view` | the way of each prefix from this node |
 //! | `exits` | the Pods that take an exit, and `weft exit add` |
 //! | `describe` | what operators see of all this |
@@ -12,6 +13,7 @@
 
 mod describe;
 mod exits;
+mod lingering;
 mod own;
 mod prefixes;
 mod view;
@@ -52,6 +54,11 @@ pub struct Networks {
     state: Arc<NetworkState>,
     /// The state that the host was last ordered to have.
     ordered: Option<Arc<NetworkState>>,
+    /// The state whose rules this daemon has put into the kernel, and whether an earlier one has left its own there.
+    in_force: Option<Arc<NetworkState>>,
+    inherits_rules: bool,
+    /// The further addresses of Pods that have ended, each with the end of its announcement.
+    lingering: BTreeMap<IpNet, Time>,
     is_due: bool,
     outputs: VecDeque<Output>,
 }
@@ -60,10 +67,11 @@ impl Networks {
     pub(crate) fn new(
         settings: Arc<Settings>,
         saved: SavedNetworks,
+        inherits_rules: bool,
         node: &Node,
         now: Time,
     ) -> Self {
-        Self {
+        let mut networks = Self {
             settings,
             saved,
             writes: Orders::default(),
@@ -74,9 +82,16 @@ impl Networks {
             forwarding: Forwarding::default(),
             state: Arc::default(),
             ordered: None,
+            in_force: None,
+            inherits_rules,
+            lingering: BTreeMap::new(),
             is_due: true,
             outputs: VecDeque::new(),
-        }
+        };
+        // The translations must stay until the host's routes have been read.
+        networks.reachable =
+            networks.routes().filter(|_| inherits_rules).map(|it| it.network).collect();
+        networks
     }
 
     /// Notes that announcements, rights, paths, Pods or the host may have changed.
@@ -85,8 +100,11 @@ impl Networks {
     }
 
     /// Returns whether [`Self::update`] has work to do, which may also give the gossip node some.
-    pub(crate) fn is_due(&self) -> bool {
+    pub(crate) fn is_due(&self, policy: &Policy, now: Time) -> bool {
         self.is_due
+            || self.in_force.as_ref().map(Arc::as_ptr)
+                != policy.networks_in_force().map(Arc::as_ptr)
+            || self.poll_timeout().is_some_and(|end| end <= now)
     }
 
     /// Handles a change of the shared objects.
@@ -103,9 +121,10 @@ impl Networks {
         policy: &Policy,
         now: Time,
     ) -> bool {
-        if !std::mem::take(&mut self.is_due) {
+        if !self.is_due(policy, now) {
             return false;
         }
+        (self.is_due, self.in_force) = (false, policy.networks_in_force().cloned());
         self.announce(mesh, pods, policy, now);
         let is_exit = self.exits.values().flat_map(exits::nodes).any(|it| it == self.settings.name);
         pods.set_forwarding(is_exit || self.routes().next().is_some(), &mut mesh.node, now);
@@ -115,6 +134,10 @@ impl Networks {
             (Forwarding::default(), NetworkState { host, ..NetworkState::default() });
         self.add_routes(mesh, policy, &mut forwarding, &mut state);
         self.add_exits(mesh, policy, &mut forwarding, &mut state);
+        if !state.lans.is_empty() {
+            let bridged = pods.connected().filter(|it| it.gateways.is_empty());
+            state.without_gateway.extend(bridged.flat_map(|it| &it.ips).map(IpNet::addr));
+        }
         // The host's address alone needs no routes or rules.
         if state == (NetworkState { host, ..NetworkState::default() }) {
             state.host = None;
@@ -136,8 +159,11 @@ impl Networks {
         &self.state
     }
 
-    /// Returns the same if it has changed since the last call.
-    pub fn take_state(&mut self) -> Option<Arc<NetworkState>> {
+    /// Returns the same if it has changed since the last call. With `keep`, the host keeps any routes that it has.
+    pub(crate) fn take_state(&mut self, keep: bool) -> Option<Arc<NetworkState>> {
+        if keep && (self.inherits_rules || self.ordered.is_some()) {
+            return None;
+        }
         let before = self.ordered.replace(self.state.clone());
         (before != self.ordered).then(|| self.state.clone())
     }

@@ -26,6 +26,8 @@ pub struct SavedNetworks {
     routes: Vec<Route>,
     /// The shared prefixes that a Pod of this node has taken: its MAC address, and the rank of the announcement.
     claims: BTreeMap<IpNet, ([u8; 6], u32)>,
+    /// The announced prefixes of Pods, each with the address that its Pod has or had.
+    pub(super) of_pods: BTreeMap<IpNet, IpAddr>,
 }
 
 impl Networks {
@@ -68,16 +70,18 @@ impl Networks {
                 *known = std::cmp::max_by_key(new, *known, |it| it.claim);
             }
         }
+        let has_address =
+            !pods.host_addresses().is_empty() || self.inherits_rules && pods.is_configuring_host();
         for route in self.routes() {
             let behind =
                 Behind::Host { network: route.network.addr(), masquerades: !route.keep_addresses };
-            let is_down =
-                !self.reachable.contains(&route.network) || pods.host_addresses().is_empty();
+            let is_down = !self.reachable.contains(&route.network) || !has_address;
             announced.insert(
                 route.prefix(),
                 Announcement { prefix: route.prefix(), behind, is_down, claim: 0 },
             );
         }
+        self.add_lingering(&mut announced, now);
         let lans = || {
             mesh.network()
                 .useful
@@ -94,11 +98,23 @@ impl Networks {
             announced: announced.into_values().collect(),
             exposed: prefixes::merged(exposed),
         };
-        let mut public = self.own.clone();
+        let (mut public, translated) = (self.own.clone(), self.translated());
+        for own in public.announced.iter_mut().filter(|it| matches!(it.behind, Behind::Host { .. }))
+        {
+            own.is_down |= !translated.contains(&own.prefix);
+        }
         if !public.announced.is_empty() && !mesh.node.require(Feature::NETWORKS.level, now) {
             public.announced.clear();
         }
         mesh.node.set_networks(&public, now);
+    }
+
+    /// Returns the prefixes of the routes whose translations are in the kernel. Only these may attract packets.
+    pub(super) fn translated(&self) -> BTreeSet<IpNet> {
+        match &self.in_force {
+            Some(state) => state.gateway_to.iter().map(Route::prefix).collect(),
+            None => self.routes().filter(|_| self.inherits_rules).map(Route::prefix).collect(),
+        }
     }
 
     /// Adds and removes routes. The reply follows when they are on disk. `has_route` is as for [`Self::follow_routes`].
@@ -121,6 +137,7 @@ impl Networks {
             Ok(routes) => routes,
             Err(body) => return self.outputs.push_back(Output::reply(caller, Err(body))),
         };
+        self.saved.of_pods.retain(|prefix, _| !request.remove.contains(prefix));
         info!(added = request.add.len(), removed = request.remove.len(), "routes changed");
         let warnings = request.add.iter().flat_map(|route| self.remarks(route, mesh)).collect();
         self.follow_routes(mesh.network(), has_route);
@@ -161,7 +178,7 @@ impl Networks {
             return refuse(ErrorCode::Invalid, too_many());
         }
         let mut routes = self.saved.routes.clone();
-        for prefix in &request.remove {
+        for prefix in request.remove.iter().filter(|it| !self.lingering.contains_key(it)) {
             if !self.saved.routes.iter().any(|route| names(route, *prefix)) {
                 let why = format!(
                     "this node has no route to {prefix}: run the command on the gateway that `weft route list` names"
@@ -263,7 +280,7 @@ impl Networks {
         self.doubt();
     }
 
-    fn save(&mut self) {
+    pub(super) fn save(&mut self) {
         let token = self.writes.start();
         self.outputs.push_back(Output::save_json(Kind::Networks, token, &self.saved));
     }

@@ -13,7 +13,7 @@ use weft_names::Mac;
 
 use super::Networks;
 use super::prefixes::{covers, merged, without_longer};
-use crate::{Mesh, Policy};
+use crate::{Mesh, Policy, Presence};
 
 /// The maximum number of prefixes in a mesh. Each is a route on every host.
 pub(super) const MAX_ROUTED: usize = 16_384;
@@ -31,6 +31,8 @@ pub struct Forwarding {
     pub leaving: BTreeMap<IpAddr, usize>,
     /// The prefixes to which this node leads, with the MAC address of the host or of a Pod.
     pub served: Vec<(IpNet, Mac)>,
+    /// The addresses of other nodes' Pods that this host masquerades as their exit.
+    pub visitors: BTreeSet<IpAddr>,
 }
 
 /// The nodes that lead to some addresses.
@@ -40,6 +42,22 @@ pub struct Gateways {
     pub chosen: Vec<PeerName>,
     /// The nodes that may send packets from these addresses.
     pub all: Vec<PeerName>,
+    /// The nodes without a working path that keep their TCP connections, each with whether it keeps its UDP streams too.
+    pub expected: Vec<(PeerName, bool)>,
+}
+
+/// Returns [`Gateways::expected`] for nodes that masquerade, so that their flows cannot move.
+pub(super) fn expected(
+    mesh: &Mesh,
+    nodes: impl Iterator<Item = PeerName>,
+) -> Vec<(PeerName, bool)> {
+    let states = nodes.filter_map(|node| match mesh.presence(node) {
+        Presence::Alive => mesh.is_awaited(node).then_some((node, true)),
+        Presence::Restarting => Some((node, true)),
+        Presence::Missing => Some((node, false)),
+        Presence::Gone => None,
+    });
+    states.collect()
 }
 
 impl Forwarding {
@@ -82,16 +100,21 @@ impl Offer {
         self.refusal.is_none() && !self.announcement.is_down
     }
 
+    /// Returns whether the prefix belongs to a Pod that has ended.
+    pub(super) fn lingers(&self) -> bool {
+        self.announcement.is_down && matches!(self.announcement.behind, Behind::Pod(_))
+    }
+
+    /// Returns the node if it masquerades flows.
+    fn translator(&self) -> Option<PeerName> {
+        let masquerades =
+            matches!(self.announcement.behind, Behind::Host { masquerades: true, .. });
+        (masquerades && !self.announcement.is_down).then_some(self.node)
+    }
+
     fn rank(&self) -> (bool, bool, Reverse<u32>) {
         (!self.is_usable(), !self.is_alive, Reverse(self.announcement.claim))
     }
-}
-
-/// Returns whether packets can get to a node, at once or after a session has been opened.
-pub(super) fn is_alive(mesh: &Mesh, node: PeerName) -> bool {
-    node == mesh.node.name()
-        || mesh.paths().get(node).is_some_and(|it| it.is_established())
-        || mesh.is_awaited(node)
 }
 
 /// Returns the addresses at which peers have answered. Those that they only claim could keep any packet out of the mesh.
@@ -117,7 +140,7 @@ impl Networks {
         all.sort_by_key(|(node, networks)| (networks.announced.len(), *node));
         let mut count = 0;
         for (node, networks) in all {
-            let is_alive = is_alive(mesh, node);
+            let is_alive = mesh.is_alive(node);
             for announcement in networks.announced.iter().copied() {
                 let prefix = announcement.prefix;
                 let is_own_route = node == us && matches!(announcement.behind, Behind::Host { .. });
@@ -178,7 +201,9 @@ impl Networks {
             let allowed = || offers.iter().filter(|it| it.refusal.is_none());
             let best = allowed().next().filter(|it| it.is_usable());
             let own_pod = allowed().find_map(|offer| match offer.announcement.behind {
-                Behind::Pod(pod) if offer.node == us => Some((pod, policy.mac_of(pod)?)),
+                Behind::Pod(pod) if offer.node == us && offer.is_usable() => {
+                    Some((pod, policy.mac_of(pod)?))
+                }
                 _ => None,
             });
             let local = own_pod.filter(|_| best.is_some_and(|best| best.node == us));
@@ -198,6 +223,7 @@ impl Networks {
             let place = forwarding.place_of(Gateways {
                 chosen: nodes(&mut allowed().filter(is_chosen)),
                 all: nodes(&mut allowed()),
+                expected: expected(mesh, allowed().filter_map(Offer::translator)),
             });
             for piece in without_longer(*prefix, &holes) {
                 forwarding.routed.insert(piece, place);
@@ -219,10 +245,12 @@ impl Networks {
             let group = Gateways {
                 chosen: chosen.map(|it| it.node).collect(),
                 all: allowed().map(|it| it.node).collect(),
+                expected: expected(mesh, allowed().filter_map(Offer::translator)),
             };
             if !group.all.is_empty() {
                 let place = forwarding.place_of(group);
                 forwarding.adjacent.push((*prefix, place));
+                state.lans.extend(covers(&mesh.network().networks, *prefix).then_some(*prefix));
             }
         }
         let prefixes = served.keys().copied().collect();
@@ -231,7 +259,11 @@ impl Networks {
                 .served
                 .extend(without_longer(prefix, &prefixes).into_iter().map(|piece| (piece, mac)));
         }
-        forwarding.served.extend(&state.served);
+        state.lans.extend(self.routes().map(|route| route.network));
+        let untranslated: BTreeSet<IpNet> = &own_prefixes - &self.translated();
+        forwarding
+            .served
+            .extend(state.served.iter().filter(|(prefix, _)| !covers(&untranslated, *prefix)));
 
         // On a kernel path, the data plane would not see from which node a connection came.
         if self.settings.trusted_subnets.is_empty() {

@@ -437,7 +437,7 @@ impl Pods {
         token
     }
 
-    fn host_state(&self) -> HostState {
+    pub(crate) fn host_state(&self) -> HostState {
         let Some(own) = self.host_attachment() else { return HostState::default() };
         let outbound =
             || self.attachments.iter().filter(|a| !a.gateways.is_empty() && a.fenced.is_none());

@@ -10,8 +10,8 @@ use ipnet::IpNet;
 use weft_api::attach::{AttachRequest, Attachment};
 use weft_api::container::{KeptAddress, RESERVED};
 use weft_api::dns::NAME_LABEL;
-use weft_gossip::Time;
 use weft_gossip::ipam::{HANDOVER, Request};
+use weft_gossip::{Node, Time};
 
 /// The maximum number of addresses that are kept: one for each Pod that a bridge can have.
 const MAX_KEPT: usize = 1024;
@@ -52,6 +52,11 @@ impl KeptAddresses {
 
     pub(super) fn list(&self) -> Vec<KeptAddress> {
         self.kept.iter().cloned().collect()
+    }
+
+    /// Tells the address ring which addresses it must keep from members with other namespaces.
+    pub(super) fn withhold(&self, node: &mut Node) {
+        node.set_kept(self.kept.iter().map(|it| (it.address, &*it.namespace)));
     }
 
     /// Returns the addresses if they must be written.

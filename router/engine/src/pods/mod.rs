@@ -107,6 +107,7 @@ impl Pods {
             changed: true,
             outputs: VecDeque::new(),
         };
+        pods.kept.withhold(node);
         pods.restore_interfaces(host, node, now);
         pods.release_orphans(node, now);
         pods.check_addresses();
@@ -143,6 +144,15 @@ impl Pods {
         keys.extend(all.then(|| self.with_prepared().map(key_of)).into_iter().flatten());
         keys.iter().for_each(|key| self.update_interface(key));
         keys
+    }
+
+    /// Marks all attachments as changed.
+    #[cfg(test)]
+    pub(crate) fn touch_all(&mut self) {
+        for attachment in self.iter().cloned().collect::<Vec<_>>() {
+            self.attachments.insert_written(attachment);
+        }
+        self.changed = true;
     }
 
     /// Returns whether [`Self::take_touched`] would return keys, but only those of prepared attachments.
@@ -254,8 +264,10 @@ impl Pods {
         self.disconnect_revoked(node);
         let served = self.serve_waiters(node, now);
         self.write();
-        self.outputs
-            .extend(self.kept.take_changed().map(|all| Output::save_json(Kind::Addresses, 0, all)));
+        if let Some(all) = self.kept.take_changed() {
+            self.outputs.push_back(Output::save_json(Kind::Addresses, 0, all));
+            self.kept.withhold(node);
+        }
         served
     }
 

@@ -68,6 +68,7 @@ pub(super) fn code_of(error: &AllocateError) -> ErrorCode {
         | AllocateError::Reserved(_)
         | AllocateError::Twice(_) => ErrorCode::Invalid,
         AllocateError::OwnedElsewhere { .. }
+        | AllocateError::Kept { .. }
         | AllocateError::InUse { .. }
         | AllocateError::HeldOtherwise { .. }
         | AllocateError::Released => ErrorCode::Conflict,

@@ -31,7 +31,7 @@ use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::problem::{Code, Problem};
 use weft_crypto::PeerName;
 use weft_effects::networks::NetworkState;
-use weft_effects::policy::{InForce, PolicyEvent, PolicyState, Warnings};
+use weft_effects::policy::{Basis, InForce, PolicyEvent, PolicyState, Warnings};
 use weft_gossip::{DiskWrite, Node, Saved, Time};
 use weft_names::Mac;
 use weft_policy::nft::{Gateway, Port};
@@ -65,6 +65,9 @@ pub struct Policy {
     orders: Orders<(Caller<AttachReply>, AttachReply)>,
     /// The rules in force; `None` if there are none yet.
     in_force: Option<InForce>,
+    /// The rules for networks that are in force, and those of the orders without a result.
+    networks_in_force: Option<Arc<NetworkState>>,
+    ordered_networks: Vec<(u64, Arc<NetworkState>)>,
     /// The token of the last order with a result.
     reported: u64,
     /// The error of the last order, if it failed.
@@ -102,6 +105,8 @@ impl Policy {
             ordered: Arc::default(),
             orders: Orders::default(),
             in_force: None,
+            networks_in_force: None,
+            ordered_networks: Vec::new(),
             reported: 0,
             failure: None,
             interference: Warnings::default(),
@@ -157,6 +162,7 @@ impl Policy {
         gateway: Gateway,
         networks: Arc<NetworkState>,
         policy_set: Option<&PolicySet>,
+        basis: Basis,
     ) {
         let (pods, ports) = (self.own_pods.pods(), self.own_pods.ports.clone());
         let others = self.remote_pods.groups();
@@ -164,11 +170,18 @@ impl Policy {
         let policy_set = policy_set.unwrap_or(&self.objects.policy_set);
         policy_set.apply_to(&mut cluster);
         self.hosts = policy_set.hosts.clone();
-        let state =
-            PolicyState { cluster, node: self.settings.name.to_string(), ports, gateway, networks };
+        let state = PolicyState {
+            cluster,
+            node: self.settings.name.to_string(),
+            ports,
+            gateway,
+            networks,
+            basis,
+        };
         if *self.ordered != state {
             self.ordered = Arc::new(state);
             let (token, state) = (self.orders.start(), self.ordered.clone());
+            self.ordered_networks.push((token, state.networks.clone()));
             self.outputs.push_back(Output::Policy { token, state });
         }
     }
@@ -212,9 +225,13 @@ impl Policy {
                 return;
             }
         };
+        // A failed order is tried again, with the same token.
+        self.ordered_networks.retain(|(order, _)| *order >= token);
         let (due, failure) = match result {
             Ok(in_force) => {
                 self.in_force = Some(in_force);
+                self.networks_in_force =
+                    self.ordered_networks.first().map(|(_, state)| state.clone());
                 (self.orders.finish(token), None)
             }
             Err(why) => (self.orders.fail(token), Some(why)),
@@ -235,7 +252,12 @@ impl Policy {
 
     /// Requests a write of other nodes' changed records if that is due.
     pub(super) fn settle(&mut self, node: &mut Node, now: Time) {
-        if let Some(bytes) = node.poll_peer_records(now) {
+        self.save_records(node.poll_peer_records(now));
+    }
+
+    /// Requests a write of other nodes' records.
+    pub(super) fn save_records(&mut self, records: Option<Vec<u8>>) {
+        if let Some(bytes) = records {
             let what = DiskWrite::Append(bytes);
             self.outputs.push_back(Output::Save { kind: Kind::PeerRecords, token: 0, what });
         }
@@ -243,6 +265,11 @@ impl Policy {
 
     pub(super) fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
+    }
+
+    /// Returns the rules for networks that this daemon has put into the kernel.
+    pub(crate) fn networks_in_force(&self) -> Option<&Arc<NetworkState>> {
+        self.networks_in_force.as_ref()
     }
 
     /// Returns the Pods of this node.

@@ -1,7 +1,9 @@
 //! Deletes flows from the kernel's connection tracking: those that policies no longer allow, and those of a Pod that opened
 //! too many.
 //!
-//! The next packet of a deleted flow is evaluated by the rules in force, like the first packet of a new one.
+//! The next packet of a deleted flow is evaluated by the rules in force, like the first packet of a new one. UDP has no
+//! first packet, so a reply that is under way would open the flow again in the other direction, without its translation, and past
+//! the policy that has denied it. So a UDP flow first gets a short, fixed timeout, during which the rules drop its packets.
 //!
 //! All Pods and the node share one table of tracked connections. When it is full, the kernel drops the first packet of
 //! every new connection. It makes room only by deleting unanswered ones. Two Pods can fill the table within seconds by
@@ -12,7 +14,7 @@ use std::io;
 use std::net::IpAddr;
 
 use weft_policy::Protocol;
-use weft_policy::nft::{Payload, Port};
+use weft_policy::nft::{ENDING, Payload, Port};
 
 use super::netlink::{ACK, CREATE, DUMP, Netfilter, Request, Subsystem, find, put, put_nested};
 use super::transaction::octets;
@@ -24,6 +26,7 @@ const GET: u8 = 1;
 const DELETE: u8 = 2;
 const TUPLE_ORIG: u16 = 1;
 const TUPLE_REPLY: u16 = 2;
+const STATUS: u16 = 3;
 const TIMEOUT: u16 = 7;
 const ID: u16 = 12;
 const ZONE: u16 = 18;
@@ -39,10 +42,15 @@ const FILTER_DESTINATION: u32 = 2;
 const PROTO_NUMBER: u16 = 1;
 const PROTO_SOURCE_PORT: u16 = 2;
 const PROTO_DESTINATION_PORT: u16 = 3;
+const SEEN_REPLY: u32 = 2;
+const ASSURED: u32 = 4;
 const ICMP_TYPE: [u16; 2] = [5, 8];
 
 /// The maximum number of addresses that are queried one by one. A complete listing costs as much as about fifteen queries.
 const FEW: usize = 12;
+
+/// The time for which the packets of an ended UDP flow are dropped, in seconds.
+const ENDING_TIME: u32 = 2;
 
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
@@ -87,21 +95,50 @@ pub(super) struct Flow {
     pub(super) answered: IpAddr,
     /// Its payload, with the port at [`Self::destination`].
     pub(super) payload: Payload,
+    /// The port at [`Self::asked`], if it has one.
+    pub(super) asked_port: Option<u16>,
+    status: u32,
     /// The kernel's number for it, which no other flow has at the same time.
     id: u32,
     /// The time until the kernel forgets it if no further packet arrives, in seconds.
     expires: u32,
     /// The request that deletes it.
     deletion: Request,
+    /// The requests that let it expire soon and that read it again, if it is of UDP.
+    expiry: Option<[Request; 2]>,
 }
 
 impl Flow {
+    /// Gives a UDP flow its fixed timeout. Returns whether it has that now.
+    fn drain(&self, netlink: &mut Netfilter) -> bool {
+        let Some([change, check]) = &self.expiry else { return false };
+        // This fails if the timeout is fixed already. A packet can also renew it just before it is.
+        let _ = netlink.ask(change, |_| {});
+        let mut now = None;
+        let _ = netlink.ask(check, |message| now = read(message));
+        now.is_some_and(|it| it.status & ENDING != 0 && it.expires <= ENDING_TIME)
+    }
+
+    /// Returns whether a packet has come back.
+    pub(super) fn is_answered(&self) -> bool {
+        self.status & SEEN_REPLY != 0
+    }
+
     /// Returns whether one of its addresses is among these.
     fn concerns(&self, addresses: &BTreeSet<IpAddr>) -> bool {
         [self.source, self.asked, self.destination, self.answered]
             .iter()
             .any(|address| addresses.contains(address))
     }
+}
+
+/// The way in which a flow ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ending {
+    /// It is deleted.
+    Delete,
+    /// The same, but the packets of a UDP flow are first dropped for [`ENDING_TIME`].
+    Drain,
 }
 
 /// The kernel's connection tracking.
@@ -145,6 +182,15 @@ impl Conntrack {
         at: Option<&BTreeSet<IpAddr>>,
         doomed: impl Fn(&Flow) -> bool,
     ) -> io::Result<usize> {
+        self.end(at, |flow| doomed(flow).then_some(Ending::Delete))
+    }
+
+    /// Ends each flow in the way that `judge` returns, if any. All else is as for [`Self::delete`].
+    pub(super) fn end(
+        &mut self,
+        at: Option<&BTreeSet<IpAddr>>,
+        judge: impl Fn(&Flow) -> Option<Ending>,
+    ) -> io::Result<usize> {
         let requests: Vec<_> = match at {
             // Replies come from the destination. Kernels without filters list all flows.
             Some(addresses) if self.can_filter(addresses) => addresses
@@ -156,7 +202,14 @@ impl Conntrack {
         let (mut deleted, mut failure) = (0, None);
         for request in &requests {
             self.netlink.ask(request, |message| {
-                let Some(flow) = read(message).filter(&doomed) else { return };
+                let Some((ending, flow)) = read(message).and_then(|it| Some((judge(&it)?, it)))
+                else {
+                    return;
+                };
+                if ending == Ending::Drain && flow.drain(&mut self.deleting) {
+                    deleted += 1;
+                    return;
+                }
                 match self.deleting.ask(&flow.deletion, |_| {}) {
                     Ok(()) => deleted += 1,
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -301,13 +354,22 @@ fn read(message: &[u8]) -> Option<Flow> {
     let id = *find(message, ID)?.first_chunk()?;
     let source = address(original, IP_SOURCE)?;
     let family = if source.is_ipv4() { AF_INET } else { AF_INET6 };
-    let mut deletion =
-        Request::new(Subsystem::Conntrack, DELETE, ACK, family, 0).nested(TUPLE_ORIG, original);
-    for kind in [ID, ZONE] {
-        if let Some(value) = find(message, kind) {
-            deletion = deletion.attribute(kind, value);
-        }
-    }
+    let request = |kind| {
+        let request =
+            Request::new(Subsystem::Conntrack, kind, ACK, family, 0).nested(TUPLE_ORIG, original);
+        let present = [ID, ZONE].into_iter().filter_map(|kind| Some((kind, find(message, kind)?)));
+        present.fold(request, |request, (kind, value)| request.attribute(kind, value))
+    };
+    let status = u32::from_be_bytes(*find(message, STATUS)?.first_chunk()?);
+    // The kernel refuses to clear the two bits that a packet may set meanwhile.
+    let ending = (status | SEEN_REPLY | ASSURED | ENDING).to_be_bytes();
+    let expiry =
+        || request(NEW).attribute(STATUS, &ending).attribute(TIMEOUT, &ENDING_TIME.to_be_bytes());
+    let asked_port = || {
+        Some(u16::from_be_bytes(
+            *find(find(original, TUPLE_PROTO)?, PROTO_DESTINATION_PORT)?.first_chunk()?,
+        ))
+    };
     Some(Flow {
         source,
         asked: address(original, IP_DESTINATION)?,
@@ -317,7 +379,10 @@ fn read(message: &[u8]) -> Option<Flow> {
         id: u32::from_be_bytes(id),
         // Flows that hardware forwards have no timeout.
         expires: expires.copied().map_or(u32::MAX, u32::from_be_bytes),
-        deletion,
+        deletion: request(DELETE),
+        expiry: (number == Protocol::Udp.number()).then(|| [expiry(), request(GET)]),
+        status,
+        asked_port: asked_port(),
     })
 }
 

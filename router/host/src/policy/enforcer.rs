@@ -13,7 +13,7 @@ use weft_api::attach::{Attachment, EXPOSED};
 use weft_api::enforcement::{DroppedPacket, PolicyStatus};
 use weft_api::problem::{Code, Problem};
 use weft_effects::host::HostState;
-use weft_effects::policy::{PolicyEvent, PolicyState, Warnings};
+use weft_effects::policy::{Basis, PolicyEvent, PolicyState, Warnings};
 use weft_names::host_ifname;
 use weft_policy::nft::{Key, Table, TableId};
 
@@ -53,6 +53,7 @@ pub(super) enum Order {
     Find(&'static TableId, &'static str, Vec<Key>, oneshot::Sender<Result<Vec<Key>, String>>),
     Count(Vec<PolicyStatus>, oneshot::Sender<Vec<PolicyStatus>>),
     Check(Vec<Attachment>, oneshot::Sender<Vec<Attachment>>),
+    Rerouted(oneshot::Sender<Result<(), String>>),
     Note(Seen),
     Stop { remove: bool },
 }
@@ -156,6 +157,11 @@ impl OptionalTables {
         self.order(|reply| Order::Masquerade(host, reply)).await
     }
 
+    /// Ends the flows that need another translation after a change of the routes.
+    pub async fn follow_routes(&self) -> Result<(), String> {
+        self.order(Order::Rerouted).await
+    }
+
     /// Replaces a table of the kernel paths. `None` deletes it.
     pub async fn replace(
         &self,
@@ -230,7 +236,7 @@ impl Worker {
             };
             let rest: Vec<_> = std::iter::from_fn(|| queue.try_recv().ok()).collect();
             let mut changed = false;
-            let mut checks = Vec::new();
+            let (mut checks, mut rerouted) = (Vec::new(), Vec::new());
             for order in std::iter::once(first).chain(rest) {
                 match order {
                     // Each order contains the complete state, so only the last one matters.
@@ -263,6 +269,10 @@ impl Worker {
                         let found = self.kernel.find(id, set, keys);
                         let _ = reply.send(found.map_err(|error| error.to_string()));
                     }
+                    Order::Rerouted(reply) => {
+                        self.kernel.doubt_translations();
+                        rerouted.push(reply);
+                    }
                     Order::Count(rows, reply) => self.count(rows, reply),
                     Order::Check(rows, reply) => checks.push((rows, reply)),
                     Order::Stop { remove } => {
@@ -275,6 +285,10 @@ impl Worker {
             }
             if changed && !self.restore_if_changed() {
                 self.enforce();
+            }
+            for reply in rerouted {
+                self.kernel.follow_translations();
+                let _ = reply.send(Ok(()));
             }
             for (rows, reply) in checks {
                 self.check(rows, reply);
@@ -301,6 +315,9 @@ impl Worker {
     /// Executes the newest order.
     fn enforce(&mut self) {
         let Some((token, state)) = self.wanted.clone() else { return };
+        if state.basis == Basis::Provisional && self.kernel.has_inherited_rules() {
+            return;
+        }
         let result = self.kernel.enforce(state).map_err(|error| error.to_string());
         self.failure = result.as_ref().err().cloned();
         self.report(PolicyEvent::Done { token, result });
@@ -309,8 +326,9 @@ impl Worker {
     /// Checks the rules and restores them if necessary.
     fn check_rules(&mut self) {
         if !self.restore_if_changed() {
-            self.repair(self.failure.is_some());
+            self.repair(self.failure.is_some() || self.kernel.state().is_none());
         }
+        self.kernel.follow_translations();
         self.patience = self.patience.saturating_sub(1);
         if let Some(usage) = Usage::read().filter(|usage| usage.is_nearly_full())
             && self.patience == 0

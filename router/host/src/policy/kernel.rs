@@ -6,28 +6,30 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ipnet::IpNet;
 use nix::ifaddrs::getifaddrs;
 use tracing::{debug, info, warn};
 use weft_api::publish::Transport;
 use weft_effects::host::HostState;
 use weft_effects::networks::NetworkState;
-use weft_effects::policy::{InForce, PolicyState};
+use weft_effects::policy::{Basis, InForce, PolicyState};
+use weft_policy::PodGroup;
 use weft_policy::nft::{
-    self, Key, POLICIES, PORTS, Packet, PacketState, PacketVerdict, Payload, Port, Ruleset,
-    Selections, Table, TableId, Tightening, Transaction, pod_number,
+    self, Key, POLICIES, PORTS, Packet, PacketState, PacketVerdict, Port, Ruleset, Selections,
+    Table, TableId, Tightening, Transaction, pod_number,
 };
-use weft_policy::{PodGroup, Protocol};
 
 use super::compare::{self, Counts};
-use super::conntrack::{Conntrack, Flow};
+use super::conntrack::{Conntrack, Ending, Flow};
 use super::content::Fingerprint;
 use super::netlink::Netfilter;
 use super::step::{Installed, Rules, Step};
 use super::transaction::{self, NftError};
+use super::translations::Translations;
 use super::{Options, PolicyError};
 use crate::sysctl::{ignore_routers, is_rp_filter_strict, route_loopback};
 use crate::tables::{
-    LOCAL_NETWORKS, MASQUERADE, NETWORKS, VXLAN, host_nat, local_networks, networks, protocol,
+    LOCAL_NETWORKS, MASQUERADE, NETWORKS, VXLAN, host_nat, local_networks, networks,
 };
 
 /// The words with which `nft` reports an expression that the kernel does not have.
@@ -48,8 +50,13 @@ pub(super) struct Kernel {
     resets: bool,
     /// Whether Pods are masqueraded.
     masquerades: bool,
-    /// The published ports of UDP and SCTP; `None` until any port is published.
-    datagram_ports: Option<BTreeSet<(Protocol, u16)>>,
+    /// The state that the table for masquerading follows.
+    host: Option<HostState>,
+    /// Whether translations or routes have changed since the flows were checked, and the aliases at that time.
+    may_have_stale_flows: bool,
+    aliases: Vec<IpNet>,
+    /// Whether this daemon has not installed any policies yet.
+    is_first: bool,
     /// The state that the tables for networks follow, if that is known.
     networks: Option<Arc<NetworkState>>,
     selections: Selections,
@@ -73,7 +80,10 @@ impl Kernel {
         Self {
             resets: true,
             masquerades: false,
-            datagram_ports: None,
+            host: None,
+            may_have_stale_flows: true,
+            aliases: Vec::new(),
+            is_first: true,
             networks: None,
             options,
             log,
@@ -134,6 +144,16 @@ impl Kernel {
                 }
             }
         }
+        // The disk may lack the Pods and policies that allowed the connections of an earlier daemon.
+        let is_current = |state: &PolicyState| state.basis == Basis::Current;
+        if std::mem::take(&mut self.is_first) && !is_current(state) {
+            tightening = Tightening::At(BTreeSet::new());
+        } else if self.options.cut
+            && is_current(state)
+            && !before.as_deref().is_some_and(is_current)
+        {
+            tightening = Tightening::Anywhere;
+        }
         if self.options.cut || before.is_some() {
             self.cut_flows(&tightening, ruleset).map_err(PolicyError::Conntrack)?;
         }
@@ -160,8 +180,10 @@ impl Kernel {
                 (networks(bridge, ranges, &state), local_networks(ranges, &state));
             self.replace(&NETWORKS, routed)?;
             self.replace(&LOCAL_NETWORKS, local)?;
+            self.may_have_stale_flows = true;
         }
         self.networks = Some(state);
+        self.follow_translations();
         Ok(())
     }
 
@@ -177,33 +199,58 @@ impl Kernel {
             }
             outcome => outcome?,
         }
-        self.publish(host);
+        if host.published.is_some() {
+            route_loopback(&self.options.bridge);
+        }
+        // A new connection to a TCP port needs no help, and listing all flows would delay its Pod.
+        let relevant = |host: &HostState| {
+            let ports =
+                host.published.iter().flatten().filter(|(port, _)| port.protocol != Transport::Tcp);
+            (host.masquerade, ports.copied().collect::<Vec<_>>())
+        };
+        self.may_have_stale_flows |=
+            self.host.replace(host.clone()).as_ref().map(relevant) != Some(relevant(host));
+        self.follow_translations();
         if !std::mem::replace(&mut self.masquerades, host.masquerade) && host.masquerade {
             info!(table = MASQUERADE.name, "masquerading traffic that leaves the mesh");
         }
         Ok(())
     }
 
-    /// Does what published ports need besides their rules.
-    fn publish(&mut self, host: &HostState) {
-        let before = self.datagram_ports.take().unwrap_or_default();
-        let Some(ports) = &host.published else { return };
-        route_loopback(&self.options.bridge);
-        // A client that has been sending to the port keeps its flow alive, which goes to the host itself.
-        let flowing = ports.iter().filter(|(port, _)| port.protocol != Transport::Tcp);
-        let flowing = flowing.map(|(port, _)| (protocol(port.protocol), port.host_port)).collect();
-        let new = &*self.datagram_ports.insert(flowing) - &before;
-        if new.is_empty() {
+    /// Has [`Self::follow_translations`] check the flows, because routes have changed.
+    pub(super) fn doubt_translations(&mut self) {
+        self.may_have_stale_flows = true;
+    }
+
+    /// Ends the flows with an outdated translation, if there may be any. After an error, the next call tries again.
+    pub(super) fn follow_translations(&mut self) {
+        let (true, Some(host), Some(networks)) =
+            (self.may_have_stale_flows, &self.host, &self.networks)
+        else {
+            return;
+        };
+        if host.addresses.is_empty() {
             return;
         }
-        let deleted = own_addresses().and_then(|own| {
-            self.conntrack.delete(None, |flow| {
-                own.contains(&flow.destination) && matches!(flow.payload, Payload::Port(protocol, port) if new.contains(&(protocol, port)))
-            })
+        let (ranges, former_aliases) = (&self.options.ranges, &self.aliases);
+        let ended = own_addresses().and_then(|own| {
+            let translations = Translations { ranges, host, networks, former_aliases, own: &own };
+            self.conntrack.end(None, |flow| translations.judge(flow))
         });
-        if let Err(error) = deleted {
-            warn!(%error, "cannot delete the flows to newly published ports");
+        debug!(?ended, "ended the flows with an outdated translation");
+        if ended.is_ok() {
+            self.aliases = networks.gateway_to.iter().filter_map(|it| it.alias).collect();
+            self.may_have_stale_flows = false;
         }
+    }
+
+    /// Returns whether the rules of an earlier daemon are in force.
+    pub(super) fn has_inherited_rules(&mut self) -> bool {
+        let has_rules = |table| {
+            let mut found = false;
+            super::objects::chains(&mut self.netlink, table, |_, _| found = true).is_ok() && found
+        };
+        self.is_first && [&POLICIES, &PORTS].into_iter().all(has_rules)
     }
 
     /// Installs those of the optional tables again whose content is unknown. Returns an error message if one fails.
@@ -355,7 +402,7 @@ impl Kernel {
                 first.display()
             ));
         }
-        if self.datagram_ports.is_some() {
+        if self.host.as_ref().is_some_and(|host| host.published.is_some()) {
             route_loopback(&self.options.bridge);
         }
         let generation = self.generation();
@@ -393,7 +440,7 @@ impl Kernel {
     /// Returns a description of the first rule that a Pod's port lacks; `None` if it has all.
     pub(super) fn lacking(&mut self, name: &str) -> io::Result<Option<String>> {
         let Some(Installed { state, ruleset, .. }) = &self.installed else {
-            return Ok(Some("no rules are installed".to_owned()));
+            return Ok((!self.has_inherited_rules()).then(|| "no rules are installed".to_owned()));
         };
         let Some(port) = state.ports.get(name) else {
             return Ok(Some(format!("the port {name} is closed")));
@@ -461,7 +508,7 @@ impl Kernel {
             ruleset.run(&packet) == PacketVerdict::Dropped
                 && own.get_or_init(own_addresses).as_ref().is_ok_and(is_foreign)
         };
-        let deleted = self.conntrack.delete(at, forbidden)?;
+        let deleted = self.conntrack.end(at, |flow| forbidden(flow).then_some(Ending::Drain))?;
         debug!(deleted, "deleted connections that policies no longer allow");
         own.into_inner().transpose().map(drop)
     }

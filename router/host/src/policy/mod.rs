@@ -23,7 +23,7 @@
 //! | `passage`, `way` | tests with real packets whether those of Pods pass the host |
 //! | `firewall` | lets packets between Pods pass the host's own firewall |
 //! | `examine` | finds out for `weft check` what would go wrong, without a change |
-//! | `conntrack` | deletes tracked flows |
+//! | `conntrack`, `translations` | deletes tracked flows; finds those with an outdated translation |
 //! | `drops` | the log of dropped packets |
 //! | `netlink`, `objects`, `listener` | messages to and from netfilter |
 
@@ -44,6 +44,7 @@ mod step;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod translations;
 mod way;
 
 use ipnet::IpNet;

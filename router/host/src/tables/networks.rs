@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use weft_api::networks::Route;
 use weft_effects::networks::NetworkState;
-use weft_names::{DIVERTED_MARK, ROUTER_MAC};
+use weft_names::{DIVERTED_MARK, REPLY_MARK, ROUTER_MAC};
 use weft_policy::nft::{Key, Set, Table, TableFamily, TableId, Value};
 
 /// The table for routed packets.
@@ -23,7 +23,8 @@ pub(crate) const NETWORKS: TableId = TableId {
         (DIVERT, "filter hook prerouting priority -90"),
         // After the policies.
         (GUARD, "filter hook forward priority -4"),
-        (REDIRECTS, "filter hook output priority -4"),
+        // Before DNAT, after which the interface is outdated.
+        (FROM_HOST, "filter hook output priority -102"),
         // Before all other masquerading.
         (SOURCES, "nat hook postrouting priority 99"),
     ],
@@ -41,7 +42,7 @@ const ALIASES: &str = "aliases";
 const OWN_ALIASES: &str = "own_aliases";
 const DIVERT: &str = "divert";
 const GUARD: &str = "guard";
-const REDIRECTS: &str = "redirects";
+const FROM_HOST: &str = "from_host";
 const SOURCES: &str = "sources";
 
 /// Collects the sets and rules of one table, one address family at a time.
@@ -118,23 +119,35 @@ pub(crate) fn networks(
                 format!("ct direction reply ct mark & {DIVERTED_MARK:#x} != 0 {mark}"),
             );
         }
+        for range in ranges.iter().filter(|_| state.has_exits) {
+            let (ip, leaving) = (table.select(range), table.addresses("leaving", &state.leaving));
+            table.rule(DIVERT, format!("ct direction reply {ip} saddr {leaving} meta mark set meta mark | {REPLY_MARK:#x}"));
+        }
         table.rule(DIVERT, "ct direction reply return".to_owned());
         // VXLAN would pass the mark on to its own packet.
-        let unmark = format!("meta mark set meta mark & {:#x}", !DIVERTED_MARK);
-        table.rule(GUARD, format!("{from} meta mark & {DIVERTED_MARK:#x} != 0 {unmark}"));
+        let marks = DIVERTED_MARK | REPLY_MARK;
+        let unmark = format!("meta mark set meta mark & {:#x}", !marks);
+        table.rule(GUARD, format!("{from} meta mark & {marks:#x} != 0 {unmark}"));
     }
     if state.diverts() || !state.routes.is_empty() {
         table.rule(GUARD, format!("{to} return"));
         table.rule(GUARD, format!("iifname != \"{bridge}\" return"));
         // These packets come from the bridge and return to it, but the Pod must go on sending them to the host.
-        table.rule(REDIRECTS, format!("{to} icmp type redirect drop"));
-        table.rule(REDIRECTS, format!("{to} icmpv6 type nd-redirect drop"));
+        table.rule(FROM_HOST, format!("{to} icmp type redirect drop"));
+        table.rule(FROM_HOST, format!("{to} icmpv6 type nd-redirect drop"));
     }
     for range in ranges {
         let ip = table.select(range);
         if !state.routes.is_empty() {
             let routed = table.prefixes("routed", state.routes.keys().copied());
             table.rule(GUARD, format!("{ip} daddr {routed} counter drop"));
+            table.rule(
+                FROM_HOST,
+                format!(
+                    "oifname != \"{bridge}\" {ip} saddr {} {ip} daddr {routed} counter drop",
+                    range.trunc()
+                ),
+            );
         }
         if !state.returns.is_empty() {
             let returns = table.prefixes("returns", state.returns.iter().copied());

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use ipnet::IpNet;
 
-use super::policies::map_name;
-use super::{BASE, Key, Line, Port, Ruleset, Table, Value};
+use super::policies::{UNTRACKED, map_name};
+use super::{Action, BASE, End, Key, Line, Match, Port, Ruleset, Table, Value};
 use crate::{Direction, Family};
 
 fn prefixes(ports: &BTreeMap<String, Port>) -> impl Iterator<Item = (&String, &Port, IpNet)> {
@@ -69,7 +69,9 @@ impl Ruleset {
     #[must_use]
     pub fn with_prefixes(mut self, ports: &BTreeMap<String, Port>) -> Self {
         let mut lines = Vec::new();
-        for (direction, end) in [(Direction::Egress, "saddr"), (Direction::Ingress, "daddr")] {
+        for (direction, end) in
+            [(Direction::Egress, End::Source), (Direction::Ingress, End::Destination)]
+        {
             for (_, port, prefix) in prefixes(ports) {
                 let class = port.addresses.first().and_then(|address| {
                     self.sets
@@ -78,7 +80,18 @@ impl Ruleset {
                         .get(&Key::Address(*address))
                 });
                 if let Some(Some(Value::Jump(chain))) = class {
-                    lines.push(Line::from(format!("{} {end} {prefix} jump {chain}", word(prefix))));
+                    lines.push(Line::new(
+                        vec![Match::Prefix(end, prefix)],
+                        Action::Jump(chain.clone()),
+                    ));
+                    // A connection that was cut must not be resumed from its other end.
+                    let untracked = |end| {
+                        Line::new(
+                            vec![Match::Untracked, Match::Prefix(end, prefix)],
+                            Action::Drop(UNTRACKED),
+                        )
+                    };
+                    lines.splice(..0, [End::Source, End::Destination].map(untracked));
                 }
             }
         }

@@ -99,6 +99,11 @@ impl Ruleset {
                 Action::Drop(_) => return Outcome::Decided(PacketVerdict::Dropped),
                 Action::Statement(_) => {}
                 Action::Return => return Outcome::Returned,
+                Action::Jump(chain) => {
+                    if let outcome @ Outcome::Decided(_) = self.chain(chain, packet, depth + 1) {
+                        return outcome;
+                    }
+                }
                 Action::Goto(chain) => return self.chain(chain, packet, depth + 1),
                 Action::Lookup(end, _, map) => {
                     let outcome = self.lookup(map, &Key::Address(packet.end(*end)), packet, depth);
@@ -145,6 +150,7 @@ impl Ruleset {
             Match::Address(end, _, set) => {
                 self.sets.get(set).is_some_and(|set| set.has_address(packet.end(*end)))
             }
+            Match::Prefix(end, prefix) => prefix.contains(&packet.end(*end)),
             Match::NamedPort(keys, set) => {
                 let Payload::Port(protocol, port) = packet.payload else { return false };
                 let pod = match keys {

@@ -27,7 +27,7 @@ mod tighten;
 
 pub use excerpt::changed_ports;
 pub use interpret::{Packet, PacketState, PacketVerdict, Payload};
-pub use outside::Gateway;
+pub use outside::{ENDING, Gateway};
 pub use ports::{PORTS, PROBED, Port, ports};
 pub use rule::{Action, End, Keys, Line, Match};
 pub use selections::Selections;

@@ -28,6 +28,9 @@ pub struct Gateway {
     pub exposed_to: Vec<IpNet>,
 }
 
+/// The status bit of a tracked UDP flow that the daemon has ended (`IPS_FIXED_TIMEOUT`). Its packets are dropped until it expires.
+pub const ENDING: u32 = 0x400;
+
 impl Ruleset {
     /// Adds the rules for packets that do not come from the bridge. `external` has the addresses of Pods that other
     /// software has connected, possibly to another interface.
@@ -79,7 +82,12 @@ impl Ruleset {
 
         // This comes before established flows, which connection tracking recognises by their addresses alone.
         let first = format!("{foreign} jump from_outside");
-        self.chains.entry(BASE.to_owned()).or_default().insert(0, first.into());
+        self.chains.entry(BASE.to_owned()).or_default().splice(
+            ..0,
+            [first.into(), format!("ct status & {ENDING:#x} != 0 jump ending").into()],
+        );
+        let ending = ["iifname", "oifname"]
+            .map(|side| format!("{side} \"{bridge}\" meta l4proto 17 counter drop"));
         let test = |family| {
             format!(
                 "iifname \"{bridge}\" ether saddr {CHECK_MAC} meta nfproto {family} counter drop"
@@ -90,8 +98,13 @@ impl Ruleset {
         } else {
             ["ipv4", "ipv6"].map(test).into()
         };
-        let chains =
-            [("from_outside", forwarded), ("admit", admit), (INPUT, input), (ARRIVED, tests)];
+        let chains = [
+            ("from_outside", forwarded),
+            ("admit", admit),
+            ("ending", ending.into()),
+            (INPUT, input),
+            (ARRIVED, tests),
+        ];
         let chains = chains.map(|(name, rules)| (name.to_owned(), rules));
         let drops =
             REASONS.map(|(reason, _)| (format!("drop_{reason}"), vec!["counter drop".to_owned()]));

@@ -40,6 +40,8 @@ pub enum Match {
     Untracked,
     /// The address of an end is in a set.
     Address(End, Family, String),
+    /// The address of an end is in a prefix.
+    Prefix(End, ipnet::IpNet),
     /// The destination, protocol and destination port are in a set.
     NamedPort(Keys, String),
     /// The protocol.
@@ -75,6 +77,8 @@ pub enum Action {
     Drop(&'static str),
     /// Continue after the line that jumped here.
     Return,
+    /// Continue in this chain, and then after this line.
+    Jump(String),
     /// Continue in this chain and do not return to the present one.
     Goto(String),
     /// Jump to the chain that the map has for the address of an end. Continue if it has none.
@@ -124,6 +128,9 @@ impl fmt::Display for Match {
                 f.write_str("ct state new tcp flags & (fin | syn | rst | ack) != syn")
             }
             Self::Address(end, family, set) => write!(f, "{} @{set}", address(*end, *family)),
+            Self::Prefix(end, prefix) => {
+                write!(f, "{} {prefix}", address(*end, Family::of(prefix.addr())))
+            }
             Self::NamedPort(keys, set) => {
                 let pod = match keys {
                     Keys::Addresses(family) => address(End::Destination, *family),
@@ -153,6 +160,7 @@ impl fmt::Display for Action {
             Self::Accept => f.write_str("accept"),
             Self::Drop(reason) => write!(f, "goto drop_{reason}"),
             Self::Return => f.write_str("return"),
+            Self::Jump(chain) => write!(f, "jump {chain}"),
             Self::Goto(chain) => write!(f, "goto {chain}"),
             Self::Lookup(end, family, map) => write!(f, "{} vmap @{map}", address(*end, *family)),
             Self::LookupReceiver(map) => write!(f, "meta priority vmap @{map}"),

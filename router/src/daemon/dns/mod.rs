@@ -9,12 +9,10 @@
 //! | `server` | the sockets, and the treatment of each query |
 //! | `clients` | who may ask, and how much |
 //! | `forward`, `upstream`, `watched` | names outside the mesh; the host's name servers; its files |
-//! | `hosts` | the names of Pods and nodes |
 //! | `resolved` | systemd-resolved, which sends the host's own queries here |
 
 mod clients;
 mod forward;
-mod hosts;
 mod resolved;
 mod server;
 mod upstream;
@@ -33,15 +31,13 @@ use weft_api::container::PROJECT_LABEL;
 use weft_api::dns::NamedAddress;
 use weft_api::problem::{Code, Problem};
 use weft_crypto::PeerName;
-use weft_dataplane::{Hop, Tables};
+use weft_dataplane::Tables;
 use weft_dns::{Domain, Named, Names, ResolvConf};
 use weft_effects::policy::PolicyState;
-use weft_engine::Engine;
+use weft_engine::{Directory, Engine, Presence, distant_names, pod_names};
 use weft_gossip::Time;
 use weft_names::RESOLVER;
 use weft_policy::{Connection, Delta, Endpoint, Family, Pod, PodGroup, Protocol, Traffic};
-
-pub(super) use hosts::{nodes, reachable};
 
 /// The port of DNS.
 const PORT: u16 = 53;
@@ -71,8 +67,9 @@ struct Shared {
     denied: Mutex<BTreeSet<IpAddr>>,
     local: Mutex<LocalPods>,
     tables: Arc<ArcSwap<Tables>>,
-    /// The peers to which a path works.
-    reachable: Mutex<BTreeSet<PeerName>>,
+    directory: ArcSwap<Directory>,
+    /// Whether names may be missing, because the node is catching up.
+    is_behind: watch::Sender<bool>,
     /// The reason why the server does not listen, if it should.
     failure: Mutex<Option<String>>,
     /// The warning about the last ambiguous name, and its time.
@@ -114,9 +111,7 @@ pub(super) struct Dns {
     /// The numbers of this node's Pods in the table of names, and the next free one.
     local: Vec<usize>,
     next_local: usize,
-    /// This node, and those to which a path works.
-    nodes: Vec<(PeerName, Named)>,
-    /// The other nodes of a large mesh.
+    /// The nodes of a large mesh that are no neighbours.
     distant: BTreeMap<PeerName, Named>,
     /// The generation of the topology from which they were read, and the time.
     distant_read: (u64, Time),
@@ -144,7 +139,8 @@ impl Dns {
             local: Mutex::default(),
             ambiguity: Mutex::default(),
             tables,
-            reachable: Mutex::default(),
+            directory: ArcSwap::default(),
+            is_behind: watch::Sender::new(true),
             failure: Mutex::default(),
             queries: QueryCounts::default(),
             applied: watch::Sender::default(),
@@ -160,7 +156,6 @@ impl Dns {
             members_read: 0,
             local: Vec::new(),
             next_local: 0,
-            nodes: Vec::new(),
         })
     }
 
@@ -224,12 +219,12 @@ impl Dns {
             names.set(&HostId::Pod(node.clone(), gone), None);
         }
         for (number, pod) in (first..).zip(added) {
-            names.set(&HostId::Pod(node.clone(), number), hosts::pod(pod));
+            names.set(&HostId::Pod(node.clone(), number), pod_names(pod));
         }
         let mut set = |node: &str, before: usize, pods: &mut dyn Iterator<Item = &Pod>| {
             let (node, mut count) = (Arc::<str>::from(node), 0);
             for pod in pods {
-                names.set(&HostId::Pod(node.clone(), count), hosts::pod(pod));
+                names.set(&HostId::Pod(node.clone(), count), pod_names(pod));
                 count += 1;
             }
             (count..before).for_each(|gone| names.set(&HostId::Pod(node.clone(), gone), None));
@@ -268,33 +263,22 @@ impl Dns {
         }
     }
 
-    /// Returns whether these are the nodes that have names.
-    fn has_nodes(&self, nodes: impl Iterator<Item = PeerName>) -> bool {
-        self.nodes.iter().map(|(node, _)| *node).eq(nodes)
+    /// Sets whether queries without an answer wait, because the node is catching up.
+    pub(super) fn set_behind(&self, is_behind: bool) {
+        self.shared.is_behind.send_if_modified(|it| std::mem::replace(it, is_behind) != is_behind);
     }
 
-    /// Replaces the names of the nodes to which a path works. Pods on other connected nodes are left out of answers.
-    pub(super) fn set_nodes(&mut self, nodes: Vec<(PeerName, Named)>) {
-        if nodes == self.nodes {
-            return;
-        }
-        let mut names = lock(&self.shared.names);
-        for (node, _) in &self.nodes {
-            if !nodes.iter().any(|(other, _)| other == node) {
-                names.set(&HostId::Node(*node), self.distant.get(node).cloned());
+    /// Replaces the directory. The names of the nodes without a connection follow with [`Self::refresh`].
+    pub(super) fn set_directory(&mut self, directory: Directory) {
+        self.distant_read.0 = 0;
+        let (before, mut names) = (self.shared.directory.load(), lock(&self.shared.names));
+        for node in before.nodes.keys().chain(directory.nodes.keys()) {
+            let host = directory.nodes.get(node);
+            if host != before.nodes.get(node) {
+                names.set(&HostId::Node(*node), host.or(self.distant.get(node)).cloned());
             }
         }
-        for (node, host) in &nodes {
-            names.set(&HostId::Node(*node), Some(host.clone()));
-        }
-        drop(names);
-        *lock(&self.shared.reachable) = nodes.iter().map(|(node, _)| *node).collect();
-        self.nodes = nodes;
-    }
-
-    /// Has the names of the nodes without a connection read again, although the topology is the same.
-    pub(super) fn doubt_distant(&mut self) {
-        self.distant_read.0 = 0;
+        self.shared.directory.store(Arc::new(directory));
     }
 
     /// Updates the names that change although the forwarding tables do not. Call this regularly.
@@ -302,12 +286,9 @@ impl Dns {
         let generation = engine.mesh.members_generation();
         let may_be_renamed = std::mem::replace(&mut self.members_read, generation) != generation;
         if may_be_renamed {
-            self.doubt_distant();
+            self.set_directory(engine.directory());
         }
         self.update_distant(engine, now);
-        if may_be_renamed || !self.has_nodes(reachable(engine)) {
-            self.set_nodes(nodes(engine));
-        }
     }
 
     /// Updates the names of the nodes without a connection, if that is due.
@@ -318,19 +299,20 @@ impl Dns {
             return;
         }
         self.distant_read = (generation, now);
-        let before = std::mem::replace(&mut self.distant, hosts::distant(engine));
+        let before = std::mem::replace(&mut self.distant, distant_names(engine));
         let changed = before
             .keys()
             .chain(self.distant.keys())
             .filter(|node| before.get(node) != self.distant.get(node));
-        for node in changed.filter(|node| self.nodes.iter().all(|(linked, _)| linked != *node)) {
+        for node in changed.filter(|node| !self.shared.directory.load().nodes.contains_key(node)) {
             lock(&self.shared.names).set(&HostId::Node(*node), self.distant.get(node).cloned());
         }
     }
 
     /// Returns all names with their addresses.
     pub(super) fn list(&self) -> Vec<NamedAddress> {
-        let is_reachable = self.shared.reachability();
+        let directory = self.shared.directory.load();
+        let is_reachable = |address| directory.presence(address) == Presence::Alive;
         let all = lock(&self.shared.names).list().into_iter();
         all.map(|(name, address)| NamedAddress { name, address, reachable: is_reachable(address) })
             .collect()
@@ -373,21 +355,6 @@ impl Shared {
             projects.join(", ")
         );
         *lock(&self.ambiguity) = Some((text, Instant::now()));
-    }
-
-    /// Returns a function that says whether packets to an address arrive at its node. Nodes themselves have addresses
-    /// outside the mesh's ranges, and have names only while they are reachable.
-    fn reachability(&self) -> impl Fn(IpAddr) -> bool {
-        let (tables, reachable) = (self.tables.load(), lock(&self.reachable));
-        move |address| match tables.hop(address) {
-            Some(Hop::Peer(slot)) => {
-                tables.peers().get(slot.0).is_some_and(|peer| reachable.contains(&peer.name))
-            }
-            // The first packet opens a connection.
-            Some(Hop::Awaited(_)) => true,
-            Some(Hop::Unreachable) => false,
-            Some(Hop::Local) | None => true,
-        }
     }
 }
 

@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 use weft_dns::{Decision, Query, failure};
+use weft_engine::Presence;
 use weft_listener::{Activity, DNS, Slots, accept};
 use weft_names::HOST_QUERY_PORT;
 use weft_netio::udp::bind_by_source;
@@ -32,6 +33,9 @@ const RETRY: Duration = Duration::from_secs(5);
 
 /// The maximum time for which a query for a name outside the mesh waits for its turn.
 const MAX_WAIT: Duration = Duration::from_secs(10);
+
+/// The maximum number of queries at one socket that wait until the node has caught up.
+const MAX_DELAYED: usize = 256;
 
 /// The time after which a failure counts. A child process that is just starting holds copies of sockets that were closed here.
 const CHILD_DELAY: Duration = Duration::from_millis(200);
@@ -162,10 +166,13 @@ async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>, is_for_host: boo
         match server.decide(client, from.ip(), query, true) {
             Reply::Now(answer) => drop(socket.try_send_to(&answer, from)),
             Reply::Never => {}
-            Reply::Forward => {
+            Reply::Later if forwarded.len() >= MAX_DELAYED => {}
+            reply @ (Reply::Forward | Reply::Later) => {
                 let (server, socket, query) = (server.clone(), socket.clone(), query.to_vec());
                 forwarded.spawn(async move {
-                    if let Some(answer) = server.forward(client, &query, true).await {
+                    if let Some(answer) =
+                        server.complete(reply, client, from.ip(), &query, true).await
+                    {
                         let _ = socket.try_send_to(&answer, from);
                     }
                 });
@@ -195,6 +202,8 @@ async fn serve_tcp(server: Arc<Server>, listener: TcpListener) {
 enum Reply {
     Now(Vec<u8>),
     Forward,
+    /// The name may be among the records that are about to arrive.
+    Later,
     Never,
 }
 
@@ -235,7 +244,8 @@ impl Server {
         if lock(&self.shared.denied).contains(&from) {
             return refuse();
         }
-        let is_reachable = self.shared.reachability();
+        let (is_behind, directory) =
+            (*self.shared.is_behind.borrow(), self.shared.directory.load());
         let local = lock(&self.shared.local);
         let namespaces = match client {
             Client::Host => &local.projects[..],
@@ -245,9 +255,18 @@ impl Server {
         };
         let query =
             Query { message, client: from, namespaces, udp, seed: u64::from_ne_bytes(random()) };
-        let decision = lock(&self.shared.names)
-            .decide(query, is_reachable, |it| local.namespaces.contains_key(&it));
-        match decision {
+        let names = lock(&self.shared.names);
+        let decide = |worst| {
+            names.decide(
+                query,
+                |it| directory.presence(it) <= worst,
+                |it| local.namespaces.contains_key(&it),
+            )
+        };
+        // A Pod whose node may only be restarting is better than none.
+        let decision = Some(decide(Presence::Alive)).filter(|it| !it.is_empty());
+        match decision.unwrap_or_else(|| decide(Presence::Missing)) {
+            decision if is_behind && decision.is_empty() => Reply::Later,
             Decision::Answer(answer) => {
                 count(&self.shared.queries.answered);
                 Reply::Now(answer)
@@ -269,6 +288,29 @@ impl Server {
                 count(&self.shared.queries.forwarded);
                 Reply::Forward
             }
+        }
+    }
+
+    /// Waits for the answer that a reply stands for.
+    async fn complete(
+        &self,
+        mut reply: Reply,
+        client: Client,
+        from: IpAddr,
+        query: &[u8],
+        udp: bool,
+    ) -> Option<Vec<u8>> {
+        if matches!(reply, Reply::Later) {
+            timeout(MAX_WAIT, self.shared.is_behind.subscribe().wait_for(|it| !it))
+                .await
+                .ok()?
+                .ok()?;
+            reply = self.decide(client, from, query, udp);
+        }
+        match reply {
+            Reply::Now(answer) => Some(answer),
+            Reply::Forward => self.forward(client, query, udp).await,
+            Reply::Later | Reply::Never => None,
         }
     }
 
@@ -298,11 +340,8 @@ impl Server {
             if self.admit(Some(from)).is_none() {
                 return Ok(());
             }
-            let answer = match self.decide(client, from, &query, false) {
-                Reply::Now(answer) => Some(answer),
-                Reply::Forward => self.forward(client, &query, false).await,
-                Reply::Never => None,
-            };
+            let reply = self.decide(client, from, &query, false);
+            let answer = self.complete(reply, client, from, &query, false).await;
             let Some(answer) = answer else { return Ok(()) };
             let length = u16::try_from(answer.len()).map_err(io::Error::other)?;
             let framed = [&length.to_be_bytes(), answer.as_slice()].concat();

@@ -428,7 +428,10 @@ impl ControlLinks {
         self.accept.abort();
         self.listener.iter().for_each(JoinHandle::abort);
         self.endpoint.quic.close(error_code(CloseCode::Shutdown), b"");
-        let _ = tokio::time::timeout(Duration::from_secs(1), self.endpoint.quic.wait_idle()).await;
+        // The farewells leave at once. Traffic pauses from here on, so nothing waits for the three round trips in which QUIC
+        // would repeat them.
+        let _ =
+            tokio::time::timeout(Duration::from_millis(20), self.endpoint.quic.wait_idle()).await;
         self.shared.streams.close_all();
     }
 }

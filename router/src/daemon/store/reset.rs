@@ -164,6 +164,7 @@ mod tests {
         KeptState {
             attachments: vec![attachment],
             targets: Some(SavedTargets {
+                is_new: false,
                 launch: targets.clone(),
                 targets,
                 vacated: BTreeSet::new(),

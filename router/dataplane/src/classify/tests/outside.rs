@@ -1,7 +1,7 @@
 //! Checks the decisions on packets from and to addresses outside the mesh.
 
 use super::*;
-use crate::{Arrivals, Gateways, NetworksSpec};
+use crate::{Arrivals, Expected, Gateways, NetworksSpec};
 
 const SECOND: PeerSlot = PeerSlot(1);
 const THIRD: PeerSlot = PeerSlot(2);
@@ -16,7 +16,7 @@ fn sites(change: impl FnOnce(&mut NetworksSpec)) -> Tables {
     let group = |slots: &[PeerSlot]| Gateways {
         hops: slots.iter().copied().map(Hop::Peer).collect(),
         senders: slots.to_vec(),
-        is_shared: false,
+        ..Gateways::default()
     };
     spec.networks = NetworksSpec {
         gateways: vec![group(&[PEER, SECOND]), group(&[THIRD])],
@@ -24,7 +24,7 @@ fn sites(change: impl FnOnce(&mut NetworksSpec)) -> Tables {
             ("198.51.0.0/16".parse().unwrap(), 0),
             ("198.51.100.0/24".parse().unwrap(), 1),
         ],
-        arrivals: Arc::new(Arrivals::with_room()),
+        arrivals: Arc::new(Arrivals::with_room([7; 16])),
         ..NetworksSpec::default()
     };
     change(&mut spec.networks);
@@ -73,4 +73,45 @@ fn pod_with_an_exit_has_no_other_way_out() {
         networks.gateways[1].hops.clear();
     });
     assert_eq!(way_to(internet, &tables), Action::Drop(DropReason::Unreachable));
+}
+
+#[test]
+fn frame_to_the_host_needs_a_destination_that_this_node_leads_to() {
+    let host = Mac::new([0x0a, 0x59, 1, 2, 3, 4]);
+    let tables =
+        sites(|networks| networks.served = vec![("192.168.1.0/24".parse().unwrap(), host)]);
+    let admit = |to| admit(&ipv4(REMOTE, to, host.octets()), Some(PEER), &tables);
+    assert_eq!(admit([192, 168, 1, 9]), Ok(Some(host)));
+    assert_eq!(admit([192, 168, 2, 9]), Err(DropReason::NoRoute));
+    assert_eq!(admit([203, 0, 113, 1]), Err(DropReason::NoRoute));
+}
+
+#[test]
+fn connection_waits_for_its_gateway_also_after_a_restart_of_this_node() {
+    let device = [198, 51, 0, 7];
+    let packet = |[from, to]: [[u8; 4]; 2], protocol, port| {
+        let mut frame = ipv4(from, to, ROUTER_MAC.octets());
+        frame.truncate(34);
+        frame[23] = protocol;
+        frame.extend([port; 20]);
+        frame
+    };
+    let arrivals = Arc::new(Arrivals::with_room([1; 16]));
+    let before = sites(|networks| networks.arrivals = arrivals.clone());
+    for protocol in [6, 17] {
+        assert!(admit(&packet([device, LOCAL], protocol, 1), Some(SECOND), &before).is_ok());
+    }
+    for keeps_udp in [true, false] {
+        let after = sites(|networks| {
+            networks.arrivals = Arc::new(Arrivals::decode(&arrivals.encode()).unwrap());
+            let node = Identity::from_seed([2; 32]).name();
+            networks.gateways[0].hops.truncate(1);
+            networks.gateways[0].expected =
+                vec![Expected { node, hop: Hop::Unreachable, keeps_udp }];
+        });
+        let moves = |protocol, port| {
+            classify(&packet([LOCAL, device], protocol, port), &after) == Action::Send(PEER)
+        };
+        assert_eq!([moves(6, 1), moves(17, 1), moves(6, 2)], [false, !keeps_udp, true]);
+    }
 }

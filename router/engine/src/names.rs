@@ -1,0 +1,107 @@
+//! The names of Pods and nodes.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use weft_api::dns::NAME_LABEL;
+use weft_crypto::PeerName;
+use weft_dns::{Named, Port};
+use weft_gossip::ipam::Route;
+use weft_path::Path;
+use weft_policy::{Pod, Protocol};
+
+use crate::{Engine, Presence, is_virtual};
+
+/// The names of nodes, and the addresses that answers may contain.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Directory {
+    /// This node, those to which a path works, and those that may be restarting.
+    pub nodes: BTreeMap<PeerName, Named>,
+    /// The ranges whose owners are not alive: the last address and the owner's state, by the first address.
+    absent: BTreeMap<IpAddr, (IpAddr, Presence)>,
+}
+
+impl Directory {
+    /// Returns the state of the node with an address. Addresses outside the mesh have names only while they are reachable.
+    pub fn presence(&self, address: IpAddr) -> Presence {
+        let range =
+            self.absent.range(..=address).next_back().filter(|(_, (end, _))| address <= *end);
+        range.map_or(Presence::Alive, |(_, (_, presence))| *presence)
+    }
+}
+
+/// Returns the names of a Pod, or `None` if it has ended. They are its own, and those that it was given by labels.
+pub fn pod_names(pod: &Pod) -> Option<Named> {
+    let own = format!("{}.{}.pod", pod.name, pod.namespace);
+    let given = pod.labels.keys().filter_map(|label| label.strip_prefix(NAME_LABEL));
+    let given = given.filter_map(|name| weft_dns::given_name(name).ok());
+    let port = |port: &weft_policy::NamedPort| Port {
+        name: port.name.to_ascii_lowercase(),
+        protocol: match port.protocol {
+            Protocol::Tcp => "tcp",
+            Protocol::Udp => "udp",
+            Protocol::Sctp => "sctp",
+        },
+        number: port.number,
+    };
+    (!pod.finished && !pod.host_network).then(|| Named {
+        names: std::iter::once(own).chain(given).collect(),
+        addresses: pod.addresses.clone(),
+        ports: pod.ports.iter().map(port).collect(),
+    })
+}
+
+impl Engine {
+    /// Returns the present directory. It changes only together with the [`crate::TablePlan`], or with
+    /// [`crate::Mesh::members_generation`].
+    pub fn directory(&self) -> Directory {
+        let mesh = &self.mesh;
+        // A node without an address in the mesh has the one at which this node reaches it, so nobody can claim that of another.
+        let linked = mesh.links().filter(|(peer, _)| mesh.is_alive(*peer)).map(|(peer, link)| {
+            let address = match mesh.paths().selected(peer) {
+                Some((Path::Direct(pair), _)) => pair.remote,
+                _ => link.address,
+            };
+            // The address of a peer that was found through a relay may be unknown.
+            (peer, Vec::from_iter((!is_virtual(&address)).then(|| address.ip().to_canonical())))
+        });
+        let expected = mesh.expected_nodes().filter(|it| !mesh.node.host_addresses(*it).is_empty());
+        let nodes = expected
+            .map(|node| (node, Vec::new()))
+            .chain(linked)
+            .chain([(self.name(), self.gateways())]);
+        let ranges = self
+            .routes()
+            .into_iter()
+            .map(|Route { start, end, owner }| (start, (end, mesh.presence(owner))));
+        Directory {
+            nodes: nodes.map(|(node, addresses)| (node, host(self, node, addresses))).collect(),
+            absent: ranges.filter(|(_, (_, presence))| *presence != Presence::Alive).collect(),
+        }
+    }
+}
+
+/// Returns the names of the reachable nodes that are no neighbours. More than half of a node's own neighbours, and at least
+/// two, must see it at the same address, so no single node can claim one.
+pub fn distant_names(engine: &Engine) -> BTreeMap<PeerName, Named> {
+    let topology = engine.mesh.node.topology();
+    let distant = topology.reachable().filter(|node| topology.link(engine.name(), *node).is_none());
+    let named = distant.map(|node| {
+        let mut seen: Vec<IpAddr> = topology.sightings(node).map(|address| address.ip()).collect();
+        seen.sort_unstable();
+        let agreed = seen.chunk_by(IpAddr::eq).filter(|same| same.len() > (seen.len() / 2).max(1));
+        (node, host(engine, node, agreed.flatten().take(1).copied().collect()))
+    });
+    named.collect()
+}
+
+/// Returns the names of a node. Its addresses in the mesh take the place of `addresses`.
+fn host(engine: &Engine, node: PeerName, addresses: Vec<IpAddr>) -> Named {
+    let in_mesh = engine.mesh.node.host_addresses(node);
+    let addresses = if in_mesh.is_empty() || node == engine.name() { addresses } else { in_mesh };
+    let full = node.to_string();
+    let short = full.get(..10).unwrap_or(&full);
+    let names = [engine.mesh.node.nickname(node).unwrap_or(short), short];
+    let names = names.map(|name| format!("{name}.node")).into();
+    Named { names, addresses, ports: Vec::new() }
+}

@@ -1,0 +1,153 @@
+//! The routes and routing rules that take packets for announced networks and for exits to the data plane, and that keep them
+//! off the uplink when that fails.
+//!
+//! The routes are in tables of their own. The rules apply them to Pods, and to the host's connections that have no source
+//! address yet. They never apply to the daemon's own port and streams, or to replies from the host's other addresses. So no announcement
+//! can cut the mesh, or a login on the host.
+//!
+//! A *guard* is an `unreachable` route behind the one that works. It needs neither the bridge, nor nftables, nor the daemon.
+
+mod routes;
+mod rules;
+
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use netlink_packet_route::rule::RuleMessage;
+use rtnetlink::Handle;
+use weft_effects::networks::NetworkState;
+use weft_names::{DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, NETWORKS_TABLE, router_for};
+
+use crate::{Bridge, HostError};
+pub(crate) use routes::guard_range;
+use routes::{Entry, Next};
+
+/// The protocol that marks Weft's rules and guards. No routing daemon uses this number.
+pub(crate) const PROTOCOL: u8 = 67;
+
+/// The desired routes and rules.
+#[derive(Debug, Default)]
+pub(crate) struct NetworkRoutes {
+    /// The daemon's UDP port and the state. `None` before the first order: those of an earlier daemon stay until then.
+    wanted: Option<(u16, Arc<NetworkState>)>,
+    /// Whether the kernel is known to have none of them.
+    is_clean: bool,
+}
+
+impl NetworkRoutes {
+    /// Takes an order. Returns whether the kernel must follow it.
+    pub(crate) fn set(&mut self, port: u16, state: Arc<NetworkState>) -> bool {
+        let differs = |(_, old): (_, Arc<NetworkState>)| {
+            let [old, new] = [&old, &state]
+                .map(|it| (&it.routes, &it.lans, &it.leaving, &it.near, it.diverts(), it.host));
+            old != new
+        };
+        self.wanted.replace((port, state.clone())).is_none_or(differs)
+    }
+
+    /// Makes the kernel's routes and rules as they should be. Returns whether any had to change. `is_strict` is whether
+    /// `rp_filter` is.
+    pub(crate) async fn reconcile(
+        &mut self,
+        bridge: &Bridge,
+        ranges: &[IpNet],
+        is_strict: bool,
+    ) -> Result<bool, HostError> {
+        let Some((port, state)) = &self.wanted else { return Ok(false) };
+        let mut plan = Plan::default();
+        for range in ranges.iter().filter(|_| state.host.is_some()).map(IpNet::trunc) {
+            plan.add_networks(range, state, *port);
+            plan.add_exits(range, state, bridge.name(), is_strict);
+        }
+        let is_empty = plan.routes.is_empty();
+        if std::mem::replace(&mut self.is_clean, false) && is_empty {
+            self.is_clean = true;
+            return Ok(false);
+        }
+        // Everything new comes before anything old goes, so that no address is ever unguarded.
+        let (has_added, stale) = routes::add(bridge, plan.routes).await?;
+        let has_changed_rules = match rules::set(bridge.handle(), plan.rules).await {
+            // A kernel without routing rules serves all meshes that need none.
+            Err(_) if is_empty => false,
+            outcome => outcome?,
+        };
+        let has_changed = has_added || has_changed_rules || !stale.is_empty();
+        routes::delete(bridge.handle(), stale).await?;
+        self.is_clean = is_empty;
+        Ok(has_changed)
+    }
+}
+
+#[derive(Default)]
+struct Plan {
+    routes: Vec<Entry>,
+    rules: Vec<RuleMessage>,
+}
+
+impl Plan {
+    /// Adds those of the routes that have the family of a range. Returns whether there are any.
+    fn add(
+        &mut self,
+        range: IpNet,
+        table: u8,
+        routes: impl IntoIterator<Item = (IpNet, Next)>,
+    ) -> bool {
+        let before = self.routes.len();
+        let of_family =
+            routes.into_iter().filter(|(to, _)| to.addr().is_ipv4() == range.addr().is_ipv4());
+        self.routes.extend(of_family.map(|(to, next)| Entry { next, table, to }));
+        self.routes.len() > before
+    }
+
+    fn add_networks(&mut self, range: IpNet, state: &NetworkState, port: u16) {
+        let routes = state
+            .routes
+            .iter()
+            .map(|(to, pod)| (*to, Next::Via(pod.unwrap_or(router_for(to.addr())))));
+        if self.add(range, NETWORKS_TABLE, routes) {
+            self.add(range, GUARD_TABLE, state.routes.keys().map(|to| (*to, Next::Unreachable)));
+            self.rules.extend(rules::for_networks(range, port));
+        }
+        if self.add(range, LAN_TABLE, state.lans.iter().map(|to| (*to, Next::Unreachable))) {
+            self.rules.extend(rules::for_lans(range));
+        }
+    }
+
+    fn add_exits(&mut self, range: IpNet, state: &NetworkState, bridge: &str, is_strict: bool) {
+        let everywhere = IpNet::new(range.addr(), 0).unwrap_or(range).trunc();
+        let to_data_plane = (everywhere, Next::Via(router_for(range.addr())));
+        if state.diverts() {
+            self.add(range, DIVERTED_TABLE, [to_data_plane]);
+            self.rules.push(rules::for_diverted(range, bridge));
+        }
+        let leaving: Vec<IpNet> = state
+            .leaving
+            .iter()
+            .filter(|it| range.contains(*it))
+            .copied()
+            .map(IpNet::from)
+            .collect();
+        // A strict filter would apply the rule to the way back of each request to a published port, and drop the request.
+        if leaving.is_empty() || is_strict && range.addr().is_ipv4() {
+            return;
+        }
+        self.add(range, EXIT_TABLE, [to_data_plane, (everywhere, Next::Unreachable)]);
+        self.add(range, EXIT_TABLE, state.near.iter().map(|to| (*to, Next::Throw)));
+        self.rules.extend(
+            IpNet::aggregate(&leaving).into_iter().map(|pods| rules::for_exit(pods, bridge)),
+        );
+    }
+}
+
+/// Deletes the rules, which would outlast the bridge. An earlier release does not know them.
+pub(crate) async fn remove_rules(handle: &Handle) {
+    if let Err(error) = rules::set(handle, Vec::new()).await {
+        tracing::debug!(%error, "cannot delete the routing rules");
+    }
+}
+
+/// Deletes the routes that would outlast the bridge.
+pub(crate) async fn remove_guards(handle: &Handle) -> Result<(), HostError> {
+    let guards = routes::list(handle, |route| route.header.protocol == PROTOCOL.into()).await?;
+    routes::delete(handle, guards).await
+}

@@ -1,0 +1,135 @@
+//! The routes in Weft's tables for networks, and the guards.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use netlink_packet_route::route::{
+    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType,
+};
+use nix::errno::Errno;
+use rtnetlink::{Handle, RouteMessageBuilder};
+use weft_names::{DIVERTED_TABLE, EXIT_TABLE, NETWORKS_TABLE};
+
+use super::PROTOCOL;
+use crate::routes::{all_routes, destination, device};
+use crate::{Bridge, HostError, LISTING};
+
+/// The metric of guards. Every other route to the same destination overrules them.
+const LAST_RESORT: u32 = 0xffff_0000;
+
+/// The action of a route, in the order in which routes are added.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Next {
+    /// The next rule decides.
+    Throw,
+    Unreachable,
+    /// The next hop on the bridge.
+    Via(IpAddr),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Entry {
+    pub(super) next: Next,
+    pub(super) table: u8,
+    pub(super) to: IpNet,
+}
+
+impl Entry {
+    fn read(route: &RouteMessage) -> Option<Self> {
+        let next = match route.header.kind {
+            RouteType::Throw => Next::Throw,
+            RouteType::Unreachable => Next::Unreachable,
+            _ => route.attributes.iter().find_map(|attribute| match attribute {
+                RouteAttribute::Gateway(RouteAddress::Inet(ip)) => Some(Next::Via((*ip).into())),
+                RouteAttribute::Gateway(RouteAddress::Inet6(ip)) => Some(Next::Via((*ip).into())),
+                _ => None,
+            })?,
+        };
+        Some(Self { next, table: route.header.table, to: destination(route)? })
+    }
+
+    fn message(self, bridge: &Bridge) -> Option<RouteMessage> {
+        let route = RouteMessageBuilder::<IpAddr>::new()
+            .destination_prefix(self.to.addr(), self.to.prefix_len());
+        let route = route.ok()?.table_id(self.table.into()).protocol(PROTOCOL.into());
+        let route = match self.next {
+            Next::Throw => route.kind(RouteType::Throw),
+            Next::Unreachable => route.kind(RouteType::Unreachable).priority(LAST_RESORT),
+            Next::Via(via) => {
+                let route = route
+                    .gateway(via)
+                    .ok()?
+                    .output_interface(bridge.index())
+                    .protocol(RouteProtocol::Static);
+                if via.is_ipv4() { route.onlink() } else { route }
+            }
+        };
+        Some(route.build())
+    }
+}
+
+pub(super) async fn list(
+    handle: &Handle,
+    is_own: impl Fn(&RouteMessage) -> bool,
+) -> Result<Vec<RouteMessage>, HostError> {
+    let _alone = LISTING.lock().await;
+    all_routes(handle, |route| is_own(route).then(|| route.clone())).await
+}
+
+/// Adds the routes that are missing. Returns whether there were any, and the routes that are no longer wanted.
+pub(super) async fn add(
+    bridge: &Bridge,
+    wanted: Vec<Entry>,
+) -> Result<(bool, Vec<RouteMessage>), HostError> {
+    let is_own = |route: &RouteMessage| match route.header.table {
+        NETWORKS_TABLE | DIVERTED_TABLE | EXIT_TABLE if device(route) == Some(bridge.index()) => {
+            true
+        }
+        table => table != RouteHeader::RT_TABLE_MAIN && route.header.protocol == PROTOCOL.into(),
+    };
+    let (mut missing, mut stale) =
+        (BTreeSet::from_iter(wanted), list(bridge.handle(), is_own).await?);
+    stale.retain(|route| !Entry::read(route).is_some_and(|entry| missing.remove(&entry)));
+    for (to, route) in missing.iter().filter_map(|it| Some((it.to, it.message(bridge)?))) {
+        let added = bridge.handle().route().add(route).replace().execute().await;
+        added.map_err(HostError::during(format!("add the route to {to}")))?;
+    }
+    Ok((!missing.is_empty(), stale))
+}
+
+/// Deletes routes. A new one may have replaced some of them.
+pub(super) async fn delete(handle: &Handle, routes: Vec<RouteMessage>) -> Result<(), HostError> {
+    for route in routes {
+        unless(Errno::ESRCH, handle.route().del(route).execute().await)
+            .map_err(HostError::during("delete a route"))?;
+    }
+    Ok(())
+}
+
+/// Adds or deletes the guard of one of the mesh's ranges. It applies when the bridge or the host's address is gone.
+pub(crate) async fn guard_range(
+    bridge: &Bridge,
+    range: IpNet,
+    is_wanted: bool,
+) -> Result<(), HostError> {
+    let guard =
+        Entry { next: Next::Unreachable, table: RouteHeader::RT_TABLE_MAIN, to: range.trunc() };
+    let Some(route) = guard.message(bridge) else { return Ok(()) };
+    if !is_wanted {
+        // The kernel may lack IPv6.
+        return delete(bridge.handle(), vec![route]).await.or(Ok(()));
+    }
+    let added = bridge.handle().route().add(route).execute().await;
+    unless(Errno::EEXIST, added)
+        .map_err(HostError::during(format!("add the unreachable route to {range}")))
+}
+
+fn unless(harmless: Errno, result: Result<(), rtnetlink::Error>) -> Result<(), rtnetlink::Error> {
+    match result {
+        Err(rtnetlink::Error::NetlinkError(error)) if error.raw_code() == -(harmless as i32) => {
+            Ok(())
+        }
+        result => result,
+    }
+}

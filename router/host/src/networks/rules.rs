@@ -1,0 +1,173 @@
+//! The routing rules.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use futures_util::TryStreamExt;
+use ipnet::IpNet;
+use netlink_packet_route::route::RouteHeader;
+use netlink_packet_route::rule::{
+    RuleAction, RuleAttribute, RuleFlags, RuleMessage, RulePortRange,
+};
+use netlink_packet_route::{AddressFamily, IpProtocol};
+use rtnetlink::{Handle, IpVersion};
+use weft_names::{
+    DIVERTED_MARK, DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, NETWORKS_TABLE, REPLY_MARK,
+};
+
+use super::PROTOCOL;
+use crate::routes::NETWORK_PREFIX;
+use crate::{HostError, LISTING};
+
+/// The priority of the first rule. It is before those of `wg-quick`, whose VPN would take the packets.
+const FIRST: u32 = 6780;
+
+/// The priority of the rule after those for announced networks. It does nothing.
+const AFTER_NETWORKS: u32 = FIRST + 4;
+
+/// The priority of the first rule for their guards, and of the one after these.
+const GUARDS: u32 = FIRST + 5;
+const AFTER_GUARDS: u32 = FIRST + 9;
+
+/// The priority of the rule for the main table.
+const MAIN: u32 = 32766;
+
+/// The flag with which an IPv6 rule also matches the source address that its route would choose.
+const FIND_SOURCE: u32 = 0x1_0000;
+
+/// Returns the rule for packets that nftables has marked.
+pub(super) fn for_diverted(range: IpNet, bridge: &str) -> RuleMessage {
+    let conditions = [
+        RuleAttribute::FwMark(DIVERTED_MARK),
+        RuleAttribute::FwMask(DIVERTED_MARK),
+        RuleAttribute::Iifname(bridge.to_owned()),
+    ];
+    rule(range.addr(), FIRST, Some(DIVERTED_TABLE), conditions)
+}
+
+/// Returns the rules for announced networks and for their guards. Each exception comes before the rules that it skips.
+pub(super) fn for_networks(range: IpNet, port: u16) -> Vec<RuleMessage> {
+    let family = range.addr();
+    let mut rules = Vec::new();
+    for (first, end) in [(FIRST + 1, AFTER_NETWORKS), (GUARDS, AFTER_GUARDS)] {
+        let own_port = [
+            RuleAttribute::IpProtocol(IpProtocol::Udp),
+            RuleAttribute::SourcePortRange(RulePortRange { start: port, end: port }),
+        ];
+        let own_streams = [
+            RuleAttribute::Iifname("lo".to_owned()),
+            RuleAttribute::FwMark(DIVERTED_MARK),
+            RuleAttribute::FwMask(DIVERTED_MARK),
+        ];
+        rules.push(rule(family, end, None, []));
+        rules.extend(
+            [rule(family, first, None, own_port), rule(family, first, None, own_streams)]
+                .map(|it| skip(it, end)),
+        );
+    }
+    let mut from_mesh = from(range, FIRST + 2, Some(NETWORKS_TABLE));
+    if family.is_ipv6() {
+        from_mesh.header.flags = RuleFlags::from_bits_retain(FIND_SOURCE);
+    }
+    rules.extend([from_mesh, from(range, GUARDS + 1, Some(GUARD_TABLE))]);
+    if family.is_ipv4() {
+        let unbound = IpAddr::from(Ipv4Addr::UNSPECIFIED).into();
+        rules.extend([
+            from(unbound, FIRST + 3, Some(NETWORKS_TABLE)),
+            from(unbound, GUARDS + 3, Some(GUARD_TABLE)),
+        ]);
+    } else {
+        // No IPv6 rule selects the connections without a source address, so all others skip the guards.
+        let halves = [0, 1 << 127]
+            .into_iter()
+            .flat_map(|bits| IpNet::new(Ipv6Addr::from_bits(bits).into(), 1));
+        rules.extend(halves.map(|half| skip(from(half, GUARDS + 2, None), AFTER_GUARDS)));
+        rules.push(rule(family, GUARDS + 3, Some(GUARD_TABLE), []));
+    }
+    rules
+}
+
+/// Returns the rule for Pods that take an exit. It spares the packets that nftables has marked as replies.
+pub(super) fn for_exit(pods: IpNet, bridge: &str) -> RuleMessage {
+    let mut rule = from(pods, AFTER_GUARDS + 1, Some(EXIT_TABLE));
+    rule.attributes
+        .extend([RuleAttribute::Iifname(bridge.to_owned()), RuleAttribute::FwMask(REPLY_MARK)]);
+    rule
+}
+
+/// Returns the rules that put the guards of LANs between the other routes of the main table and its default routes.
+pub(super) fn for_lans(range: IpNet) -> [RuleMessage; 2] {
+    let mut particular = from(range, MAIN - 2, Some(RouteHeader::RT_TABLE_MAIN));
+    particular.attributes.push(RuleAttribute::SuppressPrefixLen(u32::from(NETWORK_PREFIX) - 1));
+    [particular, from(range, MAIN - 1, Some(LAN_TABLE))]
+}
+
+fn from(source: IpNet, priority: u32, table: Option<u8>) -> RuleMessage {
+    let mut rule = rule(source.addr(), priority, table, [RuleAttribute::Source(source.addr())]);
+    rule.header.src_len = source.prefix_len();
+    rule
+}
+
+/// Lets a rule continue at a priority.
+fn skip(mut rule: RuleMessage, to: u32) -> RuleMessage {
+    rule.header.action = RuleAction::Goto;
+    rule.attributes.push(RuleAttribute::Goto(to));
+    rule
+}
+
+/// Returns a rule for the family of an address. Without a table, it does nothing.
+fn rule<const N: usize>(
+    family: IpAddr,
+    priority: u32,
+    table: Option<u8>,
+    conditions: [RuleAttribute; N],
+) -> RuleMessage {
+    let mut rule = RuleMessage::default();
+    rule.header.family = if family.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    rule.header.action = if table.is_some() { RuleAction::ToTable } else { RuleAction::Nop };
+    rule.header.table = table.unwrap_or(0);
+    rule.attributes =
+        vec![RuleAttribute::Priority(priority), RuleAttribute::Protocol(PROTOCOL.into())];
+    rule.attributes.extend(conditions);
+    rule
+}
+
+/// Makes Weft's rules the wanted ones. Returns whether any had to change.
+pub(super) async fn set(handle: &Handle, wanted: Vec<RuleMessage>) -> Result<bool, HostError> {
+    let mut present: Vec<RuleMessage> = Vec::new();
+    for version in [IpVersion::V4, IpVersion::V6] {
+        let _alone = LISTING.lock().await;
+        match handle.rule().get(version.clone()).execute().try_collect::<Vec<_>>().await {
+            // The kernel may lack IPv6.
+            Err(_) if version == IpVersion::V6 => {}
+            listed => present.extend(listed.map_err(HostError::during("list the routing rules"))?),
+        }
+    }
+    present.retain(|rule| rule.attributes.contains(&RuleAttribute::Protocol(PROTOCOL.into())));
+    let is_same = |wanted: &RuleMessage, found: &RuleMessage| {
+        let [one, other] =
+            [wanted, found].map(|it| (it.header.family, it.header.src_len, it.header.table));
+        one == other && wanted.attributes.iter().all(|it| found.attributes.contains(it))
+    };
+    let mut has_changed = false;
+    for rule in wanted.iter().filter(|it| !present.iter().any(|found| is_same(it, found))) {
+        has_changed = true;
+        let mut request = handle.rule().add();
+        request.message_mut().clone_from(rule);
+        request.execute().await.map_err(HostError::during(
+            "add a routing rule, which needs Linux with CONFIG_IP_MULTIPLE_TABLES",
+        ))?;
+    }
+    // The exception for the daemon's port goes last.
+    for rule in
+        present.into_iter().rev().filter(|found| !wanted.iter().any(|it| is_same(it, found)))
+    {
+        has_changed = true;
+        handle
+            .rule()
+            .del(rule)
+            .execute()
+            .await
+            .map_err(HostError::during("delete a routing rule"))?;
+    }
+    Ok(has_changed)
+}

@@ -1,0 +1,119 @@
+//! Finds the tracked flows whose address translation differs from the one that the rules would give them now.
+//!
+//! The kernel translates a flow as the rules said at its first packet. A UDP stream that is older than a rule, or that has begun
+//! while the rule was missing, would stay broken for as long as it sends.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use weft_effects::host::HostState;
+use weft_effects::networks::NetworkState;
+use weft_policy::Protocol;
+use weft_policy::nft::Payload;
+
+use super::conntrack::{Ending, Flow};
+use crate::tables::protocol;
+
+/// The translations in force.
+pub(super) struct Translations<'a> {
+    pub(super) ranges: &'a [IpNet],
+    pub(super) host: &'a HostState,
+    pub(super) networks: &'a NetworkState,
+    /// The aliases that were in force at the last check. Other translations may be those of other software.
+    pub(super) former_aliases: &'a [IpNet],
+    /// All addresses of the host.
+    pub(super) own: &'a BTreeSet<IpAddr>,
+}
+
+fn is_in(prefixes: &[IpNet], address: IpAddr) -> bool {
+    prefixes.iter().any(|prefix| prefix.contains(&address))
+}
+
+impl Translations<'_> {
+    /// Returns the way in which a flow must end, if it must.
+    pub(super) fn judge(&self, flow: &Flow) -> Option<Ending> {
+        // A connection cannot survive another translation. If its own no longer works, its program opens a new one.
+        let is_connection = matches!(flow.payload, Payload::Port(Protocol::Tcp, _));
+        if is_connection && flow.is_answered() || !self.is_stale(flow) {
+            return None;
+        }
+        let is_forwarded = !self.own.contains(&flow.destination);
+        Some(if is_forwarded { Ending::Drain } else { Ending::Delete })
+    }
+
+    fn is_stale(&self, flow: &Flow) -> bool {
+        if self.own.contains(&flow.asked) {
+            let mut pods = self.publishers(flow).peekable();
+            return pods.peek().is_some() && pods.all(|pod| pod != flow.destination);
+        }
+        let routes = || self.networks.gateway_to.iter();
+        let (is_redirected, has_other_source) =
+            (flow.asked != flow.destination, flow.source != flow.answered);
+        match [flow.source, flow.asked].map(|it| is_in(self.ranges, it)) {
+            [true, false] => {
+                let is_alias =
+                    routes().filter_map(|it| it.alias).any(|alias| alias.contains(&flow.asked));
+                if is_alias != is_redirected {
+                    return is_alias || is_in(self.former_aliases, flow.asked);
+                }
+                self.masquerades(flow.source, flow.destination)
+                    .is_some_and(|it| it != has_other_source)
+            }
+            [false, true] => match routes()
+                .find_map(|it| it.alias.filter(|_| it.network.contains(&flow.source)))
+            {
+                Some(alias) => !alias.contains(&flow.answered),
+                None => has_other_source && is_in(self.former_aliases, flow.answered),
+            },
+            [true, true] | [false, false] => false,
+        }
+    }
+
+    /// Returns the Pods that publish the port of the host to which a flow was opened.
+    fn publishers(&self, flow: &Flow) -> impl Iterator<Item = IpAddr> {
+        let ports = self.host.published.iter().flatten().filter(|(port, pod)| {
+            matches!(flow.payload, Payload::Port(carrier, _) if carrier == protocol(port.protocol))
+                && flow.asked_port == Some(port.host_port)
+                && pod.is_ipv4() == flow.asked.is_ipv4()
+                && port.host_ip.is_none_or(|ip| ip.is_unspecified() || ip == flow.asked)
+        });
+        ports.map(|(_, pod)| *pod)
+    }
+
+    /// Returns whether a Pod without a gateway reaches one of the host's LANs through another node.
+    fn is_bridged(&self, source: IpAddr, destination: IpAddr) -> bool {
+        self.networks.without_gateway.contains(&source)
+            && self.networks.lans.iter().any(|lan| lan.contains(&destination))
+    }
+
+    /// Returns whether a flow out of the mesh gets the host's address; `None` if Weft has no rule for it.
+    fn masquerades(&self, source: IpAddr, destination: IpAddr) -> Option<bool> {
+        let NetworkState { gateway_to, routes, leaving, residents, visitors, near, .. } =
+            self.networks;
+        let is_on_link = match destination {
+            IpAddr::V4(ip) => ip.is_broadcast(),
+            IpAddr::V6(ip) => ip.is_unicast_link_local(),
+        };
+        let mut prefixes = std::iter::successors(Some(IpNet::from(destination)), IpNet::supernet);
+        if is_on_link
+            || destination.is_multicast()
+            || !routes.is_empty() && prefixes.any(|it| routes.contains_key(&it))
+        {
+            return None;
+        }
+        let lans = gateway_to.iter().filter(|it| it.network.contains(&destination));
+        let is_for_exit =
+            |pods: &BTreeSet<IpAddr>| pods.contains(&source) && !is_in(near, destination);
+        match lans.max_by_key(|it| it.network.prefix_len()) {
+            Some(route) => Some(!route.keep_addresses),
+            // The kernel itself ends a masqueraded flow when it takes another interface.
+            None if is_for_exit(leaving) => None,
+            None if is_for_exit(residents) || is_for_exit(visitors) => Some(true),
+            None => (self.host.masquerade
+                && self.host.exempt.binary_search(&source).is_err()
+                && !self.is_bridged(source, destination))
+            .then_some(true),
+        }
+    }
+}
