@@ -78,7 +78,7 @@ fn engine_with(
 
 /// Returns the boot ID of a daemon that starts at this time.
 fn boot_id(now: Time) -> u64 {
-    1 + now.since_start().as_secs()
+    1 + u64::try_from(now.since_start().as_millis()).unwrap()
 }
 
 fn engine_of(
@@ -182,9 +182,20 @@ fn poll(engine: &mut Engine, now: Time) -> Option<Output> {
 
 /// Carries out all outputs that need no network, and returns the others. Writes go to `disk`.
 fn drain(engine: &mut Engine, disk: &mut BTreeMap<Kind, Saved>, now: Time) -> Vec<Output> {
+    drain_except(engine, disk, now, |_| false)
+}
+
+/// The same, but also returns the outputs that `is_left` selects.
+fn drain_except(
+    engine: &mut Engine,
+    disk: &mut BTreeMap<Kind, Saved>,
+    now: Time,
+    is_left: impl Fn(&Output) -> bool,
+) -> Vec<Output> {
     let mut left = Vec::new();
     while let Some(output) = poll(engine, now) {
         match output {
+            output if is_left(&output) => left.push(output),
             Output::Save { kind, token, what } => {
                 disk.entry(kind).or_default().write(what);
                 engine.handle_saved(kind, token, now);
@@ -209,6 +220,12 @@ fn restored(disk: &BTreeMap<Kind, Saved>) -> Restored {
         targets: of(Kind::Targets).map(|saved| serde_json::from_slice(&saved.snapshot).unwrap()),
         peers: of(Kind::Peers)
             .map(|saved| serde_json::from_slice(&saved.snapshot).unwrap())
+            .unwrap_or_default(),
+        networks: of(Kind::Networks)
+            .map(|it| serde_json::from_slice(&it.snapshot).unwrap())
+            .unwrap_or_default(),
+        kept: of(Kind::Addresses)
+            .map(|it| serde_json::from_slice(&it.snapshot).unwrap())
             .unwrap_or_default(),
         peer_records: of(Kind::PeerRecords).unwrap_or_default(),
         kubernetes: of(Kind::Kubernetes)

@@ -6,8 +6,11 @@
 mod agreement;
 mod failover;
 mod figures;
+mod histories;
 mod scenarios;
+mod shell;
 mod simulator;
+mod streams;
 mod transport;
 mod underlay;
 mod uplinks;
@@ -75,7 +78,10 @@ impl LargeMesh {
             });
             let links = links.collect::<Vec<_>>().join(" ");
             let (name, state) = (&engine.settings.nickname, engine.mesh.node.ipam_state());
-            format!("{name}: reaches {reachable}, {state}, links {links}\n")
+            format!(
+                "{name}: reaches {reachable}, {state}, links {links}, dials {:?}\n",
+                engine.mesh.connector.attempts()
+            )
         };
         self.living().take(100).map(describe).collect()
     }

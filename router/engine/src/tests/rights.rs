@@ -6,7 +6,7 @@ use weft_gossip::{Credentials, LogEntry, Statement};
 use super::*;
 use crate::naming::resolve;
 
-fn authority() -> Authority {
+pub(super) fn authority() -> Authority {
     MeshSecret::from_entropy([0; 32]).authority()
 }
 

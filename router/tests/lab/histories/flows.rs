@@ -78,7 +78,7 @@ impl Server {
     }
 
     /// Answers the waiting requests, and adds them to `arrived`.
-    pub(super) fn serve(&mut self, arrived: &mut Vec<Message>) {
+    pub(super) fn serve(&mut self, arrived: &mut Vec<Message>, is_muted: impl Fn(u32) -> bool) {
         let mut buffer = [0; Message::LEN];
         let mut echo = |request: &[u8], client: SocketAddr| {
             let message = Message::decode(request).map(|it| Message { seen: client.ip(), ..it });
@@ -86,7 +86,10 @@ impl Server {
             message.map(Message::encode).unwrap_or_default()
         };
         while let Ok((_, client)) = self.datagrams.recv_from(&mut buffer) {
-            let _ = self.datagrams.send_to(&echo(&buffer, client), client);
+            let echo = echo(&buffer, client);
+            if Message::decode(&echo).is_some_and(|it| !is_muted(it.flow)) {
+                let _ = self.datagrams.send_to(&echo, client);
+            }
         }
         while let Ok((stream, client)) = self.listener.accept() {
             stream.set_nonblocking(true).expect("a socket option");

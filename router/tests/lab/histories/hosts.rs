@@ -152,8 +152,8 @@ impl Hosts {
         }
         let bystanders = (EDGE + 1..=LOW_LIMIT.1).filter(|_| self.mesh.low_limit);
         (2..EDGE).chain(bystanders).try_for_each(|host| self.join(host))?;
-        if let Some(policies) = self.mesh.ballast() {
-            self.weft(2, "policy apply -f -", &policies)?;
+        if self.mesh.slow_line {
+            self.weft(2, "policy apply -f -", &self.mesh.ballast().join("\n---\n"))?;
         }
         self.await_quiet(&Model::new(self.mesh))
     }
@@ -199,10 +199,30 @@ impl Hosts {
 
     /// Waits until all changes are in force on all nodes that are present.
     pub(super) fn await_quiet(&self, model: &Model) -> Outcome {
+        // `weft wait` would wait for dials over UDP, or evict sessions with its own.
+        if self.mesh.tcp_only || self.mesh.low_limit {
+            return self.await_that(|| self.compare_progress(model));
+        }
         let hub =
             HUBS.into_iter().find(|hub| model.is_present(*hub)).expect("only one host is away");
         let line = format!("wait --timeout 3 --nodes {}", model.present_nodes());
         self.await_that(|| self.weft(hub, &line, "").map(drop).map_err(|(_, why)| why))
+    }
+
+    /// Asks each present host for what `weft wait` compares.
+    fn compare_progress(&self, model: &Model) -> Result<(), String> {
+        let mut digests = Vec::new();
+        for host in HOSTS.into_iter().filter(|host| model.is_present(*host)) {
+            let progress = self.lab.request(host, "/v1/progress", None)?;
+            if let Some(why) =
+                progress["pending"].as_str().filter(|it| !it.contains("is connecting to"))
+            {
+                return Err(format!("h{host}: {why}"));
+            }
+            digests.push(progress["digest"].clone());
+        }
+        digests.dedup();
+        (digests.len() == 1).then_some(()).ok_or_else(|| "the records differ".to_owned())
     }
 
     /// Lets a host with an address in the mesh send and ask for names, unless it does.

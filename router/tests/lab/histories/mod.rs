@@ -18,6 +18,13 @@ use hosts::Hosts;
 
 type Outcome<T = ()> = Result<T, (Fault, String)>;
 
+/// Returns whether a fault ends a history. `WEFT_HISTORY_ONLY` searches for some kinds behind more frequent ones.
+fn counts(fault: Fault) -> bool {
+    std::env::var("WEFT_HISTORY_ONLY")
+        .ok()
+        .is_none_or(|kinds| kinds.contains(&format!("{fault:?}")))
+}
+
 fn play(history: &History) -> Result<(), Failure> {
     let hosts = Hosts::new(history.mesh);
     hosts.found().map_err(|(fault, detail)| Failure { steps: 0, fault, detail })?;
@@ -50,12 +57,15 @@ impl Hosts {
     /// Waits for a condition, unless a promise is broken first.
     fn await_that(&self, condition: impl Fn() -> Result<(), String>) -> Outcome {
         // A metered node notices a failure late.
-        let deadline = Instant::now() + 2 * PATIENCE;
+        let deadline =
+            Instant::now() + if counts(Fault::Unsettled) { 2 * PATIENCE } else { PATIENCE / 10 };
         loop {
             let result = condition();
             self.traffic().check()?;
             if result.is_ok() || Instant::now() > deadline {
-                return result.map_err(|why| (Fault::Unsettled, why));
+                return result.or_else(|why| {
+                    if counts(Fault::Unsettled) { Err((Fault::Unsettled, why)) } else { Ok(()) }
+                });
             }
             std::thread::sleep(Duration::from_millis(50));
         }

@@ -138,7 +138,7 @@ impl Hosts {
         };
         let count = self.lab.shell(host, &format!("{listing} | wc -l"));
         self.lab.exec(host, &["sh", "-c", script]);
-        self.await_script(host, &format!("test $({listing} | wc -l) -ge {count}"))?;
+        self.await_script(host, &format!("test $( {listing} | wc -l) -ge {count}"))?;
         await_ready(true)
     }
 

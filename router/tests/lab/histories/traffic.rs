@@ -57,6 +57,8 @@ struct Watched {
     connection: Option<Client>,
     /// The source address of the connection while it must survive.
     kept: Option<Source>,
+    /// Whether requests get no echo. The echo of one that slips through a stated gap would open a flow in the other direction.
+    is_muted: bool,
     /// The tick of the newest request that has arrived.
     arrived: u32,
     /// The ticks since which the flow is denied, and since which it is secret on each uplink.
@@ -113,10 +115,11 @@ impl Traffic {
         self.tick += 1;
         self.watch_uplinks(wire);
         let mut arrived = Vec::new();
+        let is_muted = |flow| self.flows.get(&flow).is_some_and(|it| it.is_muted);
         self.machines
             .values_mut()
             .flat_map(|(_, servers)| servers)
-            .for_each(|it| it.serve(&mut arrived));
+            .for_each(|it| it.serve(&mut arrived, is_muted));
         for message in arrived {
             let Some(watched) = self.flows.get_mut(&message.flow) else { continue };
             watched.arrived = watched.arrived.max(message.sent);
@@ -176,7 +179,7 @@ impl Traffic {
 
     /// Returns the first broken promise.
     pub(super) fn check(&self) -> Outcome {
-        self.broken.first().cloned().map_or(Ok(()), Err)
+        self.broken.iter().find(|(fault, _)| super::counts(*fault)).cloned().map_or(Ok(()), Err)
     }
 
     pub(super) fn has(&self, machine: Machine) -> bool {
@@ -213,6 +216,7 @@ impl Traffic {
         let flows = change.after.flows();
         self.flows.retain(|_, it| flows.contains(&it.flow));
         for watched in self.flows.values_mut() {
+            watched.is_muted = watched.denied.is_some();
             watched.limit(change.limits(watched.flow), self.tick);
             watched.kept.take_if(|source| !change.keeps(watched.flow, *source));
             watched.new = None;
@@ -239,6 +243,7 @@ impl Traffic {
                 new: None,
                 connection: None,
                 kept: None,
+                is_muted: false,
                 arrived: 0,
                 denied: None,
                 secret: BTreeMap::new(),
@@ -256,6 +261,7 @@ impl Traffic {
         self.settled = self.tick;
         for (number, mut watched) in std::mem::take(&mut self.flows) {
             watched.limit(after.limits(watched.flow), self.tick);
+            watched.is_muted = false;
             watched.new = Some(self.client(watched.flow, Type::DGRAM, watched.ends));
             // A denied connection goes on sending, because none of that may arrive.
             watched.connection.take_if(|_| watched.kept.is_none() && watched.denied.is_none());

@@ -208,7 +208,7 @@ impl Model {
     fn exit_nodes(&self, flow: Flow) -> Option<Vec<Host>> {
         let pod = self.sending_pod(flow)?;
         let exit = self.view(pod.host).exit.as_ref().filter(|exit| exit.app == pod.app)?;
-        Some(if exit.via.contains(&pod.host) { vec![pod.host] } else { exit.via.clone() })
+        Some(exit.via.clone())
     }
 
     /// Returns the limits of one of the [`Self::flows`].
@@ -262,6 +262,7 @@ impl Model {
                 let via = self
                     .exit_nodes(flow)
                     .unwrap_or_else(|| Vec::from_iter(has_uplink.then_some(host)));
+                let via = if via.contains(&host) { vec![host] } else { via };
                 Fate::with(
                     via.into_iter().filter(|it| self.are_linked(host, *it)).map(Source::Uplink),
                 )

@@ -36,11 +36,10 @@ impl Mesh {
     }
 
     /// Returns the manifests of the policies that only take time to arrive.
-    pub fn ballast(self) -> Option<String> {
+    pub fn ballast(self) -> Vec<String> {
         let rule = |port: u16| json!({"from": [{"podSelector": selector(Some(0))}], "ports": [{"port": port}]});
         let spec = json!({"podSelector": {}, "ingress": (1..9).map(rule).collect::<Vec<_>>()});
-        let all = (0..60).map(|number| manifest("unused", number, &spec));
-        self.slow_line.then(|| all.collect::<Vec<_>>().join("\n---\n"))
+        (0..60).filter(|_| self.slow_line).map(|number| manifest("unused", number, &spec)).collect()
     }
 }
 

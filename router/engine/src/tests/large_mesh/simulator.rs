@@ -3,9 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 
-use weft_gossip::RecordPool;
-use weft_path::{Arrival, Path};
+use weft_gossip::{Credentials, RecordPool};
+use weft_path::{Arrival, Path, StreamId};
 
+use super::shell::Shell;
+use super::streams::OpenStream;
 use super::transport::{Connection, Dial, Frame, Probe};
 use super::*;
 
@@ -14,6 +16,9 @@ const RECORD_TIME: Duration = Duration::from_micros(60);
 
 /// The time for which the event loop handles frames before it carries out outputs.
 const BATCH_TIME: Duration = Duration::from_millis(20);
+
+/// The longest time that the kernel needs for an order. It exceeds the latency, so gossip can overtake rules.
+const KERNEL_TIME: Duration = Duration::from_millis(150);
 
 /// An event at one host.
 pub(super) enum Arriving {
@@ -37,7 +42,10 @@ pub(super) enum Report {
 pub(super) struct SimulatedNode {
     pub(super) engine: Engine,
     pub(super) boot_id: u64,
-    disk: BTreeMap<Kind, Saved>,
+    pub(super) credentials: Credentials,
+    pub(super) disk: BTreeMap<Kind, Saved>,
+    /// The published state, if the test looks at it. Otherwise the kernel follows at once.
+    pub(super) shell: Option<Shell>,
     pub(super) is_alive: bool,
     /// The longest time for which an overloaded host does nothing.
     pub(super) stall: Duration,
@@ -78,6 +86,7 @@ pub(super) struct LargeMesh {
     pub(super) dials: u64,
     /// The dials that need no further attempt.
     pub(super) answered: BTreeSet<LinkId>,
+    pub(super) streams: BTreeMap<StreamId, OpenStream>,
     /// The setting of the nodes that start from now on.
     pub(super) metered: weft_path::Metered,
     conn_limit: usize,
@@ -96,6 +105,10 @@ impl LargeMesh {
         println!(
             "to repeat this history of seed {seed}: {given}cargo test -p weft-engine --lib {test}"
         );
+        Self::seeded(conn_limit, seed)
+    }
+
+    pub(super) fn seeded(conn_limit: usize, seed: u16) -> Self {
         Self {
             underlay: Underlay::new(seed.into()),
             hosts: Vec::new(),
@@ -103,6 +116,7 @@ impl LargeMesh {
             has_disks: true,
             now: at(0),
             dials: 0,
+            streams: BTreeMap::new(),
             answered: BTreeSet::new(),
             metered: weft_path::Metered::Never,
             conn_limit,
@@ -126,12 +140,21 @@ impl LargeMesh {
         let index = self.hosts.len();
         let targets = targets.iter().map(|target| address(*target).to_string());
         let host = self.boot(index, targets.collect(), BTreeMap::new());
-        self.names.insert(host.engine.name(), index);
-        self.underlay.places.push(place);
-        self.underlay.bytes.push(0);
-        self.hosts.push(host);
-        self.wake(index, self.now);
+        self.install(index, place, host);
         index
+    }
+
+    /// Runs a node on a host, which is either the next one or exists.
+    pub(super) fn install(&mut self, index: usize, place: Place, node: SimulatedNode) {
+        self.names.insert(node.engine.name(), index);
+        if index == self.hosts.len() {
+            self.underlay.places.push(place);
+            self.underlay.bytes.push(0);
+            self.hosts.push(node);
+        } else {
+            self.hosts[index] = node;
+        }
+        self.wake(index, self.now);
     }
 
     /// Starts a node again from its disk.
@@ -150,14 +173,24 @@ impl LargeMesh {
     ) -> SimulatedNode {
         let init = if index == 0 { Init::Founder } else { Init::Auto };
         let number = u16::try_from(index + 1).unwrap().wrapping_add(self.seed.wrapping_mul(1009));
-        let mut engine = engine_of(number, init, restored(&disk), self.now, |settings| {
+        let engine = engine_of(number, init, restored(&disk), self.now, |settings| {
             settings.nickname = format!("h{index}");
             settings.conn_limit = self.conn_limit;
             settings.launch_peers = targets;
             settings.metered = self.metered.clone();
         });
+        self.node(engine, disk)
+    }
+
+    pub(super) fn node(
+        &mut self,
+        mut engine: Engine,
+        disk: BTreeMap<Kind, Saved>,
+    ) -> SimulatedNode {
         engine.mesh.node.share_records(self.pool.clone());
         SimulatedNode {
+            credentials: Credentials::check(engine.name(), &engine.mesh.node.trust().certificates),
+            shell: None,
             engine,
             boot_id: boot_id(self.now),
             disk,
@@ -286,15 +319,10 @@ impl LargeMesh {
         if self.hosts[at].check_at <= now {
             self.check_traffic(at);
             self.check_connections(at);
+            self.close_streams(at, false);
         }
         self.read_arrivals(at);
-        let host = &mut self.hosts[at];
-        let mut outputs = drain(&mut host.engine, &mut host.disk, now);
-        if host.engine.take_tables_changed() {
-            self.follow_routes(at);
-            let host = &mut self.hosts[at];
-            outputs.extend(drain(&mut host.engine, &mut host.disk, now));
-        }
+        let outputs = self.execute_outputs(at);
         outputs.into_iter().for_each(|output| self.carry_out(at, output));
         let busy = work(self) + self.hosts[at].stall.mul_f64(self.underlay.chance());
         let host = &mut self.hosts[at];
@@ -303,9 +331,39 @@ impl LargeMesh {
         }
         (host.wake, host.busy_until) = (None, now + busy);
         let waiting = (!host.frames.is_empty()).then_some(now);
-        let due =
-            host.engine.poll_timeout().into_iter().chain(waiting).fold(host.check_at, Time::min);
+        let due = host
+            .engine
+            .poll_timeout()
+            .into_iter()
+            .chain(waiting)
+            .chain(host.shell.as_ref().and_then(|it| it.due))
+            .fold(host.check_at, Time::min);
         self.wake(at, due);
+    }
+
+    /// Does what `Components::execute_outputs` does, and returns the outputs for the network.
+    fn execute_outputs(&mut self, at: usize) -> Vec<Output> {
+        let (now, host) = (self.now, &mut self.hosts[at]);
+        host.shell.iter_mut().for_each(|shell| shell.change_kernel(&mut host.engine, now));
+        let drain = |SimulatedNode { engine, disk, shell, .. }: &mut SimulatedNode| {
+            drain_except(engine, disk, now, |output| shell.is_some() && Shell::is_order(output))
+        };
+        let mut outputs = drain(host);
+        let has_new_tables = host.engine.take_tables_changed();
+        if has_new_tables {
+            self.follow_routes(at);
+            outputs.extend(drain(&mut self.hosts[at]));
+        }
+        if let SimulatedNode { engine, shell: Some(shell), .. } = &mut self.hosts[at] {
+            let has_new_tables = has_new_tables | engine.take_tables_changed();
+            shell.publish(
+                engine,
+                &mut outputs,
+                has_new_tables,
+                now + KERNEL_TIME.mul_f64(self.underlay.chance()),
+            );
+        }
+        outputs
     }
 
     /// Lets data arrive from the peers with which a host talks in both directions, if it takes the path of the host's own packets.

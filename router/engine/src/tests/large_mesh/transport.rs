@@ -2,7 +2,7 @@
 //! or through relays works only if the real one would. Only [`super::underlay::Line`]s limit the bandwidth.
 
 use weft_gossip::{DialError, Retry};
-use weft_path::{Arrival, Local, Path};
+use weft_path::{Arrival, Local, Path, Stream, StreamId};
 
 use super::simulator::{Arriving, Report};
 use super::underlay::host_at;
@@ -37,10 +37,15 @@ pub(super) struct Connection {
     is_stalled: bool,
 }
 
+/// The URL of a listener, and the result of its dial.
+type DialledStream = (String, Result<(PeerName, Stream), String>);
+
 /// An event on a control connection.
 pub(super) enum Frame {
     Admitted(Box<LinkInfo>),
     DialFailed(Box<Endpoint>, Retry),
+    StreamDialled(Box<DialledStream>),
+    StreamClosed(StreamId),
     Gossip(Vec<u8>),
     Neighbour(bool),
     Punch,
@@ -77,7 +82,7 @@ impl LargeMesh {
     /// Sends a packet on a path. Returns the number of its hops if it can get through.
     pub(super) fn travel(&mut self, from: usize, to: usize, path: &Path) -> Option<u32> {
         match path {
-            Path::Stream(_) => None,
+            Path::Stream(stream) => self.is_flowing(stream.id).then_some(1),
             Path::Direct(pair) => {
                 let passes = self.underlay.passes(from, *pair, self.now);
                 (passes && host_at(pair.remote) == to && self.hosts[to].is_alive).then_some(1)
@@ -123,7 +128,10 @@ impl LargeMesh {
         path: Option<Path>,
     ) -> Option<u32> {
         match path {
-            Some(path @ (Path::Direct(_) | Path::Tunnel)) => self.travel(from, to, &path),
+            Some(path @ (Path::Direct(_) | Path::Tunnel | Path::Stream(_))) => {
+                self.travel(from, to, &path)
+            }
+            None if stream_at(&remote).is_some_and(|id| self.is_flowing(id)) => Some(1),
             None if !is_virtual(&remote) => self.travel(from, to, &Path::Direct(remote.into())),
             _ => {
                 let routes = self.hosts[from].engine.mesh.paths().relays();
@@ -153,6 +161,7 @@ impl LargeMesh {
                 self.hosts[at].connections.remove(&link);
             }
             Output::Dial(endpoint) | Output::DialFromFreshPort(endpoint) => self.dial(at, endpoint),
+            Output::DialStream { url, .. } => self.dial_stream(at, url),
             Output::Probe { peer, path, token, kind } => {
                 let to = self.names[&peer];
                 self.hosts[at].probes += 1;
@@ -280,6 +289,10 @@ impl LargeMesh {
                     now,
                 );
             }
+            Frame::StreamDialled(dialled) => {
+                engine.mesh.handle_stream_dialled(&dialled.0, dialled.1, now)
+            }
+            Frame::StreamClosed(id) => engine.mesh.handle_stream_closed(id, "it was closed", now),
             _ if !host.connections.contains_key(&link) => {}
             Frame::Admitted(info) => {
                 if let LinkDecision::Decline(code) = engine.mesh.handle_admitted(&info, now) {
@@ -368,8 +381,19 @@ impl LargeMesh {
             return;
         };
         self.answered.insert(link);
-        let ends =
-            [(at, from, source, None, 2), (from, at, dial.remote, Some(dial.endpoint.clone()), 3)];
+        self.connect(link, [(at, source), (from, dial.remote)], dial.endpoint.clone(), None, hops);
+    }
+
+    /// Creates a connection between the dialled host and the dialling one. Each comes with the address at which it sees the other.
+    pub(super) fn connect(
+        &mut self,
+        link: LinkId,
+        [(at, source), (from, remote)]: [(usize, SocketAddr); 2],
+        endpoint: Endpoint,
+        stream: Option<Stream>,
+        hops: u32,
+    ) {
+        let ends = [(at, from, source, None, 2), (from, at, remote, Some(endpoint), 3)];
         let one_way = self.underlay.latency * hops;
         for (end, far, remote, dialled, trips) in ends {
             let last = self.now + 3 * one_way;
@@ -384,7 +408,7 @@ impl LargeMesh {
             };
             self.hosts[end].connections.insert(link, connection);
             let info = LinkInfo {
-                stream: Default::default(),
+                stream,
                 id: link,
                 peer: self.name(far),
                 address: remote,
@@ -395,7 +419,7 @@ impl LargeMesh {
                 suite: weft_crypto::Suite::ChaCha20Poly1305,
                 levels: self.hosts[far].engine.mesh.node.levels(),
                 settings: SharedSettings { knows_uplinks: true, ..SharedSettings::default() },
-                credentials: rights::credentials(self.name(far)),
+                credentials: self.hosts[far].credentials.clone(),
                 carries_packets: true,
             };
             self.push(end, one_way * trips, Arriving::Frame(link, Frame::Admitted(info.into())));

@@ -10,6 +10,9 @@ use weft_path::{Local, Pair};
 /// The time for which a NAT lets replies in.
 const MAPPING_TIME: Duration = Duration::from_secs(30);
 
+/// The number of the uplink with IPv6 addresses.
+pub(super) const IPV6_UPLINK: u8 = 6;
+
 /// A kind of NAT. Both let packets in only from addresses to which the host has sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Nat {
@@ -26,6 +29,8 @@ pub(super) struct Place {
     pub(super) site: usize,
     pub(super) is_gateway: bool,
     pub(super) nat: Option<Nat>,
+    /// Whether a firewall lets only TCP out.
+    pub(super) lacks_udp: bool,
     /// The numbers of the uplinks that work, the preferred one first. If there are none, the host has only uplink 0.
     pub(super) uplinks: &'static [u8],
 }
@@ -87,18 +92,26 @@ pub(super) fn address(host: usize) -> SocketAddr {
 /// Returns the address of a host on one of its uplinks.
 pub(super) fn address_on(host: usize, uplink: u8) -> SocketAddr {
     let [.., high, low] = host.to_be_bytes();
+    if uplink == IPV6_UPLINK {
+        return SocketAddr::from((
+            [0x2001, 0xdb8, 1, 0, 0, 0, 0, u16::from_be_bytes([high, low])],
+            6783,
+        ));
+    }
     SocketAddr::from(([10, uplink, high, low], 6783))
 }
 
 fn uplink_of(ip: IpAddr) -> u8 {
-    let IpAddr::V4(ip) = ip else { panic!("no host has {ip}") };
+    let IpAddr::V4(ip) = ip else { return IPV6_UPLINK };
     ip.octets()[1]
 }
 
 /// Returns the host with an address.
 pub(super) fn host_at(address: SocketAddr) -> usize {
-    let IpAddr::V4(ip) = address.ip() else { panic!("no host has {address}") };
-    usize::try_from(ip.to_bits() & 0xffff).unwrap()
+    match address.ip() {
+        IpAddr::V4(ip) => ip.to_ipv6_mapped().segments()[7].into(),
+        IpAddr::V6(ip) => ip.segments()[7].into(),
+    }
 }
 
 impl Underlay {
@@ -182,7 +195,11 @@ impl Underlay {
     pub(super) fn passes(&mut self, from: usize, pair: Pair, now: Time) -> bool {
         let (to, back) = (host_at(pair.remote), self.reversed(from, pair));
         let (here, there) = (self.places[from], self.places[to]);
-        if pair.local == Local::FreshPort || !here.has(uplink_of(back.remote.ip())) {
+        if here.lacks_udp
+            || there.lacks_udp
+            || pair.local == Local::FreshPort
+            || !here.has(uplink_of(back.remote.ip()))
+        {
             return false;
         }
         if here.nat.is_some() {

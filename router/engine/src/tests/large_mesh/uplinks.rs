@@ -52,7 +52,11 @@ impl LargeMesh {
         });
         let engine = &mut self.hosts[host].engine;
         engine.mesh.follow_routes(|_, _| egress, self.now);
-        engine.networks.follow_routes(engine.mesh.network(), |_| true);
+        // A host that was told nothing about its networks reaches all.
+        let network = engine.mesh.network();
+        engine.networks.follow_routes(network, |to| {
+            network.networks.is_empty() || network.networks.iter().any(|it| it.contains(&to))
+        });
     }
 
     /// Returns whether the packets of two hosts get through in both directions.

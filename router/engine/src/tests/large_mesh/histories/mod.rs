@@ -1,0 +1,136 @@
+//! The random histories of `weft-histories`, in virtual time.
+//!
+//! [`steps`] calls the engines, and [`verdicts`] reads from their published state what packets and queries would meet. The
+//! kernel's own part is left to the lab: there is no damage to hosts, and no kernel path. In a locked mesh, only the edge has
+//! limited rights. Half of the meshes with both address families have an IPv6 underlay.
+
+mod steps;
+mod verdicts;
+
+use std::net::IpAddr;
+
+use weft_histories::world::{EDGE, HOSTS, Host, LOW_LIMIT};
+use weft_histories::{Change, Failure, Fault, History, Model, PodId, Search};
+
+use super::shell::{Published, Shell};
+use super::*;
+
+/// The time in which a step must have settled. A metered node notices a failure late.
+const SETTLING: Duration = Duration::from_secs(90);
+
+type Outcome<T = ()> = Result<T, (Fault, String)>;
+
+struct Simulation {
+    mesh: LargeMesh,
+    /// The number of the identity on each host.
+    identities: BTreeMap<Host, u16>,
+    /// The addresses of all Pods, including those that have ended. IPv4 comes first.
+    addresses: BTreeMap<PodId, Vec<IpAddr>>,
+}
+
+fn play(history: &History) -> Result<(), Failure> {
+    let [low, high, ..] = history.mesh.salt.to_le_bytes();
+    let mesh = LargeMesh::seeded(CONN_LIMIT, u16::from_le_bytes([low, high]));
+    let mut simulation =
+        Simulation { mesh, identities: BTreeMap::new(), addresses: BTreeMap::new() };
+    simulation.found(&Model::new(history.mesh)).map_err(|(fault, detail)| Failure {
+        steps: 0,
+        fault,
+        detail,
+    })?;
+    (1..).zip(history.changes()).try_for_each(|(steps, change)| {
+        simulation.pass(&change).map_err(|(fault, detail)| Failure { steps, fault, detail })
+    })
+}
+
+impl Simulation {
+    fn node(&mut self, host: Host) -> &mut SimulatedNode {
+        &mut self.mesh.hosts[host - 1]
+    }
+
+    fn shell(&self, host: Host) -> &Shell {
+        self.mesh.hosts[host - 1].shell.as_ref().unwrap()
+    }
+
+    fn pass(&mut self, change: &Change) -> Outcome {
+        self.mesh.hosts.iter_mut().flat_map(|it| &mut it.shell).for_each(|shell| shell.log.clear());
+        let promises = self.promises(change);
+        self.take_step(change)?;
+        self.await_that(|it| {
+            it.check_quiet(&change.after).and_then(|()| it.compare(&change.after))
+        })?;
+        self.check_promises(change, &promises)?;
+        for host in HOSTS.into_iter().filter(|host| change.after.is_running(*host)) {
+            // A timer that is due would change the state by itself.
+            while self.mesh.hosts[host - 1]
+                .engine
+                .poll_timeout()
+                .is_some_and(|due| due <= self.mesh.now)
+                || self.shell(host).due.is_some()
+            {
+                self.run(50);
+            }
+            let now = self.mesh.command(host - 1, |_, now| now);
+            let SimulatedNode { engine, shell, .. } = self.node(host);
+            shell
+                .as_ref()
+                .unwrap()
+                .compare(engine, now)
+                .map_err(|why| (Fault::Stale, format!("h{host}: {why}")))?;
+        }
+        Ok(())
+    }
+
+    fn run(&mut self, millis: u64) {
+        self.mesh.run_until(self.mesh.now + Duration::from_millis(millis));
+    }
+
+    fn await_that(
+        &mut self,
+        mut condition: impl FnMut(&mut Self) -> Result<(), String>,
+    ) -> Outcome {
+        let start = self.mesh.now;
+        loop {
+            let waited = self.mesh.now.since(start);
+            self.run(if waited.as_secs() < 1 { 200 } else { 1000 });
+            match condition(self) {
+                Err(_) if waited < SETTLING => {}
+                result => {
+                    return result.map_err(|why| {
+                        (Fault::Unsettled, format!("{why}\n{}", self.mesh.describe()))
+                    });
+                }
+            }
+        }
+    }
+
+    /// Does what `weft wait` does.
+    fn check_quiet(&mut self, model: &Model) -> Result<(), String> {
+        let mut digests = BTreeSet::new();
+        for (host, SimulatedNode { engine, shell, .. }) in
+            (1..).zip(&mut self.mesh.hosts).filter(|(_, it)| it.is_alive)
+        {
+            if shell.as_ref().is_some_and(|it| it.due.is_some())
+                || engine.why_unproven(self.mesh.now).is_some()
+            {
+                return Err(format!("h{host} is busy: {:?}", engine.why_unproven(self.mesh.now)));
+            }
+            if host > EDGE || model.is_present(host) {
+                digests.insert(engine.mesh.node.state_hash());
+            }
+        }
+        (digests.len() == 1).then_some(()).ok_or_else(|| "the records differ".to_owned())
+    }
+}
+
+#[test]
+fn fixed_histories_hold() {
+    assert_eq!(Search { seeds: 0..100, steps: 30, jobs: 1, shortening: 30 }.run(play).len(), 0);
+}
+
+#[test]
+#[ignore = "run by scripts/test --long"]
+fn new_histories_hold_in_virtual_time() {
+    let search = Search { seeds: Search::new_seeds(10_000), steps: 30, jobs: 2, shortening: 30 };
+    assert_eq!(search.run(play).len(), 0);
+}

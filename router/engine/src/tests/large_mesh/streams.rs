@@ -1,0 +1,71 @@
+//! A stand-in for the TCP connections to listeners.
+
+use weft_path::{Stream, StreamId};
+
+use super::simulator::Arriving;
+use super::transport::Frame;
+use super::underlay::host_at;
+use super::*;
+
+/// The time after which a dial without an answer fails, and after which a stream that no path uses is closed.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// An open stream.
+pub(super) struct OpenStream {
+    /// The host that has dialled, and the listener.
+    ends: [usize; 2],
+    since: Time,
+}
+
+impl LargeMesh {
+    fn has_tcp(&self, ends: [usize; 2]) -> bool {
+        let [here, there] = ends.map(|end| self.underlay.places[end].site);
+        here == there && ends.iter().all(|end| self.hosts[*end].is_alive)
+    }
+
+    /// Returns whether a stream carries packets now.
+    pub(super) fn is_flowing(&self, id: StreamId) -> bool {
+        self.streams.get(&id).is_some_and(|stream| self.has_tcp(stream.ends))
+    }
+
+    pub(super) fn dial_stream(&mut self, from: usize, url: String) {
+        let remote: SocketAddr = url.trim_start_matches("https://").parse().unwrap();
+        let to = host_at(remote);
+        self.dials += 1;
+        let (link, stream) = (self.dials, Stream { id: StreamId(self.dials), remote });
+        let (mut delay, mut result) = (TIMEOUT, Err("no answer".to_owned()));
+        if from != to && self.has_tcp([from, to]) {
+            self.streams.insert(stream.id, OpenStream { ends: [from, to], since: self.now });
+            (delay, result) = (3 * self.underlay.latency, Ok((self.name(to), stream)));
+            if self.hosts[from].engine.mesh.link_to(self.name(to)).is_none() {
+                let address = stream_address(stream.id);
+                self.connect(
+                    link,
+                    [(to, address), (from, address)],
+                    Endpoint::Target(url.clone()),
+                    Some(stream),
+                    1,
+                );
+            }
+        }
+        self.push(from, delay, Arriving::Frame(link, Frame::StreamDialled((url, result).into())));
+    }
+
+    /// Closes the streams that a host has dialled and does not use, or with `all` every one that it has.
+    pub(super) fn close_streams(&mut self, at: usize, all: bool) {
+        let (paths, now) = (self.hosts[at].engine.mesh.paths(), self.now);
+        let closed = self.streams.extract_if(.., |id, OpenStream { ends, since }| {
+            all && ends.contains(&at)
+                || ends[0] == at
+                    && now.since(*since) >= TIMEOUT
+                    && paths.streams().all(|(_, used)| used != *id)
+        });
+        for (id, OpenStream { ends: [one, other], .. }) in closed.collect::<Vec<_>>() {
+            self.push(
+                one + other - at,
+                self.underlay.latency,
+                Arriving::Frame(0, Frame::StreamClosed(id)),
+            );
+        }
+    }
+}
