@@ -2,7 +2,6 @@
 //!
 //! The items to damage are not listed here: they are whatever the daemon has changed on a fresh host.
 
-mod soak;
 mod state;
 
 use std::collections::BTreeMap;
