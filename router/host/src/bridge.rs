@@ -125,21 +125,35 @@ impl Bridge {
         wanted.ensure(&self.handle, repairs, create).await.map(|_| true)
     }
 
-    /// Deletes the bridge if no Pod is connected to it. Returns whether it did.
+    /// Deletes the bridge, unless a Pod is connected to it or the host `has_address` in the mesh.
     ///
     /// # Errors
     /// The kernel refused.
-    pub async fn remove_if_unused(&self) -> Result<bool, HostError> {
-        let Some(found) = link(&self.handle, &self.name).await? else { return Ok(false) };
+    pub async fn remove_if_unused(&self, has_address: bool) -> Result<Kept, HostError> {
+        let Some(found) = link(&self.handle, &self.name).await? else { return Ok(Kept::ForPods) };
         let index = found.header.index;
         let ports = ports_of(&self.handle, index).await?;
         if !is_bridge(&found) || ports.iter().any(|port| !name_of(port).is_some_and(is_own_port)) {
-            return Ok(false);
+            return Ok(Kept::ForPods);
+        }
+        if has_address {
+            return Ok(Kept::ForHost);
         }
         let action = format!("delete bridge {}", self.name);
         self.handle.link().del(index).execute().await.map_err(HostError::during(action))?;
-        Ok(true)
+        Ok(Kept::Nothing)
     }
+}
+
+/// The parts of the host's set-up that outlast a daemon.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kept {
+    /// Everything, because Pods may be attached.
+    ForPods,
+    /// Everything but the rules in the host's own firewall, because the host has an address in the mesh.
+    ForHost,
+    /// The bridge is removed, and all rules go too.
+    Nothing,
 }
 
 /// Returns the MTU of an existing bridge, if a Pod there has the same one.

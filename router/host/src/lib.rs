@@ -47,7 +47,7 @@ use tokio::sync::Mutex;
 use weft_names::{CHECK_PORT, TAP_NAME};
 use weft_netio::tap::TapError;
 
-pub use bridge::{Bridge, mtu_in_use};
+pub use bridge::{Bridge, Kept, mtu_in_use};
 pub use desired::{DesiredHost, Order};
 pub use kernel_paths::{KernelSettings, is_kernel_port};
 pub use network::{Routing, watch_network};

@@ -15,7 +15,7 @@ use crate::kernel_paths::{KernelPaths, KernelSettings};
 use crate::networks::{remove_guards, remove_rules};
 use crate::policy::OptionalTables;
 use crate::route_watch::watch_routes;
-use crate::{Bridge, HostError, sysctl};
+use crate::{Bridge, HostError, Kept, sysctl};
 
 /// The time between a notification and its round. Changes come in bursts, and one round is enough for each.
 const GATHERING: Duration = Duration::from_millis(100);
@@ -91,28 +91,26 @@ impl Reconciler {
         self.kernel.as_ref()
     }
 
-    /// Ends the task, and removes what neither attached Pods need, nor a host that `has_address` in the mesh. Returns whether that
-    /// includes the bridge.
+    /// Ends the task, and removes what neither attached Pods need, nor a host that `has_address` in the mesh.
     ///
     /// # Errors
     /// The bridge could not be removed.
-    pub async fn stop(mut self, has_address: bool) -> Result<bool, HostError> {
+    pub async fn stop(mut self, has_address: bool) -> Result<Kept, HostError> {
         self.task.abort();
         // It was cancelled, or has ended before.
         let _ = (&mut self.task).await;
         if self.kernel.is_some() {
             self.bridge.end_kernel_paths(&self.tables).await;
         }
-        let is_removed = if has_address { Ok(false) } else { self.bridge.remove_if_unused().await };
-        if !self.keeps_rules.load(Ordering::Relaxed) || matches!(is_removed, Ok(true)) {
+        let kept = self.bridge.remove_if_unused(has_address).await;
+        let is_removed = matches!(kept, Ok(Kept::Nothing));
+        if !self.keeps_rules.load(Ordering::Relaxed) || is_removed {
             remove_rules(self.bridge.handle()).await;
         }
-        if matches!(is_removed, Ok(true))
-            && let Err(error) = remove_guards(self.bridge.handle()).await
-        {
+        if is_removed && let Err(error) = remove_guards(self.bridge.handle()).await {
             error!(%error, "cannot delete the guards");
         }
-        is_removed
+        kept
     }
 }
 

@@ -15,7 +15,7 @@ use weft_effects::network::HostNetwork;
 use weft_effects::policy::PolicyEvent;
 use weft_engine::{ApiMode, Fault, Kind, LinkDecision, LinkInfo, Reset, ResetCause};
 use weft_gossip::{DiskWrite, Time, Trust};
-use weft_host::Order;
+use weft_host::{Kept, Order};
 use weft_path::{Arrival, Pair};
 
 use super::api::{Command, ControlSocket};
@@ -381,7 +381,7 @@ impl Running {
         links.shutdown().await;
         dataplane.shutdown();
         // The next daemon needs the TAP's name as soon as the data directory is free.
-        let removed = host.stop(has_address).await;
+        let kept = host.stop(has_address).await;
         let write = |(kind, content): (_, Option<_>)| {
             Some(WriteRequest { kind, token: 0, content: content? })
         };
@@ -392,10 +392,11 @@ impl Running {
             None => Ok(ExitReason::Stopped),
         };
         drop(store);
-        enforcer.stop(matches!(removed, Ok(true)));
-        match removed {
-            Ok(true) => info!("bridge removed"),
-            Ok(false) => info!("keeping the bridge, because Pods or the host use it"),
+        enforcer.stop(*kept.as_ref().unwrap_or(&Kept::ForPods));
+        match kept {
+            Ok(Kept::Nothing) => info!("bridge removed"),
+            Ok(Kept::ForPods) => info!("keeping the bridge, because Pods are connected to it"),
+            Ok(Kept::ForHost) => info!("keeping the bridge, because the host has an address there"),
             Err(e) => error!(error = %e, "cannot remove the bridge"),
         }
         responses_sent.await;

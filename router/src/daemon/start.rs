@@ -133,7 +133,7 @@ pub(super) async fn start(
     let running = start_on_bridge(parts, bridge.clone()).await;
     if running.is_err() && bridge.is_new() {
         // A second error is less important than the first.
-        let _ = bridge.remove_if_unused().await;
+        let _ = bridge.remove_if_unused(false).await;
     }
     running
 }

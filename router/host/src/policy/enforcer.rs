@@ -24,6 +24,7 @@ use super::kernel::Kernel;
 use super::listener::Listener;
 use super::monitor::{self, Seen};
 use super::passage::{Passage, TestPort};
+use crate::Kept;
 
 /// The interval between checks of the rules, and between retries.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -55,7 +56,7 @@ pub(super) enum Order {
     Check(Vec<Attachment>, oneshot::Sender<Vec<Attachment>>),
     Rerouted(oneshot::Sender<Result<(), String>>),
     Note(Seen),
-    Stop { remove: bool },
+    Stop(Kept),
 }
 
 impl Enforcer {
@@ -136,10 +137,10 @@ impl Enforcer {
         self.log.lock().unwrap_or_else(PoisonError::into_inner).after(after)
     }
 
-    /// Ends the thread. With `remove`, it first deletes the rules, because no Pod is left.
-    pub fn stop(mut self, remove: bool) {
+    /// Ends the thread. It first deletes the rules that are not `kept`.
+    pub fn stop(mut self, kept: Kept) {
         // If the thread is gone, it has logged the reason.
-        let _ = self.orders.send(Order::Stop { remove });
+        let _ = self.orders.send(Order::Stop(kept));
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
             error!("the thread that enforces policies panicked");
         }
@@ -275,10 +276,8 @@ impl Worker {
                     }
                     Order::Count(rows, reply) => self.count(rows, reply),
                     Order::Check(rows, reply) => checks.push((rows, reply)),
-                    Order::Stop { remove } => {
-                        if remove {
-                            self.remove();
-                        }
+                    Order::Stop(kept) => {
+                        self.remove(kept);
                         return;
                     }
                 }
@@ -296,9 +295,13 @@ impl Worker {
         }
     }
 
-    fn remove(&mut self) {
-        self.passage.close();
-        if let Err(error) = self.kernel.remove() {
+    fn remove(&mut self, kept: Kept) {
+        if kept != Kept::ForPods {
+            self.passage.close();
+        }
+        if kept == Kept::Nothing
+            && let Err(error) = self.kernel.remove()
+        {
             error!(%error, "cannot remove the nftables tables");
         }
     }
