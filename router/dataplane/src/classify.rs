@@ -367,7 +367,10 @@ fn next_hop(
             tables.gateway(source.is_ipv6()).filter(|_| tables.networks.is_visitor(source))?,
         )
     };
-    tables.networks.server_of(destination).or_else(exit).map(Some).ok_or(DropReason::NoRoute)
+    match tables.networks.server_of(destination).or_else(exit) {
+        None if !tables.is_pod(mac) => Err(DropReason::NoRoute),
+        server => Ok(server),
+    }
 }
 
 #[cfg(test)]

@@ -465,6 +465,11 @@ impl Tables {
         self.local.get(place).map(|(_, mac)| *mac)
     }
 
+    /// Returns whether a local Pod has this MAC address. This searches all of them.
+    pub(crate) fn is_pod(&self, mac: Mac) -> bool {
+        self.local.iter().any(|(ip, it)| *it == mac && !self.gateways.contains(ip))
+    }
+
     /// Returns the MTU of a frame's local receiver, if the frame exceeds it.
     #[inline]
     pub(crate) fn exceeded_mtu(&self, frame: &[u8]) -> Option<usize> {

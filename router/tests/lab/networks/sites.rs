@@ -200,9 +200,8 @@ fn replies_return_through_an_exposed_host_without_any_route() {
 
     lab.command(1, "hide --keep-address");
     lab.settle(1);
-    // No rule drops these frames: h1 receives them, but no longer addresses them to the host.
-    let received = || lab.counter(1, "weft_dataplane_packets_total{direction=\"in\"}");
-    assert_dropped("a packet to the LAN", received, || ask(&pod, "192.168.1.60").is_ok());
+    let refused = || lab.counter(1, "weft_dataplane_drops_total{reason=\"no_route\"}");
+    assert_dropped("a packet to the LAN", refused, || ask(&pod, "192.168.1.60").is_ok());
     eventually("a host without these rules", PATIENCE, || {
         let rules = lab.shell(2, "ip rule; nft list tables");
         if rules.contains("lookup 70") || rules.contains("weft_networks") {

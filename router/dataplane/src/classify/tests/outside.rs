@@ -87,6 +87,17 @@ fn frame_to_the_host_needs_a_destination_that_this_node_leads_to() {
 }
 
 #[test]
+fn pod_with_any_mac_address_is_a_next_hop_but_the_host_is_not() {
+    let [pod, host] = [[2, 0, 0, 0, 0, 1], [0x0a, 0x59, 1, 2, 3, 4]];
+    let mut spec = spec();
+    spec.gateways = vec![[10, 32, 0, 77].into()];
+    spec.local = vec![(LOCAL.into(), Mac::new(pod)), (spec.gateways[0], Mac::new(host))];
+    let tables = Tables::new(spec);
+    let admit = |mac| admit(&ipv4(REMOTE, [203, 0, 113, 1], mac), Some(PEER), &tables);
+    assert_eq!([pod, host].map(admit), [Ok(None), Err(DropReason::NoRoute)]);
+}
+
+#[test]
 fn connection_waits_for_its_gateway_also_after_a_restart_of_this_node() {
     let device = [198, 51, 0, 7];
     let packet = |[from, to]: [[u8; 4]; 2], protocol, port| {
