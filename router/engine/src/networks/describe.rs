@@ -35,8 +35,6 @@ impl Networks {
                 _ => GatewayState::Standby,
             };
             let detail = offer.refusal.as_ref().map(|refusal| explain(refusal, offer, mesh));
-            let ended = "its Pod has ended: the prefix stays for ten minutes, or until `weft route remove` on that node";
-            let detail = detail.or_else(|| offer.lingers().then(|| ended.to_owned()));
             NetworkRow {
                 prefix,
                 network,
@@ -47,7 +45,8 @@ impl Networks {
                 detail,
             }
         };
-        self.offers.values().flat_map(|offers| offers.iter().enumerate().map(row)).collect()
+        let offers = self.offers.values().flat_map(|offers| offers.iter().enumerate());
+        offers.filter(|(_, it)| !it.lingers()).map(row).collect()
     }
 
     /// Returns the rows of `weft exit list`, sorted by name.
@@ -77,8 +76,10 @@ impl Networks {
 
     /// Returns the part of `weft status` about networks and exits, if there are any.
     pub(crate) fn summary(&self) -> Option<Summary> {
-        let own: Vec<_> = self.own.announced.iter().map(|it| it.prefix).collect();
-        let others = self.offers.len().saturating_sub(own.len());
+        let own = self.own.announced.iter().map(|it| it.prefix);
+        let own: Vec<_> = own.filter(|it| !self.lingering.contains_key(it)).collect();
+        let listed = self.offers.values().filter(|it| !it.iter().all(Offer::lingers));
+        let others = listed.count().saturating_sub(own.len());
         Some(Summary { own, others, exits: self.exits.keys().cloned().collect() })
             .filter(|it| *it != Summary::default())
     }
