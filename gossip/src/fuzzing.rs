@@ -4,7 +4,7 @@ use bincode::Encode;
 use weft_crypto::{Certificate, Identity};
 
 use crate::membership::{NodeInfo, encode_links};
-use crate::message::{Delta, Message, Run};
+use crate::message::{Delta, Digest, Message, Run};
 use crate::objects::ObjectValue;
 use crate::record::Record;
 use crate::{Key, Kind, LinkView, ObjectKey, Stamp, codec, credentials};
@@ -17,6 +17,16 @@ pub fn push(identity: &Identity, key: Key, version: u64, value: Option<Vec<u8>>)
 /// Returns a message with these records.
 pub fn push_all(records: &[Record]) -> Vec<u8> {
     Message::Push(records.iter().map(|record| Run::of(record, record.version())).collect()).encode()
+}
+
+/// Returns the message that ends a comparison: the sender has the same records.
+pub fn nothing_differs() -> Vec<u8> {
+    Message::Digest(Digest::equal()).encode()
+}
+
+/// Returns the message that says whether the sender is still joining.
+pub fn joining(is_joining: bool) -> Vec<u8> {
+    Message::Joining(is_joining).encode()
 }
 
 /// Returns the record that makes `identity` a member.

@@ -155,6 +155,7 @@ fn daemon_enforces_policies_about_the_pods_of_many_nodes() {
         for part in records.chunks(150) {
             caller.send_gossip(&fuzzing::push_all(part)).await.expect("the connection stays open");
         }
+        caller.send_gossip(&fuzzing::nothing_differs()).await.expect("the connection stays open");
         eventually("all records", 4 * PATIENCE, || {
             let merged = lab.metric(1, "weft_gossip_records_total{outcome=\"merged\"}");
             if merged == Some(records.len() as f64) { Ok(()) } else { Err(format!("{merged:?}")) }
