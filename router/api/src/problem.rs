@@ -45,6 +45,8 @@ codes! {
     OtherRanges = "other-ranges",
     /// A node has another ring.
     OtherRing = "other-ring",
+    /// A new node still lacks records of the mesh.
+    CatchingUp = "catching-up",
     /// Hosts with another secret try to connect.
     WrongSecret = "wrong-secret",
     /// A change of the secret is not complete.

@@ -1,4 +1,4 @@
-//! What a node may do before it has caught up with the mesh. Decision 47 has the reasons.
+//! Holds back new Pods and rules until this node has caught up with the mesh. Decision 47 has the reasons.
 //!
 //! | the node | new Pods | the rules in the kernel |
 //! |---|---|---|
@@ -12,6 +12,7 @@ use std::time::Duration;
 use tracing::{info, warn};
 use weft_api::attach::AttachmentQuery;
 use weft_api::error::ErrorCode;
+use weft_api::problem::{Code, Problem};
 use weft_effects::policy::Basis;
 use weft_gossip::{Node, Time};
 
@@ -22,7 +23,7 @@ use crate::pods::AttachCall;
 const ALONE_AFTER: Duration = Duration::from_secs(3);
 const ALONE_AFTER_WITH_TCP: Duration = Duration::from_secs(6);
 
-/// The longest time for which a restarted node reads its neighbours. No member can stall it for longer.
+/// The longest time for which a restarted node reads its neighbours, in total. No member can stall it for longer.
 const READING_TIME: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +45,10 @@ pub(super) struct CatchUp {
     /// Whether the last run knew other nodes.
     had_peers: bool,
     alone_at: Time,
+    /// The part of [`READING_TIME`] that is left.
+    reading_time: Duration,
+    /// The time from which a node that is still joining is worth a warning.
+    overdue_at: Time,
     waiting: Vec<AttachCall>,
     outputs: VecDeque<Output>,
 }
@@ -62,6 +67,8 @@ impl CatchUp {
             is_new,
             had_peers,
             alone_at,
+            reading_time: READING_TIME,
+            overdue_at: now + READING_TIME,
             waiting: Vec::new(),
             outputs: VecDeque::new(),
         }
@@ -73,11 +80,13 @@ impl CatchUp {
             warn!("the records of other nodes arrive slowly: going on with those that are known");
             node.skip_catching_up(now);
         }
+        if let Stage::Reading(until) = self.stage {
+            self.reading_time = until.max(now).since(now);
+        }
         let is_behind = self.had_peers && !node.is_caught_up();
         let stage = match self.stage {
             _ if node.is_joining() => Stage::Joining,
-            Stage::Reading(until) if is_behind && node.can_catch_up() => Stage::Reading(until),
-            _ if is_behind && node.can_catch_up() => Stage::Reading(now + READING_TIME),
+            _ if is_behind && node.can_catch_up() => Stage::Reading(now + self.reading_time),
             _ if (is_behind || self.had_peers && awaits_kubernetes) && now < self.alone_at => {
                 Stage::Expecting(self.alone_at)
             }
@@ -117,6 +126,17 @@ impl CatchUp {
     pub(super) fn why_waiting(&self) -> Option<&'static str> {
         let is_waiting = !matches!(self.stage, Stage::Alone | Stage::Current);
         is_waiting.then_some("the policies and Pods of the other nodes have not arrived yet")
+    }
+
+    /// Returns a warning if only the missing records have kept a new node from serving Pods for long.
+    pub(super) fn warning(&self, node: &Node, now: Time) -> Option<Problem> {
+        let is_overdue =
+            self.stage == Stage::Joining && node.knows_ring() && now >= self.overdue_at;
+        let why = self.why_waiting().filter(|_| is_overdue)?;
+        Some(
+            Code::CatchingUp
+                .with(format!("new Pods wait, because {why}: see `weft status connections`")),
+        )
     }
 
     /// Keeps a request until [`Self::release_attaches`] returns it.

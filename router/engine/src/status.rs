@@ -122,6 +122,7 @@ impl Engine {
         all.extend(self.dns_problems.iter().cloned());
         all.extend(Code::CannotSave.each(self.saving.failure()));
         all.extend(self.mesh.warnings(now));
+        all.extend(self.catch_up.warning(node, now));
         all.extend(Code::Clock.each(node.clock_warnings(now)));
         all.extend(self.policy.warnings(node));
         all.extend(self.kubernetes.iter().flat_map(|kubernetes| kubernetes.warnings(node)));

@@ -1,5 +1,6 @@
 //! Tests of the engine without a network: its outputs and their order.
 
+mod catch_up;
 mod confirm;
 mod copies;
 mod dialling;
