@@ -56,7 +56,7 @@ impl Engine {
     /// [`crate::Mesh::members_generation`].
     pub fn directory(&self) -> Directory {
         let mesh = &self.mesh;
-        // A node without an address in the mesh has the one at which this node reaches it, so nobody can claim that of another.
+        // Without an address in the mesh, a peer's name resolves to the address of its link. An announced one could be false.
         let linked = mesh.links().filter(|(peer, _)| mesh.is_alive(*peer)).map(|(peer, link)| {
             let address = match mesh.paths().selected(peer) {
                 Some((Path::Direct(pair), _)) => pair.remote,

@@ -235,8 +235,8 @@ impl Mesh {
             Neighbours::All => false,
             Neighbours::Chosen(chosen) => chosen.contains(&peer),
         };
-        // The detours to a new node take some seconds to become known. Nobody looks for those of a chosen link, so a full mesh
-        // at its limit could never make room for another node.
+        // The detours to a new node take some seconds to become known. They are never searched for a chosen link, so it must
+        // not count as a bridge: a full mesh at its limit could then never make room for another node.
         let is_bridge = !self.neighbourhood.is_chosen(peer)
             && matches!(link.purpose.role, Role::Bridge { since } if now.since(since) > IDLE_TIME);
         let idle = now.since(link.purpose.used);

@@ -428,7 +428,7 @@ impl ControlLinks {
         self.accept.abort();
         self.listener.iter().for_each(JoinHandle::abort);
         self.endpoint.quic.close(error_code(CloseCode::Shutdown), b"");
-        // The farewells leave at once. Traffic pauses from here on, so nothing waits for the three round trips in which QUIC
+        // QUIC sends its close frames at once. Traffic pauses from here on, so this skips the three round trips in which QUIC
         // would repeat them.
         let _ =
             tokio::time::timeout(Duration::from_millis(20), self.endpoint.quic.wait_idle()).await;

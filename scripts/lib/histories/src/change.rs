@@ -24,7 +24,7 @@ impl Change {
         self.step == Step::Restart(host, End::PowerCut)
     }
 
-    /// Returns whether a host learns of several changes one by one, and may pass through states that nobody ordered.
+    /// Returns whether a host learns of several changes one by one, so that it briefly enforces a mix of old and new orders.
     fn learns_gradually(&self, host: Host) -> bool {
         self.step == Step::Heal(host) && self.before.view(host) != self.after.view(host)
     }

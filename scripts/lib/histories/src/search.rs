@@ -171,9 +171,9 @@ mod tests {
             history.changes().position(is_fatal).map(failure).map_or(Ok(()), Err)
         };
         let history = History::generate(1, 300);
-        let failure = play(&history).unwrap_err();
+        let failure = play(&history).expect_err("it fails");
         let short = history.shorten(&failure, Duration::from_secs(3600), &play);
         assert!(matches!(short.steps[..], [Step::Attach(..), Step::Restart(2, _)]), "{short:?}");
-        assert_eq!(serde_json::from_value::<History>(serde_json::json!(short)).unwrap(), short);
+        assert_eq!(serde_json::from_value::<History>(serde_json::json!(short)).ok(), Some(short));
     }
 }

@@ -195,7 +195,7 @@ pub enum Step {
     Move(PodId, Pod),
     /// A Pod ends.
     Detach(PodId),
-    /// A Pod ends, and nobody tells Weft.
+    /// A Pod's namespace is deleted without a detach.
     Vanish(PodId),
     /// A Pod gets another label.
     Label(PodId, u8),
