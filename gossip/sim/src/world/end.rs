@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use weft_crypto::PeerName;
-use weft_gossip::ipam::Request;
+use weft_gossip::{Node, ipam::Request};
 
 use super::World;
 use crate::{
@@ -80,7 +80,9 @@ impl World {
             dead.chain(self.lost_identities.iter().copied()).chain(self.missed()).collect();
         for on in 0..self.hosts.len() {
             let Some(host) = self.hosts.get(on).filter(|host| host.stays()) else { continue };
-            let Some(daemon) = host.daemon.as_ref().filter(|daemon| daemon.node.ready()) else {
+            // After a merge, a node may wait for an owner that only its former ring had removed.
+            let is_used = |node: &Node| node.ready() || !node.ipam().carried().is_empty();
+            let Some(daemon) = host.daemon.as_ref().filter(|it| is_used(&it.node)) else {
                 continue;
             };
             let known: BTreeSet<PeerName> =
