@@ -1,9 +1,11 @@
 //! The sockets of the clients and servers. None of them blocks.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Write};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::os::fd::AsRawFd;
 use std::time::Duration;
 
+use nix::sys::socket::{MsgFlags, recv};
 use socket2::{Domain, Socket, Type};
 
 /// The port of all servers, and the one under which a host publishes it.
@@ -11,6 +13,9 @@ pub(super) const PORT: u16 = 7000;
 pub(super) const PUBLISHED: u16 = 8000;
 
 const MARK: &[u8; 8] = b"READABLE";
+
+/// The number of copies of a message that make it large: no path carries it in one packet.
+const COPIES: usize = 64;
 
 /// A request, or its echo.
 #[derive(Debug, Clone, Copy)]
@@ -58,6 +63,18 @@ fn socket(address: SocketAddr, kind: Type) -> Socket {
     socket
 }
 
+/// Reads the complete messages that wait at a socket.
+fn read_whole(socket: &impl AsRawFd, buffer: &mut [u8]) -> std::io::Result<usize> {
+    match recv(socket.as_raw_fd(), buffer, MsgFlags::MSG_PEEK)? {
+        0 => Ok(0),
+        1..Message::LEN => Err(ErrorKind::WouldBlock.into()),
+        len => {
+            let whole = &mut buffer[..len - len % Message::LEN];
+            Ok(recv(socket.as_raw_fd(), whole, MsgFlags::empty())?)
+        }
+    }
+}
+
 /// An echo server for UDP and TCP at one address.
 pub(super) struct Server {
     datagrams: UdpSocket,
@@ -79,14 +96,14 @@ impl Server {
 
     /// Answers the waiting requests, and adds them to `arrived`.
     pub(super) fn serve(&mut self, arrived: &mut Vec<Message>, is_muted: impl Fn(u32) -> bool) {
-        let mut buffer = [0; Message::LEN];
+        let mut buffer = [0; COPIES * Message::LEN];
         let mut echo = |request: &[u8], client: SocketAddr| {
             let message = Message::decode(request).map(|it| Message { seen: client.ip(), ..it });
             arrived.extend(message);
-            message.map(Message::encode).unwrap_or_default()
+            message.map(Message::encode).unwrap_or_default().repeat(request.len() / Message::LEN)
         };
-        while let Ok((_, client)) = self.datagrams.recv_from(&mut buffer) {
-            let echo = echo(&buffer, client);
+        while let Ok((len, client)) = self.datagrams.recv_from(&mut buffer) {
+            let echo = echo(&buffer[..len], client);
             if Message::decode(&echo).is_some_and(|it| !is_muted(it.flow)) {
                 let _ = self.datagrams.send_to(&echo, client);
             }
@@ -95,8 +112,8 @@ impl Server {
             stream.set_nonblocking(true).expect("a socket option");
             self.connections.push((stream, client));
         }
-        self.connections.retain_mut(|(stream, client)| match stream.read(&mut buffer) {
-            Ok(len) => len > 0 && stream.write_all(&echo(&buffer, *client)).is_ok(),
+        self.connections.retain_mut(|(stream, client)| match read_whole(stream, &mut buffer) {
+            Ok(len) => len > 0 && stream.write_all(&echo(&buffer[..len], *client)).is_ok(),
             Err(error) => error.kind() == ErrorKind::WouldBlock,
         });
     }
@@ -107,8 +124,10 @@ pub(super) struct Client {
     socket: Socket,
     /// The server of a UDP stream. Like many programs, it does not connect its socket.
     server: Option<SocketAddr>,
-    /// Whether a connection waits for an echo. It sends one request at a time.
-    is_waiting: bool,
+    /// The number of bytes whose echo a connection waits for. It sends one request at a time.
+    awaited: usize,
+    /// Whether requests are large. The first one of each connection is.
+    pub(super) is_large: bool,
     /// The last echo.
     pub(super) echo: Option<Message>,
     /// The error that has ended a connection.
@@ -129,7 +148,8 @@ impl Client {
         Self {
             socket,
             server: (kind == Type::DGRAM).then_some(to),
-            is_waiting: false,
+            awaited: 0,
+            is_large: kind == Type::STREAM,
             echo: None,
             error: None,
         }
@@ -137,20 +157,23 @@ impl Client {
 
     pub(super) fn send(&mut self, request: Message) {
         self.receive();
-        match self.server {
-            Some(server) => drop(self.socket.send_to(&request.encode(), &server.into())),
-            None => {
-                self.is_waiting = self.is_waiting || self.socket.send(&request.encode()).is_ok()
-            }
+        let bytes = request.encode().repeat(if self.is_large { COPIES } else { 1 });
+        if let Some(server) = self.server {
+            let _ = self.socket.send_to(&bytes, &server.into());
+        } else if self.awaited == 0 && self.socket.send(&bytes).is_ok() {
+            (self.awaited, self.is_large) = (bytes.len(), false);
         }
     }
 
     pub(super) fn receive(&mut self) {
-        let mut buffer = [0; Message::LEN];
+        let mut buffer = [0; COPIES * Message::LEN];
         while self.error.is_none() {
-            match self.socket.read(&mut buffer) {
+            match read_whole(&self.socket, &mut buffer) {
                 Ok(0) => self.error = Some(ErrorKind::UnexpectedEof),
-                Ok(_) => (self.echo, self.is_waiting) = (Message::decode(&buffer), false),
+                Ok(len) => {
+                    self.awaited = self.awaited.saturating_sub(len);
+                    self.echo = Message::decode(&buffer[..len]).filter(|_| self.awaited == 0);
+                }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) => self.error = Some(error.kind()),
             }

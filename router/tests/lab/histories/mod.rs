@@ -1,7 +1,8 @@
 //! Random histories on real hosts, judged by the model of `weft-histories`.
 //!
-//! [`hosts`] builds the world, [`steps`] acts in it, and [`traffic`] keeps [`flows`] and [`queries`] going all the time.
+//! [`hosts`] builds the world, [`steps`] and [`damage`] act in it, and [`traffic`] keeps [`flows`] and [`queries`] going all the time.
 
+mod damage;
 mod flows;
 mod hosts;
 mod queries;

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use weft_histories::world::{Host, MACHINE, Network, lan_of};
-use weft_histories::{Change, Damage, End, Fault, Mode, Model, Pod, PodId, Step};
+use weft_histories::{Change, End, Fault, Mode, Model, Pod, PodId, Step};
 use weft_lab::namespace::{ip, run};
 
 use super::Outcome;
@@ -95,51 +95,16 @@ impl Hosts {
             Step::Start(host) => self.start(host, after),
             Step::Partition(host) => self.lab.partition(&[vec![host]]).map_err(failed),
             Step::Heal(_) => self.lab.heal().map_err(failed),
-            Step::Damage(host, damage) => self.damage(host, damage),
+            Step::Damage(host, damage) => self.damage(host, damage, before.is_running(host)),
         }
     }
 
-    fn await_script(&self, host: Host, script: &str) -> Outcome {
+    pub(super) fn await_script(&self, host: Host, script: &str) -> Outcome {
         self.await_that(|| {
             (self.lab.exec(host, &["sh", "-c", script]).code == 0)
                 .then_some(())
                 .ok_or(script.to_owned())
         })
-    }
-
-    /// Damages a host, and waits for the repair.
-    fn damage(&self, host: Host, damage: Damage) -> Outcome {
-        let await_ready = |is_ready: bool| {
-            self.await_that(|| {
-                self.lab
-                    .status(host)
-                    .and_then(|it| (it["ready"] == is_ready).then_some(()).ok_or(it.to_string()))
-            })
-        };
-        let (script, listing) = match damage {
-            Damage::Firewall => ("nft flush ruleset", "nft list tables | grep -v 'vxlan\\|routes'"),
-            Damage::Routes => (
-                "for v in -4 -6; do for t in $(seq 67 75); do ip $v route flush table $t dev weft; done; done",
-                "ip route show table all dev weft | grep ' via '",
-            ),
-            Damage::Rules => (
-                "ip -4 rule flush protocol 67; ip -6 rule flush protocol 67",
-                "(ip -4 rule; ip -6 rule)",
-            ),
-            Damage::Bridge => (
-                "ip link delete weft",
-                "(ip -o address show weft scope global; ip -o link show master weft | grep ': wv')",
-            ),
-            Damage::Blockade => {
-                self.lab.shell(host, "nft 'table bridge theirs { chain c { type filter hook forward priority 0; drop; }; }'");
-                await_ready(false)?;
-                ("nft delete table bridge theirs", "true")
-            }
-        };
-        let count = self.lab.shell(host, &format!("{listing} | wc -l"));
-        self.lab.exec(host, &["sh", "-c", script]);
-        self.await_script(host, &format!("test $( {listing} | wc -l) -ge {count}"))?;
-        await_ready(true)
     }
 
     fn stop(&self, host: Host, end: End, model: &Model) -> Outcome {

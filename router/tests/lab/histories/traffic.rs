@@ -152,7 +152,7 @@ impl Traffic {
 
     fn watch_uplinks(&mut self, wire: &Socket) {
         const OUTGOING: u8 = 4;
-        let mut frame = [0; 2048];
+        let mut frame = vec![0; 1 << 16];
         while let Ok((len, Some(from))) = recvfrom::<LinkAddr>(wire.as_raw_fd(), &mut frame) {
             let message = Message::decode(&frame[..len]).filter(|_| from.pkttype() != OUTGOING);
             let Some((message, watched)) =
@@ -167,8 +167,10 @@ impl Traffic {
             if let Some(host) =
                 host.filter(|it| watched.secret.get(it).is_some_and(|since| *since <= message.sent))
             {
-                let header: String =
-                    frame[14..len - 32].iter().map(|byte| format!("{byte:02x}")).collect();
+                let header: String = frame[14..(len - 32).min(62)]
+                    .iter()
+                    .map(|byte| format!("{byte:02x}"))
+                    .collect();
                 self.broken.push((
                     Fault::Readable,
                     format!("{:?} on the uplink of h{host}: {header}", watched.flow),
@@ -215,8 +217,9 @@ impl Traffic {
     pub(super) fn begin(&mut self, change: &Change) {
         let flows = change.after.flows();
         self.flows.retain(|_, it| flows.contains(&it.flow));
+        let ends_gap = HOSTS.into_iter().any(|host| change.before.lacks_rules(host));
         for watched in self.flows.values_mut() {
-            watched.is_muted = watched.denied.is_some();
+            watched.is_muted = watched.denied.is_some() || ends_gap;
             watched.limit(change.limits(watched.flow), self.tick);
             watched.kept.take_if(|source| !change.keeps(watched.flow, *source));
             watched.new = None;
@@ -262,7 +265,10 @@ impl Traffic {
         for (number, mut watched) in std::mem::take(&mut self.flows) {
             watched.limit(after.limits(watched.flow), self.tick);
             watched.is_muted = false;
-            watched.new = Some(self.client(watched.flow, Type::DGRAM, watched.ends));
+            let mut new = self.client(watched.flow, Type::DGRAM, watched.ends);
+            // A slow line has no room for large datagrams.
+            new.is_large = !after.mesh.slow_line && (number + self.tick).is_multiple_of(3);
+            watched.new = Some(new);
             // A denied connection goes on sending, because none of that may arrive.
             watched.connection.take_if(|_| watched.kept.is_none() && watched.denied.is_none());
             self.flows.insert(number, watched);
@@ -331,7 +337,9 @@ impl Traffic {
         };
         source_of("the old stream", &mut watched.old)?;
         if let Some(new) = &mut watched.new {
-            source_of("a new stream", new).inspect_err(|_| new.echo = None)?;
+            let what =
+                if new.is_large { "a new stream of large datagrams" } else { "a new stream" };
+            source_of(what, new).inspect_err(|_| new.echo = None)?;
         }
         watched.connection.take_if(|it| it.error.is_some() && watched.kept.is_none());
         let connection =

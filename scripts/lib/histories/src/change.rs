@@ -26,7 +26,13 @@ impl Change {
 
     /// Returns whether a host learns of several changes one by one, so that it briefly enforces a mix of old and new orders.
     fn learns_gradually(&self, host: Host) -> bool {
-        self.step == Step::Heal(host) && self.before.view(host) != self.after.view(host)
+        matches!(self.step, Step::Heal(_)) && self.before.view(host) != self.after.view(host)
+    }
+
+    /// Returns whether a host is without some of its nftables rules for a part of the step.
+    pub fn lifts_rules(&self, host: Host) -> bool {
+        matches!(self.step, Step::Damage(on, damage) if on == host && damage.lifts_rules())
+            || self.before.lacks_rules(host)
     }
 
     /// Returns the limits that hold from the beginning of the step for a flow of [`Self::after`].
@@ -44,9 +50,7 @@ impl Change {
             secret_at.clear();
         }
         // These are the gaps that docs/security.md states.
-        denied_at.retain(|host| {
-            self.step != Step::Damage(*host, Damage::Firewall) && !self.learns_gradually(*host)
-        });
+        denied_at.retain(|host| !self.lifts_rules(*host) && !self.learns_gradually(*host));
         let has_no_rules =
             self.is_rebooted(entry) || self.step == Step::Damage(entry, Damage::Rules);
         if is_from_host && has_no_rules
@@ -69,7 +73,7 @@ impl Change {
         let hosts = [Some(entry), translator, self.after.receiver(flow).map(|(_, pod)| pod.host)];
         let has_reason = match self.step {
             // Without its translation, a packet meets a closed port.
-            Step::Damage(host, Damage::Firewall) => translator == Some(host),
+            Step::Damage(..) => translator.is_some_and(|host| self.lifts_rules(host)),
             // A daemon saves the gateways of new flows only once a second.
             Step::Restart(host, End::Crash) => host == entry && sources.len() > 1,
             _ => hosts

@@ -225,6 +225,7 @@ impl Model {
         if flow.from == Sender::Device && !self.orders.exposed.contains(&EDGE) {
             denied_at.insert(EDGE);
         }
+        denied_at.retain(|host| !self.lacks_rules(*host));
         let is_secret = |uplink: &Host| match flow.to {
             _ if self.mesh.trusted && *uplink != EDGE => false,
             Target::Pod(_) => flow.from != Sender::Device,
@@ -246,6 +247,10 @@ impl Model {
         let is_linked = self.receiver(flow).is_some_and(|(_, pod)| self.are_linked(host, pod.host));
         match flow.to {
             _ if !self.limits(flow).denied_at.is_empty() => Fate::Lost,
+            _ if self.lacks_rules(host) => Fate::Unspecified,
+            _ if self.receiver(flow).is_some_and(|(_, pod)| self.lacks_rules(pod.host)) => {
+                Fate::Unspecified
+            }
             Target::Pod(_) if flow.from == Sender::Device => match self.orders.routes.get(&EDGE) {
                 _ if !is_linked || !self.is_plugged(EDGE) => Fate::Lost,
                 _ if !self.is_running(EDGE) => Fate::Unspecified,

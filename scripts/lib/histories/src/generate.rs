@@ -5,7 +5,7 @@ use rand_core::{Rng, SeedableRng};
 
 use crate::world::HOSTS;
 use crate::{
-    Damage, End, Exit, History, Mesh, Mode, Model, Namespace, Peer, Pod, PodId, Policy, Step,
+    Damage, End, Exit, Harm, History, Mesh, Mode, Model, Namespace, Peer, Pod, PodId, Policy, Step,
 };
 
 /// The number of names for Pods.
@@ -44,8 +44,25 @@ impl Dice {
         }
     }
 
+    fn damage(&mut self) -> Damage {
+        let all = [
+            Damage::SavedRules,
+            Damage::Table(self.below(60)),
+            Damage::BridgeFilter,
+            Damage::Forwarding,
+            Damage::Routes,
+            Damage::Rules,
+            Damage::Addresses,
+            Damage::Bridge(self.pick(&[Harm::Delete, Harm::Down])),
+            Damage::Tap(self.pick(&[Harm::Delete, Harm::Down, Harm::Detach])),
+            Damage::Ports(self.pick(&[Harm::Down, Harm::Detach])),
+            Damage::Blockade,
+        ];
+        self.pick(&all)
+    }
+
     /// Returns any step. The model rejects most of those that need a particular state, so these have more weight.
-    fn step(&mut self, is_opening: bool) -> Step {
+    fn step(&mut self, is_opening: bool, model: &Model) -> Step {
         let (host, id, app) = (self.pick(&HOSTS), self.below(PODS), self.below(2));
         let namespace = self.pick(&[Namespace::Office, Namespace::Shop, Namespace::Shop]);
         let [is_web, has_gateway, publishes, is_router] =
@@ -93,14 +110,12 @@ impl Dice {
             127..140 => Step::Cable(host, true),
             140..142 => Step::Remove(host),
             142..157 => Step::Restart(host, end),
-            157..159 => Step::Stop(host, end),
-            159..160 => Step::Partition(host),
-            160..165 => Step::Damage(host, Damage::Firewall),
-            165..169 => Step::Damage(
-                host,
-                self.pick(&[Damage::Routes, Damage::Rules, Damage::Bridge, Damage::Blockade]),
-            ),
-            169..212 => Step::Start(host),
+            157..160 => Step::Stop(host, end),
+            160..162 => Step::Partition(host),
+            162..167 => Step::Damage(host, Damage::Firewall),
+            167..175 => Step::Damage(host, self.damage()),
+            175..195 if !model.is_running(host) => Step::Damage(host, Damage::Firewall),
+            175..222 => Step::Start(host),
             _ => Step::Heal(host),
         }
     }
@@ -112,7 +127,7 @@ impl History {
         let mut dice = Dice(ChaCha8Rng::seed_from_u64(seed));
         let (mut model, mut steps) = (Model::new(dice.mesh()), Vec::new());
         while steps.len() < length {
-            let step = dice.step(steps.len() < OPENING);
+            let step = dice.step(steps.len() < OPENING, &model);
             if model.allows(&step) {
                 model.apply(&step);
                 steps.push(step);

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | [`world`] | the hosts and networks, and their addresses |
 //! | `step` | the actions of operators and hosts |
-//! | `model` | the state after some steps |
+//! | `orders`, `model` | the orders of operators, and the whole state after some steps |
 //! | `fate` | the fate of each flow in such a state, and the meaning of each name |
 //! | `change` | the promises that hold during a step |
 //! | `generate` | turns a seed into a history |
@@ -17,6 +17,7 @@ mod change;
 mod fate;
 mod generate;
 mod model;
+mod orders;
 mod search;
 mod step;
 pub mod world;
@@ -25,4 +26,4 @@ pub use change::Change;
 pub use fate::{Answer, Fate, Flow, Limits, Name, Sender, Source, Target};
 pub use model::Model;
 pub use search::{Failure, Fault, History, Search};
-pub use step::{Damage, End, Exit, Mesh, Mode, Namespace, Peer, Pod, PodId, Policy, Step};
+pub use step::{Damage, End, Exit, Harm, Mesh, Mode, Namespace, Peer, Pod, PodId, Policy, Step};

@@ -2,21 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::orders::Orders;
 use crate::world::{EDGE, HUBS, Host, LOW_LIMIT, lan_of};
-use crate::{End, Exit, Mesh, Mode, Namespace, Pod, PodId, Policy, Step};
+use crate::{Damage, End, Mesh, Mode, Namespace, Pod, PodId, Step};
 
 /// The number of steps for which the further addresses of an ended Pod are watched. Weft protects them for far longer.
 const LINGERING_STEPS: u8 = 3;
-
-/// Everything that operators have ordered.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Orders {
-    pub(crate) pods: BTreeMap<PodId, Pod>,
-    pub(crate) policies: BTreeMap<(Namespace, u8), Policy>,
-    pub(crate) routes: BTreeMap<Host, Mode>,
-    pub(crate) exit: Option<Exit>,
-    pub(crate) exposed: BTreeSet<Host>,
-}
 
 /// The one host that is stopped or partitioned.
 #[derive(Debug, Clone)]
@@ -24,8 +15,17 @@ struct Away {
     host: Host,
     /// The end of its daemon; `None` in a partition.
     end: Option<End>,
-    /// The orders at the time when it left.
+    /// The orders as this host knows them, and as all others do.
     knows: Orders,
+    others_know: Orders,
+    /// Whether its nftables rules were flushed while no daemon ran.
+    lacks_rules: bool,
+}
+
+impl Away {
+    fn new(host: Host, end: Option<End>, orders: &Orders) -> Self {
+        Self { host, end, knows: orders.clone(), others_know: orders.clone(), lacks_rules: false }
+    }
 }
 
 /// The state of a mesh.
@@ -63,7 +63,16 @@ impl Model {
 
     /// Returns the orders as far as a host can know them.
     pub(crate) fn view(&self, host: Host) -> &Orders {
-        self.away(host).map_or(&self.orders, |away| &away.knows)
+        match &self.away {
+            Some(away) if away.host == host => &away.knows,
+            Some(away) => &away.others_know,
+            None => &self.orders,
+        }
+    }
+
+    /// Returns whether a host has lost its nftables rules, and has no daemon that could restore them.
+    pub fn lacks_rules(&self, host: Host) -> bool {
+        self.away(host).is_some_and(|away| away.lacks_rules)
     }
 
     /// Returns whether a host is a member that reaches the others.
@@ -123,30 +132,35 @@ impl Model {
 
     /// Returns whether a step makes sense now.
     pub fn allows(&self, step: &Step) -> bool {
-        let Orders { pods, policies, routes, exit, exposed } = &self.orders;
+        let Orders { pods, routes, exit, exposed, .. } = &self.orders;
         let is_whole = self.away.is_none();
-        let reached = |id| pods.get(id).filter(|pod| self.is_present(pod.host));
-        let may_write = |host: &Host| self.is_present(*host) && !self.is_limited(*host);
+        let running = |id| pods.get(id).filter(|pod| self.is_running(pod.host));
+        let may_write = |host: &Host| self.is_running(*host) && !self.is_limited(*host);
+        // Further addresses come and go only where the other hosts learn of it.
+        let may_change = |pod: &Pod| self.is_present(pod.host) || !pod.is_router;
         let fits = |id, pod: &Pod| {
             let is_port_free = !pods.values().any(|it| it.host == pod.host && it.publishes);
             !pods.contains_key(id)
+                && !self.view(pod.host).pods.contains_key(id)
                 && (!pod.publishes || pod.has_gateway && is_port_free)
                 && (pod.namespace == Namespace::Shop || !self.is_limited(pod.host))
         };
         // Kernel paths do not remember the gateway of a flow, so a trusted mesh gets no second gateway or exit node.
         let most_gateways = if self.mesh.trusted { 1 } else { 2 };
         match step {
-            Step::Attach(id, pod) => self.is_present(pod.host) && fits(id, pod),
+            Step::Attach(id, pod) => self.is_running(pod.host) && may_change(pod) && fits(id, pod),
             Step::Move(id, pod) => {
                 let moves = self.ended.get(id).is_some_and(|(old, _)| old.host != pod.host);
                 is_whole && moves && self.is_present(pod.host) && fits(id, pod)
             }
             Step::Join(id, pod) => is_whole && !self.members.contains(&pod.host) && fits(id, pod),
-            Step::Detach(id) | Step::Vanish(id) => reached(id).is_some(),
-            Step::Label(id, app) => reached(id).is_some_and(|pod| pod.app != *app),
-            Step::Name(id, is_web) => reached(id).is_some_and(|pod| pod.is_web != *is_web),
+            Step::Detach(id) => running(id).is_some_and(may_change),
+            Step::Vanish(id) => pods.get(id).is_some_and(|pod| self.is_present(pod.host)),
+            Step::Label(id, app) => running(id).is_some_and(|pod| pod.app != *app),
+            Step::Name(id, is_web) => running(id).is_some_and(|pod| pod.is_web != *is_web),
             Step::Policy(on, namespace, number, policy) => {
-                may_write(on) && policies.get(&(*namespace, *number)) != policy.as_ref()
+                may_write(on)
+                    && self.view(*on).policies.get(&(*namespace, *number)) != policy.as_ref()
             }
             Step::Route(host, None) => self.is_present(*host) && routes.contains_key(host),
             Step::Route(host, Some(mode)) => {
@@ -162,6 +176,7 @@ impl Model {
             Step::Exit(on, new) => {
                 let via = new.as_ref().map_or(&[][..], |exit| &exit.via);
                 may_write(on)
+                    && self.is_present(*on)
                     && new != exit
                     && via.len() <= most_gateways
                     && via.iter().all(|host| self.is_present(*host) && *host != EDGE)
@@ -180,7 +195,9 @@ impl Model {
             Step::Stop(host, _) | Step::Partition(host) => is_whole && self.is_present(*host),
             Step::Start(host) => self.away(*host).is_some_and(|away| away.end.is_some()),
             Step::Heal(host) => self.away(*host).is_some_and(|away| away.end.is_none()),
-            Step::Damage(host, _) => self.is_present(*host),
+            Step::Damage(host, damage) => {
+                self.is_running(*host) || self.is_on(*host) && *damage == Damage::Firewall
+            }
         }
     }
 
@@ -196,60 +213,36 @@ impl Model {
             return;
         }
         self.ended.values_mut().for_each(|(_, age)| *age = age.saturating_add(1));
-        let orders = &mut self.orders;
-        match step.clone() {
+        match *step {
             Step::Attach(id, pod) | Step::Move(id, pod) | Step::Join(id, pod) => {
                 self.members.insert(pod.host);
                 self.addressed.extend(pod.has_gateway.then_some(pod.host));
                 self.ended.remove(&id);
-                orders.pods.insert(id, pod);
             }
             Step::Detach(id) | Step::Vanish(id) => {
-                self.ended.extend(orders.pods.remove(&id).map(|pod| (id, (pod, 0))))
+                self.ended.extend(self.orders.pods.get(&id).map(|pod| (id, (*pod, 0))))
             }
-            Step::Label(id, app) => _ = orders.pods.entry(id).and_modify(|pod| pod.app = app),
-            Step::Name(id, is_web) => {
-                _ = orders.pods.entry(id).and_modify(|pod| pod.is_web = is_web)
+            Step::Route(host, Some(_)) | Step::Expose(host, true) => {
+                _ = self.addressed.insert(host)
             }
-            Step::Policy(_, namespace, number, Some(policy)) => {
-                _ = orders.policies.insert((namespace, number), policy)
-            }
-            Step::Policy(_, namespace, number, None) => {
-                _ = orders.policies.remove(&(namespace, number))
-            }
-            Step::Route(host, Some(mode)) => {
-                orders.routes.insert(host, mode);
-                self.addressed.insert(host);
-            }
-            Step::Route(host, None) => _ = orders.routes.remove(&host),
-            Step::Exit(_, exit) => {
-                self.addressed.extend(exit.iter().flat_map(|exit| &exit.via));
-                orders.exit = exit;
-            }
-            Step::Expose(host, true) => {
-                orders.exposed.insert(host);
-                self.addressed.insert(host);
-            }
-            Step::Expose(host, false) => _ = orders.exposed.remove(&host),
+            Step::Exit(_, Some(ref exit)) => self.addressed.extend(&exit.via),
             Step::Cable(host, true) => _ = self.unplugged.remove(&host),
             Step::Cable(host, false) => _ = self.unplugged.insert(host),
             Step::Remove(host) => {
-                for hosts in [&mut self.members, &mut self.addressed, &mut orders.exposed] {
-                    hosts.remove(&host);
-                }
-                orders.routes.remove(&host);
-                orders.pods.retain(|_, pod| pod.host != host);
-                orders.exit.iter_mut().for_each(|exit| exit.via.retain(|it| *it != host));
+                self.members.remove(&host);
+                self.addressed.remove(&host);
                 self.ended.retain(|_, (pod, _)| pod.host != host);
             }
-            Step::Stop(host, end) => {
-                self.away = Some(Away { host, end: Some(end), knows: orders.clone() })
-            }
-            Step::Partition(host) => {
-                self.away = Some(Away { host, end: None, knows: orders.clone() })
-            }
+            Step::Stop(host, end) => self.away = Some(Away::new(host, Some(end), &self.orders)),
+            Step::Partition(host) => self.away = Some(Away::new(host, None, &self.orders)),
             Step::Start(_) | Step::Heal(_) => self.away = None,
-            Step::Restart(..) | Step::Damage(..) => {}
+            _ => {}
         }
+        if let Some(away) = &mut self.away {
+            let is_there = self.orders.place_of(step) == Some(away.host);
+            away.lacks_rules |= is_there && away.end.is_some();
+            if is_there { &mut away.knows } else { &mut away.others_know }.apply(step);
+        }
+        self.orders.apply(step);
     }
 }

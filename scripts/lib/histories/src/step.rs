@@ -176,14 +176,46 @@ pub enum End {
 pub enum Damage {
     /// A reload of the firewall flushes nftables.
     Firewall,
+    /// A reload of the firewall restores the rules that were saved after the host's last damage, including those of Weft.
+    SavedRules,
+    /// One of Weft's tables is deleted. The number selects it.
+    Table(u8),
+    /// Sysctls that keep the packets of the bridge away from nftables are set.
+    BridgeFilter,
+    /// Forwarding is disabled.
+    Forwarding,
     /// A network manager deletes the routes through the bridge from tables that it does not know.
     Routes,
     /// A network manager deletes the routing rules that it does not know.
     Rules,
-    /// The bridge is deleted.
-    Bridge,
+    /// The host's addresses in the mesh are deleted.
+    Addresses,
+    /// The bridge is deleted or set down.
+    Bridge(Harm),
+    /// The TAP is deleted, set down, or taken from the bridge.
+    Tap(Harm),
+    /// The ports of all Pods are set down, or taken from the bridge.
+    Ports(Harm),
     /// Another firewall drops the packets of Pods until `weft status` reports it.
     Blockade,
+}
+
+impl Damage {
+    /// Returns whether nftables rules are missing or ineffective until the repair.
+    pub fn lifts_rules(self) -> bool {
+        matches!(self, Self::Firewall | Self::SavedRules | Self::Table(_) | Self::BridgeFilter)
+    }
+}
+
+/// The way in which an interface is damaged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Harm {
+    /// It is deleted.
+    Delete,
+    /// It is set down.
+    Down,
+    /// It is taken from the bridge.
+    Detach,
 }
 
 /// One step of a history.

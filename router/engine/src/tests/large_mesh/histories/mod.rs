@@ -1,8 +1,9 @@
 //! The random histories of `weft-histories`, in virtual time.
 //!
 //! [`steps`] calls the engines, and [`verdicts`] reads from their published state what packets and queries would meet. The
-//! kernel's own part is left to the lab: there is no damage to hosts, and no kernel path. In a locked mesh, only the edge has
-//! limited rights. Half of the meshes with both address families have an IPv6 underlay.
+//! kernel's own part is left to the lab: there is no kernel path, and the only damage is a flush of the rules while no daemon
+//! runs. In a locked mesh, only the edge has limited rights. If Pods have both address families, the underlay has IPv4, IPv6, or
+//! both with an edge that lacks IPv6.
 
 mod steps;
 mod verdicts;
@@ -12,7 +13,7 @@ use std::net::IpAddr;
 use weft_histories::world::{EDGE, HOSTS, Host, LOW_LIMIT};
 use weft_histories::{Change, Failure, Fault, History, Model, PodId, Search};
 
-use super::shell::{Published, Shell};
+use super::shell::{Kernel, Published, Shell};
 use super::*;
 
 /// The time in which a step must have settled. A metered node notices a failure late.

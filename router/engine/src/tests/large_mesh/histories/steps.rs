@@ -16,8 +16,12 @@ fn prefix(network: Network, is_ipv6: bool) -> IpNet {
     network.cidr(0, is_ipv6).parse().unwrap()
 }
 
-fn uplinks(model: &Model) -> &'static [u8] {
-    if model.mesh.dual_stack && model.mesh.salt % 2 == 1 { &[IPV6_UPLINK] } else { &[0] }
+fn uplinks(host: Host, model: &Model) -> &'static [u8] {
+    match model.mesh.salt % 3 {
+        1 if model.mesh.dual_stack => &[IPV6_UPLINK],
+        2 if model.mesh.dual_stack && host != EDGE => &[IPV6_UPLINK, 0],
+        _ => &[0],
+    }
 }
 
 fn web_label(pod: Pod) -> String {
@@ -146,6 +150,9 @@ impl Simulation {
             Step::Start(host) => self.start(host, !before.is_on(host), after)?,
             Step::Partition(host) => self.mesh.underlay.places[host - 1].site = 1,
             Step::Heal(host) => self.mesh.underlay.places[host - 1].site = 0,
+            Step::Damage(host, _) if !before.is_running(host) => {
+                self.node(host).shell.as_mut().unwrap().published.kernel.rules = None
+            }
             // The time lets timers fire that short histories would never reach.
             Step::Damage(..) => self.run(15_000),
         }
@@ -245,15 +252,17 @@ impl Simulation {
         let (disk, kernel) = earlier
             .map(|it| (std::mem::take(&mut it.disk), it.shell.take().unwrap().published.kernel))
             .unwrap_or_default();
-        let is_new_boot = kernel.rules.is_none();
+        let is_new_boot = kernel == Kernel::default();
         let at_start =
             HostAtStart { is_new_boot, is_new_bridge: is_new_boot, ..HostAtStart::default() };
         let number = *self
             .identities
             .entry(host)
             .or_insert(u16::try_from(mesh.salt as usize % 60_000 + host).unwrap());
-        let (init, hub) =
-            (if host == 1 { Init::Founder } else { Init::Auto }, address_on(0, uplinks(model)[0]));
+        let (init, hub) = (
+            if host == 1 { Init::Founder } else { Init::Auto },
+            address_on(0, uplinks(host, model)[0]),
+        );
         let mut engine = engine_of(
             number,
             init,
@@ -291,7 +300,7 @@ impl Simulation {
         let place = Place {
             nat,
             lacks_udp: is_edge && mesh.tcp_only,
-            uplinks: uplinks(model),
+            uplinks: uplinks(host, model),
             ..Place::default()
         };
         self.mesh.install(host - 1, place, node);
@@ -299,15 +308,16 @@ impl Simulation {
     }
 
     fn report_network(&mut self, host: Host, model: &Model) {
-        let (uplink, lan) = (uplinks(model)[0], lan_of(host).filter(|_| model.is_plugged(host)));
-        let own = IpNet::from(address_on(host - 1, uplink).ip());
+        let (uplinks, lan) =
+            (uplinks(host, model), lan_of(host).filter(|_| model.is_plugged(host)));
+        let own = || uplinks.iter().map(|it| IpNet::from(address_on(host - 1, *it).ip()));
         let lans =
             lan.into_iter().flat_map(|lan| [false, true].map(|it| prefix(Network::Lan(lan), it)));
         let network = HostNetwork {
-            addresses: [own.addr()].into(),
-            useful: vec![own],
-            networks: lans.chain([own]).collect(),
-            uplinks: vec![u32::from(uplink) + 1],
+            addresses: own().map(|it| it.addr()).collect(),
+            useful: own().collect(),
+            networks: lans.chain(own()).collect(),
+            uplinks: uplinks.iter().map(|it| u32::from(*it) + 1).collect(),
             ..HostNetwork::default()
         };
         self.mesh.command(host - 1, |engine, _| engine.mesh.handle_network(network));

@@ -276,6 +276,11 @@ impl Simulation {
                         && published.names.is_some()
                         && gateways(published, ends).is_none_or(lacks_it)
                 };
+                // Rules from the disk stand in only for missing ones, and the routes of the last daemon stay meanwhile.
+                let is_standing_in =
+                    rules.basis == Basis::Provisional && is_guarded(&published.kernel.routes, ends);
+                let guards =
+                    if is_standing_in { &published.kernel.routes } else { &rules.networks };
                 let fault = match kept {
                     Some(_) if verdict == Some(false) && rules.basis == Basis::Current => {
                         Fault::Cut
@@ -293,7 +298,7 @@ impl Simulation {
                     }
                     _ if is_outside
                         && limits.secret_at.contains(&host)
-                        && !is_guarded(&rules.networks, ends) =>
+                        && !is_guarded(guards, ends) =>
                     {
                         Fault::Readable
                     }

@@ -1,0 +1,91 @@
+//! Does to a host what other software does, and waits for the repair.
+
+use weft_histories::world::Host;
+use weft_histories::{Damage, Harm};
+
+use super::Outcome;
+use super::hosts::Hosts;
+
+/// The command that lists Weft's tables. Those of kernel paths come and go with these paths.
+const TABLES: &str = "nft list tables | grep ' weft_' | grep -v 'vxlan\\|routes'";
+
+/// The command that lists the working interfaces and the addresses that Weft sets up.
+const INTERFACES: &str = "(ip -o address show weft scope global; ip -o link show weft up
+    ip -o link show master weft up | grep ': \\(wv\\|weft-tap\\)')";
+
+const BRIDGE_FILTER: &str =
+    "net.bridge.bridge-nf-call-iptables net.bridge.bridge-nf-call-ip6tables";
+const FORWARDING: &str = "net.ipv4.ip_forward net.ipv6.conf.all.forwarding";
+
+fn harm(interface: &str, harm: Harm) -> String {
+    match harm {
+        Harm::Delete => format!("ip link delete {interface}"),
+        Harm::Down => format!("ip link set {interface} down"),
+        Harm::Detach => format!("ip link set {interface} nomaster"),
+    }
+}
+
+/// Returns the script that does the damage, and one that prints a line for each item that must return.
+fn scripts(damage: Damage, saved: &str) -> [String; 2] {
+    let disable = |names| {
+        [
+            format!("for it in {names}; do sysctl -w $it=0; done"),
+            format!("sysctl -n {names} | grep 1"),
+        ]
+    };
+    let (script, listing) = match damage {
+        Damage::Firewall => ("nft flush ruleset".into(), TABLES),
+        Damage::SavedRules => (format!("(echo flush ruleset; cat {saved}) | nft -f -"), TABLES),
+        Damage::Table(number) => (
+            format!("{TABLES} | awk '{{ all[NR] = $0 }} END {{ print \"delete\", all[{number} % NR + 1] }}' | nft -f -"),
+            TABLES,
+        ),
+        Damage::BridgeFilter => return disable(BRIDGE_FILTER),
+        Damage::Forwarding => return disable(FORWARDING),
+        Damage::Routes => (
+            "for v in -4 -6; do for t in $(seq 67 75); do ip $v route flush table $t dev weft; done; done; true".into(),
+            "ip route show table all dev weft | grep ' via '",
+        ),
+        Damage::Rules => (
+            "ip -4 rule flush protocol 67; ip -6 rule flush protocol 67".into(),
+            "(ip -4 rule; ip -6 rule)",
+        ),
+        Damage::Addresses => ("ip address flush dev weft scope global".into(), INTERFACES),
+        Damage::Bridge(how) => (harm("weft", how), INTERFACES),
+        Damage::Tap(how) => (harm("weft-tap", how), INTERFACES),
+        Damage::Ports(how) => (
+            format!("for it in $(ip -br link show master weft | grep -o '^wv[^@]*'); do {}; done", harm("$it", how)),
+            INTERFACES,
+        ),
+        Damage::Blockade => ("nft delete table bridge theirs".into(), "true"),
+    };
+    [script, listing.into()]
+}
+
+impl Hosts {
+    /// Damages a host. If its daemon runs, waits for the repair.
+    pub(super) fn damage(&self, host: Host, damage: Damage, is_running: bool) -> Outcome {
+        let await_ready = |is_ready: bool| {
+            self.await_that(|| {
+                let status = self.lab.status(host)?;
+                (status["ready"] == is_ready).then_some(()).ok_or(status.to_string())
+            })
+        };
+        if damage == Damage::Blockade {
+            let table =
+                "table bridge theirs { chain c { type filter hook forward priority 0; drop; }; }";
+            self.lab.shell(host, &format!("nft '{table}'"));
+            await_ready(false)?;
+        }
+        let saved = self.lab.host_dir(host).join("nftables.conf").display().to_string();
+        let [script, listing] = scripts(damage, &saved);
+        let count = self.lab.shell(host, &format!("touch {saved}; {listing} | wc -l"));
+        self.lab.shell(host, &script);
+        if is_running {
+            self.await_script(host, &format!("test $( {listing} | wc -l) -ge {count}"))?;
+            await_ready(true)?;
+            self.lab.shell(host, &format!("nft list ruleset > {saved}"));
+        }
+        Ok(())
+    }
+}
