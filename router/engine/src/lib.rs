@@ -180,7 +180,6 @@ impl Engine {
         }
         let is_new =
             restored.gossip.is_none() || restored.targets.as_ref().is_some_and(|it| it.is_new);
-        let inherits_rules = restored.host.as_ref().is_some_and(|host| !host.is_new_bridge);
         let mut engine = Self {
             membership: Membership::new(settings.clone()),
             copies: Copies::new(restored.moved, now),
@@ -196,7 +195,7 @@ impl Engine {
             networks: Networks::new(
                 settings.clone(),
                 restored.networks,
-                inherits_rules,
+                restored.host.as_ref(),
                 &node,
                 now,
             ),

@@ -104,8 +104,12 @@ pub(super) async fn start(
     let bridge = Bridge::new(netlink.clone(), &config.bridge, bridge_mac(&identity), mtu).await?;
     if let Some(is_new_boot) = is_new_boot {
         let interfaces = weft_host::interfaces(&netlink).await?.into_iter().collect();
-        restored.host =
-            Some(HostAtStart { is_new_boot, is_new_bridge: bridge.is_new(), interfaces });
+        restored.host = Some(HostAtStart {
+            is_new_boot,
+            is_new_bridge: bridge.is_new(),
+            has_translations: weft_host::policy::has_translations(),
+            interfaces,
+        });
     }
     let mut warnings: Vec<_> = Code::Setting.each(&config.warnings).collect();
     warnings.extend(Code::Setting.each(limit_warning(&config)));

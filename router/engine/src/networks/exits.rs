@@ -100,7 +100,7 @@ impl Networks {
         }
         forwarding.visitors = match &self.in_force {
             Some(in_force) => &state.visitors & &in_force.visitors,
-            None if self.inherits_rules => state.visitors.clone(),
+            None if self.inherits_translations => state.visitors.clone(),
             None => Default::default(),
         };
         if [&state.leaving, &state.residents, &state.visitors].iter().any(|pods| !pods.is_empty()) {

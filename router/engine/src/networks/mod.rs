@@ -30,7 +30,7 @@ use weft_gossip::{Feature, Node, Time};
 
 use crate::orders::Orders;
 use crate::output::{HeldReply, Output};
-use crate::{Mesh, Pods, Policy, Settings};
+use crate::{HostAtStart, Mesh, Pods, Policy, Settings};
 pub(crate) use exits::EXIT_KIND;
 pub use own::SavedNetworks;
 use view::Offer;
@@ -54,9 +54,11 @@ pub struct Networks {
     state: Arc<NetworkState>,
     /// The state that the host was last ordered to have.
     ordered: Option<Arc<NetworkState>>,
-    /// The state whose rules this daemon has put into the kernel, and whether an earlier one has left its own there.
+    /// The state whose rules this daemon has put into the kernel.
     in_force: Option<Arc<NetworkState>>,
-    inherits_rules: bool,
+    /// Whether the kernel has the routes of an earlier daemon, and whether it has its translations too.
+    inherits_routes: bool,
+    inherits_translations: bool,
     /// The further addresses of Pods that have ended, each with the end of its announcement.
     lingering: BTreeMap<IpNet, Time>,
     is_due: bool,
@@ -67,10 +69,11 @@ impl Networks {
     pub(crate) fn new(
         settings: Arc<Settings>,
         saved: SavedNetworks,
-        inherits_rules: bool,
+        host: Option<&HostAtStart>,
         node: &Node,
         now: Time,
     ) -> Self {
+        let inherited = host.filter(|it| !it.is_new_bridge);
         let mut networks = Self {
             settings,
             saved,
@@ -83,14 +86,15 @@ impl Networks {
             state: Arc::default(),
             ordered: None,
             in_force: None,
-            inherits_rules,
+            inherits_routes: inherited.is_some(),
+            inherits_translations: inherited.is_some_and(|it| it.has_translations),
             lingering: BTreeMap::new(),
             is_due: true,
             outputs: VecDeque::new(),
         };
         // The translations must stay until the host's routes have been read.
         networks.reachable =
-            networks.routes().filter(|_| inherits_rules).map(|it| it.network).collect();
+            networks.routes().filter(|_| inherited.is_some()).map(|it| it.network).collect();
         networks
     }
 
@@ -161,7 +165,7 @@ impl Networks {
 
     /// Returns the same if it has changed since the last call. With `keep`, the host keeps any routes that it has.
     pub(crate) fn take_state(&mut self, keep: bool) -> Option<Arc<NetworkState>> {
-        if keep && (self.inherits_rules || self.ordered.is_some()) {
+        if keep && (self.inherits_routes || self.ordered.is_some()) {
             return None;
         }
         let before = self.ordered.replace(self.state.clone());

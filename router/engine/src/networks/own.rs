@@ -71,7 +71,7 @@ impl Networks {
             }
         }
         let has_address =
-            !pods.host_addresses().is_empty() || self.inherits_rules && pods.is_configuring_host();
+            !pods.host_addresses().is_empty() || self.inherits_routes && pods.is_configuring_host();
         for route in self.routes() {
             let behind =
                 Behind::Host { network: route.network.addr(), masquerades: !route.keep_addresses };
@@ -113,7 +113,9 @@ impl Networks {
     pub(super) fn translated(&self) -> BTreeSet<IpNet> {
         match &self.in_force {
             Some(state) => state.gateway_to.iter().map(Route::prefix).collect(),
-            None => self.routes().filter(|_| self.inherits_rules).map(Route::prefix).collect(),
+            None => {
+                self.routes().filter(|_| self.inherits_translations).map(Route::prefix).collect()
+            }
         }
     }
 

@@ -13,7 +13,7 @@ use super::compare;
 use super::firewall::Firewall;
 use super::netlink::Netfilter;
 use super::transaction::{self, NftError};
-use crate::tables::{MASQUERADE, masquerade, vxlan};
+use crate::tables::{MASQUERADE, NETWORKS, masquerade, vxlan};
 
 /// Returns the warnings about the host's own firewall that a daemon would probably have. There are none if a
 /// running one masquerades Pods, because it has then tested all their ways.
@@ -30,6 +30,13 @@ pub fn examine_firewall(
         return Ok(Vec::new());
     }
     Firewall::new(bridge.to_owned()).examine(netlink, ranges)
+}
+
+/// Returns whether an earlier daemon's rules for networks and exits are in the kernel. A reload of the firewall removes them.
+pub fn has_translations() -> bool {
+    let mut has_rules = false;
+    super::objects::rules(&mut Netfilter::default(), &NETWORKS, |_, _| has_rules = true).is_ok()
+        && has_rules
 }
 
 /// Returns the settings that send the packets of Pods through the rules, as far as they are disabled.

@@ -253,8 +253,12 @@ impl Simulation {
             .map(|it| (std::mem::take(&mut it.disk), it.shell.take().unwrap().published.kernel))
             .unwrap_or_default();
         let is_new_boot = kernel == Kernel::default();
-        let at_start =
-            HostAtStart { is_new_boot, is_new_bridge: is_new_boot, ..HostAtStart::default() };
+        let at_start = HostAtStart {
+            is_new_boot,
+            is_new_bridge: is_new_boot,
+            has_translations: kernel.rules.is_some(),
+            ..HostAtStart::default()
+        };
         let number = *self
             .identities
             .entry(host)
