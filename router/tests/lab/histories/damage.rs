@@ -43,7 +43,8 @@ fn scripts(damage: Damage, saved: &str) -> [String; 2] {
         Damage::BridgeFilter => return disable(BRIDGE_FILTER),
         Damage::Forwarding => return disable(FORWARDING),
         Damage::Routes => (
-            "for v in -4 -6; do for t in $(seq 67 75); do ip $v route flush table $t dev weft; done; done; true".into(),
+            "for v in -4 -6; do for t in $(ip $v route show table all dev weft | grep -Po 'table \\K\\d+' | uniq); do
+                ip $v route flush table $t dev weft; done; done".into(),
             "ip route show table all dev weft | grep ' via '",
         ),
         Damage::Rules => (

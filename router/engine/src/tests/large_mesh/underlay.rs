@@ -40,6 +40,14 @@ impl Place {
         self.uplinks.first().copied().unwrap_or(0)
     }
 
+    /// Returns the best uplink whose address family another host has too.
+    fn routed_to(&self, other: &Self) -> u8 {
+        let has_family = |uplink: &u8| {
+            (*uplink == IPV6_UPLINK) == (other.preferred() == IPV6_UPLINK) || other.has(*uplink)
+        };
+        self.uplinks.iter().copied().find(has_family).unwrap_or(self.preferred())
+    }
+
     fn has(&self, uplink: u8) -> bool {
         self.preferred() == uplink || self.uplinks.contains(&uplink)
     }
@@ -170,7 +178,7 @@ impl Underlay {
             if let Local::Fixed { address, .. } = local {
                 uplink_of(address)
             } else {
-                place.preferred()
+                place.routed_to(&self.places[viewer])
             },
         );
         if place.nat == Some(Nat::Symmetric) {
@@ -182,7 +190,7 @@ impl Underlay {
     /// Returns a pair as the host at its remote end sees it.
     pub(super) fn reversed(&self, from: usize, pair: Pair) -> Pair {
         let (to, address) = (host_at(pair.remote), pair.remote.ip());
-        let is_routed = uplink_of(address) == self.places[to].preferred();
+        let is_routed = uplink_of(address) == self.places[to].routed_to(&self.places[from]);
         let local = if is_routed {
             Local::Routed
         } else {
