@@ -36,6 +36,11 @@ impl HostNetwork {
         self.useful.iter().any(|net| net.contains(&ip))
     }
 
+    /// Returns whether an interface with a default route has the family of an address.
+    pub fn has_uplink_for(&self, ip: IpAddr) -> bool {
+        self.uplink_networks.iter().any(|net| net.addr().is_ipv4() == ip.is_ipv4())
+    }
+
     /// Returns whether the host has a useful IPv4 address.
     pub fn has_ipv4(&self) -> bool {
         self.useful.iter().any(|net| net.addr().is_ipv4())

@@ -32,9 +32,14 @@ impl Underlay {
         let mut all = node.topology().addresses_of(peer);
         let shares_nat =
             node.topology().sightings(us).any(|own| all.iter().any(|it| it.ip() == own.ip()));
-        // Many sites use the same private addresses.
+        // Many sites use the same private addresses. They are tried only if they are near, or if others see the peer only in an
+        // address family that this host's uplinks lack.
+        let is_routed = |ip: IpAddr| self.host.has_uplink_for(ip);
+        let is_out_of_reach =
+            !all.is_empty() && !all.iter().any(|it| is_routed(self.translated(*it).ip()));
         let is_useful = |ip: IpAddr| {
-            !self.host.has_address(ip) && (shares_nat || is_public(ip) || self.host.is_on_link(ip))
+            let is_near = shares_nat || is_public(ip) || self.host.is_on_link(ip);
+            !self.host.has_address(ip) && (is_near || is_out_of_reach && is_routed(ip))
         };
         all.extend(node.announced_addresses(peer).iter().filter(|it| is_useful(it.ip())));
         all.into_iter().map(|address| self.translated(address)).take(MAX_TRIED).collect()

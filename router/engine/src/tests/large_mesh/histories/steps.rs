@@ -320,6 +320,7 @@ impl Simulation {
         let network = HostNetwork {
             addresses: own().map(|it| it.addr()).collect(),
             useful: own().collect(),
+            uplink_networks: own().collect(),
             networks: lans.chain(own()).collect(),
             uplinks: uplinks.iter().map(|it| u32::from(*it) + 1).collect(),
             ..HostNetwork::default()
