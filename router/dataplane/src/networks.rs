@@ -21,6 +21,11 @@ const FLOWS: usize = 1 << 16;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 
+/// The place of the flags in a TCP header, and two of them.
+const TCP_FLAGS: usize = 13;
+const SYN: u8 = 0x02;
+const ACK: u8 = 0x10;
+
 /// The nodes that lead to some addresses.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Gateways {
@@ -137,16 +142,22 @@ pub(crate) struct Flow {
     inside: IpAddr,
     /// The protocol, and the ports in the same order, if the packet shows any.
     ports: Option<(u8, [[u8; 2]; 2])>,
+    /// Whether the packet opens a TCP connection from the mesh.
+    is_opening: bool,
 }
 
 impl Flow {
     pub(crate) fn inbound(frame: &[u8], source: IpAddr, destination: IpAddr) -> Self {
-        Self { outside: source, inside: destination, ports: ports(frame, source) }
+        let ports = transport(frame, source).and_then(ports);
+        Self { outside: source, inside: destination, ports, is_opening: false }
     }
 
     pub(crate) fn outbound(frame: &[u8], source: IpAddr, destination: IpAddr) -> Self {
-        let ports = ports(frame, source).map(|(protocol, [from, to])| (protocol, [to, from]));
-        Self { outside: destination, inside: source, ports }
+        let header = transport(frame, source);
+        let ports = header.and_then(ports).map(|(protocol, [from, to])| (protocol, [to, from]));
+        let is_opening = matches!(header, Some((TCP, header))
+            if header.get(TCP_FLAGS).is_some_and(|flags| flags & (SYN | ACK) == SYN));
+        Self { outside: destination, inside: source, ports, is_opening }
     }
 
     /// Returns the keys for this connection, and for any packets between its addresses.
@@ -156,8 +167,8 @@ impl Flow {
     }
 }
 
-/// Returns the protocol and the source and destination ports of an unfragmented packet of TCP or UDP.
-fn ports(frame: &[u8], source: IpAddr) -> Option<(u8, [[u8; 2]; 2])> {
+/// Returns the protocol and the payload of an unfragmented packet of TCP or UDP.
+fn transport(frame: &[u8], source: IpAddr) -> Option<(u8, &[u8])> {
     let packet = frame.get(ETHERNET_LEN..)?;
     let (protocol, start) = if source.is_ipv4() {
         let is_whole = u16::from_be_bytes(part(packet, 6)?).trailing_zeros() >= 14;
@@ -165,8 +176,12 @@ fn ports(frame: &[u8], source: IpAddr) -> Option<(u8, [[u8; 2]; 2])> {
     } else {
         (packet.get(6)?, IPV6_LEN)
     };
-    matches!(*protocol, TCP | UDP)
-        .then_some((*protocol, [part(packet, start)?, part(packet, start + 2)?]))
+    matches!(*protocol, TCP | UDP).then_some((*protocol, packet.get(start..)?))
+}
+
+/// Returns the protocol, and the source and destination ports.
+fn ports((protocol, header): (u8, &[u8])) -> Option<(u8, [[u8; 2]; 2])> {
+    Some((protocol, [part(header, 0)?, part(header, 2)?]))
 }
 
 /// The part of a snapshot for outside addresses.
@@ -266,6 +281,7 @@ impl Networks {
         match gateways.hops[..] {
             [] => Hop::Unreachable,
             [only] => only,
+            [best, ..] if flow.is_opening => best,
             [best, ..] => {
                 let known = self.origin(flow).map(Hop::Peer);
                 known.filter(|hop| gateways.hops.contains(hop)).unwrap_or(best)

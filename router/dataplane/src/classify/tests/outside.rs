@@ -63,6 +63,22 @@ fn reply_returns_through_the_gateway_of_its_request() {
 }
 
 #[test]
+fn new_connection_takes_the_best_gateway_while_older_ones_stay() {
+    let (tables, device) = (sites(|_| {}), [198, 51, 0, 7]);
+    let segment = |from, to, flags| {
+        let mut frame = ipv4(from, to, ROUTER_MAC.octets());
+        frame.truncate(34);
+        frame[23] = 6;
+        frame.extend([flags; 20]);
+        frame
+    };
+    let (syn, ack) = (0x02, 0x10);
+    assert!(admit(&segment(device, LOCAL, ack), Some(SECOND), &tables).is_ok());
+    let ways = [ack, syn | ack, syn].map(|flags| classify(&segment(LOCAL, device, flags), &tables));
+    assert_eq!(ways, [SECOND, SECOND, PEER].map(Action::Send));
+}
+
+#[test]
 fn pod_with_an_exit_has_no_other_way_out() {
     let internet = [203, 0, 113, 1];
     let tables = sites(|networks| networks.leaving = [(LOCAL.into(), 1)].into());
