@@ -153,6 +153,10 @@ pub struct Engine {
     host_problems: HostProblems,
     /// Whether the last order for the ports of Pods allowed connecting them; `None` if a new order is due.
     may_connect_ports: Option<bool>,
+    /// Whether the kernel has the policies of an earlier daemon.
+    inherits_policies: bool,
+    /// The newest order for the host's addresses, while it waits for the first rules. With an address, the host leads into the mesh.
+    held_host_order: Option<Output>,
     dns_problems: Vec<Problem>,
     tables_changed: bool,
     outputs: VecDeque<Output>,
@@ -213,6 +217,8 @@ impl Engine {
             route_conflict: None,
             host_problems: HostProblems::default(),
             may_connect_ports: None,
+            inherits_policies: restored.host.as_ref().is_some_and(|it| it.has_policies),
+            held_host_order: None,
             dns_problems: Vec::new(),
             tables_changed: true,
             outputs: VecDeque::new(),
@@ -307,11 +313,16 @@ impl Engine {
             again |= self.mesh.settle_members(now);
             self.membership.drive_reset(&self.mesh, &self.pods, now);
             self.mesh.dial(now);
+            let has_rules = self.inherits_policies || self.policy.has_result();
+            self.outputs.extend(self.held_host_order.take_if(|_| has_rules));
             while let Some(output) = self.poll_part() {
                 if let Output::Save { kind, what, .. } = &output {
                     self.saving.note_write(*kind, what);
                 }
-                self.outputs.push_back(output);
+                match output {
+                    Output::Host { .. } if !has_rules => self.held_host_order = Some(output),
+                    _ => self.outputs.push_back(output),
+                }
             }
             if !again && !self.mesh.is_unsettled() && self.outputs.len() == before {
                 self.outputs.extend(self.saving.poll_checkpoint(&self.pods, &self.mesh.node));

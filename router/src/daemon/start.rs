@@ -107,6 +107,7 @@ pub(super) async fn start(
         restored.host = Some(HostAtStart {
             is_new_boot,
             is_new_bridge: bridge.is_new(),
+            has_policies: weft_host::policy::has_policies(),
             has_translations: weft_host::policy::has_translations(),
             interfaces,
         });

@@ -39,7 +39,9 @@ pub struct HostAtStart {
     pub is_new_boot: bool,
     /// Whether the bridge was missing. No program can then be in the middle of connecting a Pod.
     pub is_new_bridge: bool,
-    /// Whether nftables still has the last daemon's translations for networks and exits.
+    /// Whether nftables still has the last daemon's policies.
+    pub has_policies: bool,
+    /// Whether it has its translations for networks and exits.
     pub has_translations: bool,
     /// The names of the network interfaces.
     pub interfaces: BTreeSet<String>,

@@ -198,6 +198,11 @@ impl Policy {
         self.orders.last()
     }
 
+    /// Returns whether any order has had a result.
+    pub(super) fn has_result(&self) -> bool {
+        self.reported > 0
+    }
+
     /// Checks whether the rules of an order, or of a later one, are in force.
     pub(super) fn check_order(&self, token: u64) -> Result<(), Unfinished> {
         match (self.orders.is_done(token), &self.failure, &self.interference.failure) {

@@ -102,7 +102,7 @@ fn successor_gets_a_fixed_address_as_soon_as_the_interface_is_gone() {
 fn start_releases_only_pods_that_are_certainly_gone() {
     let veth = BTreeSet::from([host_ifname("veth", "eth0")]);
     let host = |is_new_boot, is_new_bridge, interfaces| {
-        Some(HostAtStart { is_new_boot, is_new_bridge, interfaces, has_translations: false })
+        Some(HostAtStart { is_new_boot, is_new_bridge, interfaces, ..HostAtStart::default() })
     };
     for (host, left) in [
         (None, &["external", "plain", "veth"][..]),

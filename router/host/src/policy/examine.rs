@@ -7,7 +7,7 @@ use std::process::Command;
 
 use ipnet::IpNet;
 use weft_policy::Cluster;
-use weft_policy::nft::{self, Gateway, Ruleset};
+use weft_policy::nft::{self, Gateway, Ruleset, TableId};
 
 use super::compare;
 use super::firewall::Firewall;
@@ -32,11 +32,19 @@ pub fn examine_firewall(
     Firewall::new(bridge.to_owned()).examine(netlink, ranges)
 }
 
-/// Returns whether an earlier daemon's rules for networks and exits are in the kernel. A reload of the firewall removes them.
+/// Returns whether the tables that enforce policies are in the kernel. A reload of the firewall removes them.
+pub fn has_policies() -> bool {
+    has_rules(&nft::POLICIES) && has_rules(&nft::PORTS)
+}
+
+/// Returns whether the table for networks and exits is in the kernel.
 pub fn has_translations() -> bool {
-    let mut has_rules = false;
-    super::objects::rules(&mut Netfilter::default(), &NETWORKS, |_, _| has_rules = true).is_ok()
-        && has_rules
+    has_rules(&NETWORKS)
+}
+
+fn has_rules(table: &TableId) -> bool {
+    let mut found = false;
+    super::objects::rules(&mut Netfilter::default(), table, |_, _| found = true).is_ok() && found
 }
 
 /// Returns the settings that send the packets of Pods through the rules, as far as they are disabled.

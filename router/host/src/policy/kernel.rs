@@ -245,12 +245,8 @@ impl Kernel {
     }
 
     /// Returns whether the rules of an earlier daemon are in force.
-    pub(super) fn has_inherited_rules(&mut self) -> bool {
-        let has_rules = |table| {
-            let mut found = false;
-            super::objects::chains(&mut self.netlink, table, |_, _| found = true).is_ok() && found
-        };
-        self.is_first && [&POLICIES, &PORTS].into_iter().all(has_rules)
+    pub(super) fn has_inherited_rules(&self) -> bool {
+        self.is_first && super::has_policies()
     }
 
     /// Installs those of the optional tables again whose content is unknown. Returns an error message if one fails.

@@ -51,8 +51,8 @@ use ipnet::IpNet;
 
 pub use enforcer::{Enforcer, OptionalTables};
 pub use examine::{
-    KernelFeature, disabled_settings, examine_firewall, has_translations, missing_feature,
-    try_tables,
+    KernelFeature, disabled_settings, examine_firewall, has_policies, has_translations,
+    missing_feature, try_tables,
 };
 pub use firewall::input::closed_chains;
 pub(crate) use kernel::remove_tables;

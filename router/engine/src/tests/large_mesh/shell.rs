@@ -30,6 +30,8 @@ pub(super) struct Shell {
     pub(super) published: Published,
     /// All that was published since the test last looked.
     pub(super) log: Vec<Published>,
+    /// Whether the host got its addresses, and so forwarded into the mesh, before it had any rules.
+    pub(super) has_opened_early: bool,
     members_read: u64,
     /// The orders that the kernel has not carried out, and the time at which it will.
     orders: Vec<Output>,
@@ -60,6 +62,8 @@ impl Shell {
                     engine.policy.handle_event(enforced(token));
                 }
                 Output::Host { token, state } => {
+                    let is_opened = kernel.host.addresses.is_empty() && !state.addresses.is_empty();
+                    self.has_opened_early |= is_opened && kernel.rules.is_none();
                     kernel.host = state;
                     engine.handle_host(HostEvent::Configured { token, result: Ok(()) }, now);
                 }

@@ -256,6 +256,7 @@ impl Simulation {
         let at_start = HostAtStart {
             is_new_boot,
             is_new_bridge: is_new_boot,
+            has_policies: kernel.rules.is_some(),
             has_translations: kernel.rules.is_some(),
             ..HostAtStart::default()
         };

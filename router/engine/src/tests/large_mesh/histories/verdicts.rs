@@ -204,7 +204,10 @@ impl Simulation {
                 .map_err(|(fault, host)| (fault, format!("{flow:?} on h{host}")))?;
         }
         for host in HOSTS {
-            let log = &self.shell(host).log;
+            let Shell { log, has_opened_early, .. } = self.shell(host);
+            if *has_opened_early {
+                return Err((Fault::Admitted, format!("h{host} forwards before it has rules")));
+            }
             for name in
                 change.after.names().into_iter().filter(|name| change.keeps_name(host, *name))
             {
