@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use weft_policy::Protocol;
 use weft_policy::nft::{ENDING, Payload, Port};
 
@@ -27,6 +28,7 @@ const DELETE: u8 = 2;
 const TUPLE_ORIG: u16 = 1;
 const TUPLE_REPLY: u16 = 2;
 const STATUS: u16 = 3;
+const PROTOINFO: u16 = 4;
 const TIMEOUT: u16 = 7;
 const ID: u16 = 12;
 const ZONE: u16 = 18;
@@ -42,6 +44,9 @@ const FILTER_DESTINATION: u32 = 2;
 const PROTO_NUMBER: u16 = 1;
 const PROTO_SOURCE_PORT: u16 = 2;
 const PROTO_DESTINATION_PORT: u16 = 3;
+const PROTOINFO_TCP: u16 = 1;
+const TCP_FLAGS: [u16; 2] = [4, 5];
+const BE_LIBERAL: u8 = 0x08;
 const SEEN_REPLY: u32 = 2;
 const ASSURED: u32 = 4;
 const ICMP_TYPE: [u16; 2] = [5, 8];
@@ -102,20 +107,33 @@ pub(super) struct Flow {
     id: u32,
     /// The time until the kernel forgets it if no further packet arrives, in seconds.
     expires: u32,
-    /// The request that deletes it.
-    deletion: Request,
-    /// The requests that let it expire soon and that read it again, if it is of UDP.
-    expiry: Option<[Request; 2]>,
+    /// The tuple and the zone by which the kernel finds it, as the kernel has encoded them.
+    original: Vec<u8>,
+    zone: Option<[u8; 2]>,
 }
 
 impl Flow {
+    /// Returns a request about this flow.
+    fn request(&self, kind: u8) -> Request {
+        let family = if self.source.is_ipv4() { AF_INET } else { AF_INET6 };
+        let request = Request::new(Subsystem::Conntrack, kind, ACK, family, 0)
+            .nested(TUPLE_ORIG, &self.original)
+            .attribute(ID, &self.id.to_be_bytes());
+        self.zone.iter().fold(request, |request, zone| request.attribute(ZONE, zone))
+    }
+
     /// Gives a UDP flow its fixed timeout. Returns whether it has that now.
     fn drain(&self, netlink: &mut Netfilter) -> bool {
-        let Some([change, check]) = &self.expiry else { return false };
+        if !matches!(self.payload, Payload::Port(Protocol::Udp, _)) {
+            return false;
+        }
+        // The kernel refuses to clear the two bits that a packet may set meanwhile.
+        let status = (self.status | SEEN_REPLY | ASSURED | ENDING).to_be_bytes();
+        let change = self.request(NEW).attribute(STATUS, &status);
         // This fails if the timeout is fixed already. A packet can also renew it just before it is.
-        let _ = netlink.ask(change, |_| {});
+        let _ = netlink.ask(&change.attribute(TIMEOUT, &ENDING_TIME.to_be_bytes()), |_| {});
         let mut now = None;
-        let _ = netlink.ask(check, |message| now = read(message));
+        let _ = netlink.ask(&self.request(GET), |message| now = read(message));
         now.is_some_and(|it| it.status & ENDING != 0 && it.expires <= ENDING_TIME)
     }
 
@@ -210,7 +228,7 @@ impl Conntrack {
                     deleted += 1;
                     return;
                 }
-                match self.deleting.ask(&flow.deletion, |_| {}) {
+                match self.deleting.ask(&flow.request(DELETE), |_| {}) {
                     Ok(()) => deleted += 1,
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     Err(error) => failure = Some(error),
@@ -218,6 +236,29 @@ impl Conntrack {
             })?;
         }
         failure.map_or(Ok(deleted), Err)
+    }
+
+    /// Lets the TCP connections with an end in these ranges pass with any sequence number. After tracking has missed some of
+    /// their segments, it would take all later ones for invalid.
+    ///
+    /// # Errors
+    /// The kernel could not list the flows.
+    pub(super) fn relax_windows(&mut self, ranges: &[IpNet]) -> io::Result<()> {
+        let (mut flags, mut info) = (Vec::new(), Vec::new());
+        TCP_FLAGS.into_iter().for_each(|direction| put(&mut flags, direction, &[BE_LIBERAL; 2]));
+        put_nested(&mut info, PROTOINFO_TCP, &flags);
+        let is_affected = |flow: &Flow| {
+            matches!(flow.payload, Payload::Port(Protocol::Tcp, _))
+                && ranges
+                    .iter()
+                    .any(|it| it.contains(&flow.source) || it.contains(&flow.destination))
+        };
+        self.netlink.ask(&Request::new(Subsystem::Conntrack, GET, DUMP, 0, 0), |message| {
+            if let Some(flow) = read(message).filter(is_affected) {
+                // The connection may have ended meanwhile.
+                let _ = self.deleting.ask(&flow.request(NEW).nested(PROTOINFO, &info), |_| {});
+            }
+        })
     }
 
     /// Returns whether the flows of these addresses should be selected by filters.
@@ -243,7 +284,7 @@ impl Conntrack {
                     found = found.take().or(read(message).filter(|flow| flow.source == one));
                 });
             }
-            found.is_some_and(|flow| self.deleting.ask(&flow.deletion, |_| {}).is_ok())
+            found.is_some_and(|flow| self.deleting.ask(&flow.request(DELETE), |_| {}).is_ok())
         })
     }
 
@@ -352,26 +393,13 @@ fn read(message: &[u8]) -> Option<Flow> {
     };
     let expires = find(message, TIMEOUT).and_then(<[u8]>::first_chunk);
     let id = *find(message, ID)?.first_chunk()?;
-    let source = address(original, IP_SOURCE)?;
-    let family = if source.is_ipv4() { AF_INET } else { AF_INET6 };
-    let request = |kind| {
-        let request =
-            Request::new(Subsystem::Conntrack, kind, ACK, family, 0).nested(TUPLE_ORIG, original);
-        let present = [ID, ZONE].into_iter().filter_map(|kind| Some((kind, find(message, kind)?)));
-        present.fold(request, |request, (kind, value)| request.attribute(kind, value))
-    };
-    let status = u32::from_be_bytes(*find(message, STATUS)?.first_chunk()?);
-    // The kernel refuses to clear the two bits that a packet may set meanwhile.
-    let ending = (status | SEEN_REPLY | ASSURED | ENDING).to_be_bytes();
-    let expiry =
-        || request(NEW).attribute(STATUS, &ending).attribute(TIMEOUT, &ENDING_TIME.to_be_bytes());
     let asked_port = || {
         Some(u16::from_be_bytes(
             *find(find(original, TUPLE_PROTO)?, PROTO_DESTINATION_PORT)?.first_chunk()?,
         ))
     };
     Some(Flow {
-        source,
+        source: address(original, IP_SOURCE)?,
         asked: address(original, IP_DESTINATION)?,
         destination: address(reply, IP_SOURCE)?,
         answered: address(reply, IP_DESTINATION)?,
@@ -379,9 +407,9 @@ fn read(message: &[u8]) -> Option<Flow> {
         id: u32::from_be_bytes(id),
         // Flows that hardware forwards have no timeout.
         expires: expires.copied().map_or(u32::MAX, u32::from_be_bytes),
-        deletion: request(DELETE),
-        expiry: (number == Protocol::Udp.number()).then(|| [expiry(), request(GET)]),
-        status,
+        original: original.to_vec(),
+        zone: find(message, ZONE).and_then(<[u8]>::first_chunk).copied(),
+        status: u32::from_be_bytes(*find(message, STATUS)?.first_chunk()?),
         asked_port: asked_port(),
     })
 }

@@ -116,8 +116,19 @@ impl Kernel {
         }
     }
 
+    /// Sends bridged packets through the rules and through connection tracking. Returns the settings that were disabled.
+    fn enable_bridge_settings(&mut self) -> Result<Vec<&'static str>, PolicyError> {
+        let disabled = compare::bridge_settings()?;
+        if !disabled.is_empty()
+            && let Err(error) = self.conntrack.relax_windows(&self.options.ranges)
+        {
+            warn!(%error, "cannot list the connections that have bypassed connection tracking");
+        }
+        Ok(disabled)
+    }
+
     fn install(&mut self, state: Arc<PolicyState>) -> Result<InForce, PolicyError> {
-        compare::bridge_settings()?;
+        self.enable_bridge_settings()?;
         let rules = Rules { options: &self.options, log: self.log, resets: self.resets };
         let known = self.installed.take();
         let before = known.as_ref().map(|known| known.state.clone());
@@ -382,7 +393,7 @@ impl Kernel {
         self.unverified = None;
         self.installed.as_ref()?;
         if let Ok(off) =
-            compare::bridge_settings().inspect_err(|e| self.unverified = Some(e.to_string()))
+            self.enable_bridge_settings().inspect_err(|e| self.unverified = Some(e.to_string()))
             && let [first, ..] = off[..]
         {
             return Some(format!(

@@ -35,7 +35,11 @@ fn scripts(damage: Damage, saved: &str) -> [String; 2] {
     };
     let (script, listing) = match damage {
         Damage::Firewall => ("nft flush ruleset".into(), TABLES),
-        Damage::SavedRules => (format!("(echo flush ruleset; cat {saved}) | nft -f -"), TABLES),
+        Damage::SavedRules => (
+            // The further chain shows whether the table has been replaced since.
+            format!("(echo flush ruleset; cat {saved}; echo 'table inet weft_policy {{ chain saved {{}}; }}') | nft -f -"),
+            "nft list chains inet | grep -c 'chain saved' | grep -x 0",
+        ),
         Damage::Table(number) => (
             format!("{TABLES} | awk '{{ all[NR] = $0 }} END {{ print \"delete\", all[{number} % NR + 1] }}' | nft -f -"),
             TABLES,
