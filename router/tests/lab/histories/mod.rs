@@ -9,6 +9,7 @@ mod queries;
 mod steps;
 mod traffic;
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use weft_histories::world::HOSTS;
@@ -19,25 +20,32 @@ use hosts::Hosts;
 
 type Outcome<T = ()> = Result<T, (Fault, String)>;
 
-/// Returns whether a fault ends a history. `WEFT_HISTORY_ONLY` searches for some kinds behind more frequent ones.
-fn counts(fault: Fault) -> bool {
-    std::env::var("WEFT_HISTORY_ONLY")
-        .ok()
-        .is_none_or(|kinds| kinds.contains(&format!("{fault:?}")))
+/// Returns whether histories print their faults and go on, so that frequent faults hide no others.
+fn is_survey() -> bool {
+    std::env::var_os("WEFT_HISTORY_SURVEY").is_some()
 }
 
 fn play(history: &History) -> Result<(), Failure> {
     let hosts = Hosts::new(history.mesh);
     hosts.found().map_err(|(fault, detail)| Failure { steps: 0, fault, detail })?;
+    let mut first = None;
     for (steps, change) in (1..).zip(history.changes()) {
         let start = Instant::now();
         if let Err((fault, detail)) = hosts.pass(&change) {
             let detail = format!("{detail}; see {}", hosts.keep_evidence().display());
             return Err(Failure { steps, fault, detail });
         }
-        println!("{:010} {steps}: {:.1?} {:?}", history.mesh.salt, start.elapsed(), change.step);
+        let step =
+            format!("{:010} {steps}: {:.1?} {:?}", history.mesh.salt, start.elapsed(), change.step);
+        println!("{step}");
+        let mut seen = BTreeSet::new();
+        let faults = std::mem::take(&mut hosts.traffic().faults);
+        for (fault, detail) in faults.into_iter().filter(|(_, it)| seen.insert(it.clone())) {
+            println!("{step}: {fault:?}: {detail}");
+            first.get_or_insert(Failure { steps, fault, detail });
+        }
     }
-    Ok(())
+    first.map_or(Ok(()), Err)
 }
 
 impl Hosts {
@@ -58,15 +66,17 @@ impl Hosts {
     /// Waits for a condition, unless a promise is broken first.
     fn await_that(&self, condition: impl Fn() -> Result<(), String>) -> Outcome {
         // A metered node notices a failure late.
-        let deadline =
-            Instant::now() + if counts(Fault::Unsettled) { 2 * PATIENCE } else { PATIENCE / 10 };
+        let deadline = Instant::now() + if is_survey() { PATIENCE / 10 } else { 2 * PATIENCE };
         loop {
-            let result = condition();
-            self.traffic().check()?;
-            if result.is_ok() || Instant::now() > deadline {
-                return result.or_else(|why| {
-                    if counts(Fault::Unsettled) { Err((Fault::Unsettled, why)) } else { Ok(()) }
-                });
+            let (result, is_late) = (condition(), Instant::now() > deadline);
+            if let Some(why) = result.as_ref().err().filter(|_| is_late) {
+                self.traffic().faults.push((Fault::Unsettled, why.clone()));
+            }
+            if let Some(first) = self.traffic().faults.first().filter(|_| !is_survey()) {
+                return Err(first.clone());
+            }
+            if result.is_ok() || is_late {
+                return Ok(());
             }
             std::thread::sleep(Duration::from_millis(50));
         }

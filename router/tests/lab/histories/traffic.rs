@@ -17,7 +17,6 @@ use weft_histories::{
 };
 use weft_netio::netns::Netns;
 
-use super::Outcome;
 use super::flows::{Client, Message, PORT, PUBLISHED, Server};
 use super::queries::Query;
 use crate::probe::open;
@@ -85,7 +84,8 @@ pub(super) struct Traffic {
     tick: u32,
     /// The tick at which the last step was in force everywhere.
     settled: u32,
-    broken: Vec<(Fault, String)>,
+    /// The broken promises, in the order in which they were seen.
+    pub(super) faults: Vec<(Fault, String)>,
 }
 
 impl Traffic {
@@ -124,7 +124,7 @@ impl Traffic {
             let Some(watched) = self.flows.get_mut(&message.flow) else { continue };
             watched.arrived = watched.arrived.max(message.sent);
             if watched.denied.is_some_and(|since| since <= message.sent) {
-                self.broken.push((Fault::Admitted, format!("{:?}", watched.flow)));
+                self.faults.push((Fault::Admitted, format!("{:?}", watched.flow)));
             }
         }
         let is_due = |number: u32| (self.tick + number).is_multiple_of(PERIOD);
@@ -136,15 +136,16 @@ impl Traffic {
             if let Some((source, error)) =
                 watched.kept.zip(watched.connection.as_ref().and_then(|it| it.error))
             {
-                self.broken
+                self.faults
                     .push((Fault::Cut, format!("{:?} from {source:?}: {error}", watched.flow)));
+                watched.kept = None;
             }
         }
         for (_, ((host, name), query)) in
             (0..).zip(&mut self.queries).filter(|(number, _)| is_due(*number))
         {
             if query.receive() && query.is_alive {
-                self.broken.push((Fault::Nameless, format!("{name} on h{host}")));
+                self.faults.push((Fault::Nameless, format!("{name} on h{host}")));
             }
             query.send();
         }
@@ -171,17 +172,12 @@ impl Traffic {
                     .iter()
                     .map(|byte| format!("{byte:02x}"))
                     .collect();
-                self.broken.push((
+                self.faults.push((
                     Fault::Readable,
                     format!("{:?} on the uplink of h{host}: {header}", watched.flow),
                 ));
             }
         }
-    }
-
-    /// Returns the first broken promise.
-    pub(super) fn check(&self) -> Outcome {
-        self.broken.iter().find(|(fault, _)| super::counts(*fault)).cloned().map_or(Ok(()), Err)
     }
 
     pub(super) fn has(&self, machine: Machine) -> bool {
