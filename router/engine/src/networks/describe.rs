@@ -119,6 +119,7 @@ impl Networks {
                     Code::NetworkIgnored.with(format!("{prefix} of {node} is ignored: {why}"))
                 }));
             }
+            all.extend(self.hidden_network_warning(*prefix, offers, mesh));
             let allowed = || offers.iter().filter(|it| it.refusal.is_none() && !it.lingers());
             if let Some(best) =
                 allowed().next().filter(|it| !(it.is_usable() && it.is_alive) && it.node != us)
@@ -141,6 +142,25 @@ impl Networks {
             )));
         }
         all
+    }
+
+    /// Returns a warning if the prefix of an ended Pod takes packets from a wider network that works.
+    fn hidden_network_warning(
+        &self,
+        prefix: IpNet,
+        offers: &[Offer],
+        mesh: &Mesh,
+    ) -> Option<Problem> {
+        let allowed = || offers.iter().filter(|it| it.refusal.is_none());
+        let ended = allowed().next().filter(|_| allowed().all(Offer::lingers))?;
+        let works =
+            |it: &IpNet| self.offers.get(it).is_some_and(|all| all.iter().any(Offer::is_usable));
+        let wider = std::iter::successors(prefix.supernet(), IpNet::supernet).find(works)?;
+        Some(Code::NetworkDown.with(format!(
+            "packets to {prefix} are dropped instead of going to {wider}, for ten minutes after the end of the Pod that had \
+             these addresses: if it will not return, run `weft route remove {prefix}` on {}",
+            mesh.label(ended.node)
+        )))
     }
 }
 
