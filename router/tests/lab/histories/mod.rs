@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use weft_histories::world::HOSTS;
-use weft_histories::{Change, Failure, Fault, History, Search};
+use weft_histories::{Change, FIXED_SEEDS, FIXED_STEPS, Failure, Fault, History, Search};
 
 use crate::harness::{PATIENCE, Promise};
 use hosts::Hosts;
@@ -92,7 +92,7 @@ fn search(search: Search) {
 
 #[test]
 fn fixed_histories_hold() {
-    search(Search { seeds: 0..4, steps: 40, jobs: 4, shortening: 120 });
+    search(Search { seeds: FIXED_SEEDS.into(), steps: FIXED_STEPS, jobs: 4, shortening: 120 });
 }
 
 #[test]

@@ -65,7 +65,9 @@ impl Hosts {
             }),
             Step::Exit(on, Some(ref exit)) => {
                 let via: Vec<_> = exit.via.iter().map(|host| format!("h{host}")).collect();
-                weft(on, format!("exit add out --via {} --label app={}", via.join(","), exit.app))
+                let namespace = exit.namespace.map(|it| format!(" --namespace {}", it.as_str()));
+                let pods = format!("--label app={}{}", exit.app, namespace.unwrap_or_default());
+                weft(on, format!("exit add out --via {} {pods}", via.join(",")))
             }
             Step::Exit(on, None) => weft(on, "exit remove out".into()),
             Step::Expose(host, true) => weft(host, "expose".into()),

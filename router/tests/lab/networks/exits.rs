@@ -3,9 +3,8 @@
 use weft_lab::Nat;
 
 use super::{Capture, MASQUERADED, ask, assert_blocked, await_answer, serve, shell};
-use crate::harness::{DUAL_STACK, Lab, PATIENCE, Promise};
+use crate::harness::{Lab, Promise};
 use crate::policies::policy;
-use crate::waits::await_text;
 
 /// The configuration of a Pod with the label that the exits select.
 const CHOSEN: &str =
@@ -31,6 +30,7 @@ fn chosen_pods_leave_through_an_exit_and_never_directly() {
     let (other, _) = lab.pod_with(3, "other", MASQUERADED);
     await_answer(&early, SERVER, "internet", "10.99.0.3");
     lab.await_saying(3, "ping h2 --count 1", 0, "h2");
+    lab.says(3, "exit add fixed --via h2 --namespace shop", 0, "no Pod takes this exit");
     lab.command(3, "exit add fixed --via h2,h1 --label exit=fixed");
     await_answer(&early, SERVER, "internet", "10.99.0.2");
     await_answer(&other, SERVER, "internet", "10.99.0.3");
@@ -74,40 +74,4 @@ fn chosen_pods_leave_through_an_exit_and_never_directly() {
     await_answer(&early, SERVER, "internet", "10.99.0.3");
     lab.command(2, "exit remove fixed");
     await_answer(&late, SERVER, "internet", "10.99.0.3");
-}
-
-#[test]
-fn exit_takes_ipv6_and_leaves_published_ports_alone() {
-    let lab = Lab::up("exitv6", 3);
-    lab.shell(
-        3,
-        &format!(
-            "ip address add 2001:db8::7/128 dev eth0 nodad; ip address add {SERVER}/32 dev eth0"
-        ),
-    );
-    for host in [1, 2] {
-        lab.shell(
-            host,
-            "ip route replace default via fd99::3; ip route replace default via 10.99.0.3",
-        );
-    }
-    let _server = serve(&lab.namespace(3), "internet");
-    lab.launch(1, &[&["--ipalloc-init", "founder"], &DUAL_STACK[..]].concat());
-    lab.launch(2, &[&["h1"], &DUAL_STACK[..]].concat());
-    crate::harness::eventually("both nodes", PATIENCE, || {
-        lab.json(1, &["ping", "h2", "--count", "1", "--json"])
-    });
-    lab.says(1, "exit add shop --via h2 --namespace shop", 0, "no Pod takes this exit");
-    lab.attach(1, "web", &["--namespace", "shop", "--publish", "8080:80"]);
-    let pod = lab.pod_namespace(1, "web");
-    await_answer(&pod, "2001:db8::7", "internet", "fd99::2");
-    let _web = serve(&pod, "web");
-    await_text("web", || {
-        lab.shell(
-            3,
-            &format!(
-                "echo | socat -t2 - TCP:10.99.0.1:8080,bind={SERVER},connect-timeout=1 || true"
-            ),
-        )
-    });
 }

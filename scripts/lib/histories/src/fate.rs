@@ -207,8 +207,10 @@ impl Model {
     /// Returns the nodes of the exit that the sender of a flow takes.
     fn exit_nodes(&self, flow: Flow) -> Option<Vec<Host>> {
         let pod = self.sending_pod(flow)?;
-        let exit = self.view(pod.host).exit.as_ref().filter(|exit| exit.app == pod.app)?;
-        Some(exit.via.clone())
+        let exit = self.view(pod.host).exit.as_ref()?;
+        let is_selected =
+            exit.app == pod.app && exit.namespace.is_none_or(|it| it == pod.namespace);
+        is_selected.then(|| exit.via.clone())
     }
 
     /// Returns the limits of one of the [`Self::flows`].

@@ -98,7 +98,8 @@ impl Dice {
             76..83 => {
                 let mut via = vec![self.pick(&HOSTS[..3]), self.pick(&HOSTS[..3])];
                 via.dedup();
-                Step::Exit(host, adds.then_some(Exit { app, via }))
+                let namespace = self.percent(30).then_some(namespace);
+                Step::Exit(host, adds.then_some(Exit { app, namespace, via }))
             }
             83..89 => Step::Detach(id),
             89..90 => Step::Vanish(id),

@@ -11,10 +11,12 @@
 //! | `fate` | the fate of each flow in such a state, and the meaning of each name |
 //! | `change` | the promises that hold during a step |
 //! | `generate` | turns a seed into a history |
+//! | `fixed` | the seeds that every run plays |
 //! | `search` | plays seeds, and shortens a history that fails |
 
 mod change;
 mod fate;
+mod fixed;
 mod generate;
 mod model;
 mod orders;
@@ -24,6 +26,7 @@ pub mod world;
 
 pub use change::Change;
 pub use fate::{Answer, Fate, Flow, Limits, Name, Sender, Source, Target};
+pub use fixed::{FIXED_SEEDS, FIXED_STEPS};
 pub use model::Model;
 pub use search::{Failure, Fault, History, Search};
 pub use step::{Damage, End, Exit, Harm, Mesh, Mode, Namespace, Peer, Pod, PodId, Policy, Step};

@@ -1,7 +1,6 @@
 //! Plays seeds, and shortens a history that fails.
 
-use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -89,7 +88,7 @@ impl History {
 #[derive(Debug)]
 pub struct Search {
     /// The seeds.
-    pub seeds: Range<u64>,
+    pub seeds: Vec<u64>,
     /// The length of each history.
     pub steps: usize,
     /// The number of histories that are played at the same time.
@@ -105,9 +104,9 @@ fn setting<T: std::str::FromStr>(name: &str, default: T) -> T {
 
 impl Search {
     /// Returns seeds that no earlier run has played.
-    pub fn new_seeds(count: u64) -> Range<u64> {
+    pub fn new_seeds(count: u64) -> Vec<u64> {
         let first = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ()) >> 24;
-        first..first + count
+        (first..first + count).collect()
     }
 
     /// Plays all histories, or the one in `WEFT_HISTORY`. Prints and returns their failures.
@@ -120,11 +119,14 @@ impl Search {
                 serde_json::from_str(&text).expect("WEFT_HISTORY must be a printed history");
             return play(&history).inspect_err(|it| println!("{it:?}")).err().into_iter().collect();
         }
-        let first = setting("WEFT_HISTORY_SEED", self.seeds.start);
-        let count = setting("WEFT_HISTORY_COUNT", self.seeds.end - self.seeds.start);
+        let count = setting("WEFT_HISTORY_COUNT", self.seeds.len());
+        let seeds: Vec<u64> = match std::env::var_os("WEFT_HISTORY_SEED") {
+            None if count <= self.seeds.len() => self.seeds[..count].into(),
+            _ => (setting("WEFT_HISTORY_SEED", self.seeds[0])..).take(count).collect(),
+        };
         let steps = setting("WEFT_HISTORY_STEPS", self.steps);
         let time = Duration::from_secs(setting("WEFT_HISTORY_SHORTENING", self.shortening));
-        println!("WEFT_HISTORY_SEED={first} WEFT_HISTORY_COUNT={count} WEFT_HISTORY_STEPS={steps}");
+        println!("{count} histories of {steps} steps, from seed {:?}", &seeds[..count.min(4)]);
         let try_seed = |seed| {
             let history = History::generate(seed, steps);
             let failure = play(&history).err()?;
@@ -139,10 +141,10 @@ impl Search {
             );
             Some(failure)
         };
-        let next = AtomicU64::new(first);
+        let next = AtomicUsize::new(0);
         let work = || {
-            let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-            seeds.take_while(|seed| *seed < first + count).filter_map(try_seed).collect::<Vec<_>>()
+            let seeds = std::iter::from_fn(|| seeds.get(next.fetch_add(1, Ordering::Relaxed)));
+            seeds.copied().filter_map(try_seed).collect::<Vec<_>>()
         };
         std::thread::scope(|scope| {
             let jobs: Vec<_> = (0..setting("WEFT_HISTORY_JOBS", self.jobs).max(1))

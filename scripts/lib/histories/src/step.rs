@@ -156,6 +156,8 @@ pub enum Mode {
 pub struct Exit {
     /// The label of its Pods.
     pub app: u8,
+    /// Their namespace, if it matters.
+    pub namespace: Option<Namespace>,
     /// Its nodes.
     pub via: Vec<Host>,
 }

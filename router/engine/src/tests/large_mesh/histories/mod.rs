@@ -6,6 +6,7 @@
 //! both with an edge that lacks IPv6.
 
 mod steps;
+mod times;
 mod verdicts;
 
 use std::net::IpAddr;
@@ -29,7 +30,8 @@ struct Simulation {
     addresses: BTreeMap<PodId, Vec<IpAddr>>,
 }
 
-fn play(history: &History) -> Result<(), Failure> {
+/// Plays a history, and returns the mesh as it is afterwards.
+fn simulate(history: &History) -> Result<Simulation, Failure> {
     let [low, high, ..] = history.mesh.salt.to_le_bytes();
     let mesh = LargeMesh::seeded(CONN_LIMIT, u16::from_le_bytes([low, high]));
     let mut simulation =
@@ -41,7 +43,12 @@ fn play(history: &History) -> Result<(), Failure> {
     })?;
     (1..).zip(history.changes()).try_for_each(|(steps, change)| {
         simulation.pass(&change).map_err(|(fault, detail)| Failure { steps, fault, detail })
-    })
+    })?;
+    Ok(simulation)
+}
+
+fn play(history: &History) -> Result<(), Failure> {
+    simulate(history).map(drop)
 }
 
 impl Simulation {
@@ -126,7 +133,10 @@ impl Simulation {
 
 #[test]
 fn fixed_histories_hold() {
-    assert_eq!(Search { seeds: 0..100, steps: 30, jobs: 1, shortening: 30 }.run(play).len(), 0);
+    assert_eq!(
+        Search { seeds: (0..100).collect(), steps: 30, jobs: 1, shortening: 30 }.run(play).len(),
+        0
+    );
 }
 
 #[test]

@@ -12,7 +12,7 @@ use weft_histories::{End, Mode, Pod, Step};
 use super::super::underlay::{IPV6_UPLINK, Line, address_on};
 use super::*;
 
-fn prefix(network: Network, is_ipv6: bool) -> IpNet {
+pub(super) fn prefix(network: Network, is_ipv6: bool) -> IpNet {
     network.cidr(0, is_ipv6).parse().unwrap()
 }
 
@@ -118,7 +118,7 @@ impl Simulation {
                 let exit = exit.as_ref().map(|exit| Exit {
                     via: exit.via.iter().map(|host| format!("h{host}")).collect(),
                     labels: [("app".to_owned(), exit.app.to_string())].into(),
-                    ..Exit::default()
+                    namespace: exit.namespace.map(|it| it.as_str().to_owned()),
                 });
                 let request = ExitRequest { name: "out".into(), exit, can_sign: false };
                 self.call(on, |engine, caller, now| engine.change_exit(caller, &request, now))?;
@@ -160,7 +160,7 @@ impl Simulation {
     }
 
     /// Calls the engine of a host, and waits for the reply.
-    fn call<T: Send + 'static>(
+    pub(super) fn call<T: Send + 'static>(
         &mut self,
         host: Host,
         make: impl FnOnce(&mut Engine, Caller<T>, Time),

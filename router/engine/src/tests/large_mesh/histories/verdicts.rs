@@ -43,13 +43,13 @@ fn gateways(published: &Published, [source, destination]: [IpAddr; 2]) -> Option
 }
 
 /// Returns whether routes or rules keep a packet from the default route.
-fn is_guarded(state: &NetworkState, [source, destination]: [IpAddr; 2]) -> bool {
+pub(super) fn is_guarded(state: &NetworkState, [source, destination]: [IpAddr; 2]) -> bool {
     state.leaving.contains(&source)
         || state.routes.keys().chain(&state.lans).any(|it| it.contains(&destination))
 }
 
 /// Returns the addresses in an answer; `None` if it waits.
-fn resolve(published: &Published, name: Name) -> Option<BTreeSet<IpAddr>> {
+pub(super) fn resolve(published: &Published, name: Name) -> Option<BTreeSet<IpAddr>> {
     let name = name.to_string().replace(".weft.internal", "");
     let named = published
         .names

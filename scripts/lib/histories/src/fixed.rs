@@ -1,0 +1,65 @@
+//! The histories that every run of the tests plays on real hosts.
+
+/// The seeds. Together they have each property of a mesh, and each kind of step.
+pub const FIXED_SEEDS: [u64; 4] = [166, 579, 615, 835];
+
+/// The number of steps of each.
+pub const FIXED_STEPS: usize = 40;
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::{Change, Damage, History, Step};
+
+    /// Returns the kind of a step: its name, and what sets it apart from others of that name.
+    fn kind(Change { before, step, .. }: &Change) -> String {
+        let name = |it: &dyn std::fmt::Debug| {
+            format!("{it:?}").split('(').next().unwrap_or_default().to_owned()
+        };
+        let detail = match step {
+            Step::Damage(host, Damage::Firewall) if !before.is_running(*host) => "stopped".into(),
+            Step::Damage(_, damage) => name(damage),
+            Step::Restart(_, end) => name(end),
+            Step::Route(_, mode) => format!("{mode:?}"),
+            Step::Exit(_, exit) => format!("{:?}", exit.as_ref().map(|it| it.via.len())),
+            Step::Attach(_, pod) if !before.is_present(pod.host) => "cut off".into(),
+            Step::Move(..) if before.refuses(step) => "refused".into(),
+            _ => String::new(),
+        };
+        format!("{} {detail}", name(step))
+    }
+
+    fn coverage(seed: u64) -> BTreeSet<String> {
+        let history = History::generate(seed, FIXED_STEPS);
+        let mesh = serde_json::json!(history.mesh);
+        let properties = mesh.as_object().into_iter().flatten().filter(|(_, it)| **it == true);
+        properties
+            .map(|(name, _)| name.clone())
+            .chain(history.changes().map(|it| kind(&it)))
+            .collect()
+    }
+
+    /// Searches among the first seeds for some that leave nothing out.
+    fn suggest(all: &[BTreeSet<String>], wanted: &BTreeSet<String>) -> Option<Vec<usize>> {
+        (0..all.len()).find_map(|first| {
+            let (mut seeds, mut missing) = (vec![first], wanted - &all[first]);
+            while seeds.len() < FIXED_SEEDS.len() {
+                let best =
+                    (0..all.len()).max_by_key(|it| all[*it].intersection(&missing).count())?;
+                missing = &missing - &all[best];
+                seeds.push(best);
+            }
+            missing.is_empty().then_some(seeds)
+        })
+    }
+
+    #[test]
+    fn fixed_histories_have_every_kind_of_mesh_and_step() {
+        let all: Vec<_> = (0..1000).map(coverage).collect();
+        let wanted: BTreeSet<_> = all.iter().flatten().cloned().collect();
+        let missing = &wanted - &FIXED_SEEDS.into_iter().flat_map(coverage).collect();
+        assert!(missing.is_empty(), "they lack {missing:?}; take {:?}", suggest(&all, &wanted));
+    }
+}
