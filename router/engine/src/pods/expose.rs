@@ -308,7 +308,8 @@ impl Pods {
         match &self.exposure.stage {
             Stage::Hidden => {
                 let allocation = allocation_key(&self.own_key());
-                let id = node.allocate(&allocation, Request::default(), deadline, now);
+                let request = Request { avoided: self.kept.addresses(), ..Request::default() };
+                let id = node.allocate(&allocation, request, deadline, now);
                 self.exposure.stage = Stage::Allocating(id);
             }
             Stage::Failed(_) => {

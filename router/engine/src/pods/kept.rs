@@ -54,6 +54,10 @@ impl KeptAddresses {
         self.kept.iter().cloned().collect()
     }
 
+    pub(super) fn addresses(&self) -> Vec<IpAddr> {
+        self.kept.iter().map(|it| it.address).collect()
+    }
+
     /// Tells the address ring which addresses it must keep from members with other namespaces.
     pub(super) fn withhold(&self, node: &mut Node) {
         node.set_kept(self.kept.iter().map(|it| (it.address, &*it.namespace)));
