@@ -60,7 +60,19 @@ impl Hosts {
         }
         self.traffic().open_flows(change);
         self.traffic().expect(change);
-        self.await_that(|| self.traffic().compare(&change.after))
+        match self.await_that(|| self.traffic().compare(&change.after)) {
+            Err((Fault::Unsettled, _)) if self.is_at_limit() => {
+                self.traffic().faults.retain(|(fault, _)| *fault != Fault::Unsettled);
+                Ok(())
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Returns whether a host reports that the mesh's low limit leaves it too few connections. The model cannot foresee that.
+    fn is_at_limit(&self) -> bool {
+        let mut all = HOSTS.into_iter().filter_map(|host| self.lab.status(host).ok());
+        self.mesh.low_limit && all.any(|it| it["problems"].to_string().contains("connection-limit"))
     }
 
     /// Waits for a condition, unless a promise is broken first.

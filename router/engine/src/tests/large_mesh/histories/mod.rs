@@ -11,6 +11,7 @@ mod verdicts;
 
 use std::net::IpAddr;
 
+use weft_api::problem::Code;
 use weft_histories::world::{EDGE, HOSTS, Host, LOW_LIMIT};
 use weft_histories::{Change, Failure, Fault, History, Model, PodId, Search};
 
@@ -64,9 +65,12 @@ impl Simulation {
         self.mesh.hosts.iter_mut().flat_map(|it| &mut it.shell).for_each(|shell| shell.log.clear());
         let promises = self.promises(change);
         self.take_step(change)?;
-        self.await_that(|it| {
+        let settled = self.await_that(|it| {
             it.check_quiet(&change.after).and_then(|()| it.compare(&change.after))
-        })?;
+        });
+        if !(self.is_at_limit(&change.after) && self.check_quiet(&change.after).is_ok()) {
+            settled?;
+        }
         self.check_promises(change, &promises)?;
         for host in HOSTS.into_iter().filter(|host| change.after.is_running(*host)) {
             // A timer that is due would change the state by itself.
@@ -87,6 +91,15 @@ impl Simulation {
                 .map_err(|why| (Fault::Stale, format!("h{host}: {why}")))?;
         }
         Ok(())
+    }
+
+    /// Returns whether a host reports that the mesh's low limit leaves it too few connections. The model cannot foresee that.
+    fn is_at_limit(&self, model: &Model) -> bool {
+        let warns = |host: Host| {
+            let problems = self.mesh.hosts[host - 1].engine.problems(self.mesh.now);
+            problems.iter().any(|it| it.is(Code::ConnectionLimit))
+        };
+        model.mesh.low_limit && HOSTS.into_iter().filter(|it| model.is_running(*it)).any(warns)
     }
 
     fn run(&mut self, millis: u64) {

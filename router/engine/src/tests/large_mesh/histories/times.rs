@@ -1,7 +1,6 @@
 //! The times that the manual states for ended Pods and lost nodes, which the model does not know.
 
 use weft_api::networks::{Route, RoutesRequest};
-use weft_api::problem::Code;
 use weft_histories::world::{MACHINE, Network};
 use weft_histories::{End, Mesh, Name, Namespace, Pod, Step};
 
