@@ -58,6 +58,11 @@ fn status_names_an_ended_pod_that_hides_a_network_until_its_route_is_removed() {
     assert_eq!(warnings(&simulation), [""; 0]);
 
     let network = "172.20.96.0/20".parse().unwrap();
+    simulation.mesh.command(1, |engine, _| {
+        let mut host = engine.mesh.network().clone();
+        host.networks.insert(network);
+        engine.mesh.handle_network(host);
+    });
     let add = vec![Route { network, alias: None, keep_addresses: false }];
     simulation.change_routes(2, &RoutesRequest { add, remove: Vec::new() });
     let found = warnings(&simulation);
