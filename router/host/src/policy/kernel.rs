@@ -6,7 +6,6 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use ipnet::IpNet;
 use nix::ifaddrs::getifaddrs;
 use tracing::{debug, info, warn};
 use weft_api::publish::Transport;
@@ -25,7 +24,7 @@ use super::content::Fingerprint;
 use super::netlink::Netfilter;
 use super::step::{Installed, Rules, Step};
 use super::transaction::{self, NftError};
-use super::translations::Translations;
+use super::translations::{Former, Translations};
 use super::{Options, PolicyError};
 use crate::sysctl::{ignore_routers, is_rp_filter_strict, route_loopback};
 use crate::tables::{
@@ -52,9 +51,9 @@ pub(super) struct Kernel {
     masquerades: bool,
     /// The state that the table for masquerading follows.
     host: Option<HostState>,
-    /// Whether translations or routes have changed since the flows were checked, and the aliases at that time.
+    /// Whether translations or routes have changed since the flows were checked, and the translations at that time.
     may_have_stale_flows: bool,
-    aliases: Vec<IpNet>,
+    former: Former,
     /// Whether this daemon has not installed any policies yet.
     is_first: bool,
     /// The state that the tables for networks follow, if that is known.
@@ -82,7 +81,7 @@ impl Kernel {
             masquerades: false,
             host: None,
             may_have_stale_flows: true,
-            aliases: Vec::new(),
+            former: Former::default(),
             is_first: true,
             networks: None,
             options,
@@ -243,14 +242,14 @@ impl Kernel {
         if host.addresses.is_empty() {
             return;
         }
-        let (ranges, former_aliases) = (&self.options.ranges, &self.aliases);
+        let (ranges, former) = (&self.options.ranges, &self.former);
         let ended = own_addresses().and_then(|own| {
-            let translations = Translations { ranges, host, networks, former_aliases, own: &own };
+            let translations = Translations { ranges, host, networks, former, own: &own };
             self.conntrack.end(None, |flow| translations.judge(flow))
         });
         debug!(?ended, "ended the flows with an outdated translation");
         if ended.is_ok() {
-            self.aliases = networks.gateway_to.iter().filter_map(|it| it.alias).collect();
+            self.former = Former::new(host, networks);
             self.may_have_stale_flows = false;
         }
     }

@@ -15,19 +15,43 @@ use weft_policy::nft::Payload;
 use super::conntrack::{Ending, Flow};
 use crate::tables::protocol;
 
+/// The translations that were in force at the last check. Any others that flows have may be those of other software.
+#[derive(Debug, Default)]
+pub(super) struct Former {
+    aliases: Vec<IpNet>,
+    host: HostState,
+}
+
+impl Former {
+    pub(super) fn new(host: &HostState, networks: &NetworkState) -> Self {
+        let aliases = networks.gateway_to.iter().filter_map(|it| it.alias).collect();
+        Self { aliases, host: host.clone() }
+    }
+}
+
 /// The translations in force.
 pub(super) struct Translations<'a> {
     pub(super) ranges: &'a [IpNet],
     pub(super) host: &'a HostState,
     pub(super) networks: &'a NetworkState,
-    /// The aliases that were in force at the last check. Other translations may be those of other software.
-    pub(super) former_aliases: &'a [IpNet],
+    pub(super) former: &'a Former,
     /// All addresses of the host.
     pub(super) own: &'a BTreeSet<IpAddr>,
 }
 
 fn is_in(prefixes: &[IpNet], address: IpAddr) -> bool {
     prefixes.iter().any(|prefix| prefix.contains(&address))
+}
+
+/// Returns the Pods that publish the port of the host to which a flow was opened.
+fn publishers(host: &HostState, flow: &Flow) -> impl Iterator<Item = IpAddr> {
+    let ports = host.published.iter().flatten().filter(|(port, pod)| {
+        matches!(flow.payload, Payload::Port(carrier, _) if carrier == protocol(port.protocol))
+            && flow.asked_port == Some(port.host_port)
+            && pod.is_ipv4() == flow.asked.is_ipv4()
+            && port.host_ip.is_none_or(|ip| ip.is_unspecified() || ip == flow.asked)
+    });
+    ports.map(|(_, pod)| *pod)
 }
 
 impl Translations<'_> {
@@ -44,8 +68,9 @@ impl Translations<'_> {
 
     fn is_stale(&self, flow: &Flow) -> bool {
         if self.own.contains(&flow.asked) {
-            let mut pods = self.publishers(flow).peekable();
-            return pods.peek().is_some() && pods.all(|pod| pod != flow.destination);
+            let leads_there = |host| publishers(host, flow).any(|pod| pod == flow.destination);
+            let is_published = publishers(self.host, flow).next().is_some();
+            return !leads_there(self.host) && (is_published || leads_there(&self.former.host));
         }
         let routes = || self.networks.gateway_to.iter();
         let (is_redirected, has_other_source) =
@@ -55,7 +80,7 @@ impl Translations<'_> {
                 let is_alias =
                     routes().filter_map(|it| it.alias).any(|alias| alias.contains(&flow.asked));
                 if is_alias != is_redirected {
-                    return is_alias || is_in(self.former_aliases, flow.asked);
+                    return is_alias || is_in(&self.former.aliases, flow.asked);
                 }
                 self.masquerades(flow.source, flow.destination)
                     .is_some_and(|it| it != has_other_source)
@@ -64,21 +89,10 @@ impl Translations<'_> {
                 .find_map(|it| it.alias.filter(|_| it.network.contains(&flow.source)))
             {
                 Some(alias) => !alias.contains(&flow.answered),
-                None => has_other_source && is_in(self.former_aliases, flow.answered),
+                None => has_other_source && is_in(&self.former.aliases, flow.answered),
             },
             [true, true] | [false, false] => false,
         }
-    }
-
-    /// Returns the Pods that publish the port of the host to which a flow was opened.
-    fn publishers(&self, flow: &Flow) -> impl Iterator<Item = IpAddr> {
-        let ports = self.host.published.iter().flatten().filter(|(port, pod)| {
-            matches!(flow.payload, Payload::Port(carrier, _) if carrier == protocol(port.protocol))
-                && flow.asked_port == Some(port.host_port)
-                && pod.is_ipv4() == flow.asked.is_ipv4()
-                && port.host_ip.is_none_or(|ip| ip.is_unspecified() || ip == flow.asked)
-        });
-        ports.map(|(_, pod)| *pod)
     }
 
     /// Returns whether a Pod without a gateway reaches one of the host's LANs through another node.
