@@ -5,11 +5,12 @@
 //! address yet. They never apply to the daemon's own port and streams, or to replies from the host's other addresses. So no announcement
 //! can cut the mesh, or a login on the host.
 //!
-//! A *guard* is an `unreachable` route behind the one that works. It needs neither the bridge, nor nftables, nor the daemon.
+//! A *guard* is a route that drops packets, behind the one that works. It needs neither the bridge, nor nftables, nor the daemon.
 
 mod routes;
 mod rules;
 
+use std::net::Ipv6Addr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -24,6 +25,10 @@ use routes::{Entry, Next};
 
 /// The protocol that marks Weft's rules and guards. No routing daemon uses this number.
 pub(crate) const PROTOCOL: u8 = 67;
+
+/// The source address that a connection without one gets from [`Next::Discard`]. With an address of an uplink, it would skip the
+/// guards as soon as the kernel looks up its route again.
+const GUARD_SOURCE: Ipv6Addr = Ipv6Addr::LOCALHOST;
 
 /// The desired routes and rules.
 #[derive(Debug, Default)]
@@ -105,7 +110,8 @@ impl Plan {
             .iter()
             .map(|(to, pod)| (*to, Next::Via(pod.unwrap_or(router_for(to.addr())))));
         if self.add(range, NETWORKS_TABLE, routes) {
-            self.add(range, GUARD_TABLE, state.routes.keys().map(|to| (*to, Next::Unreachable)));
+            let guard = if range.addr().is_ipv4() { Next::Unreachable } else { Next::Discard };
+            self.add(range, GUARD_TABLE, state.routes.keys().map(|to| (*to, guard)));
             self.rules.extend(rules::for_networks(range, port));
         }
         if self.add(range, LAN_TABLE, state.lans.iter().map(|to| (*to, Next::Unreachable))) {

@@ -11,12 +11,15 @@ use nix::errno::Errno;
 use rtnetlink::{Handle, RouteMessageBuilder};
 use weft_names::{DIVERTED_TABLE, EXIT_TABLE, NETWORKS_TABLE};
 
-use super::PROTOCOL;
+use super::{GUARD_SOURCE, PROTOCOL};
 use crate::routes::{all_routes, destination, device};
 use crate::{Bridge, HostError, LISTING};
 
 /// The metric of guards. Every other route to the same destination overrules them.
 const LAST_RESORT: u32 = 0xffff_0000;
+
+/// The index of the loopback interface in every network namespace.
+const LOOPBACK: u32 = 1;
 
 /// The action of a route, in the order in which routes are added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,6 +27,9 @@ pub(super) enum Next {
     /// The next rule decides.
     Throw,
     Unreachable,
+    /// The loopback interface, which drops IPv6 packets for other hosts. After `unreachable`, the kernel would give an IPv6
+    /// connection any source address, and look for another route with that (`ip6_dst_lookup_tail`).
+    Discard,
     /// The next hop on the bridge.
     Via(IpAddr),
 }
@@ -40,6 +46,7 @@ impl Entry {
         let next = match route.header.kind {
             RouteType::Throw => Next::Throw,
             RouteType::Unreachable => Next::Unreachable,
+            _ if device(route) == Some(LOOPBACK) => Next::Discard,
             _ => route.attributes.iter().find_map(|attribute| match attribute {
                 RouteAttribute::Gateway(RouteAddress::Inet(ip)) => Some(Next::Via((*ip).into())),
                 RouteAttribute::Gateway(RouteAddress::Inet6(ip)) => Some(Next::Via((*ip).into())),
@@ -56,6 +63,11 @@ impl Entry {
         let route = match self.next {
             Next::Throw => route.kind(RouteType::Throw),
             Next::Unreachable => route.kind(RouteType::Unreachable).priority(LAST_RESORT),
+            Next::Discard => route
+                .output_interface(LOOPBACK)
+                .pref_source(GUARD_SOURCE.into())
+                .ok()?
+                .priority(LAST_RESORT),
             Next::Via(via) => {
                 let route = route
                     .gateway(via)
@@ -91,8 +103,14 @@ pub(super) async fn add(
     let (mut missing, mut stale) =
         (BTreeSet::from_iter(wanted), list(bridge.handle(), is_own).await?);
     stale.retain(|route| !Entry::read(route).is_some_and(|entry| missing.remove(&entry)));
-    for (to, route) in missing.iter().filter_map(|it| Some((it.to, it.message(bridge)?))) {
-        let added = bridge.handle().route().add(route).replace().execute().await;
+    for (to, mut route) in missing.iter().filter_map(|it| Some((it.to, it.message(bridge)?))) {
+        let add = |route| bridge.handle().route().add(route).replace().execute();
+        let mut added = add(route.clone()).await;
+        let is_source = |it: &mut RouteAttribute| matches!(it, RouteAttribute::PrefSource(_));
+        // IPv6 may be disabled on the loopback interface, so that it lacks its address.
+        if added.is_err() && route.attributes.extract_if(.., is_source).count() > 0 {
+            added = add(route).await;
+        }
         added.map_err(HostError::during(format!("add the route to {to}")))?;
     }
     Ok((!missing.is_empty(), stale))

@@ -14,7 +14,7 @@ use weft_names::{
     DIVERTED_MARK, DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, NETWORKS_TABLE, REPLY_MARK,
 };
 
-use super::PROTOCOL;
+use super::{GUARD_SOURCE, PROTOCOL};
 use crate::routes::NETWORK_PREFIX;
 use crate::{HostError, LISTING};
 
@@ -76,6 +76,7 @@ pub(super) fn for_networks(range: IpNet, port: u16) -> Vec<RuleMessage> {
             from(unbound, GUARDS + 3, Some(GUARD_TABLE)),
         ]);
     } else {
+        rules.push(from(IpAddr::from(GUARD_SOURCE).into(), GUARDS + 1, Some(GUARD_TABLE)));
         // No IPv6 rule selects the connections without a source address, so all others skip the guards.
         let halves = [0, 1 << 127]
             .into_iter()

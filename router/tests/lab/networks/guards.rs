@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::{Capture, MASQUERADED, ask, await_answer, serve, shell};
 use crate::denial::assert_dropped;
-use crate::harness::{Lab, PATIENCE, Promise, eventually};
+use crate::harness::{DUAL_STACK, Lab, PATIENCE, Promise, eventually};
 use crate::members::Locked;
 use crate::policies::policy;
 use crate::waits::await_text;
@@ -168,6 +168,26 @@ fn no_packet_leaves_unencrypted_while_routes_or_the_daemon_are_missing() {
     );
     let rest = lab.shell(1, "ip rule; nft list tables");
     assert!(!rest.contains("678") && !rest.contains("weft"), "{rest}");
+}
+
+/// The kernel looks up the route of an IPv6 packet without a source address twice.
+#[test]
+fn hosts_own_ipv6_packets_stay_off_the_uplink_without_the_bridge() {
+    let lab = Lab::pair("noleak6", &DUAL_STACK);
+    let device = lab.lan(2, "device", &[["fd01::1/64", "fd01::50/64"]]);
+    let _server = serve(&device, "device");
+    lab.shell(1, "ip route replace default via fd99::2");
+    lab.command(1, "expose");
+    lab.command(2, "route add fd01::/64");
+    await_answer(&lab.namespace(1), "fd01::50", "device", "fd01::1");
+    lab.ok(["kill", "1"]);
+    lab.shell(1, "ip link delete weft; nft flush ruleset");
+    let count = "nft 'table ip6 t { chain c { type filter hook postrouting priority 0; oifname eth0 udp dport { 8, 9 } counter; }; }'";
+    lab.shell(1, count);
+    // The second datagram shows that the rule counts.
+    lab.shell(1, "echo | socat -u - UDP6-SENDTO:[fd01::50]:8 || true; echo | socat -u - UDP6-SENDTO:[fd99::2]:9");
+    let sent = lab.shell(1, "nft list table ip6 t");
+    Promise::Encryption.check(|| assert!(sent.contains("packets 1 "), "{sent}"));
 }
 
 /// h3 joins with a token. Its setting makes it announce the prefix whatever its rights are.
