@@ -241,6 +241,8 @@ def stop(hosts):
     for host in (1, 2):
         for name in ("a", "b"):
             hosts("unpod", host, name)
+        # A host with an address in the mesh keeps its guards.
+        hosts("weft", host, "hide")
         hosts("kill", host)
         with inside(hosts.namespace(host)):
             left = run("ip", "-brief", "link") + run("nft", "list", "tables") + run("iptables-save") + run("ip6tables-save")
