@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tracing::debug;
 use weft_crypto::PeerName;
 use weft_gossip::{Time, Topology};
 use weft_path::RelayRoute;
@@ -155,6 +156,7 @@ impl Relays {
             Some(failure) if was_avoided => failure.avoid_time,
             Some(failure) => (2 * failure.avoid_time).min(MAX_AVOID_TIME),
         };
+        debug!(peer = peer.short(), ?route, silent, ?avoid_time, "relayed path failed");
         self.failures.insert(key, Failure { at: now, avoid_time, silent });
         self.update_at = Some(now);
         !was_avoided
@@ -223,6 +225,9 @@ impl Relays {
             }
         }
         let has_changed = routes != self.routes || spares != self.spares;
+        if has_changed {
+            debug!(?routes, "relay routes changed");
+        }
         (self.routes, self.spares) = (routes, spares);
         has_changed
     }

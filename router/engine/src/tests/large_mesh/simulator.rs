@@ -267,6 +267,8 @@ impl LargeMesh {
             let event = period.get_mut().events[position].take().unwrap();
             self.now = time;
             if self.hosts[at].is_alive {
+                let _span =
+                    tracing::info_span!("host", n = at + 1, at = ?time.since_start()).entered();
                 self.handle(at, event);
             }
         }

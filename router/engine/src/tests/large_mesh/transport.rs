@@ -224,8 +224,10 @@ impl LargeMesh {
             let len = if let Frame::Gossip(bytes) = &frame { bytes.len() } else { 1 };
             let mut packets = len.div_ceil(PACKET);
             let len = len + (packets + 1) * (QUIC + path.header_len());
-            let tries =
-                (1..=8).find_map(|tries| Some(tries * self.underlay.carry(&way, len, self.now)?));
+            let tries = (1..=8).find_map(|tries| {
+                let waited = self.underlay.carry(&way, len, self.now);
+                Some(tries * waited.or_else(|| self.underlay.paced(at))?)
+            });
             let mut time = self.now + one_way + tries.unwrap_or(TIMEOUT);
             // QUIC sends lost packets again after about one and a half round trips. Later frames wait for them.
             while packets > 0 {

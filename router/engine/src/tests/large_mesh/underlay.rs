@@ -170,6 +170,11 @@ impl Underlay {
         (!is_full || excess > 0.0 && self.chance() > excess).then_some(waited)
     }
 
+    /// Returns the time for which congestion control holds a packet back from a host's line, if no Pods compete for that.
+    pub(super) fn paced(&self, host: usize) -> Option<Duration> {
+        self.lines.get(&host).filter(|line| line.load == 0).map(|line| line.backlog)
+    }
+
     /// Returns the address at which `viewer` sees the packets from one end of a host.
     pub(super) fn seen(&self, host: usize, viewer: usize, local: Local) -> SocketAddr {
         let place = self.places[host];

@@ -62,6 +62,7 @@ impl Simulation {
     }
 
     fn pass(&mut self, change: &Change) -> Outcome {
+        tracing::info!(step = ?change.step, at = ?self.mesh.now.since_start());
         self.mesh.hosts.iter_mut().flat_map(|it| &mut it.shell).for_each(|shell| shell.log.clear());
         let promises = self.promises(change);
         self.take_step(change)?;
@@ -146,6 +147,12 @@ impl Simulation {
 
 #[test]
 fn fixed_histories_hold() {
+    if std::env::var_os("RUST_LOG").is_some() {
+        tracing_subscriber::fmt()
+            .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
+            .without_time()
+            .init();
+    }
     assert_eq!(
         Search { seeds: (0..100).collect(), steps: 30, jobs: 1, shortening: 30 }.run(play).len(),
         0
