@@ -111,7 +111,7 @@ impl Networks {
     /// Returns the destinations that are not the Internet.
     fn near(&self, mesh: &Mesh, state: &NetworkState) -> Vec<IpNet> {
         let mut near: Vec<IpNet> = ON_LINK.iter().filter_map(|it| it.parse().ok()).collect();
-        near.extend(self.settings.ranges.iter().chain(state.routes.keys()));
+        near.extend(self.settings.ranges.iter().chain(state.routes.keys()).chain(&state.lans));
         near.extend(state.gateway_to.iter().flat_map(|it| [it.network, it.prefix()]));
         near.extend(mesh.network().networks.iter().filter(|it| !is_public(it.addr())));
         // Pods reach the API server and the kubelets at the addresses of their nodes.
