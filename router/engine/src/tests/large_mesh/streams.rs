@@ -34,7 +34,10 @@ impl LargeMesh {
         self.dials += 1;
         let (link, stream) = (self.dials, Stream { id: StreamId(self.dials), remote });
         let (mut delay, mut result) = (TIMEOUT, Err("no answer".to_owned()));
-        if from != to && self.has_tcp([from, to]) {
+        let [here, there] = [from, to].map(|end| self.underlay.places[end].site);
+        if here == there && !self.hosts[to].is_alive {
+            (delay, result) = (2 * self.underlay.latency, Err("refused".to_owned()));
+        } else if from != to && self.has_tcp([from, to]) {
             self.streams.insert(stream.id, OpenStream { ends: [from, to], since: self.now });
             (delay, result) = (3 * self.underlay.latency, Ok((self.name(to), stream)));
             if self.hosts[from].engine.mesh.link_to(self.name(to)).is_none() {
