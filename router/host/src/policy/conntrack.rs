@@ -113,6 +113,24 @@ pub(super) struct Flow {
 }
 
 impl Flow {
+    /// Returns an unanswered UDP flow from a source to an address and port, which goes to a destination.
+    #[cfg(test)]
+    pub(super) fn udp([source, asked, destination]: [IpAddr; 3], port: u16) -> Self {
+        Self {
+            source,
+            asked,
+            destination,
+            answered: source,
+            payload: Payload::Port(Protocol::Udp, port),
+            asked_port: Some(port),
+            status: 0,
+            id: 0,
+            expires: 30,
+            original: Vec::new(),
+            zone: None,
+        }
+    }
+
     /// Returns a request about this flow.
     fn request(&self, kind: u8) -> Request {
         let family = if self.source.is_ipv4() { AF_INET } else { AF_INET6 };

@@ -131,3 +131,28 @@ impl Translations<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flow_to_a_port_ends_with_its_publication_but_those_of_other_software_stay() {
+        let [client, own, pod] =
+            ["198.51.100.7", "192.0.2.1", "10.32.0.5"].map(|it| it.parse().unwrap());
+        let published = Some(vec![("53:53/udp".parse().unwrap(), pod)]);
+        let (with, without) =
+            (HostState { published, ..HostState::default() }, HostState::default());
+        let judge = |before: &HostState, host: &HostState, destination| {
+            let networks = &NetworkState::default();
+            let (ranges, former) =
+                (&["10.32.0.0/12".parse().unwrap()], &Former::new(before, networks));
+            let translations = Translations { ranges, host, networks, former, own: &[own].into() };
+            translations.judge(&Flow::udp([client, own, destination], 53))
+        };
+        assert_eq!(judge(&without, &with, own), Some(Ending::Delete));
+        assert_eq!(judge(&with, &with, pod), None);
+        assert_eq!(judge(&with, &without, pod), Some(Ending::Drain));
+        assert_eq!(judge(&without, &without, pod), None);
+    }
+}
