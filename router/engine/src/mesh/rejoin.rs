@@ -191,7 +191,9 @@ impl Mesh {
         let linked = topology.links_of(self.settings.name).iter().map(|link| link.peer);
         let mut peers = self.neighbourhood.chosen(topology);
         peers.extend(linked);
-        let peers = peers.into_iter().map(|peer| (peer, topology.addresses_of(peer)));
+        let peers = peers
+            .into_iter()
+            .map(|peer| (peer, self.paths.underlay.likely_addresses_of(&self.node, peer)));
         let peers: Addresses = peers.filter(|(_, at)| !at.is_empty()).take(MAX_SAVED).collect();
         // Right after a restart no peers are known. The saved addresses must not be overwritten then.
         if !peers.is_empty() && peers != self.rejoin.saved {

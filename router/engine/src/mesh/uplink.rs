@@ -13,6 +13,9 @@ use super::Mesh;
 /// The maximum number of addresses of a peer that are tried.
 const MAX_TRIED: usize = 10;
 
+/// The maximum number of a peer's own addresses that are dialled.
+const MAX_GUESSED: usize = 2;
+
 /// The host's network, and what follows from it for the addresses of peers.
 #[derive(Debug, Default)]
 pub(super) struct Underlay {
@@ -29,17 +32,12 @@ impl Underlay {
         us: PeerName,
         peer: PeerName,
     ) -> BTreeSet<SocketAddr> {
-        let mut all = node.topology().addresses_of(peer);
+        let mut all = self.likely_addresses_of(node, peer);
         let shares_nat =
             node.topology().sightings(us).any(|own| all.iter().any(|it| it.ip() == own.ip()));
-        // Many sites use the same private addresses. They are tried only if they are near, or if others see the peer only in an
-        // address family that this host's uplinks lack.
-        let is_routed = |ip: IpAddr| self.host.has_uplink_for(ip);
-        let is_out_of_reach =
-            !all.is_empty() && !all.iter().any(|it| is_routed(self.translated(*it).ip()));
+        // Many sites use the same private addresses.
         let is_useful = |ip: IpAddr| {
-            let is_near = shares_nat || is_public(ip) || self.host.is_on_link(ip);
-            !self.host.has_address(ip) && (is_near || is_out_of_reach && is_routed(ip))
+            !self.host.has_address(ip) && (shares_nat || is_public(ip) || self.host.is_on_link(ip))
         };
         all.extend(node.announced_addresses(peer).iter().filter(|it| is_useful(it.ip())));
         all.into_iter().map(|address| self.translated(address)).take(MAX_TRIED).collect()
@@ -47,11 +45,22 @@ impl Underlay {
 
     /// Returns the addresses at which a peer is dialled. A dial takes long, so the others are left to probes.
     pub(super) fn dialled_addresses_of(&self, node: &Node, peer: PeerName) -> BTreeSet<SocketAddr> {
-        node.topology()
-            .addresses_of(peer)
+        self.likely_addresses_of(node, peer)
             .into_iter()
             .map(|address| self.translated(address))
             .collect()
+    }
+
+    /// Returns the addresses at which others see a peer. If this host's uplinks lack their family, adds the peer's own addresses
+    /// of the other one, even private ones.
+    pub(super) fn likely_addresses_of(&self, node: &Node, peer: PeerName) -> BTreeSet<SocketAddr> {
+        let mut all = node.topology().addresses_of(peer);
+        let is_routed = |it: &&SocketAddr| self.host.has_uplink_for(self.translated(**it).ip());
+        if !all.is_empty() && !all.iter().any(|it| is_routed(&it)) {
+            let own = node.announced_addresses(peer).iter().filter(is_routed);
+            all.extend(own.filter(|it| !self.host.has_address(it.ip())).take(MAX_GUESSED));
+        }
+        all
     }
 
     fn translated(&self, address: SocketAddr) -> SocketAddr {
