@@ -5,6 +5,7 @@
 //! runs. In a locked mesh, only the edge has limited rights. If Pods have both address families, the underlay has IPv4, IPv6, or
 //! both with an edge that lacks IPv6.
 
+mod rare;
 mod steps;
 mod times;
 mod verdicts;

@@ -1,0 +1,50 @@
+//! Short histories that only one seed in hundreds contains.
+
+use weft_histories::world::Network;
+use weft_histories::{Damage, End, Exit, Mesh, Mode, Namespace, Pod, Step};
+
+use super::steps::prefix;
+use super::*;
+
+fn pod(host: Host, has_gateway: bool) -> Pod {
+    let namespace = Namespace::Shop;
+    Pod { host, namespace, app: 0, is_web: false, has_gateway, publishes: false, is_router: false }
+}
+
+#[track_caller]
+fn holds(mesh: Mesh, steps: &[Step]) -> Simulation {
+    let history = History { mesh, steps: steps.into() };
+    assert_eq!(history.changes().count(), steps.len(), "the model allows every step");
+    simulate(&history).unwrap()
+}
+
+#[test]
+fn host_does_not_take_the_address_that_is_kept_for_a_pod() {
+    let (start, pause) = (Step::Attach(0, pod(1, false)), Step::Damage(1, Damage::Firewall));
+    let end = [Step::Expose(1, true), Step::Move(0, pod(3, false))];
+    holds(Mesh::default(), &[&[start, Step::Detach(0), pause.clone(), pause], &end[..]].concat());
+}
+
+#[test]
+fn edge_without_ipv6_does_not_depend_on_its_first_peer() {
+    let mesh = Mesh { nat: true, dual_stack: true, salt: 262_132_706, ..Mesh::default() };
+    let steps = [
+        Step::Join(0, pod(EDGE, false)),
+        Step::Stop(1, End::PowerCut),
+        Step::Restart(EDGE, End::Crash),
+    ];
+    holds(mesh, &steps);
+}
+
+#[test]
+fn gateway_without_its_cable_keeps_its_lan_away_from_exits() {
+    let steps = [
+        Step::Join(0, pod(EDGE, false)),
+        Step::Exit(1, Some(Exit { app: 0, namespace: None, via: vec![2] })),
+        Step::Route(EDGE, Some(Mode::Alias)),
+        Step::Cable(EDGE, false),
+    ];
+    let simulation = holds(Mesh::default(), &steps);
+    let near = &simulation.shell(EDGE).published.kernel.routes.near;
+    assert!(near.contains(&prefix(Network::Lan(1), false)), "{near:?}");
+}
