@@ -38,6 +38,8 @@ impl Document {
 
 /// Returns the documents, or one line with the error and its position.
 pub(super) fn split(text: &str) -> Result<Vec<Document>, String> {
+    // Files that were joined with `cat` keep their byte order marks.
+    let text = &text.replace("\n\u{feff}", "\n");
     let json = || serde_json::Deserializer::from_str(text);
     // Text that starts with a brace may also be YAML.
     if text.trim_start().starts_with('{') && json().into_iter::<IgnoredAny>().all(|it| it.is_ok()) {

@@ -52,6 +52,8 @@ fn yaml_and_json_documents_and_lists_are_read() {
         format!("apiVersion: v1\nkind: List\nitems:\n- {a}\n- {b}\n"),
         "apiVersion: v1\nkind: Pod\nmetadata:\n  name: a\n---\nkind: Pod\napiVersion: v1\nmetadata:\n  name: b\n".into(),
         format!("\u{feff}{a}\n---\n{b}"),
+        format!("\u{feff}{a}\n---\n\u{feff}{b}"),
+        format!("\u{feff}{a}\r\n\u{feff}---\r\n{b}"),
     ];
     for text in texts {
         let names: Vec<_> = pods_of(&text).iter().map(Pod::full_name).collect();
