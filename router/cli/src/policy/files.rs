@@ -18,6 +18,8 @@ use crate::{Failure, output};
 const STDIN: &str = "-";
 /// The extensions of manifests in a directory, as for kubectl.
 const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
+/// The keys at the top of a document that show that it was meant to be an object, although it has no `kind`.
+const OBJECT_KEYS: [&str; 4] = ["apiVersion", "metadata", "spec", "items"];
 /// The maximum number of bytes in all files together.
 const MAX_BYTES: usize = 32 << 20;
 /// The maximum number of entries below the directories.
@@ -106,7 +108,12 @@ pub(super) fn read(
             }
         };
         let before = objects;
-        for manifest in manifests.filter(|it| must_be_valid || it.value.get("kind").is_some()) {
+        // The settings of Kustomize and Helm name kinds too, but only in nested fields.
+        let is_object = |it: &Manifest| {
+            let has = |key: &str| it.value.get(key).is_some();
+            is_named || has("kind") || must_be_valid && OBJECT_KEYS.into_iter().any(has)
+        };
+        for manifest in manifests.filter(is_object) {
             objects += 1;
             if objects > MAX_OBJECTS || remarks.problems.len() + remarks.notes.len() > MAX_ENTRIES {
                 return Err(too_many(format!("{MAX_OBJECTS} objects or {MAX_ENTRIES} faults")));

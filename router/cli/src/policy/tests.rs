@@ -163,6 +163,9 @@ fn broken_policy_in_a_directory_is_a_problem_in_every_style() {
         ("{apiVersion: networking.k8s.io/v1, knid: NetworkPolicy, spec: {podSelector: {}}}", true),
         ("# kind: NetworkPolicy\nreplicas: 2", false),
         ("networkPolicy: {podSelector: {}}", false),
+        ("varReference:\n- path: metadata/name\n  kind: Namespace", false),
+        ("patches:\n- {path: p.yaml, target: {kind: NetworkPolicy}}", false),
+        ("metadata:\n  name: a\n  kind: Namespace", true),
     ] {
         std::fs::write(root.path().join("other.yaml"), text).unwrap();
         let (_, remarks) = read(&[root.path().to_str().unwrap().to_owned()]).unwrap();
