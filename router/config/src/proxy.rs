@@ -142,7 +142,9 @@ mod tests {
         };
         assert_eq!(follow("auto", "http://a:1").get().unwrap().address.host, "a");
         assert_eq!(follow("b:1", "http://a:1").get().unwrap().address.host, "b");
-        assert!(matches!(follow("off", "http://a:1"), ProxySetting::Off));
+        for word in ["off", "None", "disabled"] {
+            assert!(matches!(follow(word, "http://a:1"), ProxySetting::Off), "{word}");
+        }
         let socks = follow("auto", "socks5://me:hunter2@a:1");
         assert!(
             matches!(socks, ProxySetting::Unusable(why) if why.contains("HTTP proxy") && !why.contains("hunter2"))

@@ -174,6 +174,9 @@ impl<'a> Resolver<'a> {
             };
             self.given.insert(id, given);
         }
+        // The word would be a valid host name.
+        let is_off = |given: &Given| weft_input::switch(given.text.trim()) == Ok(false);
+        self.given.retain(|id, given| id != "tcp_announce" || !is_off(given));
         for key in file.keys() {
             let hint = self.hint(key);
             self.problems.push(format!("unknown key \"{key}\" in {}: {hint}", path.display()));

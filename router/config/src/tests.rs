@@ -47,6 +47,13 @@ fn flags_override_the_environment_which_overrides_the_file() {
 }
 
 #[test]
+fn words_for_off_are_no_names() {
+    let launch = Launch::new().file("tcp-announce = false\nmetered = \"none\"");
+    let config = launch.flag("tcp_listen", "443").config();
+    assert_eq!((config.tcp_announce, config.metered), (None, weft_path::Metered::Never));
+}
+
+#[test]
 fn overridden_value_is_not_checked() {
     let config = Launch::new().file("port = 99999").flag("port", "3").config();
     assert_eq!(config.port, 3);

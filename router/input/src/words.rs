@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 /// The words for a switch that is on, in any case.
-pub const ON: [&str; 4] = ["on", "true", "yes", "1"];
+pub const ON: [&str; 5] = ["on", "true", "yes", "1", "enabled"];
 /// The words for a switch that is off, in any case.
-pub const OFF: [&str; 4] = ["off", "false", "no", "0"];
+pub const OFF: [&str; 6] = ["off", "false", "no", "0", "disabled", "none"];
 
 /// Parses a switch.
 ///
@@ -22,7 +22,7 @@ pub fn switch(text: &str) -> Result<bool, String> {
 pub fn choice<'a>(text: &str, words: &[&'a str]) -> Result<&'a str, String> {
     let is = |word: &&str| word.eq_ignore_ascii_case(text);
     let means = |word: &&str| {
-        is(word) || [ON, OFF].iter().any(|same| same[0] == *word && same.iter().any(is))
+        is(word) || [&ON[..], &OFF].iter().any(|same| same[0] == *word && same.iter().any(is))
     };
     words.iter().copied().find(means).ok_or_else(|| {
         let (last, others) = words.split_last().unwrap_or((&"", &[]));
@@ -119,7 +119,7 @@ mod tests {
         #[test]
         fn any_text_is_answered(text in "[0-9smhd +ä]{0,24}|.*") {
             prop_assert!(duration(&text).is_err() || text.contains(|c: char| c.is_ascii_digit()));
-            prop_assert_eq!(switch(&text).is_ok(), [ON, OFF].concat().contains(&&*text.to_ascii_lowercase()));
+            prop_assert_eq!(switch(&text).is_ok(), [&ON[..], &OFF].concat().contains(&&*text.to_ascii_lowercase()));
         }
     }
 }
