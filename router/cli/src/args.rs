@@ -236,8 +236,30 @@ impl LaunchArgs {
         if self.0.value_source(id) != Some(ValueSource::CommandLine) {
             return None;
         }
-        let texts: Vec<_> = self.0.get_raw(id)?.map(|text| text.to_string_lossy()).collect();
-        Some(texts.join(","))
+        let words = self.switch_words();
+        if let Some((_, _, word)) = words.iter().find(|(switch, ..)| *switch == id) {
+            return Some(word.clone());
+        }
+        let values = self.0.indices_of(id)?.zip(self.0.get_raw(id)?);
+        let values = values.filter(|(index, _)| words.iter().all(|(_, at, _)| at != index));
+        let texts: Vec<_> = values.map(|(_, text)| text.to_string_lossy()).collect();
+        (!texts.is_empty()).then(|| texts.join(","))
+    }
+
+    /// Returns the switches that are followed by a word such as `false`, each with the word's index and text. The parser has taken
+    /// the word for a peer.
+    fn switch_words(&self) -> Vec<(&str, usize, String)> {
+        let matches = &self.0;
+        let is_given = |id: &&str| matches.value_source(id) == Some(ValueSource::CommandLine);
+        let switches = matches.ids().map(clap::Id::as_str).filter(is_given);
+        let switches = switches.filter(|id| matches.try_get_one::<bool>(id).is_ok());
+        let word_after = |switch| {
+            let index = matches.index_of(switch)? + 1;
+            let at = matches.indices_of("peers")?.position(|it| it == index)?;
+            let word = matches.get_many::<String>("peers")?.nth(at)?;
+            weft_input::switch(word).is_ok().then(|| (switch, index, word.clone()))
+        };
+        switches.filter_map(word_after).collect()
     }
 }
 

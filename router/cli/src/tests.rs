@@ -137,6 +137,20 @@ fn every_setting_is_a_flag_of_launch() {
 }
 
 #[test]
+fn word_after_a_switch_is_its_value_and_no_peer() {
+    for (line, switch, peers) in [
+        ("--no-discovery false", "false", None),
+        ("h1 --port 1 --no-discovery Off h2 --stand-by yes", "Off", Some("h1,h2")),
+        ("--no-discovery h1 no", "true", Some("h1,no")),
+        ("--no-discovery --port 1 no", "true", Some("no")),
+    ] {
+        let launch = launch(line.split(' ').map(str::to_owned).collect());
+        assert_eq!(launch.flag("no_discovery").as_deref(), Some(switch), "{line}");
+        assert_eq!(launch.flag("peers").as_deref(), peers, "{line}");
+    }
+}
+
+#[test]
 fn socket_flag_is_accepted_before_and_after_the_command() {
     for arguments in [["weft", "--socket", "/s", "ps"], ["weft", "ps", "--socket", "/s"]] {
         let cli = Cli::try_parse_from(arguments).unwrap();
