@@ -236,7 +236,7 @@ impl Config {
         if let (Command::Add, Some(Err(why))) = (command, keys) {
             return Err(CniError::new(Code::FIELD, why));
         }
-        let raw: Raw = serde_json::from_value(document).map_err(|error| {
+        let raw: Raw = serde_path_to_error::deserialize(document).map_err(|error| {
             CniError::new(Code::CONFIG, format!("invalid network configuration: {error}"))
         })?;
         if !is_identifier(&raw.name) {
@@ -305,7 +305,7 @@ impl Config {
     /// # Errors
     /// [`Code::CONFIG`] if it is not a valid result.
     pub fn previous(&self) -> Result<Option<CniResult>, CniError> {
-        let previous = self.prev_result.clone().map(serde_json::from_value).transpose();
+        let previous = self.prev_result.clone().map(serde_path_to_error::deserialize).transpose();
         previous
             .map_err(|error| CniError::new(Code::CONFIG, format!("invalid prevResult: {error}")))
     }

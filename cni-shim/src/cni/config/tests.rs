@@ -109,12 +109,19 @@ fn invalid_configurations_are_rejected_with_their_code() {
         parse_error(r#"{"cniVersion":"1.0.0","name":"-"}"#),
         (Code::CONFIG, "invalid network name \"-\"".into())
     );
-    assert_eq!(parse_error(r#"{"cniVersion":"1.0.0","name":"x","mtu":"big"}"#).0, Code::CONFIG);
-    assert_eq!(parse_error(r#"{"cniVersion":"1.0.0","name":"x","mtu":-1}"#).0, Code::CONFIG);
-    assert_eq!(
-        parse_error(r#"{"cniVersion":"1.0.0","name":"x","routes":[{"dst":"10.0.0.0/33"}]}"#).0,
-        Code::CONFIG
-    );
+    for (field, key) in [
+        (r#""mtu":"1200""#, "mtu"),
+        (r#""mtu":-1"#, "mtu"),
+        (r#""routes":[{"dst":"10.0.0.0/33"}]"#, "routes[0].dst"),
+    ] {
+        let (code, message) =
+            parse_error(&format!(r#"{{"cniVersion":"1.0.0","name":"x",{field}}}"#));
+        assert_eq!(code, Code::CONFIG);
+        assert!(
+            message.starts_with(&format!("invalid network configuration: {key}: ")),
+            "{message}"
+        );
+    }
     assert_eq!(
         parse_error(r#"{"cniVersion":"1.0.0","name":"x","args":{"cni":{"ips":["10.0.0"]}}}"#),
         (Code::CONFIG, "invalid address \"10.0.0\" in ips".into())
