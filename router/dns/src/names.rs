@@ -35,6 +35,11 @@ impl FromStr for Domain {
 }
 
 impl Domain {
+    /// Returns the part of a full name that is below the domain. Other names are returned unchanged.
+    pub fn relative<'a>(&self, name: &'a str) -> &'a str {
+        name.strip_suffix(&self.0).and_then(|it| it.strip_suffix('.')).unwrap_or(name)
+    }
+
     /// Returns the domains in which a Pod of this namespace looks up short names. `web` is a name that was given
     /// within the namespace, or else in the whole mesh, or else a Pod in the namespace.
     pub fn search(&self, namespace: &str) -> Vec<String> {

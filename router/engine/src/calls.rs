@@ -18,7 +18,7 @@ use weft_gossip::{Time, Trust};
 
 use super::membership::publish_statements;
 use super::mesh::RttLookup;
-use super::pods::{ATTACH_DEADLINE, AttachCall, apply_description, check_request};
+use super::pods::{ATTACH_DEADLINE, AttachCall, apply_description, check_request, shorten_names};
 use super::policy::{check_attachment, check_publishable};
 use super::{Caller, Engine, Output};
 use crate::saved::SavedTargets;
@@ -27,7 +27,8 @@ impl Engine {
     /// Requests addresses for an interface. Repeating the call returns the same addresses.
     pub fn attach(&mut self, caller: Caller<AttachReply>, mut request: AttachRequest, now: Time) {
         apply_description(&mut request);
-        if let Err(body) = check_publishable(&request)
+        if let Err(body) = shorten_names(&mut request, self.settings.dns_domain.as_ref())
+            .and_then(|()| check_publishable(&request))
             .and_then(|()| check_request(&request, &self.settings.ranges))
         {
             self.outputs.push_back(Output::reply(caller, Err(body)));

@@ -119,17 +119,19 @@ fn programs_with_musl_resolve_names() {
 #[test]
 fn names_follow_pods_nodes_and_operators() {
     let lab = Lab::pair("dnsnames", &[]);
-    let own = lab.attach(1, "db", &["--pod", "db-0", "--namespace", "shop"]);
+    let names = ["--pod", "db-0", "--namespace", "shop", "--name", "main.weft.internal"];
+    let own = lab.attach(1, "db", &names);
     client(&lab, 2, "client");
     let own = BTreeSet::from_iter(own);
     let from = (2, "client");
     await_addresses(&lab, from, "db-0.shop.pod.weft.internal", &own);
+    await_addresses(&lab, from, "main", &own);
     await_addresses(&lab, from, "h1.node.weft.internal", &BTreeSet::from(["10.99.0.1".to_owned()]));
     let address = own.first().expect("an address");
     let reverse = run(&lab, 2, "client", &["getent", "hosts", address]);
     assert!(reverse.stdout.contains("db-0.shop.pod.weft.internal"), "{reverse:?}");
 
-    lab.weft_ok(1, &["dns", "add", "DB", address], "");
+    lab.weft_ok(1, &["dns", "add", "DB.weft.Internal", address], "");
     await_addresses(&lab, from, "db", &own);
     await_text("db.weft.internal", || lab.weft_ok(2, &["dns", "list"], ""));
     let elsewhere = lab.weft(2, &["dns", "add", "other", address]);

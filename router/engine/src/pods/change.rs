@@ -3,13 +3,13 @@
 
 use ipnet::IpNet;
 use weft_api::attach::{AttachReply, Attachment, ChangeRequest};
-use weft_api::dns::{NAME_LABEL, NameRequest};
+use weft_api::dns::NameRequest;
 use weft_api::error::{ErrorBody, ErrorCode};
 
 use super::attachments::key_of;
 use super::container::name_labels;
 use super::request::WaitingReply;
-use super::syntax::check_label;
+use super::syntax::{check_label, name_label};
 use super::{Caller, Output, Pods};
 use crate::naming::find_pod;
 use crate::policy::check_attachment;
@@ -18,11 +18,7 @@ impl Pods {
     /// Returns the attachment with the changed name.
     pub(crate) fn renamed(&self, request: &NameRequest) -> Result<Attachment, ErrorBody> {
         let NameRequest { name, address, remove } = request;
-        let name = weft_dns::given_name(name).map_err(|why| ErrorBody {
-            code: ErrorCode::Invalid,
-            message: format!("the name {name:?} {why}"),
-        })?;
-        let label = format!("{NAME_LABEL}{name}");
+        let label = name_label(name, self.settings.dns_domain.as_ref())?;
         if self.settings.kubernetes.is_some() {
             let message = format!(
                 "this node takes the labels of Pods from the Kubernetes API: run `kubectl label pod POD {label}=`"

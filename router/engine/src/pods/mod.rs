@@ -56,7 +56,7 @@ use interfaces::Interfaces;
 use kept::KeptAddresses;
 pub(super) use request::AttachCall;
 use request::{WaitingReply, selects};
-pub(super) use syntax::{check_prefixes, check_request};
+pub(super) use syntax::{check_prefixes, check_request, shorten_names};
 
 /// The maximum time that a request for an address may take. It is part of the contract of `attach` and of CNI ADD.
 pub(super) const ATTACH_DEADLINE: Duration = Duration::from_secs(30);

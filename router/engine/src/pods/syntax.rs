@@ -8,6 +8,7 @@ use weft_api::attach::{AttachRequest, Attachment, NamedPort};
 use weft_api::dns::NAME_LABEL;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::networks::{MAX_POD_PREFIXES, check_prefix};
+use weft_dns::Domain;
 use weft_input::{LabelKey, LabelValue, NamespaceName, PodName, PortName};
 use weft_policy::Protocol;
 
@@ -19,6 +20,30 @@ pub(crate) fn check_request(request: &AttachRequest, ranges: &[IpNet]) -> Result
     name.and_then(|()| check(request.namespace.as_deref(), &request.labels, &request.ports))
         .and_then(|()| check_prefixes(&request.allowed_addresses, ranges))
         .map_err(|message| ErrorBody { code: ErrorCode::Invalid, message })
+}
+
+/// Returns the label that gives a name to a Pod. The name may be a full one, which ends with the mesh's domain.
+pub(super) fn name_label(text: &str, domain: Option<&Domain>) -> Result<String, ErrorBody> {
+    let name = text.to_ascii_lowercase();
+    let name = weft_dns::given_name(domain.map_or(&name, |it| it.relative(&name)));
+    name.map(|name| format!("{NAME_LABEL}{name}")).map_err(|why| ErrorBody {
+        code: ErrorCode::Invalid,
+        message: format!("the name {text:?} {why}"),
+    })
+}
+
+/// Shortens the full names among the labels of a request.
+pub(crate) fn shorten_names(
+    request: &mut AttachRequest,
+    domain: Option<&Domain>,
+) -> Result<(), ErrorBody> {
+    let is_full = |name: &str| domain.is_some_and(|it| it.relative(name) != name);
+    let has_full_name = |key: &String| key.strip_prefix(NAME_LABEL).is_some_and(is_full);
+    let full: Vec<_> = request.labels.extract_if(.., |key, _| has_full_name(key)).collect();
+    for (key, value) in full {
+        request.labels.insert(name_label(key.trim_start_matches(NAME_LABEL), domain)?, value);
+    }
+    Ok(())
 }
 
 /// Checks the prefixes that a Pod wants to use besides its addresses.
