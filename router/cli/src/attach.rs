@@ -13,11 +13,15 @@ use weft_wiring::{Plan, WireError};
 use super::args::{AttachArgs, DetachArgs};
 use super::{Failure, block_on, output, parse, render};
 
+/// The directory in which `ip netns` keeps its namespaces.
+const NAMED_NAMESPACES: &str = "/run/netns";
+
 /// Reserves addresses and creates the interface. If one of them fails, nothing is left.
 pub(super) fn attach(client: &Client, args: &AttachArgs) -> Result<(), Failure> {
     let mut labels = parse::distinct(args.labels.iter().cloned())?;
     labels.extend(args.names.iter().map(|name| (format!("{NAME_LABEL}{name}"), String::new())));
-    let netns = existing(&args.interface.netns)?;
+    let named = by_name(&args.interface.netns).filter(|it| it.exists());
+    let netns = existing(named.as_ref().unwrap_or(&args.interface.netns))?;
     args.published.iter().try_for_each(weft_wiring::check_free).map_err(Failure::Failed)?;
     let request = AttachRequest {
         container: key(&netns)?,
@@ -129,11 +133,14 @@ async fn create_interface(
 /// Removes the interface, then releases its addresses. The order matters, because a released
 /// address may be assigned again at once.
 pub(super) fn detach(client: &Client, args: &DetachArgs) -> Result<(), Failure> {
-    let container = key(&as_canonical(&args.interface.netns))?;
+    let mut container = key(&as_canonical(&args.interface.netns))?;
     let ifname = &args.interface.ifname;
     block_on(async {
         // If there is no daemon, this fails before anything is changed.
-        client.attachments(&query(&container, ifname)).await?;
+        let attached = client.attachments(&query(&container, ifname)).await?;
+        if let Some(named) = by_name(&args.interface.netns).filter(|_| attached.is_empty()) {
+            container = key(&as_canonical(&named))?;
+        }
         let removed = weft_wiring::detach(&container, ifname).await;
         removed.map_err(|error| Failure::Failed(error.to_string()))?;
         client.detach(&query(&container, ifname)).await?;
@@ -147,6 +154,12 @@ fn query(container: &str, ifname: &str) -> AttachmentQuery {
         ifname: Some(ifname.to_owned()),
         network: None,
     }
+}
+
+/// Returns the path that `ip netns` has for a name. Returns `None` for a path, and for a file in the working directory.
+fn by_name(netns: &Path) -> Option<PathBuf> {
+    let is_name = netns.file_name() == Some(netns.as_os_str()) && !netns.is_file();
+    is_name.then(|| Path::new(NAMED_NAMESPACES).join(netns))
 }
 
 /// Returns the canonical path of a namespace, which is the key of its attachments. So different

@@ -14,7 +14,7 @@ use crate::parse;
 /// An interface in a network namespace.
 #[derive(Debug, Args)]
 pub(crate) struct InterfaceArgs {
-    /// Path of the network namespace: /run/netns/NAME or /proc/PID/ns/net
+    /// Network namespace: its name in `ip netns`, or a path such as /proc/PID/ns/net
     #[arg(long, value_name = "PATH")]
     pub(crate) netns: PathBuf,
     /// Name of the interface in the namespace

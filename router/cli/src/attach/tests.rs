@@ -25,6 +25,15 @@ fn namespace_key_does_not_depend_on_the_spelling_of_the_path() {
 }
 
 #[test]
+fn bare_name_is_that_of_ip_netns_unless_it_is_a_file() {
+    // The tests run in the directory of the crate.
+    assert_eq!(by_name(Path::new("src")), Some("/run/netns/src".into()));
+    for path in ["Cargo.toml", "./web", "a/web", "/web", ".."] {
+        assert_eq!(by_name(Path::new(path)), None, "{path}");
+    }
+}
+
+#[test]
 fn missing_namespace_is_reported() {
     let error = existing(Path::new("/nowhere/ns")).unwrap_err();
     assert_eq!(
