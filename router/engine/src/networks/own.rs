@@ -204,6 +204,15 @@ impl Networks {
             if !reaches(network, mesh.network(), has_route) {
                 return refuse(ErrorCode::Conflict, unreachable_text(network));
             }
+            let is_known = routes.iter().any(|route| route.network == network);
+            if let Some(part) = only_part(network, mesh.network(), has_route).filter(|_| !is_known)
+            {
+                let why = format!(
+                    "this host reaches only a part of {network}: add {part} instead. If the rest is behind a router, first run \
+                     `ip route add {network} via ROUTER`"
+                );
+                return refuse(ErrorCode::Conflict, why);
+            }
             routes.retain(|route| route.network != network && route.prefix() != prefix);
             // Each would be translated into the other.
             let lans = mesh.network().networks.iter().copied().chain([network]);
@@ -325,6 +334,18 @@ fn reaches(network: IpNet, host: &HostNetwork, has_route: &mut impl FnMut(IpAddr
         part.hosts().find(|it| *it != part.addr() && !host.has_address(*it)).unwrap_or(part.addr())
     };
     parts.chain([network]).map(neighbour).any(has_route)
+}
+
+/// Returns a network of the host that is a part of this one, if the host has no route to one end of the whole.
+fn only_part(
+    network: IpNet,
+    host: &HostNetwork,
+    has_route: &mut impl FnMut(IpAddr) -> bool,
+) -> Option<IpNet> {
+    let part = host.networks.iter().find(|own| network.contains(*own) && **own != network)?;
+    let is_own = |end: &IpAddr| host.networks.iter().any(|own| own.contains(end));
+    let ends = [network.network(), network.broadcast()];
+    (!ends.into_iter().all(|end| is_own(&end) || has_route(end))).then_some(*part)
 }
 
 pub(super) fn unreachable_text(network: IpNet) -> String {

@@ -37,6 +37,8 @@ fn faulty_routes_are_refused_and_change_nothing() {
         ("route add 192.168.7.0/24 10.0.0.0/8", 1, "overlaps the mesh's range"),
         ("route add fd01::/64", 1, "no address of the family"),
         ("route add 192.168.8.0/24", 1, "does not reach 192.168.8.0/24"),
+        ("route add 192.0.0.0/8", 1, "add 192.168.7.0/24 instead"),
+        ("route add 192.168.6.0/23", 1, "only a part"),
         ("route add 198.51.100.0/24", 1, "does not reach 198.51.100.0/24"),
         ("route add 192.168.7.0/24 --as 10.99.0.0/24", 1, "choose another prefix"),
         ("route remove 192.168.7.0/24", 1, "has no route to"),
