@@ -44,11 +44,12 @@ impl Check {
     }
 
     /// Creates a check from an error or a warning: `what is wrong: run COMMAND`, with the command in backticks. Several
-    /// commands are joined if all of them are needed.
+    /// commands are joined if all of them are needed. If the command is only the second choice, the text stays whole.
     pub fn from_text(name: &'static str, state: State, text: &str) -> Self {
         let mut parts = text.split('`');
         let before = parts.next().unwrap_or_default();
-        let (Some((message, _)), Some(first)) = (before.rsplit_once(": "), parts.next()) else {
+        let split = before.rsplit_once(": ").filter(|(_, fix)| !fix.contains(", or, if "));
+        let (Some((message, _)), Some(first)) = (split, parts.next()) else {
             return Self { name, state, message: text.to_owned(), cure: None };
         };
         let mut cure = first.to_owned();
@@ -70,6 +71,7 @@ mod tests {
             ("a: b: run `x` and `y z`", "a: b", Some("x && y z")),
             ("a: start it with `x` or `y`", "a", Some("x")),
             ("`x` is wrong: change it", "`x` is wrong: change it", None),
+            ("a: do b, or, if c, run `x`", "a: do b, or, if c, run `x`", None),
             ("a: update the kernel", "a: update the kernel", None),
         ] {
             let check = Check::from_text("test", State::Warn, text);

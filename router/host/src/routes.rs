@@ -56,7 +56,14 @@ impl fmt::Display for Overlap {
         }
         let device = self.device.as_ref().map(|device| format!(" dev {device}"));
         let route = format!("{}{}", self.destination, device.unwrap_or_default());
-        write!(f, "run `ip route delete {route}`, or change the range of the mesh")
+        if self.is_network() {
+            write!(
+                f,
+                "give the mesh another ipalloc-range, or, if this host does not need the route, run `ip route delete {route}`"
+            )
+        } else {
+            write!(f, "run `ip route delete {route}`, or change the range of the mesh")
+        }
     }
 }
 

@@ -74,6 +74,9 @@ fn route_that_overlaps_the_range_is_refused_at_first_and_shown_later() {
     await_warnings(&lab, &[]);
     route("add");
     await_warnings(&lab, &[text]);
+    let check = lab.weft(1, &["check"]).stdout;
+    assert!(check.contains("give the mesh another ipalloc-range, or, if"), "{check}");
+    assert!(!check.contains("Run: ip route delete"), "{check}");
     // Existing Pods need the node, so it starts again.
     lab.ok(["kill", "1", "-9"]);
     lab.launch(1, &["--ipalloc-init", "founder"]);
