@@ -292,6 +292,11 @@ impl Record {
             .ok_or(RecordError::Signature(self.origin))
     }
 
+    /// Decodes the value. Returns `None` for a tombstone.
+    pub(crate) fn value_as<T: Decode<()>>(&self) -> Result<Option<T>, String> {
+        self.value().map(codec::decode).transpose().map_err(|error| error.to_string())
+    }
+
     /// Returns the decoded value, or `None` for a tombstone. A valid value is decoded only once.
     pub(crate) fn content<T: Content>(&self) -> Result<Option<Arc<T>>, String> {
         let Some(value) = self.value() else { return Ok(None) };

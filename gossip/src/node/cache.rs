@@ -4,7 +4,6 @@ use std::{collections::BTreeSet, ops::Bound};
 
 use weft_crypto::PeerName;
 
-use super::decoded::read;
 use crate::{
     Time, codec,
     ipam::AllocatorRecord,
@@ -102,7 +101,7 @@ pub(super) fn is_cached(record: &Record) -> bool {
         Kind::NODE | Kind::LEVELS | Kind::NETWORKS | Kind::LISTENER => true,
         // Nothing else shows that such a node has left.
         Kind::ALLOCATOR => {
-            read::<AllocatorRecord>(record).ok().flatten().is_some_and(|it| it.has_resigned())
+            record.value_as::<AllocatorRecord>().ok().flatten().is_some_and(|it| it.has_resigned())
         }
         kind => kind.is_numbered(),
     }

@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 use std::{collections::BTreeMap, sync::Arc};
 
-use bincode::Decode;
 use weft_crypto::PeerName;
 
 use super::{Node, own_records::read_transfer, uplink::Uplink};
@@ -114,7 +113,7 @@ impl Node {
             Kind::GROUPS => {
                 self.decoded.groups.remove(&origin);
                 self.events.push_back(Event::GroupsChanged);
-                if let Some(groups) = read::<Groups>(record)? {
+                if let Some(groups) = record.value_as::<Groups>()? {
                     groups.check()?;
                     self.decoded.groups.insert(origin, groups);
                 }
@@ -136,26 +135,21 @@ impl Node {
                 }
             }
             Kind::REQUEST => {
-                let request = read::<RangeRequest>(record)?;
+                let request = record.value_as::<RangeRequest>()?;
                 self.ipam
                     .handle_request(origin, request, now)
                     .map_err(|error| error.to_string())?;
             }
             Kind::PAXOS => {
-                let paxos = read::<PaxosRegister>(record)?;
+                let paxos = record.value_as::<PaxosRegister>()?;
                 self.ipam.handle_paxos(origin, paxos, now).map_err(|error| error.to_string())?;
             }
             Kind::ACK => {
-                let acks = read::<Vec<Ack>>(record)?;
+                let acks = record.value_as::<Vec<Ack>>()?;
                 self.ipam.handle_acks(origin, acks.unwrap_or_default(), now);
             }
             Kind(_) => self.stats.records_unknown_kind += 1,
         }
         Ok(())
     }
-}
-
-/// Decodes the value of a record; `None` for a tombstone.
-pub(super) fn read<T: Decode<()>>(record: &Record) -> Result<Option<T>, String> {
-    record.value().map(codec::decode).transpose().map_err(|error| error.to_string())
 }

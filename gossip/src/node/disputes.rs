@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bincode::{Decode, Encode};
 use weft_crypto::PeerName;
 
-use super::{Node, decoded::read, own_records::read_transfer};
+use super::{Node, own_records::read_transfer};
 use crate::{
     Event, Time, codec,
     limits::MAX_DISPUTES,
@@ -119,7 +119,7 @@ impl Node {
 
     /// Handles the votes of a member, or this node's own from disk.
     pub(super) fn handle_votes(&mut self, record: &Record, now: Time) -> Result<(), String> {
-        let votes = read::<Vec<Vote>>(record)?.unwrap_or_default();
+        let votes = record.value_as::<Vec<Vote>>()?.unwrap_or_default();
         if votes.len() > MAX_DISPUTES {
             return Err("it has too many votes".to_owned());
         }

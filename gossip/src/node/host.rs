@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use weft_crypto::PeerName;
 
-use super::{Node, decoded::read};
+use super::Node;
 use crate::{
     Event, Time, codec,
     record::{Key, Kind, Record},
@@ -32,7 +32,7 @@ impl Node {
     pub(super) fn apply_host(&mut self, record: &Record) -> Result<(), String> {
         self.decoded.hosts.remove(&record.origin());
         self.events.push_back(Event::HostsChanged);
-        if let Some(addresses) = read::<Vec<IpAddr>>(record)? {
+        if let Some(addresses) = record.value_as::<Vec<IpAddr>>()? {
             if addresses.len() > MAX_ADDRESSES {
                 return Err("too many addresses".into());
             }

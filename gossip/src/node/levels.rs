@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bincode::{Decode, Encode};
 use weft_crypto::PeerName;
 
-use super::{Node, decoded::read};
+use super::Node;
 use crate::{
     Event, Feature, Level, Levels, Time,
     codec::{self, Fields},
@@ -128,7 +128,7 @@ impl Node {
             return Ok(());
         }
         self.features.announced.remove(&record.origin());
-        if let Some(announcement) = read::<Announcement>(record)? {
+        if let Some(announcement) = record.value_as::<Announcement>()? {
             self.features.announced.insert(record.origin(), announcement);
             let used = announcement.levels.used.min(self.config.level);
             self.features.wanted = self.features.wanted.max(used);

@@ -2,7 +2,7 @@
 
 use weft_crypto::PeerName;
 
-use super::{Node, decoded::read};
+use super::Node;
 use crate::{
     Event, Time, codec,
     limits::{MAX_LISTENER_URLS, MAX_URL},
@@ -40,7 +40,7 @@ impl Node {
         self.decoded.listeners.remove(&record.origin());
         self.events.push_back(Event::UplinksChanged);
         self.cache.schedule(Kind::LISTENER, now);
-        if let Some(urls) = read::<Vec<String>>(record)? {
+        if let Some(urls) = record.value_as::<Vec<String>>()? {
             if urls.len() > MAX_LISTENER_URLS || !urls.iter().all(|it| is_url(it)) {
                 return Err("invalid URLs".into());
             }

@@ -6,7 +6,7 @@ use bincode::{Decode, Encode};
 use ipnet::IpNet;
 use weft_crypto::PeerName;
 
-use super::{Node, decoded::read};
+use super::Node;
 use crate::{
     Event, Time, codec,
     limits::{MAX_EXPOSED_NETWORKS, MAX_PREFIXES},
@@ -119,7 +119,7 @@ impl Node {
         self.decoded.networks.remove(&record.origin());
         self.events.push_back(Event::NetworksChanged);
         self.cache.schedule(Kind::NETWORKS, now);
-        if let Some(value) = read::<Value>(record)? {
+        if let Some(value) = record.value_as::<Value>()? {
             self.decoded.networks.insert(record.origin(), value.try_into()?);
         }
         Ok(())

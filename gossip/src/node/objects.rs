@@ -9,7 +9,7 @@ use std::{
 use ipnet::IpNet;
 use weft_crypto::{PeerName, Rights};
 
-use super::{Node, cache::is_cached, decoded::read, saved::decode_peer_records};
+use super::{Node, cache::is_cached, saved::decode_peer_records};
 use crate::{
     DecodeError, Event, MessageError, NotMember, ObjectError, ObjectKey, ObjectView, PodChange,
     PodInfo, Stamp, Time, WriteId, codec,
@@ -462,7 +462,7 @@ pub(super) fn duration_text(millis: u64) -> String {
 }
 
 fn read_object(record: &Record) -> Result<Option<ObjectValue>, String> {
-    let value = read::<ObjectValue>(record)?;
+    let value = record.value_as::<ObjectValue>()?;
     if let Some(value) = &value {
         value.check()?;
     }
@@ -473,7 +473,7 @@ pub(super) fn read_pod(record: &Record) -> Result<Option<PodInfo>, String> {
     if record.value().is_some_and(|value| value.len() > MAX_POD) {
         return Err("Pod record too long".into());
     }
-    let pod = read::<PodInfo>(record)?;
+    let pod = record.value_as::<PodInfo>()?;
     if let Some(pod) = &pod {
         pod.check()?;
     }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use bincode::{Decode, Encode};
 use weft_crypto::PeerName;
 
-use super::{Node, decoded::read};
+use super::Node;
 use crate::{
     Event, Time, codec,
     limits::MAX_CANDIDATES,
@@ -44,7 +44,7 @@ impl Node {
     pub(super) fn apply_uplink(&mut self, record: &Record) -> Result<(), String> {
         self.decoded.uplinks.remove(&record.origin());
         self.events.push_back(Event::UplinksChanged);
-        if let Some(mut uplink) = read::<Uplink>(record)? {
+        if let Some(mut uplink) = record.value_as::<Uplink>()? {
             if uplink.addresses.len() > MAX_CANDIDATES {
                 return Err("too many addresses".into());
             }
