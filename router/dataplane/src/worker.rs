@@ -5,6 +5,7 @@ mod errors;
 pub(crate) mod fuzzing;
 mod held;
 mod ingress;
+mod local_end;
 mod pacing;
 mod payload;
 mod placement;
@@ -37,7 +38,7 @@ use weft_path::{
 use crate::counters::SharedCounters;
 use crate::groups::{QUERIES, ReportQueue};
 use crate::tunnel::TunnelQueue;
-use crate::{Counters, DropReason, Tables, Upkeep};
+use crate::{Counters, DropReason, Tables, Traffic, Upkeep};
 use egress::Outbox;
 use held::HeldFrames;
 use placement::SharedLoad;
@@ -179,6 +180,13 @@ pub struct QueuePair {
     pub tap: Tap,
     /// A socket for data packets.
     pub socket: UdpSocket,
+}
+
+/// The result of one batch.
+struct Batch {
+    moved: Traffic,
+    /// Whether the queue may have more.
+    is_full: bool,
 }
 
 /// The state that all workers and the handle share. It only changes atomically.

@@ -11,12 +11,11 @@ use weft_netio::batch::RecvBatch;
 use weft_netio::tap::VNET_HEADER_LEN;
 use weft_path::Path;
 
+use super::local_end::arrival;
 use super::payload::Payload;
 use super::relay::Relay;
-use super::schedule::Batch;
-use super::single::arrival;
 use super::sources::SourceCache;
-use super::{DataEvent, QueuePair, Shared};
+use super::{Batch, DataEvent, QueuePair, Shared};
 use crate::frame::MAX_SEALED;
 use crate::tables::Session;
 use crate::{Counters, DropReason, Tables, Traffic, ecn};

@@ -12,8 +12,8 @@ use weft_crypto::{HEADER_LEN, PeerName, Sealer, TAG_LEN};
 use weft_netio::batch::{Marks, SendBatch};
 use weft_path::{Local, Pair, Path, RelayRoute, SEAL_OVERHEAD, ShortId, is_quic, relayed_within};
 
+use super::local_end::source_of;
 use super::payload::{Kind, PROBE_LEN};
-use super::single::source_of;
 use super::{Shared, errors};
 use crate::reassembly::Fragment;
 use crate::relay::RelayHeader;

@@ -13,7 +13,6 @@ use super::pacing::{Load, PAUSE, Pacer};
 use super::placement::Placement;
 use super::priority::{Priority, Scheduling};
 use super::{DataEvent, QueuePair, Shared};
-use crate::Traffic;
 
 /// The pause between two attempts to read from a TAP that was deleted.
 const WITHOUT_DEVICE: Duration = Duration::from_millis(100);
@@ -22,13 +21,6 @@ const WITHOUT_DEVICE: Duration = Duration::from_millis(100);
 /// one. More of them mean that the kernel receives the session's packets on several processors, and could reorder them.
 /// A session may move once when workers move, or when the forwarding tables change.
 const MAX_CHANGES: u32 = 1;
-
-/// The result of one batch.
-pub(super) struct Batch {
-    pub(super) moved: Traffic,
-    /// Whether the queue may have more.
-    pub(super) is_full: bool,
-}
 
 /// The worker of a queue pair. With one thread for both directions, a reply that the kernel writes at once needs no wake-up.
 pub(super) struct Worker {

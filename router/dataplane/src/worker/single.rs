@@ -1,14 +1,15 @@
 //! Sends single packets, outside of the workers' batches: probes, replies and rare kinds of paths.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::UdpSocket;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use weft_crypto::PeerName;
-use weft_netio::batch::{LocalEnd, send_one};
+use weft_netio::batch::send_one;
 use weft_netio::tap::VNET_HEADER_LEN;
 use weft_path::{KernelPath, Local, Pair, Path, ProbeKind, Stream};
 
+use super::local_end::source_of;
 use super::{Shared, errors, payload, relay};
 use crate::{DropReason, PeerPath, Tables, kernel_probe};
 
@@ -30,21 +31,6 @@ impl PairSender {
             shared.fresh_port.store(Some(Arc::new(socket)));
         }
     }
-}
-
-/// Returns the address and interface that a pair prescribes.
-pub(super) fn source_of(pair: &Pair) -> Option<LocalEnd> {
-    let Local::Fixed { address, interface } = pair.local else { return None };
-    Some(LocalEnd { address, interface })
-}
-
-/// Returns the pair on which a datagram has arrived. A reply leaves by the same interface only if that has a default route.
-pub(super) fn arrival(from: SocketAddr, to: Option<LocalEnd>, tables: &Tables) -> Pair {
-    let local = to.map_or(Local::Routed, |LocalEnd { address, interface }| Local::Fixed {
-        address,
-        interface: if tables.is_one_of_several_uplinks(interface) { interface } else { 0 },
-    });
-    Pair { remote: from, local }
 }
 
 impl Shared {
