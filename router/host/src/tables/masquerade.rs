@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ipnet::IpNet;
-use weft_effects::host::HostState;
 use weft_policy::nft::{ARRIVED, Key, Set, Table, TableFamily, TableId};
 
 /// The table for masquerading.
@@ -30,7 +29,7 @@ pub(super) const OUTPUT: &str = "output";
 pub(super) const POSTROUTING: &str = "postrouting";
 
 /// The chain that keeps Pods from the host's loopback addresses. Published ports need `route_localnet`, which lets them in.
-const LOOPBACK: &str = "loopback";
+pub(super) const LOOPBACK: &str = "loopback";
 
 /// The destinations of the test packets to other networks, which this table ends: addresses for documentation (RFC 5737,
 /// RFC 3849), and the port of the service "discard".
@@ -38,33 +37,6 @@ pub(crate) const OUTSIDE: [SocketAddr; 2] = [
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 254)), 9),
     SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 0xfe)), 9),
 ];
-
-/// Returns the content of the table for a host that has addresses in the mesh.
-pub(crate) fn host_nat(
-    bridge: &str,
-    ranges: &[IpNet],
-    host: &HostState,
-    is_strict: bool,
-) -> Table<String> {
-    let mut table =
-        masquerade(bridge, ranges, host.masquerade.then_some(&host.exempt[..]), is_strict);
-    let addresses: Vec<_> = host.addresses.iter().map(IpNet::addr).collect();
-    // The setting outlasts the ports, and the daemon.
-    let guard = [
-        format!("iifname != \"{bridge}\" return"),
-        "ct direction reply return".into(),
-        "ct status dnat return".into(),
-        "ip daddr 127.0.0.0/8 counter drop".into(),
-    ];
-    table.chains.insert(LOOPBACK.to_owned(), guard.into());
-    if let Some(domain) = &host.redirected_domain {
-        super::queries::add(&mut table, bridge, &addresses, domain);
-    }
-    if let Some(ports) = &host.published {
-        super::published::add(&mut table, bridge, &addresses, ports);
-    }
-    table
-}
 
 /// Returns the content of the table for the mesh's address ranges. `exempt` has the Pods that keep their addresses; `None`
 /// means all. `is_strict` is whether `rp_filter` is.

@@ -2,20 +2,22 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `masquerade` | the table that masquerades traffic that leaves the mesh |
-//! | `published`, `queries` | its rules for published ports, and for the DNS queries of container runtimes |
+//! | `nat` | the table that translates the addresses of Pods |
+//! | `masquerade`, `published`, `queries` | its rules for traffic that leaves the mesh, for published ports, and for the DNS queries of container runtimes |
 //! | `networks` | the tables for networks outside the mesh, and for exits |
 //! | `plain_routes` | the table that carries packets between nodes over plain routes |
 //! | `vxlan` | the table that checks packets between nodes over VXLAN |
 
 mod masquerade;
+mod nat;
 mod networks;
 mod plain_routes;
 mod published;
 mod queries;
 mod vxlan;
 
-pub(crate) use masquerade::{MASQUERADE, OUTSIDE, host_nat, masquerade};
+pub(crate) use masquerade::{MASQUERADE, OUTSIDE, masquerade};
+pub(crate) use nat::host_nat;
 pub(crate) use networks::{LOCAL_NETWORKS, NETWORKS, local_networks, networks};
 pub(crate) use plain_routes::{
     Card, NextHop, PLAIN_ROUTES, ROUTE_END, ROUTE_USE_SECONDS, RouteEnds, USED_ROUTES, plain_routes,
