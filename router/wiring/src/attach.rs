@@ -6,19 +6,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ipnet::Ipv4Net;
-use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::AddressHeaderFlags;
 use netlink_packet_route::link::{
     AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoData, InfoVeth, LinkAttribute, LinkMessage,
 };
-use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteMetric, RouteScope};
 use nix::errno::Errno;
-use rtnetlink::{LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
+use rtnetlink::{LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth};
 use weft_names::{CHECK_PORT, Mac, host_ifname};
 
 use super::detach;
 use super::namespace::Namespace;
 use super::netlink::{Netlink, errno, refused};
+use super::routing::route;
 use super::{Plan, Route, RouteSettings, WireError, default_destination};
 use crate::fault;
 use crate::port::{add_entry, port_options};
@@ -384,35 +383,6 @@ pub(super) async fn loopback_up(pod: &Netlink) -> Result<(), WireError> {
         .execute()
         .await
         .map_err(|error| refused("bring up interface \"lo\"", error))
-}
-
-pub(super) fn route(wanted: &Route, index: u32) -> Result<RouteMessage, WireError> {
-    let invalid = |error| WireError::Invalid(format!("the route to {}: {error}", wanted.dst));
-    let (dst, settings) = (wanted.dst.trunc(), &wanted.settings);
-    let mut builder = RouteMessageBuilder::<IpAddr>::new()
-        .destination_prefix(dst.addr(), dst.prefix_len())
-        .map_err(invalid)?
-        .output_interface(index)
-        .table_id(settings.table());
-    if let Some(via) = wanted.via {
-        builder = builder.gateway(via).map_err(invalid)?;
-    }
-    // IPv6 routes have no scope.
-    if dst.addr().is_ipv4() {
-        let usual = if wanted.via.is_some() { RouteScope::Universe } else { RouteScope::Link };
-        builder = builder.scope(settings.scope.map_or(usual, RouteScope::from));
-    }
-    if let Some(priority) = settings.priority {
-        builder = builder.priority(priority);
-    }
-    let mut message = builder.build();
-    let metrics = settings.mtu.map(RouteMetric::Mtu).into_iter();
-    let metrics: Vec<_> = metrics.chain(settings.advmss.map(RouteMetric::Advmss)).collect();
-    if !metrics.is_empty() {
-        message.attributes.push(RouteAttribute::Metrics(metrics));
-    }
-    debug_assert!(message.header.address_family != AddressFamily::Unspec);
-    Ok(message)
 }
 
 /// Returns the sysctls of the Pod's interface. It announces its addresses (see [`announce`]),

@@ -1,16 +1,18 @@
-//! The routes by which a Pod reaches announced networks without a gateway, and answers on each of several interfaces.
+//! The routes of a Pod, including those by which it reaches announced networks without a gateway, and answers on each of several interfaces.
 
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::AddressScope;
-use netlink_packet_route::route::RouteFlags;
+use netlink_packet_route::route::{
+    RouteAttribute, RouteFlags, RouteMessage, RouteMetric, RouteScope,
+};
 use netlink_packet_route::rule::{RuleAction, RuleAttribute};
 use nix::errno::Errno;
+use rtnetlink::RouteMessageBuilder;
 use weft_names::router_for;
 
-use super::attach::route;
 use super::netlink::{Netlink, collect, errno, refused};
 use super::{Plan, Route, RouteSettings, WireError, default_destination};
 
@@ -118,4 +120,34 @@ async fn add(pod: &Netlink, index: u32, wanted: Route) -> Result<(), WireError> 
         }
         _ => Ok(()),
     }
+}
+
+/// Returns the netlink message for a route through an interface.
+pub(super) fn route(wanted: &Route, index: u32) -> Result<RouteMessage, WireError> {
+    let invalid = |error| WireError::Invalid(format!("the route to {}: {error}", wanted.dst));
+    let (dst, settings) = (wanted.dst.trunc(), &wanted.settings);
+    let mut builder = RouteMessageBuilder::<IpAddr>::new()
+        .destination_prefix(dst.addr(), dst.prefix_len())
+        .map_err(invalid)?
+        .output_interface(index)
+        .table_id(settings.table());
+    if let Some(via) = wanted.via {
+        builder = builder.gateway(via).map_err(invalid)?;
+    }
+    // IPv6 routes have no scope.
+    if dst.addr().is_ipv4() {
+        let usual = if wanted.via.is_some() { RouteScope::Universe } else { RouteScope::Link };
+        builder = builder.scope(settings.scope.map_or(usual, RouteScope::from));
+    }
+    if let Some(priority) = settings.priority {
+        builder = builder.priority(priority);
+    }
+    let mut message = builder.build();
+    let metrics = settings.mtu.map(RouteMetric::Mtu).into_iter();
+    let metrics: Vec<_> = metrics.chain(settings.advmss.map(RouteMetric::Advmss)).collect();
+    if !metrics.is_empty() {
+        message.attributes.push(RouteAttribute::Metrics(metrics));
+    }
+    debug_assert!(message.header.address_family != AddressFamily::Unspec);
+    Ok(message)
 }
