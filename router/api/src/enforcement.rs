@@ -107,6 +107,9 @@ pub struct Explanation {
     pub egress: DirectionVerdict,
     /// The verdict of the policies for the destination.
     pub ingress: DirectionVerdict,
+    /// The full name of the node that knows better: the destination is its host, which may publish the port.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub ask: Option<String>,
 }
 
 /// The verdict of the policies at one end of a connection.

@@ -10,7 +10,7 @@
 //! Reading order: [`status`], [`nodes`] and [`upgrade`] (the output of `weft status --json`), [`attach`]
 //! (connecting Pods), [`peers`] (targets, removals, merges), [`reset`], [`secret`], [`policy`]
 //! (objects shared by gossip), [`enforcement`] (policies in force and dropped packets), [`error`]
-//! (the body of a failed call), [`members`] (membership), [`dns`] (names of Pods), [`ping`],
+//! (the body of a failed call), [`members`] (membership), [`dns`] (names of Pods), [`ping`], [`hop`],
 //! [`traffic`], [`settings`] and [`check`] (diagnosis), [`path`], [`cni`] (keys of the plugins), [`redact`] (hides secrets in
 //! output), [`hex`] and [`utc`] (bytes and times as text).
 
@@ -22,6 +22,7 @@ pub mod dns;
 pub mod enforcement;
 pub mod error;
 pub mod hex;
+pub mod hop;
 pub mod members;
 pub mod networks;
 pub mod nodes;

@@ -102,6 +102,20 @@ impl Route {
         self.alias.unwrap_or(self.network)
     }
 
+    /// Returns the address in the network for which an address of its alias stands.
+    pub fn real_address(&self, address: IpAddr) -> Option<IpAddr> {
+        self.alias.filter(|alias| alias.contains(&address))?;
+        match (self.network, address) {
+            (IpNet::V4(network), IpAddr::V4(ip)) => {
+                Some((network.network() | ip & network.hostmask()).into())
+            }
+            (IpNet::V6(network), IpAddr::V6(ip)) => {
+                Some((network.network() | ip & network.hostmask()).into())
+            }
+            _ => None,
+        }
+    }
+
     /// Checks the route as [`check_prefix`] does.
     ///
     /// # Errors

@@ -55,6 +55,8 @@ pub const KEPT_ADDRESSES: &str = "/v1/attachments/kept";
 pub const POLICY_STATUS: &str = "/v1/status/policy";
 /// `POST` [`crate::enforcement::ExplainQuery`]. Returns [`crate::enforcement::Explanation`].
 pub const EXPLAIN: &str = "/v1/policy/explain";
+/// `POST` [`crate::hop::HopQuery`]. Returns [`crate::hop::HopReply`], and sends nothing.
+pub const HOP: &str = "/v1/hop";
 /// `POST` [`crate::enforcement::MatrixQuery`]. Returns [`crate::enforcement::Matrix`].
 pub const MATRIX: &str = "/v1/policy/matrix";
 /// `POST` [`crate::enforcement::DropsQuery`]. Returns a list of

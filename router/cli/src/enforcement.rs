@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use weft_api::enforcement::{DroppedPacket, DropsQuery, ExplainQuery};
+use weft_api::enforcement::{DroppedPacket, DropsQuery, ExplainQuery, Explanation};
 use weft_api::nodes::{NodeState, NodeStatus};
 use weft_api::path;
 use weft_client::{Client, ClientError, DEFAULT_TIMEOUT};
@@ -27,7 +27,15 @@ pub(super) fn port_text(port: &PortSpec) -> String {
 pub(super) fn explain(client: &Client, args: &ExplainArgs) -> Result<(), Failure> {
     let port = port_text(&args.port);
     let query = ExplainQuery { from: args.from.clone(), to: args.to.clone(), port };
-    let answer = post(client, path::EXPLAIN, &query)?;
+    let mut answer: Explanation = post(client, path::EXPLAIN, &query)?;
+    if let Some(node) = answer.ask.take() {
+        match post::<Explanation>(&client.at(&node), path::EXPLAIN, &query) {
+            Ok(better) => answer = Explanation { ask: None, ..better },
+            Err(error) => output::eprint_lines(&format!(
+                "warning: the answer is wrong if the port is published: {error}"
+            )),
+        }
+    }
     if args.json {
         output::print_json(&answer)?;
     } else {

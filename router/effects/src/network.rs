@@ -57,3 +57,40 @@ pub struct Egress {
     /// Whether they would travel through the mesh.
     pub is_inside: bool,
 }
+
+/// A question to the kernel about the route of a packet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RouteLookup {
+    /// The source; `None` if the host chooses it.
+    pub from: Option<IpAddr>,
+    /// The destination.
+    pub to: IpAddr,
+    /// Whether the packet arrives on the bridge. Otherwise it is the host's own.
+    pub is_forwarded: bool,
+    /// Whether the rules have marked it for an exit.
+    pub is_diverted: bool,
+}
+
+/// The kernel's answer to a [`RouteLookup`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RoutedTo {
+    /// The destination is the host itself.
+    Host,
+    /// The packet goes into the mesh.
+    Bridge,
+    /// The packet leaves by another interface.
+    Interface {
+        /// The interface's name.
+        name: String,
+        /// The router, if the destination is not on the link.
+        via: Option<IpAddr>,
+        /// The host's address there, with which it would masquerade the packet.
+        own_address: Option<IpAddr>,
+        /// Whether the route is a default route.
+        is_default: bool,
+        /// Whether the next hop has not answered the last ARP request or neighbour solicitation.
+        is_silent: bool,
+    },
+    /// There is no route, or its interface has no carrier.
+    Nowhere,
+}

@@ -40,6 +40,7 @@ mod naming;
 mod networks;
 mod orders;
 mod output;
+mod packet;
 mod pods;
 mod policy;
 mod readiness;

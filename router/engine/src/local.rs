@@ -17,6 +17,11 @@ impl Engine {
         attachments.flat_map(|attachment| &attachment.ips).map(|ip| ip.addr()).collect()
     }
 
+    /// Returns the name of the bridge.
+    pub fn bridge(&self) -> &str {
+        &self.settings.bridge
+    }
+
     /// Returns the MTU of this node.
     pub fn mtu(&self) -> u32 {
         self.settings.mtu

@@ -13,7 +13,7 @@
 //! | `addresses`, `announce`, `sysctl` | the host's addresses and forwarding; routes for routing daemons |
 //! | `kernel_paths` | VXLAN and plain routes |
 //! | `routes`, `route_watch` | the routes of other software |
-//! | `network` | the addresses and uplinks of the host, and its routes to peers |
+//! | `network`, `routing` | the addresses and uplinks of the host; its route to a single address |
 //! | `networks` | the routes to announced networks and to exits |
 //! | [`policy`] | puts all nftables tables into the kernel; connection tracking; other firewalls |
 //! | `tables` | the content of the tables for VXLAN, plain routes and masquerading |
@@ -34,6 +34,7 @@ mod reconciler;
 mod repairs;
 mod route_watch;
 mod routes;
+mod routing;
 mod sysctl;
 mod tables;
 mod uninstall;
@@ -50,9 +51,10 @@ use weft_netio::tap::TapError;
 pub use bridge::{Bridge, Kept, mtu_in_use};
 pub use desired::{DesiredHost, Order};
 pub use kernel_paths::{KernelSettings, is_kernel_port};
-pub use network::{Routing, watch_network};
+pub use network::watch_network;
 pub use reconciler::Reconciler;
 pub use routes::{overlapping_route, underlay_mtu};
+pub use routing::Routing;
 use sysctl::SysctlError;
 pub use uninstall::uninstall;
 

@@ -1,36 +1,31 @@
-//! Watches the host's addresses and uplinks, and tells on which way it routes packets to an address.
+//! Watches the host's addresses and uplinks.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use ipnet::IpNet;
+use netlink_packet_route::RouteNetlinkMessage as Message;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressScope};
 use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteType,
+    RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteType,
 };
-use netlink_packet_route::{IpProtocol, RouteNetlinkMessage as Message};
-use netlink_sys::{Socket, protocols::NETLINK_ROUTE};
-use rtnetlink::packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload, Nla, NlasIterator};
-use rtnetlink::{Handle, MulticastGroup, RouteMessageBuilder};
+use rtnetlink::packet_core::{Nla, NlasIterator};
+use rtnetlink::{Handle, MulticastGroup};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
-use weft_effects::network::{Egress, HostNetwork};
+use weft_effects::network::HostNetwork;
 
 use crate::changes::Notifications;
-use crate::routes::{NETWORK_PREFIX, destination, device, is_announcement, routes};
+use crate::routes::{destination, device, is_announcement, routes};
 use crate::{HostError, connect, link, link_at, name_of};
 
 /// The time in which changes are collected, and the least time between two reports.
 const GATHERING: Duration = Duration::from_millis(10);
 const PAUSE: Duration = Duration::from_millis(250);
-
-/// The maximum number of remembered routes.
-const MAX_CACHED: usize = 4096;
 
 const GROUPS: &[MulticastGroup] = &[
     MulticastGroup::Ipv4Route,
@@ -213,90 +208,4 @@ fn tunnel_ends(link: &LinkMessage) -> impl Iterator<Item = IpAddr> {
         });
         ends.collect::<Vec<_>>()
     })
-}
-
-/// The host's routes to single addresses, for packets from the daemon's port. The kernel answers at once, without its lock for
-/// changes.
-#[derive(Debug)]
-pub struct Routing {
-    socket: Socket,
-    port: u16,
-    cache: BTreeMap<IpAddr, Option<(IpAddr, u32)>>,
-    /// The interfaces of particular routes that work.
-    particular: BTreeMap<IpAddr, Option<u32>>,
-}
-
-impl Routing {
-    /// Opens the socket for the questions. `port` is the daemon's.
-    ///
-    /// # Errors
-    /// No netlink socket can be opened.
-    pub fn new(port: u16) -> Result<Self, HostError> {
-        let socket = Socket::new(NETLINK_ROUTE).map_err(HostError::Socket)?;
-        socket.set_non_blocking(true).map_err(HostError::Socket)?;
-        Ok(Self { socket, port, cache: BTreeMap::new(), particular: BTreeMap::new() })
-    }
-
-    /// Forgets all answers, because routes may have changed.
-    pub fn forget(&mut self) {
-        self.cache.clear();
-        self.particular.clear();
-    }
-
-    /// Returns the way to an address, if the host has one.
-    pub fn egress(&mut self, to: IpAddr, host: &HostNetwork) -> Option<Egress> {
-        if self.cache.len() >= MAX_CACHED {
-            self.forget();
-        }
-        let (source, interface) = (*self.cache.entry(to).or_insert_with(|| {
-            let route = ask(&self.socket, to, self.port, RouteFlags::empty()).ok()??;
-            let source = route.attributes.iter().find_map(|attribute| match attribute {
-                RouteAttribute::PrefSource(RouteAddress::Inet(ip)) => Some(IpAddr::V4(*ip)),
-                RouteAttribute::PrefSource(RouteAddress::Inet6(ip)) => Some(IpAddr::V6(*ip)),
-                _ => None,
-            });
-            source.zip(device(&route))
-        }))?;
-        Some(Egress { source, interface, is_inside: host.inside.contains(&interface) })
-    }
-
-    /// Returns whether a route other than a default route leads to an address, through an interface outside the mesh that has a
-    /// carrier.
-    pub fn has_particular_route(&mut self, to: IpAddr, host: &HostNetwork) -> bool {
-        let interface = self.particular.entry(to).or_insert_with(|| {
-            let route = ask(&self.socket, to, self.port, RouteFlags::FibMatch).ok()??;
-            let works = route.header.destination_prefix_length >= NETWORK_PREFIX
-                && !route.header.flags.contains(RouteFlags::Linkdown);
-            // A route with several next hops names no interface.
-            works.then(|| device(&route).unwrap_or(0))
-        });
-        interface.is_some_and(|it| !host.inside.contains(&it))
-    }
-}
-
-fn ask(
-    socket: &Socket,
-    to: IpAddr,
-    port: u16,
-    flags: RouteFlags,
-) -> io::Result<Option<RouteMessage>> {
-    let route =
-        RouteMessageBuilder::<IpAddr>::new().destination_prefix(to, IpNet::from(to).prefix_len());
-    let mut route = route.map_err(io::Error::other)?.build();
-    route.header.flags |= flags;
-    route
-        .attributes
-        .extend([RouteAttribute::IpProto(IpProtocol::Udp.into()), RouteAttribute::Sport(port)]);
-    let mut request = NetlinkMessage::from(Message::GetRoute(route));
-    request.header.flags = NLM_F_REQUEST;
-    request.finalize();
-    let mut bytes = vec![0; request.buffer_len()];
-    request.serialize(&mut bytes);
-    socket.send(&bytes, 0)?;
-    let reply = NetlinkMessage::<Message>::deserialize(&socket.recv_from_full()?.0)
-        .map_err(io::Error::other)?;
-    let NetlinkPayload::InnerMessage(Message::NewRoute(route)) = reply.payload else {
-        return Ok(None);
-    };
-    Ok(Some(route))
 }

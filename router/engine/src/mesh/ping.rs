@@ -140,6 +140,9 @@ impl Mesh {
                 Some(PingedPod { name: name.unwrap_or_default(), address, network: None }),
             ));
         }
+        if self.network().has_address(address) {
+            return Ok((self.settings.name, None));
+        }
         let is_there = |peer: PeerName, linked: IpAddr| {
             let live = self.paths.get(peer).and_then(|paths| paths.live_address());
             live.map_or(linked, |live| live.ip()) == address

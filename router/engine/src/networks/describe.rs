@@ -6,8 +6,8 @@ use ipnet::IpNet;
 use weft_api::networks::{ExitNode, ExitRow, GatewayState, NetworkRow, Summary};
 use weft_api::problem::{Code, Problem};
 use weft_crypto::PeerName;
-use weft_gossip::Behind;
 use weft_gossip::limits::MAX_PREFIXES;
+use weft_gossip::{Announcement, Behind};
 use weft_policy::Pod;
 
 use super::own::unreachable_text;
@@ -90,6 +90,27 @@ impl Networks {
         let (offer, prefix) =
             prefixes::around(address.into()).find_map(|prefix| Some((best(prefix)?, prefix)))?;
         (offer.node == self.settings.name || self.captures(address)).then_some((offer.node, prefix))
+    }
+
+    /// Returns the announcements that are allowed and not down, the best one for each prefix first.
+    pub(crate) fn working_announcements(&self) -> impl Iterator<Item = (PeerName, Announcement)> {
+        let is_allowed = |it: &&Offer| matches!(it.refusal, None | Some(Refusal::OwnNetwork));
+        let offers = self.offers.values().flatten().filter(is_allowed);
+        offers.filter(|it| !it.announcement.is_down).map(|it| (it.node, it.announcement))
+    }
+
+    /// Returns the reason why no gateway takes the packets for a prefix.
+    pub(crate) fn why_down(&self, prefix: IpNet, mesh: &Mesh) -> String {
+        let states = self.offers.get(&prefix).into_iter().flatten().map(|offer| {
+            let state = match offer {
+                Offer { refusal: Some(_), .. } => "ignored",
+                Offer { is_alive: false, .. } => "unreachable",
+                _ if offer.lingers() => "its Pod has ended",
+                _ => "network down",
+            };
+            format!("{}: {state}", mesh.label(offer.node))
+        });
+        format!("no gateway to {prefix} works ({})", states.collect::<Vec<_>>().join(", "))
     }
 
     /// Returns the warnings for the operator.

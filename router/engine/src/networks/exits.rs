@@ -52,7 +52,7 @@ pub(super) fn chosen(exit: &Exit, mesh: &Mesh) -> Vec<PeerName> {
 
 impl Networks {
     /// Returns the name of the exit that a Pod takes: the first one that selects it.
-    pub(super) fn exit_of(&self, pod: &Pod) -> Option<(&String, &Exit)> {
+    pub(crate) fn exit_of(&self, pod: &Pod) -> Option<(&String, &Exit)> {
         self.exits.iter().find(|(_, exit)| {
             exit.namespace.as_ref().is_none_or(|it| *it == pod.namespace)
                 && exit.labels.iter().all(|(key, value)| pod.labels.get(key) == Some(value))

@@ -18,9 +18,14 @@ pub(crate) struct HostAddresses {
 }
 
 impl HostAddresses {
+    /// Returns whether an address is one of this host's.
+    pub(crate) fn has(&self, address: IpAddr) -> bool {
+        self.outside.contains(&address) || self.inside.contains(&address)
+    }
+
     /// If `address` is one of this host's, returns the one from which it reaches Pods in that family.
-    pub(super) fn source_for(&self, address: IpAddr) -> Option<IpAddr> {
-        let is_own = self.outside.contains(&address) || self.inside.contains(&address);
+    pub(crate) fn source_for(&self, address: IpAddr) -> Option<IpAddr> {
+        let is_own = self.has(address);
         self.inside.iter().copied().find(|inside| is_own && inside.is_ipv4() == address.is_ipv4())
     }
 }

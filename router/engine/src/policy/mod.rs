@@ -8,12 +8,10 @@
 //! | `own_pods` | those of this node, and their publication |
 //! | `hosts` | the addresses by which policies know hosts |
 //! | `names` | the names that nodes with limited namespaces may give to Pods |
-//! | `explain` | which policy decides about a connection |
 //!
 //! The event loop updates the kernel on [`Output::Policy`] and reports the result. The reply for a new Pod waits until
 //! the Pod's rules are in force.
 
-mod explain;
 pub(super) mod hosts;
 mod names;
 mod objects;
@@ -27,6 +25,7 @@ use std::sync::Arc;
 
 use tracing::warn;
 use weft_api::attach::AttachReply;
+use weft_api::enforcement::PolicyStatus;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::problem::{Code, Problem};
 use weft_crypto::PeerName;
@@ -35,7 +34,7 @@ use weft_effects::policy::{Basis, InForce, PolicyEvent, PolicyState, Warnings};
 use weft_gossip::{DiskWrite, Node, Saved, Time};
 use weft_names::Mac;
 use weft_policy::nft::{Gateway, Port};
-use weft_policy::{Cluster, Pod};
+use weft_policy::{Cluster, Direction, Pod};
 
 use super::confirm::Unfinished;
 use super::orders::Orders;
@@ -313,6 +312,42 @@ impl Policy {
     /// Returns the newest state that was ordered to be enforced.
     pub fn state(&self) -> Arc<PolicyState> {
         self.ordered.clone()
+    }
+
+    /// Returns the hosts that the ordered policies know.
+    pub(crate) fn hosts(&self) -> &[HostAddresses] {
+        &self.hosts
+    }
+
+    /// Returns the rows of `weft status policy`, sorted by namespace and name. The packet counters are added later.
+    pub fn list(&self) -> Vec<PolicyStatus> {
+        let state = &self.ordered;
+        let own = Some(state.node.as_str());
+        let rows = state.cluster.policies.values().map(|policy| {
+            let selected = state.cluster.all_pods().filter(|pod| {
+                pod.is_selectable()
+                    && pod.namespace == policy.namespace
+                    && policy.subjects.matches(&pod.labels)
+            });
+            let (pods, local_pods) = selected.fold((0, 0), |(all, local), pod| {
+                (all + 1, local + usize::from(pod.node.as_deref() == own))
+            });
+            let directions = [("ingress", Direction::Ingress), ("egress", Direction::Egress)];
+            PolicyStatus {
+                namespace: policy.namespace.clone(),
+                name: policy.name.clone(),
+                directions: directions
+                    .into_iter()
+                    .filter(|(_, direction)| policy.rules(*direction).is_some())
+                    .map(|(name, _)| name.to_owned())
+                    .collect(),
+                local_pods,
+                pods,
+                allowed_packets: 0,
+                denied_packets: 0,
+            }
+        });
+        rows.collect()
     }
 
     /// Returns the part of `weft status` about policies.

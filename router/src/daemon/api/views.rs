@@ -8,6 +8,7 @@ use weft_api::attach::{Attachment, AttachmentQuery};
 use weft_api::dns::NamedAddress;
 use weft_api::enforcement::{DropsQuery, PolicyStatus};
 use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::hop::{HopQuery, HopReply};
 use weft_api::path;
 use weft_api::ping::{PingReply, PingRequest};
 use weft_api::status::Status;
@@ -64,10 +65,8 @@ pub(super) fn views() -> axum::Router<CommandSender> {
         .route(path::TRAFFIC, get(traffic))
         .route(path::HISTORY, read(|node| node.history.samples().copied().collect::<Vec<_>>()))
         .route(path::POLICY_STATUS, get(policies))
-        .route(
-            path::EXPLAIN,
-            call(|node, query, caller| caller.send(node.engine.policy.explain(&query))),
-        )
+        .route(path::EXPLAIN, call(|node, query, caller| caller.send(node.engine.explain(&query))))
+        .route(path::HOP, call(hop))
         .route(
             path::DROPS,
             call(|node, query: DropsQuery, caller| {
@@ -85,6 +84,11 @@ pub(super) fn views() -> axum::Router<CommandSender> {
         )
         .route(path::NAMES, get(names))
         .route(path::PING, post(ping))
+}
+
+fn hop(node: &mut Components, query: HopQuery, caller: Caller<HopReply>) {
+    let Components { engine, routing, .. } = node;
+    caller.send(engine.hop(&query, |lookup| routing.look_up(lookup, engine.bridge())));
 }
 
 async fn traffic(State(commands): State<CommandSender>) -> ApiResult<Traffic> {

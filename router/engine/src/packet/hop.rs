@@ -1,0 +1,195 @@
+//! The place to which this node passes the first packet of a connection to an address outside the mesh.
+//!
+//! The steps are those of the real packet: the bridge, the host's translations and routes, and the data plane.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use weft_api::error::ErrorBody;
+use weft_api::hop::{Hop, HopQuery, HopReply, HostRoute};
+use weft_effects::network::{RouteLookup, RoutedTo};
+use weft_names::Mac;
+
+use super::explain::parse_port;
+use crate::Engine;
+use crate::mesh::is_public;
+use crate::naming::named;
+
+/// The way on which a packet enters the node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Entry {
+    Host,
+    /// From a Pod whose default gateway is the host.
+    RoutedPod,
+    /// From a Pod without a default gateway.
+    BridgedPod,
+    Peer,
+    /// From another interface of the host.
+    Outside,
+}
+
+fn dropped(reason: String) -> Hop {
+    Hop::Dropped { reason }
+}
+
+fn is_in(prefixes: &[IpNet], address: IpAddr) -> bool {
+    prefixes.iter().any(|prefix| prefix.contains(&address))
+}
+
+impl Engine {
+    /// Returns the place to which this node passes a packet. `route` asks the kernel.
+    ///
+    /// # Errors
+    /// The port is invalid.
+    pub fn hop(
+        &self,
+        query: &HopQuery,
+        route: impl FnOnce(RouteLookup) -> RoutedTo,
+    ) -> Result<HopReply, ErrorBody> {
+        let (to, port, addresses) = (query.to, parse_port(&query.port)?, self.addresses());
+        let (entry, source) = self.entry(query);
+        let reply = |next| Ok(HopReply { source, next });
+        if source.is_some_and(|source| source.is_ipv4() != to.is_ipv4()) {
+            return reply(dropped(format!("the source has no address in the family of {to}")));
+        }
+        if let Some(next) = self.hop_on_bridge(entry, source, to) {
+            return reply(next);
+        }
+        if let Some((address, _)) = addresses.publisher(to, &port) {
+            return reply(Hop::Pod { address });
+        }
+        if self.mesh.network().has_address(to) {
+            return reply(Hop::Host);
+        }
+        if entry == Entry::Outside {
+            return reply(dropped(format!(
+                "the mesh carries packets to {to} only from Pods and nodes"
+            )));
+        }
+        let (state, real) = (self.networks.state(), addresses.seen_on(&addresses.own, to));
+        let is_near = is_in(&state.near, real);
+        let gateway = state.gateway_to.iter().filter(|it| it.network.contains(&real));
+        let gateway = gateway.max_by_key(|it| it.network.prefix_len());
+        let is_served = gateway.is_some() || state.served.iter().any(|it| it.0.contains(&real));
+        let is_one_of =
+            |pods: &std::collections::BTreeSet<IpAddr>| source.is_some_and(|it| pods.contains(&it));
+        if is_one_of(&state.visitors) && is_near && !is_served {
+            return reply(dropped(format!(
+                "an exit does not lead to the private networks of its node, such as that of {to}"
+            )));
+        }
+        let is_diverted = is_one_of(&state.leaving) && !is_near;
+        match route(RouteLookup {
+            from: source,
+            to: real,
+            is_forwarded: entry != Entry::Host,
+            is_diverted,
+        }) {
+            RoutedTo::Host => reply(Hop::Host),
+            RoutedTo::Nowhere => reply(dropped(format!(
+                "the host has no working route to {real}: see `ip route get {real}`"
+            ))),
+            RoutedTo::Bridge => reply(match longest(state.routes.iter(), to) {
+                Some((_, &Some(address))) => Hop::Pod { address },
+                _ => self.hop_in_data_plane(source, to),
+            }),
+            RoutedTo::Interface { name, via, own_address, is_default, is_silent } => {
+                let has_exit =
+                    !is_near && (is_one_of(&state.visitors) || is_one_of(&state.residents));
+                let is_asked =
+                    |source| self.pods.connected().any(|it| it.masqueraded.contains(&source));
+                let is_masqueraded = gateway
+                    .map_or(has_exit || source.is_none_or(is_asked), |it| !it.keep_addresses);
+                let is_guess = is_default && !is_public(real);
+                Ok(HopReply {
+                    source: if is_masqueraded { own_address } else { source },
+                    next: Hop::Interface(HostRoute { interface: name, via, is_guess, is_silent }),
+                })
+            }
+        }
+    }
+
+    /// Returns the way on which a packet enters, and its source in the family of its destination.
+    fn entry(&self, query: &HopQuery) -> (Entry, Option<IpAddr>) {
+        let Some(from) = query.from else { return (Entry::Host, None) };
+        if query.from_peer {
+            return (Entry::Peer, Some(from));
+        }
+        let is_of_family = |address: &IpAddr| address.is_ipv4() == query.to.is_ipv4();
+        if self.mesh.network().has_address(from) {
+            // The host chooses its address in the mesh only for packets into the mesh.
+            return (Entry::Host, Some(from).filter(|it| !is_in(&self.settings.ranges, *it)));
+        }
+        for pod in self.pods.connected() {
+            let own: Vec<_> = pod.ips.iter().map(IpNet::addr).collect();
+            let entry = if pod.gateways.is_empty() { Entry::BridgedPod } else { Entry::RoutedPod };
+            if own.contains(&from) {
+                return (entry, own.into_iter().find(is_of_family).or(Some(from)));
+            } else if is_in(&pod.allowed_addresses, from) {
+                return (entry, Some(from));
+            }
+        }
+        (Entry::Outside, Some(from))
+    }
+
+    /// Returns the place of a frame that the bridge does not deliver to the host.
+    fn hop_on_bridge(&self, entry: Entry, source: Option<IpAddr>, to: IpAddr) -> Option<Hop> {
+        let (state, forwarding) = (self.networks.state(), self.networks.forwarding());
+        let (served, has_exit_here) = match entry {
+            Entry::Host | Entry::RoutedPod | Entry::Outside => return None,
+            Entry::BridgedPod => {
+                (&state.served, state.residents.contains(&source?) && !is_in(&state.near, to))
+            }
+            Entry::Peer => (&forwarding.served, forwarding.visitors.contains(&source?)),
+        };
+        let has_mac = |mac: Mac| self.policy.ports().values().find(|port| port.mac == mac.octets());
+        match longest(served.iter().map(|(prefix, mac)| (prefix, *mac)), to) {
+            Some((_, mac)) => Some(Hop::Pod { address: *has_mac(mac)?.addresses.first()? }),
+            None if has_exit_here => None,
+            None if entry == Entry::Peer => Some(dropped(format!(
+                "this node does not lead to {to}: see `weft route list` there"
+            ))),
+            None => Some(self.hop_in_data_plane(source, to)),
+        }
+    }
+
+    /// Returns the node to which the data plane sends a new flow.
+    fn hop_in_data_plane(&self, source: Option<IpAddr>, to: IpAddr) -> Hop {
+        let forwarding = self.networks.forwarding();
+        let chosen = |place: &usize| {
+            let first = forwarding.gateways.get(*place)?.chosen.first()?;
+            self.mesh.is_alive(*first).then(|| named(&self.mesh.node, *first))
+        };
+        let adjacent =
+            || longest(forwarding.adjacent.iter().map(|(prefix, place)| (prefix, place)), to);
+        if let Some((&piece, place)) = longest(forwarding.routed.iter(), to).or_else(adjacent) {
+            let network = self.networks.gateway_to(to).map_or(piece, |(_, prefix)| prefix);
+            return chosen(place).map_or_else(
+                || dropped(self.networks.why_down(network, &self.mesh)),
+                |node| Hop::Gateway { node, network },
+            );
+        }
+        let pod =
+            self.policy.own_pods().find(|pod| source.is_some_and(|it| pod.addresses.contains(&it)));
+        let exit = pod.and_then(|pod| self.networks.exit_of(pod));
+        match (exit, source.and_then(|it| forwarding.leaving.get(&it))) {
+            (Some((name, _)), Some(place)) => chosen(place).map_or_else(
+                || dropped(format!("no node of the exit {name} is reachable")),
+                |node| Hop::Exit { node, name: name.clone() },
+            ),
+            _ => dropped(format!(
+                "no node announces {to}, and the host is not the Pod's default gateway: run `weft route add` on a node that reaches it"
+            )),
+        }
+    }
+}
+
+/// Returns the entry with the longest prefix that contains an address.
+fn longest<'a, T>(
+    entries: impl Iterator<Item = (&'a IpNet, T)>,
+    address: IpAddr,
+) -> Option<(&'a IpNet, T)> {
+    entries
+        .filter(|(prefix, _)| prefix.contains(&address))
+        .max_by_key(|(prefix, _)| prefix.prefix_len())
+}
