@@ -60,7 +60,7 @@ fn trace_names_the_step_that_stops_a_packet() {
     assert!(dropped.contains("Packets that policies dropped recently:"), "{dropped}");
 
     let outside = lab.weft(2, &["trace", "x/a", "192.0.2.1", "443"]);
-    assert!(outside.code == 0 && outside.stdout.contains("not in the mesh"), "{outside:?}");
+    assert!(outside.code == 1 && outside.stdout.contains("default gateway"), "{outside:?}");
     let unknown = lab.weft(1, &["trace", "x/x", "x/b", "80"]);
     assert!(unknown.code == 1 && unknown.stderr.contains("unknown node or Pod"), "{unknown:?}");
     lab.ok(["cut", "1", "2"]);

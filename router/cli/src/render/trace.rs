@@ -33,7 +33,7 @@ pub(crate) struct Step {
 pub(crate) enum Verdict {
     Ok,
     Stopped,
-    /// The node did not answer.
+    /// The node did not answer, or cannot verify the step.
     Unknown,
 }
 

@@ -115,7 +115,7 @@ fn three_sites_reach_each_others_lans_and_survive_a_gateway() {
         await_answer(&laptop, address, address, "10.201.0.60");
         shell(&laptop, &format!("ping -c 1 -W 5 {address}"));
     }
-    lab.await_saying(1, "trace 10.201.0.60 x/plain1 80", 0, "exposed to 192.168.2.0/24");
+    lab.await_saying(1, "trace 10.201.0.60 x/plain1 80", 0, "exposed to 192.168.2.60");
 
     let spec = "{podSelector: {}, ingress: [{from: [{ipBlock: {cidr: 192.168.5.0/24}}]}], egress: [{to: [{ipBlock: {cidr: 10.201.0.0/24}}]}]}";
     lab.weft_ok(1, &["policy", "apply", "-f", "-"], &policy("sites", spec));

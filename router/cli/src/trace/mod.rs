@@ -1,0 +1,292 @@
+//! `weft trace`: the steps of a packet. Each node on its way is asked about its own part, whichever node runs this.
+
+mod end;
+
+use std::net::IpAddr;
+
+use weft_api::enforcement::ExplainQuery;
+use weft_api::error::ErrorCode;
+use weft_api::hop::{Hop, HopQuery, HopReply, HostRoute};
+use weft_api::networks::NetworkRow;
+use weft_api::nodes::NamedNode;
+use weft_api::path;
+use weft_api::ping::{PingReply, PingRequest, PingedPod};
+use weft_api::problem::Code;
+use weft_client::{Client, ClientError, DEFAULT_TIMEOUT};
+
+use super::args::TraceArgs;
+use super::enforcement::port_text;
+use super::render::{Note, Step, Trace, Verdict};
+use super::{Failure, block_on, output, render};
+use end::End;
+
+/// The maximum number of nodes on a packet's way: its own, a gateway or an exit, and one that publishes the port.
+const MAX_NODES: usize = 3;
+
+/// Runs `weft trace`.
+pub(super) fn trace(client: &Client, args: &TraceArgs) -> Result<(), Failure> {
+    let query =
+        ExplainQuery { from: args.from.clone(), to: args.to.clone(), port: port_text(&args.port) };
+    let trace = block_on(follow(client, &query))?;
+    if args.json {
+        output::print_json(&trace)?;
+    } else {
+        output::print(&render::trace(&trace))?;
+    }
+    match trace.steps.iter().find(|step| step.verdict != Verdict::Ok) {
+        None => Ok(()),
+        Some(step) => {
+            let result = match step.verdict {
+                Verdict::Unknown => "cannot find out whether the packet arrives",
+                Verdict::Ok | Verdict::Stopped => "the packet does not arrive",
+            };
+            Err(Failure::Failed(format!("{result}: {}: {}", step.step, step.reason)))
+        }
+    }
+}
+
+async fn follow(client: &Client, query: &ExplainQuery) -> Result<Trace, Failure> {
+    let (found, is_outside) = find_source(client, query).await?;
+    let source = End::new(client, &found, &query.from);
+    let target = ping(&source.client, &query.to).await;
+    let outside = query.to.parse::<IpAddr>().ok().filter(|_| match &target {
+        Ok(reply) => reply.pod.as_ref().is_none_or(|pod| pod.network.is_some()),
+        Err(error) => is_unknown(error),
+    });
+    let mut walk = Walk {
+        client,
+        query,
+        steps: Vec::new(),
+        nodes: vec![(source.clone(), false)],
+        to: query.to.clone(),
+    };
+    match source.address.filter(|_| is_outside) {
+        // Published ports need no exposure.
+        Some(_) if outside.is_some() => {}
+        Some(address) => walk.steps.push(source.admission(address).await),
+        None => walk.steps.push(source.interface().await),
+    }
+    walk.steps.push(source.policy(query, "egress policy", |answer| answer.egress).await);
+    match outside {
+        Some(to) => walk.leave_mesh(source.clone(), to).await?,
+        None => {
+            let target = target?;
+            walk.steps.push(route(&target, &source.node));
+            let target = walk.enter(&target);
+            walk.deliver(&target, query).await;
+        }
+    }
+    let Walk { mut steps, nodes, to, .. } = walk;
+    let (mut warnings, mut dropped) = (Vec::new(), Vec::new());
+    let titles = ExplainQuery { from: source.title, to, ..query.clone() };
+    for (end, forwards) in &nodes {
+        let mut stops = vec![Code::PodsBlocked, Code::HostDamaged, Code::DataPlaneStopped];
+        stops.extend(forwards.then_some(Code::OutsideBlocked));
+        let (step, texts) = end.firewall(&stops).await;
+        steps.push(step);
+        warnings.extend(texts.into_iter().map(|text| Note { node: end.node.clone(), text }));
+        dropped.extend(end.drops(&titles).await);
+    }
+    let passes = steps.iter().all(|step| step.verdict == Verdict::Ok);
+    Ok(Trace { passes, steps, warnings, dropped })
+}
+
+/// The steps of a packet so far.
+struct Walk<'a> {
+    client: &'a Client,
+    query: &'a ExplainQuery,
+    steps: Vec<Step>,
+    /// The nodes that it has passed, each with whether its host forwards the packet to another network.
+    nodes: Vec<(End, bool)>,
+    /// The destination, as lists of dropped packets name it.
+    to: String,
+}
+
+impl Walk<'_> {
+    /// Notes that the packet comes to a node, and returns that.
+    fn enter(&mut self, reply: &PingReply) -> End {
+        let end = End::new(self.client, reply, &self.query.to);
+        if self.nodes.iter().all(|(known, _)| known.peer != end.peer) {
+            self.nodes.push((end.clone(), false));
+        }
+        end
+    }
+
+    /// Adds the steps at the Pod or the host that receives the packet.
+    async fn deliver(&mut self, target: &End, query: &ExplainQuery) {
+        self.to.clone_from(&target.title);
+        self.steps.push(target.policy(query, "ingress policy", |answer| answer.ingress).await);
+        self.steps.push(target.interface().await);
+    }
+
+    /// Follows a packet to an address outside the mesh's ranges, from node to node.
+    async fn leave_mesh(&mut self, mut at: End, to: IpAddr) -> Result<(), ClientError> {
+        let mut packet =
+            HopQuery { from: at.address, to, port: self.query.port.clone(), from_peer: false };
+        let mut what = "route".to_owned();
+        for _ in 0..MAX_NODES {
+            let HopReply { source, next } = match at.hop(&packet).await {
+                Ok(reply) => reply,
+                Err(error) => {
+                    self.steps.push(at.step(&what, Verdict::Unknown, error.to_string()));
+                    break;
+                }
+            };
+            packet.from = source;
+            let receiver = match next {
+                Hop::Gateway { node, network } => {
+                    at = self.cross(&at, &node, String::new()).await?;
+                    (what, packet.from_peer) = (format!("gateway to {network}"), true);
+                    continue;
+                }
+                Hop::Exit { node, name } => {
+                    let by = format!(
+                        "by the exit {name} at {}: ",
+                        render::named(&node.nickname, &node.peer)
+                    );
+                    at = self.cross(&at, &node, by).await?;
+                    (what, packet.from_peer) = (format!("exit {name}"), true);
+                    continue;
+                }
+                Hop::Interface(route) => {
+                    let (verdict, reason) = describe(&route, source, to);
+                    self.steps.push(at.step(&what, verdict, reason));
+                    self.nodes
+                        .iter_mut()
+                        .for_each(|(end, forwards)| *forwards |= end.peer == at.peer);
+                    let Some(host) = self.host_at(&at, &packet).await else { break };
+                    (at, what, packet.from_peer) = (host, "route".to_owned(), false);
+                    continue;
+                }
+                Hop::Dropped { reason } => {
+                    self.steps.push(at.step(&what, Verdict::Stopped, reason));
+                    break;
+                }
+                Hop::Unknown => {
+                    self.steps.push(at.step(
+                        &what,
+                        Verdict::Unknown,
+                        "the node has a newer release".to_owned(),
+                    ));
+                    break;
+                }
+                Hop::Host => None,
+                Hop::Pod { address } => Some(address),
+            };
+            let place = receiver
+                .map_or_else(|| "the host itself".to_owned(), |pod| format!("the Pod {pod}"));
+            self.steps.push(at.step(&what, Verdict::Ok, format!("leads to {place}")));
+            let from = source.map_or_else(|| self.query.from.clone(), |it| it.to_string());
+            let title = receiver.unwrap_or(to).to_string();
+            self.deliver(
+                &End { title, address: receiver, ..at },
+                &ExplainQuery { from, ..self.query.clone() },
+            )
+            .await;
+            break;
+        }
+        Ok(())
+    }
+
+    /// Adds the step through the mesh to another node, and returns that.
+    async fn cross(
+        &mut self,
+        from: &End,
+        to: &NamedNode,
+        prefix: String,
+    ) -> Result<End, ClientError> {
+        let reply = ping(&from.client, &to.peer).await?;
+        let step = route(&reply, &from.node);
+        self.steps.push(Step { reason: prefix + &step.reason, ..step });
+        Ok(self.enter(&reply))
+    }
+
+    /// Returns the node to whose host a packet goes through the underlay. A node behind a NAT only shares its router's address.
+    async fn host_at(&mut self, from: &End, packet: &HopQuery) -> Option<End> {
+        let reply =
+            ping(&from.client, &packet.to.to_string()).await.ok().filter(|it| it.pod.is_none())?;
+        let packet = HopQuery { from_peer: false, ..packet.clone() };
+        let answer = End::new(self.client, &reply, "").hop(&packet).await;
+        let is_other_host = answer.is_ok_and(|it| !matches!(it.next, Hop::Host | Hop::Pod { .. }));
+        (!is_other_host).then(|| self.enter(&reply))
+    }
+}
+
+/// Describes the route on which a packet leaves a host.
+fn describe(route: &HostRoute, source: Option<IpAddr>, to: IpAddr) -> (Verdict, String) {
+    let via = route.via.map(|router| format!(" via {router}")).unwrap_or_default();
+    let source = source.map(|source| format!(" from {source}")).unwrap_or_default();
+    let leaves = format!("leaves by {}{via}{source}", route.interface);
+    if route.is_silent {
+        (
+            Verdict::Unknown,
+            format!("{leaves}, but {} has not answered on that link", route.via.unwrap_or(to)),
+        )
+    } else if route.is_guess {
+        (
+            Verdict::Unknown,
+            format!("{leaves}, the default route: no node announces the private address {to}"),
+        )
+    } else {
+        (Verdict::Ok, format!("{leaves}, and is not in the mesh from there on"))
+    }
+}
+
+/// Finds the node at which a packet enters the mesh, and whether its source is outside.
+async fn find_source(
+    client: &Client,
+    query: &ExplainQuery,
+) -> Result<(PingReply, bool), ClientError> {
+    let address = match (ping(client, &query.from).await, query.from.parse::<IpAddr>()) {
+        (Err(error), Ok(address)) if is_unknown(&error) => address,
+        (found, _) => {
+            return found.map(|it| {
+                let is_outside = it.pod.as_ref().is_some_and(|pod| pod.network.is_some());
+                (it, is_outside)
+            });
+        }
+    };
+    // A node in an announced network does not use its gateway, but the packets of other hosts there do.
+    let rows: Vec<NetworkRow> = client.get(path::NETWORKS).await.unwrap_or_default();
+    let rows = rows.into_iter().filter(|row| row.prefix.contains(&address));
+    let row = rows.rev().max_by_key(|row| row.prefix.prefix_len());
+    let node = match (&row, ping(client, &query.to).await) {
+        (_, Ok(host)) if host.pod.is_none() => host,
+        (Some(row), _) => ping(client, &row.gateway.peer).await?,
+        (None, _) => ping(client, &client.status().await?.router.name).await?,
+    };
+    let pod = PingedPod { name: String::new(), address, network: row.map(|row| row.prefix) };
+    Ok((PingReply { pod: Some(pod), ..node }, true))
+}
+
+fn is_unknown(error: &ClientError) -> bool {
+    matches!(error, ClientError::Api(error) if error.code == ErrorCode::NotFound)
+}
+
+async fn ping(client: &Client, target: &str) -> Result<PingReply, ClientError> {
+    let request = PingRequest { target: target.to_owned() };
+    client.post(path::PING, &request, DEFAULT_TIMEOUT).await
+}
+
+/// Describes the path from a node to that of the destination.
+fn route(reply: &PingReply, from: &str) -> Step {
+    let step =
+        |verdict, reason| Step { step: "route".to_owned(), node: from.to_owned(), verdict, reason };
+    if reply.local {
+        return step(Verdict::Ok, "stays on this node".to_owned());
+    }
+    let to = render::named(&reply.node.nickname, &reply.node.peer);
+    let via = reply.via.as_ref().map(|relay| render::named(&relay.nickname, &relay.peer));
+    let path = via.map_or_else(|| "directly".to_owned(), |relay| format!("through {relay}"));
+    match reply.tunnel_us {
+        Some(rtt) => {
+            let rtt = render::table::millis(rtt);
+            step(Verdict::Ok, format!("{path} to {to}, round trip {rtt}"))
+        }
+        None => {
+            let why = reply.connection.as_ref().and_then(|row| row.detail.clone());
+            let why = why.unwrap_or_else(|| "no reply".to_owned());
+            step(Verdict::Stopped, format!("no path to {to}: {why}"))
+        }
+    }
+}
