@@ -1,8 +1,10 @@
 //! Random histories on real hosts, judged by the model of `weft-histories`.
 //!
 //! [`hosts`] builds the world, [`steps`] and [`damage`] act in it, and [`traffic`] keeps [`flows`] and [`queries`] going all the time.
+//! [`diagnosis`] asks Weft about some of the flows.
 
 mod damage;
+mod diagnosis;
 mod flows;
 mod hosts;
 mod queries;
@@ -31,7 +33,9 @@ fn play(history: &History) -> Result<(), Failure> {
     let mut first = None;
     for (steps, change) in (1..).zip(history.changes()) {
         let start = Instant::now();
-        if let Err((fault, detail)) = hosts.pass(&change) {
+        if let Err((fault, detail)) =
+            hosts.pass(&change).and_then(|()| hosts.compare_diagnoses(&change.after, steps))
+        {
             let detail = format!("{detail}; see {}", hosts.keep_evidence().display());
             return Err(Failure { steps, fault, detail });
         }

@@ -60,16 +60,21 @@ struct Watched {
     is_muted: bool,
     /// The tick of the newest request that has arrived.
     arrived: u32,
-    /// The ticks since which the flow is denied, and since which it is secret on each uplink.
-    denied: Option<u32>,
+    /// The ticks since which each host denies the flow, and since which it is secret on each uplink.
+    denied: BTreeMap<Host, u32>,
     secret: BTreeMap<Host, u32>,
 }
 
 impl Watched {
     fn limit(&mut self, limits: Limits, tick: u32) {
-        self.denied = self.denied.or(Some(tick + 1)).filter(|_| !limits.denied_at.is_empty());
-        let since = |host| (host, self.secret.get(&host).copied().unwrap_or(tick + 1));
-        self.secret = limits.secret_at.into_iter().map(since).collect();
+        for (ticks, hosts) in
+            [(&mut self.denied, limits.denied_at), (&mut self.secret, limits.secret_at)]
+        {
+            *ticks = hosts
+                .into_iter()
+                .map(|it| (it, ticks.get(&it).copied().unwrap_or(tick + 1)))
+                .collect();
+        }
     }
 }
 
@@ -123,7 +128,7 @@ impl Traffic {
         for message in arrived {
             let Some(watched) = self.flows.get_mut(&message.flow) else { continue };
             watched.arrived = watched.arrived.max(message.sent);
-            if watched.denied.is_some_and(|since| since <= message.sent) {
+            if watched.denied.values().any(|since| *since <= message.sent) {
                 self.faults.push((Fault::Admitted, format!("{:?}", watched.flow)));
             }
         }
@@ -215,7 +220,7 @@ impl Traffic {
         self.flows.retain(|_, it| flows.contains(&it.flow));
         let ends_gap = HOSTS.into_iter().any(|host| change.before.lacks_rules(host));
         for watched in self.flows.values_mut() {
-            watched.is_muted = watched.denied.is_some() || ends_gap;
+            watched.is_muted = !watched.denied.is_empty() || ends_gap;
             watched.limit(change.limits(watched.flow), self.tick);
             watched.kept.take_if(|source| !change.keeps(watched.flow, *source));
             watched.new = None;
@@ -244,7 +249,7 @@ impl Traffic {
                 kept: None,
                 is_muted: false,
                 arrived: 0,
-                denied: None,
+                denied: BTreeMap::new(),
                 secret: BTreeMap::new(),
             };
             watched.limit(change.limits(flow), self.tick);
@@ -266,7 +271,7 @@ impl Traffic {
             new.is_large = !after.mesh.slow_line && (number + self.tick).is_multiple_of(3);
             watched.new = Some(new);
             // A denied connection goes on sending, because none of that may arrive.
-            watched.connection.take_if(|_| watched.kept.is_none() && watched.denied.is_none());
+            watched.connection.take_if(|_| watched.kept.is_none() && watched.denied.is_empty());
             self.flows.insert(number, watched);
         }
         let mut earlier = std::mem::take(&mut self.queries);
@@ -343,6 +348,14 @@ impl Traffic {
         let what = if watched.kept.is_some() { "the old connection" } else { "a new connection" };
         watched.kept = Some(source_of(what, connection)?);
         Ok(())
+    }
+
+    /// Returns the source and the destination of a flow, as an operator names them.
+    pub(super) fn ends_in_mesh(&self, flow: Flow, model: &Model) -> (IpAddr, SocketAddr) {
+        (
+            self.source(flow, if model.has_alias(flow) { Source::Alias } else { Source::Own }),
+            self.server(flow),
+        )
     }
 
     fn client(&self, flow: Flow, kind: Type, (from, to): (Option<IpAddr>, SocketAddr)) -> Client {

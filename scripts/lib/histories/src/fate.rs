@@ -171,6 +171,11 @@ impl Model {
         })
     }
 
+    /// Returns whether the mesh knows the sender of a flow by an alias.
+    pub fn has_alias(&self, flow: Flow) -> bool {
+        flow.from == Sender::Device && self.orders.routes.get(&EDGE) == Some(&Mode::Alias)
+    }
+
     fn sending_pod(&self, flow: Flow) -> Option<Pod> {
         if let Sender::Pod(id) = flow.from { self.pod(id) } else { None }
     }
@@ -213,17 +218,21 @@ impl Model {
         is_selected.then(|| exit.via.clone())
     }
 
-    /// Returns the limits of one of the [`Self::flows`].
-    pub fn limits(&self, flow: Flow) -> Limits {
-        let host = self.entry(flow);
+    /// Returns the hosts whose policies deny a flow: that of the sender, and that of the receiver.
+    pub fn denials(&self, flow: Flow) -> [Option<Host>; 2] {
         let server = if let Target::Pod(id) = flow.to { Sender::Pod(id) } else { Sender::Internet };
         let egress = self.sending_pod(flow).filter(|pod| !self.admits(*pod, true, server));
         let ingress = self
             .receiver(flow)
             .map(|(_, pod)| pod)
             .filter(|pod| !self.admits(*pod, false, flow.from));
-        let mut denied_at: BTreeSet<Host> =
-            egress.into_iter().chain(ingress).map(|pod| pod.host).collect();
+        [egress, ingress].map(|pod| Some(pod?.host))
+    }
+
+    /// Returns the limits of one of the [`Self::flows`].
+    pub fn limits(&self, flow: Flow) -> Limits {
+        let host = self.entry(flow);
+        let mut denied_at: BTreeSet<Host> = self.denials(flow).into_iter().flatten().collect();
         if flow.from == Sender::Device && !self.orders.exposed.contains(&EDGE) {
             denied_at.insert(EDGE);
         }

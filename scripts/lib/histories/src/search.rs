@@ -31,6 +31,8 @@ pub enum Fault {
     Unsettled,
     /// Published state differs from the same state computed from nothing.
     Stale,
+    /// `weft trace` or `weft policy explain` disagrees with a flow.
+    Diagnosis,
     /// A command has failed, or one that must fail has not.
     Command,
 }

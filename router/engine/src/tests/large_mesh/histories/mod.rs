@@ -5,6 +5,7 @@
 //! runs. In a locked mesh, only the edge has limited rights. If Pods have both address families, the underlay has IPv4, IPv6, or
 //! both with an edge that lacks IPv6.
 
+mod explanations;
 mod rare;
 mod steps;
 mod times;
@@ -72,6 +73,7 @@ impl Simulation {
         });
         if !(self.is_at_limit(&change.after) && self.check_quiet(&change.after).is_ok()) {
             settled?;
+            self.compare_explanations(&change.after).map_err(|why| (Fault::Diagnosis, why))?;
         }
         self.check_promises(change, &promises)?;
         for host in HOSTS.into_iter().filter(|host| change.after.is_running(*host)) {

@@ -70,7 +70,7 @@ pub(super) fn resolve(published: &Published, name: Name) -> Option<BTreeSet<IpAd
 
 impl Simulation {
     /// Returns the source and the destination of a flow, as policies see them.
-    fn ends(&self, flow: Flow, model: &Model) -> Option<[IpAddr; 2]> {
+    pub(super) fn ends(&self, flow: Flow, model: &Model) -> Option<[IpAddr; 2]> {
         let (family, outside) =
             (usize::from(flow.is_ipv6), |network: Network| network.address(MACHINE, flow.is_ipv6));
         let source = match flow.from {

@@ -1,0 +1,71 @@
+//! Compares the answers of `weft trace` and `weft policy explain` with flows whose real packets agree with the model.
+
+use std::net::{IpAddr, SocketAddr};
+
+use serde_json::Value;
+use weft_histories::world::HOSTS;
+use weft_histories::{Fate, Fault, Flow, Model, Target};
+
+use super::Outcome;
+use super::hosts::Hosts;
+
+/// The number of flows that are asked about after each step.
+const SAMPLE: usize = 2;
+
+impl Hosts {
+    pub(super) fn compare_diagnoses(&self, model: &Model, step: usize) -> Outcome {
+        let mut flows = model.flows();
+        // Weft does not know whether a program listens on a port of the host.
+        let is_unpublished =
+            |flow: Flow| matches!(flow.to, Target::Port(_)) && model.receiver(flow).is_none();
+        flows.retain(|it| {
+            model.is_running(model.entry(*it))
+                && model.fate(*it) != Fate::Unspecified
+                && !is_unpublished(*it)
+        });
+        let stride = flows.len().div_ceil(SAMPLE).max(1);
+        // The questions would open sessions, which evict others at a low limit.
+        for flow in
+            flows.into_iter().skip(step % stride).step_by(stride).filter(|_| !self.mesh.low_limit)
+        {
+            let ends = self.traffic().ends_in_mesh(flow, model);
+            let compared = self.await_that(|| self.compare_diagnosis(flow, ends, model));
+            compared.map_err(|(fault, why)| {
+                (if fault == Fault::Unsettled { Fault::Diagnosis } else { fault }, why)
+            })?;
+        }
+        Ok(())
+    }
+
+    fn compare_diagnosis(
+        &self,
+        flow: Flow,
+        (from, to): (IpAddr, SocketAddr),
+        model: &Model,
+    ) -> Result<(), String> {
+        let (host, port) = (model.entry(flow), format!("{}/udp", to.port()));
+        let ask = |line: String| {
+            let outcome = self.lab.weft(host, &line.split(' ').collect::<Vec<_>>());
+            let answer = serde_json::from_str::<Value>(&outcome.stdout);
+            answer.map_err(|_| format!("`weft {line}` on h{host} fails: {}", outcome.stderr))
+        };
+        let trace = ask(format!("trace {from} {} {port} --json", to.ip()))?;
+        let is_stopped =
+            trace["steps"].as_array().into_iter().flatten().any(|it| it["verdict"] == "stopped");
+        let is_whole = HOSTS.into_iter().all(|host| model.is_present(host));
+        let is_right = match model.fate(flow) {
+            Fate::Arrives(_) => trace["passes"] == true || !is_stopped && !is_whole,
+            Fate::Lost | Fate::Unspecified => trace["passes"] == false,
+        };
+        if !is_right {
+            return Err(format!("{flow:?} is {:?}, but h{host} traces {trace}", model.fate(flow)));
+        }
+        let answer =
+            ask(format!("policy explain --from {from} --to {} --port {port} --json", to.ip()))?;
+        let is_denied = model.denials(flow) != [None; 2];
+        if is_whole && (answer["verdict"] == "denied") != is_denied {
+            return Err(format!("h{host} explains {flow:?} with {answer}"));
+        }
+        Ok(())
+    }
+}
