@@ -2,6 +2,8 @@
 
 use serde::Serialize;
 
+use crate::diagnosis::Diagnosis;
+
 /// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Check {
@@ -43,38 +45,31 @@ impl Check {
         Self { name, state, message: message.into(), cure: Some(cure.into()) }
     }
 
-    /// Creates a check from an error or a warning: `what is wrong: run COMMAND`, with the command in backticks. Several
-    /// commands are joined if all of them are needed. If the command is only the second choice, the text stays whole.
-    pub fn from_text(name: &'static str, state: State, text: &str) -> Self {
-        let mut parts = text.split('`');
-        let before = parts.next().unwrap_or_default();
-        let split = before.rsplit_once(": ").filter(|(_, fix)| !fix.contains(", or, if "));
-        let (Some((message, _)), Some(first)) = (split, parts.next()) else {
-            return Self { name, state, message: text.to_owned(), cure: None };
-        };
-        let mut cure = first.to_owned();
-        while let (Some(" and "), Some(next)) = (parts.next(), parts.next()) {
-            cure = format!("{cure} && {next}");
+    /// Creates the result of a check that found a problem. Only the command of the safest fix can become its cure.
+    pub fn of(name: &'static str, state: State, diagnosis: impl Into<Diagnosis>) -> Self {
+        let diagnosis = diagnosis.into();
+        match diagnosis.fixes.first().and_then(|fix| fix.command.clone()) {
+            Some(command) => Self::bad(name, state, diagnosis.cause, command),
+            None => Self { name, state, message: diagnosis.to_string(), cure: None },
         }
-        Self::bad(name, state, message, cure)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::diagnosis::Fix;
 
     #[test]
-    fn cure_consists_of_the_necessary_commands() {
-        for (text, message, cure) in [
-            ("no module: run `modprobe tun`, or do it: by hand", "no module", Some("modprobe tun")),
-            ("a: b: run `x` and `y z`", "a: b", Some("x && y z")),
-            ("a: start it with `x` or `y`", "a", Some("x")),
-            ("`x` is wrong: change it", "`x` is wrong: change it", None),
-            ("a: do b, or, if c, run `x`", "a: do b, or, if c, run `x`", None),
-            ("a: update the kernel", "a: update the kernel", None),
+    fn cure_is_the_command_of_the_safest_fix() {
+        let (manual, run) = (Fix::manual("do b"), Fix::run(["x", "y z"]));
+        for (fixes, message, cure) in [
+            (vec![run.clone(), manual.clone()], "`a` fails", Some("x && y z")),
+            (vec![manual, run.only_if("c")], "`a` fails: do b, or run `x` and `y z` if c", None),
+            (Vec::new(), "`a` fails", None),
         ] {
-            let check = Check::from_text("test", State::Warn, text);
+            let check =
+                Check::of("test", State::Warn, Diagnosis { cause: "`a` fails".into(), fixes });
             assert_eq!((check.message.as_str(), check.cure.as_deref()), (message, cure));
         }
     }

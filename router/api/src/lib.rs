@@ -11,13 +11,14 @@
 //! (connecting Pods), [`peers`] (targets, removals, merges), [`reset`], [`secret`], [`policy`]
 //! (objects shared by gossip), [`enforcement`] (policies in force and dropped packets), [`error`]
 //! (the body of a failed call), [`members`] (membership), [`dns`] (names of Pods), [`ping`], [`hop`],
-//! [`traffic`], [`settings`] and [`check`] (diagnosis), [`path`], [`cni`] (keys of the plugins), [`redact`] (hides secrets in
+//! [`traffic`], [`settings`] and [`check`] (inspection), [`diagnosis`] and [`problem`] (causes and fixes), [`path`], [`cni`] (keys of the plugins), [`redact`] (hides secrets in
 //! output), [`hex`] and [`utc`] (bytes and times as text).
 
 pub mod attach;
 pub mod check;
 pub mod cni;
 pub mod container;
+pub mod diagnosis;
 pub mod dns;
 pub mod enforcement;
 pub mod error;

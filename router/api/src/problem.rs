@@ -2,13 +2,46 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A warning.
+use crate::diagnosis::Diagnosis;
+
+/// A warning. It is displayed as its diagnosis.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Json", into = "Json")]
 pub struct Problem {
     /// The text of a [`Code`]. A newer daemon may have more codes.
     pub code: String,
-    /// The cause and the fix, in one line for people.
-    pub message: String,
+    /// The cause and the fixes.
+    pub diagnosis: Diagnosis,
+}
+
+/// A warning as programs read it.
+#[derive(Serialize, Deserialize)]
+struct Json {
+    code: String,
+    /// The cause and the fixes, in one line for people.
+    message: String,
+    /// The same in parts, if the fixes are known apart from the cause.
+    #[serde(flatten)]
+    parts: Option<Diagnosis>,
+}
+
+impl From<Problem> for Json {
+    fn from(Problem { code, diagnosis }: Problem) -> Self {
+        let message = diagnosis.to_string();
+        Self { code, message, parts: Some(diagnosis).filter(|it| !it.fixes.is_empty()) }
+    }
+}
+
+impl From<Json> for Problem {
+    fn from(Json { code, message, parts }: Json) -> Self {
+        Self { code, diagnosis: parts.unwrap_or_else(|| Diagnosis::new(message)) }
+    }
+}
+
+impl std::fmt::Display for Problem {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.diagnosis.fmt(f)
+    }
 }
 
 impl Problem {
@@ -139,22 +172,41 @@ codes! {
 
 impl Code {
     /// Returns a warning of this kind.
-    pub fn with(self, message: impl Into<String>) -> Problem {
-        Problem { code: self.as_str().to_owned(), message: message.into() }
+    pub fn with(self, diagnosis: impl Into<Diagnosis>) -> Problem {
+        Problem { code: self.as_str().to_owned(), diagnosis: diagnosis.into() }
     }
 
-    /// Returns a warning of this kind for each message.
+    /// Returns a warning of this kind for each diagnosis.
     pub fn each(
         self,
-        messages: impl IntoIterator<Item: Into<String>>,
+        all: impl IntoIterator<Item: Into<Diagnosis>>,
     ) -> impl Iterator<Item = Problem> {
-        messages.into_iter().map(move |message| self.with(message))
+        all.into_iter().map(move |diagnosis| self.with(diagnosis))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn json_keeps_the_message_and_adds_the_fixes() {
+        let plain = Code::Clock.with("it is late");
+        let fix = crate::diagnosis::Fix::run(["a", "b"]);
+        let fixed = Code::Clock.with(Diagnosis::new("it is late").fix(fix));
+        let parts =
+            r#""cause":"it is late","fixes":[{"text":"run `a` and `b`","command":"a && b"}]"#;
+        for (problem, text) in [
+            (plain, r#"{"code":"clock","message":"it is late"}"#.to_owned()),
+            (
+                fixed,
+                format!(r#"{{"code":"clock","message":"it is late: run `a` and `b`",{parts}}}"#),
+            ),
+        ] {
+            assert_eq!(serde_json::to_string(&problem).unwrap(), text);
+            assert_eq!(serde_json::from_str::<Problem>(&text).unwrap(), problem);
+        }
+    }
 
     #[test]
     fn troubleshooting_page_has_a_row_for_each_code_and_no_other() {

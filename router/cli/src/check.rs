@@ -102,11 +102,8 @@ async fn run(client: &Client, args: &CheckArgs, local: &dyn Local) -> Vec<Check>
     }
     // The daemon knows more about the mesh, and warns of some of the same problems.
     for warning in running.iter().flat_map(|daemon| &daemon.status.warnings) {
-        let mut check = Check::from_text("status", State::Warn, warning);
-        if checks.iter().all(|known| known.message != check.message) {
-            // It may quote text of other nodes, from which no command must be made.
-            (check.message, check.cure) = (warning.clone(), None);
-            checks.push(check);
+        if checks.iter().all(|known| !warning.starts_with(&known.message)) {
+            checks.push(Check::of("status", State::Warn, warning));
         }
     }
     checks
@@ -120,7 +117,7 @@ fn blockage(problem: &Problem) -> Option<Check> {
         (Code::OutsideBlocked, State::Warn),
     ];
     let (_, state) = ways.into_iter().find(|(code, _)| problem.is(*code))?;
-    Some(Check::from_text(FIREWALL, state, &problem.message))
+    Some(Check::of(FIREWALL, state, problem.diagnosis.clone()))
 }
 
 async fn ask(client: &Client) -> Result<Daemon, ClientError> {
@@ -139,7 +136,7 @@ fn configuration(args: &CheckArgs) -> (Option<Config>, Vec<Check>) {
         Ok(config) => (Some(config), Vec::new()),
         Err(problems) => {
             let problems = problems.to_string();
-            let check = |text| Check::from_text("settings", State::Fail, text);
+            let check = |text| Check::of("settings", State::Fail, text);
             (None, problems.lines().map(check).collect())
         }
     }
@@ -196,7 +193,7 @@ fn running_daemon(daemon: &Result<Daemon, ClientError>, host: &HostSettings) -> 
             // Before the first start, there is nothing wrong with that.
             let has_started = host.data_dir.join("identity").exists();
             let state = if has_started { State::Fail } else { State::Warn };
-            let check = Check::from_text(NAME, state, &error.to_string());
+            let check = Check::of(NAME, state, error.diagnosis());
             match error.is_unreachable() && !Path::new(SYSTEMD).exists() {
                 true => Check { cure: Some("weft launch".to_owned()), ..check },
                 false => check,
@@ -295,7 +292,7 @@ fn secret(
         }
     }
     match warning {
-        Some(warning) => Check::from_text(NAME, State::Warn, &warning),
+        Some(warning) => Check::of(NAME, State::Warn, warning),
         None if running.is_some() => Check::ok(NAME, format!("{name}, which the daemon uses")),
         None => Check::ok(NAME, format!("{name} is valid")),
     }
@@ -305,12 +302,12 @@ fn secret(
 fn cni(dirs: &CniDirs) -> Check {
     const NAME: &str = "cni";
     match setup_cni::check(dirs) {
-        Ok(Some(warning)) => Check::from_text(NAME, State::Warn, &warning),
+        Ok(Some(warning)) => Check::of(NAME, State::Warn, warning),
         Ok(None) => Check::ok(NAME, "runtimes with CNI use Weft for new Pods"),
         Err(error) => {
             let is_set_up = dirs.conf_dir.join(CONFLIST).exists();
             let state = if is_set_up { State::Fail } else { State::Warn };
-            Check::from_text(NAME, state, &error.to_string())
+            Check::of(NAME, state, error)
         }
     }
 }

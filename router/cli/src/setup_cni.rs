@@ -11,6 +11,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_api::path::DEFAULT_SOCKET;
 use weft_client::Client;
 use weft_input::for_shell;
@@ -39,7 +40,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Installs, removes or checks the configuration.
 pub(super) fn setup_cni(client: &Client, args: &SetupCniArgs) -> Result<(), Failure> {
     if args.check {
-        return check(&args.dirs).map(|warning| output::eprint_lines(&warning.unwrap_or_default()));
+        let warning = check(&args.dirs).map_err(|error| Failure::Failed(error.to_string()))?;
+        output::eprint_lines(&warning.unwrap_or_default());
+        return Ok(());
     }
     let done = if args.remove { remove(&args.dirs)? } else { install(client, args)? };
     Ok(output::print(&done.iter().map(|line| format!("{line}\n")).collect::<String>())?)
@@ -151,30 +154,34 @@ async fn await_ready(client: &Client) -> Result<(), Failure> {
 
 /// Checks that runtimes can start Pods with Weft: the plugins exist, and Weft's conflist is valid and precedes all others.
 /// Returns a warning about keys without effect.
-pub(super) fn check(dirs: &CniDirs) -> Result<Option<String>, Failure> {
-    let dir = &dirs.conf_dir;
+pub(super) fn check(dirs: &CniDirs) -> Result<Option<String>, Diagnosis> {
+    let (dir, setup) = (&dirs.conf_dir, format!("weft setup-cni{}", dirs.flags()));
     let plugins = [PLUGINS[0], LOOPBACK].map(|plugin| dirs.bin_dir.join(plugin));
     if let Some(missing) = plugins.iter().chain([&dir.join(CONFLIST)]).find(|path| !is_there(path))
     {
-        return Err(Failure::Failed(format!(
-            "{} does not exist, so runtimes cannot connect Pods: run `weft setup-cni{}`",
-            missing.display(),
-            dirs.flags()
-        )));
+        let cause =
+            format!("{} does not exist, so runtimes cannot connect Pods", missing.display());
+        return Err(Diagnosis::new(cause).fix(Fix::run([&setup])));
     }
     let list = dir.join(CONFLIST);
     let ignored = conflist::check(&list).map_err(|why| {
-        Failure::Failed(format!("{0} {why}, so runtimes cannot connect Pods: correct it, or run `rm {0}` and `weft setup-cni{1}`", for_shell(list.display()), dirs.flags()))
+        let list = for_shell(list.display());
+        Diagnosis::new(format!("{list} {why}, so runtimes cannot connect Pods"))
+            .fix(Fix::manual("correct it"))
+            .fix(Fix::run([&format!("rm {list}"), &setup]))
     })?;
-    match preferred_configurations(dir).map_err(|e| failed("read", dir, &e))?.first() {
+    match preferred_configurations(dir).map_err(|e| failed("read", dir, &e).to_string())?.first() {
         None => Ok((!ignored.is_empty()).then(|| {
             format!("weft-net ignores these keys in {}: {}", list.display(), ignored.join(", "))
         })),
-        Some(first) => Err(Failure::Failed(format!(
-            "new Pods do not use weft, because {0} comes before {CONFLIST}: run `mv {0} {0}.off`, or `weft setup-cni \
-             --remove` to use the other network",
-            for_shell(dir.join(first).display())
-        ))),
+        Some(first) => {
+            let first = for_shell(dir.join(first).display());
+            Err(Diagnosis::new(format!(
+                "new Pods do not use weft, because {first} comes before {CONFLIST}"
+            ))
+            .fix(Fix::run([&format!("mv {first} {first}.off")]))
+            .fix(Fix::with("use the other network", "weft setup-cni --remove")))
+        }
     }
 }
 

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use weft_api::attach::{
     AttachReply, AttachRequest, Attachment, AttachmentQuery, ChangeRequest, DetachReply,
 };
+use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::path;
 use weft_api::status::Status;
@@ -48,7 +49,7 @@ const MAX_RESPONSE: usize = 64 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// There was no connection, so the request was not sent.
-    #[error("{}", unreachable_text(.socket, .source))]
+    #[error("{}", unreachable(.socket, .source))]
     Unreachable {
         /// The socket that was tried.
         socket: PathBuf,
@@ -85,28 +86,33 @@ impl ClientError {
         }
     }
 
+    /// Returns the cause with its fixes.
+    pub fn diagnosis(&self) -> Diagnosis {
+        match self {
+            Self::Unreachable { socket, source } => unreachable(socket, source),
+            other => other.to_string().into(),
+        }
+    }
+
     /// Returns whether no daemon listens on the socket.
     pub fn is_unreachable(&self) -> bool {
         matches!(self, Self::Unreachable { .. })
     }
 }
 
-fn unreachable_text(socket: &Path, source: &io::Error) -> String {
-    let at = socket.display();
+fn unreachable(socket: &Path, source: &io::Error) -> Diagnosis {
+    let cause = format!("the weft daemon is not reachable at {}", socket.display());
     match source.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
-            format!(
-                "the weft daemon is not reachable at {at}: start it with `systemctl start weft` or \
-                 `weft launch`"
-            )
+            Diagnosis::new(cause).fix(Fix {
+                text: "start it with `systemctl start weft` or `weft launch`".to_owned(),
+                command: Some("systemctl start weft".to_owned()),
+            })
         }
         io::ErrorKind::PermissionDenied => {
-            format!(
-                "the weft daemon is not reachable at {at}: permission denied, run this command as \
-                 root"
-            )
+            format!("{cause}: permission denied, run this command as root").into()
         }
-        _ => format!("the weft daemon is not reachable at {at}: {source}"),
+        _ => format!("{cause}: {source}").into(),
     }
 }
 

@@ -11,6 +11,7 @@ use clap::error::ContextKind;
 use clap::parser::ValueSource;
 use clap::{ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use toml::{Table, Value};
+use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_crypto::Secrets;
 use weft_input::{Nickname, ReadError, Subdomain, for_shell, read_text};
 use zeroize::Zeroizing;
@@ -397,7 +398,7 @@ impl<'a> Resolver<'a> {
                 // The check of all settings reports an invalid path.
                 value::secret_path(&given.text).ok()?;
                 let secrets = read_secrets(Path::new(&given.text)).map(|(secrets, warning)| {
-                    self.warnings.extend(warning);
+                    self.warnings.extend(warning.map(|it| it.to_string()));
                     secrets
                 });
                 (given.text.clone(), secrets)
@@ -429,7 +430,7 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> String {
 ///
 /// # Errors
 /// The reason, without the name of the file.
-pub fn read_secrets(path: &Path) -> Result<(Secrets, Option<String>), String> {
+pub fn read_secrets(path: &Path) -> Result<(Secrets, Option<Diagnosis>), String> {
     value::secret_path(&path.to_string_lossy())?;
     let text = read_text(std::fs::File::open(path), MAX_SECRET_FILE)
         .map_err(|error| format!("the secret cannot be read: {error}"))?;
@@ -437,9 +438,8 @@ pub fn read_secrets(path: &Path) -> Result<(Secrets, Option<String>), String> {
     let secrets = Secrets::parse(&text).map_err(|why| why.to_string())?;
     let warning = (mode & 0o077 != 0).then(|| {
         let name = for_shell(path.display());
-        format!(
-            "other users can read the secret file {name} (mode {mode:04o}): run `chmod 600 {name}`"
-        )
+        Diagnosis::new(format!("other users can read the secret file {name} (mode {mode:04o})"))
+            .fix(Fix::run([&format!("chmod 600 {name}")]))
     });
     Ok((secrets, warning))
 }

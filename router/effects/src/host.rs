@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use weft_api::diagnosis::Diagnosis;
 use weft_api::problem::Problem;
 use weft_api::publish::PublishedPort;
 use weft_crypto::PeerName;
@@ -102,7 +103,7 @@ pub enum HostEvent {
     /// The current problems.
     Problems(HostProblems),
     /// The warning about a route of the host that overlaps the mesh's ranges, or that there is none any more.
-    RouteConflict(Option<String>),
+    RouteConflict(Option<Diagnosis>),
     /// The result of a change of the kernel paths.
     KernelFailures(KernelFailures),
     /// The kernel has recently sent packets to the Pods of these peers.

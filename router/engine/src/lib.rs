@@ -62,6 +62,7 @@ use ipnet::IpNet;
 use tracing::{debug, warn};
 use weft_api::attach::Attachment;
 use weft_api::container::KeptAddress;
+use weft_api::diagnosis::Diagnosis;
 use weft_api::problem::{Code, Problem};
 use weft_crypto::{Identity, PeerName};
 use weft_effects::host::{HostEvent, HostProblems, PodPorts};
@@ -150,7 +151,7 @@ pub struct Engine {
     /// The error that stopped the data plane, if it has stopped.
     data_failure: Option<String>,
     /// A warning about a route of the host that overlaps the mesh's ranges.
-    route_conflict: Option<String>,
+    route_conflict: Option<Diagnosis>,
     host_problems: HostProblems,
     /// Whether the last order for the ports of Pods allowed connecting them; `None` if a new order is due.
     may_connect_ports: Option<bool>,

@@ -46,6 +46,7 @@ impl Engine {
         if self.kubernetes.as_ref().is_some_and(|kubernetes| !kubernetes.knows_policies()) {
             return Some("the NetworkPolicies of this cluster are not known yet".to_owned());
         }
+        let blockage = self.policy.blockage().map(ToString::to_string);
         let failure = self
             .data_failure
             .as_deref()
@@ -53,7 +54,7 @@ impl Engine {
             .or(self.host_problems.failure.as_deref());
         failure
             .or(self.policy.failure())
-            .or(self.policy.blockage())
+            .or(blockage.as_deref())
             // A restarted node delays new Pods only for a moment.
             .or(self.catch_up.why_waiting().filter(|_| self.mesh.node.is_joining()))
             .or(self.copies.why_listening())

@@ -20,7 +20,7 @@ impl Engine {
     /// Handles the current problems of the DNS server.
     pub fn handle_dns_problems(&mut self, problems: Vec<Problem>) {
         for problem in problems.iter().filter(|it| !self.dns_problems.contains(it)) {
-            tracing::warn!("{}", problem.message);
+            tracing::warn!("{problem}");
         }
         self.dns_problems = problems;
     }
@@ -92,7 +92,7 @@ impl Engine {
                 .as_ref()
                 .map(|it| it.status(self.why_not_serving().is_none())),
             upgrade: Some(upgrade::describe(&self.mesh.node, &members)),
-            warnings: problems.iter().map(|problem| problem.message.clone()).collect(),
+            warnings: problems.iter().map(Problem::to_string).collect(),
             problems,
         }
     }
@@ -118,7 +118,7 @@ impl Engine {
         let mut all = self.settings.warnings.clone();
         all.extend(node.concerns().into_iter().map(|(concern, text)| code_of(concern).with(text)));
         all.extend(Code::DataPlaneStopped.each(&self.data_failure));
-        all.extend(Code::RouteConflict.each(&self.route_conflict));
+        all.extend(Code::RouteConflict.each(self.route_conflict.clone()));
         all.extend(self.dns_problems.iter().cloned());
         all.extend(Code::CannotSave.each(self.saving.failure()));
         all.extend(self.mesh.warnings(now));
@@ -139,7 +139,7 @@ impl Engine {
             // Without the bridge or the TAP, no packet can pass.
             all.retain(|problem| !problem.is(Code::PodsBlocked));
             // The failure of an order has its own warning.
-            let is_new = !all.iter().any(|problem| problem.message.contains(why));
+            let is_new = !all.iter().any(|problem| problem.diagnosis.cause.contains(why));
             all.extend(is_new.then(|| Code::HostDamaged.with(why)));
         }
         all.extend(self.host_problems.warnings.clone());
@@ -190,7 +190,7 @@ fn shorten(mut problems: Vec<Problem>) -> Vec<Problem> {
     });
     for (code, count) in counts.into_iter().filter(|(_, count)| *count > MAX_WARNINGS) {
         let message = format!("{} similar warnings are not shown", count - MAX_WARNINGS);
-        problems.push(Problem { code, message });
+        problems.push(Problem { code, diagnosis: message.into() });
     }
     problems
 }

@@ -68,7 +68,7 @@ pub(crate) fn watch_routes(
                 () = sleep_until(due.unwrap_or(listed)), if due.is_some() => {
                     let found = overlapping_route(&handle, &ranges, &bridge).await;
                     (listed, due) = (Instant::now(), None);
-                    match found.map(|found| found.map(|overlap| overlap.to_string())) {
+                    match found.map(|found| found.map(|overlap| overlap.diagnosis())) {
                         Ok(conflict) if conflict == reported => None,
                         Ok(conflict) => {
                             reported.clone_from(&conflict);

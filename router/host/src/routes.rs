@@ -1,6 +1,5 @@
 //! Reads the host's routing table, for conflicts with the ranges and for MTUs.
 
-use std::fmt;
 use std::net::IpAddr;
 
 use futures_util::TryStreamExt;
@@ -9,6 +8,7 @@ use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType,
 };
 use rtnetlink::{Handle, RouteMessageBuilder};
+use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_names::{DIVERTED_TABLE, EXIT_TABLE, NETWORKS_TABLE, OWN_ROUTES_TABLE, ROUTES_TABLE};
 
 use super::{HostError, link, link_at, links, mtu_of, name_of};
@@ -40,29 +40,29 @@ impl Overlap {
         let device = self.device.as_ref().map(|device| format!(" on {device}"));
         format!("{}{}", self.destination, device.unwrap_or_default())
     }
-}
 
-/// The warning of a node that has started.
-impl fmt::Display for Overlap {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (range, route) = (self.range, self.route());
-        write!(
-            f,
-            "the range {range} overlaps the host's route {route}: this host reaches either Pods or the other network at \
-             these addresses: "
-        )?;
-        if self.is_own {
-            return f.write_str("change the range of the mesh, or the addresses of this host");
-        }
+    /// Returns the warning of a node that has started.
+    pub fn diagnosis(&self) -> Diagnosis {
+        let cause = Diagnosis::new(format!(
+            "the range {} overlaps the host's route {}: this host reaches either Pods or the other network at these addresses",
+            self.range,
+            self.route()
+        ));
+        let other_range = Fix::manual("give the mesh another ipalloc-range");
         let device = self.device.as_ref().map(|device| format!(" dev {device}"));
-        let route = format!("{}{}", self.destination, device.unwrap_or_default());
-        if self.is_network() {
-            write!(
-                f,
-                "give the mesh another ipalloc-range, or, if this host does not need the route, run `ip route delete {route}`"
-            )
-        } else {
-            write!(f, "run `ip route delete {route}`, or change the range of the mesh")
+        let delete = Fix::run([&format!(
+            "ip route delete {}{}",
+            self.destination,
+            device.unwrap_or_default()
+        )]);
+        match (self.is_own, self.is_network()) {
+            (true, _) => {
+                cause.fix(other_range).fix(Fix::manual("change the addresses of this host"))
+            }
+            (false, true) => {
+                cause.fix(other_range).fix(delete.only_if("this host does not need the route"))
+            }
+            (false, false) => cause.fix(delete).fix(other_range),
         }
     }
 }

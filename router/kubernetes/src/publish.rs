@@ -311,7 +311,7 @@ fn problem_condition(problems: &[Problem]) -> Condition {
         return Condition { status: "False".to_owned(), reason: "NoProblems".to_owned(), message };
     }
     let codes: Vec<_> = problems.iter().map(|problem| problem.code.as_str()).collect();
-    let texts: Vec<_> = problems.iter().map(|it| format!("{}: {}", it.code, it.message)).collect();
+    let texts: Vec<_> = problems.iter().map(|it| format!("{}: {it}", it.code)).collect();
     let message = texts.join("; ").chars().take(MAX_MESSAGE).collect();
     Condition { status: "True".to_owned(), reason: codes.join(","), message }
 }

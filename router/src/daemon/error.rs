@@ -2,11 +2,12 @@
 
 use std::net::SocketAddr;
 
+use weft_api::diagnosis::Diagnosis;
 use weft_host::HostError;
 
 use super::api::SocketError;
 use super::links::{EndpointError, JoinError};
-use super::{preflight::PreflightError, store::StoreError};
+use super::store::StoreError;
 
 /// The daemon could not start, or failed while it stopped.
 #[derive(Debug, thiserror::Error)]
@@ -16,7 +17,7 @@ pub enum LaunchError {
     Runtime(std::io::Error),
     /// The host does not meet the requirements.
     #[error(transparent)]
-    Preflight(#[from] PreflightError),
+    Preflight(#[from] Diagnosis),
     /// The data directory cannot be used.
     #[error(transparent)]
     Store(#[from] StoreError),

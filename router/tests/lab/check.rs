@@ -97,7 +97,7 @@ fn check_names_each_fault_with_a_command_that_repairs_it() {
         "fail",
         "drops packets to UDP port 6783",
     );
-    host.fault("ip route add 10.40.0.0/16 dev eth0", "range", "warn", "10.40.0.0/16 on eth0");
+    host.fault("ip route add 10.40.0.7 dev eth0", "range", "warn", "10.40.0.7/32 on eth0");
     host.fault(
         "ip link add flannel.1 type bridge",
         "leftovers",
@@ -154,7 +154,6 @@ fn check_finds_what_would_keep_a_daemon_from_starting() {
     for (fault, problem) in [
         ("until ss -Hlun | grep -q :6783; do :; done", "port fail"),
         ("echo 0 > /proc/sys/net/bridge/bridge-nf-call-iptables", "br_netfilter warn"),
-        ("ip route add 10.40.0.0/16 dev eth0", "range fail"),
     ] {
         host.shell(fault);
         let problems = found(&host);
@@ -165,6 +164,11 @@ fn check_finds_what_would_keep_a_daemon_from_starting() {
             names => Err(format!("{names:?}")),
         });
     }
+
+    // No command may delete the route to a whole network.
+    host.shell("ip route add 10.0.0.0/8 dev eth0");
+    assert_eq!(found(&host)[1], ("range fail".to_owned(), String::new()));
+    host.shell("ip route delete 10.0.0.0/8 dev eth0");
 
     std::fs::write(&config, format!("{settings}prot = 1")).expect("the directory can be written");
     assert_eq!(names(&found(&host)), [USUAL[0], "settings fail", "secret fail", USUAL[1]]);

@@ -59,7 +59,7 @@ fn route_that_overlaps_the_range_is_refused_at_first_and_shown_later() {
     route("add");
     for (peers, advice) in [
         (&[][..], "set another range with --ipalloc-range"),
-        (&["10.99.0.9"][..], "or change the range on all nodes"),
+        (&["10.99.0.9"][..], "change the range on all nodes"),
     ] {
         let refused = lab.run(1, peers);
         assert_eq!(refused.code, 1);
@@ -75,7 +75,7 @@ fn route_that_overlaps_the_range_is_refused_at_first_and_shown_later() {
     route("add");
     await_warnings(&lab, &[text]);
     let check = lab.weft(1, &["check"]).stdout;
-    assert!(check.contains("give the mesh another ipalloc-range, or, if"), "{check}");
+    assert!(check.contains("give the mesh another ipalloc-range, or run"), "{check}");
     assert!(!check.contains("Run: ip route delete"), "{check}");
     // Existing Pods need the node, so it starts again.
     lab.ok(["kill", "1", "-9"]);

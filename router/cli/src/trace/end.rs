@@ -69,7 +69,7 @@ impl End {
         let drops: Vec<_> = match &status.problems[..] {
             // An older daemon has no codes.
             [] => status.policy.dropped_by_host,
-            problems => problems.iter().filter(stops).map(|it| it.message.clone()).collect(),
+            problems => problems.iter().filter(stops).map(Problem::to_string).collect(),
         };
         let warnings = status.warnings.into_iter().filter(|text| !drops.contains(text)).collect();
         let step = match drops.first() {

@@ -82,7 +82,7 @@ impl ApiMode {
             id: id.clone(),
             uid: Some(uid.clone()),
             reason,
-            message: problem.message.clone(),
+            message: problem.to_string(),
         });
         let condition =
             StatusUpdate::Problems(found.iter().map(|(_, problem)| (*problem).clone()).collect());

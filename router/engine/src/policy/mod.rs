@@ -356,12 +356,7 @@ impl Policy {
             policies: self.ordered.cluster.policies.len(),
             isolated_pods: self.in_force.map_or(0, |in_force| in_force.isolated_pods),
             enforcing: self.is_enforcing(),
-            dropped_by_host: self
-                .interference
-                .firewall
-                .iter()
-                .map(|it| it.message.clone())
-                .collect(),
+            dropped_by_host: self.interference.firewall.iter().map(Problem::to_string).collect(),
             exposed_to: self.ordered.gateway.exposed_to.clone(),
         }
     }
@@ -402,8 +397,7 @@ impl Policy {
     }
 
     /// Returns the reason why packets between Pods do not pass this host, if they do not.
-    pub(super) fn blockage(&self) -> Option<&str> {
-        let found = self.interference.firewall.iter().find(|it| it.is(Code::PodsBlocked));
-        found.map(|problem| problem.message.as_str())
+    pub(super) fn blockage(&self) -> Option<&Problem> {
+        self.interference.firewall.iter().find(|it| it.is(Code::PodsBlocked))
     }
 }

@@ -134,7 +134,7 @@ fn pod_with_a_label_of_an_earlier_release_stays_with_a_warning() {
     let problems = engine.problems(at(1));
     let warning = problems.iter().find(|it| it.code == "invalid-pod").unwrap();
     assert!(
-        warning.message.contains("the label app: \"db,tier=back\" is no value of a label"),
+        warning.to_string().contains("the label app: \"db,tier=back\" is no value of a label"),
         "{warning:?}"
     );
     assert_eq!(engine.policy.state().cluster.pods.len(), 3);

@@ -6,6 +6,7 @@ use std::io;
 use std::process::Command;
 
 use ipnet::IpNet;
+use weft_api::diagnosis::Diagnosis;
 use weft_policy::Cluster;
 use weft_policy::nft::{self, Gateway, Ruleset, TableId};
 
@@ -24,7 +25,7 @@ pub fn examine_firewall(
     bridge: &str,
     ranges: &[IpNet],
     is_running: bool,
-) -> io::Result<Vec<String>> {
+) -> io::Result<Vec<Diagnosis>> {
     let netlink = &mut Netfilter::default();
     if is_running && !compare::counters(netlink, &MASQUERADE, nft::ARRIVED)?.is_empty() {
         return Ok(Vec::new());

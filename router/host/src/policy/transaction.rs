@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::libc::SIGSEGV;
 use tracing::{debug, info};
+use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_policy::nft::{self, Key, TableId, Transaction, Value};
 
 use super::netlink::{ACK, CREATE, Netfilter, Request, Subsystem, name, put, put_nested};
@@ -47,9 +48,7 @@ const JUMP: i32 = -3;
 #[derive(Debug, thiserror::Error)]
 pub enum NftError {
     /// There is no `nft`.
-    #[error(
-        "nft is not installed: install the package nftables, for example with `apt-get install nftables`"
-    )]
+    #[error("{}", self.diagnosis())]
     Missing,
     /// `nft` could not be run.
     #[error("cannot run nft: {0}")]
@@ -62,6 +61,18 @@ pub enum NftError {
     /// `nft` or the kernel refused.
     #[error("nft: {0}")]
     Refused(String),
+}
+
+impl NftError {
+    /// Returns the cause with its fixes.
+    pub fn diagnosis(&self) -> Diagnosis {
+        let install =
+            Fix::with("install the package nftables, for example", "apt-get install nftables");
+        match self {
+            Self::Missing => Diagnosis::new("nft is not installed").fix(install),
+            other => other.to_string().into(),
+        }
+    }
 }
 
 /// Executes the transactions in their order as one: completely or not at all. Returns whether `nft` was needed.

@@ -25,7 +25,7 @@ const BRIDGE_NETFILTER: KernelFeature = KernelFeature {
 
 pub(super) fn check(host: &HostSettings) -> Vec<Check> {
     if let Err(error) = preflight::capabilities() {
-        return vec![Check::from_text(KERNEL, State::Fail, &error.to_string())];
+        return vec![Check::of(KERNEL, State::Fail, error)];
     }
     let mut checks = match Netns::unshared().and_then(|scratch| scratch.run(|| try_in(host))) {
         Ok(checks) => checks,
@@ -46,13 +46,13 @@ pub(super) fn check(host: &HostSettings) -> Vec<Check> {
 fn try_in(host: &HostSettings) -> Vec<Check> {
     let devices = match try_devices(&host.bridge) {
         Ok(()) => Check::ok(KERNEL, "can create bridges and TAP devices"),
-        Err(error) => Check::from_text(KERNEL, State::Fail, &error),
+        Err(error) => Check::of(KERNEL, State::Fail, error),
     };
     let rules = match policy::try_tables(&host.bridge, &host.ranges) {
         Ok(version) => Check::ok(NFT, format!("{version} installs Weft's rules")),
         Err(error) => match policy::missing_feature() {
             Some(feature) => lacking(NFT, feature, State::Fail, Path::new("/")),
-            None => Check::from_text(NFT, State::Fail, &error.to_string()),
+            None => Check::of(NFT, State::Fail, error.diagnosis()),
         },
     };
     vec![devices, rules]

@@ -34,9 +34,8 @@ const OTHER_NETWORKS: [(&str, &str); 10] = [
 pub(super) async fn check(host: &HostSettings) -> Vec<Check> {
     let mut checks = firewall(host);
     checks.extend(ports(host).await);
-    let failed = |name| {
-        move |error: HostError| vec![Check::from_text(name, State::Fail, &error.to_string())]
-    };
+    let failed =
+        |name| move |error: HostError| vec![Check::of(name, State::Fail, error.to_string())];
     checks.extend(range(host).await.map_or_else(failed("range"), |check| vec![check]));
     checks.extend(leftovers().await.unwrap_or_else(failed("leftovers")));
     checks
@@ -47,14 +46,14 @@ fn firewall(host: &HostSettings) -> Vec<Check> {
     let closed = policy::closed_chains(host.port);
     let closed = closed.iter().map(|chain| {
         let state = if chain.is_ipv6 { State::Warn } else { State::Fail };
-        Check::from_text(NAME, state, &chain.warning)
+        Check::of(NAME, state, chain.warning.clone())
     });
     match policy::examine_firewall(&host.bridge, &host.ranges, host.is_running) {
         Ok(warnings) if warnings.is_empty() && closed.len() == 0 => {
             vec![Check::ok(NAME, "lets the packets of Pods and of other nodes pass")]
         }
         Ok(warnings) => {
-            let warnings = warnings.iter().map(|text| Check::from_text(NAME, State::Warn, text));
+            let warnings = warnings.into_iter().map(|it| Check::of(NAME, State::Warn, it));
             closed.chain(warnings).collect()
         }
         Err(error) => vec![Check::bad(
@@ -88,7 +87,7 @@ async fn ports(host: &HostSettings) -> Vec<Check> {
     checks.push(match udp::bind_group(udp, NonZeroU8::MIN) {
         Ok(_) => Check::ok(NAME, format!("UDP port {} is free", host.port)),
         Err(BindError::InUse { port }) => in_use("UDP", port, &["udp", "udp6"]),
-        Err(error) => Check::from_text(NAME, State::Fail, &error.to_string()),
+        Err(error) => Check::of(NAME, State::Fail, error.to_string()),
     });
     if let Some(address) = host.status_addr
         && let Err(error) = TcpListener::bind(address)
@@ -152,7 +151,7 @@ async fn range(host: &HostSettings) -> Result<Check, HostError> {
             let has_started = Store::has_identity(&host.data_dir);
             let state =
                 if has_started || !overlap.is_network() { State::Warn } else { State::Fail };
-            Check::from_text(NAME, state, &overlap.to_string())
+            Check::of(NAME, state, overlap.diagnosis())
         }
     })
 }

@@ -48,7 +48,7 @@ pub async fn check_peer(
         let text = format!(
             "UDP does not get through, so Pods take TCP, which is slower: allow UDP to port {port} of {peer}"
         );
-        checks = vec![Check::from_text(NAME, State::Warn, &text)];
+        checks = vec![Check::of(NAME, State::Warn, text)];
     }
     if let Some(last) = checks.last_mut().filter(|_| !works && !is_url) {
         // The peer may have no listener, so UDP remains the one problem.
@@ -96,7 +96,7 @@ async fn over_udp(
         let error = match links::reach(identity, trust, Way::Udp(address)).await {
             Ok(Reached { peer, .. }) if peer == identity.name() => {
                 let text = format!("{address} is this node itself: name another host");
-                let check = Check::from_text(NAME, State::Warn, &text);
+                let check = Check::of(NAME, State::Warn, text);
                 return (vec![check], None, false);
             }
             Ok(Reached { peer, rtt }) => {

@@ -139,7 +139,10 @@ fn ranges_that_do_not_suit_the_cluster_are_named() {
             ClusterRanges { pods: Vec::new(), proxy: vec![proxy], services: vec![services] };
         handle(&mut engine, Event::Ranges(ranges), at(1));
         let problems = engine.status(at(1)).problems.into_iter();
-        problems.filter(|it| it.is(Code::KubernetesRange)).map(|it| it.message).collect::<String>()
+        problems
+            .filter(|it| it.is(Code::KubernetesRange))
+            .map(|it| it.to_string())
+            .collect::<String>()
     };
     let other = "192.168.0.0/16".parse().unwrap();
     assert_eq!(found(wider, other), "");

@@ -3,6 +3,7 @@
 use std::io;
 
 use ipnet::IpNet;
+use weft_api::diagnosis::{Diagnosis, Fix};
 
 use super::{Chain, Firewall, Place, Reading, Rule, Verdict, legacy, nft};
 use crate::policy::netlink::Netfilter;
@@ -24,7 +25,7 @@ impl Firewall {
         netlink: &mut Netfilter,
         way: Way,
         is_ipv6: bool,
-    ) -> Option<String> {
+    ) -> Option<Diagnosis> {
         let (bridge, readings) = (&self.bridge, [&self.nft, &self.legacy]);
         let is_concerned = |chain: &&Chain| if is_ipv6 { chain.is_ipv6 } else { chain.is_ipv4 };
         let chains = || readings.into_iter().flat_map(|it| &it.chains).filter(is_concerned);
@@ -46,8 +47,8 @@ impl Firewall {
                     owner => owner,
                 };
                 let place = found.map(|chain| format!(" ({})", chain.place)).unwrap_or_default();
-                let advice = owner.allow_dns(bridge);
-                Some(format!("the host's firewall drops DNS queries of Pods{place}: {advice}"))
+                let cause = format!("the host's firewall drops DNS queries of Pods{place}");
+                Some(Diagnosis::new(cause).fix(owner.allow_dns(bridge)))
             }
             Way::Outside => chains().find_map(|chain| chain.against_outside(bridge)),
         }
@@ -61,7 +62,7 @@ impl Firewall {
         &self,
         netlink: &mut Netfilter,
         ranges: &[IpNet],
-    ) -> io::Result<Vec<String>> {
+    ) -> io::Result<Vec<Diagnosis>> {
         let bridge = &self.bridge;
         let Reading { chains, failures } = legacy::read(bridge);
         let chains = nft::chains(netlink, bridge, nft::FORWARD)?.into_iter().chain(chains);
@@ -78,17 +79,15 @@ impl Firewall {
 }
 
 /// Returns the warning about packets between Pods that no rule for the bridge explains.
-fn unexplained<'a>(chains: impl Iterator<Item = &'a Chain>, is_ipv6: bool) -> String {
+fn unexplained<'a>(chains: impl Iterator<Item = &'a Chain>, is_ipv6: bool) -> Diagnosis {
     let may_drop =
         |chain: &&Chain| chain.drops || chain.rules.iter().any(|it| it.verdict == Verdict::Drop);
     let places: Vec<_> = chains.filter(may_drop).map(|chain| chain.place.to_string()).collect();
     let places =
         if places.is_empty() { String::new() } else { format!(" ({})", places.join("; ")) };
     let family = if is_ipv6 { "IPv6" } else { "IPv4" };
-    format!(
-        "this host drops {family} packets between Pods{places}: find the rule that drops them, in nftables, iptables, \
-         ebtables or tc"
-    )
+    Diagnosis::new(format!("this host drops {family} packets between Pods{places}"))
+        .fix(Fix::manual("find the rule that drops them, in nftables, iptables, ebtables or tc"))
 }
 
 fn iptables(is_ipv6: bool) -> Owner<'static> {
@@ -108,51 +107,55 @@ impl Chain {
     }
 
     /// Returns a warning if a rule drops all packets of the bridge.
-    fn against_pods(&self, bridge: &str) -> Option<String> {
+    fn against_pods(&self, bridge: &str) -> Option<Diagnosis> {
         let Rule { chain, handle, .. } = self.rule_against_pods()?;
         let fix = match (self.owner(), &self.place) {
             (Owner::Firewalld | Owner::Ufw, _) => self.advice(bridge),
             (_, Place::Nft { family, table, .. }) => {
-                format!("run `nft delete rule {family} {table} {chain} handle {handle}`")
+                Fix::run([&format!("nft delete rule {family} {table} {chain} handle {handle}")])
             }
-            (_, Place::Legacy { .. }) => "delete the rule".to_owned(),
+            (_, Place::Legacy { .. }) => Fix::manual("delete the rule"),
         };
-        let place = &self.place;
-        Some(format!(
-            "the host's firewall has a rule that drops packets of {bridge} ({place}): {fix} if Pods should reach each other"
-        ))
+        let cause = format!(
+            "the host's firewall has a rule that drops packets of {bridge} ({})",
+            self.place
+        );
+        Some(Diagnosis::new(cause).fix(fix.only_if("Pods should reach each other")))
     }
 
     /// Returns a warning if it drops packets to other networks by default, and the operator has not decided about those
     /// of Pods.
-    fn against_outside(&self, bridge: &str) -> Option<String> {
+    fn against_outside(&self, bridge: &str) -> Option<Diagnosis> {
         let decides = |rule: &Rule| {
             let is_exception = rule.verdict == Verdict::Drop && rule.is_conditional;
             rule.from_bridge && !rule.to_bridge && !is_exception
         };
         (self.drops && !self.rules.iter().any(decides)).then(|| {
-            let (place, advice) = (&self.place, self.advice(bridge));
-            format!(
-                "the host's firewall drops packets from Pods to other networks ({place}): {advice}"
-            )
+            let cause = format!(
+                "the host's firewall drops packets from Pods to other networks ({})",
+                self.place
+            );
+            Diagnosis::new(cause).fix(self.advice(bridge))
         })
     }
 
     /// Returns the commands that forward all packets from Pods.
-    pub(super) fn advice(&self, bridge: &str) -> String {
+    pub(super) fn advice(&self, bridge: &str) -> Fix {
         match self.owner() {
             Owner::Firewalld => trust(bridge),
-            Owner::Ufw => format!("run `ufw route allow in on {bridge}`"),
-            Owner::Iptables(program) => format!(
-                "run `{program} -I FORWARD -i {bridge} -j ACCEPT` and `{program} -I FORWARD -o {bridge} -m conntrack \
-                 --ctstate RELATED,ESTABLISHED -j ACCEPT`"
-            ),
+            Owner::Ufw => Fix::run([&format!("ufw route allow in on {bridge}")]),
+            Owner::Iptables(program) => Fix::run([
+                &format!("{program} -I FORWARD -i {bridge} -j ACCEPT"),
+                &format!(
+                    "{program} -I FORWARD -o {bridge} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"
+                ),
+            ]),
             Owner::Nft(family, table, chain) => {
                 let insert = format!("nft insert rule {family} {table} {chain}");
-                format!(
-                    "run `{insert} iifname {bridge} accept` and `{insert} oifname {bridge} ct state \
-                     established,related accept`"
-                )
+                Fix::run([
+                    &format!("{insert} iifname {bridge} accept"),
+                    &format!("{insert} oifname {bridge} ct state established,related accept"),
+                ])
             }
         }
     }
@@ -160,26 +163,25 @@ impl Chain {
 
 impl Owner<'_> {
     /// Returns the commands that accept DNS queries of Pods.
-    fn allow_dns(&self, bridge: &str) -> String {
+    fn allow_dns(&self, bridge: &str) -> Fix {
         match self {
             Self::Firewalld => trust(bridge),
-            Self::Ufw => format!("run `ufw allow in on {bridge} to any port 53`"),
+            Self::Ufw => Fix::run([&format!("ufw allow in on {bridge} to any port 53")]),
             Self::Iptables(program) => {
                 let rule =
                     |kind| format!("{program} -I INPUT -i {bridge} -p {kind} --dport 53 -j ACCEPT");
-                format!("run `{}` and `{}`", rule("udp"), rule("tcp"))
+                Fix::run([&rule("udp"), &rule("tcp")])
             }
-            Self::Nft(family, table, chain) => {
-                format!(
-                    "run `nft insert rule {family} {table} {chain} iifname {bridge} th dport 53 accept`"
-                )
-            }
+            Self::Nft(family, table, chain) => Fix::run([&format!(
+                "nft insert rule {family} {table} {chain} iifname {bridge} th dport 53 accept"
+            )]),
         }
     }
 }
 
-fn trust(bridge: &str) -> String {
-    format!(
-        "run `firewall-cmd --permanent --zone=trusted --add-interface={bridge}` and `firewall-cmd --reload`"
-    )
+fn trust(bridge: &str) -> Fix {
+    Fix::run([
+        &format!("firewall-cmd --permanent --zone=trusted --add-interface={bridge}"),
+        "firewall-cmd --reload",
+    ])
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use weft_api::diagnosis::{Diagnosis, Fix};
 
 use crate::policy::transaction::nft;
 
@@ -24,7 +25,7 @@ pub struct ClosedChain {
     /// Whether it concerns only IPv6. Many meshes do not use that.
     pub is_ipv6: bool,
     /// A warning with the command that helps.
-    pub warning: String,
+    pub warning: Diagnosis,
 }
 
 /// Returns the chains of nftables that drop packets of new peers to this UDP port. Chains of `iptables-legacy` are not
@@ -60,26 +61,34 @@ fn find_closed(ruleset: &Value, port: u16) -> Vec<ClosedChain> {
         .collect()
 }
 
-fn warning<'a>(chain: &Value, all: impl Iterator<Item = &'a Value>, port: u16) -> String {
+fn warning<'a>(chain: &Value, all: impl Iterator<Item = &'a Value>, port: u16) -> Diagnosis {
     let text = |key: &str| chain[key].as_str().unwrap_or_default();
     let (family, table, name) = (text("family"), text("table"), text("name"));
     let is_ufw = all
         .filter_map(|object| object["chain"]["name"].as_str())
         .any(|name| name.starts_with("ufw"));
-    let advice = match (family, table) {
-        (_, "firewalld") => format!(
-            "run `firewall-cmd --permanent --add-port={port}/udp` and `firewall-cmd --reload`"
-        ),
-        _ if is_ufw => format!("run `ufw allow {port}/udp`"),
-        ("ip", "filter") => format!("run `iptables -I INPUT -p udp --dport {port} -j ACCEPT`"),
-        ("ip6", "filter") => format!("run `ip6tables -I INPUT -p udp --dport {port} -j ACCEPT`"),
-        _ => format!("run `nft insert rule {family} {table} {name} udp dport {port} accept`"),
+    let fix = match (family, table) {
+        (_, "firewalld") => Fix::run([
+            &format!("firewall-cmd --permanent --add-port={port}/udp"),
+            "firewall-cmd --reload",
+        ]),
+        _ if is_ufw => Fix::run([&format!("ufw allow {port}/udp")]),
+        ("ip", "filter") => {
+            Fix::run([&format!("iptables -I INPUT -p udp --dport {port} -j ACCEPT")])
+        }
+        ("ip6", "filter") => {
+            Fix::run([&format!("ip6tables -I INPUT -p udp --dport {port} -j ACCEPT")])
+        }
+        _ => {
+            Fix::run([&format!("nft insert rule {family} {table} {name} udp dport {port} accept")])
+        }
     };
     let over = if family == "ip6" { " over IPv6" } else { "" };
-    format!(
+    let cause = format!(
         "the host's firewall drops packets to UDP port {port} (table {family} {table}, chain {name}), so other nodes \
-         cannot dial this one{over}: {advice}"
-    )
+         cannot dial this one{over}"
+    );
+    Diagnosis::new(cause).fix(fix)
 }
 
 fn expressions(rule: &Value) -> impl Iterator<Item = &Value> {
@@ -229,7 +238,7 @@ mod tests {
             let warnings = found(&rules);
             let [warning] = &warnings[..] else { panic!("{rules}: {warnings:?}") };
             let cure = "run `nft insert rule inet filter input udp dport 6783 accept`";
-            assert!(warning.warning.contains(cure) && !warning.is_ipv6, "{warning:?}");
+            assert!(warning.warning.to_string().contains(cure) && !warning.is_ipv6, "{warning:?}");
         }
     }
 

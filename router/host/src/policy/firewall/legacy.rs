@@ -43,7 +43,7 @@ pub(super) fn read(bridge: &str) -> Reading {
         let place = Place::Legacy { program };
         chains.push(Chain { place, is_ipv4, is_ipv6: !is_ipv4, drops, rules });
     }
-    Reading { chains, failures }
+    Reading { chains, failures: failures.into_iter().map(Into::into).collect() }
 }
 
 /// Reads a rule: `-A FORWARD -i weft -j ACCEPT`.

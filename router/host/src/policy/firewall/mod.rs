@@ -24,6 +24,7 @@ mod nft;
 use std::fmt;
 
 use tracing::{debug, info, warn};
+use weft_api::diagnosis::Diagnosis;
 
 use super::compare;
 use super::netlink::Netfilter;
@@ -53,7 +54,7 @@ pub(super) struct Firewall {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Reading {
     chains: Vec<Chain>,
-    failures: Vec<String>,
+    failures: Vec<Diagnosis>,
 }
 
 /// A chain through which all forwarded packets go, or all for the host.
@@ -166,10 +167,12 @@ impl Firewall {
             let place = &chain.place;
             match place.insert(bridge, BETWEEN_PODS) {
                 Ok(()) => info!(%place, "the host's firewall now lets packets between Pods pass"),
-                Err(error) => reading.failures.push(format!(
-                    "the host's firewall drops packets between Pods ({place}), and weft cannot change it ({error}): {}",
-                    chain.advice(bridge)
-                )),
+                Err(error) => {
+                    let cause = format!(
+                        "the host's firewall drops packets between Pods ({place}), and weft cannot change it ({error})"
+                    );
+                    reading.failures.push(Diagnosis::new(cause).fix(chain.advice(bridge)));
+                }
             }
         }
         for chain in reading.chains.iter().filter(|_| self.is_open_to_outside) {

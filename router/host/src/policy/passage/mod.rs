@@ -159,7 +159,7 @@ impl Passage {
             let why = self.firewall.explain(&mut self.netlink, way, range.addr().is_ipv6());
             let problem = why.map(|why| way.code().with(why));
             if let Some(new) = problem.as_ref().filter(|_| problem != test.problem) {
-                warn!("{}", new.message);
+                warn!("{new}");
             }
             test.problem = problem;
         }

@@ -53,7 +53,7 @@ fn status_names_an_ended_pod_that_hides_a_network_until_its_route_is_removed() {
     let mut simulation = after(&[Step::Detach(0)]);
     let warnings = |simulation: &Simulation| {
         let all = simulation.mesh.hosts[0].engine.problems(simulation.mesh.now).into_iter();
-        all.filter(|it| it.is(Code::NetworkDown)).map(|it| it.message).collect::<Vec<_>>()
+        all.filter(|it| it.is(Code::NetworkDown)).map(|it| it.to_string()).collect::<Vec<_>>()
     };
     assert_eq!(warnings(&simulation), [""; 0]);
 
