@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::states::PolicyVerdict;
+
 /// A line of `weft status policy`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolicyStatus {
@@ -101,8 +103,8 @@ pub struct Matrix {
 /// The verdict on a connection, as `weft policy explain --json` prints it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explanation {
-    /// `allowed` or `denied`.
-    pub verdict: String,
+    /// The verdict.
+    pub verdict: PolicyVerdict,
     /// The verdict of the policies for the source.
     pub egress: DirectionVerdict,
     /// The verdict of the policies for the destination.
@@ -115,8 +117,8 @@ pub struct Explanation {
 /// The verdict of the policies at one end of a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectionVerdict {
-    /// `allowed` or `denied`.
-    pub verdict: String,
+    /// The verdict.
+    pub verdict: PolicyVerdict,
     /// The reason, as a sentence.
     pub reason: String,
     /// The policy whose rule decided, as `namespace/name`.

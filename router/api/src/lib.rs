@@ -7,7 +7,7 @@
 //! Client and daemon may be of different releases. So an added field needs a default, and every
 //! enum in a reply has a variant for unknown values.
 //!
-//! Reading order: [`status`], [`nodes`] and [`upgrade`] (the output of `weft status --json`), [`attach`]
+//! Reading order: [`status`], [`nodes`], [`states`] and [`upgrade`] (the output of `weft status --json`), [`attach`]
 //! (connecting Pods), [`peers`] (targets, removals, merges), [`reset`], [`secret`], [`policy`]
 //! (objects shared by gossip), [`enforcement`] (policies in force and dropped packets), [`error`]
 //! (the body of a failed call), [`members`] (membership), [`dns`] (names of Pods), [`ping`], [`hop`],
@@ -38,6 +38,7 @@ pub mod redact;
 pub mod reset;
 pub mod secret;
 pub mod settings;
+pub mod states;
 pub mod status;
 pub mod traffic;
 pub mod upgrade;
@@ -59,6 +60,7 @@ mod tests {
         assert_eq!(unknown::<networks::GatewayState>(), networks::GatewayState::Unknown);
         assert_eq!(unknown::<nodes::NodeState>(), nodes::NodeState::Unknown);
         assert_eq!(unknown::<policy::Outcome>(), policy::Outcome::Unknown);
+        assert_eq!(unknown::<states::Carrier>(), states::Carrier::Unknown);
         assert_eq!(unknown::<status::ConnectionState>(), status::ConnectionState::Unknown);
         assert_eq!(unknown::<status::Direction>(), status::Direction::Unknown);
         assert_eq!(unknown::<status::KubernetesState>(), status::KubernetesState::Unknown);

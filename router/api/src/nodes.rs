@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::states::{Carrier, PathKind};
+
 /// A node of the mesh, or an address that this node dials in vain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeStatus {
@@ -16,10 +18,10 @@ pub struct NodeStatus {
     /// The address that is dialled, if there is no connection.
     pub address: Option<String>,
     /// `direct` or `relay`; null without a connection.
-    pub path: Option<String>,
+    pub path: Option<PathKind>,
     /// The transport of the connection, or of its first hop; null without a connection.
     #[serde(default)]
-    pub transport: Option<String>,
+    pub transport: Option<Carrier>,
     /// The relay's full name.
     pub via: Option<String>,
     /// The round-trip time in microseconds.

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::nodes::NamedNode;
 use crate::problem::Problem;
+use crate::states::{Carrier, PathKind};
 use crate::upgrade::Upgrade;
 
 /// `weft status`.
@@ -140,6 +141,13 @@ pub struct Ipam {
     pub removals: Vec<Removal>,
 }
 
+impl Ipam {
+    /// Returns the reason that no addresses can be assigned yet, if there is one.
+    pub fn why_not_ready(&self) -> Option<&str> {
+        Some(self.state.as_str()).filter(|state| *state != "ready")
+    }
+}
+
 /// A node that was removed from the ring or is being removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removal {
@@ -253,10 +261,10 @@ pub struct Connection {
     pub peer: Option<String>,
     /// The peer's nickname.
     pub nickname: Option<String>,
-    /// `udp`, `quic`, `tcp`, `vxlan` or `route`.
-    pub transport: Option<String>,
-    /// `direct` or `relay`.
-    pub path: Option<String>,
+    /// The protocol of the path.
+    pub transport: Option<Carrier>,
+    /// The kind of the path.
+    pub path: Option<PathKind>,
     /// The relay's full name.
     pub via: Option<String>,
     /// The cipher suite.

@@ -12,6 +12,7 @@ use weft_api::members::Membership;
 use weft_api::path;
 use weft_api::problem::{Code, Problem};
 use weft_api::settings::Settings;
+use weft_api::states::PathKind;
 use weft_api::status::{Connection, ConnectionState, Status};
 use weft_client::{Client, ClientError};
 use weft_config::{Config, HostSettings, Sources, read_secrets};
@@ -183,9 +184,9 @@ fn running_daemon(daemon: &Result<Daemon, ClientError>, host: &HostSettings) -> 
             Check::ok(NAME, format!("weft {} is ready", status.version))
         }
         Ok(Daemon { status, .. }) => {
-            let text = match status.ipam.state.as_str() {
-                "ready" => "weft is not ready for Pods".to_owned(),
-                state => format!("weft is not ready for Pods, ipam: {state}"),
+            let text = match status.ipam.why_not_ready() {
+                None => "weft is not ready for Pods".to_owned(),
+                Some(state) => format!("weft is not ready for Pods, ipam: {state}"),
             };
             Check::bad(NAME, State::Fail, text, "weft status")
         }
@@ -206,7 +207,7 @@ fn running_daemon(daemon: &Result<Daemon, ClientError>, host: &HostSettings) -> 
 fn member(config: Option<&Config>, running: Option<&Daemon>) -> Option<String> {
     let connections = running.iter().flat_map(|daemon| &daemon.connections);
     let is_direct = |row: &&Connection| {
-        row.state == ConnectionState::Established && row.path.as_deref() == Some("direct")
+        row.state == ConnectionState::Established && row.path == Some(PathKind::Direct)
     };
     let mut connected = connections.filter(is_direct);
     let address = connected.find_map(|row| row.address.parse::<SocketAddr>().ok());

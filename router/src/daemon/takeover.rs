@@ -64,7 +64,7 @@ async fn check(config: &Config) -> Result<(), LaunchError> {
     let Ok(running) = Client::new(config.socket.clone()).status().await else { return Ok(()) };
     let (used, given) = (running.ipam.ranges.join(","), pod::listed(&config.ipalloc_range));
     let is_chosen = config.is_range_given || pod::of(config).is_none();
-    if is_chosen && running.ipam.state == "ready" && used != given {
+    if is_chosen && running.ipam.why_not_ready().is_none() && used != given {
         return Err(LaunchError::RangeChanged { used, given });
     }
     Ok(())

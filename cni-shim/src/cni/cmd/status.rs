@@ -18,7 +18,7 @@ pub async fn run(call: &Call) -> Result<(), CniError> {
         return Ok(());
     }
     let details = status.warnings.join("; ");
-    if status.ipam.state == "ready" {
+    if status.ipam.why_not_ready().is_none() {
         return Err(CniError::new(
             Code::IMPAIRED,
             "weft has addresses, but cannot serve Pods: see `weft status`",

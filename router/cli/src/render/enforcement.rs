@@ -7,11 +7,11 @@ use super::{clean, width};
 /// Renders `weft policy explain`.
 pub(crate) fn explanation(answer: &Explanation) -> String {
     let line = |what: &str, verdict: &DirectionVerdict| {
-        format!("{what:8} {:7} {}\n", clean(&verdict.verdict), clean(&verdict.reason))
+        format!("{what:8} {:7} {}\n", verdict.verdict, clean(&verdict.reason))
     };
     format!(
         "{}\n{}{}",
-        clean(&answer.verdict),
+        answer.verdict,
         line("egress", &answer.egress),
         line("ingress", &answer.ingress)
     )

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use weft_api::nodes::{NodeState, NodeStatus};
+use weft_api::states::Carrier;
 use weft_api::status::{KubernetesState, Status};
 
 use super::removals::sentence;
@@ -73,8 +74,8 @@ pub(crate) fn row(node: &NodeStatus, all: &[NodeStatus], full: bool) -> [String;
         let relay = all.iter().find(|node| node.peer.as_ref() == Some(via));
         format!("via {}", named(relay.map_or("", |relay| &relay.nickname), via))
     };
-    let path = node.via.as_ref().map(relay).or_else(|| node.path.as_deref().map(clean));
-    let is_tcp = node.transport.as_deref() == Some("tcp");
+    let path = node.via.as_ref().map(relay).or_else(|| node.path.map(|it| it.to_string()));
+    let is_tcp = node.transport == Some(Carrier::Tcp);
     let path = path.map(|path| if is_tcp { format!("{path}, tcp") } else { path });
     let since = node.since_s.map(|since| rounded(Duration::from_secs(since)));
     [
@@ -164,9 +165,9 @@ fn facts(status: &Status, nodes: &[NodeStatus]) -> Vec<(&'static str, String)> {
     parts.extend((lost > 0).then(|| format!("{lost} unreachable")));
     let active: u64 = nodes.iter().map(|node| node.active).sum();
     let here = grouped(status.ipam.active);
-    let addresses = match status.ipam.state.as_str() {
-        "ready" => format!("{} in use, {here} on this node", grouped(active)),
-        state => format!("{here} in use on this node; {}", clean(state)),
+    let addresses = match status.ipam.why_not_ready() {
+        None => format!("{} in use, {here} on this node", grouped(active)),
+        Some(state) => format!("{here} in use on this node; {}", clean(state)),
     };
     let removals = &status.ipam.removals;
     let router = &status.router;
@@ -244,6 +245,8 @@ fn short(peer: &str) -> String {
 mod tests {
     use super::super::example::{H1, H2, H3};
     use super::super::weave::examples;
+    use weft_api::states::PathKind;
+
     use super::*;
 
     fn node(peer: &str, nickname: &str, state: NodeState) -> NodeStatus {
@@ -266,12 +269,12 @@ mod tests {
 
     fn example() -> Vec<NodeStatus> {
         let direct = NodeStatus {
-            path: Some("direct".into()),
+            path: Some(PathKind::Direct),
             rtt_us: Some(412),
             ..node(H2, "h2", NodeState::Reachable)
         };
         let relayed = NodeStatus {
-            path: Some("relay".into()),
+            path: Some(PathKind::Relay),
             via: Some(H2.into()),
             rtt_us: Some(12_345),
             detail: Some("no direct path found yet".into()),

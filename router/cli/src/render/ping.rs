@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use serde::Serialize;
 use weft_api::ping::PingReply;
+use weft_api::states::{Carrier, PathKind};
 use weft_api::status::{Connection, ConnectionState};
 
 use super::table::millis;
@@ -70,15 +71,14 @@ fn path(round: &Round) -> String {
     if !is_connected(row) {
         return "not connected".to_owned();
     }
-    let path = match (&reply.via, row.transport.as_deref()) {
+    let path = match (&reply.via, row.transport) {
         (Some(relay), _) => format!("relayed by {}", name(&relay.peer, &relay.nickname)),
-        (None, Some("quic")) => format!("inside QUIC, directly to {}", clean(&row.address)),
-        (None, Some("tcp")) => format!("TCP, directly to {}", clean(&row.address)),
+        (None, Some(Carrier::Quic)) => format!("inside QUIC, directly to {}", clean(&row.address)),
+        (None, Some(Carrier::Tcp)) => format!("TCP, directly to {}", clean(&row.address)),
         (None, _) => format!("UDP, directly to {}", clean(&row.address)),
     };
     // Without an answer, the reason is in the error.
-    let is_direct =
-        row.path.as_deref() == Some("direct") && row.transport.as_deref() == Some("udp");
+    let is_direct = (row.path, row.transport) == (Some(PathKind::Direct), Some(Carrier::Udp));
     match &row.detail {
         Some(why) if !is_direct && reply.tunnel_us.is_some() => format!("{path} ({})", clean(why)),
         _ => path,

@@ -16,7 +16,7 @@ pub(crate) fn connections(connections: &[Connection]) -> String {
     let optional = |text: &Option<String>| text.as_deref().map(clean).unwrap_or_default();
     let path = |row: &Connection| match &row.via {
         Some(via) => format!("via {}", name(via, "")),
-        None => optional(&row.path),
+        None => row.path.map(|it| it.to_string()).unwrap_or_default(),
     };
     let nickname = |row: &Connection| row.nickname.clone().unwrap_or_default();
     let peer = |row: &Connection| row.peer.as_ref().map(|peer| name(peer, &nickname(row)));
@@ -32,7 +32,7 @@ pub(crate) fn connections(connections: &[Connection]) -> String {
             state(row.state).to_owned(),
             peer(row).unwrap_or_default(),
             path(row),
-            optional(&row.transport),
+            row.transport.map(|it| it.to_string()).unwrap_or_default(),
             row.rtt_us.map(millis).unwrap_or_default(),
             row.loss_percent.map(|loss| format!("{loss} %")).unwrap_or_default(),
             row.mtu.map(|mtu| mtu.to_string()).unwrap_or_default(),

@@ -145,6 +145,8 @@ mod tests {
     use weft_api::nodes::{NodeState, NodeStatus};
     use weft_api::traffic::{PeerTraffic, PodTraffic, Traffic};
 
+    use weft_api::states::PathKind;
+
     use super::*;
 
     fn reading(time_ms: u64, bytes: u64) -> Reading {
@@ -155,7 +157,7 @@ mod tests {
             state,
             since_s: None,
             address: None,
-            path: (state == NodeState::Reachable).then(|| "direct".to_owned()),
+            path: (state == NodeState::Reachable).then_some(PathKind::Direct),
             via: None,
             rtt_us: None,
             loss_percent: None,

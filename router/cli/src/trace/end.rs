@@ -12,6 +12,7 @@ use weft_api::networks::{GatewayState, NetworkRow, Route};
 use weft_api::path;
 use weft_api::ping::PingReply;
 use weft_api::problem::{Code, Problem};
+use weft_api::states::PolicyVerdict;
 use weft_api::status::Status;
 use weft_client::{Client, ClientError, DEFAULT_TIMEOUT};
 
@@ -177,7 +178,7 @@ impl End {
     ) -> Step {
         let answer = self.client.post(path::EXPLAIN, query, DEFAULT_TIMEOUT).await;
         let (verdict, reason) = match answer.map(direction) {
-            Ok(answer) if answer.verdict == "allowed" => (Verdict::Ok, answer.reason),
+            Ok(answer) if answer.verdict == PolicyVerdict::Allowed => (Verdict::Ok, answer.reason),
             Ok(answer) => (Verdict::Stopped, answer.reason),
             Err(error) => (Verdict::Unknown, error.to_string()),
         };

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tracing::warn;
+use weft_api::states::{Carrier, PathKind};
 use weft_api::status::{Connection, ConnectionState, Direction, Peer, PeerConnection, Target};
 use weft_crypto::PeerName;
 use weft_gossip::{Attempt, AttemptState, Endpoint, Groups, LinkView, Member, Time};
@@ -49,12 +50,12 @@ impl Mesh {
         let paths = self.paths.get(peer)?;
         let selected = paths.for_pods();
         let (transport, path, via) =
-            selected.map_or(("udp", "direct", None), |path| describe(&path.path));
+            selected.map_or((Carrier::Udp, PathKind::Direct, None), |path| describe(&path.path));
         let stream = match self.paths.selected(via.unwrap_or(peer)) {
             Some((Path::Stream(stream), _)) => Some(stream),
             _ => None,
         };
-        let transport = stream.map_or(transport, |_| "tcp");
+        let transport = stream.map_or(transport, |_| Carrier::Tcp);
         let address = match stream.filter(|_| via.is_none()) {
             Some(it) => {
                 self.streams.url_of(it.id).map_or_else(|| it.remote.to_string(), str::to_owned)
@@ -80,8 +81,8 @@ impl Mesh {
             },
             peer: Some(peer.to_string()),
             nickname: self.node.nickname(peer).map(str::to_owned),
-            transport: Some(transport.to_owned()),
-            path: Some(path.to_owned()),
+            transport: Some(transport),
+            path: Some(path),
             via: via.map(|relay| relay.to_string()),
             cipher: Some(match paths.uses_kernel() {
                 true => "none".to_owned(),

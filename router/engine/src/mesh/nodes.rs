@@ -86,7 +86,7 @@ impl Mesh {
         let link = self.peers.link_to(name);
         let connection = link.and_then(|link| self.connection(name, link, rtt, now));
         let transport =
-            connection.as_ref().filter(|_| member.reachable).and_then(|it| it.transport.clone());
+            connection.as_ref().filter(|_| member.reachable).and_then(|it| it.transport);
         // The last path to an unreachable node does not work any more.
         let (path, via, rtt_us, loss_percent, detail) = match connection {
             Some(it) if !member.reachable => (None, None, None, None, it.detail),

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::IpNet;
 use weft_api::enforcement::{DirectionVerdict, ExplainQuery, Explanation};
 use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::states::PolicyVerdict;
 use weft_policy::{
     Cluster, Connection, Decision, Endpoint, Family, Pod, PolicyRef, PortSpec, Reason, Traffic,
 };
@@ -86,7 +87,7 @@ impl<'a> Explainer<'a> {
             (self.cluster.evaluate(&leaving).egress, self.cluster.evaluate(&arriving).ingress);
         let host = address.and_then(|it| self.addresses.host_at(it)).map(|host| &host.node);
         let mut explanation = Explanation {
-            verdict: verdict_name(egress.allowed && ingress.allowed),
+            verdict: verdict_of(egress.allowed && ingress.allowed),
             egress: direction_verdict(&egress),
             ingress: direction_verdict(&ingress),
             ask: host.filter(|it| **it != self.addresses.own).cloned(),
@@ -210,8 +211,8 @@ fn has_family(end: Endpoint<'_>, family: Family) -> bool {
     end == Endpoint::OwnNode || address.is_some_and(|address| Family::of(address) == family)
 }
 
-fn verdict_name(allowed: bool) -> String {
-    if allowed { "allowed" } else { "denied" }.to_owned()
+fn verdict_of(allowed: bool) -> PolicyVerdict {
+    if allowed { PolicyVerdict::Allowed } else { PolicyVerdict::Denied }
 }
 
 fn direction_verdict(decision: &Decision) -> DirectionVerdict {
@@ -220,7 +221,7 @@ fn direction_verdict(decision: &Decision) -> DirectionVerdict {
         None => policy.name.clone(),
     };
     let mut verdict = DirectionVerdict {
-        verdict: verdict_name(decision.allowed),
+        verdict: verdict_of(decision.allowed),
         reason: String::new(),
         policy: None,
         rule: None,

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use weft_api::states::{Carrier, PathKind};
 use weft_path::{Arrival, KernelPath, Local, Pair, Path, ProbeKind, RelayRoute};
 
 use super::*;
@@ -401,7 +402,7 @@ fn tunnel_is_used_only_while_the_direct_path_fails() {
     mesh.run_for(quic_only, Duration::from_secs(60));
     assert!(both(&mesh), "the tunnel stays in use");
     let row = &mesh.engines[0].mesh.connections(&|_| None, mesh.now)[0];
-    assert_eq!((row.transport.as_deref(), row.path.as_deref()), (Some("quic"), Some("direct")));
+    assert_eq!((row.transport, row.path), (Some(Carrier::Quic), Some(PathKind::Direct)));
 
     let took =
         mesh.run_until(WORKING, "direct path", |mesh| mesh.is_direct(0, 1) && mesh.is_direct(1, 0));

@@ -60,13 +60,13 @@ fn cipher(row: &Connection) -> String {
 }
 
 fn transport(row: &Connection) -> String {
-    row.transport.as_deref().map(clean).unwrap_or_default()
+    row.transport.map(|it| it.to_string()).unwrap_or_default()
 }
 
 fn path(row: &Connection) -> String {
     match (&row.path, &row.via) {
-        (Some(path), Some(via)) => format!("{} via {}", clean(path), name(via, "")),
-        (Some(path), None) => clean(path),
+        (Some(path), Some(via)) => format!("{path} via {}", name(via, "")),
+        (Some(path), None) => path.to_string(),
         (None, _) => String::new(),
     }
 }
@@ -108,6 +108,8 @@ pub(super) mod tests {
     use weft_api::status::ConnectionState;
 
     use super::super::super::example::{H1, H2, H3};
+    use weft_api::states::{Carrier, PathKind};
+
     use super::*;
 
     fn live(direction: Direction, address: &str, peer: &str, nickname: &str) -> Connection {
@@ -117,8 +119,8 @@ pub(super) mod tests {
             state: ConnectionState::Established,
             peer: Some(peer.into()),
             nickname: Some(nickname.into()),
-            transport: Some("udp".into()),
-            path: Some("direct".into()),
+            transport: Some(Carrier::Udp),
+            path: Some(PathKind::Direct),
             via: None,
             cipher: Some("chacha20-poly1305".into()),
             mtu: Some(1404),
@@ -155,7 +157,7 @@ pub(super) mod tests {
     /// Returns one connection in each state.
     pub(in crate::render) fn example() -> Vec<Connection> {
         let mut relayed = live(Direction::Out, "10.99.0.3:6783", H3, "h3");
-        relayed.path = Some("relay".into());
+        relayed.path = Some(PathKind::Relay);
         relayed.via = Some(H2.into());
         relayed.rtt_us = Some(12_345);
         let mut pending = live(Direction::In, "10.99.0.12:40112", H1, "");

@@ -122,11 +122,13 @@ impl Mesh {
         match event {
             PathEvent::Up(path) => {
                 let (transport, path, _) = describe(&path);
+                let (transport, path) = (transport.as_str(), path.as_str());
                 info!(peer = label(), transport, path, "data path established");
                 self.release_callers(now);
             }
             PathEvent::Down(path) => {
                 let (transport, path, _) = describe(&path);
+                let (transport, path) = (transport.as_str(), path.as_str());
                 warn!(peer = label(), transport, path, "data path failed, no reply to probes");
             }
             PathEvent::TablesChanged | PathEvent::StreamChanged => {}

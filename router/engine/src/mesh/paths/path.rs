@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use weft_api::states::{Carrier, PathKind};
 use weft_crypto::PeerName;
 use weft_gossip::Time;
 
@@ -14,14 +15,16 @@ use super::{DatagramLimit, PathEvent};
 use weft_path::{Arrival, KernelPath, Path, ProbeKind, Transport, pod_mtu_within};
 
 /// Returns the transport, the kind of path and the first relay, as `weft status connections` shows them.
-pub(crate) fn describe(path: &Path) -> (&'static str, &'static str, Option<PeerName>) {
+pub(crate) fn describe(path: &Path) -> (Carrier, PathKind, Option<PeerName>) {
     match path {
-        Path::Direct(_) => ("udp", "direct", None),
-        Path::Relay(route) => ("udp", "relay", Some(route.first)),
-        Path::Tunnel => ("quic", "direct", None),
-        Path::Stream(_) => ("tcp", "direct", None),
-        Path::Kernel(KernelPath::Vxlan) => ("vxlan", "direct", None),
-        Path::Kernel(KernelPath::Route4 | KernelPath::Route6) => ("route", "direct", None),
+        Path::Direct(_) => (Carrier::Udp, PathKind::Direct, None),
+        Path::Relay(route) => (Carrier::Udp, PathKind::Relay, Some(route.first)),
+        Path::Tunnel => (Carrier::Quic, PathKind::Direct, None),
+        Path::Stream(_) => (Carrier::Tcp, PathKind::Direct, None),
+        Path::Kernel(KernelPath::Vxlan) => (Carrier::Vxlan, PathKind::Direct, None),
+        Path::Kernel(KernelPath::Route4 | KernelPath::Route6) => {
+            (Carrier::Route, PathKind::Direct, None)
+        }
     }
 }
 

@@ -165,7 +165,7 @@ fn own_node_is_explained_by_the_address_of_its_node_object() {
     pass(&mut engine, &mut disk, at(5));
     let verdict = |from: &str| {
         let query = ExplainQuery { from: from.into(), to: "prod/web".into(), port: "80".into() };
-        engine.explain(&query).unwrap().verdict
+        engine.explain(&query).unwrap().verdict.as_str()
     };
     assert_eq!([verdict("10.0.0.1"), verdict("10.0.0.9")], ["allowed", "denied"]);
 }

@@ -1,6 +1,7 @@
 //! Compares the answers of `weft policy explain` with the model.
 
 use weft_api::enforcement::ExplainQuery;
+use weft_api::states::PolicyVerdict;
 use weft_histories::world::{MACHINE, Network};
 use weft_histories::{Flow, Target};
 
@@ -26,7 +27,8 @@ impl Simulation {
                         .engine
                         .explain(&query)
                         .map_err(|it| it.message)?;
-                    if ([&answer.egress, &answer.ingress][direction].verdict == "denied")
+                    if ([&answer.egress, &answer.ingress][direction].verdict
+                        == PolicyVerdict::Denied)
                         != denial.is_some()
                     {
                         return Err(format!("h{host} explains {flow:?} with {answer:?}"));
