@@ -104,48 +104,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn table_contains_the_ranges_and_the_exempt_addresses() {
-        let ranges = ["10.32.0.0/12".parse().unwrap(), "fd00:77::/48".parse().unwrap()];
-        let table = masquerade("weft", &ranges, Some(&["10.32.0.7".parse().unwrap()]), false);
-        assert_eq!(
-            table.transaction_from(None).to_string(),
-            "add table inet weft_nat\n\
-             delete table inet weft_nat\n\
-             add table inet weft_nat\n\
-             add set inet weft_nat exempt_ip { type ipv4_addr; }\n\
-             add set inet weft_nat exempt_ip6 { type ipv6_addr; }\n\
-             add set inet weft_nat mesh_ip { type ipv4_addr; flags interval; }\n\
-             add set inet weft_nat mesh_ip6 { type ipv6_addr; flags interval; }\n\
-             add set inet weft_nat strict { type ifname; }\n\
-             add chain inet weft_nat arrived\n\
-             add chain inet weft_nat from_host\n\
-             add chain inet weft_nat postrouting \
-             { type nat hook postrouting priority srcnat; policy accept; }\n\
-             add chain inet weft_nat untranslated \
-             { type filter hook postrouting priority 101; policy accept; }\n\
-             add element inet weft_nat exempt_ip { 10.32.0.7 }\n\
-             add element inet weft_nat mesh_ip { 10.32.0.0/12 }\n\
-             add element inet weft_nat mesh_ip6 { fd00:77::/48 }\n\
-             add rule inet weft_nat arrived ip daddr 203.0.113.254 counter drop\n\
-             add rule inet weft_nat arrived ip6 daddr 2001:db8:ffff::fe counter drop\n\
-             add rule inet weft_nat from_host ip saddr != @mesh_ip ip daddr @mesh_ip masquerade\n\
-             add rule inet weft_nat postrouting oifname @strict meta skuid >= 0 goto from_host\n\
-             add rule inet weft_nat postrouting oifname \"weft\" return\n\
-             add rule inet weft_nat postrouting \
-             ip saddr @mesh_ip ip daddr != @mesh_ip ip saddr != @exempt_ip masquerade\n\
-             add rule inet weft_nat postrouting \
-             ip6 saddr @mesh_ip6 ip6 daddr != @mesh_ip6 ip6 saddr != @exempt_ip6 masquerade\n\
-             add rule inet weft_nat untranslated oifname \"weft\" return\n\
-             add rule inet weft_nat untranslated udp dport 9 jump arrived\n\
-             add rule inet weft_nat untranslated ct state != invalid return\n\
-             add rule inet weft_nat untranslated \
-             ip saddr @mesh_ip ip daddr != @mesh_ip ip saddr != @exempt_ip counter drop\n\
-             add rule inet weft_nat untranslated \
-             ip6 saddr @mesh_ip6 ip6 daddr != @mesh_ip6 ip6 saddr != @exempt_ip6 counter drop\n"
-        );
-    }
-
-    #[test]
     fn family_without_a_range_has_no_rule() {
         let table = masquerade("weft", &["10.32.0.0/12".parse().unwrap()], None, false);
         let script = table.transaction_from(None).to_string();

@@ -14,6 +14,8 @@ mod networks;
 mod plain_routes;
 mod published;
 mod queries;
+#[cfg(test)]
+mod tests;
 mod vxlan;
 
 pub(crate) use masquerade::{MASQUERADE, OUTSIDE, masquerade};

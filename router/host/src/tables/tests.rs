@@ -1,0 +1,119 @@
+//! Snapshots of whole rulesets. After an intended change, run the tests with `INSTA_UPDATE=always`, and review the difference.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use weft_effects::host::HostState;
+use weft_effects::networks::NetworkState;
+use weft_names::{Mac, TAP_NAME};
+use weft_policy::nft::{self, Gateway, Port, Ruleset, Table};
+use weft_policy::{Cluster, Family};
+
+use super::*;
+
+const BRIDGE: &str = "weft";
+const HOST: Mac = Mac::new([0x0a, 0x59, 0, 0, 0, 1]);
+const POD: [u8; 6] = [0x0a, 0x58, 10, 32, 0, 2];
+
+fn all<T: std::str::FromStr<Err: std::fmt::Debug>, C: FromIterator<T>>(text: &str) -> C {
+    text.split(' ').map(|word| word.parse().unwrap()).collect()
+}
+
+fn ranges() -> Vec<IpNet> {
+    all("10.32.0.0/12 fd00:77::/48")
+}
+
+fn script(tables: impl IntoIterator<Item = Table<String>>) -> String {
+    tables.into_iter().map(|table| table.transaction_from(None).to_string()).collect()
+}
+
+#[test]
+fn host_with_an_isolated_pod() {
+    let text = "
+{apiVersion: v1, kind: Pod, metadata: {name: db, labels: {app: db}}, status: {podIPs: [{ip: 10.32.0.2}, {ip: 'fd00:77::2'}]}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: web, labels: {app: web}}, status: {podIP: 10.40.0.2}}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: db}
+spec:
+  podSelector: {matchLabels: {app: db}}
+  ingress: [{from: [{podSelector: {matchLabels: {app: web}}}], ports: [{port: 5432}]}]
+  egress: [{to: [{ipBlock: {cidr: 192.168.1.0/24}}]}]
+";
+    let mut cluster = Cluster::default();
+    cluster.add(weft_policy::parse("test", text).unwrap().objects).unwrap();
+    let port = Port {
+        mac: POD,
+        addresses: all("10.32.0.2 fd00:77::2"),
+        prefixes: all("192.168.9.0/24"),
+        external: false,
+    };
+    let ports = BTreeMap::from([("wv0000000001".to_owned(), port)]);
+    let gateway =
+        Gateway { addresses: all("10.32.0.1 fd00:77::1"), exposed_to: all("192.168.1.0/24") };
+    let policies = Ruleset::compile(&cluster, BRIDGE, |pod| pod.name == "db")
+        .with_gateway(BRIDGE, &ranges(), &gateway, &BTreeSet::new())
+        .with_prefixes(&ports);
+    insta::assert_snapshot!(
+        script([nft::ports(&ports)]) + &policies.transaction_from(None).to_string()
+    );
+}
+
+#[test]
+fn host_that_translates_for_containers() {
+    let host = HostState {
+        addresses: all("10.32.0.1/12 fd00:77::1/48"),
+        masquerade: true,
+        exempt: all("10.32.0.7"),
+        published: Some(vec![("8080:80".parse().unwrap(), [10, 32, 0, 2].into())]),
+        redirected_domain: Some("weft.internal".to_owned()),
+        ..HostState::default()
+    };
+    insta::assert_snapshot!(script([host_nat(BRIDGE, &ranges(), &host, true)]));
+}
+
+#[test]
+fn gateway_and_exit_node() {
+    let state = NetworkState {
+        routes: all::<IpNet, Vec<_>>("172.16.0.0/16 fd01::/64")
+            .into_iter()
+            .map(|it| (it, None))
+            .collect(),
+        gateway_to: all("192.168.1.0/24+as=10.201.1.0/24 192.168.2.0/24+keep-addresses"),
+        served: vec![("10.201.1.0/24".parse().unwrap(), HOST)],
+        returns: all("192.168.5.0/24"),
+        has_exits: true,
+        leaving: all("10.32.0.2"),
+        residents: all("10.32.0.3"),
+        visitors: all("10.40.0.2"),
+        near: all("10.32.0.0/12 172.16.0.0/16 192.168.0.0/22 fd00:77::/48"),
+        host: Some(HOST),
+        ..NetworkState::default()
+    };
+    let tables = [networks(BRIDGE, &ranges(), &state), local_networks(&ranges(), &state)];
+    insta::assert_snapshot!(script(tables.map(Option::unwrap)));
+}
+
+#[test]
+fn host_on_a_trusted_network() {
+    let (card, ranges) = (Card { name: "eth0".to_owned(), mac: [2, 0, 0, 0, 0, 1] }, ranges());
+    let [start, end] = [[10, 40, 0, 0], [10, 40, 0, 255]].map(IpAddr::from);
+    let peer = Sender { address: [192, 0, 2, 2].into(), number: 2, is_confirmed: true };
+    let (cards, owned) = ([("eth0", Family::V4)], [NumberedRange { start, end, owner: 2 }]);
+    let ends = RouteEnds {
+        card: &card,
+        ranges: &ranges,
+        tap: TAP_NAME,
+        bridge: HOST.octets(),
+        data_plane: [4; 6],
+    };
+    let hop = NextHop { mac: [2, 0, 0, 0, 0, 2], probes: [6; 6], ranges: vec![(start, end)] };
+    let tables = [
+        vxlan(BRIDGE, 6784, &cards, &[peer], &owned, Some((&card, &ranges))),
+        plain_routes(ends, &[hop]),
+    ];
+    insta::assert_snapshot!(script(tables));
+}
