@@ -9,7 +9,9 @@ use netlink_packet_route::route::{
 };
 use rtnetlink::{Handle, RouteMessageBuilder};
 use weft_api::diagnosis::{Diagnosis, Fix};
-use weft_names::{DIVERTED_TABLE, EXIT_TABLE, NETWORKS_TABLE, OWN_ROUTES_TABLE, ROUTES_TABLE};
+use weft_names::layout::{
+    DIVERTED_TABLE, EXIT_TABLE, NETWORKS_TABLE, OWN_ROUTES_TABLE, ROUTES_TABLE,
+};
 
 use super::{HostError, link, link_at, links, mtu_of, name_of};
 

@@ -16,7 +16,7 @@ use nix::net::if_::{if_indextoname, if_nametoindex};
 use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use weft_effects::network::{Egress, HostNetwork, RouteLookup, RoutedTo};
-use weft_names::DIVERTED_MARK;
+use weft_names::layout::DIVERTED_MARK;
 
 use crate::HostError;
 use crate::routes::{NETWORK_PREFIX, device};

@@ -1,8 +1,9 @@
-//! The names and numbers that Weft derives or reserves on a host: MAC addresses, interfaces and routing tables.
+//! The names and numbers that Weft derives or reserves on a host: MAC addresses, interfaces, and the [`layout`] of its tables.
 //!
 //! They follow from rules alone, so the daemon, the command line and the plugins find the same objects without sharing
 //! any state. The crate is pure.
 
+pub mod layout;
 mod mac;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -21,33 +22,6 @@ pub const CHECK_MAC: Mac = Mac::new([0x0a, 0x5c, 0, 0, 0, 1]);
 
 /// The names of the veth pair: the port at the bridge, and its other end.
 pub const ROUTE_PORT: &str = "weft-route";
-
-/// The number of the routing table for routing daemons. The kernel itself uses 253 to 255.
-pub const ROUTES_TABLE: u8 = 67;
-
-/// The number of the table with only the addresses that this node owns. It is filled if the node tries plain routes.
-pub const OWN_ROUTES_TABLE: u8 = 68;
-
-/// The numbers of the routing tables for announced networks, and for packets that rules have diverted to the data plane.
-pub const NETWORKS_TABLE: u8 = 69;
-/// See [`NETWORKS_TABLE`].
-pub const DIVERTED_TABLE: u8 = 70;
-
-/// The number of the table that refuses packets to announced networks if [`NETWORKS_TABLE`] has lost their route.
-pub const GUARD_TABLE: u8 = 71;
-
-/// The number of the table for Pods that take an exit. It works without nftables.
-pub const EXIT_TABLE: u8 = 72;
-
-/// The number of the table that refuses packets of Pods to a LAN which the host has lost.
-pub const LAN_TABLE: u8 = 73;
-
-/// The bit in the marks of replies from Pods that take an exit. They leave where the request came in.
-pub const REPLY_MARK: u32 = 0x40;
-
-/// The bit in the marks of diverted packets, and of connections whose replies are diverted. Kubernetes, Calico, Cilium and
-/// Tailscale use higher ones. On the daemon's own streams, it means that announced networks do not apply.
-pub const DIVERTED_MARK: u32 = 0x80;
 
 /// The next hop for packets that the data plane routes to networks outside the mesh, on every host. The data plane answers
 /// for these addresses with [`ROUTER_MAC`].

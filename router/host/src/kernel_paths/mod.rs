@@ -27,13 +27,14 @@ use tracing::warn;
 use weft_crypto::PeerName;
 use weft_effects::host::HostEvent;
 use weft_effects::kernel_paths::{KERNEL_USE_INTERVAL, KernelFailures, KernelState};
+use weft_names::layout::VXLAN;
 use weft_names::{Mac, ROUTE_PORT};
 
 use super::announce::announce_own;
 use super::{Bridge, HostError};
 use crate::policy::OptionalTables;
 use crate::repairs::Repairs;
-use crate::tables::{ROUTE_USE_SECONDS, VXLAN};
+use crate::tables::ROUTE_USE_SECONDS;
 use cards::TrustedCards;
 use plain_routes::PlainRoutes;
 use subnet::Subnet;

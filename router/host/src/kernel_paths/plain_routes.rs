@@ -12,6 +12,7 @@ use rtnetlink::{LinkUnspec, LinkVeth};
 use tracing::info;
 use weft_crypto::PeerName;
 use weft_effects::kernel_paths::KernelState;
+use weft_names::layout::PLAIN_ROUTES;
 use weft_names::{Mac, ROUTE_PORT, TAP_NAME};
 use weft_path::{KernelPath, data_plane_mac};
 use weft_policy::nft::Key;
@@ -23,7 +24,7 @@ use super::subnet::Subnet;
 use crate::interface::{Ensured, Interface, Role, subject};
 use crate::policy::OptionalTables;
 use crate::repairs::Repairs;
-use crate::tables::{NextHop, PLAIN_ROUTES, ROUTE_END, RouteEnds, USED_ROUTES, plain_routes};
+use crate::tables::{NextHop, ROUTE_END, RouteEnds, USED_ROUTES, plain_routes};
 use crate::{Bridge, HostError, link};
 
 /// The port and its entries, as far as this daemon has created them.

@@ -17,7 +17,8 @@ use ipnet::IpNet;
 use netlink_packet_route::rule::RuleMessage;
 use rtnetlink::Handle;
 use weft_effects::networks::NetworkState;
-use weft_names::{DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, NETWORKS_TABLE, router_for};
+use weft_names::layout::{DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, NETWORKS_TABLE};
+use weft_names::router_for;
 
 use crate::{Bridge, HostError};
 pub(crate) use routes::guard_range;

@@ -10,26 +10,14 @@ use netlink_packet_route::rule::{
 };
 use netlink_packet_route::{AddressFamily, IpProtocol};
 use rtnetlink::{Handle, IpVersion};
-use weft_names::{
-    DIVERTED_MARK, DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, NETWORKS_TABLE, REPLY_MARK,
+use weft_names::layout::{
+    AFTER_GUARDS, AFTER_NETWORKS, DIVERTED_MARK, DIVERTED_TABLE, EXIT_TABLE, FIRST_RULE,
+    GUARD_TABLE, GUARDS, LAN_TABLE, MAIN_RULE, NETWORKS_TABLE, REPLY_MARK,
 };
 
 use super::{GUARD_SOURCE, PROTOCOL};
 use crate::routes::NETWORK_PREFIX;
 use crate::{HostError, LISTING};
-
-/// The priority of the first rule. It is before those of `wg-quick`, whose VPN would take the packets.
-const FIRST: u32 = 6780;
-
-/// The priority of the rule after those for announced networks. It does nothing.
-const AFTER_NETWORKS: u32 = FIRST + 4;
-
-/// The priority of the first rule for their guards, and of the one after these.
-const GUARDS: u32 = FIRST + 5;
-const AFTER_GUARDS: u32 = FIRST + 9;
-
-/// The priority of the rule for the main table.
-const MAIN: u32 = 32766;
 
 /// The flag with which an IPv6 rule also matches the source address that its route would choose.
 const FIND_SOURCE: u32 = 0x1_0000;
@@ -41,14 +29,14 @@ pub(super) fn for_diverted(range: IpNet, bridge: &str) -> RuleMessage {
         RuleAttribute::FwMask(DIVERTED_MARK),
         RuleAttribute::Iifname(bridge.to_owned()),
     ];
-    rule(range.addr(), FIRST, Some(DIVERTED_TABLE), conditions)
+    rule(range.addr(), FIRST_RULE, Some(DIVERTED_TABLE), conditions)
 }
 
 /// Returns the rules for announced networks and for their guards. Each exception comes before the rules that it skips.
 pub(super) fn for_networks(range: IpNet, port: u16) -> Vec<RuleMessage> {
     let family = range.addr();
     let mut rules = Vec::new();
-    for (first, end) in [(FIRST + 1, AFTER_NETWORKS), (GUARDS, AFTER_GUARDS)] {
+    for (first, end) in [(FIRST_RULE + 1, AFTER_NETWORKS), (GUARDS, AFTER_GUARDS)] {
         let own_port = [
             RuleAttribute::IpProtocol(IpProtocol::Udp),
             RuleAttribute::SourcePortRange(RulePortRange { start: port, end: port }),
@@ -64,7 +52,7 @@ pub(super) fn for_networks(range: IpNet, port: u16) -> Vec<RuleMessage> {
                 .map(|it| skip(it, end)),
         );
     }
-    let mut from_mesh = from(range, FIRST + 2, Some(NETWORKS_TABLE));
+    let mut from_mesh = from(range, FIRST_RULE + 2, Some(NETWORKS_TABLE));
     if family.is_ipv6() {
         from_mesh.header.flags = RuleFlags::from_bits_retain(FIND_SOURCE);
     }
@@ -72,7 +60,7 @@ pub(super) fn for_networks(range: IpNet, port: u16) -> Vec<RuleMessage> {
     if family.is_ipv4() {
         let unbound = IpAddr::from(Ipv4Addr::UNSPECIFIED).into();
         rules.extend([
-            from(unbound, FIRST + 3, Some(NETWORKS_TABLE)),
+            from(unbound, FIRST_RULE + 3, Some(NETWORKS_TABLE)),
             from(unbound, GUARDS + 3, Some(GUARD_TABLE)),
         ]);
     } else {
@@ -97,9 +85,9 @@ pub(super) fn for_exit(pods: IpNet, bridge: &str) -> RuleMessage {
 
 /// Returns the rules that put the guards of LANs between the other routes of the main table and its default routes.
 pub(super) fn for_lans(range: IpNet) -> [RuleMessage; 2] {
-    let mut particular = from(range, MAIN - 2, Some(RouteHeader::RT_TABLE_MAIN));
+    let mut particular = from(range, MAIN_RULE - 2, Some(RouteHeader::RT_TABLE_MAIN));
     particular.attributes.push(RuleAttribute::SuppressPrefixLen(u32::from(NETWORK_PREFIX) - 1));
-    [particular, from(range, MAIN - 1, Some(LAN_TABLE))]
+    [particular, from(range, MAIN_RULE - 1, Some(LAN_TABLE))]
 }
 
 fn from(source: IpNet, priority: u32, table: Option<u8>) -> RuleMessage {

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use ipnet::IpNet;
 use weft_api::diagnosis::Diagnosis;
+use weft_names::layout::{NAT, NETWORKS};
 use weft_policy::Cluster;
 use weft_policy::nft::{self, Gateway, Ruleset, TableId};
 
@@ -14,7 +15,7 @@ use super::compare;
 use super::firewall::Firewall;
 use super::netlink::Netfilter;
 use super::transaction::{self, NftError};
-use crate::tables::{MASQUERADE, NETWORKS, masquerade, vxlan};
+use crate::tables::{masquerade, vxlan};
 
 /// Returns the warnings about the host's own firewall that a daemon would probably have. There are none if a
 /// running one masquerades Pods, because it has then tested all their ways.
@@ -27,7 +28,7 @@ pub fn examine_firewall(
     is_running: bool,
 ) -> io::Result<Vec<Diagnosis>> {
     let netlink = &mut Netfilter::default();
-    if is_running && !compare::counters(netlink, &MASQUERADE, nft::ARRIVED)?.is_empty() {
+    if is_running && !compare::counters(netlink, &NAT, nft::ARRIVED)?.is_empty() {
         return Ok(Vec::new());
     }
     Firewall::new(bridge.to_owned()).examine(netlink, ranges)

@@ -12,6 +12,7 @@ use weft_api::publish::Transport;
 use weft_effects::host::HostState;
 use weft_effects::networks::NetworkState;
 use weft_effects::policy::{Basis, InForce, PolicyState};
+use weft_names::layout::{LOCAL_NETWORKS, NAT, NETWORKS, PLAIN_ROUTES, VXLAN};
 use weft_policy::PodGroup;
 use weft_policy::nft::{
     self, Key, POLICIES, PORTS, Packet, PacketState, PacketVerdict, Port, Ruleset, Selections,
@@ -27,15 +28,13 @@ use super::transaction::{self, NftError};
 use super::translations::{Former, Translations};
 use super::{Options, PolicyError};
 use crate::sysctl::{ignore_routers, is_rp_filter_strict, route_loopback};
-use crate::tables::{
-    LOCAL_NETWORKS, MASQUERADE, NETWORKS, VXLAN, host_nat, local_networks, networks,
-};
+use crate::tables::{host_nat, local_networks, networks};
 
 /// The words with which `nft` reports an expression that the kernel does not have.
 const LACKING: &str = "No such file or directory";
 
 /// All tables except that for plain routes.
-const TABLES: [&TableId; 6] = [&POLICIES, &PORTS, &MASQUERADE, &VXLAN, &NETWORKS, &LOCAL_NETWORKS];
+const TABLES: [&TableId; 6] = [&POLICIES, &PORTS, &NAT, &VXLAN, &NETWORKS, &LOCAL_NETWORKS];
 
 /// The tables, as far as this daemon knows them.
 #[derive(Debug)]
@@ -202,10 +201,10 @@ impl Kernel {
         let Options { bridge, ranges, .. } = &self.options;
         let wanted = (!host.addresses.is_empty())
             .then(|| host_nat(bridge, ranges, host, is_rp_filter_strict()));
-        match self.replace(&MASQUERADE, wanted) {
+        match self.replace(&NAT, wanted) {
             // A kernel without NAT serves all Pods that need none.
             Err(error) if !host.masquerade && host.published.is_none() => {
-                debug!(%error, "cannot create table {MASQUERADE}")
+                debug!(%error, "cannot create table {NAT}")
             }
             outcome => outcome?,
         }
@@ -222,7 +221,7 @@ impl Kernel {
             self.host.replace(host.clone()).as_ref().map(relevant) != Some(relevant(host));
         self.follow_translations();
         if !std::mem::replace(&mut self.masquerades, host.masquerade) && host.masquerade {
-            info!(table = MASQUERADE.name, "masquerading traffic that leaves the mesh");
+            info!(table = NAT.name, "masquerading traffic that leaves the mesh");
         }
         Ok(())
     }
@@ -309,7 +308,7 @@ impl Kernel {
             }
             (None, Some(None)) => Transaction { table: id, commands: Vec::new() },
             // An earlier daemon may have left it.
-            (None, _) => id.deletion(),
+            (None, _) => Transaction::deletion(id),
         };
         let changes = [change];
         let has_run_nft = match self.execute(&changes) {
@@ -332,14 +331,14 @@ impl Kernel {
 
     /// Returns whether traffic that leaves the mesh is masqueraded.
     pub(super) fn masquerades(&self) -> bool {
-        self.masquerades && matches!(self.optional.get(MASQUERADE.name), Some(Some(_)))
+        self.masquerades && matches!(self.optional.get(NAT.name), Some(Some(_)))
     }
 
     /// Deletes all tables. Missing tables are no error. That for plain routes
     /// is deleted with its interfaces, since not every kernel has its family.
     pub(super) fn remove(&mut self) -> Result<(), NftError> {
         self.doubt();
-        self.execute(&TABLES.map(TableId::deletion)).map(drop)
+        self.execute(&TABLES.map(Transaction::deletion)).map(drop)
     }
 
     /// Marks the content of the tables as unknown, so that the next change replaces them.
@@ -546,6 +545,6 @@ fn ip_of(address: nix::sys::socket::SockaddrStorage) -> Option<IpAddr> {
 /// Deletes all of Weft's tables without a daemon.
 pub(crate) fn remove_tables() -> Result<(), NftError> {
     // This fails if the kernel has no tables of this family.
-    let _ = transaction::run(&crate::tables::PLAIN_ROUTES.deletion().to_string());
-    transaction::run(&TABLES.map(|id| id.deletion().to_string()).concat())
+    let _ = transaction::run(&Transaction::deletion(&PLAIN_ROUTES).to_string());
+    transaction::run(&TABLES.map(|id| Transaction::deletion(id).to_string()).concat())
 }

@@ -48,7 +48,7 @@ impl Rules<'_> {
             let (ruleset, ports) =
                 (self.ruleset(selections, &state.cluster, &state), self.ports(&state.ports));
             let mut changes = vec![ruleset.transaction_from(None), ports.transaction_from(None)];
-            changes.extend(nft::FORMER.iter().map(TableId::deletion));
+            changes.extend(nft::FORMER.iter().map(Transaction::deletion));
             return Step {
                 installed: Installed { state, ruleset, ports },
                 changes,

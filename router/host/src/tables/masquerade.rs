@@ -8,21 +8,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ipnet::IpNet;
-use weft_policy::nft::{ARRIVED, Key, Set, Table, TableFamily, TableId};
-
-/// The table for masquerading.
-pub(crate) const MASQUERADE: TableId = TableId {
-    family: TableFamily::Inet,
-    name: "weft_nat",
-    hooks: &[
-        (PREROUTING, "nat hook prerouting priority -100"),
-        (OUTPUT, "nat hook output priority -100"),
-        (POSTROUTING, "nat hook postrouting priority srcnat"),
-        (LOOPBACK, "filter hook input priority -10"),
-        // After NAT, which leaves packets alone that belong to no connection, such as a late FIN.
-        ("untranslated", "filter hook postrouting priority 101"),
-    ],
-};
+use weft_names::layout::{FamilyWords, NAT};
+use weft_policy::nft::{ARRIVED, Key, Set, Table};
 
 pub(super) const PREROUTING: &str = "prerouting";
 pub(super) const OUTPUT: &str = "output";
@@ -63,7 +50,8 @@ pub(crate) fn masquerade(
         format!("udp dport 9 jump {ARRIVED}"),
         "ct state != invalid return".to_owned(),
     ];
-    for (family, is_ipv4) in [("ip", true), ("ip6", false)] {
+    for words in [FamilyWords::V4, FamilyWords::V6] {
+        let (family, is_ipv4) = (words.ip, words == FamilyWords::V4);
         let mesh = ranges.iter().filter(|range| range.addr().is_ipv4() == is_ipv4);
         let mesh: Vec<_> = mesh.map(|range| Key::Prefix(range.trunc())).collect();
         if mesh.is_empty() {
@@ -72,7 +60,7 @@ pub(crate) fn masquerade(
         let keys = exempt.into_iter().flatten().filter(|address| address.is_ipv4() == is_ipv4);
         let keys = keys.copied().map(Key::Address).collect();
         for (name, flags, keys) in [("mesh", "; flags interval", mesh), ("exempt", "", keys)] {
-            let kind = format!("type {}_addr{flags}", if is_ipv4 { "ipv4" } else { "ipv6" });
+            let kind = format!("type {}{flags}", words.address_type);
             let elements = keys.into_iter().map(|key| (key, None)).collect();
             sets.insert(format!("{name}_{family}"), Set { kind, elements });
         }
@@ -93,7 +81,7 @@ pub(crate) fn masquerade(
         chains.extend([("untranslated", leaks), (ARRIVED, tests.into())]);
     }
     Table {
-        id: &MASQUERADE,
+        id: &NAT,
         sets,
         chains: chains.into_iter().map(|(name, rules)| (name.to_owned(), rules)).collect(),
     }

@@ -1,4 +1,5 @@
 //! The content of the nftables tables that carry or translate packets. Nothing here talks to the kernel.
+//! [`weft_names::layout`] has their hooks, and a packet's way through them.
 //!
 //! | module | content |
 //! |---|---|
@@ -18,11 +19,11 @@ mod queries;
 mod tests;
 mod vxlan;
 
-pub(crate) use masquerade::{MASQUERADE, OUTSIDE, masquerade};
+pub(crate) use masquerade::{OUTSIDE, masquerade};
 pub(crate) use nat::host_nat;
-pub(crate) use networks::{LOCAL_NETWORKS, NETWORKS, local_networks, networks};
+pub(crate) use networks::{local_networks, networks};
 pub(crate) use plain_routes::{
-    Card, NextHop, PLAIN_ROUTES, ROUTE_END, ROUTE_USE_SECONDS, RouteEnds, USED_ROUTES, plain_routes,
+    Card, NextHop, ROUTE_END, ROUTE_USE_SECONDS, RouteEnds, USED_ROUTES, plain_routes,
 };
 pub(crate) use published::protocol;
-pub(crate) use vxlan::{NOBODY, NumberedRange, Sender, VXLAN, VXLAN_ID, vxlan};
+pub(crate) use vxlan::{NOBODY, NumberedRange, Sender, VXLAN_ID, vxlan};

@@ -9,34 +9,9 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use weft_api::networks::Route;
 use weft_effects::networks::NetworkState;
-use weft_names::{DIVERTED_MARK, REPLY_MARK, ROUTER_MAC};
-use weft_policy::nft::{Key, Set, Table, TableFamily, TableId, Value};
-
-/// The table for routed packets.
-pub(crate) const NETWORKS: TableId = TableId {
-    family: TableFamily::Inet,
-    name: "weft_networks",
-    hooks: &[
-        (ALIASES, "nat hook prerouting priority -101"),
-        (OWN_ALIASES, "nat hook output priority -101"),
-        // After DNAT, so that Services stay in the mesh.
-        (DIVERT, "filter hook prerouting priority -90"),
-        // After the policies.
-        (GUARD, "filter hook forward priority -4"),
-        // Before DNAT, after which the interface is outdated.
-        (FROM_HOST, "filter hook output priority -102"),
-        // Before all other masquerading.
-        (SOURCES, "nat hook postrouting priority 99"),
-    ],
-};
-
-/// The table for frames that Pods without a gateway send to the data plane, although their destination is behind this bridge.
-pub(crate) const LOCAL_NETWORKS: TableId = TableId {
-    family: TableFamily::Bridge,
-    name: "weft_networks_local",
-    // After the checks at the ports.
-    hooks: &[("from_pods", "filter hook prerouting priority -290")],
-};
+use weft_names::ROUTER_MAC;
+use weft_names::layout::{DIVERTED_MARK, FamilyWords, LOCAL_NETWORKS, NETWORKS, REPLY_MARK};
+use weft_policy::nft::{Key, Set, Table, TableId, Value};
 
 const ALIASES: &str = "aliases";
 const OWN_ALIASES: &str = "own_aliases";
@@ -48,30 +23,29 @@ const SOURCES: &str = "sources";
 /// Collects the sets and rules of one table, one address family at a time.
 struct Builder {
     table: Table<String>,
-    /// The name of the family's header.
-    ip: &'static str,
+    family: FamilyWords,
 }
 
 impl Builder {
     fn new(id: &'static TableId) -> Self {
-        Self { table: Table { id, sets: BTreeMap::new(), chains: BTreeMap::new() }, ip: "ip" }
+        Self {
+            table: Table { id, sets: BTreeMap::new(), chains: BTreeMap::new() },
+            family: FamilyWords::V4,
+        }
     }
 
     fn select(&mut self, range: &IpNet) -> &'static str {
-        self.ip = if range.addr().is_ipv4() { "ip" } else { "ip6" };
-        self.ip
+        self.family = FamilyWords::of(range.addr());
+        self.family.ip
     }
 
     fn is_selected(&self, address: IpAddr) -> bool {
-        address.is_ipv4() == (self.ip == "ip")
+        FamilyWords::of(address) == self.family
     }
 
     /// Adds a set or map, and returns the word that refers to it.
     fn set(&mut self, name: &str, rest: &str, elements: BTreeMap<Key, Option<Value>>) -> String {
-        let (name, kind) = (
-            format!("{name}_{}", self.ip),
-            if self.ip == "ip" { "ipv4_addr" } else { "ipv6_addr" },
-        );
+        let (name, kind) = (format!("{name}_{}", self.family.ip), self.family.address_type);
         self.table.sets.insert(name.clone(), Set { kind: format!("type {kind}{rest}"), elements });
         format!("@{name}")
     }
@@ -198,7 +172,7 @@ fn add_gateway(table: &mut Builder, bridge: &str, range: IpNet, routes: &[Route]
     let mut routes: Vec<_> =
         routes.iter().filter(|it| table.is_selected(it.network.addr())).collect();
     routes.sort_by_key(|it| std::cmp::Reverse(it.network.prefix_len()));
-    let ip = table.ip;
+    let ip = table.family.ip;
     for Route { network, alias, keep_addresses } in routes {
         if let Some(alias) = alias {
             // Unlike a map of prefixes, this works with every kernel.

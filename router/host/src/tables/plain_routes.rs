@@ -15,11 +15,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use weft_policy::nft::{INGRESS, Key, Set, Table, TableFamily, TableId, Value};
-
-/// The table. Its base chains are named after their interfaces.
-pub(crate) const PLAIN_ROUTES: TableId =
-    TableId { family: TableFamily::Netdev, name: "weft_routes", hooks: &[] };
+use weft_names::layout::{FamilyWords, INGRESS, PLAIN_ROUTES};
+use weft_policy::nft::{Key, Set, Table, Value};
 
 /// See [`weft_names::ROUTE_PORT`].
 pub(crate) const ROUTE_END: &str = "weft-route-end";
@@ -110,7 +107,8 @@ fn chains(ends: RouteEnds<'_>) -> BTreeMap<String, Vec<String>> {
         [const { Vec::new() }; 4];
     let mut refusing = Vec::new();
     for range in ends.ranges {
-        let (ip, digit) = if range.addr().is_ipv4() { ("ip", 4) } else { ("ip6", 6) };
+        let (ip, digit) =
+            (FamilyWords::of(range.addr()).ip, if range.addr().is_ipv4() { 4 } else { 6 });
         let (range, probe) = (range.trunc(), range.network());
         // With a VLAN tag, the EtherType is another one. Such a frame belongs to a network that may not be trusted.
         let of_pod = format!("ether type {ip} {ip} saddr {range} {ip} saddr != {probe}");

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use weft_api::publish::{PublishedPort, Transport};
+use weft_names::layout::FamilyWords;
 use weft_policy::Protocol;
 use weft_policy::nft::{Key, Set, Table, Value};
 
@@ -31,10 +32,9 @@ pub(super) fn add(
     let mut sources = vec![format!("oifname \"{bridge}\" ip saddr 127.0.0.0/8 masquerade")];
     // The kernel never forwards packets from ::1. A client that is refused there tries 127.0.0.1.
     let mut targets = vec!["ip6 daddr ::1 return".to_owned()];
-    for is_ipv4 in addresses.iter().map(IpAddr::is_ipv4) {
-        let (ip, address, family) =
-            if is_ipv4 { ("ip", "ipv4_addr", "ipv4") } else { ("ip6", "ipv6_addr", "ipv6") };
-        let ports = || ports.iter().filter(|(_, pod)| pod.is_ipv4() == is_ipv4);
+    for words in addresses.iter().copied().map(FamilyWords::of) {
+        let FamilyWords { ip, nfproto: family, address_type: address } = words;
+        let ports = || ports.iter().filter(|(_, pod)| FamilyWords::of(*pod) == words);
         // nft 0.9.8 refuses such a map if its key has three parts, so each protocol has its own.
         for carrier in Protocol::ALL {
             let [mut at_one, mut at_all] = [(); 2].map(|()| BTreeMap::new());

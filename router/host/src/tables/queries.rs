@@ -6,6 +6,7 @@
 
 use std::net::IpAddr;
 
+use weft_names::layout::FamilyWords;
 use weft_names::{FORWARDER_PRIORITY, HOST_QUERY_PORT, RESOLVER};
 use weft_policy::nft::Table;
 
@@ -28,7 +29,7 @@ pub(super) fn add(table: &mut Table<String>, bridge: &str, addresses: &[IpAddr],
     let from_pod = format!("iifname \"{bridge}\"");
     let (mut incoming, mut names, mut redirect) = (Vec::new(), Vec::new(), Vec::new());
     for address in addresses {
-        let (ip, family) = if address.is_ipv4() { ("ip", "ipv4") } else { ("ip6", "ipv6") };
+        let FamilyWords { ip, nfproto: family, .. } = FamilyWords::of(*address);
         names.push(format!("{ip} daddr @mesh_{ip} return"));
         redirect.push(format!("{from_pod} meta nfproto {family} dnat {ip} to {address}"));
         if address.is_ipv4() {

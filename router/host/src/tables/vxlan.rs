@@ -24,26 +24,11 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use weft_policy::nft::{Key, Set, Table, TableFamily, TableId, Value};
+use weft_names::layout::{FamilyWords, VXLAN};
+use weft_policy::nft::{Key, Set, Table, Value};
 use weft_policy::{Family, link_local};
 
 use super::Card;
-
-/// The table.
-pub(crate) const VXLAN: TableId = TableId {
-    family: TableFamily::Inet,
-    name: "weft_vxlan",
-    hooks: &[
-        // After reassembly, and before the filter rules of other software.
-        ("input", "filter hook input priority -150"),
-        // Before connection tracking. Each flow between Pods has a UDP source port of its own, so it would occupy two
-        // entries.
-        ("prerouting", "filter hook prerouting priority -300"),
-        ("output", "filter hook output priority -300"),
-        // After masquerading.
-        ("postrouting", "filter hook postrouting priority 300"),
-    ],
-};
 
 /// The priority of packets from the VXLAN devices. The table at the ports sets it. Unprivileged processes can set at
 /// most 6. It has no meaning for queueing disciplines.
@@ -164,7 +149,7 @@ pub(crate) fn vxlan(
     ];
     if let Some((Card { name, .. }, ranges)) = routed {
         sent.extend(ranges.iter().map(IpNet::trunc).map(|range| {
-            let ip = if range.addr().is_ipv4() { "ip" } else { "ip6" };
+            let ip = FamilyWords::of(range.addr()).ip;
             format!("oifname \"{name}\" {ip} saddr {range} {ip} daddr {range} counter drop")
         }));
     }

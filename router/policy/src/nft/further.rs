@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use ipnet::IpNet;
+use weft_names::layout::FamilyWords;
 
 use super::policies::{UNTRACKED, map_name};
 use super::{Action, BASE, End, Key, Line, Match, Port, Ruleset, Table, Value};
@@ -14,10 +15,6 @@ fn prefixes(ports: &BTreeMap<String, Port>) -> impl Iterator<Item = (&String, &P
     ports
         .iter()
         .flat_map(|(name, port)| port.prefixes.iter().map(move |prefix| (name, port, *prefix)))
-}
-
-fn word(prefix: IpNet) -> &'static str {
-    if prefix.addr().is_ipv4() { "ip" } else { "ip6" }
 }
 
 /// Adds the exceptions to the table at the ports.
@@ -34,7 +31,10 @@ pub(super) fn allow(table: &mut Table<String>, ports: &BTreeMap<String, Port>) {
         table.chains.insert(chain, vec![drop]);
     }
     for (name, _, prefix) in prefixes(ports) {
-        let (ip, raw) = (word(prefix), Key::RawRange(prefix.network(), prefix.broadcast()));
+        let (ip, raw) = (
+            FamilyWords::of(prefix.addr()).ip,
+            Key::RawRange(prefix.network(), prefix.broadcast()),
+        );
         let conditions = if prefix.addr().is_ipv4() {
             [
                 ("further_arp", format!("arp saddr ip {prefix}")),

@@ -28,32 +28,13 @@ mod tighten;
 pub use excerpt::changed_ports;
 pub use interpret::{Packet, PacketState, PacketVerdict, Payload};
 pub use outside::{ENDING, Gateway};
-pub use ports::{PORTS, PROBED, Port, ports};
+pub use ports::{PROBED, Port, ports};
 pub use rule::{Action, End, Keys, Line, Match};
 pub use selections::Selections;
-pub use table::{
-    Command, Elements, INGRESS, Key, Set, Table, TableFamily, TableId, Transaction, Value,
-};
+pub use table::{Command, Elements, Key, Set, Table, Transaction, Value};
 pub use tighten::Tightening;
+pub use weft_names::layout::{FORMER, POLICIES, PORTS, TableFamily, TableId};
 
-/// The table of policies.
-pub const POLICIES: TableId = TableId {
-    family: TableFamily::Inet,
-    name: "weft_policy",
-    // After DNAT, and before the filter rules of other software.
-    hooks: &[
-        (BASE, "filter hook forward priority -5"),
-        (INPUT, "filter hook input priority -5"),
-        // After the rules of other software.
-        (ARRIVED, "filter hook input priority 1000"),
-    ],
-};
-/// The tables of policies and ports under the names that they had before the first release. A host that was upgraded
-/// without a reboot still has them, with rules that nothing updates.
-pub const FORMER: &[TableId] = &[
-    TableId { family: TableFamily::Inet, name: "weft-policy", hooks: &[] },
-    TableId { family: TableFamily::Bridge, name: "weft-port", hooks: &[] },
-];
 /// The base chain.
 const BASE: &str = "forward";
 /// The base chain for packets to the host. It exists while the host has an address in the mesh.

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use weft_names::CHECK_MAC;
+use weft_names::layout::FamilyWords;
 
 use super::policies::isolated_name;
 use super::{ARRIVED, BASE, INPUT, Key, Line, Ruleset, Set};
@@ -48,15 +49,18 @@ impl Ruleset {
         let mut forwarded = vec![format!("{elsewhere} ct direction reply return")];
         let (mut input, mut admit) = (Vec::new(), Vec::new());
         for address in &gateway.addresses {
-            let ip = word(*address);
+            let ip = FamilyWords::of(*address).ip;
             input.push(format!("{ip} daddr {address} {foreign} iifname != \"lo\" goto admit"));
         }
         for range in ranges.iter().map(IpNet::trunc) {
-            let (ip, family) = (word(range.addr()), Family::of(range.addr()));
+            let (FamilyWords { ip, address_type, .. }, family) =
+                (FamilyWords::of(range.addr()), Family::of(range.addr()));
             let own = external.iter().filter(|address| range.contains(*address));
             let elements = own.map(|address| (Key::Address(*address), None)).collect();
-            let kind = if family == Family::V4 { "type ipv4_addr" } else { "type ipv6_addr" };
-            self.sets.insert(format!("external_{ip}"), Set { kind: kind.to_owned(), elements });
+            self.sets.insert(
+                format!("external_{ip}"),
+                Set { kind: format!("type {address_type}"), elements },
+            );
             let spoofed = format!("{foreign} {ip} saddr != @external_{ip} goto drop_spoofed");
             // Whatever its destination is, the packet would open a connection whose replies pass the Pod's policies.
             forwarded.push(format!("{ip} saddr {range} {spoofed}"));
@@ -77,7 +81,10 @@ impl Ruleset {
         let expected = ["ct direction reply", "ct state related", "ct status dnat"];
         admit.extend(expected.map(|condition| format!("{condition} return")));
         let exposed = gateway.exposed_to.iter();
-        admit.extend(exposed.map(|to| format!("{} saddr {} return", word(to.addr()), to.trunc())));
+        admit
+            .extend(exposed.map(|to| {
+                format!("{} saddr {} return", FamilyWords::of(to.addr()).ip, to.trunc())
+            }));
         admit.push("goto drop_unexposed".to_owned());
 
         // This comes before established flows, which connection tracking recognises by their addresses alone.
@@ -114,9 +121,4 @@ impl Ruleset {
         }
         self
     }
-}
-
-/// Returns the name that `nft` has for the header with this address.
-fn word(address: IpAddr) -> &'static str {
-    if address.is_ipv4() { "ip" } else { "ip6" }
 }

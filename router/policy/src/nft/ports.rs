@@ -12,25 +12,9 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use weft_names::ROUTE_PORT;
+use weft_names::layout::PORTS;
 
-use super::{Key, Set, Table, TableFamily, TableId, Value, pod_number};
-
-/// The table at the Pods' ports.
-pub const PORTS: TableId = TableId {
-    family: TableFamily::Bridge,
-    name: "weft_ports",
-    hooks: &[
-        // Frames from Pods, before any other rule sees them.
-        ("from_pods", "filter hook prerouting priority -300"),
-        // Frames between ports: each copy of a flooded frame by itself, and packets after reassembly. This chain comes
-        // before br_netfilter, which sends the packet through the table of policies.
-        ("to_pods", "filter hook forward priority -200"),
-        // Frames from Pods to the host, after reassembly as well.
-        ("to_host", "filter hook input priority -200"),
-        // Frames that leave the bridge, also those from the host.
-        ("to_nodes", "filter hook postrouting priority 0"),
-    ],
-};
+use super::{Key, Set, Table, Value, pod_number};
 
 /// The set with the ports of kernel paths through which the daemon has recently sent a probe. Only these carry packets of
 /// Pods, so the paths close by themselves when the daemon is killed and can no longer withdraw its trust in a peer.

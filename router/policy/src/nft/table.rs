@@ -5,46 +5,10 @@ use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use weft_names::layout::TableId;
 
 use super::LOG_GROUP;
 use crate::Protocol;
-
-/// In the family `netdev`, a chain whose name begins like this gets the frames from the interface with the rest of the
-/// name.
-pub const INGRESS: &str = "ingress_";
-
-/// The identity of a table.
-#[derive(Debug, PartialEq, Eq)]
-pub struct TableId {
-    /// Its family.
-    pub family: TableFamily,
-    /// Its name.
-    pub name: &'static str,
-    /// Its base chains, each with its type, hook and priority.
-    pub hooks: &'static [(&'static str, &'static str)],
-}
-
-/// The family of a table, with its number in the kernel (`linux/netfilter.h`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TableFamily {
-    /// IPv4 and IPv6.
-    Inet = 1,
-    /// Frames as they arrive at an interface.
-    Netdev = 5,
-    /// Frames in a bridge.
-    Bridge = 7,
-}
-
-impl fmt::Display for TableId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let family = match self.family {
-            TableFamily::Inet => "inet",
-            TableFamily::Netdev => "netdev",
-            TableFamily::Bridge => "bridge",
-        };
-        write!(f, "{family} {}", self.name)
-    }
-}
 
 /// The content of a table. `R` is the type of its rules, which `Display` writes in the language of `nft`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -155,19 +119,10 @@ pub enum Command {
     DeleteChain(String),
 }
 
-impl TableId {
-    /// Returns the transaction that deletes the table, if there is one.
-    pub fn deletion(&'static self) -> Transaction {
-        Transaction { table: self, commands: vec![Command::Delete] }
-    }
-
-    /// Returns the type, hook and priority of a base chain.
-    fn hook(&self, chain: &str) -> Option<String> {
-        if self.family == TableFamily::Netdev {
-            let interface = chain.strip_prefix(INGRESS)?;
-            return Some(format!("filter hook ingress device \"{interface}\" priority 0"));
-        }
-        self.hooks.iter().find(|(name, _)| *name == chain).map(|(_, hook)| (*hook).to_owned())
+impl Transaction {
+    /// Returns the transaction that deletes a table, if there is one.
+    pub fn deletion(table: &'static TableId) -> Self {
+        Self { table, commands: vec![Command::Delete] }
     }
 }
 

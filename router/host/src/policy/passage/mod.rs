@@ -17,6 +17,7 @@ use ipnet::IpNet;
 use tracing::{info, warn};
 use weft_api::problem::Problem;
 use weft_effects::policy::PolicyState;
+use weft_names::layout::NAT;
 use weft_names::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::tap::{Tap, VNET_HEADER_LEN};
 use weft_policy::nft::{ARRIVED, POLICIES};
@@ -25,7 +26,7 @@ use super::firewall::Firewall;
 use super::netlink::Netfilter;
 use super::way::Way;
 use super::{Options, compare};
-use crate::tables::{MASQUERADE, OUTSIDE};
+use crate::tables::OUTSIDE;
 use packet::{Packet, spare_addresses};
 
 /// The number of packets in a row that must be lost before a way counts as blocked.
@@ -209,7 +210,7 @@ impl Passage {
                 return self.reflected.get(family).copied();
             }
             Way::Dns => &POLICIES,
-            Way::Outside => &MASQUERADE,
+            Way::Outside => &NAT,
         };
         compare::counters(&mut self.netlink, table, ARRIVED).ok()?.get(family).copied()
     }
