@@ -13,7 +13,7 @@ missing_capabilities() {
         say "the filtering of bridged packets (CONFIG_BRIDGE_NETFILTER, module br_netfilter)"
     while IFS='|' read -r description option module table; do
         unshare --net nft -f - <<<"$table" 2>/dev/null || say "$description ($option, module $module)"
-    done < <(sed '/^#/d; s/ | /|/g' "$WEFT_REPO/router/host/src/policy/kernel-features.txt")
+    done < <(sed '/^#/d; s/ | /|/g' "$WEFT_REPO/router/host/src/kernel-features.txt")
     [[ $1 == demo ]] || unshare --mount sh -c 'mount -t tmpfs probe /tmp && mkdir /tmp/upper /tmp/work /tmp/all &&
         mount -t overlay -o lowerdir=/etc,upperdir=/tmp/upper,workdir=/tmp/work probe /tmp/all' 2>/dev/null ||
         say "overlay file systems (CONFIG_OVERLAY_FS, module overlay)"

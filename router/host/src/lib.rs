@@ -15,7 +15,10 @@
 //! | `routes`, `route_watch` | the routes of other software |
 //! | `network`, `routing` | the addresses and uplinks of the host; its route to a single address |
 //! | `networks` | the routes to announced networks and to exits |
-//! | [`policy`] | puts all nftables tables into the kernel; connection tracking; other firewalls |
+//! | [`policy`] | puts all nftables tables into the kernel, and keeps them there |
+//! | `netfilter` | the messages of nftables and of connection tracking |
+//! | `firewall` | the host's own firewall; tests with real packets whether those of Pods pass it |
+//! | [`examine`] | finds out for `weft check` what would go wrong, without a change |
 //! | `tables` | the content of the tables for VXLAN, plain routes and masquerading |
 
 mod addresses;
@@ -24,8 +27,11 @@ mod bridge;
 mod changes;
 mod desired;
 mod disconnect;
+pub mod examine;
+mod firewall;
 mod interface;
 mod kernel_paths;
+mod netfilter;
 mod network;
 mod networks;
 mod pod_ports;
@@ -50,6 +56,8 @@ use weft_netio::tap::TapError;
 
 pub use bridge::{Bridge, Kept, mtu_in_use};
 pub use desired::{DesiredHost, Order};
+pub use firewall::input::closed_chains;
+pub use firewall::passage::TestPort;
 pub use kernel_paths::{KernelSettings, is_kernel_port};
 pub use network::watch_network;
 pub use reconciler::Reconciler;

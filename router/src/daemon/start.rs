@@ -16,7 +16,8 @@ use weft_engine::{
     Engine, HostAtStart, Kind, Restored, SavedMembership, SharedSettings, read_attachments,
 };
 use weft_gossip::{Level, Trust};
-use weft_host::policy::{Enforcer, Options, TestPort};
+use weft_host::TestPort;
+use weft_host::policy::{Enforcer, Options};
 use weft_host::{Bridge, DesiredHost, KernelSettings, Reconciler};
 use weft_kubernetes::Kubernetes;
 use weft_names::{CHECK_PORT, Mac, TAP_NAME};
@@ -107,8 +108,8 @@ pub(super) async fn start(
         restored.host = Some(HostAtStart {
             is_new_boot,
             is_new_bridge: bridge.is_new(),
-            has_policies: weft_host::policy::has_policies(),
-            has_translations: weft_host::policy::has_translations(),
+            has_policies: weft_host::examine::has_policies(),
+            has_translations: weft_host::examine::has_translations(),
             interfaces,
         });
     }

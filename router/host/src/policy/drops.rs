@@ -15,8 +15,8 @@ use weft_effects::policy::PolicyState;
 use weft_policy::nft::{LOG_GROUP, drop_reason};
 use weft_policy::{Cluster, Direction, Protocol};
 
-use super::listener::Listener;
-use super::netlink::{ACK, Netfilter, Request, Subsystem, find};
+use crate::netfilter::listener::Listener;
+use crate::netfilter::netlink::{ACK, Netfilter, Request, Subsystem, find};
 
 /// The number of entries that are kept.
 const KEPT: usize = 1000;

@@ -18,13 +18,13 @@ use weft_names::host_ifname;
 use weft_policy::nft::{Key, Table, TableId};
 
 use super::Options;
-use super::conntrack::Usage;
 use super::drops::{self, Log};
 use super::kernel::Kernel;
-use super::listener::Listener;
-use super::monitor::{self, Seen};
-use super::passage::{Passage, TestPort};
 use crate::Kept;
+use crate::firewall::passage::{Passage, TestPort};
+use crate::netfilter::conntrack::Usage;
+use crate::netfilter::listener::Listener;
+use crate::netfilter::monitor::{self, Seen};
 
 /// The interval between checks of the rules, and between retries.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -86,7 +86,7 @@ impl Enforcer {
             warn!(%error, "cannot subscribe to changes of nftables: the rules are checked twice a second only");
         });
         let worker = Worker {
-            passage: Passage::new(&options, port),
+            passage: Passage::new(&options.bridge, &options.ranges, port),
             kernel: Kernel::new(options, reader.is_ok()),
             events,
             named,

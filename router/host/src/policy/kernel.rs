@@ -19,14 +19,14 @@ use weft_policy::nft::{
     Table, TableId, Tightening, Transaction, pod_number,
 };
 
-use super::compare::{self, Counts};
-use super::conntrack::{Conntrack, Ending, Flow};
-use super::content::Fingerprint;
-use super::netlink::Netfilter;
 use super::step::{Installed, Rules, Step};
-use super::transaction::{self, NftError};
 use super::translations::{Former, Translations};
 use super::{Options, PolicyError};
+use crate::netfilter::compare::{self, Counts};
+use crate::netfilter::conntrack::{Conntrack, Ending, Flow};
+use crate::netfilter::content::Fingerprint;
+use crate::netfilter::netlink::Netfilter;
+use crate::netfilter::transaction::{self, NftError};
 use crate::sysctl::{ignore_routers, is_rp_filter_strict, route_loopback};
 use crate::tables::{host_nat, local_networks, networks};
 
@@ -116,7 +116,8 @@ impl Kernel {
 
     /// Sends bridged packets through the rules and through connection tracking. Returns the settings that were disabled.
     fn enable_bridge_settings(&mut self) -> Result<Vec<&'static str>, PolicyError> {
-        let disabled = compare::bridge_settings()?;
+        let disabled = compare::bridge_settings()
+            .map_err(|(path, source)| PolicyError::Bridge { path, source })?;
         if !disabled.is_empty()
             && let Err(error) = self.conntrack.relax_windows(&self.options.ranges)
         {
@@ -255,7 +256,7 @@ impl Kernel {
 
     /// Returns whether the rules of an earlier daemon are in force.
     pub(super) fn has_inherited_rules(&self) -> bool {
-        self.is_first && super::has_policies()
+        self.is_first && crate::examine::has_policies()
     }
 
     /// Installs those of the optional tables again whose content is unknown. Returns an error message if one fails.

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_effects::policy::PolicyState;
-use weft_policy::nft::{self, Port, Ruleset, Selections, Table, TableId, Tightening, Transaction};
+use weft_policy::nft::{self, Port, Ruleset, Selections, Table, Tightening, Transaction};
 use weft_policy::{Cluster, Pod};
 
 use super::Options;

@@ -12,7 +12,7 @@ use weft_effects::networks::NetworkState;
 use weft_policy::Protocol;
 use weft_policy::nft::Payload;
 
-use super::conntrack::{Ending, Flow};
+use crate::netfilter::conntrack::{Ending, Flow};
 use crate::tables::protocol;
 
 /// The translations that were in force at the last check. Any others that flows have may be those of other software.

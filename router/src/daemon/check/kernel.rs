@@ -4,8 +4,8 @@ use std::path::Path;
 
 use weft_api::check::{Check, State};
 use weft_config::HostSettings;
-use weft_host::policy::KernelFeature;
-use weft_host::{Bridge, DesiredHost, policy};
+use weft_host::examine::KernelFeature;
+use weft_host::{Bridge, DesiredHost, examine};
 use weft_names::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::netns::Netns;
 use weft_netio::tap::Tap;
@@ -48,9 +48,9 @@ fn try_in(host: &HostSettings) -> Vec<Check> {
         Ok(()) => Check::ok(KERNEL, "can create bridges and TAP devices"),
         Err(error) => Check::of(KERNEL, State::Fail, error),
     };
-    let rules = match policy::try_tables(&host.bridge, &host.ranges) {
+    let rules = match examine::try_tables(&host.bridge, &host.ranges) {
         Ok(version) => Check::ok(NFT, format!("{version} installs Weft's rules")),
-        Err(error) => match policy::missing_feature() {
+        Err(error) => match examine::missing_feature() {
             Some(feature) => lacking(NFT, feature, State::Fail, Path::new("/")),
             None => Check::of(NFT, State::Fail, error.diagnosis()),
         },
@@ -72,7 +72,7 @@ fn try_devices(bridge: &str) -> Result<(), String> {
 
 /// Checks the settings that send the packets between Pods through the rules.
 fn netfilter(is_running: bool) -> Check {
-    match policy::disabled_settings() {
+    match examine::disabled_settings() {
         Ok(off) if off.is_empty() => Check::ok(NETFILTER, "passes the packets of Pods to nftables"),
         Ok(off) => {
             let set: Vec<_> = off.iter().map(|path| format!("echo 1 > {path}")).collect();

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use weft_api::check::{Check, State};
-use weft_host::policy::KernelFeature;
+use weft_host::examine::KernelFeature;
 
 /// Returns the check for a feature that the running kernel lacks. `unloaded` is its state if loading a module may be enough.
 /// `root` is the host's root directory.

@@ -10,7 +10,7 @@ use weft_api::check::{Check, State};
 use weft_config::HostSettings;
 use weft_crypto::Identity;
 use weft_gossip::Trust;
-use weft_host::{HostError, policy};
+use weft_host::{HostError, examine};
 use weft_netio::udp::{self, BindError};
 
 use crate::daemon::links;
@@ -43,12 +43,12 @@ pub(super) async fn check(host: &HostSettings) -> Vec<Check> {
 
 fn firewall(host: &HostSettings) -> Vec<Check> {
     const NAME: &str = "firewall";
-    let closed = policy::closed_chains(host.port);
+    let closed = weft_host::closed_chains(host.port);
     let closed = closed.iter().map(|chain| {
         let state = if chain.is_ipv6 { State::Warn } else { State::Fail };
         Check::of(NAME, state, chain.warning.clone())
     });
-    match policy::examine_firewall(&host.bridge, &host.ranges, host.is_running) {
+    match examine::firewall(&host.bridge, &host.ranges, host.is_running) {
         Ok(warnings) if warnings.is_empty() && closed.len() == 0 => {
             vec![Check::ok(NAME, "lets the packets of Pods and of other nodes pass")]
         }

@@ -12,11 +12,12 @@ use weft_netio::netns::Netns;
 use weft_policy::nft::{Port, Ruleset};
 use weft_policy::{Cluster, parse};
 
-use super::conntrack::{Conntrack, Flow, Usage};
+use super::Options;
 use super::kernel::Kernel;
-use super::netlink::Netfilter;
-use super::transaction::run as nft;
-use super::{Options, compare};
+use crate::netfilter::compare;
+use crate::netfilter::conntrack::{Conntrack, Flow, Usage};
+use crate::netfilter::netlink::Netfilter;
+use crate::netfilter::transaction::run as nft;
 
 /// Runs a test in its own network namespace.
 fn alone(test: impl FnOnce() + Send) {

@@ -9,9 +9,9 @@ use weft_effects::policy::PolicyState;
 use weft_policy::Cluster;
 use weft_policy::nft::{self as tables, PORTS, Port, Table};
 
-use super::super::netlink::Netfilter;
-use super::super::transaction;
 use super::{alone, kernel, nft, shell};
+use crate::netfilter::netlink::Netfilter;
+use crate::netfilter::transaction;
 
 #[path = "../../../../tests/lab/advertisement.rs"]
 mod advertisement;

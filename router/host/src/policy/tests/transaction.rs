@@ -6,9 +6,9 @@ use std::net::IpAddr;
 use weft_policy::Protocol;
 use weft_policy::nft::{Command, Elements, Key, POLICIES, Set, Table, Transaction, Value};
 
-use super::super::netlink::{Netfilter, Request};
-use super::super::transaction::{batch, has_element};
 use super::{alone, nft, shell};
+use crate::netfilter::netlink::{Netfilter, Request};
+use crate::netfilter::transaction::{batch, has_element};
 
 const ADDRESS: Key = Key::Address(IpAddr::V4(std::net::Ipv4Addr::new(10, 32, 0, 1)));
 

@@ -8,7 +8,6 @@ use std::sync::Once;
 use tracing::{info, warn};
 use weft_policy::nft::{Action, Ruleset, Table, TableId};
 
-use super::PolicyError;
 use super::content::{self, Fingerprint};
 use super::netlink::{ACK, Netfilter, Request, Subsystem, attributes, find, name};
 use super::objects::{self, EXPRESSION_NAME, RULE_EXPRESSIONS, TABLE, number};
@@ -37,12 +36,13 @@ const READINGS: usize = 3;
 type Rules = BTreeMap<String, Vec<u64>>;
 
 /// The numbers of allowed and denied packets, by the full name of the policy.
-pub(super) type Counts = BTreeMap<String, (u64, u64)>;
+pub(crate) type Counts = BTreeMap<String, (u64, u64)>;
 
-/// Enables the settings that send bridged packets through the rules. Returns those that were disabled.
+/// Enables the settings that send bridged packets through the rules. Returns those that were disabled, or the one that
+/// cannot be enabled.
 ///
 /// The settings belong to the kernel module `br_netfilter`, which no distribution loads by itself.
-pub(super) fn bridge_settings() -> Result<Vec<&'static str>, PolicyError> {
+pub(crate) fn bridge_settings() -> Result<Vec<&'static str>, (&'static str, io::Error)> {
     if sysctl::watch(SETTINGS[0]).is_err() {
         // If the module cannot be loaded, further attempts would not help either.
         static ATTEMPT: Once = Once::new();
@@ -50,7 +50,7 @@ pub(super) fn bridge_settings() -> Result<Vec<&'static str>, PolicyError> {
     }
     let mut off = Vec::new();
     for path in SETTINGS {
-        let fail = |source| PolicyError::Bridge { path, source };
+        let fail = |error| (path, error);
         if sysctl::watch(path).map_err(fail)? != 1 {
             std::fs::write(path, "1").map_err(fail)?;
             off.push(path);
@@ -63,7 +63,7 @@ pub(super) fn bridge_settings() -> Result<Vec<&'static str>, PolicyError> {
 ///
 /// # Errors
 /// The module `br_netfilter` is not loaded.
-pub(super) fn disabled_settings() -> io::Result<Vec<&'static str>> {
+pub(crate) fn disabled_settings() -> io::Result<Vec<&'static str>> {
     let mut off = Vec::new();
     for path in SETTINGS {
         if std::fs::read_to_string(path)?.trim() != "1" {
@@ -85,7 +85,7 @@ fn load_module() {
 }
 
 /// Returns the generation of the nftables ruleset, which each transaction increments.
-pub(super) fn generation(netlink: &mut Netfilter) -> io::Result<Option<u32>> {
+pub(crate) fn generation(netlink: &mut Netfilter) -> io::Result<Option<u32>> {
     let mut generation = None;
     let request = Request::new(Subsystem::Tables, GET_GENERATION, ACK, 0, 0);
     netlink.ask(&request, |message| generation = generation.or(number(message, GENERATION)))?;
@@ -96,7 +96,7 @@ pub(super) fn generation(netlink: &mut Netfilter) -> io::Result<Option<u32>> {
 ///
 /// # Errors
 /// The kernel could not list the table.
-pub(super) fn difference<R>(
+pub(crate) fn difference<R>(
     netlink: &mut Netfilter,
     installed: &Table<R>,
     fingerprint: Option<&Fingerprint>,
@@ -139,7 +139,7 @@ fn differing_chain<R>(found: &Rules, installed: &Table<R>) -> Option<String> {
 ///
 /// # Errors
 /// The kernel could not list the table.
-pub(super) fn counts(netlink: &mut Netfilter, installed: &Ruleset) -> io::Result<Counts> {
+pub(crate) fn counts(netlink: &mut Netfilter, installed: &Ruleset) -> io::Result<Counts> {
     let found = rules(netlink, installed.id)?.unwrap_or_default();
     let mut counts = Counts::new();
     for (name, lines) in &installed.chains {
@@ -154,7 +154,7 @@ pub(super) fn counts(netlink: &mut Netfilter, installed: &Ruleset) -> io::Result
 }
 
 /// Returns the number of packets that each rule of a chain has counted.
-pub(super) fn counters(
+pub(crate) fn counters(
     netlink: &mut Netfilter,
     table: &TableId,
     chain: &str,

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use weft_names::{CHECK_MAC, Mac};
 use weft_netio::tap::VNET_HEADER_LEN;
 
-use crate::policy::transaction::octets;
+use crate::netfilter::transaction::octets;
 
 const UDP: u8 = 17;
 /// The length of a datagram: its header, and the token.

@@ -22,11 +22,11 @@ const ELEMENT_FLAGS: u16 = 3;
 
 /// A hash for each chain and each set of intervals, by its description: `chain forward`.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Fingerprint(BTreeMap<String, u64>);
+pub(crate) struct Fingerprint(BTreeMap<String, u64>);
 
 impl Fingerprint {
     /// Reads the fingerprint of a table that exists.
-    pub(super) fn read<R>(netlink: &mut Netfilter, table: &Table<R>) -> io::Result<Self> {
+    pub(crate) fn read<R>(netlink: &mut Netfilter, table: &Table<R>) -> io::Result<Self> {
         let mut parts = BTreeMap::<String, DefaultHasher>::new();
         chains(netlink, table.id, |chain, message| {
             let settings = CHAIN_SETTINGS.map(|attribute| find(message, attribute));
@@ -47,7 +47,7 @@ impl Fingerprint {
 }
 
 /// Returns a description of the first part of a table whose content differs. The table must have the right chains.
-pub(super) fn difference<R>(
+pub(crate) fn difference<R>(
     netlink: &mut Netfilter,
     table: &Table<R>,
     installed: Option<&Fingerprint>,

@@ -15,19 +15,22 @@
 //! | `nft` | chains of nftables, which includes `iptables` in its present form |
 //! | `legacy` | chains of `iptables-legacy` |
 //! | `input` | finds chains that drop the packets of other nodes, for `weft check` |
+//! | `passage`, `way` | tests with real packets whether those of Pods pass the host |
 
 mod advice;
-pub(super) mod input;
+pub(crate) mod input;
 mod legacy;
 mod nft;
+pub(crate) mod passage;
+mod way;
 
 use std::fmt;
 
 use tracing::{debug, info, warn};
 use weft_api::diagnosis::Diagnosis;
 
-use super::compare;
-use super::netlink::Netfilter;
+use crate::netfilter::compare;
+use crate::netfilter::netlink::Netfilter;
 
 /// The comment of the rules that Weft inserts.
 const COMMENT: &str = "weft";

@@ -30,18 +30,18 @@ const OF_MESSAGE: usize = 128;
 const BEGIN: u8 = 16;
 const END: u8 = 17;
 const NEW_ELEMENTS: u8 = 12;
-pub(super) const GET_ELEMENTS: u8 = 13;
+pub(crate) const GET_ELEMENTS: u8 = 13;
 const DELETE_ELEMENTS: u8 = 14;
-pub(super) const LIST_TABLE: u16 = 1;
-pub(super) const LIST_SET: u16 = 2;
-pub(super) const LIST_ELEMENTS: u16 = 3;
+pub(crate) const LIST_TABLE: u16 = 1;
+pub(crate) const LIST_SET: u16 = 2;
+pub(crate) const LIST_ELEMENTS: u16 = 3;
 const ELEMENT: u16 = 1;
-pub(super) const ELEMENT_KEY: u16 = 1;
-pub(super) const ELEMENT_DATA: u16 = 2;
-pub(super) const DATA_VALUE: u16 = 1;
-pub(super) const DATA_VERDICT: u16 = 2;
+pub(crate) const ELEMENT_KEY: u16 = 1;
+pub(crate) const ELEMENT_DATA: u16 = 2;
+pub(crate) const DATA_VALUE: u16 = 1;
+pub(crate) const DATA_VERDICT: u16 = 2;
 const VERDICT_CODE: u16 = 1;
-pub(super) const VERDICT_CHAIN: u16 = 2;
+pub(crate) const VERDICT_CHAIN: u16 = 2;
 const JUMP: i32 = -3;
 
 /// The reason why the tables could not be changed. Nothing has changed then.
@@ -76,7 +76,7 @@ impl NftError {
 }
 
 /// Executes the transactions in their order as one: completely or not at all. Returns whether `nft` was needed.
-pub(super) fn execute(
+pub(crate) fn execute(
     netlink: &mut Netfilter,
     transactions: &[Transaction],
 ) -> Result<bool, NftError> {
@@ -95,7 +95,7 @@ pub(super) fn execute(
 ///
 /// # Errors
 /// The kernel refused the request.
-pub(super) fn has_element(
+pub(crate) fn has_element(
     netlink: &mut Netfilter,
     table: &TableId,
     set: &str,
@@ -110,12 +110,12 @@ pub(super) fn has_element(
 }
 
 /// Runs a script with `nft`, in the caller's network namespace.
-pub(super) fn run(script: &str) -> Result<(), NftError> {
+pub(crate) fn run(script: &str) -> Result<(), NftError> {
     nft(&["-f", "-"], script).map(drop)
 }
 
 /// Runs `nft`, and returns its output. If it crashes, [`NEWER`] takes its place from then on, where there is one.
-pub(super) fn nft(arguments: &[&str], input: &str) -> Result<Vec<u8>, NftError> {
+pub(crate) fn nft(arguments: &[&str], input: &str) -> Result<Vec<u8>, NftError> {
     static HAS_CRASHED: AtomicBool = AtomicBool::new(false);
     if HAS_CRASHED.load(Ordering::Relaxed) {
         return call(NEWER, arguments, input);
@@ -162,7 +162,7 @@ fn call(program: &str, arguments: &[&str], input: &str) -> Result<Vec<u8>, NftEr
 
 /// Returns the messages of a batch, if the transactions change only elements that fit one. There are none if nothing
 /// changes. The kernel acknowledges the last change after it has executed all.
-pub(super) fn batch(transactions: &[Transaction]) -> Option<Vec<Request>> {
+pub(crate) fn batch(transactions: &[Transaction]) -> Option<Vec<Request>> {
     let mut changes = Vec::new();
     for Transaction { table, commands } in transactions {
         for command in commands {
@@ -224,7 +224,7 @@ fn request(
 
 /// Returns a key as it is in the kernel's registers; `None` for a prefix or range. In a key with several parts, each is
 /// padded to a multiple of 4 bytes.
-pub(super) fn register(key: &Key) -> Option<Vec<u8>> {
+pub(crate) fn register(key: &Key) -> Option<Vec<u8>> {
     Some(match key {
         Key::Address(address) | Key::Raw(address) => octets(*address),
         Key::Prefix(_) | Key::Range(..) | Key::RawRange(..) => return None,
@@ -249,7 +249,7 @@ pub(super) fn register(key: &Key) -> Option<Vec<u8>> {
 }
 
 /// Returns an address as it is in a packet.
-pub(super) fn octets(address: IpAddr) -> Vec<u8> {
+pub(crate) fn octets(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),
@@ -257,7 +257,7 @@ pub(super) fn octets(address: IpAddr) -> Vec<u8> {
 }
 
 /// Returns a value as the kernel stores it; for a jump, the name of the chain.
-pub(super) fn encode(value: &Value) -> Vec<u8> {
+pub(crate) fn encode(value: &Value) -> Vec<u8> {
     match value {
         Value::Jump(chain) => name(chain),
         Value::Pod(number) => number.to_ne_bytes().to_vec(),

@@ -12,7 +12,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 /// A subsystem of netfilter (`linux/netfilter/nfnetlink.h`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Subsystem {
+pub(crate) enum Subsystem {
     /// No subsystem: the messages that begin and end a batch.
     Batch = 0,
     Conntrack = 1,
@@ -21,10 +21,10 @@ pub(super) enum Subsystem {
 }
 
 /// Flags of a request (`linux/netlink.h`).
-pub(super) const REQUEST: u16 = 0x1;
-pub(super) const ACK: u16 = 0x4;
-pub(super) const DUMP: u16 = 0x300;
-pub(super) const CREATE: u16 = 0x400;
+pub(crate) const REQUEST: u16 = 0x1;
+pub(crate) const ACK: u16 = 0x4;
+pub(crate) const DUMP: u16 = 0x300;
+pub(crate) const CREATE: u16 = 0x400;
 
 /// The header of netlink and that of nfnetlink, bytes.
 const HEADER: usize = 16;
@@ -38,11 +38,11 @@ const NESTED: u16 = 0x8000;
 
 /// A request.
 #[derive(Debug, Clone)]
-pub(super) struct Request(Vec<u8>);
+pub(crate) struct Request(Vec<u8>);
 
 impl Request {
     /// Creates a request without attributes. `resource` is the log group, if the message has one.
-    pub(super) fn new(
+    pub(crate) fn new(
         subsystem: Subsystem,
         message: u8,
         flags: u16,
@@ -60,18 +60,18 @@ impl Request {
     }
 
     /// Appends an attribute. The kernel refuses one that is too long for its length field.
-    pub(super) fn attribute(mut self, kind: u16, value: &[u8]) -> Self {
+    pub(crate) fn attribute(mut self, kind: u16, value: &[u8]) -> Self {
         put(&mut self.0, kind, value);
         self
     }
 
     /// Appends an attribute that holds attributes.
-    pub(super) fn nested(mut self, kind: u16, value: &[u8]) -> Self {
+    pub(crate) fn nested(mut self, kind: u16, value: &[u8]) -> Self {
         put_nested(&mut self.0, kind, value);
         self
     }
 
-    pub(super) fn bytes(&self) -> Vec<u8> {
+    pub(crate) fn bytes(&self) -> Vec<u8> {
         let mut bytes = self.0.clone();
         let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_ne_bytes();
         bytes.splice(..4, length);
@@ -80,7 +80,7 @@ impl Request {
 }
 
 /// Appends an attribute to others, or to a message. The kernel refuses one that is too long for its length field.
-pub(super) fn put(bytes: &mut Vec<u8>, kind: u16, value: &[u8]) {
+pub(crate) fn put(bytes: &mut Vec<u8>, kind: u16, value: &[u8]) {
     let length = u16::try_from(value.len() + 4).unwrap_or(u16::MAX);
     bytes.extend(length.to_ne_bytes());
     bytes.extend(kind.to_ne_bytes());
@@ -89,7 +89,7 @@ pub(super) fn put(bytes: &mut Vec<u8>, kind: u16, value: &[u8]) {
 }
 
 /// Appends an attribute that holds attributes.
-pub(super) fn put_nested(bytes: &mut Vec<u8>, kind: u16, value: &[u8]) {
+pub(crate) fn put_nested(bytes: &mut Vec<u8>, kind: u16, value: &[u8]) {
     put(bytes, kind | NESTED, value);
 }
 
@@ -97,11 +97,11 @@ pub(super) fn put_nested(bytes: &mut Vec<u8>, kind: u16, value: &[u8]) {
 /// RCU grace period and frees what transactions removed (`nft_rcv_nl_event` in Linux 6.18). It is opened on first use, in the
 /// namespace of the calling thread, and again after a failure, because more replies may still arrive on the old one.
 #[derive(Default)]
-pub(super) struct Netfilter(Option<Socket>);
+pub(crate) struct Netfilter(Option<Socket>);
 
 impl Netfilter {
     /// Opens a socket that receives the notifications of a multicast group.
-    pub(super) fn subscribed(group: u32) -> io::Result<Self> {
+    pub(crate) fn subscribed(group: u32) -> io::Result<Self> {
         let socket = open()?;
         socket.add_membership(group)?;
         Ok(Self(Some(socket)))
@@ -109,7 +109,7 @@ impl Netfilter {
 
     /// Sends a request and passes each message of the reply to `each`. The request must ask for a dump or an
     /// acknowledgement, which ends the reply.
-    pub(super) fn ask(&mut self, request: &Request, mut each: impl FnMut(&[u8])) -> io::Result<()> {
+    pub(crate) fn ask(&mut self, request: &Request, mut each: impl FnMut(&[u8])) -> io::Result<()> {
         self.exchange(&request.bytes(), |kind, body| match kind {
             DONE => Some(0),
             ERROR => Some(code(body)),
@@ -122,7 +122,7 @@ impl Netfilter {
 
     /// Sends a batch and waits until the kernel has executed it. One of the messages must ask for an
     /// acknowledgement. Returns the first error.
-    pub(super) fn commit(&mut self, batch: &[Request]) -> io::Result<()> {
+    pub(crate) fn commit(&mut self, batch: &[Request]) -> io::Result<()> {
         let bytes: Vec<u8> = batch.iter().flat_map(Request::bytes).collect();
         let outcome = self.exchange(&bytes, |kind, body| (kind == ERROR).then(|| code(body)));
         // Other messages of the batch may have failed, too.
@@ -134,7 +134,7 @@ impl Netfilter {
 
     /// Waits for unsolicited messages and passes the type and the attributes of each to `each`. Returns `false` instead if the other
     /// end of the pipe `stop` is closed.
-    pub(super) fn receive(
+    pub(crate) fn receive(
         &self,
         stop: BorrowedFd<'_>,
         mut each: impl FnMut(u8, &[u8]),
@@ -198,7 +198,7 @@ fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
 }
 
 /// Returns the attributes, each with its type without flags and its value. Stops at a malformed one.
-pub(super) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+pub(crate) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let length = usize::from(u16::from_ne_bytes(*bytes.first_chunk()?));
         let kind = u16::from_ne_bytes(*bytes.get(2..)?.first_chunk()?);
@@ -209,7 +209,7 @@ pub(super) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])>
 }
 
 /// Returns the value of the first attribute of a type.
-pub(super) fn find(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
+pub(crate) fn find(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
     attributes(bytes).find(|(kind, _)| *kind == wanted).map(|(_, value)| value)
 }
 
@@ -219,7 +219,7 @@ fn code(body: &[u8]) -> i32 {
 }
 
 /// Returns a name with its terminating zero.
-pub(super) fn name(text: &str) -> Vec<u8> {
+pub(crate) fn name(text: &str) -> Vec<u8> {
     text.bytes().chain([0]).collect()
 }
 

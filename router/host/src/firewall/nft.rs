@@ -3,9 +3,9 @@
 use std::io;
 
 use super::{COMMENT, Chain, Crossing, Place, Rule, Verdict};
-use crate::policy::netlink::{DUMP, Netfilter, Request, Subsystem, attributes, find};
-use crate::policy::objects::{GET_CHAIN, GET_RULE, number, text};
-use crate::policy::transaction::run;
+use crate::netfilter::netlink::{DUMP, Netfilter, Request, Subsystem, attributes, find};
+use crate::netfilter::objects::{GET_CHAIN, GET_RULE, number, text};
+use crate::netfilter::transaction::run;
 
 /// The families with forwarded packets: name, number in the kernel, and whether they include IPv4 and IPv6.
 const FAMILIES: [(&str, u8, bool, bool); 3] =

@@ -6,17 +6,17 @@ use weft_policy::nft::TableId;
 
 use super::netlink::{DUMP, Netfilter, Request, Subsystem, find, name};
 
-pub(super) const GET_CHAIN: u8 = 4;
-pub(super) const GET_RULE: u8 = 7;
+pub(crate) const GET_CHAIN: u8 = 4;
+pub(crate) const GET_RULE: u8 = 7;
 /// The attribute with the name of the table, in every message about a table or its content.
-pub(super) const TABLE: u16 = 1;
+pub(crate) const TABLE: u16 = 1;
 const CHAIN_NAME: u16 = 3;
 const RULE_CHAIN: u16 = 2;
-pub(super) const RULE_EXPRESSIONS: u16 = 4;
-pub(super) const EXPRESSION_NAME: u16 = 1;
+pub(crate) const RULE_EXPRESSIONS: u16 = 4;
+pub(crate) const EXPRESSION_NAME: u16 = 1;
 
 /// Passes the name and the message of each chain of a table to `each`.
-pub(super) fn chains(
+pub(crate) fn chains(
     netlink: &mut Netfilter,
     table: &TableId,
     mut each: impl FnMut(String, &[u8]),
@@ -25,7 +25,7 @@ pub(super) fn chains(
 }
 
 /// Passes the chain and the message of each rule of a table to `each`, in their order.
-pub(super) fn rules(
+pub(crate) fn rules(
     netlink: &mut Netfilter,
     table: &TableId,
     mut each: impl FnMut(String, &[u8]),
@@ -34,7 +34,7 @@ pub(super) fn rules(
 }
 
 /// Passes the message of each rule of one chain to `each`, in their order.
-pub(super) fn rules_of(
+pub(crate) fn rules_of(
     netlink: &mut Netfilter,
     table: &TableId,
     chain: &str,
@@ -65,12 +65,12 @@ fn list(
     })
 }
 
-pub(super) fn number(message: &[u8], attribute: u16) -> Option<u32> {
+pub(crate) fn number(message: &[u8], attribute: u16) -> Option<u32> {
     find(message, attribute)?.first_chunk().copied().map(u32::from_be_bytes)
 }
 
 /// Reads a name with its terminating zero.
-pub(super) fn text(message: &[u8], attribute: u16) -> String {
+pub(crate) fn text(message: &[u8], attribute: u16) -> String {
     let name = find(message, attribute).unwrap_or_default();
     String::from_utf8_lossy(name.strip_suffix(&[0]).unwrap_or(name)).into_owned()
 }

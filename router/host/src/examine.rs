@@ -11,10 +11,10 @@ use weft_names::layout::{NAT, NETWORKS};
 use weft_policy::Cluster;
 use weft_policy::nft::{self, Gateway, Ruleset, TableId};
 
-use super::compare;
-use super::firewall::Firewall;
-use super::netlink::Netfilter;
-use super::transaction::{self, NftError};
+use crate::firewall::Firewall;
+use crate::netfilter::compare;
+use crate::netfilter::netlink::Netfilter;
+use crate::netfilter::transaction::{self, NftError};
 use crate::tables::{masquerade, vxlan};
 
 /// Returns the warnings about the host's own firewall that a daemon would probably have. There are none if a
@@ -22,11 +22,7 @@ use crate::tables::{masquerade, vxlan};
 ///
 /// # Errors
 /// The kernel could not list the rules.
-pub fn examine_firewall(
-    bridge: &str,
-    ranges: &[IpNet],
-    is_running: bool,
-) -> io::Result<Vec<Diagnosis>> {
+pub fn firewall(bridge: &str, ranges: &[IpNet], is_running: bool) -> io::Result<Vec<Diagnosis>> {
     let netlink = &mut Netfilter::default();
     if is_running && !compare::counters(netlink, &NAT, nft::ARRIVED)?.is_empty() {
         return Ok(Vec::new());
@@ -46,7 +42,8 @@ pub fn has_translations() -> bool {
 
 fn has_rules(table: &TableId) -> bool {
     let mut found = false;
-    super::objects::rules(&mut Netfilter::default(), table, |_, _| found = true).is_ok() && found
+    crate::netfilter::objects::rules(&mut Netfilter::default(), table, |_, _| found = true).is_ok()
+        && found
 }
 
 /// Returns the settings that send the packets of Pods through the rules, as far as they are disabled.

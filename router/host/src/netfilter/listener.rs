@@ -10,12 +10,12 @@ use super::netlink::Netfilter;
 
 /// The handle of the thread. Dropping it ends the thread and closes the socket.
 #[derive(Debug)]
-pub(super) struct Listener(Option<(io::PipeWriter, JoinHandle<()>)>);
+pub(crate) struct Listener(Option<(io::PipeWriter, JoinHandle<()>)>);
 
 impl Listener {
     /// Starts a thread with this name. `each` gets the type and the attributes of each message, or `None` if some were lost
     /// because the socket's buffer has overflowed.
-    pub(super) fn start(
+    pub(crate) fn start(
         name: &'static str,
         socket: Netfilter,
         mut each: impl FnMut(Option<(u8, &[u8])>) + Send + 'static,

@@ -70,38 +70,38 @@ const SHARE: usize = 25;
 
 /// The use of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Usage {
-    pub(super) count: usize,
-    pub(super) max: usize,
+pub(crate) struct Usage {
+    pub(crate) count: usize,
+    pub(crate) max: usize,
 }
 
 impl Usage {
     /// Reads it; `None` if the kernel tracks no connections.
-    pub(super) fn read() -> Option<Self> {
+    pub(crate) fn read() -> Option<Self> {
         let number = |path| usize::try_from(sysctl::watch(path).ok()?).ok();
         Some(Self { count: number(COUNT)?, max: number(MAX)? })
     }
 
-    pub(super) fn is_nearly_full(self) -> bool {
+    pub(crate) fn is_nearly_full(self) -> bool {
         self.count.saturating_mul(100) >= self.max.saturating_mul(NEARLY_FULL)
     }
 }
 
 /// A tracked flow.
 #[derive(Debug)]
-pub(super) struct Flow {
+pub(crate) struct Flow {
     /// The address that opened it.
-    pub(super) source: IpAddr,
+    pub(crate) source: IpAddr,
     /// The address that it was opened to, before DNAT.
-    pub(super) asked: IpAddr,
+    pub(crate) asked: IpAddr,
     /// The address that it goes to, after DNAT.
-    pub(super) destination: IpAddr,
+    pub(crate) destination: IpAddr,
     /// The address that replies go to: the source, or its address after SNAT.
-    pub(super) answered: IpAddr,
+    pub(crate) answered: IpAddr,
     /// Its payload, with the port at [`Self::destination`].
-    pub(super) payload: Payload,
+    pub(crate) payload: Payload,
     /// The port at [`Self::asked`], if it has one.
-    pub(super) asked_port: Option<u16>,
+    pub(crate) asked_port: Option<u16>,
     status: u32,
     /// The kernel's number for it, which no other flow has at the same time.
     id: u32,
@@ -115,7 +115,7 @@ pub(super) struct Flow {
 impl Flow {
     /// Returns an unanswered UDP flow from a source to an address and port, which goes to a destination.
     #[cfg(test)]
-    pub(super) fn udp([source, asked, destination]: [IpAddr; 3], port: u16) -> Self {
+    pub(crate) fn udp([source, asked, destination]: [IpAddr; 3], port: u16) -> Self {
         Self {
             source,
             asked,
@@ -156,7 +156,7 @@ impl Flow {
     }
 
     /// Returns whether a packet has come back.
-    pub(super) fn is_answered(&self) -> bool {
+    pub(crate) fn is_answered(&self) -> bool {
         self.status & SEEN_REPLY != 0
     }
 
@@ -170,7 +170,7 @@ impl Flow {
 
 /// The way in which a flow ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(crate) enum Ending {
     /// It is deleted.
     Delete,
     /// The same, but the packets of a UDP flow are first dropped for [`ENDING_TIME`].
@@ -179,7 +179,7 @@ pub(super) enum Ending {
 
 /// The kernel's connection tracking.
 #[derive(Debug, Default)]
-pub(super) struct Conntrack {
+pub(crate) struct Conntrack {
     netlink: Netfilter,
     /// Deletes flows while the other socket lists them.
     deleting: Netfilter,
@@ -195,7 +195,7 @@ impl Conntrack {
     ///
     /// # Errors
     /// As for [`Self::delete`].
-    pub(super) fn forget(&mut self, addresses: &BTreeSet<IpAddr>) -> io::Result<()> {
+    pub(crate) fn forget(&mut self, addresses: &BTreeSet<IpAddr>) -> io::Result<()> {
         let of = |address: &IpAddr| about(DELETE, ACK, *address, &[End::Source, End::Destination]);
         let mut requests = addresses.iter().flat_map(of);
         // Older kernels take the request for one about a single flow, and refuse it because the protocol
@@ -213,7 +213,7 @@ impl Conntrack {
     ///
     /// # Errors
     /// The kernel could not list the flows or delete one. A flow that has ended in the meantime is no error.
-    pub(super) fn delete(
+    pub(crate) fn delete(
         &mut self,
         at: Option<&BTreeSet<IpAddr>>,
         doomed: impl Fn(&Flow) -> bool,
@@ -222,7 +222,7 @@ impl Conntrack {
     }
 
     /// Ends each flow in the way that `judge` returns, if any. All else is as for [`Self::delete`].
-    pub(super) fn end(
+    pub(crate) fn end(
         &mut self,
         at: Option<&BTreeSet<IpAddr>>,
         judge: impl Fn(&Flow) -> Option<Ending>,
@@ -261,7 +261,7 @@ impl Conntrack {
     ///
     /// # Errors
     /// The kernel could not list the flows.
-    pub(super) fn relax_windows(&mut self, ranges: &[IpNet]) -> io::Result<()> {
+    pub(crate) fn relax_windows(&mut self, ranges: &[IpNet]) -> io::Result<()> {
         let (mut flags, mut info) = (Vec::new(), Vec::new());
         TCP_FLAGS.into_iter().for_each(|direction| put(&mut flags, direction, &[BE_LIBERAL; 2]));
         put_nested(&mut info, PROTOINFO_TCP, &flags);
@@ -312,7 +312,7 @@ impl Conntrack {
     ///
     /// # Errors
     /// As for [`Self::delete`].
-    pub(super) fn relieve<'a>(
+    pub(crate) fn relieve<'a>(
         &mut self,
         ports: &'a BTreeMap<String, Port>,
         max: usize,

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use weft_api::diagnosis::{Diagnosis, Fix};
 
-use crate::policy::transaction::nft;
+use crate::netfilter::transaction::nft;
 
 /// The protocol number of UDP.
 const UDP: u64 = 17;
@@ -202,7 +202,7 @@ mod tests {
     use weft_netio::netns::Netns;
 
     use super::*;
-    use crate::policy::transaction::run;
+    use crate::netfilter::transaction::run;
 
     /// Returns the warnings about a firewall whose chain `input` has these rules, in a network namespace of its own.
     fn found(rules: &str) -> Vec<ClosedChain> {

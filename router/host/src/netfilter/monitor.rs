@@ -15,7 +15,7 @@ const PROCESS_NAME: u16 = 3;
 
 /// A transaction.
 #[derive(Debug)]
-pub(super) enum Seen {
+pub(crate) enum Seen {
     /// It changed none of Weft's tables, and led to this generation.
     Elsewhere(u32),
     /// It changed one of them, and came from this program.
@@ -26,7 +26,7 @@ pub(super) enum Seen {
 ///
 /// # Errors
 /// The kernel refused the subscription.
-pub(super) fn start(report: impl Fn(Seen) + Send + 'static) -> io::Result<Listener> {
+pub(crate) fn start(report: impl Fn(Seen) + Send + 'static) -> io::Result<Listener> {
     let (mut is_own_table, mut is_incomplete) = (false, false);
     Listener::start("weft-nftables", Netfilter::subscribed(GROUP)?, move |message| match message {
         None => is_incomplete = true,

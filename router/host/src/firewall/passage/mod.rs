@@ -22,10 +22,10 @@ use weft_names::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::tap::{Tap, VNET_HEADER_LEN};
 use weft_policy::nft::{ARRIVED, POLICIES};
 
-use super::firewall::Firewall;
-use super::netlink::Netfilter;
+use super::Firewall;
 use super::way::Way;
-use super::{Options, compare};
+use crate::netfilter::compare;
+use crate::netfilter::netlink::Netfilter;
 use crate::tables::OUTSIDE;
 use packet::{Packet, spare_addresses};
 
@@ -67,7 +67,7 @@ struct Test {
 
 /// The evidence about this host, and the firewall that may explain it.
 #[derive(Debug)]
-pub(super) struct Passage {
+pub(crate) struct Passage {
     port: TestPort,
     ranges: Vec<IpNet>,
     netlink: Netfilter,
@@ -82,12 +82,12 @@ pub(super) struct Passage {
 }
 
 impl Passage {
-    pub(super) fn new(options: &Options, port: TestPort) -> Self {
+    pub(crate) fn new(bridge: &str, ranges: &[IpNet], port: TestPort) -> Self {
         Self {
             port,
-            ranges: options.ranges.clone(),
+            ranges: ranges.to_vec(),
             netlink: Netfilter::default(),
-            firewall: Firewall::new(options.bridge.clone()),
+            firewall: Firewall::new(bridge.to_owned()),
             tests: BTreeMap::new(),
             reflected: [0; 2],
             overflows: 0,
@@ -98,7 +98,7 @@ impl Passage {
 
     /// Lets packets between Pods pass the host's firewall, and continues the tests. `state` is the one in force: without
     /// Weft's rules, nothing can be tested. Returns the ways that are blocked.
-    pub(super) fn check(&mut self, state: Option<&PolicyState>, masquerades: bool) -> Vec<Problem> {
+    pub(crate) fn check(&mut self, state: Option<&PolicyState>, masquerades: bool) -> Vec<Problem> {
         let is_blocked = self.tests.iter().any(|((way, _), it)| *way == Way::Pods && it.misses > 1);
         let has_changed = self.firewall.open(&mut self.netlink, is_blocked);
         if self.port.is_full.load(Ordering::Relaxed) {
@@ -129,12 +129,12 @@ impl Passage {
     }
 
     /// Also lets packets between Pods and other networks pass the host's firewall from now on.
-    pub(super) fn open_to_outside(&mut self) {
+    pub(crate) fn open_to_outside(&mut self) {
         self.firewall.open_to_outside(&mut self.netlink);
     }
 
     /// Deletes Weft's rules in the host's firewall.
-    pub(super) fn close(&mut self) {
+    pub(crate) fn close(&mut self) {
         self.firewall.restore(&mut self.netlink);
     }
 

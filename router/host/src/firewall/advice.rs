@@ -5,9 +5,9 @@ use std::io;
 use ipnet::IpNet;
 use weft_api::diagnosis::{Diagnosis, Fix};
 
+use super::way::Way;
 use super::{Chain, Firewall, Place, Reading, Rule, Verdict, legacy, nft};
-use crate::policy::netlink::Netfilter;
-use crate::policy::way::Way;
+use crate::netfilter::netlink::Netfilter;
 
 /// The software that owns a chain.
 enum Owner<'a> {
@@ -20,7 +20,7 @@ enum Owner<'a> {
 
 impl Firewall {
     /// Explains why packets are lost on a way. Returns `None` if the operator wants that.
-    pub(in crate::policy) fn explain(
+    pub(super) fn explain(
         &self,
         netlink: &mut Netfilter,
         way: Way,
@@ -58,7 +58,7 @@ impl Firewall {
     ///
     /// # Errors
     /// The kernel could not list the rules.
-    pub(in crate::policy) fn examine(
+    pub(crate) fn examine(
         &self,
         netlink: &mut Netfilter,
         ranges: &[IpNet],

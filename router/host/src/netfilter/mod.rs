@@ -1,0 +1,18 @@
+//! Talks to the kernel's netfilter: nftables and connection tracking. Nothing here knows what Weft's rules mean.
+//!
+//! | module | content |
+//! |---|---|
+//! | `netlink`, `objects`, `listener` | messages to and from netfilter |
+//! | `transaction` | executes a transaction, with netlink or the program `nft` |
+//! | `monitor` | learns of the transactions of other software |
+//! | `compare`, `content` | finds their changes of chains, and of rules and elements; reads the counters of the rules |
+//! | `conntrack` | lists and deletes tracked flows |
+
+pub(crate) mod compare;
+pub(crate) mod conntrack;
+pub(crate) mod content;
+pub(crate) mod listener;
+pub(crate) mod monitor;
+pub(crate) mod netlink;
+pub(crate) mod objects;
+pub(crate) mod transaction;
