@@ -9,7 +9,7 @@ use netlink_packet_route::route::{
 };
 use nix::errno::Errno;
 use rtnetlink::{Handle, RouteMessageBuilder};
-use weft_names::layout::{DIVERTED_TABLE, EXIT_TABLE, NETWORKS_TABLE};
+use weft_names::layout::{DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, NETWORKS_TABLE};
 
 use super::{GUARD_SOURCE, PROTOCOL};
 use crate::routes::{all_routes, destination, device};
@@ -103,7 +103,11 @@ pub(super) async fn add(
     let (mut missing, mut stale) =
         (BTreeSet::from_iter(wanted), list(bridge.handle(), is_own).await?);
     stale.retain(|route| !Entry::read(route).is_some_and(|entry| missing.remove(&entry)));
-    for (to, mut route) in missing.iter().filter_map(|it| Some((it.to, it.message(bridge)?))) {
+    // An IPv6 socket that has taken a guard keeps it until the guard itself changes, so each is renewed after its route.
+    let restored = missing.iter().filter(|it| it.table == NETWORKS_TABLE && it.to.addr().is_ipv6());
+    let renewed = restored.map(|it| Entry { next: Next::Discard, table: GUARD_TABLE, to: it.to });
+    let all: Vec<_> = missing.iter().copied().chain(renewed).collect();
+    for (to, mut route) in all.into_iter().filter_map(|it| Some((it.to, it.message(bridge)?))) {
         let add = |route| bridge.handle().route().add(route).replace().execute();
         let mut added = add(route.clone()).await;
         let is_source = |it: &mut RouteAttribute| matches!(it, RouteAttribute::PrefSource(_));

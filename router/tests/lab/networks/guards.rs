@@ -1,5 +1,9 @@
 //! Announcements that are wrong, forbidden or too early, and hosts that lose their routes.
 
+use std::net::UdpSocket;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::json;
 
 use super::{Capture, MASQUERADED, ask, await_answer, serve, shell};
@@ -7,6 +11,7 @@ use crate::denial::assert_dropped;
 use crate::harness::{DUAL_STACK, Lab, PATIENCE, Promise, eventually};
 use crate::members::Locked;
 use crate::policies::policy;
+use crate::probe::open;
 use crate::waits::await_text;
 
 const SPOOFED: &str = "weft_dataplane_drops_total{reason=\"spoofed\"}";
@@ -190,6 +195,39 @@ fn hosts_own_ipv6_packets_stay_off_the_uplink_without_the_bridge() {
     lab.shell(1, "echo | socat -u - UDP6-SENDTO:[fd01::50]:8 || true; echo | socat -u - UDP6-SENDTO:[fd99::2]:9");
     let sent = lab.shell(1, "nft list table ip6 t");
     Promise::Encryption.check(|| assert!(sent.contains("packets 1 "), "{sent}"));
+}
+
+/// A connected IPv6 socket remembers its route.
+#[test]
+fn hosts_own_ipv6_socket_leaves_the_guard_when_its_route_returns() {
+    let lab = Lab::pair("regain6", &DUAL_STACK);
+    let device = lab.lan(2, "device", &[["fd01::1/64", "fd01::50/64"]]);
+    let bind =
+        |namespace: &str| open(namespace).run(|| UdpSocket::bind("[::]:9")).unwrap().unwrap();
+    let (client, server) = (bind(&lab.namespace(1)), bind(&device));
+    server.set_nonblocking(true).unwrap();
+    lab.command(1, "expose");
+    lab.command(2, "route add fd01::/64");
+    lab.await_routes(1, &["active"]);
+    let arrives = |byte: u8| {
+        eventually("a datagram at the device", PATIENCE, || {
+            client.send(&[byte]).map_err(|error| error.to_string())?;
+            let mut buffer = [0];
+            while server.recv(&mut buffer).is_ok() {}
+            (buffer == [byte]).then_some(()).ok_or_else(|| "none".to_owned())
+        });
+    };
+    lab.ok(["weft", "1", "wait"]);
+    client.connect("[fd01::50]:9").unwrap();
+    arrives(1);
+    // A restart would make the socket look up its route again.
+    let daemon = Pid::from_raw(lab.daemon(1).running().expect("it runs").cast_signed());
+    kill(daemon, Signal::SIGSTOP).unwrap();
+    lab.shell(1, "ip -6 route flush table 69");
+    let guarded = client.send(&[2]);
+    kill(daemon, Signal::SIGCONT).unwrap();
+    guarded.expect_err("a guard refuses it");
+    arrives(3);
 }
 
 /// h3 joins with a token. Its setting makes it announce the prefix whatever its rights are.
