@@ -54,8 +54,10 @@ const ICMP_TYPE: [u16; 2] = [5, 8];
 /// The maximum number of addresses that are queried one by one. A complete listing costs as much as about fifteen queries.
 const FEW: usize = 12;
 
-/// The time for which the packets of an ended UDP flow are dropped, in seconds.
-const ENDING_TIME: u32 = 2;
+/// The seconds for which the packets of a UDP flow are dropped, if it may go on with another translation.
+const DRAINING_TIME: u32 = 2;
+/// The same if a policy denies it. On a congested line, a reply can be under way for several seconds.
+const BLOCKING_TIME: u32 = 10;
 
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
@@ -141,7 +143,7 @@ impl Flow {
     }
 
     /// Gives a UDP flow its fixed timeout. Returns whether it has that now.
-    fn drain(&self, netlink: &mut Netfilter) -> bool {
+    fn drain(&self, netlink: &mut Netfilter, seconds: u32) -> bool {
         if !matches!(self.payload, Payload::Port(Protocol::Udp, _)) {
             return false;
         }
@@ -149,10 +151,10 @@ impl Flow {
         let status = (self.status | SEEN_REPLY | ASSURED | ENDING).to_be_bytes();
         let change = self.request(NEW).attribute(STATUS, &status);
         // This fails if the timeout is fixed already. A packet can also renew it just before it is.
-        let _ = netlink.ask(&change.attribute(TIMEOUT, &ENDING_TIME.to_be_bytes()), |_| {});
+        let _ = netlink.ask(&change.attribute(TIMEOUT, &seconds.to_be_bytes()), |_| {});
         let mut now = None;
         let _ = netlink.ask(&self.request(GET), |message| now = read(message));
-        now.is_some_and(|it| it.status & ENDING != 0 && it.expires <= ENDING_TIME)
+        now.is_some_and(|it| it.status & ENDING != 0 && it.expires <= BLOCKING_TIME)
     }
 
     /// Returns whether a packet has come back.
@@ -173,8 +175,10 @@ impl Flow {
 pub(crate) enum Ending {
     /// It is deleted.
     Delete,
-    /// The same, but the packets of a UDP flow are first dropped for [`ENDING_TIME`].
+    /// The same, but the packets of a UDP flow are first dropped for [`DRAINING_TIME`].
     Drain,
+    /// The same, for [`BLOCKING_TIME`].
+    Block,
 }
 
 /// The kernel's connection tracking.
@@ -242,7 +246,8 @@ impl Conntrack {
                 else {
                     return;
                 };
-                if ending == Ending::Drain && flow.drain(&mut self.deleting) {
+                let seconds = if ending == Ending::Block { BLOCKING_TIME } else { DRAINING_TIME };
+                if ending != Ending::Delete && flow.drain(&mut self.deleting, seconds) {
                     deleted += 1;
                     return;
                 }

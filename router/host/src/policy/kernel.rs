@@ -514,7 +514,7 @@ impl Kernel {
             ruleset.run(&packet) == PacketVerdict::Dropped
                 && own.get_or_init(own_addresses).as_ref().is_ok_and(is_foreign)
         };
-        let deleted = self.conntrack.end(at, |flow| forbidden(flow).then_some(Ending::Drain))?;
+        let deleted = self.conntrack.end(at, |flow| forbidden(flow).then_some(Ending::Block))?;
         debug!(deleted, "deleted connections that policies no longer allow");
         own.into_inner().transpose().map(drop)
     }
