@@ -93,8 +93,8 @@ pub(super) enum Command {
     Ping(PingArgs),
     /// Show each step of a packet between Pods or announced networks, and where it is stopped
     ///
-    /// Asks the nodes at both ends about interfaces, policies, routes and dropped packets. Fails if
-    /// the packet does not arrive.
+    /// Asks the nodes on its way about interfaces, policies, routes and dropped packets. Fails if
+    /// the packet does not arrive, or if a step cannot be verified.
     #[command(after_help = AFTER_TRACE_HELP)]
     Trace(TraceArgs),
     /// Watch nodes, Pods and dropped packets of the whole mesh in a terminal

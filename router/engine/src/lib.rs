@@ -17,7 +17,7 @@
 //! | `saving` | the journal, and replies that wait for it |
 //! | `traffic` | the regular check of the traffic with each peer |
 //!
-//! The [`Engine`] passes events between them in [`Engine::settle`]. After one or more events, the event loop must call
+//! `packet` only reads the parts. The [`Engine`] passes events between them in [`Engine::settle`]. After one or more events, the event loop must call
 //! this first, then check [`Engine::take_tables_changed`], collect all outputs from [`Engine::poll_output`], and call
 //! [`Engine::handle_timeout`] at the time that [`Engine::poll_timeout`] returns, and [`Engine::check_traffic`] at
 //! [`Engine::traffic_due`].
