@@ -11,10 +11,10 @@ use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::members::Accepted;
 use weft_api::peers::{MergeReply, MergeRequest, RemoveReply, RemoveRequest, TargetsReply};
 use weft_api::ping::{PingReply, PingedPod};
-use weft_api::policy::StoredObject;
+use weft_api::policy::{ChangeReply, ObjectName, StoredObject};
 use weft_api::reset::ResetReply;
 use weft_crypto::PeerName;
-use weft_gossip::{Time, Trust};
+use weft_gossip::{Level, Node, ObjectKey, Time, Trust};
 
 use super::membership::publish_statements;
 use super::mesh::RttLookup;
@@ -134,6 +134,58 @@ impl Engine {
             is_new: self.catch_up.is_new(),
         };
         self.saving.save_targets(&saved);
+    }
+
+    /// Returns the records of all nodes, and the address ring.
+    pub fn gossip(&self) -> &Node {
+        &self.mesh.node
+    }
+
+    /// Returns a hash of all records. It is equal on nodes that have exchanged them all.
+    pub fn state_hash(&mut self) -> [u8; 32] {
+        self.mesh.node.state_hash()
+    }
+
+    /// Starts to use a feature level. Returns whether all members allow that.
+    pub fn require_level(&mut self, level: Level, now: Time) -> bool {
+        self.mesh.node.require(level, now)
+    }
+
+    /// Handles a connection from another daemon with this node's identity.
+    pub fn handle_copy(&mut self, boot_id: u64, now: Time) {
+        self.mesh.node.handle_copy(boot_id, now);
+    }
+
+    /// Gives the host addresses in the mesh, and exposes it (`weft expose`).
+    pub fn expose(&mut self, caller: Caller<AttachReply>, now: Time) {
+        self.pods.expose(caller, &mut self.mesh.node, now);
+    }
+
+    /// Removes the host's addresses (`weft hide`).
+    pub fn hide(&mut self, caller: Caller<DetachReply>, now: Time) {
+        self.pods.hide(caller, &mut self.mesh.node, now);
+    }
+
+    /// Writes validated policies and namespaces. `can_sign` is whether the caller has the secret of a locked mesh.
+    pub fn apply_objects(
+        &mut self,
+        caller: Caller<ChangeReply>,
+        objects: Vec<(ObjectKey, Vec<u8>)>,
+        can_sign: bool,
+        now: Time,
+    ) {
+        self.policy.apply(caller, objects, can_sign, &mut self.mesh.node, now);
+    }
+
+    /// Deletes policies and namespaces.
+    pub fn delete_objects(
+        &mut self,
+        caller: Caller<ChangeReply>,
+        names: &[ObjectName],
+        can_sign: bool,
+        now: Time,
+    ) {
+        self.policy.delete(caller, names, can_sign, &mut self.mesh.node, now);
     }
 
     /// Gives a name to a Pod of this node, or removes it. The reply follows when the change is on disk.

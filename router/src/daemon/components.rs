@@ -94,7 +94,7 @@ impl Components {
         if let Some(trust) = engine.take_trust() {
             links.set_trust(trust);
         }
-        links.set_levels(engine.mesh.node.levels());
+        links.set_levels(engine.gossip().levels());
         // Both calls reset their flag, so neither may be skipped.
         paths_changed |= engine.take_tables_changed() | links.take_keys_changed();
         if paths_changed {

@@ -106,7 +106,7 @@ impl Running {
             self.parts.update_wall_clock();
             self.parts.execute_outputs();
         }
-        let may_rejoin = may_rejoin(self.parts.engine.mesh.node.trust());
+        let may_rejoin = may_rejoin(self.parts.engine.gossip().trust());
         runtime.block_on(self.stop(may_rejoin))
     }
 
@@ -163,7 +163,7 @@ impl Running {
             LinkEvent::Redeem { redemption } => {
                 let (permits, unix_time) =
                     (self.parts.permits.clone(), Clock::millis_of_day() / 1000);
-                let standing = Standing::of(&engine.mesh.node, redemption.node);
+                let standing = Standing::of(engine.gossip(), redemption.node);
                 tokio::spawn(async move {
                     let work =
                         move || (permits.redeem(&redemption, standing, unix_time), redemption);
@@ -175,7 +175,7 @@ impl Running {
             LinkEvent::Mismatch { peer, address, why } => {
                 engine.mesh.handle_mismatch(peer, address, &why, now);
             }
-            LinkEvent::Copy { boot_id } => engine.mesh.node.handle_copy(boot_id, now),
+            LinkEvent::Copy { boot_id } => engine.handle_copy(boot_id, now),
             LinkEvent::Stalled { id } => engine.mesh.handle_stalled(id, now),
             LinkEvent::Punch { id } => engine.mesh.handle_punch(id, now),
             LinkEvent::Neighbour { id, wanted } => engine.mesh.handle_neighbour(id, wanted, now),

@@ -280,7 +280,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         name: identity.name(),
         boot_id,
         trust: ArcSwap::from_pointee(trust),
-        levels: ArcSwap::from_pointee(engine.mesh.node.levels()),
+        levels: ArcSwap::from_pointee(engine.gossip().levels()),
         offer: config.cipher.offer(),
         settings: SharedSettings {
             mtu: Some(mtu),

@@ -68,7 +68,7 @@ pub(crate) use uplink::is_public;
 pub struct Mesh {
     settings: Arc<Settings>,
     /// Gossip and the address ring. The other parts of the engine publish their records through it.
-    pub node: Node,
+    pub(crate) node: Node,
     /// The choice of the peers to dial.
     pub(super) connector: Connector,
     pub(super) peers: Peers,

@@ -124,7 +124,7 @@ impl Exposure {
 impl Pods {
     /// Gives the host addresses on the overlay, and exposes it (`weft expose`). The reply with the host's attachment
     /// follows when they are configured.
-    pub fn expose(&mut self, caller: Caller<AttachReply>, node: &mut Node, now: Time) {
+    pub(crate) fn expose(&mut self, caller: Caller<AttachReply>, node: &mut Node, now: Time) {
         self.when_exposed(Waiter::Expose(caller), now + ATTACH_DEADLINE, node, now);
     }
 
@@ -166,7 +166,7 @@ impl Pods {
 
     /// Removes and releases the host's addresses (`weft hide`). This is refused while a Pod on this host uses one of
     /// them as its gateway, because another Pod could get the address next.
-    pub fn hide(&mut self, caller: Caller<DetachReply>, node: &mut Node, now: Time) {
+    pub(crate) fn hide(&mut self, caller: Caller<DetachReply>, node: &mut Node, now: Time) {
         let uses_gateway = |a: &&Attachment| !a.gateways.is_empty() && a.fenced.is_none();
         let users = self.attachments.iter().filter(uses_gateway).count();
         let busy = matches!(self.exposure.stage, Stage::Allocating(_) | Stage::Saving(_));

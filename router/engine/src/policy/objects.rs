@@ -72,7 +72,7 @@ impl Objects {
 impl Policy {
     /// Writes objects that are already validated, and replies when they are on disk. If this node may not, but the
     /// caller `can_sign` for the authority, it gets the statements to publish instead.
-    pub fn apply(
+    pub(crate) fn apply(
         &mut self,
         caller: Caller<ChangeReply>,
         objects: Vec<(ObjectKey, Vec<u8>)>,
@@ -90,7 +90,7 @@ impl Policy {
         self.write(caller, changes, reply, can_sign, node, now);
     }
 
-    /// Returns what [`Self::apply`] would do with each object.
+    /// Returns what [`crate::Engine::apply_objects`] would do with each object.
     ///
     /// # Errors
     /// This node takes its policies from the Kubernetes API.
@@ -116,7 +116,7 @@ impl Policy {
     }
 
     /// Deletes objects, and replies when this is on disk.
-    pub fn delete(
+    pub(crate) fn delete(
         &mut self,
         caller: Caller<ChangeReply>,
         names: &[ObjectName],

@@ -189,7 +189,7 @@ fn change_routes(node: &mut Components, request: RoutesRequest, caller: Caller<R
 
 async fn expose(State(commands): State<CommandSender>) -> ApiResult<AttachReply> {
     let expose = |node: &mut Components, caller| {
-        node.engine.pods.expose(caller, &mut node.engine.mesh.node, node.clock.now());
+        node.engine.expose(caller, node.clock.now());
     };
     commands.call(expose).await
 }
@@ -200,7 +200,7 @@ async fn unexpose(State(commands): State<CommandSender>) -> ApiResult<AttachRepl
 
 async fn hide(State(commands): State<CommandSender>) -> ApiResult<DetachReply> {
     let hide = |node: &mut Components, caller| {
-        node.engine.pods.hide(caller, &mut node.engine.mesh.node, node.clock.now());
+        node.engine.hide(caller, node.clock.now());
     };
     commands.call(hide).await
 }

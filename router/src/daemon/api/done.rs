@@ -68,7 +68,7 @@ pub(super) async fn progress(State(commands): State<CommandSender>) -> ApiResult
         let is_naming = !node.docker_backlog.is_empty();
         let naming =
             is_naming.then(|| "it is asking Docker for the aliases of a container".to_owned());
-        let digest = hex::encode(&node.engine.mesh.node.state_hash());
+        let digest = hex::encode(&node.engine.state_hash());
         caller.send(Ok(Progress {
             digest,
             pending: naming.or_else(|| node.engine.why_unsettled(node.clock.now())),

@@ -15,7 +15,7 @@ use crate::daemon::components::Components;
 pub(super) fn membership(node: &Components) -> Membership {
     Membership {
         // In a locked mesh, the secret of this node has no effect any more.
-        knows_secret: node.knows_secret && !node.engine.mesh.node.trust().is_locked(),
+        knows_secret: node.knows_secret && !node.engine.gossip().trust().is_locked(),
         secret_file: node.secret_file.as_ref().map(|file| file.display().to_string()),
         ..node.engine.membership()
     }
@@ -29,7 +29,7 @@ pub(super) fn add_permit(node: &mut Components, request: PermitRequest, caller: 
         Some(terms) if terms.needs_proof => Feature::EXTENSIONS.level,
         _ => Feature::BASE.level,
     };
-    if !node.engine.mesh.node.require(level, node.clock.now()) {
+    if !node.engine.require_level(level, node.clock.now()) {
         let message = MessageError::Level(level).to_string();
         return caller.send(Err(ErrorBody { code: ErrorCode::Conflict, message }));
     }
@@ -48,7 +48,7 @@ pub(super) fn add_permit(node: &mut Components, request: PermitRequest, caller: 
 
 /// Returns orders about the address ring, for an operator who signs them.
 pub(super) fn orders(node: &mut Components, request: OrdersRequest, caller: Caller<OrdersReply>) {
-    caller.send(plan_orders(&node.engine.mesh.node, &request, node.clock.now()));
+    caller.send(plan_orders(node.engine.gossip(), &request, node.clock.now()));
 }
 
 /// Publishes statements of the mesh's authority.

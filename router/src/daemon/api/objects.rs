@@ -97,13 +97,7 @@ pub(super) async fn apply(
 ) -> ApiResult<ChangeReply> {
     let Request { bodies, objects, can_sign } = Request::parse(body)?;
     let apply = move |node: &mut Components, caller| {
-        node.engine.policy.apply(
-            caller,
-            bodies,
-            can_sign,
-            &mut node.engine.mesh.node,
-            node.clock.now(),
-        );
+        node.engine.apply_objects(caller, bodies, can_sign, node.clock.now());
     };
     let Json(reply) = commands.call::<ChangeReply>(apply).await?;
     let Json(state) = commands.read(|node| node.engine.policy.state()).await?;
@@ -121,7 +115,7 @@ pub(super) async fn preview(
     let Request { bodies, objects, .. } = Request::parse(body)?;
     let read = move |node: &Components| {
         let policy = &node.engine.policy;
-        (policy.outcomes(&bodies, &node.engine.mesh.node, node.clock.now()), policy.state())
+        (policy.outcomes(&bodies, node.engine.gossip(), node.clock.now()), policy.state())
     };
     let Json((outcomes, state)) = commands.read(read).await?;
     let outcomes = outcomes.map_err(ApiError)?;
@@ -189,13 +183,7 @@ pub(super) fn delete(
 ) {
     let mut seen = BTreeSet::new();
     objects.retain(|object| seen.insert(object.clone()));
-    node.engine.policy.delete(
-        caller,
-        &objects,
-        can_sign,
-        &mut node.engine.mesh.node,
-        node.clock.now(),
-    );
+    node.engine.delete_objects(caller, &objects, can_sign, node.clock.now());
 }
 
 /// Validates an object as strictly as the Kubernetes API, and returns it with its key.

@@ -58,8 +58,7 @@ pub(super) async fn ask(
     body: Bytes,
 ) -> Response {
     let name = node.clone();
-    if let Err(error) = commands.connect(move |parts| resolve(&parts.engine.mesh.node, &name)).await
-    {
+    if let Err(error) = commands.connect(move |parts| resolve(parts.engine.gossip(), &name)).await {
         return error.into_response();
     }
     let find = move |parts: &mut Components, caller: Caller<Node>| {
@@ -88,7 +87,7 @@ pub(super) async fn ask(
 }
 
 fn find(parts: &Components, node: &str) -> Result<Node, ErrorBody> {
-    let peer = resolve(&parts.engine.mesh.node, node)?;
+    let peer = resolve(parts.engine.gossip(), node)?;
     let label = parts.engine.mesh.label(peer);
     if peer == parts.name {
         return Ok(Node { label, sender: None });

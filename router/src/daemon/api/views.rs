@@ -76,7 +76,7 @@ pub(super) fn views() -> axum::Router<CommandSender> {
         .route(path::DROP_COUNTS, read(|node| drop_counts(&node.dataplane)))
         .route(path::ATTACHMENTS, get(attachments))
         .route(path::OBJECTS, read(|node| node.engine.object_list(node.clock.now())))
-        .route(path::LOG, read(|node| statement_log(&node.engine.mesh.node)))
+        .route(path::LOG, read(|node| statement_log(node.engine.gossip())))
         .route(path::NETWORKS, inspect(|node| node.engine.networks.list(&node.engine.mesh)))
         .route(
             path::EXITS,

@@ -294,7 +294,7 @@ impl Dns {
     /// Updates the names of the nodes without a connection, if that is due.
     fn update_distant(&mut self, engine: &Engine, now: Time) {
         let (generation, (before, at)) =
-            (engine.mesh.node.topology().generation(), self.distant_read);
+            (engine.gossip().topology().generation(), self.distant_read);
         if generation == before || now.since(at) < DISTANT_INTERVAL {
             return;
         }
