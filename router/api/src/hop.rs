@@ -78,4 +78,6 @@ pub struct HostRoute {
     pub is_guess: bool,
     /// Whether the router, or else the destination, has not answered the last ARP request or neighbour solicitation.
     pub is_silent: bool,
+    /// Whether the host would not forward a reply from that interface into the mesh.
+    pub lacks_return: bool,
 }

@@ -90,6 +90,8 @@ pub enum RoutedTo {
         is_default: bool,
         /// Whether the next hop has not answered the last ARP request or neighbour solicitation.
         is_silent: bool,
+        /// Whether the host would not forward a reply from that interface to the bridge.
+        lacks_return: bool,
     },
     /// There is no route, or its interface has no carrier.
     Nowhere,

@@ -109,7 +109,13 @@ impl Routing {
             .find_map(|it| if let RouteAttribute::Gateway(it) = it { ip(it) } else { None });
         let own =
             get_route(&self.socket, to, RouteFlags::empty(), &[RouteAttribute::Oif(interface)]);
+        let reply = [RouteAttribute::Source(to.into()), RouteAttribute::Iif(interface)];
+        let way_back = |pod| {
+            get_route(&self.socket, pod, RouteFlags::empty(), &reply).as_ref().and_then(device)
+        };
         RoutedTo::Interface {
+            lacks_return: lookup.is_forwarded
+                && lookup.from.is_some_and(|pod| way_back(pod) != bridge),
             name: if_indextoname(interface).unwrap_or_default().to_string_lossy().into_owned(),
             via,
             own_address: own.as_ref().and_then(preferred_source),

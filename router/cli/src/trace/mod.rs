@@ -217,7 +217,10 @@ fn describe(route: &HostRoute, source: Option<IpAddr>, to: IpAddr) -> (Verdict, 
     let via = route.via.map(|router| format!(" via {router}")).unwrap_or_default();
     let source = source.map(|source| format!(" from {source}")).unwrap_or_default();
     let leaves = format!("leaves by {}{via}{source}", route.interface);
-    if route.is_silent {
+    if route.lacks_return {
+        let why = "the host would not pass replies to the Pod: see `ip rule`, and the sysctls forwarding and rp_filter of that interface";
+        (Verdict::Unknown, format!("{leaves}, but {why}"))
+    } else if route.is_silent {
         (
             Verdict::Unknown,
             format!("{leaves}, but {} has not answered on that link", route.via.unwrap_or(to)),

@@ -11,8 +11,8 @@ use weft_api::ping::{PingReply, PingedPod};
 use weft_crypto::PeerName;
 use weft_gossip::Time;
 
-use super::Mesh;
 use super::connections::RttLookup;
+use super::{Mesh, is_public};
 use crate::naming::{find_pod, named, resolve};
 use crate::output::{Caller, Output};
 
@@ -149,7 +149,15 @@ impl Mesh {
         };
         let mut links = self.links();
         let peer = links.find(|(peer, link)| is_there(*peer, link.address.ip()));
-        peer.map(|(peer, _)| (peer, None)).ok_or_else(|| self.unknown_target(&address.to_string()))
+        // Many sites use the same private addresses.
+        let is_unique = is_public(address) || self.network().is_on_link(address);
+        let announces = |node: &PeerName| {
+            is_unique && self.node.announced_addresses(*node).iter().any(|it| it.ip() == address)
+        };
+        let peer = peer
+            .map(|(peer, _)| peer)
+            .or_else(|| self.node.members().iter().map(|it| it.name).find(announces));
+        peer.map(|peer| (peer, None)).ok_or_else(|| self.unknown_target(&address.to_string()))
     }
 
     fn unknown_target(&self, text: &str) -> ErrorBody {

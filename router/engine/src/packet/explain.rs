@@ -65,11 +65,13 @@ impl<'a> Explainer<'a> {
         };
         let (sender, receiver) = (self.subject(source), self.subject(destination));
         let node = |pod: &Option<Pod>| pod.as_ref().and_then(|it| it.node.clone());
-        // A Pod of another node reaches a published port through the underlay, as any other client does.
-        let through_underlay =
+        // Only the node that publishes a port translates it, so the rules of another one see the address of the host.
+        let other_node =
             node(&sender).filter(|it| published.is_some() && *it != self.addresses.own);
-        let (sent_to, sent_port, arrives_from) = match through_underlay {
-            Some(node) => (asked, &asked_port, self.uplink_of(&node, family).unwrap_or(source)),
+        let (sent_to, sent_port, arrives_from) = match other_node.zip(address) {
+            Some((node, host)) => {
+                (asked, &asked_port, self.masqueraded(&node, host).unwrap_or(source))
+            }
             None => (destination, port, source),
         };
         let connection = |from, to, traffic| Connection::new(from, to, family, traffic);
@@ -119,10 +121,17 @@ impl<'a> Explainer<'a> {
         }
     }
 
-    /// Returns the address with which a node masquerades packets to other hosts, as far as this one knows.
-    fn uplink_of(&self, node: &str, family: Family) -> Option<Endpoint<'a>> {
-        let host = self.addresses.hosts.iter().find(|host| host.node == node)?;
-        host.outside.iter().find(|it| Family::of(**it) == family).copied().map(Endpoint::Address)
+    /// Returns the source with which another node sends its Pods' packets to an address, as far as this one knows. Returns `None`
+    /// if they take the mesh, and keep their source.
+    fn masqueraded(&self, node: &str, to: IpAddr) -> Option<Endpoint<'a>> {
+        let own = &self.addresses.hosts.iter().find(|host| host.node == node)?.outside;
+        let announced = self.addresses.prefixes.iter().map(|(prefix, _)| prefix);
+        let source = match self.ranges.iter().chain(announced).find(|prefix| prefix.contains(&to)) {
+            // A host reaches its own networks directly, whoever announces them.
+            Some(prefix) => own.iter().find(|it| prefix.contains(*it)),
+            None => own.iter().find(|it| it.is_ipv4() == to.is_ipv4()),
+        };
+        source.copied().map(Endpoint::Address)
     }
 }
 

@@ -93,7 +93,7 @@ impl Engine {
                 Some((_, &Some(address))) => Hop::Pod { address },
                 _ => self.hop_in_data_plane(source, to),
             }),
-            RoutedTo::Interface { name, via, own_address, is_default, is_silent } => {
+            RoutedTo::Interface { name, via, own_address, is_default, is_silent, lacks_return } => {
                 let has_exit =
                     !is_near && (is_one_of(&state.visitors) || is_one_of(&state.residents));
                 let is_asked =
@@ -103,7 +103,13 @@ impl Engine {
                 let is_guess = is_default && !is_public(real);
                 Ok(HopReply {
                     source: if is_masqueraded { own_address } else { source },
-                    next: Hop::Interface(HostRoute { interface: name, via, is_guess, is_silent }),
+                    next: Hop::Interface(HostRoute {
+                        interface: name,
+                        via,
+                        is_guess,
+                        is_silent,
+                        lacks_return,
+                    }),
                 })
             }
         }

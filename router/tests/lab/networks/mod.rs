@@ -4,6 +4,7 @@ mod exits;
 mod guards;
 mod pods;
 mod sites;
+mod traces;
 
 use serde_json::{Value, json};
 use weft_lab::namespace::{inside, run};
