@@ -127,7 +127,7 @@ impl<'a> Explainer<'a> {
         let own = &self.addresses.hosts.iter().find(|host| host.node == node)?.outside;
         let announced = self.addresses.prefixes.iter().map(|(prefix, _)| prefix);
         let source = match self.ranges.iter().chain(announced).find(|prefix| prefix.contains(&to)) {
-            // A host reaches its own networks directly, whoever announces them.
+            // A host reaches its own networks directly, even if they are announced.
             Some(prefix) => own.iter().find(|it| prefix.contains(*it)),
             None => own.iter().find(|it| it.is_ipv4() == to.is_ipv4()),
         };

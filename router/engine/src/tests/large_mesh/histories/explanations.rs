@@ -19,6 +19,12 @@ impl Simulation {
                 continue;
             };
             let ends = [Some(model.entry(flow)), model.receiver(flow).map(|(_, pod)| pod.host)];
+            // Across a partition, the model takes a new Pod for the ended one with the same number.
+            if ends.into_iter().flatten().any(|host| !model.is_present(host))
+                && ends[1].is_some_and(|it| Some(it) != ends[0])
+            {
+                continue;
+            }
             let other = is_whole.then(|| HOSTS[number % HOSTS.len()]);
             for (direction, (end, denial)) in ends.into_iter().zip(model.denials(flow)).enumerate()
             {
