@@ -53,6 +53,9 @@ pub(crate) const TRAFFIC_INTERVAL: Duration = Duration::from_millis(500);
 /// The time for which a node without a link gets replies through relays after its last datagram.
 const CALLER_TIME: Duration = Duration::from_secs(15);
 
+/// The time for which the relay route to a peer outlasts its link.
+const CLOSE_TIME: Duration = Duration::from_secs(1);
+
 /// The length of the shortest datagrams that QUIC requires (RFC 9000, section 14). They must get through even if the
 /// Pods' MTU is smaller.
 const MIN_QUIC_DATAGRAM: usize = 1200;
@@ -154,7 +157,7 @@ pub struct Paths {
     relays: Relays,
     /// The peers whose paths have changed since the last [`Paths::settle`].
     unsettled: BTreeSet<PeerName>,
-    /// The nodes without a link that have sent datagrams through relays, and the time until which they get replies.
+    /// The nodes without a link that have used relays, and the time until which they keep their route.
     callers: BTreeMap<PeerName, Time>,
     /// The token of the next probe.
     next_token: u32,
@@ -349,6 +352,10 @@ impl Paths {
         self.unsettled.insert(peer);
         let mut lost = lost?;
         self.timers.set(peer, &mut lost, None);
+        if lost.is_relayed() {
+            // The frame that closes the connection still needs the route.
+            self.callers.insert(peer, now + CLOSE_TIME);
+        }
         lost.direct_address()
     }
 

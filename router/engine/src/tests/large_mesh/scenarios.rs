@@ -270,3 +270,20 @@ fn no_address_is_lost_or_used_twice_while_nodes_are_replaced() {
         assert_eq!(mesh.addresses(), addresses);
     }
 }
+
+#[test]
+fn both_ends_learn_at_once_that_a_relayed_session_is_closed() {
+    let mut mesh = LargeMesh::new(40, CONN_LIMIT).settled();
+    mesh.underlay.loss = 0.0;
+    let hidden = Place { nat: Some(Nat::Symmetric), ..Place::default() };
+    let [one, other] = [(); 2].map(|()| mesh.add(hidden, &[0]));
+    mesh.run(120);
+    let has_link = |mesh: &LargeMesh, from: usize, to| {
+        mesh.hosts[from].engine.mesh.link_to(mesh.name(to)).is_some()
+    };
+    mesh.talk(one, other);
+    assert!(matches!(mesh.selected(one, other), Some(weft_path::Path::Relay(_))));
+    mesh.hosts.iter_mut().for_each(|host| host.talks_to.clear());
+    mesh.await_that(80, |mesh| !has_link(mesh, one, other) || !has_link(mesh, other, one));
+    mesh.await_that(1, |mesh| !has_link(mesh, one, other) && !has_link(mesh, other, one));
+}
