@@ -90,6 +90,8 @@ enum State {
     Open {
         id: StreamId,
         since: Time,
+        /// Whether the link is older than the stream. The listener may have restarted since, and then ends that link.
+        has_older_link: bool,
     },
 }
 
@@ -98,20 +100,35 @@ impl Listener {
         matches!(self.state, State::Open { .. })
     }
 
+    fn has_worked(&self, now: Time) -> bool {
+        matches!(self.state, State::Open { since, .. } if now.since(since) >= GOOD_LIFE)
+    }
+
     /// Schedules the next dial. `spread` is from 0 to 1.
     fn end(&mut self, error: Option<String>, spread: f64, now: Time) {
-        self.retry_at = match std::mem::take(&mut self.state) {
-            State::Open { since, .. } if now.since(since) >= GOOD_LIFE => {
-                self.backoff.reset();
-                now
-            }
-            _ => now + self.backoff.after_failure(&PAUSES, spread),
+        self.retry_at = if self.has_worked(now) {
+            self.backoff.reset();
+            now
+        } else {
+            now + self.backoff.after_failure(&PAUSES, spread)
         };
-        self.error = error;
+        (self.state, self.error) = (State::Idle, error);
     }
 }
 
 impl Streams {
+    /// Handles the failure of a stream. If it was the last one and has worked, the other listeners are dialled at once: their pauses
+    /// have grown while this node did not depend on them.
+    fn fail(&mut self, url: &str, error: String, spread: f64, now: Time) {
+        let Some(listener) = self.listeners.get_mut(url) else { return };
+        let has_worked = listener.has_worked(now);
+        listener.end(Some(error), spread, now);
+        if has_worked && !self.listeners.values().any(Listener::is_open) {
+            let others = self.listeners.iter_mut().filter(|(other, _)| *other != url);
+            others.for_each(|(_, other)| other.retry_at = now);
+        }
+    }
+
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         self.due
     }
@@ -223,7 +240,8 @@ impl Mesh {
         if !is_attached && (is_surplus || paths.is_none_or(PeerPaths::has_udp)) {
             return listener.end(None, spread, now);
         }
-        (listener.state, listener.error) = (State::Open { id: stream.id, since: now }, None);
+        listener.state = State::Open { id: stream.id, since: now, has_older_link: !is_attached };
+        listener.error = None;
         info!(peer = self.node.label(peer), url, "connected over TCP, because UDP gets no answer");
         self.paths.set_stream(peer, Some(stream), now);
         self.choose_use(peer, now);
@@ -231,12 +249,9 @@ impl Mesh {
 
     /// Handles the end of a stream, whichever node has dialled it.
     pub fn handle_stream_closed(&mut self, id: StreamId, why: &str, now: Time) {
-        let spread = self.spread();
-        for (url, listener) in &mut self.streams.listeners {
-            if matches!(listener.state, State::Open { id: open, .. } if open == id) {
-                warn!(url, why, "the stream has ended");
-                listener.end(Some(why.to_owned()), spread, now);
-            }
+        if let Some(url) = self.streams.url_of(id).map(str::to_owned) {
+            warn!(url, why, "the stream has ended");
+            self.streams.fail(&url, why.to_owned(), self.spread(), now);
         }
         self.paths.handle_stream_closed(id, now);
         self.streams.doubt();
@@ -323,9 +338,11 @@ impl Mesh {
 
     /// Gives up the streams that are stalled or no longer needed.
     fn close_streams(&mut self, now: Time) {
-        let spread = self.spread();
+        let (spread, mut stalled) = (self.spread(), Vec::new());
         for (url, listener) in &mut self.streams.listeners {
-            let (State::Open { id, .. }, Some(peer)) = (listener.state, listener.peer) else {
+            let (State::Open { id, has_older_link, .. }, Some(peer)) =
+                (listener.state, listener.peer)
+            else {
                 continue;
             };
             let paths = self.paths.get(peer);
@@ -333,23 +350,25 @@ impl Mesh {
                 paths.and_then(PeerPaths::stream).filter(|(it, _)| it.id == id)
             else {
                 debug!(url, "the link of a stream has ended");
-                listener.end(None, spread, now);
+                match has_older_link {
+                    true => listener.state = State::Idle,
+                    false => listener.end(None, spread, now),
+                }
                 continue;
             };
-            let error = if paths
-                .and_then(PeerPaths::udp_since)
-                .is_some_and(|at| now.since(at) >= UDP_PROVEN)
-            {
+            if paths.and_then(PeerPaths::udp_since).is_some_and(|at| now.since(at) >= UDP_PROVEN) {
                 info!(url, "closing the stream, because UDP works");
-                None
+                listener.end(None, spread, now);
             } else if monitor.has_been_silent(STALL_TIME, now) {
                 warn!(url, "replacing a stalled stream");
-                Some("the TCP connection has stalled".to_owned())
+                stalled.push(url.clone());
             } else {
                 continue;
-            };
-            listener.end(error, spread, now);
+            }
             self.paths.set_stream(peer, None, now);
+        }
+        for url in stalled {
+            self.streams.fail(&url, "the TCP connection has stalled".to_owned(), spread, now);
         }
     }
 

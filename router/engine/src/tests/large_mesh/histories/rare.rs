@@ -48,3 +48,33 @@ fn gateway_without_its_cable_keeps_its_lan_away_from_exits() {
     let near = &simulation.shell(EDGE).published.kernel.routes.near;
     assert!(near.contains(&prefix(Network::Lan(1), false)), "{near:?}");
 }
+
+/// The edge has waited longer and longer for the first listener, which returns just before the second one is lost.
+#[test]
+fn edge_without_udp_dials_a_returned_listener_when_it_loses_the_other() {
+    let mesh = Mesh { nat: true, tcp_only: true, locked: true, ..Mesh::default() };
+    let pause = Step::Damage(2, Damage::Firewall);
+    for (salt, loss) in
+        [(1_722_458_421, Step::Partition(2)), (3_015_870_804, Step::Stop(2, End::Clean))]
+    {
+        let start = [Step::Join(0, pod(EDGE, false)), Step::Stop(1, End::Crash)];
+        let steps = [&start[..], &vec![pause.clone(); 3], &[Step::Start(1), loss]].concat();
+        holds(Mesh { salt, ..mesh }, &steps);
+    }
+}
+
+#[test]
+fn edge_without_udp_returns_to_a_listener_that_crashes_again_and_again() {
+    let mesh =
+        Mesh { nat: true, tcp_only: true, trusted: true, salt: 2_093_732_458, ..Mesh::default() };
+    let crash = Step::Restart(2, End::Crash);
+    let steps = [
+        Step::Join(3, Pod { is_web: true, ..pod(EDGE, false) }),
+        Step::Route(EDGE, Some(Mode::Masquerade)),
+        crash.clone(),
+        crash.clone(),
+        Step::Stop(1, End::Clean),
+        crash,
+    ];
+    holds(mesh, &steps);
+}
