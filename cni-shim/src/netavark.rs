@@ -17,7 +17,7 @@ use weft_api::attach::{AttachRequest, AttachmentQuery, Outbound};
 use weft_api::container::Runtime;
 use weft_api::publish::PublishedPort;
 use weft_client::{ATTACH_TIMEOUT, Client, RESTART_TIMEOUT, with_retry};
-use weft_names::mac_for;
+use weft_layout::mac_for;
 use weft_wiring::{NamespacePair, Plan, fault};
 
 use crate::podman::{Podman, callers};

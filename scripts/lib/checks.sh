@@ -7,7 +7,7 @@ readonly ALLOWED_LICENCES='["MIT", "MIT-0", "Apache-2.0", "Apache-2.0 WITH LLVM-
 
 # Crates that a pure crate must not depend on: async runtimes, sockets and netlink.
 readonly IMPURE='tokio|mio|async-std|smol|socket2|quinn(-udp)?|rtnetlink|netlink-[a-z-]+|nix|rustix|hyper|weft-netio'
-readonly PURE_CRATES=(weft-{api,crypto,dns,effects,engine,gossip,input,names,path,policy,rate})
+readonly PURE_CRATES=(weft-{api,crypto,desired,diagnosis,dns,engine,forwarding,gossip,input,layout,policy,rate})
 
 # The Python files that ruff and mypy do not check.
 readonly PYTHON_EXEMPT=$WEFT_REPO/scripts/lib/python-exempt.txt
@@ -97,7 +97,7 @@ check_purity() {
     refuse_dependencies "$IMPURE" 'must do no I/O' "${PURE_CRATES[@]}" || bad=1
     refuse_dependencies 'weft-(engine|host|dataplane|router)' 'must know the daemon only through its socket' \
         weft-cli weft-cni-shim weft-docker || bad=1
-    refuse_dependencies weft-engine 'must know the engine only through its orders' \
+    refuse_dependencies weft-engine 'must know the engine only through weft-desired' \
         weft-host weft-dataplane weft-kubernetes || bad=1
     refuse_dependencies weft-cni-shim 'must not use the plugins' weft-router || bad=1
     # The workspace must use the libraries that the architecture prescribes.

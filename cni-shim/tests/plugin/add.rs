@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use weft_api::dns::DnsSettings;
-use weft_names::host_ifname;
+use weft_layout::host_ifname;
 
 use crate::fixture::{DONE, Fixture, failed};
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
-use weft_names::host_ifname;
+use weft_layout::host_ifname;
 use weft_wiring::fault::ADD_STEPS;
 
 use crate::fixture::{DONE, Fixture, failed};

@@ -1,7 +1,7 @@
 //! Default routes and configured routes.
 
 use serde_json::json;
-use weft_names::host_ifname;
+use weft_layout::host_ifname;
 
 use crate::fixture::{DONE, Fixture, failed};
 

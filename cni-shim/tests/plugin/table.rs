@@ -1,7 +1,7 @@
 //! Every command in every version with every kind of error, one row per error.
 
 use serde_json::{Value, json};
-use weft_names::host_ifname;
+use weft_layout::host_ifname;
 
 use crate::fixture::{DONE, Fixture, failed};
 use crate::netns::Netns;

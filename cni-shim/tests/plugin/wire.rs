@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use weft_names::Mac;
+use weft_layout::Mac;
 use weft_wiring::{Plan, Route, WireError};
 
 use crate::netns::{BridgeNetns, Netns};
@@ -15,7 +15,7 @@ fn plan(pod: &Netns, last: u8) -> Plan {
         reaches_networks: false,
         netns: pod.path(),
         ifname: "eth0".into(),
-        host_ifname: weft_names::host_ifname(pod.name(), "eth0"),
+        host_ifname: weft_layout::host_ifname(pod.name(), "eth0"),
         bridge: "weft".into(),
         mac: Mac::new([0x0a, 0x58, 10, 32, 0, last]),
         ips: vec![

@@ -18,7 +18,7 @@ pub mod attach;
 pub mod check;
 pub mod cni;
 pub mod container;
-pub mod diagnosis;
+pub use weft_diagnosis as diagnosis;
 pub mod dns;
 pub mod enforcement;
 pub mod error;

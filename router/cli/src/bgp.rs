@@ -8,7 +8,7 @@ use weft_api::path;
 use weft_api::settings::Settings;
 use weft_api::status::Status;
 use weft_client::Client;
-use weft_names::layout::{OWN_ROUTES_TABLE, ROUTES_TABLE};
+use weft_layout::rules::{OWN_ROUTES_TABLE, ROUTES_TABLE};
 
 use super::args::{RoutesArgs, RoutingDaemon};
 use super::{Failure, get, output};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use weft_api::attach::{Attachment, AttachmentQuery, EXPOSED};
 use weft_client::Client;
-use weft_names::TAP_NAME;
+use weft_layout::TAP_NAME;
 use weft_wiring::WireError;
 
 use super::args::IpamCheckArgs;
@@ -57,7 +57,7 @@ async fn without_interface(client: &Client) -> Result<Vec<Attachment>, Failure> 
     }
     let mut missing = Vec::new();
     for row in rows.into_iter().filter(|row| row.container != EXPOSED && !row.external) {
-        let name = weft_names::host_ifname(&row.container, &row.ifname);
+        let name = weft_layout::host_ifname(&row.container, &row.ifname);
         if !weft_wiring::interface_exists(&name).await.map_err(failed)? {
             missing.push(row);
         }

@@ -23,9 +23,9 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{ArgAction, Args};
 use ipnet::IpNet;
 use weft_crypto::{JoinToken, SuitePolicy};
+use weft_forwarding::Transport;
 use weft_gossip::ipam::Init;
 use weft_input::{Interface, Nickname, Subdomain};
-use weft_path::Transport;
 
 pub use host::HostSettings;
 pub use peer::{PeerAddr, PeerAddrError};
@@ -195,7 +195,7 @@ pub struct Config {
     ///
     /// A metered node keeps only two neighbours, connects to others when Pods talk, and is not used as a relay.
     #[arg(long, value_name = "on|off|NAME,..", default_value = "off", value_parser = value::metered)]
-    pub metered: weft_path::Metered,
+    pub metered: weft_forwarding::Metered,
 
     /// Upload rate of a slow uplink, which Pods then share fairly: off, or a rate such as 250kbit or 10mbit
     ///

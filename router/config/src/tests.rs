@@ -50,7 +50,7 @@ fn flags_override_the_environment_which_overrides_the_file() {
 fn words_for_off_are_no_names() {
     let launch = Launch::new().file("tcp-announce = false\nmetered = \"none\"");
     let config = launch.flag("tcp_listen", "443").config();
-    assert_eq!((config.tcp_announce, config.metered), (None, weft_path::Metered::Never));
+    assert_eq!((config.tcp_announce, config.metered), (None, weft_forwarding::Metered::Never));
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
     assert_eq!(config.gateway_to[0].prefix().to_string(), "100.64.1.0/24");
     assert_eq!(shown(&config.annotated_addresses), ["198.51.100.0/24"]);
     assert_eq!(shown(&config.trusted_subnets), ["192.168.0.0/16"]);
-    assert_eq!(config.metered, weft_path::Metered::On(vec!["wwan0".into(), "ppp0".into()]));
+    assert_eq!(config.metered, weft_forwarding::Metered::On(vec!["wwan0".into(), "ppp0".into()]));
     assert_eq!((config.uplink_rate.map(u64::from), config.copy_dscp), (Some(312_500), true));
     assert!(!config.plain_routes && !config.vxlan_offload);
     assert_eq!(config.cipher, SuitePolicy::Force(Suite::ChaCha20Poly1305));

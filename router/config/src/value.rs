@@ -15,9 +15,9 @@ use ipnet::IpNet;
 pub(super) use weft_api::networks::parse_network as network;
 use weft_api::redact::redact;
 use weft_crypto::{JoinToken, TokenError};
+use weft_forwarding::{Metered, Transport};
 use weft_gossip::ipam::Init;
 use weft_input::{Interface, NamespaceName, Subdomain};
-use weft_path::{Metered, Transport};
 
 use super::{PeerAddr, PeerAddrError};
 

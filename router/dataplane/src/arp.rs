@@ -2,8 +2,8 @@
 
 use std::net::Ipv4Addr;
 
-use weft_names::{Mac, mac_for};
-use weft_path::ETHERNET_LEN;
+use weft_forwarding::ETHERNET_LEN;
+use weft_layout::{Mac, mac_for};
 
 use crate::frame::{ARP_FORM, ARP_LEN, ARP_REPLY, ethertype};
 

@@ -3,7 +3,7 @@
 //! The hop limit of a datagram shows its bucket ([`weft_netio::batch::Buckets`]). The receiver selects a worker by session
 //! and bucket, so the packets of one flow stay in order (`docs/dev/decisions/0014-queue-pairs.md`).
 
-use weft_path::{ETHERNET_LEN, IPV6_LEN};
+use weft_forwarding::{ETHERNET_LEN, IPV6_LEN};
 
 use crate::frame::{ethertype, part};
 

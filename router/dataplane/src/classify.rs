@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use weft_names::{CHECK_MAC, Mac, ROUTER, ROUTER_MAC, ring_address};
-use weft_path::KernelPath;
+use weft_forwarding::KernelPath;
+use weft_layout::{CHECK_MAC, Mac, ROUTER, ROUTER_MAC, ring_address};
 
 use crate::arp::ArpRequest;
 use crate::frame::{Arp, Content, Frame, Malformed, Operation};

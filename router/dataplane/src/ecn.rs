@@ -1,6 +1,6 @@
 //! The byte of an IP header with DSCP and ECN, and its way across the tunnel (RFC 6040).
 
-use weft_path::ETHERNET_LEN;
+use weft_forwarding::ETHERNET_LEN;
 
 use crate::DropReason;
 use crate::frame::{ethertype, part};

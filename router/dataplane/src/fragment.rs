@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use weft_path::{ETHERNET_LEN, IPV4_LEN, IPV6_LEN};
+use weft_forwarding::{ETHERNET_LEN, IPV4_LEN, IPV6_LEN};
 
 use crate::frame::{ethertype, part};
 use crate::offload::checksum::sum;

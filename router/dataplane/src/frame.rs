@@ -2,9 +2,9 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use weft_names::Mac;
+use weft_forwarding::{ETHERNET_LEN, IPV6_LEN, SEAL_OVERHEAD};
+use weft_layout::Mac;
 use weft_netio::tap::VNET_HEADER_LEN;
-use weft_path::{ETHERNET_LEN, IPV6_LEN, SEAL_OVERHEAD};
 
 /// The length of the longest frame with its virtio-net header. An IP packet can have 65,535 bytes.
 pub(crate) const MAX_FRAME: usize = VNET_HEADER_LEN + ETHERNET_LEN + 65_535;

@@ -7,9 +7,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use weft_crypto::{Identity, PeerName, ReceiverIndex, Role, SessionKeys, Suite};
-use weft_names::mac_for;
+use weft_forwarding::Path;
+use weft_layout::mac_for;
 use weft_netio::tap::{TapOffload, VNET_HEADER_LEN};
-use weft_path::Path;
 
 use crate::groups::ReportQueue;
 use crate::offload::{GsoState, Joiner, gso_state, has_partial_checksum, split};

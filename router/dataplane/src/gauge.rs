@@ -227,7 +227,7 @@ fn tables(has_prefixes: bool) -> Tables {
         spec.peers.push(PeerPath {
             name,
             sealer: Arc::new(keys.sealer(receiver, Suite::ChaCha20Poly1305)),
-            path: weft_path::Path::Direct(
+            path: weft_forwarding::Path::Direct(
                 std::net::SocketAddr::from(([192, 0, high, low], 6783)).into(),
             ),
             outer: Default::default(),
@@ -238,7 +238,7 @@ fn tables(has_prefixes: bool) -> Tables {
         spec.sessions.push(RxSession { receiver, opener, peer: name });
     }
     let pod = IpAddr::from([10, 47, 0, 1]);
-    spec.local.push((pod, weft_names::mac_for(pod)));
+    spec.local.push((pod, weft_layout::mac_for(pod)));
     Tables::new(spec)
 }
 

@@ -6,7 +6,7 @@
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Mutex, PoisonError};
 
-use weft_path::{ETHERNET_LEN, GroupReports};
+use weft_forwarding::{ETHERNET_LEN, GroupReports};
 
 use crate::frame::{Content, Frame, Icmp};
 

@@ -7,8 +7,8 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use weft_crypto::PeerName;
-use weft_names::Mac;
-use weft_path::{ETHERNET_LEN, IPV4_LEN, KernelPath};
+use weft_forwarding::{ETHERNET_LEN, IPV4_LEN, KernelPath};
+use weft_layout::Mac;
 
 use crate::frame::ethertype;
 use crate::offload::checksum;
@@ -65,7 +65,7 @@ pub(crate) fn sealed(path: KernelPath, frame: &[u8]) -> &[u8] {
 
 #[cfg(test)]
 mod tests {
-    use weft_path::data_plane_mac;
+    use weft_forwarding::data_plane_mac;
 
     use super::*;
     use crate::tables::tests::name;

@@ -2,8 +2,8 @@
 
 use std::net::Ipv6Addr;
 
-use weft_names::{Mac, mac_for, ring_address};
-use weft_path::{ETHERNET_LEN, IPV6_LEN};
+use weft_forwarding::{ETHERNET_LEN, IPV6_LEN};
+use weft_layout::{Mac, mac_for, ring_address};
 
 use crate::frame::{ICMPV6, Icmp, ethertype, part};
 

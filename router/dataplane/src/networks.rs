@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ipnet::IpNet;
 use weft_crypto::PeerName;
-use weft_names::Mac;
-use weft_path::{ETHERNET_LEN, IPV6_LEN};
+use weft_forwarding::{ETHERNET_LEN, IPV6_LEN};
+use weft_layout::Mac;
 
 use crate::frame::part;
 use crate::ranges::PrefixMap;

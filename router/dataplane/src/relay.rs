@@ -1,6 +1,6 @@
 //! The header of relayed datagrams (`docs/dev/protocol/data.md`, section 5.1).
 
-use weft_path::{MAX_RELAYS, ShortId, relay_header_len};
+use weft_forwarding::{MAX_RELAYS, ShortId, relay_header_len};
 
 use crate::frame::part;
 use crate::reassembly::Fragment;

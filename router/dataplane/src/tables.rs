@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use ipnet::IpNet;
 use weft_crypto::{Opener, PeerName, ReceiverIndex, Sealer};
-use weft_names::Mac;
-use weft_path::{ETHERNET_LEN, Path, PeerGroups, RelayRoute, ShortId, data_plane_mac};
+use weft_forwarding::{ETHERNET_LEN, Path, PeerGroups, RelayRoute, ShortId, data_plane_mac};
+use weft_layout::Mac;
 
 use crate::PeerTraffic;
 use crate::frame::{Content, Frame};
@@ -79,7 +79,7 @@ pub struct PathSize {
     /// Whether `limit` is the path MTU. While the search for a larger one continues, Pods get no error, because they
     /// would then keep to the smaller size.
     pub known: bool,
-    /// Set when a datagram longer than [`weft_path::SURE_DATAGRAM`] is sent, fragmented or not: the path MTU then matters.
+    /// Set when a datagram longer than [`weft_forwarding::SURE_DATAGRAM`] is sent, fragmented or not: the path MTU then matters.
     /// The reader clears it.
     pub used: Arc<AtomicBool>,
 }
@@ -92,7 +92,7 @@ impl PathSize {
 
     /// Records that a datagram of `len` bytes is sent. Writes to shared memory only once after each reset of the flag.
     pub fn note(&self, len: usize) {
-        if len > weft_path::SURE_DATAGRAM && !self.used.load(Ordering::Relaxed) {
+        if len > weft_forwarding::SURE_DATAGRAM && !self.used.load(Ordering::Relaxed) {
             self.used.store(true, Ordering::Relaxed);
         }
     }

@@ -6,7 +6,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use weft_path::{ETHERNET_LEN, IPV4_LEN, IPV6_LEN};
+use weft_forwarding::{ETHERNET_LEN, IPV4_LEN, IPV6_LEN};
 use weft_rate::{Allowance, Rate};
 
 use crate::frame::{Content, Frame, ICMPV6, ethertype, part};

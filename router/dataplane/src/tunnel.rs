@@ -9,8 +9,8 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use weft_forwarding::Path;
 use weft_netio::wait::WakeEvent;
-use weft_path::Path;
 
 use crate::DropReason;
 
@@ -91,7 +91,7 @@ impl TunnelQueue {
 
 #[cfg(test)]
 mod tests {
-    use weft_path::KernelPath;
+    use weft_forwarding::KernelPath;
 
     use super::*;
 

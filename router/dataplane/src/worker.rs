@@ -27,13 +27,13 @@ use std::time::Instant;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use weft_crypto::PeerName;
+use weft_forwarding::{
+    Arrival, GroupReports, Local, Pair, Path, ProbeKind, ShortId, Stream, StreamId, datagram_len,
+};
 use weft_netio::batch::MAX_BATCH;
 use weft_netio::tap::{Tap, TapOffload, VNET_HEADER_LEN};
 use weft_netio::udp::{UdpOffload, enable_offload, report_headers};
 use weft_netio::wait::Waker;
-use weft_path::{
-    Arrival, GroupReports, Local, Pair, Path, ProbeKind, ShortId, Stream, StreamId, datagram_len,
-};
 
 use crate::counters::SharedCounters;
 use crate::groups::{QUERIES, ReportQueue};
@@ -50,7 +50,8 @@ pub use single::PairSender;
 use sources::Sources;
 
 /// The bytes around a datagram with one relay, over IPv4.
-const RELAYED_HEADERS: usize = 28 + weft_path::SEAL_OVERHEAD + weft_path::relay_header_len(0);
+const RELAYED_HEADERS: usize =
+    28 + weft_forwarding::SEAL_OVERHEAD + weft_forwarding::relay_header_len(0);
 
 /// The configuration of a [`Dataplane`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -77,7 +78,7 @@ impl Default for DataplaneConfig {
         Self {
             batch: 32,
             realtime: true,
-            datagram: datagram_len(weft_path::MIN_POD_MTU),
+            datagram: datagram_len(weft_forwarding::MIN_POD_MTU),
             uplink_rate: None,
         }
     }
@@ -130,7 +131,7 @@ pub enum DataEvent {
     /// A Pod has announced that it now has an outside address, which other Pods may have had before.
     AddressClaimed {
         /// The Pod's MAC address.
-        pod: weft_names::Mac,
+        pod: weft_layout::Mac,
         /// The address.
         address: std::net::IpAddr,
     },

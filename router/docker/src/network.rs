@@ -12,7 +12,7 @@ use tracing::debug;
 use weft_api::attach::{AttachRequest, Attachment, AttachmentQuery, ChangeRequest, Outbound};
 use weft_api::container::{Description, Runtime};
 use weft_client::ATTACH_TIMEOUT;
-use weft_names::mac_for;
+use weft_layout::mac_for;
 use weft_wiring::Plan;
 
 use crate::{DRIVER, Driver, Outcome, or_default, refuse};

@@ -13,7 +13,7 @@ use tracing::{info, warn};
 use weft_api::attach::AttachmentQuery;
 use weft_api::error::ErrorCode;
 use weft_api::problem::{Code, Problem};
-use weft_effects::policy::Basis;
+use weft_desired::policy::Basis;
 use weft_gossip::{Node, Time};
 
 use crate::Output;

@@ -5,10 +5,10 @@ use std::net::IpAddr;
 
 use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
 use weft_crypto::PeerName;
-use weft_effects::kernel_paths::{KernelState, OwnedRange, PathUse, TrustedPeer};
+use weft_desired::kernel_paths::{KernelState, OwnedRange, PathUse, TrustedPeer};
+use weft_forwarding::{KernelPath, vxlan_port};
 use weft_gossip::ipam::Route;
-use weft_names::{Mac, mac_for};
-use weft_path::{KernelPath, vxlan_port};
+use weft_layout::{Mac, mac_for};
 
 use crate::Engine;
 

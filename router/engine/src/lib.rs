@@ -65,9 +65,9 @@ use weft_api::container::KeptAddress;
 use weft_api::diagnosis::Diagnosis;
 use weft_api::problem::{Code, Problem};
 use weft_crypto::{Identity, PeerName};
-use weft_effects::host::{HostEvent, HostProblems, PodPorts};
-use weft_effects::networks::NetworkState;
-use weft_effects::policy::Basis;
+use weft_desired::host::{HostEvent, HostProblems, PodPorts};
+use weft_desired::networks::NetworkState;
+use weft_desired::policy::Basis;
 use weft_gossip::ipam::Route;
 use weft_gossip::{Event, Node, RestoreError, Saved, Time, Trust};
 
@@ -524,7 +524,7 @@ impl Engine {
     /// Handles events from the Kubernetes API.
     pub fn handle_kubernetes(
         &mut self,
-        events: impl IntoIterator<Item = weft_effects::kubernetes::Event>,
+        events: impl IntoIterator<Item = weft_desired::kubernetes::Event>,
         now: Time,
     ) {
         if let Some(kubernetes) = &mut self.kubernetes {

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use weft_crypto::PeerName;
+use weft_forwarding::StreamId;
 use weft_gossip::{NotMember, host_of};
-use weft_path::StreamId;
 
 /// The ID of a link. It is unique while the daemon runs.
 pub type LinkId = u64;

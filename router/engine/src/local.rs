@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use weft_api::attach::{Attachment, EXPOSED};
-use weft_names::{Mac, mac_for};
+use weft_layout::{Mac, mac_for};
 
 use crate::Engine;
 

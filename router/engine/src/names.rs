@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use weft_api::dns::NAME_LABEL;
 use weft_crypto::PeerName;
 use weft_dns::{Named, Port};
+use weft_forwarding::Path;
 use weft_gossip::ipam::Route;
-use weft_path::Path;
 use weft_policy::{Pod, Protocol};
 
 use crate::{Engine, Presence, is_virtual};

@@ -8,10 +8,10 @@ use weft_api::error::ErrorBody;
 use weft_api::nodes::NamedNode;
 use weft_api::reset::ResetReply;
 use weft_crypto::PeerName;
-use weft_effects::host::{DisconnectedPort, HostState};
-use weft_effects::policy::PolicyState;
+use weft_desired::host::{DisconnectedPort, HostState};
+use weft_desired::policy::PolicyState;
+use weft_forwarding::{Path, ProbeKind};
 use weft_gossip::{DiskWrite, Endpoint};
-use weft_path::{Path, ProbeKind};
 
 use crate::link::{CloseCode, LinkId};
 use crate::saved::Kind;
@@ -90,7 +90,7 @@ pub enum Output {
     ReadGossip { link: LinkId, enabled: bool },
     /// Dial an endpoint, then call [`crate::Mesh::handle_admitted`] or [`crate::Mesh::handle_dial_failed`].
     Dial(Endpoint),
-    /// The same, from [`weft_path::Local::FreshPort`].
+    /// The same, from [`weft_forwarding::Local::FreshPort`].
     DialFromFreshPort(Endpoint),
     /// Open a stream, then call [`crate::Mesh::handle_stream_dialled`].
     DialStream {
@@ -99,7 +99,7 @@ pub enum Output {
         /// Whether the operator has named it. Otherwise it comes from gossip.
         is_target: bool,
     },
-    /// Bind another port as [`weft_path::Local::FreshPort`], unless the present one is new.
+    /// Bind another port as [`weft_forwarding::Local::FreshPort`], unless the present one is new.
     RenewFreshPort,
     /// Send a probe to a peer on this path. When the reply arrives, call [`crate::Mesh::handle_probe_reply`] with the
     /// token.
@@ -120,7 +120,7 @@ pub enum Output {
     /// Restart with a new identity.
     Reset(Reset),
     /// Publish a status update to the Kubernetes API.
-    Kubernetes(weft_effects::kubernetes::StatusUpdate),
+    Kubernetes(weft_desired::kubernetes::StatusUpdate),
     /// Send a reply.
     Reply(Reply),
 }

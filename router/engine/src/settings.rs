@@ -8,8 +8,8 @@ use weft_crypto::PeerName;
 
 use weft_api::nodes::NamedNode;
 use weft_api::problem::Problem;
-use weft_names::Mac;
-use weft_path::{Metered, Transport};
+use weft_forwarding::{Metered, Transport};
+use weft_layout::Mac;
 
 /// The settings of an [`super::Engine`]. They do not change while it runs.
 #[derive(Debug, Clone)]

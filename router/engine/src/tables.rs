@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use weft_crypto::PeerName;
+use weft_forwarding::{Path, PeerGroups, RelayRoute};
 use weft_gossip::ipam::Route;
-use weft_names::Mac;
-use weft_path::{Path, PeerGroups, RelayRoute};
+use weft_layout::Mac;
 
 use crate::{Engine, Forwarding, LinkId};
 

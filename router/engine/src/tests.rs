@@ -33,9 +33,9 @@ use weft_gossip::{Endpoint, Trust};
 use super::*;
 use crate::link::{CloseCode, LinkId};
 use crate::mesh::paths::TRAFFIC_INTERVAL;
-use weft_effects::policy::{InForce, PolicyEvent};
-use weft_names::Mac;
-use weft_path::{ProbeKind, Transport};
+use weft_desired::policy::{InForce, PolicyEvent};
+use weft_forwarding::{ProbeKind, Transport};
+use weft_layout::Mac;
 
 fn enforced(token: u64) -> PolicyEvent {
     PolicyEvent::Done { token, result: Ok(InForce::default()) }
@@ -105,7 +105,7 @@ fn engine_of(
         discovery: true,
         conn_limit: 2,
         expose_to: Vec::new(),
-        metered: weft_path::Metered::Never,
+        metered: weft_forwarding::Metered::Never,
         copy_dscp: false,
         trusted_subnets: Vec::new(),
         plain_routes: true,
@@ -255,7 +255,7 @@ fn link(id: u64, peer: u8, dialled: bool, boot_id: u64, dial_number: u64) -> Lin
         id,
         peer,
         address,
-        local: weft_path::Local::Routed,
+        local: weft_forwarding::Local::Routed,
         dialled: dialled.then_some(Endpoint::Address(address, peer)),
         boot_id,
         dial_number,

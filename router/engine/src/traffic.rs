@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weft_crypto::PeerName;
-use weft_effects::kernel_paths::KERNEL_USE_INTERVAL;
+use weft_desired::kernel_paths::KERNEL_USE_INTERVAL;
 use weft_gossip::Time;
 
 use crate::link::{CloseCode, LinkId};

@@ -11,7 +11,7 @@ use netlink_packet_route::route::{RouteMessage, RouteProtocol, RouteScope};
 use nix::errno::Errno;
 use rtnetlink::{Error, RouteMessageBuilder};
 use tracing::warn;
-use weft_names::layout::{OWN_ROUTES_TABLE, ROUTES_TABLE};
+use weft_layout::rules::{OWN_ROUTES_TABLE, ROUTES_TABLE};
 
 use super::Bridge;
 

@@ -2,7 +2,7 @@
 
 use rtnetlink::{Handle, LinkBridge};
 use tracing::info;
-use weft_names::{CHECK_PORT, Mac, TAP_NAME};
+use weft_layout::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::tap::Tap;
 
 use crate::interface::{Interface, Role, is_bridge, subject};

@@ -10,9 +10,9 @@ use ipnet::IpNet;
 use tokio::sync::oneshot;
 use tracing::warn;
 use weft_api::problem::Code;
-use weft_effects::host::{DisconnectedPort, HostEvent, HostProblems, HostState, PodPorts};
-use weft_effects::kernel_paths::KernelState;
-use weft_effects::networks::NetworkState;
+use weft_desired::host::{DisconnectedPort, HostEvent, HostProblems, HostState, PodPorts};
+use weft_desired::kernel_paths::KernelState;
+use weft_desired::networks::NetworkState;
 use weft_netio::tap::Tap;
 
 use crate::announce::announce;

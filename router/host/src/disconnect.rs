@@ -5,8 +5,8 @@ use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourMessage};
 use rtnetlink::LinkUnspec;
 use rtnetlink::packet_route::AddressFamily;
 use tracing::info;
-use weft_effects::host::DisconnectedPort;
-use weft_names::Mac;
+use weft_desired::host::DisconnectedPort;
+use weft_layout::Mac;
 
 use super::{Bridge, HostError, LISTING, controller_of, is_own_port, links, name_of};
 

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use ipnet::IpNet;
 use weft_api::diagnosis::Diagnosis;
-use weft_names::layout::{NAT, NETWORKS};
+use weft_layout::rules::{NAT, NETWORKS};
 use weft_policy::Cluster;
 use weft_policy::nft::{self, Gateway, Ruleset, TableId};
 

@@ -7,7 +7,7 @@ use netlink_packet_route::link::{
     LinkFlags, LinkInfo, LinkMessage,
 };
 use rtnetlink::{Handle, LinkBridge, LinkBridgePort, LinkUnspec};
-use weft_names::Mac;
+use weft_layout::Mac;
 
 use crate::repairs::Repairs;
 use crate::sysctl::ignore_routers;

@@ -1,6 +1,6 @@
 //! Everything that the daemon changes in the kernel. It happens in the daemon's network namespace, most of it by netlink.
 //!
-//! The engine's orders (`weft-effects`) form one desired state. Two workers compare it with the kernel, and change what
+//! The engine's orders (`weft-desired`) form one desired state. Two workers compare it with the kernel, and change what
 //! differs: the [`Reconciler`] for interfaces, addresses, routes and sysctls, and [`policy::Enforcer`] for nftables, whose
 //! calls block.
 //!
@@ -51,7 +51,7 @@ use nix::errno::Errno;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::{Handle, LinkGetRequest};
 use tokio::sync::Mutex;
-use weft_names::{CHECK_PORT, TAP_NAME};
+use weft_layout::{CHECK_PORT, TAP_NAME};
 use weft_netio::tap::TapError;
 
 pub use bridge::{Bridge, Kept, mtu_in_use};

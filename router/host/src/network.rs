@@ -17,7 +17,7 @@ use rtnetlink::{Handle, MulticastGroup};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
-use weft_effects::network::HostNetwork;
+use weft_desired::network::HostNetwork;
 
 use crate::changes::Notifications;
 use crate::routes::{destination, device, is_announcement, routes};

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use netlink_packet_route::link::{InfoBridgePort, LinkMessage};
-use weft_effects::host::{PodPort, PodPorts, PortNews};
-use weft_names::Mac;
+use weft_desired::host::{PodPort, PodPorts, PortNews};
+use weft_layout::Mac;
 
 use crate::interface::{Interface, Role, port_options, subject};
 use crate::repairs::Repairs;

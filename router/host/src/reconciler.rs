@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 use tracing::error;
-use weft_effects::host::HostEvent;
+use weft_desired::host::HostEvent;
 
 use crate::changes::{Change, Notifications};
 use crate::desired::{DesiredHost, Order};

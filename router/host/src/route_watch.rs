@@ -11,7 +11,7 @@ use rtnetlink::MulticastGroup;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
-use weft_effects::host::HostEvent;
+use weft_desired::host::HostEvent;
 
 use crate::changes::Notifications;
 use crate::desired::Order;

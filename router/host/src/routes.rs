@@ -9,7 +9,7 @@ use netlink_packet_route::route::{
 };
 use rtnetlink::{Handle, RouteMessageBuilder};
 use weft_api::diagnosis::{Diagnosis, Fix};
-use weft_names::layout::{
+use weft_layout::rules::{
     DIVERTED_TABLE, EXIT_TABLE, NETWORKS_TABLE, OWN_ROUTES_TABLE, ROUTES_TABLE,
 };
 

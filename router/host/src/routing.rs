@@ -15,8 +15,8 @@ use netlink_sys::{Socket, protocols::NETLINK_ROUTE};
 use nix::net::if_::{if_indextoname, if_nametoindex};
 use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
-use weft_effects::network::{Egress, HostNetwork, RouteLookup, RoutedTo};
-use weft_names::layout::DIVERTED_MARK;
+use weft_desired::network::{Egress, HostNetwork, RouteLookup, RoutedTo};
+use weft_layout::rules::DIVERTED_MARK;
 
 use crate::HostError;
 use crate::routes::{NETWORK_PREFIX, device};

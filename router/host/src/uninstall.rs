@@ -1,6 +1,6 @@
 //! Removes Weft's interfaces and tables. Their addresses and routes go with them.
 
-use weft_names::{ROUTE_PORT, TAP_NAME, is_host_ifname};
+use weft_layout::{ROUTE_PORT, TAP_NAME, is_host_ifname};
 
 use crate::interface::is_bridge;
 use crate::{HostError, connect, is_kernel_port, links, name_of};

@@ -53,6 +53,6 @@ pub use access::{Access, Settings, StartError};
 pub use inquiry::{Inquiry, MeshRanges};
 pub use kubernetes::Kubernetes;
 pub use rollout::Rollout;
-pub use weft_effects::kubernetes::{
+pub use weft_desired::kubernetes::{
     ClusterRanges, Event, NodeInfo, Object, ObjectId, PEER_ANNOTATION, Resource, StatusUpdate,
 };

@@ -9,10 +9,10 @@ use ipnet::IpNet;
 use weft_crypto::PeerName;
 use weft_dataplane::{Dataplane, Tables};
 use weft_engine::{Engine, Output, Reset};
+use weft_forwarding::{Local, Path};
 use weft_gossip::{DialError, Endpoint, Retry};
 use weft_host::policy::Enforcer;
 use weft_host::{Order, Reconciler, Routing};
-use weft_path::{Local, Path};
 
 use super::arrivals::SavedArrivals;
 use super::clock::Clock;

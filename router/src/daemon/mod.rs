@@ -72,7 +72,7 @@ use weft_gossip::ipam::Init;
 ///
 /// [`LaunchError`] if the daemon cannot start. Then it leaves no bridge, TAP or socket behind.
 pub fn run(mut config: Config, mut secrets: Option<Secrets>) -> Result<(), LaunchError> {
-    if let Err(error) = weft_netio::open_files::raise_limit(weft_listener::OPEN_FILES) {
+    if let Err(error) = weft_netio::open_files::raise_limit(weft_server_limits::OPEN_FILES) {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }
     let (mut is_provisional, mut was_copy) = (false, None);

@@ -72,7 +72,7 @@ pub fn reset_data_dir(dir: &Path, force: bool) -> Result<OfflineReset, ResetErro
 pub(super) fn start_afresh(store: &Store, interfaces: &[String]) -> Result<(), StoreError> {
     let mut attachments = saved_attachments(store).unwrap_or_default();
     attachments
-        .retain(|it| interfaces.contains(&weft_names::host_ifname(&it.container, &it.ifname)));
+        .retain(|it| interfaces.contains(&weft_layout::host_ifname(&it.container, &it.ifname)));
     store.reset_to_nothing(disconnected(attachments)).map(drop)
 }
 

@@ -10,13 +10,13 @@ use tracing::{error, info, warn};
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::reset::ResetReply;
 use weft_dataplane::DataEvent;
-use weft_effects::host::HostEvent;
-use weft_effects::network::HostNetwork;
-use weft_effects::policy::PolicyEvent;
+use weft_desired::host::HostEvent;
+use weft_desired::network::HostNetwork;
+use weft_desired::policy::PolicyEvent;
 use weft_engine::{ApiMode, Fault, Kind, LinkDecision, LinkInfo, Reset, ResetCause};
+use weft_forwarding::{Arrival, Pair};
 use weft_gossip::{DiskWrite, Time, Trust};
 use weft_host::{Kept, Order};
-use weft_path::{Arrival, Pair};
 
 use super::api::{Command, ControlSocket};
 use super::clock::Clock;

@@ -9,7 +9,7 @@ use weft_crypto::{Identity, Suite, SuitePolicy};
 use weft_dataplane::Dataplane;
 use weft_engine::{KubernetesSettings, Listening, Settings};
 use weft_gossip::{Level, Trust};
-use weft_names::Mac;
+use weft_layout::Mac;
 
 use super::pod;
 

@@ -20,7 +20,7 @@ use weft_host::TestPort;
 use weft_host::policy::{Enforcer, Options};
 use weft_host::{Bridge, DesiredHost, KernelSettings, Reconciler};
 use weft_kubernetes::Kubernetes;
-use weft_names::{CHECK_PORT, Mac, TAP_NAME};
+use weft_layout::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::tap::{Tap, TapError};
 use weft_netio::udp::{self, BindError};
 
@@ -225,14 +225,14 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
     let test_port = TestPort {
         tap,
         is_full: desired.is_full(),
-        data_plane: weft_path::data_plane_mac(&identity.name()),
+        data_plane: weft_forwarding::data_plane_mac(&identity.name()),
         bridge: bridge.mac(),
         has_dns: config.served_domain().is_some(),
     };
     let enforcer =
         Enforcer::start(options, test_port, policy_events).map_err(LaunchError::Runtime)?;
     let vxlan_port =
-        weft_path::vxlan_port(config.port).filter(|_| !config.trusted_subnets.is_empty());
+        weft_forwarding::vxlan_port(config.port).filter(|_| !config.trusted_subnets.is_empty());
     let kernel = vxlan_port.map(|port| KernelSettings {
         name: identity.name(),
         ranges: config.ipalloc_range.clone(),
@@ -252,7 +252,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         tables.clone(),
         Box::new(on_data),
         DataplaneConfig {
-            datagram: weft_path::datagram_len(mtu),
+            datagram: weft_forwarding::datagram_len(mtu),
             realtime: config.realtime,
             uplink_rate: config.uplink_rate,
             ..DataplaneConfig::default()
@@ -496,14 +496,14 @@ async fn overlay_mtu(netlink: &rtnetlink::Handle, config: &Config) -> Result<u32
     }
     // Running Pods cannot change theirs. If the underlay's has become smaller, the paths adapt.
     if let Some(mtu) = weft_host::mtu_in_use(netlink, &config.bridge).await? {
-        return Ok(mtu.max(weft_path::MIN_POD_MTU));
+        return Ok(mtu.max(weft_forwarding::MIN_POD_MTU));
     }
     let peers: Vec<IpAddr> =
         config.peers.iter().filter_map(|peer| peer.host.parse().ok()).collect();
     let underlay = weft_host::underlay_mtu(netlink, &peers).await?;
     // This leaves room for an IPv6 header on the underlay, because a peer with an IPv6 address may join at any time.
-    let mtu = weft_path::pod_mtu(underlay, Ipv6Addr::UNSPECIFIED.into());
-    Ok(mtu.unwrap_or(weft_path::MIN_POD_MTU))
+    let mtu = weft_forwarding::pod_mtu(underlay, Ipv6Addr::UNSPECIFIED.into());
+    Ok(mtu.unwrap_or(weft_forwarding::MIN_POD_MTU))
 }
 
 /// Returns one worker for each processor, but not so many that networking occupies all processors of a large host.

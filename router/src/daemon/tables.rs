@@ -10,7 +10,7 @@ use weft_dataplane::{
     Route, RxSession, Tables, TablesSpec,
 };
 use weft_engine::{Engine, TablePlan};
-use weft_path::PeerGroups;
+use weft_forwarding::PeerGroups;
 
 use super::links::ControlLinks;
 

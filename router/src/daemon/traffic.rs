@@ -12,7 +12,7 @@ use weft_dataplane::{Dataplane, Upkeep};
 use weft_engine::{Engine, KernelTraffic, LinkId, LinkTraffic, TrafficCounters};
 use weft_gossip::Time;
 use weft_host::is_kernel_port;
-use weft_names::host_ifname;
+use weft_layout::host_ifname;
 
 use super::clock::Clock;
 use super::links::ControlLinks;

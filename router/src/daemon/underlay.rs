@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 
 use weft_engine::{Engine, is_virtual};
+use weft_forwarding::{Local, Pair};
 use weft_gossip::Endpoint;
 use weft_host::Routing;
-use weft_path::{Local, Pair};
 
 /// Returns a pair in its simplest form: a local end that routing would choose anyway is not fixed.
 pub(super) fn simplified(pair: Pair, routing: &mut Routing, engine: &Engine) -> Pair {

@@ -252,6 +252,6 @@ async fn connect(
 async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     // Only root may set the mark, and only a daemon needs it.
-    let _ = SockRef::from(&socket).set_mark(weft_names::layout::DIVERTED_MARK);
+    let _ = SockRef::from(&socket).set_mark(weft_layout::rules::DIVERTED_MARK);
     socket.connect(address).await.inspect(tune)
 }

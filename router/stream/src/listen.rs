@@ -18,7 +18,7 @@ use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tracing::debug;
-use weft_listener::{STREAMS, Slots};
+use weft_server_limits::{STREAMS, Slots};
 
 use crate::connection::tune;
 use crate::{COUNTERS, Connection, accept_value, tls};
@@ -78,7 +78,7 @@ impl Listener {
     ) {
         let (mut slots, handlers) = (Slots::new(&STREAMS), Arc::new((is_pass, on_stream)));
         loop {
-            let (socket, remote) = weft_listener::accept(|| self.socket.accept()).await;
+            let (socket, remote) = weft_server_limits::accept(|| self.socket.accept()).await;
             let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
             let slot = slots.take().await;
             let (acceptor, handlers, activity) =

@@ -352,7 +352,7 @@ pub(crate) fn binaries() -> &'static Path {
             "router/api",
             "router/client",
             "router/input",
-            "router/names",
+            "router/layout",
             "router/wiring",
         ]
         .map(|part| repository().join(part).join("src"));

@@ -134,7 +134,7 @@ fn kernel_paths_close_when_the_daemon_is_killed() {
         let pods = launch(&lab, subnet, first, transport);
         let sockets = [1, 2].map(|host| bind(&lab.pod_namespace(host, "a"), pods[host - 1], PORT));
         for (host, other) in [(1, pods[1]), (2, pods[0])] {
-            let mac = weft_names::mac_for(other).to_string();
+            let mac = weft_layout::mac_for(other).to_string();
             let entry = format!("ip neighbour replace {other} lladdr {mac} dev eth0");
             assert_eq!(lab.podexec(host, "a", &entry.split(' ').collect::<Vec<_>>()).code, 0);
         }

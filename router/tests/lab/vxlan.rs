@@ -57,7 +57,7 @@ fn pods_talk_over_vxlan_if_both_nodes_trust_the_network() {
     // The other node gets no packet for an IPv6 address that is not its own, even if the MAC address is that of its Pod.
     let await_drops = watch_drops(&lab, 1, "inet weft_vxlan");
     let other = "fd00:77::99";
-    let mac = weft_names::mac_for(addresses[1].parse().expect("an address")).to_string();
+    let mac = weft_layout::mac_for(addresses[1].parse().expect("an address")).to_string();
     lab.podexec(1, "a", &["ip", "neighbour", "add", other, "lladdr", &mac, "dev", "eth0"]);
     lab.podexec(1, "a", &["ping", "-c", "1", "-W", "0.1", other]);
     await_drops(1);

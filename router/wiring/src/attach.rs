@@ -12,7 +12,7 @@ use netlink_packet_route::link::{
 };
 use nix::errno::Errno;
 use rtnetlink::{LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth};
-use weft_names::{CHECK_PORT, Mac, host_ifname};
+use weft_layout::{CHECK_PORT, Mac, host_ifname};
 
 use super::detach;
 use super::namespace::Namespace;

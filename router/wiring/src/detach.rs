@@ -1,7 +1,7 @@
 //! Removing an attachment.
 
 use nix::errno::Errno;
-use weft_names::host_ifname;
+use weft_layout::host_ifname;
 
 use super::WireError;
 use super::netlink::{Netlink, errno, refused};

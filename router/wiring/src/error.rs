@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use weft_names::InvalidMac;
+use weft_layout::InvalidMac;
 
 /// The reason that an attachment failed. After an error of [`super::attach()`] nothing that it
 /// created is left, except for [`WireError::NotUndone`].

@@ -9,7 +9,7 @@ use netlink_packet_route::link::{
 use nix::errno::Errno;
 use rtnetlink::Handle;
 use tokio::task::JoinHandle;
-use weft_names::Mac;
+use weft_layout::Mac;
 
 use super::WireError;
 use super::namespace::Namespace;

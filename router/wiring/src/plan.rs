@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use weft_api::attach::AttachReply;
 use weft_input::PodInterface;
-use weft_names::{Mac, host_ifname};
+use weft_layout::{Mac, host_ifname};
 
 use super::WireError;
 

@@ -3,7 +3,7 @@
 use netlink_packet_route::link::InfoBridgePort;
 use netlink_packet_route::neighbour::{NeighbourFlags, NeighbourState};
 use rtnetlink::Handle;
-use weft_names::Mac;
+use weft_layout::Mac;
 
 /// The reserved multicast addresses `01:80:c2:00:00:00` to `0f` whose frames the port forwards, with one bit for each.
 /// Frames that a port does not forward go to the host, and bypass all rules for bridged frames. The only exception is

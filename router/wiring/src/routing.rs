@@ -11,7 +11,7 @@ use netlink_packet_route::route::{
 use netlink_packet_route::rule::{RuleAction, RuleAttribute};
 use nix::errno::Errno;
 use rtnetlink::RouteMessageBuilder;
-use weft_names::router_for;
+use weft_layout::router_for;
 
 use super::netlink::{Netlink, collect, errno, refused};
 use super::{Plan, Route, RouteSettings, WireError, default_destination};

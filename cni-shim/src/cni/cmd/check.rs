@@ -51,7 +51,7 @@ pub async fn run(call: &Call) -> Result<(), CniError> {
 fn plan(call: &Call, previous: &CniResult) -> Result<Plan, CniError> {
     let environment = &call.environment;
     let (ifname, sandbox) = (&environment.ifname, call.sandbox());
-    let host_ifname = weft_names::host_ifname(&environment.container, ifname);
+    let host_ifname = weft_layout::host_ifname(&environment.container, ifname);
     let absent = |name: &str| differs(format!("interface \"{name}\" is missing in prevResult"));
     let (index, pod) = previous.interface(ifname, &sandbox).ok_or_else(|| absent(ifname))?;
     let host = previous.host_interface(&host_ifname).ok_or_else(|| absent(&host_ifname))?;

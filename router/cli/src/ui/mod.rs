@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use weft_api::path;
 use weft_client::{Client, ClientError, DEFAULT_TIMEOUT};
-use weft_listener::{UI, http};
+use weft_server_limits::{UI, http};
 
 use super::args::UiArgs;
 use super::{Failure, block_on, output};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use weft_crypto::{Identity, PeerName, ReceiverIndex, Role, SessionKeys, Suite};
-use weft_names::mac_for;
+use weft_layout::mac_for;
 
 use super::*;
 use crate::{PathSize, PeerPath, Route, TablesSpec};
@@ -375,7 +375,7 @@ fn spec() -> TablesSpec {
         peers: vec![PeerPath {
             name: Identity::from_seed([1; 32]).name(),
             sealer: Arc::new(keys.sealer(ReceiverIndex(1), Suite::ChaCha20Poly1305)),
-            path: weft_path::Path::Direct(
+            path: weft_forwarding::Path::Direct(
                 std::net::SocketAddr::from(([192, 0, 2, 1], 6783)).into(),
             ),
             outer: Default::default(),

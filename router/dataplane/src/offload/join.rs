@@ -2,8 +2,8 @@
 
 use std::io::{self, IoSlice};
 
+use weft_forwarding::ETHERNET_LEN;
 use weft_netio::tap::{TapOffload, VNET_HEADER_LEN};
-use weft_path::ETHERNET_LEN;
 
 use super::checksum::{replaced, same};
 use super::layout::{Layout, Transport, header_sum_right};
@@ -180,7 +180,7 @@ impl Pending<'_> {
         let network = frame.first_chunk::<6>() == Some(&self.destination)
             && equal(6, ETHERNET_LEN)
             && if v6 {
-                let start = ETHERNET_LEN + weft_path::IPV6_LEN;
+                let start = ETHERNET_LEN + weft_forwarding::IPV6_LEN;
                 equal(14, 18) && word16(frame, 18) == ip_len(start) && equal(20, l4)
             } else {
                 equal(14, 16)

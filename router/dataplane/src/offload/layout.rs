@@ -1,6 +1,6 @@
 //! The positions of the headers and the payload in a TCP or UDP frame.
 
-use weft_path::{ETHERNET_LEN, IPV6_LEN};
+use weft_forwarding::{ETHERNET_LEN, IPV6_LEN};
 
 use super::checksum;
 use crate::frame::{ethertype, part};

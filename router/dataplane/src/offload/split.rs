@@ -1,6 +1,6 @@
 //! Splits GSO frames into the frames that a wire would have carried.
 
-use weft_path::ETHERNET_LEN;
+use weft_forwarding::ETHERNET_LEN;
 
 use super::checksum;
 use super::checksum::replaced;
@@ -82,7 +82,7 @@ pub(super) fn rewrite(
 ) -> Option<()> {
     let within = |frame_len: usize, start: usize| u16::try_from(frame_len.checked_sub(start)?).ok();
     if layout.v6 {
-        let start = ETHERNET_LEN + weft_path::IPV6_LEN;
+        let start = ETHERNET_LEN + weft_forwarding::IPV6_LEN;
         put(headers, ETHERNET_LEN + 4, within(new, start)?.to_be_bytes())?;
     } else {
         put(headers, ETHERNET_LEN + 2, within(new, ETHERNET_LEN)?.to_be_bytes())?;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_crypto::PeerName;
+use weft_forwarding::{Local, Path};
 use weft_netio::batch::{Buckets, Marks, SendBatch};
 use weft_netio::tap::VNET_HEADER_LEN;
-use weft_path::{Local, Path};
 
 use super::errors::{seal_error_reason, send_error_reason};
 use super::payload::FramePacket;
@@ -22,7 +22,7 @@ use crate::{Action, Counters, DropReason, PeerPath, Tables, classify, ecn, kerne
 
 /// The size of the send buffer, in bytes: enough for the packets of two GSO frames. The buffer is filled and read all
 /// the time, so it should stay in a core's cache.
-const BATCH_LEN: usize = 2 * (MAX_SEALED + MAX_PACKETS * weft_path::FRAME_OVERHEAD);
+const BATCH_LEN: usize = 2 * (MAX_SEALED + MAX_PACKETS * weft_forwarding::FRAME_OVERHEAD);
 /// The number of packets of one GSO frame for which `BATCH_LEN` has room. More packets only cost another system call.
 const MAX_PACKETS: usize = 64;
 /// The number of bytes after which packets are sent, although more frames may be waiting. The receiver can then start
@@ -225,14 +225,15 @@ impl Outbox {
     /// and a TCP GSO frame is divided into shorter segments. Other packets are sent in fragments.
     fn fit(&mut self, tables: &Tables, peer: &PeerPath, gso: GsoState, frame: &[u8]) -> GsoState {
         let longest = gso.longest_frame(frame);
-        peer.size.note(weft_path::FRAME_OVERHEAD + longest);
-        let room = peer.size.limit.saturating_sub(weft_path::FRAME_OVERHEAD);
+        peer.size.note(weft_forwarding::FRAME_OVERHEAD + longest);
+        let room = peer.size.limit.saturating_sub(weft_forwarding::FRAME_OVERHEAD);
         if longest <= room {
             // A relay header needs room too. TCP gets shorter segments for it, so that not every segment becomes two
             // fragments.
             let Path::Relay(route) = &peer.path else { return gso };
             let unfragmented = relay::unfragmented_len(&self.shared, tables, route);
-            return gso.with_max_frame(unfragmented.saturating_sub(weft_path::FRAME_OVERHEAD));
+            return gso
+                .with_max_frame(unfragmented.saturating_sub(weft_forwarding::FRAME_OVERHEAD));
         }
         if peer.size.known
             && self.notices.allow(|| self.shared.started.elapsed())
@@ -301,7 +302,7 @@ impl Outbox {
         len: usize,
         write: impl FnOnce(&mut [u8]) -> Option<VnetHeader>,
     ) {
-        let packet_len = weft_path::FRAME_OVERHEAD + len;
+        let packet_len = weft_forwarding::FRAME_OVERHEAD + len;
         let pair = match &peer.path {
             Path::Direct(pair)
                 if packet_len <= peer.size.limit && pair.local != Local::FreshPort =>
@@ -355,7 +356,7 @@ impl Outbox {
     ) -> Result<(), DropReason> {
         let mut inner = std::mem::take(&mut self.inner);
         // The old contents are overwritten.
-        inner.resize(weft_path::FRAME_OVERHEAD + len, 0);
+        inner.resize(weft_forwarding::FRAME_OVERHEAD + len, 0);
         let sealed = FramePacket::new(&mut inner)
             .and_then(|FramePacket { header, frame }| {
                 *header = write(frame)?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use weft_path::ShortId;
+use weft_forwarding::ShortId;
 
 use super::ingress::{check_frame, open};
 use super::payload::Payload;

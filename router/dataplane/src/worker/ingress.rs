@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use weft_crypto::{Header, Replayed};
+use weft_forwarding::Path;
 use weft_netio::batch::RecvBatch;
 use weft_netio::tap::VNET_HEADER_LEN;
-use weft_path::Path;
 
 use super::local_end::arrival;
 use super::payload::Payload;

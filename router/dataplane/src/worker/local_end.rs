@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
+use weft_forwarding::{Local, Pair};
 use weft_netio::batch::LocalEnd;
-use weft_path::{Local, Pair};
 
 use crate::Tables;
 

@@ -1,8 +1,8 @@
 //! The payload of a sealed packet (`docs/dev/protocol/data.md`).
 
 use weft_crypto::{HEADER_LEN, TAG_LEN};
+use weft_forwarding::{FRAME_OVERHEAD, ProbeKind, SEAL_OVERHEAD};
 use weft_netio::tap::VNET_HEADER_LEN;
-use weft_path::{FRAME_OVERHEAD, ProbeKind, SEAL_OVERHEAD};
 
 use crate::DropReason;
 use crate::offload::VnetHeader;

@@ -9,8 +9,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use weft_crypto::{HEADER_LEN, PeerName, Sealer, TAG_LEN};
+use weft_forwarding::{
+    Local, Pair, Path, RelayRoute, SEAL_OVERHEAD, ShortId, is_quic, relayed_within,
+};
 use weft_netio::batch::{Marks, SendBatch};
-use weft_path::{Local, Pair, Path, RelayRoute, SEAL_OVERHEAD, ShortId, is_quic, relayed_within};
 
 use super::local_end::source_of;
 use super::payload::{Kind, PROBE_LEN};

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use weft_path::{FRAME_OVERHEAD, Path, SEAL_OVERHEAD, relay_header_len};
+use weft_forwarding::{FRAME_OVERHEAD, Path, SEAL_OVERHEAD, relay_header_len};
 
 use super::Shared;
 use super::egress::Outbox;

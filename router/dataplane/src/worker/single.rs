@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use weft_crypto::PeerName;
+use weft_forwarding::{KernelPath, Local, Pair, Path, ProbeKind, Stream};
 use weft_netio::batch::send_one;
 use weft_netio::tap::VNET_HEADER_LEN;
-use weft_path::{KernelPath, Local, Pair, Path, ProbeKind, Stream};
 
 use super::local_end::source_of;
 use super::{Shared, errors, payload, relay};

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use weft_crypto::Suite;
 use weft_dataplane::{DropReason, PathSize, PeerPath, Tables};
+use weft_forwarding::{Path, pod_mtu};
 use weft_netio::batch::{RecvBatch, SendBatch};
 use weft_netio::netns::Netns;
 use weft_netio::udp::enable_offload;
 use weft_netio::wait::{Waker, readable_or_raised};
-use weft_path::{Path, pod_mtu};
 
 use crate::lab::{DataplaneHost, Workers, hosts, hosts_with, ip, spec, spec_of, until};
 

@@ -142,7 +142,7 @@ fn kernel_accepts_gso_frames_with_extension_headers() {
     let (from, to) = (pod(&a), pod(&b));
     // The destination is outside the mesh, so the frames need a known Pod as their next hop.
     let mut spec = spec(1, [a.underlay, b.underlay]);
-    spec.local.push(([10, 40, 0, 2].into(), weft_names::Mac::new(B)));
+    spec.local.push(([10, 40, 0, 2].into(), weft_layout::Mac::new(B)));
     b.tables.store(Arc::new(Tables::new(spec)));
     for host in [&a, &b] {
         // Linux 7.3 drops these frames as invalid (SKB_BAD_GSO) after br_netfilter has seen them.

@@ -15,12 +15,12 @@ use weft_dataplane::{
     Counters, DataEvent, Dataplane, DataplaneConfig, DropReason, Hop, PathSize, PeerPath, PeerSlot,
     QueuePair, Route, RxSession, Tables, TablesSpec,
 };
+use weft_forwarding::Path;
 use weft_lab::testing::{PATIENCE, eventually};
-use weft_names::{Mac, mac_for};
+use weft_layout::{Mac, mac_for};
 use weft_netio::netns::Netns;
 use weft_netio::tap::Tap;
 use weft_netio::udp::{PortGroup, bind_group};
-use weft_path::Path;
 
 /// The keying material that TLS would export.
 const EXPORTED: [u8; 32] = [7; 32];

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use weft_crypto::{HEADER_LEN, Sealer, Suite, TAG_LEN};
 use weft_dataplane::{DataEvent, DropReason, Tables, Tunnel};
-use weft_names::mac_for;
-use weft_path::{Arrival, Path, ProbeKind, pod_mtu};
+use weft_forwarding::{Arrival, Path, ProbeKind, pod_mtu};
+use weft_layout::mac_for;
 
 use crate::lab::{
     DataplaneHost, THIRD_IP, THIRD_SESSION, Workers, hosts_with, ip, name, spec, third_keys, until,

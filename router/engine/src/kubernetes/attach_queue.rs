@@ -12,7 +12,7 @@
 
 use weft_api::attach::{AttachRequest, AttachmentQuery};
 use weft_api::error::ErrorCode;
-use weft_effects::kubernetes::Resource;
+use weft_desired::kubernetes::Resource;
 use weft_gossip::Time;
 
 use super::ApiMode;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tracing::warn;
-use weft_effects::kubernetes::Resource;
+use weft_desired::kubernetes::Resource;
 use weft_gossip::{Node, Time};
 
 use super::ApiMode;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use weft_effects::kubernetes::{Object, ObjectId, Resource};
+use weft_desired::kubernetes::{Object, ObjectId, Resource};
 use weft_gossip::ObjectKey;
 
 use super::belonging::Home;

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 use weft_crypto::PeerName;
-use weft_effects::kubernetes::Resource;
+use weft_desired::kubernetes::Resource;
 use weft_gossip::{Node, Time};
 
 use super::ApiMode;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use weft_effects::kubernetes::Resource;
+use weft_desired::kubernetes::Resource;
 use weft_gossip::Time;
 
 use super::ApiMode;

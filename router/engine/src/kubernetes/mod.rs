@@ -14,7 +14,7 @@
 //! | `node_status` | the status of this node in the API |
 //! | `status` | status, warnings and metrics |
 //!
-//! The event loop passes in [`weft_effects::kubernetes::Event`]s and publishes each [`super::Output::Kubernetes`]. The last
+//! The event loop passes in [`weft_desired::kubernetes::Event`]s and publishes each [`super::Output::Kubernetes`]. The last
 //! known state stays in force until an update arrives, so an unreachable API server changes nothing here.
 
 mod attach_queue;
@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use tracing::info;
 use weft_api::attach::Attachment;
-use weft_effects::kubernetes::{ClusterRanges, Event, Resource};
+use weft_desired::kubernetes::{ClusterRanges, Event, Resource};
 use weft_gossip::{Connector, DiskWrite, Node, Time};
 
 use super::output::Output;

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use weft_api::problem::{Code, Problem};
-use weft_effects::kubernetes::{ObjectId, Resource, StatusUpdate};
+use weft_desired::kubernetes::{ObjectId, Resource, StatusUpdate};
 use weft_gossip::{Node, Time};
 
 use super::ApiMode;

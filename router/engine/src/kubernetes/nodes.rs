@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use weft_crypto::PeerName;
-use weft_effects::kubernetes::{ClusterRanges, NodeInfo};
+use weft_desired::kubernetes::{ClusterRanges, NodeInfo};
 use weft_gossip::{Connector, Node, Time};
 
 use super::ApiMode;

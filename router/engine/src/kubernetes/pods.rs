@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tracing::warn;
 use weft_api::attach::{Attachment, NamedPort};
 use weft_api::networks::{ADDRESSES_ANNOTATION, parse_prefix};
-use weft_effects::kubernetes::Object;
+use weft_desired::kubernetes::Object;
 use weft_policy::{Pod, parse_value};
 
 use super::ApiMode;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use weft_api::policy::StoredObject;
 use weft_api::utc::parse_utc;
-use weft_effects::kubernetes::{ObjectId, Resource, StatusUpdate};
+use weft_desired::kubernetes::{ObjectId, Resource, StatusUpdate};
 use weft_gossip::{Member, Node, Time};
 
 use super::ApiMode;

@@ -3,7 +3,7 @@
 use weft_api::problem::{Code, Problem};
 use weft_api::status::{Kubernetes as View, KubernetesState};
 use weft_api::utc::utc;
-use weft_effects::kubernetes::PEER_ANNOTATION;
+use weft_desired::kubernetes::PEER_ANNOTATION;
 use weft_gossip::{Node, Time};
 
 use super::ApiMode;

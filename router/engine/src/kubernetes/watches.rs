@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weft_effects::kubernetes::Resource;
+use weft_desired::kubernetes::Resource;
 use weft_gossip::Time;
 
 /// The time for which a watch may fail although the API server answers, before this node is not ready. Waiting does not

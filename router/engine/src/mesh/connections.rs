@@ -12,8 +12,8 @@ use weft_gossip::{Attempt, AttemptState, Endpoint, Groups, LinkView, Member, Tim
 use super::paths::{MonitoredPath, PeerPaths, Quality, describe};
 use super::{Mesh, PeerLink};
 use crate::link::LinkId;
-use weft_effects::kernel_paths::KernelFailures;
-use weft_path::{Path, Transport, pod_mtu_within};
+use weft_desired::kernel_paths::KernelFailures;
+use weft_forwarding::{Path, Transport, pod_mtu_within};
 
 /// The time to wait for the first reply over VXLAN before the status mentions it.
 const VXLAN_PATIENCE: Duration = Duration::from_secs(2);

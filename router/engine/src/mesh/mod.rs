@@ -36,9 +36,9 @@ use std::sync::Arc;
 use tracing::info;
 use weft_api::problem::{Code, Problem};
 use weft_crypto::PeerName;
-use weft_effects::kernel_paths::KernelFailures;
+use weft_desired::kernel_paths::KernelFailures;
+use weft_forwarding::PeerGroups;
 use weft_gossip::{Connector, ConnectorConfig, Endpoint, Groups, Node, Time};
-use weft_path::PeerGroups;
 
 use super::output::Output;
 use super::settings::Settings;

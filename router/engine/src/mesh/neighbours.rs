@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use tracing::debug;
 use weft_crypto::PeerName;
-use weft_effects::kernel_paths::KERNEL_USE_INTERVAL;
+use weft_desired::kernel_paths::KERNEL_USE_INTERVAL;
 use weft_gossip::{Neighbours, Time, Topology};
 
 use super::Mesh;

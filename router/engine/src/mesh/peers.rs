@@ -8,7 +8,7 @@ use tracing::{debug, info, warn};
 use weft_crypto::{PeerName, Suite};
 use weft_gossip::{Credentials, DialError, Endpoint, Levels, Retry, Time};
 
-use weft_path::{Local, Pair, Stream};
+use weft_forwarding::{Local, Pair, Stream};
 
 use super::link_use::{LinkUse, Need};
 use super::{Mesh, SharedSettings};

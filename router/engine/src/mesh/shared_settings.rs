@@ -13,7 +13,7 @@ pub struct SharedSettings {
     pub mtu: Option<u32>,
     /// The domain of its DNS server, if it has one.
     pub dns_domain: Option<Domain>,
-    /// Whether it does without regular probes and keep-alives of QUIC, follows [`weft_path::ProbeKind::Chosen`], and passes marks of
+    /// Whether it does without regular probes and keep-alives of QUIC, follows [`weft_forwarding::ProbeKind::Chosen`], and passes marks of
     /// congestion on to its Pods.
     pub knows_uplinks: bool,
 }

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use tracing::{debug, info, warn};
 use weft_crypto::PeerName;
+use weft_forwarding::{Stream, StreamId};
 use weft_gossip::{Attempt, AttemptState, Endpoint, Time};
-use weft_path::{Stream, StreamId};
 use weft_rate::{Backoff, Pauses};
 
 use super::Mesh;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use weft_crypto::PeerName;
-use weft_effects::network::{Egress, HostNetwork};
+use weft_desired::network::{Egress, HostNetwork};
+use weft_forwarding::{Metered, Path};
 use weft_gossip::{Node, Time};
-use weft_path::{Metered, Path};
 
 use super::Mesh;
 

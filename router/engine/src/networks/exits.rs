@@ -11,7 +11,7 @@ use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::networks::{Exit, ExitRequest};
 use weft_api::policy::ChangeReply;
 use weft_crypto::PeerName;
-use weft_effects::networks::NetworkState;
+use weft_desired::networks::NetworkState;
 use weft_gossip::{Node, ObjectKey, Time};
 use weft_input::{LabelKey, LabelValue, NamespaceName, Subdomain};
 use weft_policy::Pod;

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::networks::Exit;
-use weft_effects::networks::NetworkState;
+use weft_desired::networks::NetworkState;
 use weft_gossip::{Feature, Node, Time};
 
 use crate::orders::Orders;

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use tracing::info;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::networks::{Route, RoutesReply, RoutesRequest, overlap};
-use weft_effects::network::HostNetwork;
+use weft_desired::network::HostNetwork;
 use weft_gossip::limits::MAX_PREFIXES;
 use weft_gossip::{Announcement, Behind, Feature, Time};
-use weft_names::Mac;
+use weft_layout::Mac;
 
 use super::{Networks, prefixes, require_level};
 use crate::output::{Caller, HeldReply, Output};

@@ -7,9 +7,9 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use weft_api::networks::check_prefix;
 use weft_crypto::PeerName;
-use weft_effects::networks::NetworkState;
+use weft_desired::networks::NetworkState;
 use weft_gossip::{Announcement, Behind, Feature};
-use weft_names::Mac;
+use weft_layout::Mac;
 
 use super::Networks;
 use super::prefixes::{covers, merged, without_longer};

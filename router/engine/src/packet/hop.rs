@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use weft_api::error::ErrorBody;
 use weft_api::hop::{Hop, HopQuery, HopReply, HostRoute};
-use weft_effects::network::{RouteLookup, RoutedTo};
-use weft_names::Mac;
+use weft_desired::network::{RouteLookup, RoutedTo};
+use weft_layout::Mac;
 
 use super::explain::parse_port;
 use crate::Engine;

@@ -12,7 +12,7 @@ use weft_api::dns::DnsSettings;
 use weft_api::error::ErrorCode;
 use weft_gossip::ipam::{AllocateError, RequestId};
 use weft_gossip::{Node, Time};
-use weft_names::mac_for;
+use weft_layout::mac_for;
 
 use super::attachments::{allocation_key, key_of};
 use super::disconnected::{describe_pod, is_allocated, join};

@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use tracing::{error, warn};
 use weft_api::attach::{Attachment, EXPOSED};
 use weft_api::container::Runtime;
-use weft_effects::host::DisconnectedPort;
+use weft_desired::host::DisconnectedPort;
 use weft_gossip::ipam::CarriedAddresses;
 use weft_gossip::{Node, Time};
 
@@ -95,7 +95,7 @@ impl Pods {
         let ports: Vec<DisconnectedPort> = self
             .disconnected()
             .map(|attachment| DisconnectedPort {
-                ifname: weft_names::host_ifname(&attachment.container, &attachment.ifname),
+                ifname: weft_layout::host_ifname(&attachment.container, &attachment.ifname),
                 mac: attachment.mac.clone(),
             })
             .collect();

@@ -15,7 +15,7 @@ use tracing::{info, warn};
 use weft_api::attach::{AttachReply, Attachment, AttachmentQuery, DetachReply, EXPOSED};
 use weft_api::container::Runtime;
 use weft_api::error::{ErrorBody, ErrorCode};
-use weft_effects::host::HostState;
+use weft_desired::host::HostState;
 use weft_gossip::ipam::{AllocateError, Request, RequestId};
 use weft_gossip::{Node, Time};
 use weft_policy::nft::Gateway;

@@ -12,9 +12,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use tracing::warn;
+use weft_forwarding::GroupReports;
 use weft_gossip::limits::MAX_GROUPS;
 use weft_gossip::{Groups, Time};
-use weft_path::GroupReports;
 
 /// The number of successive queries without a report after which no Pod is in a group any more.
 const QUERIES: u32 = 3;

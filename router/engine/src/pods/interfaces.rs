@@ -12,9 +12,9 @@ use std::time::Duration;
 use tracing::info;
 use weft_api::attach::{AttachRequest, Attachment, EXPOSED};
 use weft_api::container::Runtime;
-use weft_effects::host::{PodPort, PortNews};
+use weft_desired::host::{PodPort, PortNews};
 use weft_gossip::{Node, Time};
-use weft_names::host_ifname;
+use weft_layout::host_ifname;
 
 use super::Pods;
 use super::attachments::{AttachmentKey, key_of};

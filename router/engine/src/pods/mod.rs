@@ -35,9 +35,9 @@ use weft_api::attach::{AttachReply, Attachment, AttachmentQuery, EXPOSED};
 use weft_api::container::KeptAddress;
 use weft_api::error::ErrorBody;
 use weft_api::problem::{Code, Problem};
+use weft_forwarding::GroupReports;
 use weft_gossip::ipam::RequestId;
 use weft_gossip::{DiskWrite, Node, Time};
-use weft_path::GroupReports;
 
 use super::orders::Orders;
 use super::output::{Caller, Output};

@@ -29,10 +29,10 @@ use weft_api::enforcement::PolicyStatus;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::problem::{Code, Problem};
 use weft_crypto::PeerName;
-use weft_effects::networks::NetworkState;
-use weft_effects::policy::{Basis, InForce, PolicyEvent, PolicyState, Warnings};
+use weft_desired::networks::NetworkState;
+use weft_desired::policy::{Basis, InForce, PolicyEvent, PolicyState, Warnings};
 use weft_gossip::{DiskWrite, Node, Saved, Time};
-use weft_names::Mac;
+use weft_layout::Mac;
 use weft_policy::nft::{Gateway, Port};
 use weft_policy::{Cluster, Direction, Pod};
 

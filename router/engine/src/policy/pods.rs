@@ -10,7 +10,7 @@ use weft_api::error::{ErrorBody, ErrorCode};
 use weft_crypto::PeerName;
 use weft_gossip::limits::MAX_POD;
 use weft_gossip::{PodChange, PodInfo, PodPort};
-use weft_names::{Mac, host_ifname, mac_for};
+use weft_layout::{Mac, host_ifname, mac_for};
 use weft_policy::nft::Port;
 use weft_policy::{NamedPort, Pod, PodGroup, Protocol, link_local};
 

@@ -137,7 +137,7 @@ fn removed_node_has_no_peers_until_its_pods_are_disconnected() {
         .collect();
     assert_eq!(orders.len(), 1);
     let ifnames: Vec<_> = orders[0].1.iter().map(|port| port.ifname.clone()).collect();
-    assert_eq!(ifnames, ["a", "b"].map(|pod| weft_names::host_ifname(pod, "eth0")));
+    assert_eq!(ifnames, ["a", "b"].map(|pod| weft_layout::host_ifname(pod, "eth0")));
     let refused = "cannot disconnect a: Device or resource busy";
     pair.engines[1].pods.handle_disconnected(orders[0].0, Err(refused.to_owned()));
     assert!(

@@ -1,6 +1,6 @@
 //! Tests of the host's own address, and of Pods that wait for it.
 
-use weft_effects::host::HostState;
+use weft_desired::host::HostState;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Tests of Pods whose interface is gone.
 
-use weft_effects::host::{HostEvent, PortNews};
-use weft_names::host_ifname;
+use weft_desired::host::{HostEvent, PortNews};
+use weft_layout::host_ifname;
 
 use super::*;
 

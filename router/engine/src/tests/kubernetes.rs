@@ -8,8 +8,8 @@ mod ring;
 mod watches;
 
 use serde_json::{Value, json};
-use weft_effects::kubernetes::{Event, NodeInfo, Object, ObjectId, Resource, StatusUpdate};
-use weft_effects::policy::PolicyState;
+use weft_desired::kubernetes::{Event, NodeInfo, Object, ObjectId, Resource, StatusUpdate};
+use weft_desired::policy::PolicyState;
 use weft_policy::Pod;
 
 use super::*;

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use weft_api::policy::{ChangeReply, ObjectName, Outcome};
-use weft_effects::policy::PolicyState;
+use weft_desired::policy::PolicyState;
 use weft_gossip::{ObjectKey, ObjectView, Stamp};
 
 use super::*;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use weft_api::states::{Carrier, PathKind};
-use weft_path::{Arrival, KernelPath, Local, Pair, Path, ProbeKind, RelayRoute};
+use weft_forwarding::{Arrival, KernelPath, Local, Pair, Path, ProbeKind, RelayRoute};
 
 use super::*;
 

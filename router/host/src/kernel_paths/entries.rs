@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_names::Mac;
+use weft_layout::Mac;
 
 /// The entries that this daemon has set, each with its destination.
 #[derive(Debug)]

@@ -25,10 +25,10 @@ use std::time::{Duration, Instant};
 use ipnet::IpNet;
 use tracing::warn;
 use weft_crypto::PeerName;
-use weft_effects::host::HostEvent;
-use weft_effects::kernel_paths::{KERNEL_USE_INTERVAL, KernelFailures, KernelState};
-use weft_names::layout::VXLAN;
-use weft_names::{Mac, ROUTE_PORT};
+use weft_desired::host::HostEvent;
+use weft_desired::kernel_paths::{KERNEL_USE_INTERVAL, KernelFailures, KernelState};
+use weft_layout::rules::VXLAN;
+use weft_layout::{Mac, ROUTE_PORT};
 
 use super::announce::announce_own;
 use super::{Bridge, HostError};

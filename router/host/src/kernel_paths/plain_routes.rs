@@ -11,10 +11,10 @@ use netlink_packet_route::neighbour::NeighbourFlags;
 use rtnetlink::{LinkUnspec, LinkVeth};
 use tracing::info;
 use weft_crypto::PeerName;
-use weft_effects::kernel_paths::KernelState;
-use weft_names::layout::PLAIN_ROUTES;
-use weft_names::{Mac, ROUTE_PORT, TAP_NAME};
-use weft_path::{KernelPath, data_plane_mac};
+use weft_desired::kernel_paths::KernelState;
+use weft_forwarding::{KernelPath, data_plane_mac};
+use weft_layout::rules::PLAIN_ROUTES;
+use weft_layout::{Mac, ROUTE_PORT, TAP_NAME};
 use weft_policy::nft::Key;
 
 use super::KernelSettings;

@@ -13,8 +13,8 @@ use netlink_packet_route::link::LinkLayerType;
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
 };
-use weft_effects::kernel_paths::KernelState;
-use weft_names::Mac;
+use weft_desired::kernel_paths::KernelState;
+use weft_layout::Mac;
 
 use super::cards::TrustedCards;
 use super::port::{neighbours, rule_name};

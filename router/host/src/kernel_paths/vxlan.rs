@@ -16,10 +16,10 @@ use nix::errno::Errno;
 use rtnetlink::{Error, LinkVxlan};
 use tracing::info;
 use weft_crypto::PeerName;
-use weft_effects::kernel_paths::{KernelState, TrustedPeer};
-use weft_names::Mac;
+use weft_desired::kernel_paths::{KernelState, TrustedPeer};
+use weft_forwarding::KernelPath;
+use weft_layout::Mac;
 use weft_netio::checksum::compute_in_software;
-use weft_path::KernelPath;
 use weft_policy::nft::Table;
 
 use super::KernelSettings;

@@ -16,9 +16,9 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use netlink_packet_route::rule::RuleMessage;
 use rtnetlink::Handle;
-use weft_effects::networks::NetworkState;
-use weft_names::layout::{DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, NETWORKS_TABLE};
-use weft_names::router_for;
+use weft_desired::networks::NetworkState;
+use weft_layout::router_for;
+use weft_layout::rules::{DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, NETWORKS_TABLE};
 
 use crate::{Bridge, HostError};
 pub(crate) use routes::guard_range;

@@ -9,7 +9,7 @@ use netlink_packet_route::route::{
 };
 use nix::errno::Errno;
 use rtnetlink::{Handle, RouteMessageBuilder};
-use weft_names::layout::{DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, NETWORKS_TABLE};
+use weft_layout::rules::{DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, NETWORKS_TABLE};
 
 use super::{GUARD_SOURCE, PROTOCOL};
 use crate::routes::{all_routes, destination, device};

@@ -10,7 +10,7 @@ use netlink_packet_route::rule::{
 };
 use netlink_packet_route::{AddressFamily, IpProtocol};
 use rtnetlink::{Handle, IpVersion};
-use weft_names::layout::{
+use weft_layout::rules::{
     AFTER_GUARDS, AFTER_NETWORKS, DIVERTED_MARK, DIVERTED_TABLE, EXIT_TABLE, FIRST_RULE,
     GUARD_TABLE, GUARDS, LAN_TABLE, MAIN_RULE, NETWORKS_TABLE, REPLY_MARK,
 };

@@ -11,7 +11,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use arc_swap::ArcSwap;
 use nix::net::if_::if_indextoname;
 use weft_api::enforcement::DroppedPacket;
-use weft_effects::policy::PolicyState;
+use weft_desired::policy::PolicyState;
 use weft_policy::nft::{LOG_GROUP, drop_reason};
 use weft_policy::{Cluster, Direction, Protocol};
 

@@ -12,9 +12,9 @@ use tracing::{error, warn};
 use weft_api::attach::{Attachment, EXPOSED};
 use weft_api::enforcement::{DroppedPacket, PolicyStatus};
 use weft_api::problem::{Code, Problem};
-use weft_effects::host::HostState;
-use weft_effects::policy::{Basis, PolicyEvent, PolicyState, Warnings};
-use weft_names::host_ifname;
+use weft_desired::host::HostState;
+use weft_desired::policy::{Basis, PolicyEvent, PolicyState, Warnings};
+use weft_layout::host_ifname;
 use weft_policy::nft::{Key, Table, TableId};
 
 use super::Options;

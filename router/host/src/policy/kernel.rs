@@ -9,10 +9,10 @@ use std::sync::Arc;
 use nix::ifaddrs::getifaddrs;
 use tracing::{debug, info, warn};
 use weft_api::publish::Transport;
-use weft_effects::host::HostState;
-use weft_effects::networks::NetworkState;
-use weft_effects::policy::{Basis, InForce, PolicyState};
-use weft_names::layout::{LOCAL_NETWORKS, NAT, NETWORKS, PLAIN_ROUTES, VXLAN};
+use weft_desired::host::HostState;
+use weft_desired::networks::NetworkState;
+use weft_desired::policy::{Basis, InForce, PolicyState};
+use weft_layout::rules::{LOCAL_NETWORKS, NAT, NETWORKS, PLAIN_ROUTES, VXLAN};
 use weft_policy::PodGroup;
 use weft_policy::nft::{
     self, Key, POLICIES, PORTS, Packet, PacketState, PacketVerdict, Port, Ruleset, Selections,

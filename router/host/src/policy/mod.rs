@@ -1,7 +1,7 @@
 //! Enforces policies on this node.
 //!
-//! The engine sends the complete desired state ([`weft_effects::policy::PolicyState`]) after each change; only the newest one counts.
-//! [`Enforcer`] turns it into the tables of [`weft_names::layout`], with one transaction for each change. `weft_policy::nft` and
+//! The engine sends the complete desired state ([`weft_desired::policy::PolicyState`]) after each change; only the newest one counts.
+//! [`Enforcer`] turns it into the tables of [`weft_layout::rules`], with one transaction for each change. `weft_policy::nft` and
 //! `tables` generate their content.
 //!
 //! All stay in force when the daemon ends or is killed, as long as Pods are attached.

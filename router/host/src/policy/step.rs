@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use weft_effects::policy::PolicyState;
+use weft_desired::policy::PolicyState;
 use weft_policy::nft::{self, Port, Ruleset, Selections, Table, Tightening, Transaction};
 use weft_policy::{Cluster, Pod};
 

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use weft_effects::host::HostState;
-use weft_effects::networks::NetworkState;
+use weft_desired::host::HostState;
+use weft_desired::networks::NetworkState;
 use weft_policy::Protocol;
 use weft_policy::nft::Payload;
 

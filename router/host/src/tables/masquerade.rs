@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ipnet::IpNet;
-use weft_names::layout::{FamilyWords, NAT};
+use weft_layout::rules::{FamilyWords, NAT};
 use weft_policy::nft::{ARRIVED, Key, Set, Table};
 
 pub(super) const PREROUTING: &str = "prerouting";

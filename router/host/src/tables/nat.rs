@@ -1,7 +1,7 @@
 //! Assembles the table `inet weft_nat` from the rules for masquerading, published ports and DNS queries.
 
 use ipnet::IpNet;
-use weft_effects::host::HostState;
+use weft_desired::host::HostState;
 use weft_policy::nft::Table;
 
 use super::masquerade::{LOOPBACK, masquerade};

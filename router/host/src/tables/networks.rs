@@ -8,9 +8,9 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use weft_api::networks::Route;
-use weft_effects::networks::NetworkState;
-use weft_names::ROUTER_MAC;
-use weft_names::layout::{DIVERTED_MARK, FamilyWords, LOCAL_NETWORKS, NETWORKS, REPLY_MARK};
+use weft_desired::networks::NetworkState;
+use weft_layout::ROUTER_MAC;
+use weft_layout::rules::{DIVERTED_MARK, FamilyWords, LOCAL_NETWORKS, NETWORKS, REPLY_MARK};
 use weft_policy::nft::{Key, Set, Table, TableId, Value};
 
 const ALIASES: &str = "aliases";

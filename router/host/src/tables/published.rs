@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use weft_api::publish::{PublishedPort, Transport};
-use weft_names::layout::FamilyWords;
+use weft_layout::rules::FamilyWords;
 use weft_policy::Protocol;
 use weft_policy::nft::{Key, Set, Table, Value};
 

@@ -6,8 +6,8 @@
 
 use std::net::IpAddr;
 
-use weft_names::layout::FamilyWords;
-use weft_names::{FORWARDER_PRIORITY, HOST_QUERY_PORT, RESOLVER};
+use weft_layout::rules::FamilyWords;
+use weft_layout::{FORWARDER_PRIORITY, HOST_QUERY_PORT, RESOLVER};
 use weft_policy::nft::Table;
 
 use super::masquerade::{OUTPUT, PREROUTING};

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use weft_effects::host::HostState;
-use weft_effects::networks::NetworkState;
-use weft_names::{Mac, TAP_NAME};
+use weft_desired::host::HostState;
+use weft_desired::networks::NetworkState;
+use weft_layout::{Mac, TAP_NAME};
 use weft_policy::nft::{self, Gateway, Port, Ruleset, Table};
 use weft_policy::{Cluster, Family};
 

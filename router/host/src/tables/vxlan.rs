@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use weft_names::layout::{FamilyWords, VXLAN};
+use weft_layout::rules::{FamilyWords, VXLAN};
 use weft_policy::nft::{Key, Set, Table, Value};
 use weft_policy::{Family, link_local};
 

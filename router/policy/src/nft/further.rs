@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use ipnet::IpNet;
-use weft_names::layout::FamilyWords;
+use weft_layout::rules::FamilyWords;
 
 use super::policies::{UNTRACKED, map_name};
 use super::{Action, BASE, End, Key, Line, Match, Port, Ruleset, Table, Value};

@@ -33,7 +33,7 @@ pub use rule::{Action, End, Keys, Line, Match};
 pub use selections::Selections;
 pub use table::{Command, Elements, Key, Set, Table, Transaction, Value};
 pub use tighten::Tightening;
-pub use weft_names::layout::{FORMER, POLICIES, PORTS, TableFamily, TableId};
+pub use weft_layout::rules::{FORMER, POLICIES, PORTS, TableFamily, TableId};
 
 /// The base chain.
 const BASE: &str = "forward";

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use weft_names::CHECK_MAC;
-use weft_names::layout::FamilyWords;
+use weft_layout::CHECK_MAC;
+use weft_layout::rules::FamilyWords;
 
 use super::policies::isolated_name;
 use super::{ARRIVED, BASE, INPUT, Key, Line, Ruleset, Set};

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use weft_names::ROUTE_PORT;
-use weft_names::layout::PORTS;
+use weft_layout::ROUTE_PORT;
+use weft_layout::rules::PORTS;
 
 use super::{Key, Set, Table, Value, pod_number};
 
@@ -157,7 +157,7 @@ const LIMITS: [(&str, &str); 5] = [
 ];
 
 /// The chains. `limit SET` stands for the rule that enforces a limit of [`LIMITS`]. The names of Pods' ports begin with
-/// `wv`; see `host_ifname` in `weft-names`.
+/// `wv`; see `host_ifname` in `weft-layout`.
 const CHAINS: [(&str, &[&str]); 24] = [
     (
         "from_pods",

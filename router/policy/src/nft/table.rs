@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use weft_names::layout::TableId;
+use weft_layout::rules::TableId;
 
 use super::LOG_GROUP;
 use crate::Protocol;

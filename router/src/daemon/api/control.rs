@@ -143,7 +143,7 @@ async fn attach(
         return Err(invalid(format!("ifname {:?} must not contain a slash", request.ifname)));
     }
     if let Some(mac) = &request.mac {
-        mac.parse::<weft_names::Mac>().map_err(|e| invalid(e.to_string()))?;
+        mac.parse::<weft_layout::Mac>().map_err(|e| invalid(e.to_string()))?;
     }
     reject_host(&request.container)?;
     let attach =

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::net::UnixListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use weft_listener::{CONTROL, http};
+use weft_server_limits::{CONTROL, http};
 
 use super::CommandSender;
 use super::control::router;

@@ -5,7 +5,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use tokio::net::TcpListener;
-use weft_listener::{STATUS, http};
+use weft_server_limits::{STATUS, http};
 
 use super::{ApiError, CommandSender};
 use crate::daemon::metrics::collect;

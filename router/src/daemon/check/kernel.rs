@@ -6,7 +6,7 @@ use weft_api::check::{Check, State};
 use weft_config::HostSettings;
 use weft_host::examine::KernelFeature;
 use weft_host::{Bridge, DesiredHost, examine};
-use weft_names::{CHECK_PORT, Mac, TAP_NAME};
+use weft_layout::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::netns::Netns;
 use weft_netio::tap::Tap;
 

@@ -32,11 +32,11 @@ use weft_api::dns::NamedAddress;
 use weft_api::problem::{Code, Problem};
 use weft_crypto::PeerName;
 use weft_dataplane::Tables;
+use weft_desired::policy::PolicyState;
 use weft_dns::{Domain, Named, Names, ResolvConf};
-use weft_effects::policy::PolicyState;
 use weft_engine::{Directory, Engine, Presence, distant_names, pod_names};
 use weft_gossip::Time;
-use weft_names::RESOLVER;
+use weft_layout::RESOLVER;
 use weft_policy::{Connection, Delta, Endpoint, Family, Pod, PodGroup, Protocol, Traffic};
 
 /// The port of DNS.

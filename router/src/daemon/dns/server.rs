@@ -15,9 +15,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 use weft_dns::{Decision, Query, failure};
 use weft_engine::Presence;
-use weft_listener::{Activity, DNS, Slots, accept};
-use weft_names::HOST_QUERY_PORT;
+use weft_layout::HOST_QUERY_PORT;
 use weft_netio::udp::bind_by_source;
+use weft_server_limits::{Activity, DNS, Slots, accept};
 
 use super::clients::{Client, Clients};
 use super::forward::Forwarder;

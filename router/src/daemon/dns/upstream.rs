@@ -19,7 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, sleep_until, timeout};
 use weft_dns::{ResolvConf, has_records, is_answer, is_failure};
-use weft_names::FORWARDER_PRIORITY;
+use weft_layout::FORWARDER_PRIORITY;
 
 use super::lock;
 use super::watched::Watched;

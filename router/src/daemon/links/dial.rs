@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 
 use weft_crypto::{PeerName, Role};
 use weft_engine::{CloseCode, is_virtual};
+use weft_forwarding::Local;
 use weft_gossip::{DialError, Endpoint, Retry};
 use weft_netio::udp::{canonical, has_ipv6};
-use weft_path::Local;
 
 use super::handshake::{self, Admitted, HandshakeError, error_code};
 use super::socket::SharedPaths;

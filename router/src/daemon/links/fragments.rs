@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use weft_dataplane::{Drops, Fragment, Reassembly};
-use weft_path::SURE_DATAGRAM;
+use weft_forwarding::SURE_DATAGRAM;
 
 use super::canonical;
 

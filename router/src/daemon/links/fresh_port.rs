@@ -66,7 +66,7 @@ async fn receive(socket: UdpSocket, data: TunnelReceiver, control: SharedPaths) 
     let mut buffer = vec![0; u16::MAX.into()];
     while let Ok((len, from)) = socket.recv_from(&mut buffer).await {
         let datagram = buffer.get(..len).unwrap_or_default().to_vec();
-        match weft_path::is_quic(&datagram) {
+        match weft_forwarding::is_quic(&datagram) {
             true => control.deliver_fresh(canonical(from), datagram),
             false => data.deliver_fresh(datagram, canonical(from)),
         }

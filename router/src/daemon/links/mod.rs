@@ -38,9 +38,9 @@ use tracing::debug;
 use weft_crypto::{Epochs, Identity, PeerName, Suite};
 use weft_dataplane::{PathSize, PeerTraffic, Tunnel, TunnelReceiver};
 use weft_engine::{CloseCode, LinkId, PeerPaths, SharedSettings, stream_at, virtual_address};
+use weft_forwarding::{Local, Path, Stream, StreamId};
 use weft_gossip::{Credentials, DialError, Endpoint, Levels, Trust};
 use weft_netio::udp::canonical;
-use weft_path::{Local, Path, Stream, StreamId};
 
 pub use endpoint::EndpointError;
 use frame::FrameType;

@@ -17,8 +17,8 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use weft_crypto::PeerName;
 use weft_dataplane::{PairSender, PathSize, RelaySender, Upkeep};
 use weft_engine::{is_virtual, stream_address, stream_at};
+use weft_forwarding::{Local, Pair, Stream, StreamId, udp_header_len};
 use weft_netio::udp::mapped_for;
-use weft_path::{Local, Pair, Stream, StreamId, udp_header_len};
 
 use super::{Streams, canonical};
 

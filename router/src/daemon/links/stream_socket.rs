@@ -11,7 +11,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use weft_engine::stream_address;
-use weft_path::StreamId;
+use weft_forwarding::StreamId;
 use weft_stream::{Class, Connection, Queue};
 
 /// The maximum number of datagrams that wait for QUIC.

@@ -11,7 +11,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::{mpsc, watch};
 use tracing::debug;
 use weft_dataplane::{TunnelReceiver, Upkeep};
-use weft_path::{Stream, StreamId, is_quic};
+use weft_forwarding::{Stream, StreamId, is_quic};
 use weft_stream::{Class, Connection, Datagrams, Queue};
 
 use super::LinkEvent;

@@ -9,7 +9,7 @@ use weft_api::status::ConnectionState;
 use weft_dataplane::Dataplane;
 use weft_engine::{ApiMode, Engine};
 use weft_gossip::Time;
-use weft_listener::{CONTROL, DNS, Limits, STATUS};
+use weft_server_limits::{CONTROL, DNS, Limits, STATUS};
 
 use super::Snapshot;
 use crate::daemon::components::Components;
@@ -38,7 +38,7 @@ pub(in crate::daemon) fn collect(node: &Components) -> Snapshot {
 }
 
 fn listeners(snapshot: &mut Snapshot) {
-    let all = [&STATUS, &DNS, &CONTROL, &weft_listener::STREAMS];
+    let all = [&STATUS, &DNS, &CONTROL, &weft_server_limits::STREAMS];
     let help = "Connections of clients closed to make room for new ones";
     snapshot.counters("listener_evictions", help, "listener", all.map(Limits::evictions));
     let help = "Connections of clients closed because they were idle or slow";

@@ -72,7 +72,7 @@ pub(super) enum Protection {
 }
 
 use Protection::{Kernel, Loopback, Mesh, Policy, Port, Routing, Sysctl};
-use weft_names::Mac;
+use weft_layout::Mac;
 
 /// A row of the table.
 pub(super) struct Attack {

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 
-use weft_names::Mac;
+use weft_layout::Mac;
 
 use super::frames::{Content, Frame, Mark, Packet, ethertype};
 

@@ -8,7 +8,7 @@ use std::os::fd::AsRawFd;
 use nix::ifaddrs::getifaddrs;
 use serde_json::Value;
 use socket2::{Domain, Protocol, Socket, Type};
-use weft_names::Mac;
+use weft_layout::Mac;
 
 use super::attempt::{Addresses, ELSEWHERE4, ELSEWHERE6, GROUP4, GROUP6};
 use super::frames::{Mark, ethertype};

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use weft_names::Mac;
+use weft_layout::Mac;
 
 use crate::advertisement::checksum;
 

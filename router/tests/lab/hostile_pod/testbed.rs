@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use nix::sched::{CpuSet, sched_getcpu, sched_setaffinity};
 use nix::unistd::Pid;
-use weft_names::Mac;
+use weft_layout::Mac;
 
 use super::attacks::{Attack, Target};
 use super::attempt::{ALLOWED, Attempt, CONNECTED, GROUP4, group_mac};

@@ -3,8 +3,8 @@
 use std::io::IoSlice;
 
 use weft_crypto::PeerName;
+use weft_forwarding::{Arrival, Path, ShortId};
 use weft_netio::tap::VNET_HEADER_LEN;
-use weft_path::{Arrival, Path, ShortId};
 
 use super::{Opened, open};
 use crate::classify::admit;
@@ -212,7 +212,7 @@ impl<'p, 'a> Delivery<'p, 'a> {
         origin: ShortId,
         datagram: &'b mut [u8],
     ) -> Result<Option<Opened<'b, 'a>>, DropReason> {
-        if weft_path::is_quic(datagram) {
+        if weft_forwarding::is_quic(datagram) {
             self.shared.upkeep.add_received(datagram.len() + RELAYED_HEADERS);
             let datagram = datagram.to_vec();
             (self.shared.events)(DataEvent::Datagram { origin, datagram });

@@ -180,8 +180,12 @@ impl Side {
         let opened = open(&mut packet, &self.tables)?;
         Ok(match opened.payload {
             Payload::Frame(_) => Kind::Frame,
-            Payload::ProbeRequest { kind: weft_path::ProbeKind::Normal, .. } => Kind::ProbeRequest,
-            Payload::ProbeRequest { kind: weft_path::ProbeKind::Urgent, .. } => Kind::UrgentRequest,
+            Payload::ProbeRequest { kind: weft_forwarding::ProbeKind::Normal, .. } => {
+                Kind::ProbeRequest
+            }
+            Payload::ProbeRequest { kind: weft_forwarding::ProbeKind::Urgent, .. } => {
+                Kind::UrgentRequest
+            }
             Payload::ProbeRequest { .. } => Kind::ChosenRequest,
             Payload::ProbeReply(_) => Kind::ProbeReply,
             Payload::Relay(_) => Kind::Relay,

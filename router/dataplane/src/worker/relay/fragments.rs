@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use weft_path::ShortId;
+use weft_forwarding::ShortId;
 
 use crate::DropReason;
 use crate::counters::Drops;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weft_path::ShortId;
+use weft_forwarding::ShortId;
 use weft_rate::{Allowance, Rate};
 
 /// The limit for datagrams of one origin while the worker is overloaded, in bytes. The rate is half a gigabit per second,

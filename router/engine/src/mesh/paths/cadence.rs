@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use weft_crypto::PeerName;
+use weft_forwarding::Path;
 use weft_gossip::{FULL_MESH, LinkState, Node};
-use weft_path::Path;
 
 /// The cost of a watched path, in bytes per second: the probes and replies of both ends, with all headers.
 const BUDGET: u32 = 90;

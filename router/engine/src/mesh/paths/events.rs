@@ -3,8 +3,8 @@
 use tracing::field::display;
 use tracing::{debug, info, warn};
 use weft_crypto::PeerName;
+use weft_forwarding::{Arrival, Pair, ProbeKind, ShortId};
 use weft_gossip::Time;
-use weft_path::{Arrival, Pair, ProbeKind, ShortId};
 
 use super::routes::relays_of;
 use super::{PathEvent, Paths, describe};

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use weft_crypto::PeerName;
-use weft_effects::network::{Egress, HostNetwork};
+use weft_desired::network::{Egress, HostNetwork};
 use weft_gossip::{Endpoint, LinkState, Node, Time};
 
 use super::LinkInfo;
@@ -42,7 +42,7 @@ pub(super) use path::{MonitoredPath, describe};
 pub use peer_paths::PeerPaths;
 pub(super) use quality::Quality;
 use relays::Relays;
-use weft_path::{
+use weft_forwarding::{
     KernelPath, Local, Pair, Path, ProbeKind, RelayRoute, Stream, StreamId, Transport,
     datagram_len, relayed_within,
 };

@@ -29,8 +29,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use weft_crypto::PeerName;
+use weft_forwarding::ProbeKind;
 use weft_gossip::Time;
-use weft_path::ProbeKind;
 
 use super::budget::Patience;
 use super::quality::Quality;

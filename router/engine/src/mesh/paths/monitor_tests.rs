@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use weft_path::Path;
+use weft_forwarding::Path;
 
 use super::*;
 use crate::mesh::paths::cadence::{Cadence, PROBE_LEN};

@@ -17,8 +17,8 @@
 
 use std::time::Duration;
 
+use weft_forwarding::SURE_DATAGRAM;
 use weft_gossip::Time;
-use weft_path::SURE_DATAGRAM;
 
 /// The interval between confirmations after [`MANY_PACKETS`], and after fewer. So they cost a hundredth of the traffic or 8 kbit/s,
 /// and less behind a full queue. If the path MTU of a fast link decreases, long packets get through again within three seconds.

@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
-use weft_effects::network::{Egress, HostNetwork};
+use weft_desired::network::{Egress, HostNetwork};
+use weft_forwarding::{Local, Pair};
 use weft_gossip::Time;
-use weft_path::{Local, Pair};
 
 /// The pause before the first attempt, and the longest one. It exceeds the time for which routers keep the state of a flow.
 const FIRST_PAUSE: Duration = Duration::from_secs(2);

@@ -12,7 +12,7 @@ use weft_gossip::Time;
 use super::monitor::{Monitor, PathChange, PathEnd, Suspicion};
 use super::mtu::PathMtu;
 use super::{DatagramLimit, PathEvent};
-use weft_path::{Arrival, KernelPath, Path, ProbeKind, Transport, pod_mtu_within};
+use weft_forwarding::{Arrival, KernelPath, Path, ProbeKind, Transport, pod_mtu_within};
 
 /// Returns the transport, the kind of path and the first relay, as `weft status connections` shows them.
 pub(crate) fn describe(path: &Path) -> (Carrier, PathKind, Option<PeerName>) {
@@ -187,8 +187,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use weft_path::RelayRoute;
-    use weft_path::Transport::{Auto, Quic, Udp};
+    use weft_forwarding::RelayRoute;
+    use weft_forwarding::Transport::{Auto, Quic, Udp};
 
     #[test]
     fn preferred_path_depends_on_what_works_and_on_the_transport() {

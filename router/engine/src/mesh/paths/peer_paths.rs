@@ -40,7 +40,7 @@ use super::punch::Punch;
 use super::{PathConfig, PathEvent, rtt_class};
 use crate::link::{LinkId, is_virtual};
 use crate::mesh::LinkInfo;
-use weft_path::{Arrival, KernelPath, Pair, Path, ProbeKind, RelayRoute, Transport};
+use weft_forwarding::{Arrival, KernelPath, Pair, Path, ProbeKind, RelayRoute, Transport};
 
 /// The time to wait for the first reply on a direct path before the tunnelled path is probed.
 const TUNNEL_DELAY: Duration = Duration::from_secs(1);

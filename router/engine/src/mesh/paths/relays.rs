@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use tracing::debug;
 use weft_crypto::PeerName;
+use weft_forwarding::RelayRoute;
 use weft_gossip::{Time, Topology};
-use weft_path::RelayRoute;
 
 use super::routes::{DirectLinks, relays_of};
 

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use weft_crypto::PeerName;
+use weft_forwarding::{MAX_RELAYS, RelayRoute};
 use weft_gossip::{LinkState, Topology};
-use weft_path::{MAX_RELAYS, RelayRoute};
 
 use super::rtt_class;
 

@@ -2,7 +2,7 @@
 
 use weft_api::enforcement::ExplainQuery;
 use weft_api::problem::Code;
-use weft_effects::kubernetes::ClusterRanges;
+use weft_desired::kubernetes::ClusterRanges;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! The promised time in which traffic leaves a gateway, an exit or a relay that has died silently.
 
 use weft_api::networks::{Exit, ExitRequest, RoutesRequest};
-use weft_path::Path;
+use weft_forwarding::Path;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Networks and faults that a large mesh must survive.
 
-use weft_effects::kernel_paths::KERNEL_USE_INTERVAL;
+use weft_desired::kernel_paths::KERNEL_USE_INTERVAL;
 
 use super::*;
 
@@ -282,7 +282,7 @@ fn both_ends_learn_at_once_that_a_relayed_session_is_closed() {
         mesh.hosts[from].engine.mesh.link_to(mesh.name(to)).is_some()
     };
     mesh.talk(one, other);
-    assert!(matches!(mesh.selected(one, other), Some(weft_path::Path::Relay(_))));
+    assert!(matches!(mesh.selected(one, other), Some(weft_forwarding::Path::Relay(_))));
     mesh.hosts.iter_mut().for_each(|host| host.talks_to.clear());
     mesh.await_that(80, |mesh| !has_link(mesh, one, other) || !has_link(mesh, other, one));
     mesh.await_that(1, |mesh| !has_link(mesh, one, other) && !has_link(mesh, other, one));

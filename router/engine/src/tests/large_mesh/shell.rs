@@ -1,8 +1,8 @@
 //! A stand-in for the daemon around an engine. It takes the engine's state only when the real event loop would, and the kernel
 //! follows a moment later.
 
-use weft_effects::host::HostState;
-use weft_effects::policy::PolicyState;
+use weft_desired::host::HostState;
+use weft_desired::policy::PolicyState;
 
 use super::*;
 

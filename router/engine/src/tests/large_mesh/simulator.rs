@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 
+use weft_forwarding::{Arrival, Path, StreamId};
 use weft_gossip::{Credentials, RecordPool};
-use weft_path::{Arrival, Path, StreamId};
 
 use super::shell::Shell;
 use super::streams::OpenStream;
@@ -88,7 +88,7 @@ pub(super) struct LargeMesh {
     pub(super) answered: BTreeSet<LinkId>,
     pub(super) streams: BTreeMap<StreamId, OpenStream>,
     /// The setting of the nodes that start from now on.
-    pub(super) metered: weft_path::Metered,
+    pub(super) metered: weft_forwarding::Metered,
     conn_limit: usize,
     seed: u16,
     pool: RecordPool,
@@ -118,7 +118,7 @@ impl LargeMesh {
             dials: 0,
             streams: BTreeMap::new(),
             answered: BTreeSet::new(),
-            metered: weft_path::Metered::Never,
+            metered: weft_forwarding::Metered::Never,
             conn_limit,
             seed,
             pool: RecordPool::default(),

@@ -1,6 +1,6 @@
 //! A stand-in for the TCP connections to listeners.
 
-use weft_path::{Stream, StreamId};
+use weft_forwarding::{Stream, StreamId};
 
 use super::simulator::Arriving;
 use super::transport::Frame;

@@ -1,8 +1,8 @@
 //! Stand-ins for QUIC and the data plane. They send on the paths that the engines select, so a connection through a NAT
 //! or through relays works only if the real one would. Only [`super::underlay::Line`]s limit the bandwidth.
 
+use weft_forwarding::{Arrival, Local, Path, Stream, StreamId};
 use weft_gossip::{DialError, Retry};
-use weft_path::{Arrival, Local, Path, Stream, StreamId};
 
 use super::simulator::{Arriving, Report};
 use super::underlay::host_at;

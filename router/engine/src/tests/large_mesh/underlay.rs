@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use weft_forwarding::{Local, Pair};
 use weft_gossip::Time;
-use weft_path::{Local, Pair};
 
 /// The time for which a NAT lets replies in.
 const MAPPING_TIME: Duration = Duration::from_secs(30);

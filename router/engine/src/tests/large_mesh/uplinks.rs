@@ -1,7 +1,7 @@
 //! Slow, metered and double uplinks.
 
-use weft_effects::network::{Egress, HostNetwork};
-use weft_path::{Local, Metered, Path};
+use weft_desired::network::{Egress, HostNetwork};
+use weft_forwarding::{Local, Metered, Path};
 
 use super::underlay::{Line, address_on};
 use super::*;

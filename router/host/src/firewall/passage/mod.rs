@@ -16,9 +16,9 @@ use std::time::Instant;
 use ipnet::IpNet;
 use tracing::{info, warn};
 use weft_api::problem::Problem;
-use weft_effects::policy::PolicyState;
-use weft_names::layout::NAT;
-use weft_names::{CHECK_PORT, Mac, TAP_NAME};
+use weft_desired::policy::PolicyState;
+use weft_layout::rules::NAT;
+use weft_layout::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::tap::{Tap, VNET_HEADER_LEN};
 use weft_policy::nft::{ARRIVED, POLICIES};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ipnet::IpNet;
-use weft_names::{CHECK_MAC, Mac};
+use weft_layout::{CHECK_MAC, Mac};
 use weft_netio::tap::VNET_HEADER_LEN;
 
 use crate::netfilter::transaction::octets;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, UdpSocket};
 use std::sync::Arc;
 
-use weft_effects::host::HostState;
+use weft_desired::host::HostState;
 use weft_netio::netns::Netns;
 use weft_policy::nft::{Port, Ruleset};
 use weft_policy::{Cluster, parse};

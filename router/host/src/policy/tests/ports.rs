@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde_json::Value;
-use weft_effects::policy::PolicyState;
+use weft_desired::policy::PolicyState;
 use weft_policy::Cluster;
 use weft_policy::nft::{self as tables, PORTS, Port, Table};
 

@@ -17,9 +17,9 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use weft_effects::network::{Egress, HostNetwork};
+use weft_desired::network::{Egress, HostNetwork};
+use weft_forwarding::{Arrival, Local, Pair, Path};
 use weft_gossip::Time;
-use weft_path::{Arrival, Local, Pair, Path};
 
 use super::PeerPaths;
 use crate::mesh::paths::PathEvent;

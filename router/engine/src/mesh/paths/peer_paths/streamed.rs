@@ -5,8 +5,8 @@
 
 use std::net::SocketAddr;
 
+use weft_forwarding::{Path, Stream};
 use weft_gossip::Time;
-use weft_path::{Path, Stream};
 
 use super::{DIRECT_TIMEOUT, PeerPaths};
 use crate::mesh::paths::PathEvent;

@@ -4,7 +4,7 @@ use weft_api::attach::{ChangeRequest, Outbound};
 use weft_api::networks::{Exit, ExitRequest, Route, RoutesRequest};
 use weft_api::policy::ObjectName;
 use weft_crypto::Rights;
-use weft_effects::network::HostNetwork;
+use weft_desired::network::HostNetwork;
 use weft_gossip::{DiskWrite, ObjectKey};
 use weft_histories::world::{HUBS, Network, RANGES, lan_of};
 use weft_histories::{End, Mode, Pod, Step};
@@ -285,7 +285,7 @@ impl Simulation {
                 settings.listening =
                     (mesh.tcp_only && HUBS.contains(&host)).then_some(Listening::Port(443));
                 if is_edge && mesh.metered {
-                    settings.metered = weft_path::Metered::Always;
+                    settings.metered = weft_forwarding::Metered::Always;
                 }
             },
         );

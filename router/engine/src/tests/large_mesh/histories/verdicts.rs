@@ -1,6 +1,6 @@
 //! Reads from the published state of the hosts what flows and queries would meet, and compares that with the model.
 
-use weft_effects::policy::PolicyState;
+use weft_desired::policy::PolicyState;
 use weft_histories::world::{MACHINE, Network, lan_of};
 use weft_histories::{Fate, Flow, Name, Sender, Source, Target};
 use weft_policy::{Connection, Endpoint, Family, Protocol, Traffic};

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// A cause with its fixes. It is displayed as `cause: first fix, or second fix`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Diagnosis {
-    /// The cause. It may end with advice that has no [`Fix`] of its own.
+    /// The cause, without advice.
     pub cause: String,
     /// The alternative fixes, the safest first.
     pub fixes: Vec<Fix>,
@@ -33,6 +33,18 @@ impl Diagnosis {
     pub fn fix(mut self, fix: Fix) -> Self {
         self.fixes.push(fix);
         self
+    }
+
+    /// Adds a [`Fix::manual`].
+    #[must_use]
+    pub fn advise(self, text: impl Into<String>) -> Self {
+        self.fix(Fix::manual(text))
+    }
+
+    /// Adds a [`Fix::run`] with one command.
+    #[must_use]
+    pub fn run(self, command: impl AsRef<str>) -> Self {
+        self.fix(Fix::run([command.as_ref()]))
     }
 }
 
@@ -77,5 +89,31 @@ impl std::error::Error for Diagnosis {}
 impl<T: AsRef<str>> From<T> for Diagnosis {
     fn from(cause: T) -> Self {
         Self::new(cause.as_ref())
+    }
+}
+
+/// The number of items that [`few`] names.
+const FEW: usize = 5;
+
+/// Returns a list for a message, which names only the first items: `a, b, c, d, e and 2 more`.
+pub fn few(items: impl IntoIterator<Item: fmt::Display>) -> String {
+    let mut items = items.into_iter();
+    let named: Vec<_> = items.by_ref().take(FEW).map(|item| item.to_string()).collect();
+    match items.count() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn few_counts_the_items_that_it_leaves_out() {
+        assert_eq!(
+            [0, 1, 5, 7].map(|n| few(0..n)),
+            ["", "0", "0, 1, 2, 3, 4", "0, 1, 2, 3, 4 and 2 more"]
+        );
     }
 }

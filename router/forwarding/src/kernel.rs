@@ -2,7 +2,7 @@
 
 use ipnet::IpNet;
 use weft_crypto::PeerName;
-use weft_names::Mac;
+use weft_layout::Mac;
 
 use crate::size::{IPV4_LEN, IPV6_LEN};
 

@@ -8,7 +8,7 @@ use weft_api::diagnosis::Diagnosis;
 use weft_api::problem::Problem;
 use weft_api::publish::PublishedPort;
 use weft_crypto::PeerName;
-use weft_names::Mac;
+use weft_layout::Mac;
 
 use crate::kernel_paths::KernelFailures;
 

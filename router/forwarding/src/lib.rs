@@ -1,6 +1,6 @@
-//! The paths of packets between two nodes, and their sizes.
+//! The choices that decide how packets are forwarded to peers: paths with their sizes, multicast groups, and metered uplinks.
 //!
-//! The engine selects paths and the data plane sends on them, so both need these types. The crate is pure.
+//! The engine makes these choices and the data plane follows them, so both need the types. The crate is pure.
 
 mod groups;
 mod kernel;

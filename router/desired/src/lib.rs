@@ -1,4 +1,4 @@
-//! The engine's orders for the host and for Kubernetes, and the reports that come back.
+//! The desired state of the host and of the node's Kubernetes objects, and the reports that come back.
 //!
 //! The engine decides and `weft-host` and `weft-kubernetes` act. Neither side depends on the other: they share only these
 //! types. The crate is pure.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use weft_crypto::PeerName;
-use weft_names::Mac;
+use weft_layout::Mac;
 
 /// The interval between checks of the peers to which Pods send packets. It is a third of the time after which an idle
 /// session is closed.

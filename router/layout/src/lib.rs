@@ -1,10 +1,10 @@
-//! The names and numbers that Weft derives or reserves on a host: MAC addresses, interfaces, and the [`layout`] of its tables.
+//! The names and numbers that Weft derives or reserves on a host: MAC addresses, interfaces, ports, and the [`rules`] of nftables and routing.
 //!
 //! They follow from rules alone, so the daemon, the command line and the plugins find the same objects without sharing
 //! any state. The crate is pure.
 
-pub mod layout;
 mod mac;
+pub mod rules;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

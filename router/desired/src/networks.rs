@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use weft_api::networks::Route;
-use weft_names::Mac;
+use weft_layout::Mac;
 
 /// The routes and rules that announcements and exits need on this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
