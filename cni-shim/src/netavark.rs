@@ -18,7 +18,7 @@ use weft_api::container::Runtime;
 use weft_api::publish::PublishedPort;
 use weft_client::{ATTACH_TIMEOUT, Client, RESTART_TIMEOUT, with_retry};
 use weft_layout::mac_for;
-use weft_wiring::{NamespacePair, Plan, fault};
+use weft_wiring::{InterfacePlan, NamespacePair, fault};
 
 use crate::podman::{Podman, callers};
 
@@ -249,9 +249,9 @@ async fn setup(call: &Call, netns: &Path) -> Outcome<Value> {
     let connected: Outcome<_> = async {
         let reply = with_retry(RESTART_TIMEOUT, || client.attach(&request, ATTACH_TIMEOUT)).await?;
         fault::point("reserved");
-        let plan = Plan {
+        let plan = InterfacePlan {
             default_via: reply.attachment.gateways.clone(),
-            ..Plan::from_reply(netns.to_owned(), &reply)?
+            ..InterfacePlan::from_reply(netns.to_owned(), &reply)?
         };
         namespaces.attach(&plan).await?;
         if callers() != started_by {

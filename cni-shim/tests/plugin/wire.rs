@@ -6,12 +6,12 @@
 use std::path::PathBuf;
 
 use weft_layout::Mac;
-use weft_wiring::{Plan, Route, WireError};
+use weft_wiring::{InterfacePlan, PodRoute, WireError};
 
 use crate::netns::{BridgeNetns, Netns};
 
-fn plan(pod: &Netns, last: u8) -> Plan {
-    Plan {
+fn plan(pod: &Netns, last: u8) -> InterfacePlan {
+    InterfacePlan {
         reaches_networks: false,
         netns: pod.path(),
         ifname: "eth0".into(),
@@ -142,13 +142,13 @@ fn failed_attach_is_rolled_back() {
     let before = (host.state(), pod.state());
     let good = plan(&pod, 1);
     // The kernel refuses each plan at a different step, after the pair was created.
-    let twice = Plan { ips: vec![good.ips[0], good.ips[0]], ..good.clone() };
-    let off_link = Route {
+    let twice = InterfacePlan { ips: vec![good.ips[0], good.ips[0]], ..good.clone() };
+    let off_link = PodRoute {
         dst: "192.0.2.0/24".parse().unwrap(),
         via: Some("198.51.100.1".parse().unwrap()),
-        ..Route::default()
+        ..PodRoute::default()
     };
-    let no_way = Plan { routes: vec![off_link], ..good.clone() };
+    let no_way = InterfacePlan { routes: vec![off_link], ..good.clone() };
     host.run(async move {
         for bad in [twice, no_way] {
             let error = weft_wiring::attach(&bad).await.unwrap_err();
@@ -169,24 +169,25 @@ fn invalid_bridge_or_namespace_is_reported() {
     let good = plan(&pod, 1);
     let own = host.path();
     host.run(async move {
-        let text =
-            |plan: Plan| async move { weft_wiring::attach(&plan).await.unwrap_err().to_string() };
+        let text = |plan: InterfacePlan| async move {
+            weft_wiring::attach(&plan).await.unwrap_err().to_string()
+        };
         assert_eq!(
-            text(Plan { bridge: "nobr".into(), ..good.clone() }).await,
+            text(InterfacePlan { bridge: "nobr".into(), ..good.clone() }).await,
             "bridge \"nobr\" does not exist: start the weft daemon, which creates it"
         );
         let gone = PathBuf::from("/run/netns/weft-never-was");
         assert_eq!(
-            text(Plan { netns: gone, ..good.clone() }).await,
+            text(InterfacePlan { netns: gone, ..good.clone() }).await,
             "cannot enter the network namespace /run/netns/weft-never-was: \
              No such file or directory (os error 2)"
         );
         assert_eq!(
-            text(Plan { netns: "/dev/null".into(), ..good.clone() }).await,
+            text(InterfacePlan { netns: "/dev/null".into(), ..good.clone() }).await,
             "cannot enter the network namespace /dev/null: Invalid argument (os error 22)"
         );
         assert_eq!(
-            text(Plan { netns: own.clone(), ..good.clone() }).await,
+            text(InterfacePlan { netns: own.clone(), ..good.clone() }).await,
             format!("{} is the network namespace of the host, not of a Pod", own.display())
         );
     });
@@ -199,15 +200,15 @@ fn check_reports_what_is_missing() {
     let pod = Netns::new("chk-p");
     let mut plan = plan(&pod, 1);
     plan.routes = vec![
-        Route {
+        PodRoute {
             dst: "0.0.0.0/0".parse().unwrap(),
             via: Some("10.32.0.9".parse().unwrap()),
-            ..Route::default()
+            ..PodRoute::default()
         },
-        Route { dst: "fd00:33::/64".parse().unwrap(), ..Route::default() },
+        PodRoute { dst: "fd00:33::/64".parse().unwrap(), ..PodRoute::default() },
     ];
     let port = plan.host_ifname.clone();
-    let check = |plan: &Plan| {
+    let check = |plan: &InterfacePlan| {
         let plan = plan.clone();
         host.run(async move { weft_wiring::check(&plan).await.map_err(|error| error.to_string()) })
     };

@@ -15,7 +15,7 @@ use weft_gossip::{
     Time,
     ipam::{
         Ack, AddressRange, AllocatorRecord, Conflict, Init, Ipam, IpamConfig, IpamSnapshot, Order,
-        OrderContent, OrderId, PaxosRegister, Publish, RangeRequest, Request, RingId, Route,
+        OrderContent, OrderId, PaxosRegister, Publish, RangeRequest, Request, RingId, RingRoute,
         Transfer, TransferKind,
     },
 };
@@ -507,7 +507,7 @@ impl ModelNode {
 
     /// Returns the owned ranges: first and last address.
     pub(crate) fn owned(&self) -> Vec<(IpAddr, IpAddr)> {
-        let own = |route: &Route| route.owner == self.name() && self.ipam.owned() > 0;
+        let own = |route: &RingRoute| route.owner == self.name() && self.ipam.owned() > 0;
         self.ipam.routes().into_iter().filter(own).map(|it| (it.start, it.end)).collect()
     }
 }

@@ -8,7 +8,7 @@ use std::{
 use ipnet::IpNet;
 use weft_crypto::PeerName;
 use weft_gossip::{
-    ipam::{RingId, Route},
+    ipam::{RingId, RingRoute},
     limits,
 };
 
@@ -150,7 +150,7 @@ pub(crate) fn view(index: usize, hosts: &[SimulatedHost]) -> Result<(), String> 
 
 /// Checks that the routes are sorted, disjoint and inside the address space. Returns the number of addresses that they
 /// cover.
-pub(crate) fn disjoint(routes: &[Route], ranges: &[IpNet]) -> Result<u128, String> {
+pub(crate) fn disjoint(routes: &[RingRoute], ranges: &[IpNet]) -> Result<u128, String> {
     let mut sum = 0;
     let mut last = None;
     for route in routes {

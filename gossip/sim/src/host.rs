@@ -12,7 +12,7 @@ use weft_crypto::{Authority, Identity, MeshSecret, PeerName, Rights};
 use weft_gossip::{
     Candidates, Config, Connector, ConnectorConfig, DiskWrite, Level, Node, RestoreError, Saved,
     Time, Trust,
-    ipam::{Init, IpamSnapshot, Request, RequestId, RingId, Route},
+    ipam::{Init, IpamSnapshot, Request, RequestId, RingId, RingRoute},
 };
 
 use crate::CrashPoint;
@@ -27,7 +27,7 @@ pub(crate) type PeerAddresses = BTreeMap<PeerName, BTreeSet<SocketAddr>>;
 #[derive(Clone, Default)]
 pub(crate) struct Holdings {
     pub(crate) ring: Option<RingId>,
-    pub(crate) owned: Vec<Route>,
+    pub(crate) owned: Vec<RingRoute>,
     /// The addresses that it carried over from its former ring.
     pub(crate) carried: BTreeSet<IpAddr>,
 }
@@ -136,7 +136,7 @@ impl Daemon {
     pub(crate) fn holdings(&self) -> Holdings {
         let ipam = self.node.ipam();
         let IpamSnapshot::V1(snapshot) = ipam.snapshot();
-        let own = |route: &Route| route.owner == self.node.name() && ipam.owned() > 0;
+        let own = |route: &RingRoute| route.owner == self.node.name() && ipam.owned() > 0;
         let carried = ipam.carried().into_iter().flat_map(|it| it.addresses);
         Holdings {
             ring: snapshot.ring.map(|founding| founding.id()),

@@ -67,7 +67,7 @@ pub use self::{
     limits::HANDOVER,
     types::{
         AllocatorStatus, CarriedAddresses, Conflict, Init, IpamConfig, LeaveProgress, MergeError,
-        OwnerView, Publish, RemovalView, RemoveError, Request, RequestId, Revocation, Route,
+        OwnerView, Publish, RemovalView, RemoveError, Request, RequestId, Revocation, RingRoute,
     },
     wire::{
         Ack, AddressRange, AllocatorRecord, Ballot, Founding, IpamChange, IpamSnapshot, Order,

@@ -8,7 +8,7 @@ use weft_crypto::PeerName;
 use super::queue::PendingRequest;
 use super::{
     AllocateError, CarriedAddresses, Conflict, Ipam, IpamChange, IpamSnapshot, LeaveProgress,
-    OwnerView, Publish, RemovalView, RequestId, Revocation, RingId, Route, address_space,
+    OwnerView, Publish, RemovalView, RequestId, Revocation, RingId, RingRoute, address_space,
     consensus::Consensus, orders::Removal, ring::Ring,
 };
 use crate::Time;
@@ -155,7 +155,7 @@ impl Ipam {
 
     /// Returns the whole ring as routes: sorted and disjoint, with one route for consecutive ranges of one owner. This
     /// node's own ranges are included.
-    pub fn routes(&self) -> Vec<Route> {
+    pub fn routes(&self) -> Vec<RingRoute> {
         self.list_routes()
     }
 

@@ -8,7 +8,7 @@ use std::{
 use weft_crypto::PeerName;
 
 use super::{
-    AllocatorStatus, Conflict, Init, Ipam, OrderContent, OrderKind, OwnerView, Peer, Route,
+    AllocatorStatus, Conflict, Init, Ipam, OrderContent, OrderKind, OwnerView, Peer, RingRoute,
     address_space::address,
     orders::Removal,
     own_ring::KnownRing,
@@ -85,9 +85,9 @@ impl Ipam {
             .is_some_and(|ring| ring.founding.founders.contains(self.config.name.as_bytes()))
     }
 
-    pub(super) fn list_routes(&self) -> Vec<Route> {
+    pub(super) fn list_routes(&self) -> Vec<RingRoute> {
         let entries = self.ring.iter().flat_map(Ring::entries);
-        let route = |entry: RingEntry| Route {
+        let route = |entry: RingEntry| RingRoute {
             start: address(entry.start),
             end: address(entry.end),
             owner: entry.owner,

@@ -166,7 +166,7 @@ pub struct RequestId(pub u64);
 
 /// A range of addresses and the node to which packets for them are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Route {
+pub struct RingRoute {
     /// The first address.
     pub start: IpAddr,
     /// The last address, of the same family.

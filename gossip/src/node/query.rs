@@ -12,7 +12,7 @@ use weft_crypto::PeerName;
 use super::Node;
 use crate::{
     Groups, Stats, Topology,
-    ipam::{Ipam, LeaveProgress, OwnerView, RemovalView, Route},
+    ipam::{Ipam, LeaveProgress, OwnerView, RemovalView, RingRoute},
     membership::{LinkState, LinkView, Member, NodeRecord},
 };
 
@@ -153,7 +153,7 @@ impl Node {
     }
 
     /// Returns the routes that follow from the ring: sorted, disjoint, and including this node's own.
-    pub fn routes(&self) -> Vec<Route> {
+    pub fn routes(&self) -> Vec<RingRoute> {
         self.ipam.routes()
     }
 

@@ -85,7 +85,7 @@ pub fn overlap(one: IpNet, other: IpNet) -> bool {
 
 /// A network to which a node is the gateway. As text: `192.168.1.0/24+as=10.201.1.0/24+keep-addresses`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Route {
+pub struct LanRoute {
     /// The network's own addresses.
     pub network: IpNet,
     /// The addresses under which the mesh knows it, if these are others.
@@ -96,7 +96,7 @@ pub struct Route {
     pub keep_addresses: bool,
 }
 
-impl Route {
+impl LanRoute {
     /// Returns the addresses under which the mesh knows the network.
     pub fn prefix(&self) -> IpNet {
         self.alias.unwrap_or(self.network)
@@ -135,7 +135,7 @@ impl Route {
     }
 }
 
-impl FromStr for Route {
+impl FromStr for LanRoute {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -158,7 +158,7 @@ impl FromStr for Route {
     }
 }
 
-impl fmt::Display for Route {
+impl fmt::Display for LanRoute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.network)?;
         self.alias.map_or(Ok(()), |alias| write!(f, "+as={alias}"))?;
@@ -171,7 +171,7 @@ impl fmt::Display for Route {
 #[serde(default)]
 pub struct RoutesRequest {
     /// The routes to add. Each replaces the one with the same prefix.
-    pub add: Vec<Route>,
+    pub add: Vec<LanRoute>,
     /// The routes to remove, by their network or their alias.
     pub remove: Vec<IpNet>,
 }
@@ -295,9 +295,9 @@ mod tests {
             "fd01::/64+as=fd02:0:0:7::/64",
             "192.168.1.0/24+as=10.201.1.0/24+keep-addresses",
         ] {
-            assert_eq!(text.parse::<Route>().unwrap().to_string(), text);
+            assert_eq!(text.parse::<LanRoute>().unwrap().to_string(), text);
         }
-        assert_eq!(" 192.0.2.7 ".parse::<Route>().unwrap().to_string(), "192.0.2.7/32");
+        assert_eq!(" 192.0.2.7 ".parse::<LanRoute>().unwrap().to_string(), "192.0.2.7/32");
     }
 
     #[test]
@@ -322,7 +322,7 @@ mod tests {
             ("192.168.1.0/24+as=192.168.1.0/24", "own prefix"),
             ("fd01::/64", "no address of the family"),
         ] {
-            let error = text.parse::<Route>().and_then(|it| it.check(&ranges)).unwrap_err();
+            let error = text.parse::<LanRoute>().and_then(|it| it.check(&ranges)).unwrap_err();
             assert!(error.contains(cause), "{text}: {error}");
         }
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// A protocol with ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-pub enum Transport {
+pub enum PortProtocol {
     /// TCP.
     Tcp,
     /// UDP.
@@ -18,7 +18,7 @@ pub enum Transport {
     Sctp,
 }
 
-impl FromStr for Transport {
+impl FromStr for PortProtocol {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -29,7 +29,7 @@ impl FromStr for Transport {
     }
 }
 
-impl fmt::Display for Transport {
+impl fmt::Display for PortProtocol {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Tcp => "tcp",
@@ -50,7 +50,7 @@ pub struct PublishedPort {
     /// The Pod's port.
     pub port: u16,
     /// The protocol.
-    pub protocol: Transport,
+    pub protocol: PortProtocol,
 }
 
 impl PublishedPort {

@@ -8,7 +8,7 @@ use weft_api::dns::{DnsSettings, NAME_LABEL};
 use weft_api::path;
 use weft_client::{ATTACH_TIMEOUT, Client};
 use weft_input::for_shell;
-use weft_wiring::{Plan, WireError};
+use weft_wiring::{InterfacePlan, WireError};
 
 use super::args::{AttachArgs, DetachArgs};
 use super::{Failure, block_on, output, parse, render};
@@ -118,10 +118,10 @@ async fn create_interface(
     reply: &AttachReply,
     repeated: bool,
 ) -> Result<(), WireError> {
-    let plan = Plan {
+    let plan = InterfacePlan {
         default_via: reply.attachment.gateways.clone(),
         reaches_networks: true,
-        ..Plan::from_reply(netns, reply)?
+        ..InterfacePlan::from_reply(netns, reply)?
     };
     if repeated && weft_wiring::check(&plan).await.is_ok() {
         return Ok(());

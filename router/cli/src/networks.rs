@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use weft_api::error::ErrorCode;
 use weft_api::networks::{
-    Exit, ExitRequest, ExitRow, GatewayState, NetworkRow, Route, RoutesReply, RoutesRequest,
+    Exit, ExitRequest, ExitRow, GatewayState, LanRoute, NetworkRow, RoutesReply, RoutesRequest,
 };
 use weft_api::path;
 use weft_client::{CHANGE_TIMEOUT, Client, ClientError};
@@ -43,7 +43,7 @@ fn add_routes(client: &Client, args: &AddRouteArgs) -> Result<(), Failure> {
             "--as stands for one network: run the command once for each".to_owned(),
         ));
     }
-    let route = |network: &_| Route {
+    let route = |network: &_| LanRoute {
         network: *network,
         alias: args.alias,
         keep_addresses: args.keep_addresses,

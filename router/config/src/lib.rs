@@ -162,7 +162,7 @@ pub struct Config {
     ///
     /// It has the effect of `weft route add`, with its options --as and --keep-addresses.
     #[arg(long, value_name = "NETWORK,..")]
-    pub gateway_to: Vec<weft_api::networks::Route>,
+    pub gateway_to: Vec<weft_api::networks::LanRoute>,
 
     /// Networks from which Pods of Kubernetes may take further addresses by an annotation
     ///

@@ -15,7 +15,7 @@ use crate::groups::ReportQueue;
 use crate::offload::{GsoState, Joiner, gso_state, has_partial_checksum, split};
 use crate::too_big;
 use crate::worker::fuzzing::{PayloadReader, check, open_packet};
-use crate::{Hop, PathSize, PeerPath, PeerSlot, Route, RxSession, Tables, TablesSpec, classify};
+use crate::{Hop, PathSize, PeerPath, PeerSlot, RangeHop, RxSession, Tables, TablesSpec, classify};
 
 /// The receiver index of the only session in the tables of the targets.
 pub const RECEIVER: ReceiverIndex = ReceiverIndex(7);
@@ -25,7 +25,7 @@ fn tables() -> Tables {
     let name = peer();
     let keys = SessionKeys::derive(&[1; 32], Role::Client);
     let theirs = SessionKeys::derive(&[1; 32], Role::Server);
-    let route = |start: IpAddr, end: IpAddr, to| Route { start, end, to };
+    let route = |start: IpAddr, end: IpAddr, to| RangeHop { start, end, to };
     let v4 = |second, last| IpAddr::V4(Ipv4Addr::new(10, second, last, last));
     let v6 = |second, last| IpAddr::V6(Ipv6Addr::new(0xfd00, second, last, 0, 0, 0, 0, last));
     let local = IpAddr::V4(Ipv4Addr::new(10, 2, 0, 2));

@@ -14,7 +14,7 @@ use weft_netio::tap::{TapOffload, VNET_HEADER_LEN};
 use crate::classify::admit;
 use crate::offload::{GsoState, Joiner, gso_state, has_partial_checksum, split};
 use crate::{
-    Gateways, Hop, PathSize, PeerPath, PeerSlot, Route, RxSession, Tables, TablesSpec, classify,
+    Gateways, Hop, PathSize, PeerPath, PeerSlot, RangeHop, RxSession, Tables, TablesSpec, classify,
 };
 
 /// The number of peers in the tables. Each has an address range and a session.
@@ -218,7 +218,7 @@ fn tables(has_prefixes: bool) -> Tables {
         let receiver = ReceiverIndex(u32::from(index) * 7919);
         let address = |last| IpAddr::V4(Ipv4Addr::new(10, 32 + high, low, last));
         let to = Hop::Peer(PeerSlot(usize::from(index)));
-        spec.routes.push(Route { start: address(0), end: address(255), to });
+        spec.routes.push(RangeHop { start: address(0), end: address(255), to });
         if has_prefixes {
             let prefix = ipnet::IpNet::new(Ipv4Addr::new(172, 16 + high, low, 0).into(), 24);
             spec.networks.routed.extend(prefix.map(|it| (it, usize::from(index))));

@@ -42,7 +42,9 @@ pub use ecn::ECN_BITS;
 pub use nd::Solicitation;
 pub use networks::{Arrivals, Expected, Gateways, NetworksSpec};
 pub use reassembly::{Fragment, Reassembly};
-pub use tables::{Hop, Outer, PathSize, PeerPath, PeerSlot, Route, RxSession, Tables, TablesSpec};
+pub use tables::{
+    Hop, Outer, PathSize, PeerPath, PeerSlot, RangeHop, RxSession, Tables, TablesSpec,
+};
 pub use tunnel::Tunnel;
 pub use worker::priority::Scheduling;
 pub use worker::{

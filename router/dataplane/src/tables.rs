@@ -36,7 +36,7 @@ pub enum Hop {
 /// The destination of the addresses from `start` to `end`, both included. Where ranges overlap, the narrowest one
 /// applies. A range is ignored if its ends have different families or are in the wrong order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Route {
+pub struct RangeHop {
     /// The first address.
     pub start: IpAddr,
     /// The last address.
@@ -121,7 +121,7 @@ pub struct RxSession {
 #[derive(Clone, Default, Debug)]
 pub struct TablesSpec {
     /// The destinations of the addresses in `ranges`.
-    pub routes: Vec<Route>,
+    pub routes: Vec<RangeHop>,
     /// The destinations of the addresses outside `ranges`.
     pub networks: NetworksSpec,
     /// The peers to which packets can be sent.
@@ -215,7 +215,7 @@ static GENERATIONS: AtomicU64 = AtomicU64::new(1);
 /// Returns the destination of each address in `ranges`, for one address family. `bits` returns an address of this family
 /// as a number, and `None` for others.
 fn hops<K: Key>(
-    routes: &[Route],
+    routes: &[RangeHop],
     ranges: &[IpNet],
     checked: impl Fn(Hop) -> Hop,
     bits: impl Fn(IpAddr) -> Option<K>,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use weft_api::networks::Route;
+use weft_api::networks::LanRoute;
 use weft_layout::Mac;
 
 /// The routes and rules that announcements and exits need on this host.
@@ -14,7 +14,7 @@ pub struct NetworkState {
     /// the data plane. The longest one applies.
     pub routes: BTreeMap<IpNet, Option<IpAddr>>,
     /// The networks to which this host is the gateway, and which it reaches.
-    pub gateway_to: Vec<Route>,
+    pub gateway_to: Vec<LanRoute>,
     /// The announced networks that the host reaches without the mesh, or should. Packets of Pods to them never take a default
     /// route.
     pub lans: BTreeSet<IpNet>,

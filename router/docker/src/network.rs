@@ -13,7 +13,7 @@ use weft_api::attach::{AttachRequest, Attachment, AttachmentQuery, ChangeRequest
 use weft_api::container::{Description, Runtime};
 use weft_client::ATTACH_TIMEOUT;
 use weft_layout::mac_for;
-use weft_wiring::Plan;
+use weft_wiring::InterfacePlan;
 
 use crate::{DRIVER, Driver, Outcome, or_default, refuse};
 
@@ -159,7 +159,7 @@ impl Driver {
             ..AttachRequest::default()
         };
         let reply = self.daemon.attach(&request, ATTACH_TIMEOUT).await?;
-        let plan = Plan::from_reply(PathBuf::new(), &reply)?;
+        let plan = InterfacePlan::from_reply(PathBuf::new(), &reply)?;
         // Docker may repeat the call. After an error it deletes the endpoint.
         if !weft_wiring::interface_exists(&plan.host_ifname).await? {
             weft_wiring::attach_port(&plan).await?;

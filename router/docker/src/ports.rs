@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::json;
 use weft_api::attach::{AttachmentQuery, ChangeRequest};
 use weft_api::error::ErrorCode;
-use weft_api::publish::{PublishedPort, Transport};
+use weft_api::publish::{PortProtocol, PublishedPort};
 use weft_client::ClientError;
 use weft_wiring::check_free;
 
@@ -35,11 +35,11 @@ struct Binding {
 
 impl Binding {
     /// Returns the first port that fits and is free.
-    fn choose(&self, taken: &BTreeSet<(Transport, u16)>) -> Outcome<PublishedPort> {
+    fn choose(&self, taken: &BTreeSet<(PortProtocol, u16)>) -> Outcome<PublishedPort> {
         let protocol = match self.proto {
-            6 => Transport::Tcp,
-            17 => Transport::Udp,
-            132 => Transport::Sctp,
+            6 => PortProtocol::Tcp,
+            17 => PortProtocol::Udp,
+            132 => PortProtocol::Sctp,
             other => return refuse(format!("cannot publish a port of the protocol {other}")),
         };
         let at = |host_port| PublishedPort {

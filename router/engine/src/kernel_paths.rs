@@ -7,7 +7,7 @@ use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
 use weft_crypto::PeerName;
 use weft_desired::kernel_paths::{KernelState, OwnedRange, PathUse, TrustedPeer};
 use weft_forwarding::{KernelPath, vxlan_port};
-use weft_gossip::ipam::Route;
+use weft_gossip::ipam::RingRoute;
 use weft_layout::{Mac, mac_for};
 
 use crate::Engine;
@@ -57,7 +57,7 @@ impl Engine {
         let is_exposed = !self.pods.gateway().exposed_to.is_empty();
         let gateways = if is_exposed { self.gateways() } else { Vec::new() };
         let announced = own_prefixes(&routes, self.name(), &gateways);
-        let owned = |Route { start, end, owner }| OwnedRange { start, end, owner };
+        let owned = |RingRoute { start, end, owner }| OwnedRange { start, end, owner };
         let routes = routes.into_iter().map(owned).collect();
         KernelState { peers, routes, announced }
     }
@@ -106,8 +106,9 @@ impl Claims {
 
 /// Returns the prefixes that cover exactly the ranges of a node. Its host forwards packets to Pods only in the address
 /// families of its `gateways`.
-fn own_prefixes(routes: &[Route], node: PeerName, gateways: &[IpAddr]) -> BTreeSet<IpNet> {
-    let forwards = |route: &Route| gateways.iter().any(|ip| ip.is_ipv4() == route.start.is_ipv4());
+fn own_prefixes(routes: &[RingRoute], node: PeerName, gateways: &[IpAddr]) -> BTreeSet<IpNet> {
+    let forwards =
+        |route: &RingRoute| gateways.iter().any(|ip| ip.is_ipv4() == route.start.is_ipv4());
     let own = routes.iter().filter(|route| route.owner == node && forwards(route));
     let prefixes = own.filter_map(|route| match (route.start, route.end) {
         (IpAddr::V4(start), IpAddr::V4(end)) => {

@@ -68,7 +68,7 @@ use weft_crypto::{Identity, PeerName};
 use weft_desired::host::{HostEvent, HostProblems, PodPorts};
 use weft_desired::networks::NetworkState;
 use weft_desired::policy::Basis;
-use weft_gossip::ipam::Route;
+use weft_gossip::ipam::RingRoute;
 use weft_gossip::{Event, Node, RestoreError, Saved, Time, Trust};
 
 use catch_up::CatchUp;
@@ -584,7 +584,7 @@ impl Engine {
     }
 
     /// Returns the owner of each address range.
-    pub fn routes(&self) -> Vec<Route> {
+    pub fn routes(&self) -> Vec<RingRoute> {
         self.mesh.node.routes()
     }
 

@@ -7,7 +7,7 @@ use weft_api::dns::NAME_LABEL;
 use weft_crypto::PeerName;
 use weft_dns::{Named, Port};
 use weft_forwarding::Path;
-use weft_gossip::ipam::Route;
+use weft_gossip::ipam::RingRoute;
 use weft_policy::{Pod, Protocol};
 
 use crate::{Engine, Presence, is_virtual};
@@ -73,7 +73,7 @@ impl Engine {
         let ranges = self
             .routes()
             .into_iter()
-            .map(|Route { start, end, owner }| (start, (end, mesh.presence(owner))));
+            .map(|RingRoute { start, end, owner }| (start, (end, mesh.presence(owner))));
         Directory {
             nodes: nodes.map(|(node, addresses)| (node, host(self, node, addresses))).collect(),
             absent: ranges.filter(|(_, (_, presence))| *presence != Presence::Alive).collect(),

@@ -35,7 +35,7 @@ pub struct Settings {
     /// The only networks that may reach Pods through this host. If there are none, `weft expose` decides.
     pub expose_to: Vec<IpNet>,
     /// The networks that all Pods reach through this node, besides those of `weft route add`.
-    pub gateway_to: Vec<weft_api::networks::Route>,
+    pub gateway_to: Vec<weft_api::networks::LanRoute>,
     /// The networks from which Pods of Kubernetes may take further addresses.
     pub annotated_addresses: Vec<IpNet>,
     /// The networks on which packets need no encryption.

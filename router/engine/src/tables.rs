@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use weft_crypto::PeerName;
 use weft_forwarding::{Path, PeerGroups, RelayRoute};
-use weft_gossip::ipam::Route;
+use weft_gossip::ipam::RingRoute;
 use weft_layout::Mac;
 
 use crate::{Engine, Forwarding, LinkId};
@@ -18,7 +18,7 @@ pub struct TablePlan {
     /// The links on which packets may travel.
     pub links: BTreeMap<PeerName, PlannedLink>,
     /// The owners of the address ranges.
-    pub routes: Vec<Route>,
+    pub routes: Vec<RingRoute>,
     /// The nodes whose packets wait for a tested path, each with its multicast groups.
     pub awaited: BTreeMap<PeerName, PeerGroups>,
     /// The ways to addresses outside the mesh.

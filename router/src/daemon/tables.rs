@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use weft_crypto::PeerName;
 use weft_dataplane::{
     Arrivals, ECN_BITS, Expected, Gateways, Hop, NetworksSpec, Outer, PathSize, PeerPath, PeerSlot,
-    Route, RxSession, Tables, TablesSpec,
+    RangeHop, RxSession, Tables, TablesSpec,
 };
 use weft_engine::{Engine, TablePlan};
 use weft_forwarding::PeerGroups;
@@ -78,7 +78,7 @@ pub(super) fn build(
     };
     let routes = routes
         .into_iter()
-        .map(|route| Route { start: route.start, end: route.end, to: hop(route.owner) })
+        .map(|route| RangeHop { start: route.start, end: route.end, to: hop(route.owner) })
         .collect();
     let group = |group: &weft_engine::Gateways| Gateways {
         hops: group.chosen.iter().copied().map(hop).collect(),

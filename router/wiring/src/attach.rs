@@ -18,7 +18,7 @@ use super::detach;
 use super::namespace::Namespace;
 use super::netlink::{Netlink, errno, refused};
 use super::routing::route;
-use super::{Plan, Route, RouteSettings, WireError, default_destination};
+use super::{InterfacePlan, PodRoute, RouteSettings, WireError, default_destination};
 use crate::fault;
 use crate::port::{add_entry, port_options};
 
@@ -34,7 +34,7 @@ pub struct AttachOutcome {
     pub pod_mac: Mac,
     /// The MAC address of the bridge.
     pub bridge_mac: Option<Mac>,
-    /// The gateways of [`Plan::default_via`] for which a default route was created.
+    /// The gateways of [`InterfacePlan::default_via`] for which a default route was created.
     pub defaults: Vec<IpAddr>,
 }
 
@@ -84,7 +84,7 @@ impl NamespacePair {
     /// # Errors
     /// Any [`WireError`]. Everything that was created is removed again; if that fails too, the
     /// error is [`WireError::NotUndone`].
-    pub async fn attach(&self, plan: &Plan) -> Result<AttachOutcome, WireError> {
+    pub async fn attach(&self, plan: &InterfacePlan) -> Result<AttachOutcome, WireError> {
         plan.validate()?;
         let bridge = self.host.link(&plan.bridge).await?;
         let bridge = bridge.ok_or_else(|| WireError::NoBridge { bridge: plan.bridge.clone() })?;
@@ -101,7 +101,7 @@ impl NamespacePair {
     /// Sets up the new pair. If this fails, the caller rolls back by deleting the pair.
     ///
     /// The port knows the Pod's address before it comes up, so no frame for the Pod is lost.
-    async fn finish(&self, plan: &Plan) -> Result<(Mac, Vec<IpAddr>), WireError> {
+    async fn finish(&self, plan: &InterfacePlan) -> Result<(Mac, Vec<IpAddr>), WireError> {
         let index = set_pod(plan, &self.pod, &self.namespace).await?;
         fault::point("pod");
         let host_mac = set_port(plan, &self.host).await?;
@@ -132,17 +132,17 @@ pub async fn interface_mac(netns: &Path, ifname: &str) -> Result<Option<Mac>, Wi
 ///
 /// # Errors
 /// Any [`WireError`].
-pub async fn attach(plan: &Plan) -> Result<AttachOutcome, WireError> {
+pub async fn attach(plan: &InterfacePlan) -> Result<AttachOutcome, WireError> {
     plan.validate()?;
     NamespacePair::open(&plan.netns).await?.attach(plan).await
 }
 
 /// Creates the veth pair of `plan` for a runtime that itself moves the Pod's end into its namespace, and configures it. That end
-/// stays in the caller's namespace under the name [`Plan::ifname`].
+/// stays in the caller's namespace under the name [`InterfacePlan::ifname`].
 ///
 /// # Errors
 /// Any [`WireError`]. Nothing is left then.
-pub async fn attach_port(plan: &Plan) -> Result<(), WireError> {
+pub async fn attach_port(plan: &InterfacePlan) -> Result<(), WireError> {
     plan.validate()?;
     let host = Netlink::open()?;
     let bridge = host.link(&plan.bridge).await?;
@@ -155,7 +155,7 @@ pub async fn attach_port(plan: &Plan) -> Result<(), WireError> {
 }
 
 async fn create(
-    plan: &Plan,
+    plan: &InterfacePlan,
     host: &Netlink,
     pod: &Netlink,
     namespace: Option<&Namespace>,
@@ -215,7 +215,7 @@ async fn free_test_port(host: &Netlink, bridge: u32) -> Result<(), WireError> {
 }
 
 /// Configures the veth's host end as a bridge port that knows only the Pod's MAC address.
-async fn set_port(plan: &Plan, host: &Netlink) -> Result<Mac, WireError> {
+async fn set_port(plan: &InterfacePlan, host: &Netlink) -> Result<Mac, WireError> {
     let name = &plan.host_ifname;
     let port = host.link(name).await?.ok_or_else(|| deleted(name))?;
     let host_mac = port.mac.ok_or_else(|| deleted(name))?;
@@ -272,7 +272,11 @@ async fn set_port(plan: &Plan, host: &Netlink) -> Result<Mac, WireError> {
 }
 
 /// Configures the Pod's end, assigns its addresses and brings it up. Returns its index.
-async fn set_pod(plan: &Plan, pod: &Netlink, namespace: &Namespace) -> Result<u32, WireError> {
+async fn set_pod(
+    plan: &InterfacePlan,
+    pod: &Netlink,
+    namespace: &Namespace,
+) -> Result<u32, WireError> {
     let name = &plan.ifname;
     let link = pod.link(name).await?.ok_or_else(|| deleted(name))?;
     let sysctls = sysctls(plan);
@@ -309,15 +313,19 @@ async fn set_pod(plan: &Plan, pod: &Netlink, namespace: &Namespace) -> Result<u3
 }
 
 /// Creates the routes. Returns the gateways of the default routes that were created.
-async fn set_routes(plan: &Plan, pod: &Netlink, index: u32) -> Result<Vec<IpAddr>, WireError> {
-    let multicast = Route { dst: MULTICAST.into(), ..Route::default() };
+async fn set_routes(
+    plan: &InterfacePlan,
+    pod: &Netlink,
+    index: u32,
+) -> Result<Vec<IpAddr>, WireError> {
+    let multicast = PodRoute { dst: MULTICAST.into(), ..PodRoute::default() };
     for wanted in plan.multicast_route.then_some(&multicast).into_iter().chain(&plan.routes) {
         let mut outcome = pod.handle.route().add(route(wanted, index)?).execute().await;
         let taken = outcome.as_ref().err().and_then(errno) == Some(Errno::EEXIST);
         if taken && *wanted == multicast {
             // Another interface has this route. This one takes over when that interface is removed.
             let settings = RouteSettings { priority: Some(index), ..RouteSettings::default() };
-            let second = Route { settings, ..multicast.clone() };
+            let second = PodRoute { settings, ..multicast.clone() };
             outcome = pod.handle.route().add(route(&second, index)?).execute().await;
         }
         outcome.map_err(|error| {
@@ -327,7 +335,7 @@ async fn set_routes(plan: &Plan, pod: &Netlink, index: u32) -> Result<Vec<IpAddr
     }
     let mut defaults = Vec::new();
     for via in &plan.default_via {
-        let default = Route {
+        let default = PodRoute {
             dst: default_destination(*via),
             via: Some(*via),
             settings: RouteSettings::default(),
@@ -365,7 +373,7 @@ async fn await_carrier(netlink: &Netlink, name: &str) -> Result<(), WireError> {
 /// advertisements), so that no other host keeps the MAC address of a previous owner. The kernel
 /// does this whenever the MAC address is set, even to its current value, because [`sysctls`]
 /// enables it.
-async fn announce(plan: &Plan, pod: &Netlink, index: u32) -> Result<(), WireError> {
+async fn announce(plan: &InterfacePlan, pod: &Netlink, index: u32) -> Result<(), WireError> {
     let unchanged = LinkUnspec::new_with_index(index).address(plan.mac.octets().to_vec()).build();
     pod.handle.link().change(unchanged).execute().await.map_err(|error| {
         refused(format!("announce the addresses of interface \"{}\"", plan.ifname), error)
@@ -388,7 +396,7 @@ pub(super) async fn loopback_up(pod: &Netlink) -> Result<(), WireError> {
 /// Returns the sysctls of the Pod's interface. It announces its addresses (see [`announce`]),
 /// ignores router advertisements, and uses its link-local address without duplicate address
 /// detection.
-fn sysctls(plan: &Plan) -> Vec<(PathBuf, &'static str)> {
+fn sysctls(plan: &InterfacePlan) -> Vec<(PathBuf, &'static str)> {
     let of = |family: &str, key: &str| {
         let path = ["/proc/sys/net", family, "conf", &plan.ifname, key];
         path.iter().collect::<PathBuf>()

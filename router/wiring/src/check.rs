@@ -12,7 +12,7 @@ use rtnetlink::RouteMessageBuilder;
 use super::attach::MULTICAST;
 use super::namespace::Namespace;
 use super::netlink::{Link, Netlink, collect};
-use super::{Plan, Route, RouteSettings, WireError, default_destination};
+use super::{InterfacePlan, PodRoute, RouteSettings, WireError, default_destination};
 
 /// Checks that everything in `plan` exists: both ends are up, the Pod has its MAC address, IP
 /// addresses and routes, and the bridge has the port and an entry for the Pod. Additional addresses
@@ -21,7 +21,7 @@ use super::{Plan, Route, RouteSettings, WireError, default_destination};
 ///
 /// # Errors
 /// [`WireError::Missing`], naming the first thing that is missing or different.
-pub async fn check(plan: &Plan) -> Result<(), WireError> {
+pub async fn check(plan: &InterfacePlan) -> Result<(), WireError> {
     plan.validate()?;
     let namespace = Namespace::open(&plan.netns)?;
     let pod = Netlink::open_in(&namespace).await?;
@@ -29,7 +29,11 @@ pub async fn check(plan: &Plan) -> Result<(), WireError> {
     check_host(plan, &Netlink::open()?).await
 }
 
-async fn check_pod(plan: &Plan, pod: &Netlink, namespace: &Namespace) -> Result<(), WireError> {
+async fn check_pod(
+    plan: &InterfacePlan,
+    pod: &Netlink,
+    namespace: &Namespace,
+) -> Result<(), WireError> {
     let name = &plan.ifname;
     let at = namespace.path().display();
     let link = pod
@@ -52,15 +56,15 @@ async fn check_pod(plan: &Plan, pod: &Netlink, namespace: &Namespace) -> Result<
     }
     let mut present = routes(pod, RouteMessageBuilder::<std::net::Ipv4Addr>::new().build()).await?;
     let defaults = plan.default_via.iter();
-    let defaults = defaults.map(|via| Route {
+    let defaults = defaults.map(|via| PodRoute {
         dst: default_destination(*via),
         via: Some(*via),
-        ..Route::default()
+        ..PodRoute::default()
     });
     let multicast =
-        plan.multicast_route.then(|| Route { dst: MULTICAST.into(), ..Route::default() });
+        plan.multicast_route.then(|| PodRoute { dst: MULTICAST.into(), ..PodRoute::default() });
     let planned = multicast.into_iter().chain(plan.routes.iter().cloned()).chain(defaults);
-    let planned: Vec<Route> = planned.collect();
+    let planned: Vec<PodRoute> = planned.collect();
     if planned.iter().any(|route| route.dst.addr().is_ipv6()) {
         let ipv6 = RouteMessageBuilder::<std::net::Ipv6Addr>::new().build();
         present.extend(routes(pod, ipv6).await?);
@@ -76,7 +80,7 @@ async fn check_pod(plan: &Plan, pod: &Netlink, namespace: &Namespace) -> Result<
     Ok(())
 }
 
-async fn check_host(plan: &Plan, host: &Netlink) -> Result<(), WireError> {
+async fn check_host(plan: &InterfacePlan, host: &Netlink) -> Result<(), WireError> {
     let (name, bridge) = (&plan.host_ifname, &plan.bridge);
     let master =
         host.link(bridge).await?.ok_or_else(|| WireError::NoBridge { bridge: bridge.clone() })?;
@@ -104,7 +108,7 @@ async fn check_host(plan: &Plan, host: &Netlink) -> Result<(), WireError> {
 
 /// Returns whether an existing route matches the planned one. Settings that the plan leaves open
 /// may have any value.
-fn matches(present: &Route, wanted: &Route) -> bool {
+fn matches(present: &PodRoute, wanted: &PodRoute) -> bool {
     let (existing, planned) = (&present.settings, &wanted.settings);
     let unset_or_equal =
         |existing: Option<u32>, planned: Option<u32>| planned.is_none() || planned == existing;
@@ -119,7 +123,7 @@ fn matches(present: &Route, wanted: &Route) -> bool {
         && (planned.scope.is_none() || wanted.dst.addr().is_ipv6() || planned.scope == existing.scope)
 }
 
-fn is_entry(entry: &NeighbourMessage, port: &Link, plan: &Plan) -> bool {
+fn is_entry(entry: &NeighbourMessage, port: &Link, plan: &InterfacePlan) -> bool {
     entry.header.ifindex == port.index
         && entry.attributes.iter().any(|attribute| {
             matches!(attribute, NeighbourAttribute::LinkLayerAddress(mac) if *mac == plan.mac.octets())
@@ -141,13 +145,13 @@ pub(super) async fn addresses(pod: &Netlink, index: u32) -> Result<Vec<IpNet>, W
         .collect())
 }
 
-async fn routes(pod: &Netlink, query: RouteMessage) -> Result<Vec<(u32, Route)>, WireError> {
+async fn routes(pod: &Netlink, query: RouteMessage) -> Result<Vec<(u32, PodRoute)>, WireError> {
     let dump = pod.handle.route().get(query).execute();
     let messages = collect("read the Pod's routes", dump).await?;
     Ok(messages.iter().filter_map(read_route).collect())
 }
 
-fn read_route(message: &RouteMessage) -> Option<(u32, Route)> {
+fn read_route(message: &RouteMessage) -> Option<(u32, PodRoute)> {
     let (mut oif, mut via) = (None, None);
     let mut settings = RouteSettings {
         table: Some(message.header.table.into()),
@@ -184,7 +188,7 @@ fn read_route(message: &RouteMessage) -> Option<(u32, Route)> {
         }
     }
     let dst = IpNet::new(dst, message.header.destination_prefix_length).ok()?;
-    Some((oif?, Route { dst, via, settings }))
+    Some((oif?, PodRoute { dst, via, settings }))
 }
 
 fn missing(text: String) -> WireError {

@@ -32,6 +32,6 @@ pub use check::check;
 pub use detach::{detach, interface_exists};
 pub use error::WireError;
 pub use loopback::{check_loopback, set_loopback_up};
-pub use plan::{MIN_MTU, Plan, Route, RouteSettings, default_destination};
+pub use plan::{InterfacePlan, MIN_MTU, PodRoute, RouteSettings, default_destination};
 pub use port::{add_entry, port_options};
 pub use published::check_free;

@@ -19,7 +19,7 @@ const MTU_RANGE: std::ops::RangeInclusive<u32> = MIN_MTU..=65535;
 
 /// A route in the Pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Route {
+pub struct PodRoute {
     /// The destination.
     pub dst: IpNet,
     /// The gateway. Without one, the destination is on the link.
@@ -28,7 +28,7 @@ pub struct Route {
     pub settings: RouteSettings,
 }
 
-impl Route {
+impl PodRoute {
     /// Returns whether this is a default route in the main routing table.
     pub fn is_default(&self) -> bool {
         self.dst.prefix_len() == 0 && self.settings.table() == MAIN_TABLE
@@ -82,7 +82,7 @@ pub fn default_destination(via: IpAddr) -> IpNet {
 
 /// One interface of a Pod, with its bridge port.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Plan {
+pub struct InterfacePlan {
     /// The path of the Pod's network namespace.
     pub netns: PathBuf,
     /// The interface's name in the Pod.
@@ -98,7 +98,7 @@ pub struct Plan {
     /// The MTU of both ends, in bytes of the IP packet.
     pub mtu: u32,
     /// Routes in addition to those of the addresses.
-    pub routes: Vec<Route>,
+    pub routes: Vec<PodRoute>,
     /// The gateways of default routes, at most one per address family. A route is created only if
     /// the Pod has no default route of that family.
     pub default_via: Vec<IpAddr>,
@@ -114,7 +114,7 @@ pub struct Plan {
     pub multicast_route: bool,
 }
 
-impl Plan {
+impl InterfacePlan {
     /// Creates the plan for the addresses that the daemon assigned, in the namespace at `netns`.
     /// There are no additional routes. If the Pod has an IPv4 address, IPv4 multicast goes through
     /// the interface.
@@ -189,8 +189,8 @@ impl Plan {
 mod tests {
     use super::*;
 
-    fn plan() -> Plan {
-        Plan {
+    fn plan() -> InterfacePlan {
+        InterfacePlan {
             reaches_networks: false,
             netns: "/run/netns/p".into(),
             ifname: "eth0".into(),
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn invalid_values_are_rejected_by_name() {
-        let rejects = |change: fn(&mut Plan), text: &str| {
+        let rejects = |change: fn(&mut InterfacePlan), text: &str| {
             let mut plan = plan();
             change(&mut plan);
             assert_eq!(plan.validate().unwrap_err().to_string(), text);
@@ -251,17 +251,17 @@ mod tests {
         rejects(|plan| plan.ips.clear(), "the interface has no IP address");
         rejects(
             |plan| {
-                plan.routes = vec![Route {
+                plan.routes = vec![PodRoute {
                     dst: "::/0".parse().unwrap(),
                     via: Some("10.32.0.9".parse().unwrap()),
-                    ..Route::default()
+                    ..PodRoute::default()
                 }];
             },
             "the route to ::/0 has a gateway of the other address family",
         );
         rejects(
             |plan| {
-                plan.routes = vec![Route {
+                plan.routes = vec![PodRoute {
                     dst: "10.0.0.0/8".parse().unwrap(),
                     via: Some("10.32.0.9".parse().unwrap()),
                     settings: RouteSettings { scope: Some(253), ..RouteSettings::default() },

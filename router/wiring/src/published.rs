@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
 
-use weft_api::publish::{PublishedPort, Transport};
+use weft_api::publish::{PortProtocol, PublishedPort};
 
 /// Checks that the host has the address of a port, and that none of its programs uses the port. The program would get no more
 /// packets.
@@ -13,9 +13,9 @@ use weft_api::publish::{PublishedPort, Transport};
 pub fn check_free(port: &PublishedPort) -> Result<(), String> {
     let address = (port.host_ip.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), port.host_port);
     let bound: io::Result<()> = match port.protocol {
-        Transport::Tcp => TcpListener::bind(address).map(drop),
-        Transport::Udp => UdpSocket::bind(address).map(drop),
-        Transport::Sctp => Ok(()),
+        PortProtocol::Tcp => TcpListener::bind(address).map(drop),
+        PortProtocol::Udp => UdpSocket::bind(address).map(drop),
+        PortProtocol::Sctp => Ok(()),
     };
     match bound.map_err(|error| error.kind()) {
         Err(ErrorKind::AddrInUse) => Err(format!(

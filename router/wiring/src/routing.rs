@@ -14,7 +14,7 @@ use rtnetlink::RouteMessageBuilder;
 use weft_layout::router_for;
 
 use super::netlink::{Netlink, collect, errno, refused};
-use super::{Plan, Route, RouteSettings, WireError, default_destination};
+use super::{InterfacePlan, PodRoute, RouteSettings, WireError, default_destination};
 
 /// The metric of a route that every other one overrules, without the interface's index.
 const LAST_RESORT: u32 = 0xffff_0000;
@@ -26,7 +26,11 @@ const OWN_TABLE: u32 = 6_783_000;
 const OWN_RULE: u32 = 32_700;
 
 /// Adds the routes of an interface that has its addresses and its other routes.
-pub(super) async fn complete(plan: &Plan, pod: &Netlink, index: u32) -> Result<(), WireError> {
+pub(super) async fn complete(
+    plan: &InterfacePlan,
+    pod: &Netlink,
+    index: u32,
+) -> Result<(), WireError> {
     let dump = pod.handle.address().get().execute();
     let addresses = collect("read the Pod's addresses", dump).await?;
     let is_second = addresses
@@ -41,7 +45,7 @@ pub(super) async fn complete(plan: &Plan, pod: &Netlink, index: u32) -> Result<(
                 priority: Some(LAST_RESORT.saturating_add(index)),
                 ..RouteSettings::default()
             };
-            add(pod, index, Route { dst: default_destination(via), via: Some(via), settings })
+            add(pod, index, PodRoute { dst: default_destination(via), via: Some(via), settings })
                 .await?;
         }
         if is_second {
@@ -65,7 +69,7 @@ fn is_unsupported(error: &std::io::Error) -> bool {
 ///
 /// The routes disappear with the interface, and the rule then has no effect.
 async fn route_by_source(
-    plan: &Plan,
+    plan: &InterfacePlan,
     pod: &Netlink,
     index: u32,
     ip: IpNet,
@@ -90,16 +94,17 @@ async fn route_by_source(
         _ => {}
     }
     let settings = RouteSettings { table: Some(table), ..RouteSettings::default() };
-    let is_relevant =
-        |it: &&Route| it.dst.addr().is_ipv4() == ip.addr().is_ipv4() && it.settings.table.is_none();
+    let is_relevant = |it: &&PodRoute| {
+        it.dst.addr().is_ipv4() == ip.addr().is_ipv4() && it.settings.table.is_none()
+    };
     let configured = plan.routes.iter().filter(is_relevant);
-    let configured = configured.map(|it| Route {
+    let configured = configured.map(|it| PodRoute {
         settings: RouteSettings { table: Some(table), ..it.settings },
         ..it.clone()
     });
     let default =
-        gateway.map(|via| Route { dst: default_destination(via), via: Some(via), settings });
-    for wanted in [Route { dst: ip.trunc(), via: None, settings }]
+        gateway.map(|via| PodRoute { dst: default_destination(via), via: Some(via), settings });
+    for wanted in [PodRoute { dst: ip.trunc(), via: None, settings }]
         .into_iter()
         .chain(configured)
         .chain(default)
@@ -109,7 +114,7 @@ async fn route_by_source(
     Ok(())
 }
 
-async fn add(pod: &Netlink, index: u32, wanted: Route) -> Result<(), WireError> {
+async fn add(pod: &Netlink, index: u32, wanted: PodRoute) -> Result<(), WireError> {
     let mut message = route(&wanted, index)?;
     if wanted.via.is_some_and(|via| via.is_ipv4()) {
         message.header.flags.insert(RouteFlags::Onlink);
@@ -123,7 +128,7 @@ async fn add(pod: &Netlink, index: u32, wanted: Route) -> Result<(), WireError> 
 }
 
 /// Returns the netlink message for a route through an interface.
-pub(super) fn route(wanted: &Route, index: u32) -> Result<RouteMessage, WireError> {
+pub(super) fn route(wanted: &PodRoute, index: u32) -> Result<RouteMessage, WireError> {
     let invalid = |error| WireError::Invalid(format!("the route to {}: {error}", wanted.dst));
     let (dst, settings) = (wanted.dst.trunc(), &wanted.settings);
     let mut builder = RouteMessageBuilder::<IpAddr>::new()

@@ -8,7 +8,7 @@ use weft_api::attach::{AttachReply, AttachRequest, Outbound};
 use weft_api::container::Description;
 use weft_api::dns::DnsSettings;
 use weft_client::ATTACH_TIMEOUT;
-use weft_wiring::{AttachOutcome, NamespacePair, Plan, Route, RouteSettings, fault};
+use weft_wiring::{AttachOutcome, InterfacePlan, NamespacePair, PodRoute, RouteSettings, fault};
 
 use super::Call;
 use crate::cni::env::NOMAD_GROUP;
@@ -107,14 +107,14 @@ pub(in crate::cni) fn request(call: &Call) -> Result<AttachRequest, CniError> {
     })
 }
 
-fn plan(call: &Call, netns: &Path, reply: &AttachReply) -> Result<Plan, CniError> {
+fn plan(call: &Call, netns: &Path, reply: &AttachReply) -> Result<InterfacePlan, CniError> {
     let (config, environment) = (&call.config, &call.environment);
     let attachment = &reply.attachment;
     if (&attachment.container, &attachment.ifname) != (&environment.container, &environment.ifname)
     {
         return Err(CniError::new(Code::DAEMON, "the weft daemon answered for another attachment"));
     }
-    let mut plan = Plan::from_reply(netns.to_owned(), reply)?;
+    let mut plan = InterfacePlan::from_reply(netns.to_owned(), reply)?;
     if let Some(mtu) = config.mtu {
         if mtu > reply.mtu {
             return Err(CniError::new(
@@ -146,7 +146,7 @@ fn plan(call: &Call, netns: &Path, reply: &AttachReply) -> Result<Plan, CniError
 /// Appends the bridge, the veth's host end and its Pod end, in this order, to the previous result.
 fn result(
     call: &Call,
-    plan: &Plan,
+    plan: &InterfacePlan,
     outcome: &AttachOutcome,
     reply: &AttachReply,
     mut result: CniResult,
@@ -197,7 +197,7 @@ fn dns(call: &Call, previous: Option<Value>, node: Option<&DnsSettings>) -> Opti
 pub(in crate::cni) fn routes(
     call: &Call,
     defaults: &[IpAddr],
-    configured: &[Route],
+    configured: &[PodRoute],
 ) -> Vec<RouteEntry> {
     let made = defaults.iter().map(|via| RouteEntry {
         dst: weft_wiring::default_destination(*via),

@@ -1,6 +1,6 @@
 //! CHECK: compare the interface with the result of ADD and with the daemon's state.
 
-use weft_wiring::{Plan, WireError};
+use weft_wiring::{InterfacePlan, WireError};
 
 use super::Call;
 use crate::cni::error::{CniError, Code};
@@ -48,7 +48,7 @@ pub async fn run(call: &Call) -> Result<(), CniError> {
 }
 
 /// Reconstructs the plan of ADD from its result.
-fn plan(call: &Call, previous: &CniResult) -> Result<Plan, CniError> {
+fn plan(call: &Call, previous: &CniResult) -> Result<InterfacePlan, CniError> {
     let environment = &call.environment;
     let (ifname, sandbox) = (&environment.ifname, call.sandbox());
     let host_ifname = weft_layout::host_ifname(&environment.container, ifname);
@@ -61,7 +61,7 @@ fn plan(call: &Call, previous: &CniResult) -> Result<Plan, CniError> {
     let mac =
         pod.mac.as_deref().ok_or_else(|| differs(format!("\"{ifname}\" has no MAC address")))?;
     let ips = previous.ips.iter().filter(|ip| ip.interface == Some(index));
-    Ok(Plan {
+    Ok(InterfacePlan {
         reaches_networks: false,
         netns: environment.netns.clone().unwrap_or_default(),
         ifname: ifname.clone(),

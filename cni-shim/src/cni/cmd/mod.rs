@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use weft_api::attach::AttachmentQuery;
 use weft_client::{Client, ClientError};
-use weft_wiring::Route;
+use weft_wiring::PodRoute;
 
 use super::config::Config;
 use super::env::Environment;
@@ -50,7 +50,7 @@ impl Call {
     /// Returns the configured routes. A route without a gateway goes through the host if the Pod
     /// asked for a default route. Otherwise, and if its scope says so, the destination is on the
     /// link.
-    pub(super) fn routes(&self, gateways: &[IpAddr]) -> Vec<Route> {
+    pub(super) fn routes(&self, gateways: &[IpAddr]) -> Vec<PodRoute> {
         let host_gateway = |dst: &IpNet| {
             gateways.iter().find(|gateway| gateway.is_ipv4() == dst.addr().is_ipv4()).copied()
         };
@@ -60,7 +60,7 @@ impl Call {
         };
         let routes = self.config.routes.iter();
         routes
-            .map(|route| Route { dst: route.dst, via: via(route), settings: route.settings })
+            .map(|route| PodRoute { dst: route.dst, via: via(route), settings: route.settings })
             .collect()
     }
 

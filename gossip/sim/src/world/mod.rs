@@ -24,7 +24,7 @@ use std::{
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use weft_crypto::PeerName;
-use weft_gossip::{Endpoint, Event, Level, Time, ipam::Route};
+use weft_gossip::{Endpoint, Event, Level, Time, ipam::RingRoute};
 
 use self::captured::Captured;
 use crate::{
@@ -222,7 +222,7 @@ impl World {
             let unheard = self.hosts.iter().filter(|host| !known.contains(&host.name()));
             let ranges =
                 unheard.filter_map(SimulatedHost::holdings).flat_map(|holdings| &holdings.owned);
-            let ends = |range: &Route| (check::number(range.start), check::number(range.end));
+            let ends = |range: &RingRoute| (check::number(range.start), check::number(range.end));
             self.tainted.extend(ranges.map(ends));
         }
     }

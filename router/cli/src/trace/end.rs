@@ -8,7 +8,7 @@ use weft_api::enforcement::{
     DirectionVerdict, DroppedPacket, DropsQuery, ExplainQuery, Explanation,
 };
 use weft_api::hop::{Hop, HopQuery, HopReply};
-use weft_api::networks::{GatewayState, NetworkRow, Route};
+use weft_api::networks::{GatewayState, LanRoute, NetworkRow};
 use weft_api::path;
 use weft_api::ping::PingReply;
 use weft_api::problem::{Code, Problem};
@@ -127,7 +127,8 @@ impl End {
             if let Some(pod) = row.pod {
                 return Ok((Verdict::Ok, format!("at the Pod {pod}, whose policies apply too")));
             }
-            let route = Route { network: row.network, alias: Some(prefix), keep_addresses: false };
+            let route =
+                LanRoute { network: row.network, alias: Some(prefix), keep_addresses: false };
             real = route.real_address(address).unwrap_or(address);
         }
         if !self.client.status().await?.policy.exposed_to.iter().any(|it| it.contains(&real)) {

@@ -8,7 +8,7 @@ use weft_crypto::{Identity, PeerName, ReceiverIndex, Role, SessionKeys, Suite};
 use weft_layout::mac_for;
 
 use super::*;
-use crate::{PathSize, PeerPath, Route, TablesSpec};
+use crate::{PathSize, PeerPath, RangeHop, TablesSpec};
 
 mod outside;
 
@@ -359,7 +359,7 @@ proptest! {
 /// Returns tables with one peer, which owns 10.40.0.0 to 10.46.255.255 and fd00::8000:0 to fd00::efff:ffff.
 fn spec() -> TablesSpec {
     let keys = SessionKeys::derive(&[1; 32], Role::Client);
-    let route = |start: &str, end: &str, to| Route {
+    let route = |start: &str, end: &str, to| RangeHop {
         start: start.parse().unwrap(),
         end: end.parse().unwrap(),
         to,

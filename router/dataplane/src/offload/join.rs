@@ -6,7 +6,7 @@ use weft_forwarding::ETHERNET_LEN;
 use weft_netio::tap::{TapOffload, VNET_HEADER_LEN};
 
 use super::checksum::{replaced, same};
-use super::layout::{Layout, Transport, header_sum_right};
+use super::layout::{Layout, Protocol, header_sum_right};
 use super::split::{FIRST_ONLY, LAST_ONLY, rewrite, word16, word32};
 use super::vnet::gso_header;
 
@@ -127,11 +127,11 @@ impl<'p> Joiner<'p> {
         let layout = Layout::parse(frame)?;
         let each = layout.end.checked_sub(layout.payload).filter(|each| *each > 0)?;
         let kind = match layout.transport {
-            Transport::Tcp => {
+            Protocol::Tcp => {
                 let flags = *frame.get(layout.l4 + 13)?;
                 self.tcp && flags & !JOINABLE == 0 && flags & LAST_ONLY == 0
             }
-            Transport::Udp => self.udp,
+            Protocol::Udp => self.udp,
         };
         (kind && layout.is_regular(frame)).then_some((layout, each))
     }
@@ -200,8 +200,8 @@ impl Pending<'_> {
             return None;
         }
         match transport {
-            Transport::Udp => (word16(frame, l4 + 4)? == l4_len).then_some(0),
-            Transport::Tcp => {
+            Protocol::Udp => (word16(frame, l4 + 4)? == l4_len).then_some(0),
+            Protocol::Tcp => {
                 let done = u32::try_from(self.len - payload).ok()?;
                 let sequence = word32(own, l4 + 4)?.wrapping_add(done);
                 let (own_flags, flags) = (*own.get(l4 + 13)?, *frame.get(l4 + 13)?);
@@ -226,8 +226,8 @@ impl Pending<'_> {
 
     fn flags_mut(&mut self) -> Option<&mut u8> {
         match self.layout.transport {
-            Transport::Tcp => self.head.get_mut(VNET_HEADER_LEN + self.layout.l4 + 13),
-            Transport::Udp => None,
+            Protocol::Tcp => self.head.get_mut(VNET_HEADER_LEN + self.layout.l4 + 13),
+            Protocol::Udp => None,
         }
     }
 

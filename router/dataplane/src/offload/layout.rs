@@ -13,17 +13,17 @@ const MAX_EXTENSIONS: usize = 8;
 
 /// A transport protocol that supports checksum and segmentation offload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Transport {
+pub(super) enum Protocol {
     Tcp,
     Udp,
 }
 
-impl Transport {
+impl Protocol {
     /// Returns the offset of the checksum in the transport header.
     pub(super) const fn checksum_at(self) -> usize {
         match self {
-            Transport::Tcp => 16,
-            Transport::Udp => 6,
+            Protocol::Tcp => 16,
+            Protocol::Udp => 6,
         }
     }
 }
@@ -35,7 +35,7 @@ impl Transport {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Layout {
     pub(super) v6: bool,
-    pub(super) transport: Transport,
+    pub(super) transport: Protocol,
     /// The start of the transport header.
     pub(super) l4: usize,
     /// The start of the transport payload.
@@ -60,14 +60,14 @@ impl Layout {
             _ => return None,
         };
         let (transport, header_len) = match protocol {
-            TCP => (Transport::Tcp, usize::from(*frame.get(l4 + 12)? >> 4) * 4),
-            UDP => (Transport::Udp, 8),
+            TCP => (Protocol::Tcp, usize::from(*frame.get(l4 + 12)? >> 4) * 4),
+            UDP => (Protocol::Udp, 8),
             _ => return None,
         };
         let payload = l4 + header_len;
         let shortest = match transport {
-            Transport::Tcp => 20,
-            Transport::Udp => 8,
+            Protocol::Tcp => 20,
+            Protocol::Udp => 8,
         };
         let fits = header_len >= shortest && payload <= end && end <= frame.len();
         fits.then_some(Self { v6, transport, l4, payload, end })
@@ -82,8 +82,8 @@ impl Layout {
     /// correct. Headers can then be derived from each other.
     pub(super) fn is_regular(&self, frame: &[u8]) -> bool {
         let udp_len_correct = match self.transport {
-            Transport::Tcp => true,
-            Transport::Udp => {
+            Protocol::Tcp => true,
+            Protocol::Udp => {
                 part(frame, self.l4 + 4).map(u16::from_be_bytes).map(usize::from)
                     == Some(self.end - self.l4)
             }

@@ -4,7 +4,7 @@ use weft_forwarding::ETHERNET_LEN;
 
 use super::checksum;
 use super::checksum::replaced;
-use super::layout::{Layout, Transport};
+use super::layout::{Layout, Protocol};
 use super::vnet::{SegmentSize, VnetHeader, partial_checksum_header};
 use crate::frame::part;
 
@@ -55,7 +55,7 @@ impl Segment<'_> {
         let index = u16::try_from(self.index).ok()?;
         let total = self.layout.end;
         rewrite(headers, &self.layout, total, self.len(), index)?;
-        if self.layout.transport == Transport::Tcp {
+        if self.layout.transport == Protocol::Tcp {
             let sequence = word32(headers, self.layout.l4 + 4)?;
             let offset = u32::try_from(self.offset).ok()?;
             put(headers, self.layout.l4 + 4, sequence.wrapping_add(offset).to_be_bytes())?;
@@ -93,7 +93,7 @@ pub(super) fn rewrite(
         put(headers, ETHERNET_LEN + 10, sum.to_be_bytes())?;
     }
     let (old_len, new_len) = (within(old, layout.l4)?, within(new, layout.l4)?);
-    if layout.transport == Transport::Udp {
+    if layout.transport == Protocol::Udp {
         put(headers, layout.l4 + 4, new_len.to_be_bytes())?;
     }
     let sum = word16(headers, layout.checksum())?;

@@ -3,7 +3,7 @@
 use weft_netio::tap::VNET_HEADER_LEN;
 
 use super::checksum;
-use super::layout::{Layout, Transport};
+use super::layout::{Layout, Protocol};
 use crate::DropReason;
 use crate::frame::part;
 
@@ -77,9 +77,9 @@ pub(super) fn gso_header(
     congestion: bool,
 ) -> Option<VnetHeader> {
     let kind = match (layout.transport, layout.v6) {
-        (Transport::Tcp, false) => GSO_TCPV4,
-        (Transport::Tcp, true) => GSO_TCPV6,
-        (Transport::Udp, _) => GSO_UDP,
+        (Protocol::Tcp, false) => GSO_TCPV4,
+        (Protocol::Tcp, true) => GSO_TCPV6,
+        (Protocol::Udp, _) => GSO_UDP,
     };
     Some(
         VnetFields {
@@ -114,7 +114,7 @@ impl GsoState {
     /// stream. A UDP datagram must keep its length.
     pub(crate) fn with_max_frame(self, room: usize) -> Self {
         match self {
-            Self::Segments(size) if size.layout.transport == Transport::Tcp => {
+            Self::Segments(size) if size.layout.transport == Protocol::Tcp => {
                 let bytes = room.saturating_sub(size.layout.payload);
                 let bytes = if bytes == 0 { size.bytes } else { size.bytes.min(bytes) };
                 Self::Segments(SegmentSize { bytes, ..size })
@@ -157,9 +157,9 @@ pub(crate) fn gso_state(header: VnetHeader, frame: &mut [u8]) -> Result<GsoState
     let layout = Layout::parse(frame).filter(|layout| layout.end == frame.len());
     let layout = layout.ok_or(DropReason::Offload)?;
     let kind = match (layout.transport, layout.v6) {
-        (Transport::Tcp, false) => GSO_TCPV4,
-        (Transport::Tcp, true) => GSO_TCPV6,
-        (Transport::Udp, _) => GSO_UDP,
+        (Protocol::Tcp, false) => GSO_TCPV4,
+        (Protocol::Tcp, true) => GSO_TCPV6,
+        (Protocol::Udp, _) => GSO_UDP,
     };
     let fits = partial
         && vnet.segmentation & !GSO_ECN == kind

@@ -13,7 +13,7 @@ use arc_swap::ArcSwap;
 use weft_crypto::{Identity, PeerName, ReceiverIndex, Role, SessionKeys, Suite};
 use weft_dataplane::{
     Counters, DataEvent, Dataplane, DataplaneConfig, DropReason, Hop, PathSize, PeerPath, PeerSlot,
-    QueuePair, Route, RxSession, Tables, TablesSpec,
+    QueuePair, RangeHop, RxSession, Tables, TablesSpec,
 };
 use weft_forwarding::Path;
 use weft_lab::testing::{PATIENCE, eventually};
@@ -132,7 +132,7 @@ pub(crate) fn spec_of(index: usize, underlays: [SocketAddr; 2], suite: Suite) ->
     let third = SessionKeys::derive(&EXPORTED_THIRD, Role::Server);
     let halves = [("10.32.0.0", "10.39.255.255"), ("10.40.0.0", "10.45.255.255")];
     let halves_v6 = [("fd00::", "fd00::7fff:ffff"), ("fd00::8000:0", "fd00::ffff:ffff")];
-    let route = |(start, end): (&str, &str), to| Route {
+    let route = |(start, end): (&str, &str), to| RangeHop {
         start: start.parse().unwrap(),
         end: end.parse().unwrap(),
         to,

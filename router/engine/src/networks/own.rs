@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use tracing::info;
 use weft_api::error::{ErrorBody, ErrorCode};
-use weft_api::networks::{Route, RoutesReply, RoutesRequest, overlap};
+use weft_api::networks::{LanRoute, RoutesReply, RoutesRequest, overlap};
 use weft_desired::network::HostNetwork;
 use weft_gossip::limits::MAX_PREFIXES;
 use weft_gossip::{Announcement, Behind, Feature, Time};
@@ -23,7 +23,7 @@ use crate::{Mesh, Pods, Policy};
 #[serde(default)]
 pub struct SavedNetworks {
     /// The routes of `weft route add`.
-    routes: Vec<Route>,
+    routes: Vec<LanRoute>,
     /// The shared prefixes that a Pod of this node has taken: its MAC address, and the rank of the announcement.
     claims: BTreeMap<IpNet, ([u8; 6], u32)>,
     /// The announced prefixes of Pods, each with the address that its Pod has or had.
@@ -32,7 +32,7 @@ pub struct SavedNetworks {
 
 impl Networks {
     /// Returns the routes of `weft route add`, and then those of the settings, which win.
-    pub(super) fn routes(&self) -> impl Iterator<Item = &Route> {
+    pub(super) fn routes(&self) -> impl Iterator<Item = &LanRoute> {
         self.saved.routes.iter().chain(&self.settings.gateway_to)
     }
 
@@ -112,9 +112,9 @@ impl Networks {
     /// Returns the prefixes of the routes whose translations are in the kernel. Only these may attract packets.
     pub(super) fn translated(&self) -> BTreeSet<IpNet> {
         match &self.in_force {
-            Some(state) => state.gateway_to.iter().map(Route::prefix).collect(),
+            Some(state) => state.gateway_to.iter().map(LanRoute::prefix).collect(),
             None => {
-                self.routes().filter(|_| self.inherits_translations).map(Route::prefix).collect()
+                self.routes().filter(|_| self.inherits_translations).map(LanRoute::prefix).collect()
             }
         }
     }
@@ -154,12 +154,12 @@ impl Networks {
         request: &RoutesRequest,
         mesh: &Mesh,
         has_route: &mut impl FnMut(IpAddr) -> bool,
-    ) -> Result<Vec<Route>, ErrorBody> {
+    ) -> Result<Vec<LanRoute>, ErrorBody> {
         let refuse = |code, why: String| {
             Err(ErrorBody { code, message: format!("{why}; nothing was changed") })
         };
         let names =
-            |route: &Route, prefix: IpNet| route.network == prefix || route.prefix() == prefix;
+            |route: &LanRoute, prefix: IpNet| route.network == prefix || route.prefix() == prefix;
         let named = request
             .add
             .iter()
@@ -243,7 +243,7 @@ impl Networks {
     }
 
     /// Returns the consequences of a new route that its operator may not expect.
-    fn remarks(&self, route: &Route, mesh: &Mesh) -> Vec<String> {
+    fn remarks(&self, route: &LanRoute, mesh: &Mesh) -> Vec<String> {
         let (prefix, host) = (route.prefix(), mesh.network());
         let mut remarks = Vec::new();
         let others = self.offers.iter().filter(|(other, _)| overlap(**other, prefix));
@@ -310,8 +310,8 @@ impl Networks {
     }
 
     /// Returns the routes that work, and their prefixes.
-    pub(super) fn working_routes(&self) -> (Vec<Route>, BTreeSet<IpNet>) {
-        let is_up = |route: &&Route| {
+    pub(super) fn working_routes(&self) -> (Vec<LanRoute>, BTreeSet<IpNet>) {
+        let is_up = |route: &&LanRoute| {
             let own = self
                 .offers
                 .get(&route.prefix())

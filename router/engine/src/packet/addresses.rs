@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use weft_api::networks::Route;
+use weft_api::networks::LanRoute;
 use weft_api::publish::PublishedPort;
 use weft_gossip::Behind;
 use weft_policy::{Pod, PortSpec};
@@ -21,7 +21,7 @@ pub(super) struct Addresses {
     /// The announced prefixes, the best gateway first, each with the Pod that has it as further addresses.
     pub(super) prefixes: Vec<(IpNet, Option<IpAddr>)>,
     /// The routes with an alias, each with its gateway.
-    pub(super) aliases: Vec<(String, Route)>,
+    pub(super) aliases: Vec<(String, LanRoute)>,
     /// The published ports of this node, each with an address of its Pod.
     pub(super) published: Vec<(PublishedPort, IpAddr)>,
 }
@@ -47,7 +47,7 @@ impl Engine {
                     all.prefixes.push((prefix, None));
                     let network = IpNet::new(network, prefix.prefix_len()).unwrap_or(prefix);
                     let route =
-                        Route { network, alias: Some(prefix), keep_addresses: !masquerades };
+                        LanRoute { network, alias: Some(prefix), keep_addresses: !masquerades };
                     all.aliases.extend((network != prefix).then(|| (gateway.to_string(), route)));
                 }
             }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use nix::ifaddrs::getifaddrs;
 use tracing::{debug, info, warn};
-use weft_api::publish::Transport;
+use weft_api::publish::PortProtocol;
 use weft_desired::host::HostState;
 use weft_desired::networks::NetworkState;
 use weft_desired::policy::{Basis, InForce, PolicyState};
@@ -214,8 +214,11 @@ impl Kernel {
         }
         // A new connection to a TCP port needs no help, and listing all flows would delay its Pod.
         let relevant = |host: &HostState| {
-            let ports =
-                host.published.iter().flatten().filter(|(port, _)| port.protocol != Transport::Tcp);
+            let ports = host
+                .published
+                .iter()
+                .flatten()
+                .filter(|(port, _)| port.protocol != PortProtocol::Tcp);
             (host.masquerade, ports.copied().collect::<Vec<_>>())
         };
         self.may_have_stale_flows |=

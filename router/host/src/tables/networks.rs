@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use weft_api::networks::Route;
+use weft_api::networks::LanRoute;
 use weft_desired::networks::NetworkState;
 use weft_layout::ROUTER_MAC;
 use weft_layout::rules::{DIVERTED_MARK, FamilyWords, LOCAL_NETWORKS, NETWORKS, REPLY_MARK};
@@ -168,12 +168,12 @@ pub(crate) fn networks(
 }
 
 /// Adds the translations for the networks to which this host is the gateway.
-fn add_gateway(table: &mut Builder, bridge: &str, range: IpNet, routes: &[Route]) {
+fn add_gateway(table: &mut Builder, bridge: &str, range: IpNet, routes: &[LanRoute]) {
     let mut routes: Vec<_> =
         routes.iter().filter(|it| table.is_selected(it.network.addr())).collect();
     routes.sort_by_key(|it| std::cmp::Reverse(it.network.prefix_len()));
     let ip = table.family.ip;
-    for Route { network, alias, keep_addresses } in routes {
+    for LanRoute { network, alias, keep_addresses } in routes {
         if let Some(alias) = alias {
             // Unlike a map of prefixes, this works with every kernel.
             let (mask, [outside, inside]) = (network.hostmask(), [network, alias].map(IpNet::addr));

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use weft_api::publish::{PublishedPort, Transport};
+use weft_api::publish::{PortProtocol, PublishedPort};
 use weft_layout::rules::FamilyWords;
 use weft_policy::Protocol;
 use weft_policy::nft::{Key, Set, Table, Value};
@@ -13,11 +13,11 @@ use weft_policy::nft::{Key, Set, Table, Value};
 use super::masquerade::{OUTPUT, POSTROUTING, PREROUTING};
 
 /// Returns the protocol of a published port.
-pub(crate) fn protocol(transport: Transport) -> Protocol {
+pub(crate) fn protocol(transport: PortProtocol) -> Protocol {
     match transport {
-        Transport::Tcp => Protocol::Tcp,
-        Transport::Udp => Protocol::Udp,
-        Transport::Sctp => Protocol::Sctp,
+        PortProtocol::Tcp => Protocol::Tcp,
+        PortProtocol::Udp => Protocol::Udp,
+        PortProtocol::Sctp => Protocol::Sctp,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Takes the steps of a history by calls to the engines.
 
 use weft_api::attach::{ChangeRequest, Outbound};
-use weft_api::networks::{Exit, ExitRequest, Route, RoutesRequest};
+use weft_api::networks::{Exit, ExitRequest, LanRoute, RoutesRequest};
 use weft_api::policy::ObjectName;
 use weft_crypto::Rights;
 use weft_desired::network::HostNetwork;
@@ -98,7 +98,7 @@ impl Simulation {
                 })?;
             }
             Step::Route(host, mode) => {
-                let routes = after.mesh.families().map(|is_ipv6| Route {
+                let routes = after.mesh.families().map(|is_ipv6| LanRoute {
                     network: prefix(Network::Lan(lan_of(host).unwrap()), is_ipv6),
                     alias: (mode == Some(Mode::Alias)).then(|| prefix(Network::Alias, is_ipv6)),
                     keep_addresses: mode == Some(Mode::Keep),

@@ -1,6 +1,6 @@
 //! The times that the manual states for ended Pods and lost nodes, which the model does not know.
 
-use weft_api::networks::{Route, RoutesRequest};
+use weft_api::networks::{LanRoute, RoutesRequest};
 use weft_histories::world::{MACHINE, Network};
 use weft_histories::{End, Mesh, Name, Namespace, Pod, Step};
 
@@ -63,7 +63,7 @@ fn status_names_an_ended_pod_that_hides_a_network_until_its_route_is_removed() {
         host.networks.insert(network);
         engine.mesh.handle_network(host);
     });
-    let add = vec![Route { network, alias: None, keep_addresses: false }];
+    let add = vec![LanRoute { network, alias: None, keep_addresses: false }];
     simulation.change_routes(2, &RoutesRequest { add, remove: Vec::new() });
     let found = warnings(&simulation);
     assert!(found.concat().contains("run `weft route remove 172.20.100.0/24` on"), "{found:?}");
