@@ -60,11 +60,11 @@ pub struct NetworksSpec {
     /// The announced prefixes in which this host is itself. They apply only to packets that are sent to the data plane on purpose.
     pub adjacent: Vec<(IpNet, usize)>,
     /// The addresses of local Pods whose other packets go to an exit.
-    pub leaving: BTreeMap<IpAddr, usize>,
+    pub exit_elsewhere: BTreeMap<IpAddr, usize>,
     /// The prefixes to which this node leads, with the MAC address of the host or of a Pod.
     pub served: Vec<(IpNet, Mac)>,
     /// The addresses of Pods for which this host is an exit.
-    pub visitors: BTreeSet<IpAddr>,
+    pub remote_exit_users: BTreeSet<IpAddr>,
     /// The networks from which other hosts let connections into the mesh.
     pub returns: Vec<IpNet>,
     /// The memory of flows, which outlasts a snapshot.
@@ -190,9 +190,9 @@ pub(crate) struct Networks {
     gateways: Vec<Gateways>,
     routed: PrefixMap<usize>,
     adjacent: PrefixMap<usize>,
-    leaving: BTreeMap<IpAddr, usize>,
+    exit_elsewhere: BTreeMap<IpAddr, usize>,
     served: PrefixMap<Mac>,
-    visitors: BTreeSet<IpAddr>,
+    remote_exit_users: BTreeSet<IpAddr>,
     returns: Vec<IpNet>,
     arrivals: Arc<Arrivals>,
     /// The hash of the name of the peer in each slot.
@@ -205,16 +205,26 @@ impl Networks {
             gateways,
             routed,
             adjacent,
-            leaving,
+            exit_elsewhere,
             served,
-            visitors,
+            remote_exit_users,
             returns,
             arrivals,
         } = spec;
         let hashes = peers.iter().map(|peer| arrivals.hash_of_peer(&peer.name)).collect();
         let (routed, served) = (PrefixMap::new(&routed), PrefixMap::new(&served));
         let adjacent = PrefixMap::new(&adjacent);
-        Self { gateways, routed, adjacent, leaving, served, visitors, returns, arrivals, hashes }
+        Self {
+            gateways,
+            routed,
+            adjacent,
+            exit_elsewhere,
+            served,
+            remote_exit_users,
+            returns,
+            arrivals,
+            hashes,
+        }
     }
 
     /// Returns the nodes that announce an address.
@@ -229,7 +239,7 @@ impl Networks {
 
     /// Returns the exit nodes of a local Pod.
     pub(crate) fn exit_of(&self, pod: IpAddr) -> Option<&Gateways> {
-        self.gateways.get(*self.leaving.get(&pod)?)
+        self.gateways.get(*self.exit_elsewhere.get(&pod)?)
     }
 
     /// Returns the MAC address of the host or the Pod that leads to an address.
@@ -239,7 +249,7 @@ impl Networks {
 
     /// Returns whether this host is an exit for a Pod.
     pub(crate) fn is_visitor(&self, pod: IpAddr) -> bool {
-        self.visitors.contains(&pod)
+        self.remote_exit_users.contains(&pod)
     }
 
     /// Returns whether another host lets connections from this address into the mesh.

@@ -12,7 +12,7 @@ pub struct HostNetwork {
     pub addresses: BTreeSet<IpAddr>,
     /// The addresses at which other hosts may reach this one, with their prefixes. Those of uplinks come first. Those of the mesh
     /// and of container bridges are left out.
-    pub useful: Vec<IpNet>,
+    pub dialable: Vec<IpNet>,
     /// The networks of all its addresses outside the mesh, also those of container bridges.
     pub networks: BTreeSet<IpNet>,
     /// Those of them on an interface with a default route.
@@ -33,7 +33,7 @@ impl HostNetwork {
 
     /// Returns whether an address is in one of the host's own networks.
     pub fn is_on_link(&self, ip: IpAddr) -> bool {
-        self.useful.iter().any(|net| net.contains(&ip))
+        self.dialable.iter().any(|net| net.contains(&ip))
     }
 
     /// Returns whether an interface with a default route has the family of an address.
@@ -41,9 +41,9 @@ impl HostNetwork {
         self.uplink_networks.iter().any(|net| net.addr().is_ipv4() == ip.is_ipv4())
     }
 
-    /// Returns whether the host has a useful IPv4 address.
+    /// Returns whether the host has a dialable IPv4 address.
     pub fn has_ipv4(&self) -> bool {
-        self.useful.iter().any(|net| net.addr().is_ipv4())
+        self.dialable.iter().any(|net| net.addr().is_ipv4())
     }
 }
 

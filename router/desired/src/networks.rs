@@ -27,13 +27,13 @@ pub struct NetworkState {
     /// Whether the mesh has any exit.
     pub has_exits: bool,
     /// The addresses of this node's Pods that take an exit on another node.
-    pub leaving: BTreeSet<IpAddr>,
+    pub exit_elsewhere: BTreeSet<IpAddr>,
     /// The addresses of this node's Pods for which it is the exit.
-    pub residents: BTreeSet<IpAddr>,
+    pub local_exit_users: BTreeSet<IpAddr>,
     /// The addresses of other nodes' Pods for which this one is an exit.
-    pub visitors: BTreeSet<IpAddr>,
+    pub remote_exit_users: BTreeSet<IpAddr>,
     /// The destinations that are not the Internet, if any Pod takes an exit here. The prefixes do not overlap.
-    pub near: Vec<IpNet>,
+    pub exit_bypass: Vec<IpNet>,
     /// The MAC address of the host, if it has an address in the mesh.
     pub host: Option<Mac>,
 }

@@ -374,7 +374,7 @@ impl Engine {
         while let Some(event) = self.mesh.node.poll_event() {
             any = true;
             if !matches!(event, Event::GroupsChanged | Event::UplinksChanged | Event::Warning(_)) {
-                self.networks.doubt();
+                self.networks.invalidate();
             }
             nodes_changed |= matches!(event, Event::LinksChanged | Event::RoutesChanged);
             match event {
@@ -391,7 +391,7 @@ impl Engine {
                 Event::GroupsChanged => self.tables_changed = true,
                 Event::RoutesChanged | Event::HostsChanged => {
                     self.tables_changed = true;
-                    self.kubernetes.iter_mut().for_each(ApiMode::doubt_hosts);
+                    self.kubernetes.iter_mut().for_each(ApiMode::invalidate_hosts);
                 }
                 Event::TrustChanged => {
                     self.membership.handle_trust_changed(&self.mesh.node);
@@ -473,7 +473,7 @@ impl Engine {
                 (key, found)
             });
             self.policy.update_own(changes, &mut self.mesh.node, now);
-            self.networks.doubt();
+            self.networks.invalidate();
         }
         let is_due = self.networks.is_due(&self.policy, now);
         let networks_changed =
@@ -556,7 +556,7 @@ impl Engine {
         match event {
             HostEvent::Configured { token, result } => {
                 self.pods.handle_host(token, result);
-                self.networks.doubt();
+                self.networks.invalidate();
             }
             HostEvent::Disconnected { token, result } => {
                 self.pods.handle_disconnected(token, result)

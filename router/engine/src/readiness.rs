@@ -58,7 +58,7 @@ impl Engine {
             // A restarted node delays new Pods only for a moment.
             .or(self.catch_up.why_waiting().filter(|_| self.mesh.node.is_joining()))
             .or(self.copies.why_listening())
-            .or(self.kubernetes.as_ref().and_then(ApiMode::doubt))
+            .or(self.kubernetes.as_ref().and_then(ApiMode::why_unverified))
             .map(str::to_owned)
     }
 }

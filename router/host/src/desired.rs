@@ -73,7 +73,7 @@ pub struct DesiredHost {
     disconnect: Option<(u64, Vec<DisconnectedPort>)>,
     pub(crate) kernel_paths: Option<KernelPaths>,
     /// Whether the bridge, the TAP, and the host's addresses and routes need a look.
-    is_in_doubt: bool,
+    is_stale: bool,
     repairs: Repairs,
     /// The error of the last look at the bridge, the TAP and the host's addresses, if it failed.
     failure: Option<String>,
@@ -107,7 +107,7 @@ impl DesiredHost {
             ports: Ports::default(),
             disconnect: None,
             kernel_paths: None,
-            is_in_doubt: false,
+            is_stale: false,
             repairs: Repairs::new(),
             failure: None,
             reported: HostProblems::default(),
@@ -130,9 +130,9 @@ impl DesiredHost {
     pub(crate) fn order(&mut self, order: Order) {
         match order {
             Order::Host(token, state) => {
-                (self.host, self.host_token, self.is_in_doubt) = (Some(state), Some(token), true);
+                (self.host, self.host_token, self.is_stale) = (Some(state), Some(token), true);
             }
-            Order::Networks(port, state) => self.is_in_doubt |= self.networks.set(port, state),
+            Order::Networks(port, state) => self.is_stale |= self.networks.set(port, state),
             Order::Ports(ports) => self.ports.set(ports, &mut self.repairs),
             Order::Disconnect(token, ports) => self.disconnect = Some((token, ports)),
             Order::KernelPaths(state) => self.kernel_paths.iter_mut().for_each(|it| it.set(&state)),
@@ -141,8 +141,8 @@ impl DesiredHost {
             }
             Order::Confirm(reply) => self.confirmations.push(reply),
             Order::Check => {
-                self.is_in_doubt = true;
-                self.kernel_paths.iter_mut().for_each(KernelPaths::doubt_devices);
+                self.is_stale = true;
+                self.kernel_paths.iter_mut().for_each(KernelPaths::invalidate_devices);
             }
         }
     }
@@ -160,7 +160,7 @@ impl DesiredHost {
     pub(crate) fn notice(&mut self, change: Change) {
         match change {
             Change::Interface { name, index } => {
-                self.is_in_doubt |= self.is_full.load(Ordering::Relaxed);
+                self.is_stale |= self.is_full.load(Ordering::Relaxed);
                 // After a rename, only the index tells which interface it was.
                 let former =
                     self.repairs.subject_at(index).and_then(|it| it.strip_prefix(&subject("")));
@@ -170,44 +170,44 @@ impl DesiredHost {
                         || is_own_port(&name)
                         || name == crate::tables::ROUTE_END)
                 {
-                    self.is_in_doubt = true;
-                    self.kernel_paths.iter_mut().for_each(KernelPaths::doubt_devices);
+                    self.is_stale = true;
+                    self.kernel_paths.iter_mut().for_each(KernelPaths::invalidate_devices);
                 }
             }
-            Change::Address(index) => self.is_in_doubt |= index == self.bridge.index(),
+            Change::Address(index) => self.is_stale |= index == self.bridge.index(),
             Change::Entry { mac, port, is_deleted } => {
                 self.ports.suspect_entry(mac, (!is_deleted).then_some(port));
                 self.kernel_paths.iter_mut().for_each(|it| it.notice_entry(mac, port, is_deleted));
             }
             Change::Unknown => {
-                self.doubt_all();
+                self.invalidate_all();
                 self.ports.suspect_all(true);
-                self.kernel_paths.iter_mut().for_each(KernelPaths::doubt_entries);
+                self.kernel_paths.iter_mut().for_each(KernelPaths::invalidate_entries);
             }
         }
     }
 
     /// Has the next round look at all interfaces, addresses and routes.
-    pub(crate) fn doubt_all(&mut self) {
-        self.is_in_doubt = true;
+    pub(crate) fn invalidate_all(&mut self) {
+        self.is_stale = true;
         self.ports.suspect_all(false);
-        self.kernel_paths.iter_mut().for_each(KernelPaths::doubt_devices);
+        self.kernel_paths.iter_mut().for_each(KernelPaths::invalidate_devices);
     }
 
     /// Checks the sysctls. Returns whether `rp_filter` has changed, which new connections cannot wait for.
     pub(crate) fn check_sysctls(&mut self) -> bool {
         let has_changed =
             std::mem::replace(&mut self.is_strict, is_rp_filter_strict()) != self.is_strict;
-        self.is_in_doubt |= has_changed || !addresses::is_forwarding(&self.addresses);
+        self.is_stale |= has_changed || !addresses::is_forwarding(&self.addresses);
         has_changed
     }
 
     /// Returns whether another round is needed, even if nothing else happens.
     pub(crate) fn is_unsettled(&self) -> bool {
-        self.is_in_doubt
+        self.is_stale
             || self.disconnect.is_some()
             || self.ports.has_suspects()
-            || self.kernel_paths.as_ref().is_some_and(KernelPaths::is_in_doubt)
+            || self.kernel_paths.as_ref().is_some_and(KernelPaths::is_stale)
     }
 
     /// Runs a round. Returns the events for the engine.
@@ -219,7 +219,7 @@ impl DesiredHost {
             self.disconnect = result.is_err().then_some((token, ports));
             events.push(HostEvent::Disconnected { token, result });
         }
-        if self.is_in_doubt || self.networks_failure.is_some() {
+        if self.is_stale || self.networks_failure.is_some() {
             let result = self.reconcile_host(tables).await.map_err(|error| error.to_string());
             // Pods reach each other without these routes, so the node stays ready.
             let routed = self.networks.reconcile(&self.bridge, &self.ranges, self.is_strict).await;
@@ -229,7 +229,7 @@ impl DesiredHost {
             }
             self.networks_failure =
                 routed.err().filter(|_| result.is_ok()).map(|it| it.to_string());
-            (self.is_in_doubt, self.failure) = (result.is_err(), result.clone().err());
+            (self.is_stale, self.failure) = (result.is_err(), result.clone().err());
             events.extend(
                 self.host_token.take().map(|token| HostEvent::Configured { token, result }),
             );

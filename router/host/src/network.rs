@@ -133,7 +133,7 @@ async fn survey(handle: &Handle, ranges: &[IpNet], bridge: &str) -> Result<HostN
             && !is_mesh(net.addr())
             && (network.uplinks.contains(&index) || !is_for_guests(link))
         {
-            network.useful.push(net);
+            network.dialable.push(net);
         }
     }
     Ok(network)

@@ -62,7 +62,7 @@ impl Reconciler {
         bridge.end_kernel_paths(&tables).await;
         desired.kernel_paths = kernel.clone().map(KernelPaths::new);
         // Something may have changed before the subscription.
-        desired.doubt_all();
+        desired.invalidate_all();
         let task =
             tokio::spawn(run(desired, tables.clone(), queue, notifications, sysctls, events));
         Ok(Self { orders, task, bridge, tables, kernel, keeps_rules: AtomicBool::new(true) })
@@ -166,7 +166,7 @@ async fn run(
         std::iter::from_fn(|| orders.try_recv().ok()).for_each(|order| desired.order(order));
         if sweep_at <= now {
             sweep_at = now + SWEEP;
-            desired.doubt_all();
+            desired.invalidate_all();
         }
         desired.check_sysctls();
         for event in desired.reconcile(&tables).await {

@@ -94,9 +94,9 @@ pub(super) fn build(
         gateways: forwarding.gateways.iter().map(group).collect(),
         routed: forwarding.routed.iter().map(|(prefix, place)| (*prefix, *place)).collect(),
         adjacent: forwarding.adjacent,
-        leaving: forwarding.leaving,
+        exit_elsewhere: forwarding.exit_elsewhere,
         served: forwarding.served,
-        visitors: forwarding.visitors,
+        remote_exit_users: forwarding.remote_exit_users,
         returns,
         arrivals: arrivals.clone(),
     };

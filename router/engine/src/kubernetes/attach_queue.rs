@@ -63,8 +63,8 @@ impl ApiMode {
                 AttachDecision::Wait(why)
             };
         }
-        if let Some(doubt) = self.doubt() {
-            return AttachDecision::Wait(doubt.to_owned());
+        if let Some(why) = self.why_unverified() {
+            return AttachDecision::Wait(why.to_owned());
         }
         let listed = NEEDED.iter().all(|resource| self.watches.is_listed(*resource));
         let (Some(namespace), Some(name)) = (&request.namespace, &request.pod) else {

@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use weft_desired::kubernetes::{Object, ObjectId, Resource};
 use weft_gossip::ObjectKey;
 
-use super::belonging::Home;
+use super::origin::VerifiedOrigin;
 use super::pods::{KnownPod, PodKey};
 use crate::policy::hosts::HostAddresses;
 use crate::policy::parse::{NAMESPACE, POLICY, PolicyObject, PolicySet, read_value};
@@ -33,7 +33,7 @@ pub struct SavedKubernetes {
     #[serde(default)]
     pub(super) addresses: BTreeMap<String, Vec<IpAddr>>,
     #[serde(default)]
-    pub(super) home: Home,
+    pub(super) home: VerifiedOrigin,
 }
 
 impl SavedKubernetes {

@@ -9,7 +9,7 @@
 //! | `pods` | labels and ports of attached Pods |
 //! | `attach_queue` | requests for addresses that wait for data from the API |
 //! | `deleted_nodes` | removal of nodes from the ring after their Node was deleted |
-//! | `belonging` | state of another cluster, or of a node that was removed |
+//! | `origin` | state of another cluster, or of a node that was removed |
 //! | `isolation` | whether this node is cut off from the others |
 //! | `node_status` | the status of this node in the API |
 //! | `status` | status, warnings and metrics |
@@ -18,12 +18,12 @@
 //! known state stays in force until an update arrives, so an unreachable API server changes nothing here.
 
 mod attach_queue;
-mod belonging;
 mod cache;
 mod deleted_nodes;
 mod isolation;
 mod node_status;
 mod nodes;
+mod origin;
 mod pods;
 mod policies;
 mod status;
@@ -43,13 +43,13 @@ use super::policy::parse::PolicySet;
 use super::settings::{KubernetesSettings, Settings};
 use crate::saved::Kind;
 use attach_queue::AttachQueue;
-use belonging::{Belonging, Home};
 use cache::Cache;
 pub use cache::SavedKubernetes;
 use deleted_nodes::NodePeers;
 use isolation::Isolation;
 use node_status::NodeStatus;
 use nodes::Nodes;
+use origin::{StateOrigin, VerifiedOrigin};
 use policies::PolicyWarnings;
 use watches::Watches;
 
@@ -65,7 +65,7 @@ pub struct ApiMode {
     watches: Watches,
     nodes: Nodes,
     cluster_ranges: ClusterRanges,
-    belonging: Belonging,
+    origin: StateOrigin,
     isolation: Isolation,
     node_peers: NodePeers,
     attach_queue: AttachQueue,
@@ -93,7 +93,10 @@ impl ApiMode {
         let mut saved = saved.unwrap_or_default();
         let node_peers = NodePeers::restored(&saved.peers);
         let nodes = Nodes::restored(std::mem::take(&mut saved.addresses));
-        let home = Home { cluster: saved.cluster().map(str::to_owned), pod: saved.home.pod.take() };
+        let home = VerifiedOrigin {
+            cluster: saved.cluster().map(str::to_owned),
+            pod: saved.home.pod.take(),
+        };
         let cache = Cache::restored(saved);
         Some(Self {
             settings: node_settings.kubernetes.clone()?,
@@ -103,7 +106,7 @@ impl ApiMode {
             watches: Watches::new(now),
             nodes,
             cluster_ranges: ClusterRanges::default(),
-            belonging: Belonging::new(home, has_ring),
+            origin: StateOrigin::new(home, has_ring),
             isolation: Isolation::default(),
             attach_queue: AttachQueue::default(),
             node_status: NodeStatus::default(),
@@ -250,7 +253,7 @@ impl ApiMode {
         let mut saved = self.cache.saved();
         saved.peers = self.node_peers.saved();
         saved.addresses = self.nodes.addresses.clone();
-        saved.home = self.belonging.home.clone();
+        saved.home = self.origin.home.clone();
         let bytes = serde_json::to_vec(&saved);
         Some(bytes.expect("invariant: maps of strings and numbers are always JSON"))
     }

@@ -41,7 +41,9 @@ impl ApiMode {
     /// Publishes the status if it has changed. `why_not_serving` is the reason for which this node cannot serve Pods.
     pub(crate) fn publish_node_status(&mut self, gossip: &Node, why_not_serving: Option<String>) {
         let name = self.node_settings.name.to_string();
-        if self.doubt().is_some() || !gossip.knows_ring() && !self.node_names_other_peer(&name) {
+        if self.why_unverified().is_some()
+            || !gossip.knows_ring() && !self.node_names_other_peer(&name)
+        {
             return;
         }
         let update = StatusUpdate::Node {

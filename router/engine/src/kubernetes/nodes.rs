@@ -59,7 +59,7 @@ impl ApiMode {
     }
 
     /// Notes that the addresses of hosts in the mesh may have changed.
-    pub(crate) fn doubt_hosts(&mut self) {
+    pub(crate) fn invalidate_hosts(&mut self) {
         self.nodes.are_hosts_known = false;
     }
 
@@ -136,7 +136,7 @@ impl ApiMode {
         let addresses = addresses.collect();
         if self.nodes.addresses != addresses {
             self.nodes.addresses = addresses;
-            self.doubt_hosts();
+            self.invalidate_hosts();
             self.save_later(now);
         }
         let nodes = nodes.into_iter().map(|node| (node.name.clone(), node)).collect();

@@ -52,7 +52,7 @@ impl ApiMode {
             warnings.push(Code::KubernetesApi.with(text));
         }
         warnings.extend(Code::Isolated.each(self.isolation()));
-        warnings.extend(Code::KubernetesNode.each(self.doubt()));
+        warnings.extend(Code::KubernetesNode.each(self.why_unverified()));
         let node = &self.settings.node;
         match &self.nodes.listed {
             Some(nodes) if nodes.is_empty() => warnings.push(Code::KubernetesNode.with(

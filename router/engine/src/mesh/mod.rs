@@ -224,12 +224,12 @@ impl Mesh {
     /// Handles a change of the links that the nodes have published.
     pub(super) fn handle_links_changed(&mut self) {
         self.neighbourhood.handle_links_changed();
-        self.doubt_streams();
+        self.invalidate_streams();
     }
 
     /// Handles a change of the addresses that nodes announce, or of those that are metered.
     pub(super) fn handle_uplinks_changed(&mut self) {
-        self.streams.doubt();
+        self.streams.invalidate();
         self.neighbourhood.handle_reachable_changed();
     }
 

@@ -539,7 +539,7 @@ impl Mesh {
         }
         self.update_presence(peer, now);
         self.replace_link();
-        self.doubt_streams();
+        self.invalidate_streams();
     }
 }
 

@@ -134,7 +134,7 @@ impl Streams {
     }
 
     /// Requests a new decision.
-    pub(super) fn doubt(&mut self) {
+    pub(super) fn invalidate(&mut self) {
         self.due = Some(self.decided + INTERVALS[0]);
     }
 
@@ -144,7 +144,7 @@ impl Streams {
             listener.backoff.reset();
             listener.retry_at = Time::START;
         }
-        self.doubt();
+        self.invalidate();
     }
 
     /// Returns whether this node keeps a stream to a peer.
@@ -194,9 +194,9 @@ impl Mesh {
     }
 
     /// Requests a new decision about streams, if the mesh has any listeners.
-    pub(super) fn doubt_streams(&mut self) {
+    pub(super) fn invalidate_streams(&mut self) {
         if !self.streams.listeners.is_empty() || self.settings.listening.is_some() {
-            self.streams.doubt();
+            self.streams.invalidate();
         }
     }
 
@@ -219,7 +219,7 @@ impl Mesh {
         result: Result<(PeerName, Stream), String>,
         now: Time,
     ) {
-        self.streams.doubt();
+        self.streams.invalidate();
         let spread = self.spread();
         let open = self.streams.listeners.values().filter(|it| it.is_open()).count();
         let is_surplus =
@@ -254,7 +254,7 @@ impl Mesh {
             self.streams.fail(&url, why.to_owned(), self.spread(), now);
         }
         self.paths.handle_stream_closed(id, now);
-        self.streams.doubt();
+        self.streams.invalidate();
     }
 
     /// Makes all decisions about streams, if that is due.
@@ -299,7 +299,7 @@ impl Mesh {
                 let all = seen
                     .into_iter()
                     .take(1)
-                    .chain(self.network().useful.iter().map(|it| it.addr()));
+                    .chain(self.network().dialable.iter().map(|it| it.addr()));
                 all.map(|ip| format!("{URL_PREFIX}{}", SocketAddr::new(ip, *port))).collect()
             }
         };

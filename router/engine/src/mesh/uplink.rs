@@ -102,7 +102,7 @@ impl Mesh {
     pub fn handle_network(&mut self, host: HostNetwork) {
         self.paths.underlay.host = host;
         self.tables_changed = true;
-        self.doubt_streams();
+        self.invalidate_streams();
     }
 
     /// Returns the host's addresses and uplinks.
@@ -124,7 +124,7 @@ impl Mesh {
             Metered::On(names) => self.uplinks().iter().any(|name| names.contains(name)),
         };
         let addresses =
-            self.network().useful.iter().map(|net| (net.addr(), self.settings.port).into());
+            self.network().dialable.iter().map(|net| (net.addr(), self.settings.port).into());
         self.node.set_uplink(addresses.collect(), is_metered, now);
     }
 

@@ -84,39 +84,43 @@ impl Networks {
         for pod in policy.own_pods() {
             match self.exit_of(pod).map(|(name, _)| places.get(name)) {
                 Some(Some(place)) => {
-                    forwarding.leaving.extend(pod.addresses.iter().map(|it| (*it, *place)))
+                    forwarding.exit_elsewhere.extend(pod.addresses.iter().map(|it| (*it, *place)))
                 }
-                Some(None) => state.residents.extend(&pod.addresses),
+                Some(None) => state.local_exit_users.extend(&pod.addresses),
                 None => {}
             }
         }
-        state.leaving = forwarding.leaving.keys().copied().collect();
+        state.exit_elsewhere = forwarding.exit_elsewhere.keys().copied().collect();
         if places.len() < self.exits.len() {
             let is_visitor =
                 |pod: &&Pod| self.exit_of(pod).is_some_and(|(name, _)| !places.contains_key(name));
             state
-                .visitors
+                .remote_exit_users
                 .extend(policy.remote_pods().filter(is_visitor).flat_map(|pod| &pod.addresses));
         }
-        forwarding.visitors = match &self.in_force {
-            Some(in_force) => &state.visitors & &in_force.visitors,
-            None if self.inherits_translations => state.visitors.clone(),
+        forwarding.remote_exit_users = match &self.in_force {
+            Some(in_force) => &state.remote_exit_users & &in_force.remote_exit_users,
+            None if self.inherits_translations => state.remote_exit_users.clone(),
             None => Default::default(),
         };
-        if [&state.leaving, &state.residents, &state.visitors].iter().any(|pods| !pods.is_empty()) {
-            state.near = self.near(mesh, state);
+        if [&state.exit_elsewhere, &state.local_exit_users, &state.remote_exit_users]
+            .iter()
+            .any(|pods| !pods.is_empty())
+        {
+            state.exit_bypass = self.exit_bypass(mesh, state);
         }
     }
 
     /// Returns the destinations that are not the Internet.
-    fn near(&self, mesh: &Mesh, state: &NetworkState) -> Vec<IpNet> {
-        let mut near: Vec<IpNet> = ON_LINK.iter().filter_map(|it| it.parse().ok()).collect();
-        near.extend(self.settings.ranges.iter().chain(state.routes.keys()).chain(&state.lans));
-        near.extend(state.gateway_to.iter().flat_map(|it| [it.network, it.prefix()]));
-        near.extend(mesh.network().networks.iter().filter(|it| !is_public(it.addr())));
+    fn exit_bypass(&self, mesh: &Mesh, state: &NetworkState) -> Vec<IpNet> {
+        let mut exit_bypass: Vec<IpNet> = ON_LINK.iter().filter_map(|it| it.parse().ok()).collect();
+        exit_bypass
+            .extend(self.settings.ranges.iter().chain(state.routes.keys()).chain(&state.lans));
+        exit_bypass.extend(state.gateway_to.iter().flat_map(|it| [it.network, it.prefix()]));
+        exit_bypass.extend(mesh.network().networks.iter().filter(|it| !is_public(it.addr())));
         // Pods reach the API server and the kubelets at the addresses of their nodes.
-        near.extend(peer_addresses(mesh).filter(|_| self.settings.kubernetes.is_some()));
-        prefixes::merged(near)
+        exit_bypass.extend(peer_addresses(mesh).filter(|_| self.settings.kubernetes.is_some()));
+        prefixes::merged(exit_bypass)
     }
 
     /// Returns the object for a request, with the full names of its nodes.

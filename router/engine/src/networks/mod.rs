@@ -99,7 +99,7 @@ impl Networks {
     }
 
     /// Notes that announcements, rights, paths, Pods or the host may have changed.
-    pub(crate) fn doubt(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         self.is_due = true;
     }
 
@@ -114,7 +114,7 @@ impl Networks {
     /// Handles a change of the shared objects.
     pub(crate) fn handle_objects_changed(&mut self, node: &Node, now: Time) {
         self.exits = exits::read(node, now);
-        self.doubt();
+        self.invalidate();
     }
 
     /// Follows all changes. Returns whether the forwarding tables or the host must follow them too.

@@ -41,7 +41,7 @@ impl Networks {
     pub fn follow_routes(&mut self, host: &HostNetwork, mut has_route: impl FnMut(IpAddr) -> bool) {
         let networks = self.routes().map(|route| route.network);
         self.reachable = networks.filter(|it| reaches(*it, host, &mut has_route)).collect();
-        self.doubt();
+        self.invalidate();
     }
 
     /// Publishes this node's networks, as far as the mesh's feature level allows.
@@ -84,7 +84,7 @@ impl Networks {
         self.add_lingering(&mut announced, now);
         let lans = || {
             mesh.network()
-                .useful
+                .dialable
                 .iter()
                 .map(IpNet::trunc)
                 .filter(|it| it.prefix_len() < it.max_prefix_len())
@@ -288,7 +288,7 @@ impl Networks {
         self.saved.claims.retain(|prefix, _| self.offers.contains_key(prefix));
         self.saved.claims.insert(prefix, (pod.octets(), highest.saturating_add(1)));
         self.save();
-        self.doubt();
+        self.invalidate();
     }
 
     pub(super) fn save(&mut self) {

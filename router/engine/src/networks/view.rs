@@ -28,11 +28,11 @@ pub struct Forwarding {
     /// The announced prefixes in which this host is itself. Pods without a gateway use them, and replies to other gateways.
     pub adjacent: Vec<(IpNet, usize)>,
     /// The addresses of local Pods whose other packets go to an exit.
-    pub leaving: BTreeMap<IpAddr, usize>,
+    pub exit_elsewhere: BTreeMap<IpAddr, usize>,
     /// The prefixes to which this node leads, with the MAC address of the host or of a Pod.
     pub served: Vec<(IpNet, Mac)>,
     /// The addresses of other nodes' Pods that this host masquerades as their exit.
-    pub visitors: BTreeSet<IpAddr>,
+    pub remote_exit_users: BTreeSet<IpAddr>,
 }
 
 /// The nodes that lead to some addresses.

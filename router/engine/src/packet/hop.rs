@@ -67,18 +67,18 @@ impl Engine {
             )));
         }
         let (state, real) = (self.networks.state(), addresses.seen_on(&addresses.own, to));
-        let is_near = is_in(&state.near, real);
+        let bypasses_exit = is_in(&state.exit_bypass, real);
         let gateway = state.gateway_to.iter().filter(|it| it.network.contains(&real));
         let gateway = gateway.max_by_key(|it| it.network.prefix_len());
         let is_served = gateway.is_some() || state.served.iter().any(|it| it.0.contains(&real));
         let is_one_of =
             |pods: &std::collections::BTreeSet<IpAddr>| source.is_some_and(|it| pods.contains(&it));
-        if is_one_of(&state.visitors) && is_near && !is_served {
+        if is_one_of(&state.remote_exit_users) && bypasses_exit && !is_served {
             return reply(dropped(format!(
                 "an exit does not lead to the private networks of its node, such as that of {to}"
             )));
         }
-        let is_diverted = is_one_of(&state.leaving) && !is_near;
+        let is_diverted = is_one_of(&state.exit_elsewhere) && !bypasses_exit;
         match route(RouteLookup {
             from: source,
             to: real,
@@ -94,8 +94,8 @@ impl Engine {
                 _ => self.hop_in_data_plane(source, to),
             }),
             RoutedTo::Interface { name, via, own_address, is_default, is_silent, lacks_return } => {
-                let has_exit =
-                    !is_near && (is_one_of(&state.visitors) || is_one_of(&state.residents));
+                let has_exit = !bypasses_exit
+                    && (is_one_of(&state.remote_exit_users) || is_one_of(&state.local_exit_users));
                 let is_asked =
                     |source| self.pods.connected().any(|it| it.masqueraded.contains(&source));
                 let is_masqueraded = gateway
@@ -143,10 +143,11 @@ impl Engine {
         let (state, forwarding) = (self.networks.state(), self.networks.forwarding());
         let (served, has_exit_here) = match entry {
             Entry::Host | Entry::RoutedPod | Entry::Outside => return None,
-            Entry::BridgedPod => {
-                (&state.served, state.residents.contains(&source?) && !is_in(&state.near, to))
-            }
-            Entry::Peer => (&forwarding.served, forwarding.visitors.contains(&source?)),
+            Entry::BridgedPod => (
+                &state.served,
+                state.local_exit_users.contains(&source?) && !is_in(&state.exit_bypass, to),
+            ),
+            Entry::Peer => (&forwarding.served, forwarding.remote_exit_users.contains(&source?)),
         };
         let has_mac = |mac: Mac| self.policy.ports().values().find(|port| port.mac == mac.octets());
         match longest(served.iter().map(|(prefix, mac)| (prefix, *mac)), to) {
@@ -178,7 +179,7 @@ impl Engine {
         let pod =
             self.policy.own_pods().find(|pod| source.is_some_and(|it| pod.addresses.contains(&it)));
         let exit = pod.and_then(|pod| self.networks.exit_of(pod));
-        match (exit, source.and_then(|it| forwarding.leaving.get(&it))) {
+        match (exit, source.and_then(|it| forwarding.exit_elsewhere.get(&it))) {
             (Some((name, _)), Some(place)) => chosen(place).map_or_else(
                 || dropped(format!("no node of the exit {name} is reachable")),
                 |node| Hop::Exit { node, name: name.clone() },

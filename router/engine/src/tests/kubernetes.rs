@@ -1,8 +1,8 @@
 //! Tests of API mode without an API server.
 
 mod attach_queue;
-mod belonging;
 mod deleted_nodes;
+mod origin;
 mod policies;
 mod ring;
 mod watches;

@@ -5,7 +5,7 @@ use std::io;
 use ipnet::IpNet;
 use weft_api::diagnosis::{Diagnosis, Fix};
 
-use super::way::Way;
+use super::traffic::PodTraffic;
 use super::{Chain, Firewall, Place, Reading, Rule, Verdict, legacy, nft};
 use crate::netfilter::netlink::Netfilter;
 
@@ -23,19 +23,19 @@ impl Firewall {
     pub(super) fn explain(
         &self,
         netlink: &mut Netfilter,
-        way: Way,
+        way: PodTraffic,
         is_ipv6: bool,
     ) -> Option<Diagnosis> {
         let (bridge, readings) = (&self.bridge, [&self.nft, &self.legacy]);
         let is_concerned = |chain: &&Chain| if is_ipv6 { chain.is_ipv6 } else { chain.is_ipv4 };
         let chains = || readings.into_iter().flat_map(|it| &it.chains).filter(is_concerned);
         match way {
-            Way::Pods => {
+            PodTraffic::Pods => {
                 let failure = readings.into_iter().flat_map(|it| &it.failures).next().cloned();
                 let found = || chains().find_map(|chain| chain.against_pods(bridge));
                 Some(failure.or_else(found).unwrap_or_else(|| unexplained(chains(), is_ipv6)))
             }
-            Way::Dns => {
+            PodTraffic::Dns => {
                 let input = nft::chains(netlink, bridge, nft::INPUT).unwrap_or_default();
                 let closed = input.iter().filter(is_concerned).filter(|chain| chain.drops);
                 let admits = |rule: &Rule| rule.from_bridge && rule.verdict == Verdict::Accept;
@@ -50,7 +50,7 @@ impl Firewall {
                 let cause = format!("the host's firewall drops DNS queries of Pods{place}");
                 Some(Diagnosis::new(cause).fix(owner.allow_dns(bridge)))
             }
-            Way::Outside => chains().find_map(|chain| chain.against_outside(bridge)),
+            PodTraffic::Outside => chains().find_map(|chain| chain.against_outside(bridge)),
         }
     }
 

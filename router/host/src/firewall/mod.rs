@@ -22,7 +22,7 @@ pub(crate) mod input;
 mod legacy;
 mod nft;
 pub(crate) mod passage;
-mod way;
+mod traffic;
 
 use std::fmt;
 

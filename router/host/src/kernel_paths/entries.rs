@@ -10,23 +10,23 @@ use weft_layout::Mac;
 pub(super) struct Entries<T> {
     set: BTreeMap<Mac, T>,
     /// Those that may no longer be in the kernel.
-    doubted: BTreeSet<Mac>,
+    stale: BTreeSet<Mac>,
 }
 
 impl<T> Default for Entries<T> {
     fn default() -> Self {
-        Self { set: BTreeMap::new(), doubted: BTreeSet::new() }
+        Self { set: BTreeMap::new(), stale: BTreeSet::new() }
     }
 }
 
 impl<T: Copy + PartialEq> Entries<T> {
-    pub(super) fn doubt_all(&mut self) {
-        self.doubted = self.set.keys().copied().collect();
+    pub(super) fn invalidate_all(&mut self) {
+        self.stale = self.set.keys().copied().collect();
     }
 
     /// Doubts the entry for a MAC address if there is one, and `is_wrong` holds for it. Returns whether it did.
-    pub(super) fn doubt_if(&mut self, mac: Mac, is_wrong: impl Fn(&T) -> bool) -> bool {
-        self.set.get(&mac).is_some_and(is_wrong) && self.doubted.insert(mac)
+    pub(super) fn invalidate_if(&mut self, mac: Mac, is_wrong: impl Fn(&T) -> bool) -> bool {
+        self.set.get(&mac).is_some_and(is_wrong) && self.stale.insert(mac)
     }
 
     /// Takes the wanted entries. Returns those to delete, and those to set afterwards. `replaces` tells whether setting an
@@ -36,15 +36,15 @@ impl<T: Copy + PartialEq> Entries<T> {
         wanted: BTreeMap<Mac, T>,
         replaces: impl Fn(&T, &T) -> bool,
     ) -> [Vec<(Mac, T)>; 2] {
-        let (before, doubted) =
-            (std::mem::replace(&mut self.set, wanted), std::mem::take(&mut self.doubted));
+        let (before, stale) =
+            (std::mem::replace(&mut self.set, wanted), std::mem::take(&mut self.stale));
         let old = before
             .iter()
             .filter(|(mac, old)| self.set.get(*mac).is_none_or(|new| !replaces(new, old)));
         let new = self
             .set
             .iter()
-            .filter(|(mac, new)| before.get(*mac) != Some(*new) || doubted.contains(*mac));
+            .filter(|(mac, new)| before.get(*mac) != Some(*new) || stale.contains(*mac));
         let copied = |(mac, to): (&Mac, &T)| (*mac, *to);
         [old.map(copied).collect(), new.map(copied).collect()]
     }

@@ -132,32 +132,32 @@ impl KernelPaths {
     }
 
     /// Has the next round look at the devices. After a failure they are removed, and the next attempt has its own time.
-    pub(crate) fn doubt_devices(&mut self) {
+    pub(crate) fn invalidate_devices(&mut self) {
         self.due.check |= !self.has_failed && self.state != KernelState::default();
     }
 
     /// Has the next round look at the devices, even after a failure, whose cause may be gone.
     pub(crate) fn retry_now(&mut self) {
-        self.doubt_devices();
+        self.invalidate_devices();
         self.search_at = Instant::now();
     }
 
     /// Has the next round set all entries again.
-    pub(crate) fn doubt_entries(&mut self) {
-        self.vxlan.entries.doubt_all();
-        self.routes.entries.doubt_all();
+    pub(crate) fn invalidate_entries(&mut self) {
+        self.vxlan.entries.invalidate_all();
+        self.routes.entries.invalidate_all();
     }
 
     /// Notes that the entry for a MAC address was set to a port, or deleted there.
     pub(crate) fn notice_entry(&mut self, mac: Mac, port: u32, is_deleted: bool) {
         let is_wrong = |own: u32| (own == port) == is_deleted;
-        let vxlan = self.vxlan.entries.doubt_if(mac, |to| is_wrong(to.device));
-        if vxlan | self.routes.entries.doubt_if(mac, |own| is_wrong(*own)) {
-            self.doubt_devices();
+        let vxlan = self.vxlan.entries.invalidate_if(mac, |to| is_wrong(to.device));
+        if vxlan | self.routes.entries.invalidate_if(mac, |own| is_wrong(*own)) {
+            self.invalidate_devices();
         }
     }
 
-    pub(crate) fn is_in_doubt(&self) -> bool {
+    pub(crate) fn is_stale(&self) -> bool {
         self.due.check
     }
 

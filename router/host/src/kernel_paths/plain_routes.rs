@@ -82,7 +82,7 @@ impl PlainRoutes {
         let gone = async { Err(HostError::Gone { name: ROUTE_END.to_owned() }) };
         Interface { name: ROUTE_END, role: Role::Apart, mtu }.ensure(handle, repairs, gone).await?;
         if was_changed {
-            self.entries.doubt_all();
+            self.entries.invalidate_all();
         }
         let ends = RouteEnds {
             card,

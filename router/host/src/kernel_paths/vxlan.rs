@@ -123,7 +123,7 @@ impl Vxlan {
                 );
             }
             if was_changed {
-                self.entries.doubt_all();
+                self.entries.invalidate_all();
             }
             for peer in peers {
                 let destination = Destination { device, address: peer.address };

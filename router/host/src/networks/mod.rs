@@ -44,8 +44,9 @@ impl NetworkRoutes {
     /// Takes an order. Returns whether the kernel must follow it.
     pub(crate) fn set(&mut self, port: u16, state: Arc<NetworkState>) -> bool {
         let differs = |(_, old): (_, Arc<NetworkState>)| {
-            let [old, new] = [&old, &state]
-                .map(|it| (&it.routes, &it.lans, &it.leaving, &it.near, it.diverts(), it.host));
+            let [old, new] = [&old, &state].map(|it| {
+                (&it.routes, &it.lans, &it.exit_elsewhere, &it.exit_bypass, it.diverts(), it.host)
+            });
             old != new
         };
         self.wanted.replace((port, state.clone())).is_none_or(differs)
@@ -127,21 +128,21 @@ impl Plan {
             self.add(range, DIVERTED_TABLE, [to_data_plane]);
             self.rules.push(rules::for_diverted(range, bridge));
         }
-        let leaving: Vec<IpNet> = state
-            .leaving
+        let exit_elsewhere: Vec<IpNet> = state
+            .exit_elsewhere
             .iter()
             .filter(|it| range.contains(*it))
             .copied()
             .map(IpNet::from)
             .collect();
         // A strict filter would apply the rule to the way back of each request to a published port, and drop the request.
-        if leaving.is_empty() || is_strict && range.addr().is_ipv4() {
+        if exit_elsewhere.is_empty() || is_strict && range.addr().is_ipv4() {
             return;
         }
         self.add(range, EXIT_TABLE, [to_data_plane, (everywhere, Next::Unreachable)]);
-        self.add(range, EXIT_TABLE, state.near.iter().map(|to| (*to, Next::Throw)));
+        self.add(range, EXIT_TABLE, state.exit_bypass.iter().map(|to| (*to, Next::Throw)));
         self.rules.extend(
-            IpNet::aggregate(&leaving).into_iter().map(|pods| rules::for_exit(pods, bridge)),
+            IpNet::aggregate(&exit_elsewhere).into_iter().map(|pods| rules::for_exit(pods, bridge)),
         );
     }
 }

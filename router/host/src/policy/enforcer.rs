@@ -271,7 +271,7 @@ impl Worker {
                         let _ = reply.send(found.map_err(|error| error.to_string()));
                     }
                     Order::Rerouted(reply) => {
-                        self.kernel.doubt_translations();
+                        self.kernel.invalidate_translations();
                         rerouted.push(reply);
                     }
                     Order::Count(rows, reply) => self.count(rows, reply),
@@ -387,7 +387,7 @@ impl Worker {
     /// Restores the tables after a change by other software.
     fn restore(&mut self, wrong: &str) {
         self.damage = Some(wrong.to_owned());
-        self.kernel.doubt();
+        self.kernel.invalidate();
         self.repair(true);
     }
 

@@ -231,7 +231,7 @@ impl Kernel {
     }
 
     /// Has [`Self::follow_translations`] check the flows, because routes have changed.
-    pub(super) fn doubt_translations(&mut self) {
+    pub(super) fn invalidate_translations(&mut self) {
         self.may_have_stale_flows = true;
     }
 
@@ -341,12 +341,12 @@ impl Kernel {
     /// Deletes all tables. Missing tables are no error. That for plain routes
     /// is deleted with its interfaces, since not every kernel has its family.
     pub(super) fn remove(&mut self) -> Result<(), NftError> {
-        self.doubt();
+        self.invalidate();
         self.execute(&TABLES.map(Transaction::deletion)).map(drop)
     }
 
     /// Marks the content of the tables as unknown, so that the next change replaces them.
-    pub(super) fn doubt(&mut self) {
+    pub(super) fn invalidate(&mut self) {
         (self.installed, self.networks) = (None, None);
         self.optional.clear();
     }

@@ -103,8 +103,15 @@ impl Translations<'_> {
 
     /// Returns whether a flow out of the mesh gets the host's address; `None` if Weft has no rule for it.
     fn masquerades(&self, source: IpAddr, destination: IpAddr) -> Option<bool> {
-        let NetworkState { gateway_to, routes, leaving, residents, visitors, near, .. } =
-            self.networks;
+        let NetworkState {
+            gateway_to,
+            routes,
+            exit_elsewhere,
+            local_exit_users,
+            remote_exit_users,
+            exit_bypass,
+            ..
+        } = self.networks;
         let is_on_link = match destination {
             IpAddr::V4(ip) => ip.is_broadcast(),
             IpAddr::V6(ip) => ip.is_unicast_link_local(),
@@ -118,12 +125,12 @@ impl Translations<'_> {
         }
         let lans = gateway_to.iter().filter(|it| it.network.contains(&destination));
         let is_for_exit =
-            |pods: &BTreeSet<IpAddr>| pods.contains(&source) && !is_in(near, destination);
+            |pods: &BTreeSet<IpAddr>| pods.contains(&source) && !is_in(exit_bypass, destination);
         match lans.max_by_key(|it| it.network.prefix_len()) {
             Some(route) => Some(!route.keep_addresses),
             // The kernel itself ends a masqueraded flow when it takes another interface.
-            None if is_for_exit(leaving) => None,
-            None if is_for_exit(residents) || is_for_exit(visitors) => Some(true),
+            None if is_for_exit(exit_elsewhere) => None,
+            None if is_for_exit(local_exit_users) || is_for_exit(remote_exit_users) => Some(true),
             None => (self.host.masquerade
                 && self.host.exempt.binary_search(&source).is_err()
                 && !self.is_bridged(source, destination))

@@ -94,8 +94,9 @@ pub(crate) fn networks(
             );
         }
         for range in ranges.iter().filter(|_| state.has_exits) {
-            let (ip, leaving) = (table.select(range), table.addresses("leaving", &state.leaving));
-            table.rule(DIVERT, format!("ct direction reply {ip} saddr {leaving} meta mark set meta mark | {REPLY_MARK:#x}"));
+            let (ip, exit_elsewhere) =
+                (table.select(range), table.addresses("exit_elsewhere", &state.exit_elsewhere));
+            table.rule(DIVERT, format!("ct direction reply {ip} saddr {exit_elsewhere} meta mark set meta mark | {REPLY_MARK:#x}"));
         }
         table.rule(DIVERT, "ct direction reply return".to_owned());
         // VXLAN would pass the mark on to its own packet.
@@ -132,14 +133,19 @@ pub(crate) fn networks(
         }
         add_gateway(&mut table, bridge, range.trunc(), &state.gateway_to);
         if state.has_exits {
-            let near = table.prefixes("near", state.near.iter().copied());
-            let leaving = table.addresses("leaving", &state.leaving);
-            table.rule(DIVERT, format!("{ip} saddr {leaving} {ip} daddr != {near} {mark}"));
+            let exit_bypass = table.prefixes("exit_bypass", state.exit_bypass.iter().copied());
+            let exit_elsewhere = table.addresses("exit_elsewhere", &state.exit_elsewhere);
+            table.rule(
+                DIVERT,
+                format!("{ip} saddr {exit_elsewhere} {ip} daddr != {exit_bypass} {mark}"),
+            );
             table.rule(
                 GUARD,
-                format!("{ip} saddr {leaving} {ip} daddr != {near} jump unless_reply"),
+                format!(
+                    "{ip} saddr {exit_elsewhere} {ip} daddr != {exit_bypass} jump unless_reply"
+                ),
             );
-            let visitors = table.addresses("visitors", &state.visitors);
+            let remote_exit_users = table.addresses("remote_exit_users", &state.remote_exit_users);
             let lans = state
                 .gateway_to
                 .iter()
@@ -149,12 +155,15 @@ pub(crate) fn networks(
             table.rule(
                 GUARD,
                 format!(
-                    "{ip} saddr {visitors} {ip} daddr {near} {ip} daddr != {lans} counter drop"
+                    "{ip} saddr {remote_exit_users} {ip} daddr {exit_bypass} {ip} daddr != {lans} counter drop"
                 ),
             );
-            if !state.visitors.is_empty() || !state.residents.is_empty() {
-                for pods in [visitors, table.addresses("residents", &state.residents)] {
-                    table.rule(SOURCES, format!("oifname != \"{bridge}\" {ip} saddr {pods} {ip} daddr != {near} masquerade"));
+            if !state.remote_exit_users.is_empty() || !state.local_exit_users.is_empty() {
+                for pods in [
+                    remote_exit_users,
+                    table.addresses("local_exit_users", &state.local_exit_users),
+                ] {
+                    table.rule(SOURCES, format!("oifname != \"{bridge}\" {ip} saddr {pods} {ip} daddr != {exit_bypass} masquerade"));
                 }
             }
         }
@@ -199,7 +208,7 @@ fn add_gateway(table: &mut Builder, bridge: &str, range: IpNet, routes: &[LanRou
 
 /// Returns the content of [`LOCAL_NETWORKS`], if the host needs it.
 pub(crate) fn local_networks(ranges: &[IpNet], state: &NetworkState) -> Option<Table<String>> {
-    if state.served.is_empty() && state.residents.is_empty() {
+    if state.served.is_empty() && state.local_exit_users.is_empty() {
         return None;
     }
     let mut table = Builder::new(&LOCAL_NETWORKS);
@@ -213,13 +222,13 @@ pub(crate) fn local_networks(ranges: &[IpNet], state: &NetworkState) -> Option<T
         let served = table.set("served", " : ether_addr; flags interval", served);
         table.rule("local", format!("ether daddr set {ip} daddr map {served}"));
         if let Some(host) = state.host {
-            let (residents, near) = (
-                table.addresses("residents", &state.residents),
-                table.prefixes("near", state.near.iter().copied()),
+            let (local_exit_users, exit_bypass) = (
+                table.addresses("local_exit_users", &state.local_exit_users),
+                table.prefixes("exit_bypass", state.exit_bypass.iter().copied()),
             );
             table.rule(
                 "local",
-                format!("{ip} saddr {residents} {ip} daddr != {near} ether daddr set {host}"),
+                format!("{ip} saddr {local_exit_users} {ip} daddr != {exit_bypass} ether daddr set {host}"),
             );
         }
     }

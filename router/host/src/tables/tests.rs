@@ -86,10 +86,10 @@ fn gateway_and_exit_node() {
         served: vec![("10.201.1.0/24".parse().unwrap(), HOST)],
         returns: all("192.168.5.0/24"),
         has_exits: true,
-        leaving: all("10.32.0.2"),
-        residents: all("10.32.0.3"),
-        visitors: all("10.40.0.2"),
-        near: all("10.32.0.0/12 172.16.0.0/16 192.168.0.0/22 fd00:77::/48"),
+        exit_elsewhere: all("10.32.0.2"),
+        local_exit_users: all("10.32.0.3"),
+        remote_exit_users: all("10.40.0.2"),
+        exit_bypass: all("10.32.0.0/12 172.16.0.0/16 192.168.0.0/22 fd00:77::/48"),
         host: Some(HOST),
         ..NetworkState::default()
     };

@@ -72,7 +72,7 @@ async fn ports(host: &HostSettings) -> Vec<Check> {
         let (identity, trust) = (Identity::from_seed(random()), Trust::default());
         let own = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), host.port);
         let port = host.port;
-        return vec![match links::reach(&identity, &trust, links::Way::Udp(own)).await {
+        return vec![match links::reach(&identity, &trust, links::Channel::Udp(own)).await {
             Ok(_) => Check::ok(NAME, format!("the daemon answers at UDP port {port}")),
             Err(error) => Check::bad(
                 NAME,

@@ -12,7 +12,7 @@ use weft_crypto::Identity;
 use weft_engine::{Kind, SavedMembership};
 use weft_gossip::Trust;
 
-use crate::daemon::links::{self, Reached, Way};
+use crate::daemon::links::{self, Channel, Reached};
 use crate::daemon::random::random;
 use crate::daemon::store;
 
@@ -93,7 +93,7 @@ async fn over_udp(
     let mut is_silent = true;
     let mut checks = Vec::new();
     for address in addresses {
-        let error = match links::reach(identity, trust, Way::Udp(address)).await {
+        let error = match links::reach(identity, trust, Channel::Udp(address)).await {
             Ok(Reached { peer, .. }) if peer == identity.name() => {
                 let text = format!("{address} is this node itself: name another host");
                 let check = Check::of(NAME, State::Warn, text);

@@ -51,7 +51,7 @@ pub use join::JoinError;
 pub(super) use join::redeem;
 use link::Link;
 pub(super) use query::{Answer as QueryAnswer, Answerer, MAX_ANSWER, Query, QuerySender};
-pub(super) use reach::{Reached, Way, reach};
+pub(super) use reach::{Channel, Reached, reach};
 pub(super) use socket::Senders;
 use socket::{FRESH_PORT, PathSocket, Routes, SharedPaths};
 pub(super) use stream_ends::{StreamSettings, dial_for, on_streams};

@@ -37,8 +37,8 @@ pub(in crate::daemon) struct Unreached {
     pub(in crate::daemon) is_stranger: bool,
 }
 
-/// The way to a peer.
-pub(in crate::daemon) enum Way {
+/// The UDP address or the TCP connection for a handshake with a peer.
+pub(in crate::daemon) enum Channel {
     Udp(SocketAddr),
     Stream(Box<weft_stream::Connection>),
 }
@@ -47,7 +47,7 @@ pub(in crate::daemon) enum Way {
 pub(in crate::daemon) async fn reach(
     identity: &Identity,
     trust: &Trust,
-    way: Way,
+    way: Channel,
 ) -> Result<Reached, Unreached> {
     let failed = |error: &HandshakeError| Unreached {
         text: error.to_string(),
@@ -61,8 +61,8 @@ pub(in crate::daemon) async fn reach(
     let authorities = trust.authorities.clone();
     let ids = Arc::new(move || dial_tag::connection_id(&authorities));
     let opened = match way {
-        Way::Udp(address) => endpoint::client(identity, ids).map(|it| (it, canonical(address))),
-        Way::Stream(stream) => endpoint::client_on(*stream, identity, ids),
+        Channel::Udp(address) => endpoint::client(identity, ids).map(|it| (it, canonical(address))),
+        Channel::Stream(stream) => endpoint::client_on(*stream, identity, ids),
     };
     let (endpoint, address) =
         opened.map_err(|error| Unreached { text: error.to_string(), is_stranger: false })?;

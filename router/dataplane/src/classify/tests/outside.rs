@@ -81,11 +81,11 @@ fn new_connection_takes_the_best_gateway_while_older_ones_stay() {
 #[test]
 fn pod_with_an_exit_has_no_other_way_out() {
     let internet = [203, 0, 113, 1];
-    let tables = sites(|networks| networks.leaving = [(LOCAL.into(), 1)].into());
+    let tables = sites(|networks| networks.exit_elsewhere = [(LOCAL.into(), 1)].into());
     assert_eq!(way_to(internet, &tables), Action::Send(THIRD));
     assert_eq!(classify(&ipv4(LOCAL, internet, mac(REMOTE)), &tables), Action::Send(THIRD));
     let tables = sites(|networks| {
-        networks.leaving = [(LOCAL.into(), 1)].into();
+        networks.exit_elsewhere = [(LOCAL.into(), 1)].into();
         networks.gateways[1].hops.clear();
     });
     assert_eq!(way_to(internet, &tables), Action::Drop(DropReason::Unreachable));

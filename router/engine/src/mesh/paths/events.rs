@@ -116,7 +116,7 @@ impl Mesh {
         now: Time,
     ) {
         if !matches!(event, PathEvent::Output(_)) {
-            self.doubt_streams();
+            self.invalidate_streams();
         }
         let label = || self.label(peer);
         match event {

@@ -51,7 +51,7 @@ pub(super) struct MtuProbe {
     pub(super) len: usize,
     /// The first probe of this length got no reply. A short probe must show now whether the path is alive, because
     /// missing replies say nothing about lengths otherwise.
-    pub(super) doubtful: bool,
+    pub(super) is_repeated: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -209,7 +209,7 @@ impl PathMtu {
                 RETRY_INTERVAL.max(reply_timeout / 4)
             };
         self.sent = Some(sent);
-        Some(MtuProbe { token, len, doubtful: probes == 2 })
+        Some(MtuProbe { token, len, is_repeated: probes == 2 })
     }
 
     /// Returns the number of probes without a reply that show that the path does not carry their length.

@@ -173,10 +173,10 @@ fn late_replies_count_and_unknown_replies_do_not() {
     let now = Time::from_start(SECOND);
     let mut mtu = PathMtu::new(FULL, now);
     let first = mtu.poll_probe(7, REPLY_TIMEOUT, now).unwrap();
-    assert_eq!(first, MtuProbe { token: 7, len: FULL, doubtful: false });
+    assert_eq!(first, MtuProbe { token: 7, len: FULL, is_repeated: false });
     let later = mtu.poll_timeout().unwrap();
     assert!(!mtu.handle_timeout(later, later));
-    assert!(mtu.poll_probe(8, REPLY_TIMEOUT, later).unwrap().doubtful);
+    assert!(mtu.poll_probe(8, REPLY_TIMEOUT, later).unwrap().is_repeated);
     assert!(!mtu.handle_reply(9, later) && mtu.poll_timeout().is_some(), "no such probe was sent");
     assert!(!mtu.handle_reply(7, later) && mtu.poll_timeout().is_none(), "a late reply counts");
     assert!(!mtu.handle_reply(8, later) && mtu.limit() == FULL);

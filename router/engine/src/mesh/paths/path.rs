@@ -146,7 +146,7 @@ impl MonitoredPath {
         let reply_timeout = self.monitor.reply_time();
         let mtu = self.mtu.as_mut();
         if let Some(probe) = mtu.and_then(|mtu| mtu.poll_probe(token, reply_timeout, now)) {
-            if probe.doubtful {
+            if probe.is_repeated {
                 self.monitor.handle_suspicion(Suspicion::Hint, now);
             }
             return Some(ProbeKind::Mtu(probe.len));

@@ -68,7 +68,7 @@ fn second_node_of_an_exit_takes_over_within_three_seconds() {
         attach(engine, request("client"), now);
         call(|caller| engine.change_exit(caller, &add, now));
     };
-    assert_failover(|mesh| mesh.command(3, set_up), |it| it.leaving.values().next());
+    assert_failover(|mesh| mesh.command(3, set_up), |it| it.exit_elsewhere.values().next());
 }
 
 #[test]

@@ -23,7 +23,7 @@ use weft_netio::tap::{Tap, VNET_HEADER_LEN};
 use weft_policy::nft::{ARRIVED, POLICIES};
 
 use super::Firewall;
-use super::way::Way;
+use super::traffic::PodTraffic;
 use crate::netfilter::compare;
 use crate::netfilter::netlink::Netfilter;
 use crate::tables::OUTSIDE;
@@ -72,7 +72,7 @@ pub(crate) struct Passage {
     ranges: Vec<IpNet>,
     netlink: Netfilter,
     firewall: Firewall,
-    tests: BTreeMap<(Way, IpNet), Test>,
+    tests: BTreeMap<(PodTraffic, IpNet), Test>,
     /// The numbers of packets that the data plane has reflected, of IPv4 and of IPv6.
     reflected: [u64; 2],
     /// The number of frames for which the two TAPs had no room, when it was last read.
@@ -99,7 +99,8 @@ impl Passage {
     /// Lets packets between Pods pass the host's firewall, and continues the tests. `state` is the one in force: without
     /// Weft's rules, nothing can be tested. Returns the ways that are blocked.
     pub(crate) fn check(&mut self, state: Option<&PolicyState>, masquerades: bool) -> Vec<Problem> {
-        let is_blocked = self.tests.iter().any(|((way, _), it)| *way == Way::Pods && it.misses > 1);
+        let is_blocked =
+            self.tests.iter().any(|((way, _), it)| *way == PodTraffic::Pods && it.misses > 1);
         let has_changed = self.firewall.open(&mut self.netlink, is_blocked);
         if self.port.is_full.load(Ordering::Relaxed) {
             self.tests.clear();
@@ -108,9 +109,9 @@ impl Passage {
             for range in self.ranges.clone() {
                 let has_gateway = gateway(state, range).is_some();
                 let ways = [
-                    Some(Way::Pods),
-                    (has_gateway && self.port.has_dns).then_some(Way::Dns),
-                    (has_gateway && masquerades).then_some(Way::Outside),
+                    Some(PodTraffic::Pods),
+                    (has_gateway && self.port.has_dns).then_some(PodTraffic::Dns),
+                    (has_gateway && masquerades).then_some(PodTraffic::Outside),
                 ];
                 for way in ways.into_iter().flatten() {
                     let mut test = before.remove(&(way, range)).unwrap_or_default();
@@ -139,7 +140,7 @@ impl Passage {
     }
 
     /// Finds out what has become of the last packet.
-    fn judge(&mut self, test: &mut Test, way: Way, range: IpNet) {
+    fn judge(&mut self, test: &mut Test, way: PodTraffic, range: IpNet) {
         let Some(before) = test.pending.take() else { return };
         let arrivals = self.arrivals(way, range);
         if arrivals.is_some_and(|arrivals| arrivals > before) {
@@ -150,10 +151,10 @@ impl Passage {
             return;
         }
         // A counter that was replaced shows nothing. Neither does a queue that a Pod has filled.
-        if arrivals == Some(before) && !(way == Way::Pods && self.has_overflowed()) {
+        if arrivals == Some(before) && !(way == PodTraffic::Pods && self.has_overflowed()) {
             test.misses = test.misses.saturating_add(1);
         }
-        if test.misses < MISSES || way == Way::Pods {
+        if test.misses < MISSES || way == PodTraffic::Pods {
             test.due = None;
         }
         if test.misses >= MISSES {
@@ -166,7 +167,7 @@ impl Passage {
         }
     }
 
-    fn send(&mut self, test: &mut Test, way: Way, range: IpNet, state: &PolicyState) {
+    fn send(&mut self, test: &mut Test, way: PodTraffic, range: IpNet, state: &PolicyState) {
         test.due = Some(Instant::now() + way.interval());
         let Some(packet) = self.packet(way, range, state) else {
             (test.misses, test.problem) = (0, None);
@@ -178,7 +179,7 @@ impl Passage {
     }
 
     /// Returns the packet for a way, unless the host has no such way.
-    fn packet(&mut self, way: Way, range: IpNet, state: &PolicyState) -> Option<Packet> {
+    fn packet(&mut self, way: PodTraffic, range: IpNet, state: &PolicyState) -> Option<Packet> {
         let gateway = gateway(state, range);
         let local: BTreeSet<IpAddr> = state
             .ports
@@ -190,9 +191,9 @@ impl Passage {
         let [source, other] = spare_addresses(range, gateway, &local)?;
         // If Weft's rule is missing, the hop limit ends the packet at the next router at the latest.
         let (next_hop, destination, hop_limit) = match way {
-            Way::Pods => (self.port.data_plane, (other, DISCARD).into(), 64),
-            Way::Dns => (self.port.bridge, (gateway?, 53).into(), 1),
-            Way::Outside => {
+            PodTraffic::Pods => (self.port.data_plane, (other, DISCARD).into(), 64),
+            PodTraffic::Dns => (self.port.bridge, (gateway?, 53).into(), 1),
+            PodTraffic::Outside => {
                 let outside = OUTSIDE.into_iter().find(|it| it.is_ipv6() == source.is_ipv6());
                 (self.port.bridge, outside.filter(|it| has_route(*it))?, 2)
             }
@@ -202,15 +203,15 @@ impl Passage {
     }
 
     /// Returns the number of packets that have reached the end of a way.
-    fn arrivals(&mut self, way: Way, range: IpNet) -> Option<u64> {
+    fn arrivals(&mut self, way: PodTraffic, range: IpNet) -> Option<u64> {
         let family = usize::from(range.addr().is_ipv6());
         let table = match way {
-            Way::Pods => {
+            PodTraffic::Pods => {
                 self.count_reflected();
                 return self.reflected.get(family).copied();
             }
-            Way::Dns => &POLICIES,
-            Way::Outside => &NAT,
+            PodTraffic::Dns => &POLICIES,
+            PodTraffic::Outside => &NAT,
         };
         compare::counters(&mut self.netlink, table, ARRIVED).ok()?.get(family).copied()
     }

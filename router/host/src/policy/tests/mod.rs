@@ -86,7 +86,7 @@ fn changes_of_the_tables_are_detected_and_named() {
     alone(move || {
         let mut kernel = kernel();
         for (command, expected) in cases {
-            kernel.doubt();
+            kernel.invalidate();
             kernel.enforce(Arc::default()).unwrap();
             kernel.masquerade(&masquerading(&[])).unwrap();
             // Other tables do not matter.

@@ -4,7 +4,7 @@ use weft_api::check::{Check, State};
 use weft_config::{PeerAddr, Proxy, ProxySetting};
 
 use super::Caller;
-use crate::daemon::links::{self, Reached, Way};
+use crate::daemon::links::{self, Channel, Reached};
 
 /// Returns a check for each way, and the full name of the peer if it answers on any.
 pub(super) async fn check(
@@ -41,6 +41,6 @@ async fn reach(
     let opened = links::on_streams(async move {
         dial.open_by(proxy.as_ref()).await.map_err(|it| it.to_string())
     });
-    let way = Way::Stream(Box::new(opened.await?));
+    let way = Channel::Stream(Box::new(opened.await?));
     links::reach(&caller.identity, &caller.trust, way).await.map_err(|error| error.to_string())
 }

@@ -45,8 +45,8 @@ fn gateway_without_its_cable_keeps_its_lan_away_from_exits() {
         Step::Cable(EDGE, false),
     ];
     let simulation = holds(Mesh::default(), &steps);
-    let near = &simulation.shell(EDGE).published.kernel.routes.near;
-    assert!(near.contains(&prefix(Network::Lan(1), false)), "{near:?}");
+    let exit_bypass = &simulation.shell(EDGE).published.kernel.routes.exit_bypass;
+    assert!(exit_bypass.contains(&prefix(Network::Lan(1), false)), "{exit_bypass:?}");
 }
 
 /// The edge has waited longer and longer for the first listener, which returns just before the second one is lost.

@@ -320,7 +320,7 @@ impl Simulation {
             lan.into_iter().flat_map(|lan| [false, true].map(|it| prefix(Network::Lan(lan), it)));
         let network = HostNetwork {
             addresses: own().map(|it| it.addr()).collect(),
-            useful: own().collect(),
+            dialable: own().collect(),
             uplink_networks: own().collect(),
             networks: lans.chain(own()).collect(),
             uplinks: uplinks.iter().map(|it| u32::from(*it) + 1).collect(),

@@ -36,15 +36,16 @@ fn admits(rules: &PolicyState, [source, destination]: [IpAddr; 2]) -> Option<boo
 
 /// Returns the gateways or exit nodes to which the data plane would send a packet.
 fn gateways(published: &Published, [source, destination]: [IpAddr; 2]) -> Option<&Gateways> {
-    let Forwarding { gateways, routed, adjacent, leaving, .. } = &published.tables.forwarding;
+    let Forwarding { gateways, routed, adjacent, exit_elsewhere, .. } =
+        &published.tables.forwarding;
     let mut prefixes = routed.iter().chain(adjacent.iter().map(|(prefix, place)| (prefix, place)));
     let place = prefixes.find(|(prefix, _)| prefix.contains(&destination)).map(|(_, place)| place);
-    place.or(leaving.get(&source)).map(|place| &gateways[*place])
+    place.or(exit_elsewhere.get(&source)).map(|place| &gateways[*place])
 }
 
 /// Returns whether routes or rules keep a packet from the default route.
 pub(super) fn is_guarded(state: &NetworkState, [source, destination]: [IpAddr; 2]) -> bool {
-    state.leaving.contains(&source)
+    state.exit_elsewhere.contains(&source)
         || state.routes.keys().chain(&state.lans).any(|it| it.contains(&destination))
 }
 
@@ -97,7 +98,8 @@ impl Simulation {
         let here = &self.shell(entry).published;
         let (rules, networks) = here.kernel.rules.as_ref().map(|it| (it, &it.networks))?;
         let has_gateway = !matches!(flow.from, Sender::Pod(id) if !model.pod(id)?.has_gateway);
-        let is_near = lan_of(entry).map(Target::Device) == Some(flow.to) && model.is_plugged(entry);
+        let bypasses_exit =
+            lan_of(entry).map(Target::Device) == Some(flow.to) && model.is_plugged(entry);
         let is_shut_out = match flow.from {
             Sender::Device => rules.gateway.exposed_to.is_empty() || !model.is_plugged(entry),
             Sender::Internet => {
@@ -113,7 +115,7 @@ impl Simulation {
         let owner = here.tables.routes.iter().find(|it| (it.start..=it.end).contains(&destination));
         let next = match (owner, gateways(here, ends)) {
             (Some(route), _) => route.owner,
-            _ if is_near && has_gateway
+            _ if bypasses_exit && has_gateway
                 || networks.served.iter().any(|(it, _)| it.contains(&destination)) =>
             {
                 self.mesh.name(entry - 1)
@@ -149,14 +151,16 @@ impl Simulation {
                 .find(|it| is_served && it.prefix().contains(&destination))
             {
                 Some(route) if route.keep_addresses => Some(Source::Own),
-                route => (route.is_some() || is_near && has_gateway).then_some(Source::Lan(last)),
+                route => {
+                    (route.is_some() || bypasses_exit && has_gateway).then_some(Source::Lan(last))
+                }
             },
             Target::Internet => {
                 let has_uplink = last == entry
                     && has_gateway
                     && !(entry == EDGE && model.mesh.nat && flow.is_ipv6);
-                let is_exit = forwarding.visitors.contains(&source)
-                    || rules.networks.residents.contains(&source);
+                let is_exit = forwarding.remote_exit_users.contains(&source)
+                    || rules.networks.local_exit_users.contains(&source);
                 (is_exit || has_uplink && there.kernel.host.masquerade)
                     .then_some(Source::Uplink(last))
             }
@@ -223,7 +227,7 @@ impl Simulation {
                 let mut lans =
                     tables.forwarding.served.iter().filter(|(_, mac)| mac.pod_ipv4().is_none());
                 if !lans.all(|lan| installed.served.contains(lan))
-                    || kernel.rules.is_none() && !tables.forwarding.visitors.is_empty()
+                    || kernel.rules.is_none() && !tables.forwarding.remote_exit_users.is_empty()
                 {
                     return Err((
                         Fault::Readable,

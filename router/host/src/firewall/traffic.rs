@@ -6,7 +6,7 @@ use weft_api::problem::Code;
 
 /// A way that the packets of Pods take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Way {
+pub(super) enum PodTraffic {
     /// Through the bridge to the data plane, and back.
     Pods,
     /// To port 53 of the host. A rule after those of other software counts the packet, and drops it.
@@ -15,7 +15,7 @@ pub(super) enum Way {
     Outside,
 }
 
-impl Way {
+impl PodTraffic {
     /// Returns the time between two tests while no firewall changes. A firewall may log each packet that it drops.
     pub(super) fn interval(self) -> Duration {
         Duration::from_secs(if self == Self::Pods { 3 } else { 60 })

@@ -27,7 +27,7 @@ const DISCONNECT_TIME: Duration = Duration::from_secs(2);
 
 /// The place at which the state was last confirmed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Home {
+pub(super) struct VerifiedOrigin {
     /// The UID of the namespace `kube-system`.
     pub(super) cluster: Option<String>,
     /// The daemon's Pod.
@@ -47,23 +47,22 @@ enum State {
 
 /// The knowledge about the place of the saved state.
 #[derive(Debug)]
-pub(super) struct Belonging {
-    pub(super) home: Home,
+pub(super) struct StateOrigin {
+    pub(super) home: VerifiedOrigin,
     state: State,
 }
 
-impl Belonging {
-    pub(super) fn new(home: Home, has_ring: bool) -> Self {
+impl StateOrigin {
+    pub(super) fn new(home: VerifiedOrigin, has_ring: bool) -> Self {
         Self { home, state: if has_ring { State::Restored } else { State::Confirmed } }
     }
 }
 
 impl ApiMode {
     /// Returns the reason why the node must not use its ring, if there is one.
-    pub(crate) fn doubt(&self) -> Option<&'static str> {
-        let is_new_pod =
-            self.settings.pod.is_some() && self.settings.pod != self.belonging.home.pod;
-        match self.belonging.state {
+    pub(crate) fn why_unverified(&self) -> Option<&'static str> {
+        let is_new_pod = self.settings.pod.is_some() && self.settings.pod != self.origin.home.pod;
+        match self.origin.state {
             State::Restored if is_new_pod => Some(
                 "the Kubernetes API has not confirmed yet that the saved addresses belong to this cluster",
             ),
@@ -84,7 +83,7 @@ impl ApiMode {
         pods: &mut Pods,
         now: Time,
     ) {
-        if let State::Ending(cause, deadline) = &mut self.belonging.state {
+        if let State::Ending(cause, deadline) = &mut self.origin.state {
             let is_due = *deadline <= now || !pods.has_pods_to_disconnect();
             self.outputs.extend(cause.take_if(|_| is_due).map(|cause| {
                 Output::Reset(Reset {
@@ -102,7 +101,7 @@ impl ApiMode {
         else {
             return;
         };
-        let known = self.belonging.home.cluster.as_ref();
+        let known = self.origin.home.cluster.as_ref();
         if known.zip(self.cache.cluster()).is_some_and(|(known, found)| known != found) {
             return self.start_afresh(
                 ResetCause::OtherCluster,
@@ -123,7 +122,7 @@ impl ApiMode {
                 now,
             );
         }
-        let next = match self.belonging.state {
+        let next = match self.origin.state {
             State::Confirmed => State::Confirmed,
             _ if self.named_peers().next().is_none() => State::Confirmed,
             State::Listening(Some(since)) if now.since(since) >= LISTEN_TIME => State::Confirmed,
@@ -132,18 +131,18 @@ impl ApiMode {
             _ => State::Listening(is_connected.then_some(now)),
         };
         let cluster = known.or(self.cache.cluster());
-        let is_saved = cluster == known && self.settings.pod == self.belonging.home.pod;
+        let is_saved = cluster == known && self.settings.pod == self.origin.home.pod;
         if matches!(next, State::Confirmed) && !is_saved {
-            self.belonging.home =
-                Home { cluster: cluster.cloned(), pod: self.settings.pod.clone() };
+            self.origin.home =
+                VerifiedOrigin { cluster: cluster.cloned(), pod: self.settings.pod.clone() };
             self.save_later(now);
         }
-        self.belonging.state = next;
+        self.origin.state = next;
     }
 
     fn start_afresh(&mut self, cause: ResetCause, why: &str, pods: &mut Pods, now: Time) {
         warn!("starting afresh, because {why}");
         pods.disconnect_all(|_| why.to_owned());
-        self.belonging.state = State::Ending(Some(cause), now + DISCONNECT_TIME);
+        self.origin.state = State::Ending(Some(cause), now + DISCONNECT_TIME);
     }
 }
