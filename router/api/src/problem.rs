@@ -10,14 +10,29 @@ use crate::diagnosis::Diagnosis;
 pub struct Problem {
     /// The text of a [`Code`]. A newer daemon may have more codes.
     pub code: String,
+    /// The effect on the node.
+    pub severity: Severity,
     /// The cause and the fixes.
     pub diagnosis: Diagnosis,
+}
+
+/// The effect of a problem.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// Weft works, but something else does not, or soon will not.
+    #[default]
+    Warn,
+    /// Weft, or the network of Pods, does not work.
+    Fail,
 }
 
 /// A warning as programs read it.
 #[derive(Serialize, Deserialize)]
 struct Json {
     code: String,
+    #[serde(default)]
+    severity: Severity,
     /// The cause and the fixes, in one line for people.
     message: String,
     /// The same in parts, if the fixes are known apart from the cause.
@@ -26,15 +41,15 @@ struct Json {
 }
 
 impl From<Problem> for Json {
-    fn from(Problem { code, diagnosis }: Problem) -> Self {
+    fn from(Problem { code, severity, diagnosis }: Problem) -> Self {
         let message = diagnosis.to_string();
-        Self { code, message, parts: Some(diagnosis).filter(|it| !it.fixes.is_empty()) }
+        Self { code, severity, message, parts: Some(diagnosis).filter(|it| !it.fixes.is_empty()) }
     }
 }
 
 impl From<Json> for Problem {
-    fn from(Json { code, message, parts }: Json) -> Self {
-        Self { code, diagnosis: parts.unwrap_or_else(|| Diagnosis::new(message)) }
+    fn from(Json { code, severity, message, parts }: Json) -> Self {
+        Self { code, severity, diagnosis: parts.unwrap_or_else(|| Diagnosis::new(message)) }
     }
 }
 
@@ -173,7 +188,16 @@ codes! {
 impl Code {
     /// Returns a warning of this kind.
     pub fn with(self, diagnosis: impl Into<Diagnosis>) -> Problem {
-        Problem { code: self.as_str().to_owned(), diagnosis: diagnosis.into() }
+        // Each of these also keeps the node from being ready.
+        let severity = match self {
+            Self::PodsBlocked
+            | Self::DataPlaneStopped
+            | Self::CannotSave
+            | Self::NotEnforced
+            | Self::Isolated => Severity::Fail,
+            _ => Severity::Warn,
+        };
+        Problem { code: self.as_str().to_owned(), severity, diagnosis: diagnosis.into() }
     }
 
     /// Returns a warning of this kind for each diagnosis.
@@ -197,10 +221,12 @@ mod tests {
         let parts =
             r#""cause":"it is late","fixes":[{"text":"run `a` and `b`","command":"a && b"}]"#;
         for (problem, text) in [
-            (plain, r#"{"code":"clock","message":"it is late"}"#.to_owned()),
+            (plain, r#"{"code":"clock","severity":"warn","message":"it is late"}"#.to_owned()),
             (
                 fixed,
-                format!(r#"{{"code":"clock","message":"it is late: run `a` and `b`",{parts}}}"#),
+                format!(
+                    r#"{{"code":"clock","severity":"warn","message":"it is late: run `a` and `b`",{parts}}}"#
+                ),
             ),
         ] {
             assert_eq!(serde_json::to_string(&problem).unwrap(), text);

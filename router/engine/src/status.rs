@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tracing::error;
 use weft_api::members::Membership;
-use weft_api::problem::{Code, Problem};
+use weft_api::problem::{Code, Problem, Severity};
 use weft_api::status::{
     ConnectionCounts, ConnectionState, Ipam, IpamOwner, ObservedAddress, Router, Status, Uplink,
 };
@@ -190,7 +190,7 @@ fn shorten(mut problems: Vec<Problem>) -> Vec<Problem> {
     });
     for (code, count) in counts.into_iter().filter(|(_, count)| *count > MAX_WARNINGS) {
         let message = format!("{} similar warnings are not shown", count - MAX_WARNINGS);
-        problems.push(Problem { code, diagnosis: message.into() });
+        problems.push(Problem { code, severity: Severity::Warn, diagnosis: message.into() });
     }
     problems
 }
