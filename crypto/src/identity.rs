@@ -52,7 +52,7 @@ impl PeerName {
     /// Returns the form for people: the first five bytes as ten hex digits. It is not unique, so never base a decision
     /// on it.
     pub fn short(&self) -> String {
-        self.0.iter().take(SHORT_BYTES).map(|byte| format!("{byte:02x}")).collect()
+        crate::hex::HEX.encode(&self.0[..SHORT_BYTES])
     }
 
     /// Verifies that the holder of this name signed `message` under `context`.
@@ -76,7 +76,7 @@ impl PeerName {
 
 impl fmt::Display for PeerName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        crate::hex::HEX.encode_write(&self.0, f)
     }
 }
 
@@ -113,7 +113,7 @@ impl Signature {
 impl fmt::Debug for Signature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Signature(")?;
-        self.0.iter().take(8).try_for_each(|byte| write!(f, "{byte:02x}"))?;
+        crate::hex::HEX.encode_write(&self.0[..8], f)?;
         f.write_str("..)")
     }
 }

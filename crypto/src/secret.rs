@@ -66,9 +66,8 @@ impl MeshSecret {
     pub fn to_text(&self) -> Zeroizing<String> {
         let mut text = Zeroizing::new(String::with_capacity(PREFIX.len() + DIGITS));
         text.push_str(PREFIX);
-        for byte in self.entropy.iter().chain(&check_value(&self.entropy)) {
-            hex::push(&mut text, *byte);
-        }
+        hex::HEX.encode_append(&self.entropy[..], &mut text);
+        hex::HEX.encode_append(&check_value(&self.entropy), &mut text);
         text
     }
 

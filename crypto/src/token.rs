@@ -33,8 +33,8 @@ impl JoinToken {
         let check = check_value(self.key.seed(), self.authority, &peers);
         let mut text = Zeroizing::new(String::with_capacity(PREFIX.len() + 2 * HEX_LEN + 64));
         text.push_str(PREFIX);
-        for byte in self.key.seed().iter().chain(self.authority.0.as_bytes()).chain(&check) {
-            hex::push(&mut text, *byte);
+        for part in [&self.key.seed()[..], self.authority.0.as_bytes(), &check] {
+            hex::HEX.encode_append(part, &mut text);
         }
         text.push('@');
         text.push_str(&peers);

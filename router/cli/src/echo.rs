@@ -4,6 +4,7 @@ use std::io::{self, Read};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use etherparse::checksum::Sum16BitWords;
 use socket2::{Domain, Protocol, Socket, Type};
 
 /// The length of the random text that a reply must repeat, in bytes.
@@ -33,11 +34,9 @@ pub(super) fn echo(address: IpAddr, timeout: Duration) -> io::Result<Option<Dura
     let mut payload = [0; PAYLOAD];
     getrandom::fill(&mut payload).map_err(io::Error::other)?;
     let mut packet = [&[request, 0, 0, 0, 0, 0, 0, 1][..], &payload].concat();
-    // For IPv6, the kernel fills it in.
-    let checksum = checksum(&packet).to_be_bytes();
-    if let Some(field) = packet.get_mut(2..4).filter(|_| address.is_ipv4()) {
-        field.copy_from_slice(&checksum);
-    }
+    // For IPv6, the kernel replaces it.
+    let checksum = Sum16BitWords::new().add_slice(&packet).ones_complement().to_ne_bytes();
+    packet.splice(2..4, checksum);
     let start = Instant::now();
     socket.send_to(&packet, &SocketAddr::new(address, 0).into())?;
     let mut buffer = [0; 512];
@@ -65,16 +64,6 @@ fn icmp(received: &[u8], has_ip_header: bool) -> Option<&[u8]> {
     received.get(start..)
 }
 
-/// Returns the checksum of a message of even length (RFC 1071).
-fn checksum(message: &[u8]) -> u16 {
-    let (words, _) = message.as_chunks::<2>();
-    let mut sum: u32 = words.iter().map(|word| u32::from(u16::from_be_bytes(*word))).sum();
-    while let carry @ 1.. = sum >> 16 {
-        sum = (sum & 0xffff) + carry;
-    }
-    !u16::try_from(sum).unwrap_or(u16::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -86,13 +75,5 @@ mod tests {
             let answer = echo(address.parse().unwrap(), Duration::from_secs(10));
             assert!(answer.unwrap().is_some(), "{address}");
         }
-    }
-
-    #[test]
-    fn sum_of_a_message_with_its_checksum_is_zero() {
-        let mut message = [8, 0, 0, 0, 0xff, 0xff, 0xff, 0xfe, 0x12, 0x34];
-        let sum = checksum(&message).to_be_bytes();
-        message[2..4].copy_from_slice(&sum);
-        assert_eq!(checksum(&message), 0);
     }
 }

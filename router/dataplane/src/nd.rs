@@ -121,20 +121,9 @@ fn fill(room: &mut [u8], parts: &[&[u8]]) {
 /// Returns the ICMPv6 checksum (RFC 4443 section 2.3) over the pseudo-header and the message, whose checksum field is
 /// zero.
 fn checksum(source: Ipv6Addr, destination: Ipv6Addr, message: &[u8; ADVERTISEMENT_LEN]) -> u16 {
-    let words = |bytes: &[u8]| -> u32 {
-        bytes.chunks_exact(2).map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1])).sum()
-    };
-    // The sum of 40 words of 16 bits is below 2^32.
-    let mut sum = words(&source.octets())
-        + words(&destination.octets())
-        + u32::from(ADVERTISEMENT_LEN.to_le_bytes()[0])
-        + u32::from(ICMPV6)
-        + words(message);
-    while sum > 0xffff {
-        sum = (sum & 0xffff) + (sum >> 16);
-    }
-    let [_, _, high, low] = (!sum).to_be_bytes();
-    u16::from_be_bytes([high, low])
+    let rest = [0, ADVERTISEMENT_LEN.to_le_bytes()[0], 0, ICMPV6];
+    let parts = [&source.octets()[..], &destination.octets(), &rest, message];
+    !parts.into_iter().fold(0, |sum, part| crate::offload::checksum::sum(part, sum))
 }
 
 #[cfg(test)]

@@ -58,9 +58,5 @@ pub fn is_host_ifname(name: &str) -> bool {
 pub fn host_ifname(container: &str, ifname: &str) -> String {
     // A container's ID contains no zero byte, so two different keys never give the same input.
     let digest = Sha256::new().chain_update(container).chain_update([0]).chain_update(ifname);
-    let mut name = String::from("wv");
-    for byte in digest.finalize().iter().take(5) {
-        name.push_str(&format!("{byte:02x}"));
-    }
-    name
+    format!("wv{:.10}", data_encoding::HEXLOWER.encode(&digest.finalize()))
 }

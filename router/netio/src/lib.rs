@@ -13,7 +13,6 @@ pub mod checksum;
 pub mod kernel;
 pub mod names;
 pub mod netns;
-pub mod open_files;
 pub mod priority;
 pub mod processors;
 pub mod steer;

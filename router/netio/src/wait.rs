@@ -66,24 +66,6 @@ impl AsFd for WakeEvent {
     }
 }
 
-/// The result of [`readable_or_raised`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Ready {
-    /// The source has data to read, or has failed; then a read returns the error.
-    pub source: bool,
-    /// The flag is raised.
-    pub raised: bool,
-}
-
-/// Blocks until `source` is readable or `waker` is raised.
-///
-/// # Errors
-/// The error of `poll`. A signal does not end the wait.
-pub fn readable_or_raised(source: impl AsFd, waker: &Waker) -> io::Result<Ready> {
-    let [source, raised] = readable([Some(source.as_fd()), Some(waker.as_fd())], None)?;
-    Ok(Ready { source, raised })
-}
-
 /// Blocks until one of the sources that are present is readable, or the time is over. Returns for each whether it is.
 ///
 /// # Errors
@@ -120,13 +102,14 @@ mod tests {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let waker = Waker::new().unwrap();
         std::thread::scope(|scope| {
-            let waiter = scope.spawn(|| readable_or_raised(&socket, &waker).unwrap());
+            let waiter = scope
+                .spawn(|| readable([Some(socket.as_fd()), Some(waker.as_fd())], None).unwrap());
             waker.raise();
-            assert_eq!(waiter.join().unwrap(), Ready { source: false, raised: true });
+            assert_eq!(waiter.join().unwrap(), [false, true]);
         });
         socket.send_to(b"x", socket.local_addr().unwrap()).unwrap();
-        let ready = readable_or_raised(&socket, &waker).unwrap();
-        assert_eq!(ready, Ready { source: true, raised: true });
+        let ready = readable([Some(socket.as_fd()), Some(waker.as_fd())], None).unwrap();
+        assert_eq!(ready, [true, true]);
     }
 
     #[test]

@@ -60,6 +60,7 @@ pub use reset::{OfflineReset, ResetError, reset_data_dir};
 pub use store::SyncJournal;
 pub use uninstall::uninstall;
 
+use nix::sys::resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit};
 use run::ExitReason;
 use weft_config::{Config, read_secrets};
 use weft_crypto::Secrets;
@@ -72,7 +73,10 @@ use weft_gossip::ipam::Init;
 ///
 /// [`LaunchError`] if the daemon cannot start. Then it leaves no bridge, TAP or socket behind.
 pub fn run(mut config: Config, mut secrets: Option<Secrets>) -> Result<(), LaunchError> {
-    if let Err(error) = weft_netio::open_files::raise_limit(weft_server_limits::OPEN_FILES) {
+    let raise = |(soft, hard): (u64, u64)| {
+        setrlimit(RLIMIT_NOFILE, soft.max(weft_server_limits::OPEN_FILES.min(hard)), hard)
+    };
+    if let Err(error) = getrlimit(RLIMIT_NOFILE).and_then(raise) {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }
     let (mut is_provisional, mut was_copy) = (false, None);

@@ -51,7 +51,7 @@ pub(super) fn ui(client: &Client, args: &UiArgs) -> Result<(), Failure> {
     getrandom::fill(&mut token).map_err(|error| {
         Failure::Failed(format!("cannot get random numbers from the system: {error}"))
     })?;
-    let token: String = token.iter().map(|byte| format!("{byte:02x}")).collect();
+    let token = weft_api::hex::encode(&token);
     block_on(async {
         let name = client.status().await?.router.name;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, args.port));

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -14,7 +15,7 @@ use weft_forwarding::{Path, pod_mtu};
 use weft_netio::batch::{RecvBatch, SendBatch};
 use weft_netio::netns::Netns;
 use weft_netio::udp::enable_offload;
-use weft_netio::wait::{Waker, readable_or_raised};
+use weft_netio::wait::{Waker, readable};
 
 use crate::lab::{DataplaneHost, Workers, hosts, hosts_with, ip, spec, spec_of, until};
 
@@ -145,7 +146,7 @@ fn gso_batches(workers: Workers) {
         let (mut seen, mut batch) = (BTreeMap::new(), RecvBatch::new(8, 65_536));
         let waker = Waker::new().unwrap();
         while seen.len() < lens.len() {
-            readable_or_raised(&receiver, &waker).unwrap();
+            readable([Some(receiver.as_fd()), Some(waker.as_fd())], None).unwrap();
             batch.recv(&receiver).unwrap();
             for (_, datagram) in batch.datagrams() {
                 let datagram = datagram.unwrap();

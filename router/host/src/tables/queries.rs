@@ -44,7 +44,7 @@ pub(super) fn add(table: &mut Table<String>, bridge: &str, addresses: &[IpAddr],
     ]);
     // A name is a list of labels, each after its length, and ends with a zero.
     let bytes = |at: usize, value: &[u8]| {
-        let digits: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
+        let digits = weft_api::hex::encode(value);
         format!("@th,{},{} 0x{digits}", 8 * (NAME + at), 8 * value.len())
     };
     let length = |len: usize| u8::try_from(len).unwrap_or(u8::MAX);

@@ -5,13 +5,14 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::num::NonZeroU8;
+use std::os::fd::AsFd;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use weft_netio::netns::Netns;
 use weft_netio::tap::{Tap, TapError, VNET_HEADER_LEN};
 use weft_netio::udp::{bind_by_source, bind_group};
-use weft_netio::wait::{Waker, readable_or_raised};
+use weft_netio::wait::{Waker, readable};
 
 #[test]
 #[ignore = "needs root"]
@@ -26,7 +27,7 @@ fn tap_transfers_frames_in_both_directions() {
             let asked = std::net::UdpSocket::bind("10.32.0.1:0").unwrap();
             asked.send_to(b"x", "10.32.0.2:9").unwrap();
             let request = loop {
-                assert!(readable_or_raised(&tap, &waker).unwrap().source);
+                assert!(readable([Some(tap.as_fd()), Some(waker.as_fd())], None).unwrap()[0]);
                 let mut buffer = [0xff; 2048];
                 let len = tap.recv(&mut buffer).unwrap();
                 assert_eq!(
@@ -64,7 +65,7 @@ fn idle_tap_would_block_and_removed_tap_fails() {
             assert_ne!(tap.ifindex().unwrap(), 0);
             ip("link del weft-tap");
             let waker = Waker::new().unwrap();
-            assert!(readable_or_raised(&tap, &waker).unwrap().source);
+            assert!(readable([Some(tap.as_fd()), Some(waker.as_fd())], None).unwrap()[0]);
             let gone = tap.recv(&mut [0; 2048]).unwrap_err();
             assert_ne!(gone.kind(), io::ErrorKind::WouldBlock);
         })

@@ -1,7 +1,6 @@
 //! The table of policies, `inet weft_policy`. docs/dev/policy.md describes its chains, sets and maps.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 
 use sha2::{Digest, Sha256};
 
@@ -560,10 +559,7 @@ fn comment(name: &str, direction: Direction, index: Option<usize>) -> String {
 
 /// Returns a name for a value. `Debug` quotes strings, so different values have different texts.
 fn hash(value: &impl std::fmt::Debug) -> String {
-    let mut text = String::new();
-    for byte in Sha256::digest(format!("{value:?}")) {
-        let _ = write!(text, "{byte:02x}");
-    }
+    let mut text = data_encoding::HEXLOWER.encode(&Sha256::digest(format!("{value:?}")));
     text.truncate(HASH_DIGITS);
     text
 }

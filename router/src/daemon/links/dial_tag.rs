@@ -101,7 +101,7 @@ mod tests {
     fn encoding_is_unchanged() {
         let key = AuthorityKey(PeerName::from_bytes([1; 32]));
         let id = tagged([2; 8], &key);
-        let hex: String = id.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = weft_api::hex::encode(&id);
         assert_eq!(hex, "0202020202020202bfe6cd1ad271d433384b542b");
     }
 }

@@ -88,8 +88,7 @@ fn replace(dir: &Path, name: &str, version: usize, content: &[u8]) -> io::Result
 }
 
 fn checksum_line(content: &[u8]) -> String {
-    let digits = Sha256::digest(content).into_iter().map(|byte| format!("{byte:02x}"));
-    digits.chain(["\n".to_owned()]).collect()
+    weft_api::hex::encode(&Sha256::digest(content)) + "\n"
 }
 
 /// Returns the content of a file if its checksum is right.

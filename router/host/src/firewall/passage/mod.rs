@@ -175,7 +175,7 @@ impl Passage {
         };
         test.pending = self.arrivals(way, range);
         // It fails while the port is down. The packet is lost then, as that of a Pod might be.
-        let _ = test.pending.map(|_| self.port.tap.send(&packet.encode()));
+        let _ = test.pending.and(packet.encode()).map(|frame| self.port.tap.send(&frame));
     }
 
     /// Returns the packet for a way, unless the host has no such way.

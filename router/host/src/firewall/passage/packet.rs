@@ -3,15 +3,10 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use etherparse::PacketBuilder;
 use ipnet::IpNet;
 use weft_layout::{CHECK_MAC, Mac};
 use weft_netio::tap::VNET_HEADER_LEN;
-
-use crate::netfilter::transaction::octets;
-
-const UDP: u8 = 17;
-/// The length of a datagram: its header, and the token.
-const UDP_LEN: u8 = 16;
 
 /// A UDP datagram from the test port.
 #[derive(Debug, Clone, Copy)]
@@ -24,32 +19,19 @@ pub(super) struct Packet {
 }
 
 impl Packet {
-    /// Returns the frame behind a virtio-net header.
-    pub(super) fn encode(&self) -> Vec<u8> {
+    /// Returns the frame behind a virtio-net header, or `None` if the addresses have different families.
+    pub(super) fn encode(&self) -> Option<Vec<u8>> {
         let Self { source, destination, hop_limit, .. } = *self;
-        let ends = [octets(source.ip()), octets(destination.ip())].concat();
-        let (kind, header) = if source.is_ipv4() {
-            // RFC 791, section 3.1.
-            let start = [0x45, 0, 0, 20 + UDP_LEN, 0, 0, 0x40, 0, hop_limit, UDP];
-            ([0x08, 0x00], [&start[..], &checksum(&[&start, &ends])].concat())
-        } else {
-            // RFC 8200, section 3.
-            ([0x86, 0xdd], vec![0x60, 0, 0, 0, 0, UDP_LEN, UDP, hop_limit])
+        let frame = PacketBuilder::ethernet2(CHECK_MAC.octets(), self.next_hop.octets());
+        let packet = match (source.ip(), destination.ip()) {
+            (IpAddr::V4(from), IpAddr::V4(to)) => frame.ipv4(from.octets(), to.octets(), hop_limit),
+            (IpAddr::V6(from), IpAddr::V6(to)) => frame.ipv6(from.octets(), to.octets(), hop_limit),
+            _ => return None,
         };
-        let udp =
-            [source.port(), destination.port(), UDP_LEN.into()].map(u16::to_be_bytes).concat();
-        let sum = checksum(&[&ends, &[0, UDP, 0, UDP_LEN], &udp, &self.token]);
-        let macs = [self.next_hop.octets(), CHECK_MAC.octets()].concat();
-        [&[0; VNET_HEADER_LEN][..], &macs, &kind, &header, &ends, &udp, &sum, &self.token].concat()
+        let mut bytes = vec![0; VNET_HEADER_LEN];
+        packet.udp(source.port(), destination.port()).write(&mut bytes, &self.token).ok()?;
+        Some(bytes)
     }
-}
-
-/// Returns the Internet checksum (RFC 1071) of parts with even lengths. It is never zero, which UDP reserves.
-fn checksum(parts: &[&[u8]]) -> [u8; 2] {
-    let words = parts.iter().flat_map(|part| part.as_chunks().0);
-    let sum: u32 = words.map(|word| u32::from(u16::from_be_bytes(*word))).sum();
-    let [.., high, low] = (0xffff - sum % 0xffff).to_be_bytes();
-    [high, low]
 }
 
 /// Returns two addresses of a range that are not in use on this host, so that no policy applies to them here. They follow
