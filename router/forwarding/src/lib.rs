@@ -48,6 +48,21 @@ impl Path {
             Self::Tunnel | Self::Kernel(_) => IPV4_LEN + 8 + SEAL_OVERHEAD,
         }
     }
+
+    /// Returns the ends of the path if its packets leave by the node's usual UDP socket, so that they can be sent in batches.
+    #[inline]
+    pub fn batch_ends(&self) -> Option<&Pair> {
+        match self {
+            Self::Direct(pair) if pair.local != Local::FreshPort => Some(pair),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the packets pass other nodes.
+    #[inline]
+    pub fn is_relayed(&self) -> bool {
+        matches!(self, Self::Relay(_))
+    }
 }
 
 /// The path on which a probe from a peer arrived.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_crypto::PeerName;
-use weft_forwarding::{Local, Path};
+use weft_forwarding::Path;
 use weft_netio::batch::{Buckets, Marks, SendBatch};
 use weft_netio::tap::VNET_HEADER_LEN;
 
@@ -303,14 +303,10 @@ impl Outbox {
         write: impl FnOnce(&mut [u8]) -> Option<VnetHeader>,
     ) {
         let packet_len = weft_forwarding::FRAME_OVERHEAD + len;
-        let pair = match &peer.path {
-            Path::Direct(pair)
-                if packet_len <= peer.size.limit && pair.local != Local::FreshPort =>
-            {
-                pair
-            }
-            path => {
-                let outcome = self.seal_apart(peer, len, write, |out, packet| match path {
+        let pair = match peer.path.batch_ends() {
+            Some(pair) if packet_len <= peer.size.limit => pair,
+            _ => {
+                let outcome = self.seal_apart(peer, len, write, |out, packet| match &peer.path {
                     Path::Direct(_) if packet_len > peer.size.limit => {
                         let header = relay::direct_header(tables, &peer.name);
                         out.push_relayed(tables, &peer.name, header, packet)
@@ -319,8 +315,7 @@ impl Outbox {
                         let header = relay::header(tables, &peer.name, route);
                         out.push_relayed(tables, &route.first, header, packet)
                     }
-                    Path::Stream(stream) => out.shared.send_streamed(stream, packet, false),
-                    path => out.shared.send(tables, &peer.name, path, packet),
+                    path => out.shared.send(tables, &peer.name, path, packet, false),
                 });
                 return outcome.unwrap_or_else(|reason| self.tally.drops.count(reason));
             }
@@ -387,21 +382,16 @@ impl Outbox {
         first.size.note(inner.len());
         let shared = Arc::clone(&self.shared);
         for outer in relay::relay_packets(&shared, first, header, inner) {
-            match &first.path {
-                Path::Direct(pair) if pair.local != Local::FreshPort => {
-                    let len = outer.len();
-                    if self.batch.room(len).is_none() {
-                        self.flush();
-                    }
-                    let packet = self.batch.room(len).ok_or(DropReason::TooBig)?;
-                    outer.seal(packet, &first.sealer)?;
-                    relay::push(&mut self.batch, len, pair, first, marks);
-                }
-                Path::Stream(stream) => {
-                    shared.send_streamed(stream, &outer.sealed(&first.sealer)?, false)?
-                }
-                path => shared.send(tables, &first.name, path, &outer.sealed(&first.sealer)?)?,
+            let Some(pair) = first.path.batch_ends() else {
+                outer.send(&shared, tables, first, false)?;
+                continue;
+            };
+            let len = outer.len();
+            if self.batch.room(len).is_none() {
+                self.flush();
             }
+            outer.seal(self.batch.room(len).ok_or(DropReason::TooBig)?, &first.sealer)?;
+            relay::push(&mut self.batch, len, pair, first, marks);
         }
         Ok(())
     }

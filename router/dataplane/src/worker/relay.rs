@@ -9,9 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use weft_crypto::{HEADER_LEN, PeerName, Sealer, TAG_LEN};
-use weft_forwarding::{
-    Local, Pair, Path, RelayRoute, SEAL_OVERHEAD, ShortId, is_quic, relayed_within,
-};
+use weft_forwarding::{Pair, Path, RelayRoute, SEAL_OVERHEAD, ShortId, is_quic, relayed_within};
 use weft_netio::batch::{Marks, SendBatch};
 
 use super::local_end::source_of;
@@ -54,6 +52,17 @@ impl RelayPacket<'_> {
         let mut packet = vec![0; self.len()];
         self.seal(&mut packet, sealer)?;
         Ok(packet)
+    }
+
+    /// Seals the packet, and sends it to a neighbour outside of a batch.
+    pub(super) fn send(
+        &self,
+        shared: &Shared,
+        tables: &Tables,
+        to: &PeerPath,
+        is_control: bool,
+    ) -> Result<(), DropReason> {
+        shared.send(tables, &to.name, &to.path, &self.sealed(&to.sealer)?, is_control)
     }
 }
 
@@ -101,7 +110,7 @@ pub(super) fn unfragmented_len(shared: &Shared, tables: &Tables, route: &RelayRo
 
 /// Returns the next hop `peer`, which must be a neighbour: a peer that is reached without relays.
 pub(super) fn next_hop(peer: Option<&PeerPath>) -> Result<&PeerPath, DropReason> {
-    let neighbour = peer.filter(|peer| !matches!(peer.path, Path::Relay(_)));
+    let neighbour = peer.filter(|peer| !peer.path.is_relayed());
     neighbour.ok_or(DropReason::RelayNoRoute)
 }
 
@@ -128,7 +137,7 @@ impl Shared {
     ) -> Result<(), DropReason> {
         let relay = next_hop(tables.peer_named(first))?;
         for outer in relay_packets(self, relay, header, datagram) {
-            self.send(tables, &relay.name, &relay.path, &outer.sealed(&relay.sealer)?)?;
+            outer.send(self, tables, relay, true)?;
         }
         Ok(())
     }
@@ -208,13 +217,13 @@ impl Relay {
         let next = next_hop(tables.peer_short(next))?;
         let outer = RelayPacket { header, datagram };
         next.size.note(outer.len());
-        match &next.path {
-            Path::Direct(_) if outer.len() > next.size.limit => {
+        match (&next.path, next.path.batch_ends()) {
+            (Path::Direct(_), _) if outer.len() > next.size.limit => {
                 let packet = outer.sealed(&next.sealer)?;
                 let direct = direct_header(tables, &next.name);
                 shared.send_relayed(tables, &next.name, direct, &packet)?;
             }
-            Path::Direct(pair) if pair.local != Local::FreshPort => {
+            (_, Some(pair)) => {
                 let len = outer.len();
                 if self.out.room(len).is_none() {
                     self.flush(socket, tally);
@@ -223,12 +232,11 @@ impl Relay {
                 outer.seal(packet, &next.sealer)?;
                 push(&mut self.out, len, pair, next, Marks::default());
             }
-            Path::Stream(stream) => {
+            (_, None) => {
                 let is_control = datagram.len() == PROBE_LEN
                     || header.fragment == Fragment::ONLY && is_quic(datagram);
-                shared.send_streamed(stream, &outer.sealed(&next.sealer)?, is_control)?;
+                outer.send(shared, tables, next, is_control)?;
             }
-            path => shared.send(tables, &next.name, path, &outer.sealed(&next.sealer)?)?,
         }
         tally.relayed.packets += 1;
         tally.relayed.bytes += datagram.len() as u64;

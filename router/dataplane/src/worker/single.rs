@@ -1,11 +1,13 @@
 //! Sends single packets, outside of the workers' batches: probes, replies and rare kinds of paths.
+//!
+//! [`Shared::send`] has the sender for each kind of path.
 
 use std::net::UdpSocket;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use weft_crypto::PeerName;
-use weft_forwarding::{KernelPath, Local, Pair, Path, ProbeKind, Stream};
+use weft_forwarding::{KernelPath, Local, Pair, Path, ProbeKind};
 use weft_netio::batch::send_one;
 use weft_netio::tap::VNET_HEADER_LEN;
 
@@ -51,27 +53,17 @@ impl Shared {
         };
         peer.sealer.seal_upkeep(&mut packet).map_err(errors::seal_error_reason)?;
         self.upkeep.add_sent(packet.len() + path.header_len());
-        self.send(tables, &peer.name, path, &packet)
+        self.send(tables, &peer.name, path, &packet, true)
     }
 
-    /// Queues a sealed packet for a stream.
-    pub(super) fn send_streamed(
-        &self,
-        stream: &Stream,
-        packet: &[u8],
-        is_control: bool,
-    ) -> Result<(), DropReason> {
-        let is_taken = self.streams.get().is_some_and(|send| send(stream.id, packet, is_control));
-        if is_taken { Ok(()) } else { Err(DropReason::TunnelFull) }
-    }
-
-    /// Sends a sealed packet to a peer along `path`. On a stream, it counts as control traffic.
+    /// Sends a sealed packet to a peer along `path`. Control traffic overtakes the packets of Pods on a path with a queue.
     pub(super) fn send(
         &self,
         tables: &Tables,
         to: &PeerName,
         path: &Path,
         packet: &[u8],
+        is_control: bool,
     ) -> Result<(), DropReason> {
         match path {
             Path::Direct(pair) => self.send_from(&self.queue_pair.socket, packet, pair),
@@ -79,7 +71,11 @@ impl Shared {
                 self.send_relayed(tables, &route.first, relay::header(tables, to, route), packet)
             }
             Path::Tunnel => tables.tunnel_to(to).ok_or(DropReason::TunnelFull)?.send(packet),
-            Path::Stream(stream) => self.send_streamed(stream, packet, true),
+            Path::Stream(stream) => {
+                let is_queued =
+                    self.streams.get().is_some_and(|send| send(stream.id, packet, is_control));
+                is_queued.then_some(()).ok_or(DropReason::TunnelFull)
+            }
             Path::Kernel(path) => self.send_to_bridge(tables, to, *path, packet),
         }
     }

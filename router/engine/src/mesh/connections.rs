@@ -9,14 +9,14 @@ use weft_api::status::{Connection, ConnectionState, Direction, Peer, PeerConnect
 use weft_crypto::PeerName;
 use weft_gossip::{Attempt, AttemptState, Endpoint, Groups, LinkView, Member, Time};
 
-use super::paths::{MonitoredPath, PeerPaths, Quality, describe};
+use super::paths::{MonitoredPath, PeerPaths, Quality, fallback_reason, properties};
 use super::{Mesh, PeerLink};
 use crate::link::LinkId;
 use weft_desired::kernel_paths::KernelFailures;
 use weft_forwarding::{Path, Transport, pod_mtu_within};
 
 /// The time to wait for the first reply over VXLAN before the status mentions it.
-const VXLAN_PATIENCE: Duration = Duration::from_secs(2);
+const VXLAN_REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A function that returns the round-trip time of a link. Only the event loop knows it.
 pub(crate) type RttLookup<'a> = &'a dyn Fn(LinkId) -> Option<Duration>;
@@ -49,8 +49,9 @@ impl Mesh {
     ) -> Option<Connection> {
         let paths = self.paths.get(peer)?;
         let selected = paths.for_pods();
-        let (transport, path, via) =
-            selected.map_or((Carrier::Udp, PathKind::Direct, None), |path| describe(&path.path));
+        let (transport, path, via) = selected
+            .map(|it| properties(&it.path))
+            .map_or((Carrier::Udp, PathKind::Direct, None), |it| (it.carrier, it.kind, it.via));
         let stream = match self.paths.selected(via.unwrap_or(peer)) {
             Some((Path::Stream(stream), _)) => Some(stream),
             _ => None,
@@ -114,7 +115,7 @@ impl Mesh {
         let vxlan = paths
             .vxlan()
             .filter(|_| !paths.uses_kernel() && self.kernel_failures.vxlan.is_none())?;
-        vxlan.monitor.is_unreliable(VXLAN_PATIENCE, now).then(|| {
+        vxlan.monitor.is_unreliable(VXLAN_REPLY_TIMEOUT, now).then(|| {
             let port = u32::from(self.settings.port) + 1;
             format!("no reply over VXLAN: set trusted-subnets there too, and allow UDP port {port}")
         })
@@ -228,20 +229,16 @@ impl Mesh {
 
 /// Describes the direct path if it does not work.
 fn detail(paths: &PeerPaths, transport: Transport, now: Time) -> Option<String> {
-    let direct = paths.direct();
-    let is_tunnelled = paths.selected().is_some_and(|path| path.path == Path::Tunnel);
+    let (direct, selected) = (paths.direct(), paths.selected());
+    let is_chosen =
+        transport == Transport::Quic && selected.is_some_and(|it| it.path == Path::Tunnel);
+    if is_chosen || direct.is_some_and(MonitoredPath::is_alive) {
+        return None;
+    }
+    if let Some(reason) = selected.and_then(|it| fallback_reason(&it.path, it.is_alive())) {
+        return Some(reason.to_owned());
+    }
     match direct.and_then(|direct| direct.monitor.dead_since()) {
-        _ if direct.is_some_and(MonitoredPath::is_alive) => None,
-        _ if is_tunnelled && transport == Transport::Quic => None,
-        _ if is_tunnelled => {
-            Some("data packets over UDP get no reply: using QUIC instead".to_owned())
-        }
-        _ if paths
-            .selected()
-            .is_some_and(|it| matches!(it.path, Path::Stream(_)) && it.is_alive()) =>
-        {
-            Some("UDP gets no reply: using TCP instead, which is slower".to_owned())
-        }
         Some(since) => {
             Some(format!("the direct path failed, no reply for {} s", now.since(since).as_secs()))
         }

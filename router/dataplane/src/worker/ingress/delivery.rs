@@ -108,7 +108,7 @@ impl<'p, 'a> Delivery<'p, 'a> {
         let sealed = peer.sealer.seal_upkeep(&mut packet).map_err(seal_error_reason);
         shared.upkeep.add_sent(PROBE_LEN + path.header_len());
         let sent = sealed.and_then(|_| match path {
-            ReplyPath::Same(path) => shared.send(tables, &peer.name, path, &packet),
+            ReplyPath::Same(path) => shared.send(tables, &peer.name, path, &packet, true),
             ReplyPath::Relay { relay, header } => {
                 shared.send_relayed(tables, relay, *header, &packet)
             }

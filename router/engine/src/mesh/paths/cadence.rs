@@ -9,23 +9,15 @@ use weft_crypto::PeerName;
 use weft_forwarding::Path;
 use weft_gossip::{FULL_MESH, LinkState, Node};
 
+use super::kinds::{IdleProbes, properties};
+
 /// The cost of a watched path, in bytes per second: the probes and replies of both ends, with all headers.
 const BUDGET: u32 = 90;
-
-/// The interval between probes on a kernel path without traffic. Only trusted networks pay for it, so it need not keep to
-/// [`BUDGET`]. The kernel closes a path without probes after twice this time ([`weft_policy::nft::PROBED`]).
-const KERNEL_INTERVAL: Duration = Duration::from_millis(1500);
 
 /// The interval that keeps a mapping alive in nearly all NATs: few forget it sooner than Linux, after 30 s. It is halved each
 /// time that a NAT has forgotten one, down to the second value.
 const KEEP_ALIVE: Duration = Duration::from_secs(25);
 const MIN_KEEP_ALIVE: Duration = Duration::from_secs(6);
-
-/// The longest interval on a stream. Some proxies close connections that are idle for 30 s.
-const STREAM_KEEP_ALIVE: Duration = Duration::from_secs(20);
-
-/// The interval on a relayed path. The links between its relays have probes of their own.
-const RELAYED_INTERVAL: Duration = Duration::from_secs(1800);
 
 /// The length of a sealed probe in bytes (`docs/dev/protocol/data.md`).
 pub(super) const PROBE_LEN: u32 = 41;
@@ -34,15 +26,15 @@ pub(super) const PROBE_LEN: u32 = 41;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Cadence {
     /// Whether the peer does without regular probes. Releases up to 0.2.0 suspect a path without them.
-    is_patient: bool,
+    accepts_silence: bool,
     /// The [`shares`] of this node's budget, if it watches this peer.
     pub(super) watched: Option<u32>,
     keep_alive: Duration,
 }
 
 impl Cadence {
-    pub(super) fn new(is_patient: bool) -> Self {
-        Self { is_patient, watched: None, keep_alive: KEEP_ALIVE }
+    pub(super) fn new(accepts_silence: bool) -> Self {
+        Self { accepts_silence, watched: None, keep_alive: KEEP_ALIVE }
     }
 
     /// Handles a new port of the peer's NAT, or the end of an idle stream.
@@ -54,14 +46,12 @@ impl Cadence {
     pub(super) fn interval(&self, path: &Path) -> Duration {
         let bytes = 2 * (PROBE_LEN + u32::try_from(path.header_len()).unwrap_or(0));
         let quick = Duration::from_secs(1) * bytes / BUDGET;
-        let longest = if let Path::Stream(_) = path { STREAM_KEEP_ALIVE } else { KEEP_ALIVE };
-        let keep_alive = self.keep_alive.min(longest);
-        match (path, self.watched) {
-            (Path::Kernel(_), _) => KERNEL_INTERVAL,
-            _ if !self.is_patient => quick,
-            (Path::Relay(_), _) => RELAYED_INTERVAL,
-            (_, Some(count)) => quick.saturating_mul(count).min(keep_alive),
-            (_, None) => keep_alive,
+        let watching = self.watched.map_or(Duration::MAX, |count| quick.saturating_mul(count));
+        match properties(path).idle_probes {
+            IdleProbes::Fixed(interval) => interval,
+            _ if !self.accepts_silence => quick,
+            IdleProbes::Unwatched(interval) => interval,
+            IdleProbes::KeepAlive(longest) => self.keep_alive.min(longest).min(watching),
         }
     }
 }
@@ -86,8 +76,9 @@ pub(super) struct Witnesses {
 impl Witnesses {
     pub(super) fn of(node: &Node, us: PeerName, peer: PeerName) -> Self {
         let topology = node.topology();
-        let is_free = |name| !node.is_metered(name);
-        let is_watcher = topology.link(us, peer).is_some() && is_free(us) && is_free(peer);
+        let is_unmetered = |name| !node.is_metered(name);
+        let is_watcher =
+            topology.link(us, peer).is_some() && is_unmetered(us) && is_unmetered(peer);
         let mut found = Self { is_watcher, ..Self::default() };
         let place = |name: PeerName| (name < peer, name);
         // The peer itself reports about the same path from its end.
@@ -96,8 +87,9 @@ impl Witnesses {
             match topology.link(other, to).map(|link| link.state) {
                 Some(LinkState::Direct(_)) => {
                     found.direct += 1;
-                    let is_nearer =
-                        place(other) > place(us) && is_free(other) && topology.is_reachable(other);
+                    let is_nearer = place(other) > place(us)
+                        && is_unmetered(other)
+                        && topology.is_reachable(other);
                     found.is_watcher &= !is_nearer || other == peer;
                 }
                 Some(LinkState::Relayed | LinkState::Dead) => found.failed += 1,

@@ -7,7 +7,7 @@ use weft_forwarding::{Arrival, Pair, ProbeKind, ShortId};
 use weft_gossip::Time;
 
 use super::routes::relays_of;
-use super::{PathEvent, Paths, describe};
+use super::{PathEvent, Paths, properties};
 use crate::link::LinkId;
 use crate::mesh::Mesh;
 use crate::output::Output;
@@ -101,7 +101,7 @@ impl Mesh {
         }
     }
 
-    /// Orders a new fresh port, unless the present one is in use.
+    /// Requests a new fresh port, unless the present one is in use.
     pub(in crate::mesh) fn renew_fresh_port(&mut self) {
         if !self.paths.uses_fresh_port() {
             self.outputs.push_back(Output::RenewFreshPort);
@@ -119,16 +119,15 @@ impl Mesh {
             self.invalidate_streams();
         }
         let label = || self.label(peer);
+        let words = |path| (properties(path).carrier.as_str(), properties(path).kind.as_str());
         match event {
-            PathEvent::Up(path) => {
-                let (transport, path, _) = describe(&path);
-                let (transport, path) = (transport.as_str(), path.as_str());
+            PathEvent::Up(ref path) => {
+                let (transport, path) = words(path);
                 info!(peer = label(), transport, path, "data path established");
                 self.release_callers(now);
             }
-            PathEvent::Down(path) => {
-                let (transport, path, _) = describe(&path);
-                let (transport, path) = (transport.as_str(), path.as_str());
+            PathEvent::Down(ref path) => {
+                let (transport, path) = words(path);
                 warn!(peer = label(), transport, path, "data path failed, no reply to probes");
             }
             PathEvent::TablesChanged | PathEvent::StreamChanged => {}

@@ -1,54 +1,22 @@
 //! One path to a peer: its kind, liveness, MTU and quality. [`select`] decides which path is used.
-//!
-//! A new kind of path needs a variant of [`Path`], a sender, the properties in this file, and a condition for its
-//! existence in [`super::peer_paths`].
 
 use std::time::Duration;
 
-use weft_api::states::{Carrier, PathKind};
-use weft_crypto::PeerName;
 use weft_gossip::Time;
 
 use super::monitor::{Monitor, PathChange, PathEnd, Suspicion};
 use super::mtu::PathMtu;
-use super::{DatagramLimit, PathEvent};
+use super::{DatagramLimit, PathEvent, kinds};
 use weft_forwarding::{Arrival, KernelPath, Path, ProbeKind, Transport, pod_mtu_within};
 
-/// Returns the transport, the kind of path and the first relay, as `weft status connections` shows them.
-pub(crate) fn describe(path: &Path) -> (Carrier, PathKind, Option<PeerName>) {
-    match path {
-        Path::Direct(_) => (Carrier::Udp, PathKind::Direct, None),
-        Path::Relay(route) => (Carrier::Udp, PathKind::Relay, Some(route.first)),
-        Path::Tunnel => (Carrier::Quic, PathKind::Direct, None),
-        Path::Stream(_) => (Carrier::Tcp, PathKind::Direct, None),
-        Path::Kernel(KernelPath::Vxlan) => (Carrier::Vxlan, PathKind::Direct, None),
-        Path::Kernel(KernelPath::Route4 | KernelPath::Route6) => {
-            (Carrier::Route, PathKind::Direct, None)
-        }
-    }
-}
-
-/// Selects the path for sealed packets: the one with the lowest number. Without a path that works, this is the most
+/// Selects the path for sealed packets: the one with the lowest rank. Without a path that works, this is the most
 /// likely one.
 pub(super) fn select<'a>(
     paths: impl IntoIterator<Item = &'a MonitoredPath>,
     transport: Transport,
 ) -> Option<&'a MonitoredPath> {
     let sealed = paths.into_iter().filter(|path| path.kernel().is_none());
-    sealed.min_by_key(|path| match (&path.path, path.is_alive(), transport) {
-        (Path::Tunnel, true, Transport::Quic) => 0,
-        (Path::Direct(_), true, Transport::Auto | Transport::Udp) => 1,
-        (Path::Tunnel, true, _) => 2,
-        (Path::Stream(_), true, _) => 3,
-        (Path::Relay(_), ..) => 4,
-        // The configured transport is used even if it does not work.
-        (Path::Tunnel, false, Transport::Quic) => 5,
-        (Path::Direct(_), true, _) => 6,
-        (Path::Stream(_), false, _) => 7,
-        (Path::Direct(_), false, _) => 8,
-        (Path::Tunnel, false, _) => 9,
-        (Path::Kernel(_), ..) => 10,
-    })
+    sealed.min_by_key(|path| kinds::rank(&path.path, path.is_alive(), transport))
 }
 
 /// Selects the kernel path for the packets of Pods, if one works. Plain routes are preferred. A Pod has one entry in the
@@ -115,14 +83,11 @@ impl MonitoredPath {
         self.is_alive() && self.mtu.as_ref().is_some_and(PathMtu::is_confirmed)
     }
 
-    /// Returns whether a probe from the peer belongs to this path, given the way in which it arrived.
+    /// Returns whether a probe from the peer belongs to this path, given the path on which it arrived.
     pub(super) fn carries(&self, via: Arrival) -> bool {
         match (&self.path, via) {
             (Path::Direct(pair), Arrival::Direct(other)) => pair.has_ends_of(&other),
-            (Path::Stream(stream), Arrival::Stream(via)) => *stream == via,
-            (Path::Kernel(path), Arrival::Kernel(via)) => *path == via,
-            (Path::Relay(_), Arrival::Relay) | (Path::Tunnel, Arrival::Tunnel) => true,
-            _ => false,
+            (path, _) => Arrival::from(path) == via,
         }
     }
 
@@ -187,6 +152,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use weft_crypto::PeerName;
     use weft_forwarding::RelayRoute;
     use weft_forwarding::Transport::{Auto, Quic, Udp};
 

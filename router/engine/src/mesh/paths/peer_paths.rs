@@ -37,7 +37,7 @@ use super::mtu::PathMtu;
 use super::own_end::OwnEnd;
 use super::path::{MonitoredPath, select, select_kernel};
 use super::punch::Punch;
-use super::{PathConfig, PathEvent, rtt_class};
+use super::{PathConfig, PathEvent, properties, rtt_class};
 use crate::link::{LinkId, is_virtual};
 use crate::mesh::LinkInfo;
 use weft_forwarding::{Arrival, KernelPath, Pair, Path, ProbeKind, RelayRoute, Transport};
@@ -54,10 +54,6 @@ const KERNEL_SETUP_TIME: Duration = Duration::from_millis(200);
 /// The time from the first reply on a kernel path to the probe that fills the MTU. Then the peer has had a reply as well,
 /// and accepts the packets of Pods.
 const KERNEL_ACCEPT_TIME: Duration = Duration::from_secs(1);
-
-/// The maximum number of packets between two checks that do not count as traffic on a direct path. Quick probes would
-/// cost more than these packets.
-const MAX_IDLE_PACKETS: u64 = 6;
 
 /// The time after a sign of life in which the report of another node counts for nothing.
 const WITNESS_AFTER: Duration = Duration::from_millis(700);
@@ -160,7 +156,7 @@ impl PeerPaths {
     /// Returns the best path that works and needs no relay.
     pub(super) fn unrelayed(&self) -> Option<&MonitoredPath> {
         let working = self.paths.iter().filter(|path| path.is_alive());
-        select(working.filter(|path| !matches!(path.path, Path::Relay(_))), self.config.transport)
+        select(working.filter(|path| !path.path.is_relayed()), self.config.transport)
     }
 
     fn find(&self, is_kind: impl Fn(&Path) -> bool) -> Option<&MonitoredPath> {
@@ -189,7 +185,7 @@ impl PeerPaths {
     }
 
     fn relay(&self) -> Option<&MonitoredPath> {
-        self.find(|path| matches!(path, Path::Relay(_)))
+        self.find(Path::is_relayed)
     }
 
     /// Returns the tunnelled path while it is probed.
@@ -449,11 +445,9 @@ impl PeerPaths {
                 Path::Kernel(_) => (0, false),
                 _ => (new, long),
             };
-            // A relay may drop packets on purpose, so it is watched even if there are only a few.
-            let max_idle = if let Path::Relay(_) = path.path { 0 } else { MAX_IDLE_PACKETS };
             let load = match new {
                 0 => Load::Idle,
-                new if new <= max_idle => Load::Light,
+                new if new <= properties(&path.path).max_light_packets => Load::Light,
                 _ => Load::Busy,
             };
             path.monitor.handle_traffic(load, now);
@@ -472,7 +466,7 @@ impl PeerPaths {
         if self.relay().map(|relay| &relay.path) == path.as_ref() {
             return false;
         }
-        self.paths.retain(|path| !matches!(path.path, Path::Relay(_)));
+        self.paths.retain(|path| !path.path.is_relayed());
         self.paths.extend(path.map(|path| self.new_path(path, now)));
         self.delivery.restart();
         self.update(now);
@@ -487,8 +481,7 @@ impl PeerPaths {
         self.try_home(now);
         let needs_relay = self.unrelayed().is_none();
         self.paths.retain(|path| {
-            !matches!(path.path, Path::Relay(_))
-                || needs_relay && path.monitor.dead_since().is_none()
+            !path.path.is_relayed() || needs_relay && path.monitor.dead_since().is_none()
         });
         match (self.needs_tunnel(now), self.tunnel().is_some()) {
             (true, false) => self.paths.push(self.new_path(Path::Tunnel, now)),
