@@ -44,3 +44,42 @@ impl NetworkState {
         self.has_exits || !self.returns.is_empty()
     }
 }
+
+/// The treatment of a packet from the mesh that this host routes to an address outside it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Departure {
+    /// This host is the gateway to the destination.
+    Lan {
+        /// Whether the packet gets the host's address.
+        masquerades: bool,
+    },
+    /// The packet is diverted to an exit on another node.
+    ExitElsewhere,
+    /// This host is the exit, and masquerades the packet.
+    ExitHere,
+    /// The packet is dropped, because it has come to this exit for one of the host's private networks.
+    Refused,
+    /// No announcement or exit applies.
+    Usual,
+}
+
+impl NetworkState {
+    /// Returns what the rules that are built from this state do with a packet. `destination` is no alias.
+    pub fn departure(&self, source: IpAddr, destination: IpAddr) -> Departure {
+        let lans = self.gateway_to.iter().filter(|it| it.network.contains(&destination));
+        if let Some(route) = lans.max_by_key(|it| it.network.prefix_len()) {
+            return Departure::Lan { masquerades: !route.keep_addresses };
+        }
+        let is_remote = self.remote_exit_users.contains(&source);
+        if self.exit_bypass.iter().any(|it| it.contains(&destination)) {
+            let is_served = self.served.iter().any(|(prefix, _)| prefix.contains(&destination));
+            if is_remote && !is_served { Departure::Refused } else { Departure::Usual }
+        } else if self.exit_elsewhere.contains(&source) {
+            Departure::ExitElsewhere
+        } else if is_remote || self.local_exit_users.contains(&source) {
+            Departure::ExitHere
+        } else {
+            Departure::Usual
+        }
+    }
+}

@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use weft_api::error::ErrorBody;
 use weft_api::hop::{Hop, HopQuery, HopReply, HostRoute};
 use weft_desired::network::{RouteLookup, RoutedTo};
+use weft_desired::networks::Departure;
 use weft_layout::Mac;
 
 use super::explain::parse_port;
@@ -15,7 +16,7 @@ use crate::Engine;
 use crate::mesh::is_public;
 use crate::naming::named;
 
-/// The way on which a packet enters the node.
+/// The place at which a packet enters the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Entry {
     Host,
@@ -67,24 +68,15 @@ impl Engine {
             )));
         }
         let (state, real) = (self.networks.state(), addresses.seen_on(&addresses.own, to));
-        let bypasses_exit = is_in(&state.exit_bypass, real);
-        let gateway = state.gateway_to.iter().filter(|it| it.network.contains(&real));
-        let gateway = gateway.max_by_key(|it| it.network.prefix_len());
-        let is_served = gateway.is_some() || state.served.iter().any(|it| it.0.contains(&real));
-        let is_one_of =
-            |pods: &std::collections::BTreeSet<IpAddr>| source.is_some_and(|it| pods.contains(&it));
-        if is_one_of(&state.remote_exit_users) && bypasses_exit && !is_served {
+        let departure = source.map_or(Departure::Usual, |source| state.departure(source, real));
+        if departure == Departure::Refused {
             return reply(dropped(format!(
                 "an exit does not lead to the private networks of its node, such as that of {to}"
             )));
         }
-        let is_diverted = is_one_of(&state.exit_elsewhere) && !bypasses_exit;
-        match route(RouteLookup {
-            from: source,
-            to: real,
-            is_forwarded: entry != Entry::Host,
-            is_diverted,
-        }) {
+        let (is_forwarded, is_diverted) =
+            (entry != Entry::Host, departure == Departure::ExitElsewhere);
+        match route(RouteLookup { from: source, to: real, is_forwarded, is_diverted }) {
             RoutedTo::Host => reply(Hop::Host),
             RoutedTo::Nowhere => reply(dropped(format!(
                 "the host has no working route to {real}: see `ip route get {real}`"
@@ -94,12 +86,12 @@ impl Engine {
                 _ => self.hop_in_data_plane(source, to),
             }),
             RoutedTo::Interface { name, via, own_address, is_default, is_silent, lacks_return } => {
-                let has_exit = !bypasses_exit
-                    && (is_one_of(&state.remote_exit_users) || is_one_of(&state.local_exit_users));
                 let is_asked =
                     |source| self.pods.connected().any(|it| it.masqueraded.contains(&source));
-                let is_masqueraded = gateway
-                    .map_or(has_exit || source.is_none_or(is_asked), |it| !it.keep_addresses);
+                let is_masqueraded = match departure {
+                    Departure::Lan { masquerades } => masquerades,
+                    other => other == Departure::ExitHere || source.is_none_or(is_asked),
+                };
                 let is_guess = is_default && !is_public(real);
                 Ok(HopReply {
                     source: if is_masqueraded { own_address } else { source },
@@ -115,7 +107,7 @@ impl Engine {
         }
     }
 
-    /// Returns the way on which a packet enters, and its source in the family of its destination.
+    /// Returns the place at which a packet enters, and its source in the family of its destination.
     fn entry(&self, query: &HopQuery) -> (Entry, Option<IpAddr>) {
         let Some(from) = query.from else { return (Entry::Host, None) };
         if query.from_peer {
