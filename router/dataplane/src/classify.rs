@@ -364,7 +364,7 @@ fn next_hop(
     }
     let exit = || {
         tables.local_mac(
-            tables.gateway(source.is_ipv6()).filter(|_| tables.networks.is_visitor(source))?,
+            tables.gateway(source.is_ipv6()).filter(|_| tables.networks.is_exit_for(source))?,
         )
     };
     match tables.networks.server_of(destination).or_else(exit) {

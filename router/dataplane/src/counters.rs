@@ -247,21 +247,21 @@ pub(crate) struct SharedCounters {
 const PLAIN: usize = 13;
 
 impl Counters {
-    fn plain(&self) -> [u64; PLAIN] {
+    fn plain(&mut self) -> [&mut u64; PLAIN] {
         [
-            self.sent.packets,
-            self.sent.bytes,
-            self.received.packets,
-            self.received.bytes,
-            self.flooded,
-            self.arp_answered,
-            self.nd_answered,
-            self.too_big_told,
-            self.probes_sent,
-            self.probes_answered,
-            self.probes_confirmed,
-            self.relayed.packets,
-            self.relayed.bytes,
+            &mut self.sent.packets,
+            &mut self.sent.bytes,
+            &mut self.received.packets,
+            &mut self.received.bytes,
+            &mut self.flooded,
+            &mut self.arp_answered,
+            &mut self.nd_answered,
+            &mut self.too_big_told,
+            &mut self.probes_sent,
+            &mut self.probes_answered,
+            &mut self.probes_confirmed,
+            &mut self.relayed.packets,
+            &mut self.relayed.bytes,
         ]
     }
 }
@@ -269,7 +269,7 @@ impl Counters {
 impl SharedCounters {
     /// Adds a tally and resets it.
     pub(crate) fn absorb(&self, tally: &mut Counters) {
-        let plain = self.plain.iter().zip(tally.plain());
+        let plain = self.plain.iter().zip(tally.plain().map(|count| *count));
         let drops = self.drops.iter().zip(tally.drops.0);
         for (shared, own) in plain.chain(drops).filter(|(_, own)| *own != 0) {
             shared.fetch_add(own, Ordering::Relaxed);
@@ -280,34 +280,12 @@ impl SharedCounters {
     /// Returns the current sums.
     pub(crate) fn read(&self) -> Counters {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let [
-            sent_packets,
-            sent_bytes,
-            received_packets,
-            received_bytes,
-            flooded,
-            arp_answered,
-            nd_answered,
-            too_big_told,
-            probes_sent,
-            probes_answered,
-            probes_confirmed,
-            relayed_packets,
-            relayed_bytes,
-        ] = self.plain.each_ref().map(load);
-        Counters {
-            sent: Traffic { packets: sent_packets, bytes: sent_bytes },
-            received: Traffic { packets: received_packets, bytes: received_bytes },
-            flooded,
-            arp_answered,
-            nd_answered,
-            too_big_told,
-            probes_sent,
-            probes_answered,
-            probes_confirmed,
-            relayed: Traffic { packets: relayed_packets, bytes: relayed_bytes },
-            drops: Drops(self.drops.each_ref().map(load)),
+        let mut sums =
+            Counters { drops: Drops(self.drops.each_ref().map(load)), ..Counters::default() };
+        for (sum, shared) in sums.plain().into_iter().zip(&self.plain) {
+            *sum = load(shared);
         }
+        sums
     }
 }
 

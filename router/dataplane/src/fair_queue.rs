@@ -12,11 +12,11 @@ use weft_netio::tap::VNET_HEADER_LEN;
 use crate::frame::part;
 use crate::{DropReason, ecn};
 
-/// The time that the frames of one Pod may need on the uplink, and the least room for them: TCP's first window.
+/// The time that the frames of one Pod may need on the uplink, and the minimum size of a Pod's queue: TCP's first window.
 const BACKLOG: Duration = Duration::from_millis(200);
 const MIN_ROOM: u64 = 16 << 10;
 
-/// The number of Pods that can fill their room at the same time. Beyond that, each may have one frame waiting.
+/// The number of Pods that can fill their queues at the same time. Beyond that, each may have one frame waiting.
 const FULL_PODS: u64 = 16;
 
 /// A frame behind its virtio-net header, and its receiver.
@@ -48,10 +48,10 @@ impl FairQueue {
         Self { room, frames: BTreeMap::new(), shares: BTreeMap::new(), round: 0, bytes: 0 }
     }
 
-    /// Adds a frame. If its Pod has used half of its room, it is marked as congested if it can be.
+    /// Adds a frame. If its Pod has used half of its queue, it is marked as congested if it can be.
     ///
     /// # Errors
-    /// The Pod has no room left.
+    /// The Pod's queue is full.
     pub(crate) fn push(&mut self, (peer, mut with_header): Waiting) -> Result<(), DropReason> {
         let len = with_header.len() as u64;
         let frame = with_header.get_mut(VNET_HEADER_LEN..).ok_or(DropReason::Malformed)?;
@@ -61,7 +61,7 @@ impl FairQueue {
             return Err(DropReason::Congestion);
         }
         if share.bytes >= self.room / 2 {
-            // Other frames stay until the room is full.
+            // Other frames stay until the queue is full.
             let _ = ecn::inherit(frame, ecn::CE);
         }
         let tag = share.next.max(self.round);

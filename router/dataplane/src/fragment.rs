@@ -61,7 +61,7 @@ struct Whole<'a> {
     is_ipv6: bool,
     /// The length of each fragment's IP headers.
     header_len: usize,
-    /// The place of the payload in the original packet, in bytes.
+    /// The offset of the payload in the original packet, in bytes.
     offset: usize,
     has_more: bool,
     payload: &'a [u8],
@@ -89,7 +89,7 @@ fn ipv4<'a>(frame: &'a [u8], headers: &mut [u8; MAX_HEADERS]) -> Option<Whole<'a
     })
 }
 
-/// Does the same for IPv6.
+/// Reads an IPv6 packet, and writes the headers of its fragments to `headers`.
 fn ipv6<'a>(frame: &'a [u8], headers: &mut [u8; MAX_HEADERS]) -> Option<Whole<'a>> {
     const END: usize = ETHERNET_LEN + IPV6_LEN;
     const NEXT: usize = ETHERNET_LEN + 6;

@@ -21,7 +21,7 @@ const FLOWS: usize = 1 << 16;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 
-/// The place of the flags in a TCP header, and two of them.
+/// The offset of the flags in a TCP header, and two of them.
 const TCP_FLAGS: usize = 13;
 const SYN: u8 = 0x02;
 const ACK: u8 = 0x10;
@@ -29,7 +29,7 @@ const ACK: u8 = 0x10;
 /// The nodes that lead to some addresses.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Gateways {
-    /// The ways for packets, the best one first. A flow stays with the one on which its packets arrive.
+    /// The next hops, the best one first. A flow stays with the hop from which its packets arrive.
     pub hops: Vec<Hop>,
     /// The peers that may send packets from these addresses.
     pub senders: Vec<PeerSlot>,
@@ -44,7 +44,7 @@ pub struct Gateways {
 pub struct Expected {
     /// The node.
     pub node: PeerName,
-    /// The way to it.
+    /// The next hop towards the node.
     pub hop: Hop,
     /// Whether it keeps UDP streams as well as TCP connections.
     pub keeps_udp: bool,
@@ -53,7 +53,7 @@ pub struct Expected {
 /// The contents of [`crate::TablesSpec::networks`].
 #[derive(Clone, Default, Debug)]
 pub struct NetworksSpec {
-    /// The groups to which the next three fields refer by their places.
+    /// The groups to which the next three fields refer by their indices.
     pub gateways: Vec<Gateways>,
     /// The announced prefixes. The longest one applies.
     pub routed: Vec<(IpNet, usize)>,
@@ -201,29 +201,16 @@ pub(crate) struct Networks {
 
 impl Networks {
     pub(crate) fn new(spec: NetworksSpec, peers: &[PeerPath]) -> Self {
-        let NetworksSpec {
-            gateways,
-            routed,
-            adjacent,
-            exit_elsewhere,
-            served,
-            remote_exit_users,
-            returns,
-            arrivals,
-        } = spec;
-        let hashes = peers.iter().map(|peer| arrivals.hash_of_peer(&peer.name)).collect();
-        let (routed, served) = (PrefixMap::new(&routed), PrefixMap::new(&served));
-        let adjacent = PrefixMap::new(&adjacent);
         Self {
-            gateways,
-            routed,
-            adjacent,
-            exit_elsewhere,
-            served,
-            remote_exit_users,
-            returns,
-            arrivals,
-            hashes,
+            routed: PrefixMap::new(&spec.routed),
+            adjacent: PrefixMap::new(&spec.adjacent),
+            served: PrefixMap::new(&spec.served),
+            hashes: peers.iter().map(|peer| spec.arrivals.hash_of_peer(&peer.name)).collect(),
+            gateways: spec.gateways,
+            exit_elsewhere: spec.exit_elsewhere,
+            remote_exit_users: spec.remote_exit_users,
+            returns: spec.returns,
+            arrivals: spec.arrivals,
         }
     }
 
@@ -232,7 +219,7 @@ impl Networks {
         self.gateways.get(self.routed.get(address)?)
     }
 
-    /// Returns the same for an address in one of the host's own networks.
+    /// Returns the nodes that announce an address in one of the host's own networks.
     pub(crate) fn adjacent(&self, address: IpAddr) -> Option<&Gateways> {
         self.gateways.get(self.adjacent.get(address)?)
     }
@@ -248,7 +235,7 @@ impl Networks {
     }
 
     /// Returns whether this host is an exit for a Pod.
-    pub(crate) fn is_visitor(&self, pod: IpAddr) -> bool {
+    pub(crate) fn is_exit_for(&self, pod: IpAddr) -> bool {
         self.remote_exit_users.contains(&pod)
     }
 
@@ -274,7 +261,7 @@ impl Networks {
         peers.find_map(|peer| self.hashes.iter().position(|hash| *hash == peer).map(PeerSlot))
     }
 
-    /// Returns the way of a flow that waits for its gateway. A new flow never does.
+    /// Returns the next hop of a flow that waits for its gateway. A new flow never does.
     pub(crate) fn expected(&self, gateways: &Gateways, flow: Flow) -> Option<Hop> {
         let (protocol, _) = flow.ports.filter(|_| !gateways.expected.is_empty())?;
         let peer = self.arrivals.peer_of(flow.keys().next()?)?;
@@ -283,7 +270,7 @@ impl Networks {
         (protocol == TCP || found.keeps_udp).then_some(found.hop)
     }
 
-    /// Returns the way for a packet of a flow.
+    /// Returns the next hop for a packet of a flow.
     pub(crate) fn choose(&self, gateways: &Gateways, flow: Flow) -> Hop {
         if let Some(hop) = self.expected(gateways, flow) {
             return hop;

@@ -13,7 +13,7 @@ use weft_crypto::PeerName;
 use crate::{DropReason, Drops, Tables};
 
 /// The time for which a frame waits. A session through several relays can take five seconds to open.
-const PATIENCE: Duration = Duration::from_secs(10);
+const HOLD_TIME: Duration = Duration::from_secs(10);
 
 /// The minimum time between two requests for a session with the same peer.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
@@ -99,7 +99,7 @@ impl HeldFrames {
             if tables.is_connected(&frame.peer) {
                 waiting.bytes -= frame.bytes.len();
                 ready.push(frame.bytes);
-            } else if now.saturating_sub(frame.since) >= PATIENCE {
+            } else if now.saturating_sub(frame.since) >= HOLD_TIME {
                 waiting.bytes -= frame.bytes.len();
                 drops.count(DropReason::NoSession);
             } else {
@@ -134,7 +134,7 @@ mod tests {
         assert!(held.take(&tables(true), start, &mut drops).is_empty());
         assert_eq!(held.take(&tables(false), start, &mut drops), [b"header a", b"header c"]);
         assert_eq!(drops.get(DropReason::NoSession), 0);
-        assert!(held.take(&tables(false), PATIENCE, &mut drops).is_empty());
+        assert!(held.take(&tables(false), HOLD_TIME, &mut drops).is_empty());
         assert_eq!(drops.get(DropReason::NoSession), 1);
         assert_eq!(held.waiting.lock().unwrap().bytes, 0);
     }
@@ -150,7 +150,7 @@ mod tests {
         let mut others = (2..).flat_map(|peer| [peer; MAX_FOR_PEER]);
         assert_eq!(others.position(|peer| !push(peer, 100)), Some(MAX_FRAMES - MAX_FOR_PEER));
         held.take(&tables(false), Duration::ZERO, &mut Drops::default());
-        held.take(&tables(false), PATIENCE, &mut Drops::default());
+        held.take(&tables(false), HOLD_TIME, &mut Drops::default());
         assert!((0..16).all(|_| push(1, MAX_BYTES / 16)));
         assert!(!push(2, 1));
     }

@@ -180,24 +180,19 @@ impl Ingress {
         let tables = shared.tables.load();
         let mut delivery = Delivery::new(shared, queue_pair, &tables, &mut self.tally);
         for (packet, via) in &mut packets {
-            let outcome = open(packet, &tables).and_then(|opened| match (opened, &*via) {
-                (
-                    Opened { session, payload: Payload::Relay(body), .. },
-                    Path::Tunnel | Path::Direct(_) | Path::Stream(_),
-                ) => {
+            let carries_data = !matches!(via, Path::Kernel(_) | Path::Relay(_));
+            let outcome = open(packet, &tables).and_then(|opened| match opened {
+                Opened { session, payload: Payload::Relay(body), .. } if carries_data => {
                     delivery.note_arrival(session, |path| path == via);
                     delivery.unpack(body, session, &mut self.relay);
                     Ok(())
                 }
-                (
-                    Opened { session, place, payload: Payload::Frame(frame) },
-                    Path::Tunnel | Path::Direct(_) | Path::Stream(_),
-                ) => {
+                Opened { session, place, payload: Payload::Frame(frame) } if carries_data => {
                     delivery.note_arrival(session, |path| path == via);
                     delivery.pass(place, session, frame);
                     Ok(())
                 }
-                (opened, path) => delivery.answer(opened, &ReplyPath::Same(path.clone())),
+                opened => delivery.answer(opened, &ReplyPath::Same(via.clone())),
             });
             outcome.unwrap_or_else(|reason| delivery.tally.drops.count(reason));
         }

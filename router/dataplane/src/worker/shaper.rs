@@ -12,12 +12,13 @@ use crate::DropReason;
 use crate::fair_queue::{FairQueue, Waiting};
 
 /// The bytes on the wire in addition to a frame with its virtio-net header: the seal, UDP, IPv6 and Ethernet.
-const AROUND: usize = FRAME_OVERHEAD - 10 + 8 + 40 + 14;
+const WIRE_OVERHEAD: usize = FRAME_OVERHEAD - 10 + 8 + 40 + 14;
 
 /// The time that the thread may make up for after a late wake-up.
 const CATCH_UP: Duration = Duration::from_millis(5);
 
-/// The maximum pause for control traffic. After a silence, the counter has that of the whole silence.
+/// The maximum pause that makes room for control traffic. After an idle period, the counter of control bytes covers that
+/// whole period, although they have long been sent.
 const MAX_YIELD: Duration = Duration::from_millis(50);
 
 /// The queue of the uplink, and its rate.
@@ -68,7 +69,7 @@ impl Shaper {
     }
 }
 
-/// Runs until shutdown. Control traffic passes the queue, and Pods get what it leaves.
+/// Runs until shutdown. Control traffic bypasses the queue, and Pods get the rest of the rate.
 pub(super) fn run(shared: &Arc<Shared>) {
     let Some(shaper) = &shared.shaper else { return };
     let mut out = Outbox::new(Arc::clone(shared), Arc::clone(&shared.queue_pair));
@@ -84,7 +85,7 @@ pub(super) fn run(shared: &Arc<Shared>) {
         let before = std::mem::replace(&mut upkeep, shared.upkeep.sent());
         let (now, yielded) = (Instant::now(), shaper.time_for(upkeep - before).min(MAX_YIELD));
         free_at = free_at.max(now.checked_sub(CATCH_UP).unwrap_or(now));
-        free_at += yielded + shaper.time_for((with_header.len() + AROUND + relays) as u64);
+        free_at += yielded + shaper.time_for((with_header.len() + WIRE_OVERHEAD + relays) as u64);
         std::thread::sleep(free_at.saturating_duration_since(now));
     }
 }
