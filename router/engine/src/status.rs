@@ -138,8 +138,8 @@ impl Engine {
         if let Some(why) = &self.host_problems.failure {
             // Without the bridge or the TAP, no packet can pass.
             all.retain(|problem| !problem.is(Code::PodsBlocked));
-            // The failure of an order has its own warning.
-            let is_new = !all.iter().any(|problem| problem.diagnosis.cause.contains(why));
+            // If the host's own address was being configured, the warning about that names this failure already.
+            let is_new = !all.iter().any(|problem| problem.is(Code::HostDamaged));
             all.extend(is_new.then(|| Code::HostDamaged.with(why)));
         }
         all.extend(self.host_problems.warnings.clone());

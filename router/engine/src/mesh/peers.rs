@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use tracing::{debug, info, warn};
+use weft_api::diagnosis::{Diagnosis, few};
 use weft_crypto::{PeerName, Suite};
 use weft_gossip::{Credentials, DialError, Endpoint, Levels, Retry, Time};
 
@@ -458,21 +459,20 @@ impl Mesh {
     }
 
     /// Returns a warning if Pods have recently needed more sessions than the limit allows.
-    pub(super) fn limit_warning(&self, now: Time) -> Option<String> {
+    pub(super) fn limit_warning(&self, now: Time) -> Option<Diagnosis> {
         self.peers.last_shortage.filter(|at| now.since(*at) < REFUSAL_SHOWN)?;
-        Some(format!(
-            "this node's Pods talk with more nodes than its {} connections allow, so packets are lost: raise conn-limit \
-             on this node",
-            self.peers.limit
-        ))
+        let limit = self.peers.limit;
+        let cause = format!(
+            "this node's Pods talk with more nodes than its {limit} connections allow, so packets are lost"
+        );
+        Some(Diagnosis::new(cause).advise("raise conn-limit on this node"))
     }
 
     /// Returns a warning about nodes that have tried to connect with another secret.
-    pub(super) fn wrong_secret_warning(&self, now: Time) -> Option<String> {
+    pub(super) fn wrong_secret_warning(&self, now: Time) -> Option<Diagnosis> {
         let refused = self.peers.wrong_secrets.values();
         let recent = refused.filter(|(_, at)| now.since(*at) < REFUSAL_SHOWN);
-        let hosts: BTreeSet<String> = recent.map(|(address, _)| address.ip().to_string()).collect();
-        let named: Vec<_> = hosts.iter().take(3).map(String::as_str).collect();
+        let hosts: BTreeSet<IpAddr> = recent.map(|(address, _)| address.ip()).collect();
         // No node can tell which of two secrets is the newer one.
         let fix = if self.node.trust().is_locked() {
             "this mesh is locked, so they need a join token from `weft token new`"
@@ -480,13 +480,8 @@ impl Mesh {
             "either they or this host lack the current secret of the mesh; if that was changed, give the new one to \
              the hosts that missed the change, and run `weft secret reload` there"
         };
-        (!hosts.is_empty()).then(|| {
-            format!(
-                "hosts with a different secret cannot connect ({}{}): {fix}",
-                named.join(", "),
-                if hosts.len() > named.len() { ", ..." } else { "" }
-            )
-        })
+        let cause = format!("hosts with a different secret cannot connect ({})", few(&hosts));
+        (!hosts.is_empty()).then(|| Diagnosis::new(cause).advise(fix))
     }
 
     /// Handles an attempt of a member that cannot connect, for example because no cipher suite suits both nodes. It is

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use weft_api::diagnosis::few;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::ping::{PingReply, PingedPod};
 use weft_crypto::PeerName;
@@ -18,9 +19,6 @@ use crate::output::{Caller, Output};
 
 /// The time to wait for the reply to a probe. Monitored paths on which replies take longer count as dead.
 const TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The maximum number of nodes that the error about an unknown name lists.
-const MAX_LISTED: usize = 10;
 
 /// The calls that wait for the reply to their probe, by its token.
 #[derive(Debug, Default)]
@@ -121,24 +119,16 @@ impl Mesh {
         });
         let (node, pod, address) =
             find_pod(text, pods)?.ok_or_else(|| self.unknown_target(text))?;
-        Ok((
-            node,
-            Some(PingedPod {
-                name: format!("{}/{}", pod.namespace, pod.name),
-                address,
-                network: None,
-            }),
-        ))
+        let name = format!("{}/{}", pod.namespace, pod.name);
+        Ok((node, Some(PingedPod { name, address, network: None })))
     }
 
     fn find_address(&self, address: IpAddr) -> Result<(PeerName, Option<PingedPod>), ErrorBody> {
         if let Some(owner) = self.node.owner_of(address) {
             let pod = self.node.pods().find(|(_, pod)| pod.addresses.contains(&address));
             let name = pod.map(|(_, pod)| format!("{}/{}", pod.namespace, pod.name));
-            return Ok((
-                owner,
-                Some(PingedPod { name: name.unwrap_or_default(), address, network: None }),
-            ));
+            let name = name.unwrap_or_default();
+            return Ok((owner, Some(PingedPod { name, address, network: None })));
         }
         if self.network().has_address(address) {
             return Ok((self.settings.name, None));
@@ -161,18 +151,12 @@ impl Mesh {
     }
 
     fn unknown_target(&self, text: &str) -> ErrorBody {
-        let members = self.node.members();
-        let mut known: Vec<_> =
-            members.iter().take(MAX_LISTED).map(|member| self.label(member.name)).collect();
-        if members.len() > MAX_LISTED {
-            known.push(format!("{} more (`weft status nodes`)", members.len() - MAX_LISTED));
-        }
+        let known = few(self.node.members().iter().map(|member| self.label(member.name)));
         ErrorBody {
             code: ErrorCode::NotFound,
             message: format!(
-                "unknown node or Pod \"{}\": the nodes are {}; `weft dns list` shows the Pods",
-                text.escape_debug(),
-                known.join(", ")
+                "unknown node or Pod \"{}\": the nodes are {known}; `weft dns list` shows the Pods",
+                text.escape_debug()
             ),
         }
     }

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tracing::{info, warn};
+use weft_api::diagnosis::Diagnosis;
 use weft_crypto::PeerName;
 use weft_gossip::{MessageError, Time};
 
@@ -250,7 +251,7 @@ impl Mesh {
     }
 
     /// Returns a warning for each quarantined member.
-    pub(super) fn quarantine_warnings(&self, now: Time) -> impl Iterator<Item = String> {
+    pub(super) fn quarantine_warnings(&self, now: Time) -> impl Iterator<Item = Diagnosis> {
         self.quarantine.0.iter().filter_map(move |(peer, faults)| {
             let seconds = faults.quarantined_until?.since(now).as_secs();
             let counts: Vec<_> = faults
@@ -258,14 +259,15 @@ impl Mesh {
                 .iter()
                 .map(|(fault, count)| format!("{} {count}", fault.as_str()))
                 .collect();
-            Some(format!(
+            let cause = format!(
                 "{} violated the protocol ({}; last: {}): ignoring its gossip for another \
-                 {seconds} s, while its packets still pass; check that node, and if it was \
-                 captured, run `weft rmpeer` for it and replace the secret",
+                 {seconds} s, while its packets still pass",
                 self.label(*peer),
                 counts.join(", "),
                 faults.last,
-            ))
+            );
+            Some(Diagnosis::new(cause).advise(
+                "check that node, and if it was compromised, run `weft rmpeer` for it and replace the secret"))
         })
     }
 

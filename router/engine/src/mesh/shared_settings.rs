@@ -1,12 +1,13 @@
-//! The settings that nodes tell each other when they connect, because a difference matters to Pods.
+//! The settings that nodes exchange when they connect, because a difference matters to Pods.
 //!
 //! The address ranges are compared by the ring, and the feature levels and ciphers by the handshake.
 
+use weft_api::diagnosis::Diagnosis;
 use weft_dns::Domain;
 
 use super::Mesh;
 
-/// The settings of a node. Releases up to 0.2.0 tell none.
+/// The settings of a node. Releases up to 0.2.0 send none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SharedSettings {
     /// The MTU of its Pods.
@@ -20,15 +21,14 @@ pub struct SharedSettings {
 
 impl Mesh {
     /// Returns a warning for each peer whose settings contradict those of this node.
-    pub(super) fn setting_warnings(&self) -> impl Iterator<Item = String> {
+    pub(super) fn setting_warnings(&self) -> impl Iterator<Item = Diagnosis> {
         self.peers.iter().filter_map(|(peer, link)| {
             let (ours, theirs) = self.settings.dns_domain.as_ref().zip(link.settings.dns_domain.as_ref())?;
             (ours != theirs).then(|| {
-                format!(
-                    "{} has the DNS domain {theirs}, but this node {ours}, so full names work on only one of them: set the \
-                     same dns-domain on all nodes",
+                Diagnosis::new(format!(
+                    "{} has the DNS domain {theirs}, but this node {ours}, so full names work on only one of them",
                     self.label(peer)
-                )
+                )).advise("set the same dns-domain on all nodes")
             })
         })
     }

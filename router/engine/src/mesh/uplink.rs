@@ -25,7 +25,8 @@ pub(super) struct Underlay {
 }
 
 impl Underlay {
-    /// Returns the addresses at which a peer may be reached: those at which others see it, and its own that lead there from here.
+    /// Returns the addresses at which a peer may be reached: those at which other nodes see it, and those of its
+    /// interfaces that this host can reach.
     pub(super) fn addresses_of(
         &self,
         node: &Node,

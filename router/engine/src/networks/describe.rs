@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_api::networks::{ExitNode, ExitRow, GatewayState, NetworkRow, Summary};
 use weft_api::problem::{Code, Problem};
 use weft_crypto::PeerName;
@@ -10,11 +11,13 @@ use weft_gossip::limits::MAX_PREFIXES;
 use weft_gossip::{Announcement, Behind};
 use weft_policy::Pod;
 
-use super::own::unreachable_text;
+use super::own::unreachable_network;
 use super::view::{MAX_ROUTED, Offer, Refusal};
-use super::{Networks, exits, obstacle, prefixes};
+use super::{Networks, exits, level_problem, prefixes};
 use crate::naming::named;
 use crate::{Mesh, Policy};
+
+const FEWER_NETWORKS: &str = "name fewer and larger networks";
 
 impl Networks {
     /// Returns the rows of `weft route list`, sorted by prefix.
@@ -34,7 +37,7 @@ impl Networks {
                 _ if place == 0 => GatewayState::Active,
                 _ => GatewayState::Standby,
             };
-            let detail = offer.refusal.as_ref().map(|refusal| explain(refusal, offer, mesh));
+            let detail = offer.refusal.as_ref().map(|it| explain(it, offer, mesh).to_string());
             NetworkRow {
                 prefix,
                 network,
@@ -101,7 +104,7 @@ impl Networks {
 
     /// Returns the reason why no gateway takes the packets for a prefix.
     pub(crate) fn why_down(&self, prefix: IpNet, mesh: &Mesh) -> String {
-        let states = self.offers.get(&prefix).into_iter().flatten().map(|offer| {
+        let states = self.offers_for(prefix).map(|offer| {
             let state = match offer {
                 Offer { refusal: Some(_), .. } => "ignored",
                 Offer { is_alive: false, .. } => "unreachable",
@@ -118,12 +121,13 @@ impl Networks {
         let us = self.settings.name;
         let mut all = Vec::new();
         for route in self.routes().filter(|it| !self.reachable.contains(&it.network)) {
-            all.push(Code::NetworkDown.with(unreachable_text(route.network)));
+            all.push(Code::NetworkDown.with(unreachable_network(route.network)));
         }
         if self.own.announced.len() > MAX_PREFIXES {
-            all.push(Code::NetworkIgnored.with(format!(
-                "this node and its Pods have more than {MAX_PREFIXES} prefixes, so not all are announced: name fewer and larger networks"
-            )));
+            let cause = format!(
+                "this node and its Pods have more than {MAX_PREFIXES} prefixes, so not all are announced"
+            );
+            all.push(Code::NetworkIgnored.with(Diagnosis::new(cause).advise(FEWER_NETWORKS)));
         }
         for (prefix, offers) in &self.offers {
             // A node in the same LAN is expected to announce it.
@@ -137,7 +141,8 @@ impl Networks {
             {
                 all.extend(offer.refusal.as_ref().map(|refusal| {
                     let (node, why) = (mesh.label(offer.node), explain(refusal, offer, mesh));
-                    Code::NetworkIgnored.with(format!("{prefix} of {node} is ignored: {why}"))
+                    let cause = format!("{prefix} of {node} is ignored: {}", why.cause);
+                    Code::NetworkIgnored.with(Diagnosis { cause, ..why })
                 }));
             }
             all.extend(self.hidden_network_warning(*prefix, offers, mesh));
@@ -145,22 +150,24 @@ impl Networks {
             if let Some(best) =
                 allowed().next().filter(|it| !(it.is_usable() && it.is_alive) && it.node != us)
             {
-                let why = if best.is_alive {
-                    "does not reach it: see `weft status` there"
-                } else {
-                    "is unreachable"
+                let gateway = mesh.label(best.node);
+                let cause = |why| {
+                    Diagnosis::new(format!(
+                        "packets to {prefix} are dropped, because its gateway {gateway} {why}"
+                    ))
                 };
-                all.push(Code::NetworkDown.with(format!(
-                    "packets to {prefix} are dropped, because its gateway {} {why}",
-                    mesh.label(best.node)
-                )));
+                all.push(Code::NetworkDown.with(match best.is_alive {
+                    true => cause("does not reach it").advise("see `weft status` there"),
+                    false => cause("is unreachable"),
+                }));
             }
         }
         for (name, _) in self.exits.iter().filter(|(_, exit)| exits::chosen(exit, mesh).is_empty())
         {
-            all.push(Code::NetworkDown.with(format!(
-                "the Pods of the exit {name} cannot reach the Internet, because none of its nodes is reachable: see `weft exit list`"
-            )));
+            let cause = format!(
+                "the Pods of the exit {name} cannot reach the Internet, because none of its nodes is reachable"
+            );
+            all.push(Code::NetworkDown.with(Diagnosis::new(cause).advise("see `weft exit list`")));
         }
         all
     }
@@ -177,27 +184,28 @@ impl Networks {
         let works =
             |it: &IpNet| self.offers.get(it).is_some_and(|all| all.iter().any(Offer::is_usable));
         let wider = std::iter::successors(prefix.supernet(), IpNet::supernet).find(works)?;
-        Some(Code::NetworkDown.with(format!(
+        let cause = format!(
             "packets to {prefix} are dropped instead of going to {wider}, for ten minutes after the end of the Pod that had \
-             these addresses: if it will not return, run `weft route remove {prefix}` on {}",
-            mesh.label(ended.node)
-        )))
+             these addresses"
+        );
+        let node = mesh.label(ended.node);
+        let fix = format!("if it will not return, run `weft route remove {prefix}` on {node}");
+        Some(Code::NetworkDown.with(Diagnosis::new(cause).advise(fix)))
     }
 }
 
 /// Returns the cause of a refusal, and the fix.
-fn explain(refusal: &Refusal, offer: &Offer, mesh: &Mesh) -> String {
-    let prefix = offer.announcement.prefix;
+fn explain(refusal: &Refusal, offer: &Offer, mesh: &Mesh) -> Diagnosis {
+    let (node, prefix) = (offer.node.short(), offer.announcement.prefix);
     match refusal {
-        Refusal::Invalid(why) => why.clone(),
-        Refusal::NoRight => format!(
-            "the node's certificate does not allow it: if it should, run `weft member set {} --networks {prefix}`",
-            offer.node.short()
+        Refusal::Invalid(why) => why.into(),
+        Refusal::NoRight => Diagnosis::new("the node's certificate does not allow it").fix(
+            Fix::run([&format!("weft member set {node} --networks {prefix}")]).only_if("it should"),
         ),
-        Refusal::Level => obstacle(&mesh.node),
-        Refusal::OwnNetwork => {
-            "this host is in that network itself: if it is another one with the same addresses, add it there with --as".to_owned()
-        }
-        Refusal::TooMany => format!("the mesh has more than {MAX_ROUTED} prefixes: name fewer and larger networks"),
+        Refusal::Level => level_problem(&mesh.node),
+        Refusal::OwnNetwork => Diagnosis::new("this host is in that network itself")
+            .advise("if it is another one with the same addresses, add it there with --as"),
+        Refusal::TooMany => Diagnosis::new(format!("the mesh has more than {MAX_ROUTED} prefixes"))
+            .advise(FEWER_NETWORKS),
     }
 }

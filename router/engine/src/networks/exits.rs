@@ -59,7 +59,7 @@ impl Networks {
         })
     }
 
-    /// Adds the ways of the Pods that take an exit.
+    /// Adds the next hops of the Pods that take an exit.
     pub(super) fn add_exits(
         &self,
         mesh: &Mesh,
@@ -92,11 +92,8 @@ impl Networks {
         }
         state.exit_elsewhere = forwarding.exit_elsewhere.keys().copied().collect();
         if places.len() < self.exits.len() {
-            let is_visitor =
-                |pod: &&Pod| self.exit_of(pod).is_some_and(|(name, _)| !places.contains_key(name));
-            state
-                .remote_exit_users
-                .extend(policy.remote_pods().filter(is_visitor).flat_map(|pod| &pod.addresses));
+            let exits_here = |pod: &&Pod| self.exit_of(pod).is_some_and(|(_, exit)| is_here(exit));
+            state.remote_exit_users.extend(addresses(policy.remote_pods().filter(exits_here)));
         }
         forwarding.remote_exit_users = match &self.in_force {
             Some(in_force) => &state.remote_exit_users & &in_force.remote_exit_users,
@@ -113,14 +110,13 @@ impl Networks {
 
     /// Returns the destinations that are not the Internet.
     fn exit_bypass(&self, mesh: &Mesh, state: &NetworkState) -> Vec<IpNet> {
-        let mut exit_bypass: Vec<IpNet> = ON_LINK.iter().filter_map(|it| it.parse().ok()).collect();
-        exit_bypass
-            .extend(self.settings.ranges.iter().chain(state.routes.keys()).chain(&state.lans));
-        exit_bypass.extend(state.gateway_to.iter().flat_map(|it| [it.network, it.prefix()]));
-        exit_bypass.extend(mesh.network().networks.iter().filter(|it| !is_public(it.addr())));
+        let mut all: Vec<IpNet> = ON_LINK.iter().filter_map(|it| it.parse().ok()).collect();
+        all.extend(self.settings.ranges.iter().chain(state.routes.keys()).chain(&state.lans));
+        all.extend(state.gateway_to.iter().flat_map(|it| [it.network, it.prefix()]));
+        all.extend(mesh.network().networks.iter().filter(|it| !is_public(it.addr())));
         // Pods reach the API server and the kubelets at the addresses of their nodes.
-        exit_bypass.extend(peer_addresses(mesh).filter(|_| self.settings.kubernetes.is_some()));
-        prefixes::merged(exit_bypass)
+        all.extend(peer_addresses(mesh).filter(|_| self.settings.kubernetes.is_some()));
+        prefixes::merged(all)
     }
 
     /// Returns the object for a request, with the full names of its nodes.

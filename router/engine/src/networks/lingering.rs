@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use weft_gossip::limits::MAX_PREFIXES;
 use weft_gossip::{Announcement, Behind, Time};
 
-use super::Networks;
+use super::{Networks, Offer};
 
 /// The time for which a prefix stays announced. It begins again at each start of the daemon.
 const LINGERING_TIME: Duration = Duration::from_secs(600);
@@ -27,8 +27,8 @@ impl Networks {
         let ends = std::mem::take(&mut self.lingering);
         for (&prefix, &pod) in &self.saved.of_pods {
             let end = ends.get(&prefix).copied().unwrap_or(now + LINGERING_TIME);
-            let mut offers = self.offers.get(&prefix).into_iter().flatten();
-            let is_refused = offers.any(|it| it.node == self.settings.name && it.refusal.is_some());
+            let is_own = |it: &&Offer| it.node == self.settings.name;
+            let is_refused = self.offers_for(prefix).filter(is_own).any(|it| it.refusal.is_some());
             if now < end
                 && !is_refused
                 && !announced.contains_key(&prefix)

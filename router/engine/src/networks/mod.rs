@@ -4,12 +4,12 @@
 //! |---|---|
 //! | `own` | the announcements of this node, and `weft route add` |
 //! | `lingering` | the further addresses of Pods that have ended |
-//! | `view` | the way of each prefix from this node |
+//! | `view` | the next hop for each announced prefix |
 //! | `exits` | the Pods that take an exit, and `weft exit add` |
 //! | `describe` | what operators see of all this |
 //! | `prefixes` | subtracts prefixes |
 //!
-//! Everything is computed anew from the records, the shared objects and the paths, whenever one of them may have changed.
+//! Everything is computed again from the records, the shared objects and the paths, whenever one of them may have changed.
 
 mod describe;
 mod exits;
@@ -23,6 +23,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use weft_api::diagnosis::{Diagnosis, few};
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::networks::Exit;
 use weft_desired::networks::NetworkState;
@@ -52,8 +53,8 @@ pub struct Networks {
     exits: BTreeMap<String, Exit>,
     forwarding: Forwarding,
     state: Arc<NetworkState>,
-    /// The state that the host was last ordered to have.
-    ordered: Option<Arc<NetworkState>>,
+    /// The state that was last requested of the host.
+    requested: Option<Arc<NetworkState>>,
     /// The state whose rules this daemon has put into the kernel.
     in_force: Option<Arc<NetworkState>>,
     /// Whether the kernel has the routes of an earlier daemon, and whether it has its translations too.
@@ -84,7 +85,7 @@ impl Networks {
             exits: exits::read(node, now),
             forwarding: Forwarding::default(),
             state: Arc::default(),
-            ordered: None,
+            requested: None,
             in_force: None,
             inherits_routes: inherited.is_some(),
             inherits_translations: inherited.is_some_and(|it| it.has_translations),
@@ -117,7 +118,7 @@ impl Networks {
         self.invalidate();
     }
 
-    /// Follows all changes. Returns whether the forwarding tables or the host must follow them too.
+    /// Computes the state again if its inputs have changed. Returns whether the forwarding tables or the host must change.
     pub(crate) fn update(
         &mut self,
         mesh: &mut Mesh,
@@ -153,7 +154,7 @@ impl Networks {
         has_changed
     }
 
-    /// Returns the ways of packets to addresses outside the mesh, for the data plane.
+    /// Returns the next hops for addresses outside the mesh, for the data plane.
     pub fn forwarding(&self) -> &Forwarding {
         &self.forwarding
     }
@@ -163,13 +164,13 @@ impl Networks {
         &self.state
     }
 
-    /// Returns the same if it has changed since the last call. With `keep`, the host keeps any routes that it has.
+    /// Returns [`Self::state`] if it has changed since the last call. With `keep`, the host keeps any routes that it has.
     pub(crate) fn take_state(&mut self, keep: bool) -> Option<Arc<NetworkState>> {
-        if keep && (self.inherits_routes || self.ordered.is_some()) {
+        if keep && (self.inherits_routes || self.requested.is_some()) {
             return None;
         }
-        let before = self.ordered.replace(self.state.clone());
-        (before != self.ordered).then(|| self.state.clone())
+        let before = self.requested.replace(self.state.clone());
+        (before != self.requested).then(|| self.state.clone())
     }
 
     /// Returns whether the host routes an address through the mesh, unless the packet comes from the node's usual port.
@@ -191,24 +192,17 @@ fn require_level(node: &mut Node, now: Time) -> Result<(), ErrorBody> {
     }
     Err(ErrorBody {
         code: ErrorCode::NotReady,
-        message: format!("{}; nothing was changed", obstacle(node)),
+        message: format!("{}; nothing was changed", level_problem(node)),
     })
 }
 
 /// Returns the reason why the mesh does not use the feature level for networks.
-fn obstacle(node: &Node) -> String {
-    let names: Vec<_> = node
-        .held_back_by(Feature::NETWORKS.level)
-        .into_iter()
-        .take(5)
-        .map(|it| node.label(it))
-        .collect();
+fn level_problem(node: &Node) -> Diagnosis {
+    let Feature { level, release, .. } = Feature::NETWORKS;
+    let names = few(node.held_back_by(level).into_iter().map(|it| node.label(it)));
     if names.is_empty() {
-        return "this node has not reached the others since its start".to_owned();
+        return Diagnosis::new("this node has not reached the others since its start");
     }
-    format!(
-        "{} would send these packets out unencrypted: run Weft {} or later there, without a lower --feature-level",
-        names.join(", "),
-        Feature::NETWORKS.release
-    )
+    Diagnosis::new(format!("{names} would send these packets out unencrypted"))
+        .advise(format!("run Weft {release} or later there, without a lower --feature-level"))
 }

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use tracing::info;
+use weft_api::diagnosis::Diagnosis;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::networks::{LanRoute, RoutesReply, RoutesRequest, overlap};
 use weft_desired::network::HostNetwork;
@@ -13,7 +14,7 @@ use weft_gossip::limits::MAX_PREFIXES;
 use weft_gossip::{Announcement, Behind, Feature, Time};
 use weft_layout::Mac;
 
-use super::{Networks, prefixes, require_level};
+use super::{Networks, Offer, prefixes, require_level};
 use crate::output::{Caller, HeldReply, Output};
 use crate::saved::Kind;
 use crate::{Mesh, Pods, Policy};
@@ -202,7 +203,7 @@ impl Networks {
                 return refuse(ErrorCode::Conflict, why);
             }
             if !reaches(network, mesh.network(), has_route) {
-                return refuse(ErrorCode::Conflict, unreachable_text(network));
+                return refuse(ErrorCode::Conflict, unreachable_network(network).to_string());
             }
             let is_known = routes.iter().any(|route| route.network == network);
             if let Some(part) = only_part(network, mesh.network(), has_route).filter(|_| !is_known)
@@ -273,12 +274,7 @@ impl Networks {
         let port = policy.ports().values().find(|port| port.mac == pod.octets());
         let allowed = |prefix: &IpNet| port.is_some_and(|port| port.prefixes.contains(prefix));
         let Some(prefix) = prefixes::around(address.into()).find(allowed) else { return };
-        let others = self
-            .offers
-            .get(&prefix)
-            .into_iter()
-            .flatten()
-            .filter(|it| it.node != self.settings.name);
+        let others = self.offers_for(prefix).filter(|it| it.node != self.settings.name);
         let highest = others.map(|offer| offer.announcement.claim).max().unwrap_or(0);
         let own = self.saved.claims.get(&prefix).copied();
         if own.is_some_and(|(mac, claim)| mac == pod.octets() && claim > highest) {
@@ -312,13 +308,8 @@ impl Networks {
     /// Returns the routes that work, and their prefixes.
     pub(super) fn working_routes(&self) -> (Vec<LanRoute>, BTreeSet<IpNet>) {
         let is_up = |route: &&LanRoute| {
-            let own = self
-                .offers
-                .get(&route.prefix())
-                .into_iter()
-                .flatten()
-                .find(|it| it.node == self.settings.name);
-            own.is_some_and(|it| it.refusal.is_none() && !it.announcement.is_down)
+            let own = self.offers_for(route.prefix()).find(|it| it.node == self.settings.name);
+            own.is_some_and(Offer::is_usable)
         };
         let routes: BTreeMap<_, _> =
             self.routes().filter(is_up).map(|route| (route.prefix(), *route)).collect();
@@ -336,21 +327,49 @@ fn reaches(network: IpNet, host: &HostNetwork, has_route: &mut impl FnMut(IpAddr
     parts.chain([network]).map(neighbour).any(has_route)
 }
 
-/// Returns a network of the host that is a part of this one, if the host has no route to one end of the whole.
+/// Returns a network of the host that is a part of this one, if the host lacks a route to some of the rest. The kernel is
+/// asked for the first and the last address of each prefix of the rest.
 fn only_part(
     network: IpNet,
     host: &HostNetwork,
     has_route: &mut impl FnMut(IpAddr) -> bool,
 ) -> Option<IpNet> {
-    let part = host.networks.iter().find(|own| network.contains(*own) && **own != network)?;
-    let is_own = |end: &IpAddr| host.networks.iter().any(|own| own.contains(end));
-    let ends = [network.network(), network.broadcast()];
-    (!ends.into_iter().all(|end| is_own(&end) || has_route(end))).then_some(*part)
+    let own: BTreeSet<IpNet> = host.networks.iter().copied().collect();
+    let part = own.iter().find(|it| network.contains(*it))?;
+    let rest = prefixes::without_longer(network, &own);
+    let mut ends = rest.iter().flat_map(|piece| [piece.network(), piece.broadcast()]);
+    (!prefixes::covers(&own, network) && !ends.all(has_route)).then_some(*part)
 }
 
-pub(super) fn unreachable_text(network: IpNet) -> String {
-    format!(
-        "this host does not reach {network}: check the interface and its cable. If the network is behind a router, run \
+pub(super) fn unreachable_network(network: IpNet) -> Diagnosis {
+    Diagnosis::new(format!("this host does not reach {network}")).advise(format!(
+        "check the interface and its cable. If the network is behind a router, run \
          `ip route add {network} via ROUTER`, because the default route may lead to the Internet"
-    )
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn network_is_reached_only_in_part_if_there_is_a_hole_between_its_ends() {
+        let all = |text: &str| {
+            text.split_whitespace().map(|it| it.parse().unwrap()).collect::<Vec<IpNet>>()
+        };
+        for (own, routed, is_part) in [
+            ("10.0.0.0/24", "", true),
+            ("10.0.0.0/24 10.0.3.0/24", "", true),
+            ("10.0.0.0/24 10.0.3.0/24", "10.0.1.0/24", true),
+            ("10.0.0.0/24 10.0.3.0/24", "10.0.1.0/24 10.0.2.0/24", false),
+            ("10.0.0.0/23 10.0.2.0/23", "", false),
+            ("10.0.0.0/24 10.0.0.0/16", "", false),
+        ] {
+            let host =
+                HostNetwork { networks: all(own).into_iter().collect(), ..HostNetwork::default() };
+            let mut has_route = |to| all(routed).iter().any(|it| it.contains(&to));
+            let part = only_part(all("10.0.0.0/22")[0], &host, &mut has_route);
+            assert_eq!(part.is_some(), is_part, "{own}; {routed}");
+        }
+    }
 }

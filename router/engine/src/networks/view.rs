@@ -18,10 +18,10 @@ use crate::{Mesh, Policy, Presence};
 /// The maximum number of prefixes in a mesh. Each is a route on every host.
 pub(super) const MAX_ROUTED: usize = 16_384;
 
-/// The ways of packets to addresses outside the mesh. The fields are those of the data plane's tables.
+/// The next hops for addresses outside the mesh. The fields are those of the data plane's tables.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Forwarding {
-    /// The groups to which the next three fields refer by their places.
+    /// The groups to which the next three fields refer by their indices.
     pub gateways: Vec<Gateways>,
     /// The announced prefixes. The longest one applies.
     pub routed: BTreeMap<IpNet, usize>,
@@ -61,7 +61,7 @@ pub(super) fn expected(
 }
 
 impl Forwarding {
-    /// Returns the place of a group, which equal neighbours share.
+    /// Adds a group unless it equals the last one, and returns its index.
     pub(super) fn place_of(&mut self, group: Gateways) -> usize {
         if self.gateways.last() != Some(&group) {
             self.gateways.push(group);
@@ -124,6 +124,11 @@ pub(super) fn peer_addresses(mesh: &Mesh) -> impl Iterator<Item = IpNet> {
 }
 
 impl Networks {
+    /// Returns the announcements of a prefix, the best one first.
+    pub(super) fn offers_for(&self, prefix: IpNet) -> impl Iterator<Item = &Offer> {
+        self.offers.get(&prefix).into_iter().flatten()
+    }
+
     /// Returns the networks that this host reaches without the mesh, whoever announces them.
     fn own_networks(&self, mesh: &Mesh) -> BTreeSet<IpNet> {
         let translated = self.routes().filter(|it| it.alias.is_some()).map(|it| it.network);
@@ -172,7 +177,7 @@ impl Networks {
         offers
     }
 
-    /// Adds the ways of announced prefixes, and of replies to exposed hosts.
+    /// Adds the routes of announced prefixes, and of replies to exposed hosts.
     pub(super) fn add_routes(
         &self,
         mesh: &Mesh,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use weft_api::diagnosis::Diagnosis;
 use weft_gossip::Time;
 
 use super::TRAFFIC_INTERVAL;
@@ -18,13 +19,14 @@ const MAX_LAG: Duration = Duration::from_secs(2);
 const OVERLOAD_LAG: Duration = Duration::from_millis(300);
 const LAG_CHECKS: u32 = 64;
 
-/// The maximum time in a queue that counts, and that for paths in use. The queue may be that of one distant peer, which must not
+/// The maximum queueing delay that extends the timeouts of idle paths, and of paths in use.
+/// The queue may be that of one distant peer, which must not
 /// delay the failover of others by much.
 const MAX_QUEUE: Duration = Duration::from_secs(4);
 const MAX_QUEUE_IN_USE: Duration = Duration::from_millis(300);
 
-/// The time between two quick probes of this node, on whatever paths: 17 kB per second. It grows by this part of the time in the
-/// queue, to 0.5 kB per second behind a queue of two seconds.
+/// The time between two quick probes of this node, on whatever paths: 17 kB per second. It grows by this fraction of the queueing
+/// delay, to 0.5 kB per second behind a queue of two seconds.
 const PROBE_GAP: Duration = Duration::from_millis(4);
 const QUEUE_PARTS: u32 = 16;
 
@@ -86,13 +88,13 @@ impl Budget {
     }
 
     /// Returns a warning if this host has been too busy for a while.
-    pub(super) fn overload_warning(&self) -> Option<String> {
+    pub(super) fn overload_warning(&self) -> Option<Diagnosis> {
         (self.mean_lag >= OVERLOAD_LAG).then(|| {
-            format!(
+            Diagnosis::new(format!(
                 "this host is overloaded: the daemon's timers are {} ms late on average, so it notices failures later, \
-                 and other nodes may take it for dead: reduce the load, or raise the daemon's CPU limit",
+                 and other nodes may take it for dead",
                 self.mean_lag.as_millis()
-            )
+            )).advise("reduce the load").advise("raise the daemon's CPU limit")
         })
     }
 }

@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use weft_api::diagnosis::Diagnosis;
 use weft_crypto::PeerName;
 use weft_desired::network::{Egress, HostNetwork};
 use weft_gossip::{Endpoint, LinkState, Node, Time};
@@ -296,7 +297,7 @@ impl Paths {
     }
 
     /// Returns a warning if this host has been too busy for a while.
-    pub(super) fn overload_warning(&self) -> Option<String> {
+    pub(super) fn overload_warning(&self) -> Option<Diagnosis> {
         self.budget.overload_warning()
     }
 

@@ -195,7 +195,7 @@ impl Monitor {
         }
     }
 
-    /// Returns whether the path is probed quickly, because its state is in doubt.
+    /// Returns whether the path is probed quickly, because its state is uncertain.
     pub(super) fn is_hurried(&self) -> bool {
         matches!(self.state, PathState::Suspect(_) | PathState::Trial)
     }
@@ -233,7 +233,7 @@ impl Monitor {
         matches!(self.state, PathState::Unconfirmed | PathState::Dead)
     }
 
-    /// Returns whether that has been so for this time, and for as long as replies take.
+    /// Returns whether the path has been silent for this time, and for as long as replies take.
     pub(crate) fn has_been_silent(&self, time: Duration, now: Time) -> bool {
         self.is_silent() && now.since(self.changed) >= time + 2 * self.reply_time()
     }

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | gets no reply | from a fresh port | a router may hold a wrong state for the flow, which each retry keeps alive |
 //! | leaves by the fresh port | from the usual one | that is faster, and other nodes know it |
-//! | leaves by a former uplink | as routing prefers | the operator wants that |
+//! | leaves by a former uplink | as routing prefers | the operator has changed the default route |
 
 use std::time::Duration;
 
@@ -29,10 +29,10 @@ pub(super) enum Rerouting {
     Loop,
 }
 
-/// The search for this node's end.
+/// The search for the best local address and port of the direct path.
 #[derive(Debug, Default)]
 pub(super) struct OwnEnd {
-    /// The way on which the host routes packets to the peer's address, if it has one.
+    /// The peer's address, and the host's route to it if there is one.
     egress: Option<(std::net::IpAddr, Option<Egress>)>,
     /// The end to try next, the time for it, and the pause after that.
     attempt: Option<(Local, Time, Duration)>,

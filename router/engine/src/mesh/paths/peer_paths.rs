@@ -81,7 +81,7 @@ pub struct PeerPaths {
     /// See [`Self::second_address`], with the time at which it is forgotten.
     second: Option<(SocketAddr, Time)>,
     /// A better address of the peer, which the direct path has left.
-    home: Option<moves::Home>,
+    better: Option<moves::BetterAddress>,
     own_end: OwnEnd,
     /// See [`crate::SharedSettings::knows_uplinks`].
     knows_uplinks: bool,
@@ -122,7 +122,7 @@ impl PeerPaths {
             candidate: None,
             ignored: None,
             second: None,
-            home: None,
+            better: None,
             own_end: OwnEnd::default(),
             knows_uplinks: link.settings.knows_uplinks,
             cadence: Cadence::new(link.settings.knows_uplinks),
@@ -325,7 +325,7 @@ impl PeerPaths {
             .chain(&self.candidate)
             .map(MonitoredPath::poll_timeout)
             .chain(self.own_end.poll_timeout())
-            .chain(self.home.map(|home| home.due))
+            .chain(self.better.map(|better| better.due))
             .min()
     }
 
@@ -478,7 +478,7 @@ impl PeerPaths {
         self.finish_validation(now);
         self.update_second_address(now);
         self.try_own_end(now);
-        self.try_home(now);
+        self.try_better_address(now);
         let needs_relay = self.unrelayed().is_none();
         self.paths.retain(|path| {
             !path.path.is_relayed() || needs_relay && path.monitor.dead_since().is_none()

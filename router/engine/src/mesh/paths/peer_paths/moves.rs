@@ -42,11 +42,11 @@ const IGNORE_TIME: Duration = Duration::from_secs(60);
 const SECOND_ADDRESS_TIME: Duration = IGNORE_TIME.saturating_mul(2);
 
 /// The first and the longest pause between two attempts to return to a better address.
-const HOME_PAUSES: [Duration; 2] = [Duration::from_secs(4), Duration::from_secs(300)];
+const RETURN_PAUSES: [Duration; 2] = [Duration::from_secs(4), Duration::from_secs(300)];
 
 /// An address to which the direct path should return, and the next attempt.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Home {
+pub(super) struct BetterAddress {
     address: SocketAddr,
     pub(super) due: Time,
     pause: Duration,
@@ -191,11 +191,11 @@ impl PeerPaths {
     }
 
     /// Tries the better address that the direct path has left, if that is due.
-    pub(super) fn try_home(&mut self, now: Time) {
-        let Some(home) = self.home.as_mut().filter(|home| home.due <= now) else { return };
-        home.pause = (2 * home.pause).min(HOME_PAUSES[1]);
-        home.due = now + home.pause;
-        let address = home.address;
+    pub(super) fn try_better_address(&mut self, now: Time) {
+        let Some(better) = self.better.as_mut().filter(|better| better.due <= now) else { return };
+        better.pause = (2 * better.pause).min(RETURN_PAUSES[1]);
+        better.due = now + better.pause;
+        let address = better.address;
         if self.candidate.is_none() {
             self.validate(address.into(), Origin::Own, now);
         }
@@ -261,15 +261,12 @@ impl PeerPaths {
             return;
         }
         let before = self.pair();
-        let left = before.map(|it| it.remote).into_iter().chain(self.home.map(|home| home.address));
-        let better = left
-            .filter(|it| self.rank(*it) > self.rank(pair.remote))
-            .max_by_key(|it| self.rank(*it));
-        self.home = better.map(|address| Home {
-            address,
-            due: now + HOME_PAUSES[0],
-            pause: HOME_PAUSES[0],
-        });
+        let left =
+            before.map(|it| it.remote).into_iter().chain(self.better.map(|better| better.address));
+        let best = left.max_by_key(|it| self.rank(*it));
+        let best = best.filter(|it| self.rank(*it) > self.rank(pair.remote));
+        let [pause, _] = RETURN_PAUSES;
+        self.better = best.map(|address| BetterAddress { address, due: now + pause, pause });
         let is_remapped =
             |before: Pair| before.remote != pair.remote && before.remote.ip() == pair.remote.ip();
         if origin == Origin::Packet && before.is_some_and(is_remapped) {
