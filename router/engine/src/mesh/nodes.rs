@@ -39,7 +39,7 @@ impl Mesh {
         let active: BTreeMap<PeerName, u64> =
             self.node.owners().into_iter().map(|owner| (owner.name, owner.active)).collect();
         let attempts: Vec<Attempt> =
-            self.attempts().into_iter().filter_map(|it| in_vain(it, now)).collect();
+            self.attempts().into_iter().filter_map(|it| if_failing(it, now)).collect();
         let members = self.members();
         let names: BTreeSet<PeerName> = members.iter().map(|member| member.name).collect();
         let rows = members.into_iter().map(|member| {
@@ -121,7 +121,7 @@ impl Mesh {
 }
 
 /// Returns an attempt with the reason for its failure, if there is one yet.
-fn in_vain(mut attempt: Attempt, now: Time) -> Option<Attempt> {
+fn if_failing(mut attempt: Attempt, now: Time) -> Option<Attempt> {
     // An attempt without another one is an address of this node itself.
     if attempt.state == (AttemptState::Failed { retry_at: None }) {
         return None;
