@@ -232,13 +232,12 @@ def kube(*arguments):
 
 @contextlib.contextmanager
 def kube_lab(*arguments):
-    """Starts the Kubernetes lab for the duration of the block. Without arguments, the block starts it itself."""
+    """Starts the Kubernetes lab for the duration of the block."""
     if Path("/var/tmp/weft-kube").exists():
         raise Failed("the Kubernetes lab is running: stop it with scripts/kube-lab down")
     try:
-        if arguments:
-            say("Starting the Kubernetes lab")
-            kube(*arguments)
+        say("Starting the Kubernetes lab")
+        kube(*arguments)
         yield
     finally:
         kube("down")

@@ -10,7 +10,7 @@ kubeadm_logged() {
     kubeadm "$@" >>"$(kube_log "kubeadm-$1")" 2>&1 || { tail -n 15 "$(kube_log "kubeadm-$1")" >&2 && die "kubeadm $2 has failed on $1"; }
 }
 
-# kube_init [ARGUMENT...]: creates a new cluster on kn1. The arguments are for `kubeadm init`.
+# kube_init: creates a new cluster on kn1.
 kube_init() {
     local program etcd=http://$KUBE_CONTROL_ADDRESS:2379
     mkdir -p "$KUBE_DIR/path"
@@ -59,11 +59,11 @@ oomScoreAdj: 0
 conntrack: {maxPerCore: 0, min: 0, tcpEstablishedTimeout: 0s, tcpCloseWaitTimeout: 0s}
 YAML
     kube_kubelet_up kn1
-    kubeadm_logged kn1 init --config "$KUBE_DIR/kubeadm.yaml" --ignore-preflight-errors=all "$@"
+    kubeadm_logged kn1 init --config "$KUBE_DIR/kubeadm.yaml" --ignore-preflight-errors=all
     cp -- "$(kube_node_dir kn1)/kubernetes/admin.conf" "$KUBE_DIR/admin.kubeconfig"
     # conda-forge's CoreDNS does not know this option of the cache.
-    in_system get configmap coredns --ignore-not-found -o json | jq '.data.Corefile |= gsub(" *disable [^\n]*\n"; "")' >"$KUBE_DIR/coredns.json"
-    [[ ! -s $KUBE_DIR/coredns.json ]] || kubectl replace -f "$KUBE_DIR/coredns.json" >/dev/null
+    in_system get configmap coredns -o json | jq '.data.Corefile |= gsub(" *disable [^\n]*\n"; "")' >"$KUBE_DIR/coredns.json"
+    kubectl replace -f "$KUBE_DIR/coredns.json" >/dev/null
 }
 
 # kube_join NODE: adds a node to the cluster.
@@ -80,21 +80,19 @@ kube_reset() {
     kubeadm_logged "$1" reset --force --cri-socket unix:///run/containerd/containerd.sock
 }
 
-# kube_static_down NAME: kills a static Pod of kn1, and keeps the kubelet from starting it again.
-kube_static_down() {
+# kube_apiserver_down: kills the API server, and keeps the kubelet from starting it again.
+kube_apiserver_down() {
     local dir id
     dir=$(kube_node_dir kn1)/kubernetes
     # It is killed first, because an API server that ends in order takes itself out of its Service.
-    for id in $(KUBE_NAMESPACE=kube-system kube_containers kn1 "$1-kn1"); do
+    for id in $(KUBE_NAMESPACE=kube-system kube_containers kn1 kube-apiserver-kn1); do
         kube_on kn1 ctr -n k8s.io tasks kill --signal KILL "$id" 2>/dev/null || true
     done
-    [[ ! -e $dir/manifests/$1.yaml ]] || mv -- "$dir/manifests/$1.yaml" "$dir/"
+    [[ ! -e $dir/manifests/kube-apiserver.yaml ]] || mv -- "$dir/manifests/kube-apiserver.yaml" "$dir/"
     # shellcheck disable=SC2317
-    is_gone() { ! KUBE_NAMESPACE=kube-system kube_sandbox kn1 "$1-kn1"; }
-    wait_until 60 is_gone "$1" || die "$1 does not end"
+    is_gone() { ! KUBE_NAMESPACE=kube-system kube_sandbox kn1 kube-apiserver-kn1; }
+    wait_until 60 is_gone || die "kube-apiserver does not end"
 }
-
-kube_apiserver_down() { kube_static_down kube-apiserver; }
 
 # kube_apiserver_up CERTIFICATE: starts the API server with the certificate of that name, and does not wait for it.
 kube_apiserver_up() {
