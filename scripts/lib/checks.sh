@@ -1,10 +1,6 @@
 # shellcheck shell=bash
 # The steps of scripts/test that need more than one command.
 
-# The SPDX names of the licences that a dependency may have. All are permissive.
-readonly ALLOWED_LICENCES='["MIT", "MIT-0", "Apache-2.0", "Apache-2.0 WITH LLVM-exception", "BSD-2-Clause", "BSD-3-Clause",
-    "ISC", "Zlib", "0BSD", "Unlicense", "Unicode-3.0", "Unicode-DFS-2016", "CC0-1.0", "BSL-1.0", "OpenSSL", "CDLA-Permissive-2.0"]'
-
 # Crates that a pure crate must not depend on: async runtimes, sockets and netlink.
 readonly IMPURE='tokio|mio|async-std|smol|socket2|quinn(-udp)?|rtnetlink|netlink-[a-z-]+|nix|rustix|hyper|weft-netio'
 readonly PURE_CRATES=(weft-{api,crypto,desired,diagnosis,dns,engine,forwarding,gossip,input,layout,policy,rate})
@@ -107,28 +103,6 @@ check_purity() {
     done
     ((bad == 0)) || return 1
     say "these crates do not depend on I/O libraries: ${PURE_CRATES[*]}"
-}
-
-# check_licences: fails if a dependency has a licence that is not allowed. A licence expression is allowed if one of its
-# alternatives (separated by OR or /) has only allowed parts (separated by AND).
-check_licences() {
-    local offenders
-    offenders=$(cargo metadata --locked --format-version 1 | jq -r --argjson allowed "$ALLOWED_LICENCES" '
-        def parts(separator): [splits(separator) | gsub("^[ (]+|[ )]+$"; "")];
-        # The innermost parentheses are evaluated first and replaced by "yes" or "no", until none are left.
-        def verdict: parts(" +OR +|/") | any(.[]; parts(" +AND +") | all(.[]; . == "yes" or (. as $one | $allowed | index([$one]) != null)));
-        def decide: if test("\\([^()]*\\)")
-            then capture("^(?<before>.*)\\((?<inner>[^()]*)\\)(?<after>.*)$")
-                | .before + (if (.inner | verdict) then "yes" else "no" end) + .after | decide
-            else verdict end;
-        .packages[] | select(.source != null)
-            | select((.license // "") | decide | not)
-            | "\(.name) \(.version): \(.license // "no licence named")"')
-    if [[ -n $offenders ]]; then
-        printf 'these dependencies have licences that scripts/lib/checks.sh does not allow:\n%s\n' "$offenders" >&2
-        return 1
-    fi
-    say "the licences of all dependencies are permissive"
 }
 
 # run_kubernetes: tests Weft as the network of real clusters, with both modes of kube-proxy.

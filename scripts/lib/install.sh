@@ -59,9 +59,8 @@ chromium-headless-shell chromium-headless-shell
 readonly API_SERVER_PACKAGES=(kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-helm=4.2.0 coredns=1.8.4 etcd=3.4.16 nomad=1.11.3)
 readonly API_SERVER_DIR=$WEFT_REPO/target/apiserver
 
-# The runner of the tests.
-readonly NEXTEST_VERSION=0.9.132
-readonly NEXTEST_DIR=$WEFT_REPO/target/nextest-$NEXTEST_VERSION
+# The versions of cargo-nextest, which runs the tests, and of cargo-deny, which checks the dependencies.
+readonly -A CARGO_TOOLS=([nextest]=0.9.132 [deny]=0.19.0)
 
 # The packages of PyPI that check Python files, and their virtual environment.
 readonly PYTHON_TOOLS=(ruff==0.17.5 mypy==2.4.1)
@@ -138,13 +137,15 @@ install_api_server() {
         "${API_SERVER_PACKAGES[@]}" && say "${API_SERVER_PACKAGES[*]}" >"$API_SERVER_DIR/packages"
 }
 
-# install_nextest: installs cargo-nextest under target/, and adds it to the PATH.
-install_nextest() {
-    PATH=$NEXTEST_DIR/bin:$PATH
-    [[ ! -x $NEXTEST_DIR/bin/cargo-nextest ]] || return 0
-    if command -v micromamba >/dev/null && install_from_conda "$NEXTEST_DIR/bin" cargo-nextest "cargo-nextest=$NEXTEST_VERSION"; then return; fi
-    say "Building cargo-nextest $NEXTEST_VERSION (once; this takes some minutes)"
-    # It only starts other programs, so optimising it would cost more time than it saves.
-    CARGO_PROFILE_DEV_DEBUG=false cargo install --quiet --locked --debug --no-default-features --features default-no-update \
-        --root "$NEXTEST_DIR" "cargo-nextest@$NEXTEST_VERSION"
+# install_cargo_tool NAME [ARGUMENT...]: installs cargo-NAME in target/NAME-VERSION, and adds it to the PATH. It comes from
+# conda-forge, or else from `cargo install` with these arguments.
+install_cargo_tool() {
+    local program=cargo-$1 version=${CARGO_TOOLS[$1]}
+    local dir=$WEFT_REPO/target/$1-$version
+    PATH=$dir/bin:$PATH
+    [[ ! -x $dir/bin/$program ]] || return 0
+    if command -v micromamba >/dev/null && install_from_conda "$dir/bin" "$program" "$program=$version"; then return; fi
+    say "Building $program $version (once; this takes some minutes)"
+    # These tools do little work themselves, so optimising them would cost more time than it saves.
+    CARGO_PROFILE_DEV_DEBUG=false cargo install --quiet --locked --debug --root "$dir" "${@:2}" "$program@$version"
 }
