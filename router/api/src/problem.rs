@@ -31,8 +31,8 @@ pub enum Severity {
 #[derive(Serialize, Deserialize)]
 struct Json {
     code: String,
-    #[serde(default)]
-    severity: Severity,
+    /// Absent up to 0.3.0.
+    severity: Option<Severity>,
     /// The cause and the fixes, in one line for people.
     message: String,
     /// The same in parts, if the fixes are known apart from the cause.
@@ -43,12 +43,15 @@ struct Json {
 impl From<Problem> for Json {
     fn from(Problem { code, severity, diagnosis }: Problem) -> Self {
         let message = diagnosis.to_string();
-        Self { code, severity, message, parts: Some(diagnosis).filter(|it| !it.fixes.is_empty()) }
+        let parts = Some(diagnosis).filter(|it| !it.fixes.is_empty());
+        Self { code, severity: Some(severity), message, parts }
     }
 }
 
 impl From<Json> for Problem {
     fn from(Json { code, severity, message, parts }: Json) -> Self {
+        let known = Code::ALL.iter().find(|known| known.as_str() == code);
+        let severity = severity.or(known.map(|known| known.severity())).unwrap_or_default();
         Self { code, severity, diagnosis: parts.unwrap_or_else(|| Diagnosis::new(message)) }
     }
 }
@@ -188,16 +191,20 @@ codes! {
 impl Code {
     /// Returns a warning of this kind.
     pub fn with(self, diagnosis: impl Into<Diagnosis>) -> Problem {
-        // Each of these also keeps the node from being ready.
-        let severity = match self {
+        let code = self.as_str().to_owned();
+        Problem { code, severity: self.severity(), diagnosis: diagnosis.into() }
+    }
+
+    fn severity(self) -> Severity {
+        match self {
+            // Each of these also keeps the node from being ready.
             Self::PodsBlocked
             | Self::DataPlaneStopped
             | Self::CannotSave
             | Self::NotEnforced
             | Self::Isolated => Severity::Fail,
             _ => Severity::Warn,
-        };
-        Problem { code: self.as_str().to_owned(), severity, diagnosis: diagnosis.into() }
+        }
     }
 
     /// Returns a warning of this kind for each diagnosis.
@@ -232,6 +239,16 @@ mod tests {
             assert_eq!(serde_json::to_string(&problem).unwrap(), text);
             assert_eq!(serde_json::from_str::<Problem>(&text).unwrap(), problem);
         }
+    }
+
+    #[test]
+    fn missing_severity_follows_from_the_code() {
+        let severity = |code| {
+            let json = serde_json::json!({"code": code, "message": "text"});
+            serde_json::from_value::<Problem>(json).unwrap().severity
+        };
+        let severities = ["pods-blocked", "dns-blocked", "newer"].map(severity);
+        assert_eq!(severities, [Severity::Fail, Severity::Warn, Severity::Warn]);
     }
 
     #[test]

@@ -8,14 +8,16 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use weft_api::check::{Check, State};
+use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_api::members::Membership;
 use weft_api::path;
-use weft_api::problem::{Code, Problem};
+use weft_api::problem::{Code, Problem, Severity};
 use weft_api::settings::Settings;
 use weft_api::states::PathKind;
 use weft_api::status::{Connection, ConnectionState, Status};
 use weft_client::{Client, ClientError};
 use weft_config::{Config, HostSettings, Sources, read_secrets};
+use weft_input::for_shell;
 
 use super::args::{CheckArgs, CniDirs};
 use super::setup_cni::{self, CONFLIST};
@@ -23,6 +25,12 @@ use super::sources::{SYSTEMD, sources};
 use super::{Failure, Local, block_on, output, render, runtimes};
 
 const FIREWALL: &str = "firewall";
+/// The name of the checks that repeat the daemon's other warnings.
+const STATUS: &str = "status";
+/// The codes of the daemon's warnings that count as checks of the firewall.
+const BLOCKED: [Code; 3] = [Code::PodsBlocked, Code::DnsBlocked, Code::OutsideBlocked];
+/// The codes that can mean only one finding on a host, whatever the words of its cause.
+const UNIQUE: [Code; 2] = [Code::RouteConflict, Code::CannotSave];
 
 /// The output of `weft check --json`.
 #[derive(Serialize)]
@@ -51,7 +59,7 @@ pub(super) fn check(client: &Client, args: &CheckArgs, local: &dyn Local) -> Res
     } else {
         output::print(&render::checks(&checks))?;
     }
-    match checks.iter().filter(|check| check.state == State::Fail).count() {
+    match checks.iter().filter(|check| check.state() == State::Fail).count() {
         0 => Ok(()),
         1 => Err(Failure::Failed("1 check failed".to_owned())),
         count => Err(Failure::Failed(format!("{count} checks failed"))),
@@ -78,7 +86,7 @@ async fn run(client: &Client, args: &CheckArgs, local: &dyn Local) -> Vec<Check>
     checks.push(if on_kubernetes && !args.dirs.conf_dir.exists() {
         Check::ok("cni", "not visible here: the container cni of this Pod checks it")
     } else if !has_cni
-        && runtimes.iter().any(|it| it.state == State::Ok)
+        && runtimes.iter().any(|it| it.outcome.is_ok())
         && !runtimes::needs_cni()
         && args.dirs.flags().is_empty()
     {
@@ -92,33 +100,48 @@ async fn run(client: &Client, args: &CheckArgs, local: &dyn Local) -> Vec<Check>
         checks.extend(found);
         checks.extend(running.zip(name).and_then(|(daemon, name)| mtu(daemon, &name)));
     }
-    let blocked: Vec<_> =
-        running.iter().flat_map(|daemon| &daemon.status.problems).filter_map(blockage).collect();
-    if !blocked.is_empty() {
-        let is_repeated = |check: &Check| blocked.iter().any(|it| it.message == check.message);
-        checks.retain(|check| {
-            check.name != FIREWALL || check.state != State::Ok && !is_repeated(check)
-        });
-        checks.extend(blocked);
-    }
-    // The daemon knows more about the mesh, and warns of some of the same problems.
-    for warning in running.iter().flat_map(|daemon| &daemon.status.warnings) {
-        if checks.iter().all(|known| !warning.starts_with(&known.message)) {
-            checks.push(Check::of("status", State::Warn, warning));
-        }
+    if let Some(daemon) = running {
+        add_problems(&mut checks, problems(&daemon.status));
     }
     checks
 }
 
-/// Returns the check for a way on which the daemon's test packets were lost.
-fn blockage(problem: &Problem) -> Option<Check> {
-    let ways = [
-        (Code::PodsBlocked, State::Fail),
-        (Code::DnsBlocked, State::Warn),
-        (Code::OutsideBlocked, State::Warn),
-    ];
-    let (_, state) = ways.into_iter().find(|(code, _)| problem.is(*code))?;
-    Some(Check::of(FIREWALL, state, problem.diagnosis.clone()))
+/// Returns the daemon's problems. Up to 0.2.0, it sends only their texts.
+fn problems(status: &Status) -> Vec<Problem> {
+    match status.problems[..] {
+        [] => {
+            status.warnings.iter().filter_map(|it| Check::warn(STATUS, it).outcome.err()).collect()
+        }
+        _ => status.problems.clone(),
+    }
+}
+
+/// Adds the daemon's problems to the checks, so that each finding appears once.
+fn add_problems(checks: &mut Vec<Check>, problems: Vec<Problem>) {
+    let (blocked, others): (Vec<_>, Vec<_>) =
+        problems.into_iter().partition(|problem| BLOCKED.iter().any(|code| problem.is(*code)));
+    // The daemon's test packets are better evidence than the rules, which this command has only read.
+    for problem in &blocked {
+        let is_other = |own: &Problem| !has_same_cause(own, problem);
+        checks
+            .retain(|check| check.name != FIREWALL || check.outcome.as_ref().is_err_and(is_other));
+    }
+    checks.extend(blocked.into_iter().map(|it| Check { name: FIREWALL, outcome: Err(it) }));
+    for problem in others {
+        let is_unique = UNIQUE.iter().any(|code| problem.is(*code));
+        let is_same = |known: &Problem| match known.code == problem.code {
+            true => is_unique || has_same_cause(known, &problem),
+            false => problem.code == STATUS && has_same_cause(known, &problem),
+        };
+        if !checks.iter().any(|check| check.outcome.as_ref().is_err_and(is_same)) {
+            checks.push(Check { name: STATUS, outcome: Err(problem) });
+        }
+    }
+}
+
+/// Compares a finding with a problem of the daemon, which may send the fixes as a part of the cause.
+fn has_same_cause(known: &Problem, reported: &Problem) -> bool {
+    [&known.diagnosis.cause, &known.to_string()].contains(&&reported.diagnosis.cause)
 }
 
 async fn ask(client: &Client) -> Result<Daemon, ClientError> {
@@ -136,9 +159,7 @@ fn configuration(args: &CheckArgs) -> (Option<Config>, Vec<Check>) {
     match Config::settings(&sources(&flags)) {
         Ok(config) => (Some(config), Vec::new()),
         Err(problems) => {
-            let problems = problems.to_string();
-            let check = |text| Check::of("settings", State::Fail, text);
-            (None, problems.lines().map(check).collect())
+            (None, problems.0.into_iter().map(|it| Check::fail("settings", it)).collect())
         }
     }
 }
@@ -188,17 +209,19 @@ fn running_daemon(daemon: &Result<Daemon, ClientError>, host: &HostSettings) -> 
                 None => "weft is not ready for Pods".to_owned(),
                 Some(state) => format!("weft is not ready for Pods, ipam: {state}"),
             };
-            Check::bad(NAME, State::Fail, text, "weft status")
+            Check::fail(NAME, Diagnosis::new(text).run("weft status"))
         }
         Err(error) => {
             // Before the first start, there is nothing wrong with that.
             let has_started = host.data_dir.join("identity").exists();
-            let state = if has_started { State::Fail } else { State::Warn };
-            let check = Check::of(NAME, state, error.diagnosis());
-            match error.is_unreachable() && !Path::new(SYSTEMD).exists() {
-                true => Check { cure: Some("weft launch".to_owned()), ..check },
-                false => check,
+            let severity = if has_started { Severity::Fail } else { Severity::Warn };
+            let mut diagnosis = error.diagnosis();
+            if error.is_unreachable() && error.is_transient() {
+                let has_systemd = Path::new(SYSTEMD).exists();
+                let start = if has_systemd { "systemctl start weft" } else { "weft launch" };
+                diagnosis = Diagnosis::new(diagnosis.cause).run(start);
             }
+            Check::of(NAME, severity, diagnosis)
         }
     }
 }
@@ -217,20 +240,17 @@ fn member(config: Option<&Config>, running: Option<&Daemon>) -> Option<String> {
 
 /// Compares the path MTU to a peer, as the daemon measured it, with that of the mesh.
 fn mtu(daemon: &Daemon, peer: &str) -> Option<Check> {
-    const NAME: &str = "mtu";
     let mut connections = daemon.connections.iter();
     let path = connections.find(|row| row.peer.as_deref() == Some(peer))?.mtu?;
     let mesh = daemon.status.router.mtu;
-    Some(Check::ok(
-        NAME,
-        if path < mesh {
-            format!(
-                "packets of Pods above {path} bytes are sent in fragments, because a link on the way has a smaller MTU"
-            )
-        } else {
-            format!("packets of Pods with up to {mesh} bytes arrive unfragmented")
-        },
-    ))
+    let text = if path < mesh {
+        format!(
+            "packets of Pods above {path} bytes are sent in fragments, because a link on the way has a smaller MTU"
+        )
+    } else {
+        format!("packets of Pods with up to {mesh} bytes arrive unfragmented")
+    };
+    Some(Check::ok("mtu", text))
 }
 
 /// Checks the secret file. `member` is a host from which it can be copied.
@@ -248,52 +268,43 @@ fn secret(
         return Check::ok(NAME, "this node is a member without the secret, by its certificate");
     }
     let Some(file) = file else {
-        return match running {
-            Some(_) => Check::ok(NAME, "the daemon has it from WEFT_SECRET"),
-            None => Check::bad(
-                NAME,
-                State::Fail,
-                "neither secret-file nor a join token is set",
-                "mkdir -p /etc/weft; (umask 077; weft secret new > /etc/weft/secret); echo 'secret-file = \
-                 \"/etc/weft/secret\"' >> /etc/weft/weft.toml",
-            ),
-        };
+        if running.is_some() {
+            return Check::ok(NAME, "the daemon has it from WEFT_SECRET");
+        }
+        let create = "mkdir -p /etc/weft; (umask 077; weft secret new > /etc/weft/secret); echo 'secret-file = \
+                      \"/etc/weft/secret\"' >> /etc/weft/weft.toml";
+        let diagnosis = Diagnosis::new("neither secret-file nor a join token is set");
+        return Check::fail(NAME, diagnosis.run(create));
     };
-    let name = file.display();
-    let copy = |member| format!("scp {member}:{name} {name}");
+    let (name, quoted) = (file.display(), for_shell(file.display()));
+    let copy = member.map(|member| Fix::run([&format!("scp {member}:{quoted} {quoted}")]));
     let (secrets, warning) = match read_secrets(file) {
         Ok(read) => read,
         Err(why) => {
-            let create = || format!("(umask 077; weft secret new > {name})");
-            return Check::bad(
-                NAME,
-                State::Fail,
-                format!("{name}: {why}"),
-                member.map_or_else(create, copy),
-            );
+            let create = Fix::run([&format!("(umask 077; weft secret new > {quoted})")]);
+            let diagnosis = Diagnosis::new(format!("{name}: {why}"));
+            return Check::fail(NAME, diagnosis.fix(copy.unwrap_or(create)));
         }
     };
     if let Some(Daemon { membership, status, .. }) = running {
-        let ours = secrets.iter().map(|secret| secret.authority().key().to_string());
-        let (ours, used): (BTreeSet<_>, BTreeSet<_>) =
-            (ours.collect(), membership.authorities.iter().cloned().collect());
+        let ours: BTreeSet<_> = secrets.iter().map(|it| it.authority().key().to_string()).collect();
+        let used: BTreeSet<_> = membership.authorities.iter().cloned().collect();
         // A daemon without connections may have missed a change of the secret, and then the file is right.
         let router = &status.router;
         let is_cut_off = router.connections.established == 0 && router.peers > 1;
         if ours.is_disjoint(&used) && !is_cut_off {
-            let text = format!(
+            let cause = format!(
                 "{name} has another secret than the daemon, so this node cannot connect after a restart"
             );
-            let cure = member.map(copy);
-            return Check { name: NAME, state: State::Fail, message: text, cure };
+            return Check::fail(NAME, Diagnosis { cause, fixes: Vec::from_iter(copy) });
         }
         if ours != used {
             let text = format!("{name} has changed since the daemon read it");
-            return Check::bad(NAME, State::Warn, text, "weft secret reload");
+            return Check::warn(NAME, Diagnosis::new(text).run("weft secret reload"));
         }
     }
     match warning {
-        Some(warning) => Check::of(NAME, State::Warn, warning),
+        Some(warning) => Check::warn(NAME, warning).with_code(Code::Setting),
         None if running.is_some() => Check::ok(NAME, format!("{name}, which the daemon uses")),
         None => Check::ok(NAME, format!("{name} is valid")),
     }
@@ -303,12 +314,55 @@ fn secret(
 fn cni(dirs: &CniDirs) -> Check {
     const NAME: &str = "cni";
     match setup_cni::check(dirs) {
-        Ok(Some(warning)) => Check::of(NAME, State::Warn, warning),
+        Ok(Some(warning)) => Check::warn(NAME, warning),
         Ok(None) => Check::ok(NAME, "runtimes with CNI use Weft for new Pods"),
-        Err(error) => {
-            let is_set_up = dirs.conf_dir.join(CONFLIST).exists();
-            let state = if is_set_up { State::Fail } else { State::Warn };
-            Check::of(NAME, state, error)
-        }
+        Err(error) if dirs.conf_dir.join(CONFLIST).exists() => Check::fail(NAME, error),
+        Err(error) => Check::warn(NAME, error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn merged(mut checks: Vec<Check>, problems: Vec<Problem>) -> String {
+        add_problems(&mut checks, problems);
+        render::checks(&checks)
+    }
+
+    #[test]
+    fn finding_of_both_the_command_and_the_daemon_appears_once() {
+        let readable = Diagnosis::new("readable").run("chmod");
+        let checks = vec![
+            Check::warn("secret", readable.clone()).with_code(Code::Setting),
+            Check::warn("ranges", "overlap").with_code(Code::RouteConflict),
+        ];
+        let without_code = Check::warn(STATUS, readable.to_string()).outcome.unwrap_err();
+        let problems = vec![
+            Code::Setting.with(readable.to_string()),
+            Code::Setting.with(readable),
+            without_code,
+            Code::RouteConflict.with("other words"),
+            Code::Setting.with("readable too"),
+            Code::Isolated.with("overlap"),
+        ];
+        let expected = "\
+warn secret readable. Run: chmod
+warn ranges overlap
+warn status readable too
+FAIL status overlap
+";
+        assert_eq!(merged(checks, problems), expected);
+    }
+
+    #[test]
+    fn lost_test_packets_replace_the_reading_of_the_firewall() {
+        let checks = vec![
+            Check::ok(FIREWALL, "passes"),
+            Check::warn(FIREWALL, "drops"),
+            Check::warn(FIREWALL, "closed"),
+        ];
+        let text = merged(checks, vec![Code::PodsBlocked.with("drops")]);
+        assert_eq!(text, "warn firewall closed\nFAIL firewall drops\n");
     }
 }

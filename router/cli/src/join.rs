@@ -100,8 +100,7 @@ fn start_service(text: &str, token: &JoinToken, local: &dyn Local) -> Result<(),
         return Err(Failure::Failed(text.to_owned()));
     }
     let flags = |id: &str| (id == "join").then(|| text.to_owned());
-    let (mut config, _) = Config::resolve(&sources(&flags))
-        .map_err(|problems| Failure::Usage(problems.to_string()))?;
+    let (mut config, _) = Config::resolve(&sources(&flags))?;
     // The service does not inherit this environment.
     let has_urls = token.peers.iter().any(|peer| peer.contains("://"));
     let proxy = config.proxy.get().filter(|it| it.is_from_environment && has_urls);

@@ -5,10 +5,10 @@ use std::io::{self, IsTerminal};
 use tracing::Level;
 use tracing_subscriber::EnvFilter;
 use weft_api::reset::LEFT_MESH;
-use weft_config::Config;
+use weft_config::{Config, Problems};
 
 use super::args::LaunchArgs;
-use super::sandbox::obstacles;
+use super::sandbox::inaccessible_paths;
 use super::sources::{read_token, sources};
 use super::{Failure, LaunchFailure, Local};
 
@@ -20,13 +20,12 @@ pub(super) fn launch(args: &LaunchArgs, local: &dyn Local) -> Result<(), Failure
         Some(token) if id == "join" => Some(token.to_string()),
         _ => args.flag(id),
     };
-    let explained = |error: String| [vec![error], obstacles(&sources(&flags))].concat().join("\n");
+    let inaccessible = inaccessible_paths(&sources(&flags));
     let (config, secrets) = Config::resolve(&sources(&flags))
-        .map_err(|problems| Failure::Usage(explained(problems.to_string())))?;
+        .map_err(|problems| Problems([problems.0, inaccessible.clone()].concat()))?;
     // The daemon would start with a data directory that it can only read, but could attach no Pod.
-    let obstacles = obstacles(&sources(&flags));
-    if !obstacles.is_empty() {
-        return Err(Failure::Failed(obstacles.join("\n")));
+    if !inaccessible.is_empty() {
+        return Err(Failure::Failed(Problems(inaccessible).to_string()));
     }
     start_logging(config.log_level);
     log_config(&config);

@@ -93,6 +93,9 @@ enum Failure {
     /// The arguments are invalid; one line for each problem.
     #[error("{0}")]
     Usage(String),
+    /// The settings are invalid.
+    #[error(transparent)]
+    Settings(#[from] weft_config::Problems),
     /// A call to the daemon failed.
     #[error(transparent)]
     Client(#[from] ClientError),
@@ -104,7 +107,7 @@ enum Failure {
 impl Failure {
     fn exit(&self) -> Exit {
         match self {
-            Self::Usage(_) => Exit::Usage,
+            Self::Usage(_) | Self::Settings(_) => Exit::Usage,
             Self::Client(error) if error.is_unreachable() => Exit::Unreachable,
             Self::Failed(_) | Self::Client(_) | Self::Output(_) => Exit::Failed,
         }

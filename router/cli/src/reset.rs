@@ -105,8 +105,7 @@ fn data_dir(socket: &Path, args: &ResetArgs) -> Result<PathBuf, Failure> {
         "config" => args.config.clone(),
         _ => None,
     };
-    let (dir, given) = Config::data_dir(&sources(&flags))
-        .map_err(|problems| Failure::Usage(problems.to_string()))?;
+    let (dir, given) = Config::data_dir(&sources(&flags))?;
     if given || socket == Path::new(DEFAULT_SOCKET) {
         return Ok(dir);
     }

@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use weft_api::check::{Check, State};
+use weft_api::check::Check;
+use weft_api::diagnosis::Diagnosis;
 use weft_docker::{Docker, Network};
 use weft_input::for_shell;
 
@@ -42,88 +43,68 @@ async fn docker(control: &Path) -> Check {
     if spec.is_none_or(|spec| spec.trim() != address) {
         let cure =
             format!("mkdir -p /etc/docker/plugins && echo {} >{}", for_shell(address), SPECS[0]);
-        return Check::bad(NAME, State::Warn, "Docker cannot find the driver weft", cure);
+        return Check::warn(NAME, Diagnosis::new("Docker cannot find the driver weft").run(cure));
     }
     let docker = Docker::from_env();
     if !docker.is_running() {
         return Check::ok(NAME, "can use Weft, but does not run");
     }
     let Ok(networks) = docker.networks().await else {
-        return Check::bad(NAME, State::Warn, "Docker does not answer", "systemctl status docker");
+        let diagnosis = Diagnosis::new("Docker does not answer").run("systemctl status docker");
+        return Check::warn(NAME, diagnosis);
     };
     if let Some(Network { name, .. }) = networks.iter().find(|it| it.lacks_driver()) {
         let message = format!(
             "the network {name} has addresses of the mesh, but was created without -d weft"
         );
-        return Check::bad(
-            NAME,
-            State::Fail,
-            message,
-            format!("docker network rm {}", for_shell(name)),
-        );
+        let remove = format!("docker network rm {}", for_shell(name));
+        return Check::fail(NAME, Diagnosis::new(message).run(remove));
     }
-    usable(
-        NAME,
-        networks.iter().filter(|it| it.is_of_weft()).map(|it| it.name.as_str()),
-        "docker network create -d weft --ipam-driver weft weft",
-    )
+    let names = networks.iter().filter(|it| it.is_of_weft()).map(|it| it.name.as_str());
+    usable(NAME, names.collect(), "docker network create -d weft --ipam-driver weft weft")
 }
 
 fn podman(has_cni: bool) -> Check {
     const NAME: &str = "podman";
     let ask = |arguments: &[&str]| {
-        let output = Command::new("podman")
-            .args(arguments)
-            .stdin(Stdio::null())
-            .output()
-            .ok()
-            .filter(|it| it.status.success())?;
-        Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+        let output = Command::new("podman").args(arguments).stdin(Stdio::null()).output().ok()?;
+        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
     let Some(info) = ask(&["info", "--format", "{{.Host.NetworkBackend}} {{.Version.Version}}"])
     else {
-        return Check::bad(NAME, State::Warn, "Podman does not work", "podman info");
+        return Check::warn(NAME, Diagnosis::new("Podman does not work").run("podman info"));
     };
     let (backend, version) = info.split_once(' ').unwrap_or_default();
     let number: Vec<u32> = version.split('.').map_while(|part| part.parse().ok()).collect();
     match backend {
         "cni" if has_cni => Check::ok(NAME, "uses Weft through CNI"),
-        "cni" => Check::bad(
-            NAME,
-            State::Warn,
-            "Podman uses CNI, for which Weft is not set up",
-            "weft setup-cni",
-        ),
+        "cni" => {
+            let diagnosis = Diagnosis::new("Podman uses CNI, for which Weft is not set up");
+            Check::warn(NAME, diagnosis.run("weft setup-cni"))
+        }
         _ if number[..] < [4, 6][..] => {
-            let message = format!(
-                "Podman {version} can use Weft only through CNI: set network_backend = \"cni\" in /etc/containers/containers.conf"
-            );
-            Check { name: NAME, state: State::Warn, message, cure: None }
+            let diagnosis =
+                Diagnosis::new(format!("Podman {version} can use Weft only through CNI"));
+            let fix = "set network_backend = \"cni\" in /etc/containers/containers.conf";
+            Check::warn(NAME, diagnosis.advise(fix))
         }
         _ if !PLUGIN_DIRS.iter().any(|dir| Path::new(dir).join("weft").exists()) => {
             let plugin = std::env::current_exe().unwrap_or_default().with_file_name("weft-net");
-            let cure = format!(
-                "mkdir -p {0} && ln -sf {1} {0}/weft",
-                PLUGIN_DIRS[0],
-                for_shell(plugin.display())
-            );
-            Check::bad(NAME, State::Warn, "Podman cannot find the plugin weft", cure)
+            let (dir, plugin) = (PLUGIN_DIRS[0], for_shell(plugin.display()));
+            let cure = format!("mkdir -p {dir} && ln -sf {plugin} {dir}/weft");
+            Check::warn(NAME, Diagnosis::new("Podman cannot find the plugin weft").run(cure))
         }
         _ => {
             let networks =
                 ask(&["network", "ls", "--quiet", "--filter", "driver=weft"]).unwrap_or_default();
-            usable(NAME, networks.lines(), "podman network create -d weft weft")
+            usable(NAME, networks.lines().collect(), "podman network create -d weft weft")
         }
     }
 }
 
-fn usable<'a>(
-    runtime: &'static str,
-    networks: impl Iterator<Item = &'a str>,
-    create: &str,
-) -> Check {
-    match networks.collect::<Vec<_>>().join(", ") {
-        none if none.is_empty() => Check::ok(runtime, format!("can use Weft after `{create}`")),
-        names => Check::ok(runtime, format!("uses Weft on {names}")),
+fn usable(runtime: &'static str, networks: Vec<&str>, create: &str) -> Check {
+    match networks[..] {
+        [] => Check::ok(runtime, format!("can use Weft after `{create}`")),
+        _ => Check::ok(runtime, format!("uses Weft on {}", networks.join(", "))),
     }
 }

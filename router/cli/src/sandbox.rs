@@ -1,15 +1,16 @@
-//! Finds the configured paths that the sandbox of the systemd unit keeps the daemon from.
+//! Finds the configured paths that are inaccessible in the sandbox of the daemon's systemd unit.
 
 use std::path::{Path, PathBuf};
 
 use nix::sys::statvfs::{FsFlags, statvfs};
+use weft_api::diagnosis::Diagnosis;
 use weft_config::{Config, Sources};
 
 /// The directories that `ProtectHome=` hides.
 const HOMES: [&str; 3] = ["/home", "/root", "/run/user"];
 
-/// Returns a line with the cause and the fix for each path that the daemon cannot reach. Outside a unit, there are none.
-pub(super) fn obstacles(sources: &Sources<'_>) -> Vec<String> {
+/// Returns a diagnosis for each path that the daemon cannot reach. Outside a unit, there are none.
+pub(super) fn inaccessible_paths(sources: &Sources<'_>) -> Vec<Diagnosis> {
     let variable = |name| (sources.environment)(name).map(PathBuf::from);
     // systemd sets these variables to the directories that the unit may always write.
     let (Some(state), Some(runtime)) = (variable("STATE_DIRECTORY"), variable("RUNTIME_DIRECTORY"))
@@ -22,13 +23,13 @@ pub(super) fn obstacles(sources: &Sources<'_>) -> Vec<String> {
         return unreadable("the configuration file", &file).into_iter().collect();
     };
     let socket_dir = config.socket.parent();
-    let lines = [
+    let problems = [
         config.secret_file.as_deref().and_then(|file| unreadable("secret-file", file)),
         config.kubeconfig.as_deref().and_then(|file| unreadable("kubeconfig", file)),
         unwritable("data-dir", &config.data_dir, &state),
         socket_dir.and_then(|dir| unwritable("socket", dir, &runtime)),
     ];
-    lines.into_iter().flatten().collect()
+    problems.into_iter().flatten().collect()
 }
 
 /// Returns the path, or the target of a link on the way to it, if that is in a hidden home directory.
@@ -38,16 +39,18 @@ fn hidden(path: &Path) -> Option<PathBuf> {
     paths.find(|path| HOMES.iter().any(|home| path.starts_with(home)) && !path.exists())
 }
 
-fn unreadable(setting: &str, file: &Path) -> Option<String> {
+fn unreadable(setting: &str, file: &Path) -> Option<Diagnosis> {
     let file = hidden(file)?;
     let file = file.display();
-    Some(format!(
-        "the systemd unit hides {file} from the daemon: move {setting} to /etc/weft, or run `systemctl edit weft` and \
-         add `ProtectHome=tmpfs` and `BindReadOnlyPaths={file}` under [Service]"
-    ))
+    let lines = format!("`ProtectHome=tmpfs` and `BindReadOnlyPaths={file}`");
+    let diagnosis = Diagnosis::new(format!("the systemd unit hides {file} from the daemon"))
+        .advise(format!("move {setting} to /etc/weft"))
+        .advise(format!("run `systemctl edit weft` and add {lines} under [Service]"));
+    Some(diagnosis)
 }
 
-/// Returns whether a directory is read-only although its file system is writable. After a disk error, neither is.
+/// Returns whether a directory is read-only although its file system is writable. After a disk error, both are
+/// read-only.
 fn is_protected(dir: &Path) -> Option<bool> {
     let (found, mount) = dir.ancestors().find_map(|part| Some((part, statvfs(part).ok()?)))?;
     let found = found.canonicalize().ok()?;
@@ -60,7 +63,7 @@ fn is_protected(dir: &Path) -> Option<bool> {
     Some(mount.flags().contains(FsFlags::ST_RDONLY) && options.starts_with("rw"))
 }
 
-fn unwritable(setting: &str, dir: &Path, own: &Path) -> Option<String> {
+fn unwritable(setting: &str, dir: &Path, own: &Path) -> Option<Diagnosis> {
     let lines = if let Some(dir) = hidden(dir) {
         format!("`ProtectHome=tmpfs` and `BindPaths={}`", dir.display())
     } else {
@@ -71,10 +74,10 @@ fn unwritable(setting: &str, dir: &Path, own: &Path) -> Option<String> {
         let reset = if dir == Path::new("/run") { "`ReadOnlyPaths=` and " } else { "" };
         format!("{reset}`ReadWritePaths={}`", dir.display())
     };
-    Some(format!(
-        "the systemd unit does not let the daemon write to {}: move {setting} to {}, or make sure that the directory \
-         exists, run `systemctl edit weft` and add {lines} under [Service]",
-        dir.display(),
-        own.display()
-    ))
+    let cause = format!("the systemd unit does not let the daemon write to {}", dir.display());
+    let edit = format!("run `systemctl edit weft` and add {lines} under [Service]");
+    let diagnosis = Diagnosis::new(cause)
+        .advise(format!("move {setting} to {}", own.display()))
+        .advise(format!("make sure that the directory exists, {edit}"));
+    Some(diagnosis)
 }

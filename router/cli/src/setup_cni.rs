@@ -161,13 +161,13 @@ pub(super) fn check(dirs: &CniDirs) -> Result<Option<String>, Diagnosis> {
     {
         let cause =
             format!("{} does not exist, so runtimes cannot connect Pods", missing.display());
-        return Err(Diagnosis::new(cause).fix(Fix::run([&setup])));
+        return Err(Diagnosis::new(cause).run(&setup));
     }
     let list = dir.join(CONFLIST);
     let ignored = conflist::check(&list).map_err(|why| {
         let list = for_shell(list.display());
         Diagnosis::new(format!("{list} {why}, so runtimes cannot connect Pods"))
-            .fix(Fix::manual("correct it"))
+            .advise("correct it")
             .fix(Fix::run([&format!("rm {list}"), &setup]))
     })?;
     match preferred_configurations(dir).map_err(|e| failed("read", dir, &e).to_string())?.first() {
@@ -179,7 +179,7 @@ pub(super) fn check(dirs: &CniDirs) -> Result<Option<String>, Diagnosis> {
             Err(Diagnosis::new(format!(
                 "new Pods do not use weft, because {first} comes before {CONFLIST}"
             ))
-            .fix(Fix::run([&format!("mv {first} {first}.off")]))
+            .run(format!("mv {first} {first}.off"))
             .fix(Fix::with("use the other network", "weft setup-cni --remove")))
         }
     }

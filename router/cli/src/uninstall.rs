@@ -12,8 +12,7 @@ pub(super) fn uninstall(args: &UninstallArgs, local: &dyn Local) -> Result<(), F
         "bridge" => args.bridge.clone(),
         _ => None,
     };
-    let config = Config::settings(&sources(&flags))
-        .map_err(|problems| Failure::Usage(problems.to_string()))?;
+    let config = Config::settings(&sources(&flags))?;
     let removal =
         local.uninstall((!args.keep_data).then_some(&config.data_dir), &config.bridge, args.force);
     let removed = block_on(async { removal.await.map_err(Failure::Failed) })?;

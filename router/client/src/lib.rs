@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use weft_api::attach::{
     AttachReply, AttachRequest, Attachment, AttachmentQuery, ChangeRequest, DetachReply,
 };
-use weft_api::diagnosis::{Diagnosis, Fix};
+use weft_api::diagnosis::Diagnosis;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::path;
 use weft_api::status::Status;
@@ -104,10 +104,7 @@ fn unreachable(socket: &Path, source: &io::Error) -> Diagnosis {
     let cause = format!("the weft daemon is not reachable at {}", socket.display());
     match source.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
-            Diagnosis::new(cause).fix(Fix {
-                text: "start it with `systemctl start weft` or `weft launch`".to_owned(),
-                command: Some("systemctl start weft".to_owned()),
-            })
+            Diagnosis::new(cause).advise("start it with `systemctl start weft` or `weft launch`")
         }
         io::ErrorKind::PermissionDenied => {
             format!("{cause}: permission denied, run this command as root").into()

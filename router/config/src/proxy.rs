@@ -12,17 +12,18 @@ use crate::PeerAddr;
 pub enum ProxySetting {
     /// The environment decides. After [`crate::Config::resolve`], it is known to name no proxy.
     Auto,
-    /// There is none.
+    /// No proxy is used.
     Off,
-    /// This one.
+    /// The proxy to use.
     Via(Proxy),
-    /// The environment names one that cannot be used, for this reason. Other software may understand it, so it is no error.
+    /// The environment names a proxy that Weft cannot use, for this reason. Other software may support it, so this is
+    /// no error.
     Unusable(String),
 }
 
 impl ProxySetting {
-    /// Replaces `Auto` by what the usual variables say.
-    pub(super) fn follow(&mut self, variable: impl Fn(&str) -> Option<String>) {
+    /// Replaces `Auto` by the proxy in `HTTPS_PROXY`, with the exceptions in `NO_PROXY`.
+    pub(super) fn apply_environment(&mut self, variable: impl Fn(&str) -> Option<String>) {
         let find = |name: &str| variable(name).or_else(|| variable(&name.to_lowercase()));
         let Some(text) = find("HTTPS_PROXY").filter(|_| matches!(self, Self::Auto)) else { return };
         let exceptions = find("NO_PROXY").unwrap_or_default();
@@ -135,17 +136,17 @@ mod tests {
 
     #[test]
     fn environment_counts_only_without_a_setting() {
-        let follow = |setting: &str, url: &str| {
+        let resolve = |setting: &str, url: &str| {
             let mut setting: ProxySetting = setting.parse().unwrap();
-            setting.follow(|name| (name == "https_proxy").then(|| url.to_owned()));
+            setting.apply_environment(|name| (name == "https_proxy").then(|| url.to_owned()));
             setting
         };
-        assert_eq!(follow("auto", "http://a:1").get().unwrap().address.host, "a");
-        assert_eq!(follow("b:1", "http://a:1").get().unwrap().address.host, "b");
+        assert_eq!(resolve("auto", "http://a:1").get().unwrap().address.host, "a");
+        assert_eq!(resolve("b:1", "http://a:1").get().unwrap().address.host, "b");
         for word in ["off", "None", "disabled"] {
-            assert!(matches!(follow(word, "http://a:1"), ProxySetting::Off), "{word}");
+            assert!(matches!(resolve(word, "http://a:1"), ProxySetting::Off), "{word}");
         }
-        let socks = follow("auto", "socks5://me:hunter2@a:1");
+        let socks = resolve("auto", "socks5://me:hunter2@a:1");
         assert!(
             matches!(socks, ProxySetting::Unusable(why) if why.contains("HTTP proxy") && !why.contains("hunter2"))
         );

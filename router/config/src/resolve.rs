@@ -11,7 +11,7 @@ use clap::error::ContextKind;
 use clap::parser::ValueSource;
 use clap::{ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use toml::{Table, Value};
-use weft_api::diagnosis::{Diagnosis, Fix};
+use weft_api::diagnosis::Diagnosis;
 use weft_crypto::Secrets;
 use weft_input::{Nickname, ReadError, Subdomain, for_shell, read_text};
 use zeroize::Zeroizing;
@@ -46,8 +46,8 @@ pub struct Sources<'a> {
 
 /// All problems in the sources, one line each; never empty. They do not contain the secret.
 #[derive(Debug, thiserror::Error)]
-#[error("{}", .0.join("\n"))]
-pub struct Problems(Vec<String>);
+#[error("{}", .0.iter().map(Diagnosis::to_string).collect::<Vec<_>>().join("\n"))]
+pub struct Problems(pub Vec<Diagnosis>);
 
 impl Config {
     /// Determines all settings and the secrets. Reads only the configuration file and the secret's
@@ -59,15 +59,11 @@ impl Config {
         let mut resolver = Resolver::new(sources);
         resolver.use_hostname();
         let secrets = resolver.secrets();
-        let matches = resolver.parse();
-        let config = matches.and_then(|matches| resolver.check(&matches));
+        let config = resolver.config();
         if let Some(config) = &config {
             resolver.check_membership(config, secrets.is_some());
         }
-        match config {
-            Some(config) if resolver.problems.is_empty() => Ok((config, secrets)),
-            _ => Err(Problems(resolver.problems)),
-        }
+        resolver.finish(config).map(|config| (config, secrets))
     }
 
     /// Determines all settings like [`Config::resolve`], but neither needs nor reads a secret.
@@ -77,11 +73,8 @@ impl Config {
     pub fn settings(sources: &Sources<'_>) -> Result<Self, Problems> {
         let mut resolver = Resolver::new(sources);
         resolver.use_hostname();
-        let matches = resolver.parse();
-        match matches.and_then(|matches| resolver.check(&matches)) {
-            Some(config) if resolver.problems.is_empty() => Ok(config),
-            _ => Err(Problems(resolver.problems)),
-        }
+        let config = resolver.config();
+        resolver.finish(config)
     }
 
     /// Returns the data directory, and whether one of the sources contains it.
@@ -109,14 +102,14 @@ struct Given {
 
 impl Given {
     /// Returns the problem with `value`, which is the text or an element of it.
-    fn invalid(&self, value: &str, why: &str) -> String {
+    fn invalid(&self, value: &str, why: &str) -> Diagnosis {
         if ["join", "proxy"].iter().any(|it| self.name.to_lowercase().ends_with(it)) {
             // A join token is as good as a secret, and the URL of a proxy may have a password.
-            return format!("invalid {}: {why}", self.name);
+            return format!("invalid {}: {why}", self.name).into();
         }
-        let place = self.file.iter().map(|file| format!(" in {}", file.display()));
-        let place: String = place.collect();
-        format!("invalid {} \"{}\"{place}: {why}", self.name, value.escape_debug())
+        let place: String =
+            self.file.iter().map(|file| format!(" in {}", file.display())).collect();
+        format!("invalid {} \"{}\"{place}: {why}", self.name, value.escape_debug()).into()
     }
 }
 
@@ -126,7 +119,7 @@ struct Resolver<'a> {
     command: Command,
     /// The settings that a source contains, by their fields.
     given: BTreeMap<String, Given>,
-    problems: Vec<String>,
+    problems: Vec<Diagnosis>,
     warnings: Vec<String>,
 }
 
@@ -166,7 +159,7 @@ impl<'a> Resolver<'a> {
             } else if let Some(value) = in_file {
                 if value.is_table() {
                     let file = path.display();
-                    self.problems.push(format!("invalid {key} in {file}: must not be a table"));
+                    self.report(format!("invalid {key} in {file}: must not be a table"));
                     continue;
                 }
                 Given { name: key, text: text_of(&value), file: Some(path.clone()) }
@@ -180,7 +173,7 @@ impl<'a> Resolver<'a> {
         self.given.retain(|id, given| id != "tcp_announce" || !is_off(given));
         for key in file.keys() {
             let hint = self.hint(key);
-            self.problems.push(format!("unknown key \"{key}\" in {}: {hint}", path.display()));
+            self.report(format!("unknown key \"{key}\" in {}: {hint}", path.display()));
         }
     }
 
@@ -218,7 +211,7 @@ impl<'a> Resolver<'a> {
             Err(error) => Err(format!("cannot be read: {error}")),
         };
         let table = table.unwrap_or_else(|why| {
-            self.problems.push(format!("configuration file {}: {why}", path.display()));
+            self.report(format!("configuration file {}: {why}", path.display()));
             Table::new()
         });
         (path, table)
@@ -230,7 +223,7 @@ impl<'a> Resolver<'a> {
         let text = (self.sources.environment)(name).filter(|text| !text.is_empty())?;
         let text = text.into_string();
         if text.is_err() {
-            self.problems.push(format!("{name} is not UTF-8 text"));
+            self.report(format!("{name} is not UTF-8 text"));
         }
         text.ok()
     }
@@ -257,10 +250,12 @@ impl<'a> Resolver<'a> {
         let (name, text) = ("nickname".to_owned(), self.sources.hostname.clone());
         match Nickname::check(&text) {
             Ok(_) => drop(self.given.insert(name.clone(), Given { name, text, file: None })),
-            Err(why) => self.problems.push(format!(
-                "the host's name \"{}\" is not valid as a nickname ({why}): set --nickname NAME",
-                text.escape_debug()
-            )),
+            Err(why) => {
+                let text = text.escape_debug();
+                let cause =
+                    format!("the host's name \"{text}\" is not valid as a nickname ({why})");
+                self.report(Diagnosis::new(cause).advise("set --nickname NAME"));
+            }
         }
     }
 
@@ -295,14 +290,22 @@ impl<'a> Resolver<'a> {
             return None;
         }
         let matches = self.command.clone().try_get_matches_from(arguments);
-        matches.map_err(|error| self.problems.push(error.to_string())).ok()
+        matches.map_err(|error| self.report(error.to_string())).ok()
     }
 
-    /// Checks how the settings fit together.
-    fn check(&mut self, matches: &ArgMatches) -> Option<Config> {
-        let mut config = Config::from_arg_matches(matches)
-            .map_err(|error| self.problems.push(error.to_string()))
-            .ok()?;
+    /// Returns the configuration, unless a problem was found.
+    fn finish(self, config: Option<Config>) -> Result<Config, Problems> {
+        config.filter(|_| self.problems.is_empty()).ok_or(Problems(self.problems))
+    }
+
+    fn report(&mut self, problem: impl Into<Diagnosis>) {
+        self.problems.push(problem.into());
+    }
+
+    /// Parses the settings, and checks how they fit together.
+    fn config(&mut self) -> Option<Config> {
+        let config = Config::from_arg_matches(&self.parse()?);
+        let mut config = config.map_err(|error| self.report(error.to_string())).ok()?;
         let mut peers: Vec<super::PeerAddr> = Vec::new();
         for peer in config.peers {
             if !peers.iter().any(|known| known.same_target(&peer, config.port)) {
@@ -311,25 +314,27 @@ impl<'a> Resolver<'a> {
         }
         config.peers = peers;
         config.is_range_given = self.given.contains_key("ipalloc_range");
-        config.proxy.follow(|name| {
+        config.proxy.apply_environment(|name| {
             (self.sources.environment)(name)?.into_string().ok().filter(|it| !it.is_empty())
         });
         match config.tcp_listen {
             None => self.reject("tcp_announce", "it needs --tcp-listen"),
             Some(address) if address.ip().is_loopback() && config.tcp_announce.is_none() => {
-                self.reject(
-                    "tcp_listen",
-                    "other hosts cannot dial it: set tcp-announce to the URL of the reverse proxy",
-                );
+                let fix = "set tcp-announce to the URL of the reverse proxy";
+                self.reject("tcp_listen", Diagnosis::new("other hosts cannot dial it").advise(fix));
             }
             Some(_) => {}
         }
         if config.port == u16::MAX {
-            self.reject("trusted_subnets", "VXLAN uses the port after --port: choose a lower one");
+            let why =
+                Diagnosis::new("VXLAN uses the port after --port").advise("choose a lower one");
+            self.reject("trusted_subnets", why);
         }
         if config.kubeconfig.is_some() {
             if !config.kubernetes && self.given.contains_key("kubernetes") {
-                self.reject("kubeconfig", "kubernetes is off: remove one of the two settings");
+                let why =
+                    Diagnosis::new("kubernetes is off").advise("remove one of the two settings");
+                self.reject("kubeconfig", why);
             }
             config.kubernetes = true;
         }
@@ -338,11 +343,10 @@ impl<'a> Resolver<'a> {
                 self.reject(id, "it needs --kubernetes or --kubeconfig FILE");
             }
         } else if let Err(why) = Subdomain::check(config.node_object()) {
-            self.problems.push(format!(
-                "the nickname \"{}\" is not valid as the name of a Node ({why}): set \
-                 --kubernetes-node NAME",
-                config.nickname
-            ));
+            let name = &config.nickname;
+            let cause =
+                format!("the nickname \"{name}\" is not valid as the name of a Node ({why})");
+            self.report(Diagnosis::new(cause).advise("set --kubernetes-node NAME"));
         }
         config.warnings.append(&mut self.warnings);
         Some(config)
@@ -352,23 +356,23 @@ impl<'a> Resolver<'a> {
     fn check_membership(&mut self, config: &Config, has_secret: bool) {
         // A node that joined with a token keeps its certificate in the data directory.
         let is_member = config.data_dir.join("membership").exists();
-        let problem = match (has_secret, &config.join) {
-            (true, Some(_)) => {
-                "a join token and a secret are both set: remove one of them, because either is enough"
-            }
-            (false, None) if !is_member && self.problems.is_empty() => {
-                "no secret: set --secret-file FILE or WEFT_SECRET; create a secret with `weft \
-                 secret new`, or join a mesh with --join TOKEN"
-            }
-            _ => return,
-        };
-        self.problems.push(problem.to_owned());
+        if has_secret && config.join.is_some() {
+            let fix = "remove one of them, because either is enough";
+            self.report(Diagnosis::new("a join token and a secret are both set").advise(fix));
+        } else if !has_secret && config.join.is_none() && !is_member && self.problems.is_empty() {
+            let set =
+                "set --secret-file FILE or WEFT_SECRET; create a secret with `weft secret new`";
+            self.report(
+                Diagnosis::new("no secret").advise(set).advise("join a mesh with --join TOKEN"),
+            );
+        }
     }
 
     /// Reports a setting that conflicts with others, if a source contains it.
-    fn reject(&mut self, id: &str, why: &str) {
+    fn reject(&mut self, id: &str, why: impl Into<Diagnosis>) {
         if let Some(given) = self.given.get(id) {
-            self.problems.push(given.invalid(&given.text, why));
+            let Diagnosis { cause, fixes } = why.into();
+            self.report(Diagnosis { fixes, ..given.invalid(&given.text, &cause) });
         }
     }
 
@@ -385,8 +389,8 @@ impl<'a> Resolver<'a> {
         let direct = self.variable(SECRET_VARIABLE).map(Zeroizing::new).filter(|_| !by_flag);
         let (name, secrets) = match (direct, self.given.get(FILE)) {
             (Some(_), Some(Given { file: None, .. })) => {
-                let problem = "WEFT_SECRET and WEFT_SECRET_FILE are both set: unset one of them";
-                self.problems.push(problem.to_owned());
+                let problem = Diagnosis::new("WEFT_SECRET and WEFT_SECRET_FILE are both set");
+                self.report(problem.advise("unset one of them"));
                 return None;
             }
             (Some(direct), _) => {
@@ -405,7 +409,7 @@ impl<'a> Resolver<'a> {
             }
             (None, None) => return None,
         };
-        secrets.map_err(|why| self.problems.push(format!("{name}: {why}"))).ok()
+        secrets.map_err(|why| self.report(format!("{name}: {why}"))).ok()
     }
 }
 
@@ -439,7 +443,7 @@ pub fn read_secrets(path: &Path) -> Result<(Secrets, Option<Diagnosis>), String>
     let warning = (mode & 0o077 != 0).then(|| {
         let name = for_shell(path.display());
         Diagnosis::new(format!("other users can read the secret file {name} (mode {mode:04o})"))
-            .fix(Fix::run([&format!("chmod 600 {name}")]))
+            .run(format!("chmod 600 {name}"))
     });
     Ok((secrets, warning))
 }

@@ -20,6 +20,12 @@ pub struct Fix {
     pub text: String,
     /// The line for a shell that carries it out, if there is one.
     pub command: Option<String>,
+    /// The purpose of the command, if the text states one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub purpose: Option<String>,
+    /// The condition under which the fix is right, if the text states one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub condition: Option<String>,
 }
 
 impl Diagnosis {
@@ -51,26 +57,26 @@ impl Diagnosis {
 impl Fix {
     /// Creates a fix that the operator carries out by hand.
     pub fn manual(text: impl Into<String>) -> Self {
-        Self { text: text.into(), command: None }
+        Self { text: text.into(), command: None, purpose: None, condition: None }
     }
 
     /// Creates a fix that needs all of these commands, in their order.
     pub fn run<const N: usize>(commands: [&str; N]) -> Self {
-        Self {
-            text: format!("run `{}`", commands.join("` and `")),
-            command: Some(commands.join(" && ")),
-        }
+        let text = format!("run `{}`", commands.join("` and `"));
+        Self { command: Some(commands.join(" && ")), ..Self::manual(text) }
     }
 
     /// Creates a fix that has a description and a command: ``load the module with `modprobe tun` ``.
     pub fn with(text: &str, command: &str) -> Self {
-        Self { text: format!("{text} with `{command}`"), command: Some(command.to_owned()) }
+        let fix = Self::manual(format!("{text} with `{command}`"));
+        Self { command: Some(command.to_owned()), purpose: Some(text.to_owned()), ..fix }
     }
 
     /// Adds the condition under which the fix is right.
     #[must_use]
     pub fn only_if(self, condition: &str) -> Self {
-        Self { text: format!("{} if {condition}", self.text), ..self }
+        let text = format!("{} if {condition}", self.text);
+        Self { text, condition: Some(condition.to_owned()), ..self }
     }
 }
 

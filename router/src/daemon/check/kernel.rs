@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use weft_api::check::{Check, State};
+use weft_api::check::Check;
+use weft_api::diagnosis::Diagnosis;
+use weft_api::problem::Severity;
 use weft_config::HostSettings;
 use weft_host::examine::KernelFeature;
 use weft_host::{Bridge, DesiredHost, examine};
@@ -25,18 +27,16 @@ const BRIDGE_NETFILTER: KernelFeature = KernelFeature {
 
 pub(super) fn check(host: &HostSettings) -> Vec<Check> {
     if let Err(error) = preflight::capabilities() {
-        return vec![Check::of(KERNEL, State::Fail, error)];
+        return vec![Check::fail(KERNEL, error)];
     }
     let mut checks = match Netns::unshared().and_then(|scratch| scratch.run(|| try_in(host))) {
         Ok(checks) => checks,
         // A container may not create namespaces. But a running daemon has what it needs.
         Err(_) if host.is_running => Vec::new(),
-        Err(error) => vec![Check::bad(
-            KERNEL,
-            State::Warn,
-            format!("cannot test the kernel in a network namespace: {error}"),
-            "unshare --net true",
-        )],
+        Err(error) => {
+            let cause = format!("cannot test the kernel in a network namespace: {error}");
+            vec![Check::warn(KERNEL, Diagnosis::new(cause).run("unshare --net true"))]
+        }
     };
     checks.push(netfilter(host.is_running));
     checks
@@ -46,13 +46,13 @@ pub(super) fn check(host: &HostSettings) -> Vec<Check> {
 fn try_in(host: &HostSettings) -> Vec<Check> {
     let devices = match try_devices(&host.bridge) {
         Ok(()) => Check::ok(KERNEL, "can create bridges and TAP devices"),
-        Err(error) => Check::of(KERNEL, State::Fail, error),
+        Err(error) => Check::fail(KERNEL, error),
     };
     let rules = match examine::try_tables(&host.bridge, &host.ranges) {
         Ok(version) => Check::ok(NFT, format!("{version} installs Weft's rules")),
         Err(error) => match examine::missing_feature() {
-            Some(feature) => lacking(NFT, feature, State::Fail, Path::new("/")),
-            None => Check::of(NFT, State::Fail, error.diagnosis()),
+            Some(feature) => lacking(NFT, feature, Severity::Fail, Path::new("/")),
+            None => Check::fail(NFT, error.diagnosis()),
         },
     };
     vec![devices, rules]
@@ -77,12 +77,12 @@ fn netfilter(is_running: bool) -> Check {
         Ok(off) => {
             let set: Vec<_> = off.iter().map(|path| format!("echo 1 > {path}")).collect();
             let text = format!("{} is off, so NetworkPolicy has no effect", off.join(" and "));
-            Check::bad(NETFILTER, State::Warn, text, set.join(" && "))
+            Check::warn(NETFILTER, Diagnosis::new(text).run(set.join(" && ")))
         }
         // The daemon loads the module if it may.
         Err(_) => {
-            let state = if is_running { State::Fail } else { State::Warn };
-            lacking(NETFILTER, BRIDGE_NETFILTER, state, Path::new("/"))
+            let severity = if is_running { Severity::Fail } else { Severity::Warn };
+            lacking(NETFILTER, BRIDGE_NETFILTER, severity, Path::new("/"))
         }
     }
 }

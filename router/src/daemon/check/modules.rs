@@ -2,15 +2,17 @@
 
 use std::path::Path;
 
-use weft_api::check::{Check, State};
+use weft_api::check::Check;
+use weft_api::diagnosis::Diagnosis;
+use weft_api::problem::Severity;
 use weft_host::examine::KernelFeature;
 
-/// Returns the check for a feature that the running kernel lacks. `unloaded` is its state if loading a module may be enough.
+/// Returns the check for a feature that the running kernel lacks. `unloaded` is the problem's severity if loading a module may be enough.
 /// `root` is the host's root directory.
 pub(super) fn lacking(
     name: &'static str,
     feature: KernelFeature,
-    unloaded: State,
+    unloaded: Severity,
     root: &Path,
 ) -> Check {
     let KernelFeature { description, option, module } = feature;
@@ -27,40 +29,34 @@ pub(super) fn lacking(
     let is_installed = modules.contains(&format!("/{module}.ko"));
     let is_wsl = release.contains("microsoft");
     let lacks = format!("the kernel lacks {description} ({option})");
-    let not_installed = |fix: String| {
-        Check::bad(
-            name,
-            State::Fail,
-            format!("{lacks}, because the module {module} is not installed"),
-            format!("{fix} && modprobe {module}"),
-        )
+    let not_installed = |install: String| {
+        let cause = format!("{lacks}, because the module {module} is not installed");
+        Check::fail(name, Diagnosis::new(cause).run(format!("{install} && modprobe {module}")))
     };
     let could_be_module = !is_present && !is_left_out;
     // A container does not see the modules of its host.
     if could_be_module && (is_installed || modules.is_empty() && !is_wsl) {
-        Check::bad(
-            name,
-            unloaded,
-            format!("{lacks}, because the module {module} is not loaded"),
-            format!("modprobe {module}"),
-        )
+        let cause = format!("{lacks}, because the module {module} is not loaded");
+        Check::of(name, unloaded, Diagnosis::new(cause).run(format!("modprobe {module}")))
     } else if could_be_module && !is_wsl && (is_like("rhel") || is_like("fedora")) {
         not_installed(format!("dnf install kernel-modules-extra-{release}"))
     } else if could_be_module && !is_wsl && is_like("ubuntu") {
         not_installed(format!("apt-get install linux-modules-extra-{release}"))
+    } else if is_wsl {
+        let build = "build a kernel for WSL2 with this option and name it in .wslconfig";
+        Check::fail(name, Diagnosis::new(lacks).advise(build).advise("use a virtual machine"))
     } else {
-        let fix = match is_wsl {
-            true => {
-                "build a kernel for WSL2 with this option and name it in .wslconfig, or use a virtual machine"
-            }
-            false => "boot a kernel that was built with this option",
-        };
-        Check { name, state: State::Fail, message: format!("{lacks}: {fix}"), cure: None }
+        Check::fail(
+            name,
+            Diagnosis::new(lacks).advise("boot a kernel that was built with this option"),
+        )
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use weft_api::check::{Row, State};
+
     use super::*;
 
     #[test]
@@ -96,7 +92,7 @@ mod tests {
                 std::fs::create_dir_all(path.parent().unwrap()).unwrap();
                 std::fs::write(path, text).unwrap();
             }
-            let check = lacking("test", feature, State::Warn, root.path());
+            let check = Row::from(lacking("test", feature, Severity::Warn, root.path()));
             assert!(
                 check.state == state && check.message.contains("CONFIG_PART"),
                 "{files:?}: {check:?}"

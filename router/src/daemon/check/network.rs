@@ -6,7 +6,9 @@ use std::io::ErrorKind;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::num::NonZeroU8;
 
-use weft_api::check::{Check, State};
+use weft_api::check::Check;
+use weft_api::diagnosis::Diagnosis;
+use weft_api::problem::{Code, Severity};
 use weft_config::HostSettings;
 use weft_crypto::Identity;
 use weft_gossip::Trust;
@@ -34,8 +36,7 @@ const OTHER_NETWORKS: [(&str, &str); 10] = [
 pub(super) async fn check(host: &HostSettings) -> Vec<Check> {
     let mut checks = firewall(host);
     checks.extend(ports(host).await);
-    let failed =
-        |name| move |error: HostError| vec![Check::of(name, State::Fail, error.to_string())];
+    let failed = |name| move |error: HostError| vec![Check::fail(name, error.to_string())];
     checks.extend(range(host).await.map_or_else(failed("range"), |check| vec![check]));
     checks.extend(leftovers().await.unwrap_or_else(failed("leftovers")));
     checks
@@ -45,23 +46,21 @@ fn firewall(host: &HostSettings) -> Vec<Check> {
     const NAME: &str = "firewall";
     let closed = weft_host::closed_chains(host.port);
     let closed = closed.iter().map(|chain| {
-        let state = if chain.is_ipv6 { State::Warn } else { State::Fail };
-        Check::of(NAME, state, chain.warning.clone())
+        let severity = if chain.is_ipv6 { Severity::Warn } else { Severity::Fail };
+        Check::of(NAME, severity, chain.warning.clone())
     });
     match examine::firewall(&host.bridge, &host.ranges, host.is_running) {
         Ok(warnings) if warnings.is_empty() && closed.len() == 0 => {
             vec![Check::ok(NAME, "lets the packets of Pods and of other nodes pass")]
         }
         Ok(warnings) => {
-            let warnings = warnings.into_iter().map(|it| Check::of(NAME, State::Warn, it));
+            let warnings = warnings.into_iter().map(|it| Check::warn(NAME, it));
             closed.chain(warnings).collect()
         }
-        Err(error) => vec![Check::bad(
-            NAME,
-            State::Warn,
-            format!("cannot read the host's firewall: {error}"),
-            "nft list ruleset",
-        )],
+        Err(error) => {
+            let cause = format!("cannot read the host's firewall: {error}");
+            vec![Check::warn(NAME, Diagnosis::new(cause).run("nft list ruleset"))]
+        }
     }
 }
 
@@ -74,12 +73,11 @@ async fn ports(host: &HostSettings) -> Vec<Check> {
         let port = host.port;
         return vec![match links::reach(&identity, &trust, links::Channel::Udp(own)).await {
             Ok(_) => Check::ok(NAME, format!("the daemon answers at UDP port {port}")),
-            Err(error) => Check::bad(
-                NAME,
-                State::Fail,
-                format!("the daemon does not answer at UDP port {port} of this host: {error}"),
-                "systemctl restart weft",
-            ),
+            Err(error) => {
+                let cause =
+                    format!("the daemon does not answer at UDP port {port} of this host: {error}");
+                Check::fail(NAME, Diagnosis::new(cause).run("systemctl restart weft"))
+            }
         }];
     }
     let mut checks = Vec::new();
@@ -87,7 +85,7 @@ async fn ports(host: &HostSettings) -> Vec<Check> {
     checks.push(match udp::bind_group(udp, NonZeroU8::MIN) {
         Ok(_) => Check::ok(NAME, format!("UDP port {} is free", host.port)),
         Err(BindError::InUse { port }) => in_use("UDP", port, &["udp", "udp6"]),
-        Err(error) => Check::of(NAME, State::Fail, error.to_string()),
+        Err(error) => Check::fail(NAME, error.to_string()),
     });
     if let Some(address) = host.status_addr
         && let Err(error) = TcpListener::bind(address)
@@ -100,12 +98,11 @@ async fn ports(host: &HostSettings) -> Vec<Check> {
 
 /// Describes the process that uses a port. `tables` are the files of `/proc/net` with its sockets.
 fn in_use(protocol: &str, port: u16, tables: &[&str]) -> Check {
-    let (message, cure) = match process_at(port, tables) {
+    let (user, cure) = match process_at(port, tables) {
         Some((id, name)) => (format!(" by {name} (process {id})"), format!("kill {id}")),
         None => (String::new(), format!("ss -Hlnp 'sport = :{port}'")),
     };
-    let message = format!("{protocol} port {port} is in use{message}");
-    Check::bad("port", State::Fail, message, cure)
+    Check::fail("port", Diagnosis::new(format!("{protocol} port {port} is in use{user}")).run(cure))
 }
 
 fn process_at(port: u16, tables: &[&str]) -> Option<(u32, String)> {
@@ -149,9 +146,9 @@ async fn range(host: &HostSettings) -> Result<Check, HostError> {
         Some(overlap) => {
             // The first start fails, later ones do not.
             let has_started = Store::has_identity(&host.data_dir);
-            let state =
-                if has_started || !overlap.is_network() { State::Warn } else { State::Fail };
-            Check::of(NAME, state, overlap.diagnosis())
+            let is_fatal = !has_started && overlap.is_network();
+            let severity = if is_fatal { Severity::Fail } else { Severity::Warn };
+            Check::of(NAME, severity, overlap.diagnosis()).with_code(Code::RouteConflict)
         }
     })
 }
@@ -179,7 +176,7 @@ async fn leftovers() -> Result<Vec<Check>, HostError> {
             interfaces.join(", ")
         );
         // The second end of a pair disappears with the first.
-        Check::bad(NAME, State::Warn, text, deletions.join("; "))
+        Check::warn(NAME, Diagnosis::new(text).run(deletions.join("; ")))
     };
     Ok(found.into_iter().map(describe).collect())
 }

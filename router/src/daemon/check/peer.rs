@@ -6,11 +6,14 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use tokio::net::lookup_host;
-use weft_api::check::{Check, State};
+use weft_api::check::Check;
+use weft_api::diagnosis::Diagnosis;
+use weft_api::problem::Severity;
 use weft_config::{HostSettings, PeerAddr, read_secrets};
 use weft_crypto::Identity;
 use weft_engine::{Kind, SavedMembership};
 use weft_gossip::Trust;
+use weft_input::for_shell;
 
 use crate::daemon::links::{self, Channel, Reached};
 use crate::daemon::random::random;
@@ -41,27 +44,25 @@ pub async fn check_peer(
     if !is_url && !is_silent {
         return (checks, name);
     }
-    let (others, tcp_name) = tcp::check(&caller, url, &host.proxy).await;
+    let (mut others, tcp_name) = tcp::check(&caller, url, &host.proxy).await;
     let works = name.is_some() || tcp_name.is_some();
     if tcp_name.is_some() && name.is_none() {
         let (peer, port) = (&udp.host, udp.port_or(host.port));
-        let text = format!(
-            "UDP does not get through, so Pods take TCP, which is slower: allow UDP to port {port} of {peer}"
-        );
-        checks = vec![Check::of(NAME, State::Warn, text)];
+        let diagnosis =
+            Diagnosis::new("UDP does not get through, so Pods take TCP, which is slower")
+                .advise(format!("allow UDP to port {port} of {peer}"));
+        checks = vec![Check::warn(NAME, diagnosis)];
     }
-    if let Some(last) = checks.last_mut().filter(|_| !works && !is_url) {
+    let tcp_problems = others.iter_mut().filter_map(|check| check.outcome.as_mut().err());
+    if works {
+        // A closed transport is no failure while another one is open.
+        tcp_problems.for_each(|problem| problem.severity = Severity::Warn);
+    } else if !is_url && let Some(Check { outcome: Err(last), .. }) = checks.last_mut() {
         // The peer may have no listener, so UDP remains the one problem.
-        last.message.extend(others.iter().map(|it| format!(". Over TCP, {}", it.message)));
+        last.diagnosis.cause.extend(tcp_problems.map(|it| format!(". Over TCP, {it}")));
         return (checks, None);
     }
-    // A way that is closed is no failure while another one is open.
-    let state = if works { State::Warn } else { State::Fail };
-    checks.extend(
-        others
-            .into_iter()
-            .map(|it| if it.state == State::Fail { Check { state, ..it } } else { it }),
-    );
+    checks.extend(others);
     (checks, name.or(tcp_name))
 }
 
@@ -86,7 +87,8 @@ async fn over_udp(
         Ok(addresses) => addresses.collect(),
         Err(error) => {
             let text = format!("cannot resolve {name}: {error}");
-            let check = Check::bad(NAME, State::Fail, text, format!("getent ahosts {name}"));
+            let check =
+                Check::fail(NAME, Diagnosis::new(text).run(format!("getent ahosts {name}")));
             return (vec![check], None, false);
         }
     };
@@ -95,9 +97,12 @@ async fn over_udp(
     for address in addresses {
         let error = match links::reach(identity, trust, Channel::Udp(address)).await {
             Ok(Reached { peer, .. }) if peer == identity.name() => {
-                let text = format!("{address} is this node itself: name another host");
-                let check = Check::of(NAME, State::Warn, text);
-                return (vec![check], None, false);
+                let diagnosis = Diagnosis::new(format!("{address} is this node itself"));
+                return (
+                    vec![Check::warn(NAME, diagnosis.advise("name another host"))],
+                    None,
+                    false,
+                );
             }
             Ok(Reached { peer, rtt }) => {
                 let rtt = rtt.as_secs_f64() * 1000.0;
@@ -107,17 +112,13 @@ async fn over_udp(
             Err(error) => error,
         };
         is_silent &= !error.is_stranger;
-        let cure = match secret_file {
-            Some(file) if error.is_stranger && is_new => {
-                format!("scp {name}:{0} {0}", file.display())
-            }
-            // The peer may be the one that missed a change of the secret. The dates of the files tell.
-            Some(file) if error.is_stranger => {
-                format!("ls -l {0}; ssh {name} ls -l {0}", file.display())
-            }
+        let cure = match secret_file.map(|file| for_shell(file.display())) {
+            Some(file) if error.is_stranger && is_new => format!("scp {name}:{file} {file}"),
+            // The peer may be the one that missed a change of the secret. The dates of the files show that.
+            Some(file) if error.is_stranger => format!("ls -l {file}; ssh {name} ls -l {file}"),
             _ => format!("ssh {name} weft check"),
         };
-        checks.push(Check::bad(NAME, State::Fail, format!("{address}: {error}"), cure));
+        checks.push(Check::fail(NAME, Diagnosis::new(format!("{address}: {error}")).run(cure)));
     }
     (checks, None, is_silent)
 }

@@ -1,12 +1,12 @@
 //! Whether a listener answers this host over TCP, directly and through the proxy.
 
-use weft_api::check::{Check, State};
+use weft_api::check::Check;
 use weft_config::{PeerAddr, Proxy, ProxySetting};
 
 use super::Caller;
 use crate::daemon::links::{self, Channel, Reached};
 
-/// Returns a check for each way, and the full name of the peer if it answers on any.
+/// Returns a check for the direct connection and for the proxy, and the full name of the peer if it answers on either.
 pub(super) async fn check(
     caller: &Caller<'_>,
     url: PeerAddr,
@@ -22,12 +22,12 @@ pub(super) async fn check(
     let (direct, by_proxy) = tokio::join!(reach(caller, &url, None), by_proxy);
     let results: Vec<_> = [("tcp", direct)].into_iter().chain(by_proxy).collect();
     let name = results.iter().find_map(|(_, result)| Some(result.as_ref().ok()?.peer.to_string()));
-    let describe = |(way, result)| match result {
+    let describe = |(label, result)| match result {
         Ok(Reached { peer, rtt }) => Check::ok(
-            way,
+            label,
             format!("{} answers at {url} after {:.1} ms", peer.short(), rtt.as_secs_f64() * 1000.0),
         ),
-        Err(message) => Check { name: way, state: State::Fail, message, cure: None },
+        Err(message) => Check::fail(label, message),
     };
     (results.into_iter().map(describe).collect(), name)
 }
@@ -41,6 +41,6 @@ async fn reach(
     let opened = links::on_streams(async move {
         dial.open_by(proxy.as_ref()).await.map_err(|it| it.to_string())
     });
-    let way = Channel::Stream(Box::new(opened.await?));
-    links::reach(&caller.identity, &caller.trust, way).await.map_err(|error| error.to_string())
+    let channel = Channel::Stream(Box::new(opened.await?));
+    links::reach(&caller.identity, &caller.trust, channel).await.map_err(|error| error.to_string())
 }
