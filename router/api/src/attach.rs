@@ -17,12 +17,11 @@ pub const EXPOSED: &str = "weft:expose";
 
 /// Settings for a Pod's traffic to destinations outside the mesh.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Outbound {
     /// Whether this traffic gets the host's address as its source.
-    #[serde(default)]
     pub masquerade: bool,
     /// Addresses of Pods that are never masqueraded.
-    #[serde(default)]
     pub exempt: Vec<IpNet>,
 }
 
@@ -45,10 +44,8 @@ pub struct AttachRequest {
     /// The name of the interface inside the Pod.
     pub ifname: String,
     /// The Kubernetes namespace, if there is one.
-    #[serde(default)]
     pub namespace: Option<String>,
     /// The Pod's name, if there is one.
-    #[serde(default)]
     pub pod: Option<String>,
     /// The Pod's `metadata.uid`, if the runtime provides it. It distinguishes Pods that had the
     /// same name one after the other.
@@ -111,7 +108,6 @@ pub struct ChangeRequest {
     #[serde(default)]
     pub aliases: Vec<String>,
     /// The ports that replace the published ones.
-    #[serde(default)]
     pub published: Option<Vec<PublishedPort>>,
 }
 
@@ -221,6 +217,13 @@ pub struct AttachmentQuery {
     /// The network, as recorded in the attachment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<String>,
+}
+
+impl AttachmentQuery {
+    /// Returns the query for one interface of a container.
+    pub fn of(container: &str, ifname: &str) -> Self {
+        Self { container: Some(container.into()), ifname: Some(ifname.into()), network: None }
+    }
 }
 
 /// The result of a detach.

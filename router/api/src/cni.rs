@@ -1,6 +1,7 @@
 //! The keys of the CNI plugins' configuration, which both they and `weft check` examine.
 //!
-//! Runtimes and other plugins add keys of their own, so an unknown key is no error. One that was probably meant for Weft is.
+//! Runtimes and other plugins add keys of their own, so an unknown key is no error. A key that was probably
+//! meant for Weft is an error.
 
 use serde_json::{Map, Value};
 use weft_input::nearest;
@@ -33,7 +34,7 @@ const GENERAL: [&str; 8] = [
     "cni.dev/valid-attachments",
     "cni.dev/attachments",
 ];
-/// Keys that would be expected here, and where they belong.
+/// Keys that users put into the plugin's configuration by mistake, each with its correct place.
 const MISPLACED: [(&str, &str); 5] = [
     ("labels", "args.cni.labels"),
     ("ips", "args.cni.ips"),
@@ -42,7 +43,8 @@ const MISPLACED: [(&str, &str); 5] = [
     ("portMappings", "runtimeConfig.portMappings"),
 ];
 
-/// Gives Weft's keys their usual case, because plugins that are written in Go read any. Returns the keys that Weft ignores.
+/// Normalises the case of Weft's keys, because plugins that are written in Go accept keys in any case. Returns the keys
+/// that Weft ignores.
 ///
 /// # Errors
 /// A key is probably a slip, or in the wrong place.
@@ -60,41 +62,33 @@ pub fn check_keys(plugin: &mut Map<String, Value>) -> Result<Vec<String>, String
             None => ignored.push(key),
         }
     }
-    let keys = |value: Option<&Value>| {
-        value
-            .and_then(Value::as_object)
-            .into_iter()
-            .flatten()
-            .map(|(key, _)| key.clone())
-            .collect::<Vec<_>>()
-    };
     let names_plugin =
         plugin.get("ipam").and_then(|ipam| ipam.get("type")).is_some_and(|name| name != "");
-    if let Some(key) = keys(plugin.get("ipam")).iter().find(|key| *key != "type" && !names_plugin) {
-        let own = nearest(key, OWN).map(|own| format!("{own}, outside of ipam"));
-        return Err(own.map_or_else(
-            || format!("unsupported field ipam.{key}: remove it"),
-            |own| slip(&format!("ipam.{key}"), &own),
-        ));
+    if let Some(key) = keys(plugin.get("ipam")).find(|key| *key != "type" && !names_plugin) {
+        return Err(match nearest(key, OWN) {
+            Some(own) => slip(&format!("ipam.{key}"), &format!("{own}, outside of ipam")),
+            None => format!("unsupported field ipam.{key}: remove it"),
+        });
     }
     let args = plugin.get("args");
-    let nested =
-        keys(args.and_then(|args| args.get("cni"))).into_iter().map(|key| ("args.cni", key));
-    for (place, key) in keys(args).into_iter().map(|key| ("args", key)).chain(nested) {
-        if let Some(own) = nearest(&key, ["labels", "ips"])
-            .filter(|own| (place, key.as_str()) != ("args.cni", own))
-        {
+    let nested = keys(args.and_then(|args| args.get("cni"))).map(|key| ("args.cni", key));
+    for (place, key) in keys(args).map(|key| ("args", key)).chain(nested) {
+        let own = nearest(key, ["labels", "ips"]);
+        if let Some(own) = own.filter(|own| (place, key.as_str()) != ("args.cni", own)) {
             return Err(slip(&format!("{place}.{key}"), &format!("args.cni.{own}")));
         }
     }
     let routes = plugin.get("routes").and_then(Value::as_array).into_iter().flatten();
-    match routes
-        .flat_map(|route| keys(Some(route)))
-        .find(|key| ["gateway", "via", "nexthop"].contains(&key.as_str()))
-    {
+    let is_gateway = |key: &&String| ["gateway", "via", "nexthop"].contains(&key.as_str());
+    match routes.flat_map(|route| keys(Some(route))).find(is_gateway) {
         Some(key) => Err(slip(&format!("{key} of a route"), "gw")),
         None => Ok(ignored),
     }
+}
+
+/// Returns the keys of a value, if it is an object.
+fn keys(value: Option<&Value>) -> impl Iterator<Item = &String> {
+    value.and_then(Value::as_object).into_iter().flat_map(Map::keys)
 }
 
 fn slip(key: &str, own: &str) -> String {

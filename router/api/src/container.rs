@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// The beginning of the container name of a reservation. Docker asks for an address before it says for which container. The
-/// container's own attachment then replaces the reservation, or it ends after a minute.
+/// The beginning of the container name of a reservation. Docker requests an address before it names the container.
+/// The container's own attachment then replaces the reservation. Otherwise the reservation expires after a minute.
 pub const RESERVED: &str = "weft:reserved:";
 
 /// The label with the project of Compose, which is the container's namespace.
@@ -44,12 +44,11 @@ impl Runtime {
 
 /// A container as its runtime describes it. The daemon derives the Pod's namespace, labels and names from that.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Description {
     /// The labels, in any syntax.
-    #[serde(default)]
     pub labels: BTreeMap<String, String>,
     /// The container's further names on the network.
-    #[serde(default)]
     pub aliases: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! One node's part in the way of a packet to an address outside the mesh (`weft trace`).
+//! One node's part of the path of a packet to an address outside the mesh (`weft trace`).
 
 use std::net::IpAddr;
 
@@ -21,16 +21,16 @@ pub struct HopQuery {
     pub from_peer: bool,
 }
 
-/// The place to which a node passes a packet.
+/// The next hop to which a node passes a packet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HopReply {
-    /// The packet's source address there, if it is known.
+    /// The packet's source address at that hop, if it is known.
     pub source: Option<IpAddr>,
-    /// The place.
+    /// The next hop.
     pub next: Hop,
 }
 
-/// The next place of a packet.
+/// The next hop of a packet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Hop {

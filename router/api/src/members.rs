@@ -36,7 +36,6 @@ pub struct Membership {
     #[serde(default)]
     pub has_ring: bool,
     /// The order that confirms this ring, in hex, if no operator has given it yet.
-    #[serde(default)]
     pub confirmation: Option<String>,
     /// Whether the nodes read the secret from Kubernetes.
     #[serde(default)]
@@ -50,13 +49,10 @@ pub struct Membership {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrdersRequest {
     /// The nodes to remove.
-    #[serde(default)]
     pub remove: Option<RemoveRequest>,
     /// The merge.
-    #[serde(default)]
     pub merge: Option<MergeRequest>,
     /// A change of the membership, for which the reply has a plan.
-    #[serde(default)]
     pub change: Option<MembershipChange>,
 }
 
@@ -107,7 +103,6 @@ pub struct OrdersReply {
     /// The encoded orders.
     pub orders: Vec<String>,
     /// The plan for the change in the request.
-    #[serde(default)]
     pub plan: Option<Plan>,
 }
 
@@ -124,7 +119,6 @@ pub struct Member {
     #[serde(default)]
     pub gone: bool,
     /// The namespaces of its Pods; null allows all.
-    #[serde(default)]
     pub namespaces: Option<Vec<String>>,
     /// Whether it may send packets from addresses outside the mesh.
     #[serde(default = "unlimited")]
@@ -136,7 +130,6 @@ pub struct Member {
     #[serde(default)]
     pub fixed_nickname: bool,
     /// The full name of the member on which its join token was created, if it joined with one.
-    #[serde(default)]
     pub sponsor: Option<String>,
 }
 

@@ -88,7 +88,7 @@ pub fn overlap(one: IpNet, other: IpNet) -> bool {
 pub struct LanRoute {
     /// The network's own addresses.
     pub network: IpNet,
-    /// The addresses under which the mesh knows it, if these are others.
+    /// The addresses under which the mesh knows it, if they differ from the network's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alias: Option<IpNet>,
     /// Whether the network sees the addresses of Pods, instead of that of the gateway.
@@ -183,11 +183,11 @@ pub struct RoutesReply {
     pub warnings: Vec<String>,
 }
 
-/// The part that a gateway or an exit node has for this node.
+/// The role of a gateway or an exit node, as this node sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum GatewayState {
-    /// New connections take it.
+    /// New connections use this gateway.
     Active,
     /// It takes over if the active one fails.
     Standby,
@@ -195,7 +195,7 @@ pub enum GatewayState {
     Unreachable,
     /// The node cannot reach the network.
     Down,
-    /// This node does not follow the announcement.
+    /// This node ignores the announcement.
     Ignored,
     /// A state that only a newer daemon knows.
     #[serde(other)]
@@ -215,7 +215,7 @@ pub struct NetworkRow {
     pub pod: Option<IpAddr>,
     /// Whether the network sees the gateway's address instead of those of Pods.
     pub masquerade: bool,
-    /// The part of the gateway.
+    /// The gateway's role.
     pub state: GatewayState,
     /// The reason why the announcement is ignored.
     pub detail: Option<String>,
@@ -258,7 +258,7 @@ pub struct ExitRow {
     pub nodes: Vec<ExitNode>,
     /// The number of Pods in the mesh that take this exit.
     pub pods: usize,
-    /// The addresses of those on this node.
+    /// The addresses of the Pods on this node that take this exit.
     pub local_addresses: Vec<IpAddr>,
 }
 
@@ -268,7 +268,7 @@ pub struct ExitNode {
     /// The node.
     #[serde(flatten)]
     pub node: NamedNode,
-    /// Its part.
+    /// The node's role.
     pub state: GatewayState,
 }
 

@@ -20,14 +20,12 @@ pub struct NodeStatus {
     /// `direct` or `relay`; null without a connection.
     pub path: Option<PathKind>,
     /// The transport of the connection, or of its first hop; null without a connection.
-    #[serde(default)]
     pub transport: Option<Carrier>,
     /// The relay's full name.
     pub via: Option<String>,
     /// The round-trip time in microseconds.
     pub rtt_us: Option<u64>,
     /// The percentage of the last 32 probes that were not answered.
-    #[serde(default)]
     pub loss_percent: Option<u8>,
     /// The number of addresses in use on the node, as it reports them.
     pub active: u64,

@@ -16,6 +16,13 @@ pub struct ObjectName {
     pub name: String,
 }
 
+impl ObjectName {
+    /// Returns `NAMESPACE/NAME`, or only the name for an object without a namespace.
+    pub fn full_name(&self) -> String {
+        self.namespace.as_ref().map_or(self.name.clone(), |it| format!("{it}/{}", self.name))
+    }
+}
+
 /// A request to write objects. If one of them is invalid, none is written.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ApplyRequest {

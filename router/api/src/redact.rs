@@ -1,7 +1,7 @@
 //! Hides secrets and join tokens in text for people.
 //!
-//! Operators paste them in the wrong place, and messages quote what was typed. No message has to care: the command line,
-//! the log and the CNI plugins pass all their output through [`redact`].
+//! Operators paste them in the wrong place, and messages quote what was typed. The code that writes a message need
+//! not handle this: the command line, the log and the CNI plugins pass all their output through [`redact`].
 
 /// The prefixes of join tokens and secrets, the longer one first, and the texts that replace them.
 const KINDS: [(&str, &str); 2] =

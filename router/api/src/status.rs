@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::nodes::NamedNode;
 use crate::problem::Problem;
-use crate::states::{Carrier, PathKind};
+use crate::states::{Carrier, PathKind, words};
 use crate::upgrade::Upgrade;
 
 /// `weft status`.
@@ -86,7 +86,6 @@ pub struct Router {
     #[serde(default)]
     pub workers: usize,
     /// The way to other networks.
-    #[serde(default)]
     pub uplink: Option<Uplink>,
 }
 
@@ -215,36 +214,30 @@ pub enum KubernetesState {
     Unknown,
 }
 
-/// The side that dialled.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Direction {
-    /// This node dialled.
-    Out,
-    /// The peer dialled.
-    In,
-    /// A value of a newer daemon.
-    #[serde(other)]
-    Unknown,
+words! {
+    /// The side that dialled.
+    Direction {
+        /// This node dialled.
+        Out = "out",
+        /// The peer dialled.
+        In = "in",
+    }
 }
 
-/// The state of a connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ConnectionState {
-    /// Both the control connection and the data path work.
-    Established,
-    /// The control connection works, but the data path is not confirmed.
-    Pending,
-    /// Another attempt is in progress.
-    Retrying,
-    /// The last attempt failed, and the next one is scheduled.
-    Failed,
-    /// The first attempt is in progress.
-    Connecting,
-    /// A value of a newer daemon.
-    #[serde(other)]
-    Unknown,
+words! {
+    /// The state of a connection.
+    ConnectionState {
+        /// Both the control connection and the data path work.
+        Established = "established",
+        /// The control connection works, but the data path is not confirmed.
+        Pending = "pending",
+        /// Another attempt is in progress.
+        Retrying = "retrying",
+        /// The last attempt failed, and the next one is scheduled.
+        Failed = "failed",
+        /// The first attempt is in progress.
+        Connecting = "connecting",
+    }
 }
 
 /// A line of `weft status connections`. Unknown values are absent; for example, an attempt that
@@ -272,12 +265,10 @@ pub struct Connection {
     /// The MTU of the overlay over this connection, in bytes.
     pub mtu: Option<u32>,
     /// The kernel's offloads for the data plane, as in [`Router::offload`].
-    #[serde(default)]
     pub offload: Option<String>,
     /// The round-trip time in microseconds.
     pub rtt_us: Option<u64>,
     /// The percentage of the last 32 probes that were not answered.
-    #[serde(default)]
     pub loss_percent: Option<u8>,
     /// The last error and the time of the next attempt, or other information.
     pub detail: Option<String>,
@@ -285,7 +276,6 @@ pub struct Connection {
     #[serde(default)]
     pub faults: BTreeMap<String, u64>,
     /// The remaining seconds for which the peer's gossip is ignored because of protocol violations.
-    #[serde(default)]
     pub quarantine_s: Option<u64>,
 }
 
@@ -301,7 +291,6 @@ pub struct Peer {
     /// The version of its daemon.
     pub version: String,
     /// The multicast groups that its Pods joined; null if it receives all of them.
-    #[serde(default)]
     pub groups: Option<Vec<String>>,
     /// Its connections as it reports them, sorted by peer.
     pub connections: Vec<PeerConnection>,

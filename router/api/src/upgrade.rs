@@ -16,7 +16,6 @@ pub struct Upgrade {
     /// The oldest release to which this node can be rolled back; null if there is none.
     pub rollback_to: Option<String>,
     /// The reason why a locked mesh does not follow all rules for tokens and revocations, for people; null if it does.
-    #[serde(default)]
     pub pending: Option<String>,
 }
 

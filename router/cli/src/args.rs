@@ -17,7 +17,6 @@ use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches, Parser, Subcommand,
 use clap_complete::Shell;
 use weft_config::{Config, PeerAddr};
 
-use super::parse;
 use host::{AFTER_CHECK_HELP, AFTER_PING_HELP, AFTER_ROUTES_HELP, AFTER_TRACE_HELP};
 pub(super) use host::{
     CheckArgs, CniDirs, PingArgs, RoutesArgs, RoutingDaemon, SetupCniArgs, Switch, TraceArgs,
@@ -25,15 +24,14 @@ pub(super) use host::{
 };
 pub(super) use join::{JoinArgs, ResetArgs};
 pub(super) use members::{
-    LockArgs, MemberArgs, MemberCommand, RevokeArgs, SecretFileArgs, SetMemberArgs, TokenArgs,
-    TokenCommand, TokenNewArgs,
+    LockArgs, MemberCommand, RevokeArgs, SecretFileArgs, SetMemberArgs, TokenCommand, TokenNewArgs,
 };
 pub(super) use networks::{AddRouteArgs, ExitCommand, NamedExitArgs, RouteCommand};
-use networks::{ExitArgs, RouteArgs};
-pub(super) use pods::{AttachArgs, DetachArgs, DnsArgs, DnsCommand, LabelArgs, NameArgs};
+
+pub(super) use pods::{AttachArgs, DnsCommand, InterfaceArgs, LabelArgs, NameArgs};
 pub(super) use policy::{
     DeletePolicyArgs, DropsArgs, ExplainArgs, FilesArgs, GetPolicyArgs, MatrixArgs, ObjectFormat,
-    PolicyArgs, PolicyCommand,
+    PolicyCommand,
 };
 
 const AFTER_HELP: &str = "\
@@ -78,7 +76,11 @@ pub(super) enum Command {
     /// Print everything that helps to find a fault: status, metrics, network, rules and log
     ///
     /// Contains no secret, but addresses and names. Read it before you publish it.
-    Bugreport(BugreportArgs),
+    Bugreport {
+        /// Replace the names of this node's Pods and of the policies by numbers
+        #[arg(long)]
+        hide_names: bool,
+    },
     /// Check this host for problems, and show the commands that solve them
     ///
     /// Works without a running daemon, and changes nothing. Each line says ok, warn or FAIL. The
@@ -147,7 +149,7 @@ pub(super) enum Command {
     /// Remove an interface from a network namespace and release its addresses
     ///
     /// Succeeds if there is no such interface, or if the namespace no longer exists.
-    Detach(DetachArgs),
+    Detach(InterfaceArgs),
     /// List the interfaces of Pods on this node, with their addresses
     Ps(PsArgs),
     /// Show or change the labels of a running Pod or container
@@ -156,11 +158,14 @@ pub(super) enum Command {
     /// its own labels back when it starts again.
     Label(LabelArgs),
     /// Check the addresses of this node
-    Ipam(IpamArgs),
+    #[command(subcommand)]
+    Ipam(IpamCommand),
     /// Show and change the names of Pods
-    Dns(DnsArgs),
+    #[command(subcommand)]
+    Dns(DnsCommand),
     /// Manage and test NetworkPolicies
-    Policy(PolicyArgs),
+    #[command(subcommand)]
+    Policy(PolicyCommand),
     /// Give this host an address in the mesh, and let other machines reach Pods through it
     ///
     /// Prints the addresses, one per line. The host can then reach all Pods, and serve as their
@@ -181,9 +186,11 @@ pub(super) enum Command {
         keep_address: bool,
     },
     /// Connect networks outside the mesh, such as the LAN of a site
-    Route(RouteArgs),
+    #[command(subcommand)]
+    Route(RouteCommand),
     /// Let some Pods reach the Internet through certain nodes
-    Exit(ExitArgs),
+    #[command(subcommand)]
+    Exit(ExitCommand),
     /// Print a configuration with which a routing daemon announces the Pods' addresses by BGP
     ///
     /// Hosts outside the mesh can then reach Pods through this host, which needs an address in the mesh
@@ -198,16 +205,19 @@ pub(super) enum Command {
     /// What you have added to that file stays. Run it again after an upgrade.
     SetupCni(SetupCniArgs),
     /// Create a secret, or reload the daemon's secret file
-    Secret(SecretArgs),
+    #[command(subcommand)]
+    Secret(SecretCommand),
     /// Create a join token, with which a new host becomes a member without the secret
-    Token(TokenArgs),
+    #[command(subcommand)]
+    Token(TokenCommand),
     /// End the membership of nodes at once, for example after they were captured
     ///
     /// The policies that they wrote stay in force, and the nodes that joined with their tokens stay
     /// members. The command lists both, so that you can review them.
     Revoke(RevokeArgs),
     /// Show and change the rights of members
-    Member(MemberArgs),
+    #[command(subcommand)]
+    Member(MemberCommand),
     /// Show who joined, was revoked, or locked the mesh
     Log(JsonArgs),
     /// Print the version
@@ -271,15 +281,13 @@ impl Args for LaunchArgs {
         );
         // All commands have the flag --socket.
         let settings = settings.get_arguments().filter(|setting| *setting.get_id() != "socket");
+        let as_text = |setting: Arg| setting.value_parser(NonEmptyStringValueParser::new());
         command.arg(file).args(settings.cloned().map(|setting| match setting.get_action() {
             ArgAction::SetTrue => setting,
-            _ => {
-                let setting = setting.value_parser(NonEmptyStringValueParser::new());
-                match setting.get_id().as_str() {
-                    "peers" => setting.long(Resettable::Reset).num_args(1..),
-                    _ => setting,
-                }
+            _ if setting.get_id() == "peers" => {
+                as_text(setting).long(Resettable::Reset).num_args(1..)
             }
+            _ => as_text(setting),
         }))
     }
 
@@ -349,13 +357,6 @@ pub(super) enum Table {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct BugreportArgs {
-    /// Replace the names of this node's Pods and of the policies by numbers
-    #[arg(long)]
-    pub(super) hide_names: bool,
-}
-
-#[derive(Debug, Args)]
 pub(super) struct JsonArgs {
     /// Print JSON
     #[arg(long)]
@@ -382,21 +383,15 @@ pub(super) struct ConnectArgs {
     pub(super) replace: bool,
     /// Peers as host[:port], or [address]:port for IPv6
     #[allow(rustdoc::broken_intra_doc_links, reason = "this is the text of --help")]
-    #[arg(value_name = "PEER", required_unless_present = "replace", value_parser = parse::peer)]
+    #[arg(value_name = "PEER", required_unless_present = "replace")]
     pub(super) peers: Vec<PeerAddr>,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct ForgetArgs {
     /// Peers as given to launch or connect; `weft status targets` lists them
-    #[arg(value_name = "PEER", required = true, value_parser = parse::peer)]
+    #[arg(value_name = "PEER", required = true)]
     pub(super) peers: Vec<PeerAddr>,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct IpamArgs {
-    #[command(subcommand)]
-    pub(super) command: IpamCommand,
 }
 
 #[derive(Debug, Subcommand)]
@@ -405,14 +400,11 @@ pub(super) enum IpamCommand {
     ///
     /// A container runtime that was killed may forget to release the addresses of a container. Pods
     /// whose interface another CNI plugin created are not checked.
-    Check(IpamCheckArgs),
-}
-
-#[derive(Debug, Args)]
-pub(super) struct IpamCheckArgs {
-    /// Release these addresses
-    #[arg(long)]
-    pub(super) release: bool,
+    Check {
+        /// Release these addresses
+        #[arg(long)]
+        release: bool,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -445,12 +437,6 @@ pub(super) struct MergeArgs {
     /// A node of the other mesh: full name, its first ten digits, or a unique nickname
     #[arg(value_name = "PEER")]
     pub(super) peer: String,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct SecretArgs {
-    #[command(subcommand)]
-    pub(super) command: SecretCommand,
 }
 
 #[derive(Debug, Subcommand)]

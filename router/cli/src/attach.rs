@@ -10,8 +10,8 @@ use weft_client::{ATTACH_TIMEOUT, Client};
 use weft_input::for_shell;
 use weft_wiring::{InterfacePlan, WireError};
 
-use super::args::{AttachArgs, DetachArgs};
-use super::{Failure, block_on, output, parse, render};
+use super::args::{AttachArgs, InterfaceArgs};
+use super::{Failure, block_on, call, output, parse, render};
 
 /// The directory in which `ip netns` keeps its namespaces.
 const NAMED_NAMESPACES: &str = "/run/netns";
@@ -43,7 +43,7 @@ pub(super) fn attach(client: &Client, args: &AttachArgs) -> Result<(), Failure> 
     if let Some(path) = &args.write_resolv_conf {
         write_resolv_conf(path, reply.dns.as_ref())?;
     }
-    show(&reply, args.json)
+    output::show(args.json, &reply.attachment, render::addresses)
 }
 
 /// Writes the Pod's `resolv.conf`, and creates its directory.
@@ -57,38 +57,26 @@ fn write_resolv_conf(path: &Path, dns: Option<&DnsSettings>) -> Result<(), Failu
     let servers = dns.servers.iter().map(|server| format!("nameserver {server}\n"));
     let text = format!("{}search {}\n", servers.collect::<String>(), dns.search.join(" "));
     let directory = path.parent().map_or(Ok(()), std::fs::create_dir_all);
-    directory.and_then(|()| std::fs::write(path, text)).map_err(|error| {
-        Failure::Failed(format!(
-            "the Pod is attached, but {} cannot be written: {error}",
-            path.display()
-        ))
+    let written = directory.and_then(|()| std::fs::write(path, text));
+    let path = path.display();
+    written.map_err(|error| {
+        Failure::Failed(format!("the Pod is attached, but {path} cannot be written: {error}"))
     })
-}
-
-/// Prints the attachment as JSON, or its addresses, one per line.
-fn show(reply: &AttachReply, json: bool) -> Result<(), Failure> {
-    if json {
-        output::print_json(&reply.attachment)?;
-    } else {
-        output::print(&render::addresses(&reply.attachment))?;
-    }
-    Ok(())
 }
 
 /// Gives the host its own addresses.
 pub(super) fn expose(client: &Client, json: bool) -> Result<(), Failure> {
-    let nothing = serde_json::json!({});
-    let exposed = async { Ok(client.post(path::EXPOSE, &nothing, ATTACH_TIMEOUT).await?) };
-    show(&block_on(exposed)?, json)
+    let reply: AttachReply =
+        call(client.post(path::EXPOSE, &serde_json::json!({}), ATTACH_TIMEOUT))?;
+    output::show(json, &reply.attachment, render::addresses)
 }
 
 /// Removes the host's addresses, or only ends its exposure to other networks.
 pub(super) fn hide(client: &Client, keep_address: bool) -> Result<(), Failure> {
     if keep_address {
-        let closed = async { Ok(client.delete::<AttachReply>(path::EXPOSE_OUTSIDE).await?) };
-        return block_on(closed).map(drop);
+        return call(client.delete::<AttachReply>(path::EXPOSE_OUTSIDE)).map(drop);
     }
-    block_on(async { Ok(client.delete::<DetachReply>(path::EXPOSE).await?) }).map(drop)
+    call(client.delete::<DetachReply>(path::EXPOSE)).map(drop)
 }
 
 async fn reserve_and_connect(
@@ -96,7 +84,7 @@ async fn reserve_and_connect(
     netns: PathBuf,
     request: &AttachRequest,
 ) -> Result<AttachReply, Failure> {
-    let query = query(&request.container, &request.ifname);
+    let query = AttachmentQuery::of(&request.container, &request.ifname);
     // A failure must not undo an attachment that existed before this call.
     let repeated = !client.attachments(&query).await?.is_empty();
     let reply = client.attach(request, ATTACH_TIMEOUT).await?;
@@ -132,28 +120,17 @@ async fn create_interface(
 
 /// Removes the interface, then releases its addresses. The order matters, because a released
 /// address may be assigned again at once.
-pub(super) fn detach(client: &Client, args: &DetachArgs) -> Result<(), Failure> {
-    let mut container = key(&as_canonical(&args.interface.netns))?;
-    let ifname = &args.interface.ifname;
-    block_on(async {
-        // If there is no daemon, this fails before anything is changed.
-        let attached = client.attachments(&query(&container, ifname)).await?;
-        if let Some(named) = by_name(&args.interface.netns).filter(|_| attached.is_empty()) {
-            container = key(&as_canonical(&named))?;
-        }
-        let removed = weft_wiring::detach(&container, ifname).await;
-        removed.map_err(|error| Failure::Failed(error.to_string()))?;
-        client.detach(&query(&container, ifname)).await?;
-        Ok(())
-    })
-}
-
-fn query(container: &str, ifname: &str) -> AttachmentQuery {
-    AttachmentQuery {
-        container: Some(container.to_owned()),
-        ifname: Some(ifname.to_owned()),
-        network: None,
+pub(super) async fn detach(client: &Client, args: &InterfaceArgs) -> Result<(), Failure> {
+    let InterfaceArgs { netns, ifname } = args;
+    let mut container = key(&as_canonical(netns))?;
+    // If there is no daemon, this fails before anything is changed.
+    let attached = client.attachments(&AttachmentQuery::of(&container, ifname)).await?;
+    if let Some(named) = by_name(netns).filter(|_| attached.is_empty()) {
+        container = key(&as_canonical(&named))?;
     }
+    weft_wiring::detach(&container, ifname).await?;
+    client.detach(&AttachmentQuery::of(&container, ifname)).await?;
+    Ok(())
 }
 
 /// Returns the path that `ip netns` has for a name. Returns `None` for a path, and for a file in the working directory.
@@ -189,10 +166,8 @@ fn as_canonical(netns: &Path) -> PathBuf {
 }
 
 fn key(netns: &Path) -> Result<String, Failure> {
-    netns
-        .to_str()
-        .map(str::to_owned)
-        .ok_or_else(|| Failure::Failed(format!("the path {} is not UTF-8 text", netns.display())))
+    let invalid = || Failure::Failed(format!("the path {} is not UTF-8 text", netns.display()));
+    netns.to_str().map(str::to_owned).ok_or_else(invalid)
 }
 
 #[cfg(test)]

@@ -11,13 +11,13 @@ use weft_client::Client;
 use weft_layout::rules::{OWN_ROUTES_TABLE, ROUTES_TABLE};
 
 use super::args::{RoutesArgs, RoutingDaemon};
-use super::{Failure, get, output};
+use super::{Failure, call, get, output};
 
 /// Prints the configuration.
 pub(super) fn bgp(client: &Client, args: &RoutesArgs) -> Result<(), Failure> {
     let status: Status = get(client, path::STATUS)?;
     let host = AttachmentQuery { container: Some(EXPOSED.to_owned()), ..Default::default() };
-    let exposed: Vec<Attachment> = super::block_on(async { Ok(client.attachments(&host).await?) })?;
+    let exposed: Vec<Attachment> = call(client.attachments(&host))?;
     if exposed.is_empty() {
         return Err(Failure::Failed(
             "this host has no address in the mesh, so it cannot forward packets to Pods: run `weft expose` first"
@@ -53,10 +53,10 @@ pub(super) fn bgp(client: &Client, args: &RoutesArgs) -> Result<(), Failure> {
     // The addresses in the mesh are unique, as IDs must be. Without IPv4, the routing daemon chooses one.
     let id = exposed.iter().flat_map(|host| &host.ips).find(|ip| ip.addr().is_ipv4());
     let id = id.map(|ip| ip.addr().to_string());
-    Ok(output::print(&match args.daemon {
+    output::print(&match args.daemon {
         RoutingDaemon::Bird => bird(args, id.as_deref()),
         RoutingDaemon::Frr => frr(args, id.as_deref(), &settings.bridge),
-    })?)
+    })
 }
 
 fn bird(args: &RoutesArgs, id: Option<&str>) -> String {

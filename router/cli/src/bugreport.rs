@@ -10,7 +10,6 @@ use weft_api::path;
 use weft_api::redact::redact;
 use weft_client::Client;
 
-use super::args::BugreportArgs;
 use super::{Failure, get, output, query, render};
 
 /// The commands whose output the report contains. None of them shows a secret.
@@ -33,7 +32,7 @@ const COMMANDS: [&[&str]; 12] = [
 const MAX_OUTPUT: usize = 4 << 20;
 
 /// Prints the report.
-pub(super) fn bugreport(client: &Client, args: &BugreportArgs) -> Result<(), Failure> {
+pub(super) fn bugreport(client: &Client, hide_names: bool) -> Result<(), Failure> {
     let mut text = format!("weft {}\n", env!("CARGO_PKG_VERSION"));
     let mut add = |title: &str, content: &str| {
         text.push_str(&format!("\n==== {title}\n{}\n", content.trim_end()));
@@ -49,14 +48,15 @@ pub(super) fn bugreport(client: &Client, args: &BugreportArgs) -> Result<(), Fai
     }
     for node in report.iter().flat_map(|report| &report.nodes) {
         if let (NodeState::Reachable, Some(peer)) = (node.state, &node.peer) {
-            add(&format!("weft status --node {peer}"), &status_of(&client.at(peer)));
+            let status = status_of(&client.at(peer)).unwrap_or_else(|error| error.to_string());
+            add(&format!("weft status --node {peer}"), &status);
         }
     }
     add("metrics", &get::<String>(client, path::METRICS).unwrap_or_else(|error| error.to_string()));
     for command in COMMANDS {
         add(&command.join(" "), &run(command));
     }
-    if args.hide_names {
+    if hide_names {
         let report = report.ok();
         let names = report
             .iter()
@@ -67,17 +67,13 @@ pub(super) fn bugreport(client: &Client, args: &BugreportArgs) -> Result<(), Fai
         // A number in place of a name could make a secret unrecognisable.
         text = hide(&redact(&text), &names.flatten().chain(policies).collect());
     }
-    Ok(output::print(&weft_input::lines_for_terminal(&text))?)
+    output::print(&weft_input::lines_for_terminal(&text))
 }
 
-/// Returns the status of another node, or the reason why there is none.
-fn status_of(client: &Client) -> String {
-    let status = get(client, path::STATUS);
-    let nodes = get::<Vec<NodeStatus>>(client, path::NODES);
-    match status.and_then(|status| Ok(render::overview(&status, &nodes?))) {
-        Ok(text) => text,
-        Err(error) => error.to_string(),
-    }
+/// Returns the status of another node.
+fn status_of(client: &Client) -> Result<String, Failure> {
+    let status = get(client, path::STATUS)?;
+    Ok(render::overview(&status, &get::<Vec<NodeStatus>>(client, path::NODES)?))
 }
 
 /// Returns the output of a command, or the reason why there is none.

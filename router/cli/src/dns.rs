@@ -1,27 +1,22 @@
 //! `weft dns`: the names of Pods and nodes.
 
-use ipnet::IpNet;
-use weft_api::attach::{AttachReply, Attachment, ChangeRequest};
+use weft_api::attach::{Attachment, ChangeRequest};
 use weft_api::dns::{NameRequest, NamedAddress};
 use weft_api::path;
 use weft_client::Client;
 
 use super::args::NameArgs;
-use super::render::table::Table;
-use super::{Failure, get, output, post, render};
+use super::render::table::table;
+use super::{Failure, call, get, output, post, render};
 
 /// Lists all names, one line for each address.
 pub(super) fn list(client: &Client, json: bool) -> Result<(), Failure> {
     let names: Vec<NamedAddress> = get(client, path::NAMES)?;
-    if json {
-        return Ok(output::print_json(&names)?);
-    }
     let row = |it: &NamedAddress| {
         let state = if it.reachable { "" } else { "unreachable" };
         [render::clean(&it.name), it.address.to_string(), state.to_owned()]
     };
-    let rows = names.iter().map(row).collect();
-    Ok(output::print(&Table { headings: ["NAME", "ADDRESS", "STATE"], rows }.to_string())?)
+    output::show(json, &names, |names| table(["NAME", "ADDRESS", "STATE"], names.iter().map(row)))
 }
 
 /// Gives a name to a Pod, or removes it.
@@ -30,11 +25,9 @@ pub(super) fn set(client: &Client, args: NameArgs, remove: bool) -> Result<(), F
         Ok(address) => address,
         Err(_) => {
             let unchanged = ChangeRequest { pod: args.pod, ..ChangeRequest::default() };
-            let ips =
-                post::<AttachReply>(client, path::CHANGE_ATTACHMENT, &unchanged)?.attachment.ips;
-            ips.first()
-                .map(IpNet::addr)
-                .ok_or_else(|| Failure::Failed(format!("{} has no address", unchanged.pod)))?
+            let ips = call(client.change(&unchanged))?.attachment.ips;
+            let no_address = || Failure::Failed(format!("{} has no address", unchanged.pod));
+            ips.first().ok_or_else(no_address)?.addr()
         }
     };
     let request = NameRequest { name: args.name, address, remove };

@@ -10,7 +10,7 @@ use weft_client::{Client, ClientError, DEFAULT_TIMEOUT};
 use weft_policy::PortSpec;
 
 use super::args::{DropsArgs, ExplainArgs};
-use super::{Failure, block_on, output, post, render};
+use super::{Failure, output, post, render};
 
 /// The time between two queries of `--follow`.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -36,12 +36,7 @@ pub(super) fn explain(client: &Client, args: &ExplainArgs) -> Result<(), Failure
             )),
         }
     }
-    if args.json {
-        output::print_json(&answer)?;
-    } else {
-        output::print(&render::explanation(&answer))?;
-    }
-    Ok(())
+    output::show(args.json, &answer, render::explanation)
 }
 
 /// A node whose dropped packets are listed.
@@ -65,61 +60,56 @@ struct DroppedAt<'a> {
 }
 
 /// Runs `weft policy drops`.
-pub(super) fn drops(client: &Client, args: &DropsArgs) -> Result<(), Failure> {
-    block_on(async {
-        let mut sources = match args.all {
-            true => all_nodes(client).await?,
-            false => {
-                vec![Source { client: client.clone(), node: None, after: 0, is_silent: false }]
-            }
-        };
-        loop {
-            let mut dropped = Vec::new();
-            for source in &mut sources {
-                let query = DropsQuery { after: source.after };
-                let packets: Result<Vec<DroppedPacket>, _> =
-                    source.client.post(path::DROPS, &query, DEFAULT_TIMEOUT).await;
-                let packets = match packets {
-                    Ok(packets) => packets,
-                    // The packets of the others are still of use.
-                    Err(ClientError::Api(error)) if args.all => {
-                        if !std::mem::replace(&mut source.is_silent, true) {
-                            output::eprint_lines(&error.message);
-                        }
-                        continue;
+pub(super) async fn drops(client: &Client, args: &DropsArgs) -> Result<(), Failure> {
+    let mut sources = match args.all {
+        true => all_nodes(client).await?,
+        false => vec![Source { client: client.clone(), node: None, after: 0, is_silent: false }],
+    };
+    loop {
+        let mut dropped = Vec::new();
+        for source in &mut sources {
+            let query = DropsQuery { after: source.after };
+            let answer = source.client.post(path::DROPS, &query, DEFAULT_TIMEOUT).await;
+            let packets: Vec<DroppedPacket> = match answer {
+                Ok(packets) => packets,
+                // The packets of the others are still of use.
+                Err(ClientError::Api(error)) if args.all => {
+                    if !std::mem::replace(&mut source.is_silent, true) {
+                        output::eprint_lines(&error.message);
                     }
-                    Err(error) => return Err(error.into()),
-                };
-                source.is_silent = false;
-                source.after = packets.last().map_or(source.after, |packet| packet.sequence);
-                let node = &source.node;
-                dropped.extend(packets.into_iter().map(|packet| DroppedAt { node, packet }));
-            }
-            dropped.sort_by_key(|dropped| dropped.packet.time_ms);
-            if args.json && !args.follow {
-                output::print_json(&dropped)?;
-            }
-            for dropped in &dropped {
-                if args.json && args.follow {
-                    let line = serde_json::to_string(dropped)
-                        .expect("invariant: texts and numbers are always JSON");
-                    output::print(&format!("{line}\n"))?;
-                } else if !args.json {
-                    let node = dropped.node.as_ref().map(|node| format!("{node}: "));
-                    let packet = render::dropped(&dropped.packet);
-                    output::print(&format!("{}{packet}", node.unwrap_or_default()))?;
+                    continue;
                 }
-            }
-            if !args.follow {
-                if !args.json && !args.all {
-                    let counts: Vec<_> = client.get(path::DROP_COUNTS).await?;
-                    output::print(&render::drop_counts(&counts))?;
-                }
-                return Ok(());
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+                Err(error) => return Err(error.into()),
+            };
+            source.is_silent = false;
+            source.after = packets.last().map_or(source.after, |packet| packet.sequence);
+            let node = &source.node;
+            dropped.extend(packets.into_iter().map(|packet| DroppedAt { node, packet }));
         }
-    })
+        dropped.sort_by_key(|dropped| dropped.packet.time_ms);
+        if args.json && !args.follow {
+            output::print_json(&dropped)?;
+        }
+        for dropped in &dropped {
+            if args.json && args.follow {
+                let line = serde_json::to_string(dropped)
+                    .expect("invariant: texts and numbers are always JSON");
+                output::print(&format!("{line}\n"))?;
+            } else if !args.json {
+                let node = dropped.node.as_ref().map(|node| format!("{node}: "));
+                let packet = render::dropped(&dropped.packet);
+                output::print(&format!("{}{packet}", node.unwrap_or_default()))?;
+            }
+        }
+        if !args.follow {
+            if !args.json && !args.all {
+                let counts: Vec<_> = client.get(path::DROP_COUNTS).await?;
+                output::print(&render::drop_counts(&counts))?;
+            }
+            return Ok(());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Returns all nodes that can be reached.

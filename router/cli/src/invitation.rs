@@ -66,7 +66,7 @@ impl Invitation {
         let token = JoinToken { key, authority, peers: self.peers };
         output::print("weft join ")?;
         output::print_bytes(token.to_text().as_bytes())?;
-        Ok(output::print("\n")?)
+        output::print("\n")
     }
 }
 

@@ -5,34 +5,30 @@ use std::time::Duration;
 use weft_api::attach::{Attachment, AttachmentQuery, EXPOSED};
 use weft_client::Client;
 use weft_layout::TAP_NAME;
-use weft_wiring::WireError;
 
-use super::args::IpamCheckArgs;
-use super::{Failure, block_on, output, render};
+use super::{Failure, block_on, call, output, render};
 
 /// The time for which an interface must be missing. An address is assigned a moment before its interface is created.
 const SETTLING: Duration = Duration::from_secs(5);
 
 /// Prints the attachments without an interface, and releases their addresses if that is wanted.
-pub(super) fn check(client: &Client, args: &IpamCheckArgs) -> Result<(), Failure> {
+pub(super) fn check(client: &Client, release: bool) -> Result<(), Failure> {
     let leaked = block_on(leaked(client))?;
     if leaked.is_empty() {
-        return Ok(output::print("all addresses are in use\n")?);
+        return output::print("all addresses are in use\n");
     }
     output::print(&render::ps(&leaked))?;
     let count: usize = leaked.iter().map(|row| row.ips.len()).sum();
-    if !args.release {
+    if !release {
         return Err(Failure::Failed(format!(
             "{count} addresses belong to interfaces that no longer exist: run `weft ipam check --release`"
         )));
     }
-    block_on(async {
-        for row in &leaked {
-            client.detach(&key(row)).await?;
-        }
-        Ok(())
-    })?;
-    Ok(output::print(&format!("released {count} addresses\n"))?)
+    for row in leaked {
+        let interface = AttachmentQuery::of(&row.container, &row.ifname);
+        call(client.detach(&AttachmentQuery { network: row.network, ..interface }))?;
+    }
+    output::print(&format!("released {count} addresses\n"))
 }
 
 /// Returns the attachments that have had no interface for a while.
@@ -48,9 +44,8 @@ async fn leaked(client: &Client) -> Result<Vec<Attachment>, Failure> {
 }
 
 async fn without_interface(client: &Client) -> Result<Vec<Attachment>, Failure> {
-    let failed = |error: WireError| Failure::Failed(error.to_string());
     let rows = client.attachments(&AttachmentQuery::default()).await?;
-    if !weft_wiring::interface_exists(TAP_NAME).await.map_err(failed)? {
+    if !weft_wiring::interface_exists(TAP_NAME).await? {
         return Err(Failure::Failed(format!(
             "interface {TAP_NAME} does not exist here: run this command in the network namespace of the daemon"
         )));
@@ -58,17 +53,9 @@ async fn without_interface(client: &Client) -> Result<Vec<Attachment>, Failure> 
     let mut missing = Vec::new();
     for row in rows.into_iter().filter(|row| row.container != EXPOSED && !row.external) {
         let name = weft_layout::host_ifname(&row.container, &row.ifname);
-        if !weft_wiring::interface_exists(&name).await.map_err(failed)? {
+        if !weft_wiring::interface_exists(&name).await? {
             missing.push(row);
         }
     }
     Ok(missing)
-}
-
-fn key(row: &Attachment) -> AttachmentQuery {
-    AttachmentQuery {
-        container: Some(row.container.clone()),
-        ifname: Some(row.ifname.clone()),
-        network: row.network.clone(),
-    }
 }

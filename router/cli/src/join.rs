@@ -1,7 +1,7 @@
 //! `weft join`: makes this host a member with a token, and starts the daemon.
 //!
-//! Everything that can fail without a change comes before the token is redeemed. After that, the same command continues
-//! where it failed.
+//! All steps that can fail without changing the host come before the token is redeemed. If a later step fails,
+//! repeating the command continues at that step.
 
 mod settings;
 
@@ -13,7 +13,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use clap::Args;
-use tokio::time::{Instant, sleep};
+
+use weft_api::status::Status;
 use weft_client::Client;
 use weft_config::{Config, join_token};
 use weft_crypto::JoinToken;
@@ -21,14 +22,11 @@ use zeroize::Zeroizing;
 
 use super::args::JoinArgs;
 use super::sources::{DEFAULT_FILE, MAX_TOKEN, SYSTEMD, read_token, sources};
-use super::{Failure, Local, block_on, output, render};
+use super::{Failure, Local, await_status, block_on, output, render};
 use settings::NewSettings;
 
 /// The time to wait until the daemon is ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(45);
-
-/// The time between two queries.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Joins the mesh, as a service if possible.
 pub(super) fn join(
@@ -60,7 +58,8 @@ pub(super) fn join(
     }
 }
 
-/// Returns the reason why the service cannot be used, if there is one. It would not see flags and variables.
+/// Returns the reason why the service cannot be used, if there is one. The service would not see the flags and
+/// environment variables of this command.
 fn why_no_service(launch: &[OsString]) -> Result<Option<String>, Failure> {
     if !Path::new(SYSTEMD).exists() {
         return Ok(Some("this host does not run systemd".to_owned()));
@@ -119,7 +118,7 @@ fn start_service(text: &str, token: &JoinToken, local: &dyn Local) -> Result<(),
         .commit()
         .map_err(|why| unfinished(format!("{DEFAULT_FILE} cannot be written: {why}")))?;
     systemctl(&["enable"]).and_then(|_| systemctl(&["restart"])).map_err(unfinished)?;
-    block_on(await_ready(&Client::new(config.socket)))
+    await_ready(&Client::new(config.socket))
 }
 
 /// Runs a command of systemd for Weft's unit. Returns its output.
@@ -136,23 +135,18 @@ fn systemctl(arguments: &[&str]) -> Result<String, String> {
 }
 
 /// Waits until the node is connected and can give addresses to Pods.
-async fn await_ready(client: &Client) -> Result<(), Failure> {
-    let deadline = Instant::now() + READY_TIMEOUT;
-    loop {
-        let why = match client.status().await {
-            Ok(status) if status.ready && status.router.connections.established > 0 => {
-                let name = render::name(&status.router.name, &status.router.nickname);
-                return Ok(output::print(&format!("{name} has joined the mesh, and is ready\n"))?);
-            }
-            Ok(status) => status.warnings.into_iter().next().unwrap_or(status.ipam.state),
-            Err(error) => error.to_string(),
-        };
-        if Instant::now() >= deadline {
-            return Err(Failure::Failed(format!(
-                "this host is a member now, but its service is not ready after {} s ({why}): see `weft status`",
-                READY_TIMEOUT.as_secs()
-            )));
+fn await_ready(client: &Client) -> Result<(), Failure> {
+    let is_ready = |status: &Status| status.ready && status.router.connections.established > 0;
+    let why = match await_status(client, READY_TIMEOUT, is_ready) {
+        Ok(status) if is_ready(&status) => {
+            let name = render::name(&status.router.name, &status.router.nickname);
+            return output::print(&format!("{name} has joined the mesh, and is ready\n"));
         }
-        sleep(POLL_INTERVAL).await;
-    }
+        Ok(status) => status.warnings.into_iter().next().unwrap_or(status.ipam.state),
+        Err(error) => error.to_string(),
+    };
+    Err(Failure::Failed(format!(
+        "this host is a member now, but its service is not ready after {} s ({why}): see `weft status`",
+        READY_TIMEOUT.as_secs()
+    )))
 }

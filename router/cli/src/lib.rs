@@ -47,40 +47,41 @@ mod tests;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser};
+use itertools::Itertools;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use weft_api::path;
 use weft_api::secret::SecretsReply;
+use weft_api::status::Status;
 use weft_client::{Client, ClientError, DEFAULT_TIMEOUT};
 use weft_crypto::MeshSecret;
 
 use args::{Cli, Command, DnsCommand, IpamCommand, PolicyCommand, SecretCommand, TokenCommand};
 pub use local::{LaunchFailure, Local};
 
+/// The time between two queries of a command that waits for the daemon.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The exit code of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
-    /// 0: done.
-    Done,
-    /// 1: failed.
-    Failed,
-    /// 2: invalid arguments; nothing was tried.
-    Usage,
-    /// 3: the daemon is not reachable.
-    Unreachable,
+    /// Done.
+    Done = 0,
+    /// Failed.
+    Failed = 1,
+    /// Invalid arguments; nothing was tried.
+    Usage = 2,
+    /// The daemon is not reachable.
+    Unreachable = 3,
 }
 
 impl From<Exit> for std::process::ExitCode {
     fn from(exit: Exit) -> Self {
-        Self::from(match exit {
-            Exit::Done => 0,
-            Exit::Failed => 1,
-            Exit::Usage => 2,
-            Exit::Unreachable => 3,
-        })
+        Self::from(exit as u8)
     }
 }
 
@@ -99,6 +100,9 @@ enum Failure {
     /// A call to the daemon failed.
     #[error(transparent)]
     Client(#[from] ClientError),
+    /// An interface of a Pod could not be examined or changed.
+    #[error(transparent)]
+    Wiring(#[from] weft_wiring::WireError),
     /// The result could not be written.
     #[error("cannot write the result: {0}")]
     Output(#[from] std::io::Error),
@@ -109,7 +113,7 @@ impl Failure {
         match self {
             Self::Usage(_) | Self::Settings(_) => Exit::Usage,
             Self::Client(error) if error.is_unreachable() => Exit::Unreachable,
-            Self::Failed(_) | Self::Client(_) | Self::Output(_) => Exit::Failed,
+            Self::Failed(_) | Self::Client(_) | Self::Wiring(_) | Self::Output(_) => Exit::Failed,
         }
     }
 }
@@ -133,66 +137,65 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, local: &dyn Local) -> 
 
 fn dispatch(cli: Cli, local: &dyn Local) -> Result<(), Failure> {
     let socket = cli.socket.as_ref();
+    let client = &client(socket);
+    let client_at =
+        |node: &Option<String>| node.as_ref().map_or(client.clone(), |it| client.at(it));
     match cli.command {
         Command::Launch(args) => launch::launch(&args, local),
         Command::Join(args) => join::join(socket, args, local),
-        Command::Status(args) => query::status(&client_at(socket, args.node.as_ref()), &args),
-        Command::Wait(args) => wait::wait(&client(socket), &args),
-        Command::Report(args) => query::report(&client(socket), args.json),
-        Command::Bugreport(args) => bugreport::bugreport(&client(socket), &args),
-        Command::Connect(args) => query::connect(&client(socket), &args),
-        Command::Forget(args) => query::forget(&client(socket), &args),
-        Command::Merge(args) => merge::merge(&client(socket), &args),
-        Command::Reset(args) => reset::reset(&client(socket), &args, local),
+        Command::Status(args) => query::status(&client_at(&args.node), &args),
+        Command::Wait(args) => wait::wait(client, &args),
+        Command::Report(args) => query::report(client, args.json),
+        Command::Bugreport { hide_names } => bugreport::bugreport(client, hide_names),
+        Command::Connect(args) => query::connect(client, &args),
+        Command::Forget(args) => query::forget(client, &args),
+        Command::Merge(args) => merge::merge(client, &args),
+        Command::Reset(args) => reset::reset(client, &args, local),
         Command::Uninstall(args) => uninstall::uninstall(&args, local),
-        Command::Rmpeer(args) => rmpeer::rmpeer(&client(socket), &args),
-        Command::Attach(args) => attach::attach(&client(socket), &args),
-        Command::Detach(args) => attach::detach(&client(socket), &args),
-        Command::Label(args) => label::label(&client(socket), args),
-        Command::Ps(args) => query::ps(&client_at(socket, args.node.as_ref()), &args),
-        Command::Check(args) => check::check(&client(socket), &args, local),
-        Command::Ping(args) => ping::ping(&client(socket), &args),
-        Command::Trace(args) => trace::trace(&client(socket), &args),
-        Command::Top => top::top(&client(socket)),
-        Command::Ui(args) => ui::ui(&client(socket), &args),
-        Command::Ipam(args) => match args.command {
-            IpamCommand::Check(args) => ipam::check(&client(socket), &args),
+        Command::Rmpeer(args) => block_on(rmpeer::rmpeer(client, &args)),
+        Command::Attach(args) => attach::attach(client, &args),
+        Command::Detach(args) => block_on(attach::detach(client, &args)),
+        Command::Label(args) => label::label(client, args),
+        Command::Ps(args) => query::ps(&client_at(&args.node), &args),
+        Command::Check(args) => check::check(client, &args, local),
+        Command::Ping(args) => ping::ping(client, &args),
+        Command::Trace(args) => trace::trace(client, &args),
+        Command::Top => top::top(client),
+        Command::Ui(args) => ui::ui(client, &args),
+        Command::Ipam(IpamCommand::Check { release }) => ipam::check(client, release),
+        Command::Dns(command) => match command {
+            DnsCommand::List(args) => dns::list(client, args.json),
+            DnsCommand::Add(args) => dns::set(client, args, false),
+            DnsCommand::Remove(args) => dns::set(client, args, true),
         },
-        Command::Dns(args) => match args.command {
-            DnsCommand::List(args) => dns::list(&client(socket), args.json),
-            DnsCommand::Add(args) => dns::set(&client(socket), args, false),
-            DnsCommand::Remove(args) => dns::set(&client(socket), args, true),
-        },
-        Command::Policy(args) => match args.command {
+        Command::Policy(command) => match command {
             PolicyCommand::Matrix(args) => policy::matrix(&args),
-            PolicyCommand::Explain(args) => enforcement::explain(&client(socket), &args),
-            PolicyCommand::Drops(args) => enforcement::drops(&client(socket), &args),
-            PolicyCommand::Apply(args) => policy::objects::apply(&client(socket), &args),
-            PolicyCommand::Get(args) => policy::objects::get(&client(socket), &args),
-            PolicyCommand::Delete(args) => policy::objects::delete(&client(socket), &args),
+            PolicyCommand::Explain(args) => enforcement::explain(client, &args),
+            PolicyCommand::Drops(args) => block_on(enforcement::drops(client, &args)),
+            PolicyCommand::Apply(args) => policy::objects::apply(client, &args),
+            PolicyCommand::Get(args) => policy::objects::get(client, &args),
+            PolicyCommand::Delete(args) => policy::objects::delete(client, &args),
         },
-        Command::Expose(args) => attach::expose(&client(socket), args.json),
-        Command::Hide { keep_address } => attach::hide(&client(socket), keep_address),
-        Command::Route(args) => networks::route(&client(socket), &args.command),
-        Command::Exit(args) => networks::exit(&client(socket), &args.command),
-        Command::Routes(args) => bgp::bgp(&client(socket), &args),
-        Command::SetupCni(args) => setup_cni::setup_cni(&client(socket), &args),
-        Command::Secret(args) => match args.command {
+        Command::Expose(args) => attach::expose(client, args.json),
+        Command::Hide { keep_address } => attach::hide(client, keep_address),
+        Command::Route(command) => networks::route(client, &command),
+        Command::Exit(command) => networks::exit(client, &command),
+        Command::Routes(args) => bgp::bgp(client, &args),
+        Command::SetupCni(args) => setup_cni::setup_cni(client, &args),
+        Command::Secret(command) => match command {
             SecretCommand::New => secret_new(),
-            SecretCommand::Reload => secret_reload(&client(socket)),
-            SecretCommand::Lock(args) => members::lock(&client(socket), &args),
+            SecretCommand::Reload => secret_reload(client),
+            SecretCommand::Lock(args) => block_on(members::lock(client, &args)),
         },
-        Command::Token(args) => match args.command {
-            TokenCommand::New(args) => members::token_new(&client(socket), &args),
-        },
-        Command::Revoke(args) => members::revoke(&client(socket), &args),
-        Command::Member(args) => members::member(&client(socket), &args.command),
-        Command::Log(args) => members::log(&client(socket), args.json),
-        Command::Version => Ok(output::print(&format!("weft {}\n", env!("CARGO_PKG_VERSION")))?),
+        Command::Token(TokenCommand::New(args)) => block_on(members::token_new(client, &args)),
+        Command::Revoke(args) => block_on(members::revoke(client, &args)),
+        Command::Member(command) => members::member(client, &command),
+        Command::Log(args) => members::log(client, args.json),
+        Command::Version => output::print(&format!("weft {}\n", env!("CARGO_PKG_VERSION"))),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "weft", &mut script);
-            Ok(output::print_bytes(&script)?)
+            output::print_bytes(&script)
         }
         Command::ManPages { dir } => {
             clap_mangen::generate_to(Cli::command(), &dir).map_err(|error| {
@@ -207,12 +210,6 @@ fn client(socket: Option<&PathBuf>) -> Client {
     socket.map_or_else(Client::from_env, |socket| Client::new(socket.clone()))
 }
 
-/// Returns the client of a daemon, or of another node that is asked through it.
-fn client_at(socket: Option<&PathBuf>, node: Option<&String>) -> Client {
-    let client = client(socket);
-    node.map_or_else(|| client.clone(), |node| client.at(node))
-}
-
 /// Runs calls to the daemon. One thread is enough, because the calls are sequential.
 fn block_on<T>(calls: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     tokio::runtime::Builder::new_current_thread()
@@ -222,9 +219,14 @@ fn block_on<T>(calls: impl Future<Output = Result<T, Failure>>) -> Result<T, Fai
         .block_on(calls)
 }
 
+/// Runs one call to the daemon.
+fn call<T>(call: impl Future<Output = Result<T, ClientError>>) -> Result<T, Failure> {
+    block_on(async { Ok(call.await?) })
+}
+
 /// Queries the daemon.
 fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Failure> {
-    block_on(async { Ok(client.get(path).await?) })
+    call(client.get(path))
 }
 
 /// Sends a request to the daemon, and returns its reply.
@@ -233,16 +235,37 @@ fn post<T: DeserializeOwned>(
     path: &str,
     request: &(impl Serialize + Sync),
 ) -> Result<T, Failure> {
-    block_on(async { Ok(client.post(path, request, DEFAULT_TIMEOUT).await?) })
+    call(client.post(path, request, DEFAULT_TIMEOUT))
+}
+
+/// Queries the daemon's status until `is_done` accepts it or the time runs out. Returns the last answer.
+fn await_status(
+    client: &Client,
+    timeout: Duration,
+    is_done: impl Fn(&Status) -> bool,
+) -> Result<Status, Failure> {
+    let started = Instant::now();
+    loop {
+        let answer = call(client.status());
+        if answer.as_ref().is_ok_and(&is_done) || started.elapsed() >= timeout {
+            return answer;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+fn random_bytes<const N: usize>() -> Result<[u8; N], Failure> {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).map_err(|error| {
+        Failure::Failed(format!("cannot get random numbers from the system: {error}"))
+    })?;
+    Ok(bytes)
 }
 
 fn secret_new() -> Result<(), Failure> {
-    let mut entropy = [0; 32];
-    getrandom::fill(&mut entropy).map_err(|error| {
-        Failure::Failed(format!("cannot get random numbers from the system: {error}"))
-    })?;
-    let text = MeshSecret::from_entropy(entropy).to_text();
-    Ok(output::print_bytes(text.as_bytes()).and_then(|()| output::print("\n"))?)
+    let text = MeshSecret::from_entropy(random_bytes()?).to_text();
+    output::print_bytes(text.as_bytes())?;
+    output::print("\n")
 }
 
 fn secret_reload(client: &Client) -> Result<(), Failure> {
@@ -251,7 +274,7 @@ fn secret_reload(client: &Client) -> Result<(), Failure> {
         1 => "the daemon accepts one secret\n".to_owned(),
         two => format!("the daemon accepts {two} secrets, the old and the new one\n"),
     };
-    Ok(output::print(&text)?)
+    output::print(&text)
 }
 
 /// Refuses a subcommand of `weft route` after `weft routes`, which is also called `weft bgp`, and the reverse.
@@ -270,40 +293,30 @@ fn confused_route(arguments: &[OsString]) -> Result<(), Failure> {
 /// Handles arguments that are not a command. Help and version are printed as results. Everything
 /// else becomes a one-line error that refers to the help of `command`.
 fn usage_error(error: &clap::Error, command: &str) -> Result<(), Failure> {
-    match error.kind() {
+    let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let line = match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
-            Ok(output::print(&error.render().to_string())?)
+            return output::print(&error.render().to_string());
         }
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand | ErrorKind::MissingSubcommand => {
-            Err(Failure::Usage(format!("no command given: see `{command} --help`")))
+            "no command given".to_owned()
         }
-        ErrorKind::ValueValidation if argument(error).contains("PEER") => {
+        ErrorKind::ValueValidation if context(ContextKind::InvalidArg).contains("PEER") => {
             // The error has the same text as for a peer in the configuration.
-            let value = error.get(ContextKind::InvalidValue).map(ToString::to_string);
-            let value = value.unwrap_or_default();
+            let value = context(ContextKind::InvalidValue);
             let why = std::error::Error::source(error).map(ToString::to_string);
-            let why = why.unwrap_or_default();
-            Err(Failure::Usage(format!(
-                "invalid peer \"{}\": {why}: see `{command} --help`",
-                value.escape_debug()
-            )))
+            format!("invalid peer \"{}\": {}", value.escape_debug(), why.unwrap_or_default())
         }
         _ => {
             let text = error.render().to_string();
             let mut reason = text.lines().take_while(|line| !line.is_empty());
-            let first = reason.next().unwrap_or_default();
-            let first = first.strip_prefix("error: ").unwrap_or(first);
-            let rest: Vec<_> = reason.map(str::trim).collect();
-            let mut line = first.to_owned();
-            if !rest.is_empty() {
-                line = format!("{line} {}", rest.join(", "));
-            }
-            if let Some(meant) = suggestion(error) {
-                line = format!("{line}, did you mean '{meant}'?");
-            }
-            Err(Failure::Usage(format!("{line}: see `{command} --help`")))
+            let first = reason.next().unwrap_or_default().trim_start_matches("error: ");
+            let line = format!("{first} {}", reason.map(str::trim).join(", "));
+            let hint = suggestion(error).map(|meant| format!(", did you mean '{meant}'?"));
+            format!("{}{}", line.trim_end(), hint.unwrap_or_default())
         }
-    }
+    };
+    Err(Failure::Usage(format!("{line}: see `{command} --help`")))
 }
 
 /// Returns the command in the arguments, as far as it is valid: `weft secret new`.
@@ -317,11 +330,6 @@ fn command_named(arguments: &[OsString]) -> String {
         }
     }
     name
-}
-
-/// Returns the argument that the error is about, as the help writes it.
-fn argument(error: &clap::Error) -> String {
-    error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default()
 }
 
 /// Returns the parser's suggestion.

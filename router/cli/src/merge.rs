@@ -20,7 +20,7 @@ pub(super) fn merge(client: &Client, args: &MergeArgs) -> Result<(), Failure> {
         }
         _ => post(client, path::MERGE, &request(args.dry_run))?,
     };
-    Ok(output::print(&describe(&reply, args.dry_run))?)
+    output::print(&describe(&reply, args.dry_run))
 }
 
 fn describe(reply: &MergeReply, dry_run: bool) -> String {
@@ -31,9 +31,7 @@ fn describe(reply: &MergeReply, dry_run: bool) -> String {
     } else {
         (format!("the nodes in the ring of {peer}"), "this mesh's ring".to_owned())
     };
-    let names: Vec<String> =
-        reply.nodes.iter().map(|node| render::name(&node.peer, &node.nickname)).collect();
-    let mut text = format!("{who} {would}join {where_to}: {}\n", names.join(", "));
+    let mut text = format!("{who} {would}join {where_to}: {}\n", render::names(&reply.nodes));
     if reply.pods.is_empty() {
         text += &format!("no Pods {lose} their addresses\n");
     } else {

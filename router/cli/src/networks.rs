@@ -11,28 +11,22 @@ use weft_client::{CHANGE_TIMEOUT, Client, ClientError};
 
 use super::args::{AddRouteArgs, ExitCommand, NamedExitArgs, RouteCommand};
 use super::policy::objects::change;
-use super::{Failure, block_on, get, output, parse, render};
+use super::{Failure, POLL_INTERVAL, block_on, call, get, output, parse, render};
 
 /// The time for which a command waits until a node that has just started knows all members, or has an address.
-const PATIENCE: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(50);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs a subcommand of `weft route`.
 pub(super) fn route(client: &Client, command: &RouteCommand) -> Result<(), Failure> {
     match command {
         RouteCommand::Add(args) => add_routes(client, args),
         RouteCommand::Remove(args) => {
-            let request =
-                RoutesRequest { remove: args.networks.clone(), ..RoutesRequest::default() };
+            let request = RoutesRequest { add: Vec::new(), remove: args.networks.clone() };
             change_routes(client, &request).map(drop)
         }
         RouteCommand::List(args) => {
             let rows: Vec<NetworkRow> = get(client, path::NETWORKS)?;
-            Ok(if args.json {
-                output::print_json(&rows)
-            } else {
-                output::print(&render::networks(&rows))
-            }?)
+            output::show(args.json, &rows[..], render::networks)
         }
     }
 }
@@ -48,14 +42,12 @@ fn add_routes(client: &Client, args: &AddRouteArgs) -> Result<(), Failure> {
         alias: args.alias,
         keep_addresses: args.keep_addresses,
     };
-    let request = RoutesRequest {
-        add: args.networks.iter().map(route).collect(),
-        ..RoutesRequest::default()
-    };
+    let add = args.networks.iter().map(route).collect();
+    let request = RoutesRequest { add, remove: Vec::new() };
     request.add.iter().try_for_each(|route| route.check(&[])).map_err(Failure::Usage)?;
-    let reply: RoutesReply = patiently(|| change_routes(client, &request))?;
+    let reply: RoutesReply = retry_until_ready(|| change_routes(client, &request))?;
     reply.warnings.iter().for_each(|warning| output::eprint_lines(&format!("warning: {warning}")));
-    let own = block_on(async { Ok(client.status().await?) })?.router.name;
+    let own = call(client.status())?.router.name;
     let started = Instant::now();
     loop {
         let mut rows: Vec<NetworkRow> = get(client, path::NETWORKS)?;
@@ -63,10 +55,10 @@ fn add_routes(client: &Client, args: &AddRouteArgs) -> Result<(), Failure> {
         // The host may still be getting its address.
         let is_down =
             rows.iter().any(|row| row.gateway.peer == own && row.state == GatewayState::Down);
-        if !is_down || started.elapsed() > PATIENCE {
-            return Ok(output::print(&render::networks(&rows))?);
+        if !is_down || started.elapsed() > STARTUP_TIMEOUT {
+            return output::print(&render::networks(&rows));
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -87,16 +79,12 @@ pub(super) fn exit(client: &Client, command: &ExitCommand) -> Result<(), Failure
                     "warning: no Pod takes this exit at present: `weft dns list` shows the Pods",
                 );
             }
-            Ok(output::print(&render::exits(&rows))?)
+            output::print(&render::exits(&rows))
         }
         ExitCommand::Remove(args) => change_exit(client, args, None),
         ExitCommand::List(args) => {
             let rows: Vec<ExitRow> = get(client, path::EXITS)?;
-            Ok(if args.json {
-                output::print_json(&rows)
-            } else {
-                output::print(&render::exits(&rows))
-            }?)
+            output::show(args.json, &rows[..], render::exits)
         }
     }
 }
@@ -104,19 +92,21 @@ pub(super) fn exit(client: &Client, command: &ExitCommand) -> Result<(), Failure
 fn change_exit(client: &Client, args: &NamedExitArgs, exit: Option<Exit>) -> Result<(), Failure> {
     let request =
         ExitRequest { name: args.name.to_string(), exit, can_sign: args.secret_file.is_some() };
-    patiently(|| block_on(change(client, path::EXITS, &request, args.secret_file.as_deref())))
-        .map(drop)
+    retry_until_ready(|| {
+        block_on(change(client, path::EXITS, &request, args.secret_file.as_deref()))
+    })
+    .map(drop)
 }
 
 /// Repeats a call while the daemon is not ready for it.
-fn patiently<T>(call: impl Fn() -> Result<T, Failure>) -> Result<T, Failure> {
+fn retry_until_ready<T>(call: impl Fn() -> Result<T, Failure>) -> Result<T, Failure> {
     let started = Instant::now();
     loop {
         match call() {
             Err(Failure::Client(ClientError::Api(error)))
-                if error.code == ErrorCode::NotReady && started.elapsed() < PATIENCE =>
+                if error.code == ErrorCode::NotReady && started.elapsed() < STARTUP_TIMEOUT =>
             {
-                std::thread::sleep(PAUSE);
+                std::thread::sleep(POLL_INTERVAL);
             }
             outcome => return outcome,
         }
@@ -124,5 +114,5 @@ fn patiently<T>(call: impl Fn() -> Result<T, Failure>) -> Result<T, Failure> {
 }
 
 fn change_routes(client: &Client, request: &RoutesRequest) -> Result<RoutesReply, Failure> {
-    block_on(async { Ok(client.post(path::NETWORKS, request, CHANGE_TIMEOUT).await?) })
+    call(client.post(path::NETWORKS, request, CHANGE_TIMEOUT))
 }

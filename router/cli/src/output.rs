@@ -7,24 +7,35 @@ use std::io::{self, IsTerminal, Write};
 use serde::Serialize;
 use weft_api::redact::redact;
 
+use super::Failure;
 use super::render::clean;
 
 /// Writes text to stdout.
-pub(super) fn print(text: &str) -> io::Result<()> {
+pub(super) fn print(text: &str) -> Result<(), Failure> {
     print_bytes(redact(text).as_bytes())
 }
 
 /// Writes bytes to stdout as they are, even a secret.
-pub(super) fn print_bytes(bytes: &[u8]) -> io::Result<()> {
+pub(super) fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
-    ignore_closed_pipe(stdout.write_all(bytes).and_then(|()| stdout.flush()))
+    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(()),
+    }
 }
 
 /// Writes a value as indented JSON to stdout.
-pub(super) fn print_json(value: &impl Serialize) -> io::Result<()> {
-    let mut text = serde_json::to_string_pretty(value)?;
-    text.push('\n');
-    print(&text)
+pub(super) fn print_json(value: &impl Serialize) -> Result<(), Failure> {
+    print(&(serde_json::to_string_pretty(value).map_err(io::Error::from)? + "\n"))
+}
+
+/// Writes a value to stdout: as JSON, or as the text that `render` returns.
+pub(super) fn show<T: Serialize + ?Sized>(
+    json: bool,
+    value: &T,
+    render: impl FnOnce(&T) -> String,
+) -> Result<(), Failure> {
+    if json { print_json(&value) } else { print(&render(value)) }
 }
 
 /// Returns whether stdout is a terminal with colours, and the user has not disabled them
@@ -57,12 +68,5 @@ impl Write for Log {
 
     fn flush(&mut self) -> io::Result<()> {
         io::stderr().flush()
-    }
-}
-
-fn ignore_closed_pipe(written: io::Result<()>) -> io::Result<()> {
-    match written {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        written => written,
     }
 }

@@ -6,16 +6,11 @@ use std::time::Duration;
 use ipnet::IpNet;
 use weft_api::attach::NamedPort;
 use weft_api::policy::ObjectName;
-use weft_config::{PeerAddr, PeerAddrError};
+
 use weft_input::PortName;
-use weft_policy::{InvalidPort, PortSpec};
+use weft_policy::PortSpec;
 
 use crate::Failure;
-
-/// Parses the address of a peer.
-pub(super) fn peer(text: &str) -> Result<PeerAddr, PeerAddrError> {
-    text.parse()
-}
 
 /// Parses a label, `key=value`.
 pub(super) fn label(text: &str) -> Result<(String, String), String> {
@@ -57,17 +52,12 @@ pub(super) fn named_port(text: &str) -> Result<NamedPort, String> {
     Ok(NamedPort { name: name.into(), port, protocol: protocol.to_string() })
 }
 
-/// Parses the lifetime of a join token. It needs a unit, because few would mean seconds.
+/// Parses the lifetime of a join token. It needs a unit, because operators rarely mean seconds.
 pub(super) fn lifetime(text: &str) -> Result<Duration, &'static str> {
     let lifetime = weft_input::duration(text)?;
     let is_valid =
         text.ends_with(char::is_alphabetic) && (1..=9999 * 86_400).contains(&lifetime.as_secs());
     is_valid.then_some(lifetime).ok_or("must be from 1s to 9999d, with its unit: s, m, h or d")
-}
-
-/// Parses a port for `weft policy`.
-pub(super) fn port_spec(text: &str) -> Result<PortSpec, InvalidPort> {
-    text.parse()
 }
 
 /// Parses an address with its prefix length.

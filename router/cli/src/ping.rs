@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use weft_api::path;
 use weft_api::ping::{PingReply, PingRequest};
-use weft_client::{Client, DEFAULT_TIMEOUT};
+use weft_client::Client;
 
 use super::args::PingArgs;
 use super::echo::echo;
 use super::render::{Round, is_connected};
-use super::{Failure, block_on, output, render};
+use super::{Failure, output, post, render};
 
 /// The time between two rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -39,33 +39,28 @@ pub(super) fn ping(client: &Client, args: &PingArgs) -> Result<(), Failure> {
     if args.json {
         output::print_json(&rounds)?;
     }
-    match rounds.last() {
-        Some(Round { reply, .. }) if !reply.local && reply.tunnel_us.is_none() => {
-            Err(Failure::Failed(silence(reply)))
-        }
-        Some(Round { reply: PingReply { exposed: true, pod: Some(pod), .. }, pod_us: None })
-            if pod.network.is_some() =>
-        {
-            Err(Failure::Failed(format!(
-                "{} does not answer, although its gateway does: see `weft route list`, and ping the address there",
-                pod.address
-            )))
-        }
+    let why = match rounds.last() {
+        Some(Round { reply, .. }) if !reply.local && reply.tunnel_us.is_none() => silence(reply),
         Some(Round { reply: PingReply { exposed: true, pod: Some(pod), .. }, pod_us: None }) => {
-            Err(Failure::Failed(format!(
-                "{} does not answer this host: check that the Pod exists, and that no NetworkPolicy denies it, with \
-                 `weft policy explain`",
-                pod.address
-            )))
+            let address = pod.address;
+            match pod.network {
+                Some(_) => format!(
+                    "{address} does not answer, although its gateway does: see `weft route list`, and ping the address there"
+                ),
+                None => format!(
+                    "{address} does not answer this host: check that the Pod exists, and that no NetworkPolicy denies it, \
+                     with `weft policy explain`"
+                ),
+            }
         }
-        _ => Ok(()),
-    }
+        _ => return Ok(()),
+    };
+    Err(Failure::Failed(why))
 }
 
 fn measure(client: &Client, target: &str) -> Result<Round, Failure> {
     let request = PingRequest { target: target.to_owned() };
-    let reply: PingReply =
-        block_on(async { Ok(client.post(path::PING, &request, DEFAULT_TIMEOUT).await?) })?;
+    let reply: PingReply = post(client, path::PING, &request)?;
     let answer = match &reply.pod {
         Some(pod) if reply.exposed => echo(pod.address, POD_TIMEOUT).map_err(|error| {
             Failure::Failed(format!("cannot ping {} from this host: {error}", pod.address))

@@ -22,15 +22,11 @@ pub(super) fn matrix(args: &MatrixArgs) -> Result<(), Failure> {
     remarks.finish()?;
     let matrix = Matrix::new(&cluster, &args.port);
     let pods: Vec<_> = cluster.all_pods().map(Pod::full_name).collect();
-    if args.json {
-        let port = args.port.to_string();
-        let answer = weft_api::enforcement::Matrix { port, pods, matrix: matrix.rows() };
-        output::print_json(&answer)?;
-    } else {
-        let table = render::matrix(&args.port, &pods, &matrix, output::has_colour());
-        output::print(&table)?;
+    if !args.json {
+        return output::print(&render::matrix(&args.port, &pods, &matrix, output::has_colour()));
     }
-    Ok(())
+    let port = args.port.to_string();
+    output::print_json(&weft_api::enforcement::Matrix { port, pods, matrix: matrix.rows() })
 }
 
 /// Reads the files. Returns their running Pods, namespaces and policies.
@@ -75,9 +71,8 @@ fn read(files: &[String]) -> Result<(Cluster, Remarks), Failure> {
     }
     if remarks.problems.is_empty() {
         remarks.notes.extend(unknown_addresses(&cluster));
-        remarks
-            .notes
-            .extend(cluster.policies.values().filter_map(|policy| cluster.why_unused(policy)));
+        let unused = cluster.policies.values().filter_map(|policy| cluster.why_unused(policy));
+        remarks.notes.extend(unused);
     }
     Ok((cluster, remarks))
 }
@@ -92,7 +87,7 @@ fn title(object: &Object) -> String {
     }
 }
 
-/// Returns whether a workload is only a patch of Kustomize. A whole one has labels, unless it is a Job.
+/// Returns whether a workload is only a patch of Kustomize. A complete workload has labels, unless it is a Job.
 fn is_patch(workload: &serde_json::Value, template: &Pod) -> bool {
     let is_job = workload["kind"].as_str().is_some_and(|kind| kind.ends_with("Job"));
     !is_job && template.labels.is_empty()

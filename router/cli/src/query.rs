@@ -1,7 +1,6 @@
 //! The commands that query the daemon and print its answer.
 
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::Serialize;
 use weft_api::nodes::NodeStatus;
@@ -13,17 +12,14 @@ use weft_config::PeerAddr;
 
 use super::args::{ConnectArgs, ForgetArgs, PsArgs, StatusArgs, Table};
 use super::render::weave::Report;
-use super::{Failure, get, output, post, render};
-
-/// The pause between two queries of a waiting command.
-const PAUSE: Duration = Duration::from_millis(200);
+use super::{Failure, await_status, get, output, post, render};
 
 /// Runs `weft status`, also for one of its tables.
 pub(super) fn status(client: &Client, args: &StatusArgs) -> Result<(), Failure> {
     let (json, weave) = (args.json, args.weave);
     // The tables of nodes begin with this one, whose name is in the status.
     let status = match args.wait {
-        Some(patience) => await_ready(client, patience)?,
+        Some(timeout) => await_ready(client, timeout)?,
         None => get(client, path::STATUS)?,
     };
     let own = &status.router.name;
@@ -31,7 +27,7 @@ pub(super) fn status(client: &Client, args: &StatusArgs) -> Result<(), Failure> 
         None if json || weave => show(json, &status, render::weave::status),
         None => {
             let nodes: Vec<NodeStatus> = get(client, path::NODES)?;
-            Ok(output::print(&painted(render::overview(&status, &nodes)))?)
+            output::print(&painted(render::overview(&status, &nodes)))
         }
         Some(Table::Nodes) => {
             show(json, &get::<Vec<_>>(client, path::NODES)?, |rows| render::nodes(rows))
@@ -61,27 +57,15 @@ pub(super) fn status(client: &Client, args: &StatusArgs) -> Result<(), Failure> 
 }
 
 /// Waits until the daemon answers and can serve Pods.
-fn await_ready(client: &Client, patience: Duration) -> Result<Status, Failure> {
-    let start = Instant::now();
-    loop {
-        let status = get::<Status>(client, path::STATUS);
-        let is_over = start.elapsed() >= patience;
-        match status {
-            Ok(status) if status.ready => return Ok(status),
-            Err(error) if is_over => return Err(error),
-            Ok(status) if is_over => {
-                let why = match status.warnings.first() {
-                    Some(warning) => warning.clone(),
-                    None => status.ipam.state,
-                };
-                return Err(Failure::Failed(format!(
-                    "this node is still not ready after {} s: {why}; see `weft status`",
-                    patience.as_secs()
-                )));
-            }
-            _ => thread::sleep(PAUSE),
-        }
+fn await_ready(client: &Client, timeout: Duration) -> Result<Status, Failure> {
+    let status = await_status(client, timeout, |status| status.ready)?;
+    if status.ready {
+        return Ok(status);
     }
+    let (seconds, why) = (timeout.as_secs(), status.warnings.first().unwrap_or(&status.ipam.state));
+    Err(Failure::Failed(format!(
+        "this node is still not ready after {seconds} s: {why}; see `weft status`"
+    )))
 }
 
 /// Runs `weft report`.
@@ -127,12 +111,7 @@ fn texts(peers: &[PeerAddr]) -> Vec<String> {
 }
 
 fn show<T: Serialize>(json: bool, value: &T, table: impl Fn(&T) -> String) -> Result<(), Failure> {
-    if json {
-        output::print_json(value)?
-    } else {
-        output::print(&painted(table(value)))?
-    }
-    Ok(())
+    output::show(json, value, |value| painted(table(value)))
 }
 
 /// Adds colours if stdout is a terminal.

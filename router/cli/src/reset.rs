@@ -3,21 +3,18 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
 use weft_api::path::{self, DEFAULT_SOCKET};
 use weft_api::reset::{LEFT_MESH, RESET_TIMEOUT, ResetReply, ResetRequest};
+use weft_api::status::Status;
 use weft_client::{Client, DEFAULT_TIMEOUT};
 use weft_config::Config;
 
 use super::args::ResetArgs;
 use super::sources::sources;
-use super::{Failure, Local, block_on, output, render};
+use super::{Failure, Local, await_status, block_on, output, render};
 
 /// The time to wait for the daemon's restart.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The time between two queries.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Asks the daemon to reset itself. If none is running, resets the data directory.
 pub(super) fn reset(client: &Client, args: &ResetArgs, local: &dyn Local) -> Result<(), Failure> {
@@ -30,7 +27,7 @@ pub(super) fn reset(client: &Client, args: &ResetArgs, local: &dyn Local) -> Res
             if reply.needs_token {
                 return Ok(());
             }
-            block_on(await_restart(client, &reply.peer))
+            await_restart(client, &reply.peer)
         }
         Err(error) if error.is_unreachable() && error.is_transient() => {
             offline(client, args, local)
@@ -61,40 +58,27 @@ fn describe(reply: &ResetReply) -> String {
 }
 
 /// Waits until the daemon answers with its new name.
-async fn await_restart(client: &Client, name: &str) -> Result<(), Failure> {
-    let deadline = Instant::now() + RESTART_TIMEOUT;
-    loop {
-        match client.status().await {
-            Ok(status) if status.router.name == name => return Ok(()),
-            _ if Instant::now() >= deadline => {
-                let text = "the reset is complete, but the daemon did not restart: check its log and start it again";
-                return Err(Failure::Failed(text.to_owned()));
-            }
-            Ok(_) | Err(_) => sleep(POLL_INTERVAL).await,
-        }
+fn await_restart(client: &Client, name: &str) -> Result<(), Failure> {
+    let has_name = |status: &Status| status.router.name == name;
+    if await_status(client, RESTART_TIMEOUT, has_name).is_ok_and(|status| has_name(&status)) {
+        return Ok(());
     }
+    let text =
+        "the reset is complete, but the daemon did not restart: check its log and start it again";
+    Err(Failure::Failed(text.to_owned()))
 }
 
 fn offline(client: &Client, args: &ResetArgs, local: &dyn Local) -> Result<(), Failure> {
     let dir = data_dir(client.socket(), args)?;
     let (former, name) = local.reset(&dir, args.force).map_err(Failure::Failed)?;
     let (dir, now) = (dir.display(), render::name(&name.to_string(), ""));
-    let mut text = match former {
-        Some(former) => {
-            format!(
-                "no daemon is running; the node in {dir} was {} and is now {now}\n",
-                former.short()
-            )
-        }
+    output::print(&match former.map(|former| former.short()) {
+        Some(former) => format!(
+            "no daemon is running; the node in {dir} was {former} and is now {now}\n\
+             run `weft rmpeer {former}` on another node to release the addresses that it owned\n"
+        ),
         None => format!("no daemon is running; the node in {dir} is now {now}\n"),
-    };
-    if let Some(former) = former {
-        text.push_str(&format!(
-            "run `weft rmpeer {}` on another node to release the addresses that it owned\n",
-            former.short()
-        ));
-    }
-    Ok(output::print(&text)?)
+    })
 }
 
 /// Returns the data directory of a daemon that is not running. Several nodes can share a machine,

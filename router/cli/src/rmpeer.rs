@@ -7,41 +7,30 @@ use tokio::time::{Instant, sleep};
 use weft_api::members::OrdersRequest;
 use weft_api::path;
 use weft_api::peers::{RemoveReply, RemoveRequest};
-use weft_api::status::Removal;
 use weft_client::{Client, DEFAULT_TIMEOUT};
 
 use super::args::RmpeerArgs;
-use super::{Failure, block_on, members, output, render};
+use super::{Failure, POLL_INTERVAL, members, output, render};
 
 /// The time to wait for the acknowledgements of the other nodes, which take a moment if the nodes
 /// are reachable.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The time between two queries.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
 /// Requests the removals, waits a short time for their completion, and prints their state.
-pub(super) fn rmpeer(client: &Client, args: &RmpeerArgs) -> Result<(), Failure> {
+pub(super) async fn rmpeer(client: &Client, args: &RmpeerArgs) -> Result<(), Failure> {
     let request = RemoveRequest { peers: args.names.clone(), force: args.force };
-    let removals = block_on(async {
-        if let Some(file) = &args.secret_file {
-            let remove = Some(request.clone());
-            members::order(client, &OrdersRequest { remove, ..Default::default() }, file).await?;
-        }
-        let reply: RemoveReply = client.post(path::REMOVE, &request, DEFAULT_TIMEOUT).await?;
-        wait(client, reply.removals).await
-    })?;
-    Ok(output::print(&render::removals(&removals))?)
-}
-
-async fn wait(client: &Client, requested: Vec<Removal>) -> Result<Vec<Removal>, Failure> {
-    let names: BTreeSet<String> = requested.iter().map(|r| r.node.peer.clone()).collect();
+    if let Some(file) = &args.secret_file {
+        let remove = Some(request.clone());
+        members::order(client, &OrdersRequest { remove, ..Default::default() }, file).await?;
+    }
+    let reply: RemoveReply = client.post(path::REMOVE, &request, DEFAULT_TIMEOUT).await?;
+    let mut removals = reply.removals;
+    let names: BTreeSet<String> = removals.iter().map(|r| r.node.peer.clone()).collect();
     let deadline = Instant::now() + TIMEOUT;
-    let mut removals = requested;
     while removals.iter().any(|r| !r.complete) && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;
         removals = client.status().await?.ipam.removals;
         removals.retain(|r| names.contains(&r.node.peer));
     }
-    Ok(removals)
+    output::print(&render::removals(&removals))
 }

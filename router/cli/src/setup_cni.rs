@@ -17,7 +17,7 @@ use weft_client::Client;
 use weft_input::for_shell;
 
 use super::args::{CniDirs, SetupCniArgs};
-use super::{Failure, block_on, output};
+use super::{Failure, await_status, output};
 
 /// The name of the conflist. Runtimes use the first one in alphabetical order, and this name
 /// precedes most others.
@@ -33,9 +33,8 @@ const PLUGINS: [&str; 2] = ["weft-net", "weft-ipam"];
 /// only if there is no other one.
 const LOOPBACK: &str = "loopback";
 
-/// The time to wait for the daemon, and the time between two queries.
+/// The time to wait for the daemon.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Installs, removes or checks the configuration.
 pub(super) fn setup_cni(client: &Client, args: &SetupCniArgs) -> Result<(), Failure> {
@@ -45,7 +44,7 @@ pub(super) fn setup_cni(client: &Client, args: &SetupCniArgs) -> Result<(), Fail
         return Ok(());
     }
     let done = if args.remove { remove(&args.dirs)? } else { install(client, args)? };
-    Ok(output::print(&done.iter().map(|line| format!("{line}\n")).collect::<String>())?)
+    output::print(&done.iter().map(|line| format!("{line}\n")).collect::<String>())
 }
 
 fn install(client: &Client, args: &SetupCniArgs) -> Result<Vec<String>, Failure> {
@@ -67,7 +66,13 @@ fn install(client: &Client, args: &SetupCniArgs) -> Result<Vec<String>, Failure>
     for plugin in PLUGINS {
         put(plugin, plugin)?;
     }
-    block_on(await_ready(client))?;
+    let status = await_status(client, READY_TIMEOUT, |status| status.ready)?;
+    if !status.ready {
+        let state = status.ipam.state;
+        return Err(Failure::Failed(format!(
+            "{CONFLIST} was not installed, because weft is not ready: ipam is {state}, see `weft status`"
+        )));
+    }
     let socket = client.socket();
     let socket = (socket != Path::new(DEFAULT_SOCKET)).then_some(socket);
     let to = args.dirs.conf_dir.join(CONFLIST);
@@ -131,25 +136,6 @@ fn delegates_to_weft(file: &Path) -> bool {
     matches!(plugin["type"].as_str(), Some("multus" | "multus-shim"))
         && (plugin["delegates"][0]["plugins"][0]["type"] == PLUGINS[0]
             || plugin["clusterNetwork"].as_str().is_some_and(is_ours))
-}
-
-async fn await_ready(client: &Client) -> Result<(), Failure> {
-    let deadline = tokio::time::Instant::now() + READY_TIMEOUT;
-    loop {
-        let why = match client.status().await {
-            Ok(status) if status.ready => return Ok(()),
-            Ok(status) => Failure::Failed(format!(
-                "{CONFLIST} was not installed, because weft is not ready: ipam is {}, see `weft \
-                 status`",
-                status.ipam.state
-            )),
-            Err(error) => error.into(),
-        };
-        if tokio::time::Instant::now() + POLL_INTERVAL > deadline {
-            return Err(why);
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 /// Checks that runtimes can start Pods with Weft: the plugins exist, and Weft's conflist is valid and precedes all others.

@@ -16,7 +16,8 @@ pub(super) const DEFAULT_FILE: &str = "/etc/weft/weft.toml";
 /// The directory that exists if systemd manages the host.
 pub(super) const SYSTEMD: &str = "/run/systemd/system";
 
-/// The maximum length of a token in bytes. A pipe holds that much, and it prevents reading a large file by mistake.
+/// The maximum length of a token in bytes. It fits into a pipe's buffer, and the limit prevents reading a large file
+/// by mistake.
 pub(super) const MAX_TOKEN: usize = 4096;
 
 /// Returns the sources of the configuration on this host.
@@ -32,7 +33,8 @@ pub(super) fn sources(flags: &dyn Fn(&str) -> Option<String>) -> Sources<'_> {
     }
 }
 
-/// Reads a token from a file or from standard input. It is the last word there, so the whole command may be given.
+/// Reads a token from a file or from standard input. The token is the last word, so the input may be the whole
+/// command that `weft token new` printed.
 pub(super) fn read_token(file: Option<&Path>) -> Result<Zeroizing<String>, Failure> {
     let stdin = io::stdin();
     let read = match file {
@@ -40,12 +42,8 @@ pub(super) fn read_token(file: Option<&Path>) -> Result<Zeroizing<String>, Failu
         None if stdin.is_terminal() => {
             output::eprint_lines("paste the join token, and press Enter");
             let mut line = Zeroizing::new(String::new());
-            stdin
-                .lock()
-                .take(MAX_TOKEN as u64)
-                .read_line(&mut line)
-                .map(|_| line)
-                .map_err(ReadError::Io)
+            let read = stdin.lock().take(MAX_TOKEN as u64).read_line(&mut line);
+            read.map(|_| line).map_err(ReadError::Io)
         }
         None => read_text(Ok(stdin), MAX_TOKEN),
     };

@@ -19,5 +19,5 @@ pub(super) fn uninstall(args: &UninstallArgs, local: &dyn Local) -> Result<(), F
     let lines =
         removed.iter().map(|what| format!("removed {what}")).chain(setup_cni::remove(&args.dirs)?);
     let text: String = lines.map(|line| line + "\n").collect();
-    Ok(output::print(if text.is_empty() { "there was nothing to remove\n" } else { &text })?)
+    output::print(if text.is_empty() { "there was nothing to remove\n" } else { &text })
 }

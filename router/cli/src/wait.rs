@@ -18,8 +18,8 @@ use weft_client::{Client, ClientError, with_retry};
 use super::args::WaitArgs;
 use super::{Failure, block_on, output};
 
-/// The rounds in a mesh that keeps changing. The first brings each change to this node, and the second to all others. The
-/// third spreads the records with which they have reacted.
+/// The number of rounds in a mesh that keeps changing. The first brings each change to this node, the second to all
+/// others. The third spreads the records that the nodes have written in response.
 const ROUNDS: usize = 3;
 
 /// The pause before nodes are asked again. A node answers 16 queries a second.
@@ -28,8 +28,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The number of nodes that are asked at the same time.
 const PARALLEL: usize = 8;
 
-/// The time that the first answers get, however short the timeout is. A node takes 2 s to report work that is stuck.
-const FIRST_ANSWERS: Duration = Duration::from_secs(3);
+/// The minimum time to wait for the first answers, even if the timeout is shorter. A node takes 2 s to report work
+/// that is stuck.
+const MIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs `weft wait`.
 pub(super) fn wait(client: &Client, args: &WaitArgs) -> Result<(), Failure> {
@@ -40,7 +41,7 @@ pub(super) fn wait(client: &Client, args: &WaitArgs) -> Result<(), Failure> {
         nodes: Vec::new(),
         answers: BTreeMap::new(),
     };
-    let limit = args.timeout.max(FIRST_ANSWERS);
+    let limit = args.timeout.max(MIN_TIMEOUT);
     let is_done = block_on(async { timeout(limit, barrier.pass()).await.unwrap_or(Ok(false)) })?;
     if barrier.nodes.is_empty() {
         return Err(ClientError::Timeout(limit).into());
@@ -63,15 +64,13 @@ pub(super) fn wait(client: &Client, args: &WaitArgs) -> Result<(), Failure> {
     if is_done {
         return Ok(());
     }
-    let lines = result
-        .pending
-        .iter()
-        .map(|it| format!("\n{}: {}", label(&it.node), it.detail.replace('\n', " ")));
+    let line =
+        |it: &PendingNode| format!("\n{}: {}", label(&it.node), it.detail.replace('\n', " "));
     Err(Failure::Failed(format!(
         "only {} of {} nodes have confirmed all changes in time: see `weft status`{}",
         result.agreed.len(),
         args.nodes.max(result.agreed.len() + result.pending.len()),
-        lines.collect::<String>()
+        result.pending.iter().map(line).collect::<String>()
     )))
 }
 
@@ -128,7 +127,7 @@ impl Barrier<'_> {
         with_retry(left, || self.client.get(path)).await
     }
 
-    /// Asks the reachable nodes that have not agreed in this round. Returns whether that completes it.
+    /// Asks the reachable nodes that have not agreed in this round. Returns whether the round is complete.
     async fn ask(&mut self) -> Result<bool, ClientError> {
         self.nodes = self.get(path::NODES).await?;
         let (client, own) = (self.client, self.own());
@@ -151,12 +150,8 @@ impl Barrier<'_> {
     fn result(&self) -> Agreement {
         let mut result = Agreement::default();
         for (row, node) in self.nodes.iter().filter_map(|row| Some((row, named(row)?))) {
-            match self
-                .answers
-                .get(&node.peer)
-                .cloned()
-                .unwrap_or_else(|| Err("no answer yet".to_owned()))
-            {
+            let answer = self.answers.get(&node.peer).cloned();
+            match answer.unwrap_or_else(|| Err("no answer yet".to_owned())) {
                 _ if !is_reachable(row) => result.unreachable.push(node),
                 Ok(()) => result.agreed.push(node),
                 Err(detail) => result.pending.push(PendingNode { node, detail }),

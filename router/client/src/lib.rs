@@ -282,21 +282,15 @@ impl Client {
             .map_err(|error| ClientError::Protocol(format!("bad request path: {error}")))?;
         let response = sender.send_request(request).await.map_err(broken)?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), MAX_RESPONSE)
-            .collect()
-            .await
-            .map_err(|error| {
-                if error.is::<LengthLimitError>() {
-                    ClientError::Protocol(format!(
-                        "the response is longer than {MAX_RESPONSE} bytes"
-                    ))
-                } else {
-                    ClientError::Interrupted(error.to_string())
-                }
-            })?
-            .to_bytes();
+        let body = Limited::new(response.into_body(), MAX_RESPONSE).collect().await;
+        let body = body.map_err(|error| match error.is::<LengthLimitError>() {
+            true => {
+                ClientError::Protocol(format!("the response is longer than {MAX_RESPONSE} bytes"))
+            }
+            false => ClientError::Interrupted(error.to_string()),
+        })?;
         driver.abort();
-        Ok((status, body))
+        Ok((status, body.to_bytes()))
     }
 }
 
@@ -329,14 +323,11 @@ fn with_query(path: &str, query: &AttachmentQuery) -> String {
     let pairs =
         [("container", &query.container), ("ifname", &query.ifname), ("network", &query.network)];
     let mut text = String::from(path);
-    let mut separator = '?';
     for (key, value) in pairs {
         if let Some(value) = value {
-            text.push(separator);
-            text.push_str(key);
-            text.push('=');
+            let separator = if text.len() == path.len() { '?' } else { '&' };
+            text.push_str(&format!("{separator}{key}="));
             percent_encode(value, &mut text);
-            separator = '&';
         }
     }
     text

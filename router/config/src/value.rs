@@ -1,7 +1,7 @@
 //! Parsers of the settings' values. Their errors say what would be valid.
 
 use std::fmt::Display;
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::num::{NonZeroU8, NonZeroU64};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -140,28 +140,22 @@ pub(super) fn rekey_interval(text: &str) -> Result<Duration, &'static str> {
 
 /// Parses the method for creating the address ring.
 pub(super) fn ipalloc_init(text: &str) -> Result<Init, &'static str> {
+    const NAMES: &str = "seed=A,B,.. needs the full names of the nodes, 64 hexadecimal digits each";
     let text = text.to_ascii_lowercase();
-    match text.split_once('=') {
-        None => match text.as_str() {
-            "auto" => Ok(Init::Auto),
-            "founder" => Ok(Init::Founder),
-            "observer" => Ok(Init::Observer),
-            "consensus" => Ok(Init::Consensus(None)),
-            _ => Err("must be auto, founder, consensus[=N], seed=NAME,.. or observer"),
-        },
-        Some(("consensus", count)) => match count.parse() {
+    match (text.as_str(), text.split_once('=')) {
+        ("auto", _) => Ok(Init::Auto),
+        ("founder", _) => Ok(Init::Founder),
+        ("observer", _) => Ok(Init::Observer),
+        ("consensus", _) => Ok(Init::Consensus(None)),
+        (_, Some(("consensus", count))) => match count.parse() {
             Ok(count) if count > 0 => Ok(Init::Consensus(Some(count))),
             _ => Err("consensus=N needs a number of nodes, at least 1"),
         },
-        Some(("seed", names)) => names
-            .split(',')
-            .map(|name| name.trim().parse())
-            .collect::<Result<_, _>>()
-            .map(Init::Seed)
-            .map_err(
-                |_| "seed=A,B,.. needs the full names of the nodes, 64 hexadecimal digits each",
-            ),
-        Some(_) => Err("must be auto, founder, consensus[=N], seed=NAME,.. or observer"),
+        (_, Some(("seed", names))) => {
+            let names = names.split(',').map(|name| name.trim().parse().map_err(|_| NAMES));
+            names.collect::<Result<_, _>>().map(Init::Seed)
+        }
+        _ => Err("must be auto, founder, consensus[=N], seed=NAME,.. or observer"),
     }
 }
 
@@ -252,14 +246,12 @@ pub(super) fn tcp_listen(text: &str) -> Result<OffOr<SocketAddr>, &'static str> 
     if weft_input::switch(text) == Ok(false) {
         return Ok(None);
     }
-    let anywhere = text
-        .trim_start_matches(':')
-        .parse()
-        .map(|port| (std::net::Ipv6Addr::UNSPECIFIED, port).into());
-    let address = anywhere.or_else(|_| text.parse::<SocketAddr>()).ok().filter(|it| it.port() != 0);
-    address
-        .map(Some)
-        .ok_or("must be off, a port such as 443, or address:port such as 127.0.0.1:8443")
+    const RULE: &str = "must be off, a port such as 443, or address:port such as 127.0.0.1:8443";
+    let address = match text.trim_start_matches(':').parse() {
+        Ok(port) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)),
+        Err(_) => text.parse().map_err(|_| RULE)?,
+    };
+    if address.port() == 0 { Err(RULE) } else { Ok(Some(address)) }
 }
 
 /// Parses the URL of this node's listener. Its scheme may be left out.
@@ -325,7 +317,7 @@ pub fn join_token(text: &str) -> Result<Arc<JoinToken>, TokenError> {
     for peer in &mut token.peers {
         let address = peer.trim_start_matches("https://").split('/').next().unwrap_or_default();
         let host = address.rsplit_once(':').map(|(host, _)| host);
-        if let Some(host) = host.filter(|host| host.parse::<std::net::Ipv6Addr>().is_ok()) {
+        if let Some(host) = host.filter(|host| host.parse::<Ipv6Addr>().is_ok()) {
             *peer = peer.replacen(host, &format!("[{host}]"), 1);
         }
     }

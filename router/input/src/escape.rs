@@ -1,6 +1,7 @@
-//! Keeps text a text where a terminal or a shell reads it.
+//! Escapes text, so that neither a terminal nor a shell interprets it.
 
-/// Returns whether a terminal obeys a character instead of showing it. That includes those which reverse the text after them.
+/// Returns whether a terminal obeys a character instead of showing it. That includes the characters that change
+/// the direction of text.
 pub(crate) fn is_command(c: char) -> bool {
     c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

@@ -24,15 +24,15 @@ pub fn strict_json(text: &[u8]) -> Result<Value, serde_json::Error> {
 
 impl<'de> Deserialize<'de> for Strict {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        Room(&Cell::new(MAX_VALUES)).deserialize(input).map(Self)
+        ValueBudget(&Cell::new(MAX_VALUES)).deserialize(input).map(Self)
     }
 }
 
 /// The number of values that a document may still have.
 #[derive(Clone, Copy)]
-struct Room<'a>(&'a Cell<usize>);
+struct ValueBudget<'a>(&'a Cell<usize>);
 
-impl<'de> DeserializeSeed<'de> for Room<'_> {
+impl<'de> DeserializeSeed<'de> for ValueBudget<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, input: D) -> Result<Value, D::Error> {
@@ -42,7 +42,7 @@ impl<'de> DeserializeSeed<'de> for Room<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Room<'_> {
+impl<'de> Visitor<'de> for ValueBudget<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -173,7 +173,8 @@ fn is_label_word(text: &str) -> bool {
     text.len() <= MAX_LABEL && is_framed(text, |c| c.is_ascii_alphanumeric(), "-_.")
 }
 
-/// Returns whether the text begins and ends with a plain character, and has only such and `inner` ones.
+/// Returns whether the text begins and ends with a plain character, and consists of plain characters and those
+/// in `inner`.
 fn is_framed(text: &str, is_plain: fn(char) -> bool, inner: &str) -> bool {
     text.starts_with(is_plain)
         && text.ends_with(is_plain)

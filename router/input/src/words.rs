@@ -32,8 +32,8 @@ pub fn choice<'a>(text: &str, words: &[&'a str]) -> Result<&'a str, String> {
     })
 }
 
-/// Returns the word of which a text is probably a slip: it differs in case and punctuation, or in one of four letters, or
-/// the one is most of the other.
+/// Returns the word that a mistyped text probably means. The two may differ in case and punctuation, and in one letter
+/// out of four. One may also be a prefix of the other that has more than half of its length.
 pub fn nearest<'a>(text: &str, words: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     const MAX_LEN: usize = 100;
     let bare = |text: &str| text.replace(['-', '_', ' '], "").to_lowercase();

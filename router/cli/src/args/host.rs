@@ -7,8 +7,6 @@ use clap::{Args, ValueEnum};
 use weft_config::PeerAddr;
 use weft_policy::PortSpec;
 
-use crate::parse;
-
 pub(super) const AFTER_CHECK_HELP: &str = "\
 Examples:
   weft check
@@ -31,7 +29,7 @@ Example:
 
 /// The directories in which container runtimes look for plugins and for configurations.
 const USUAL_DIRS: [&str; 2] = ["/opt/cni/bin", "/etc/cni/net.d"];
-/// Those of MicroK8s, which has its own.
+/// The same directories on MicroK8s.
 const MICROK8S_DIRS: [&str; 2] =
     ["/var/snap/microk8s/current/opt/cni/bin", "/var/snap/microk8s/current/args/cni-network"];
 
@@ -121,7 +119,7 @@ pub(crate) enum Switch {
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
     /// Also check whether this peer answers, and accepts this node as a member
-    #[arg(long, value_name = "HOST[:PORT]", value_parser = parse::peer)]
+    #[arg(long, value_name = "HOST[:PORT]")]
     pub(crate) peer: Option<PeerAddr>,
     /// Print JSON
     #[arg(long)]
@@ -156,7 +154,7 @@ pub(crate) struct TraceArgs {
     #[arg(value_name = "TO")]
     pub(crate) to: String,
     /// Port of the destination: a number or a name, with tcp, udp or sctp
-    #[arg(value_name = "PORT", value_parser = parse::port_spec)]
+    #[arg(value_name = "PORT")]
     pub(crate) port: PortSpec,
     /// Print JSON
     #[arg(long)]

@@ -14,12 +14,6 @@ use weft_input::{NamespaceName, Nickname};
 use super::{JsonArgs, Switch};
 use crate::parse;
 
-#[derive(Debug, Args)]
-pub(crate) struct TokenArgs {
-    #[command(subcommand)]
-    pub(crate) command: TokenCommand,
-}
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
     /// Print the command with which one new host joins the mesh
@@ -51,7 +45,7 @@ pub(crate) struct TokenNewArgs {
     #[arg(long, value_name = "CIDR,..")]
     pub(crate) networks: Option<Prefixes>,
     /// Address at which the new host reaches this one (default: that of the default route, or the only one)
-    #[arg(long, value_name = "HOST[:PORT]", value_parser = parse::peer)]
+    #[arg(long, value_name = "HOST[:PORT]")]
     pub(crate) address: Option<PeerAddr>,
     /// File with the secret of the mesh (default: the daemon's)
     #[arg(long, value_name = "FILE")]
@@ -76,12 +70,6 @@ pub(crate) struct LockArgs {
     /// File with the present secret of the mesh (default: the daemon's)
     #[arg(long, value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct MemberArgs {
-    #[command(subcommand)]
-    pub(crate) command: MemberCommand,
 }
 
 #[derive(Debug, Subcommand)]

@@ -10,12 +10,6 @@ use weft_input::{NamespaceName, Subdomain};
 use super::JsonArgs;
 use crate::parse;
 
-#[derive(Debug, Args)]
-pub(crate) struct RouteArgs {
-    #[command(subcommand)]
-    pub(crate) command: RouteCommand,
-}
-
 #[derive(Debug, Subcommand)]
 pub(crate) enum RouteCommand {
     /// Make this node a gateway to networks, which all Pods then reach
@@ -47,12 +41,6 @@ pub(crate) struct RemoveRouteArgs {
     /// Network, or the prefix under which the mesh knows it
     #[arg(required = true, value_name = "NETWORK", value_delimiter = ',', value_parser = parse_prefix)]
     pub(crate) networks: Vec<IpNet>,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ExitArgs {
-    #[command(subcommand)]
-    pub(crate) command: ExitCommand,
 }
 
 #[derive(Debug, Subcommand)]

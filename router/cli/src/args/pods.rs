@@ -68,12 +68,6 @@ pub(crate) struct AttachArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct DetachArgs {
-    #[command(flatten)]
-    pub(crate) interface: InterfaceArgs,
-}
-
-#[derive(Debug, Args)]
 pub(crate) struct LabelArgs {
     /// Pod or container on this node: its name, NAMESPACE/NAME, or its address
     #[arg(value_name = "POD")]
@@ -84,12 +78,6 @@ pub(crate) struct LabelArgs {
     /// Print the same JSON object as `weft ps --json`
     #[arg(long)]
     pub(crate) json: bool,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct DnsArgs {
-    #[command(subcommand)]
-    pub(crate) command: DnsCommand,
 }
 
 #[derive(Debug, Subcommand)]

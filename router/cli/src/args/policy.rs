@@ -6,13 +6,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use weft_api::policy::ObjectName;
 use weft_policy::PortSpec;
 
-use crate::parse::{self, object_name};
-
-#[derive(Debug, Args)]
-pub(crate) struct PolicyArgs {
-    #[command(subcommand)]
-    pub(crate) command: PolicyCommand,
-}
+use crate::parse::object_name;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PolicyCommand {
@@ -52,7 +46,7 @@ pub(crate) struct ExplainArgs {
     #[arg(long, value_name = "NS/POD")]
     pub(crate) to: String,
     /// Port of the destination: a number or a name, with tcp, udp or sctp
-    #[arg(long, value_name = "80/tcp", value_parser = parse::port_spec)]
+    #[arg(long, value_name = "80/tcp")]
     pub(crate) port: PortSpec,
     /// Print JSON
     #[arg(long)]
@@ -125,7 +119,7 @@ pub(crate) struct MatrixArgs {
     #[arg(short = 'f', long = "file", value_name = "FILE", required = true, num_args = 1..)]
     pub(crate) files: Vec<String>,
     /// Port of the destination: a number or a name, with tcp, udp or sctp
-    #[arg(long, value_name = "80/tcp", value_parser = parse::port_spec)]
+    #[arg(long, value_name = "80/tcp")]
     pub(crate) port: PortSpec,
     /// Print JSON
     #[arg(long)]

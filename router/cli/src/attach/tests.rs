@@ -119,7 +119,7 @@ async fn reserve(State(reserved): Reserved) -> Json<AttachReply> {
 }
 
 async fn release(State(reserved): Reserved, query: Query<AttachmentQuery>) -> Json<DetachReply> {
-    assert_eq!(query.0, super::query("c", "eth0"));
+    assert_eq!(query.0, AttachmentQuery::of("c", "eth0"));
     Json(DetachReply { detached: std::mem::take(&mut *reserved.lock().unwrap()) })
 }
 

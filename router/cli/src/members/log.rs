@@ -10,13 +10,10 @@ use crate::{Failure, get, output, render};
 /// Prints the statements of the authority, and the joins by token.
 pub(crate) fn log(client: &Client, json: bool) -> Result<(), Failure> {
     let entries: Vec<LogEntry> = get(client, path::LOG)?;
-    if json {
-        return Ok(output::print_json(&entries)?);
-    }
     let line =
         |entry: &LogEntry| format!("{} {}: {}\n", utc(entry.time), entry.by, describe(entry));
     let text: String = entries.iter().map(line).collect();
-    Ok(output::print(if text.is_empty() { "no statements\n" } else { &text })?)
+    output::show(json, &entries, |_| if text.is_empty() { "no statements\n".into() } else { text })
 }
 
 fn describe(entry: &LogEntry) -> String {

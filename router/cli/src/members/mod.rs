@@ -23,10 +23,10 @@ use weft_gossip::{Statement, sign_order_again};
 
 use super::args::{LockArgs, TokenNewArgs};
 use super::invitation::Invitation;
-use super::{Failure, block_on, output};
+use super::{Failure, output, random_bytes};
 pub(super) use log::log;
 pub(super) use operator::{Operator, proposed};
-use operator::{TIMEOUT, now, obstacle, read_authorities};
+use operator::{TIMEOUT, now, read_authorities, why_unsupported};
 pub(super) use revoke::revoke;
 pub(super) use rights::member;
 
@@ -34,30 +34,24 @@ pub(super) use rights::member;
 const SHORT_NAME: usize = 10;
 
 /// Prints the command with which a new host joins the mesh.
-pub(super) fn token_new(client: &Client, args: &TokenNewArgs) -> Result<(), Failure> {
-    block_on(async {
-        let mut operator = Operator::new(client, args.secret_file.as_deref()).await?;
-        let invitation = Invitation::new(client, args.address.as_ref()).await?;
-        let confirmation = operator.confirmation()?;
-        let plan = operator.plan(MembershipChange::default()).await?;
-        let rights = token_rights(args, &plan).and_then(with_room)?;
-        operator.publish(&[confirmation, proposed(&plan.statements)?].concat()).await?;
-        let mut seed = [0; 32];
-        getrandom::fill(&mut seed).map_err(|error| {
-            Failure::Failed(format!("cannot get random numbers from the system: {error}"))
-        })?;
-        let key = OneTimeKey::from_seed(seed);
-        let expires = now().saturating_add(args.ttl.as_secs());
-        let permit = operator.authority.permit(Terms {
-            key: key.public(),
-            rights,
-            sponsor: Some((peer(&operator.mesh.name)?, expires)),
-            needs_proof: plan.supported,
-        });
-        let request = PermitRequest { permit: hex::encode(&permit.encode()) };
-        let _: Accepted = client.post(path::PERMITS, &request, TIMEOUT).await?;
-        invitation.print(key, operator.authority.key())
-    })
+pub(super) async fn token_new(client: &Client, args: &TokenNewArgs) -> Result<(), Failure> {
+    let mut operator = Operator::new(client, args.secret_file.as_deref()).await?;
+    let invitation = Invitation::new(client, args.address.as_ref()).await?;
+    let confirmation = operator.confirmation()?;
+    let plan = operator.plan(MembershipChange::default()).await?;
+    let rights = token_rights(args, &plan).and_then(check_capacity)?;
+    operator.publish(&[confirmation, proposed(&plan.statements)?].concat()).await?;
+    let key = OneTimeKey::from_seed(random_bytes()?);
+    let expires = now().saturating_add(args.ttl.as_secs());
+    let permit = operator.authority.permit(Terms {
+        key: key.public(),
+        rights,
+        sponsor: Some((peer(&operator.mesh.name)?, expires)),
+        needs_proof: plan.supported,
+    });
+    let request = PermitRequest { permit: hex::encode(&permit.encode()) };
+    let _: Accepted = client.post(path::PERMITS, &request, TIMEOUT).await?;
+    invitation.print(key, operator.authority.key())
 }
 
 /// Returns the rights of the node that a token admits.
@@ -66,18 +60,18 @@ fn token_rights(args: &TokenNewArgs, plan: &Plan) -> Result<Rights, Failure> {
     let networks = args.networks.clone().unwrap_or_default().0;
     let unlimited = Rights { policies: args.policies, networks, nickname, ..Rights::ALL };
     if plan.supported {
-        // Limits cannot hold a node that writes the policies.
+        // Limits would have no effect on a node that writes the policies.
         let default = (!args.policies).then(|| ["default".to_owned()].into());
         let namespaces = args.namespaces.clone().map_or(default, |it| it.0);
         return Ok(Rights { namespaces, outside_sources: args.outside_sources, ..unlimited });
     }
     if args.namespaces.as_ref().is_some_and(|it| it.0.is_some()) {
-        let why = obstacle(plan);
+        let why = why_unsupported(plan);
         return Err(Failure::Failed(format!("namespaces cannot be limited yet, because {why}")));
     }
     output::eprint_lines(&format!(
         "warning: the new node may use any namespace and source address, because {}",
-        obstacle(plan)
+        why_unsupported(plan)
     ));
     Ok(unlimited)
 }
@@ -94,74 +88,68 @@ pub(super) async fn order(
 }
 
 /// Replaces the authority of the mesh by one whose secret the nodes do not know.
-pub(super) fn lock(client: &Client, args: &LockArgs) -> Result<(), Failure> {
-    block_on(async {
-        let mesh: Membership = client.get(path::MEMBERS).await?;
-        if mesh.on_kubernetes {
-            return Err(Failure::Failed(
-                "a mesh on Kubernetes cannot be locked: its nodes read the secret from the cluster, so \
-                 new nodes could not join"
-                    .to_owned(),
-            ));
+pub(super) async fn lock(client: &Client, args: &LockArgs) -> Result<(), Failure> {
+    let mesh: Membership = client.get(path::MEMBERS).await?;
+    if mesh.on_kubernetes {
+        return Err(Failure::Failed(
+            "a mesh on Kubernetes cannot be locked: its nodes read the secret from the cluster, so \
+             new nodes could not join"
+                .to_owned(),
+        ));
+    }
+    let mut operator = Operator::new(client, args.secret_file.as_deref()).await?;
+    let new = read_authorities(&args.new_secret_file)?;
+    let [new] = new.as_slice() else {
+        return Err(Failure::Usage("the new secret file must contain one secret".to_owned()));
+    };
+    if new.key() == operator.authority.key() {
+        return Err(Failure::Usage(
+            "the file contains the present secret: create another one with `weft secret new`"
+                .to_owned(),
+        ));
+    }
+    let mesh = operator.mesh.clone();
+    let announced: Vec<NetworkRow> = match client.get(path::NETWORKS).await {
+        // An older daemon has no networks.
+        Err(ClientError::Api(error)) if error.code == ErrorCode::NotFound => Vec::new(),
+        rows => rows?,
+    };
+    let admit = |member: &Member| {
+        let node = peer(&member.peer)?;
+        // Only this node may write policies from now on.
+        let mut rights = Rights { policies: member.peer == mesh.name, ..rights_of(member) };
+        if !mesh.locked {
+            let own = announced.iter().filter(|row| row.gateway.peer == member.peer);
+            let all = own.map(|row| row.prefix).chain(rights.networks).collect();
+            rights.networks = IpNet::aggregate(&all).into_iter().collect();
         }
-        let mut operator = Operator::new(client, args.secret_file.as_deref()).await?;
-        let new = read_authorities(&args.new_secret_file)?;
-        let [new] = new.as_slice() else {
-            return Err(Failure::Usage("the new secret file must contain one secret".to_owned()));
-        };
-        if new.key() == operator.authority.key() {
-            return Err(Failure::Usage(
-                "the file contains the present secret: create another one with `weft secret new`"
-                    .to_owned(),
-            ));
-        }
-        let mesh = operator.mesh.clone();
-        let announced: Vec<NetworkRow> = match client.get(path::NETWORKS).await {
-            // An older daemon has no networks.
-            Err(ClientError::Api(error)) if error.code == ErrorCode::NotFound => Vec::new(),
-            rows => rows?,
-        };
-        let admit = |member: &Member| {
-            let node = peer(&member.peer)?;
-            // Only this node may write policies from now on.
-            let mut rights = Rights { policies: member.peer == mesh.name, ..rights_of(member) };
-            if !mesh.locked {
-                let own = announced
-                    .iter()
-                    .filter(|row| row.gateway.peer == member.peer)
-                    .map(|row| row.prefix);
-                rights.networks =
-                    IpNet::aggregate(&own.chain(rights.networks).collect()).into_iter().collect();
-            }
-            let rights = with_room(rights)?;
-            Ok(Statement::Admit(node, Box::new(new.certify(node, rights))))
-        };
-        let admissions = mesh.members.iter().map(admit).collect::<Result<Vec<_>, Failure>>()?;
-        let members = u32::try_from(admissions.len()).unwrap_or(u32::MAX);
-        // New nodes accept grants to nodes that have gone only if the authority names them.
-        let gone = mesh.former.iter().map(|node| Ok(Statement::Revoke(peer(node)?)));
-        let gone = gone.collect::<Result<Vec<_>, Failure>>()?;
-        let confirmation = operator.confirmation()?;
-        let plan =
-            operator.plan(MembershipChange { succession: true, ..Default::default() }).await?;
-        let kept = proposed(&plan.statements)?;
+        let rights = check_capacity(rights)?;
+        Ok(Statement::Admit(node, Box::new(new.certify(node, rights))))
+    };
+    let admissions = mesh.members.iter().map(admit).collect::<Result<Vec<_>, Failure>>()?;
+    let members = u32::try_from(admissions.len()).unwrap_or(u32::MAX);
+    // New nodes accept grants to nodes that have gone only if the authority names them.
+    let gone = mesh.former.iter().map(|node| Ok(Statement::Revoke(peer(node)?)));
+    let gone = gone.collect::<Result<Vec<_>, Failure>>()?;
+    let confirmation = operator.confirmation()?;
+    let plan = operator.plan(MembershipChange { succession: true, ..Default::default() }).await?;
+    let kept = proposed(&plan.statements)?;
 
-        // The nodes accept the new authority's statements only after they know of the succession.
-        operator.publish(&[Statement::Succeed { authority: new.key(), members }]).await?;
-        operator.authority = new.clone();
-        operator.publish(&[kept, admissions, gone, confirmation].concat()).await?;
-        let again = |order: &String| sign_order_again(&hex::decode(order)?, new);
-        operator.publish_signed(mesh.orders.iter().filter_map(again).collect()).await?;
-        Ok(output::print(&format!(
-            "the mesh is locked, with {members} members: keep {} away from the nodes, and delete the \
-             old secret file on each of them\n",
-            args.new_secret_file.display()
-        ))?)
-    })
+    // The nodes accept the new authority's statements only after they know of the succession.
+    operator.publish(&[Statement::Succeed { authority: new.key(), members }]).await?;
+    operator.authority = new.clone();
+    operator.publish(&[kept, admissions, gone, confirmation].concat()).await?;
+    let again = |order: &String| sign_order_again(&hex::decode(order)?, new);
+    operator.publish_signed(mesh.orders.iter().filter_map(again).collect()).await?;
+    output::print(&format!(
+        "the mesh is locked, with {members} members: keep {} away from the nodes, and delete the \
+         old secret file on each of them\n",
+        args.new_secret_file.display()
+    ))
 }
 
 /// Refuses rights that do not fit into a certificate.
-fn with_room(rights: Rights) -> Result<Rights, Failure> {
+fn check_capacity(rights: Rights) -> Result<Rights, Failure> {
     let count = rights.networks.len();
     Some(rights).filter(Rights::has_room).ok_or_else(|| {
         Failure::Failed(format!("a certificate has no room for {count} networks: name fewer and larger ones; nothing was changed"))
@@ -179,8 +167,8 @@ fn check_locked(is_locked: bool, consequence: &str) -> Result<(), Failure> {
     )))
 }
 
-/// Refuses a change after which nodes of the first release would drop policies. They keep only those that this node
-/// writes again.
+/// Refuses a change after which nodes of the first release would drop policies. Such nodes keep only the policies
+/// that this node writes again.
 fn check_policies_stay(mesh: &Membership, plan: &Plan) -> Result<(), Failure> {
     let may_write = mesh.members.iter().any(|it| it.peer == mesh.name && it.policies);
     if plan.supported || plan.objects.is_empty() || may_write {
@@ -189,13 +177,13 @@ fn check_policies_stay(mesh: &Membership, plan: &Plan) -> Result<(), Failure> {
     Err(Failure::Failed(format!(
         "nodes could lose policies, because {}. Nothing was changed: run the command on a node that may write policies, \
          or first `weft member set {} --policies on`",
-        obstacle(plan),
+        why_unsupported(plan),
         peer(&mesh.name)?.short()
     )))
 }
 
-/// Returns the member with this full name, short name or unique nickname. A key wins, because a node may call itself like
-/// the key of another. A full name need not be known: it then has the rights of a token without options.
+/// Returns the member with this full name, short name or unique nickname. A key takes precedence, because a node may
+/// choose another node's key as its nickname. An unknown full name gets the rights of a token without options.
 fn find(mesh: &Membership, name: &str) -> Result<Member, Failure> {
     let by_key = |member: &&Member| name.len() >= SHORT_NAME && member.peer.starts_with(name);
     let mut found: Vec<&Member> = mesh.members.iter().filter(by_key).collect();

@@ -20,15 +20,15 @@ use crate::{Failure, render};
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The time for which a command waits until a node that has just started knows all members.
-const SYNC_PATIENCE: Duration = Duration::from_secs(10);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The time for which it waits for the feature level of a member, which follows its other records.
-const LEVEL_PATIENCE: Duration = Duration::from_secs(1);
+/// The time for which a command waits for a member's feature level, which arrives after the member's other records.
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The length of the statements in one call, in bytes.
 const MAX_CALL: usize = 200_000;
 
-/// Somebody who has the secret, at the control socket of a node.
+/// A signer of statements, who has the mesh's secret and uses the control socket of a node.
 pub(crate) struct Operator<'a> {
     pub(super) client: &'a Client,
     /// The mesh before any statement of this operator.
@@ -62,12 +62,12 @@ impl<'a> Operator<'a> {
         let started = Instant::now();
         loop {
             let reply: OrdersReply = self.client.post(path::ORDERS, request, TIMEOUT).await?;
-            let patience = match &reply.plan {
+            let timeout = match &reply.plan {
                 None | Some(Plan { supported: true, .. }) => Duration::ZERO,
-                Some(plan) if plan.held_back_by.is_empty() => SYNC_PATIENCE,
-                Some(_) => LEVEL_PATIENCE,
+                Some(plan) if plan.held_back_by.is_empty() => SYNC_TIMEOUT,
+                Some(_) => LEVEL_TIMEOUT,
             };
-            if started.elapsed() >= patience {
+            if started.elapsed() >= timeout {
                 return Ok((orders(&reply.orders)?, reply.plan.unwrap_or_default()));
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -91,8 +91,8 @@ impl<'a> Operator<'a> {
         let host = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
         let by = format!(
             "{}@{}",
-            user.unwrap_or_else(|_| "root".to_owned()),
-            host.unwrap_or_else(|| "localhost".to_owned())
+            user.as_deref().unwrap_or("root"),
+            host.as_deref().unwrap_or("localhost")
         );
         let sign = |(number, statement)| {
             weft_gossip::LogEntry::sign(&self.authority, number, now(), &by, statement)
@@ -158,8 +158,8 @@ fn orders(orders: &[String]) -> Result<Vec<Statement>, Failure> {
     orders.ok_or_else(|| Failure::Failed("the daemon sent an invalid order".to_owned()))
 }
 
-/// Returns what keeps the mesh from using the statements of a plan.
-pub(super) fn obstacle(plan: &Plan) -> String {
+/// Returns the reason why the mesh cannot use the statements of a plan.
+pub(super) fn why_unsupported(plan: &Plan) -> String {
     if plan.held_back_by.is_empty() {
         return "this node has not reached the others since its start".to_owned();
     }

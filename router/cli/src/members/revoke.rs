@@ -5,49 +5,46 @@ use weft_api::peers::RemoveRequest;
 use weft_client::Client;
 use weft_gossip::Statement;
 
-use super::operator::{Operator, obstacle, proposed};
+use super::operator::{Operator, proposed, why_unsupported};
 use super::{check_locked, check_policies_stay, find, peer};
 use crate::args::RevokeArgs;
-use crate::{Failure, block_on, output, render};
+use crate::{Failure, output, render};
 
 /// Ends the membership of nodes.
-pub(crate) fn revoke(client: &Client, args: &RevokeArgs) -> Result<(), Failure> {
-    block_on(async {
-        let mut operator = Operator::new(client, args.secret_file.as_deref()).await?;
-        let mesh = &operator.mesh;
-        check_locked(!mesh.knows_secret, "a revoked node could make itself a member again")?;
-        let nodes =
-            args.names.iter().map(|name| find(mesh, name)).collect::<Result<Vec<_>, _>>()?;
-        if let Some(us) = nodes.iter().find(|member| member.peer == mesh.name) {
-            let name = render::name(&us.peer, &us.nickname);
-            return Err(Failure::Failed(format!(
-                "{name} is this node: run the command on another one"
-            )));
-        }
-        let peers: Vec<String> = nodes.iter().map(|member| member.peer.clone()).collect();
-        let revocations = peers.iter().map(|name| Ok(Statement::Revoke(peer(name)?)));
-        let revocations = revocations.collect::<Result<Vec<_>, Failure>>()?;
-        let request = OrdersRequest {
-            change: Some(MembershipChange { revoked: peers.clone(), ..Default::default() }),
-            // This node takes over the addresses of the expelled ones.
-            remove: Some(RemoveRequest { peers, force: false }),
-            merge: None,
-        };
-        let (orders, plan) = operator.ask(&request).await?;
-        check_policies_stay(mesh, &plan)?;
-        let mut text = String::new();
-        for node in &nodes {
-            let name = render::name(&node.peer, &node.nickname);
-            let is_known = mesh.members.iter().any(|member| member.peer == node.peer);
-            let remark = if is_known { "" } else { " (this node did not know it as one)" };
-            text += &format!("{name} is no longer a member{remark}\n");
-        }
-        operator.publish(&[revocations, orders, proposed(&plan.statements)?].concat()).await?;
-        Ok(output::print(&(text + &consequences(&plan)))?)
-    })
+pub(crate) async fn revoke(client: &Client, args: &RevokeArgs) -> Result<(), Failure> {
+    let mut operator = Operator::new(client, args.secret_file.as_deref()).await?;
+    let mesh = &operator.mesh;
+    check_locked(!mesh.knows_secret, "a revoked node could make itself a member again")?;
+    let nodes = args.names.iter().map(|name| find(mesh, name)).collect::<Result<Vec<_>, _>>()?;
+    if let Some(us) = nodes.iter().find(|member| member.peer == mesh.name) {
+        let name = render::name(&us.peer, &us.nickname);
+        return Err(Failure::Failed(format!(
+            "{name} is this node: run the command on another one"
+        )));
+    }
+    let peers: Vec<String> = nodes.iter().map(|member| member.peer.clone()).collect();
+    let revocations = peers.iter().map(|name| Ok(Statement::Revoke(peer(name)?)));
+    let revocations = revocations.collect::<Result<Vec<_>, Failure>>()?;
+    let request = OrdersRequest {
+        change: Some(MembershipChange { revoked: peers.clone(), ..Default::default() }),
+        // This node takes over the addresses of the expelled ones.
+        remove: Some(RemoveRequest { peers, force: false }),
+        merge: None,
+    };
+    let (orders, plan) = operator.ask(&request).await?;
+    check_policies_stay(mesh, &plan)?;
+    let mut text = String::new();
+    for node in &nodes {
+        let name = render::name(&node.peer, &node.nickname);
+        let is_known = mesh.members.iter().any(|member| member.peer == node.peer);
+        let remark = if is_known { "" } else { " (this node did not know it as one)" };
+        text += &format!("{name} is no longer a member{remark}\n");
+    }
+    operator.publish(&[revocations, orders, proposed(&plan.statements)?].concat()).await?;
+    output::print(&(text + &consequences(&plan)))
 }
 
-/// Returns what the operator should review.
+/// Returns the consequences that the operator should review.
 fn consequences(plan: &Plan) -> String {
     let mut text = render::kept_objects(&plan.objects);
     if !plan.staying.is_empty() {
@@ -68,7 +65,7 @@ fn consequences(plan: &Plan) -> String {
         text += &format!(
             "\nTokens that were created there can still be used, because {}. When that has changed, run this command \
              again with the full name.\n",
-            obstacle(plan)
+            why_unsupported(plan)
         );
     }
     text

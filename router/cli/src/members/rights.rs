@@ -5,8 +5,8 @@ use weft_api::path;
 use weft_client::Client;
 use weft_gossip::Statement;
 
-use super::operator::{Operator, obstacle, proposed};
-use super::{check_locked, check_policies_stay, find, peer, rights_of, with_room};
+use super::operator::{Operator, proposed, why_unsupported};
+use super::{check_capacity, check_locked, check_policies_stay, find, peer, rights_of};
 use crate::args::{MemberCommand, SecretFileArgs, SetMemberArgs, Switch};
 use crate::{Failure, block_on, get, output, render};
 
@@ -15,10 +15,7 @@ pub(crate) fn member(client: &Client, command: &MemberCommand) -> Result<(), Fai
     match command {
         MemberCommand::List(args) => {
             let mesh: Membership = get(client, path::MEMBERS)?;
-            if args.json {
-                return Ok(output::print_json(&mesh.members)?);
-            }
-            Ok(output::print(&render::members(&mesh.members, &mesh.members))?)
+            output::show(args.json, &mesh.members, |all| render::members(all, all))
         }
         MemberCommand::Set(args) => block_on(set(client, args)),
         MemberCommand::Confirm(args) => block_on(confirm(client, args)),
@@ -43,7 +40,7 @@ async fn set(client: &Client, args: &SetMemberArgs) -> Result<(), Failure> {
     rights.namespaces = args.namespaces.clone().map_or(rights.namespaces, |it| it.0);
     rights.nickname = args.name.clone().map_or(rights.nickname, String::from);
     rights.networks = args.networks.clone().map_or(rights.networks, |it| it.0);
-    let rights = with_room(rights)?;
+    let rights = check_capacity(rights)?;
 
     let demoted = (before.policies && !rights.policies).then(|| before.peer.clone());
     let change = MembershipChange { demoted: demoted.into_iter().collect(), ..Default::default() };
@@ -51,15 +48,13 @@ async fn set(client: &Client, args: &SetMemberArgs) -> Result<(), Failure> {
     if rights.has_limits() && !plan.supported {
         return Err(Failure::Failed(format!(
             "namespaces and source addresses cannot be limited yet, because {}; nothing was changed",
-            obstacle(&plan)
+            why_unsupported(&plan)
         )));
     }
     let mut after = operator.mesh.clone();
-    after
-        .members
-        .iter_mut()
-        .filter(|it| it.peer == before.peer)
-        .for_each(|it| it.policies = rights.policies);
+    for member in after.members.iter_mut().filter(|it| it.peer == before.peer) {
+        member.policies = rights.policies;
+    }
     check_policies_stay(&after, &plan)?;
     let admission = Statement::Admit(node, Box::new(operator.authority.certify(node, rights)));
     operator.publish(&[proposed(&plan.statements)?, vec![admission]].concat()).await?;
@@ -72,7 +67,7 @@ async fn set(client: &Client, args: &SetMemberArgs) -> Result<(), Failure> {
         [] => format!("{} is a member as soon as it connects\n", node.short()),
         changed => render::members(changed, &mesh.members),
     };
-    Ok(output::print(&(text + &render::kept_objects(&plan.objects)))?)
+    output::print(&(text + &render::kept_objects(&plan.objects)))
 }
 
 async fn confirm(client: &Client, args: &SecretFileArgs) -> Result<(), Failure> {
@@ -80,8 +75,8 @@ async fn confirm(client: &Client, args: &SecretFileArgs) -> Result<(), Failure> 
     check_locked(operator.mesh.locked, "each can admit others")?;
     let plan = operator.plan(MembershipChange::default()).await?;
     if !plan.supported {
-        return Err(Failure::Failed(format!("{}; nothing was changed", obstacle(&plan))));
+        return Err(Failure::Failed(format!("{}; nothing was changed", why_unsupported(&plan))));
     }
     operator.publish(&proposed(&plan.statements)?).await?;
-    Ok(output::print("the present members stay; every further one needs the key of its token\n")?)
+    output::print("the present members stay; every further one needs the key of its token\n")
 }

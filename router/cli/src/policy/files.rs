@@ -1,7 +1,7 @@
 //! Finds and reads the manifests that `-f` names: files, standard input, and directories with everything below them.
 //!
 //! A file that was named must be a manifest. In a directory, other files are skipped with a note, unless they look as if they
-//! were meant to be a policy or a namespace: without it, the result would be wrong.
+//! were meant to be a policy or a namespace: without that object, the result would be wrong.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -50,7 +50,7 @@ impl Remarks {
     }
 }
 
-/// Joins lines, of which there may be too many to read.
+/// Joins the first [`MAX_SHOWN`] lines, and counts the others.
 pub(super) fn first_of(mut lines: Vec<String>) -> String {
     if let Some(more @ 1..) = lines.len().checked_sub(MAX_SHOWN) {
         lines.splice(MAX_SHOWN.., [format!("and {more} more")]);
@@ -91,19 +91,14 @@ pub(super) fn read(
         let manifests = match weft_policy::manifests(&source, &text) {
             Ok(manifests) => manifests,
             Err(error) if must_be_valid => {
-                let hint = if text.contains("{{") {
-                    "; if it is a template, pass the output of `helm template`"
-                } else {
-                    ""
-                };
+                const HINT: &str = "; if it is a template, pass the output of `helm template`";
+                let hint = if text.contains("{{") { HINT } else { "" };
                 remarks.problems.push(format!("{error}{hint}"));
                 continue;
             }
             Err(error) => {
-                remarks.notes.push(format!(
-                    "{source}: skipped, because it is no manifest: {}",
-                    error.reason
-                ));
+                let why = error.reason;
+                remarks.notes.push(format!("{source}: skipped, because it is no manifest: {why}"));
                 continue;
             }
         };
@@ -176,7 +171,8 @@ fn find(arguments: &[String], remarks: &mut Remarks) -> Result<Vec<(PathBuf, boo
                     files.push((entry.into_path(), false))
                 }
                 Ok(_) => others += 1,
-                // The files of a loop have been read, and a link to nothing hides none.
+                // Neither error hides a manifest: the files behind a loop of symbolic links were already read,
+                // and a dangling link has no target.
                 Err(error)
                     if error.io_error().is_none_or(|it| it.kind() == io::ErrorKind::NotFound)
                         && !error.path().is_some_and(has_extension) =>

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use itertools::Itertools;
 use serde_json::{Value, json};
 use weft_api::path;
 use weft_api::policy::{
@@ -16,20 +17,17 @@ use super::files::{self, Remarks};
 use crate::args::{DeletePolicyArgs, FilesArgs, GetPolicyArgs, ObjectFormat};
 use crate::members::{Operator, proposed};
 use crate::parse::POLICY;
-use crate::{Failure, block_on, output, render};
+use crate::{Failure, block_on, call, output, render};
 
 /// Writes the objects in the files. If one is invalid, none is written.
 pub(crate) fn apply(client: &Client, args: &FilesArgs) -> Result<(), Failure> {
     let objects = read(&args.files)?.into_iter().map(|(_, value)| value).collect();
     let request = ApplyRequest { objects, can_sign: args.secret_file.is_some() };
     if args.dry_run {
-        let preview: Preview = block_on(async {
-            Ok(client.post(path::PREVIEW_OBJECTS, &request, CHANGE_TIMEOUT).await?)
-        })?;
+        let preview: Preview = call(client.post(path::PREVIEW_OBJECTS, &request, CHANGE_TIMEOUT))?;
         output::eprint_lines(&files::first_of(preview.warnings.clone()));
-        return Ok(output::print(
-            &(outcomes(&preview.objects, " (dry run)") + &render::preview(&preview)),
-        )?);
+        let text = outcomes(&preview.objects, " (dry run)") + &render::preview(&preview);
+        return output::print(&text);
     }
     let reply = block_on(change(client, path::OBJECTS, &request, args.secret_file.as_deref()))?;
     output::eprint_lines(&files::first_of(reply.warnings.clone()));
@@ -70,12 +68,11 @@ pub(crate) async fn change(
 
 /// Prints the result for each object.
 fn print_changes(reply: &ChangeReply, written: bool) -> Result<(), Failure> {
-    let end = if written {
-        "saved on this node; the other nodes receive the change by gossip\n"
-    } else {
-        ""
-    };
-    Ok(output::print(&(outcomes(&reply.objects, "") + end))?)
+    let mut text = outcomes(&reply.objects, "");
+    if written {
+        text += "saved on this node; the other nodes receive the change by gossip\n";
+    }
+    output::print(&text)
 }
 
 fn outcomes(objects: &[Changed], suffix: &str) -> String {
@@ -108,44 +105,32 @@ pub(crate) fn get(client: &Client, args: &GetPolicyArgs) -> Result<(), Failure> 
         objects.retain(|object| args.names.contains(&object.id));
     }
     match args.output {
-        ObjectFormat::Table => output::print(&render::objects(&objects))?,
-        ObjectFormat::Yaml => output::print(&yaml(&objects)?)?,
-        ObjectFormat::Json => output::print_json(&document(objects, args.names.len()))?,
+        ObjectFormat::Table => output::print(&render::objects(&objects)),
+        ObjectFormat::Yaml => output::print(&yaml(&objects)?),
+        ObjectFormat::Json => output::print_json(&document(objects, args.names.len())),
     }
-    Ok(())
 }
 
 /// Returns the object if a single one was named, otherwise a `List` as kubectl does.
 fn document(objects: Vec<StoredObject>, named: usize) -> Value {
-    let mut items: Vec<Value> = objects.into_iter().map(|object| object.object).collect();
-    match items.pop() {
-        Some(only) if named == 1 && items.is_empty() => only,
-        last => {
-            items.extend(last);
-            json!({ "apiVersion": "v1", "kind": "List", "items": items })
-        }
+    let items: Vec<Value> = objects.into_iter().map(|object| object.object).collect();
+    match &items[..] {
+        [only] if named == 1 => only.clone(),
+        _ => json!({ "apiVersion": "v1", "kind": "List", "items": items }),
     }
 }
 
 /// Returns one document per object, which `apply` can read.
 fn yaml(objects: &[StoredObject]) -> Result<String, Failure> {
-    let mut text = String::new();
-    for object in objects {
-        let document = serde_saphyr::to_string(&object.object)
-            .map_err(|error| Failure::Failed(format!("cannot write YAML: {error}")))?;
-        let separator = if text.is_empty() { "" } else { "---\n" };
-        text.push_str(separator);
-        text.push_str(document.trim_end());
-        text.push('\n');
-    }
-    Ok(text)
+    let documents = objects.iter().map(|object| match serde_saphyr::to_string(&object.object) {
+        Ok(document) => Ok(format!("{}\n", document.trim_end())),
+        Err(error) => Err(Failure::Failed(format!("cannot write YAML: {error}"))),
+    });
+    Ok(documents.collect::<Result<Vec<_>, _>>()?.join("---\n"))
 }
 
 fn title(name: &ObjectName) -> String {
-    match &name.namespace {
-        Some(namespace) => format!("{} {namespace}/{}", name.kind, name.name),
-        None => format!("{} {}", name.kind, name.name),
-    }
+    format!("{} {}", name.kind, name.full_name())
 }
 
 /// Reads the policies and namespaces of all files. Fails if any of them would be rejected by the Kubernetes API
@@ -181,12 +166,10 @@ fn read(files: &[String]) -> Result<Vec<(ObjectName, Value)>, Failure> {
         }
     })?;
     if objects.is_empty() && remarks.problems.is_empty() {
-        let kinds = Vec::from_iter(remarks.skipped.iter().map(String::as_str)).join(", ");
-        let only = if kinds.is_empty() {
-            kinds
-        } else {
-            format!(", only what cannot be applied: {kinds}")
-        };
+        let mut only = remarks.skipped.iter().join(", ");
+        if !only.is_empty() {
+            only.insert_str(0, ", only what cannot be applied: ");
+        }
         remarks.problems.push(format!(
             "the files contain no NetworkPolicy (networking.k8s.io/v1) and no Namespace{only}"
         ));

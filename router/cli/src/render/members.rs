@@ -1,10 +1,11 @@
-//! The members with their rights, and what a change of the membership leaves in force.
+//! The members with their rights, and the objects that stay in force after a change of the membership.
 
+use itertools::Itertools;
 use weft_api::members::{KeptObject, Member};
 use weft_api::nodes::NamedNode;
 use weft_api::utc::utc;
 
-use super::table::Table;
+use super::table::table;
 use super::{clean, name};
 
 /// Renders `weft member list`. `all` has the nicknames of the sponsors.
@@ -21,12 +22,12 @@ pub(crate) fn members(members: &[Member], all: &[Member]) -> String {
             switch(member.outside_sources),
             if member.fixed_nickname { "fixed" } else { "any" }.to_owned(),
             member.sponsor.as_ref().map(sponsor).unwrap_or_default(),
-            member.networks.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
+            member.networks.iter().join(","),
         ]
     });
     let headings =
         ["NODE", "POLICIES", "NAMESPACES", "OUTSIDE SOURCES", "NICKNAME", "TOKEN OF", "NETWORKS"];
-    Table { headings, rows: rows.collect() }.to_string()
+    table(headings, rows)
 }
 
 /// Renders the versions of objects that a node wrote last, the latest first. Returns nothing if there are none.
@@ -34,14 +35,12 @@ pub(crate) fn kept_objects(objects: &[KeptObject]) -> String {
     if objects.is_empty() {
         return String::new();
     }
-    let mut objects: Vec<_> = objects.iter().collect();
-    objects.sort_by_key(|object| std::cmp::Reverse(object.written_ms));
-    let rows = objects.into_iter().map(|KeptObject { id, written_ms, deleted }| {
-        let namespace = id.namespace.as_ref().map(|it| format!("{it}/")).unwrap_or_default();
+    let objects = objects.iter().sorted_by_key(|object| std::cmp::Reverse(object.written_ms));
+    let rows = objects.map(|KeptObject { id, written_ms, deleted }| {
         let change = if *deleted { "deleted" } else { "applied" }.to_owned();
-        [clean(&id.kind), clean(&format!("{namespace}{}", id.name)), change, utc(written_ms / 1000)]
+        [clean(&id.kind), clean(&id.full_name()), change, utc(written_ms / 1000)]
     });
-    let table = Table { headings: ["KIND", "NAME", "CHANGE", "TIME"], rows: rows.collect() };
+    let table = table(["KIND", "NAME", "CHANGE", "TIME"], rows);
     format!(
         "\nThese changes were made there, and stay in force. Review them with `weft policy get`:\n{table}"
     )
@@ -49,5 +48,5 @@ pub(crate) fn kept_objects(objects: &[KeptObject]) -> String {
 
 /// Returns the names of nodes, separated by commas.
 pub(crate) fn names(nodes: &[NamedNode]) -> String {
-    nodes.iter().map(|node| name(&node.peer, &node.nickname)).collect::<Vec<_>>().join(", ")
+    nodes.iter().map(|node| name(&node.peer, &node.nickname)).join(", ")
 }

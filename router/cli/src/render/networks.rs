@@ -1,12 +1,11 @@
 //! The output of `weft route list` and `weft exit list`, and their lines in `weft status`.
 
+use itertools::Itertools;
+use weft_api::diagnosis::few;
 use weft_api::networks::{ExitRow, GatewayState, NetworkRow, Summary};
 
-use super::table::Table;
+use super::table::table;
 use super::{clean, named};
-
-/// The maximum number of names in a line of `weft status`.
-const MAX_NAMED: usize = 4;
 
 /// Returns the word for a state.
 pub(crate) fn state_word(state: GatewayState) -> &'static str {
@@ -28,21 +27,16 @@ pub(crate) fn networks(rows: &[NetworkRow]) -> String {
     let rows = rows.iter().map(|row| {
         let own = (row.network != row.prefix).then(|| format!("is {} at its site", row.network));
         let pod = row.pod.map(|pod| format!("at the Pod {pod}"));
-        let details: Vec<_> =
-            [own, pod, row.detail.as_deref().map(clean)].into_iter().flatten().collect();
+        let details = [own, pod, row.detail.as_deref().map(clean)];
         [
             row.prefix.to_string(),
             named(&row.gateway.nickname, &row.gateway.peer),
             state_word(row.state).to_owned(),
             if row.masquerade { "masqueraded" } else { "kept" }.to_owned(),
-            details.join("; "),
+            details.iter().flatten().join("; "),
         ]
     });
-    Table {
-        headings: ["NETWORK", "GATEWAY", "STATE", "POD ADDRESSES", "DETAIL"],
-        rows: rows.collect(),
-    }
-    .to_string()
+    table(["NETWORK", "GATEWAY", "STATE", "POD ADDRESSES", "DETAIL"], rows)
 }
 
 /// Renders `weft exit list`.
@@ -51,9 +45,8 @@ pub(crate) fn exits(rows: &[ExitRow]) -> String {
         return "there is no exit: see `weft exit add --help`\n".to_owned();
     }
     let rows = rows.iter().map(|row| {
-        let labels: Vec<_> =
-            row.labels.iter().map(|(key, value)| clean(&format!("{key}={value}"))).collect();
-        let nodes = row.nodes.iter().map(|it| {
+        let mut labels = row.labels.iter().map(|(key, value)| clean(&format!("{key}={value}")));
+        let mut nodes = row.nodes.iter().map(|it| {
             format!("{} ({})", named(&it.node.nickname, &it.node.peer), state_word(it.state))
         });
         [
@@ -61,28 +54,20 @@ pub(crate) fn exits(rows: &[ExitRow]) -> String {
             row.namespace.as_deref().map_or_else(|| "*".to_owned(), clean),
             labels.join(","),
             row.pods.to_string(),
-            nodes.collect::<Vec<_>>().join(", "),
+            nodes.join(", "),
         ]
     });
-    Table { headings: ["EXIT", "NAMESPACE", "LABELS", ">PODS", "NODES"], rows: rows.collect() }
-        .to_string()
+    table(["EXIT", "NAMESPACE", "LABELS", ">PODS", "NODES"], rows)
 }
 
 /// Returns the lines for `weft status`.
 pub(super) fn facts(
     Summary { own, others, exits }: &Summary,
 ) -> impl Iterator<Item = (&'static str, String)> {
-    let listed = |names: Vec<String>| {
-        let more = names.len().saturating_sub(MAX_NAMED);
-        let shown = names.into_iter().take(MAX_NAMED).collect::<Vec<_>>().join(", ");
-        if more > 0 { format!("{shown} and {more} more") } else { shown }
-    };
-    let here = (!own.is_empty()).then(|| {
-        format!("{} through this node", listed(own.iter().map(ToString::to_string).collect()))
-    });
+    let here = (!own.is_empty()).then(|| format!("{} through this node", few(own)));
     let elsewhere = (*others > 0).then(|| format!("{others} through other nodes"));
-    let routes = [here, elsewhere].into_iter().flatten().collect::<Vec<_>>().join("; ");
-    let exits = listed(exits.iter().map(|name| clean(name)).collect());
+    let routes = [here, elsewhere].into_iter().flatten().join("; ");
+    let exits = clean(&few(exits));
     let lines = [("Routes", routes, "route"), ("Exits", exits, "exit")].into_iter();
     lines
         .filter(|(_, text, _)| !text.is_empty())

@@ -1,22 +1,21 @@
 //! The table of shared policies and namespaces.
 
+use itertools::Itertools;
 use weft_api::policy::{PodSample, Preview, StoredObject};
 use weft_api::utc::utc;
 use weft_policy::{Expression, Labels, NetworkPolicy, Object, Operator, Selector, parse_value};
 
-use super::table::Table;
+use super::table::table;
 use super::{clean, name};
 
 /// Renders `weft policy get`: kind and name, a summary, and the time and node of the last change.
 pub(crate) fn objects(objects: &[StoredObject]) -> String {
     let rows = objects.iter().map(|row| {
-        let namespace = row.id.namespace.as_ref().map(|n| format!("{n}/")).unwrap_or_default();
-        let title = clean(&format!("{namespace}{}", row.id.name));
         let (when, whose) = (utc(row.written_ms / 1000), name(&row.writer, &row.nickname));
-        [clean(&row.id.kind), title, summary(row), when, whose]
+        [clean(&row.id.kind), clean(&row.id.full_name()), summary(row), when, whose]
     });
     let headings = ["KIND", "NAME", "SELECTS", "CHANGED", "BY"];
-    Table { headings, rows: rows.collect() }.to_string()
+    table(headings, rows)
 }
 
 /// Renders the connections that `weft policy apply --dry-run` would change.
@@ -36,7 +35,7 @@ pub(crate) fn preview(preview: &Preview) -> String {
             clean(&it.traffic),
         ]
     });
-    let table = Table { headings: ["FROM", "TO", "WOULD BE", "TRAFFIC"], rows: rows.collect() };
+    let table = table(["FROM", "TO", "WOULD BE", "TRAFFIC"], rows);
     let end = if preview.is_truncated { "and more: apply fewer objects to see all\n" } else { "" };
     format!("\n{table}{end}")
 }
@@ -46,7 +45,7 @@ fn summary(row: &StoredObject) -> String {
         Some(Object::NetworkPolicy(policy)) => {
             format!("{} of {}", directions(policy), selected(&policy.subjects))
         }
-        Some(Object::Namespace(namespace)) => labels(&namespace.labels),
+        Some(Object::Namespace(namespace)) => labels(&namespace.labels).join(","),
         Some(Object::Pod(_)) | None => "?".to_owned(),
     };
     clean(&text)
@@ -62,25 +61,23 @@ fn directions(policy: &NetworkPolicy) -> &'static str {
 }
 
 fn selected(selector: &Selector) -> String {
-    let mut parts: Vec<String> = selector.labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
+    let mut parts = labels(&selector.labels);
     parts.extend(selector.expressions.iter().map(expression));
     if parts.is_empty() { "all Pods".to_owned() } else { parts.join(",") }
 }
 
+fn labels(labels: &Labels) -> Vec<String> {
+    labels.iter().map(|(key, value)| format!("{key}={value}")).collect()
+}
+
 fn expression(expression: &Expression) -> String {
-    let values: Vec<&str> = expression.values.iter().map(String::as_str).collect();
-    let (key, values) = (&expression.key, values.join(" "));
+    let (key, values) = (&expression.key, expression.values.iter().join(" "));
     match expression.operator {
         Operator::In => format!("{key} in ({values})"),
         Operator::NotIn => format!("{key} not in ({values})"),
         Operator::Exists => key.clone(),
         Operator::DoesNotExist => format!("!{key}"),
     }
-}
-
-fn labels(labels: &Labels) -> String {
-    let labels: Vec<String> = labels.iter().map(|(k, v)| format!("{k}={v}")).collect();
-    labels.join(",")
 }
 
 #[cfg(test)]

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use itertools::Itertools;
 use weft_api::nodes::{NodeState, NodeStatus};
 use weft_api::states::Carrier;
-use weft_api::status::{KubernetesState, Status};
+use weft_api::status::{KubernetesState, Policy, Router, Status};
 
 use super::removals::sentence;
-use super::table::{Table, grouped, millis, rounded};
+use super::table::{grouped, millis, rounded, table};
 use super::{clean, name, named, upgrade};
 
 /// The maximum number of nodes that the overview lists.
@@ -15,9 +16,8 @@ const MAX_ROWS: usize = 12;
 
 /// Renders `weft status`. Lines that begin with `!` need attention.
 pub(crate) fn overview(status: &Status, nodes: &[NodeStatus]) -> String {
-    let sorted = sorted(nodes);
     let (own, others): (Vec<_>, Vec<_>) =
-        sorted.into_iter().partition(|node| node.state == NodeState::Own);
+        sorted(nodes).partition(|node| node.state == NodeState::Own);
     let problems = problems(status, &others);
     let up = own.first().and_then(|node| node.since_s).map(Duration::from_secs);
     let count = match problems.len() {
@@ -25,18 +25,15 @@ pub(crate) fn overview(status: &Status, nodes: &[NodeStatus]) -> String {
         1 => "1 problem".to_owned(),
         count => format!("{count} problems"),
     };
+    let Router { name, nickname, .. } = &status.router;
     let head = [
-        Some(format!(
-            "{} ({})",
-            named(&status.router.nickname, &status.router.name),
-            short(&status.router.name)
-        )),
+        Some(format!("{} ({})", named(nickname, name), short(name))),
         Some(format!("weft {}", clean(&status.version))),
         up.map(|up| format!("up {}", rounded(up))),
         Some(if status.ready { "ready".to_owned() } else { "NOT READY".to_owned() }),
         Some(count),
     ];
-    let mut text = head.into_iter().flatten().collect::<Vec<_>>().join("   ");
+    let mut text = head.into_iter().flatten().join("   ");
     text.push('\n');
     if !problems.is_empty() {
         text.push('\n');
@@ -54,8 +51,8 @@ pub(crate) fn overview(status: &Status, nodes: &[NodeStatus]) -> String {
 
 /// Renders `weft status nodes`.
 pub(crate) fn nodes(nodes: &[NodeStatus]) -> String {
-    let rows = sorted(nodes).into_iter().map(|node| row(node, nodes, true)).collect();
-    Table { headings: HEADINGS, rows }.to_string()
+    let rows = sorted(nodes).map(|node| row(node, nodes, true));
+    table(HEADINGS, rows)
 }
 
 const HEADINGS: [&str; 8] =
@@ -100,8 +97,8 @@ fn shortened(others: &[&NodeStatus]) -> String {
     let all: Vec<NodeStatus> = others.iter().copied().cloned().collect();
     let shown = if others.len() > MAX_ROWS { MAX_ROWS - 1 } else { others.len() };
     let (shown, more) = others.split_at(shown);
-    let rows = shown.iter().map(|node| row(node, &all, false)).collect();
-    let mut text = Table { headings: HEADINGS, rows }.to_string();
+    let rows = shown.iter().map(|node| row(node, &all, false));
+    let mut text = table(HEADINGS, rows);
     if !more.is_empty() {
         text.push_str(&format!("{} more: weft status nodes\n", more.len()));
     }
@@ -109,13 +106,10 @@ fn shortened(others: &[&NodeStatus]) -> String {
 }
 
 /// Returns the nodes in the order of their states, those with problems first.
-fn sorted(nodes: &[NodeStatus]) -> Vec<&NodeStatus> {
-    let mut sorted: Vec<_> = nodes.iter().collect();
-    let is_relayed = |node: &NodeStatus| node.via.is_some();
-    sorted.sort_by_key(|node| {
-        (node.state, !is_relayed(node), &node.nickname, &node.peer, &node.address)
-    });
-    sorted
+fn sorted(nodes: &[NodeStatus]) -> impl Iterator<Item = &NodeStatus> {
+    nodes.iter().sorted_by_key(|node| {
+        (node.state, node.via.is_none(), &node.nickname, &node.peer, &node.address)
+    })
 }
 
 /// Returns what needs attention, with the cause and the cure.
@@ -174,18 +168,11 @@ fn facts(status: &Status, nodes: &[NodeStatus]) -> Vec<(&'static str, String)> {
     let seen: Vec<String> = router.observed_addresses.iter().map(|it| clean(&it.address)).collect();
     let seen =
         if seen.is_empty() { String::new() } else { format!(", seen at {}", seen.join(", ")) };
+    let cipher = clean(&router.cipher);
     let mut facts = vec![
         ("Nodes", format!("{}: {}", reachable + lost, parts.join(", "))),
         ("Addresses", format!("{addresses}, from {}", clean(&status.ipam.ranges.join(", ")))),
-        (
-            "Network",
-            format!(
-                "UDP port {}{seen}; MTU {}; {}",
-                router.port,
-                router.mtu,
-                clean(&router.cipher)
-            ),
-        ),
+        ("Network", format!("UDP port {}{seen}; MTU {}; {cipher}", router.port, router.mtu)),
     ];
     facts.extend(router.uplink.iter().filter(|it| !it.interfaces.is_empty()).map(|uplink| {
         let (names, own) =
@@ -197,21 +184,15 @@ fn facts(status: &Status, nodes: &[NodeStatus]) -> Vec<(&'static str, String)> {
     // Completed removals are only shown if the node was not named by an operator.
     let removals = removals.iter().filter(|removal| !removal.complete || removal.forced);
     facts.extend(removals.map(|removal| ("Removal", sentence(removal))));
-    if status.policy.policies > 0 {
-        let policy = &status.policy;
-        facts.push((
-            "Policies",
-            format!(
-                "{}, which isolate {} Pods on this node",
-                policy.policies, policy.isolated_pods
-            ),
-        ));
+    let Policy { policies, isolated_pods, exposed_to, .. } = &status.policy;
+    if *policies > 0 {
+        let text = format!("{policies}, which isolate {isolated_pods} Pods on this node");
+        facts.push(("Policies", text));
     }
     facts.extend(status.networks.iter().flat_map(super::networks::facts));
-    if !status.policy.exposed_to.is_empty() {
-        let networks: Vec<_> = status.policy.exposed_to.iter().map(ToString::to_string).collect();
-        facts
-            .push(("Exposed", format!("{} may reach Pods through this host", networks.join(", "))));
+    if !exposed_to.is_empty() {
+        let networks = exposed_to.iter().join(", ");
+        facts.push(("Exposed", format!("{networks} may reach Pods through this host")));
     }
     if let Some(kubernetes) = &status.kubernetes {
         let state = match kubernetes.state {

@@ -1,20 +1,20 @@
 //! The interfaces of Pods with their addresses.
 
+use itertools::Itertools;
 use weft_api::attach::{Attachment, EXPOSED};
 
 use super::clean;
-use super::table::Table;
+use super::table::table;
 
 /// The number of digits of a container's ID that are shown.
 pub(super) const SHORT_ID: usize = 12;
 
 /// Renders `weft ps`.
 pub(crate) fn ps(attachments: &[Attachment]) -> String {
-    let mut sorted: Vec<_> = attachments.iter().collect();
-    sorted.sort_by_key(|row| {
+    let sorted = attachments.iter().sorted_by_key(|row| {
         (row.container != EXPOSED, &row.namespace, &row.pod, &row.container, &row.ifname)
     });
-    let rows = sorted.into_iter().map(|row| {
+    let rows = sorted.map(|row| {
         let pod = match &row.pod {
             _ if row.container == EXPOSED => "this host".to_owned(),
             Some(pod) => format!("{}/{}", clean(row.namespace()), clean(pod)),
@@ -29,7 +29,7 @@ pub(crate) fn ps(attachments: &[Attachment]) -> String {
         [pod, ips(row), state.to_owned(), ports(row), ifname, clean(&row.mac), id]
     });
     let headings = ["POD", "ADDRESSES", "STATE", "PORTS", "INTERFACE", "MAC", "CONTAINER"];
-    Table { headings, rows: rows.collect() }.to_string()
+    table(headings, rows)
 }
 
 /// Renders the output of `weft attach`: one address per line.
@@ -39,23 +39,15 @@ pub(crate) fn addresses(attachment: &Attachment) -> String {
 
 /// Returns the addresses of an interface in one text.
 pub(super) fn ips(row: &Attachment) -> String {
-    row.ips.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+    row.ips.iter().join(" ")
 }
 
 /// Returns the first published ports of an interface in one text.
 fn ports(row: &Attachment) -> String {
     const MAX_SHOWN: usize = 4;
-    let more = row
-        .published
-        .get(MAX_SHOWN)
-        .map(|_| format!("and {} more", row.published.len() - MAX_SHOWN));
-    row.published
-        .iter()
-        .take(MAX_SHOWN)
-        .map(ToString::to_string)
-        .chain(more)
-        .collect::<Vec<_>>()
-        .join(" ")
+    let more = row.published.len().saturating_sub(MAX_SHOWN);
+    let shown = row.published.iter().take(MAX_SHOWN).join(" ");
+    if more > 0 { format!("{shown} and {more} more") } else { shown }
 }
 
 /// Shortens a container ID as runtimes do. Paths and names are not shortened.

@@ -1,16 +1,17 @@
 //! Nodes that were removed from the ring or are being removed.
 
+use itertools::Itertools;
 use weft_api::status::Removal;
 use weft_api::utc::utc;
 
-use super::name;
+use super::{name, names};
 
 /// Renders the output of `weft rmpeer` and the end of `weft status ipam`: one line per removal,
 /// sorted by nickname.
 pub(crate) fn removals(removals: &[Removal]) -> String {
-    let mut sorted: Vec<_> = removals.iter().collect();
-    sorted.sort_by_key(|removal| (&removal.node.nickname, &removal.node.peer));
-    sorted.into_iter().map(|removal| format!("{}\n", sentence(removal))).collect()
+    let sorted =
+        removals.iter().sorted_by_key(|removal| (&removal.node.nickname, &removal.node.peer));
+    sorted.map(|removal| format!("{}\n", sentence(removal))).collect()
 }
 
 /// Describes a removal in one line: `c1b2c3d4e5(h3) was removed, requested on a1b2c3d4e5(h1) at
@@ -27,8 +28,7 @@ pub(super) fn sentence(removal: &Removal) -> String {
     let mut line = format!("{node} {how}, requested on {by} at {}", utc(removal.at));
     if !removal.complete {
         let waits_for = &removal.waits_for;
-        let names: Vec<_> = waits_for.iter().map(|node| name(&node.peer, &node.nickname)).collect();
-        let names = if names.is_empty() { "the other nodes".to_owned() } else { names.join(", ") };
+        let names = if waits_for.is_empty() { "the other nodes".into() } else { names(waits_for) };
         line.push_str(&format!(", waiting for acknowledgements from {names}"));
     }
     line

@@ -1,41 +1,34 @@
 //! Tables with headings, and the formats of their cells.
 
-use std::fmt;
 use std::time::Duration;
 
-/// A table. Empty columns are left out.
-pub(crate) struct Table<const N: usize> {
-    /// The heading of each column. Those that begin with `>` are aligned to the right.
-    pub(crate) headings: [&'static str; N],
-    pub(crate) rows: Vec<[String; N]>,
-}
+use itertools::Itertools;
 
-impl<const N: usize> fmt::Display for Table<N> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.rows.is_empty() {
-            return writeln!(f, "none");
-        }
-        let headings = self.headings.map(|heading| heading.trim_start_matches('>').to_owned());
-        let length = |text: &String| text.chars().count();
-        let widths: [usize; N] = std::array::from_fn(|column| {
-            let longest = self.rows.iter().map(|row| length(&row[column])).max().unwrap_or(0);
-            if longest == 0 { 0 } else { longest.max(length(&headings[column])) }
-        });
-        for row in std::iter::once(&headings).chain(&self.rows) {
-            let mut line = String::new();
-            for ((text, width), heading) in row.iter().zip(widths).zip(self.headings) {
-                if width == 0 {
-                    continue;
-                }
-                let space = " ".repeat(width - length(text).min(width));
-                let is_right = heading.starts_with('>');
-                let (before, after) = if is_right { (&*space, "") } else { ("", &*space) };
-                line.push_str(&format!("{before}{text}{after}  "));
-            }
-            writeln!(f, "{}", line.trim_end())?;
-        }
-        Ok(())
+use super::width;
+
+/// Returns a table. Empty columns are left out, and those whose heading begins with `>` are aligned to the right.
+pub(crate) fn table<const N: usize>(
+    headings: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> String {
+    let rows = Vec::from_iter(rows);
+    if rows.is_empty() {
+        return "none\n".to_owned();
     }
+    let titles = headings.map(|heading| heading.trim_start_matches('>').to_owned());
+    let widths: [usize; N] = std::array::from_fn(|column| {
+        let longest = width(rows.iter().map(|row| &row[column]), 0);
+        if longest == 0 { 0 } else { width([&titles[column]], longest) }
+    });
+    let line = |row: &[String; N]| {
+        let cells = row.iter().zip(widths).zip(headings).filter(|((_, width), _)| *width > 0);
+        let mut cells = cells.map(|((text, width), heading)| {
+            let space = " ".repeat(width.saturating_sub(text.chars().count()));
+            if heading.starts_with('>') { space + text } else { format!("{text}{space}") }
+        });
+        format!("{}\n", cells.join("  ").trim_end())
+    };
+    std::iter::once(&titles).chain(&rows).map(line).collect()
 }
 
 /// Returns a number with separators: `1,048,576`.
@@ -96,14 +89,13 @@ mod tests {
             ["h1".to_owned(), String::new(), "7".to_owned(), "x".to_owned()],
             ["höst2".to_owned(), String::new(), "1,204".to_owned(), String::new()],
         ];
-        let table = Table { headings: ["NODE", "PATH", ">PODS", "MORE"], rows };
         let expected = "\
 NODE    PODS  MORE
 h1         7  x
 höst2  1,204
 ";
-        assert_eq!(table.to_string(), expected);
-        assert_eq!(Table { headings: ["NODE"], rows: Vec::new() }.to_string(), "none\n");
+        assert_eq!(table(["NODE", "PATH", ">PODS", "MORE"], rows), expected);
+        assert_eq!(table(["NODE"], []), "none\n");
     }
 
     #[test]

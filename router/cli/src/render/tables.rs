@@ -1,18 +1,18 @@
 //! The tables of `weft status`.
 
+use itertools::Itertools;
 use weft_api::enforcement::PolicyStatus;
-use weft_api::status::{
-    Connection, ConnectionState, Direction, IpamOwner, Peer, PeerConnection, Removal, Target,
-};
+use weft_api::status::{Connection, IpamOwner, Peer, PeerConnection, Removal, Target};
 use weft_gossip::FULL_MESH;
 
-use super::table::{Table, grouped, millis};
+use super::table::{grouped, millis, table};
 use super::{address_key, clean, name, removals};
 
 /// Renders `weft status connections`, sorted by address.
 pub(crate) fn connections(connections: &[Connection]) -> String {
-    let mut sorted: Vec<_> = connections.iter().collect();
-    sorted.sort_by_key(|row| (address_key(&row.address), row.direction, row.state));
+    let sorted = connections
+        .iter()
+        .sorted_by_key(|row| (address_key(&row.address), row.direction, row.state));
     let optional = |text: &Option<String>| text.as_deref().map(clean).unwrap_or_default();
     let path = |row: &Connection| match &row.via {
         Some(via) => format!("via {}", name(via, "")),
@@ -20,16 +20,11 @@ pub(crate) fn connections(connections: &[Connection]) -> String {
     };
     let nickname = |row: &Connection| row.nickname.clone().unwrap_or_default();
     let peer = |row: &Connection| row.peer.as_ref().map(|peer| name(peer, &nickname(row)));
-    let direction = |row: &Connection| match row.direction {
-        Direction::Out => "out",
-        Direction::In => "in",
-        Direction::Unknown => "unknown",
-    };
     let cells = |row: &Connection| {
         [
             clean(&row.address),
-            direction(row).to_owned(),
-            state(row.state).to_owned(),
+            row.direction.to_string(),
+            row.state.to_string(),
             peer(row).unwrap_or_default(),
             path(row),
             row.transport.map(|it| it.to_string()).unwrap_or_default(),
@@ -44,26 +39,18 @@ pub(crate) fn connections(connections: &[Connection]) -> String {
         "ADDRESS", "DIALLED", "STATE", "NODE", "PATH", "OVER", ">RTT", ">LOSS", ">MTU", "CIPHER",
         "DETAIL",
     ];
-    Table { headings, rows: sorted.into_iter().map(cells).collect() }.to_string()
-}
-
-/// Returns the name of a connection's state.
-pub(super) fn state(state: ConnectionState) -> &'static str {
-    match state {
-        ConnectionState::Established => "established",
-        ConnectionState::Pending => "pending",
-        ConnectionState::Retrying => "retrying",
-        ConnectionState::Failed => "failed",
-        ConnectionState::Connecting => "connecting",
-        ConnectionState::Unknown => "unknown",
-    }
+    table(headings, sorted.map(cells))
 }
 
 /// Renders `weft status peers`: a line for each node, this one first.
 pub(crate) fn peers(own: &str, peers: &[Peer]) -> String {
-    let mut sorted: Vec<_> = peers.iter().collect();
-    sorted.sort_by_key(|peer| (peer.peer != own, &peer.nickname, &peer.peer));
+    let sorted = peers.iter().sorted_by_key(|peer| (peer.peer != own, &peer.nickname, &peer.peer));
     let cells = |peer: &Peer| {
+        let (node, version) = (name(&peer.peer, &peer.nickname), clean(&peer.version));
+        if !peer.reachable && peer.peer != own {
+            // Its last report is out of date.
+            return [node, "unreachable".to_owned(), version, String::new(), String::new()];
+        }
         let is_connected = |other: &&Peer| {
             let connects = |it: &PeerConnection| it.established && it.peer == other.peer;
             other.peer == peer.peer || peer.connections.iter().any(connects)
@@ -76,45 +63,26 @@ pub(crate) fn peers(own: &str, peers: &[Peer]) -> String {
             missing.iter().take(3).map(|peer| name(&peer.peer, &peer.nickname)).collect();
         names.extend((missing.len() > 3).then(|| format!("{} more", missing.len() - 3)));
         let established = peer.connections.iter().filter(|it| it.established).count();
-        if !peer.reachable && peer.peer != own {
-            // Its last report is out of date.
-            let unreachable = "unreachable".to_owned();
-            return [
-                name(&peer.peer, &peer.nickname),
-                unreachable,
-                clean(&peer.version),
-                String::new(),
-                String::new(),
-            ];
-        }
-        [
-            name(&peer.peer, &peer.nickname),
-            "ok".to_owned(),
-            clean(&peer.version),
-            established.to_string(),
-            names.join(", "),
-        ]
+        [node, "ok".to_owned(), version, established.to_string(), names.join(", ")]
     };
     let headings = ["NODE", "STATE", "VERSION", ">CONNECTIONS", "NOT CONNECTED TO"];
-    Table { headings, rows: sorted.into_iter().map(cells).collect() }.to_string()
+    table(headings, sorted.map(cells))
 }
 
 /// Renders `weft status targets`.
 pub(crate) fn targets(targets: &[Target]) -> String {
-    let mut sorted: Vec<_> = targets.iter().collect();
-    sorted.sort_by_key(|target| address_key(&target.target));
+    let sorted = targets.iter().sorted_by_key(|target| address_key(&target.target));
     let cells = |target: &Target| {
         let peer = target.peer.as_ref().map(|peer| name(peer, ""));
-        [clean(&target.target), state(target.state).to_owned(), peer.unwrap_or_default()]
+        [clean(&target.target), target.state.to_string(), peer.unwrap_or_default()]
     };
-    let rows = sorted.into_iter().map(cells).collect();
-    Table { headings: ["TARGET", "STATE", "NODE"], rows }.to_string()
+    table(["TARGET", "STATE", "NODE"], sorted.map(cells))
 }
 
 /// Renders `weft status ipam`: this node first, then the others by nickname, then the removals.
 pub(crate) fn ipam(own: &str, owners: &[IpamOwner], removed: &[Removal]) -> String {
-    let mut sorted: Vec<_> = owners.iter().collect();
-    sorted.sort_by_key(|owner| (owner.peer != own, &owner.nickname, &owner.peer));
+    let sorted =
+        owners.iter().sorted_by_key(|owner| (owner.peer != own, &owner.nickname, &owner.peer));
     let share = |owner: &IpamOwner| match owner.share * 100.0 {
         percent if percent > 0.0 && percent < 0.1 => "< 0.1 %".to_owned(),
         percent => format!("{percent:.1} %"),
@@ -134,8 +102,7 @@ pub(crate) fn ipam(own: &str, owners: &[IpamOwner], removed: &[Removal]) -> Stri
         ]
     };
     let headings = ["NODE", ">OWNS", ">SHARE", ">IN USE", "STATE"];
-    let rows = sorted.into_iter().map(cells).collect();
-    let mut text = Table { headings, rows }.to_string();
+    let mut text = table(headings, sorted.map(cells));
     if !removed.is_empty() {
         text.push_str(&format!("\n{}", removals(removed)));
     }
@@ -144,8 +111,7 @@ pub(crate) fn ipam(own: &str, owners: &[IpamOwner], removed: &[Removal]) -> Stri
 
 /// Renders `weft status policy`, sorted by namespace and name.
 pub(crate) fn policies(policies: &[PolicyStatus]) -> String {
-    let mut sorted: Vec<_> = policies.iter().collect();
-    sorted.sort_by_key(|policy| (&policy.namespace, &policy.name));
+    let sorted = policies.iter().sorted_by_key(|policy| (&policy.namespace, &policy.name));
     let cells = |policy: &PolicyStatus| {
         [
             clean(&format!("{}/{}", policy.namespace, policy.name)),
@@ -157,7 +123,7 @@ pub(crate) fn policies(policies: &[PolicyStatus]) -> String {
         ]
     };
     let headings = ["POLICY", "DIRECTIONS", ">PODS", ">HERE", ">ALLOWED", ">DENIED"];
-    Table { headings, rows: sorted.into_iter().map(cells).collect() }.to_string()
+    table(headings, sorted.map(cells))
 }
 
 #[cfg(test)]

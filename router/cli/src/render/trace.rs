@@ -3,7 +3,7 @@
 use serde::Serialize;
 use weft_api::enforcement::DroppedPacket;
 
-use super::table::Table;
+use super::table::table;
 use super::{clean, dropped};
 
 /// The result of `weft trace --json`.
@@ -55,7 +55,7 @@ pub(crate) fn trace(trace: &Trace) -> String {
         [clean(&step.step), clean(&step.node), verdict.to_owned(), clean(&step.reason)]
     });
     let headings = ["STEP", "NODE", "VERDICT", "REASON"];
-    let mut text = Table { headings, rows: rows.collect() }.to_string();
+    let mut text = table(headings, rows);
     if !trace.dropped.is_empty() {
         text.push_str("\nPackets that policies dropped recently:\n");
         trace.dropped.iter().for_each(|packet| text.push_str(&dropped(packet)));

@@ -1,11 +1,10 @@
 //! The lines of `weft status` about versions, features and rollback.
 
+use itertools::Itertools;
+use weft_api::diagnosis::few;
 use weft_api::upgrade::{FeatureStatus, Upgrade, VersionCount};
 
 use super::{clean, named};
-
-/// The maximum number of nodes that a line names.
-const MAX_NAMES: usize = 5;
 
 /// Returns the lines: a key and its value.
 pub(super) fn facts(upgrade: &Upgrade) -> Vec<(&'static str, String)> {
@@ -13,13 +12,13 @@ pub(super) fn facts(upgrade: &Upgrade) -> Vec<(&'static str, String)> {
         let version = if version.is_empty() { "unknown".to_owned() } else { clean(version) };
         format!("{version} on {nodes} {}", if *nodes == 1 { "node" } else { "nodes" })
     };
-    let versions: Vec<_> = upgrade.versions.iter().map(count).collect();
+    let versions = upgrade.versions.iter().map(count).join(", ");
     let rollback = match &upgrade.rollback_to {
         Some(release) => format!("rollback possible down to {}", clean(release)),
         None => "no rollback possible".to_owned(),
     };
     let level = upgrade.feature_level;
-    let line = format!("{}; feature level {level}, {rollback}", versions.join(", "));
+    let line = format!("{versions}; feature level {level}, {rollback}");
     let waiting = upgrade.features.iter().filter(|it| !it.in_use && !it.held_back_by.is_empty());
     let waiting = waiting.map(|it| ("Feature", held_back(it)));
     let pending = upgrade.pending.iter().map(|text| ("Members", clean(text)));
@@ -27,15 +26,10 @@ pub(super) fn facts(upgrade: &Upgrade) -> Vec<(&'static str, String)> {
 }
 
 fn held_back(feature: &FeatureStatus) -> String {
-    let nodes = &feature.held_back_by;
-    let mut names: Vec<_> = nodes.iter().map(|node| named(&node.nickname, &node.peer)).collect();
-    names.sort();
-    if names.len() > MAX_NAMES {
-        let more = names.split_off(MAX_NAMES).len();
-        names.push(format!("{more} more"));
-    }
+    let names = feature.held_back_by.iter().map(|node| named(&node.nickname, &node.peer));
+    let names = few(names.sorted());
     let (name, release) = (clean(&feature.name), clean(&feature.release));
-    format!("{name} (level {}, Weft {release}) is held back by {}", feature.level, names.join(", "))
+    format!("{name} (level {}, Weft {release}) is held back by {names}", feature.level)
 }
 
 #[cfg(test)]
@@ -64,7 +58,8 @@ mod tests {
         };
         let versions =
             "0.1.0 on 7 nodes, 0.2.0 on 1 node; feature level 1, rollback possible down to 0.1.0";
-        let feature = "extensions (level 2, Weft 0.2.0) is held back by h2, h3, h4, h5, h6, 2 more";
+        let feature =
+            "extensions (level 2, Weft 0.2.0) is held back by h2, h3, h4, h5, h6 and 2 more";
         assert_eq!(facts(&upgrade), [("Versions", versions.into()), ("Feature", feature.into())]);
 
         upgrade.versions = vec![count("0.2.0", 8)];

@@ -41,11 +41,8 @@ pub(super) fn update(
         };
     list.entry("cniVersion").or_insert(json!("1.0.0"));
     list.entry("name").or_insert(json!("weft"));
-    let plugins = list
-        .entry("plugins")
-        .or_insert(json!([]))
-        .as_array_mut()
-        .ok_or_else(|| unusable("its plugins are no list"))?;
+    let plugins = list.entry("plugins").or_insert(json!([])).as_array_mut();
+    let plugins = plugins.ok_or_else(|| unusable("its plugins are no list"))?;
     let kind =
         |plugin: &Value| plugin.get("type").and_then(Value::as_str).unwrap_or_default().to_owned();
     let others: Vec<_> = plugins.iter().map(kind).filter(|it| it != PLUGINS[0]).collect();
@@ -55,7 +52,7 @@ pub(super) fn update(
     for ours in
         plugins.iter_mut().filter(|it| kind(it) == PLUGINS[0]).filter_map(Value::as_object_mut)
     {
-        // Earlier releases left the ports to portmap, which must also remove those of running Pods.
+        // Earlier releases left the ports to portmap, which must stay to remove the ports of running Pods.
         complete(ours, socket, ip_masq, !others.iter().any(|it| it == "portmap"));
     }
     // Runtimes that know this key call GC and STATUS. They use the newest version for all plugins.

@@ -8,7 +8,7 @@ use weft_api::path;
 use weft_api::traffic::Traffic;
 use weft_client::Client;
 
-use super::super::render::table::{Table, grouped, rate};
+use super::super::render::table::{grouped, rate, table};
 use super::super::render::{clean, node_label, node_row};
 use super::super::{Failure, block_on};
 
@@ -27,9 +27,7 @@ pub(super) struct Reading {
 pub(super) fn read(client: &Client) -> Result<Reading, Failure> {
     block_on(async {
         let nodes: Vec<NodeStatus> = client.get(path::NODES).await?;
-        let is_there =
-            |node: &&NodeStatus| matches!(node.state, NodeState::Own | NodeState::Reachable);
-        let names = nodes.iter().filter(is_there).filter_map(|node| node.peer.clone());
+        let names = nodes.iter().filter(|it| !has_problem(it)).filter_map(|node| node.peer.clone());
         let ask = |name: String| async {
             let traffic: Option<Traffic> = client.at(&name).get(path::TRAFFIC).await.ok();
             Some((name, traffic?))
@@ -70,15 +68,15 @@ impl Reading {
             View::Nodes => {
                 let headings =
                     ["NODE", "STATE", "PATH", ">RTT", ">LOSS", ">SENT", ">RECEIVED", "DETAIL"];
-                table(headings, self.node_rows(before))
+                sorted_table(headings, self.node_rows(before))
             }
             View::Pods => {
                 let headings = ["POD", "NODE", "ADDRESS", ">SENT", ">RECEIVED"];
-                table(headings, self.pod_rows(before))
+                sorted_table(headings, self.pod_rows(before))
             }
             View::Drops => {
                 let headings = ["NODE", ">PER SECOND", ">TOTAL", "REASON"];
-                table(headings, self.drop_rows(before))
+                sorted_table(headings, self.drop_rows(before))
             }
         }
     }
@@ -123,10 +121,8 @@ impl Reading {
             let [sent, received] = known.map_or_else(Default::default, |it| it.map(rate));
             let loss = node.loss_percent.map(|loss| format!("{loss} %")).unwrap_or_default();
             // Nodes with problems come first.
-            let order = match node.state {
-                NodeState::Failing | NodeState::Unreachable | NodeState::Unknown => u64::MAX,
-                _ => known.map_or(0, |[sent, received]| sent + received),
-            };
+            let total = known.map_or(0, |[sent, received]| sent + received);
+            let order = if has_problem(node) { u64::MAX } else { total };
             (order, [title, state, path, rtt, loss, sent, received, detail])
         });
         rows.collect()
@@ -174,6 +170,11 @@ impl Reading {
     }
 }
 
+/// Returns whether a node needs the operator's attention.
+pub(super) fn has_problem(node: &NodeStatus) -> bool {
+    !matches!(node.state, NodeState::Own | NodeState::Reachable)
+}
+
 /// Returns how much counters grew in a second. A counter that starts again has a rate of 0.
 fn per_second<const N: usize>(
     now: [u64; N],
@@ -185,7 +186,7 @@ fn per_second<const N: usize>(
     std::array::from_fn(|at| now[at].saturating_sub(then[at]).saturating_mul(1000) / millis)
 }
 
-fn table<const N: usize>(headings: [&'static str; N], mut rows: Vec<Row<N>>) -> String {
+fn sorted_table<const N: usize>(headings: [&'static str; N], mut rows: Vec<Row<N>>) -> String {
     rows.sort_by(|a, b| b.0.cmp(&a.0).then_with(|| a.1.cmp(&b.1)));
-    Table { headings, rows: rows.into_iter().map(|(_, row)| row).collect() }.to_string()
+    table(headings, rows.into_iter().map(|(_, row)| row))
 }

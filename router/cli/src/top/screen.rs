@@ -9,7 +9,7 @@ use ratatui::widgets::Paragraph;
 
 use super::super::Failure;
 use super::super::render::table::rate;
-use super::reading::{Reading, View};
+use super::reading::{Reading, View, has_problem};
 
 const KEYS: &str = "Tab next table   / filter   Up, Down scroll   q quit";
 
@@ -123,17 +123,17 @@ impl Screen {
         let mut lines = table.lines();
         let heading = lines.next().unwrap_or_default().to_owned();
         let filter = self.filter.to_lowercase();
-        let matching: Vec<&str> =
-            lines.filter(|line| line.to_lowercase().contains(&filter)).collect();
+        let matching: Vec<_> =
+            lines.enumerate().filter(|(_, line)| line.to_lowercase().contains(&filter)).collect();
         let room = height.saturating_sub(1);
         self.scrolled = self.scrolled.min(matching.len().saturating_sub(room));
-        let colour = |line: &str| {
-            let is_wrong = line.contains("unreachable") || line.contains("not connected");
-            if is_wrong { Style::new().fg(Color::Red) } else { Style::new() }
-        };
+        // Nodes with problems are the first rows of their table.
+        let problems = self.latest.nodes.iter().filter(|node| has_problem(node)).count();
+        let is_red = |index| self.view == View::Nodes && index < problems;
+        let colour = |index| if is_red(index) { Color::Red.into() } else { Style::new() };
         let heading = Line::styled(heading, Style::new().add_modifier(Modifier::BOLD));
         let rows = matching.into_iter().skip(self.scrolled).take(room);
-        let rows = rows.map(|line| Line::styled(line.to_owned(), colour(line)));
+        let rows = rows.map(|(index, line)| Line::styled(line.to_owned(), colour(index)));
         std::iter::once(heading).chain(rows).collect()
     }
 }

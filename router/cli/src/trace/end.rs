@@ -1,4 +1,4 @@
-//! The questions to one node on a packet's way.
+//! The queries to one node on a packet's path.
 
 use std::net::IpAddr;
 
@@ -53,8 +53,8 @@ impl End {
         Step { step: step.to_owned(), node: self.node.clone(), verdict, reason }
     }
 
-    /// Checks whether the packet passes the host, which it does not with a problem in `stops`. Also returns the node's other
-    /// warnings.
+    /// Checks whether the packet passes the host. A problem with a code in `stops` stops the packet. Also returns the
+    /// node's other warnings.
     pub(super) async fn firewall(&self, stops: &[Code]) -> (Step, Vec<String>) {
         let what = "firewall of the host";
         let status: Status = match self.client.get(path::STATUS).await {
@@ -112,13 +112,10 @@ impl End {
         let mut real = address;
         if let Some(prefix) = self.network {
             let rows: Vec<NetworkRow> = self.client.get(path::NETWORKS).await?;
-            let Some(row) =
-                rows.into_iter().find(|row| row.prefix == prefix && row.gateway.peer == self.peer)
-            else {
-                return Ok((
-                    Verdict::Stopped,
-                    "the node no longer announces the network".to_owned(),
-                ));
+            let is_own = |row: &NetworkRow| row.prefix == prefix && row.gateway.peer == self.peer;
+            let Some(row) = rows.into_iter().find(is_own) else {
+                let why = "the node no longer announces the network";
+                return Ok((Verdict::Stopped, why.to_owned()));
             };
             if !matches!(row.state, GatewayState::Active | GatewayState::Standby) {
                 let why = row.detail.unwrap_or_else(|| render::state_word(row.state).to_owned());
@@ -132,10 +129,8 @@ impl End {
             real = route.real_address(address).unwrap_or(address);
         }
         if !self.client.status().await?.policy.exposed_to.iter().any(|it| it.contains(&real)) {
-            return Ok((
-                Verdict::Stopped,
-                format!("the host is not exposed to {real}: run `weft expose` there"),
-            ));
+            let why = format!("the host is not exposed to {real}: run `weft expose` there");
+            return Ok((Verdict::Stopped, why));
         }
         let back = HopQuery { from: None, to: real, port: "1".to_owned(), from_peer: false };
         Ok(match self.hop(&back).await?.next {
@@ -162,11 +157,7 @@ impl End {
         let rows = self.client.attachments(&AttachmentQuery::default()).await?;
         let has = |row: &Attachment| row.ips.iter().any(|ip| Some(ip.addr()) == self.address);
         let Some(row) = rows.into_iter().find(has) else { return Ok(None) };
-        let query = AttachmentQuery {
-            container: Some(row.container),
-            ifname: Some(row.ifname),
-            network: None,
-        };
+        let query = AttachmentQuery::of(&row.container, &row.ifname);
         Ok(self.client.attachments(&query).await?.into_iter().next())
     }
 

@@ -1,4 +1,4 @@
-//! `weft trace`: the steps of a packet. Each node on its way is asked about its own part, whichever node runs this.
+//! `weft trace`: the steps of a packet. Each node on its path is asked about its own part, whichever node runs this.
 
 mod end;
 
@@ -20,32 +20,26 @@ use super::render::{Note, Step, Trace, Verdict};
 use super::{Failure, block_on, output, render};
 use end::End;
 
-/// The maximum number of nodes on a packet's way: its own, a gateway or an exit, and one that publishes the port.
+/// The maximum number of nodes on a packet's path: the source's, a gateway or an exit, and one that publishes the port.
 const MAX_NODES: usize = 3;
 
 /// Runs `weft trace`.
 pub(super) fn trace(client: &Client, args: &TraceArgs) -> Result<(), Failure> {
     let query =
         ExplainQuery { from: args.from.clone(), to: args.to.clone(), port: port_text(&args.port) };
-    let trace = block_on(follow(client, &query))?;
-    if args.json {
-        output::print_json(&trace)?;
-    } else {
-        output::print(&render::trace(&trace))?;
-    }
-    match trace.steps.iter().find(|step| step.verdict != Verdict::Ok) {
-        None => Ok(()),
-        Some(step) => {
-            let result = match step.verdict {
-                Verdict::Unknown => "cannot find out whether the packet arrives",
-                Verdict::Ok | Verdict::Stopped => "the packet does not arrive",
-            };
-            Err(Failure::Failed(format!("{result}: {}: {}", step.step, step.reason)))
-        }
-    }
+    let trace = block_on(collect_steps(client, &query))?;
+    output::show(args.json, &trace, render::trace)?;
+    let Some(step) = trace.steps.iter().find(|step| step.verdict != Verdict::Ok) else {
+        return Ok(());
+    };
+    let result = match step.verdict {
+        Verdict::Unknown => "cannot find out whether the packet arrives",
+        Verdict::Ok | Verdict::Stopped => "the packet does not arrive",
+    };
+    Err(Failure::Failed(format!("{result}: {}: {}", step.step, step.reason)))
 }
 
-async fn follow(client: &Client, query: &ExplainQuery) -> Result<Trace, Failure> {
+async fn collect_steps(client: &Client, query: &ExplainQuery) -> Result<Trace, Failure> {
     let (found, is_outside) = find_source(client, query).await?;
     let source = End::new(client, &found, &query.from);
     let target = ping(&source.client, &query.to).await;
@@ -96,14 +90,14 @@ struct Walk<'a> {
     client: &'a Client,
     query: &'a ExplainQuery,
     steps: Vec<Step>,
-    /// The nodes that it has passed, each with whether its host forwards the packet to another network.
+    /// The nodes that the packet has passed, each with whether its host forwards the packet to another network.
     nodes: Vec<(End, bool)>,
     /// The destination, as lists of dropped packets name it.
     to: String,
 }
 
 impl Walk<'_> {
-    /// Notes that the packet comes to a node, and returns that.
+    /// Records that the packet reaches a node, and returns that node.
     fn enter(&mut self, reply: &PingReply) -> End {
         let end = End::new(self.client, reply, &self.query.to);
         if self.nodes.iter().all(|(known, _)| known.peer != end.peer) {
@@ -140,10 +134,8 @@ impl Walk<'_> {
                     continue;
                 }
                 Hop::Exit { node, name } => {
-                    let by = format!(
-                        "by the exit {name} at {}: ",
-                        render::named(&node.nickname, &node.peer)
-                    );
+                    let host = render::named(&node.nickname, &node.peer);
+                    let by = format!("by the exit {name} at {host}: ");
                     at = self.cross(&at, &node, by).await?;
                     (what, packet.from_peer) = (format!("exit {name}"), true);
                     continue;
@@ -163,11 +155,8 @@ impl Walk<'_> {
                     break;
                 }
                 Hop::Unknown => {
-                    self.steps.push(at.step(
-                        &what,
-                        Verdict::Unknown,
-                        "the node has a newer release".to_owned(),
-                    ));
+                    let why = "the node has a newer release".to_owned();
+                    self.steps.push(at.step(&what, Verdict::Unknown, why));
                     break;
                 }
                 Hop::Host => None,
@@ -178,17 +167,14 @@ impl Walk<'_> {
             self.steps.push(at.step(&what, Verdict::Ok, format!("leads to {place}")));
             let from = source.map_or_else(|| self.query.from.clone(), |it| it.to_string());
             let title = receiver.unwrap_or(to).to_string();
-            self.deliver(
-                &End { title, address: receiver, ..at },
-                &ExplainQuery { from, ..self.query.clone() },
-            )
-            .await;
+            let target = End { title, address: receiver, ..at };
+            self.deliver(&target, &ExplainQuery { from, ..self.query.clone() }).await;
             break;
         }
         Ok(())
     }
 
-    /// Adds the step through the mesh to another node, and returns that.
+    /// Adds the step through the mesh to another node, and returns that node.
     async fn cross(
         &mut self,
         from: &End,
@@ -217,22 +203,18 @@ fn describe(route: &HostRoute, source: Option<IpAddr>, to: IpAddr) -> (Verdict, 
     let via = route.via.map(|router| format!(" via {router}")).unwrap_or_default();
     let source = source.map(|source| format!(" from {source}")).unwrap_or_default();
     let leaves = format!("leaves by {}{via}{source}", route.interface);
-    if route.lacks_return {
-        let why = "the host would not pass replies to the Pod: see `ip rule`, and the sysctls forwarding and rp_filter of that interface";
-        (Verdict::Unknown, format!("{leaves}, but {why}"))
+    let objection = if route.lacks_return {
+        ", but the host would not pass replies to the Pod: see `ip rule`, and the sysctls forwarding and rp_filter of \
+         that interface"
+            .to_owned()
     } else if route.is_silent {
-        (
-            Verdict::Unknown,
-            format!("{leaves}, but {} has not answered on that link", route.via.unwrap_or(to)),
-        )
+        format!(", but {} has not answered on that link", route.via.unwrap_or(to))
     } else if route.is_guess {
-        (
-            Verdict::Unknown,
-            format!("{leaves}, the default route: no node announces the private address {to}"),
-        )
+        format!(", the default route: no node announces the private address {to}")
     } else {
-        (Verdict::Ok, format!("{leaves}, and is not in the mesh from there on"))
-    }
+        return (Verdict::Ok, format!("{leaves}, and is not in the mesh from there on"));
+    };
+    (Verdict::Unknown, leaves + &objection)
 }
 
 /// Finds the node at which a packet enters the mesh, and whether its source is outside.
@@ -243,10 +225,9 @@ async fn find_source(
     let address = match (ping(client, &query.from).await, query.from.parse::<IpAddr>()) {
         (Err(error), Ok(address)) if is_unknown(&error) => address,
         (found, _) => {
-            return found.map(|it| {
-                let is_outside = it.pod.as_ref().is_some_and(|pod| pod.network.is_some());
-                (it, is_outside)
-            });
+            let found = found?;
+            let is_outside = found.pod.as_ref().is_some_and(|pod| pod.network.is_some());
+            return Ok((found, is_outside));
         }
     };
     // A node in an announced network does not use its gateway, but the packets of other hosts there do.

@@ -20,7 +20,7 @@ use weft_client::{Client, ClientError, DEFAULT_TIMEOUT};
 use weft_server_limits::{UI, http};
 
 use super::args::UiArgs;
-use super::{Failure, block_on, output};
+use super::{Failure, block_on, output, random_bytes};
 
 /// The files of the page, with their content types.
 const FILES: [(&str, &str, &str); 6] = [
@@ -47,11 +47,7 @@ struct Server {
 
 /// Serves the page until the command is interrupted.
 pub(super) fn ui(client: &Client, args: &UiArgs) -> Result<(), Failure> {
-    let mut token = [0; 16];
-    getrandom::fill(&mut token).map_err(|error| {
-        Failure::Failed(format!("cannot get random numbers from the system: {error}"))
-    })?;
-    let token = weft_api::hex::encode(&token);
+    let token = weft_api::hex::encode(&random_bytes::<16>()?);
     block_on(async {
         let name = client.status().await?.router.name;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, args.port));

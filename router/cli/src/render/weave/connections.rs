@@ -2,7 +2,6 @@
 
 use weft_api::status::{Connection, Direction};
 
-use super::super::tables::state;
 use super::super::{address_key, clean, name, width};
 use super::ADDRESS_WIDTH;
 
@@ -15,14 +14,15 @@ pub(crate) fn connections(connections: &[Connection]) -> String {
     sorted.sort_by_key(|row| (address_key(&row.address), row.direction, row.state));
     let addresses: Vec<_> = sorted.iter().map(|row| clean(&row.address)).collect();
     let address_width = width(&addresses, ADDRESS_WIDTH);
-    let columns = Columns::of(connections);
+    let cells: Vec<_> = connections.iter().map(path_cells).collect();
+    let widths = [0, 1, 2].map(|column| width(cells.iter().map(|row| &row[column]), 0));
     let mut text = String::new();
     for (row, address) in sorted.into_iter().zip(addresses) {
         let line = format!(
             "{} {address:address_width$} {:STATE_WIDTH$} {}",
             arrow(row.direction),
-            state(row.state),
-            info(row, &columns),
+            row.state,
+            info(row, widths),
         );
         text.push_str(line.trim_end());
         text.push('\n');
@@ -39,52 +39,23 @@ pub(super) fn arrow(direction: Direction) -> &'static str {
     }
 }
 
-/// The column widths that fit all rows.
-struct Columns {
-    cipher: usize,
-    transport: usize,
-    path: usize,
-}
-
-impl Columns {
-    fn of(rows: &[Connection]) -> Self {
-        let widest = |text: fn(&Connection) -> String| {
-            rows.iter().map(|row| text(row).chars().count()).max().unwrap_or(0)
-        };
-        Self { cipher: widest(cipher), transport: widest(transport), path: widest(path) }
-    }
-}
-
-fn cipher(row: &Connection) -> String {
-    row.cipher.as_deref().map(clean).unwrap_or_default()
-}
-
-fn transport(row: &Connection) -> String {
-    row.transport.map(|it| it.to_string()).unwrap_or_default()
-}
-
-fn path(row: &Connection) -> String {
-    match (&row.path, &row.via) {
-        (Some(path), Some(via)) => format!("{path} via {}", name(via, "")),
-        (Some(path), None) => path.to_string(),
-        (None, _) => String::new(),
-    }
+/// Returns the cipher, the transport and the path of a connection.
+fn path_cells(row: &Connection) -> [String; 3] {
+    let path = row.path.map(|path| match &row.via {
+        Some(via) => format!("{path} via {}", name(via, "")),
+        None => path.to_string(),
+    });
+    let transport = row.transport.map(|it| it.to_string());
+    [row.cipher.as_deref().map(clean), transport, path].map(Option::unwrap_or_default)
 }
 
 /// Returns the columns after the state: path, peer and quality, or the reason of a failure.
-fn info(row: &Connection, columns: &Columns) -> String {
+fn info(row: &Connection, widths: [usize; 3]) -> String {
     let mut words = Vec::new();
     if let Some(peer) = &row.peer {
-        for (text, width) in [
-            (cipher(row), columns.cipher),
-            (transport(row), columns.transport),
-            (path(row), columns.path),
-        ] {
-            // A column that is empty in all rows is omitted.
-            if width > 0 {
-                words.push(format!("{text:width$}"));
-            }
-        }
+        // A column that is empty in all rows is omitted.
+        let cells = path_cells(row).into_iter().zip(widths).filter(|(_, width)| *width > 0);
+        words.extend(cells.map(|(text, width)| format!("{text:width$}")));
         words.push(name(peer, row.nickname.as_deref().unwrap_or_default()));
     }
     words.extend(row.mtu.map(|mtu| format!("mtu={mtu}")));

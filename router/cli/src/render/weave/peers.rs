@@ -1,5 +1,6 @@
 //! The table of known nodes.
 
+use itertools::Itertools;
 use weft_api::status::Peer;
 
 use super::super::{address_key, clean, name, width};
@@ -9,8 +10,7 @@ use super::{ADDRESS_WIDTH, NAME_WIDTH};
 /// Renders `weft status peers`: this node first, then the others by nickname. Each node has its
 /// connections as it reports them.
 pub(crate) fn peers(own: &str, peers: &[Peer]) -> String {
-    let mut sorted: Vec<_> = peers.iter().collect();
-    sorted.sort_by_key(|peer| (peer.peer != own, &peer.nickname, &peer.peer));
+    let sorted = peers.iter().sorted_by_key(|peer| (peer.peer != own, &peer.nickname, &peer.peer));
     let connections = || peers.iter().flat_map(|peer| &peer.connections);
     let addresses: Vec<_> = connections().map(|row| clean(&row.address)).collect();
     let names: Vec<_> = connections().map(|row| name(&row.peer, &row.nickname)).collect();
@@ -22,8 +22,10 @@ pub(crate) fn peers(own: &str, peers: &[Peer]) -> String {
             text.push_str(" - unreachable!");
         }
         text.push('\n');
-        let mut rows: Vec<_> = peer.connections.iter().collect();
-        rows.sort_by_key(|row| (address_key(&row.address), &row.peer, row.direction));
+        let rows = peer
+            .connections
+            .iter()
+            .sorted_by_key(|row| (address_key(&row.address), &row.peer, row.direction));
         for row in rows {
             text.push_str(&format!(
                 "   {} {:address_width$} {:name_width$} {}\n",

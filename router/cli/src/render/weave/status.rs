@@ -1,7 +1,9 @@
 //! The overview of `weft status`.
 
+use std::cmp::Reverse;
 use std::fmt::Display;
 
+use itertools::Itertools;
 use weft_api::status::{ConnectionCounts, Kubernetes, KubernetesState, ObservedAddress, Status};
 
 use super::super::removals::sentence;
@@ -28,11 +30,11 @@ pub(crate) fn status(status: &Status) -> String {
             line("Targets", router.targets.len()),
             line("Connections", connections(&router.connections)),
             line("Peers", peers(router.peers, router.mesh_established)),
-            line("MTU", mtu(router.mtu)),
+            line("MTU", known(&router.mtu)),
             line("Seen at", observed(&router.observed_addresses)),
             line("Offload", known(&router.offload)),
             line("Scheduling", known(&router.scheduling)),
-            line("Workers", workers(router.workers)),
+            line("Workers", known(&router.workers)),
         ],
         vec![
             line("Service", "ipam"),
@@ -52,7 +54,7 @@ pub(crate) fn status(status: &Status) -> String {
     if !status.warnings.is_empty() {
         blocks.push(status.warnings.iter().map(|text| line("Warning", clean(text))).collect());
     }
-    blocks.iter().map(|block| block.concat()).collect::<Vec<_>>().join("\n")
+    blocks.iter().map(|block| block.concat()).join("\n")
 }
 
 fn kubernetes(kubernetes: &Kubernetes) -> Vec<String> {
@@ -77,20 +79,12 @@ fn line(key: &str, value: impl Display) -> String {
 
 /// Returns the addresses at which other nodes see this one, most frequent first.
 fn observed(addresses: &[ObservedAddress]) -> String {
-    let mut addresses: Vec<_> = addresses.iter().collect();
-    addresses.sort_by(|a, b| b.peers.cmp(&a.peers).then_with(|| a.address.cmp(&b.address)));
+    let addresses = addresses.iter().sorted_by_key(|it| (Reverse(it.peers), &it.address));
     match addresses.as_slice() {
         [] => "unknown".to_owned(),
         [first] => clean(&first.address),
-        all => {
-            let each = all.iter().map(|a| format!("{} (by {})", clean(&a.address), a.peers));
-            each.collect::<Vec<_>>().join(", ")
-        }
+        all => all.iter().map(|it| format!("{} (by {})", clean(&it.address), it.peers)).join(", "),
     }
-}
-
-fn workers(count: usize) -> String {
-    if count == 0 { "unknown".to_owned() } else { count.to_string() }
 }
 
 /// Returns the cipher suite. Encryption is always enabled, but the suite may not be known yet.
@@ -98,12 +92,9 @@ fn encryption(cipher: &str) -> String {
     if cipher.is_empty() { "enabled".to_owned() } else { clean(cipher) }
 }
 
-fn known(text: &str) -> String {
-    if text.is_empty() { "unknown".to_owned() } else { clean(text) }
-}
-
-fn mtu(mtu: u32) -> String {
-    if mtu == 0 { "unknown".to_owned() } else { mtu.to_string() }
+/// Returns a value, unless it is 0 or empty because the daemon does not report it.
+fn known<T: Default + PartialEq + Display>(value: &T) -> String {
+    if *value == T::default() { "unknown".to_owned() } else { clean(&value.to_string()) }
 }
 
 fn connections(counts: &ConnectionCounts) -> String {
@@ -115,12 +106,9 @@ fn connections(counts: &ConnectionCounts) -> String {
         (counts.connecting, "connecting"),
     ];
     let total: usize = states.iter().map(|(count, _)| count).sum();
-    let parts: Vec<_> = states
-        .iter()
-        .filter(|(count, _)| *count > 0)
-        .map(|(count, state)| format!("{count} {state}"))
-        .collect();
-    if parts.is_empty() { total.to_string() } else { format!("{total} ({})", parts.join(", ")) }
+    let present = states.iter().filter(|(count, _)| *count > 0);
+    let parts = present.map(|(count, state)| format!("{count} {state}")).join(", ");
+    if total == 0 { total.to_string() } else { format!("{total} ({parts})") }
 }
 
 fn peers(peers: usize, established: usize) -> String {

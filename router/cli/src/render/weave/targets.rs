@@ -1,14 +1,13 @@
 //! The addresses that this node dials.
 
+use itertools::Itertools;
 use weft_api::status::Target;
 
 use super::super::clean;
 
 /// Renders `weft status targets`: one target per line, in the form that `weft forget` accepts.
 pub(crate) fn targets(targets: &[Target]) -> String {
-    let mut texts: Vec<_> = targets.iter().map(|target| clean(&target.target)).collect();
-    texts.sort();
-    texts.iter().map(|text| format!("{text}\n")).collect()
+    targets.iter().map(|target| clean(&target.target)).sorted().map(|text| text + "\n").collect()
 }
 
 #[cfg(test)]
