@@ -27,7 +27,6 @@ pub(super) use members::{
     LockArgs, MemberCommand, RevokeArgs, SecretFileArgs, SetMemberArgs, TokenCommand, TokenNewArgs,
 };
 pub(super) use networks::{AddRouteArgs, ExitCommand, NamedExitArgs, RouteCommand};
-
 pub(super) use pods::{AttachArgs, DnsCommand, InterfaceArgs, LabelArgs, NameArgs};
 pub(super) use policy::{
     DeletePolicyArgs, DropsArgs, ExplainArgs, FilesArgs, GetPolicyArgs, MatrixArgs, ObjectFormat,
@@ -332,7 +331,7 @@ pub(super) struct WaitArgs {
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = weft_input::duration)]
     pub(super) timeout: Duration,
     /// Also wait until this number of nodes is reachable, including this one
-    #[arg(long, value_name = "N", default_value_t = 1)]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = crate::parse::node_count)]
     pub(super) nodes: usize,
     /// Print JSON
     #[arg(long)]

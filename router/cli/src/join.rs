@@ -13,7 +13,6 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use clap::Args;
-
 use weft_api::status::Status;
 use weft_client::Client;
 use weft_config::{Config, join_token};
@@ -38,7 +37,7 @@ pub(super) fn join(
     let text = match (token_file, token) {
         (Some(file), first) => {
             launch.splice(..0, first);
-            read_token(Some(&file))?
+            read_token(named_file(&file))?
         }
         (None, Some(token)) if token != "-" => Zeroizing::new(token.to_string_lossy().into_owned()),
         (None, _) => read_token(None)?,
@@ -56,6 +55,11 @@ pub(super) fn join(
         }
         None => start_service(&text, &token, local),
     }
+}
+
+/// Returns the path, unless it stands for standard input.
+fn named_file(path: &Path) -> Option<&Path> {
+    (path != Path::new("-")).then_some(path)
 }
 
 /// Returns the reason why the service cannot be used, if there is one. The service would not see the flags and
@@ -149,4 +153,15 @@ fn await_ready(client: &Client) -> Result<(), Failure> {
         "this host is a member now, but its service is not ready after {} s ({why}): see `weft status`",
         READY_TIMEOUT.as_secs()
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hyphen_in_place_of_the_token_file_is_standard_input() {
+        assert_eq!(named_file(Path::new("-")), None);
+        assert_eq!(named_file(Path::new("./-")), Some(Path::new("./-")));
+    }
 }

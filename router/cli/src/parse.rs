@@ -6,7 +6,6 @@ use std::time::Duration;
 use ipnet::IpNet;
 use weft_api::attach::NamedPort;
 use weft_api::policy::ObjectName;
-
 use weft_input::PortName;
 use weft_policy::PortSpec;
 
@@ -60,6 +59,11 @@ pub(super) fn lifetime(text: &str) -> Result<Duration, &'static str> {
     is_valid.then_some(lifetime).ok_or("must be from 1s to 9999d, with its unit: s, m, h or d")
 }
 
+/// Parses a number of nodes.
+pub(super) fn node_count(text: &str) -> Result<usize, &'static str> {
+    text.parse().map_err(|_| "must be a number, such as 3; without it, all reachable nodes count")
+}
+
 /// Parses an address with its prefix length.
 pub(super) fn cidr(text: &str) -> Result<IpNet, &'static str> {
     text.parse()
@@ -110,6 +114,12 @@ mod tests {
         {
             assert!(named_port(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn names_in_place_of_a_number_of_nodes_are_refused_with_a_fix() {
+        assert_eq!(node_count("3"), Ok(3));
+        assert!(node_count("all").unwrap_err().contains("must be a number, such as 3"));
     }
 
     #[test]

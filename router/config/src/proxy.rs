@@ -28,7 +28,10 @@ impl ProxySetting {
         let Some(text) = find("HTTPS_PROXY").filter(|_| matches!(self, Self::Auto)) else { return };
         let exceptions = find("NO_PROXY").unwrap_or_default();
         *self = match text.trim().parse() {
-            Ok(proxy) => Self::Via(Proxy { exceptions, is_from_environment: true, ..proxy }),
+            Ok(Self::Via(proxy)) => {
+                Self::Via(Proxy { exceptions, is_from_environment: true, ..proxy })
+            }
+            Ok(keyword) => keyword,
             Err(why) => Self::Unusable(format!("HTTPS_PROXY is ignored, because it {why}")),
         };
     }
@@ -44,11 +47,11 @@ impl FromStr for ProxySetting {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match weft_input::switch(text) {
-            Ok(false) => Ok(Self::Off),
-            Ok(true) => Err("must be auto, off, or the URL of the proxy".to_owned()),
-            Err(_) if text.eq_ignore_ascii_case("auto") => Ok(Self::Auto),
-            Err(_) => text.parse().map(Self::Via),
+        match (text.to_ascii_lowercase().as_str(), weft_input::switch(text)) {
+            ("direct" | "never", _) | (_, Ok(false)) => Ok(Self::Off),
+            ("auto" | "default" | "system" | "env", _) => Ok(Self::Auto),
+            (_, Ok(true)) => Err("must be auto, off, or the URL of the proxy".to_owned()),
+            _ => text.parse().map(Self::Via),
         }
     }
 }
@@ -143,7 +146,9 @@ mod tests {
         };
         assert_eq!(resolve("auto", "http://a:1").get().unwrap().address.host, "a");
         assert_eq!(resolve("b:1", "http://a:1").get().unwrap().address.host, "b");
-        for word in ["off", "None", "disabled"] {
+        assert_eq!(resolve("system", "http://a:1").get().unwrap().address.host, "a");
+        assert!(matches!(resolve("auto", "none"), ProxySetting::Off));
+        for word in ["off", "None", "disabled", "DIRECT"] {
             assert!(matches!(resolve(word, "http://a:1"), ProxySetting::Off), "{word}");
         }
         let socks = resolve("auto", "socks5://me:hunter2@a:1");

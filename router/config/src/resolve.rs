@@ -13,7 +13,8 @@ use clap::{ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use toml::{Table, Value};
 use weft_api::diagnosis::Diagnosis;
 use weft_crypto::Secrets;
-use weft_input::{Nickname, ReadError, Subdomain, for_shell, read_text};
+use weft_forwarding::Metered;
+use weft_input::{Nickname, ReadError, Subdomain, for_shell, is_keyword, read_text};
 use zeroize::Zeroizing;
 
 use super::{Config, value};
@@ -348,8 +349,29 @@ impl<'a> Resolver<'a> {
                 format!("the nickname \"{name}\" is not valid as the name of a Node ({why})");
             self.report(Diagnosis::new(cause).advise("set --kubernetes-node NAME"));
         }
+        self.note_keywords(&mut config);
         config.warnings.append(&mut self.warnings);
         Some(config)
+    }
+
+    /// Warns about keywords in the place of names. They are no error, because each is also a valid name.
+    fn note_keywords(&mut self, config: &mut Config) {
+        for (id, kind, fix) in [
+            ("peers", "host", "remove it"),
+            ("metered", "network interface", "write on, off, or only the names of interfaces"),
+            ("dns_domain", "domain", "remove the setting; --dns off disables the DNS server"),
+        ] {
+            let Some(Given { name, text, .. }) = self.given.get(id) else { continue };
+            let is_understood = id == "metered" && !matches!(config.metered, Metered::On(_));
+            for word in value::items(text).filter(|word| is_keyword(word) && !is_understood) {
+                self.warnings
+                    .push(format!("{name} \"{word}\" is read as the name of a {kind}: {fix}"));
+            }
+        }
+        // Other nodes would dial the keyword as a host. Without the setting, they get this host's addresses.
+        if self.given.get("tcp_announce").is_some_and(|given| is_keyword(given.text.trim())) {
+            config.tcp_announce = None;
+        }
     }
 
     /// Checks that the node can be a member of a mesh: it needs either a secret or a token.

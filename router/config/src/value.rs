@@ -161,10 +161,11 @@ pub(super) fn ipalloc_init(text: &str) -> Result<Init, &'static str> {
 
 /// Parses the metered uplinks: a switch, or the names of interfaces.
 pub(super) fn metered(text: &str) -> Result<Metered, String> {
-    match weft_input::switch(if text.is_empty() { "off" } else { text }) {
-        Ok(true) => return Ok(Metered::Always),
-        Ok(false) => return Ok(Metered::Never),
-        Err(_) => {}
+    let word = text.to_ascii_lowercase();
+    match (word.as_str(), weft_input::switch(text)) {
+        ("all" | "any" | "always", _) | (_, Ok(true)) => return Ok(Metered::Always),
+        ("" | "never", _) | (_, Ok(false)) => return Ok(Metered::Never),
+        _ => {}
     }
     let names = items(text).map(|name| name.parse::<Interface>().map(String::from));
     let why = |why| format!("must be on, off or names of interfaces, and each {why}");

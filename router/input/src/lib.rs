@@ -24,4 +24,4 @@ pub use names::{
     Interface, LabelKey, LabelValue, NamespaceName, Nickname, PodInterface, PodName, PortName,
     Subdomain, label,
 };
-pub use words::{OFF, ON, choice, duration, nearest, switch};
+pub use words::{OFF, ON, choice, duration, is_keyword, nearest, switch};

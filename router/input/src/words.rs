@@ -15,6 +15,12 @@ pub fn switch(text: &str) -> Result<bool, String> {
     choice(text, &["on", "off"]).map(|word| word == "on")
 }
 
+/// Returns whether a text looks like a keyword, so that it is probably not meant as the name of a host or an interface.
+pub fn is_keyword(text: &str) -> bool {
+    const OTHERS: [&str; 6] = ["auto", "default", "all", "any", "always", "never"];
+    ON.iter().chain(&OFF).chain(&OTHERS).any(|word| word.eq_ignore_ascii_case(text))
+}
+
 /// Returns the word that a text stands for, in any case. All words for a switch stand for `on` or `off`.
 ///
 /// # Errors

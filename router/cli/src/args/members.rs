@@ -125,6 +125,14 @@ pub(crate) struct SecretFileArgs {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Namespaces(pub(crate) Option<BTreeSet<String>>);
 
+impl Namespaces {
+    /// Returns a warning if a name is a word such as `all`. That is no error, because a namespace may have this name.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let name = self.0.iter().flatten().find(|name| ["all", "any"].contains(&name.as_str()))?;
+        Some(format!("warning: {name} is read as the name of one namespace: write '*' for all"))
+    }
+}
+
 impl std::str::FromStr for Namespaces {
     type Err = String;
 
@@ -154,9 +162,33 @@ impl std::str::FromStr for Prefixes {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if text.eq_ignore_ascii_case("none") {
+        if weft_input::switch(text) == Ok(false) {
             return Ok(Self::default());
         }
+        if weft_input::is_keyword(text) {
+            return Err("must be none, or networks; 0.0.0.0/0,::/0 stands for all".to_owned());
+        }
         text.split(',').map(|item| parse_network(item.trim())).collect::<Result<_, _>>().map(Self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keyword_in_place_of_namespaces_causes_a_warning() {
+        let warning = |text: &str| text.parse::<Namespaces>().unwrap().warning();
+        assert!(warning("all").unwrap().ends_with("write '*' for all"));
+        assert_eq!([warning("*"), warning("default,shop")], [None, None]);
+    }
+
+    #[test]
+    fn keywords_in_place_of_networks_are_understood_or_explained() {
+        for word in ["None", "off"] {
+            assert_eq!(word.parse(), Ok(Prefixes::default()));
+        }
+        assert!("all".parse::<Prefixes>().unwrap_err().contains("0.0.0.0/0,::/0"));
+        assert_eq!("0.0.0.0/0,::/0".parse::<Prefixes>().unwrap().0.len(), 2);
     }
 }

@@ -36,6 +36,7 @@ const SHORT_NAME: usize = 10;
 /// Prints the command with which a new host joins the mesh.
 pub(super) async fn token_new(client: &Client, args: &TokenNewArgs) -> Result<(), Failure> {
     let mut operator = Operator::new(client, args.secret_file.as_deref()).await?;
+    output::eprint_lines(&args.namespaces.as_ref().and_then(|it| it.warning()).unwrap_or_default());
     let invitation = Invitation::new(client, args.address.as_ref()).await?;
     let confirmation = operator.confirmation()?;
     let plan = operator.plan(MembershipChange::default()).await?;

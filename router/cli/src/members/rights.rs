@@ -33,6 +33,7 @@ async fn set(client: &Client, args: &SetMemberArgs) -> Result<(), Failure> {
             node.short()
         )));
     }
+    output::eprint_lines(&args.namespaces.as_ref().and_then(|it| it.warning()).unwrap_or_default());
     let mut rights = rights_of(&before);
     rights.policies = args.policies.map_or(rights.policies, |it| it == Switch::On);
     rights.outside_sources =

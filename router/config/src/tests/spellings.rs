@@ -45,3 +45,30 @@ fn slips_are_named_with_their_cure() {
         ["the variable WEFT_IPALLOC_RANGES is ignored; did you mean WEFT_IPALLOC_RANGE?"]
     );
 }
+
+#[test]
+fn keywords_are_understood_or_cause_a_warning() {
+    use weft_forwarding::Metered;
+
+    for (word, meaning) in [("All", Metered::Always), ("never", Metered::Never)] {
+        let config = Launch::new().flag("metered", word).config();
+        assert_eq!((config.metered, config.warnings), (meaning, Vec::new()));
+    }
+    for word in ["auto", "true"] {
+        let config = Launch::new().flag("tcp_listen", "443").flag("tcp_announce", word).config();
+        assert_eq!(config.tcp_announce, None);
+    }
+    for (setting, text, warning) in [
+        (
+            "metered",
+            "auto",
+            "--metered \"auto\" is read as the name of a network interface: write on",
+        ),
+        ("metered", "on,wwan0", "--metered \"on\" is read as"),
+        ("peers", "h1,none", "\"none\" is read as the name of a host"),
+        ("dns_domain", "off", "--dns off disables"),
+    ] {
+        let warnings = Launch::new().flag(setting, text).config().warnings;
+        assert!(matches!(&warnings[..], [only] if only.contains(warning)), "{warnings:?}");
+    }
+}
