@@ -7,8 +7,8 @@ use weft_api::diagnosis::Diagnosis;
 use weft_api::problem::Severity;
 use weft_host::examine::KernelFeature;
 
-/// Returns the check for a feature that the running kernel lacks. `unloaded` is the problem's severity if loading a module may be enough.
-/// `root` is the host's root directory.
+/// Returns the check for a feature that the running kernel lacks. `unloaded` is the problem's severity if loading a
+/// module may be enough. `root` is the host's root directory.
 pub(super) fn lacking(
     name: &'static str,
     feature: KernelFeature,
