@@ -2,6 +2,7 @@
 
 use thiserror::Error;
 use weft_crypto::PeerName;
+use weft_diagnosis::Diagnosis;
 
 use crate::{
     NotMember, Writer, codec::DecodeError, ipam, limits::MAX_MESSAGE, record::RecordError,
@@ -48,22 +49,13 @@ pub enum MessageError {
 
 /// The reason why a node cannot start from its saved state.
 #[derive(Debug, Error)]
+#[error("{}", self.diagnosis())]
 pub enum RestoreError {
     /// The state needs a higher feature level.
-    #[error(
-        "the saved state was written by Weft {} with feature level {}, and nothing is wrong with it: run that version \
-         or a later one", .0.version, .0.level
-    )]
     Newer(Writer),
     /// The snapshot cannot be decoded.
-    #[error(
-        "the saved state cannot be read ({0}): move it away to start without it, which gives up the node's addresses"
-    )]
     Snapshot(#[from] DecodeError),
     /// The snapshot belongs to another identity.
-    #[error(
-        "the saved state belongs to {saved:?}, but the identity key to {identity:?}: restore the matching key, or move both away"
-    )]
     OtherIdentity {
         /// The identity in the saved state.
         saved: PeerName,
@@ -71,11 +63,36 @@ pub enum RestoreError {
         identity: PeerName,
     },
     /// A record of this node in the snapshot is invalid.
-    #[error(
-        "the saved state is damaged ({0}): move it away to start without it, which gives up the node's addresses"
-    )]
     Record(#[from] RecordError),
     /// The saved address ring cannot be used.
-    #[error(transparent)]
     Ipam(#[from] ipam::IpamRestoreError),
+}
+
+impl RestoreError {
+    /// Returns the cause and the fixes.
+    pub fn diagnosis(&self) -> Diagnosis {
+        let discard = "move it away to start without it, which gives up the node's addresses";
+        match self {
+            Self::Newer(Writer { level, version }) => {
+                let cause = format!(
+                    "the saved state was written by Weft {version} with feature level {level}, and nothing is wrong \
+                     with it"
+                );
+                Diagnosis::new(cause).advise("run that version or a later one")
+            }
+            Self::Snapshot(error) => {
+                Diagnosis::new(format!("the saved state cannot be read ({error})")).advise(discard)
+            }
+            Self::OtherIdentity { saved, identity } => {
+                let cause = format!(
+                    "the saved state belongs to {saved:?}, but the identity key to {identity:?}"
+                );
+                Diagnosis::new(cause).advise("restore the matching key").advise("move both away")
+            }
+            Self::Record(error) => {
+                Diagnosis::new(format!("the saved state is damaged ({error})")).advise(discard)
+            }
+            Self::Ipam(error) => error.diagnosis(),
+        }
+    }
 }

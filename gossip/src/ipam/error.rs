@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use thiserror::Error;
 use weft_crypto::PeerName;
+use weft_diagnosis::Diagnosis;
 
 use super::AllocatorStatus;
 
@@ -41,12 +42,9 @@ pub enum InvalidRecord {
 
 /// The reason why the saved state cannot be used. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("{}", self.diagnosis())]
 pub enum IpamRestoreError {
     /// The node owns ranges of another address space than the configured one.
-    #[error(
-        "the saved state belongs to the range {saved}, but --ipalloc-range is {configured}: \
-         launch with the former range, or run `weft reset` to start as a new node"
-    )]
     RangeChanged {
         /// The address space of the saved state.
         saved: String,
@@ -54,7 +52,6 @@ pub enum IpamRestoreError {
         configured: String,
     },
     /// A configured pool is unusable.
-    #[error("invalid range {pool}: {why}")]
     BadRange {
         /// The pool.
         pool: String,
@@ -62,10 +59,28 @@ pub enum IpamRestoreError {
         why: &'static str,
     },
     /// The saved state is contradictory.
-    #[error(
-        "the saved addresses are damaged ({0}): run `weft reset` to start as a new node, then `weft rmpeer` with the former name on another node"
-    )]
     Damaged(&'static str),
+}
+
+impl IpamRestoreError {
+    /// Returns the cause and the fixes.
+    pub fn diagnosis(&self) -> Diagnosis {
+        let reset = "run `weft reset` to start as a new node";
+        match self {
+            Self::RangeChanged { saved, configured } => {
+                let cause = format!(
+                    "the saved state belongs to the range {saved}, but --ipalloc-range is {configured}"
+                );
+                Diagnosis::new(cause).advise("launch with the former range").advise(reset)
+            }
+            Self::BadRange { pool, why } => Diagnosis::new(format!("invalid range {pool}: {why}")),
+            Self::Damaged(why) => {
+                let fix =
+                    format!("{reset}, then `weft rmpeer` with the former name on another node");
+                Diagnosis::new(format!("the saved addresses are damaged ({why})")).advise(fix)
+            }
+        }
+    }
 }
 
 /// The reason why a request for addresses failed. No address was assigned.

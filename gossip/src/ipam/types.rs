@@ -206,23 +206,6 @@ pub enum Conflict {
     },
 }
 
-impl fmt::Display for Conflict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::OtherRing { node } => write!(
-                f,
-                "{0} is part of another ring, because the two meshes were started separately; they stay separate until `weft merge {0}` on one node merges them",
-                node.short()
-            ),
-            Self::OtherAddressSpace { node, theirs } => write!(
-                f,
-                "{} uses the address space {theirs}; launch all nodes with the same --ipalloc-range",
-                node.short()
-            ),
-        }
-    }
-}
-
 /// The status of an allocator, or of a request that waits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AllocatorStatus {

@@ -2,6 +2,7 @@
 //! it decides which version of a policy counts, and whether a join token has expired.
 
 use weft_crypto::PeerName;
+use weft_diagnosis::Diagnosis;
 
 use super::{Node, objects::duration_text};
 use crate::{Time, limits::MIN_REPORTED_SKEW, message::Message};
@@ -34,30 +35,26 @@ impl Node {
 
     /// Returns warnings about clocks that differ from this node's. If most neighbours agree with each other, only this
     /// node's clock is wrong.
-    pub(super) fn wrong_clocks(&self) -> Vec<String> {
+    pub(super) fn wrong_clocks(&self) -> Vec<Diagnosis> {
         let known = self.neighbours.iter().filter_map(|(name, it)| Some((*name, it.clock?)));
         let known: Vec<(PeerName, i128)> = known.collect();
         let differs = |ahead: i128| ahead.unsigned_abs() > u128::from(MIN_REPORTED_SKEW);
-        let text = |ahead: i128| {
-            let millis = u64::try_from(ahead.unsigned_abs()).unwrap_or(u64::MAX);
-            duration_text(millis)
-        };
+        let text = |ahead: i128| duration_text(ahead.unsigned_abs().try_into().unwrap_or(u64::MAX));
         let wrong: Vec<_> = known.iter().filter(|(_, ahead)| differs(*ahead)).collect();
         if let [(_, first), _, ..] = wrong[..]
             && 2 * wrong.len() > known.len()
             && wrong.iter().all(|(_, ahead)| !differs(ahead - first))
         {
-            let way = if *first > 0 { "behind" } else { "ahead of" };
-            return vec![format!(
-                "the clock of this node is {} {way} those of {} others: set it",
-                text(*first),
-                wrong.len()
-            )];
+            let side = if *first > 0 { "behind" } else { "ahead of" };
+            let (by, count) = (text(*first), wrong.len());
+            let cause = format!("the clock of this node is {by} {side} those of {count} others");
+            return vec![Diagnosis::new(cause).advise("set it")];
         }
         let warning = |(name, ahead): &(PeerName, i128)| {
-            let way = if *ahead > 0 { "ahead of" } else { "behind" };
-            let name = self.label(*name);
-            format!("the clock of {name} is {} {way} this node's: set the wrong one", text(*ahead))
+            let side = if *ahead > 0 { "ahead of" } else { "behind" };
+            let (name, by) = (self.label(*name), text(*ahead));
+            let cause = format!("the clock of {name} is {by} {side} this node's");
+            Diagnosis::new(cause).advise("set the wrong one")
         };
         wrong.into_iter().map(warning).collect()
     }

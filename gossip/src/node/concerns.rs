@@ -1,6 +1,6 @@
 //! The problems that a node sees in the shared state.
 
-use std::collections::BTreeSet;
+use weft_diagnosis::{Diagnosis, Fix};
 
 use super::Node;
 use crate::{ipam::Conflict, limits::MAX_STATEMENT_BYTES};
@@ -29,67 +29,74 @@ pub enum Concern {
 }
 
 impl Node {
-    /// Returns the current problems, one line each, sorted. Removals are reported by [`Self::removals`] and
+    /// Returns the current problems, sorted. Removals are reported by [`Self::removals`] and
     /// [`Self::own_removal`].
-    pub fn concerns(&self) -> BTreeSet<(Concern, String)> {
-        let mut all = BTreeSet::new();
-        let mut add = |concern, text| all.extend([(concern, text)]);
-        for conflict in self.ipam.conflicts() {
-            let concern = match conflict {
-                Conflict::OtherRing { .. } => Concern::OtherRing,
-                Conflict::OtherAddressSpace { .. } => Concern::OtherRanges,
-            };
-            add(concern, conflict.to_string());
-        }
+    pub fn concerns(&self) -> Vec<(Concern, Diagnosis)> {
+        let mut all: Vec<_> = self.ipam.conflicts().into_iter().map(diagnose_conflict).collect();
+        let mut add = |concern, diagnosis| all.push((concern, diagnosis));
         for name in self.disputes.writers() {
-            add(Concern::FaultyNode, self.describe_dispute(name));
+            add(Concern::FaultyNode, self.diagnose_dispute(name));
         }
         for ((origin, key), why) in &self.decoded.quarantined {
-            let (kind, origin) = (key.kind, self.label(*origin));
-            add(
-                Concern::FaultyNode,
-                format!("ignoring an invalid record ({kind:?}) of {origin}: {why}"),
-            );
+            add(Concern::FaultyNode, self.describe_invalid(*origin, key.kind, why).into());
         }
         for (name, count) in self.store.refusals() {
-            let text = format!(
-                "refused {count} records of {}, which writes more than its share: check that node, and revoke it if it was \
-                 captured",
-                self.label(name)
-            );
-            add(Concern::FaultyNode, text);
+            let name = self.label(name);
+            let cause =
+                format!("refused {count} records of {name}, which writes more than its share");
+            let fix = "check that node, and revoke it if it was captured";
+            add(Concern::FaultyNode, Diagnosis::new(cause).advise(fix));
         }
-        self.level_warning().into_iter().for_each(|text| add(Concern::Level, text));
-        for text in self.retained_warning().into_iter().chain(self.disagreement_warning()) {
-            add(Concern::ObjectsDiffer, text);
+        self.level_warning().into_iter().for_each(|it| add(Concern::Level, it));
+        for warning in self.retained_warning().into_iter().chain(self.disagreement_warning()) {
+            add(Concern::ObjectsDiffer, warning);
         }
-        self.join_warnings().into_iter().for_each(|text| add(Concern::IrregularMember, text));
-        self.namespace_warnings().for_each(|text| add(Concern::Namespace, text));
+        self.join_warnings().into_iter().for_each(|it| add(Concern::IrregularMember, it));
+        self.namespace_warnings().for_each(|it| add(Concern::Namespace, it));
         if self.stats.rollbacks > 0 {
-            let text =
+            let cause =
                 "the disk lost writes of an earlier run; they were restored from other nodes";
-            add(Concern::LostWrites, text.to_owned());
+            add(Concern::LostWrites, cause.into());
         }
         let percent = self.log_size() / (MAX_STATEMENT_BYTES / 100);
         if percent >= 75 {
-            let text = format!(
-                "the log of removals and revocations is {percent} % full: move the nodes to a new mesh before it is full"
-            );
-            add(Concern::Full, text);
+            let cause = format!("the log of removals and revocations is {percent} % full");
+            let fix = "move the nodes to a new mesh before it is full";
+            add(Concern::Full, Diagnosis::new(cause).advise(fix));
         }
-        if self.stats.origins_dropped > 0 {
-            let text = format!(
-                "the shared state of the mesh is full: dropped the records of {} nodes. If they are unknown, somebody \
-                 else has the secret: change it",
-                self.stats.origins_dropped
+        let dropped = self.stats.origins_dropped;
+        if dropped > 0 {
+            let cause = format!(
+                "the shared state of the mesh is full: dropped the records of {dropped} nodes. If they are unknown, \
+                 somebody else has the secret"
             );
-            add(Concern::Full, text);
+            add(Concern::Full, Diagnosis::new(cause).advise("change it"));
         }
+        all.sort_by_cached_key(|(concern, diagnosis)| (*concern, diagnosis.to_string()));
+        all.dedup();
         all
     }
 
     /// Returns the texts of [`Self::concerns`]. For tests and the simulator.
     pub fn warnings(&self) -> Vec<String> {
-        self.concerns().into_iter().map(|(_, text)| text).collect()
+        self.concerns().into_iter().map(|(_, diagnosis)| diagnosis.to_string()).collect()
+    }
+}
+
+fn diagnose_conflict(conflict: Conflict) -> (Concern, Diagnosis) {
+    match conflict {
+        Conflict::OtherRing { node } => {
+            let node = node.short();
+            let cause = format!(
+                "{node} is part of another ring, because the two meshes were started separately"
+            );
+            let fix = Fix::with("merge them on one node", &format!("weft merge {node}"));
+            (Concern::OtherRing, Diagnosis::new(cause).fix(fix))
+        }
+        Conflict::OtherAddressSpace { node, theirs } => {
+            let cause = format!("{} uses the address space {theirs}", node.short());
+            let fix = "launch all nodes with the same --ipalloc-range";
+            (Concern::OtherRanges, Diagnosis::new(cause).advise(fix))
+        }
     }
 }

@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 
 use weft_crypto::PeerName;
+use weft_diagnosis::{Diagnosis, few};
 
 use super::Node;
 use crate::{
@@ -19,9 +20,6 @@ use crate::{
     limits::MAX_RETAINED_BYTES,
     record::{Key, Kind, Record},
 };
-
-/// The maximum number of objects that a warning names.
-const MAX_NAMES: usize = 5;
 
 impl Node {
     /// Returns whether this node may write objects.
@@ -179,21 +177,19 @@ impl Node {
     }
 
     /// Returns a warning about objects that are in force only because this node retains them.
-    pub(super) fn retained_warning(&self) -> Option<String> {
+    pub(super) fn retained_warning(&self) -> Option<Diagnosis> {
         let objects = &self.shared.objects;
         let matters = |write: &ObjectWrite| write.body.is_some() || objects.hides(&write.key);
         let describe = |write: ObjectWrite| {
             let what = if write.body.is_some() { "" } else { "the deletion of " };
             format!("{what}{} by {}", write.key, self.label(write.writer))
         };
-        let mut retained = objects.retained().filter(matters).map(describe);
-        let named = retained.by_ref().take(MAX_NAMES).collect::<Vec<_>>().join(", ");
-        let more = if retained.next().is_some() { ", ..." } else { "" };
-        (!named.is_empty()).then(|| {
-            format!(
-                "other nodes may lack policies that are in force here, because their writer may write none any more \
-                 ({named}{more}): check them, and apply or delete them on this node with --secret-file"
-            )
-        })
+        let names = few(objects.retained().filter(matters).map(describe));
+        let cause = format!(
+            "other nodes may lack policies that are in force here, because their writer may write none any more \
+             ({names})"
+        );
+        let fix = "check them, and apply or delete them on this node with --secret-file";
+        (!names.is_empty()).then(|| Diagnosis::new(cause).advise(fix))
     }
 }

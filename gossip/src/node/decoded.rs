@@ -55,17 +55,18 @@ impl Node {
             Err(why) => {
                 self.stats.records_quarantined += 1;
                 tracing::debug!(origin = ?record.origin(), key = ?record.key(), why, "invalid record ignored");
-                let warning = format!(
-                    "ignoring an invalid record ({:?}) of {}: {why}",
-                    record.key().kind,
-                    self.label(record.origin())
-                );
+                let warning = self.describe_invalid(record.origin(), record.key().kind, &why);
                 // Warn once about a persistent fault, even if the record is renewed.
                 if self.decoded.quarantined.insert(place, why.clone()) != Some(why) {
                     self.events.push_back(Event::Warning(warning));
                 }
             }
         }
+    }
+
+    /// Returns the warning about a record with invalid content.
+    pub(super) fn describe_invalid(&self, origin: PeerName, kind: Kind, why: &str) -> String {
+        format!("ignoring an invalid record ({kind:?}) of {}: {why}", self.label(origin))
     }
 
     fn try_apply(&mut self, record: &Record, now: Time) -> Result<(), String> {

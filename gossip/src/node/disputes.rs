@@ -9,6 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bincode::{Decode, Encode};
 use weft_crypto::PeerName;
+use weft_diagnosis::Diagnosis;
 
 use super::{Node, own_records::read_transfer};
 use crate::{
@@ -80,7 +81,7 @@ impl Node {
         let Some(held) = self.store.get(place.0, record.key()).cloned() else { return };
         if !self.disputes.concern(place.0) {
             self.stats.records_refused += 1;
-            self.events.push_back(Event::Warning(self.describe_dispute(place.0)));
+            self.events.push_back(Event::Warning(self.diagnose_dispute(place.0).to_string()));
         }
         if !self.vote(place, version_of(&held)) {
             return;
@@ -148,12 +149,13 @@ impl Node {
         }
     }
 
-    /// Describes a node that signed contradictory transfers.
-    pub(super) fn describe_dispute(&self, name: PeerName) -> String {
-        format!(
-            "{} granted the same addresses twice: it was captured, or runs on two machines. Stop it, or expel it with `weft revoke`",
+    /// Returns the warning about a node that signed contradictory transfers.
+    pub(super) fn diagnose_dispute(&self, name: PeerName) -> Diagnosis {
+        let cause = format!(
+            "{} granted the same addresses twice: it was captured, or runs on two machines",
             self.label(name)
-        )
+        );
+        Diagnosis::new(cause).advise("stop it").advise("expel it with `weft revoke`")
     }
 }
 

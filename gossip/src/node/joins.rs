@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use weft_crypto::PeerName;
+use weft_diagnosis::{Diagnosis, Fix};
 
 use super::Node;
 use crate::{Feature, Join, Scope};
 
-/// The maximum number of nodes that a warning names.
-const MAX_NAMES: usize = 5;
+/// The maximum number of warnings of each kind.
+const MAX_WARNINGS: usize = 5;
 
 impl Node {
     /// Returns the members that show a valid certificate of a sponsor, sorted by name. A member cannot hide that, unless
@@ -39,29 +40,28 @@ impl Node {
     }
 
     /// Returns the warnings about tokens that were used twice, and about owners of addresses that are no members.
-    pub(super) fn join_warnings(&self) -> Vec<String> {
-        let reused = self.reused_tokens().into_values().take(MAX_NAMES);
-        let mut warnings: Vec<String> = reused
-            .map(|(sponsor, users)| {
-                format!(
-                    "one join token admitted {} nodes ({}), so {} was probably captured: revoke it, and those that you do \
-                     not know",
-                    users.len(),
-                    self.labels(&users),
-                    self.label(sponsor)
-                )
-            })
-            .collect();
-        // Nodes that never knew such an owner refuse the grants to it, and all later ones of the same node.
+    pub(super) fn join_warnings(&self) -> Vec<Diagnosis> {
+        let mut warnings = Vec::new();
+        for (sponsor, users) in self.reused_tokens().into_values().take(MAX_WARNINGS) {
+            let (count, users, sponsor) = (users.len(), self.labels(&users), self.label(sponsor));
+            let cause = format!(
+                "one join token admitted {count} nodes ({users}), so {sponsor} was probably captured"
+            );
+            warnings
+                .push(Diagnosis::new(cause).advise("revoke it, and those that you do not know"));
+        }
+        // Nodes that never knew such an owner refuse the grants to it, and all later grants of the same granter.
         if self.trust().is_locked() && !self.neighbours.is_empty() {
             let strangers = self.ipam.participants().filter(|node| !self.was_member(*node));
-            warnings.extend(strangers.take(MAX_NAMES).map(|node| {
-                format!(
-                    "{} owns addresses, but is no member: on this node, run `weft revoke {node}`, or admit it with \
-                     `weft member set`",
-                    node.short()
-                )
-            }));
+            for node in strangers.take(MAX_WARNINGS) {
+                let cause = format!("{} owns addresses, but is no member", node.short());
+                let command = format!("weft revoke {node}");
+                let revoke =
+                    Fix { text: format!("on this node, run `{command}`"), command: Some(command) };
+                warnings.push(
+                    Diagnosis::new(cause).fix(revoke).advise("admit it with `weft member set`"),
+                );
+            }
         }
         warnings
     }
@@ -85,10 +85,5 @@ impl Node {
              list`, then run `weft member confirm`"
                 .to_owned()
         })
-    }
-
-    fn labels(&self, nodes: &[PeerName]) -> String {
-        let named: Vec<_> = nodes.iter().take(MAX_NAMES).map(|node| self.label(*node)).collect();
-        named.join(", ") + if nodes.len() > MAX_NAMES { ", ..." } else { "" }
     }
 }

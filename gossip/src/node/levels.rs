@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bincode::{Decode, Encode};
 use weft_crypto::PeerName;
+use weft_diagnosis::Diagnosis;
 
 use super::Node;
 use crate::{
@@ -16,9 +17,6 @@ use crate::{
     feature::fix,
     record::{Key, Kind, Record},
 };
-
-/// The maximum number of nodes that a warning names.
-const MAX_NAMES: usize = 5;
 
 /// The value of a record of [`Kind::LEVELS`].
 #[derive(Clone, Copy, Debug, Encode, Decode)]
@@ -182,19 +180,15 @@ impl Node {
     }
 
     /// Returns a warning if some members use a level that others lack. They did not know of each other then.
-    pub(super) fn level_warning(&self) -> Option<String> {
+    pub(super) fn level_warning(&self) -> Option<Diagnosis> {
         let level = self.mesh_level();
         let mut behind = self.held_back_by(level);
         // After a start, this node may know nothing of others but their addresses.
         behind.retain(|node| *node == self.name || self.decoded.info(*node).is_some());
-        let names: Vec<_> = behind.iter().take(MAX_NAMES).map(|node| self.label(*node)).collect();
-        let more = if behind.len() > MAX_NAMES { ", ..." } else { "" };
-        (!behind.is_empty()).then(|| {
-            format!(
-                "the mesh uses feature level {level}, so nodes without it cannot connect ({}{more}): {}",
-                names.join(", "),
-                fix(level, "on them")
-            )
-        })
+        let cause = format!(
+            "the mesh uses feature level {level}, so nodes without it cannot connect ({})",
+            self.labels(&behind)
+        );
+        (!behind.is_empty()).then(|| Diagnosis::new(cause).advise(fix(level, "on them")))
     }
 }

@@ -8,6 +8,7 @@ use std::{
 
 use ipnet::IpNet;
 use weft_crypto::{PeerName, Rights};
+use weft_diagnosis::{Diagnosis, few};
 
 use super::{Node, cache::is_cached, saved::decode_peer_records};
 use crate::{
@@ -18,9 +19,6 @@ use crate::{
     objects::{ObjectValue, Objects, Slot, is_acceptable, pods::Pods, slot_of},
     record::{Key, Kind, Record},
 };
-
-/// The maximum number of nodes that a warning names.
-const MAX_NAMES: usize = 5;
 
 /// The version of a record, and the addresses of its Pod unless it is a tombstone.
 type EarlierPod = (u64, Option<Vec<IpAddr>>);
@@ -169,17 +167,12 @@ impl Node {
     }
 
     /// Returns a warning if neighbours have enforced other objects for a while.
-    pub(super) fn disagreement_warning(&self) -> Option<String> {
+    pub(super) fn disagreement_warning(&self) -> Option<Diagnosis> {
         let others = self.neighbours.iter().filter(|(_, it)| it.agreement.is_reported());
-        let mut others = others.map(|(name, _)| self.label(*name));
-        let named = others.by_ref().take(MAX_NAMES).collect::<Vec<_>>().join(", ");
-        let more = if others.next().is_some() { ", ..." } else { "" };
-        (!named.is_empty()).then(|| {
-            format!(
-                "other nodes enforce different policies than this one ({named}{more}): compare `weft policy get` and \
-                 `weft status` here and there"
-            )
-        })
+        let names = few(others.map(|(name, _)| self.label(*name)));
+        let cause = format!("other nodes enforce different policies than this one ({names})");
+        let fix = "compare `weft policy get` and `weft status` here and there";
+        (!names.is_empty()).then(|| Diagnosis::new(cause).advise(fix))
     }
 
     /// Returns all existing objects, sorted by key.
@@ -220,18 +213,17 @@ impl Node {
     }
 
     /// Returns a warning for each member that has Pods in a namespace which it may not use.
-    pub(super) fn namespace_warnings(&self) -> impl Iterator<Item = String> {
+    pub(super) fn namespace_warnings(&self) -> impl Iterator<Item = Diagnosis> {
         let is_known =
             |node: &PeerName| self.decoded.info(*node).is_some() && self.rights_of(*node).is_some();
         let refused =
             self.shared.pods.refused().into_iter().filter(move |(node, _)| is_known(node));
         refused.map(|(node, namespace)| {
-            format!(
-                "{} has a Pod in the namespace \"{namespace}\", which it may not use, so the policies and names of other \
-                 nodes ignore that Pod: if it belongs there, run `weft member set {} --namespaces LIST`",
-                self.label(node),
-                node.short()
-            )
+            let (label, node) = (self.label(node), node.short());
+ let cause = format!("{label} has a Pod in the namespace \"{namespace}\", which it may not use, so the policies and names \
+                 of other nodes ignore that Pod");
+ let fix = format!("if it belongs there, run `weft member set {node} --namespaces LIST`");
+ Diagnosis::new(cause).advise(fix)
         })
     }
 
@@ -425,7 +417,7 @@ impl Node {
     }
 
     /// Returns a warning for each node whose clock seems to be wrong.
-    pub fn clock_warnings(&self, now: Time) -> Vec<String> {
+    pub fn clock_warnings(&self, now: Time) -> Vec<Diagnosis> {
         let wall = self.shared.wall(now);
         let mut warnings = self.wrong_clocks();
         for (writer, (by, key)) in self.shared.objects.ahead(wall) {
@@ -434,12 +426,12 @@ impl Node {
             } else {
                 ""
             };
-            warnings.push(format!(
-                "clock skew: {key} was written on {} {} in the future of this node{aside}: \
-                 set the clocks of both, then apply it again",
-                self.label(writer),
-                duration_text(by)
-            ));
+            let (writer, by) = (self.label(writer), duration_text(by));
+            let cause = format!(
+                "clock skew: {key} was written on {writer} {by} in the future of this node{aside}"
+            );
+            let fix = "set the clocks of both, then apply it again";
+            warnings.push(Diagnosis::new(cause).advise(fix));
         }
         warnings
     }

@@ -8,6 +8,7 @@ use std::{
 use ipnet::IpNet;
 use sha2::{Digest as _, Sha256};
 use weft_crypto::PeerName;
+use weft_diagnosis::few;
 
 use super::Node;
 use crate::{
@@ -114,6 +115,11 @@ impl Node {
             Some(nickname) if !nickname.is_empty() => format!("{}({nickname})", peer.short()),
             Some(_) | None => peer.short(),
         }
+    }
+
+    /// Returns the labels of the first few nodes, and the number of the others.
+    pub(super) fn labels(&self, nodes: &[PeerName]) -> String {
+        few(nodes.iter().map(|node| self.label(*node)))
     }
 
     /// Returns the broadcast and multicast that a node receives. A node that has announced nothing yet receives all.

@@ -14,7 +14,9 @@ fn warnings_with_wrong(wrong: usize) -> (Mesh, [Vec<String>; 3]) {
     mesh.connect(0, 1);
     mesh.connect(1, 2);
     mesh.pass(Duration::from_secs(1));
-    let warnings = [0, 1, 2].map(|at| mesh.nodes[at].clock_warnings(mesh.now));
+    let texts =
+        |node: &Node| node.clock_warnings(mesh.now).iter().map(ToString::to_string).collect();
+    let warnings = [0, 1, 2].map(|at| texts(&mesh.nodes[at]));
     (mesh, warnings)
 }
 

@@ -243,13 +243,13 @@ fn stamps_from_the_future_are_reported_and_can_be_replaced() {
     let hour = 60 * 60 * 1000;
     write(&mut node, "web", Some("1"), Time::START);
     drain(&mut node);
-    assert_eq!(node.clock_warnings(Time::START), Vec::<String>::new());
+    assert_eq!(node.clock_warnings(Time::START), []);
     let stamp = Stamp { millis: WALL + 3 * hour, counter: 0 };
     push(&mut node, peer, &[&object(1, 0, "web", stamp, b"2")], Time::START).unwrap();
     assert_eq!(body(&node, "web", Time::START).as_deref(), Some("2"));
     let [warning] = &node.clock_warnings(Time::START)[..] else { panic!("one clock is wrong") };
-    assert!(warning.contains("NetworkPolicy default/web was written on"), "{warning}");
-    assert!(warning.contains("3 h in the future"), "{warning}");
+    assert!(warning.cause.contains("NetworkPolicy default/web was written on"), "{warning}");
+    assert!(warning.cause.contains("3 h in the future"), "{warning}");
     write(&mut node, "web", Some("3"), Time::START);
     drain(&mut node);
     assert_eq!(body(&node, "web", Time::START).as_deref(), Some("3"));
@@ -258,7 +258,7 @@ fn stamps_from_the_future_are_reported_and_can_be_replaced() {
     let stamp = Stamp { millis: WALL + 48 * hour, counter: 0 };
     push(&mut node, peer, &[&object(2, 0, "web", stamp, b"4")], Time::START).unwrap();
     assert_eq!(body(&node, "web", Time::START).as_deref(), Some("3"));
-    assert!(node.clock_warnings(Time::START)[0].contains("take precedence until then"));
+    assert!(node.clock_warnings(Time::START)[0].cause.contains("take precedence until then"));
     let day = Duration::from_secs(24 * 60 * 60);
     let due = node.shared.accept_at.expect("the stamp becomes acceptable later");
     assert_eq!(due.since_start(), day);
