@@ -91,15 +91,6 @@ impl Backend {
         }
     }
 
-    /// Returns the name of the library's crate.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Portable => "chacha20poly1305",
-            Self::Ring => "ring",
-            Self::AwsLc => "aws-lc-rs",
-        }
-    }
-
     /// Returns `suite` with `key` in this library, or `None` if the library does not implement the suite.
     pub fn with_key(self, suite: Suite, key: &Zeroizing<[u8; KEY_LEN]>) -> Option<Box<dyn Aead>> {
         Some(match (self, suite) {
@@ -113,9 +104,14 @@ impl Backend {
     }
 }
 
+/// Shows the name of the library's crate.
 impl fmt::Display for Backend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
+        f.write_str(match self {
+            Self::Portable => "chacha20poly1305",
+            Self::Ring => "ring",
+            Self::AwsLc => "aws-lc-rs",
+        })
     }
 }
 

@@ -6,7 +6,6 @@
 //! accepts it.
 
 use std::cmp::Ordering::{Equal, Greater, Less};
-use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::MAX_PACKETS;
@@ -108,12 +107,6 @@ impl Mark {
 impl Default for ReplayWindow {
     fn default() -> Self {
         Self::new()
-    }
-}
-
-impl fmt::Debug for ReplayWindow {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ReplayWindow").field("next", &self.next).finish_non_exhaustive()
     }
 }
 

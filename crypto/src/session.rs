@@ -28,16 +28,6 @@ pub enum Role {
     Server,
 }
 
-impl Role {
-    /// Returns the opposite side.
-    pub fn other(self) -> Self {
-        match self {
-            Self::Client => Self::Server,
-            Self::Server => Self::Client,
-        }
-    }
-}
-
 const EXTRACT_SALT: &[u8] = b"weft/1 data keys";
 const CLIENT_TO_SERVER: &[u8] = b"client to server";
 const SERVER_TO_CLIENT: &[u8] = b"server to client";
@@ -158,11 +148,6 @@ impl Sealer {
         let counter = self.seal(packet)?;
         self.counts.upkeep.fetch_add(1, Ordering::Relaxed);
         Ok(counter)
-    }
-
-    /// Returns the receiver index in this sealer's packets.
-    pub fn receiver(&self) -> ReceiverIndex {
-        self.to
     }
 
     /// Returns the number of packets sealed under this key, which decides when to replace it.

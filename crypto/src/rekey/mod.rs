@@ -14,7 +14,6 @@
 
 mod message;
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -87,12 +86,6 @@ pub struct EpochSeed {
     pub secret: Zeroizing<[u8; 32]>,
     /// A random number that spreads the times of key changes.
     pub jitter: u16,
-}
-
-impl fmt::Debug for EpochSeed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("EpochSeed(..)")
-    }
 }
 
 /// The receiver indices in packets of one epoch.
@@ -469,12 +462,6 @@ impl Epoch {
             sealer: Arc::new(keys.sealer(theirs, suite)),
             receiving: Receiving { index: ours, opener: Arc::new(keys.opener(suite)) },
         }
-    }
-}
-
-impl fmt::Debug for Epochs {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Epochs").field("number", &self.number).finish_non_exhaustive()
     }
 }
 

@@ -10,9 +10,6 @@ pub struct Secrets {
 }
 
 impl Secrets {
-    /// The maximum number of secrets.
-    pub const MAX: usize = 2;
-
     /// Reads one secret from each line. Empty lines are ignored.
     ///
     /// # Errors
