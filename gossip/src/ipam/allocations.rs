@@ -39,7 +39,7 @@ pub(super) struct AllocationChanges {
 
 /// The allocations on this node. Invariants: `held` of all pools and `by_key` agree. No address is both held and
 /// cooling. `taken` contains exactly these addresses. `queue` has an entry for each cooling address.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Allocations {
     /// One entry for each pool, by its index.
     busy: Vec<PoolUsage>,
@@ -51,13 +51,7 @@ pub(super) struct Allocations {
 
 impl Allocations {
     pub(super) fn new(pools: usize) -> Self {
-        let busy = vec![PoolUsage::default(); pools];
-        Self {
-            busy,
-            by_key: BTreeMap::new(),
-            queue: VecDeque::new(),
-            changed: AllocationChanges::default(),
-        }
+        Self { busy: vec![PoolUsage::default(); pools], ..Self::default() }
     }
 
     /// Returns the addresses of `key`, in the order of its request.
@@ -195,9 +189,8 @@ impl Allocations {
         }
     }
 
-    /// Ends the cool-down of addresses whose time has come. Returns whether there were any.
-    pub(super) fn finish_cooling(&mut self, now: Time) -> bool {
-        let mut any = false;
+    /// Ends the cool-down of addresses whose time has come.
+    pub(super) fn finish_cooling(&mut self, now: Time) {
         while let Some(&(until, pool, number)) = self.queue.front()
             && until <= now
         {
@@ -207,10 +200,8 @@ impl Allocations {
                 busy.cooling.remove(&number);
                 busy.unmark(number);
                 self.changed.cooling.insert(number);
-                any = true;
             }
         }
-        any
     }
 
     /// Returns the time at which [`Allocations::finish_cooling`] is due.

@@ -153,16 +153,6 @@ impl Ipam {
     fn new_nonce(&self) -> [u8; 16] {
         truncate(&Sha256::new().chain_update(self.seed).chain_update(b"ring").finalize())
     }
-
-    /// Returns the founders for which this node waits.
-    pub(super) fn founders(&self) -> Vec<PeerName> {
-        match &self.config.init {
-            Init::Seed(names) => {
-                names.iter().filter(|name| **name != self.config.name).copied().collect()
-            }
-            Init::Auto | Init::Founder | Init::Observer | Init::Consensus(_) => Vec::new(),
-        }
-    }
 }
 
 fn truncate(hash: &[u8]) -> [u8; 16] {

@@ -1,9 +1,8 @@
 //! Carried addresses: addresses in use that this node brought from its former ring. Their owners in the new ring decide
 //! whether the Pods keep them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use ipnet::IpNet;
 use weft_crypto::PeerName;
 
 use super::{
@@ -115,29 +114,16 @@ impl Ipam {
         refused
     }
 
-    /// See [`Ipam::carried`].
-    pub(super) fn list_carried(&self) -> Vec<CarriedAddresses> {
-        let keys: BTreeSet<&str> = self
-            .local
-            .allocations()
-            .iter()
-            .filter(|(_, numbers)| {
-                numbers.iter().any(|number| self.local.carried().contains(number))
+    /// Returns the Pods with carried addresses, sorted by key, while this node moves to another ring.
+    pub fn carried(&self) -> Vec<CarriedAddresses> {
+        let carried_by = |(key, held): (&str, &[u128])| {
+            let numbers = || held.iter().copied().filter(|it| self.local.carried().contains(it));
+            numbers().next().map(|_| CarriedAddresses {
+                key: key.to_owned(),
+                addresses: numbers().map(|it| self.address_space.with_prefix(it)).collect(),
+                owners: numbers().filter_map(|it| self.owner_of(address(it))).collect(),
             })
-            .map(|(key, _)| key)
-            .collect();
-        let list = |key: &str| {
-            let held = self.local.allocations().held_by(key).unwrap_or_default();
-            let waits: Vec<u128> = held
-                .iter()
-                .filter(|number| self.local.carried().contains(number))
-                .copied()
-                .collect();
-            let owners = waits.iter().filter_map(|number| self.owner_of(address(*number)));
-            let addresses: Vec<IpNet> =
-                waits.iter().map(|number| self.address_space.with_prefix(*number)).collect();
-            CarriedAddresses { key: key.to_owned(), addresses, owners: owners.collect() }
         };
-        keys.into_iter().map(list).collect()
+        self.local.allocations().iter().filter_map(carried_by).collect()
     }
 }

@@ -46,7 +46,7 @@ impl Ipam {
     /// every version of the software.
     pub fn state_digest(&self) -> u64 {
         let mut hash = DefaultHasher::new();
-        codec::encode(&self.save()).hash(&mut hash);
+        codec::encode(&self.snapshot()).hash(&mut hash);
         (&self.peers, &self.reachable).hash(&mut hash);
         (&self.counts, &self.ledgers).hash(&mut hash);
         for (name, request) in self.incoming.iter() {

@@ -104,8 +104,8 @@ impl Ipam {
         others.all(gone) && self.reachable.nodes().iter().all(|name| gone(*name))
     }
 
-    /// See [`Ipam::leaving`].
-    pub(super) fn leave_progress(&self) -> Option<LeaveProgress> {
+    /// Returns the progress of leaving, or `None` if this node is not leaving.
+    pub fn leaving(&self) -> Option<LeaveProgress> {
         let asked = self.departure.as_ref()?.asked;
         let owned: u128 = self.local.owned().iter().map(|range| range.end - range.start + 1).sum();
         let in_use: usize = self.local.allocations().iter().map(|(_, numbers)| numbers.len()).sum();

@@ -18,7 +18,7 @@ use crate::Time;
 ///
 /// Invariants: each address in use is either owned or carried. Carried addresses are in use, and addresses that cool
 /// down are owned. A Pod with any other address is revoked.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct LocalAddresses {
     /// The ranges that this node owns in its ring.
     owned: RangeSet,
@@ -30,12 +30,7 @@ pub(super) struct LocalAddresses {
 
 impl LocalAddresses {
     pub(super) fn new(space: &AddressSpace) -> Self {
-        Self {
-            owned: RangeSet::default(),
-            allocations: Allocations::new(space.len()),
-            carried: BTreeSet::new(),
-            revocations: VecDeque::new(),
-        }
+        Self { allocations: Allocations::new(space.len()), ..Self::default() }
     }
 
     /// Restores the saved allocations, once the owned ranges are known. Released addresses cool down until `until`.
@@ -220,14 +215,13 @@ impl LocalAddresses {
                 assert!(listed, "{ip} is listed under its owner {key}");
             }
         }
+        let is_held = |number| {
+            let pool_index = space.pool_of(number, number).map_or(0, |(pool_index, _)| pool_index);
+            self.allocations.holder(pool_index, number).is_some()
+        };
         for number in &self.carried {
             let ip = address(*number);
-            let pool_index =
-                space.pool_of(*number, *number).map_or(0, |(pool_index, _)| pool_index);
-            assert!(
-                self.allocations.holder(pool_index, *number).is_some(),
-                "{ip} is carried, so it must be in use"
-            );
+            assert!(is_held(*number), "{ip} is carried, so it must be in use");
             assert!(!self.owned.contains(*number), "{ip} is carried, so it must not be owned");
         }
         self.allocations.check_taken();
@@ -236,11 +230,7 @@ impl LocalAddresses {
         for number in self.allocations.cooling() {
             let ip = address(number);
             assert!(self.owned.contains(number), "{ip} is cooling and owned");
-            let pool_index = space.pool_of(number, number).map_or(0, |(pool_index, _)| pool_index);
-            assert!(
-                self.allocations.holder(pool_index, number).is_none(),
-                "{ip} is cooling and not in use"
-            );
+            assert!(!is_held(number), "{ip} is cooling and not in use");
         }
     }
 }

@@ -10,12 +10,14 @@ use super::{
 };
 
 impl Ipam {
-    /// See [`Ipam::merge_order`].
-    pub(super) fn plan_merge(
-        &self,
-        with: PeerName,
-        join: bool,
-    ) -> Result<OrderContent, MergeError> {
+    /// Returns the order with which an operator merges the ring of `peer` and this node's ring. All nodes of the smaller
+    /// ring, or of this node's ring if `join` is set, move to the other one as soon as they learn of it, and take their
+    /// addresses in use with them. If such an address is also in use in the remaining ring, the Pod that moved loses it
+    /// ([`Ipam::poll_revocation`]).
+    ///
+    /// # Errors
+    /// See [`MergeError`].
+    pub fn merge_order(&self, with: PeerName, join: bool) -> Result<OrderContent, MergeError> {
         if self.removed_by().is_some() || self.departure.is_some() {
             return Err(MergeError::Gone);
         }

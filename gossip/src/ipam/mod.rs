@@ -40,7 +40,6 @@ mod wire;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    net::IpAddr,
     sync::Arc,
 };
 
@@ -142,21 +141,6 @@ struct Changed {
 }
 
 impl Ipam {
-    /// Creates the ring and the allocator from the saved state, if there is any. `transfers` are all transfers on disk,
-    /// each with its writer and its number. `seed` makes the ID of a ring that this node may found unique.
-    ///
-    /// # Errors
-    /// See [`IpamRestoreError`].
-    pub fn new(
-        config: IpamConfig,
-        restored: Option<IpamSnapshot>,
-        transfers: impl IntoIterator<Item = (PeerName, u32, Transfer)>,
-        seed: [u8; 32],
-        now: Time,
-    ) -> Result<Self, IpamRestoreError> {
-        Self::build(config, restored, transfers, seed, now)
-    }
-
     /// Handles a transfer in the ledger of a node. If it is new, it must be on disk before anything else that this node
     /// publishes or reports afterwards; [`Ipam::dirty`] returns true.
     ///
@@ -273,31 +257,6 @@ impl Ipam {
     /// Changes [`IpamConfig::confirmed_only`].
     pub fn set_confirmed_only(&mut self, confirmed_only: bool) {
         self.config.confirmed_only = confirmed_only;
-    }
-
-    /// Returns the orders with which an operator removes a node from this node's ring. They have no effect until the
-    /// authority of the mesh has signed them, and [`Ipam::add_orders`] got them. With `force`, they also remove the nodes
-    /// whose acknowledgements are missing. The result is empty if nothing remains to be done.
-    ///
-    /// # Errors
-    /// See [`RemoveError`].
-    pub fn removal_orders(
-        &self,
-        node: PeerName,
-        force: bool,
-    ) -> Result<Vec<OrderContent>, RemoveError> {
-        self.plan_removal(node, force)
-    }
-
-    /// Returns the order with which an operator merges the ring of `peer` and this node's ring. All nodes of the smaller
-    /// ring, or of this node's ring if `join` is set, move to the other one as soon as they learn of it, and take their
-    /// addresses in use with them. If such an address is also in use in the remaining ring, the Pod that moved loses it
-    /// ([`Ipam::poll_revocation`]).
-    ///
-    /// # Errors
-    /// See [`MergeError`].
-    pub fn merge_order(&self, peer: PeerName, join: bool) -> Result<OrderContent, MergeError> {
-        self.plan_merge(peer, join)
     }
 
     /// Leaves the ring for good. Once no address is in use any more, another node becomes this node's successor and
@@ -500,12 +459,5 @@ impl Ipam {
     /// [`Ipam::release`].
     pub fn cancel(&mut self, id: RequestId) {
         self.queue.cancel(id);
-    }
-
-    /// Releases and returns the addresses of a key. Its waiting requests fail.
-    pub fn release(&mut self, key: &str, now: Time) -> Vec<IpAddr> {
-        let freed = self.release_key(key, now);
-        self.settle(now);
-        freed
     }
 }

@@ -7,8 +7,7 @@ use weft_crypto::PeerName;
 
 use super::queue::PendingRequest;
 use super::{
-    AllocateError, CarriedAddresses, Conflict, Ipam, IpamChange, IpamSnapshot, LeaveProgress,
-    OwnerView, Publish, RemovalView, RequestId, Revocation, RingId, RingRoute, address_space,
+    AllocateError, Ipam, Publish, RemovalView, RequestId, Revocation, RingId, address_space,
     consensus::Consensus, orders::Removal, ring::Ring,
 };
 use crate::Time;
@@ -38,19 +37,6 @@ impl Ipam {
         None
     }
 
-    /// Returns all state that must survive a crash.
-    pub fn snapshot(&self) -> IpamSnapshot {
-        self.save()
-    }
-
-    /// Returns the changes since the last call. The first result after [`Ipam::new`] is incomplete; save an
-    /// [`Ipam::snapshot`] instead.
-    ///
-    /// [`IpamSnapshot::changed_by`] with all changes since a snapshot returns the current state.
-    pub fn change(&mut self) -> IpamChange {
-        self.take_change()
-    }
-
     /// Returns whether the state must be saved again. Returns true once after each change.
     pub fn dirty(&mut self) -> bool {
         std::mem::take(&mut self.dirty)
@@ -64,21 +50,6 @@ impl Ipam {
     /// Returns the next Pod that lost its addresses. They already belong to another node, or are free here.
     pub fn poll_revocation(&mut self) -> Option<Revocation> {
         self.local.poll_revocation()
-    }
-
-    /// Returns the Pods with carried addresses, sorted by key, while this node moves to another ring.
-    pub fn carried(&self) -> Vec<CarriedAddresses> {
-        self.list_carried()
-    }
-
-    /// Returns the progress of leaving, or `None` if this node is not leaving.
-    pub fn leaving(&self) -> Option<LeaveProgress> {
-        self.leave_progress()
-    }
-
-    /// Returns the removals in this ring, sorted by name, including complete ones.
-    pub fn removals(&self) -> Vec<RemovalView> {
-        self.list_removals()
     }
 
     /// Returns the number of complete removals in this ring.
@@ -153,20 +124,9 @@ impl Ipam {
         self.ring.as_ref()?.owner_of(address_space::number(ip))
     }
 
-    /// Returns the whole ring as routes: sorted and disjoint, with one route for consecutive ranges of one owner. This
-    /// node's own ranges are included.
-    pub fn routes(&self) -> Vec<RingRoute> {
-        self.list_routes()
-    }
-
     /// Returns a number that changes whenever [`Ipam::routes`] does.
     pub fn routes_generation(&self) -> u64 {
         self.generation
-    }
-
-    /// Returns the owners of ranges, sorted by name.
-    pub fn owners(&self) -> Vec<OwnerView> {
-        self.list_owners()
     }
 
     /// Returns the allocator's status as text; `nick` returns the display name of a node.
@@ -188,18 +148,10 @@ impl Ipam {
         self.current_ring().is_some()
     }
 
-    /// Returns all conflicts with other nodes, sorted.
-    pub fn conflicts(&self) -> Vec<Conflict> {
-        self.list_conflicts()
-    }
-
     /// Returns the number of addresses that this node owns in the first pool, at most `u64::MAX`.
     pub fn owned(&self) -> u64 {
-        let owned = self
-            .address_space
-            .get(0)
-            .map_or(0, |pool| self.local.owned_between(pool.start, pool.end));
-        u64::try_from(owned).unwrap_or(u64::MAX)
+        let Some(pool) = self.address_space.get(0) else { return 0 };
+        u64::try_from(self.local.owned_between(pool.start, pool.end)).unwrap_or(u64::MAX)
     }
 
     /// Returns the number of addresses of the first pool that are in use on this node.
@@ -211,11 +163,7 @@ impl Ipam {
     pub fn poll_timeout(&self) -> Option<Time> {
         let due = |it: &PendingRequest| it.not_before.map_or(it.deadline, |at| at.min(it.deadline));
         let deadline = self.queue.pending().iter().map(due).min();
-        let vote = self
-            .consensus
-            .as_ref()
-            .filter(|_| !self.own_ring.has_founded())
-            .and_then(Consensus::next);
+        let consensus = self.consensus.as_ref().filter(|_| !self.own_ring.has_founded());
         let waits = |departure: &&super::Departure| departure.asked.is_some() && !self.has_left();
         let successor = self.departure.as_ref().filter(waits).map(|departure| departure.retry_at);
         let timers = [
@@ -223,7 +171,7 @@ impl Ipam {
             successor,
             self.outgoing.poll_timeout(),
             self.specific.next(),
-            vote,
+            consensus.and_then(Consensus::next),
             self.counts.poll_timeout(),
             self.local.allocations().next_cooled(),
         ];

@@ -14,8 +14,13 @@ use super::{
 use crate::Time;
 
 impl Ipam {
-    /// See [`Ipam::removal_orders`].
-    pub(super) fn plan_removal(
+    /// Returns the orders with which an operator removes a node from this node's ring. They have no effect until the
+    /// authority of the mesh has signed them, and [`Ipam::add_orders`] got them. With `force`, they also remove the nodes
+    /// whose acknowledgements are missing. The result is empty if nothing remains to be done.
+    ///
+    /// # Errors
+    /// See [`RemoveError`].
+    pub fn removal_orders(
         &self,
         node: PeerName,
         force: bool,
@@ -168,8 +173,8 @@ impl Ipam {
         closed.map(|(removal, _)| removal.node)
     }
 
-    /// See [`Ipam::removals`].
-    pub(super) fn list_removals(&self) -> Vec<RemovalView> {
+    /// Returns the removals in this ring, sorted by name, including complete ones.
+    pub fn removals(&self) -> Vec<RemovalView> {
         let view = |(removal, progress): &(Removal, Progress)| {
             let waits_for = match progress {
                 Progress::Closed(_) => None,

@@ -80,13 +80,14 @@ impl Ipam {
         self.free(pool_index) == 0 && self.queue.pending().iter().any(any)
     }
 
-    /// Releases the addresses of `key` and fails its waiting requests.
-    pub(super) fn release_key(&mut self, key: &str, now: Time) -> Vec<IpAddr> {
+    /// Releases and returns the addresses of a key. Its waiting requests fail.
+    pub fn release(&mut self, key: &str, now: Time) -> Vec<IpAddr> {
         self.queue.complete(|pending| (pending.key == key).then_some(Err(AllocateError::Released)));
         let (numbers, was_carried) = self.local.release(key, now + self.config.cool_down);
         // The owners of carried addresses need not decide about them any more.
         self.publish.record |= was_carried;
         self.dirty |= !numbers.is_empty();
+        self.settle(now);
         numbers.into_iter().map(address).collect()
     }
 }

@@ -24,8 +24,12 @@ use super::{
 use crate::{Time, codec};
 
 impl Ipam {
-    /// See [`Ipam::new`].
-    pub(super) fn build(
+    /// Creates the ring and the allocator from the saved state, if there is any. `transfers` are all transfers on disk,
+    /// each with its writer and its number. `seed` makes the ID of a ring that this node may found unique.
+    ///
+    /// # Errors
+    /// See [`IpamRestoreError`].
+    pub fn new(
         config: IpamConfig,
         restored: Option<IpamSnapshot>,
         transfers: impl IntoIterator<Item = (PeerName, u32, Transfer)>,
@@ -86,14 +90,10 @@ impl Ipam {
         Ok(ipam)
     }
 
-    /// See [`Ipam::snapshot`].
-    pub(super) fn save(&self) -> IpamSnapshot {
-        let allocations = self
-            .local
-            .allocations()
-            .iter()
-            .map(|(key, numbers)| (key.to_owned(), numbers.to_vec()))
-            .collect();
+    /// Returns all state that must survive a crash.
+    pub fn snapshot(&self) -> IpamSnapshot {
+        let held = self.local.allocations().iter();
+        let allocations = held.map(|(key, numbers)| (key.to_owned(), numbers.to_vec())).collect();
         let cooling = self.local.allocations().cooling().collect();
         let orders = self.orders.all().cloned().collect();
         IpamSnapshot::V1(SnapshotV1 { allocations, cooling, orders, ..self.save_state() })
@@ -118,8 +118,11 @@ impl Ipam {
         }
     }
 
-    /// See [`Ipam::change`].
-    pub(super) fn take_change(&mut self) -> IpamChange {
+    /// Returns the changes since the last call. The first result after [`Ipam::new`] is incomplete; save an
+    /// [`Ipam::snapshot`] instead.
+    ///
+    /// [`IpamSnapshot::changed_by`] with all changes since a snapshot returns the current state.
+    pub fn change(&mut self) -> IpamChange {
         let state = IpamSnapshot::V1(self.save_state());
         let encoded = codec::encode(&state);
         let is_new = encoded != self.last_state;

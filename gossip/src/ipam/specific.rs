@@ -254,9 +254,5 @@ impl Ipam {
 
 /// Shortens a text to [`MAX_HOLDER`] bytes.
 pub(super) fn truncate_holder(text: &str) -> String {
-    let mut end = text.len().min(MAX_HOLDER);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    text.get(..end).unwrap_or_default().to_owned()
+    text[..text.floor_char_boundary(MAX_HOLDER)].to_owned()
 }

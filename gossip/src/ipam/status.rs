@@ -85,7 +85,9 @@ impl Ipam {
             .is_some_and(|ring| ring.founding.founders.contains(self.config.name.as_bytes()))
     }
 
-    pub(super) fn list_routes(&self) -> Vec<RingRoute> {
+    /// Returns the whole ring as routes: sorted and disjoint, with one route for consecutive ranges of one owner. This
+    /// node's own ranges are included.
+    pub fn routes(&self) -> Vec<RingRoute> {
         let entries = self.ring.iter().flat_map(Ring::entries);
         let route = |entry: RingEntry| RingRoute {
             start: address(entry.start),
@@ -95,7 +97,8 @@ impl Ipam {
         entries.map(route).collect()
     }
 
-    pub(super) fn list_owners(&self) -> Vec<OwnerView> {
+    /// Returns the owners of ranges, sorted by name.
+    pub fn owners(&self) -> Vec<OwnerView> {
         let Some(pool) = self.address_space.get(0) else { return Vec::new() };
         let mut counts: BTreeMap<PeerName, u128> = BTreeMap::new();
         for entry in self.ring.iter().flat_map(Ring::entries) {
@@ -103,26 +106,17 @@ impl Ipam {
             let size = if inside { entry.end - entry.start + 1 } else { 0 };
             *counts.entry(entry.owner).or_default() += size;
         }
-        counts
-            .into_iter()
-            .map(|(name, count)| {
-                let active = if name == self.config.name {
-                    self.active()
-                } else {
-                    self.peers.get(&name).map_or(0, |peer| peer.record.active)
-                };
-                let share = count as f64 / pool.size() as f64;
-                OwnerView {
-                    name,
-                    addresses: u64::try_from(count).unwrap_or(u64::MAX),
-                    share,
-                    active,
-                }
-            })
-            .collect()
+        let view = |(name, count): (PeerName, u128)| {
+            let published = self.peers.get(&name).map_or(0, |peer| peer.record.active);
+            let active = if name == self.config.name { self.active() } else { published };
+            let addresses = u64::try_from(count).unwrap_or(u64::MAX);
+            OwnerView { name, addresses, share: count as f64 / pool.size() as f64, active }
+        };
+        counts.into_iter().map(view).collect()
     }
 
-    pub(super) fn list_conflicts(&self) -> Vec<Conflict> {
+    /// Returns all conflicts with other nodes, sorted.
+    pub fn conflicts(&self) -> Vec<Conflict> {
         let elsewhere = |peer: &Peer| peer.ring.is_some() && !self.is_in_ring(peer);
         let others = self.peers.iter().filter(|(_, peer)| elsewhere(peer));
         let mut conflicts: Vec<Conflict> =
@@ -183,7 +177,10 @@ impl Ipam {
         }
         if self.current_ring().is_none() {
             return match (&self.config.init, &self.consensus) {
-                (Init::Seed(_), _) => AllocatorStatus::Founders(self.founders()),
+                (Init::Seed(names), _) => {
+                    let others = names.iter().filter(|name| **name != self.config.name);
+                    AllocatorStatus::Founders(others.copied().collect())
+                }
                 (_, Some(consensus)) if consensus.is_paused() => AllocatorStatus::Targets,
                 (_, Some(consensus)) => AllocatorStatus::Consensus {
                     quorum: consensus.quorum(),
