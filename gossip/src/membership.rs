@@ -117,14 +117,8 @@ impl NodeInfo {
     /// Rejects values that no honest node publishes. Nicknames are printed on terminals, so they must not contain
     /// control characters.
     pub(crate) fn check(&self) -> Result<(), &'static str> {
-        for text in [&self.nickname, &self.version] {
-            if text.len() > MAX_TEXT {
-                return Err("text too long");
-            }
-            if text.chars().any(char::is_control) {
-                return Err("control characters");
-            }
-        }
+        check_text(&self.nickname, MAX_TEXT)?;
+        check_text(&self.version, MAX_TEXT)?;
         if self.copies.len() > MAX_COPIES {
             return Err("too many copies");
         }
@@ -165,16 +159,22 @@ pub(crate) fn encode_links(links: &[LinkView]) -> Vec<u8> {
     codec::encode(&links.iter().take(MAX_LINKS).map(info).collect::<Vec<_>>())
 }
 
-/// Shortens a configured text to what other nodes accept.
-pub(crate) fn cut_text(text: &str) -> String {
-    let mut cut = String::new();
-    for c in text.chars().filter(|c| !c.is_control()) {
-        if cut.len() + c.len_utf8() > MAX_TEXT {
-            break;
-        }
-        cut.push(c);
-    }
+/// Returns the part of a text that [`check_text`] accepts.
+pub(crate) fn cut_text(text: &str, max_len: usize) -> String {
+    let mut cut: String = text.chars().filter(|c| !c.is_control()).collect();
+    cut.truncate(cut.floor_char_boundary(max_len));
     cut
+}
+
+/// Rejects a text that is too long or has control characters, because it is printed on terminals.
+pub(crate) fn check_text(text: &str, max_len: usize) -> Result<(), &'static str> {
+    if text.len() > max_len {
+        return Err("text too long");
+    }
+    if text.chars().any(char::is_control) {
+        return Err("control characters");
+    }
+    Ok(())
 }
 
 /// Returns whether a datagram can be sent to this address.

@@ -12,6 +12,7 @@ use crate::{
     Feature, Level, ObjectWrite,
     codec::{self, DecodeError},
     ipam::{Order, OrderContent, OrderId},
+    membership::{check_text, cut_text},
     record::{Key, Kind, Record, RecordError, SignedRecord},
 };
 
@@ -105,8 +106,7 @@ impl LogEntry {
         by: &str,
         statement: &Statement,
     ) -> Vec<u8> {
-        let mut by: String = by.chars().filter(|c| !c.is_control()).collect();
-        by.truncate(by.floor_char_boundary(MAX_BY));
+        let by = cut_text(by, MAX_BY);
         let value = match statement.what() {
             Some(what) => codec::encode(&Value { at, by, what }),
             None => codec::encode(&(at, by, NO_VARIANT)),
@@ -126,7 +126,7 @@ impl LogEntry {
             }
             Err(_) => return None,
         };
-        let is_text = by.len() <= MAX_BY && !by.chars().any(char::is_control);
+        let is_text = check_text(&by, MAX_BY).is_ok();
         let authority = AuthorityKey(record.origin());
         let entry = Self { id, authority, number: record.version(), at, by, statement };
         let is_named = record.key().kind == Kind::STATEMENT && record.key().name == id;

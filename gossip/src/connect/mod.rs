@@ -211,7 +211,7 @@ impl Connector {
         self.targets = targets;
     }
 
-    /// Dials all endpoints that are not connected at once, because an operator may have removed the obstacle.
+    /// Dials all endpoints that are not connected at once, because an operator may have fixed the cause of the failures.
     pub fn retry_all(&mut self, now: Time) {
         self.due.take();
         for entry in self.entries.values_mut() {
@@ -301,7 +301,7 @@ impl Connector {
                 continue;
             }
             let delay = if self.config.name > peer && !urgent.contains(&peer) {
-                TIE_BREAK_DELAY + TIE_BREAK_DELAY.mul_f64(self.random_fraction())
+                TIE_BREAK_DELAY + TIE_BREAK_DELAY.mul_f64(random_fraction(&mut self.rng))
             } else {
                 Duration::ZERO
             };
@@ -356,7 +356,7 @@ impl Connector {
                 if lived > GOOD_LIFE {
                     entry.backoff.reset();
                 }
-                entry.due = now + entry.backoff.after_failure(&PAUSES, unit_of(rng));
+                entry.due = now + entry.backoff.after_failure(&PAUSES, random_fraction(rng));
             }
         }
     }
@@ -364,13 +364,13 @@ impl Connector {
     /// Handles the failure of a dial that [`Self::poll_dial`] requested.
     pub fn handle_dial_failed(&mut self, endpoint: &Endpoint, error: DialError, now: Time) {
         self.due.take();
-        let random_fraction = self.random_fraction();
+        let unit = random_fraction(&mut self.rng);
         let Some(entry) = self.entries.get_mut(endpoint) else { return };
         let retry_at = match error.retry {
             Retry::Backoff | Retry::Silence => {
-                Some(now + entry.backoff.after_failure(&PAUSES, random_fraction))
+                Some(now + entry.backoff.after_failure(&PAUSES, unit))
             }
-            Retry::Slow => Some(now + entry.backoff.longest(&PAUSES, random_fraction)),
+            Retry::Slow => Some(now + entry.backoff.longest(&PAUSES, unit)),
             Retry::Never => None,
         };
         entry.state = AttemptState::Failed { retry_at };
@@ -479,10 +479,6 @@ impl Connector {
         }
         dialled
     }
-
-    fn random_fraction(&mut self) -> f64 {
-        unit_of(&mut self.rng)
-    }
 }
 
 impl Entry {
@@ -526,6 +522,6 @@ fn forget_targets(entries: &mut BTreeMap<Endpoint, Entry>, kept: impl Fn(&String
 }
 
 /// Returns a random number in `0..1`.
-fn unit_of(rng: &mut ChaCha8Rng) -> f64 {
+fn random_fraction(rng: &mut ChaCha8Rng) -> f64 {
     f64::from(rng.next_u32()) / (f64::from(u32::MAX) + 1.0)
 }

@@ -35,7 +35,7 @@ impl Node {
     /// Drops the object records of a node that may write none any more, and retains the versions in force.
     pub(super) fn withdraw_objects(&mut self, origin: PeerName, now: Time) {
         let is_object = |kind| kind == Kind::OBJECT;
-        let held = self.store.origin(origin).into_iter().flat_map(|origin| origin.records());
+        let held = self.store.records_of(origin);
         let mut records: Vec<_> = held.filter(|it| is_object(it.key().kind)).cloned().collect();
         if origin == self.name {
             for record in self.own.unstage(Kind::OBJECT) {
@@ -111,13 +111,8 @@ impl Node {
             let values =
                 self.shared.objects.retained().take_while(fits).map(|it| codec::encode(&it));
             let values: Vec<_> = values.collect();
-            if self
-                .own
-                .retained
-                .iter()
-                .map(Record::value)
-                .ne(values.iter().map(|it| Some(it.as_slice())))
-            {
+            let saved = self.own.retained.iter().map(Record::value);
+            if saved.ne(values.iter().map(|it| Some(it.as_slice()))) {
                 let sign = |(number, value): (u32, _)| {
                     let key = Key { kind: Kind::RETAINED, name: number.to_be_bytes().to_vec() };
                     Record::sign(&self.identity, key, 1, Some(value))

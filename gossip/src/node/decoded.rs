@@ -8,7 +8,7 @@ use weft_crypto::PeerName;
 use super::{Node, own_records::read_transfer, uplink::Uplink};
 use crate::{
     Event, Groups, Time, codec,
-    ipam::{Ack, AllocatorRecord, PaxosRegister, RangeRequest},
+    ipam::{Ack, AllocatorRecord, InvalidRecord},
     membership::{NodeInfo, NodeRecord},
     record::{Content, Key, Kind, Record},
 };
@@ -37,6 +37,13 @@ impl DecodedRecords {
 impl Content for AllocatorRecord {
     fn read(value: &[u8], _: PeerName) -> Result<Self, String> {
         codec::decode(value).map_err(|error| error.to_string())
+    }
+}
+
+/// The reason in [`DecodedRecords::quarantined`].
+impl From<InvalidRecord> for String {
+    fn from(error: InvalidRecord) -> Self {
+        error.to_string()
     }
 }
 
@@ -77,8 +84,7 @@ impl Node {
         }
         if key.kind == Kind::TRANSFER {
             let (number, transfer) = read_transfer(record).ok_or("it is malformed")?;
-            let added = self.ipam.handle_transfer(origin, number, transfer, now);
-            return added.map_err(|error| error.to_string());
+            return Ok(self.ipam.handle_transfer(origin, number, transfer, now)?);
         }
         if !key.name.is_empty() {
             // All other kinds of this version have one record each.
@@ -128,23 +134,13 @@ impl Node {
             // This node's own records come from `ipam`, so there is nothing to apply.
             kind if kind.is_durable() && origin == self.name => {}
             Kind::ALLOCATOR => {
-                self.ipam
-                    .handle_record(origin, record.content()?, now)
-                    .map_err(|error| error.to_string())?;
+                self.ipam.handle_record(origin, record.content()?, now)?;
                 if self.ipam.is_gone(origin) {
                     self.cache.schedule(Kind::ALLOCATOR, now);
                 }
             }
-            Kind::REQUEST => {
-                let request = record.value_as::<RangeRequest>()?;
-                self.ipam
-                    .handle_request(origin, request, now)
-                    .map_err(|error| error.to_string())?;
-            }
-            Kind::PAXOS => {
-                let paxos = record.value_as::<PaxosRegister>()?;
-                self.ipam.handle_paxos(origin, paxos, now).map_err(|error| error.to_string())?;
-            }
+            Kind::REQUEST => self.ipam.handle_request(origin, record.value_as()?, now)?,
+            Kind::PAXOS => self.ipam.handle_paxos(origin, record.value_as()?, now)?,
             Kind::ACK => {
                 let acks = record.value_as::<Vec<Ack>>()?;
                 self.ipam.handle_acks(origin, acks.unwrap_or_default(), now);

@@ -5,7 +5,8 @@
 //! which one it saw first, and all use the version that most members saw first. A transfer that has been known for a
 //! moment can therefore not be replaced: nearly all members have seen it.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 use weft_crypto::PeerName;
@@ -63,13 +64,8 @@ impl Disputes {
     }
 
     /// Returns the nodes that signed contradictory transfers.
-    pub(super) fn writers(&self) -> impl Iterator<Item = PeerName> {
-        let mut last = None;
-        self.others.keys().map(|(writer, _)| *writer).filter(move |writer| {
-            let is_new = last != Some(*writer);
-            last = Some(*writer);
-            is_new
-        })
+    pub(super) fn writers(&self) -> BTreeSet<PeerName> {
+        self.others.keys().map(|(writer, _)| *writer).collect()
     }
 }
 

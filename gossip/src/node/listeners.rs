@@ -20,19 +20,15 @@ impl Node {
     pub fn set_listener(&mut self, urls: &[String], now: Time) {
         let urls: Vec<&String> =
             urls.iter().filter(|it| is_url(it)).take(MAX_LISTENER_URLS).collect();
-        self.stage_if_new(
-            Key::of(Kind::LISTENER),
-            (!urls.is_empty()).then(|| codec::encode(&urls)),
-        );
+        let value = (!urls.is_empty()).then(|| codec::encode(&urls));
+        self.stage_if_new(Key::of(Kind::LISTENER), value);
         self.settle(now);
     }
 
     /// Returns the other members that accept streams, with their URLs. They change with [`Event::UplinksChanged`].
     pub fn listeners(&self) -> impl Iterator<Item = (PeerName, &[String])> {
         let all = self.decoded.listeners.iter().map(|(node, urls)| (*node, &urls[..]));
-        all.filter(|(node, _)| {
-            *node != self.name && self.is_member(*node) && !self.ipam.is_gone(*node)
-        })
+        all.filter(|(node, _)| self.is_present_peer(*node))
     }
 
     /// Applies a record of [`Kind::LISTENER`].

@@ -34,6 +34,11 @@ impl Node {
         peer == self.name || self.rights.of(peer).is_some()
     }
 
+    /// Returns whether a node is another member that has neither left the ring nor been removed from it.
+    pub(super) fn is_present_peer(&self, node: PeerName) -> bool {
+        node != self.name && self.is_member(node) && !self.ipam.is_gone(node)
+    }
+
     /// Returns the rights of a member, or `None` for any other node.
     pub fn rights_of(&self, peer: PeerName) -> Option<&Rights> {
         self.rights.of(peer)
@@ -191,7 +196,7 @@ impl Node {
             self.own.replace_disk();
         }
         for writer in writers {
-            let held = self.store.origin(writer).into_iter().flat_map(|origin| origin.records());
+            let held = self.store.records_of(writer);
             let kept: Vec<_> = held.filter(|record| !bad.contains(record)).cloned().collect();
             self.store.remove_origin(writer);
             self.own.forget(writer, |kind| kind == Kind::TRANSFER);
@@ -373,7 +378,7 @@ impl Node {
             self.own.replace_disk();
         }
         let is_kept = |kind: Kind| is_kept(kind) && !(is_revoked && kind.is_added_permanent());
-        let held = self.store.origin(origin).into_iter().flat_map(|origin| origin.records());
+        let held = self.store.records_of(origin);
         let (kept, dropped): (Vec<_>, Vec<_>) =
             held.cloned().partition(|record| is_kept(record.key().kind));
         self.store.remove_origin(origin);

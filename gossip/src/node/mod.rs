@@ -513,10 +513,8 @@ impl Node {
         // The first reply on a new link usually follows at once, and would change the record again.
         let shortest =
             if state == LinkState::Pending { PENDING_LINK_DELAY } else { LOST_LINK_DELAY };
-        self.publish_links_after(
-            self.links.delay(self.decoded.nodes.len(), now).max(shortest),
-            now,
-        );
+        let delay = self.links.delay(self.decoded.nodes.len(), now);
+        self.publish_links_after(delay.max(shortest), now);
     }
 
     fn publish_links_after(&mut self, delay: Duration, now: Time) {

@@ -103,9 +103,7 @@ impl Node {
     /// them. They change with [`Event::NetworksChanged`].
     pub fn networks(&self) -> impl Iterator<Item = (PeerName, &Networks)> {
         let all = self.decoded.networks.iter().map(|(node, networks)| (*node, networks));
-        all.filter(|(node, _)| {
-            *node != self.name && self.is_member(*node) && !self.ipam.is_gone(*node)
-        })
+        all.filter(|(node, _)| self.is_present_peer(*node))
     }
 
     /// Returns whether a node may announce a prefix. In a locked mesh, its certificate must allow that.

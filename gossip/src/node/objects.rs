@@ -274,9 +274,9 @@ impl Node {
         for part in parts {
             match decode_peer_records(part.as_ref()) {
                 Ok(records) => {
-                    latest.extend(
-                        records.into_iter().map(|it| ((it.origin(), it.key().clone()), it)),
-                    );
+                    for record in records {
+                        latest.insert((record.origin(), record.key().clone()), record);
+                    }
                 }
                 Err(error) => result = Err(error),
             }
@@ -288,9 +288,9 @@ impl Node {
         for ((origin, key), record) in latest {
             match self.check_origin(&record) {
                 Ok(rights) if self.store.merge(std::sync::Arc::clone(&record)) == Ok(true) => {
-                    rights
-                        .into_iter()
-                        .for_each(|rights| self.set_rights(origin, Some(rights), now));
+                    if rights.is_some() {
+                        self.set_rights(origin, rights, now);
+                    }
                     self.apply(&record, now);
                 }
                 Err(MessageError::NotMember(_, why)) => {
@@ -455,9 +455,7 @@ pub(super) fn duration_text(millis: u64) -> String {
 
 fn read_object(record: &Record) -> Result<Option<ObjectValue>, String> {
     let value = record.value_as::<ObjectValue>()?;
-    if let Some(value) = &value {
-        value.check()?;
-    }
+    value.iter().try_for_each(ObjectValue::check)?;
     Ok(value)
 }
 
@@ -466,8 +464,6 @@ pub(super) fn read_pod(record: &Record) -> Result<Option<PodInfo>, String> {
         return Err("Pod record too long".into());
     }
     let pod = record.value_as::<PodInfo>()?;
-    if let Some(pod) = &pod {
-        pod.check()?;
-    }
+    pod.iter().try_for_each(PodInfo::check)?;
     Ok(pod)
 }

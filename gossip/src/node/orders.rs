@@ -70,10 +70,7 @@ impl Node {
         now: Time,
     ) -> Result<(), RemoveError> {
         let orders = self.ipam.removal_orders(peer, force)?;
-        if !self.order(orders, at, now) {
-            return Err(RemoveError::NotAllowed);
-        }
-        Ok(())
+        if self.order(orders, at, now) { Ok(()) } else { Err(RemoveError::NotAllowed) }
     }
 
     /// Returns the effect of merging the ring of `peer` and this node's ring, which were founded separately. The smaller

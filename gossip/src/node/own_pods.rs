@@ -18,17 +18,10 @@ impl Node {
     /// its life. Only changes are sent. Returns the keys of Pods that cannot be published, because [`PodInfo::check`]
     /// refuses them, they are longer than [`MAX_POD`], or there are too many.
     pub fn set_pods(&mut self, pods: BTreeMap<String, PodInfo>, now: Time) -> Vec<String> {
-        let gone: Vec<_> = self
-            .shared
-            .pods
-            .own_keys()
-            .filter(|key| !pods.contains_key(*key))
-            .map(|key| (key.clone(), None))
-            .collect();
-        self.change_pods(
-            gone.into_iter().chain(pods.into_iter().map(|(key, pod)| (key, Some(pod)))),
-            now,
-        )
+        let gone = self.shared.pods.own_keys().filter(|key| !pods.contains_key(*key));
+        let mut changes: Vec<_> = gone.map(|key| (key.clone(), None)).collect();
+        changes.extend(pods.into_iter().map(|(key, pod)| (key, Some(pod))));
+        self.change_pods(changes, now)
     }
 
     /// Like [`Self::set_pods`], but leaves the other Pods as they are. `None` withdraws a Pod.
@@ -39,12 +32,8 @@ impl Node {
     ) -> Vec<String> {
         let (mut left_out, mut records, mut placed) = (Vec::new(), BTreeMap::new(), Vec::new());
         for (key, pod) in changes {
-            let value = pod
-                .as_ref()
-                .filter(|pod| pod.check().is_ok())
-                .map(codec::encode)
-                .filter(|value| value.len() <= MAX_POD);
-            if let Some(value) = value {
+            let value = pod.as_ref().filter(|pod| pod.check().is_ok()).map(codec::encode);
+            if let Some(value) = value.filter(|value| value.len() <= MAX_POD) {
                 placed.push((key, value));
                 continue;
             }
@@ -90,13 +79,8 @@ impl Node {
         let mut pods: BTreeMap<_, _> = earlier.keys().map(|slot| (*slot, None)).collect();
         let slots =
             earlier.into_iter().filter_map(|(slot, (_, addresses))| Some((addresses?, slot)));
-        pods.extend(
-            self.shared
-                .pods
-                .renumber(self.name, slots.collect())
-                .into_iter()
-                .map(|(slot, pod)| (slot, Some(pod))),
-        );
+        let renumbered = self.shared.pods.renumber(self.name, slots.collect());
+        pods.extend(renumbered.into_iter().map(|(slot, pod)| (slot, Some(pod))));
         for (slot, value) in pods {
             self.stage(Key::numbered(Kind::POD, slot), value);
         }

@@ -17,7 +17,7 @@ use crate::{
     codec::{self, Fields},
     credentials,
     ipam::{Ipam, Publish, Transfer},
-    limits::{MAX_STAGED, VERSION_BLOCK},
+    limits::{MAX_STAGED, MAX_TEXT, VERSION_BLOCK},
     membership::{NodeInfo, cut_text, encode_links},
     record::{Key, Kind, Record},
     store::Store,
@@ -28,7 +28,7 @@ use crate::{
 /// No version is ever used twice. The disk holds a ceiling above all used versions, and each write raises it by a whole
 /// block. New records wait in one queue, so they enter the store in the order of their versions. Each waits for the
 /// write that it depends on.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct OwnRecords {
     next_version: u64,
     /// The version ceiling that is on disk.
@@ -67,23 +67,8 @@ struct Staged {
 
 impl OwnRecords {
     pub(super) fn new(version: &str) -> Self {
-        Self {
-            next_version: 1,
-            ceiling: 0,
-            ceilings: VecDeque::new(),
-            staged: VecDeque::new(),
-            next_token: 1,
-            persisted: 0,
-            persist_needed: false,
-            written: None,
-            reconciled: None,
-            permanent: PermanentRecords::default(),
-            unwritten: Vec::new(),
-            writer: Writer { level: Level::FIRST, version: cut_text(version) },
-            fields: Fields::default(),
-            retained: Vec::new(),
-            withdrawn: BTreeMap::new(),
-        }
+        let writer = Writer { level: Level::FIRST, version: cut_text(version, MAX_TEXT) };
+        Self { next_version: 1, next_token: 1, writer, ..Self::default() }
     }
 
     /// Returns the feature level that this node uses.
@@ -237,7 +222,7 @@ impl OwnRecords {
         name: PeerName,
         store: &'a Store,
     ) -> BTreeMap<&'a Key, &'a Arc<Record>> {
-        let held = store.origin(name).into_iter().flat_map(|origin| origin.records());
+        let held = store.records_of(name);
         let staged = self.staged.iter().map(|staged| &staged.record);
         // The staged records are newer, so they come last and replace the others.
         held.chain(staged)
@@ -335,8 +320,8 @@ impl Node {
 
     pub(super) fn publish_node(&mut self) {
         let info = NodeInfo {
-            nickname: cut_text(&self.config.nickname),
-            version: cut_text(&self.config.version),
+            nickname: cut_text(&self.config.nickname, MAX_TEXT),
+            version: cut_text(&self.config.version, MAX_TEXT),
             boot_id: self.config.boot_id,
             port: self.config.port,
             certificates: credentials::pack(&self.trust().certificates),

@@ -241,11 +241,5 @@ impl PodInfo {
 
 fn check_text(text: &str) -> Result<(), &'static str> {
     // A label key has up to 253 bytes before its slash and 63 after it.
-    if text.len() > MAX_TEXT + 64 {
-        return Err("text too long");
-    }
-    if text.chars().any(char::is_control) {
-        return Err("control characters");
-    }
-    Ok(())
+    crate::membership::check_text(text, MAX_TEXT + 64)
 }

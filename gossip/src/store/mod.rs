@@ -76,6 +76,11 @@ impl Store {
         self.origins.get(&origin)
     }
 
+    /// Returns the records of an origin, sorted by key.
+    pub(crate) fn records_of(&self, origin: PeerName) -> impl Iterator<Item = &Arc<Record>> {
+        self.origin(origin).into_iter().flat_map(Origin::records)
+    }
+
     /// Describes the records of an origin for a neighbour.
     pub(crate) fn entry(&self, name: PeerName) -> DigestEntry {
         match self.origin(name) {
