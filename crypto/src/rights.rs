@@ -16,7 +16,7 @@ pub struct Rights {
     pub namespaces: Option<BTreeSet<String>>,
     /// The prefixes within which it may announce networks in a locked mesh.
     pub networks: BTreeSet<IpNet>,
-    /// Its only nickname. If this is empty, it may use any.
+    /// The only nickname that the member may use. If this is empty, the member may use any.
     pub nickname: String,
 }
 

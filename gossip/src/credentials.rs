@@ -1,4 +1,4 @@
-//! The certificates that a node shows: their encoding, and what they say once their signatures were checked.
+//! The certificates that a node shows: their encoding, and their content after the check of their signatures.
 
 use sha2::{Digest as _, Sha256};
 use weft_crypto::{AuthorityKey, Certificate, PeerName, Rights};
@@ -21,7 +21,7 @@ const _: () = assert!(2 + MAX_CERTIFICATES * (3 + Certificate::MAX_LEN) <= MAX_C
 #[derive(Clone, Debug, Default)]
 pub struct Credentials(pub(crate) Vec<Shown>);
 
-/// One of them.
+/// One checked certificate.
 #[derive(Clone, Debug)]
 pub(crate) struct Shown {
     pub(crate) authority: AuthorityKey,

@@ -106,7 +106,7 @@ impl LevelMismatch {
     }
 }
 
-/// Returns what gives a node the level. `place` is an adverb.
+/// Returns the advice for a node that lacks the level. `place` names the node, for example "here" or "there".
 pub(crate) fn fix(level: Level, place: &str) -> String {
     let release = level
         .feature()

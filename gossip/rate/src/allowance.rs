@@ -31,7 +31,7 @@ pub struct Allowance {
 }
 
 impl Allowance {
-    /// Returns whether anything is left.
+    /// Returns whether any part of the burst is left.
     pub fn is_left(self, rate: Rate, now: Duration) -> bool {
         self.due.saturating_sub(now) < rate.burst_time()
     }
@@ -65,7 +65,7 @@ impl Allowance {
         self.due = self.due.max(now.saturating_add(rate.burst_time()));
     }
 
-    /// Returns the time until the rate has made up for what [`Self::take`] used beyond the burst.
+    /// Returns the time until the amount that [`Self::take`] used beyond the burst is paid back at the average rate.
     #[inline]
     pub fn debt(self, rate: Rate, now: Duration) -> Duration {
         self.due.saturating_sub(now).saturating_sub(rate.burst_time())

@@ -23,7 +23,7 @@ impl Pauses {
     }
 }
 
-/// The place of one series of attempts in its [`Pauses`]. In each call, `unit` is a random number from 0 to 1.
+/// The current pause of one series of attempts. In each call, `unit` is a random number from 0 to 1.
 #[derive(Debug, Default)]
 pub struct Backoff {
     /// The last pause before jitter, or `None` before the first failure.

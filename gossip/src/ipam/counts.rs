@@ -32,8 +32,8 @@ impl PublishedCounts {
         self.due = None;
     }
 
-    /// Takes the true numbers, and returns whether they must be published now: if the record is published `anyway`, if
-    /// other nodes need the change to choose a granter, or after the delay.
+    /// Takes the current numbers, and returns whether they must be published now: if the record is published `anyway`,
+    /// if other nodes need the change to choose a granter, or after the delay.
     pub(super) fn update(&mut self, free: Vec<u64>, active: u64, anyway: bool, now: Time) -> bool {
         if free == self.free && active == self.active {
             self.due = None;

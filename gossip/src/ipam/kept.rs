@@ -12,7 +12,7 @@ use super::{Ipam, address_space::number};
 pub(super) struct Kept {
     /// The namespace for each address.
     addresses: BTreeMap<u128, String>,
-    /// The namespaces of the members that may not use all.
+    /// The allowed namespaces of each member whose namespaces are limited.
     limited: BTreeMap<PeerName, BTreeSet<String>>,
 }
 

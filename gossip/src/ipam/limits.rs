@@ -48,7 +48,7 @@ pub(super) const REQUEST_RETRY: Duration = Duration::from_secs(2);
 
 /// The same time while no Pod waits. It doubles twice. All nodes receive each request, so many nodes that start together
 /// must not repeat theirs often.
-pub(super) const PATIENT_RETRY: Duration = Duration::from_secs(8);
+pub(super) const BACKGROUND_RETRY: Duration = Duration::from_secs(8);
 
 /// The pause after a node has asked every owner, before it starts over.
 pub(super) const REQUEST_PAUSE: Duration = Duration::from_secs(5);

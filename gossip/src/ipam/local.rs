@@ -82,7 +82,7 @@ impl LocalAddresses {
     }
 
     /// Replaces the owned ranges, and revokes the Pods that have an address outside of them which is not carried.
-    /// Returns whether that released carried addresses.
+    /// Returns whether a revoked Pod had carried addresses.
     pub(super) fn set_owned(&mut self, owned: RangeSet, space: &AddressSpace, until: Time) -> bool {
         self.carried.retain(|number| !owned.contains(*number));
         self.owned = owned;

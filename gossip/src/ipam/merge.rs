@@ -61,7 +61,7 @@ impl Ipam {
     }
 
     /// Moves this node to the ring that remains after all merges, as soon as a node there can be reached.
-    pub(super) fn follow_merges(&mut self) {
+    pub(super) fn move_to_remaining_ring(&mut self) {
         let Some(own) = self.own_ring.id() else { return self.bring_carried() };
         let remaining = self.orders.remaining_ring(own);
         if remaining == own || self.removed_by().is_some() || self.has_left() {

@@ -383,7 +383,7 @@ impl Ipam {
             self.own_ring.keep();
         }
         self.found_with_others(now);
-        self.follow_merges();
+        self.move_to_remaining_ring();
         self.update_ring(now);
         self.update_removals(now);
         self.revoke_refused(now);

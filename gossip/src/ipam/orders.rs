@@ -115,7 +115,7 @@ impl Orders {
                     }
                 }
                 OrderKind::Merge { from, into } => {
-                    if !merged.contains_key(&from) && follow(&merged, into) != from {
+                    if !merged.contains_key(&from) && resolve_merges(&merged, into) != from {
                         merged.insert(from, into);
                     }
                 }
@@ -160,11 +160,11 @@ impl Orders {
 
     /// Returns the ring that remains after all merges of `ring`.
     pub(super) fn remaining_ring(&self, ring: RingId) -> RingId {
-        follow(&self.merged, ring)
+        resolve_merges(&self.merged, ring)
     }
 }
 
-fn follow(merged: &BTreeMap<RingId, RingId>, mut ring: RingId) -> RingId {
+fn resolve_merges(merged: &BTreeMap<RingId, RingId>, mut ring: RingId) -> RingId {
     // Merges form no cycle, because `evaluate` accepts none that would close one.
     while let Some(next) = merged.get(&ring) {
         ring = *next;

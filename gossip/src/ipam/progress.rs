@@ -15,9 +15,9 @@ use super::{
 pub(super) enum Progress {
     /// The ledger of the removed node is closed after the transfer with this number.
     Closed(u32),
-    /// This node will close it as soon as all others have acknowledged the removal.
+    /// The named heir will close the ledger as soon as all other nodes have acknowledged the removal.
     ClosedBy(PeerName),
-    /// The heir is being removed as well. That removal comes first, and waits for this node.
+    /// The heir is being removed as well. The heir's removal comes first, and waits for the named node.
     After(PeerName),
 }
 
@@ -40,7 +40,7 @@ impl Removals {
 
     /// Determines the removals from `ring` and their progress again.
     pub(super) fn update(&mut self, ring: RingId, orders: &Orders, ledgers: &Ledgers) {
-        self.all = follow(ring, orders, ledgers);
+        self.all = compute_progress(ring, orders, ledgers);
         let open = self.all.iter().filter(|(_, it)| !matches!(it, Progress::Closed(_)));
         self.open = open.copied().collect();
     }
@@ -89,7 +89,7 @@ impl Removals {
 }
 
 /// Returns the removals from `ring` with their states, the latest first.
-fn follow(ring: RingId, orders: &Orders, ledgers: &Ledgers) -> Vec<(Removal, Progress)> {
+fn compute_progress(ring: RingId, orders: &Orders, ledgers: &Ledgers) -> Vec<(Removal, Progress)> {
     let mut closed: BTreeMap<PeerName, (u32, PeerName)> = BTreeMap::new();
     let mut open: BTreeMap<PeerName, PeerName> = BTreeMap::new();
     let mut states = Vec::new();

@@ -66,7 +66,7 @@ impl RequestQueue {
         &self.pending
     }
 
-    /// Lets the requests be served whose time has come.
+    /// Clears each [`PendingRequest::not_before`] that has passed, so that the request can be served.
     pub(super) fn end_delays(&mut self, now: Time) {
         for pending in &mut self.pending {
             pending.not_before.take_if(|at| *at <= now);

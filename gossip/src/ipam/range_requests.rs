@@ -8,7 +8,7 @@ use std::{
 use weft_crypto::PeerName;
 
 use super::{
-    limits::{PATIENT_RETRY, REQUEST_PAUSE, REQUEST_RETRY},
+    limits::{BACKGROUND_RETRY, REQUEST_PAUSE, REQUEST_RETRY},
     wire::{PoolRequest, RangeRequest, RawName},
 };
 use crate::Time;
@@ -42,7 +42,7 @@ impl OutgoingRequest {
         self.current.as_ref()
     }
 
-    /// Returns the open request, unless it only agrees to succeed a node.
+    /// Returns the open request, unless it has no pools and only agrees to become a leaving node's successor.
     pub(super) fn for_addresses(&self) -> Option<&RangeRequest> {
         self.current().filter(|request| !request.pools.is_empty())
     }
@@ -87,9 +87,9 @@ impl OutgoingRequest {
     pub(super) fn timeout_for(&self, needs: &[PoolRequest]) -> Duration {
         match self.tried.len() {
             _ if needs.iter().any(|pool| pool.urgent) => REQUEST_RETRY,
-            0 => PATIENT_RETRY,
-            1 => 2 * PATIENT_RETRY,
-            _ => 4 * PATIENT_RETRY,
+            0 => BACKGROUND_RETRY,
+            1 => 2 * BACKGROUND_RETRY,
+            _ => 4 * BACKGROUND_RETRY,
         }
     }
 
@@ -187,7 +187,7 @@ impl IncomingRequests {
         self.served.insert(requester, seq);
     }
 
-    /// Forgets what was served to removed nodes. They get no more grants.
+    /// Forgets the numbers of the served requests of removed nodes. They get no more grants.
     pub(super) fn forget_removed(&mut self, is_removed: impl Fn(PeerName) -> bool) {
         self.served.retain(|node, _| !is_removed(*node));
     }

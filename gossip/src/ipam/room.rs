@@ -26,12 +26,14 @@ impl Ipam {
         self.ledgers.get(self.config.name).is_some_and(|ledger| ledger.moves() >= FEW_MOVES)
     }
 
-    /// Gives moves room of their own, also the earlier ones. Every member must accept the longer ledgers.
+    /// Counts all moves, including earlier ones, against [`MAX_MOVES`] instead of [`MAX_TRANSFERS`]. Every member must
+    /// accept the longer ledgers.
     pub(crate) fn allow_moves(&mut self) {
         self.has_moves = true;
     }
 
-    /// Returns whether there is room for a grant to a node, or for a move. Nobody gets more than remain for the others.
+    /// Returns whether there is room for a grant to a node, or for a move. No node gets more grants than the ledger has
+    /// left for all other nodes.
     pub(super) fn has_room_for(&self, to: PeerName, is_move: bool) -> bool {
         let Some(ledger) = self.ledgers.get(self.config.name) else { return true };
         let removals = u32::try_from(self.transfers_for_removals()).unwrap_or(u32::MAX);
@@ -42,7 +44,8 @@ impl Ipam {
         } else if is_move {
             moved < MAX_MOVES.saturating_sub(ledger.moves())
         } else {
-            // The ledger does not show why a single address was granted, so each may be a move while there is room for those.
+            // The ledger does not show why a single address was granted, so each such grant counts as a move until
+            // `MAX_MOVES` is reached.
             let moves = ledger.moves().min(MAX_MOVES);
             let given = if moves < MAX_MOVES { given - moved } else { given };
             given < most.saturating_sub(ledger.len() - moves)

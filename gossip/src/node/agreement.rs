@@ -7,7 +7,8 @@ use crate::{Time, limits::DISAGREEMENT_TIME, message::Message};
 /// have stayed the same for [`DISAGREEMENT_TIME`].
 #[derive(Clone, Debug, Default)]
 pub(super) struct Agreement {
-    /// The last hash sent. It begins as 0, the hash of no objects, which a silent neighbour need not be told.
+    /// The last hash sent. It begins as 0, the hash of no objects, so a node without objects sends no hash unless it is
+    /// asked.
     sent: u64,
     /// `None` for a neighbour without objects that was not asked, and for one of the first release.
     received: Option<u64>,

@@ -55,13 +55,13 @@ impl Node {
         self.neighbours.values().any(|it| !it.backlog.is_joining)
     }
 
-    /// Goes on as if this node had caught up, because that takes too long.
+    /// Marks this node as caught up after a timeout, although records may be missing.
     pub fn skip_catching_up(&mut self, now: Time) {
         self.finish_catching_up();
         self.settle(now);
     }
 
-    /// Tells a neighbour that this node is joining, if it is. The neighbour replies if it is not.
+    /// Tells a neighbour that this node is joining, if it is. A neighbour that is not joining itself replies.
     pub(super) fn announce_joining(&mut self, to: PeerName) {
         if self.is_joining() {
             self.catch_up.announced = true;

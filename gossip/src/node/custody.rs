@@ -1,6 +1,7 @@
 //! Keeps objects in force when their writer loses its membership or its right to write them.
 //!
-//! Each node first retains what it enforces ([`crate::objects`]). Then the version gets a new place that all nodes accept:
+//! Each node first retains the versions that it enforces ([`crate::objects`]). Each version is then published again, in
+//! a record that all nodes accept:
 //!
 //! - The operator who changes a membership signs the versions that the local node has ([`super::plan`]). If a release without such
 //!   statements is still in the mesh, that node writes them again instead.
@@ -54,8 +55,8 @@ impl Node {
         }
     }
 
-    /// Publishes this node's object records again, after it got the right back. Nodes that never heard of the loss still
-    /// have them, so their slots are not free.
+    /// Publishes this node's object records again, after it has regained the right to write objects. Nodes that never
+    /// learned that it had lost the right still have the records, so their slots are not free.
     pub(super) fn republish_objects(&mut self) {
         for (key, record) in std::mem::take(&mut self.own.withdrawn) {
             self.stage(key, record.value().map(<[u8]>::to_vec));
@@ -131,7 +132,8 @@ impl Node {
         }
     }
 
-    /// Writes the retained versions again, except for some, if this node may. Those that do not fit stay retained.
+    /// Writes the retained versions again, except those in `except`, if this node may write objects. Those that do not
+    /// fit stay retained.
     pub(super) fn share_retained(&mut self, except: &BTreeSet<ObjectKey>, now: Time) {
         if !self.may_write_objects() {
             return;

@@ -1,4 +1,4 @@
-//! The addresses that hosts have in the mesh. They are what the names of nodes stand for.
+//! The addresses that hosts have in the mesh. The DNS names of nodes resolve to them.
 
 use std::net::IpAddr;
 

@@ -66,7 +66,7 @@ impl Node {
         warnings
     }
 
-    /// Returns what keeps a locked mesh from following all rules for tokens and revocations, if anything does.
+    /// Returns the reason why a locked mesh does not enforce all rules for tokens and revocations yet, if there is one.
     pub fn pending_rules(&self) -> Option<String> {
         if !self.trust().is_locked() || self.trust().vouched.contains_key(&Scope::WithoutProof) {
             return None;

@@ -21,8 +21,8 @@ use crate::{
 /// The value of a record of [`Kind::LEVELS`].
 #[derive(Clone, Copy, Debug, Encode, Decode)]
 struct Announcement {
-    /// The start of the origin for which the levels hold. A node of the first release passes this record on without
-    /// reading it, even its own from before a rollback.
+    /// The boot ID of the origin's run to which the levels apply. A node of the first release forwards this record
+    /// without reading it, even the record that it wrote itself before a rollback.
     boot_id: u64,
     levels: Levels,
 }
@@ -64,8 +64,8 @@ impl Node {
         self.own.level() >= level
     }
 
-    /// Starts to use a level as soon as every member supports it, and returns whether that is so now. Otherwise
-    /// [`Event::LevelChanged`] follows. From then on, no member can return to a release without the level.
+    /// Starts to use a level as soon as every member supports it, and returns whether the level is in use now.
+    /// Otherwise [`Event::LevelChanged`] follows. From then on, no member can return to a release without the level.
     pub fn require(&mut self, level: Level, now: Time) -> bool {
         if !self.uses(level) {
             self.features.wanted = self.features.wanted.max(level);
@@ -179,7 +179,8 @@ impl Node {
         self.features.has_synced && self.knows_ring() || is_alone()
     }
 
-    /// Returns a warning if some members use a level that others lack. They did not know of each other then.
+    /// Returns a warning if some members use a level that others lack. This happens if a member raised its level before
+    /// it knew of the others.
     pub(super) fn level_warning(&self) -> Option<Diagnosis> {
         let level = self.mesh_level();
         let mut behind = self.held_back_by(level);

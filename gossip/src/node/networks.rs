@@ -18,7 +18,8 @@ use crate::{
 pub struct Networks {
     /// The prefixes to which it leads, sorted and distinct. At most [`MAX_PREFIXES`].
     pub announced: Vec<Announcement>,
-    /// The networks of its host that may open connections to Pods. They attract only the replies.
+    /// The networks of its host that may open connections to Pods. Other nodes route only the replies of these
+    /// connections to this node.
     pub exposed: Vec<IpNet>,
 }
 
@@ -27,15 +28,15 @@ pub struct Networks {
 pub struct Announcement {
     /// The addresses under which the mesh knows the network.
     pub prefix: IpNet,
-    /// The way from the node to these addresses.
+    /// The node's next hop to these addresses.
     pub behind: Behind,
-    /// Whether the node cannot take that way now.
+    /// Whether the node cannot reach these addresses now.
     pub is_down: bool,
     /// The rank among the nodes with this prefix. A node raises it above all others when its Pod takes a shared address.
     pub claim: u32,
 }
 
-/// The way from a node to a prefix that it announces.
+/// The next hop from a node to a prefix that it announces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub enum Behind {
     /// The host's routing.

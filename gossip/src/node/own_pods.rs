@@ -59,7 +59,8 @@ impl Node {
         left_out
     }
 
-    /// Remembers the slot of a Pod of an earlier run, unless the Pods are already published. Returns whether it has.
+    /// Remembers the slot of a Pod of an earlier run, unless the Pods are already published. Returns whether the record
+    /// was such a Pod, and needs no further handling.
     pub(super) fn note_earlier_pod(&mut self, record: &Record) -> bool {
         let slot = slot_of(&record.key().name)
             .filter(|slot| record.key().kind == Kind::POD && *slot < MAX_PODS);

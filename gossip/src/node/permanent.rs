@@ -33,7 +33,7 @@ impl PermanentRecords {
             && let Some(entry) = LogEntry::read(record)
         {
             if !is_new {
-                // An operator has signed the same again within a second. It now has a later position.
+                // An operator has signed the same statement again within a second. It now has a later position.
                 self.membership
                     .retain(|old| (old.authority, old.id) != (entry.authority, entry.id));
             }

@@ -26,7 +26,7 @@ pub struct MembershipChange {
 pub struct Plan {
     /// Whether the mesh can use these statements, and certificates with proofs and limits. Otherwise there are none.
     pub is_supported: bool,
-    /// The members whose release keeps it from that.
+    /// The members whose release does not support these statements.
     pub held_back_by: Vec<PeerName>,
     /// The statements. Publish them after the revocations, and before the admissions.
     pub statements: Vec<Statement>,
@@ -117,7 +117,7 @@ impl Node {
     ) -> Result<Vec<Statement>, ObjectError> {
         let values = self.shared.objects.stamp(changes, self.shared.wall(now))?;
         let writes: Vec<_> = values.into_iter().map(|value| value.written_on(self.name)).collect();
-        // The other half is for revocations and removals.
+        // The other half of the log is reserved for revocations and removals.
         if self.log_size() + writes.iter().map(ObjectWrite::size).sum::<usize>()
             > MAX_STATEMENT_BYTES / 2
         {

@@ -8,8 +8,8 @@ use crate::{Credentials, LogEntry, Trust};
 
 /// The trust of this node, and the rights that follow from it.
 ///
-/// Invariants: the trust is the configured one after the statements of the authority. The own credentials are the
-/// certificates of this trust, checked. So this node's rights always match the trust.
+/// Invariants: the trust is the configured one after the statements of the authority. `own_credentials` has the checked
+/// certificates of this trust. So this node's rights always match the trust.
 pub(super) struct MemberRights {
     name: PeerName,
     configured: Trust,

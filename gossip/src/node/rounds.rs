@@ -1,7 +1,7 @@
 //! Decides when this node compares its records with which neighbour.
 //!
-//! New records are pushed, so a round only repairs what was dropped or refused. That happens while records change. So rounds
-//! become rare when all have found the same records for a while.
+//! New records are pushed, so a round only repairs what was dropped or refused. That happens while records change. So
+//! rounds become rare once they have found no difference for a while.
 
 use std::collections::BTreeSet;
 
@@ -20,11 +20,11 @@ use crate::{
 pub(super) struct Rounds {
     /// The time of the next regular round.
     next_at: Time,
-    /// The neighbour of the last one.
+    /// The neighbour of the last regular round.
     last: Option<PeerName>,
     /// The neighbour of the round that is due now, unless it is left out.
     current: Option<PeerName>,
-    /// The number of rounds since records changed or differed, and the time before which further ones are left out.
+    /// The number of rounds since records changed or differed, and the time until which regular rounds are skipped.
     calm: u32,
     paused_until: Time,
     /// A hash of the records at the last round.

@@ -34,7 +34,7 @@ pub(super) struct Snapshot {
 #[derive(Debug, Encode, Decode)]
 pub(super) struct Change {
     pub(super) ceiling: u64,
-    /// Those of these records that changed since the last write.
+    /// The entries of [`Snapshot::records`] that changed since the last write.
     pub(super) records: Vec<SignedRecord>,
     pub(super) ipam: IpamChange,
 }

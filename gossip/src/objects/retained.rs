@@ -50,7 +50,7 @@ impl Objects {
         }
     }
 
-    /// Retains the version of an object that counts, if its place is about to go.
+    /// Retains the version of an object that counts, if its place is about to be removed.
     fn retain(&mut self, key: &ObjectKey, goes: impl Fn(Place) -> bool, wall: u64) {
         let Some(places) = self.held.get_mut(key) else { return };
         if let Some((_, version)) = greatest(places, wall).filter(|(place, _)| goes(*place)) {
@@ -106,7 +106,7 @@ impl Objects {
     /// copy has the same stamp, so it overrules nothing that the original did not.
     pub(crate) fn copy_of(&self, write: ObjectWrite) -> Option<ObjectValue> {
         let ObjectWrite { key, mut stamp, body, .. } = write;
-        // Among equal stamps, the name of the writer decides. That of the copy is another one.
+        // Among equal stamps, the name of the writer decides. The copy has another writer than the original.
         let is_rival =
             |it: &ObjectVersion| it.stamp == stamp && it.body.as_deref() != body.as_deref();
         if self.held.get(&key)?.values().any(is_rival) {
