@@ -10,7 +10,7 @@ use super::{
 };
 
 impl Ipam {
-    /// Returns the order with which an operator merges the ring of `peer` and this node's ring. All nodes of the smaller
+    /// Returns the order with which an operator merges the ring of `with` and this node's ring. All nodes of the smaller
     /// ring, or of this node's ring if `join` is set, move to the other one as soon as they learn of it, and take their
     /// addresses in use with them. If such an address is also in use in the remaining ring, the Pod that moved loses it
     /// ([`Ipam::poll_revocation`]).

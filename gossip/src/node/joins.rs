@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use weft_crypto::PeerName;
-use weft_diagnosis::{Diagnosis, Fix};
+use weft_diagnosis::Diagnosis;
 
 use super::Node;
 use crate::{Feature, Join, Scope};
@@ -47,20 +47,17 @@ impl Node {
             let cause = format!(
                 "one join token admitted {count} nodes ({users}), so {sponsor} was probably captured"
             );
-            warnings
-                .push(Diagnosis::new(cause).advise("revoke it, and those that you do not know"));
+            let fix = "revoke it, and those that you do not know";
+            warnings.push(Diagnosis::new(cause).advise(fix));
         }
         // Nodes that never knew such an owner refuse the grants to it, and all later grants of the same granter.
         if self.trust().is_locked() && !self.neighbours.is_empty() {
             let strangers = self.ipam.participants().filter(|node| !self.was_member(*node));
             for node in strangers.take(MAX_WARNINGS) {
                 let cause = format!("{} owns addresses, but is no member", node.short());
-                let command = format!("weft revoke {node}");
-                let revoke =
-                    Fix { text: format!("on this node, run `{command}`"), command: Some(command) };
-                warnings.push(
-                    Diagnosis::new(cause).fix(revoke).advise("admit it with `weft member set`"),
-                );
+                let revoke = format!("on this node, run `weft revoke {node}`");
+                let admit = "admit it with `weft member set`";
+                warnings.push(Diagnosis::new(cause).advise(revoke).advise(admit));
             }
         }
         warnings
