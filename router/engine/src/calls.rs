@@ -53,7 +53,7 @@ impl Engine {
     pub(super) fn start_attach(&mut self, call: AttachCall, now: Time) {
         match self.saving.failure() {
             Some(failure) if !self.pods.is_attached(&call) => {
-                let refusal = call.refuse(ErrorCode::NotReady, failure.to_owned());
+                let refusal = call.refuse(ErrorCode::NotReady, failure.to_string());
                 self.outputs.push_back(refusal);
             }
             _ if self.catch_up.why_waiting().is_some() && !self.pods.is_attached(&call) => {

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 use weft_api::attach::AttachmentQuery;
+use weft_api::diagnosis::Diagnosis;
 use weft_api::error::ErrorCode;
 use weft_api::problem::{Code, Problem};
 use weft_desired::policy::Basis;
@@ -133,10 +134,8 @@ impl CatchUp {
         let is_overdue =
             self.stage == Stage::Joining && node.knows_ring() && now >= self.overdue_at;
         let why = self.why_waiting().filter(|_| is_overdue)?;
-        Some(
-            Code::CatchingUp
-                .with(format!("new Pods wait, because {why}: see `weft status connections`")),
-        )
+        let cause = Diagnosis::new(format!("new Pods wait, because {why}"));
+        Some(Code::CatchingUp.with(cause.advise("see `weft status connections`")))
     }
 
     /// Keeps a request until [`Self::release_attaches`] returns it.

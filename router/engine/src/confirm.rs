@@ -78,7 +78,9 @@ impl Engine {
     /// Returns the reason why this node's records say nothing about the mesh yet, if there is one.
     pub fn why_unsettled(&self, now: Time) -> Option<String> {
         if !self.mesh.node.is_published() {
-            return Some(self.saving.failure().unwrap_or("it is saving a change").to_owned());
+            return Some(
+                self.saving.failure().unwrap_or("it is saving a change".into()).to_string(),
+            );
         }
         let node = &self.mesh.node;
         if !node.knows_ring() || node.own_removal().is_some() {

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 use weft_api::attach::AttachmentQuery;
+use weft_api::diagnosis::Diagnosis;
 use weft_api::error::ErrorCode;
 use weft_crypto::PeerName;
 use weft_gossip::{Node, Time};
@@ -177,17 +178,17 @@ impl Copies {
         }
     }
 
-    fn describe(node: &Node, member: PeerName) -> String {
-        let remedy = if node.trust().is_locked() {
-            format!("run `weft revoke {}`", member.short())
+    fn describe(node: &Node, member: PeerName) -> Diagnosis {
+        let cause = Diagnosis::new(format!(
+            "another host started with a copy of the data directory of {}, and had to give up this identity: if \
+             nobody copied it, the node's key was stolen",
+            node.label(member)
+        ));
+        if node.trust().is_locked() {
+            cause.run(format!("weft revoke {}", member.short()))
         } else {
-            "run `weft reset` on that node, and change the secret".to_owned()
-        };
-        format!(
-            "another host started with a copy of the data directory of {node}, and had to give up this identity: if \
-             nobody copied it, the node's key was stolen: {remedy}",
-            node = node.label(member)
-        )
+            cause.advise("run `weft reset` on that node, and change the secret")
+        }
     }
 
     /// Returns the reason why this node does not assign addresses yet, if there is one.
@@ -199,14 +200,15 @@ impl Copies {
     }
 
     /// Returns warnings about copied and moved data directories.
-    pub(super) fn warnings(&self, node: &Node, now: Time) -> Vec<String> {
+    pub(super) fn warnings(&self, node: &Node, now: Time) -> Vec<Diagnosis> {
         let recent = self.found.iter().filter(|(_, (_, at))| now.since(*at) < WARNING_TIME);
-        let mut warnings: Vec<String> =
+        let mut warnings: Vec<_> =
             recent.map(|(member, _)| Self::describe(node, *member)).collect();
         if self.moved.is_some() {
-            let unanswered = "the data directory comes from another machine, and no peer is reachable that knows \
-                              whether that one still runs: connect this node to the mesh";
-            warnings.push(self.why_listening().unwrap_or(unanswered).to_owned());
+            let cause = "the data directory comes from another machine, and no peer is reachable that knows \
+                         whether that one still runs";
+            let unanswered = Diagnosis::new(cause).advise("connect this node to the mesh");
+            warnings.push(self.why_listening().map_or(unanswered, Diagnosis::new));
         }
         warnings
     }

@@ -504,7 +504,7 @@ impl Engine {
         kubernetes.check_belonging(&self.mesh.node, is_connected, &mut self.pods, now);
         kubernetes.check_isolation(is_connected, now);
         kubernetes.update_hosts(&self.mesh.node);
-        let isolation = kubernetes.isolation();
+        let isolation = kubernetes.isolation().map(|it| it.to_string());
         let mut again = self.why_not_assigning().is_none()
             && self.pods.require_host_address(&mut self.mesh.node, now);
         let why_not_serving = self.why_not_serving().or(isolation);

@@ -23,9 +23,8 @@ impl Engine {
         self.why_not_serving().or_else(|| {
             let kubernetes = self.kubernetes.as_ref()?;
             let is_overdue = kubernetes.is_overdue(now);
-            kubernetes
-                .isolation()
-                .or_else(|| is_overdue.then(|| "the Kubernetes API is unavailable".to_owned()))
+            let isolation = kubernetes.isolation().map(|it| it.to_string());
+            isolation.or_else(|| is_overdue.then(|| "the Kubernetes API is unavailable".to_owned()))
         })
     }
 
@@ -47,12 +46,11 @@ impl Engine {
             return Some("the NetworkPolicies of this cluster are not known yet".to_owned());
         }
         let blockage = self.policy.blockage().map(ToString::to_string);
-        let failure = self
-            .data_failure
+        let unsaved = self.saving.failure().map(|it| it.to_string());
+        self.data_failure
             .as_deref()
-            .or(self.saving.failure())
-            .or(self.host_problems.failure.as_deref());
-        failure
+            .or(unsaved.as_deref())
+            .or(self.host_problems.failure.as_deref())
             .or(self.policy.failure())
             .or(blockage.as_deref())
             // A restarted node delays new Pods only for a moment.

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use tracing::{error, info, warn};
+use weft_api::diagnosis::Diagnosis;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_gossip::{DiskWrite, Node, Time};
 
@@ -26,8 +27,8 @@ pub(super) struct Saving {
     journal: u64,
     /// The length of the last checkpoint, in bytes.
     checkpoint: u64,
-    /// The error text while the journal cannot be written.
-    failure: Option<String>,
+    /// The error while the journal cannot be written.
+    failure: Option<Diagnosis>,
     outputs: VecDeque<Output>,
 }
 
@@ -45,9 +46,9 @@ impl Saving {
         }
     }
 
-    /// Returns the error text while the journal cannot be written.
-    pub(super) fn failure(&self) -> Option<&str> {
-        self.failure.as_deref()
+    /// Returns the error while the journal cannot be written.
+    pub(super) fn failure(&self) -> Option<Diagnosis> {
+        self.failure.clone()
     }
 
     /// Returns the next output.
@@ -145,17 +146,18 @@ impl Saving {
         node: &mut Node,
         now: Time,
     ) -> ErrorBody {
-        let text =
-            format!("cannot save the node's state: {why}: free disk space, or repair the disk");
-        let body = ErrorBody { code: ErrorCode::NotReady, message: text.clone() };
+        let failure = Diagnosis::new(format!("cannot save the node's state: {why}"))
+            .advise("free disk space")
+            .advise("repair the disk");
+        let body = ErrorBody { code: ErrorCode::NotReady, message: failure.to_string() };
         let replies = if kind.in_journal() {
-            if self.failure.replace(text).is_none() {
+            if self.failure.replace(failure).is_none() {
                 error!("{}", body.message);
             }
             pods.handle_save_failed(&body, node, now);
             self.gossip.fail(u64::MAX)
         } else {
-            warn!("{text}");
+            warn!("{failure}");
             if kind == Kind::Targets { self.targets.fail(u64::MAX) } else { Vec::new() }
         };
         self.outputs.extend(replies.into_iter().map(|reply| reply.complete(Err(body.clone()))));

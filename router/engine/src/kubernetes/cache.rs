@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
+use tracing::warn;
 use weft_desired::kubernetes::{Object, ObjectId, Resource};
 use weft_gossip::ObjectKey;
 
 use super::origin::VerifiedOrigin;
 use super::pods::{KnownPod, PodKey};
 use crate::policy::hosts::HostAddresses;
-use crate::policy::parse::{NAMESPACE, POLICY, PolicyObject, PolicySet, read_value};
+use crate::policy::parse::{NAMESPACE, POLICY, Parsed, PolicySet, read_value};
 
 /// The namespace whose UID identifies a cluster.
 const SYSTEM: &str = "kube-system";
@@ -61,22 +62,16 @@ struct SavedObject {
 pub(super) struct ApiObject {
     pub(super) uid: String,
     pub(super) value: Value,
-    pub(super) object: Option<PolicyObject>,
-    pub(super) fault: Option<String>,
+    pub(super) parsed: Parsed,
 }
 
 /// Parses an object in the same way as those from other nodes.
 fn parse_object(resource: Resource, id: &ObjectId, uid: String, value: Value) -> ApiObject {
-    let (object, fault) = read_value(&key_of(resource, id), &value);
-    if let Some(fault) = &fault {
-        tracing::warn!(
-            kind = resource.as_str(),
-            namespace = id.namespace,
-            name = id.name,
-            "{fault}"
-        );
+    let parsed = read_value(&key_of(resource, id), &value);
+    if let Some(fault) = &parsed.fault {
+        warn!(kind = resource.as_str(), namespace = id.namespace, name = id.name, "{fault}");
     }
-    ApiObject { uid, value, object: object.and_then(PolicyObject::from_object), fault }
+    ApiObject { uid, value, parsed }
 }
 
 pub(super) fn key_of(resource: Resource, id: &ObjectId) -> ObjectKey {
@@ -107,7 +102,7 @@ impl Cache {
     /// Updates `policy_set`. Call this after changes of namespaces, policies or hosts.
     pub(super) fn update_policy_set(&mut self) {
         let all = self.namespaces.values().chain(self.policies.values());
-        self.policy_set = PolicySet::new(all.filter_map(|object| object.object.as_ref()))
+        self.policy_set = PolicySet::new(all.filter_map(|object| object.parsed.object.as_ref()))
             .with_hosts(self.hosts.clone());
     }
 

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tracing::{info, warn};
+use weft_api::diagnosis::Diagnosis;
 use weft_crypto::PeerName;
 use weft_desired::kubernetes::Resource;
 use weft_gossip::{Node, Time};
@@ -231,26 +232,22 @@ impl ApiMode {
     }
 
     /// Returns warnings about peers whose Node was deleted.
-    pub(super) fn deleted_node_warnings(&self, gossip: &Node) -> impl Iterator<Item = String> {
+    pub(super) fn deleted_node_warnings(&self, gossip: &Node) -> impl Iterator<Item = Diagnosis> {
         self.node_peers.peers.iter().filter_map(move |(peer, NodePeer { node, deleted })| {
             let DeletedNode { reachable, error, unreachable_since } = deleted.as_ref()?;
             let (label, short) = (gossip.label(*peer), peer.short());
+            let deleted = format!("Node {node} was deleted from Kubernetes");
             Some(match error {
-                Some(why) => format!(
-                    "Node {node} was deleted from Kubernetes, but {label} cannot be removed from \
-                     the ring: {why}"
-                ),
-                None if *reachable => format!(
-                    "Node {node} was deleted from Kubernetes, but {label} is still running: \
-                     restart its kubelet to register the Node again, or run `weft rmpeer {short}`"
-                ),
+                Some(why) => format!("{deleted}, but {label} cannot be removed from the ring: {why}").into(),
+                None if *reachable => Diagnosis::new(format!("{deleted}, but {label} is still running"))
+                    .advise("restart its kubelet to register the Node again")
+                    .run(format!("weft rmpeer {short}")),
                 None => {
                     unreachable_since.as_ref()?;
-                    format!(
-                        "Node {node} was deleted from Kubernetes: {label} will be removed from the \
-                         ring after it has been unreachable for {} s",
+                    Diagnosis::new(format!(
+                        "{deleted}: {label} will be removed from the ring after it has been unreachable for {} s",
                         UNREACHABLE_TIME.as_secs()
-                    )
+                    ))
                 }
             })
         })

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use weft_api::diagnosis::Diagnosis;
 use weft_desired::kubernetes::Resource;
 use weft_gossip::Time;
 
@@ -43,13 +44,14 @@ impl ApiMode {
     }
 
     /// Returns a warning if the node is cut off.
-    pub(crate) fn isolation(&self) -> Option<String> {
+    pub(crate) fn isolation(&self) -> Option<Diagnosis> {
         self.isolation.is_lasting.then(|| {
-            format!(
-                "this node reaches no other one, although their Nodes are Ready: check that all have the same secret, \
-                 and that UDP port {} is open; `weft status connections` has the errors",
+            let cause = "this node reaches no other one, although their Nodes are Ready";
+            Diagnosis::new(cause).advise(format!(
+                "check that all have the same secret, and that UDP port {} is open; \
+                 `weft status connections` has the errors",
                 self.node_settings.port
-            )
+            ))
         })
     }
 }

@@ -8,16 +8,13 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use ipnet::IpNet;
+use weft_api::diagnosis::{Diagnosis, few};
 use weft_crypto::PeerName;
 use weft_desired::kubernetes::{ClusterRanges, NodeInfo};
 use weft_gossip::{Connector, Node, Time};
 
 use super::ApiMode;
 use crate::policy::hosts::HostAddresses;
-
-/// The maximum number of Nodes that a warning names.
-const MAX_NAMED: usize = 3;
 
 /// The last known Nodes.
 #[derive(Debug, Default)]
@@ -81,47 +78,43 @@ impl ApiMode {
     }
 
     /// Returns a warning for each range that overlaps the Nodes or the Services, or that kube-proxy does not know.
-    pub(super) fn overlaps(&self, ranges: &[IpNet]) -> Vec<String> {
-        let mut lines = Vec::new();
-        for range in ranges {
+    pub(super) fn overlaps(&self) -> Vec<Diagnosis> {
+        let mut warnings = Vec::new();
+        let overlap = |cause: String| Diagnosis::new(cause).advise("set another --ipalloc-range");
+        for range in &self.node_settings.ranges {
             let nodes = self.nodes.listed.iter().flat_map(BTreeMap::values);
-            let inside = nodes.filter_map(|node| {
+            let inside = few(nodes.filter_map(|node| {
                 let address = node.addresses.iter().find(|address| range.contains(*address))?;
                 Some(format!("{} ({address})", node.name))
-            });
-            let inside: Vec<String> = inside.collect();
+            }));
             if !inside.is_empty() {
-                let more = inside.len().saturating_sub(MAX_NAMED);
-                let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-                let named = inside.iter().take(MAX_NAMED).cloned().collect::<Vec<_>>().join(", ");
-                lines.push(format!(
-                    "the range {range} contains addresses of the cluster's nodes, which Pods may \
-                     not reach ({named}{more}): set another --ipalloc-range"
-                ));
+                warnings.push(overlap(format!(
+                    "the range {range} contains addresses of the cluster's nodes, which Pods may not reach ({inside})"
+                )));
             }
             let ClusterRanges { proxy, services, .. } = &self.cluster_ranges;
             let known = proxy.iter().find(|known| known.addr().is_ipv4() == range.addr().is_ipv4());
             if let Some(known) = known.filter(|known| !known.contains(range)) {
-                lines.push(format!(
+                let cause = format!(
                     "kube-proxy expects Pods in {known}, but they are in {range}, so policies do not recognise Pods \
-                     that use a Service: set clusterCIDR in the ConfigMap kube-proxy to {range}, and restart kube-proxy"
-                ));
+                     that use a Service"
+                );
+                warnings.push(Diagnosis::new(cause).advise(format!(
+                    "set clusterCIDR in the ConfigMap kube-proxy to {range}, and restart kube-proxy"
+                )));
             }
+            let cause = format!("the range {range} overlaps the cluster's Services");
             if let Some(services) =
                 services.iter().find(|it| it.contains(range) || range.contains(*it))
             {
-                lines.push(format!(
-                    "the range {range} overlaps the cluster's Services ({services}), so some of them cannot be \
-                     reached: set another --ipalloc-range"
-                ));
+                warnings.push(overlap(format!(
+                    "{cause} ({services}), so some of them cannot be reached"
+                )));
             } else if let Some(service) = self.settings.service.filter(|ip| range.contains(ip)) {
-                lines.push(format!(
-                    "the range {range} overlaps the cluster's Services (the API server's is \
-                     {service}): set another --ipalloc-range"
-                ));
+                warnings.push(overlap(format!("{cause} (the API server's is {service})")));
             }
         }
-        lines
+        warnings
     }
 
     /// Handles a new list of all Nodes.

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use weft_api::diagnosis::Diagnosis;
 use weft_api::policy::StoredObject;
 use weft_api::utc::parse_utc;
 use weft_desired::kubernetes::{ObjectId, Resource, StatusUpdate};
@@ -33,7 +34,7 @@ pub(super) struct PolicyWarnings(BTreeMap<ObjectId, PolicyWarning>);
 #[derive(Debug)]
 struct PolicyWarning {
     uid: String,
-    fault: String,
+    fault: Diagnosis,
     /// The time at which the Event is due; `None` after this node or another one has created it.
     due: Option<Time>,
 }
@@ -43,7 +44,7 @@ impl PolicyWarnings {
     pub(super) fn update(&mut self, cache: &Cache, now: Time) {
         self.0.retain(|id, _| cache.policies.contains_key(id));
         for (id, object) in &cache.policies {
-            let Some(fault) = &object.fault else {
+            let Some(fault) = &object.parsed.fault else {
                 self.0.remove(id);
                 continue;
             };
@@ -79,10 +80,9 @@ impl PolicyWarnings {
 
 impl ApiMode {
     /// Returns a warning for each invalid object.
-    pub(super) fn faults(&self) -> impl Iterator<Item = String> {
+    pub(super) fn faults(&self) -> impl Iterator<Item = Diagnosis> {
         self.all_objects().filter_map(|(resource, id, object)| {
-            let fault = object.fault.as_ref()?;
-            Some(format!("{} from the Kubernetes API: {fault}", key_of(resource, id)))
+            object.parsed.warning(format!("{} from the Kubernetes API", key_of(resource, id)))
         })
     }
 

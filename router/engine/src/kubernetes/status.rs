@@ -1,5 +1,6 @@
 //! Status, warnings and metrics of API mode.
 
+use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_api::problem::{Code, Problem};
 use weft_api::status::{Kubernetes as View, KubernetesState};
 use weft_api::utc::utc;
@@ -53,34 +54,38 @@ impl ApiMode {
         }
         warnings.extend(Code::Isolated.each(self.isolation()));
         warnings.extend(Code::KubernetesNode.each(self.why_unverified()));
-        let node = &self.settings.node;
-        match &self.nodes.listed {
-            Some(nodes) if nodes.is_empty() => warnings.push(Code::KubernetesNode.with(
-                "the Kubernetes API has no Nodes: check whether it lost its data; meanwhile, no \
-                 node is removed from the ring",
-            )),
-            Some(nodes) if !nodes.contains_key(node) => {
-                warnings.push(Code::KubernetesNode.with(format!(
-                    "the Kubernetes API has no Node {node} for this node: restart the kubelet to \
-                 register it, or correct --kubernetes-node; meanwhile, no node is removed from the \
-                 ring"
-                )))
-            }
-            Some(_) | None => {}
-        }
+        warnings.extend(Code::KubernetesNode.each(self.missing_node_warning()));
         for (peer, node) in &self.nodes.unreachable_peers {
-            warnings.push(Code::KubernetesNode.with(format!(
-                "not creating a ring, because {}, which Node {node} names, may have one and is \
-                 unreachable: start weft there; if it is gone for good, delete the Node or its \
-                 annotation {PEER_ANNOTATION}",
+            let cause = Diagnosis::new(format!(
+                "not creating a ring, because {}, which Node {node} names, may have one and is unreachable",
                 gossip.label(*peer)
-            )));
+            ));
+            let delete =
+                Fix::manual(format!("delete the Node or its annotation {PEER_ANNOTATION}"));
+            let diagnosis =
+                cause.advise("start weft there").fix(delete.only_if("it is gone for good"));
+            warnings.push(Code::KubernetesNode.with(diagnosis));
         }
         warnings.extend(Code::KubernetesNode.each(self.deleted_node_warnings(gossip)));
-        warnings.extend(Code::KubernetesRange.each(self.overlaps(&self.node_settings.ranges)));
+        warnings.extend(Code::KubernetesRange.each(self.overlaps()));
         warnings.extend(Code::InvalidPolicy.each(self.faults()));
         warnings.extend(Code::KubernetesApi.each(self.publish_error.clone()));
         warnings
+    }
+
+    /// Returns a warning if the list of Nodes lacks this node's own.
+    fn missing_node_warning(&self) -> Option<Diagnosis> {
+        let node = &self.settings.node;
+        let nodes = self.nodes.listed.as_ref().filter(|nodes| !nodes.contains_key(node))?;
+        let effect = "so no node is removed from the ring";
+        Some(if nodes.is_empty() {
+            Diagnosis::new(format!("the Kubernetes API has no Nodes, {effect}"))
+                .advise("check whether it lost its data")
+        } else {
+            Diagnosis::new(format!("the Kubernetes API has no Node {node} for this node, {effect}"))
+                .advise("restart the kubelet to register it")
+                .advise("correct --kubernetes-node")
+        })
     }
 
     /// Returns whether any watch has failed for too long for this node to be ready.

@@ -15,6 +15,7 @@ mod statements;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use weft_api::diagnosis::{Diagnosis, few};
 use weft_api::problem::{Code, Problem};
 use weft_gossip::{Node, Time, Trust};
 
@@ -26,9 +27,6 @@ pub(super) use removal::removal_list;
 use reset::PendingReset;
 pub use statements::{SavedMembership, statement_log};
 pub(super) use statements::{describe_membership, publish_statements};
-
-/// The maximum number of nodes that a warning names.
-const MAX_NAMES: usize = 5;
 
 /// The state machine of changes of membership.
 pub(super) struct Membership {
@@ -93,22 +91,18 @@ impl Membership {
 }
 
 /// Returns a warning while two secrets are accepted.
-fn secrets_warning(node: &Node) -> Option<String> {
+fn secrets_warning(node: &Node) -> Option<Diagnosis> {
     if node.trust().authorities.len() < 2 {
         return None;
     }
-    let mut lack = node.without_all_certificates().into_iter().map(|name| node.label(name));
-    let named = lack.by_ref().take(MAX_NAMES).collect::<Vec<_>>().join(", ");
-    Some(if named.is_empty() {
-        "two secrets are accepted, and all reachable nodes have both: remove the old one from each secret file, \
-         and run `weft secret reload` on each node"
-            .to_owned()
-    } else {
-        let more = if lack.next().is_some() { ", ..." } else { "" };
-        format!(
-            "two secrets are accepted, but some nodes have only one of them ({named}{more}): if they lack the new \
-             one, add it to their secret file; if they have only the new one, remove the old one here; then run \
-             `weft secret reload` where the file has changed"
+    let lacking = few(node.without_all_certificates().into_iter().map(|name| node.label(name)));
+    Some(if lacking.is_empty() {
+        Diagnosis::new("two secrets are accepted, and all reachable nodes have both").advise(
+            "remove the old one from each secret file, and run `weft secret reload` on each node",
         )
+    } else {
+        Diagnosis::new(format!("two secrets are accepted, but some nodes have only one of them ({lacking})"))
+            .advise("if they lack the new one, add it to their secret file and run `weft secret reload` there")
+            .advise("if they have only the new one, remove the old one here and run `weft secret reload`")
     })
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use tracing::info;
+use weft_api::diagnosis::Diagnosis;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::peers::{RemoveReply, RemoveRequest};
 use weft_api::status::Removal;
@@ -130,33 +131,35 @@ pub(crate) fn removal_list(node: &Node) -> Vec<Removal> {
 }
 
 /// Returns a warning for each removal that is not complete.
-pub(super) fn removal_warnings(node: &Node) -> Vec<String> {
+pub(super) fn removal_warnings(node: &Node) -> Vec<Diagnosis> {
     let pending = node.removals().into_iter().filter_map(|removal| {
         let missing: Vec<String> =
             removal.waits_for?.iter().map(|name| node.label(*name)).collect();
-        Some(format!(
-            "the removal of {}, requested on {} at {}, waits for acknowledgements from {}: \
-             make these nodes reachable, or if they are gone for good, remove them too or \
-             repeat the removal with --force",
+        let cause = format!(
+            "the removal of {}, requested on {} at {}, waits for acknowledgements from {}",
             node.label(removal.name),
             node.label(removal.by),
             utc(removal.at),
             if missing.is_empty() { "the other nodes".to_owned() } else { missing.join(", ") }
-        ))
+        );
+        let remove =
+            "if they are gone for good, remove them too or repeat the removal with --force";
+        Some(Diagnosis::new(cause).advise("make these nodes reachable").advise(remove))
     });
     pending.collect()
 }
 
 /// Returns a warning if this node was removed from the ring.
-pub(super) fn own_removal_warning(node: &Node) -> Option<String> {
+pub(super) fn own_removal_warning(node: &Node) -> Option<Diagnosis> {
     let removal = node.own_removal()?;
-    Some(format!(
-        "this node was removed from the ring{}, requested on {} at {}: run `weft reset` to \
-         join with a new identity, and recreate the disconnected Pods",
+    let cause = format!(
+        "this node was removed from the ring{}, requested on {} at {}",
         if removal.forced { " by force" } else { "" },
         node.label(removal.by),
         utc(removal.at)
-    ))
+    );
+    let reset = "run `weft reset` to join with a new identity, and recreate the disconnected Pods";
+    Some(Diagnosis::new(cause).advise(reset))
 }
 
 fn refused(error: RemoveError) -> ErrorBody {

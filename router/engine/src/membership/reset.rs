@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use tracing::info;
+use weft_api::diagnosis::{Diagnosis, Fix, few};
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::reset::{RESET_TIMEOUT, ResetReply};
 use weft_gossip::{Node, Time};
@@ -110,7 +111,7 @@ impl Membership {
         if !force && !pods.is_empty() {
             return conflict(format!(
                 "Pods are attached ({}): delete them first, or use --force to disconnect them",
-                pods.join(", ")
+                few(pods)
             ));
         }
         Ok(())
@@ -169,11 +170,14 @@ impl Membership {
 
     /// Returns a warning if this node has left the ring or is leaving it, and no reset is in progress that would
     /// continue.
-    pub(super) fn leaving_warning(&self, node: &Node) -> Option<String> {
+    pub(super) fn leaving_warning(&self, node: &Node) -> Option<Diagnosis> {
         let leaving = node.leaving().filter(|_| node.own_removal().is_none())?;
-        let progress = leaving.describe(&|name| node.label(name));
+        let progress = Diagnosis::new(leaving.describe(&|name| node.label(name)));
         Some(match (&self.resetting, leaving.done) {
-            (None, false) => format!("{progress}: run `weft reset` to continue"),
+            (None, false) => progress.fix(Fix {
+                text: "run `weft reset` to continue".to_owned(),
+                command: Some("weft reset".to_owned()),
+            }),
             (Some(_), _) | (None, true) => progress,
         })
     }

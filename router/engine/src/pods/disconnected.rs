@@ -12,12 +12,13 @@ use ipnet::IpNet;
 use tracing::{error, warn};
 use weft_api::attach::{Attachment, EXPOSED};
 use weft_api::container::Runtime;
+use weft_api::diagnosis::Diagnosis;
 use weft_desired::host::DisconnectedPort;
 use weft_gossip::ipam::CarriedAddresses;
 use weft_gossip::{Node, Time};
 
 use super::attachments::{AttachmentKey, allocation_key, key_of};
-use super::{MAX_NAMED, Orders, Output, Pods};
+use super::{MAX_POD_WARNINGS, Orders, Output, Pods};
 
 /// The progress of disconnecting Pods.
 #[derive(Debug, Default)]
@@ -133,50 +134,50 @@ impl Pods {
     }
 
     /// Returns warnings about disconnected Pods.
-    pub(super) fn disconnected_warnings(&self) -> Vec<String> {
-        let mut fenced = self.disconnected().filter_map(|attachment| {
-            let why = attachment.fenced.as_ref()?;
-            let pod = describe_pod(attachment);
-            Some(format!("{pod} is disconnected because {why}: delete and recreate it"))
+    pub(super) fn disconnected_warnings(&self) -> Vec<Diagnosis> {
+        let all = self.disconnected().filter_map(|pod| {
+            let cause =
+                format!("{} is disconnected because {}", describe_pod(pod), pod.fenced.as_ref()?);
+            Some(Diagnosis::new(cause).advise("delete and recreate it"))
         });
-        let mut warnings: Vec<String> = fenced.by_ref().take(MAX_NAMED).collect();
-        let more = fenced.count();
-        if more > 0 {
-            warnings.push(format!("{more} more Pods are disconnected: see `weft ps`"));
-        }
-        warnings.extend(self.disconnected.failure.clone());
+        let mut warnings = first_warnings(all, |more| {
+            Diagnosis::new(format!("{more} more Pods are disconnected")).advise("see `weft ps`")
+        });
+        warnings.extend(self.disconnected.failure.as_ref().map(Diagnosis::new));
         warnings
     }
 
     /// Returns a warning for each Pod with carried addresses, because it is not decided yet whether the Pod keeps them.
-    pub(super) fn carried_warnings(&self, node: &Node) -> Vec<String> {
+    pub(super) fn carried_warnings(&self, node: &Node) -> Vec<Diagnosis> {
         let carried = node.ipam().carried();
-        let warning = |carried: &CarriedAddresses| self.carried_warning(carried, node);
-        let mut warnings: Vec<String> = carried.iter().take(MAX_NAMED).map(warning).collect();
-        let more = carried.len().saturating_sub(MAX_NAMED);
-        if more > 0 {
-            warnings.push(format!("{more} more Pods wait for the same reason"));
-        }
-        warnings
+        let all = carried.iter().map(|carried| self.carried_warning(carried, node));
+        first_warnings(all, |more| format!("{more} more Pods wait for the same reason").into())
     }
 
-    fn carried_warning(&self, carried: &CarriedAddresses, node: &Node) -> String {
-        let pod = self
-            .attachments
-            .iter()
-            .find(|known| allocation_key(&key_of(known)) == carried.key)
-            .map_or_else(|| carried.key.clone(), describe_pod);
-        let addresses: Vec<String> = carried.addresses.iter().map(ToString::to_string).collect();
+    fn carried_warning(&self, carried: &CarriedAddresses, node: &Node) -> Diagnosis {
+        let pod = self.iter().find(|known| allocation_key(&key_of(known)) == carried.key);
+        let pod = pod.map_or_else(|| carried.key.clone(), describe_pod);
         let mut owners: Vec<String> = carried.owners.iter().map(|name| node.label(*name)).collect();
         owners.dedup();
         let owners = if owners.is_empty() { "its owner".to_owned() } else { owners.join(", ") };
-        format!(
-            "{pod} keeps {} from the previous ring of this node, but needs the confirmation of \
-             {owners}: make these nodes reachable, or run `weft rmpeer` for those that are gone \
-             for good",
-            addresses.join(", ")
-        )
+        let cause = format!(
+            "{pod} keeps {} from the previous ring of this node, but needs the confirmation of {owners}",
+            join(&carried.addresses)
+        );
+        Diagnosis::new(cause)
+            .advise("make these nodes reachable")
+            .advise("run `weft rmpeer` for those that are gone for good")
     }
+}
+
+/// Returns the first warnings about single Pods, followed by a `summary` of the number of the others.
+fn first_warnings(
+    mut all: impl Iterator<Item = Diagnosis>,
+    summary: impl Fn(usize) -> Diagnosis,
+) -> Vec<Diagnosis> {
+    let mut warnings: Vec<_> = all.by_ref().take(MAX_POD_WARNINGS).collect();
+    warnings.extend(Some(all.count()).filter(|more| *more > 0).map(summary));
+    warnings
 }
 
 /// Returns whether all of `ips` are allocated to an attachment.
@@ -185,7 +186,7 @@ pub(super) fn is_allocated(node: &Node, key: &AttachmentKey, ips: &[IpNet]) -> b
     ips.iter().all(|ip| held.iter().any(|held| held.addr() == ip.addr()))
 }
 
-pub(super) fn join(ips: &[IpNet]) -> String {
+pub(super) fn join(ips: &[impl ToString]) -> String {
     ips.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
@@ -207,14 +208,7 @@ pub fn released_reason(attachment: &Attachment) -> String {
     format!("`weft reset` released {}", join(&attachment.ips))
 }
 
-/// Describes the connected Pods among these attachments. Only the first few are named, the others are counted.
+/// Describes the connected Pods among these attachments.
 pub fn list_connected_pods<'a>(attachments: impl Iterator<Item = &'a Attachment>) -> Vec<String> {
-    let mut pods =
-        attachments.filter(|a| a.container != EXPOSED && a.fenced.is_none()).map(describe_pod);
-    let mut named: Vec<String> = pods.by_ref().take(MAX_NAMED).collect();
-    let more = pods.count();
-    if more > 0 {
-        named.push(format!("{more} more"));
-    }
-    named
+    attachments.filter(|a| a.container != EXPOSED && a.fenced.is_none()).map(describe_pod).collect()
 }

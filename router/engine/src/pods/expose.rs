@@ -14,6 +14,7 @@ use ipnet::IpNet;
 use tracing::{info, warn};
 use weft_api::attach::{AttachReply, Attachment, AttachmentQuery, DetachReply, EXPOSED};
 use weft_api::container::Runtime;
+use weft_api::diagnosis::Diagnosis;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_desired::host::HostState;
 use weft_gossip::ipam::{AllocateError, Request, RequestId};
@@ -398,7 +399,7 @@ impl Pods {
     }
 
     /// Returns a warning if Pods use gateway addresses that the host no longer has.
-    pub(super) fn gateway_warning(&self) -> Option<String> {
+    pub(super) fn gateway_warning(&self) -> Option<Diagnosis> {
         let own: Vec<IpAddr> = self
             .host_attachment()
             .into_iter()
@@ -408,11 +409,8 @@ impl Pods {
             a.fenced.is_none() && a.gateways.iter().any(|gateway| !own.contains(gateway))
         };
         let count = self.attachments.iter().filter(lost).count();
-        (count > 0).then(|| {
-            format!(
-                "{count} Pods use a gateway address that this host has lost: recreate these Pods"
-            )
-        })
+        let cause = format!("{count} Pods use a gateway address that this host has lost");
+        (count > 0).then(|| Diagnosis::new(cause).advise("recreate these Pods"))
     }
 
     /// Configures the host when its attachment is on disk. `token` is the last write that is complete.

@@ -12,6 +12,7 @@ use std::time::Duration;
 use tracing::info;
 use weft_api::attach::{AttachRequest, Attachment, EXPOSED};
 use weft_api::container::Runtime;
+use weft_api::diagnosis::Diagnosis;
 use weft_desired::host::{PodPort, PortNews};
 use weft_gossip::{Node, Time};
 use weft_layout::host_ifname;
@@ -128,16 +129,14 @@ impl Interfaces {
     }
 
     /// Returns a warning about addresses without an interface that only an operator can release.
-    pub(super) fn warning(&self, now: Time) -> Option<String> {
+    pub(super) fn warning(&self, now: Time) -> Option<Diagnosis> {
         let is_leaked = |it: &&Interface| {
             it.evidence == Evidence::None && it.missing_since.is_some_and(|at| at + WARNING <= now)
         };
         let gone = self.all.values().filter(is_leaked).count();
-        (gone > 0).then(|| {
-            format!(
-                "addresses still belong to Pods that no longer exist (number of Pods: {gone}): run `weft ipam check --release`"
-            )
-        })
+        let cause =
+            format!("addresses still belong to Pods that no longer exist (number of Pods: {gone})");
+        (gone > 0).then(|| Diagnosis::new(cause).run("weft ipam check --release"))
     }
 }
 
@@ -197,22 +196,21 @@ impl Pods {
     }
 
     /// Returns a warning if the bridge drops large packets of a Pod, because another port has a smaller MTU.
-    pub(super) fn mtu_warning(&self) -> Option<String> {
+    pub(super) fn mtu_warning(&self) -> Option<Diagnosis> {
         let (widest, most) = self.mtus(|_| true).max_by_key(|(_, mtu)| *mtu)?;
         let (narrowest, least) = self.mtus(|_| true).min_by_key(|(_, mtu)| *mtu)?;
         let (own, wide) = (self.settings.mtu, describe_pod(widest));
         if most > own {
-            return Some(format!(
-                "{wide} has an MTU of {most}, but this node one of {own}, so its large packets are lost: recreate the Pod"
-            ));
+            let cause = format!(
+                "{wide} has an MTU of {most}, but this node one of {own}, so its large packets are lost"
+            );
+            return Some(Diagnosis::new(cause).advise("recreate the Pod"));
         }
-        (least < most).then(|| {
-            format!(
-                "{} has an MTU of {least}, so large UDP packets from {wide} with {most} do not reach it: recreate the Pod with \
-                 the same MTU",
-                describe_pod(narrowest)
-            )
-        })
+        let cause = format!(
+            "{} has an MTU of {least}, so large UDP packets from {wide} with {most} do not reach it",
+            describe_pod(narrowest)
+        );
+        (least < most).then(|| Diagnosis::new(cause).advise("recreate the Pod with the same MTU"))
     }
 
     /// Handles the news that ports have appeared, changed or disappeared. Returns whether that may change

@@ -61,8 +61,8 @@ pub(super) use syntax::{check_prefixes, check_request, shorten_names};
 /// The maximum time that a request for an address may take. It is part of the contract of `attach` and of CNI ADD.
 pub(super) const ATTACH_DEADLINE: Duration = Duration::from_secs(30);
 
-/// The maximum number of Pods that a message names. `weft ps` lists all.
-const MAX_NAMED: usize = 8;
+/// The maximum number of Pods that get their own warning of one kind. `weft ps` lists all.
+const MAX_POD_WARNINGS: usize = 8;
 
 /// The Pods of this node.
 pub struct Pods {
@@ -220,9 +220,8 @@ impl Pods {
         all.extend(Code::PodDisconnected.each(self.gateway_warning()));
         all.extend(Code::LeakedAddresses.each(self.interfaces.warning(now)));
         all.extend(Code::PodMtu.each(self.mtu_warning()));
-        all.extend(
-            Code::InvalidPod.each(self.connected().filter_map(syntax::warning).take(MAX_NAMED)),
-        );
+        let invalid = self.connected().filter_map(syntax::warning);
+        all.extend(Code::InvalidPod.each(invalid.take(MAX_POD_WARNINGS)));
         all.extend(Code::ManyGroups.each(self.groups.warning()));
         all.extend(Code::PodUnconfirmed.each(self.carried_warnings(node)));
         all

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use ipnet::IpNet;
 use weft_api::attach::{AttachRequest, Attachment, NamedPort};
+use weft_api::diagnosis::Diagnosis;
 use weft_api::dns::NAME_LABEL;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::networks::{MAX_POD_PREFIXES, check_prefix};
@@ -57,9 +58,10 @@ pub(crate) fn check_prefixes(prefixes: &[IpNet], ranges: &[IpNet]) -> Result<(),
 }
 
 /// Returns a warning about a Pod that an earlier release has accepted with such a fault.
-pub(super) fn warning(pod: &Attachment) -> Option<String> {
+pub(super) fn warning(pod: &Attachment) -> Option<Diagnosis> {
     let why = check(pod.namespace.as_deref(), &pod.labels, &pod.ports).err()?;
-    Some(format!("policies may miss {}, so attach it again: {why}", describe_pod(pod)))
+    let cause = format!("policies may miss {}: {why}", describe_pod(pod));
+    Some(Diagnosis::new(cause).advise("attach it again"))
 }
 
 pub(super) fn check_label(key: &str, value: &str) -> Result<(), String> {

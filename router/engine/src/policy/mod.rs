@@ -25,6 +25,7 @@ use std::sync::Arc;
 
 use tracing::warn;
 use weft_api::attach::AttachReply;
+use weft_api::diagnosis::Diagnosis;
 use weft_api::enforcement::PolicyStatus;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::problem::{Code, Problem};
@@ -381,17 +382,18 @@ impl Policy {
         let forbidden = rights.and_then(|it| names::warning(it, &self.ordered.cluster.pods));
         all.extend(Code::ForbiddenNamespace.each(forbidden));
         all.extend(self.own_pods.unpublished.iter().map(|key| {
-            Code::PodUnpublished.with(format!(
-                "other nodes do not receive {key}, so their policies do not match it: shorten its \
-                 names and labels, or run fewer Pods on this node"
-            ))
+            let cause =
+                format!("other nodes do not receive {key}, so their policies do not match it");
+            let diagnosis = Diagnosis::new(cause).advise("shorten its names and labels");
+            Code::PodUnpublished.with(diagnosis.advise("run fewer Pods on this node"))
         }));
         let shadowed = self.objects.count();
         if shadowed > 0 && self.settings.kubernetes.is_some() {
-            all.push(Code::InvalidPolicy.with(format!(
+            let cause = Diagnosis::new(format!(
                 "{shadowed} objects of `weft policy apply` are not in force here, because this \
-                 node takes policies from the Kubernetes API: delete them on a node that does not"
-            )));
+                 node takes policies from the Kubernetes API"
+            ));
+            all.push(Code::InvalidPolicy.with(cause.advise("delete them on a node that does not")));
         }
         all
     }

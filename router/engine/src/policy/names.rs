@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use weft_api::diagnosis::Diagnosis;
 use weft_api::dns::NAME_LABEL;
 use weft_crypto::Rights;
 use weft_policy::Pod;
@@ -18,17 +19,16 @@ pub(super) fn allows_label(rights: &Rights, label: &str) -> bool {
 }
 
 /// Returns a warning if other nodes ignore a name of one of this node's Pods.
-pub(super) fn warning(rights: &Rights, pods: &[Arc<Pod>]) -> Option<String> {
+pub(super) fn warning(rights: &Rights, pods: &[Arc<Pod>]) -> Option<Diagnosis> {
     let mut pods = pods.iter().filter(|pod| rights.allows_namespace(&pod.namespace));
     pods.find_map(|pod| {
         let refused = pod.labels.keys().find(|label| !allows_label(rights, label))?;
-        Some(format!(
-            "other nodes ignore the name {} of the Pod {}, because this node's namespaces are limited: use a name that \
-             ends with .{}",
+        let cause = format!(
+            "other nodes ignore the name {} of the Pod {}, because this node's namespaces are limited",
             refused.strip_prefix(NAME_LABEL)?,
-            pod.full_name(),
-            pod.namespace
-        ))
+            pod.full_name()
+        );
+        Some(Diagnosis::new(cause).advise(format!("use a name that ends with .{}", pod.namespace)))
     })
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use tracing::{info, warn};
+use weft_api::diagnosis::Diagnosis;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::policy::{ChangeReply, Changed, ObjectName, Outcome, StoredObject};
 use weft_crypto::PeerName;
@@ -30,7 +31,7 @@ struct ParsedObject {
     writer: PeerName,
     object: Option<PolicyObject>,
     /// The description of what is invalid in the object.
-    fault: Option<String>,
+    fault: Option<Diagnosis>,
 }
 
 impl Objects {
@@ -40,7 +41,7 @@ impl Objects {
     }
 
     /// Returns the descriptions of what is invalid.
-    pub(super) fn faults(&self) -> impl Iterator<Item = String> {
+    pub(super) fn faults(&self) -> impl Iterator<Item = Diagnosis> {
         self.parsed.values().filter_map(|known| known.fault.clone())
     }
 
@@ -53,13 +54,12 @@ impl Objects {
                 .filter(|known| known.stamp == view.stamp && known.writer == view.writer);
             let known = same.unwrap_or_else(|| {
                 let writer = node.label(view.writer);
-                let (object, fault) = read_object(&view);
-                let fault =
-                    fault.map(|fault| format!("{}, written on {writer}: {fault}", view.key));
+                let parsed = read_object(&view);
+                let fault = parsed.warning(format!("{}, written on {writer}", view.key));
                 if let Some(fault) = &fault {
                     warn!("{fault}");
                 }
-                let object = object.and_then(PolicyObject::from_object);
+                let object = parsed.object;
                 ParsedObject { stamp: view.stamp, writer: view.writer, object, fault }
             });
             self.parsed.insert(view.key, known);

@@ -3,15 +3,18 @@
 //! They may be invalid, even though `weft policy apply` and the API server check them. An invalid policy isolates all
 //! Pods of its namespace and allows nothing.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
-use super::hosts::{HostAddresses, add_aliases};
 use serde_json::Value;
+use weft_api::diagnosis::Diagnosis;
 use weft_api::policy::ObjectName;
 use weft_gossip::{ObjectKey, ObjectView};
 use weft_policy::{
     Cluster, Labels, Namespace, Namespaces, NetworkPolicy, Object, Policies, Selector, parse_value,
 };
+
+use super::hosts::{HostAddresses, add_aliases};
 
 /// The kinds of shared objects.
 pub(crate) const POLICY: &str = "NetworkPolicy";
@@ -24,13 +27,20 @@ pub(crate) enum PolicyObject {
     Policy(Arc<NetworkPolicy>),
 }
 
-impl PolicyObject {
-    pub(crate) fn from_object(object: Object) -> Option<Self> {
-        match object {
-            Object::Namespace(namespace) => Some(Self::Namespace(namespace)),
-            Object::NetworkPolicy(policy) => Some(Self::Policy(Arc::new(policy))),
-            Object::Pod(_) => None,
-        }
+/// The result of parsing a shared object.
+#[derive(Debug, Default)]
+pub(crate) struct Parsed {
+    /// The object to use; `None` if its kind is unknown.
+    pub(crate) object: Option<PolicyObject>,
+    /// The description of what is invalid in the object.
+    pub(crate) fault: Option<Diagnosis>,
+}
+
+impl Parsed {
+    /// Returns the fault as a warning that begins with the object's `source`.
+    pub(crate) fn warning(&self, source: impl Display) -> Option<Diagnosis> {
+        let fault = self.fault.clone()?;
+        Some(Diagnosis { cause: format!("{source}: {}", fault.cause), ..fault })
     }
 }
 
@@ -78,16 +88,16 @@ impl PolicySet {
     }
 }
 
-/// Parses a shared object. Returns the object to use, and a description of what is invalid in it.
-pub(crate) fn read_object(view: &ObjectView) -> (Option<Object>, Option<String>) {
+/// Parses a shared object.
+pub(crate) fn read_object(view: &ObjectView) -> Parsed {
     match serde_json::from_slice::<Value>(&view.body) {
         Ok(value) => read_value(&view.key, &value),
         Err(error) => check_parsed(&view.key, None, Some(format!("is not JSON ({error})"))),
     }
 }
 
-/// Parses a shared object from JSON. Returns the object to use, and a description of what is invalid in it.
-pub(crate) fn read_value(key: &ObjectKey, value: &Value) -> (Option<Object>, Option<String>) {
+/// Parses a shared object from JSON.
+pub(crate) fn read_value(key: &ObjectKey, value: &Value) -> Parsed {
     let parsed = parse_value("object", value);
     let fault = parsed.faults.first().map(|fault| format!("{}: {}", fault.field, fault.message));
     check_parsed(key, parsed.objects.into_iter().next(), fault)
@@ -95,34 +105,27 @@ pub(crate) fn read_value(key: &ObjectKey, value: &Value) -> (Option<Object>, Opt
 
 /// Returns the object to use for `key`, given the result of parsing. A missing or wrong object is replaced: a Namespace
 /// by one without labels, and a policy by one that isolates the namespace.
-fn check_parsed(
-    key: &ObjectKey,
-    object: Option<Object>,
-    fault: Option<String>,
-) -> (Option<Object>, Option<String>) {
+fn check_parsed(key: &ObjectKey, object: Option<Object>, fault: Option<String>) -> Parsed {
     let ObjectKey { kind, namespace, name } = key;
     if kind != POLICY && kind != NAMESPACE {
-        return (None, None);
+        return Parsed::default();
     }
-    match object {
+    let reason = fault.as_deref().unwrap_or("contains another object");
+    let (object, fault) = match object {
         Some(Object::NetworkPolicy(policy))
             if kind == POLICY && policy.namespace == *namespace && policy.name == *name =>
         {
             let fault = fault.map(|fault| format!("{fault}; the affected rules allow nothing"));
-            (Some(Object::NetworkPolicy(policy)), fault)
+            (PolicyObject::Policy(policy.into()), fault.map(Diagnosis::new))
         }
         Some(Object::Namespace(found)) if kind == NAMESPACE && found.name == *name => {
-            (Some(Object::Namespace(found)), fault)
+            (PolicyObject::Namespace(found), fault.map(Diagnosis::new))
+        }
+        _ if kind == NAMESPACE => {
+            let fault = Diagnosis::new(format!("{reason}; it counts as having no labels"));
+            (PolicyObject::Namespace(Namespace::new(name, Labels::new())), Some(fault))
         }
         _ => {
-            let fault = fault.unwrap_or_else(|| "contains another object".to_owned());
-            if kind == NAMESPACE {
-                let bare = Namespace::new(name, Labels::new());
-                return (
-                    Some(Object::Namespace(bare)),
-                    Some(format!("{fault}; it counts as having no labels")),
-                );
-            }
             let closed = NetworkPolicy {
                 namespace: namespace.clone(),
                 name: name.clone(),
@@ -130,12 +133,12 @@ fn check_parsed(
                 ingress: Some(Vec::new()),
                 egress: Some(Vec::new()),
             };
-            let fault = format!(
-                "{fault}; all Pods in {namespace} are isolated: apply it again, or delete it"
-            );
-            (Some(Object::NetworkPolicy(closed)), Some(fault))
+            let cause = Diagnosis::new(format!("{reason}; all Pods in {namespace} are isolated"));
+            let fault = cause.advise("apply it again").advise("delete it");
+            (PolicyObject::Policy(closed.into()), Some(fault))
         }
-    }
+    };
+    Parsed { object: Some(object), fault }
 }
 
 pub(crate) fn key_of(name: &ObjectName) -> ObjectKey {

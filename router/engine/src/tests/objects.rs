@@ -93,8 +93,7 @@ fn object_changes_are_enforced_after_the_write_and_survive_a_restart() {
 
 #[test]
 fn invalid_policy_isolates_its_namespace() {
-    use super::super::policy::parse::read_object;
-    use weft_policy::Object;
+    use super::super::policy::parse::{Parsed, PolicyObject, read_object};
     let view = |kind: &str, body: &str| ObjectView {
         key: ObjectKey { kind: kind.into(), ..key("web") },
         body: body.as_bytes().into(),
@@ -103,22 +102,23 @@ fn invalid_policy_isolates_its_namespace() {
     };
     let other_name = policy("other").1.to_string();
     for garbage in ["", "{", "[]", "{\"kind\":\"Pod\"}", &other_name, "\u{0}"] {
-        let (object, fault) = read_object(&view("NetworkPolicy", garbage));
-        let Some(Object::NetworkPolicy(policy)) = object else {
-            panic!("{garbage} allows traffic")
-        };
+        let Parsed { object, fault } = read_object(&view("NetworkPolicy", garbage));
+        let Some(PolicyObject::Policy(policy)) = object else { panic!("{garbage} allows traffic") };
         assert_eq!((policy.namespace.as_str(), policy.name.as_str()), ("prod", "web"));
-        assert_eq!((policy.ingress, policy.egress), (Some(vec![]), Some(vec![])));
-        assert!(fault.is_some_and(|fault| fault.contains("all Pods in prod are isolated")));
+        assert_eq!((&policy.ingress, &policy.egress), (&Some(vec![]), &Some(vec![])));
+        assert!(fault.is_some_and(|fault| fault.cause.contains("all Pods in prod are isolated")));
     }
-    let (object, fault) = read_object(&view("NetworkPolicy", &policy("web").1.to_string()));
+    let Parsed { object, fault } =
+        read_object(&view("NetworkPolicy", &policy("web").1.to_string()));
     assert!(object.is_some() && fault.is_none());
-    let (object, fault) = read_object(&view("Namespace", "{}"));
-    let Some(Object::Namespace(namespace)) = object else { panic!("the namespace must remain") };
+    let Parsed { object, fault } = read_object(&view("Namespace", "{}"));
+    let Some(PolicyObject::Namespace(namespace)) = object else {
+        panic!("the namespace must remain")
+    };
     assert_eq!((namespace.name.as_str(), namespace.labels.len()), ("web", 1));
     assert!(fault.is_some());
     assert!(
-        matches!(read_object(&view("ConfigMap", "{}")), (None, None)),
+        matches!(read_object(&view("ConfigMap", "{}")), Parsed { object: None, fault: None }),
         "unknown kinds are ignored"
     );
 }
