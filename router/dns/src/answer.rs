@@ -8,7 +8,7 @@ use domain::base::name::ToLabelIter;
 use domain::base::{Message, MessageBuilder, Name, Rtype, Serial, StaticCompressor, ToName, Ttl};
 use domain::rdata::{A, Aaaa, Ptr, Soa, Srv, ZoneRecordData};
 
-use crate::names::{Names, Place, text_of};
+use crate::names::{Named, Names, Place, labels_from_root, text_of};
 
 /// The longest answer over UDP, in bytes. It fits into the smallest MTU of IPv6 (RFC 9715).
 pub const MAX_UDP: u16 = 1232;
@@ -120,7 +120,7 @@ impl<Id: Ord + Clone> Names<Id> {
         namespaces: &[String],
         is_local: impl Fn(IpAddr) -> bool,
     ) -> Vec<String> {
-        let mut labels = name.iter_labels().filter(|label| !label.is_root());
+        let mut labels = labels_from_root(name);
         let (Some(name), None) = (labels.next().and_then(text_of), labels.next()) else {
             return Vec::new();
         };
@@ -130,12 +130,8 @@ impl<Id: Ord + Clone> Names<Id> {
         keys.dedup();
         // Docker itself answers a container whose namespace has the name on this node.
         let is_elsewhere = |key: &String| {
-            !self
-                .find(key)
-                .into_iter()
-                .flatten()
-                .flat_map(|host| &host.addresses)
-                .any(|it| is_local(*it))
+            let hosts = self.find(key).into_iter().flatten();
+            !hosts.flat_map(|host| &host.addresses).any(|it| is_local(*it))
         };
         if keys.iter().any(is_elsewhere) {
             keys.retain(is_elsewhere);
@@ -164,15 +160,11 @@ impl<Id: Ord + Clone> Names<Id> {
             if !hosts.iter().any(|host| host.ports.iter().any(|port| matches(&port))) {
                 return None;
             }
-            let records = shuffled(hosts)
-                .into_iter()
-                .filter(|host| {
-                    wants(Rtype::SRV) && host.addresses.iter().any(|it| is_reachable(*it))
-                })
-                .filter_map(|host| {
-                    let port = host.ports.iter().find(matches)?;
-                    Some(Srv::new(0, 0, port.number, self.name_of(host)?).into())
-                });
+            let is_up = |host: &&Named| host.addresses.iter().any(|it| is_reachable(*it));
+            let records = shuffled(hosts).into_iter().filter(is_up).filter_map(|host| {
+                let port = host.ports.iter().find(matches).filter(|_| wants(Rtype::SRV))?;
+                Some(Srv::new(0, 0, port.number, self.name_of(host)?).into())
+            });
             return Some(records.collect());
         }
         let hosts = self.find(key)?;
@@ -280,13 +272,12 @@ fn error(query: &Message<&[u8]>, rcode: Rcode) -> Vec<u8> {
 
 /// Returns whether a name is in the domain of Podman's own networks.
 fn is_of_podman(name: &impl ToLabelIter) -> bool {
-    let labels = name.iter_labels().rev().filter(|label| !label.is_root());
-    labels.take(2).filter_map(text_of).eq(["podman", "dns"])
+    labels_from_root(name).take(2).filter_map(text_of).eq(["podman", "dns"])
 }
 
 /// Returns the address that a reverse name stands for (RFC 1035, section 3.5; RFC 3596, section 2.5).
 fn address_of(name: &impl ToLabelIter) -> Option<IpAddr> {
-    let mut labels = name.iter_labels().rev().filter(|label| !label.is_root());
+    let mut labels = labels_from_root(name);
     let mut next =
         || Some(std::str::from_utf8(labels.next()?.as_slice()).ok()?.to_ascii_lowercase());
     if next()? != "arpa" {

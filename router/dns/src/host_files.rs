@@ -38,10 +38,8 @@ impl ResolvConf {
             let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
             match words.next() {
                 Some("nameserver") => conf.servers.extend(words.next().and_then(|word| {
-                    let (address, interface) = word
-                        .split_once('%')
-                        .map_or((word, None), |(it, at)| (it, Some(at.to_owned())));
-                    Some((address.parse().ok()?, interface))
+                    let mut parts = word.splitn(2, '%');
+                    Some((parts.next()?.parse().ok()?, parts.next().map(str::to_owned)))
                 })),
                 Some("search" | "domain") => {
                     conf.search = words.filter(|it| *it != ".").map(str::to_owned).collect()

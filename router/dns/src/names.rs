@@ -107,8 +107,6 @@ pub struct Port {
 #[derive(Debug)]
 pub struct Names<Id> {
     pub(crate) domain: Domain,
-    /// The labels of the domain, the last one first.
-    labels: Vec<String>,
     /// The address ranges for whose reverse names the mesh is responsible.
     pub(crate) ranges: Vec<IpNet>,
     hosts: BTreeMap<Id, Named>,
@@ -134,10 +132,8 @@ pub(crate) enum Place {
 impl<Id: Ord + Clone> Names<Id> {
     /// Creates an empty table.
     pub fn new(domain: Domain, ranges: Vec<IpNet>) -> Self {
-        let labels = domain.0.split('.').rev().map(str::to_owned).collect();
         Self {
             domain,
-            labels,
             ranges,
             hosts: BTreeMap::new(),
             by_name: BTreeMap::new(),
@@ -186,16 +182,13 @@ impl<Id: Ord + Clone> Names<Id> {
 
     /// Returns each name with each of its addresses, sorted.
     pub fn list(&self) -> Vec<(String, IpAddr)> {
-        let of = |host: &Named| {
-            let names = host.names.iter().map(|name| self.full(name));
-            names
-                .flat_map(|name| host.addresses.iter().map(move |it| (name.clone(), *it)))
-                .collect::<Vec<_>>()
-        };
-        let mut all: Vec<_> = self.hosts.values().flat_map(of).collect();
-        all.sort();
-        all.dedup();
-        all
+        let mut all = BTreeSet::new();
+        for Named { names, addresses, .. } in self.hosts.values() {
+            for name in names {
+                all.extend(addresses.iter().map(|address| (self.full(name), *address)));
+            }
+        }
+        all.into_iter().collect()
     }
 
     /// Returns whether a host can have this name below the domain.
@@ -206,24 +199,14 @@ impl<Id: Ord + Clone> Names<Id> {
 
     /// Compares a name with the domain.
     pub(crate) fn place(&self, name: &impl ToLabelIter) -> Place {
-        let mut labels = name.iter_labels().rev().filter(|label| !label.is_root());
-        for own in &self.labels {
-            if !labels
-                .next()
-                .is_some_and(|label| label.as_slice().eq_ignore_ascii_case(own.as_bytes()))
-            {
-                return Place::Outside;
-            }
+        let mut labels = labels_from_root(name);
+        let is_same =
+            |label: &Label, own: &str| label.as_slice().eq_ignore_ascii_case(own.as_bytes());
+        if !self.domain.0.rsplit('.').all(|own| labels.next().is_some_and(|it| is_same(it, own))) {
+            return Place::Outside;
         }
-        let mut key = String::new();
-        for label in labels {
-            let Some(text) = text_of(label) else { return Place::Impossible };
-            if !key.is_empty() {
-                key.push('.');
-            }
-            key.push_str(&text);
-        }
-        Place::Inside(key)
+        let below: Option<Vec<String>> = labels.map(text_of).collect();
+        below.map_or(Place::Impossible, |labels| Place::Inside(labels.join(".")))
     }
 
     /// Returns the key that a name without a dot has in a namespace, in the order of [`Domain::search`].
@@ -239,12 +222,8 @@ impl<Id: Ord + Clone> Names<Id> {
             return Some(ids.iter().filter_map(|id| self.hosts.get(id)).collect());
         }
         let below = format!("{key}.");
-        let exists = key.is_empty()
-            || self
-                .by_name
-                .range(below.clone()..)
-                .next()
-                .is_some_and(|(next, _)| next.starts_with(&below));
+        let next = self.by_name.range(below.clone()..).next();
+        let exists = key.is_empty() || next.is_some_and(|(next, _)| next.starts_with(&below));
         exists.then(Vec::new)
     }
 
@@ -294,6 +273,11 @@ fn remove<K: Ord, Id: Ord>(index: &mut BTreeMap<K, Vec<Id>>, key: &K, id: &Id) {
 fn key_of(name: &str) -> String {
     let labels: Vec<_> = name.split('.').rev().collect();
     labels.join(".").to_ascii_lowercase()
+}
+
+/// Returns the labels of a name, beginning with the top-level domain.
+pub(crate) fn labels_from_root(name: &impl ToLabelIter) -> impl Iterator<Item = &Label> {
+    name.iter_labels().rev().filter(|label| !label.is_root())
 }
 
 /// Returns a label in lower case if a host can have it.
