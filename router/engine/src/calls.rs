@@ -7,7 +7,7 @@ use weft_api::attach::{
     AttachReply, AttachRequest, Attachment, AttachmentQuery, DetachReply, EXPOSED,
 };
 use weft_api::dns::NameRequest;
-use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::error::ErrorBody;
 use weft_api::members::Accepted;
 use weft_api::peers::{MergeReply, MergeRequest, RemoveReply, RemoveRequest, TargetsReply};
 use weft_api::ping::{PingReply, PingedPod};
@@ -21,6 +21,7 @@ use super::mesh::RttLookup;
 use super::pods::{ATTACH_DEADLINE, AttachCall, apply_description, check_request, shorten_names};
 use super::policy::{check_attachment, check_publishable};
 use super::{Caller, Engine, Output};
+use crate::errors::{not_found, not_ready};
 use crate::saved::SavedTargets;
 
 impl Engine {
@@ -51,14 +52,12 @@ impl Engine {
     }
 
     pub(super) fn start_attach(&mut self, call: AttachCall, now: Time) {
+        let is_new = !self.pods.is_attached(&call);
         match self.saving.failure() {
-            Some(failure) if !self.pods.is_attached(&call) => {
-                let refusal = call.refuse(ErrorCode::NotReady, failure.to_string());
-                self.outputs.push_back(refusal);
+            Some(failure) if is_new => {
+                self.outputs.push_back(call.refuse(not_ready(failure.to_string())))
             }
-            _ if self.catch_up.why_waiting().is_some() && !self.pods.is_attached(&call) => {
-                self.catch_up.hold(call)
-            }
+            _ if is_new && self.catch_up.why_waiting().is_some() => self.catch_up.hold(call),
             _ => self.pods.attach(call, &mut self.mesh.node, now),
         }
     }
@@ -106,8 +105,7 @@ impl Engine {
     pub fn forget(&mut self, caller: Caller<TargetsReply>, targets: &BTreeSet<String>, now: Time) {
         if let Some(unknown) = targets.difference(self.mesh.connector.targets()).next() {
             let message = format!("{unknown} is no target of this node: see `weft status targets`");
-            let refusal = ErrorBody { code: ErrorCode::NotFound, message };
-            return self.outputs.push_back(Output::reply(caller, Err(refusal)));
+            return self.outputs.push_back(Output::reply(caller, Err(not_found(message))));
         }
         let all = self.mesh.connector.targets() - targets;
         self.change_targets(caller, all, now);
@@ -213,10 +211,8 @@ impl Engine {
     pub fn ping_target(&self, target: &str) -> Result<(PeerName, Option<PingedPod>), ErrorBody> {
         let announced = target.parse().ok().and_then(|address| {
             let (gateway, network) = self.networks.gateway_to(address)?;
-            Some((
-                gateway,
-                Some(PingedPod { name: String::new(), address, network: Some(network) }),
-            ))
+            let pod = PingedPod { name: String::new(), address, network: Some(network) };
+            Some((gateway, Some(pod)))
         });
         self.mesh.find_target(target).or_else(|error| announced.ok_or(error))
     }

@@ -12,12 +12,12 @@ use std::time::Duration;
 use tracing::{info, warn};
 use weft_api::attach::AttachmentQuery;
 use weft_api::diagnosis::Diagnosis;
-use weft_api::error::ErrorCode;
 use weft_api::problem::{Code, Problem};
 use weft_desired::policy::Basis;
 use weft_gossip::{Node, Time};
 
 use crate::Output;
+use crate::errors::not_ready;
 use crate::pods::AttachCall;
 
 /// The time for which a restarted node expects a neighbour, and the same if it may have to fall back to TCP first.
@@ -152,17 +152,15 @@ impl CatchUp {
             } else {
                 format!("no address: {}", node.ipam_state())
             };
-            self.outputs.push_back(
-                call.refuse(ErrorCode::NotReady, format!("{why}: see `weft status connections`")),
-            );
+            let error = not_ready(format!("{why}: see `weft status connections`"));
+            self.outputs.push_back(call.refuse(error));
         }
         Vec::new()
     }
 
     pub(super) fn cancel_attaches(&mut self, query: &AttachmentQuery) {
-        self.outputs.extend(
-            self.waiting.extract_if(.., |call| call.is_selected(query)).map(AttachCall::cancel),
-        );
+        let cancelled = self.waiting.extract_if(.., |call| call.is_selected(query));
+        self.outputs.extend(cancelled.map(AttachCall::cancel));
     }
 
     pub(super) fn poll_output(&mut self) -> Option<Output> {

@@ -3,10 +3,10 @@
 //! A call waits for the rules that were ordered before it, and not for later ones. So it also ends in a mesh that never
 //! stops changing.
 
-use weft_api::error::{ErrorBody, ErrorCode};
 use weft_gossip::Time;
 
 use super::{Caller, Engine, Output};
+use crate::errors::not_ready;
 
 /// The changes that a call of [`Engine::confirm`] waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,9 +52,7 @@ impl Engine {
                     self.confirmations.push(call);
                     continue;
                 }
-                Err(Unfinished::Pending(message) | Unfinished::Failed(message)) => {
-                    Err(ErrorBody { code: ErrorCode::NotReady, message })
-                }
+                Err(Unfinished::Pending(why) | Unfinished::Failed(why)) => Err(not_ready(why)),
                 Ok(()) => Ok(()),
             };
             self.outputs.push_back(Output::reply(call.caller, result));
@@ -78,9 +76,8 @@ impl Engine {
     /// Returns the reason why this node's records say nothing about the mesh yet, if there is one.
     pub fn why_unsettled(&self, now: Time) -> Option<String> {
         if !self.mesh.node.is_published() {
-            return Some(
-                self.saving.failure().unwrap_or("it is saving a change".into()).to_string(),
-            );
+            let failure = self.saving.failure().map(|it| it.to_string());
+            return Some(failure.unwrap_or_else(|| "it is saving a change".to_owned()));
         }
         let node = &self.mesh.node;
         if !node.knows_ring() || node.own_removal().is_some() {

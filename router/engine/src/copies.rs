@@ -13,14 +13,13 @@ use std::time::Duration;
 use tracing::{info, warn};
 use weft_api::attach::AttachmentQuery;
 use weft_api::diagnosis::Diagnosis;
-use weft_api::error::ErrorCode;
 use weft_crypto::PeerName;
 use weft_gossip::{Node, Time};
 
 use super::mesh::Mesh;
-use super::output::{Output, Reset, ResetCause};
+use super::output::{Output, ResetCause};
 use super::pods::{AttachCall, Pods};
-use super::settings::Settings;
+use crate::errors::not_ready;
 use crate::saved::{Kind, SavedStart};
 
 /// The time for which a node on another machine listens after it has connected. Gossip takes less than a second.
@@ -93,24 +92,13 @@ impl Copies {
     }
 
     /// Continues what depends on time and connections. Returns the requests for addresses that wait no longer.
-    pub(super) fn settle(
-        &mut self,
-        settings: &Settings,
-        mesh: &Mesh,
-        pods: &Pods,
-        now: Time,
-    ) -> Vec<AttachCall> {
+    pub(super) fn settle(&mut self, mesh: &Mesh, pods: &Pods, now: Time) -> Vec<AttachCall> {
         if let Some(stop_at) = self.stop_at
             && (stop_at <= now || !pods.has_pods_to_disconnect())
         {
             self.stop_at = None;
-            self.outputs.push_back(Output::Reset(Reset {
-                cause: ResetCause::Copy { locked: mesh.node.trust().is_locked() },
-                former: settings.own_name(),
-                left_behind: 0,
-                cut_off: Vec::new(),
-                disconnected: pods.disconnected().cloned().collect(),
-            }));
+            let cause = ResetCause::Copy { locked: mesh.node.trust().is_locked() };
+            self.outputs.push_back(Output::Reset(pods.reset(cause)));
         }
         let Some(moved) = &mut self.moved else { return Vec::new() };
         let (is_connected, may_have_peers) = (mesh.is_connected(), mesh.may_have_peers());
@@ -139,8 +127,8 @@ impl Copies {
             return Some(call);
         }
         if self.is_stopping {
-            let why = "this host runs on a copy of another node's data directory".to_owned();
-            self.outputs.push_back(call.refuse(ErrorCode::NotReady, why));
+            let why = "this host runs on a copy of another node's data directory";
+            self.outputs.push_back(call.refuse(not_ready(why)));
             return None;
         }
         match &mut self.moved {

@@ -27,9 +27,7 @@ impl Engine {
             let Some(port) = vxlan_port(port) else { continue };
             let used = paths.kernel_path();
             let [vxlan, route] = [false, true].map(|is_route| PathUse {
-                is_confirmed: paths
-                    .confirmed_kernel_paths()
-                    .any(|path| path.is_route() == is_route),
+                is_confirmed: paths.confirmed_kernel_paths().any(|it| it.is_route() == is_route),
                 carries_pods: used.is_some_and(|path| path.is_route() == is_route),
                 macs: BTreeSet::new(),
             });
@@ -110,13 +108,9 @@ fn own_prefixes(routes: &[RingRoute], node: PeerName, gateways: &[IpAddr]) -> BT
     let forwards =
         |route: &RingRoute| gateways.iter().any(|ip| ip.is_ipv4() == route.start.is_ipv4());
     let own = routes.iter().filter(|route| route.owner == node && forwards(route));
-    let prefixes = own.filter_map(|route| match (route.start, route.end) {
-        (IpAddr::V4(start), IpAddr::V4(end)) => {
-            Some(IpSubnets::V4(Ipv4Subnets::new(start, end, 0)))
-        }
-        (IpAddr::V6(start), IpAddr::V6(end)) => {
-            Some(IpSubnets::V6(Ipv6Subnets::new(start, end, 0)))
-        }
+    let prefixes = own.filter_map::<IpSubnets, _>(|route| match (route.start, route.end) {
+        (IpAddr::V4(start), IpAddr::V4(end)) => Some(Ipv4Subnets::new(start, end, 0).into()),
+        (IpAddr::V6(start), IpAddr::V6(end)) => Some(Ipv6Subnets::new(start, end, 0).into()),
         _ => None,
     });
     prefixes.flatten().collect()

@@ -29,6 +29,7 @@ mod calls;
 mod catch_up;
 mod confirm;
 mod copies;
+mod errors;
 mod kernel_paths;
 mod kubernetes;
 mod link;
@@ -82,15 +83,14 @@ pub use link::{
 };
 use membership::Membership;
 pub use membership::{SavedMembership, plan_orders, statement_log};
-pub use mesh::Listening;
-pub use mesh::Mesh;
-pub use mesh::{Fault, LinkDecision, LinkInfo, PeerLink, PeerPaths, Presence, SharedSettings};
+pub use mesh::{
+    Fault, LinkDecision, LinkInfo, Listening, Mesh, PeerLink, PeerPaths, Presence, SharedSettings,
+};
 pub use names::{Directory, distant_names, pod_names};
 pub use naming::resolve;
 pub use networks::{Forwarding, Gateways, Networks, SavedNetworks};
 pub use output::{Caller, Output, Reset, ResetCause};
-pub use pods::{HostAtStart, Pods};
-pub use pods::{list_connected_pods, read_attachments, released_reason};
+pub use pods::{HostAtStart, Pods, list_connected_pods, read_attachments, released_reason};
 pub use policy::Policy;
 use policy::local_pod;
 pub use saved::{Kind, Machine, Place, SavedPeers, SavedStart, SavedTargets};
@@ -186,25 +186,20 @@ impl Engine {
         }
         let is_new =
             restored.gossip.is_none() || restored.targets.as_ref().is_some_and(|it| it.is_new);
+        let host = restored.host.as_ref();
         let mut engine = Self {
-            membership: Membership::new(settings.clone()),
+            membership: Membership::default(),
             copies: Copies::new(restored.moved, now),
             pods: Pods::new(
                 settings.clone(),
                 restored.attachments,
                 restored.kept,
-                restored.host.as_ref(),
+                host,
                 &mut node,
                 now,
             ),
-            policy: Policy::new(settings.clone(), &restored.peer_records, &mut node, now),
-            networks: Networks::new(
-                settings.clone(),
-                restored.networks,
-                restored.host.as_ref(),
-                &node,
-                now,
-            ),
+            policy: Policy::new(&settings, &restored.peer_records, &mut node, now),
+            networks: Networks::new(settings.clone(), restored.networks, host, &node, now),
             catch_up: CatchUp::new(&mut node, is_new, !restored.peers.is_empty(), now),
             kubernetes: ApiMode::new(
                 &settings,
@@ -219,7 +214,7 @@ impl Engine {
             route_conflict: None,
             host_problems: HostProblems::default(),
             may_connect_ports: None,
-            inherits_policies: restored.host.as_ref().is_some_and(|it| it.has_policies),
+            inherits_policies: host.is_some_and(|it| it.has_policies),
             held_host_order: None,
             dns_problems: Vec::new(),
             tables_changed: true,
@@ -278,11 +273,9 @@ impl Engine {
     /// Reads the counters of the traffic, and draws the conclusions for paths and links.
     pub fn check_traffic(&mut self, counters: &dyn TrafficCounters, now: Time) {
         self.traffic.check(&mut self.mesh, counters, now);
-        let is_due = self.kubernetes.as_ref().is_some_and(|it| it.wants_problems(now));
-        if let Some((problems, kubernetes)) =
-            is_due.then(|| self.problems(now)).zip(self.kubernetes.as_mut())
-        {
-            kubernetes.publish_problems(&problems, now);
+        if self.kubernetes.as_ref().is_some_and(|it| it.wants_problems(now)) {
+            let problems = self.problems(now);
+            self.kubernetes.iter_mut().for_each(|it| it.publish_problems(&problems, now));
         }
     }
 
@@ -308,7 +301,7 @@ impl Engine {
             again |= self.settle_catch_up(now);
             again |= self.settle_kubernetes(now);
             again |= self.settle_pods(now);
-            for call in self.copies.settle(&self.settings, &self.mesh, &self.pods, now) {
+            for call in self.copies.settle(&self.mesh, &self.pods, now) {
                 self.check_and_attach(call, now);
                 again = true;
             }
@@ -348,17 +341,20 @@ impl Engine {
 
     /// Handles the completion of all writes of a kind up to this token.
     pub fn handle_saved(&mut self, kind: Kind, token: u64, now: Time) {
-        if kind == Kind::Networks {
-            self.networks.handle_saved(token);
+        self.saving.handle_saved(kind, token, &mut self.mesh.node, now);
+        match kind {
+            Kind::Attachments => self.pods.handle_saved(token),
+            Kind::Networks => self.networks.handle_saved(token),
+            _ => {}
         }
-        self.saving.handle_saved(kind, token, &mut self.pods, &mut self.mesh.node, now);
     }
 
     /// Handles a failed write. It is retried until it succeeds.
     pub fn handle_save_failed(&mut self, kind: Kind, why: &str, now: Time) {
-        let body =
-            self.saving.handle_save_failed(kind, why, &mut self.pods, &mut self.mesh.node, now);
-        if kind == Kind::Networks {
+        let body = self.saving.handle_save_failed(kind, why);
+        if kind.in_journal() {
+            self.pods.handle_save_failed(&body, &mut self.mesh.node, now);
+        } else if kind == Kind::Networks {
             self.networks.handle_save_failed(&body);
         }
     }
@@ -462,8 +458,7 @@ impl Engine {
             known.unwrap_or_else(|| local_pod(attachment, &name))
         };
         if pods_changed || data_changed {
-            let own = self.pods.host_attachment().into_iter().flat_map(|own| &own.ips);
-            self.mesh.node.set_host_addresses(&own.map(IpNet::addr).collect::<Vec<_>>(), now);
+            self.mesh.node.set_host_addresses(&self.pods.host_ips().collect::<Vec<_>>(), now);
             let keys = self.pods.take_touched(data_changed);
             let changes = keys.into_iter().map(|key| {
                 let found = self.pods.find(&key).map(|(attachment, is_connected)| {
@@ -563,10 +558,8 @@ impl Engine {
             }
             HostEvent::Ports(news) => self.tables_changed |= self.pods.handle_ports(news, now),
             HostEvent::Problems(problems) => {
-                if let Some(why) = problems
-                    .failure
-                    .as_ref()
-                    .filter(|_| problems.failure != self.host_problems.failure)
+                if let Some(why) = &problems.failure
+                    && problems.failure != self.host_problems.failure
                 {
                     warn!("{why}");
                 }

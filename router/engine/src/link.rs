@@ -115,10 +115,7 @@ pub fn count_targets(targets: &BTreeSet<String>) -> usize {
 
 /// Returns whether an address is virtual.
 pub fn is_virtual(address: &SocketAddr) -> bool {
-    match address {
-        SocketAddr::V6(v6) => v6.ip().octets().starts_with(&VIRTUAL),
-        SocketAddr::V4(_) => false,
-    }
+    matches!(address.ip(), IpAddr::V6(ip) if ip.octets().starts_with(&VIRTUAL))
 }
 
 /// Returns the host at an address. All peers with virtual addresses count as one host, because theirs are unknown.

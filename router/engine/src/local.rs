@@ -10,11 +10,8 @@ use crate::Engine;
 impl Engine {
     /// Returns the host's own addresses on the bridge.
     pub fn gateways(&self) -> Vec<IpAddr> {
-        let host = |attachment: &&Attachment| {
-            attachment.container == EXPOSED && attachment.fenced.is_none()
-        };
-        let attachments = self.pods.iter().filter(host);
-        attachments.flat_map(|attachment| &attachment.ips).map(|ip| ip.addr()).collect()
+        let own = self.pods.iter().filter(|it| it.container == EXPOSED && it.fenced.is_none());
+        own.flat_map(|attachment| &attachment.ips).map(|ip| ip.addr()).collect()
     }
 
     /// Returns the name of the bridge.

@@ -66,14 +66,10 @@ impl Engine {
             (peer, Vec::from_iter((!is_virtual(&address)).then(|| address.ip().to_canonical())))
         });
         let expected = mesh.expected_nodes().filter(|it| !mesh.node.host_addresses(*it).is_empty());
-        let nodes = expected
-            .map(|node| (node, Vec::new()))
-            .chain(linked)
-            .chain([(self.name(), self.gateways())]);
-        let ranges = self
-            .routes()
-            .into_iter()
-            .map(|RingRoute { start, end, owner }| (start, (end, mesh.presence(owner))));
+        let expected = expected.map(|node| (node, Vec::new()));
+        let nodes = expected.chain(linked).chain([(self.name(), self.gateways())]);
+        let range = |RingRoute { start, end, owner }| (start, (end, mesh.presence(owner)));
+        let ranges = self.routes().into_iter().map(range);
         Directory {
             nodes: nodes.map(|(node, addresses)| (node, host(self, node, addresses))).collect(),
             absent: ranges.filter(|(_, (_, presence))| *presence != Presence::Alive).collect(),
@@ -99,8 +95,7 @@ pub fn distant_names(engine: &Engine) -> BTreeMap<PeerName, Named> {
 fn host(engine: &Engine, node: PeerName, addresses: Vec<IpAddr>) -> Named {
     let in_mesh = engine.mesh.node.host_addresses(node);
     let addresses = if in_mesh.is_empty() || node == engine.name() { addresses } else { in_mesh };
-    let full = node.to_string();
-    let short = full.get(..10).unwrap_or(&full);
+    let short = &node.short();
     let names = [engine.mesh.node.nickname(node).unwrap_or(short), short];
     let names = names.map(|name| format!("{name}.node")).into();
     Named { names, addresses, ports: Vec::new() }

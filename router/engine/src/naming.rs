@@ -1,9 +1,10 @@
 //! The names by which operators refer to nodes and Pods.
 
+use crate::errors::{conflict, not_found};
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_api::dns::NAME_LABEL;
-use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::error::ErrorBody;
 use weft_api::nodes::NamedNode;
 use weft_crypto::PeerName;
 use weft_gossip::Node;
@@ -24,26 +25,24 @@ pub fn resolve(node: &Node, text: &str) -> Result<PeerName, ErrorBody> {
         found.retain(|name| !node.ipam().is_gone(*name));
     }
     match found.as_slice() {
-        [] => Err(ErrorBody {
-            code: ErrorCode::NotFound,
-            message: format!(
-                "unknown node \"{}\": `weft status peers` and `weft status ipam` list all nodes",
-                text.escape_debug()
-            ),
-        }),
+        [] => Err(not_found(format!(
+            "unknown node \"{}\": `weft status peers` and `weft status ipam` list all nodes",
+            text.escape_debug()
+        ))),
         [name] => Ok(*name),
         several => {
             let titles: Vec<String> = several.iter().map(|name| node.label(*name)).collect();
-            Err(ErrorBody {
-                code: ErrorCode::Conflict,
-                message: format!(
-                    "\"{}\" may mean {}: use the first ten digits of the full name",
-                    text.escape_debug(),
-                    titles.join(" or ")
-                ),
-            })
+            let (text, titles) = (text.escape_debug(), titles.join(" or "));
+            Err(conflict(format!(
+                "\"{text}\" may mean {titles}: use the first ten digits of the full name"
+            )))
         }
     }
+}
+
+/// Returns a complete list for a message: `a, b, c`.
+pub(crate) fn join(items: impl IntoIterator<Item: ToString>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns a node's full name and nickname.
@@ -93,14 +92,10 @@ pub(crate) fn find_pod<'a, T>(
     if found.len() < 2 {
         return Ok(found.into_values().next());
     }
-    let names: Vec<_> = found
-        .keys()
-        .take(MAX_LISTED)
-        .map(|(namespace, name)| format!("{namespace}/{name}"))
-        .collect();
-    let message =
-        format!("\"{}\" may mean {}: use one of these", text.escape_debug(), names.join(" or "));
-    Err(ErrorBody { code: ErrorCode::Conflict, message })
+    let names =
+        found.keys().take(MAX_LISTED).map(|(namespace, name)| format!("{namespace}/{name}"));
+    let names = names.collect::<Vec<_>>().join(" or ");
+    Err(conflict(format!("\"{}\" may mean {names}: use one of these", text.escape_debug())))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use weft_forwarding::{Path, ProbeKind};
 use weft_gossip::{DiskWrite, Endpoint};
 
 use crate::link::{CloseCode, LinkId};
-use crate::saved::Kind;
+use crate::saved::{Kind, to_json};
 
 /// The caller of a change that the control socket requested. It waits for a reply of type `T`.
 pub struct Caller<T>(Box<dyn FnOnce(Result<T, ErrorBody>) + Send>);
@@ -128,9 +128,7 @@ pub enum Output {
 impl Output {
     /// Creates the write of a JSON file.
     pub(super) fn save_json(kind: Kind, token: u64, value: &impl serde::Serialize) -> Self {
-        let bytes = serde_json::to_vec(value)
-            .expect("invariant: maps of strings and numbers are always JSON");
-        Self::Save { kind, token, what: DiskWrite::Snapshot(bytes) }
+        Self::Save { kind, token, what: DiskWrite::Snapshot(to_json(value)) }
     }
 
     /// Creates a reply.

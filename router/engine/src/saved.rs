@@ -3,29 +3,29 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-/// The kinds of state that the daemon saves while it runs.
+/// The kinds of state that the daemon saves while it runs. The numbers are part of the journal's format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// The state of the gossip node.
-    Gossip,
+    Gossip = 1,
     /// The Pods' interfaces.
-    Attachments,
+    Attachments = 2,
     /// The targets.
-    Targets,
+    Targets = 3,
     /// The last known addresses of the other members.
-    Peers,
+    Peers = 4,
     /// The policies, namespaces and Pods that other nodes published.
-    PeerRecords,
+    PeerRecords = 5,
     /// The objects from the Kubernetes API.
-    Kubernetes,
+    Kubernetes = 6,
     /// The accepted authorities and this node's certificates.
-    Membership,
+    Membership = 7,
     /// The number of the last start, and the machine.
-    Start,
+    Start = 8,
     /// The addresses that Pods which have ended get back.
-    Addresses,
+    Addresses = 9,
     /// The networks to which this node leads.
-    Networks,
+    Networks = 10,
 }
 
 impl Kind {
@@ -66,24 +66,18 @@ impl Kind {
 
     /// Returns the number of this kind in the journal.
     pub fn code(self) -> u8 {
-        match self {
-            Self::Gossip => 1,
-            Self::Attachments => 2,
-            Self::Targets => 3,
-            Self::Peers => 4,
-            Self::PeerRecords => 5,
-            Self::Kubernetes => 6,
-            Self::Membership => 7,
-            Self::Start => 8,
-            Self::Addresses => 9,
-            Self::Networks => 10,
-        }
+        self as u8
     }
 
     /// Returns the kind with this number in the journal.
     pub fn from_code(code: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.code() == code)
     }
+}
+
+/// Encodes saved state as JSON.
+pub(crate) fn to_json(value: &impl serde::Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("invariant: maps of strings and numbers are always JSON")
 }
 
 /// The last known addresses of other members, by their full names.

@@ -4,12 +4,13 @@ use std::collections::VecDeque;
 
 use tracing::{error, info, warn};
 use weft_api::diagnosis::Diagnosis;
-use weft_api::error::{ErrorBody, ErrorCode};
-use weft_gossip::{DiskWrite, Node, Time};
+use weft_api::error::ErrorBody;
+use weft_gossip::{DiskWrite, Node, Persist, Time};
 
 use super::orders::Orders;
 use super::output::{Caller, HeldReply, Output};
 use super::pods::Pods;
+use crate::errors::not_ready;
 use crate::saved::{Kind, SavedTargets};
 
 /// The minimum length of a journal before a checkpoint replaces it, in bytes. The number is arbitrary: some hundreds of
@@ -20,6 +21,7 @@ const MIN_JOURNAL: u64 = 256 << 10;
 const OVERHEAD: u64 = 40;
 
 /// The state of the journal, and the writes of the gossip node and of the targets.
+#[derive(Default)]
 pub(super) struct Saving {
     gossip: Orders<HeldReply>,
     targets: Orders<HeldReply>,
@@ -34,8 +36,7 @@ pub(super) struct Saving {
 
 impl Saving {
     pub(super) fn new(journal: u64) -> Self {
-        let (gossip, targets) = (Orders::default(), Orders::default());
-        Self { gossip, targets, journal, checkpoint: 0, failure: None, outputs: VecDeque::new() }
+        Self { journal, ..Self::default() }
     }
 
     /// Records a requested write, which makes the journal longer.
@@ -74,13 +75,9 @@ impl Saving {
 
     /// Requests the writes of the gossip node.
     pub(super) fn write_node(&mut self, node: &mut Node) {
-        while let Some(persist) = node.poll_persist() {
-            self.gossip.started(persist.token);
-            self.outputs.push_back(Output::Save {
-                kind: Kind::Gossip,
-                token: persist.token,
-                what: persist.what,
-            });
+        while let Some(Persist { token, what }) = node.poll_persist() {
+            self.gossip.started(token);
+            self.outputs.push_back(Output::Save { kind: Kind::Gossip, token, what });
         }
     }
 
@@ -95,20 +92,12 @@ impl Saving {
             return self.outputs.push_back(Output::reply(caller, result));
         };
         self.write_node(node);
-        if let Some(reply) = self.gossip.wait(HeldReply::new(caller, reply)) {
-            self.outputs.push_back(reply.complete(Ok(())));
-        }
+        let ready = self.gossip.wait(HeldReply::new(caller, reply));
+        self.outputs.extend(ready.map(|reply| reply.complete(Ok(()))));
     }
 
     /// Handles the completion of all writes of a kind up to this token.
-    pub(super) fn handle_saved(
-        &mut self,
-        kind: Kind,
-        token: u64,
-        pods: &mut Pods,
-        node: &mut Node,
-        now: Time,
-    ) {
+    pub(super) fn handle_saved(&mut self, kind: Kind, token: u64, node: &mut Node, now: Time) {
         if kind.in_journal() && self.failure.take().is_some() {
             info!("the data directory is writable again");
         }
@@ -118,43 +107,22 @@ impl Saving {
                 self.gossip.finish(token)
             }
             Kind::Targets => self.targets.finish(token),
-            Kind::Attachments => {
-                pods.handle_saved(token);
-                Vec::new()
-            }
-            Kind::Peers
-            | Kind::PeerRecords
-            | Kind::Kubernetes
-            | Kind::Membership
-            | Kind::Start
-            | Kind::Networks
-            | Kind::Addresses => Vec::new(),
+            _ => Vec::new(),
         };
         self.outputs.extend(replies.into_iter().map(|reply| reply.complete(Ok(()))));
     }
 
-    /// Handles a failed write. It is retried until it succeeds.
-    ///
-    /// Pending requests for addresses fail, because a crash could make the node forget an address that a Pod uses. A
-    /// detach succeeds anyway. If the node crashes before the release is on disk, the addresses stay allocated until
-    /// they are detached again. Other changes fail, but may still happen. Returns their error.
-    pub(super) fn handle_save_failed(
-        &mut self,
-        kind: Kind,
-        why: &str,
-        pods: &mut Pods,
-        node: &mut Node,
-        now: Time,
-    ) -> ErrorBody {
+    /// Handles a failed write, which is retried until it succeeds. The waiting calls fail, but their changes may still
+    /// happen. Returns their error.
+    pub(super) fn handle_save_failed(&mut self, kind: Kind, why: &str) -> ErrorBody {
         let failure = Diagnosis::new(format!("cannot save the node's state: {why}"))
             .advise("free disk space")
             .advise("repair the disk");
-        let body = ErrorBody { code: ErrorCode::NotReady, message: failure.to_string() };
+        let body = not_ready(failure.to_string());
         let replies = if kind.in_journal() {
             if self.failure.replace(failure).is_none() {
                 error!("{}", body.message);
             }
-            pods.handle_save_failed(&body, node, now);
             self.gossip.fail(u64::MAX)
         } else {
             warn!("{failure}");

@@ -64,12 +64,10 @@ impl Engine {
         // While Pods with revoked addresses are still connected, no packet may go to or come from a peer.
         let is_open = !self.pods.has_pods_to_disconnect();
         let links = mesh.links().filter(|_| is_open).map(|(name, link)| {
+            let selected = mesh.paths().selected(name);
             let planned = PlannedLink {
                 id: link.id,
-                path: mesh
-                    .paths()
-                    .selected(name)
-                    .map(|(path, limit)| (path.clone(), limit.bytes, limit.known)),
+                path: selected.map(|(path, limit)| (path.clone(), limit.bytes, limit.known)),
                 groups: mesh.groups_of(name),
                 outside_sources: link.outside_sources,
                 knows_ecn: link.settings.knows_uplinks,

@@ -14,16 +14,13 @@ pub(super) fn describe(node: &Node, members: &[Member]) -> Upgrade {
         *counts.entry(&member.version).or_default() += 1;
     }
     let count = |(version, nodes): (&str, usize)| VersionCount { version: version.into(), nodes };
+    let names = |nodes: Vec<_>| nodes.into_iter().map(|it| named(node, it)).collect();
     let status = |feature: Feature| FeatureStatus {
         name: feature.name.to_owned(),
         level: feature.level.0,
         release: feature.release.to_owned(),
         in_use: node.uses(feature.level),
-        held_back_by: node
-            .held_back_by(feature.level)
-            .into_iter()
-            .map(|it| named(node, it))
-            .collect(),
+        held_back_by: names(node.held_back_by(feature.level)),
     };
     // A node that is rolled back must also be able to connect to the others.
     let level = node.mesh_level();

@@ -11,11 +11,11 @@
 //! A repeated request for an attached interface does not wait.
 
 use weft_api::attach::{AttachRequest, AttachmentQuery};
-use weft_api::error::ErrorCode;
 use weft_desired::kubernetes::Resource;
 use weft_gossip::Time;
 
 use super::ApiMode;
+use crate::errors::not_ready;
 use crate::pods::AttachCall;
 
 /// The resources that must have been listed before a Pod can be attached.
@@ -24,7 +24,7 @@ const NEEDED: [Resource; 3] = [Resource::Namespaces, Resource::NetworkPolicies, 
 /// The waiting requests.
 #[derive(Debug, Default)]
 pub(super) struct AttachQueue {
-    waiting: Vec<AttachCall>,
+    pub(super) waiting: Vec<AttachCall>,
     /// The number of requests that proceeded without data about their Pod.
     pub(super) unknown_pods: u64,
 }
@@ -32,10 +32,6 @@ pub(super) struct AttachQueue {
 impl AttachQueue {
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         self.waiting.iter().map(|waiting| waiting.deadline).min()
-    }
-
-    pub(super) fn waiting(&self) -> usize {
-        self.waiting.len()
     }
 }
 
@@ -54,9 +50,7 @@ impl ApiMode {
     fn decide(&self, request: &AttachRequest) -> AttachDecision {
         let unreachable = self.watches.is_unreachable(&NEEDED);
         if !self.knows_policies() {
-            let (.., detail) = self.watches.summary();
-            let detail = detail.unwrap_or_else(|| "the list is being loaded".to_owned());
-            let why = format!("the NetworkPolicies of this cluster are not known yet: {detail}");
+            let why = self.not_known("the NetworkPolicies of this cluster");
             return if unreachable {
                 AttachDecision::Refuse(why)
             } else {
@@ -67,20 +61,17 @@ impl ApiMode {
             return AttachDecision::Wait(why.to_owned());
         }
         let listed = NEEDED.iter().all(|resource| self.watches.is_listed(*resource));
+        if !listed && !unreachable {
+            return AttachDecision::Wait(self.not_known("the Pods of this node"));
+        }
         let (Some(namespace), Some(name)) = (&request.namespace, &request.pod) else {
             // The request is not for a Pod of the cluster.
-            return match listed || unreachable {
-                true => AttachDecision::Proceed,
-                false => AttachDecision::Wait(self.not_listed()),
-            };
+            return AttachDecision::Proceed;
         };
-        let known = self.pod(namespace, name, request.uid.as_deref()).is_some();
-        match (listed, known, unreachable) {
-            (true, true, _) => AttachDecision::Proceed,
-            (false, true, true) => AttachDecision::Proceed,
-            (_, false, true) => AttachDecision::ProceedWithoutPod,
-            (false, _, false) => AttachDecision::Wait(self.not_listed()),
-            (true, false, false) => AttachDecision::Wait(format!(
+        match self.pod(namespace, name, request.uid.as_deref()) {
+            Some(_) => AttachDecision::Proceed,
+            None if unreachable => AttachDecision::ProceedWithoutPod,
+            None => AttachDecision::Wait(format!(
                 "the Kubernetes API has no Pod {namespace}/{name}{} on node {}: check \
                  --kubernetes-node",
                 request.uid.as_ref().map(|uid| format!(" with uid {uid}")).unwrap_or_default(),
@@ -89,10 +80,11 @@ impl ApiMode {
         }
     }
 
-    fn not_listed(&self) -> String {
+    /// Returns the message that `objects` have not been listed, with the errors of the watches.
+    fn not_known(&self, objects: &str) -> String {
         let (.., detail) = self.watches.summary();
         let detail = detail.unwrap_or_else(|| "the list is being loaded".to_owned());
-        format!("the Pods of this node are not known yet: {detail}")
+        format!("{objects} are not known yet: {detail}")
     }
 
     /// Returns a request for addresses if it can proceed now. Otherwise, queues it or replies with an error.
@@ -105,7 +97,7 @@ impl ApiMode {
             }
             AttachDecision::Wait(_) => self.attach_queue.waiting.push(call),
             AttachDecision::Refuse(message) => {
-                self.outputs.push_back(call.refuse(ErrorCode::NotReady, message));
+                self.outputs.push_back(call.refuse(not_ready(message)));
             }
         }
         None
@@ -119,7 +111,7 @@ impl ApiMode {
                 && let AttachDecision::Wait(why) = self.decide(&call.request)
             {
                 let message = format!("{why} (gave up after 30 s)");
-                self.outputs.push_back(call.refuse(ErrorCode::NotReady, message));
+                self.outputs.push_back(call.refuse(not_ready(message)));
             } else {
                 ready.extend(self.check_attach(call));
             }

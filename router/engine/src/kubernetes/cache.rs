@@ -127,10 +127,8 @@ impl Cache {
 
     pub(super) fn saved(&self) -> SavedKubernetes {
         let all = |objects: &BTreeMap<ObjectId, ApiObject>| {
-            let saved = |object: &ApiObject| SavedObject {
-                uid: object.uid.clone(),
-                value: object.value.clone(),
-            };
+            let saved =
+                |it: &ApiObject| SavedObject { uid: it.uid.clone(), value: it.value.clone() };
             objects.values().map(saved).collect()
         };
         SavedKubernetes {
@@ -150,20 +148,14 @@ impl Cache {
     /// Replaces all objects of a resource.
     pub(super) fn replace_all(&mut self, resource: Resource, objects: Vec<Object>) {
         self.listed.insert(resource);
-        match resource {
-            Resource::Namespaces | Resource::NetworkPolicies => {
-                let present: BTreeSet<ObjectId> = objects.iter().map(|o| o.id.clone()).collect();
-                if let Some(held) = self.objects_mut(resource) {
-                    held.retain(|id, _| present.contains(id));
-                }
+        if let Some(held) = self.objects_mut(resource) {
+            let present: BTreeSet<&ObjectId> = objects.iter().map(|object| &object.id).collect();
+            held.retain(|id, _| present.contains(id));
+        } else if resource == Resource::Pods {
+            let present: BTreeSet<PodKey> = objects.iter().map(PodKey::of).collect();
+            for (key, pod) in &mut self.pods {
+                pod.gone |= !present.contains(key);
             }
-            Resource::Pods => {
-                let present: BTreeSet<PodKey> = objects.iter().map(PodKey::of).collect();
-                for (key, pod) in &mut self.pods {
-                    pod.gone |= !present.contains(key);
-                }
-            }
-            Resource::Nodes => {}
         }
         for object in objects {
             self.apply(resource, object);
@@ -172,24 +164,14 @@ impl Cache {
 
     /// Adds or changes an object.
     pub(super) fn apply(&mut self, resource: Resource, object: Object) {
-        match resource {
-            Resource::Namespaces | Resource::NetworkPolicies => {
-                let value = relevant_fields(&object.value);
-                let Some(held) = self.objects_mut(resource) else { return };
-                let same = held
-                    .get(&object.id)
-                    .is_some_and(|known| known.uid == object.uid && known.value == value);
-                if !same {
-                    let parsed = parse_object(resource, &object.id, object.uid, value);
-                    held.insert(object.id, parsed);
-                }
+        if let Some(held) = self.objects_mut(resource) {
+            let (id, uid, value) = (object.id, object.uid, relevant_fields(&object.value));
+            if held.get(&id).is_none_or(|known| known.uid != uid || known.value != value) {
+                let parsed = parse_object(resource, &id, uid, value);
+                held.insert(id, parsed);
             }
-            Resource::Pods => {
-                if let Some(pod) = KnownPod::parse(&object) {
-                    self.pods.insert(PodKey::of(&object), pod);
-                }
-            }
-            Resource::Nodes => {}
+        } else if resource == Resource::Pods {
+            self.pods.extend(KnownPod::parse(&object).map(|pod| (PodKey::of(&object), pod)));
         }
     }
 

@@ -80,10 +80,7 @@ impl NodePeers {
     }
 
     pub(super) fn saved(&self) -> BTreeMap<String, String> {
-        self.peers
-            .iter()
-            .map(|(name, node_peer)| (name.to_string(), node_peer.node.clone()))
-            .collect()
+        self.peers.iter().map(|(name, peer)| (name.to_string(), peer.node.clone())).collect()
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {
@@ -93,20 +90,11 @@ impl NodePeers {
     /// Records the peers that Nodes name now. Returns whether the saved state has changed.
     fn named(&mut self, named: &BTreeMap<PeerName, String>) -> bool {
         let mut changed = false;
-        let mut room = MAX_PEERS.saturating_sub(self.peers.len());
         for (peer, node) in named {
-            match self.peers.get_mut(peer) {
-                Some(node_peer) => {
-                    changed |= node_peer.node != *node;
-                    node_peer.node.clone_from(node);
-                    node_peer.deleted = None;
-                }
-                None if room > 0 => {
-                    room -= 1;
+            if self.peers.len() < MAX_PEERS || self.peers.contains_key(peer) {
+                let before =
                     self.peers.insert(*peer, NodePeer { node: node.clone(), deleted: None });
-                    changed = true;
-                }
-                None => {}
+                changed |= before.is_none_or(|before| before.node != *node);
             }
         }
         changed
@@ -207,28 +195,21 @@ impl ApiMode {
 
     fn remove_deleted_node(&mut self, peer: PeerName, node: &mut Node, now: Time) {
         let result = node.remove(peer, false, self.unix_time, now);
-        let label = node.label(peer);
         let node_peer = self.node_peers.peers.get_mut(&peer);
+        let peer = node.label(peer);
         let Some(NodePeer { node, deleted: Some(deleted) }) = node_peer else { return };
-        match result {
-            Ok(()) => {
-                info!(
-                    peer = label,
-                    node, "removing a node from the ring, because its Kubernetes Node was deleted"
-                );
-                deleted.error = None;
+        let error = result.err().map(|error| error.to_string());
+        match &error {
+            None => info!(
+                peer,
+                node, "removing a node from the ring, because its Kubernetes Node was deleted"
+            ),
+            Some(why) if deleted.error != error => {
+                warn!(peer, node, why, "cannot remove a node whose Kubernetes Node was deleted");
             }
-            Err(error) => {
-                let why = error.to_string();
-                if deleted.error.as_ref() != Some(&why) {
-                    warn!(
-                        peer = label,
-                        node, why, "cannot remove a node whose Kubernetes Node was deleted"
-                    );
-                }
-                deleted.error = Some(why);
-            }
+            Some(_) => {}
         }
+        deleted.error = error;
     }
 
     /// Returns warnings about peers whose Node was deleted.
@@ -238,14 +219,19 @@ impl ApiMode {
             let (label, short) = (gossip.label(*peer), peer.short());
             let deleted = format!("Node {node} was deleted from Kubernetes");
             Some(match error {
-                Some(why) => format!("{deleted}, but {label} cannot be removed from the ring: {why}").into(),
-                None if *reachable => Diagnosis::new(format!("{deleted}, but {label} is still running"))
-                    .advise("restart its kubelet to register the Node again")
-                    .run(format!("weft rmpeer {short}")),
+                Some(why) => {
+                    format!("{deleted}, but {label} cannot be removed from the ring: {why}").into()
+                }
+                None if *reachable => {
+                    Diagnosis::new(format!("{deleted}, but {label} is still running"))
+                        .advise("restart its kubelet to register the Node again")
+                        .run(format!("weft rmpeer {short}"))
+                }
                 None => {
                     unreachable_since.as_ref()?;
                     Diagnosis::new(format!(
-                        "{deleted}: {label} will be removed from the ring after it has been unreachable for {} s",
+                        "{deleted}: {label} will be removed from the ring after it has been \
+                         unreachable for {} s",
                         UNREACHABLE_TIME.as_secs()
                     ))
                 }

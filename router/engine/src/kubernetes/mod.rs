@@ -29,7 +29,7 @@ mod policies;
 mod status;
 mod watches;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ use weft_gossip::{Connector, DiskWrite, Node, Time};
 use super::output::Output;
 use super::policy::parse::PolicySet;
 use super::settings::{KubernetesSettings, Settings};
-use crate::saved::Kind;
+use crate::saved::{Kind, to_json};
 use attach_queue::AttachQueue;
 use cache::Cache;
 pub use cache::SavedKubernetes;
@@ -51,7 +51,7 @@ use node_status::NodeStatus;
 use nodes::Nodes;
 use origin::{StateOrigin, VerifiedOrigin};
 use policies::PolicyWarnings;
-use watches::Watches;
+use watches::{WatchState, Watches};
 
 /// The delay before changes are written to disk. Objects often change together, and each write contains all of them. If
 /// a crash loses changes, the API delivers them again.
@@ -97,12 +97,11 @@ impl ApiMode {
             cluster: saved.cluster().map(str::to_owned),
             pod: saved.home.pod.take(),
         };
-        let cache = Cache::restored(saved);
         Some(Self {
             settings: node_settings.kubernetes.clone()?,
             node_settings: node_settings.clone(),
             node_peers,
-            cache,
+            cache: Cache::restored(saved),
             watches: Watches::new(now),
             nodes,
             cluster_ranges: ClusterRanges::default(),
@@ -151,64 +150,53 @@ impl ApiMode {
         connector: &mut Connector,
         now: Time,
     ) {
-        let mut changed = ChangedResources::default();
+        let (seconds, mut changed) = (self.unix_time, BTreeSet::new());
         for event in events {
-            self.handle_event(event, &mut changed, connector, now);
+            match event {
+                Event::Nodes(nodes) => {
+                    self.watches.listed(Resource::Nodes, seconds, now);
+                    self.handle_nodes(nodes, connector, now);
+                }
+                Event::Listed(resource, objects) => {
+                    let (kind, count) = (resource.as_str(), objects.len());
+                    info!(kind, count, "received a list from the Kubernetes API");
+                    self.watches.listed(resource, seconds, now);
+                    self.cache.replace_all(resource, objects);
+                    changed.insert(resource);
+                }
+                Event::Applied(resource, object) => {
+                    self.cache.apply(resource, object);
+                    changed.insert(resource);
+                }
+                Event::Deleted(resource, id) => {
+                    self.cache.delete(resource, &id);
+                    changed.insert(resource);
+                }
+                Event::Ranges(ranges) => self.cluster_ranges = ranges,
+                Event::Watching(resource) => {
+                    self.watches.set(resource, WatchState::Watching, seconds, now)
+                }
+                Event::Failing { resource, why, answered } => {
+                    self.watches.set(resource, WatchState::Failing { why, answered }, seconds, now);
+                }
+                Event::PublishError(publish_error) => self.publish_error = publish_error,
+            }
         }
-        if changed.policies {
+        // The consequences are handled once for all events.
+        if changed.contains(&Resource::Namespaces) || changed.contains(&Resource::NetworkPolicies) {
             self.cache.update_policy_set();
             self.policy_warnings.update(&self.cache, now);
         }
-        if changed.pods {
+        if changed.contains(&Resource::Pods) {
             // A deleted Pod is kept while it is attached.
             let attached: Vec<_> = attachments.collect();
             self.cache.remove_unused_pods(|key, pod| {
                 attached.iter().any(|attachment| pod.matches(key, attachment))
             });
         }
-        if changed.pods || changed.policies {
+        if changed.iter().any(|resource| *resource != Resource::Nodes) {
             self.save_later(now);
             self.changed = true;
-        }
-    }
-
-    fn handle_event(
-        &mut self,
-        event: Event,
-        changed: &mut ChangedResources,
-        connector: &mut Connector,
-        now: Time,
-    ) {
-        let seconds = self.unix_time;
-        match event {
-            Event::Nodes(nodes) => {
-                self.watches.listed(Resource::Nodes, seconds, now);
-                self.handle_nodes(nodes, connector, now);
-            }
-            Event::Listed(resource, objects) => {
-                info!(
-                    kind = resource.as_str(),
-                    count = objects.len(),
-                    "received a list from the Kubernetes API"
-                );
-                self.watches.listed(resource, seconds, now);
-                self.cache.replace_all(resource, objects);
-                changed.add(resource);
-            }
-            Event::Applied(resource, object) => {
-                self.cache.apply(resource, object);
-                changed.add(resource);
-            }
-            Event::Deleted(resource, id) => {
-                self.cache.delete(resource, &id);
-                changed.add(resource);
-            }
-            Event::Ranges(ranges) => self.cluster_ranges = ranges,
-            Event::Watching(resource) => self.watches.watching(resource, seconds, now),
-            Event::Failing { resource, why, answered } => {
-                self.watches.failing(resource, why, answered, seconds, now);
-            }
-            Event::PublishError(publish_error) => self.publish_error = publish_error,
         }
     }
 
@@ -254,24 +242,6 @@ impl ApiMode {
         saved.peers = self.node_peers.saved();
         saved.addresses = self.nodes.addresses.clone();
         saved.home = self.origin.home.clone();
-        let bytes = serde_json::to_vec(&saved);
-        Some(bytes.expect("invariant: maps of strings and numbers are always JSON"))
-    }
-}
-
-/// The kinds of objects that several events have changed. The consequences are handled once for all of them.
-#[derive(Debug, Default)]
-struct ChangedResources {
-    policies: bool,
-    pods: bool,
-}
-
-impl ChangedResources {
-    fn add(&mut self, resource: Resource) {
-        match resource {
-            Resource::Namespaces | Resource::NetworkPolicies => self.policies = true,
-            Resource::Pods => self.pods = true,
-            Resource::Nodes => {}
-        }
+        Some(to_json(&saved))
     }
 }

@@ -72,16 +72,12 @@ impl ApiMode {
         let codes: Vec<_> = found.iter().map(|(code, _)| *code).collect();
         let is_fresh =
             |(known, at): &(Vec<_>, Time)| *known == codes && now.since(*at) < TEXT_INTERVAL;
-        let Some(own) =
-            self.own_node().filter(|_| !self.node_status.published.as_ref().is_some_and(is_fresh))
-        else {
-            return;
-        };
-        let (id, uid) =
-            (ObjectId { namespace: String::new(), name: own.name.clone() }, own.uid.clone());
+        let is_due = !self.node_status.published.as_ref().is_some_and(is_fresh);
+        let Some(own) = self.own_node().filter(|_| is_due) else { return };
+        let (name, uid) = (own.name.clone(), own.uid.clone());
         let events = found.iter().map(|(reason, problem)| StatusUpdate::Warning {
             resource: Resource::Nodes,
-            id: id.clone(),
+            id: ObjectId { namespace: String::new(), name: name.clone() },
             uid: Some(uid.clone()),
             reason,
             message: problem.to_string(),

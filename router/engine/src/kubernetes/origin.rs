@@ -16,7 +16,7 @@ use weft_desired::kubernetes::Resource;
 use weft_gossip::{Node, Time};
 
 use super::ApiMode;
-use crate::output::{Output, Reset, ResetCause};
+use crate::output::{Output, ResetCause};
 use crate::pods::Pods;
 
 /// The time for which the node listens to its peers. Gossip takes less than a second.
@@ -85,16 +85,8 @@ impl ApiMode {
     ) {
         if let State::Ending(cause, deadline) = &mut self.origin.state {
             let is_due = *deadline <= now || !pods.has_pods_to_disconnect();
-            self.outputs.extend(cause.take_if(|_| is_due).map(|cause| {
-                Output::Reset(Reset {
-                    cause,
-                    former: self.node_settings.own_name(),
-                    left_behind: 0,
-                    cut_off: Vec::new(),
-                    disconnected: pods.disconnected().cloned().collect(),
-                })
-            }));
-            return;
+            let reset = cause.take_if(|_| is_due).map(|cause| pods.reset(cause));
+            return self.outputs.extend(reset.map(Output::Reset));
         }
         // An API without this node's Node may be that of a wrong cluster, or may have lost its data.
         let Some(own) = self.own_node().filter(|_| self.watches.is_listed(Resource::Namespaces))
@@ -103,24 +95,16 @@ impl ApiMode {
         };
         let known = self.origin.home.cluster.as_ref();
         if known.zip(self.cache.cluster()).is_some_and(|(known, found)| known != found) {
-            return self.start_afresh(
-                ResetCause::OtherCluster,
-                "the saved addresses belong to another cluster",
-                pods,
-                now,
-            );
+            let why = "the saved addresses belong to another cluster";
+            return self.start_afresh(ResetCause::OtherCluster, why, pods, now);
         }
         // In a locked mesh, a new identity could not join.
         if gossip.own_removal().is_some()
             && self.watches.works(Resource::Nodes)
             && !gossip.trust().is_locked()
         {
-            return self.start_afresh(
-                ResetCause::Returned,
-                "the node was removed from the ring",
-                pods,
-                now,
-            );
+            let why = "the node was removed from the ring";
+            return self.start_afresh(ResetCause::Returned, why, pods, now);
         }
         let next = match self.origin.state {
             State::Confirmed => State::Confirmed,

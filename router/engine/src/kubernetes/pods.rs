@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tracing::warn;
 use weft_api::attach::{Attachment, NamedPort};
 use weft_api::networks::{ADDRESSES_ANNOTATION, parse_prefix};
-use weft_desired::kubernetes::Object;
+use weft_desired::kubernetes::{Object, ObjectId};
 use weft_policy::{Pod, parse_value};
 
 use super::ApiMode;
@@ -58,15 +58,10 @@ impl KnownPod {
     /// Reads the relevant data of a Pod. Returns `None` if the Pod uses the host's network or is invalid.
     pub(super) fn parse(object: &Object) -> Option<Self> {
         let parsed = parse_value("Pod", &object.value);
-        let (id, fault) = (&object.id, parsed.faults.first());
+        let (ObjectId { namespace, name }, fault) = (&object.id, parsed.faults.first());
         let Some(weft_policy::Object::Pod(pod)) = parsed.objects.into_iter().next() else {
             let why = fault.map_or("it is not a Pod", |fault| fault.message.as_str());
-            warn!(
-                namespace = id.namespace,
-                name = id.name,
-                why,
-                "ignoring an invalid Pod from the Kubernetes API"
-            );
+            warn!(namespace, name, why, "ignoring an invalid Pod from the Kubernetes API");
             return None;
         };
         let port = |port: weft_policy::NamedPort| NamedPort {
@@ -139,21 +134,16 @@ impl ApiMode {
                 .then_some(prefix)
                 .ok_or(format!("{prefix} is not within the setting annotated-addresses"))
         };
-        let items = text
-            .into_iter()
-            .flat_map(|text| text.split(','))
-            .map(str::trim)
-            .filter(|it| !it.is_empty());
+        let items = text.unwrap_or_default().split(',').map(str::trim).filter(|it| !it.is_empty());
         let prefixes = items.map(parse).collect::<Result<Vec<_>, String>>();
         match prefixes.and_then(|all| check_prefixes(&all, &settings.ranges).map(|()| all)) {
             Ok(prefixes) => (prefixes, None),
-            Err(why) => (
-                Vec::new(),
-                Some(format!(
-                    "the annotation {ADDRESSES_ANNOTATION} of {} is ignored: {why}",
-                    attachment.full_name()
-                )),
-            ),
+            Err(why) => {
+                let pod = attachment.full_name();
+                let warning =
+                    format!("the annotation {ADDRESSES_ANNOTATION} of {pod} is ignored: {why}");
+                (Vec::new(), Some(warning))
+            }
         }
     }
 

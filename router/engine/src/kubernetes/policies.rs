@@ -118,8 +118,8 @@ impl ApiMode {
 
     /// Returns the number of reachable members with a lower name. The node with rank 0 acts first.
     pub(super) fn rank(&self, node: &Node) -> u32 {
-        let lower = |member: &Member| member.reachable && member.name < self.node_settings.name;
-        let count = node.members().iter().filter(|member| lower(member)).count();
+        let is_lower = |it: &&Member| it.reachable && it.name < self.node_settings.name;
+        let count = node.members().iter().filter(is_lower).count();
         u32::try_from(count).unwrap_or(u32::MAX)
     }
 }

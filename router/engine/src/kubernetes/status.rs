@@ -8,7 +8,6 @@ use weft_desired::kubernetes::PEER_ANNOTATION;
 use weft_gossip::{Node, Time};
 
 use super::ApiMode;
-use super::watches::Health;
 
 /// The metrics of API mode.
 #[derive(Debug, Default)]
@@ -24,12 +23,7 @@ pub struct KubernetesMetrics {
 impl ApiMode {
     /// Returns the part of `weft status` about the Kubernetes API.
     pub(crate) fn status(&self, serves_pods: bool) -> View {
-        let (health, since, detail) = self.watches.summary();
-        let state = match health {
-            Health::Watching => KubernetesState::Watching,
-            Health::Unreachable => KubernetesState::Away,
-            Health::Failing => KubernetesState::Failing,
-        };
+        let (state, since, detail) = self.watches.summary();
         View { serves_pods, node: self.settings.node.clone(), state, since: utc(since), detail }
     }
 
@@ -38,11 +32,8 @@ impl ApiMode {
         let (health, since, detail) = self.watches.summary();
         let mut warnings = Vec::new();
         if let Some(detail) = detail {
-            let state = if health == Health::Failing {
-                "has returned errors"
-            } else {
-                "has been unreachable"
-            };
+            let is_failing = health == KubernetesState::Failing;
+            let state = if is_failing { "has returned errors" } else { "has been unreachable" };
             let known = if self.knows_policies() {
                 "the last known Pods and policies stay in force"
             } else {
@@ -97,7 +88,7 @@ impl ApiMode {
     pub fn metrics(&self) -> KubernetesMetrics {
         KubernetesMetrics {
             watches: self.watches.metrics().collect(),
-            waiting: u64::try_from(self.attach_queue.waiting()).unwrap_or(u64::MAX),
+            waiting: self.attach_queue.waiting.len() as u64,
             unknown_pods: self.attach_queue.unknown_pods,
         }
     }

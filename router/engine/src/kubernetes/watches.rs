@@ -1,8 +1,10 @@
 //! The state of the watches of the Kubernetes API.
 
 use std::collections::BTreeMap;
+use std::mem::discriminant;
 use std::time::Duration;
 
+use weft_api::status::KubernetesState;
 use weft_desired::kubernetes::Resource;
 use weft_gossip::Time;
 
@@ -16,7 +18,7 @@ const MAX_UNREACHABLE: Duration = Duration::from_secs(120);
 
 /// The state of a watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum WatchState {
+pub(super) enum WatchState {
     /// There was no event of the watch yet.
     Starting,
     Watching,
@@ -39,12 +41,14 @@ struct Watch {
     failures: u64,
 }
 
-/// The state of all watches together.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Health {
-    Watching,
-    Unreachable,
-    Failing,
+impl Watch {
+    fn health(&self) -> KubernetesState {
+        match self.state {
+            WatchState::Watching => KubernetesState::Watching,
+            WatchState::Failing { answered: true, .. } => KubernetesState::Failing,
+            WatchState::Starting | WatchState::Failing { .. } => KubernetesState::Away,
+        }
+    }
 }
 
 /// The watches of all resources.
@@ -60,38 +64,17 @@ impl Watches {
 
     /// Records that all objects of a resource were listed.
     pub(super) fn listed(&mut self, resource: Resource, seconds: u64, now: Time) {
-        self.watching(resource, seconds, now);
+        self.set(resource, WatchState::Watching, seconds, now);
         if let Some(watch) = self.0.get_mut(&resource) {
             watch.listed = true;
         }
     }
 
-    /// Records that a watch works.
-    pub(super) fn watching(&mut self, resource: Resource, seconds: u64, now: Time) {
-        self.set_state(resource, WatchState::Watching, seconds, now);
-    }
-
-    /// Records that a watch fails.
-    pub(super) fn failing(
-        &mut self,
-        resource: Resource,
-        why: String,
-        answered: bool,
-        seconds: u64,
-        now: Time,
-    ) {
-        self.set_state(resource, WatchState::Failing { why, answered }, seconds, now);
-    }
-
-    fn set_state(&mut self, resource: Resource, state: WatchState, seconds: u64, now: Time) {
+    /// Records the state of a watch. `seconds` is the time of day.
+    pub(super) fn set(&mut self, resource: Resource, state: WatchState, seconds: u64, now: Time) {
         let Some(watch) = self.0.get_mut(&resource) else { return };
         // If only the error text changes, the failure still began at the same time.
-        let same = matches!(
-            (&watch.state, &state),
-            (WatchState::Watching, WatchState::Watching)
-                | (WatchState::Failing { .. }, WatchState::Failing { .. })
-        );
-        if !same {
+        if discriminant(&watch.state) != discriminant(&state) {
             (watch.since, watch.at) = (seconds, now);
             watch.failures += u64::from(matches!(state, WatchState::Failing { .. }));
         }
@@ -100,9 +83,7 @@ impl Watches {
 
     /// Sets the time at which the watches started. The engine does not know the time of day before its first input.
     pub(super) fn set_start_time(&mut self, seconds: u64) {
-        self.0.values_mut().filter(|watch| watch.since == 0).for_each(|watch| {
-            watch.since = seconds;
-        });
+        self.0.values_mut().filter(|it| it.since == 0).for_each(|it| it.since = seconds);
     }
 
     /// Returns whether all objects of a resource were listed since the daemon started.
@@ -125,21 +106,13 @@ impl Watches {
 
     /// Returns the state of all watches together, the time since which it has lasted (in seconds since the Unix epoch),
     /// and the errors.
-    pub(super) fn summary(&self) -> (Health, u64, Option<String>) {
-        let health = |watch: &Watch| match watch.state {
-            WatchState::Watching => Health::Watching,
-            WatchState::Starting | WatchState::Failing { answered: false, .. } => {
-                Health::Unreachable
-            }
-            WatchState::Failing { answered: true, .. } => Health::Failing,
-        };
-        let of = |wanted| self.0.iter().filter(move |(_, watch)| health(watch) == wanted);
-        let worst = [Health::Failing, Health::Unreachable]
-            .into_iter()
-            .find(|health| of(*health).count() > 0);
+    pub(super) fn summary(&self) -> (KubernetesState, u64, Option<String>) {
+        let of = |health| self.0.iter().filter(move |(_, watch)| watch.health() == health);
+        let worst_first = [KubernetesState::Failing, KubernetesState::Away];
+        let worst = worst_first.into_iter().find(|health| of(*health).count() > 0);
         let Some(worst) = worst else {
             let since = self.0.values().map(|watch| watch.since).max().unwrap_or_default();
-            return (Health::Watching, since, None);
+            return (KubernetesState::Watching, since, None);
         };
         let since = of(worst).map(|(_, watch)| watch.since).min().unwrap_or_default();
         let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -157,12 +130,10 @@ impl Watches {
 
     /// Returns whether any watch has failed for too long for this node to be ready.
     pub(super) fn is_overdue(&self, now: Time) -> bool {
-        self.0.values().any(|watch| match watch.state {
-            WatchState::Watching => false,
-            WatchState::Failing { answered: true, .. } => now.since(watch.at) >= MAX_FAILING,
-            WatchState::Starting | WatchState::Failing { answered: false, .. } => {
-                now.since(watch.at) >= MAX_UNREACHABLE
-            }
+        self.0.values().any(|watch| match watch.health() {
+            KubernetesState::Watching => false,
+            KubernetesState::Failing => now.since(watch.at) >= MAX_FAILING,
+            _ => now.since(watch.at) >= MAX_UNREACHABLE,
         })
     }
 

@@ -7,6 +7,7 @@ use weft_gossip::ipam::MergeError;
 use weft_gossip::{MergePlan, Node, Time};
 
 use super::Membership;
+use crate::errors::invalid;
 use crate::naming::{named, resolve};
 
 impl Membership {
@@ -41,13 +42,10 @@ impl Membership {
 pub(super) fn plan_merge(node: &Node, request: &MergeRequest) -> Result<MergePlan, ErrorBody> {
     let peer = resolve(node, &request.peer)?;
     if peer == node.name() {
-        return Err(ErrorBody {
-            code: ErrorCode::Invalid,
-            message: format!(
-                "{} is this node itself: name a node of the other mesh, see `weft status`",
-                node.label(peer)
-            ),
-        });
+        return Err(invalid(format!(
+            "{} is this node itself: name a node of the other mesh, see `weft status`",
+            node.label(peer)
+        )));
     }
     node.plan_merge(peer, request.join).map_err(refused)
 }

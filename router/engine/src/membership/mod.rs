@@ -13,14 +13,12 @@ mod reset;
 mod statements;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use weft_api::diagnosis::{Diagnosis, few};
 use weft_api::problem::{Code, Problem};
 use weft_gossip::{Node, Time, Trust};
 
 use super::output::Output;
-use super::settings::Settings;
 use crate::saved::Kind;
 pub use plans::plan_orders;
 pub(super) use removal::removal_list;
@@ -29,30 +27,19 @@ pub use statements::{SavedMembership, statement_log};
 pub(super) use statements::{describe_membership, publish_statements};
 
 /// The state machine of changes of membership.
+#[derive(Default)]
 pub(super) struct Membership {
-    settings: Arc<Settings>,
     resetting: Option<PendingReset>,
     /// Whether a reset has created this node, and nothing depends on its identity yet.
     pub(super) is_provisional: bool,
     /// The time of day in seconds since the Unix epoch; 0 until it is first set.
     unix_time: u64,
-    /// Whether the trust has changed since [`Membership::take_trust`].
-    trust_changed: bool,
+    /// Whether [`Membership::take_trust`] has returned the current trust.
+    is_trust_taken: bool,
     outputs: VecDeque<Output>,
 }
 
 impl Membership {
-    pub(super) fn new(settings: Arc<Settings>) -> Self {
-        Self {
-            settings,
-            resetting: None,
-            is_provisional: false,
-            unix_time: 0,
-            trust_changed: true,
-            outputs: VecDeque::new(),
-        }
-    }
-
     /// Returns the next output.
     pub(super) fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
@@ -70,14 +57,14 @@ impl Membership {
 
     /// Saves the changed trust.
     pub(super) fn handle_trust_changed(&mut self, node: &Node) {
-        self.trust_changed = true;
+        self.is_trust_taken = false;
         let saved = SavedMembership::from(node.trust());
         self.outputs.push_back(Output::save_json(Kind::Membership, 0, &saved));
     }
 
     /// Returns the current trust if it has changed since the last call.
     pub(super) fn take_trust(&mut self, node: &Node) -> Option<Trust> {
-        std::mem::take(&mut self.trust_changed).then(|| node.trust().clone())
+        (!std::mem::replace(&mut self.is_trust_taken, true)).then(|| node.trust().clone())
     }
 
     /// Returns the warnings about secrets and removals.
@@ -101,8 +88,10 @@ fn secrets_warning(node: &Node) -> Option<Diagnosis> {
             "remove the old one from each secret file, and run `weft secret reload` on each node",
         )
     } else {
-        Diagnosis::new(format!("two secrets are accepted, but some nodes have only one of them ({lacking})"))
-            .advise("if they lack the new one, add it to their secret file and run `weft secret reload` there")
-            .advise("if they have only the new one, remove the old one here and run `weft secret reload`")
+        let cause = "two secrets are accepted, but some nodes have only one of them";
+        let reload = "run `weft secret reload`";
+        Diagnosis::new(format!("{cause} ({lacking})"))
+            .advise(format!("if they lack the new one, add it to their secret file and {reload}"))
+            .advise(format!("if they have only the new one, remove the old one here and {reload}"))
     })
 }

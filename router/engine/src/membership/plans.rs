@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::error::ErrorBody;
 use weft_api::hex;
 use weft_api::members::{KeptObject, MembershipChange, OrdersReply, OrdersRequest, Plan};
 use weft_crypto::PeerName;
@@ -10,6 +10,7 @@ use weft_gossip::{Node, ObjectWrite, Time};
 
 use super::merge::plan_merge;
 use super::removal::removal_orders;
+use crate::errors::invalid;
 use crate::naming::{known_nodes, named};
 use crate::policy::parse::name_of;
 
@@ -65,9 +66,6 @@ fn plan(node: &Node, change: &MembershipChange, now: Time) -> Result<Plan, Error
 }
 
 fn parse(names: &[String]) -> Result<BTreeSet<PeerName>, ErrorBody> {
-    let invalid = |_| ErrorBody {
-        code: ErrorCode::Invalid,
-        message: "a node must be given by its full name".to_owned(),
-    };
-    names.iter().map(|name| name.parse().map_err(invalid)).collect()
+    let error = |_| invalid("a node must be given by its full name");
+    names.iter().map(|name| name.parse().map_err(error)).collect()
 }

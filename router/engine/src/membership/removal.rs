@@ -13,7 +13,8 @@ use weft_gossip::ipam::{OrderContent, RemovalView, RemoveError};
 use weft_gossip::{LinkState, Node, Time};
 
 use super::Membership;
-use crate::naming::{known_nodes, named, resolve};
+use crate::errors::{conflict, invalid};
+use crate::naming::{join, known_nodes, named, resolve};
 
 impl Membership {
     /// Removes nodes from the ring. If any of the names is invalid, nothing is removed.
@@ -53,22 +54,15 @@ pub(super) fn removal_orders(
 /// Returns the nodes that an operator named. This node must not be one of them.
 fn resolve_all(node: &Node, texts: &[String]) -> Result<BTreeSet<PeerName>, ErrorBody> {
     if texts.is_empty() {
-        return Err(ErrorBody {
-            code: ErrorCode::Invalid,
-            message: "the request must name the nodes to remove".to_owned(),
-        });
+        return Err(invalid("the request must name the nodes to remove"));
     }
     let other = |text: &String| {
         let name = resolve_for_removal(node, text)?;
         if name == node.name() {
-            return Err(ErrorBody {
-                code: ErrorCode::Invalid,
-                message: format!(
-                    "{} is this node itself: run `weft rmpeer` on another node, or `weft \
-                     reset` here",
-                    node.label(name)
-                ),
-            });
+            return Err(invalid(format!(
+                "{} is this node itself: run `weft rmpeer` on another node, or `weft reset` here",
+                node.label(name)
+            )));
         }
         Ok(name)
     };
@@ -107,13 +101,11 @@ fn resolve_for_removal(node: &Node, text: &str) -> Result<PeerName, ErrorBody> {
     };
     found.ok_or_else(|| {
         let describe = |name: &PeerName| format!("{} {}", name.short(), state(*name));
-        let states: Vec<String> = namesakes.iter().map(describe).collect();
-        let message = format!(
+        conflict(format!(
             "several nodes are called \"{}\" ({}): name the one to remove by its ten digits",
             text.escape_debug(),
-            states.join(", ")
-        );
-        ErrorBody { code: ErrorCode::Conflict, message }
+            join(namesakes.iter().map(describe))
+        ))
     })
 }
 
@@ -133,14 +125,13 @@ pub(crate) fn removal_list(node: &Node) -> Vec<Removal> {
 /// Returns a warning for each removal that is not complete.
 pub(super) fn removal_warnings(node: &Node) -> Vec<Diagnosis> {
     let pending = node.removals().into_iter().filter_map(|removal| {
-        let missing: Vec<String> =
-            removal.waits_for?.iter().map(|name| node.label(*name)).collect();
+        let missing = join(removal.waits_for?.iter().map(|name| node.label(*name)));
         let cause = format!(
             "the removal of {}, requested on {} at {}, waits for acknowledgements from {}",
             node.label(removal.name),
             node.label(removal.by),
             utc(removal.at),
-            if missing.is_empty() { "the other nodes".to_owned() } else { missing.join(", ") }
+            if missing.is_empty() { "the other nodes" } else { &missing }
         );
         let remove =
             "if they are gone for good, remove them too or repeat the removal with --force";

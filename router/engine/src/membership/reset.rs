@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use tracing::info;
 use weft_api::diagnosis::{Diagnosis, Fix, few};
-use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::error::ErrorBody;
 use weft_api::reset::{RESET_TIMEOUT, ResetReply};
 use weft_gossip::{Node, Time};
 
 use super::Membership;
+use crate::errors::{conflict, not_ready};
 use crate::mesh::Mesh;
 use crate::output::{Caller, Output, Reset, ResetCause};
 use crate::pods::{Pods, list_connected_pods};
@@ -103,16 +104,15 @@ impl Membership {
     }
 
     fn check_reset_allowed(&self, force: bool, pods: &Pods) -> Result<(), ErrorBody> {
-        let conflict = |message| Err(ErrorBody { code: ErrorCode::Conflict, message });
         if self.resetting.is_some() {
-            return conflict("a reset is already in progress".to_owned());
+            return Err(conflict("a reset is already in progress"));
         }
         let pods = list_connected_pods(pods.iter());
         if !force && !pods.is_empty() {
-            return conflict(format!(
+            return Err(conflict(format!(
                 "Pods are attached ({}): delete them first, or use --force to disconnect them",
                 few(pods)
-            ));
+            )));
         }
         Ok(())
     }
@@ -145,14 +145,9 @@ impl Membership {
             return;
         };
         if left || force {
-            self.outputs.push_back(Output::Reset(Reset {
-                cause,
-                former: self.settings.own_name(),
-                left_behind: if left { 0 } else { leaving.owned },
-                cut_off: disconnected,
-                disconnected: pods.disconnected().cloned().collect(),
-            }));
-            return;
+            let left_behind = if left { 0 } else { leaving.owned };
+            let reset = Reset { left_behind, cut_off: disconnected, ..pods.reset(cause) };
+            return self.outputs.push_back(Output::Reset(reset));
         }
         let message = format!(
             "this node could not give its addresses to others within {} s ({}): run `weft reset` \
@@ -162,9 +157,8 @@ impl Membership {
             leaving.describe(&|name| node.label(name)),
             leaving.owned
         );
-        let result = Err(ErrorBody { code: ErrorCode::NotReady, message });
         if let ResetCause::Request(caller) = cause {
-            self.outputs.push_back(Output::reply(caller, result));
+            self.outputs.push_back(Output::reply(caller, Err(not_ready(message))));
         }
     }
 

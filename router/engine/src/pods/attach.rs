@@ -9,16 +9,18 @@ use weft_api::attach::{
     AttachReply, AttachRequest, Attachment, AttachmentQuery, DetachReply, EXPOSED, Outbound,
 };
 use weft_api::dns::DnsSettings;
-use weft_api::error::ErrorCode;
+use weft_api::error::ErrorBody;
 use weft_gossip::ipam::{AllocateError, RequestId};
 use weft_gossip::{Node, Time};
 use weft_layout::mac_for;
 
 use super::attachments::{allocation_key, key_of};
-use super::disconnected::{describe_pod, is_allocated, join};
-use super::expose::{HostReply, Waiter};
+use super::disconnected::{describe_pod, is_allocated};
+use super::expose::Waiter;
 use super::request::{AttachCall, WaitingReply, code_of, selects};
-use super::{Caller, Output, Pods};
+use super::{Caller, Pods};
+use crate::errors::{conflict, not_ready};
+use crate::naming::join;
 
 impl Pods {
     /// Returns whether the interface of a request is already attached.
@@ -37,9 +39,9 @@ impl Pods {
                 Ok(()) => {
                     self.interfaces.expect(existing, request.hairpin.is_some(), now);
                     let reply = Box::new(self.reply_for(existing.clone()));
-                    self.reply_when_configured(HostReply::Attached(call.caller, reply));
+                    self.reply_when_configured(WaitingReply::Update(call.caller, reply));
                 }
-                Err(message) => self.outputs.push_back(call.refuse(ErrorCode::Conflict, message)),
+                Err(error) => self.outputs.push_back(call.refuse(error)),
             }
         } else {
             self.release_predecessors(request, node, now);
@@ -47,7 +49,7 @@ impl Pods {
             if let Err(body) =
                 self.check_published(&request.container, &request.published, has_gateway)
             {
-                return self.outputs.push_back(Output::reply(call.caller, Err(body)));
+                return self.outputs.push_back(call.refuse(body));
             }
             let wanted = self.kept.request_for(request);
             let id = node.allocate(&allocation_key(&call.key()), wanted, call.deadline, now);
@@ -75,8 +77,7 @@ impl Pods {
                 // The addresses were revoked before the caller received them.
                 let message =
                     format!("{} was just reassigned to another node: try again", join(&ips));
-                self.outputs.push_back(call.refuse(ErrorCode::NotReady, message));
-                return;
+                return self.outputs.push_back(call.refuse(not_ready(message)));
             }
             Err(mut e) => {
                 if let AllocateError::InUse { key, .. } = &mut e
@@ -86,23 +87,18 @@ impl Pods {
                 {
                     *key = describe_pod(pod);
                 }
-                self.outputs.push_back(call.refuse(code_of(&e), e.to_string()));
-                return;
+                let error = ErrorBody { code: code_of(&e), message: e.to_string() };
+                return self.outputs.push_back(call.refuse(error));
             }
         };
         let prepared = prepared.filter(|prepared| prepared.attachment.ips == ips);
-        let (attachment, written) = match prepared {
-            // The attachment was written together with its addresses.
-            Some(prepared) => (prepared.attachment, Some(prepared.token)),
-            None => match self.attachment_for(&call.request, ips) {
-                Some(attachment) => (attachment, None),
-                // This cannot happen, because the allocator returns one address for each pool, and there is at least
-                // one pool.
-                None => {
-                    node.release(&allocation_key(&key), now);
-                    return;
-                }
-            },
+        // A prepared attachment was written together with its addresses.
+        let written = prepared.as_ref().map(|prepared| prepared.token);
+        let prepared = prepared.map(|prepared| prepared.attachment);
+        let Some(attachment) = prepared.or_else(|| self.attachment_for(&call.request, ips)) else {
+            // This cannot happen, because the allocator returns one address for each pool, and there is at least one pool.
+            node.release(&allocation_key(&key), now);
+            return;
         };
         log(&attachment, "attached");
         self.kept.note_start(&attachment);
@@ -111,17 +107,12 @@ impl Pods {
         let reply = WaitingReply::Attach(call.caller, reply);
         self.changed = true;
         match written {
-            Some(token) => {
-                self.attachments.insert_written(attachment);
-                self.update_host();
-                self.reply_when_saved(token, reply);
-            }
-            None => {
-                self.attachments.insert(attachment);
-                self.update_host();
-                self.reply_when_written(reply);
-            }
+            Some(_) => self.attachments.insert_written(attachment),
+            None => self.attachments.insert(attachment),
         }
+        self.update_host();
+        let token = written.unwrap_or_else(|| self.write());
+        self.reply_when_saved(token, reply);
     }
 
     /// Creates the attachment for a request that got these addresses. Returns `None` if there are no addresses.
@@ -218,53 +209,39 @@ impl Pods {
 }
 
 fn log(attachment: &Attachment, event: &str) {
+    let Attachment { pod, container, ips, .. } = attachment;
     if !attachment.is_reservation() {
-        info!(
-            pod = attachment.pod,
-            container = attachment.container,
-            ips = join(&attachment.ips),
-            "{event}"
-        );
+        info!(pod, container, ips = join(ips), "{event}");
     }
 }
 
-/// Checks whether a request for an interface that is already attached can have the same addresses again. Returns the
-/// error message if not.
-fn check_repeated(existing: &Attachment, request: &AttachRequest) -> Result<(), String> {
+/// Checks whether a request for an interface that is already attached can have the same addresses again.
+fn check_repeated(existing: &Attachment, request: &AttachRequest) -> Result<(), ErrorBody> {
+    let refuse = |cause: String| Err(conflict(format!("{cause}: detach it first")));
+    let pod = describe_pod(existing);
     if let Some(why) = &existing.fenced {
-        let pod = describe_pod(existing);
-        return Err(format!("{pod} is disconnected because {why}: detach it first"));
+        return refuse(format!("{pod} is disconnected because {why}"));
     }
     let is_other = |wanted: &Option<String>, has| wanted.is_some() && wanted != has;
     if is_other(&request.pod, &existing.pod)
         || is_other(&request.namespace, &existing.namespace)
         || !request.labels.is_empty() && request.labels != existing.labels
     {
-        let pod = describe_pod(existing);
-        return Err(format!(
-            "{pod} is already attached with another name or other labels: detach it first"
-        ));
+        return refuse(format!("{pod} is already attached with another name or other labels"));
     }
+    let AttachRequest { ifname, container, published, allowed_addresses: allowed, .. } = request;
+    let is_other_mac = |mac: &String| !mac.eq_ignore_ascii_case(&existing.mac);
     let others = [
-        (
-            "other published ports",
-            !request.published.is_empty() && request.published != existing.published,
-        ),
+        ("other published ports", !published.is_empty() && *published != existing.published),
         (
             "other allowed addresses",
-            !request.allowed_addresses.iter().all(|it| existing.allowed_addresses.contains(it)),
+            !allowed.iter().all(|it| existing.allowed_addresses.contains(it)),
         ),
         ("other named ports", !request.ports.iter().all(|port| existing.ports.contains(port))),
-        (
-            "another MAC address",
-            request.mac.as_ref().is_some_and(|mac| !mac.eq_ignore_ascii_case(&existing.mac)),
-        ),
+        ("another MAC address", request.mac.as_ref().is_some_and(is_other_mac)),
     ];
     if let Some((what, _)) = others.iter().find(|(_, differs)| *differs) {
-        return Err(format!(
-            "{} is already attached with {what}: detach it first",
-            describe_pod(existing)
-        ));
+        return refuse(format!("{pod} is already attached with {what}"));
     }
     let ips = &existing.ips;
     let has_wanted = request.ips.iter().all(|ip| ips.iter().any(|held| held.addr() == ip.addr()));
@@ -273,8 +250,7 @@ fn check_repeated(existing: &Attachment, request: &AttachRequest) -> Result<(), 
     if has_wanted && is_within {
         return Ok(());
     }
-    let AttachRequest { ifname, container, .. } = request;
-    Err(format!("{ifname} of {container} already has {}: detach it first", join(ips)))
+    refuse(format!("{ifname} of {container} already has {}", join(ips)))
 }
 
 /// Returns the addresses of a Pod that are masqueraded outside the mesh.

@@ -1,5 +1,6 @@
 //! The attachments of this node, which are the interfaces of its Pods, and their form on disk.
 
+use crate::saved::to_json;
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_api::attach::Attachment;
@@ -57,11 +58,11 @@ pub fn read_attachments(saved: &Saved) -> Result<Vec<Attachment>, serde_json::Er
     for changes in &saved.appended {
         for change in serde_json::from_slice::<Vec<AttachmentChange>>(changes)? {
             match change {
-                AttachmentChange::Put(a) => drop(attached.insert(key_of(&a), *a)),
+                AttachmentChange::Put(a) => attached.insert(key_of(&a), *a),
                 AttachmentChange::Removed { container, ifname } => {
-                    drop(attached.remove(&(container, ifname)))
+                    attached.remove(&(container, ifname))
                 }
-            }
+            };
         }
     }
     Ok(attached.into_values().collect())
@@ -99,6 +100,11 @@ impl Attachments {
         self.attached.values()
     }
 
+    /// Returns the attached interfaces that have not been disconnected.
+    pub(super) fn unfenced(&self) -> impl Iterator<Item = &Attachment> {
+        self.iter().filter(|attachment| attachment.fenced.is_none())
+    }
+
     /// Returns the attached and the prepared interfaces.
     pub(super) fn with_prepared(&self) -> impl Iterator<Item = &Attachment> {
         // If a key is in both maps, the attached interface counts.
@@ -129,11 +135,9 @@ impl Attachments {
     }
 
     pub(super) fn remove(&mut self, key: &AttachmentKey) -> Option<Attachment> {
-        let removed = self.attached.remove(key);
-        if removed.is_some() {
-            self.mark(key.clone());
-        }
-        removed
+        let removed = self.attached.remove(key)?;
+        self.mark(key.clone());
+        Some(removed)
     }
 
     /// Returns whether there is an attached or prepared interface with this key.
@@ -185,16 +189,12 @@ impl Attachments {
     }
 }
 
-fn to_json(value: &impl serde::Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("invariant: maps of strings and numbers are always JSON")
-}
-
 pub(super) fn key_of(attachment: &Attachment) -> AttachmentKey {
     (attachment.container.clone(), attachment.ifname.clone())
 }
 
 /// Returns the key of an attachment's addresses in the allocator. The name of an interface contains no slash, so the
 /// last slash separates the two parts.
-pub(super) fn allocation_key((container, ifname): &AttachmentKey) -> String {
+pub(crate) fn allocation_key((container, ifname): &AttachmentKey) -> String {
     format!("{container}/{ifname}")
 }

@@ -1,18 +1,21 @@
 //! Changes of connected Pods: their labels, their published ports, and their names. Names are labels, with which they reach the
 //! other nodes.
 
-use ipnet::IpNet;
 use weft_api::attach::{AttachReply, Attachment, ChangeRequest};
 use weft_api::dns::NameRequest;
-use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::error::ErrorBody;
 
 use super::attachments::key_of;
 use super::container::name_labels;
 use super::request::WaitingReply;
 use super::syntax::{check_label, name_label};
 use super::{Caller, Output, Pods};
+use crate::errors::{conflict, invalid, not_found};
 use crate::naming::find_pod;
 use crate::policy::check_attachment;
+
+/// The advice if this node does not have the Pod that a request names.
+const ON_OTHER_NODE: &str = "run the command on the Pod's node, where `weft ps` lists it";
 
 impl Pods {
     /// Returns the attachment with the changed name.
@@ -20,18 +23,15 @@ impl Pods {
         let NameRequest { name, address, remove } = request;
         let label = name_label(name, self.settings.dns_domain.as_ref())?;
         if self.settings.kubernetes.is_some() {
-            let message = format!(
+            return Err(conflict(format!(
                 "this node takes the labels of Pods from the Kubernetes API: run `kubectl label pod POD {label}=`"
-            );
-            return Err(ErrorBody { code: ErrorCode::Conflict, message });
+            )));
         }
-        let has_address = |pod: &&Attachment| pod.ips.iter().any(|ip| IpNet::addr(ip) == *address);
+        let has_address = |pod: &&Attachment| pod.ips.iter().any(|ip| ip.addr() == *address);
         let mut pod = self.connected().find(has_address).cloned().ok_or_else(|| {
-            let message = format!(
-                "{address} is not the address of a Pod on this node: run the command on the Pod's node, where \
-                 `weft ps` lists it"
-            );
-            ErrorBody { code: ErrorCode::NotFound, message }
+            not_found(format!(
+                "{address} is not the address of a Pod on this node: {ON_OTHER_NODE}"
+            ))
         })?;
         if *remove {
             pod.labels.remove(&label);
@@ -56,10 +56,9 @@ impl Pods {
 
     /// Returns the attachments that a request changes, in their new state. There is at least one.
     fn changed(&self, request: &ChangeRequest) -> Result<Vec<Attachment>, ErrorBody> {
-        let invalid = |message| ErrorBody { code: ErrorCode::Invalid, message };
         if self.settings.kubernetes.is_some() && !request.labels.is_empty() {
-            let message = "this node takes the labels of Pods from the Kubernetes API: use `kubectl label pod`".to_owned();
-            return Err(ErrorBody { code: ErrorCode::Conflict, message });
+            let message = "this node takes the labels of Pods from the Kubernetes API: use `kubectl label pod`";
+            return Err(conflict(message));
         }
         let mut all = self.interfaces_of(&request.pod)?;
         for pod in &mut all {
@@ -71,11 +70,8 @@ impl Pods {
                 check_label(key, value).map_err(invalid)?;
                 pod.labels.insert(key.clone(), value.clone());
             }
-            pod.labels.extend(name_labels(
-                &request.aliases,
-                pod.namespace.as_deref(),
-                &pod.container,
-            ));
+            let names = name_labels(&request.aliases, pod.namespace.as_deref(), &pod.container);
+            pod.labels.extend(names);
             if let Some(ports) = &request.published {
                 self.check_published(&pod.container, ports, !pod.gateways.is_empty())?;
                 pod.published.clone_from(ports);
@@ -93,19 +89,13 @@ impl Pods {
             self.connected().find(|pod| pod.ips.iter().any(|ip| ip.addr() == address))
         } else {
             let pods = self.connected().map(|pod| {
-                (
-                    pod.namespace(),
-                    &**pod.pod.as_ref().unwrap_or(&pod.container),
-                    pod.labels.keys(),
-                    pod,
-                )
+                let name = pod.pod.as_deref().unwrap_or(&pod.container);
+                (pod.namespace(), name, pod.labels.keys(), pod)
             });
             find_pod(text, pods)?
         };
-        let found = found.ok_or_else(|| ErrorBody {
-            code: ErrorCode::NotFound,
-            message: format!("this node has no Pod {text:?}: run the command on the Pod's node, where `weft ps` lists it"),
-        })?;
+        let found = found
+            .ok_or_else(|| not_found(format!("this node has no Pod {text:?}: {ON_OTHER_NODE}")))?;
         let is_meant = |pod: &&Attachment| {
             pod.container == found.container
                 && (pod.ifname == found.ifname || !text.starts_with(':'))

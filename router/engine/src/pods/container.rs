@@ -40,11 +40,8 @@ pub(crate) fn apply_description(request: &mut AttachRequest) {
     };
     for (key, value) in labels.into_iter().filter(|(key, _)| is_selectable(key)) {
         // No policy can name such a value, but one may ask whether the label exists.
-        request.labels.entry(key).or_insert(if LabelValue::check(&value).is_ok() {
-            value
-        } else {
-            String::new()
-        });
+        let value = if LabelValue::check(&value).is_ok() { value } else { String::new() };
+        request.labels.entry(key).or_insert(value);
     }
     let names = name_labels(&aliases, request.namespace.as_deref(), &request.container);
     request.labels.extend(names.collect::<Vec<_>>());

@@ -18,7 +18,10 @@ use weft_gossip::ipam::CarriedAddresses;
 use weft_gossip::{Node, Time};
 
 use super::attachments::{AttachmentKey, allocation_key, key_of};
+use super::interfaces::port_name;
 use super::{MAX_POD_WARNINGS, Orders, Output, Pods};
+use crate::naming::join;
+use crate::output::{Reset, ResetCause};
 
 /// The progress of disconnecting Pods.
 #[derive(Debug, Default)]
@@ -41,9 +44,8 @@ impl Pods {
         if !std::mem::take(&mut self.disconnected.check_due) {
             return;
         }
-        let is_revoked =
-            |a: &&Attachment| a.fenced.is_none() && !is_allocated(node, &key_of(a), &a.ips);
-        let revoked: Vec<_> = self.attachments.iter().filter(is_revoked).map(key_of).collect();
+        let is_revoked = |it: &&Attachment| !is_allocated(node, &key_of(it), &it.ips);
+        let revoked: Vec<_> = self.attachments.unfenced().filter(is_revoked).map(key_of).collect();
         if !revoked.is_empty() {
             self.disconnect(revoked, |pod| {
                 format!("{} now belongs to another node", join(&pod.ips))
@@ -54,8 +56,7 @@ impl Pods {
     /// Releases all addresses of this node, including the host's own, because the node is being reset. Returns
     /// descriptions of the Pods that are disconnected.
     pub(crate) fn release_all(&mut self, node: &mut Node, now: Time) -> Vec<String> {
-        let connected = self.attachments.iter().filter(|attachment| attachment.fenced.is_none());
-        for key in connected.map(key_of) {
+        for key in self.attachments.unfenced().map(key_of) {
             node.release(&allocation_key(&key), now);
         }
         self.disconnect_all(released_reason)
@@ -63,8 +64,7 @@ impl Pods {
 
     /// Disconnects all Pods, and removes the host's own addresses. Returns descriptions of the Pods.
     pub(crate) fn disconnect_all(&mut self, reason: impl Fn(&Attachment) -> String) -> Vec<String> {
-        let connected = self.attachments.iter().filter(|attachment| attachment.fenced.is_none());
-        let keys = connected.map(key_of).collect();
+        let keys = self.attachments.unfenced().map(key_of).collect();
         self.disconnect(keys, reason)
     }
 
@@ -93,13 +93,9 @@ impl Pods {
 
     /// Orders the event loop to disconnect all Pods without valid addresses, including those of earlier orders.
     pub(super) fn order_disconnect(&mut self) {
-        let ports: Vec<DisconnectedPort> = self
-            .disconnected()
-            .map(|attachment| DisconnectedPort {
-                ifname: weft_layout::host_ifname(&attachment.container, &attachment.ifname),
-                mac: attachment.mac.clone(),
-            })
-            .collect();
+        let port =
+            |pod: &Attachment| DisconnectedPort { ifname: port_name(pod), mac: pod.mac.clone() };
+        let ports: Vec<_> = self.disconnected().map(port).collect();
         if !ports.is_empty() {
             let token = self.disconnected.orders.start();
             self.outputs.push_back(Output::DisconnectPods { token, ports });
@@ -131,6 +127,13 @@ impl Pods {
     /// Returns the disconnected Pods.
     pub fn disconnected(&self) -> impl Iterator<Item = &Attachment> {
         self.attachments.iter().filter(|attachment| attachment.fenced.is_some())
+    }
+
+    /// Returns a reset that abandons no addresses, and keeps the disconnected Pods known.
+    pub(crate) fn reset(&self, cause: ResetCause) -> Reset {
+        let (former, disconnected) =
+            (self.settings.own_name(), self.disconnected().cloned().collect());
+        Reset { cause, former, left_behind: 0, cut_off: Vec::new(), disconnected }
     }
 
     /// Returns warnings about disconnected Pods.
@@ -184,10 +187,6 @@ fn first_warnings(
 pub(super) fn is_allocated(node: &Node, key: &AttachmentKey, ips: &[IpNet]) -> bool {
     let held = node.allocated(&allocation_key(key));
     ips.iter().all(|ip| held.iter().any(|held| held.addr() == ip.addr()))
-}
-
-pub(super) fn join(ips: &[impl ToString]) -> String {
-    ips.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns a description of an attachment for people: `Pod shop/web (eth0 of 5f0c2b...)`, or `eth0 of 5f0c2b...` if the

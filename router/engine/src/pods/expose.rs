@@ -22,15 +22,18 @@ use weft_gossip::{Node, Time};
 use weft_policy::nft::Gateway;
 
 use super::attachments::{AttachmentKey, allocation_key};
-use super::disconnected::{is_allocated, join};
+use super::disconnected::is_allocated;
 use super::request::{AttachCall, WaitingReply, code_of};
 use super::{ATTACH_DEADLINE, Caller, Orders, Output, Pods};
 use crate::confirm::Unfinished;
+use crate::errors::{conflict, not_ready};
+use crate::naming::join;
 
 /// The progress of configuring the host's addresses.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 enum Stage {
     /// The host has no addresses.
+    #[default]
     Hidden,
     /// The addresses are being allocated.
     Allocating(RequestId),
@@ -51,26 +54,8 @@ pub(super) enum Waiter {
     Attach(Box<AttachCall>),
 }
 
-/// A reply that waits for the orders to the host.
-#[derive(Debug)]
-pub(super) enum HostReply {
-    Attached(Caller<AttachReply>, Box<AttachReply>),
-    Detached(Caller<DetachReply>, DetachReply),
-}
-
-impl HostReply {
-    /// Returns whether it is about the host's own addresses, or about a Pod that uses them as its gateway.
-    fn concerns_host(&self) -> bool {
-        let attachments = match self {
-            Self::Attached(_, reply) => std::slice::from_ref(&reply.attachment),
-            Self::Detached(_, reply) => &reply.detached,
-        };
-        attachments.iter().any(|it| it.container == EXPOSED || !it.gateways.is_empty())
-    }
-}
-
 /// The state of the host's own addresses.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Exposure {
     stage: Stage,
     waiting: Vec<Waiter>,
@@ -78,21 +63,10 @@ pub(super) struct Exposure {
     /// Whether the host is a gateway or an exit for other nodes, and the time from which it may ask for addresses for that.
     forwards: bool,
     may_ask: Option<Time>,
-    orders: Orders<HostReply>,
+    orders: Orders<WaitingReply>,
 }
 
 impl Exposure {
-    pub(super) fn new() -> Self {
-        Self {
-            stage: Stage::Hidden,
-            waiting: Vec::new(),
-            ordered: HostState::default(),
-            forwards: false,
-            may_ask: None,
-            orders: Orders::default(),
-        }
-    }
-
     /// Returns whether the host can be a gateway now.
     pub(super) fn is_configured(&self) -> bool {
         self.stage == Stage::Configured
@@ -108,17 +82,14 @@ impl Exposure {
 
     /// Cancels the waiting requests for the selected interfaces, and returns the replies.
     pub(super) fn cancel(&mut self, query: &AttachmentQuery) -> Vec<Output> {
-        let selected = |waiter: &mut Waiter| match waiter {
-            Waiter::Attach(call) => call.is_selected(query),
-            Waiter::Expose(_) => false,
-        };
-        let cancelled = self.waiting.extract_if(.., selected);
-        cancelled
-            .filter_map(|waiter| match waiter {
+        let is_selected =
+            |it: &mut Waiter| matches!(it, Waiter::Attach(call) if call.is_selected(query));
+        let cancelled =
+            self.waiting.extract_if(.., is_selected).filter_map(|waiter| match waiter {
                 Waiter::Attach(call) => Some(call.cancel()),
                 Waiter::Expose(_) => None,
-            })
-            .collect()
+            });
+        cancelled.collect()
     }
 }
 
@@ -134,18 +105,16 @@ impl Pods {
         if self.settings.expose_to.is_empty() {
             return self.set_exposed(caller, false);
         }
-        let message =
-            "the setting expose-to exposes this host: remove it, and restart weft".to_owned();
-        let body = ErrorBody { code: ErrorCode::Conflict, message };
-        self.outputs.push_back(Output::reply(caller, Err(body)));
+        let error =
+            conflict("the setting expose-to exposes this host: remove it, and restart weft");
+        self.outputs.push_back(Output::reply(caller, Err(error)));
     }
 
     /// Records the operator's decision. The reply follows when it is on disk and in force.
     fn set_exposed(&mut self, caller: Caller<AttachReply>, exposed: bool) {
         let Some(own) = self.attachments.get_mut(&self.own_key()) else {
-            let message = "this host has no address in the mesh: run `weft expose`".to_owned();
-            let body = ErrorBody { code: ErrorCode::Conflict, message };
-            return self.outputs.push_back(Output::reply(caller, Err(body)));
+            let error = conflict("this host has no address in the mesh: run `weft expose`");
+            return self.outputs.push_back(Output::reply(caller, Err(error)));
         };
         own.exposed = Some(exposed);
         let own = own.clone();
@@ -168,25 +137,8 @@ impl Pods {
     /// Removes and releases the host's addresses (`weft hide`). This is refused while a Pod on this host uses one of
     /// them as its gateway, because another Pod could get the address next.
     pub(crate) fn hide(&mut self, caller: Caller<DetachReply>, node: &mut Node, now: Time) {
-        let uses_gateway = |a: &&Attachment| !a.gateways.is_empty() && a.fenced.is_none();
-        let users = self.attachments.iter().filter(uses_gateway).count();
-        let busy = matches!(self.exposure.stage, Stage::Allocating(_) | Stage::Saving(_));
-        let is_needed = self.exposure.forwards || self.settings.kubernetes.is_some();
-        if users > 0 || busy || !self.exposure.waiting.is_empty() || is_needed {
-            let message = if self.settings.kubernetes.is_some() {
-                "a node of Kubernetes needs its address to reach Pods and Services: add --keep-address".to_owned()
-            } else if self.exposure.forwards {
-                "this host is a gateway or an exit: see `weft route list` and `weft exit list`, or add --keep-address".to_owned()
-            } else if users > 0 {
-                format!(
-                    "{users} Pods use this host as their default gateway: remove them first, or add --keep-address"
-                )
-            } else {
-                "the host is just getting its address: try again".to_owned()
-            };
-            let body = ErrorBody { code: ErrorCode::Conflict, message };
-            self.outputs.push_back(Output::reply(caller, Err(body)));
-            return;
+        if let Some(why) = self.why_address_is_needed() {
+            return self.outputs.push_back(Output::reply(caller, Err(conflict(why))));
         }
         let hidden = self.attachments.remove(&self.own_key());
         self.exposure.stage = Stage::Hidden;
@@ -197,6 +149,26 @@ impl Pods {
         }
         let detached = hidden.into_iter().collect();
         self.reply_when_written(WaitingReply::Detach(caller, DetachReply { detached }));
+    }
+
+    /// Returns the reason why the host must keep its addresses, if there is one.
+    fn why_address_is_needed(&self) -> Option<String> {
+        let users = self.attachments.unfenced().filter(|it| !it.gateways.is_empty()).count();
+        let is_busy = matches!(self.exposure.stage, Stage::Allocating(_) | Stage::Saving(_));
+        Some(if self.settings.kubernetes.is_some() {
+            "a node of Kubernetes needs its address to reach Pods and Services: add --keep-address"
+                .to_owned()
+        } else if self.exposure.forwards {
+            "this host is a gateway or an exit: see `weft route list` and `weft exit list`, or add --keep-address".to_owned()
+        } else if users > 0 {
+            format!(
+                "{users} Pods use this host as their default gateway: remove them first, or add --keep-address"
+            )
+        } else if is_busy || !self.exposure.waiting.is_empty() {
+            "the host is just getting its address: try again".to_owned()
+        } else {
+            return None;
+        })
     }
 
     /// Configures the host according to the saved state. If it should have no addresses, existing ones are removed.
@@ -223,8 +195,12 @@ impl Pods {
 
     /// Returns the addresses that the host has on the bridge now.
     pub fn host_addresses(&self) -> Vec<IpAddr> {
-        let own = self.host_attachment().filter(|_| self.exposure.is_configured());
-        own.into_iter().flat_map(|own| own.ips.iter().map(IpNet::addr)).collect()
+        self.host_ips().filter(|_| self.exposure.is_configured()).collect()
+    }
+
+    /// Returns the addresses that are assigned to the host, even if they are not configured yet.
+    pub(crate) fn host_ips(&self) -> impl Iterator<Item = IpAddr> {
+        self.host_attachment().into_iter().flat_map(|own| &own.ips).map(IpNet::addr)
     }
 
     fn own_key(&self) -> AttachmentKey {
@@ -233,10 +209,8 @@ impl Pods {
 
     /// Returns the host's addresses that can be gateways for a Pod with these addresses: those of the same families.
     pub(super) fn gateways(&self, ips: &[IpNet]) -> Vec<IpAddr> {
-        let own =
-            self.host_attachment().into_iter().flat_map(|own| own.ips.iter().map(IpNet::addr));
-        own.filter(|gateway| ips.iter().any(|ip| ip.addr().is_ipv4() == gateway.is_ipv4()))
-            .collect()
+        let has_family = |own: &IpAddr| ips.iter().any(|ip| ip.addr().is_ipv4() == own.is_ipv4());
+        self.host_ips().filter(has_family).collect()
     }
 
     /// Serves a call when the host has its addresses.
@@ -309,14 +283,12 @@ impl Pods {
         match &self.exposure.stage {
             Stage::Hidden => {
                 let allocation = allocation_key(&self.own_key());
-                let request = Request { avoided: self.kept.addresses(), ..Request::default() };
+                let avoided = self.kept.iter().map(|it| it.address).collect();
+                let request = Request { avoided, ..Request::default() };
                 let id = node.allocate(&allocation, request, deadline, now);
                 self.exposure.stage = Stage::Allocating(id);
             }
-            Stage::Failed(_) => {
-                let token = self.order_host();
-                self.exposure.stage = Stage::Configuring(token);
-            }
+            Stage::Failed(_) => self.exposure.stage = Stage::Configuring(self.order_host()),
             Stage::Allocating(_) | Stage::Saving(_) | Stage::Configuring(_) | Stage::Configured => {
             }
         }
@@ -400,15 +372,9 @@ impl Pods {
 
     /// Returns a warning if Pods use gateway addresses that the host no longer has.
     pub(super) fn gateway_warning(&self) -> Option<Diagnosis> {
-        let own: Vec<IpAddr> = self
-            .host_attachment()
-            .into_iter()
-            .flat_map(|own| own.ips.iter().map(IpNet::addr))
-            .collect();
-        let lost = |a: &&Attachment| {
-            a.fenced.is_none() && a.gateways.iter().any(|gateway| !own.contains(gateway))
-        };
-        let count = self.attachments.iter().filter(lost).count();
+        let own: Vec<IpAddr> = self.host_ips().collect();
+        let is_lost = |it: &&Attachment| it.gateways.iter().any(|gateway| !own.contains(gateway));
+        let count = self.attachments.unfenced().filter(is_lost).count();
         let cause = format!("{count} Pods use a gateway address that this host has lost");
         (count > 0).then(|| Diagnosis::new(cause).advise("recreate these Pods"))
     }
@@ -416,8 +382,7 @@ impl Pods {
     /// Configures the host when its attachment is on disk. `token` is the last write that is complete.
     pub(super) fn handle_exposure_saved(&mut self, token: u64) {
         if matches!(self.exposure.stage, Stage::Saving(saving) if saving <= token) {
-            let token = self.order_host();
-            self.exposure.stage = Stage::Configuring(token);
+            self.exposure.stage = Stage::Configuring(self.order_host());
         }
     }
 
@@ -438,8 +403,7 @@ impl Pods {
 
     pub(crate) fn host_state(&self) -> HostState {
         let Some(own) = self.host_attachment() else { return HostState::default() };
-        let outbound =
-            || self.attachments.iter().filter(|a| !a.gateways.is_empty() && a.fenced.is_none());
+        let outbound = || self.attachments.unfenced().filter(|it| !it.gateways.is_empty());
         // Masquerading stays enabled until the host is hidden, so that the nftables table is not created and removed
         // whenever Pods come and go.
         let masquerade =
@@ -456,6 +420,7 @@ impl Pods {
             Some(self.published()).filter(|all| !all.is_empty() || before.published.is_some());
         let has_containers = outbound().any(|it| Runtime::of(it.network.as_deref()).is_some());
         let is_redirected = has_containers || before.redirected_domain.is_some();
+        let domain = self.settings.dns_domain.as_ref();
         HostState {
             addresses: own.ips.clone(),
             is_exposed,
@@ -466,33 +431,27 @@ impl Pods {
                 || self.exposure.forwards
                 || published.is_some() && self.settings.kubernetes.is_none(),
             published,
-            redirected_domain: self
-                .settings
-                .dns_domain
-                .as_ref()
-                .filter(|_| is_redirected)
-                .map(ToString::to_string),
+            redirected_domain: domain.filter(|_| is_redirected).map(ToString::to_string),
         }
     }
 
     /// Replies to a call whose change is on disk. If it concerns the host, the reply waits until that is configured.
-    pub(super) fn reply_when_configured(&mut self, reply: HostReply) {
+    pub(super) fn reply_when_configured(&mut self, reply: WaitingReply) {
         let due =
             if reply.concerns_host() { self.exposure.orders.wait(reply) } else { Some(reply) };
-        due.into_iter().for_each(|reply| self.send_reply(reply, None));
+        due.into_iter().for_each(|reply| self.send_reply(reply));
     }
 
-    /// Sends a reply on its way. A removal succeeds even after a `failure` of the host, which keeps trying.
-    fn send_reply(&mut self, reply: HostReply, failure: Option<&ErrorBody>) {
-        match (reply, failure) {
-            (HostReply::Attached(caller, reply), None) => self.ready.push_back((caller, *reply)),
-            (HostReply::Attached(caller, _), Some(body)) => {
-                self.outputs.push_back(Output::reply(caller, Err(body.clone())));
+    /// Sends the reply to a successful call. The reply to an attach or an update still waits for the Pod's rules.
+    fn send_reply(&mut self, reply: WaitingReply) {
+        let output = match reply {
+            WaitingReply::Attach(caller, reply) | WaitingReply::Update(caller, reply) => {
+                return self.ready.push_back((caller, *reply));
             }
-            (HostReply::Detached(caller, reply), _) => {
-                self.outputs.push_back(Output::reply(caller, Ok(reply)));
-            }
-        }
+            WaitingReply::Detach(caller, reply) => Output::reply(caller, Ok(reply)),
+            WaitingReply::Replace(caller, pod) => Output::reply(caller, Ok(*pod)),
+        };
+        self.outputs.push_back(output);
     }
 
     /// Handles the result of an [`Output::Host`] and of all earlier ones.
@@ -500,7 +459,7 @@ impl Pods {
         // The host may stay as it is for long, so nothing waits for a failed order.
         let due = self.exposure.orders.finish(token);
         let Err(why) = result else {
-            due.into_iter().for_each(|reply| self.send_reply(reply, None));
+            due.into_iter().for_each(|reply| self.send_reply(reply));
             if matches!(self.exposure.stage, Stage::Configuring(awaited) if awaited <= token) {
                 self.exposure.stage = Stage::Configured;
             }
@@ -508,7 +467,7 @@ impl Pods {
         };
         warn!("{why}");
         let body = ErrorBody { code: ErrorCode::Internal, message: why.clone() };
-        due.into_iter().for_each(|reply| self.send_reply(reply, Some(&body)));
+        self.outputs.extend(due.into_iter().map(|reply| reply.fail(&body)));
         if matches!(self.exposure.stage, Stage::Configuring(_) | Stage::Configured) {
             self.exposure.stage = Stage::Failed(why);
             self.fail_waiters(&body);
@@ -517,7 +476,5 @@ impl Pods {
 }
 
 fn reassigned_error() -> ErrorBody {
-    let message =
-        "the host's own address was just reassigned to another node: try again".to_owned();
-    ErrorBody { code: ErrorCode::NotReady, message }
+    not_ready("the host's own address was just reassigned to another node: try again")
 }

@@ -34,7 +34,7 @@ const MAX_ANNOUNCEMENTS: u32 = 32;
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// The groups that this node's Pods joined.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct JoinedGroups {
     /// The groups, each with the number of queries since a Pod last reported it.
     groups: BTreeMap<IpAddr, u32>,
@@ -56,15 +56,11 @@ pub(super) struct JoinedGroups {
 impl JoinedGroups {
     pub(super) fn new(now: Time) -> Self {
         Self {
-            groups: BTreeMap::new(),
-            complete: false,
-            overflow: false,
-            pods: 0,
             next_query: now,
             short_queries: QUERIES,
             announce_at: Some(now),
-            announced: None,
             announcements: (0, now),
+            ..Self::default()
         }
     }
 

@@ -19,7 +19,8 @@ use weft_layout::host_ifname;
 
 use super::Pods;
 use super::attachments::{AttachmentKey, key_of};
-use super::disconnected::{describe_pod, join};
+use super::disconnected::describe_pod;
+use crate::naming::join;
 
 /// The time between the end of an interface and the release of its addresses. The runtime usually asks for it meanwhile.
 const SETTLING: Duration = Duration::from_secs(1);
@@ -112,16 +113,8 @@ impl Interfaces {
         let (missing_since, mtu) =
             self.all.get(&name).map_or((None, None), |it| (it.missing_since, it.mtu));
         let evidence = deadline.map_or(Evidence::None, Evidence::Promised);
-        self.all.insert(
-            name,
-            Interface {
-                key: key_of(attachment),
-                port: port_of(attachment),
-                evidence,
-                missing_since,
-                mtu,
-            },
-        );
+        let (key, port) = (key_of(attachment), port_of(attachment));
+        self.all.insert(name, Interface { key, port, evidence, missing_since, mtu });
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {
@@ -167,17 +160,13 @@ impl Pods {
     /// Updates the port of an attachment that has changed, or stops watching it.
     pub(super) fn update_interface(&mut self, key: &AttachmentKey) {
         let name = host_ifname(&key.0, &key.1);
-        match self.attachments.get(key).filter(|it| it.fenced.is_none()) {
-            Some(attachment) => self
-                .interfaces
-                .all
-                .get_mut(&name)
-                .into_iter()
-                .for_each(|it| it.port = port_of(attachment)),
-            None => {
-                self.interfaces.all.remove(&name);
-                self.interfaces.missing.remove(&name);
-            }
+        let Some(attachment) = self.attachments.get(key).filter(|it| it.fenced.is_none()) else {
+            self.interfaces.all.remove(&name);
+            self.interfaces.missing.remove(&name);
+            return;
+        };
+        if let Some(interface) = self.interfaces.all.get_mut(&name) {
+            interface.port = port_of(attachment);
         }
     }
 
@@ -267,11 +256,8 @@ impl Pods {
         let is_predecessor = |interface: &Interface, it: &Attachment| {
             let has_name =
                 it.pod.is_some() && (&it.namespace, &it.pod) == (&request.namespace, &request.pod);
-            let has_port = || {
-                it.published
-                    .iter()
-                    .any(|port| request.published.iter().any(|other| other.overlaps(port)))
-            };
+            let is_wanted = |port| request.published.iter().any(|other| other.overlaps(port));
+            let has_port = || it.published.iter().any(is_wanted);
             interface.evidence == Evidence::Seen && (has_wanted(it) || has_name || has_port())
         };
         self.release_where(is_predecessor, node, now);
@@ -302,7 +288,7 @@ impl Pods {
     }
 }
 
-fn port_name(attachment: &Attachment) -> String {
+pub(super) fn port_name(attachment: &Attachment) -> String {
     host_ifname(&attachment.container, &attachment.ifname)
 }
 

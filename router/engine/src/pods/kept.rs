@@ -4,7 +4,6 @@
 //! A Pod with other labels that asks for one waits until all nodes know that its predecessor has ended.
 
 use std::collections::VecDeque;
-use std::net::IpAddr;
 
 use ipnet::IpNet;
 use weft_api::attach::{AttachRequest, Attachment};
@@ -50,12 +49,8 @@ impl KeptAddresses {
         Self { kept: kept.into(), has_changed: false, recent: VecDeque::new() }
     }
 
-    pub(super) fn list(&self) -> Vec<KeptAddress> {
-        self.kept.iter().cloned().collect()
-    }
-
-    pub(super) fn addresses(&self) -> Vec<IpAddr> {
-        self.kept.iter().map(|it| it.address).collect()
+    pub(super) fn iter(&self) -> impl Iterator<Item = &KeptAddress> {
+        self.kept.iter()
     }
 
     /// Tells the address ring which addresses it must keep from members with other namespaces.
@@ -108,11 +103,8 @@ impl KeptAddresses {
             (&*it.namespace, Some(&it.pod)) == (namespace, request.pod.as_ref())
                 && (is_reservation || it.network == request.network)
         };
-        let addresses = |all: Vec<&KeptAddress>| -> Vec<IpAddr> {
-            all.into_iter().map(|it| it.address).collect()
-        };
-        let (own, others) = self.kept.iter().partition(is_own);
-        let (preferred, avoided) = (addresses(own), addresses(others));
+        let preferred: Vec<_> = self.iter().filter(is_own).map(|it| it.address).collect();
+        let avoided = self.iter().filter(|it| !is_own(it)).map(|it| it.address).collect();
         let is_taken_over = |ip: &IpNet| {
             preferred.contains(&ip.addr()) || request.ips.iter().any(|it| it.addr() == ip.addr())
         };
@@ -132,6 +124,8 @@ impl KeptAddresses {
 
 #[cfg(test)]
 mod tests {
+    use std::net::IpAddr;
+
     use super::*;
 
     fn pod(name: &str, number: usize, labels: &[&str]) -> Attachment {

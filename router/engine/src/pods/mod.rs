@@ -43,13 +43,13 @@ use super::orders::Orders;
 use super::output::{Caller, Output};
 use super::settings::Settings;
 use crate::saved::Kind;
-pub(super) use attachments::AttachmentKey;
 pub use attachments::read_attachments;
-use attachments::{Attachments, allocation_key, key_of};
+pub(super) use attachments::{AttachmentKey, allocation_key};
+use attachments::{Attachments, key_of};
 pub(super) use container::apply_description;
 use disconnected::DisconnectedPods;
 pub use disconnected::{list_connected_pods, released_reason};
-use expose::{Exposure, HostReply};
+use expose::Exposure;
 use groups::JoinedGroups;
 pub use interfaces::HostAtStart;
 use interfaces::Interfaces;
@@ -98,7 +98,7 @@ impl Pods {
             attachments: Attachments::new(attachments),
             pending: BTreeMap::new(),
             writes: Orders::default(),
-            exposure: Exposure::new(),
+            exposure: Exposure::default(),
             disconnected: DisconnectedPods::default(),
             groups: JoinedGroups::new(now),
             interfaces: Interfaces::default(),
@@ -182,7 +182,7 @@ impl Pods {
 
     /// Returns the addresses that Pods which have ended get back.
     pub fn kept_addresses(&self) -> Vec<KeptAddress> {
-        self.kept.list()
+        self.kept.iter().cloned().collect()
     }
 
     /// Removes an attachment, and releases its addresses.
@@ -202,8 +202,7 @@ impl Pods {
     /// Returns whether any attachment has changed since the last call.
     pub(super) fn take_changed(&mut self, now: Time) -> bool {
         if self.changed {
-            let count = self.attachments.iter().filter(|a| a.fenced.is_none()).count();
-            self.groups.set_pods(count, now);
+            self.groups.set_pods(self.attachments.unfenced().count(), now);
         }
         std::mem::take(&mut self.changed)
     }
@@ -292,34 +291,21 @@ impl Pods {
     /// Sends a reply when the write with this token is on disk.
     fn reply_when_saved(&mut self, token: u64, reply: WaitingReply) {
         if let Some(reply) = self.writes.wait_for(token, reply) {
-            self.handle_saved_reply(reply);
-        }
-    }
-
-    fn handle_saved_reply(&mut self, reply: WaitingReply) {
-        match reply {
-            WaitingReply::Attach(caller, reply) | WaitingReply::Update(caller, reply) => {
-                self.reply_when_configured(HostReply::Attached(caller, reply));
-            }
-            WaitingReply::Detach(caller, reply) => {
-                self.reply_when_configured(HostReply::Detached(caller, reply));
-            }
-            WaitingReply::Replace(caller, pod) => {
-                self.outputs.push_back(Output::reply(caller, Ok(*pod)));
-            }
+            self.reply_when_configured(reply);
         }
     }
 
     /// Handles the completion of all writes up to this token.
     pub(super) fn handle_saved(&mut self, token: u64) {
         for reply in self.writes.finish(token) {
-            self.handle_saved_reply(reply);
+            self.reply_when_configured(reply);
         }
         self.handle_exposure_saved(token);
     }
 
     /// Handles a failure of the disk. Calls that wait for addresses fail, because a crash could make the node forget an
-    /// address that a Pod uses. A detach succeeds anyway.
+    /// address that a Pod uses. A detach succeeds anyway. If the node crashes before the release is on disk, the
+    /// addresses stay allocated until they are detached again.
     pub(super) fn handle_save_failed(&mut self, body: &ErrorBody, node: &mut Node, now: Time) {
         for (id, call) in std::mem::take(&mut self.pending) {
             node.cancel(id, now);
@@ -328,25 +314,19 @@ impl Pods {
                 node.release(&allocation_key(&key), now);
             }
             self.attachments.take_prepared(&key, id);
-            self.outputs.push_back(Output::reply(call.caller, Err(body.clone())));
+            self.outputs.push_back(call.refuse(body.clone()));
         }
         self.fail_waiters(body);
         for reply in self.writes.fail(u64::MAX) {
+            if let WaitingReply::Attach(_, reply) = &reply {
+                // Other changes stay in force until a restart.
+                let key = key_of(&reply.attachment);
+                node.release(&allocation_key(&key), now);
+                self.attachments.remove(&key);
+            }
             match reply {
-                WaitingReply::Attach(caller, reply) => {
-                    let key = (reply.attachment.container, reply.attachment.ifname);
-                    node.release(&allocation_key(&key), now);
-                    self.attachments.remove(&key);
-                    self.outputs.push_back(Output::reply(caller, Err(body.clone())));
-                }
-                // The change is in force until a restart.
-                WaitingReply::Replace(caller, _) => {
-                    self.outputs.push_back(Output::reply(caller, Err(body.clone())));
-                }
-                WaitingReply::Update(caller, _) => {
-                    self.outputs.push_back(Output::reply(caller, Err(body.clone())));
-                }
-                detach @ WaitingReply::Detach(..) => self.handle_saved_reply(detach),
+                WaitingReply::Detach(..) => self.reply_when_configured(reply),
+                _ => self.outputs.push_back(reply.fail(body)),
             }
         }
         self.update_host();

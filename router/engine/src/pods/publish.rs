@@ -5,11 +5,12 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use weft_api::attach::Attachment;
-use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::error::ErrorBody;
 use weft_api::publish::PublishedPort;
 
 use super::Pods;
 use super::disconnected::describe_pod;
+use crate::errors::{conflict, invalid};
 
 impl Pods {
     /// Checks that a container can publish these ports. `has_gateway` is whether its replies can leave the mesh.
@@ -19,33 +20,26 @@ impl Pods {
         ports: &[PublishedPort],
         has_gateway: bool,
     ) -> Result<(), ErrorBody> {
-        let refuse = |code, message| Err(ErrorBody { code, message });
         if ports.is_empty() {
             return Ok(());
         }
         if !has_gateway {
-            return refuse(
-                ErrorCode::Invalid,
-                "published ports need this host as the Pod's gateway: do not turn defaultRoute off"
-                    .into(),
-            );
+            return Err(invalid(
+                "published ports need this host as the Pod's gateway: do not turn defaultRoute off",
+            ));
         }
         let attached = self.connected_or_prepared().filter(|it| it.container != container);
         let attached =
             attached.flat_map(|pod| pod.published.iter().map(move |port| (port, Some(pod))));
         let pending = self.pending.values().filter(|it| it.request.container != container);
+        let pending = pending.flat_map(|it| &it.request.published).map(|port| (port, None));
         let mut taken = BTreeMap::<u16, Vec<(&PublishedPort, Option<&Attachment>)>>::new();
-        for (port, pod) in
-            attached.chain(pending.flat_map(|it| &it.request.published).map(|port| (port, None)))
-        {
+        for (port, pod) in attached.chain(pending) {
             taken.entry(port.host_port).or_default().push((port, pod));
         }
         for port in ports {
             if port.host_port == 0 || port.port == 0 {
-                return refuse(
-                    ErrorCode::Invalid,
-                    format!("cannot publish {port}: ports are numbered from 1"),
-                );
+                return Err(invalid(format!("cannot publish {port}: ports are numbered from 1")));
             }
             let same = taken.entry(port.host_port).or_default();
             if let Some((_, pod)) = same.iter().find(|(other, _)| {
@@ -53,13 +47,10 @@ impl Pods {
                     && (*other != port || !ports.iter().any(|it| std::ptr::eq(it, *other)))
             }) {
                 let user = pod.map_or_else(|| "another port".to_owned(), describe_pod);
-                return refuse(
-                    ErrorCode::Conflict,
-                    format!(
-                        "port {} of this host leads to {user} already: publish another one",
-                        port.host_side()
-                    ),
-                );
+                return Err(conflict(format!(
+                    "port {} of this host leads to {user} already: publish another one",
+                    port.host_side()
+                )));
             }
             same.push((port, None));
         }

@@ -1,12 +1,15 @@
 //! Requests for addresses that are in progress, and their replies.
 
-use weft_api::attach::{AttachReply, AttachRequest, Attachment, AttachmentQuery, DetachReply};
+use weft_api::attach::{
+    AttachReply, AttachRequest, Attachment, AttachmentQuery, DetachReply, EXPOSED,
+};
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_gossip::Time;
 use weft_gossip::ipam::AllocateError;
 
 use super::attachments::AttachmentKey;
 use super::{Caller, Output};
+use crate::errors::conflict;
 
 /// A request for addresses that is in progress.
 #[derive(Debug)]
@@ -16,7 +19,7 @@ pub(crate) struct AttachCall {
     pub(crate) deadline: Time,
 }
 
-/// A reply that waits until the change is on disk.
+/// A reply that waits until its change is on disk, and then until the host is configured.
 #[derive(Debug)]
 pub(super) enum WaitingReply {
     Attach(Caller<AttachReply>, Box<AttachReply>),
@@ -26,13 +29,38 @@ pub(super) enum WaitingReply {
     Replace(Caller<Attachment>, Box<Attachment>),
 }
 
+impl WaitingReply {
+    /// Returns whether the reply is about the host's own addresses, or about a Pod that uses them as its gateway.
+    pub(super) fn concerns_host(&self) -> bool {
+        let attachments = match self {
+            Self::Attach(_, reply) | Self::Update(_, reply) => {
+                std::slice::from_ref(&reply.attachment)
+            }
+            Self::Detach(_, reply) => &reply.detached,
+            Self::Replace(..) => return false,
+        };
+        attachments.iter().any(|it| it.container == EXPOSED || !it.gateways.is_empty())
+    }
+
+    /// Returns the reply after a failure of the disk or of the host. A detach succeeds anyway, because both are retried.
+    pub(super) fn fail(self, error: &ErrorBody) -> Output {
+        match self {
+            Self::Attach(caller, _) | Self::Update(caller, _) => {
+                Output::reply(caller, Err(error.clone()))
+            }
+            Self::Replace(caller, _) => Output::reply(caller, Err(error.clone())),
+            Self::Detach(caller, reply) => Output::reply(caller, Ok(reply)),
+        }
+    }
+}
+
 impl AttachCall {
     pub(super) fn key(&self) -> AttachmentKey {
         (self.request.container.clone(), self.request.ifname.clone())
     }
 
-    pub(crate) fn refuse(self, code: ErrorCode, message: String) -> Output {
-        Output::reply(self.caller, Err(ErrorBody { code, message }))
+    pub(crate) fn refuse(self, error: ErrorBody) -> Output {
+        Output::reply(self.caller, Err(error))
     }
 
     /// Returns whether a request to detach selects this interface.
@@ -45,7 +73,7 @@ impl AttachCall {
     pub(crate) fn cancel(self) -> Output {
         let AttachRequest { ifname, container, .. } = &self.request;
         let message = format!("{ifname} of {container} was detached during the request");
-        self.refuse(ErrorCode::Conflict, message)
+        self.refuse(conflict(message))
     }
 }
 

@@ -7,30 +7,29 @@ use ipnet::IpNet;
 use weft_api::attach::{AttachRequest, Attachment, NamedPort};
 use weft_api::diagnosis::Diagnosis;
 use weft_api::dns::NAME_LABEL;
-use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::error::ErrorBody;
 use weft_api::networks::{MAX_POD_PREFIXES, check_prefix};
 use weft_dns::Domain;
 use weft_input::{LabelKey, LabelValue, NamespaceName, PodName, PortName};
 use weft_policy::Protocol;
 
 use super::disconnected::describe_pod;
+use crate::errors::invalid;
 
 /// Refuses a request whose Pod no policy could select as its owner expects.
 pub(crate) fn check_request(request: &AttachRequest, ranges: &[IpNet]) -> Result<(), ErrorBody> {
     let name = request.pod.as_deref().map_or(Ok(()), |name| parse::<PodName>("the name", name));
     name.and_then(|()| check(request.namespace.as_deref(), &request.labels, &request.ports))
         .and_then(|()| check_prefixes(&request.allowed_addresses, ranges))
-        .map_err(|message| ErrorBody { code: ErrorCode::Invalid, message })
+        .map_err(invalid)
 }
 
 /// Returns the label that gives a name to a Pod. The name may be a full one, which ends with the mesh's domain.
 pub(super) fn name_label(text: &str, domain: Option<&Domain>) -> Result<String, ErrorBody> {
     let name = text.to_ascii_lowercase();
     let name = weft_dns::given_name(domain.map_or(&name, |it| it.relative(&name)));
-    name.map(|name| format!("{NAME_LABEL}{name}")).map_err(|why| ErrorBody {
-        code: ErrorCode::Invalid,
-        message: format!("the name {text:?} {why}"),
-    })
+    let name = name.map_err(|why| invalid(format!("the name {text:?} {why}")))?;
+    Ok(format!("{NAME_LABEL}{name}"))
 }
 
 /// Shortens the full names among the labels of a request.

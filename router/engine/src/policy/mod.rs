@@ -27,7 +27,6 @@ use tracing::warn;
 use weft_api::attach::AttachReply;
 use weft_api::diagnosis::Diagnosis;
 use weft_api::enforcement::PolicyStatus;
-use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::problem::{Code, Problem};
 use weft_crypto::PeerName;
 use weft_desired::networks::NetworkState;
@@ -41,6 +40,7 @@ use super::confirm::Unfinished;
 use super::orders::Orders;
 use super::output::{Caller, HeldReply, Output};
 use super::settings::Settings;
+use crate::errors::not_ready;
 use crate::pods::AttachmentKey;
 use crate::saved::Kind;
 use hosts::HostAddresses;
@@ -51,8 +51,12 @@ use pods::RemotePods;
 pub(super) use pods::{check_attachment, check_publishable, local_pod};
 
 /// The policies, and the state of their enforcement.
+#[derive(Default)]
 pub struct Policy {
-    settings: Arc<Settings>,
+    /// The full name of this node.
+    node: String,
+    /// Whether policies come from the Kubernetes API.
+    is_api_mode: bool,
     objects: Objects,
     /// The Pods of other nodes.
     remote_pods: RemotePods,
@@ -82,12 +86,7 @@ pub struct Policy {
 impl Policy {
     /// Restores the saved records of other nodes. If there are none or they are unreadable, gossip delivers the records
     /// again.
-    pub(super) fn new(
-        settings: Arc<Settings>,
-        records: &Saved,
-        node: &mut Node,
-        now: Time,
-    ) -> Self {
+    pub(super) fn new(settings: &Settings, records: &Saved, node: &mut Node, now: Time) -> Self {
         let snapshot = Some(&records.snapshot).filter(|snapshot| !snapshot.is_empty());
         let parts: Vec<_> = snapshot.into_iter().chain(&records.appended).collect();
         if let Err(error) = node.restore_peer_records(&parts, now) {
@@ -96,23 +95,8 @@ impl Policy {
                 "cannot read the saved policies and Pods of other nodes; gossip restores them"
             );
         }
-        let mut policy = Self {
-            settings,
-            objects: Objects::default(),
-            remote_pods: RemotePods::default(),
-            hosts: Arc::default(),
-            own_pods: OwnPods::default(),
-            ordered: Arc::default(),
-            orders: Orders::default(),
-            in_force: None,
-            networks_in_force: None,
-            ordered_networks: Vec::new(),
-            reported: 0,
-            failure: None,
-            interference: Warnings::default(),
-            changed: true,
-            outputs: VecDeque::new(),
-        };
+        let is_api_mode = settings.kubernetes.is_some();
+        let mut policy = Self { node: settings.name.to_string(), is_api_mode, ..Self::default() };
         policy.handle_objects_changed(node, now);
         policy.handle_pods_changed(node);
         policy
@@ -166,18 +150,12 @@ impl Policy {
     ) {
         let (pods, ports) = (self.own_pods.pods(), self.own_pods.ports.clone());
         let others = self.remote_pods.groups();
-        let mut cluster = Cluster { pods, others, ..Cluster::default() };
-        let policy_set = policy_set.unwrap_or(&self.objects.policy_set);
-        policy_set.apply_to(&mut cluster);
-        self.hosts = policy_set.hosts.clone();
-        let state = PolicyState {
-            cluster,
-            node: self.settings.name.to_string(),
-            ports,
-            gateway,
-            networks,
-            basis,
-        };
+        let PolicySet { namespaces, policies, hosts } =
+            policy_set.unwrap_or(&self.objects.policy_set).clone();
+        let cluster = Cluster { pods, others, namespaces, policies, ..Cluster::default() };
+        self.hosts = hosts;
+        let state =
+            PolicyState { cluster, node: self.node.clone(), ports, gateway, networks, basis };
         if *self.ordered != state {
             self.ordered = Arc::new(state);
             let (token, state) = (self.orders.start(), self.ordered.clone());
@@ -247,9 +225,7 @@ impl Policy {
             warn!("{why}");
         }
         for (caller, reply) in due {
-            let result = failure
-                .clone()
-                .map_or(Ok(reply), |message| Err(ErrorBody { code: ErrorCode::NotReady, message }));
+            let result = failure.as_ref().map_or(Ok(reply), |why| Err(not_ready(why)));
             self.outputs.push_back(Output::reply(caller, result));
         }
         (self.reported, self.failure) = (token, failure);
@@ -289,10 +265,8 @@ impl Policy {
 
     /// Returns the MAC address of this node's Pod with an address.
     pub(crate) fn mac_of(&self, address: IpAddr) -> Option<Mac> {
-        self.ports()
-            .values()
-            .find(|port| port.addresses.contains(&address))
-            .map(|port| Mac::new(port.mac))
+        let port = self.ports().values().find(|port| port.addresses.contains(&address))?;
+        Some(Mac::new(port.mac))
     }
 
     /// Returns the Pods of all other nodes.
@@ -334,14 +308,11 @@ impl Policy {
                 (all + 1, local + usize::from(pod.node.as_deref() == own))
             });
             let directions = [("ingress", Direction::Ingress), ("egress", Direction::Egress)];
+            let isolated = directions.into_iter().filter(|(_, it)| policy.rules(*it).is_some());
             PolicyStatus {
                 namespace: policy.namespace.clone(),
                 name: policy.name.clone(),
-                directions: directions
-                    .into_iter()
-                    .filter(|(_, direction)| policy.rules(*direction).is_some())
-                    .map(|(name, _)| name.to_owned())
-                    .collect(),
+                directions: isolated.map(|(name, _)| name.to_owned()).collect(),
                 local_pods,
                 pods,
                 allowed_packets: 0,
@@ -388,7 +359,7 @@ impl Policy {
             Code::PodUnpublished.with(diagnosis.advise("run fewer Pods on this node"))
         }));
         let shadowed = self.objects.count();
-        if shadowed > 0 && self.settings.kubernetes.is_some() {
+        if shadowed > 0 && self.is_api_mode {
             let cause = Diagnosis::new(format!(
                 "{shadowed} objects of `weft policy apply` are not in force here, because this \
                  node takes policies from the Kubernetes API"

@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use tracing::{info, warn};
 use weft_api::diagnosis::Diagnosis;
-use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::error::ErrorBody;
 use weft_api::policy::{ChangeReply, Changed, ObjectName, Outcome, StoredObject};
 use weft_crypto::PeerName;
 use weft_gossip::{Node, ObjectError, ObjectKey, Stamp, Statement, Time, WriteId};
 
 use super::parse::{PolicyObject, PolicySet, key_of, name_of, read_object};
 use super::{Caller, HeldReply, Output, Policy};
+use crate::errors::{conflict, not_found};
+use crate::naming::join;
 use crate::networks::EXIT_KIND;
 
 /// The shared objects, as they were last read from the gossip node.
@@ -100,10 +102,7 @@ impl Policy {
         node: &Node,
         now: Time,
     ) -> Result<Vec<Changed>, ErrorBody> {
-        if let Some(body) = self.refuse_write(objects.iter().map(|(key, _)| name_of(key)), "apply")
-        {
-            return Err(body);
-        }
+        self.check_writable(objects.iter().map(|(key, _)| key), "apply")?;
         let outcome = |(key, body): &(ObjectKey, Vec<u8>)| {
             let outcome = match node.object(key, now) {
                 Some(held) if *held.body == **body && !node.is_retained(key) => Outcome::Unchanged,
@@ -124,35 +123,27 @@ impl Policy {
         node: &mut Node,
         now: Time,
     ) {
-        if let Some(body) = self.refuse_write(names.iter().cloned(), "delete") {
-            self.outputs.push_back(Output::reply(caller, Err(body)));
-            return;
-        }
         let keys: Vec<ObjectKey> = names.iter().map(key_of).collect();
-        let missing: Vec<String> = keys
-            .iter()
-            .filter(|key| node.object(key, now).is_none() && !node.is_retained(key))
-            .map(ToString::to_string)
-            .collect();
-        if !missing.is_empty() {
-            let message = format!(
-                "not found: {}: nothing was deleted, `weft policy get` lists all objects",
-                missing.join(", ")
-            );
-            let result = Err(ErrorBody { code: ErrorCode::NotFound, message });
-            self.outputs.push_back(Output::reply(caller, result));
-            return;
+        if let Err(body) = self.check_deletable(&keys, node, now) {
+            return self.outputs.push_back(Output::reply(caller, Err(body)));
         }
         let deleted = |key| Changed { object: name_of(key), outcome: Outcome::Deleted };
         let reply = keys.iter().map(deleted).collect();
-        self.write(
-            caller,
-            keys.into_iter().map(|key| (key, None)).collect(),
-            reply,
-            can_sign,
-            node,
-            now,
-        );
+        let changes = keys.into_iter().map(|key| (key, None)).collect();
+        self.write(caller, changes, reply, can_sign, node, now);
+    }
+
+    fn check_deletable(&self, keys: &[ObjectKey], node: &Node, now: Time) -> Result<(), ErrorBody> {
+        self.check_writable(keys, "delete")?;
+        let is_missing =
+            |key: &&ObjectKey| node.object(key, now).is_none() && !node.is_retained(key);
+        let missing = join(keys.iter().filter(is_missing));
+        if missing.is_empty() {
+            return Ok(());
+        }
+        Err(not_found(format!(
+            "not found: {missing}: nothing was deleted, `weft policy get` lists all objects"
+        )))
     }
 
     /// Writes or deletes an object that is no policy, as [`Self::apply`] does. This also works in API mode.
@@ -179,10 +170,7 @@ impl Policy {
         node: &mut Node,
         now: Time,
     ) {
-        let refusal = |error: ObjectError| ErrorBody {
-            code: ErrorCode::Conflict,
-            message: format!("{error}; nothing was written"),
-        };
+        let refusal = |error: ObjectError| conflict(format!("{error}; nothing was written"));
         if can_sign && !node.may_write_objects() {
             let encode = |statement: &Statement| weft_api::hex::encode(&statement.encode());
             let reply =
@@ -226,23 +214,19 @@ impl Policy {
         objects.collect()
     }
 
-    /// Returns the error for a call that changes shared objects in API mode.
-    fn refuse_write(
+    /// Refuses a call that changes shared objects in API mode.
+    fn check_writable<'a>(
         &self,
-        names: impl Iterator<Item = ObjectName>,
+        keys: impl IntoIterator<Item = &'a ObjectKey>,
         verb: &str,
-    ) -> Option<ErrorBody> {
-        self.settings.kubernetes.as_ref()?;
-        let label = |name: ObjectName| {
-            let namespace = name.namespace.map(|namespace| format!("{namespace}/"));
-            format!("{} {}{}", name.kind, namespace.unwrap_or_default(), name.name)
-        };
-        let names: Vec<String> = names.map(label).collect();
-        let message = format!(
+    ) -> Result<(), ErrorBody> {
+        if !self.is_api_mode {
+            return Ok(());
+        }
+        Err(conflict(format!(
             "{} cannot be changed here, because this node takes policies and namespaces from the \
              Kubernetes API: use `kubectl {verb}`",
-            names.join(", ")
-        );
-        Some(ErrorBody { code: ErrorCode::Conflict, message })
+            join(keys)
+        )))
     }
 }

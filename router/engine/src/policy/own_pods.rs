@@ -10,7 +10,7 @@ use weft_policy::Pod;
 use weft_policy::nft::Port;
 
 use super::pods::{pod_info, port};
-use crate::pods::AttachmentKey;
+use crate::pods::{AttachmentKey, allocation_key};
 
 /// The connected and the prepared Pods.
 #[derive(Debug, Default)]
@@ -65,7 +65,7 @@ impl OwnPods {
             let [old, new] =
                 [old, new].map(|own| own.filter(|own| own.is_published).map(|own| &own.pod));
             if old != new {
-                news.push((label(&key), new.map(|pod| pod_info(pod))));
+                news.push((allocation_key(&key), new.map(|pod| pod_info(pod))));
             }
             self.ports.extend(new_port);
             self.pods.extend(after.map(|own| (key, own)));
@@ -74,17 +74,10 @@ impl OwnPods {
             self.unpublished.extend(node.change_pods(news, now));
         } else {
             // A Pod that has ended may leave room in the records for one that had none.
-            let all = self
-                .pods
-                .iter()
-                .filter(|(_, own)| own.is_published)
-                .map(|(key, own)| (label(key), pod_info(&own.pod)));
+            let published = self.pods.iter().filter(|(_, own)| own.is_published);
+            let all = published.map(|(key, own)| (allocation_key(key), pod_info(&own.pod)));
             self.unpublished = node.set_pods(all.collect(), now).into_iter().collect();
         }
         is_changed
     }
-}
-
-fn label((container, ifname): &AttachmentKey) -> String {
-    format!("{container}/{ifname}")
 }

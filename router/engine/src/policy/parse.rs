@@ -11,7 +11,7 @@ use weft_api::diagnosis::Diagnosis;
 use weft_api::policy::ObjectName;
 use weft_gossip::{ObjectKey, ObjectView};
 use weft_policy::{
-    Cluster, Labels, Namespace, Namespaces, NetworkPolicy, Object, Policies, Selector, parse_value,
+    Labels, Namespace, Namespaces, NetworkPolicy, Object, Policies, Selector, parse_value,
 };
 
 use super::hosts::{HostAddresses, add_aliases};
@@ -47,8 +47,8 @@ impl Parsed {
 /// All namespaces and policies. Clones share the data.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PolicySet {
-    namespaces: Arc<Namespaces>,
-    policies: Arc<Policies>,
+    pub(super) namespaces: Arc<Namespaces>,
+    pub(super) policies: Arc<Policies>,
     pub(super) hosts: Arc<[HostAddresses]>,
 }
 
@@ -66,25 +66,14 @@ impl PolicySet {
                 }
             }
         }
-        Self {
-            namespaces: Arc::new(namespaces),
-            policies: Arc::new(policies),
-            hosts: Arc::default(),
-        }
+        Self { namespaces: namespaces.into(), policies: policies.into(), hosts: Arc::default() }
     }
 
     /// Lets the policies recognise these hosts by all their addresses.
     pub(crate) fn with_hosts(mut self, hosts: Arc<[HostAddresses]>) -> Self {
-        Arc::make_mut(&mut self.policies)
-            .values_mut()
-            .for_each(|policy| add_aliases(policy, &hosts));
+        let policies = Arc::make_mut(&mut self.policies);
+        policies.values_mut().for_each(|policy| add_aliases(policy, &hosts));
         Self { hosts, ..self }
-    }
-
-    /// Replaces the namespaces and policies of `cluster` with these.
-    pub(crate) fn apply_to(&self, cluster: &mut Cluster) {
-        cluster.namespaces = Arc::clone(&self.namespaces);
-        cluster.policies = Arc::clone(&self.policies);
     }
 }
 

@@ -6,13 +6,15 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use weft_api::attach::{AttachRequest, Attachment};
-use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::error::ErrorBody;
 use weft_crypto::PeerName;
 use weft_gossip::limits::MAX_POD;
 use weft_gossip::{PodChange, PodInfo, PodPort};
 use weft_layout::{Mac, host_ifname, mac_for};
 use weft_policy::nft::Port;
 use weft_policy::{NamedPort, Pod, PodGroup, Protocol, link_local};
+
+use crate::errors::invalid;
 
 /// Converts an attachment to the form that policies use. A Pod without a name gets that of its container.
 pub(crate) fn local_pod(attachment: &Attachment, node: &str) -> Pod {
@@ -40,15 +42,13 @@ pub(crate) fn port(attachment: &Attachment, annotated: &[IpNet]) -> Option<(Stri
     let name = host_ifname(&attachment.container, &attachment.ifname);
     // These must be the addresses in `Pod::all_addresses`. A Pod may use only addresses that policies know.
     let assigned = attachment.ips.iter().map(IpNet::addr);
-    Some((
-        name,
-        Port {
-            mac: mac.octets(),
-            addresses: assigned.chain([link_local(mac.octets()).into()]).collect(),
-            prefixes: attachment.allowed_addresses.iter().chain(annotated).copied().collect(),
-            external: attachment.external,
-        },
-    ))
+    let port = Port {
+        mac: mac.octets(),
+        addresses: assigned.chain([link_local(mac.octets()).into()]).collect(),
+        prefixes: attachment.allowed_addresses.iter().chain(annotated).copied().collect(),
+        external: attachment.external,
+    };
+    Some((name, port))
 }
 
 /// Refuses a Pod that cannot be published to other nodes.
@@ -71,14 +71,11 @@ pub(crate) fn check_attachment(attachment: &Attachment) -> Result<(), ErrorBody>
         addresses: vec![Ipv6Addr::UNSPECIFIED.into(); 2],
         ..pod_info(&local_pod(attachment, ""))
     };
-    info.check()
-        .and_then(|()| (info.record_len() <= MAX_POD).then_some(()).ok_or("more than 8 KiB"))
-        .map_err(|why| {
-            let pod =
-                attachment.pod.as_ref().unwrap_or(&attachment.container).escape_debug().to_string();
-            let message = format!("Pod {pod}: {why} in its names, labels or ports");
-            ErrorBody { code: ErrorCode::Invalid, message }
-        })
+    let fits = |()| (info.record_len() <= MAX_POD).then_some(()).ok_or("more than 8 KiB");
+    info.check().and_then(fits).map_err(|why| {
+        let pod = attachment.pod.as_ref().unwrap_or(&attachment.container).escape_debug();
+        invalid(format!("Pod {pod}: {why} in its names, labels or ports"))
+    })
 }
 
 /// Converts a Pod to the form in which it is published.
