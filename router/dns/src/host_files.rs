@@ -8,7 +8,7 @@ use domain::base::iana::Rcode;
 use domain::base::{Message, MessageBuilder, Rtype, Ttl};
 use domain::rdata::{A, Aaaa};
 
-/// The settings in resolv.conf(5), with the limits and defaults of glibc. As there, lines that make no sense are skipped.
+/// The settings in resolv.conf(5), with the limits and defaults of glibc. As in glibc, invalid lines are skipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResolvConf {
     /// The name servers, each with the interface of a link-local address.
@@ -87,7 +87,8 @@ impl HostsFile {
         Self(names)
     }
 
-    /// Returns the answer to a query for the address of a name in the file. The first one of its family counts.
+    /// Returns the answer to a query for the address of a name in the file. The first address of the queried family is
+    /// used.
     pub fn answer(&self, query: &[u8]) -> Option<Vec<u8>> {
         let query = Message::from_octets(query).ok()?;
         let question =

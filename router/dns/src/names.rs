@@ -113,8 +113,8 @@ pub struct Names<Id> {
     /// The hosts of each name. The keys have their labels in reverse order, so that names below another one follow it.
     by_name: BTreeMap<String, Vec<Id>>,
     by_address: BTreeMap<IpAddr, Vec<Id>>,
-    /// The keys of names that were given within a namespace, and that nobody has now. A project whose `db` is down must not get
-    /// that of another.
+    /// The keys of names that were given within a namespace, and that nobody has now. A project whose `db` is down must
+    /// not resolve the name to the `db` of another project.
     vacant: BTreeSet<String>,
 }
 

@@ -198,7 +198,7 @@ impl Engine {
         }
     }
 
-    /// Sends a probe to a node, or to that of a Pod, and replies with the result.
+    /// Sends a probe to a node, or to the node of a Pod, and replies with the result.
     pub fn ping(&mut self, caller: Caller<PingReply>, target: &str, rtt: RttLookup<'_>, now: Time) {
         let exposed = self.pods.iter().any(|it| it.container == EXPOSED && it.fenced.is_none());
         match self.ping_target(target) {
@@ -241,7 +241,7 @@ impl Engine {
         self.saving.reply_when_durable(caller, result, &mut self.mesh.node);
     }
 
-    /// Merges the ring of another node and this node's ring. The reply follows when the order is on disk.
+    /// Merges the ring of another node and this node's ring. The reply follows when the signed merge order is on disk.
     pub fn merge(&mut self, caller: Caller<MergeReply>, request: &MergeRequest, now: Time) {
         let result = self.membership.merge(request, &mut self.mesh.node, now);
         self.saving.reply_when_durable(caller, result, &mut self.mesh.node);
@@ -252,7 +252,7 @@ impl Engine {
         self.membership.reset(caller, force, &mut self.pods, &mut self.mesh.node, now);
     }
 
-    /// Sets whether this node leaves the mesh if it is stopped. The first Pod ends that.
+    /// Sets whether this node leaves the mesh if it is stopped. The first Pod clears this flag.
     pub fn set_provisional(&mut self, is_provisional: bool) {
         self.membership.is_provisional = is_provisional;
     }

@@ -20,22 +20,24 @@ use crate::Output;
 use crate::errors::not_ready;
 use crate::pods::AttachCall;
 
-/// The time for which a restarted node expects a neighbour, and the same if it may have to fall back to TCP first.
+/// The time for which a restarted node expects a neighbour, and the longer time if it may have to fall back to TCP
+/// first.
 const ALONE_AFTER: Duration = Duration::from_secs(3);
 const ALONE_AFTER_WITH_TCP: Duration = Duration::from_secs(6);
 
-/// The longest time for which a restarted node reads its neighbours, in total. No member can stall it for longer.
+/// The longest time for which a restarted node receives its neighbours' records, in total. No member can stall it for
+/// longer.
 const READING_TIME: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Joining,
-    /// It waits for a neighbour or for the Kubernetes API until this time.
+    /// The node waits for a neighbour or for the Kubernetes API until this time.
     Expecting(Time),
-    /// It receives records until this time.
+    /// The node receives records until this time.
     Reading(Time),
     Alone,
-    /// It has caught up, or knows no node that could be ahead of it.
+    /// The node has caught up, or knows no node that could be ahead of it.
     Current,
 }
 
@@ -75,7 +77,7 @@ impl CatchUp {
         }
     }
 
-    /// Follows the gossip node. Returns whether the stage has changed.
+    /// Derives the stage from the state of the gossip node. Returns whether the stage has changed.
     pub(super) fn update(&mut self, node: &mut Node, awaits_kubernetes: bool, now: Time) -> bool {
         if matches!(self.stage, Stage::Reading(until) if until <= now) && !node.is_caught_up() {
             warn!("the records of other nodes arrive slowly: going on with those that are known");
@@ -114,7 +116,7 @@ impl CatchUp {
         node.is_caught_up() && std::mem::take(&mut self.is_new)
     }
 
-    /// Returns the knowledge on which rules would rest now.
+    /// Returns how current the records are from which rules would be built now.
     pub(super) fn basis(&self) -> Basis {
         match self.stage {
             Stage::Expecting(_) | Stage::Reading(_) => Basis::Provisional,
@@ -129,7 +131,7 @@ impl CatchUp {
         is_waiting.then_some("the policies and Pods of the other nodes have not arrived yet")
     }
 
-    /// Returns a warning if only the missing records have kept a new node from serving Pods for long.
+    /// Returns a warning if a new node has a ring, but has waited for the records of other nodes for too long.
     pub(super) fn warning(&self, node: &Node, now: Time) -> Option<Problem> {
         let is_overdue =
             self.stage == Stage::Joining && node.knows_ring() && now >= self.overdue_at;

@@ -13,7 +13,7 @@ use crate::errors::not_ready;
 pub enum Scope {
     /// The rules in the kernel.
     Rules,
-    /// The host's address, without which it is no gateway and no exit, and then the rules.
+    /// The host's address, which a gateway or an exit needs, and then the rules.
     AddressAndRules,
 }
 
@@ -44,7 +44,7 @@ impl Engine {
         self.settle_confirmations(now);
     }
 
-    /// Replies to the calls that need not wait any longer. All parts must have given their orders.
+    /// Replies to the calls that need not wait any longer. Call this after the outputs of all parts were collected.
     pub(super) fn settle_confirmations(&mut self, now: Time) {
         for mut call in std::mem::take(&mut self.confirmations) {
             let result = match self.check_confirmation(&mut call) {
@@ -73,7 +73,7 @@ impl Engine {
         self.policy.check_order(*call.rules.get_or_insert(self.policy.last_order()))
     }
 
-    /// Returns the reason why this node's records say nothing about the mesh yet, if there is one.
+    /// Returns the reason why this node's records may not reflect the state of the mesh yet, if there is one.
     pub fn why_unsettled(&self, now: Time) -> Option<String> {
         if !self.mesh.node.is_published() {
             let failure = self.saving.failure().map(|it| it.to_string());

@@ -35,7 +35,7 @@ const DISCONNECT_TIME: Duration = Duration::from_secs(2);
 /// The time for which a warning about a copy is shown. By then, an operator had time to see it; the log keeps it.
 const WARNING_TIME: Duration = Duration::from_secs(24 * 3600);
 
-/// The knowledge about copied and moved data directories.
+/// The state of the detection of copied and moved data directories.
 #[derive(Debug, Default)]
 pub(super) struct Copies {
     moved: Option<MovedDirectory>,
@@ -81,7 +81,7 @@ impl Copies {
     }
 
     /// Disconnects the Pods and stops, because this daemon runs on a copy.
-    fn give_way(&mut self, pods: &mut Pods, node: &Node, now: Time) {
+    fn stop_as_copy(&mut self, pods: &mut Pods, node: &Node, now: Time) {
         let name = node.label(node.name());
         warn!("the data directory is a copy: {name} runs on another host, and started there first");
         self.is_stopping = true;
@@ -91,7 +91,8 @@ impl Copies {
         });
     }
 
-    /// Continues what depends on time and connections. Returns the requests for addresses that wait no longer.
+    /// Stops a copy when its Pods are disconnected, and confirms a move when the node has listened for long enough.
+    /// Returns the requests for addresses that wait no longer.
     pub(super) fn settle(&mut self, mesh: &Mesh, pods: &Pods, now: Time) -> Vec<AttachCall> {
         if let Some(stop_at) = self.stop_at
             && (stop_at <= now || !pods.has_pods_to_disconnect())
@@ -147,7 +148,7 @@ impl Copies {
         self.outputs.extend(cancelled.map(AttachCall::cancel));
     }
 
-    /// Reacts to copies that a member has found. It may be this node.
+    /// Reacts to copies that a member has found. The member may be this node.
     pub(super) fn handle_member_changed(
         &mut self,
         member: PeerName,
@@ -156,7 +157,7 @@ impl Copies {
         now: Time,
     ) {
         if node.is_copy() && !self.is_stopping {
-            self.give_way(pods, node, now);
+            self.stop_as_copy(pods, node, now);
         }
         if let Some(copy) = node.last_copy_of(member)
             && self.found.get(&member).is_none_or(|(known, _)| *known != copy)

@@ -64,8 +64,8 @@ impl Engine {
 /// The node and the path for frames to each MAC address.
 ///
 /// Pods send to the MAC address that follows from the destination's IP address. Several IPv6 addresses lead to the same
-/// one, and a captured node can choose its addresses accordingly. Such frames must take the encrypted path, which delivers
-/// by the IP address.
+/// one, and a compromised node can choose its addresses accordingly. Such frames must take the encrypted path, which
+/// delivers by the IP address.
 struct Claims(BTreeMap<Mac, Option<(PeerName, KernelPath)>>);
 
 impl Claims {
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn captured_node_does_not_get_the_mac_address_of_another_pod() {
-        let [captured, honest] = [1, 2].map(|byte| PeerName::from_bytes([byte; 32]));
+        let [compromised, honest] = [1, 2].map(|byte| PeerName::from_bytes([byte; 32]));
         // Of some hundred thousand addresses, two have the same MAC address.
         let mut seen = BTreeMap::new();
         let spread = |n: u128| n.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39d) & ((1 << 80) - 1);
@@ -131,8 +131,8 @@ mod tests {
         let (chosen, victim) = pairs.next().unwrap();
         let claimed = |ranges: &[IpNet], other: Option<IpAddr>| {
             let mut claims = Claims::new(std::iter::empty());
-            claims.add_pod(chosen, captured, KernelPath::Vxlan, ranges);
-            claims.contest(chosen, captured);
+            claims.add_pod(chosen, compromised, KernelPath::Vxlan, ranges);
+            claims.contest(chosen, compromised);
             other.into_iter().for_each(|address| claims.contest(address, honest));
             claims.uncontested().count() == 1
         };

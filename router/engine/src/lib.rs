@@ -17,10 +17,10 @@
 //! | `saving` | the journal, and replies that wait for it |
 //! | `traffic` | the regular check of the traffic with each peer |
 //!
-//! `packet` only reads the parts. The [`Engine`] passes events between them in [`Engine::settle`]. After one or more events, the event loop must call
-//! this first, then check [`Engine::take_tables_changed`], collect all outputs from [`Engine::poll_output`], and call
-//! [`Engine::handle_timeout`] at the time that [`Engine::poll_timeout`] returns, and [`Engine::check_traffic`] at
-//! [`Engine::traffic_due`].
+//! `packet` only reads the parts. The [`Engine`] passes events between them in [`Engine::settle`]. After one or more
+//! events, the event loop must call `settle` first, then check [`Engine::take_tables_changed`], collect all outputs
+//! from [`Engine::poll_output`], and call [`Engine::handle_timeout`] at the time that [`Engine::poll_timeout`] returns,
+//! and [`Engine::check_traffic`] at [`Engine::traffic_due`].
 //!
 //! A reply or a gossip message can depend on data that must be on disk first. The engine returns it only after the
 //! event loop has confirmed the corresponding [`Output::Save`].
@@ -153,12 +153,13 @@ pub struct Engine {
     /// A warning about a route of the host that overlaps the mesh's ranges.
     route_conflict: Option<Diagnosis>,
     host_problems: HostProblems,
-    /// Whether the last order for the ports of Pods allowed connecting them; `None` if a new order is due.
+    /// Whether the last [`PodPorts`] allowed connecting the ports; `None` if the ports have changed since.
     may_connect_ports: Option<bool>,
     /// Whether the kernel has the policies of an earlier daemon.
     inherits_policies: bool,
-    /// The newest order for the host's addresses, while it waits for the first rules. With an address, the host leads into the mesh.
-    held_host_order: Option<Output>,
+    /// The newest [`Output::Host`], which is held back until the first rules have a result, because a host with an
+    /// address forwards packets into the mesh.
+    held_host_state: Option<Output>,
     dns_problems: Vec<Problem>,
     tables_changed: bool,
     outputs: VecDeque<Output>,
@@ -215,7 +216,7 @@ impl Engine {
             host_problems: HostProblems::default(),
             may_connect_ports: None,
             inherits_policies: host.is_some_and(|it| it.has_policies),
-            held_host_order: None,
+            held_host_state: None,
             dns_problems: Vec::new(),
             tables_changed: true,
             outputs: VecDeque::new(),
@@ -270,7 +271,7 @@ impl Engine {
         self.traffic.due()
     }
 
-    /// Reads the counters of the traffic, and draws the conclusions for paths and links.
+    /// Reads the counters of the traffic, and updates paths and links accordingly.
     pub fn check_traffic(&mut self, counters: &dyn TrafficCounters, now: Time) {
         self.traffic.check(&mut self.mesh, counters, now);
         if self.kubernetes.as_ref().is_some_and(|it| it.wants_problems(now)) {
@@ -309,13 +310,13 @@ impl Engine {
             self.membership.drive_reset(&self.mesh, &self.pods, now);
             self.mesh.dial(now);
             let has_rules = self.inherits_policies || self.policy.has_result();
-            self.outputs.extend(self.held_host_order.take_if(|_| has_rules));
+            self.outputs.extend(self.held_host_state.take_if(|_| has_rules));
             while let Some(output) = self.poll_part() {
                 if let Output::Save { kind, what, .. } = &output {
                     self.saving.note_write(*kind, what);
                 }
                 match output {
-                    Output::Host { .. } if !has_rules => self.held_host_order = Some(output),
+                    Output::Host { .. } if !has_rules => self.held_host_state = Some(output),
                     _ => self.outputs.push_back(output),
                 }
             }
@@ -413,7 +414,7 @@ impl Engine {
         any
     }
 
-    /// Lets rules and new Pods follow when the node has caught up. Returns whether anything has changed.
+    /// Updates the rules and releases waiting Pods when the node has caught up. Returns whether anything has changed.
     fn settle_catch_up(&mut self, now: Time) -> bool {
         let awaits_kubernetes = self.kubernetes.as_ref().is_some_and(|it| !it.is_synced());
         let has_changed = self.catch_up.update(&mut self.mesh.node, awaits_kubernetes, now);
@@ -496,7 +497,7 @@ impl Engine {
     fn settle_kubernetes(&mut self, now: Time) -> bool {
         let Some(kubernetes) = &mut self.kubernetes else { return false };
         let is_connected = self.mesh.is_connected();
-        kubernetes.check_belonging(&self.mesh.node, is_connected, &mut self.pods, now);
+        kubernetes.check_origin(&self.mesh.node, is_connected, &mut self.pods, now);
         kubernetes.check_isolation(is_connected, now);
         kubernetes.update_hosts(&self.mesh.node);
         let isolation = kubernetes.isolation().map(|it| it.to_string());
@@ -539,7 +540,7 @@ impl Engine {
         std::mem::take(&mut self.tables_changed) | self.mesh.take_tables_changed()
     }
 
-    /// Returns the ports of the Pods if they have changed since the last call. Order them before any output.
+    /// Returns the ports of the Pods if they have changed since the last call. Pass them to the host before any output.
     pub fn take_ports(&mut self) -> Option<PodPorts> {
         let may_connect = self.policy.is_enforcing();
         let has_changed = self.may_connect_ports.replace(may_connect) != Some(may_connect);

@@ -1,7 +1,8 @@
 //! The names of control connections, and the reasons for which they end.
 //!
-//! A connection that started on a relayed path has a *virtual* remote address. It is derived from the peer's name and never
-//! appears on the wire. One that started on a stream has such an address too, with the stream's number.
+//! A connection that started on a relayed path has a *virtual* remote address. It is derived from the peer's name and
+//! never appears on the wire. A connection that started on a stream has a virtual address too, which contains the
+//! stream's number.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -92,7 +93,7 @@ pub fn stream_address(id: StreamId) -> SocketAddr {
     SocketAddr::new(Ipv6Addr::from_bits(prefix | u128::from(id.0)).into(), STREAM_PORT)
 }
 
-/// Returns the stream of such an address.
+/// Returns the stream that a virtual address stands for.
 pub fn stream_at(address: &SocketAddr) -> Option<StreamId> {
     let IpAddr::V6(ip) = address.ip() else { return None };
     let id = StreamId(u64::from_be_bytes(*ip.octets().last_chunk()?));
@@ -118,7 +119,8 @@ pub fn is_virtual(address: &SocketAddr) -> bool {
     matches!(address.ip(), IpAddr::V6(ip) if ip.octets().starts_with(&VIRTUAL))
 }
 
-/// Returns the host at an address. All peers with virtual addresses count as one host, because theirs are unknown.
+/// Returns the host at an address. All peers with virtual addresses count as one host, because their real addresses are
+/// unknown.
 pub fn host_at(address: &SocketAddr) -> IpAddr {
     if is_virtual(address) { Ipv4Addr::UNSPECIFIED.into() } else { host_of(address.ip()) }
 }

@@ -56,7 +56,8 @@ impl Engine {
     /// [`crate::Mesh::members_generation`].
     pub fn directory(&self) -> Directory {
         let mesh = &self.mesh;
-        // Without an address in the mesh, a peer's name resolves to the address of its link. An announced one could be false.
+        // Without an address in the mesh, a peer's name resolves to the address of its link. An address that the peer
+        // announces could be forged.
         let linked = mesh.links().filter(|(peer, _)| mesh.is_alive(*peer)).map(|(peer, link)| {
             let address = match mesh.paths().selected(peer) {
                 Some((Path::Direct(pair), _)) => pair.remote,
@@ -77,8 +78,8 @@ impl Engine {
     }
 }
 
-/// Returns the names of the reachable nodes that are no neighbours. More than half of a node's own neighbours, and at least
-/// two, must see it at the same address, so no single node can claim one.
+/// Returns the names of the reachable nodes that are no neighbours. More than half of a node's own neighbours, and at
+/// least two, must see it at the same address, so no single node can claim an address.
 pub fn distant_names(engine: &Engine) -> BTreeMap<PeerName, Named> {
     let topology = engine.mesh.node.topology();
     let distant = topology.reachable().filter(|node| topology.link(engine.name(), *node).is_none());

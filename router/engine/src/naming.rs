@@ -1,6 +1,5 @@
 //! The names by which operators refer to nodes and Pods.
 
-use crate::errors::{conflict, not_found};
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_api::dns::NAME_LABEL;
@@ -9,13 +8,15 @@ use weft_api::nodes::NamedNode;
 use weft_crypto::PeerName;
 use weft_gossip::Node;
 
+use crate::errors::{conflict, not_found};
+
 /// Returns the node that `text` names. It can be a full name, a short name, a nickname, or the short name and
 /// nickname as the tables show them.
 pub fn resolve(node: &Node, text: &str) -> Result<PeerName, ErrorBody> {
     let by_key = |name: &PeerName| {
         name.to_string() == text || name.short() == text || node.label(*name) == text
     };
-    // A node may call itself like the key of another one.
+    // A node's nickname may be equal to the name of another node.
     let is_key = text.parse::<PeerName>().is_ok() || known_nodes(node).iter().any(by_key);
     let goes_by =
         |name: &PeerName| if is_key { by_key(name) } else { node.nickname(*name) == Some(text) };

@@ -27,7 +27,7 @@ impl<W> Orders<W> {
         self.last
     }
 
-    /// Records an order that somebody else started. Tokens must not decrease.
+    /// Records an order whose token was assigned elsewhere. Tokens must not decrease.
     pub(super) fn started(&mut self, token: u64) {
         self.last = self.last.max(token);
     }

@@ -90,13 +90,13 @@ pub enum Output {
     ReadGossip { link: LinkId, enabled: bool },
     /// Dial an endpoint, then call [`crate::Mesh::handle_admitted`] or [`crate::Mesh::handle_dial_failed`].
     Dial(Endpoint),
-    /// The same, from [`weft_forwarding::Local::FreshPort`].
+    /// Dial an endpoint as [`Output::Dial`] does, but from [`weft_forwarding::Local::FreshPort`].
     DialFromFreshPort(Endpoint),
     /// Open a stream, then call [`crate::Mesh::handle_stream_dialled`].
     DialStream {
         /// The URL of the listener.
         url: String,
-        /// Whether the operator has named it. Otherwise it comes from gossip.
+        /// Whether the URL is a target. Otherwise it comes from gossip.
         is_target: bool,
     },
     /// Bind another port as [`weft_forwarding::Local::FreshPort`], unless the present one is new.

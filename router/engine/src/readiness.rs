@@ -11,7 +11,8 @@ impl Engine {
         self.why_not_ready(now).is_none()
     }
 
-    /// Returns the reason why a rollout must not go on after this daemon. It has less patience than [`Engine::ready`].
+    /// Returns the reason why a rollout must not go on after this daemon. Unlike [`Engine::ready`], it also fails while
+    /// the node catches up or waits for its first connection.
     pub fn why_unproven(&self, now: Time) -> Option<String> {
         let is_unproven = self.kubernetes.as_ref().is_some_and(ApiMode::is_unproven);
         self.why_not_ready(now)

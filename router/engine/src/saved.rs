@@ -99,7 +99,7 @@ pub struct SavedTargets {
     pub is_new: bool,
 }
 
-/// The IDs of a machine. Each is `None` if the host does not tell it.
+/// The IDs of a machine. Each is `None` if the host does not provide it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Machine {
     /// The UUID of the hardware or of the virtual machine. It survives a new operating system, and containers see it.
@@ -115,7 +115,7 @@ pub struct SavedStart {
     pub boot_id: u64,
     /// The machine on which the data directory was last used.
     pub machine: Machine,
-    /// The place of the last start. Weft 0.2.0 does not write it.
+    /// The files and the kernel of the last start. Weft 0.2.0 does not write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<Place>,
 }
@@ -123,8 +123,9 @@ pub struct SavedStart {
 /// The files and the kernel with which a daemon ran.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Place {
-    /// The time at which the inode of the file `identity` last changed, in seconds and nanoseconds. No copy has the same.
+    /// The time at which the inode of the file `identity` last changed, in seconds and nanoseconds. A copy of the file
+    /// has another time.
     pub identity_changed: (i64, i64),
-    /// The random ID that the kernel chooses at each boot, if it tells it.
+    /// The random ID that the kernel chooses at each boot, if it is readable.
     pub kernel: Option<String>,
 }

@@ -21,15 +21,15 @@ pub struct TablePlan {
     pub routes: Vec<RingRoute>,
     /// The nodes whose packets wait for a tested path, each with its multicast groups.
     pub awaited: BTreeMap<PeerName, PeerGroups>,
-    /// The ways to addresses outside the mesh.
+    /// The routes to addresses outside the mesh.
     pub forwarding: Forwarding,
     /// The networks from which other hosts let connections into the mesh.
     pub returns: Vec<IpNet>,
     /// The addresses at this host's bridge.
     pub local: Vec<(IpAddr, Mac)>,
-    /// Those of them with a smaller MTU.
+    /// The local addresses whose Pods have a smaller MTU than the node, each with that MTU.
     pub narrow: BTreeMap<IpAddr, u32>,
-    /// The host's own addresses among them.
+    /// The host's own addresses at the bridge.
     pub gateways: Vec<IpAddr>,
     /// The routes through relays.
     pub relays: Vec<(PeerName, Arc<RelayRoute>)>,

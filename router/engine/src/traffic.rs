@@ -52,7 +52,7 @@ pub struct KernelTraffic {
 /// The state of a link whose peer does not reply to probes.
 #[derive(Debug)]
 struct Silence {
-    /// The number of acknowledgements, and the time since which it is the same.
+    /// The number of acknowledgements, and the time at which that number last changed.
     acks: u64,
     since: Time,
     ping_at: Time,
@@ -64,7 +64,7 @@ pub(crate) struct Traffic {
     due: Time,
     silences: BTreeMap<LinkId, Silence>,
     kernel: KernelTraffic,
-    /// The time at which the kernel is next asked for the use of each peer.
+    /// The time at which the kernel is next asked to which peers it has sent packets.
     kernel_use_due: Time,
 }
 

@@ -1,5 +1,5 @@
-//! Whether this node is cut off from a mesh that works. A site that has lost its uplink is not: without the API server, nothing
-//! says that the others run.
+//! Whether this node is cut off from a mesh that works. A site that has lost its uplink does not count as cut off,
+//! because without the API server there is no evidence that the other nodes run.
 
 use std::time::Duration;
 
@@ -10,15 +10,15 @@ use weft_gossip::Time;
 use super::ApiMode;
 
 /// The time after which a node without connections is not ready. It takes a minute to notice that the API server is gone too.
-const PATIENCE: Duration = Duration::from_secs(70);
+const ISOLATION_TIMEOUT: Duration = Duration::from_secs(70);
 
-/// The same for a daemon that has had no connection since its start.
-const PATIENCE_AT_START: Duration = Duration::from_secs(15);
+/// The shorter time for a daemon that has had no connection since its start.
+const FIRST_CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Default)]
 pub(super) struct Isolation {
     was_connected: bool,
-    /// The time since which the node has had no connection although it should.
+    /// The time since which the node has had no connection although other Nodes are Ready.
     since: Option<Time>,
     is_lasting: bool,
 }
@@ -27,14 +27,14 @@ impl ApiMode {
     pub(crate) fn check_isolation(&mut self, is_connected: bool, now: Time) {
         let was_connected = self.isolation.was_connected || is_connected;
         // If one of two nodes loses the other, it cannot tell whose fault that is.
-        let (witnesses, patience) =
-            if was_connected { (2, PATIENCE) } else { (1, PATIENCE_AT_START) };
+        let (min_ready, timeout) =
+            if was_connected { (2, ISOLATION_TIMEOUT) } else { (1, FIRST_CONNECTION_TIMEOUT) };
         let others = self.nodes.others(&self.settings.node);
         let is_alone = !is_connected
             && self.watches.works(Resource::Nodes)
-            && others.filter(|node| node.is_ready && node.peer.is_some()).count() >= witnesses;
+            && others.filter(|node| node.is_ready && node.peer.is_some()).count() >= min_ready;
         let since = is_alone.then(|| self.isolation.since.unwrap_or(now));
-        let is_lasting = since.is_some_and(|since| now.since(since) >= patience);
+        let is_lasting = since.is_some_and(|since| now.since(since) >= timeout);
         self.isolation = Isolation { was_connected, since, is_lasting };
     }
 

@@ -93,7 +93,7 @@ impl ApiMode {
         let mut saved = saved.unwrap_or_default();
         let node_peers = NodePeers::restored(&saved.peers);
         let nodes = Nodes::restored(std::mem::take(&mut saved.addresses));
-        let home = VerifiedOrigin {
+        let verified = VerifiedOrigin {
             cluster: saved.cluster().map(str::to_owned),
             pod: saved.home.pod.take(),
         };
@@ -105,7 +105,7 @@ impl ApiMode {
             watches: Watches::new(now),
             nodes,
             cluster_ranges: ClusterRanges::default(),
-            origin: StateOrigin::new(home, has_ring),
+            origin: StateOrigin::new(verified, has_ring),
             isolation: Isolation::default(),
             attach_queue: AttachQueue::default(),
             node_status: NodeStatus::default(),
@@ -241,7 +241,7 @@ impl ApiMode {
         let mut saved = self.cache.saved();
         saved.peers = self.node_peers.saved();
         saved.addresses = self.nodes.addresses.clone();
-        saved.home = self.origin.home.clone();
+        saved.home = self.origin.verified.clone();
         Some(to_json(&saved))
     }
 }

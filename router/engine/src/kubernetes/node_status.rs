@@ -15,7 +15,7 @@ use weft_gossip::{Node, Time};
 use super::ApiMode;
 use crate::output::Output;
 
-/// The interval at which the warnings are read. One that does not last that long is not published.
+/// The interval at which the warnings are read. A warning that lasts for less than this is not published.
 const PROBLEMS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The time after which changed texts are published although the codes are the same. Many contain a time or a count.
@@ -25,7 +25,7 @@ const TEXT_INTERVAL: Duration = Duration::from_secs(600);
 #[derive(Debug, Default)]
 pub(super) struct NodeStatus {
     update: Option<StatusUpdate>,
-    /// The codes of the last reading, and its time.
+    /// The codes of the warnings that were last read, and the time of that reading.
     read: Option<(BTreeSet<&'static str>, Time)>,
     /// The published codes, and the time.
     published: Option<(Vec<&'static str>, Time)>,

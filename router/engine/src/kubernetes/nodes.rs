@@ -60,7 +60,7 @@ impl ApiMode {
         self.nodes.are_hosts_known = false;
     }
 
-    /// Tells the policies the addresses of all hosts, if they have changed.
+    /// Passes the addresses of all hosts to the policies, if they have changed.
     pub(crate) fn update_hosts(&mut self, gossip: &Node) {
         if std::mem::replace(&mut self.nodes.are_hosts_known, true) {
             return;

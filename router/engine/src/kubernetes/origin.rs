@@ -1,12 +1,13 @@
-//! Whether the saved state belongs here. A host keeps its data directory when it joins another cluster, and when it returns
-//! after its Node was deleted and its addresses were given to others. It then starts afresh, and assigns no address before.
+//! Checks that the saved state belongs to this cluster and is still valid. A host keeps its data directory when it
+//! joins another cluster, and when it returns after its Node was deleted and its addresses were given to others. The
+//! node then starts over with a new identity. It assigns no address until the check has ended.
 //!
-//! | doubt | ends |
+//! | reason for the check | the check ends |
 //! |---|---|
 //! | the daemon runs in a new Pod | when the API shows the same cluster |
-//! | its Node does not name it | when it has listened to other nodes, which would know of a removal |
+//! | the Node lacks this node's mesh name | when the node has listened to other nodes, which would know of a removal |
 //!
-//! A daemon that restarts in the same Pod has no doubts, so it works without the API server.
+//! A daemon that restarts in the same Pod needs no check, so it works without the API server.
 
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ const LISTEN_TIME: Duration = Duration::from_secs(5);
 /// The maximum time for disconnecting the Pods.
 const DISCONNECT_TIME: Duration = Duration::from_secs(2);
 
-/// The place at which the state was last confirmed.
+/// The cluster and the Pod in which the state was last confirmed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct VerifiedOrigin {
     /// The UID of the namespace `kube-system`.
@@ -41,27 +42,28 @@ enum State {
     /// The node waits for news of its removal, since this time if it is connected.
     Listening(Option<Time>),
     Confirmed,
-    /// The node ends for this cause, at this time at the latest.
+    /// The node is reset for this cause, at this time at the latest.
     Ending(Option<ResetCause>, Time),
 }
 
-/// The knowledge about the place of the saved state.
+/// The last verified origin of the saved state, and the progress of verifying it again.
 #[derive(Debug)]
 pub(super) struct StateOrigin {
-    pub(super) home: VerifiedOrigin,
+    pub(super) verified: VerifiedOrigin,
     state: State,
 }
 
 impl StateOrigin {
-    pub(super) fn new(home: VerifiedOrigin, has_ring: bool) -> Self {
-        Self { home, state: if has_ring { State::Restored } else { State::Confirmed } }
+    pub(super) fn new(verified: VerifiedOrigin, has_ring: bool) -> Self {
+        Self { verified, state: if has_ring { State::Restored } else { State::Confirmed } }
     }
 }
 
 impl ApiMode {
     /// Returns the reason why the node must not use its ring, if there is one.
     pub(crate) fn why_unverified(&self) -> Option<&'static str> {
-        let is_new_pod = self.settings.pod.is_some() && self.settings.pod != self.origin.home.pod;
+        let is_new_pod =
+            self.settings.pod.is_some() && self.settings.pod != self.origin.verified.pod;
         match self.origin.state {
             State::Restored if is_new_pod => Some(
                 "the Kubernetes API has not confirmed yet that the saved addresses belong to this cluster",
@@ -76,7 +78,7 @@ impl ApiMode {
     }
 
     /// Compares the state with the API and with the ring, and orders a reset if it does not belong here.
-    pub(crate) fn check_belonging(
+    pub(crate) fn check_origin(
         &mut self,
         gossip: &Node,
         is_connected: bool,
@@ -93,7 +95,7 @@ impl ApiMode {
         else {
             return;
         };
-        let known = self.origin.home.cluster.as_ref();
+        let known = self.origin.verified.cluster.as_ref();
         if known.zip(self.cache.cluster()).is_some_and(|(known, found)| known != found) {
             let why = "the saved addresses belong to another cluster";
             return self.start_afresh(ResetCause::OtherCluster, why, pods, now);
@@ -115,9 +117,9 @@ impl ApiMode {
             _ => State::Listening(is_connected.then_some(now)),
         };
         let cluster = known.or(self.cache.cluster());
-        let is_saved = cluster == known && self.settings.pod == self.origin.home.pod;
+        let is_saved = cluster == known && self.settings.pod == self.origin.verified.pod;
         if matches!(next, State::Confirmed) && !is_saved {
-            self.origin.home =
+            self.origin.verified =
                 VerifiedOrigin { cluster: cluster.cloned(), pod: self.settings.pod.clone() };
             self.save_later(now);
         }

@@ -14,7 +14,7 @@ use crate::errors::invalid;
 use crate::naming::{known_nodes, named};
 use crate::policy::parse::name_of;
 
-/// Returns orders about the ring, and what goes with a change of the membership.
+/// Returns the unsigned orders for removals and merges, and the statements that a change of the membership needs.
 pub fn plan_orders(
     node: &Node,
     request: &OrdersRequest,
@@ -24,7 +24,7 @@ pub fn plan_orders(
     if let Some(remove) = &request.remove {
         let mut remove = remove.clone();
         if request.change.is_some() {
-            // A node can be revoked before it shows itself, and again after its removal.
+            // A node can be revoked before any record of it has arrived, and again after its removal.
             let known: BTreeSet<String> =
                 known_nodes(node).iter().map(ToString::to_string).collect();
             remove.peers.retain(|peer| known.contains(peer));

@@ -69,8 +69,8 @@ fn resolve_all(node: &Node, texts: &[String]) -> Result<BTreeSet<PeerName>, Erro
     texts.iter().map(other).collect()
 }
 
-/// Returns the node that an operator wants to remove. If several have the nickname, that is the only one that is missing,
-/// or else the one that was removed last, so that a repeated command changes nothing. It is never a reachable one.
+/// Returns the node that an operator wants to remove. If several have the nickname, this is the only unreachable one,
+/// or else the one that was removed last, so that a repeated command changes nothing. A reachable node is never chosen.
 fn resolve_for_removal(node: &Node, text: &str) -> Result<PeerName, ErrorBody> {
     let known = known_nodes(node);
     let is_key = known.iter().any(|name| name.to_string() == text || name.short() == text);

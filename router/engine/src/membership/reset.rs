@@ -124,7 +124,7 @@ impl Membership {
         let Some(leaving) = node.leaving() else { return };
         let left = leaving.done || node.own_removal().is_some();
         if !left {
-            // A node without ranges has left at once, but a grant may have been on its way.
+            // A node without ranges has left at once, but a grant may have arrived since.
             resetting.leave_until = None;
         } else if mesh.is_connected() {
             // The last records are still being sent.

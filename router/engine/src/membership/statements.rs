@@ -56,7 +56,7 @@ pub(crate) fn publish_statements(
     })
 }
 
-/// Returns what an operator needs to sign statements. The caller adds what only it knows.
+/// Returns what an operator needs to sign statements. The caller fills in the fields that the engine does not know.
 pub(crate) fn describe_membership(node: &Node, settings: &Settings) -> Membership {
     let sponsors: BTreeMap<_, _> = node.joins().map(|(name, join)| (name, join.sponsor)).collect();
     let members = node.members().into_iter().filter_map(|member| {

@@ -96,7 +96,8 @@ impl Pods {
         let written = prepared.as_ref().map(|prepared| prepared.token);
         let prepared = prepared.map(|prepared| prepared.attachment);
         let Some(attachment) = prepared.or_else(|| self.attachment_for(&call.request, ips)) else {
-            // This cannot happen, because the allocator returns one address for each pool, and there is at least one pool.
+            // This cannot happen, because the allocator returns one address for each pool, and there is at least
+            // one pool.
             node.release(&allocation_key(&key), now);
             return;
         };

@@ -1,11 +1,12 @@
 //! The attachments of this node, which are the interfaces of its Pods, and their form on disk.
 
-use crate::saved::to_json;
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_api::attach::Attachment;
 use weft_gossip::Saved;
 use weft_gossip::ipam::RequestId;
+
+use crate::saved::to_json;
 
 /// The container and the name of the interface.
 pub(crate) type AttachmentKey = (String, String);

@@ -1,5 +1,5 @@
-//! Changes of connected Pods: their labels, their published ports, and their names. Names are labels, with which they reach the
-//! other nodes.
+//! Changes of connected Pods: their labels, their published ports, and their names. Names are stored as labels, so they
+//! reach the other nodes with the record of the Pod.
 
 use weft_api::attach::{AttachReply, Attachment, ChangeRequest};
 use weft_api::dns::NameRequest;

@@ -28,7 +28,8 @@ pub(crate) fn apply_description(request: &mut AttachRequest) {
     request.namespace =
         namespace.and_then(|name| NamespaceName::derived_from(name)).map(String::from);
     request.pod = request.pod.as_deref().and_then(PodName::derived_from).map(String::from);
-    // An image that Compose has built passes the labels of project and service on to all its containers, but not this one.
+    // An image that Compose has built passes the labels of project and service on to all its containers, but not the
+    // one-off label.
     if labels.get(ONE_OFF_LABEL).is_some_and(|it| it == "False") {
         aliases.extend(labels.get(SERVICE_LABEL).cloned());
     }

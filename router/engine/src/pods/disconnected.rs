@@ -28,8 +28,8 @@ use crate::output::{Reset, ResetCause};
 pub(super) struct DisconnectedPods {
     /// Whether the addresses of all attachments must be checked.
     check_due: bool,
-    orders: Orders<()>,
-    /// The error of the last order, if it failed.
+    requests: Orders<()>,
+    /// The error of the last request to the host, if it failed.
     failure: Option<String>,
 }
 
@@ -87,26 +87,26 @@ impl Pods {
             }
         }
         self.update_host();
-        self.order_disconnect();
+        self.request_disconnect();
         disconnected
     }
 
-    /// Orders the event loop to disconnect all Pods without valid addresses, including those of earlier orders.
-    pub(super) fn order_disconnect(&mut self) {
+    /// Asks the event loop to disconnect all Pods without valid addresses, including those of earlier requests.
+    pub(super) fn request_disconnect(&mut self) {
         let port =
             |pod: &Attachment| DisconnectedPort { ifname: port_name(pod), mac: pod.mac.clone() };
         let ports: Vec<_> = self.disconnected().map(port).collect();
         if !ports.is_empty() {
-            let token = self.disconnected.orders.start();
+            let token = self.disconnected.requests.start();
             self.outputs.push_back(Output::DisconnectPods { token, ports });
             self.changed = true;
         }
     }
 
-    /// Handles the result of an [`Output::DisconnectPods`] and of all earlier ones. A failed order is retried.
+    /// Handles the result of an [`Output::DisconnectPods`] and of all earlier ones. A failed request is retried.
     pub(crate) fn handle_disconnected(&mut self, token: u64, result: Result<(), String>) {
         if result.is_ok() {
-            self.disconnected.orders.finish(token);
+            self.disconnected.requests.finish(token);
         }
         let failure = result.err();
         if let Some(why) = &failure
@@ -121,7 +121,7 @@ impl Pods {
     /// Returns whether Pods with revoked addresses may still be connected. While they are, no packets may be exchanged
     /// with peers.
     pub fn has_pods_to_disconnect(&self) -> bool {
-        self.disconnected.orders.in_flight()
+        self.disconnected.requests.in_flight()
     }
 
     /// Returns the disconnected Pods.

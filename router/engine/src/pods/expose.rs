@@ -59,11 +59,14 @@ pub(super) enum Waiter {
 pub(super) struct Exposure {
     stage: Stage,
     waiting: Vec<Waiter>,
-    ordered: HostState,
-    /// Whether the host is a gateway or an exit for other nodes, and the time from which it may ask for addresses for that.
+    /// The state in the last [`Output::Host`].
+    requested: HostState,
+    /// Whether the host is a gateway or an exit for other nodes.
     forwards: bool,
-    may_ask: Option<Time>,
-    orders: Orders<WaitingReply>,
+    /// The earliest time at which [`Pods::require_host_address`] tries again.
+    retry_at: Option<Time>,
+    /// The requests to the host, and the replies that wait for them.
+    requests: Orders<WaitingReply>,
 }
 
 impl Exposure {
@@ -144,7 +147,7 @@ impl Pods {
         self.exposure.stage = Stage::Hidden;
         if let Some(hidden) = &hidden {
             info!(ips = join(&hidden.ips), "host address removed");
-            self.order_host();
+            self.request_host_state();
             node.release(&allocation_key(&self.own_key()), now);
         }
         let detached = hidden.into_iter().collect();
@@ -182,7 +185,7 @@ impl Pods {
                  `weft hide --keep-address` to end this, or `weft expose` to keep it"
             );
         }
-        let token = self.order_host();
+        let token = self.request_host_state();
         if exposed {
             self.exposure.stage = Stage::Configuring(token);
         }
@@ -240,18 +243,18 @@ impl Pods {
 
     /// Requests addresses for the host, or configures them again after a failure. Returns whether it has started to.
     pub(crate) fn require_host_address(&mut self, node: &mut Node, now: Time) -> bool {
-        // A request can fail at once.
-        let is_due = self.exposure.may_ask.is_none_or(|at| at <= now)
+        // The attempts are spaced out, because a request can fail at once.
+        let is_due = self.exposure.retry_at.is_none_or(|at| at <= now)
             && matches!(self.exposure.stage, Stage::Hidden | Stage::Failed(_))
             && node.ready();
         if is_due {
-            self.exposure.may_ask = Some(now + Duration::from_secs(1));
+            self.exposure.retry_at = Some(now + Duration::from_secs(1));
             self.request_addresses(now + ATTACH_DEADLINE, node, now);
         }
         is_due
     }
 
-    /// Returns whether the host's addresses are on their way to the bridge.
+    /// Returns whether the host's addresses are being configured on the bridge.
     pub(crate) fn is_configuring_host(&self) -> bool {
         matches!(self.exposure.stage, Stage::Configuring(_))
     }
@@ -269,7 +272,8 @@ impl Pods {
         }
     }
 
-    /// Returns the networks to which an operator has exposed the host. Weft 0.1.0 did not record whether one has.
+    /// Returns the networks to which an operator has exposed the host. Weft 0.1.0 did not record whether the exposure
+    /// was intended.
     pub(crate) fn exposed_on_purpose(&self) -> Vec<IpNet> {
         let is_known = self.host_attachment().is_some_and(|own| own.exposed.is_some());
         if is_known || !self.settings.expose_to.is_empty() {
@@ -288,7 +292,7 @@ impl Pods {
                 let id = node.allocate(&allocation, request, deadline, now);
                 self.exposure.stage = Stage::Allocating(id);
             }
-            Stage::Failed(_) => self.exposure.stage = Stage::Configuring(self.order_host()),
+            Stage::Failed(_) => self.exposure.stage = Stage::Configuring(self.request_host_state()),
             Stage::Allocating(_) | Stage::Saving(_) | Stage::Configuring(_) | Stage::Configured => {
             }
         }
@@ -367,7 +371,7 @@ impl Pods {
         }
         self.exposure.stage = Stage::Hidden;
         self.fail_waiters(&reassigned_error());
-        self.order_host();
+        self.request_host_state();
     }
 
     /// Returns a warning if Pods use gateway addresses that the host no longer has.
@@ -382,21 +386,21 @@ impl Pods {
     /// Configures the host when its attachment is on disk. `token` is the last write that is complete.
     pub(super) fn handle_exposure_saved(&mut self, token: u64) {
         if matches!(self.exposure.stage, Stage::Saving(saving) if saving <= token) {
-            self.exposure.stage = Stage::Configuring(self.order_host());
+            self.exposure.stage = Stage::Configuring(self.request_host_state());
         }
     }
 
-    /// Orders a new configuration of the host if the desired one has changed.
+    /// Requests a new configuration of the host if the desired one has changed.
     pub(super) fn update_host(&mut self) {
-        if self.host_state() != self.exposure.ordered {
-            self.order_host();
+        if self.host_state() != self.exposure.requested {
+            self.request_host_state();
         }
     }
 
-    fn order_host(&mut self) -> u64 {
+    fn request_host_state(&mut self) -> u64 {
         let state = self.host_state();
-        self.exposure.ordered = state.clone();
-        let token = self.exposure.orders.start();
+        self.exposure.requested = state.clone();
+        let token = self.exposure.requests.start();
         self.outputs.push_back(Output::Host { token, state });
         token
     }
@@ -407,15 +411,15 @@ impl Pods {
         // Masquerading stays enabled until the host is hidden, so that the nftables table is not created and removed
         // whenever Pods come and go.
         let masquerade =
-            self.exposure.ordered.masquerade || outbound().any(|a| !a.masqueraded.is_empty());
+            self.exposure.requested.masquerade || outbound().any(|a| !a.masqueraded.is_empty());
         let mut exempt: Vec<IpAddr> = outbound()
             .flat_map(|a| a.ips.iter().map(IpNet::addr).filter(|ip| !a.masqueraded.contains(ip)))
             .filter(|_| masquerade)
             .collect();
         exempt.sort_unstable();
         let is_exposed = !self.gateway().exposed_to.is_empty();
-        // The same holds for the rules that published ports and containers need.
-        let before = &self.exposure.ordered;
+        // The rules for published ports and containers also stay until the host is hidden.
+        let before = &self.exposure.requested;
         let published =
             Some(self.published()).filter(|all| !all.is_empty() || before.published.is_some());
         let has_containers = outbound().any(|it| Runtime::of(it.network.as_deref()).is_some());
@@ -438,7 +442,7 @@ impl Pods {
     /// Replies to a call whose change is on disk. If it concerns the host, the reply waits until that is configured.
     pub(super) fn reply_when_configured(&mut self, reply: WaitingReply) {
         let due =
-            if reply.concerns_host() { self.exposure.orders.wait(reply) } else { Some(reply) };
+            if reply.concerns_host() { self.exposure.requests.wait(reply) } else { Some(reply) };
         due.into_iter().for_each(|reply| self.send_reply(reply));
     }
 
@@ -456,8 +460,8 @@ impl Pods {
 
     /// Handles the result of an [`Output::Host`] and of all earlier ones.
     pub(crate) fn handle_host(&mut self, token: u64, result: Result<(), String>) {
-        // The host may stay as it is for long, so nothing waits for a failed order.
-        let due = self.exposure.orders.finish(token);
+        // A failure of the host may last long, so no reply waits for the retry.
+        let due = self.exposure.requests.finish(token);
         let Err(why) = result else {
             due.into_iter().for_each(|reply| self.send_reply(reply));
             if matches!(self.exposure.stage, Stage::Configuring(awaited) if awaited <= token) {

@@ -22,17 +22,18 @@ use super::attachments::{AttachmentKey, key_of};
 use super::disconnected::describe_pod;
 use crate::naming::join;
 
-/// The time between the end of an interface and the release of its addresses. The runtime usually asks for it meanwhile.
-const SETTLING: Duration = Duration::from_secs(1);
+/// The time between the end of an interface and the release of its addresses. The runtime usually detaches the Pod
+/// within this time.
+const RELEASE_DELAY: Duration = Duration::from_secs(1);
 
 /// The time after a request within which its interface must appear. A plugin on an overloaded host can be slow.
-const WIRING: Duration = Duration::from_secs(60);
+const WIRING_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The same time for a request that an earlier daemon has answered.
-const INHERITED_WIRING: Duration = Duration::from_secs(5);
+/// The time within which the interface must appear for a request that an earlier daemon has answered.
+const INHERITED_WIRING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time for which an interface must be missing before a warning.
-const WARNING: Duration = Duration::from_secs(3);
+const WARNING_DELAY: Duration = Duration::from_secs(3);
 
 /// The host as a daemon finds it at its start.
 #[derive(Debug, Clone, Default)]
@@ -43,7 +44,7 @@ pub struct HostAtStart {
     pub is_new_bridge: bool,
     /// Whether nftables still has the last daemon's policies.
     pub has_policies: bool,
-    /// Whether it has its translations for networks and exits.
+    /// Whether nftables still has the address translations for networks and exits.
     pub has_translations: bool,
     /// The names of the network interfaces.
     pub interfaces: BTreeSet<String>,
@@ -63,9 +64,9 @@ impl HostAtStart {
 /// The veths of the connected Pods.
 #[derive(Debug, Default)]
 pub(super) struct Interfaces {
-    /// By the name of their port.
+    /// The interfaces by the names of their ports.
     all: BTreeMap<String, Interface>,
-    /// The names of those that were last reported as missing.
+    /// The names of the ports that were last reported as missing.
     missing: BTreeSet<String>,
 }
 
@@ -82,15 +83,15 @@ struct Interface {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Evidence {
     None,
-    /// The caller has promised to create it, and has until this time.
+    /// The caller has promised to create the veth by this time.
     Promised(Time),
     Seen,
 }
 
 impl Interface {
     /// Returns the time at which its addresses are released.
-    fn end(&self) -> Option<Time> {
-        let settled = self.missing_since? + SETTLING;
+    fn release_at(&self) -> Option<Time> {
+        let settled = self.missing_since? + RELEASE_DELAY;
         match self.evidence {
             Evidence::None => None,
             Evidence::Promised(deadline) => Some(settled.max(deadline)),
@@ -102,7 +103,7 @@ impl Interface {
 impl Interfaces {
     /// Expects the interface of an attachment, which a caller has just received.
     pub(super) fn expect(&mut self, attachment: &Attachment, is_promised: bool, now: Time) {
-        self.watch(attachment, is_promised.then_some(now + WIRING));
+        self.watch(attachment, is_promised.then_some(now + WIRING_TIMEOUT));
     }
 
     fn watch(&mut self, attachment: &Attachment, deadline: Option<Time>) {
@@ -118,13 +119,14 @@ impl Interfaces {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.missing.iter().filter_map(|name| self.all.get(name)?.end()).min()
+        self.missing.iter().filter_map(|name| self.all.get(name)?.release_at()).min()
     }
 
     /// Returns a warning about addresses without an interface that only an operator can release.
     pub(super) fn warning(&self, now: Time) -> Option<Diagnosis> {
         let is_leaked = |it: &&Interface| {
-            it.evidence == Evidence::None && it.missing_since.is_some_and(|at| at + WARNING <= now)
+            it.evidence == Evidence::None
+                && it.missing_since.is_some_and(|at| at + WARNING_DELAY <= now)
         };
         let gone = self.all.values().filter(is_leaked).count();
         let cause =
@@ -134,8 +136,9 @@ impl Interfaces {
 }
 
 impl Pods {
-    /// Releases the addresses of the Pods that ended while no daemon ran, and watches the others. `host` is `None` if the data
-    /// directory may have been used elsewhere, as a backup is. Nothing is released then unless it is seen first.
+    /// Releases the addresses of the Pods that ended while no daemon ran, and watches the others. `host` is `None` if
+    /// the data directory may have been used elsewhere, as a backup is. Addresses are then released only after this
+    /// daemon has seen their interface.
     pub(super) fn restore_interfaces(
         &mut self,
         host: Option<&HostAtStart>,
@@ -148,7 +151,8 @@ impl Pods {
         }
         for attachment in self.attachments.iter() {
             let is_promised = host.is_some() && attachment.hairpin.is_some();
-            self.interfaces.watch(attachment, is_promised.then_some(now + INHERITED_WIRING));
+            self.interfaces
+                .watch(attachment, is_promised.then_some(now + INHERITED_WIRING_TIMEOUT));
         }
     }
 
@@ -170,7 +174,7 @@ impl Pods {
         }
     }
 
-    /// Returns the Pods whose MTU is known and wanted, with that MTU.
+    /// Returns the Pods whose MTU is known and matches `is_wanted`, with that MTU.
     fn mtus(&self, is_wanted: impl Fn(u32) -> bool) -> impl Iterator<Item = (&Attachment, u32)> {
         let present = self.interfaces.all.values().filter(|it| it.missing_since.is_none());
         present
@@ -232,7 +236,11 @@ impl Pods {
 
     /// Releases the addresses of interfaces that have been gone for long enough.
     pub(super) fn release_missing(&mut self, node: &mut Node, now: Time) {
-        self.release_where(|interface, _| interface.end().is_some_and(|end| end <= now), node, now);
+        self.release_where(
+            |interface, _| interface.release_at().is_some_and(|end| end <= now),
+            node,
+            now,
+        );
     }
 
     /// Releases the attachments that a request replaces, so that it need not wait: the reservation of its addresses, and a Pod

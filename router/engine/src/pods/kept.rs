@@ -28,7 +28,7 @@ pub(super) struct KeptAddresses {
 
 #[derive(Debug)]
 struct Predecessor {
-    /// The time at which other nodes have learned of its end.
+    /// The time at which other nodes have learned that the Pod has ended.
     forgotten_at: Time,
     pod: Attachment,
 }
@@ -53,7 +53,8 @@ impl KeptAddresses {
         self.kept.iter()
     }
 
-    /// Tells the address ring which addresses it must keep from members with other namespaces.
+    /// Passes the kept addresses to the address ring, which must not grant them to members that are limited to other
+    /// namespaces.
     pub(super) fn withhold(&self, node: &mut Node) {
         node.set_kept(self.kept.iter().map(|it| (it.address, &*it.namespace)));
     }
@@ -108,11 +109,11 @@ impl KeptAddresses {
         let is_taken_over = |ip: &IpNet| {
             preferred.contains(&ip.addr()) || request.ips.iter().any(|it| it.addr() == ip.addr())
         };
-        let strangers = self.recent.iter().filter(|it| {
+        let unlike = self.recent.iter().filter(|it| {
             !is_reservation && it.pod.ips.iter().any(is_taken_over) && !it.is_like(request)
         });
         Request {
-            not_before: strangers.map(|it| it.forgotten_at).max(),
+            not_before: unlike.map(|it| it.forgotten_at).max(),
             wanted: request.ips.clone(),
             within: request.subnets.clone(),
             only_within: is_reservation && !request.subnets.is_empty(),

@@ -112,7 +112,7 @@ impl Pods {
         pods.release_orphans(node, now);
         pods.check_addresses();
         pods.disconnect_revoked(node);
-        pods.order_disconnect();
+        pods.request_disconnect();
         pods.restore_exposure();
         pods
     }
@@ -138,7 +138,8 @@ impl Pods {
         self.with_prepared().filter(|attachment| is_pod(attachment))
     }
 
-    /// Returns the keys of the attachments that have changed since the last call, and with `all` those of the others too.
+    /// Returns the keys of the attachments that have changed since the last call, or with `all` the keys of all
+    /// attachments.
     pub(super) fn take_touched(&mut self, all: bool) -> BTreeSet<AttachmentKey> {
         let mut keys = self.attachments.take_touched();
         keys.extend(all.then(|| self.with_prepared().map(key_of)).into_iter().flatten());

@@ -42,7 +42,7 @@ impl WaitingReply {
         attachments.iter().any(|it| it.container == EXPOSED || !it.gateways.is_empty())
     }
 
-    /// Returns the reply after a failure of the disk or of the host. A detach succeeds anyway, because both are retried.
+    /// Returns the reply after a failure of the disk or of the host. A detach succeeds anyway, because it is retried.
     pub(super) fn fail(self, error: &ErrorBody) -> Output {
         match self {
             Self::Attach(caller, _) | Self::Update(caller, _) => {

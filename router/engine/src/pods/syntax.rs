@@ -56,7 +56,7 @@ pub(crate) fn check_prefixes(prefixes: &[IpNet], ranges: &[IpNet]) -> Result<(),
     prefixes.iter().try_for_each(|prefix| check_prefix(*prefix, ranges))
 }
 
-/// Returns a warning about a Pod that an earlier release has accepted with such a fault.
+/// Returns a warning about a Pod that an earlier release has accepted with an invalid namespace, label or port.
 pub(super) fn warning(pod: &Attachment) -> Option<Diagnosis> {
     let why = check(pod.namespace.as_deref(), &pod.labels, &pod.ports).err()?;
     let cause = format!("policies may miss {}: {why}", describe_pod(pod));

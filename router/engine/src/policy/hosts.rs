@@ -23,7 +23,7 @@ impl HostAddresses {
         self.outside.contains(&address) || self.inside.contains(&address)
     }
 
-    /// If `address` is one of this host's, returns the one from which it reaches Pods in that family.
+    /// If `address` is one of this host's, returns the address of the same family from which the host reaches Pods.
     pub(crate) fn source_for(&self, address: IpAddr) -> Option<IpAddr> {
         let is_own = self.has(address);
         self.inside.iter().copied().find(|inside| is_own && inside.is_ipv4() == address.is_ipv4())

@@ -45,7 +45,7 @@ use crate::pods::AttachmentKey;
 use crate::saved::Kind;
 use hosts::HostAddresses;
 use objects::Objects;
-use own_pods::{Found, OwnPods};
+use own_pods::{OwnPods, PodState};
 use parse::PolicySet;
 use pods::RemotePods;
 pub(super) use pods::{check_attachment, check_publishable, local_pod};
@@ -69,7 +69,7 @@ pub struct Policy {
     orders: Orders<(Caller<AttachReply>, AttachReply)>,
     /// The rules in force; `None` if there are none yet.
     in_force: Option<InForce>,
-    /// The rules for networks that are in force, and those of the orders without a result.
+    /// The rules for networks that are in force, and the rules of each order that has no result yet.
     networks_in_force: Option<Arc<NetworkState>>,
     ordered_networks: Vec<(u64, Arc<NetworkState>)>,
     /// The token of the last order with a result.
@@ -124,10 +124,10 @@ impl Policy {
         std::mem::take(&mut self.changed)
     }
 
-    /// Takes changes of this node's Pods, and publishes them.
+    /// Applies changes of this node's Pods, and publishes them.
     pub(super) fn update_own<'a>(
         &mut self,
-        changes: impl Iterator<Item = (AttachmentKey, Found<'a>)>,
+        changes: impl Iterator<Item = (AttachmentKey, PodState<'a>)>,
         node: &mut Node,
         now: Time,
     ) {
@@ -258,7 +258,7 @@ impl Policy {
         self.own_pods.iter()
     }
 
-    /// Returns their ports.
+    /// Returns the ports of this node's Pods.
     pub(crate) fn ports(&self) -> &BTreeMap<String, Port> {
         &self.own_pods.ports
     }

@@ -72,8 +72,8 @@ impl Objects {
 }
 
 impl Policy {
-    /// Writes objects that are already validated, and replies when they are on disk. If this node may not, but the
-    /// caller `can_sign` for the authority, it gets the statements to publish instead.
+    /// Writes objects that are already validated, and replies when they are on disk. If this node may not write
+    /// objects, but the caller `can_sign` for the authority, the caller gets the statements to publish instead.
     pub(crate) fn apply(
         &mut self,
         caller: Caller<ChangeReply>,

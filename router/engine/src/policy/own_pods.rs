@@ -15,22 +15,22 @@ use crate::pods::{AttachmentKey, allocation_key};
 /// The connected and the prepared Pods.
 #[derive(Debug, Default)]
 pub(super) struct OwnPods {
-    pods: BTreeMap<AttachmentKey, Own>,
+    pods: BTreeMap<AttachmentKey, OwnPod>,
     pub(super) ports: BTreeMap<String, Port>,
     /// The keys of the Pods that cannot be published.
     pub(super) unpublished: BTreeSet<String>,
 }
 
 #[derive(Debug, PartialEq)]
-struct Own {
+struct OwnPod {
     pod: Arc<Pod>,
     port: Option<String>,
     is_published: bool,
 }
 
-/// The present state of an attachment: its Pod, whether that is connected, and the prefixes of its annotation.
-/// `None` if it is neither that nor prepared.
-pub(crate) type Found<'a> = Option<(&'a Attachment, Pod, bool, Vec<IpNet>)>;
+/// The present state of an attachment: its Pod, whether the Pod is connected, and the prefixes of its annotation.
+/// `None` if the Pod is neither connected nor prepared.
+pub(crate) type PodState<'a> = Option<(&'a Attachment, Pod, bool, Vec<IpNet>)>;
 
 impl OwnPods {
     pub(super) fn pods(&self) -> Vec<Arc<Pod>> {
@@ -41,10 +41,10 @@ impl OwnPods {
         self.pods.values().map(|own| &*own.pod)
     }
 
-    /// Takes and publishes changes. Returns whether the rules depend on any of them.
+    /// Applies and publishes changes. Returns whether the rules depend on any of them.
     pub(super) fn update<'a>(
         &mut self,
-        changes: impl Iterator<Item = (AttachmentKey, Found<'a>)>,
+        changes: impl Iterator<Item = (AttachmentKey, PodState<'a>)>,
         node: &mut Node,
         now: Time,
     ) -> bool {
@@ -54,7 +54,7 @@ impl OwnPods {
             let old_port = before.as_ref().and_then(|own| self.ports.remove(own.port.as_ref()?));
             let new_port =
                 found.as_ref().and_then(|(attachment, .., annotated)| port(attachment, annotated));
-            let after = found.map(|(_, pod, is_connected, _)| Own {
+            let after = found.map(|(_, pod, is_connected, _)| OwnPod {
                 is_published: is_connected && !pod.finished,
                 port: new_port.as_ref().map(|(name, _)| name.clone()),
                 pod: pod.into(),
@@ -73,7 +73,7 @@ impl OwnPods {
         if self.unpublished.is_empty() {
             self.unpublished.extend(node.change_pods(news, now));
         } else {
-            // A Pod that has ended may leave room in the records for one that had none.
+            // A Pod that has ended may leave room in the records for a Pod that did not fit.
             let published = self.pods.iter().filter(|(_, own)| own.is_published);
             let all = published.map(|(key, own)| (allocation_key(key), pod_info(&own.pod)));
             self.unpublished = node.set_pods(all.collect(), now).into_iter().collect();
