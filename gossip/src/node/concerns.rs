@@ -91,7 +91,7 @@ fn diagnose_conflict(conflict: Conflict) -> (Concern, Diagnosis) {
                 "{node} is part of another ring, because the two meshes were started separately"
             );
             let fix = Fix::with("merge them on one node", &format!("weft merge {node}"));
-            (Concern::OtherRing, Diagnosis::new(cause).fix(fix))
+            (Concern::OtherRing, Diagnosis::new(cause).fix(fix.only_if("they should be one")))
         }
         Conflict::OtherAddressSpace { node, theirs } => {
             let cause = format!("{} uses the address space {theirs}", node.short());

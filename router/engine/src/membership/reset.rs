@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use tracing::info;
-use weft_api::diagnosis::{Diagnosis, Fix, few};
+use weft_api::diagnosis::{Diagnosis, few};
 use weft_api::error::ErrorBody;
 use weft_api::reset::{RESET_TIMEOUT, ResetReply};
 use weft_gossip::{Node, Time};
@@ -168,10 +168,7 @@ impl Membership {
         let leaving = node.leaving().filter(|_| node.own_removal().is_none())?;
         let progress = Diagnosis::new(leaving.describe(&|name| node.label(name)));
         Some(match (&self.resetting, leaving.done) {
-            (None, false) => progress.fix(Fix {
-                text: "run `weft reset` to continue".to_owned(),
-                command: Some("weft reset".to_owned()),
-            }),
+            (None, false) => progress.advise("run `weft reset` to continue"),
             (Some(_), _) | (None, true) => progress,
         })
     }

@@ -14,6 +14,7 @@ use weft_gossip::Time;
 
 use super::connections::RttLookup;
 use super::{Mesh, is_public};
+use crate::errors::not_found;
 use crate::naming::{find_pod, named, resolve};
 use crate::output::{Caller, Output};
 
@@ -152,12 +153,9 @@ impl Mesh {
 
     fn unknown_target(&self, text: &str) -> ErrorBody {
         let known = few(self.node.members().iter().map(|member| self.label(member.name)));
-        ErrorBody {
-            code: ErrorCode::NotFound,
-            message: format!(
-                "unknown node or Pod \"{}\": the nodes are {known}; `weft dns list` shows the Pods",
-                text.escape_debug()
-            ),
-        }
+        not_found(format!(
+            "unknown node or Pod \"{}\": the nodes are {known}; `weft dns list` shows the Pods",
+            text.escape_debug()
+        ))
     }
 }

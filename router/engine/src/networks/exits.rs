@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::error::ErrorBody;
 use weft_api::networks::{Exit, ExitRequest};
 use weft_api::policy::ChangeReply;
 use weft_crypto::PeerName;
@@ -18,6 +18,7 @@ use weft_policy::Pod;
 
 use super::view::{Forwarding, Gateways, expected, peer_addresses};
 use super::{Networks, prefixes, require_level};
+use crate::errors::{invalid, not_found};
 use crate::mesh::is_public;
 use crate::output::{Caller, Output};
 use crate::{Engine, Mesh, Policy, resolve};
@@ -121,7 +122,6 @@ impl Networks {
 
     /// Returns the object for a request, with the full names of its nodes.
     fn exit_object(&self, request: &ExitRequest, node: &Node) -> Result<Option<Exit>, ErrorBody> {
-        let invalid = |message: String| ErrorBody { code: ErrorCode::Invalid, message };
         let ExitRequest { name, exit, .. } = request;
         let check = |what: &str, text: &str, outcome: Result<(), String>| {
             outcome.map_err(|why| {
@@ -132,9 +132,7 @@ impl Networks {
         let Some(exit) = exit else {
             let message = format!("there is no exit {name}: see `weft exit list`");
             let is_known = self.exits.contains_key(name);
-            return is_known
-                .then_some(None)
-                .ok_or(ErrorBody { code: ErrorCode::NotFound, message });
+            return is_known.then_some(None).ok_or(not_found(message));
         };
         for namespace in exit.namespace.iter() {
             check("the namespace", namespace, namespace.parse::<NamespaceName>().map(drop))?;
@@ -144,9 +142,7 @@ impl Networks {
             check("the value", value, value.parse::<LabelValue>().map(drop))?;
         }
         if exit.namespace.is_none() && exit.labels.is_empty() {
-            return Err(invalid(
-                "an exit needs a namespace or a label, which selects its Pods".to_owned(),
-            ));
+            return Err(invalid("an exit needs a namespace or a label, which selects its Pods"));
         }
         if !(1..=MAX_NODES).contains(&exit.via.len()) {
             return Err(invalid(format!("an exit has 1 to {MAX_NODES} nodes")));

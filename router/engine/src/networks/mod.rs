@@ -24,11 +24,12 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use weft_api::diagnosis::{Diagnosis, few};
-use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::error::ErrorBody;
 use weft_api::networks::Exit;
 use weft_desired::networks::NetworkState;
 use weft_gossip::{Feature, Node, Time};
 
+use crate::errors::not_ready;
 use crate::orders::Orders;
 use crate::output::{HeldReply, Output};
 use crate::{HostAtStart, Mesh, Pods, Policy, Settings};
@@ -190,10 +191,7 @@ fn require_level(node: &mut Node, now: Time) -> Result<(), ErrorBody> {
     if node.could_use(level, &BTreeSet::new()) && node.require(level, now) {
         return Ok(());
     }
-    Err(ErrorBody {
-        code: ErrorCode::NotReady,
-        message: format!("{}; nothing was changed", level_problem(node)),
-    })
+    Err(not_ready(format!("{}; nothing was changed", level_problem(node))))
 }
 
 /// Returns the reason why the mesh does not use the feature level for networks.

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use weft_api::enforcement::{DirectionVerdict, ExplainQuery, Explanation};
-use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::error::ErrorBody;
 use weft_api::states::PolicyVerdict;
 use weft_policy::{
     Cluster, Connection, Decision, Endpoint, Family, Pod, PolicyRef, PortSpec, Reason, Traffic,
@@ -14,6 +14,7 @@ use weft_policy::{
 
 use super::addresses::Addresses;
 use crate::Engine;
+use crate::errors::{invalid, not_found};
 use crate::naming::find_pod;
 use crate::policy::hosts::HostAddresses;
 
@@ -35,10 +36,6 @@ struct Explainer<'a> {
     /// The hosts as Kubernetes knows them.
     nodes: &'a [HostAddresses],
     addresses: &'a Addresses,
-}
-
-fn invalid(message: String) -> ErrorBody {
-    ErrorBody { code: ErrorCode::Invalid, message }
 }
 
 pub(super) fn parse_port(text: &str) -> Result<PortSpec, ErrorBody> {
@@ -204,9 +201,8 @@ fn find_endpoint<'a>(cluster: &'a Cluster, text: &str) -> Result<Endpoint<'a>, E
         return Ok(endpoint_at(cluster, address));
     }
     let pods = cluster.all_pods().map(|pod| (&*pod.namespace, &*pod.name, pod.labels.keys(), pod));
-    find_pod(text, pods)?.map(Endpoint::Pod).ok_or_else(|| ErrorBody {
-        code: ErrorCode::NotFound,
-        message: format!("unknown Pod {text}: use its name, NAMESPACE/NAME or an IP address"),
+    find_pod(text, pods)?.map(Endpoint::Pod).ok_or_else(|| {
+        not_found(format!("unknown Pod {text}: use its name, NAMESPACE/NAME or an IP address"))
     })
 }
 
