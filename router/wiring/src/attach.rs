@@ -1,29 +1,23 @@
 //! Connecting a Pod to the bridge.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
-use netlink_packet_route::address::AddressHeaderFlags;
-use netlink_packet_route::link::{
-    AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoData, InfoVeth, LinkAttribute, LinkMessage,
-};
+use netlink_packet_route::link::{InfoData, InfoVeth, LinkAttribute, State};
 use nix::errno::Errno;
 use rtnetlink::{LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth};
 use weft_layout::{CHECK_PORT, Mac, host_ifname};
 
 use super::detach;
+use super::messages::{add_address, controller_of, errno, is_up, mac_of, no_link_local};
 use super::namespace::Namespace;
-use super::netlink::{Netlink, errno, refused};
+use super::netlink::{Netlink, kernel, refused};
 use super::routing::route;
-use super::{InterfacePlan, PodRoute, RouteSettings, WireError, default_destination};
+use super::{InterfacePlan, PodRoute, WireError};
 use crate::fault;
 use crate::port::{add_entry, port_options};
-
-/// All of IPv4 multicast (RFC 5771).
-pub(super) const MULTICAST: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 4);
 
 /// The MAC addresses and default routes of a new attachment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,8 +36,8 @@ pub struct AttachOutcome {
 #[derive(Debug)]
 pub struct NamespacePair {
     namespace: Namespace,
-    host: Netlink,
-    pod: Netlink,
+    pub(super) host: Netlink,
+    pub(super) pod: Netlink,
 }
 
 impl NamespacePair {
@@ -86,13 +80,13 @@ impl NamespacePair {
     /// error is [`WireError::NotUndone`].
     pub async fn attach(&self, plan: &InterfacePlan) -> Result<AttachOutcome, WireError> {
         plan.validate()?;
-        let bridge = self.host.link(&plan.bridge).await?;
-        let bridge = bridge.ok_or_else(|| WireError::NoBridge { bridge: plan.bridge.clone() })?;
-        create(plan, &self.host, &self.pod, Some(&self.namespace), bridge.index).await?;
+        let bridge = self.host.bridge(&plan.bridge).await?;
+        let bridge_mac = mac_of(&bridge);
+        create(plan, &self.host, &self.pod, Some(&self.namespace), bridge.header.index).await?;
         fault::point("pair");
         match self.finish(plan).await {
             Ok((host_mac, defaults)) => {
-                Ok(AttachOutcome { host_mac, pod_mac: plan.mac, bridge_mac: bridge.mac, defaults })
+                Ok(AttachOutcome { host_mac, pod_mac: plan.mac, bridge_mac, defaults })
             }
             Err(cause) => Err(detach::roll_back(&self.host, &plan.host_ifname, cause).await),
         }
@@ -125,7 +119,7 @@ impl NamespacePair {
 /// [`WireError::Namespace`] or [`WireError::OwnNamespace`] if it is not a Pod's namespace.
 pub async fn interface_mac(netns: &Path, ifname: &str) -> Result<Option<Mac>, WireError> {
     let namespaces = NamespacePair::open(netns).await?;
-    Ok(namespaces.pod.link(ifname).await?.and_then(|link| link.mac))
+    Ok(namespaces.pod.link(ifname).await?.as_ref().and_then(mac_of))
 }
 
 /// Creates an attachment: [`NamespacePair::open`] and [`NamespacePair::attach`].
@@ -145,9 +139,8 @@ pub async fn attach(plan: &InterfacePlan) -> Result<AttachOutcome, WireError> {
 pub async fn attach_port(plan: &InterfacePlan) -> Result<(), WireError> {
     plan.validate()?;
     let host = Netlink::open()?;
-    let bridge = host.link(&plan.bridge).await?;
-    let bridge = bridge.ok_or_else(|| WireError::NoBridge { bridge: plan.bridge.clone() })?;
-    create(plan, &host, &host, None, bridge.index).await?;
+    let bridge = host.bridge(&plan.bridge).await?;
+    create(plan, &host, &host, None, bridge.header.index).await?;
     match set_port(plan, &host).await {
         Ok(_) => Ok(()),
         Err(cause) => Err(detach::roll_back(&host, &plan.host_ifname, cause).await),
@@ -184,90 +177,62 @@ async fn create(
         free_test_port(host, bridge).await?;
         added = host.handle.link().add(pair).execute().await;
     }
-    match added {
-        Ok(()) => Ok(()),
+    let Err(error) = added else { return Ok(()) };
+    Err(match errno(&error) {
         // One of the two names already exists.
-        Err(error) if errno(&error) == Some(Errno::EEXIST) => {
-            if pod.link(&plan.ifname).await?.is_some() {
-                Err(exists(&plan.netns, &plan.ifname))
-            } else {
-                Err(WireError::HostInterfaceExists { name: plan.host_ifname.clone() })
-            }
-        }
-        Err(error) if errno(&error) == Some(Errno::EXFULL) => {
-            Err(WireError::BridgeFull { bridge: plan.bridge.clone() })
-        }
-        Err(error) => {
-            Err(refused(format!("create interface \"{}\" in the Pod", plan.ifname), error))
-        }
-    }
+        Some(Errno::EEXIST) => match pod.link(&plan.ifname).await? {
+            Some(_) => exists(&plan.netns, &plan.ifname),
+            None => WireError::HostInterfaceExists { name: plan.host_ifname.clone() },
+        },
+        Some(Errno::EXFULL) => WireError::BridgeFull { bridge: plan.bridge.clone() },
+        _ => refused(format!("create interface \"{}\" in the Pod", plan.ifname))(error),
+    })
 }
 
 /// Takes the daemon's port for test packets off a full bridge, because a Pod matters more. The daemon puts it back when
 /// there is room.
 async fn free_test_port(host: &Netlink, bridge: u32) -> Result<(), WireError> {
-    let Some(port) = host.link(CHECK_PORT).await?.filter(|it| it.master == Some(bridge)) else {
-        return Ok(());
-    };
-    let message = LinkUnspec::new_with_index(port.index).nocontroller().build();
+    let port = host.link(CHECK_PORT).await?.filter(|it| controller_of(it) == Some(bridge));
+    let Some(port) = port else { return Ok(()) };
+    let message = LinkUnspec::new_with_index(port.header.index).nocontroller().build();
     let freed = host.handle.link().set(message).execute().await;
-    freed.map_err(|error| refused(format!("take \"{CHECK_PORT}\" off the full bridge"), error))
+    freed.map_err(refused(format!("take \"{CHECK_PORT}\" off the full bridge")))
 }
 
 /// Configures the veth's host end as a bridge port that knows only the Pod's MAC address.
 async fn set_port(plan: &InterfacePlan, host: &Netlink) -> Result<Mac, WireError> {
     let name = &plan.host_ifname;
     let port = host.link(name).await?.ok_or_else(|| deleted(name))?;
-    let host_mac = port.mac.ok_or_else(|| deleted(name))?;
+    let (index, host_mac) = (port.header.index, mac_of(&port).ok_or_else(|| deleted(name))?);
+    let step = format!("set up bridge port \"{name}\"");
     // No Pod is a router. A daemon in a container cannot change the settings of the bridge itself.
     for interface in [name, &plan.bridge] {
-        for key in [
-            "ipv6/conf/*/accept_ra",
-            "ipv6/conf/*/accept_redirects",
-            "ipv4/conf/*/accept_redirects",
-        ] {
-            let path = Path::new("/proc/sys/net").join(key.replace('*', interface));
-            set_sysctl(&path, "0").map_err(|source| {
-                let step = format!("set up bridge port \"{name}\"");
-                WireError::Kernel { step, source }
-            })?;
+        for (family, key) in
+            [("ipv6", "accept_ra"), ("ipv6", "accept_redirects"), ("ipv4", "accept_redirects")]
+        {
+            set_sysctl(&interface_sysctl(family, interface, key), "0").map_err(kernel(&step))?;
         }
     }
     if plan.publishes {
-        // With it, published ports answer at `localhost`. Rules of the daemon are in force that keep Pods from using it.
-        let _ = set_sysctl(
-            &Path::new("/proc/sys/net/ipv4/conf").join(&plan.bridge).join("route_localnet"),
-            "1",
-        );
+        // Published ports then answer at `localhost`. The daemon's rules keep Pods away from loopback addresses.
+        let _ = set_sysctl(&interface_sysctl("ipv4", &plan.bridge, "route_localnet"), "1");
     }
+    let message = || {
+        let options = port_options(Some(plan.hairpin)).into_iter();
+        options.fold(LinkBridgePort::new(index), |port, option| port.append_info_data(option)).up()
+    };
     // A bridge port needs no address of its own, and neighbour discovery for it would only cause
     // traffic.
-    let no_address =
-        LinkAttribute::AfSpecUnspec(vec![AfSpecUnspec::Inet6(vec![AfSpecInet6::AddrGenMode(
-            In6AddrGenMode::None,
-        )])]);
-    let flags = |message: LinkMessageBuilder<LinkBridgePort>| {
-        let options = port_options(Some(plan.hairpin)).into_iter();
-        options.fold(message, |message, option| message.append_info_data(option)).up()
-    };
-    let with_ipv6 =
-        flags(LinkBridgePort::new(port.index)).append_extra_attribute(no_address).build();
-    let outcome = match host.handle.link().set_port(with_ipv6).execute().await {
-        // A kernel without IPv6 does not know the attribute.
-        Err(error) if errno(&error) == Some(Errno::EAFNOSUPPORT) => {
-            let plain: LinkMessage = flags(LinkBridgePort::new(port.index)).build();
-            host.handle.link().set_port(plain).execute().await
-        }
-        outcome => outcome,
-    };
-    outcome.map_err(|error| refused(format!("set up bridge port \"{name}\""), error))?;
+    let with_ipv6 = message().append_extra_attribute(no_link_local()).build();
+    let mut outcome = host.handle.link().set_port(with_ipv6).execute().await;
+    // A kernel without IPv6 does not know the attribute.
+    if outcome.as_ref().err().and_then(errno) == Some(Errno::EAFNOSUPPORT) {
+        outcome = host.handle.link().set_port(message().build()).execute().await;
+    }
+    outcome.map_err(refused(step))?;
     fault::point("plugged");
-    add_entry(&host.handle, port.index, plan.mac).await.map_err(|error| {
-        refused(
-            format!("add {} to the forwarding table of bridge \"{}\"", plan.mac, plan.bridge),
-            error,
-        )
-    })?;
+    let step = format!("add {} to the forwarding table of bridge \"{}\"", plan.mac, plan.bridge);
+    add_entry(&host.handle, index, plan.mac).await.map_err(refused(step))?;
     Ok(host_mac)
 }
 
@@ -278,38 +243,17 @@ async fn set_pod(
     namespace: &Namespace,
 ) -> Result<u32, WireError> {
     let name = &plan.ifname;
-    let link = pod.link(name).await?.ok_or_else(|| deleted(name))?;
-    let sysctls = sysctls(plan);
-    namespace
-        .run(move || {
-            for (path, value) in sysctls {
-                set_sysctl(&path, value)?;
-            }
-            Ok(())
-        })
-        .await?;
+    let index = pod.link(name).await?.ok_or_else(|| deleted(name))?.header.index;
+    let all = sysctls(plan);
+    namespace.run(move || all.iter().try_for_each(|(path, value)| set_sysctl(path, value))).await?;
     fault::point("sysctls");
     for ip in &plan.ips {
-        let mut request = pod.handle.address().add(link.index, ip.addr(), ip.prefix_len());
-        if ip.addr().is_ipv6() {
-            // The daemon assigns each address once, so duplicate address detection would only cause
-            // a delay.
-            request.message_mut().header.flags = AddressHeaderFlags::Nodad;
-        }
-        request
-            .execute()
-            .await
-            .map_err(|error| refused(format!("add address {ip} to interface \"{name}\""), error))?;
+        let step = format!("add address {ip} to interface \"{name}\"");
+        add_address(&pod.handle, index, *ip).await.map_err(refused(step))?;
     }
     fault::point("addressed");
-    let up = LinkUnspec::new_with_index(link.index).up().build();
-    pod.handle
-        .link()
-        .change(up)
-        .execute()
-        .await
-        .map_err(|error| refused(format!("bring up interface \"{name}\""), error))?;
-    Ok(link.index)
+    pod.set_up(name, index).await?;
+    Ok(index)
 }
 
 /// Creates the routes. Returns the gateways of the default routes that were created.
@@ -318,35 +262,27 @@ async fn set_routes(
     pod: &Netlink,
     index: u32,
 ) -> Result<Vec<IpAddr>, WireError> {
-    let multicast = PodRoute { dst: MULTICAST.into(), ..PodRoute::default() };
+    let multicast = PodRoute::multicast();
     for wanted in plan.multicast_route.then_some(&multicast).into_iter().chain(&plan.routes) {
         let mut outcome = pod.handle.route().add(route(wanted, index)?).execute().await;
         let taken = outcome.as_ref().err().and_then(errno) == Some(Errno::EEXIST);
         if taken && *wanted == multicast {
             // Another interface has this route. This one takes over when that interface is removed.
-            let settings = RouteSettings { priority: Some(index), ..RouteSettings::default() };
-            let second = PodRoute { settings, ..multicast.clone() };
+            let second = PodRoute::multicast().with_priority(index);
             outcome = pod.handle.route().add(route(&second, index)?).execute().await;
         }
-        outcome.map_err(|error| {
-            let (dst, name) = (wanted.dst, &plan.ifname);
-            refused(format!("add the route to {dst} through interface \"{name}\""), error)
-        })?;
+        let step = format!("add the route to {} through interface \"{}\"", wanted.dst, plan.ifname);
+        outcome.map_err(refused(step))?;
     }
     let mut defaults = Vec::new();
     for via in &plan.default_via {
-        let default = PodRoute {
-            dst: default_destination(*via),
-            via: Some(*via),
-            settings: RouteSettings::default(),
-        };
-        let message = route(&default, index)?;
+        let message = route(&PodRoute::default_via(*via), index)?;
         match pod.handle.route().add(message).execute().await {
             Ok(()) => defaults.push(*via),
             // The Pod already has a default route through another interface.
             Err(error) if errno(&error) == Some(Errno::EEXIST) => {}
             Err(error) => {
-                return Err(refused(format!("add the default route through {via}"), error));
+                return Err(refused(format!("add the default route through {via}"))(error));
             }
         }
     }
@@ -360,8 +296,9 @@ async fn set_routes(
 async fn await_carrier(netlink: &Netlink, name: &str) -> Result<(), WireError> {
     const PAUSE: Duration = Duration::from_millis(1);
     const PAUSES: usize = 500;
+    const RUNNING: LinkAttribute = LinkAttribute::OperState(State::Up);
     for _ in 0..PAUSES {
-        if netlink.link(name).await?.is_some_and(|link| link.running) {
+        if netlink.link(name).await?.is_some_and(|link| link.attributes.contains(&RUNNING)) {
             break;
         }
         tokio::time::sleep(PAUSE).await;
@@ -375,32 +312,22 @@ async fn await_carrier(netlink: &Netlink, name: &str) -> Result<(), WireError> {
 /// enables it.
 async fn announce(plan: &InterfacePlan, pod: &Netlink, index: u32) -> Result<(), WireError> {
     let unchanged = LinkUnspec::new_with_index(index).address(plan.mac.octets().to_vec()).build();
-    pod.handle.link().change(unchanged).execute().await.map_err(|error| {
-        refused(format!("announce the addresses of interface \"{}\"", plan.ifname), error)
-    })
+    let step = format!("announce the addresses of interface \"{}\"", plan.ifname);
+    pod.handle.link().change(unchanged).execute().await.map_err(refused(step))
 }
 
 /// Brings up the loopback interface. Runtimes do this for a sandbox, but in a namespace created by
 /// hand it is down.
 pub(super) async fn loopback_up(pod: &Netlink) -> Result<(), WireError> {
-    let Some(link) = pod.link("lo").await?.filter(|link| !link.up) else { return Ok(()) };
-    let up = LinkUnspec::new_with_index(link.index).up().build();
-    pod.handle
-        .link()
-        .change(up)
-        .execute()
-        .await
-        .map_err(|error| refused("bring up interface \"lo\"", error))
+    let Some(link) = pod.link("lo").await?.filter(|link| !is_up(link)) else { return Ok(()) };
+    pod.set_up("lo", link.header.index).await
 }
 
 /// Returns the sysctls of the Pod's interface. It announces its addresses (see [`announce`]),
 /// ignores router advertisements, and uses its link-local address without duplicate address
 /// detection.
 fn sysctls(plan: &InterfacePlan) -> Vec<(PathBuf, &'static str)> {
-    let of = |family: &str, key: &str| {
-        let path = ["/proc/sys/net", family, "conf", &plan.ifname, key];
-        path.iter().collect::<PathBuf>()
-    };
+    let of = |family, key| interface_sysctl(family, &plan.ifname, key);
     let mut all = vec![
         (of("ipv4", "arp_notify"), "1"),
         (of("ipv6", "ndisc_notify"), "1"),
@@ -414,18 +341,17 @@ fn sysctls(plan: &InterfacePlan) -> Vec<(PathBuf, &'static str)> {
     all
 }
 
+/// Returns the file of an interface's sysctl. `family` is `ipv4` or `ipv6`.
+pub fn interface_sysctl(family: &str, interface: &str, key: &str) -> PathBuf {
+    ["/proc/sys/net", family, "conf", interface, key].iter().collect()
+}
+
 /// Writes a sysctl in the thread's namespace. A kernel without IPv6 or a read-only /proc/sys is no
 /// error, because the attachment works without these settings.
 fn set_sysctl(path: &Path, value: &str) -> io::Result<()> {
+    use io::ErrorKind::{NotFound, PermissionDenied, ReadOnlyFilesystem};
     match std::fs::write(path, value) {
-        Err(error)
-            if !matches!(
-                error.kind(),
-                io::ErrorKind::NotFound
-                    | io::ErrorKind::PermissionDenied
-                    | io::ErrorKind::ReadOnlyFilesystem
-            ) =>
-        {
+        Err(error) if !matches!(error.kind(), NotFound | PermissionDenied | ReadOnlyFilesystem) => {
             Err(io::Error::new(error.kind(), format!("writing {}: {error}", path.display())))
         }
         _ => Ok(()),

@@ -1,18 +1,20 @@
 //! Comparing an attachment with its plan.
 
-use std::net::IpAddr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
+use futures_util::TryStreamExt;
 use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
-use netlink_packet_route::address::AddressAttribute;
-use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourMessage};
-use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteMetric};
+use netlink_packet_route::link::InfoBridgePort;
+use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteMetric};
 use rtnetlink::RouteMessageBuilder;
 
-use super::attach::MULTICAST;
-use super::namespace::Namespace;
-use super::netlink::{Link, Netlink, collect};
-use super::{InterfacePlan, PodRoute, RouteSettings, WireError, default_destination};
+use super::messages::{
+    address_of, controller_of, destination, device, gateway, has_entry, is_up, mac_of,
+    port_options_of,
+};
+use super::netlink::{Netlink, refused};
+use super::{InterfacePlan, NamespacePair, PodRoute, RouteSettings, WireError};
 
 /// Checks that everything in `plan` exists: both ends are up, the Pod has its MAC address, IP
 /// addresses and routes, and the bridge has the port and an entry for the Pod. Additional addresses
@@ -23,85 +25,66 @@ use super::{InterfacePlan, PodRoute, RouteSettings, WireError, default_destinati
 /// [`WireError::Missing`], naming the first thing that is missing or different.
 pub async fn check(plan: &InterfacePlan) -> Result<(), WireError> {
     plan.validate()?;
-    let namespace = Namespace::open(&plan.netns)?;
-    let pod = Netlink::open_in(&namespace).await?;
-    check_pod(plan, &pod, &namespace).await?;
-    check_host(plan, &Netlink::open()?).await
+    let NamespacePair { host, pod, .. } = NamespacePair::open(&plan.netns).await?;
+    check_pod(plan, &pod).await?;
+    check_host(plan, &host).await
 }
 
-async fn check_pod(
-    plan: &InterfacePlan,
-    pod: &Netlink,
-    namespace: &Namespace,
-) -> Result<(), WireError> {
-    let name = &plan.ifname;
-    let at = namespace.path().display();
-    let link = pod
-        .link(name)
-        .await?
-        .ok_or_else(|| missing(format!("interface \"{name}\" is missing in {at}")))?;
-    if !link.up {
-        return Err(missing(format!("interface \"{name}\" is down in {at}")));
+async fn check_pod(plan: &InterfacePlan, pod: &Netlink) -> Result<(), WireError> {
+    let (name, at) = (&plan.ifname, plan.netns.display());
+    let Some(link) = pod.link(name).await? else {
+        return missing(format!("interface \"{name}\" is missing in {at}"));
+    };
+    if !is_up(&link) {
+        return missing(format!("interface \"{name}\" is down in {at}"));
     }
-    if link.mac != Some(plan.mac) {
-        let found = link.mac.map_or_else(|| "none".into(), |mac| mac.to_string());
-        return Err(missing(format!(
-            "interface \"{name}\" has MAC address {found} instead of {}",
-            plan.mac
-        )));
+    let (index, mac) = (link.header.index, plan.mac);
+    if mac_of(&link) != Some(mac) {
+        let found = mac_of(&link).map_or_else(|| "none".into(), |mac| mac.to_string());
+        return missing(format!("interface \"{name}\" has MAC address {found} instead of {mac}"));
     }
-    let present = addresses(pod, link.index).await?;
+    let present = addresses(pod, index).await?;
     if let Some(ip) = plan.ips.iter().find(|ip| !present.contains(ip)) {
-        return Err(missing(format!("address {ip} is missing on interface \"{name}\" in {at}")));
+        return missing(format!("address {ip} is missing on interface \"{name}\" in {at}"));
     }
-    let mut present = routes(pod, RouteMessageBuilder::<std::net::Ipv4Addr>::new().build()).await?;
-    let defaults = plan.default_via.iter();
-    let defaults = defaults.map(|via| PodRoute {
-        dst: default_destination(*via),
-        via: Some(*via),
-        ..PodRoute::default()
-    });
-    let multicast =
-        plan.multicast_route.then(|| PodRoute { dst: MULTICAST.into(), ..PodRoute::default() });
-    let planned = multicast.into_iter().chain(plan.routes.iter().cloned()).chain(defaults);
-    let planned: Vec<PodRoute> = planned.collect();
+    let mut planned = Vec::from_iter(plan.multicast_route.then(PodRoute::multicast));
+    planned.extend(plan.routes.iter().cloned());
+    planned.extend(plan.default_via.iter().copied().map(PodRoute::default_via));
+    let mut present = routes(pod, RouteMessageBuilder::<Ipv4Addr>::new().build()).await?;
     if planned.iter().any(|route| route.dst.addr().is_ipv6()) {
-        let ipv6 = RouteMessageBuilder::<std::net::Ipv6Addr>::new().build();
-        present.extend(routes(pod, ipv6).await?);
+        present.extend(routes(pod, RouteMessageBuilder::<Ipv6Addr>::new().build()).await?);
     }
-    for route in &planned {
-        if !present.iter().any(|(index, present)| *index == link.index && matches(present, route)) {
-            return Err(missing(format!(
-                "the route to {} through interface \"{name}\" is missing in {at}",
-                route.dst
-            )));
+    let present: Vec<_> =
+        present.iter().filter(|it| device(it) == Some(index)).filter_map(read_route).collect();
+    match planned.iter().find(|route| !present.iter().any(|present| matches(present, route))) {
+        Some(PodRoute { dst, .. }) => {
+            missing(format!("the route to {dst} through interface \"{name}\" is missing in {at}"))
         }
+        None => Ok(()),
     }
-    Ok(())
 }
 
 async fn check_host(plan: &InterfacePlan, host: &Netlink) -> Result<(), WireError> {
     let (name, bridge) = (&plan.host_ifname, &plan.bridge);
-    let master =
-        host.link(bridge).await?.ok_or_else(|| WireError::NoBridge { bridge: bridge.clone() })?;
-    let port = host
-        .link(name)
-        .await?
-        .ok_or_else(|| missing(format!("interface \"{name}\" is missing on the host")))?;
-    if port.master != Some(master.index) {
-        return Err(missing(format!("interface \"{name}\" is not a port of bridge \"{bridge}\"")));
+    let master = host.bridge(bridge).await?;
+    let Some(port) = host.link(name).await? else {
+        return missing(format!("interface \"{name}\" is missing on the host"));
+    };
+    if controller_of(&port) != Some(master.header.index) {
+        return missing(format!("interface \"{name}\" is not a port of bridge \"{bridge}\""));
     }
-    if !port.up {
-        return Err(missing(format!("interface \"{name}\" is down on the host")));
+    if !is_up(&port) {
+        return missing(format!("interface \"{name}\" is down on the host"));
     }
-    if port.hairpin.is_some_and(|hairpin| hairpin != plan.hairpin) {
+    if port_options_of(&port).contains(&InfoBridgePort::HairpinMode(!plan.hairpin)) {
         let state = if plan.hairpin { "off" } else { "on" };
-        return Err(missing(format!("hairpin mode of interface \"{name}\" is {state}")));
+        return missing(format!("hairpin mode of interface \"{name}\" is {state}"));
     }
     let dump = host.handle.neighbours().get().set_address_family(AddressFamily::Bridge).execute();
-    let table = collect("read the forwarding tables of the bridges", dump).await?;
-    if !table.iter().any(|entry| is_entry(entry, &port, plan)) {
-        return Err(missing(format!("bridge \"{bridge}\" has no entry for {}", plan.mac)));
+    let table: Vec<_> =
+        dump.try_collect().await.map_err(refused("read the forwarding tables of the bridges"))?;
+    if !has_entry(&table, port.header.index, plan.mac) {
+        return missing(format!("bridge \"{bridge}\" has no entry for {}", plan.mac));
     }
     Ok(())
 }
@@ -123,56 +106,25 @@ fn matches(present: &PodRoute, wanted: &PodRoute) -> bool {
         && (planned.scope.is_none() || wanted.dst.addr().is_ipv6() || planned.scope == existing.scope)
 }
 
-fn is_entry(entry: &NeighbourMessage, port: &Link, plan: &InterfacePlan) -> bool {
-    entry.header.ifindex == port.index
-        && entry.attributes.iter().any(|attribute| {
-            matches!(attribute, NeighbourAttribute::LinkLayerAddress(mac) if *mac == plan.mac.octets())
-        })
-}
-
 pub(super) async fn addresses(pod: &Netlink, index: u32) -> Result<Vec<IpNet>, WireError> {
     let dump = pod.handle.address().get().set_link_index_filter(index).execute();
-    let messages = collect("read the Pod's addresses", dump).await?;
-    Ok(messages
-        .iter()
-        .filter_map(|message| {
-            let addr = message.attributes.iter().find_map(|attribute| match attribute {
-                AddressAttribute::Address(addr) => Some(*addr),
-                _ => None,
-            })?;
-            IpNet::new(addr, message.header.prefix_len).ok()
-        })
-        .collect())
+    let messages: Vec<_> = dump.try_collect().await.map_err(refused("read the Pod's addresses"))?;
+    Ok(messages.iter().filter_map(address_of).collect())
 }
 
-async fn routes(pod: &Netlink, query: RouteMessage) -> Result<Vec<(u32, PodRoute)>, WireError> {
+async fn routes(pod: &Netlink, query: RouteMessage) -> Result<Vec<RouteMessage>, WireError> {
     let dump = pod.handle.route().get(query).execute();
-    let messages = collect("read the Pod's routes", dump).await?;
-    Ok(messages.iter().filter_map(read_route).collect())
+    dump.try_collect().await.map_err(refused("read the Pod's routes"))
 }
 
-fn read_route(message: &RouteMessage) -> Option<(u32, PodRoute)> {
-    let (mut oif, mut via) = (None, None);
+fn read_route(message: &RouteMessage) -> Option<PodRoute> {
     let mut settings = RouteSettings {
         table: Some(message.header.table.into()),
         scope: Some(message.header.scope.into()),
         ..RouteSettings::default()
     };
-    let mut dst = match message.header.address_family {
-        AddressFamily::Inet => IpAddr::from([0; 4]),
-        AddressFamily::Inet6 => IpAddr::from([0; 16]),
-        _ => return None,
-    };
-    let ip = |address: &RouteAddress| match address {
-        RouteAddress::Inet(v4) => Some(IpAddr::from(*v4)),
-        RouteAddress::Inet6(v6) => Some(IpAddr::from(*v6)),
-        _ => None,
-    };
     for attribute in &message.attributes {
         match attribute {
-            RouteAttribute::Oif(index) => oif = Some(*index),
-            RouteAttribute::Destination(address) => dst = ip(address)?,
-            RouteAttribute::Gateway(address) => via = Some(ip(address)?),
             RouteAttribute::Table(table) => settings.table = Some(*table),
             RouteAttribute::Priority(priority) => settings.priority = Some(*priority),
             RouteAttribute::Metrics(metrics) => {
@@ -187,10 +139,9 @@ fn read_route(message: &RouteMessage) -> Option<(u32, PodRoute)> {
             _ => {}
         }
     }
-    let dst = IpNet::new(dst, message.header.destination_prefix_length).ok()?;
-    Some((oif?, PodRoute { dst, via, settings }))
+    Some(PodRoute { dst: destination(message)?, via: gateway(message), settings })
 }
 
-fn missing(text: String) -> WireError {
-    WireError::Missing(text)
+fn missing(text: String) -> Result<(), WireError> {
+    Err(WireError::Missing(text))
 }

@@ -4,7 +4,8 @@ use nix::errno::Errno;
 use weft_layout::host_ifname;
 
 use super::WireError;
-use super::netlink::{Netlink, errno, refused};
+use super::messages::ignoring;
+use super::netlink::{Netlink, refused};
 use crate::fault;
 
 /// Removes the veth pair of the attachment (container, ifname), and with it everything in the Pod
@@ -28,11 +29,9 @@ pub async fn interface_exists(name: &str) -> Result<bool, WireError> {
 
 pub(super) async fn remove(host: &Netlink, name: &str) -> Result<(), WireError> {
     let Some(link) = host.link(name).await? else { return Ok(()) };
-    match host.handle.link().del(link.index).execute().await {
-        // The pair disappeared with the Pod's namespace.
-        Err(error) if errno(&error) == Some(Errno::ENODEV) => Ok(()),
-        outcome => outcome.map_err(|error| refused(format!("remove interface \"{name}\""), error)),
-    }
+    let removed = host.handle.link().del(link.header.index).execute().await;
+    // The pair may have disappeared with the Pod's namespace.
+    ignoring(&[Errno::ENODEV], removed).map_err(refused(format!("remove interface \"{name}\"")))
 }
 
 /// Removes the veth pair whose host end is `host_ifname`, after a step of the setup failed. Returns

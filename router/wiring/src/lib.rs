@@ -20,6 +20,7 @@ mod error;
 #[doc(hidden)]
 pub mod fault;
 mod loopback;
+pub mod messages;
 mod namespace;
 mod netlink;
 mod plan;
@@ -27,7 +28,9 @@ mod port;
 mod published;
 mod routing;
 
-pub use attach::{AttachOutcome, NamespacePair, attach, attach_port, interface_mac};
+pub use attach::{
+    AttachOutcome, NamespacePair, attach, attach_port, interface_mac, interface_sysctl,
+};
 pub use check::check;
 pub use detach::{detach, interface_exists};
 pub use error::WireError;

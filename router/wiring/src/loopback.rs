@@ -5,6 +5,7 @@ use std::path::Path;
 use ipnet::IpNet;
 
 use super::check::addresses;
+use super::messages::{LOOPBACK, is_up};
 use super::namespace::Namespace;
 use super::netlink::Netlink;
 use super::{WireError, attach};
@@ -17,8 +18,7 @@ use super::{WireError, attach};
 pub async fn set_loopback_up(netns: &Path) -> Result<Vec<IpNet>, WireError> {
     let pod = Netlink::open_in(&Namespace::open(netns)?).await?;
     attach::loopback_up(&pod).await?;
-    // It is the first interface of each namespace.
-    addresses(&pod, 1).await
+    addresses(&pod, LOOPBACK).await
 }
 
 /// Checks that the loopback interface of the namespace `netns` is up.
@@ -28,7 +28,7 @@ pub async fn set_loopback_up(netns: &Path) -> Result<Vec<IpNet>, WireError> {
 pub async fn check_loopback(netns: &Path) -> Result<(), WireError> {
     let pod = Netlink::open_in(&Namespace::open(netns)?).await?;
     match pod.link("lo").await? {
-        Some(link) if link.up => Ok(()),
+        Some(link) if is_up(&link) => Ok(()),
         _ => Err(WireError::Missing(format!("interface \"lo\" is down in {}", netns.display()))),
     }
 }

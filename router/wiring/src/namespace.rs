@@ -61,19 +61,13 @@ impl Namespace {
         let file = self.file.try_clone().map_err(failed)?;
         let runtime = tokio::runtime::Handle::current();
         let (done, outcome) = oneshot::channel();
-        thread::Builder::new()
-            .name("weft-netns".into())
-            .spawn(move || {
-                let result = setns(&file, CloneFlags::CLONE_NEWNET)
-                    .map_err(io::Error::from)
-                    .and_then(|()| {
-                        let _context = runtime.enter();
-                        job()
-                    });
-                // If the caller was dropped, the result is not needed.
-                drop(done.send(result));
-            })
-            .map_err(failed)?;
+        let run = move || {
+            let _context = runtime.enter();
+            let entered = setns(&file, CloneFlags::CLONE_NEWNET).map_err(io::Error::from);
+            // If the caller was dropped, the result is not needed.
+            drop(done.send(entered.and_then(|()| job())));
+        };
+        thread::Builder::new().name("weft-netns".into()).spawn(run).map_err(failed)?;
         outcome
             .await
             .unwrap_or_else(|_| Err(io::Error::other("the thread in the namespace panicked")))

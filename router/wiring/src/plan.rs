@@ -1,9 +1,9 @@
 //! The plan of an attachment, validated before anything is changed.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 use weft_api::attach::AttachReply;
 use weft_input::PodInterface;
@@ -14,8 +14,8 @@ use super::WireError;
 /// The smallest MTU that the kernel accepts for a veth (`ETH_MIN_MTU`), in bytes of the IP packet.
 pub const MIN_MTU: u32 = 68;
 
-/// The MTUs that the kernel accepts for a veth, up to `ETH_MAX_MTU`.
-const MTU_RANGE: std::ops::RangeInclusive<u32> = MIN_MTU..=65535;
+/// The largest one (`ETH_MAX_MTU`).
+const MAX_MTU: u32 = 65535;
 
 /// A route in the Pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -29,6 +29,23 @@ pub struct PodRoute {
 }
 
 impl PodRoute {
+    /// Returns the route for all of IPv4 multicast (RFC 5771).
+    pub(super) fn multicast() -> Self {
+        const GROUPS: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 4);
+        Self { dst: GROUPS.into(), ..Self::default() }
+    }
+
+    /// Returns the default route through a gateway.
+    pub(super) fn default_via(via: IpAddr) -> Self {
+        Self { dst: default_destination(via), via: Some(via), ..Self::default() }
+    }
+
+    /// Returns the same route with this metric.
+    pub(super) fn with_priority(mut self, priority: u32) -> Self {
+        self.settings.priority = Some(priority);
+        self
+    }
+
     /// Returns whether this is a default route in the main routing table.
     pub fn is_default(&self) -> bool {
         self.dst.prefix_len() == 0 && self.settings.table() == MAIN_TABLE
@@ -102,8 +119,8 @@ pub struct InterfacePlan {
     /// The gateways of default routes, at most one per address family. A route is created only if
     /// the Pod has no default route of that family.
     pub default_via: Vec<IpAddr>,
-    /// Whether a Pod without such a gateway sends to the data plane what it has no other route for. So it reaches the networks
-    /// that nodes announce, now or later.
+    /// Whether a Pod without such a gateway gets a last-resort route to the data plane. By that route, it reaches the
+    /// networks that nodes announce, now or later.
     pub reaches_networks: bool,
     /// Whether the bridge sends the Pod's own frames back to it.
     pub hairpin: bool,
@@ -148,38 +165,30 @@ impl InterfacePlan {
     /// # Errors
     /// [`WireError::Invalid`], naming the invalid value.
     pub fn validate(&self) -> Result<(), WireError> {
+        let invalid = |why| Err(WireError::Invalid(why));
         for name in [&self.ifname, &self.host_ifname, &self.bridge] {
-            PodInterface::check(name).map_err(|why| {
-                WireError::Invalid(format!("invalid interface name {name:?}: {why}"))
-            })?;
+            if let Err(why) = PodInterface::check(name) {
+                return invalid(format!("invalid interface name {name:?}: {why}"));
+            }
         }
-        if !MTU_RANGE.contains(&self.mtu) {
-            return Err(WireError::Invalid(format!(
-                "MTU {} is outside {} to {}",
-                self.mtu,
-                MTU_RANGE.start(),
-                MTU_RANGE.end()
-            )));
+        if !(MIN_MTU..=MAX_MTU).contains(&self.mtu) {
+            return invalid(format!("MTU {} is outside {MIN_MTU} to {MAX_MTU}", self.mtu));
         }
         if self.mac.is_group() || self.mac.octets() == [0; 6] {
-            return Err(WireError::Invalid(format!("{} is not a unicast MAC address", self.mac)));
+            return invalid(format!("{} is not a unicast MAC address", self.mac));
         }
         if self.ips.is_empty() {
-            return Err(WireError::Invalid("the interface has no IP address".into()));
+            return invalid("the interface has no IP address".into());
         }
-        for route in &self.routes {
-            if route.via.is_some_and(|via| via.is_ipv4() != route.dst.addr().is_ipv4()) {
-                return Err(WireError::Invalid(format!(
-                    "the route to {} has a gateway of the other address family",
-                    route.dst
-                )));
-            }
-            if route.via.is_some() && route.settings.on_link() {
-                return Err(WireError::Invalid(format!(
-                    "the route to {} has a gateway, but its scope allows none",
-                    route.dst
-                )));
-            }
+        for PodRoute { dst, via, settings } in &self.routes {
+            let why = match via {
+                Some(via) if via.is_ipv4() != dst.addr().is_ipv4() => {
+                    "has a gateway of the other address family"
+                }
+                Some(_) if settings.on_link() => "has a gateway, but its scope allows none",
+                _ => continue,
+            };
+            return invalid(format!("the route to {dst} {why}"));
         }
         Ok(())
     }

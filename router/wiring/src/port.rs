@@ -23,7 +23,7 @@ pub fn port_options(hairpin: Option<bool>) -> Vec<InfoBridgePort> {
     options.into_iter().chain(hairpin.map(InfoBridgePort::HairpinMode)).collect()
 }
 
-/// Has the bridge send the frames for a MAC address to the port with this index.
+/// Adds a forwarding entry that sends the frames for a MAC address to the port with this index.
 ///
 /// # Errors
 /// The kernel refused.

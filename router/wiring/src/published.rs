@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket};
 
 use weft_api::publish::{PortProtocol, PublishedPort};
 
-/// Checks that the host has the address of a port, and that none of its programs uses the port. The program would get no more
-/// packets.
+/// Checks that the host has the address of a port, and that none of its programs uses the port. Such a program would
+/// get no more packets.
 ///
 /// # Errors
 /// A message for the operator.
@@ -17,15 +17,14 @@ pub fn check_free(port: &PublishedPort) -> Result<(), String> {
         PortProtocol::Udp => UdpSocket::bind(address).map(drop),
         PortProtocol::Sctp => Ok(()),
     };
+    let port = port.host_side();
     match bound.map_err(|error| error.kind()) {
         Err(ErrorKind::AddrInUse) => Err(format!(
-            "a program on this host uses port {}: stop it, or publish another port",
-            port.host_side()
+            "a program on this host uses port {port}: stop it, or publish another port"
         )),
-        Err(ErrorKind::AddrNotAvailable) => Err(format!(
-            "cannot publish port {}: this host does not have the address",
-            port.host_side()
-        )),
+        Err(ErrorKind::AddrNotAvailable) => {
+            Err(format!("cannot publish port {port}: this host does not have the address"))
+        }
         _ => Ok(()),
     }
 }

@@ -1,7 +1,9 @@
-//! The routes of a Pod, including those by which it reaches announced networks without a gateway, and answers on each of several interfaces.
+//! The routes of a Pod. They include the last-resort route to announced networks for a Pod without a gateway, and
+//! source routing for a Pod with several interfaces.
 
 use std::net::IpAddr;
 
+use futures_util::TryStreamExt;
 use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::AddressScope;
@@ -13,26 +15,28 @@ use nix::errno::Errno;
 use rtnetlink::RouteMessageBuilder;
 use weft_layout::router_for;
 
-use super::netlink::{Netlink, collect, errno, refused};
-use super::{InterfacePlan, PodRoute, RouteSettings, WireError, default_destination};
+use super::messages::{family_of, ignoring};
+use super::netlink::{Netlink, refused};
+use super::{InterfacePlan, PodRoute, WireError};
 
-/// The metric of a route that every other one overrules, without the interface's index.
+/// The metric of a route that every other one overrules. The interface's index is added to it.
 const LAST_RESORT: u32 = 0xffff_0000;
 
-/// The number of an interface's own routing table, without its index.
+/// The number of an interface's own routing table. The interface's index is added to it.
 const OWN_TABLE: u32 = 6_783_000;
 
 /// The priority of the rule for that table: just before the main one.
 const OWN_RULE: u32 = 32_700;
 
-/// Adds the routes of an interface that has its addresses and its other routes.
+/// Adds the last-resort route and the source routing. The interface must have its addresses and its planned routes.
 pub(super) async fn complete(
     plan: &InterfacePlan,
     pod: &Netlink,
     index: u32,
 ) -> Result<(), WireError> {
     let dump = pod.handle.address().get().execute();
-    let addresses = collect("read the Pod's addresses", dump).await?;
+    let addresses: Vec<_> =
+        dump.try_collect().await.map_err(refused("read the Pod's addresses"))?;
     let is_second = addresses
         .iter()
         .any(|it| it.header.index != index && it.header.scope == AddressScope::Universe);
@@ -41,12 +45,8 @@ pub(super) async fn complete(
             plan.default_via.iter().copied().find(|via| via.is_ipv4() == ip.addr().is_ipv4());
         let router = plan.reaches_networks.then(|| router_for(ip.addr()));
         if let Some(via) = router.filter(|_| gateway.is_none()) {
-            let settings = RouteSettings {
-                priority: Some(LAST_RESORT.saturating_add(index)),
-                ..RouteSettings::default()
-            };
-            add(pod, index, PodRoute { dst: default_destination(via), via: Some(via), settings })
-                .await?;
+            let priority = LAST_RESORT.saturating_add(index);
+            add(pod, index, PodRoute::default_via(via).with_priority(priority)).await?;
         }
         if is_second {
             match route_by_source(plan, pod, index, *ip, gateway.or(router)).await {
@@ -60,9 +60,8 @@ pub(super) async fn complete(
 }
 
 fn is_unsupported(error: &std::io::Error) -> bool {
-    [Errno::EOPNOTSUPP, Errno::EAFNOSUPPORT]
-        .map(|it| Some(it as i32))
-        .contains(&error.raw_os_error())
+    let errno = error.raw_os_error().map(Errno::from_raw);
+    matches!(errno, Some(Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT))
 }
 
 /// Sends the packets from an address through its own interface. The port of another one would drop them.
@@ -78,8 +77,7 @@ async fn route_by_source(
     let table = OWN_TABLE.saturating_add(index);
     let mut request = pod.handle.rule().add();
     let rule = request.message_mut();
-    rule.header.family =
-        if ip.addr().is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    rule.header.family = family_of(ip.addr());
     (rule.header.action, rule.header.table, rule.header.src_len) =
         (RuleAction::ToTable, 0, ip.max_prefix_len());
     rule.attributes = vec![
@@ -87,28 +85,16 @@ async fn route_by_source(
         RuleAttribute::Source(ip.addr()),
         RuleAttribute::Table(table),
     ];
-    match request.execute().await {
-        Err(error) if errno(&error) != Some(Errno::EEXIST) => {
-            return Err(refused(format!("add a routing rule for {}", ip.addr()), error));
-        }
-        _ => {}
-    }
-    let settings = RouteSettings { table: Some(table), ..RouteSettings::default() };
+    ignoring(&[Errno::EEXIST], request.execute().await)
+        .map_err(refused(format!("add a routing rule for {}", ip.addr())))?;
     let is_relevant = |it: &&PodRoute| {
         it.dst.addr().is_ipv4() == ip.addr().is_ipv4() && it.settings.table.is_none()
     };
-    let configured = plan.routes.iter().filter(is_relevant);
-    let configured = configured.map(|it| PodRoute {
-        settings: RouteSettings { table: Some(table), ..it.settings },
-        ..it.clone()
-    });
-    let default =
-        gateway.map(|via| PodRoute { dst: default_destination(via), via: Some(via), settings });
-    for wanted in [PodRoute { dst: ip.trunc(), via: None, settings }]
-        .into_iter()
-        .chain(configured)
-        .chain(default)
-    {
+    let mut routes = vec![PodRoute { dst: ip.trunc(), ..PodRoute::default() }];
+    routes.extend(plan.routes.iter().filter(is_relevant).cloned());
+    routes.extend(gateway.map(PodRoute::default_via));
+    for mut wanted in routes {
+        wanted.settings.table = Some(table);
         add(pod, index, wanted).await?;
     }
     Ok(())
@@ -119,12 +105,8 @@ async fn add(pod: &Netlink, index: u32, wanted: PodRoute) -> Result<(), WireErro
     if wanted.via.is_some_and(|via| via.is_ipv4()) {
         message.header.flags.insert(RouteFlags::Onlink);
     }
-    match pod.handle.route().add(message).execute().await {
-        Err(error) if errno(&error) != Some(Errno::EEXIST) => {
-            Err(refused(format!("add the route to {}", wanted.dst), error))
-        }
-        _ => Ok(()),
-    }
+    ignoring(&[Errno::EEXIST], pod.handle.route().add(message).execute().await)
+        .map_err(refused(format!("add the route to {}", wanted.dst)))
 }
 
 /// Returns the netlink message for a route through an interface.
