@@ -1,5 +1,6 @@
 //! Finds the few parts in which a cluster differs from an earlier one, so that work can be limited to them.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ const MANY_POLICIES: usize = 16;
 /// The differences in [`Cluster::pods`] and in the policies.
 #[derive(Debug)]
 pub struct Delta<'a> {
-    /// The former Pods that `added` replaces, by their indices. Those before and after them have stayed.
+    /// The former Pods that `added` replaces, by their indices. All other Pods are unchanged.
     pub removed: Range<usize>,
     /// The indices of the new Pods.
     pub added: Range<usize>,
@@ -46,21 +47,28 @@ fn changed_policies<'a>(
     before: &'a Cluster,
     after: &'a Cluster,
 ) -> Vec<[Option<&'a NetworkPolicy>; 2]> {
-    let mut changed = Vec::new();
     if Arc::ptr_eq(&before.policies, &after.policies) {
-        return changed;
+        return Vec::new();
     }
-    let mut old = before.policies.iter().peekable();
-    for (key, policy) in after.policies.iter() {
-        changed.extend(
-            std::iter::from_fn(|| old.next_if(|(other, _)| *other < key))
-                .map(|(_, gone)| [Some(&**gone), None]),
-        );
+    let changed = changed_values(&before.policies, &after.policies);
+    changed.into_iter().map(|pair| pair.map(|policy| policy.map(Arc::as_ref))).collect()
+}
+
+/// Returns the values that differ between two maps, each before and after, in the order of their keys.
+pub(crate) fn changed_values<'a, K: Ord, V: PartialEq>(
+    before: &'a BTreeMap<K, V>,
+    after: &'a BTreeMap<K, V>,
+) -> Vec<[Option<&'a V>; 2]> {
+    let (mut old, mut changed) = (before.iter().peekable(), Vec::new());
+    for (key, value) in after {
+        while let Some((_, gone)) = old.next_if(|(other, _)| *other < key) {
+            changed.push([Some(gone), None]);
+        }
         let known = old.next_if(|(other, _)| *other == key).map(|(_, known)| known);
-        if known != Some(policy) {
-            changed.push([known.map(Arc::as_ref), Some(policy)]);
+        if known != Some(value) {
+            changed.push([known, Some(value)]);
         }
     }
-    changed.extend(old.map(|(_, gone)| [Some(&**gone), None]));
+    changed.extend(old.map(|(_, gone)| [Some(gone), None]));
     changed
 }

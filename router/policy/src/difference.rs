@@ -21,7 +21,7 @@ pub struct Difference<'a> {
     pub closed: Ports,
 }
 
-/// A part of all traffic.
+/// A set of protocols and ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Ports {
     /// Ranges of ports, which are sorted and do not touch.
@@ -125,10 +125,8 @@ fn classes<'a>(before: &'a Cluster, after: &Cluster) -> Vec<Class<'a>> {
         let ports: Vec<_> =
             pod.ports.iter().map(|port| (&port.name, port.protocol, port.number)).collect();
         let within = |address| {
-            (
-                Family::of(address),
-                blocks.iter().filter(|block| block.contains(address)).collect::<Vec<_>>(),
-            )
+            let blocks: Vec<_> = blocks.iter().filter(|block| block.contains(address)).collect();
+            (Family::of(address), blocks)
         };
         let addresses: Vec<_> = pod.addresses.iter().copied().map(within).collect();
         alike.entry((&pod.namespace, labels, ports, addresses)).or_default().push(pod);
@@ -160,25 +158,20 @@ fn compare<'a>(from: &Class<'a>, to: &Class<'a>) -> Vec<Difference<'a>> {
     if let [(family, _)] = found.as_mut_slice() {
         *family = None;
     }
-    let found = found.into_iter().filter(|(_, changes)| !changes.iter().all(Ports::is_empty));
-    found
-        .map(|(family, [opened, closed])| Difference {
-            from: from.pods.clone(),
-            to: to.pods.clone(),
-            family,
-            opened,
-            closed,
-        })
-        .collect()
+    found.retain(|(_, changes)| !changes.iter().all(Ports::is_empty));
+    let difference = |(family, [opened, closed]): (_, [Ports; 2])| {
+        let (from, to) = (from.pods.clone(), to.pods.clone());
+        Difference { from, to, family, opened, closed }
+    };
+    found.into_iter().map(difference).collect()
 }
 
-/// Returns what is opened and what is closed. All ports between two that a rule names have the same verdict.
+/// Returns the opened and the closed ports. Verdicts change only at ports that a rule names, so one port stands for
+/// each range between them.
 fn changes(from: &Class<'_>, to: &Class<'_>, family: Family) -> [Ports; 2] {
     let mut starts = BTreeSet::from(Protocol::ALL.map(|protocol| (protocol, 1)));
-    for port in rules(from, Direction::Egress)
-        .chain(rules(to, Direction::Ingress))
-        .flat_map(|rule| &rule.ports)
-    {
+    let rules = rules(from, Direction::Egress).chain(rules(to, Direction::Ingress));
+    for port in rules.flat_map(|rule| &rule.ports) {
         let ranges = match &port.port {
             PortMatch::Any => Vec::new(),
             PortMatch::Range(first, last) => vec![(*first, *last)],
@@ -186,19 +179,11 @@ fn changes(from: &Class<'_>, to: &Class<'_>, family: Family) -> [Ports; 2] {
                 to.ends[0].pod.numbers(name, port.protocol).map(|it| (it, it)).collect()
             }
         };
-        let edges = ranges
-            .into_iter()
-            .flat_map(|(first, last)| [Some(first), last.checked_add(1)])
-            .flatten();
-        starts.extend(edges.map(|start| (port.protocol, start)));
+        let edges = ranges.into_iter().flat_map(|(first, last)| [Some(first), last.checked_add(1)]);
+        starts.extend(edges.flatten().map(|start| (port.protocol, start)));
     }
-    let verdicts = |traffic| {
-        let ([old_from, new_from], [old_to, new_to]) = (&from.ends, &to.ends);
-        [
-            old_from.to(old_to, family, traffic).is_allowed(),
-            new_from.to(new_to, family, traffic).is_allowed(),
-        ]
-    };
+    let verdicts =
+        |traffic| [0, 1].map(|at| from.ends[at].to(&to.ends[at], family, traffic).is_allowed());
     let [was, is] = verdicts(Traffic::Portless);
     let [mut opened, mut closed] =
         [is && !was, was && !is].map(|others| Ports { ranges: Vec::new(), others });

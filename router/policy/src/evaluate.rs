@@ -9,8 +9,8 @@ use std::net::IpAddr;
 use serde::Serialize;
 
 use crate::{
-    Cluster, Direction, NetworkPolicy, Peer, Pod, PortMatch, Protocol, Rule, RulePort, Selector,
-    Tier, TierAction, TierPolicy, TierRule,
+    Cluster, Direction, NetworkPolicy, Peer, Pod, PortMatch, Protocol, Rule, RulePort, Tier,
+    TierAction, TierPolicy, TierRule,
 };
 
 /// One end of a connection.
@@ -229,9 +229,9 @@ impl Cluster {
         }
         let evaluation = Evaluation { cluster: self, direction, subject, other, connection };
         evaluation
-            .tier(Tier::Admin, &self.admin)
+            .tier(Tier::Admin)
             .or_else(|| evaluation.namespace())
-            .or_else(|| evaluation.tier(Tier::Baseline, &self.baseline))
+            .or_else(|| evaluation.tier(Tier::Baseline))
             .unwrap_or(Decision::allow(Reason::NotIsolated))
     }
 }
@@ -256,11 +256,8 @@ impl Evaluation<'_> {
     /// Returns the decision of NetworkPolicy; `None` if no policy isolates the Pod.
     fn namespace(&self) -> Option<Decision> {
         let mut isolating = Vec::new();
-        for policy in self.cluster.policies_of(&self.subject.namespace) {
-            let Some(rules) = policy.rules(self.direction) else { continue };
-            if !policy.subjects.matches(&self.subject.labels) {
-                continue;
-            }
+        for policy in self.cluster.isolating(self.subject, self.direction) {
+            let rules = policy.rules(self.direction).unwrap_or_default();
             let own = Some(policy.namespace.as_str());
             let matching = |rule: &Rule| rule.usable && self.rule_matches(rule, own);
             if let Some(rule) = rules.iter().position(matching) {
@@ -273,17 +270,9 @@ impl Evaluation<'_> {
     }
 
     /// Returns the decision of a tier; `None` if no rule matches, or if the first that matches passes.
-    fn tier(&self, tier: Tier, policies: &[TierPolicy]) -> Option<Decision> {
-        let mut ordered: Vec<_> = policies
-            .iter()
-            .filter(|policy| self.selects(&policy.namespaces, &policy.pods, self.subject))
-            .collect();
-        ordered.sort_by_key(|policy| (policy.priority, &policy.name));
-        for policy in ordered {
-            let rules = match self.direction {
-                Direction::Ingress => &policy.ingress,
-                Direction::Egress => &policy.egress,
-            };
+    fn tier(&self, tier: Tier) -> Option<Decision> {
+        for policy in self.cluster.selecting(tier, self.subject) {
+            let rules = policy.rules(self.direction);
             let Some(index) = rules.iter().position(|rule| self.tier_rule_matches(rule)) else {
                 continue;
             };
@@ -303,10 +292,6 @@ impl Evaluation<'_> {
         } else {
             rule.action == TierAction::Deny
         }
-    }
-
-    fn selects(&self, namespaces: &Selector, pods: &Selector, pod: &Pod) -> bool {
-        self.cluster.selects_namespace(namespaces, &pod.namespace) && pods.matches(&pod.labels)
     }
 
     /// Returns whether a rule of a policy in the namespace `own` matches.
@@ -348,9 +333,7 @@ impl Evaluation<'_> {
     fn named_through(&self, peer: &Peer) -> Option<&Pod> {
         match (self.direction, peer) {
             (Direction::Egress, Peer::Block(_)) => None,
-            (Direction::Egress, Peer::Pods { .. }) | (Direction::Ingress, _) => {
-                self.destination_pod()
-            }
+            _ => self.destination_pod(),
         }
     }
 

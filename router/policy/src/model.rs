@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::{Labels, Namespace, NetworkPolicy, Object, Pod, Rule, Selector};
+use crate::{Direction, Labels, Namespace, NetworkPolicy, Object, Pod, Rule, Selector};
 
 /// Namespaces by name.
 pub type Namespaces = BTreeMap<String, Namespace>;
@@ -97,19 +97,45 @@ impl Cluster {
             .map(|(_, policy)| policy.as_ref())
     }
 
+    /// Returns the policies that isolate a Pod in a direction, ordered by name.
+    pub fn isolating<'a>(
+        &'a self,
+        pod: &'a Pod,
+        direction: Direction,
+    ) -> impl Iterator<Item = &'a NetworkPolicy> {
+        self.policies_of(&pod.namespace)
+            .filter(move |it| it.rules(direction).is_some() && it.subjects.matches(&pod.labels))
+    }
+
+    /// Returns the policies of a tier. NetworkPolicies have another type, so their tier has none here.
+    pub(crate) fn tier(&self, tier: Tier) -> &[TierPolicy] {
+        match tier {
+            Tier::Admin => &self.admin,
+            Tier::Baseline => &self.baseline,
+            Tier::Namespace => &[],
+        }
+    }
+
+    /// Returns the policies of a tier that select a Pod, in the order of evaluation.
+    pub(crate) fn selecting(&self, tier: Tier, pod: &Pod) -> Vec<&TierPolicy> {
+        let mut policies = Vec::from_iter(self.tier(tier));
+        policies.retain(|it| {
+            self.selects_namespace(&it.namespaces, &pod.namespace) && it.pods.matches(&pod.labels)
+        });
+        policies.sort_by_key(|policy| (policy.priority, &policy.name));
+        policies
+    }
+
     /// Returns the cluster without Pods, and with only the policies that select this Pod. It decides about the Pod in the
     /// same way, at a cost that does not depend on the other policies.
     pub(crate) fn seen_by(&self, pod: &Pod) -> Self {
-        let own = self
-            .policies
-            .range((pod.namespace.clone(), String::new())..)
-            .take_while(|((of, _), _)| *of == pod.namespace);
+        let own = self.policies.range((pod.namespace.clone(), String::new())..);
+        let own = own.take_while(|((of, _), _)| *of == pod.namespace);
         let selecting = own.filter(|(_, policy)| policy.subjects.matches(&pod.labels));
+        let policies = selecting.map(|(key, policy)| (key.clone(), policy.clone()));
         Self {
             namespaces: self.namespaces.clone(),
-            policies: Arc::new(
-                selecting.map(|(key, policy)| (key.clone(), policy.clone())).collect(),
-            ),
+            policies: Arc::new(policies.collect()),
             admin: self.admin.clone(),
             baseline: self.baseline.clone(),
             ..Self::default()
@@ -167,6 +193,16 @@ pub struct TierPolicy {
     pub ingress: Vec<TierRule>,
     /// The rules for connections from the Pods.
     pub egress: Vec<TierRule>,
+}
+
+impl TierPolicy {
+    /// Returns the rules of a direction.
+    pub(crate) fn rules(&self, direction: Direction) -> &[TierRule] {
+        match direction {
+            Direction::Ingress => &self.ingress,
+            Direction::Egress => &self.egress,
+        }
+    }
 }
 
 /// A rule with an action.

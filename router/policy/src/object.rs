@@ -93,17 +93,8 @@ impl Pod {
 
 /// Returns the IPv6 link-local address that follows from a MAC address (RFC 4291, appendix A).
 pub const fn link_local([a, b, c, d, e, f]: [u8; 6]) -> Ipv6Addr {
-    let [first, second, fourth] = [[a ^ 2, b], [c, 0xff], [e, f]];
-    Ipv6Addr::new(
-        0xfe80,
-        0,
-        0,
-        0,
-        u16::from_be_bytes(first),
-        u16::from_be_bytes(second),
-        u16::from_be_bytes([0xfe, d]),
-        u16::from_be_bytes(fourth),
-    )
+    let octets = [0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f];
+    Ipv6Addr::from_bits(u128::from_be_bytes(octets))
 }
 
 /// A port of a container that has a name.
@@ -284,6 +275,16 @@ pub enum Direction {
     Ingress,
     /// Out of the Pod.
     Egress,
+}
+
+impl Direction {
+    /// Returns `ingress` or `egress`.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Ingress => "ingress",
+            Self::Egress => "egress",
+        }
+    }
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ pub(super) struct Installed {
     pub(super) ports: Table<String>,
 }
 
-/// The way to a new state.
+/// The transactions that lead to a new state, and their effect on existing connections.
 pub(super) struct Step {
     /// The tables after `changes`.
     pub(super) installed: Installed,
@@ -28,7 +28,7 @@ pub(super) struct Step {
     pub(super) moved: BTreeSet<IpAddr>,
 }
 
-/// The inputs of the rules besides the state.
+/// The settings and kernel features on which the generated rules depend, besides the state.
 pub(super) struct Rules<'a> {
     pub(super) options: &'a Options,
     /// Whether the kernel can log dropped packets, and reset TCP connections.
@@ -49,20 +49,16 @@ impl Rules<'_> {
                 (self.ruleset(selections, &state.cluster, &state), self.ports(&state.ports));
             let mut changes = vec![ruleset.transaction_from(None), ports.transaction_from(None)];
             changes.extend(nft::FORMER.iter().map(Transaction::deletion));
-            return Step {
-                installed: Installed { state, ruleset, ports },
-                changes,
-                tightening: Tightening::Anywhere,
-                moved: BTreeSet::new(),
-            };
+            let installed = Installed { state, ruleset, ports };
+            let (tightening, moved) = (Tightening::Anywhere, BTreeSet::new());
+            return Step { installed, changes, tightening, moved };
         };
-        // An excerpt may lack the Pods whose prefixes have rules.
-        let is_plain = [&before, &state]
-            .iter()
-            .all(|it| it.ports.values().all(|port| port.prefixes.is_empty()));
-        let excerpts = is_plain
-            .then(|| ruleset.excerpts(&before.cluster, &state.cluster, |pod| is_local(&state, pod)))
-            .flatten();
+        // Further prefixes of Pods have rules of their own, which an excerpt without those Pods would lose.
+        let has_prefixes =
+            before.ports.values().chain(state.ports.values()).any(|port| !port.prefixes.is_empty());
+        let excerpts =
+            || ruleset.excerpts(&before.cluster, &state.cluster, |pod| is_local(&state, pod));
+        let excerpts = (!has_prefixes).then(excerpts).flatten();
         let small = excerpts.and_then(|[old, new]| {
             let [old, new] = [(old, &before), (new, &state)]
                 .map(|(cluster, of)| self.ruleset(&mut Selections::default(), &cluster, of));
@@ -71,7 +67,7 @@ impl Rules<'_> {
         });
         let (policies, tightening) = if let Some((change, new)) = small {
             let tightening = new.tightening(&ruleset, &change);
-            ruleset.follow(&change, new);
+            ruleset.apply(&change, new);
             (change, tightening)
         } else {
             let old =
@@ -83,13 +79,9 @@ impl Rules<'_> {
         let [old, new] = nft::changed_ports(&before.ports, &state.ports);
         let excerpt = self.ports(&new);
         let change = excerpt.transaction_from(Some(&self.ports(&old)));
-        ports.follow(&change, excerpt);
-        Step {
-            installed: Installed { state, ruleset, ports },
-            changes: vec![policies, change],
-            tightening,
-            moved: moved(&old, &new),
-        }
+        ports.apply(&change, excerpt);
+        let installed = Installed { state, ruleset, ports };
+        Step { installed, changes: vec![policies, change], tightening, moved: moved(&old, &new) }
     }
 
     /// Compiles the cluster of a state, or an excerpt of it.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::policies::map_name;
 use super::{Command, Key, Port, Ruleset, Table, Transaction, pod_number};
+use crate::delta::changed_values;
 use crate::{Cluster, Delta, Direction, Family, NetworkPolicy, Pod};
 
 impl Ruleset {
@@ -33,8 +34,8 @@ impl Ruleset {
             };
             policies.iter().any(|[old, new]| directions(*old) != directions(*new))
         };
-        let maps = [Direction::Ingress, Direction::Egress].map(|way| {
-            [Family::V4, Family::V6].map(|family| self.sets.get(&map_name(way, family)))
+        let maps = [Direction::Ingress, Direction::Egress].map(|direction| {
+            [Family::V4, Family::V6].map(|family| self.sets.get(&map_name(direction, family)))
         });
         let class = |address: IpAddr| {
             maps.map(|[v4, v6]| {
@@ -54,7 +55,7 @@ impl Ruleset {
                 changed.extend(is_changed.then_some(pod));
             }
         }
-        // An element that two Pods share belongs to neither.
+        // If two Pods share an element, an excerpt with only one of them would wrongly add or delete it.
         let mut holders: BTreeMap<Key, usize> =
             changed.into_iter().flat_map(|pod| keys(pod)).map(|key| (key, 0)).collect();
         if !holders.is_empty() {
@@ -85,7 +86,7 @@ fn count<'a>(
     holders.values().copied().max().unwrap_or(0)
 }
 
-/// Returns what identifies a Pod in the elements of sets.
+/// Returns the keys that identify a Pod in the elements of sets.
 fn keys(pod: &Pod) -> impl Iterator<Item = Key> {
     pod.all_addresses().map(Key::Address).chain(pod.mac.map(|mac| Key::Pod(pod_number(mac))))
 }
@@ -96,30 +97,16 @@ pub fn changed_ports(
     before: &BTreeMap<String, Port>,
     after: &BTreeMap<String, Port>,
 ) -> [BTreeMap<String, Port>; 2] {
-    let mut old = before.iter().peekable();
-    let mut changed = Vec::new();
-    for (name, port) in after {
-        changed.extend(
-            std::iter::from_fn(|| old.next_if(|(other, _)| *other < name)).map(|(_, gone)| gone),
-        );
-        let known = old.next_if(|(other, _)| *other == name).map(|(_, known)| known);
-        if known != Some(port) {
-            changed.extend(known.into_iter().chain([port]));
-        }
-    }
-    changed.extend(old.map(|(_, gone)| gone));
-    let addresses: BTreeSet<_> = changed.into_iter().flat_map(|port| &port.addresses).collect();
+    let changed = changed_values(before, after).into_iter().flatten().flatten();
+    let addresses: BTreeSet<_> = changed.flat_map(|port| &port.addresses).collect();
     let is_concerned = |port: &Port| {
         !port.prefixes.is_empty()
             || !addresses.is_empty()
                 && port.addresses.iter().any(|address| addresses.contains(address))
     };
     [before, after].map(|ports| {
-        ports
-            .iter()
-            .filter(|(_, port)| is_concerned(port))
-            .map(|(name, port)| (name.clone(), port.clone()))
-            .collect()
+        let concerned = ports.iter().filter(|(_, port)| is_concerned(port));
+        concerned.map(|(name, port)| (name.clone(), port.clone())).collect()
     })
 }
 
@@ -131,20 +118,19 @@ impl Transaction {
 }
 
 impl<R> Table<R> {
-    /// Applies the transaction that leads to an excerpt.
-    pub fn follow(&mut self, transaction: &Transaction, excerpt: Self) {
+    /// Applies a transaction between two excerpts to the whole table. `excerpt` is the newer one.
+    pub fn apply(&mut self, transaction: &Transaction, excerpt: Self) {
         self.chains = excerpt.chains;
         for command in &transaction.commands {
             match command {
-                Command::AddElements(set, elements) => self
-                    .sets
-                    .get_mut(set)
-                    .into_iter()
-                    .for_each(|set| set.elements.extend(elements.iter().cloned())),
+                Command::AddElements(set, elements) => {
+                    for (key, value) in elements {
+                        self.insert(set, key.clone(), value.clone());
+                    }
+                }
                 Command::DeleteElements(set, elements) => {
-                    self.sets.get_mut(set).into_iter().for_each(|set| {
-                        elements.iter().for_each(|(key, _)| drop(set.elements.remove(key)))
-                    });
+                    let Some(set) = self.sets.get_mut(set) else { continue };
+                    elements.iter().for_each(|(key, _)| drop(set.elements.remove(key)));
                 }
                 Command::DeleteSet(set) => drop(self.sets.remove(set)),
                 _ => {}

@@ -31,10 +31,8 @@ pub(super) fn allow(table: &mut Table<String>, ports: &BTreeMap<String, Port>) {
         table.chains.insert(chain, vec![drop]);
     }
     for (name, _, prefix) in prefixes(ports) {
-        let (ip, raw) = (
-            FamilyWords::of(prefix.addr()).ip,
-            Key::RawRange(prefix.network(), prefix.broadcast()),
-        );
+        let ip = FamilyWords::of(prefix.addr()).ip;
+        let raw = Key::RawRange(prefix.network(), prefix.broadcast());
         let conditions = if prefix.addr().is_ipv4() {
             [
                 ("further_arp", format!("arp saddr ip {prefix}")),
@@ -49,18 +47,13 @@ pub(super) fn allow(table: &mut Table<String>, ports: &BTreeMap<String, Port>) {
             ]
         };
         for (chain, condition) in conditions {
-            table
-                .chains
-                .entry(chain.to_owned())
-                .or_default()
-                .insert(0, format!("iifname \"{name}\" {condition} return"));
+            table.chain(chain).insert(0, format!("iifname \"{name}\" {condition} return"));
         }
-        // The packet gets no number of a receiver, so its connection counts as for the Pod's own addresses.
-        let rules = table.chains.entry("receive".to_owned()).or_default();
-        rules.insert(
-            rules.len().saturating_sub(1),
-            format!("oifname \"{name}\" {ip} daddr {prefix} accept"),
-        );
+        // This precedes the rule that marks a packet with its receiver, so that policies track the connection as they
+        // do for the Pod's own addresses.
+        let rules = table.chain("receive");
+        let before_last = rules.len().saturating_sub(1);
+        rules.insert(before_last, format!("oifname \"{name}\" {ip} daddr {prefix} accept"));
     }
 }
 
@@ -74,28 +67,22 @@ impl Ruleset {
         {
             for (_, port, prefix) in prefixes(ports) {
                 let class = port.addresses.first().and_then(|address| {
-                    self.sets
-                        .get(&map_name(direction, Family::of(*address)))?
-                        .elements
-                        .get(&Key::Address(*address))
+                    let map = self.sets.get(&map_name(direction, Family::of(*address)))?;
+                    map.elements.get(&Key::Address(*address))
                 });
                 if let Some(Some(Value::Jump(chain))) = class {
-                    lines.push(Line::new(
-                        vec![Match::Prefix(end, prefix)],
-                        Action::Jump(chain.clone()),
-                    ));
+                    let jump = Action::Jump(chain.clone());
+                    lines.push(Line::new(vec![Match::Prefix(end, prefix)], jump));
                     // A connection that was cut must not be resumed from its other end.
                     let untracked = |end| {
-                        Line::new(
-                            vec![Match::Untracked, Match::Prefix(end, prefix)],
-                            Action::Drop(UNTRACKED),
-                        )
+                        let matches = vec![Match::Untracked, Match::Prefix(end, prefix)];
+                        Line::new(matches, Action::Drop(UNTRACKED))
                     };
                     lines.splice(..0, [End::Source, End::Destination].map(untracked));
                 }
             }
         }
-        self.chains.entry(BASE.to_owned()).or_default().extend(lines);
+        self.append(BASE, lines);
         self
     }
 }

@@ -59,12 +59,6 @@ pub enum PacketVerdict {
     Dropped,
 }
 
-/// The result of a chain.
-enum Outcome {
-    Decided(PacketVerdict),
-    Returned,
-}
-
 /// The maximum depth of jumps in the kernel.
 const DEPTH_MAX: usize = 16;
 
@@ -72,10 +66,7 @@ impl Ruleset {
     /// Returns the verdict on a packet. A ruleset with a dangling or circular reference drops everything, because
     /// the kernel would have refused it.
     pub fn run(&self, packet: &Packet) -> PacketVerdict {
-        match self.chain(BASE, packet, 0) {
-            Outcome::Decided(verdict) => verdict,
-            Outcome::Returned => PacketVerdict::Passed,
-        }
+        self.run_chain(BASE, packet, 0).unwrap_or(PacketVerdict::Passed)
     }
 
     /// Returns a function that tells whether policies apply to a Pod of the node in either direction.
@@ -89,47 +80,36 @@ impl Ruleset {
         }
     }
 
-    fn chain(&self, name: &str, packet: &Packet, depth: usize) -> Outcome {
+    /// Returns the verdict of a chain, or `None` if the packet returns to the calling chain.
+    fn run_chain(&self, name: &str, packet: &Packet, depth: usize) -> Option<PacketVerdict> {
         let Some(lines) = self.chains.get(name).filter(|_| depth < DEPTH_MAX) else {
-            return Outcome::Decided(PacketVerdict::Dropped);
+            return Some(PacketVerdict::Dropped);
+        };
+        let jump = |chain: &str| self.run_chain(chain, packet, depth + 1);
+        // Jumps to the chain that a map has for a Pod, if it has one.
+        let look_up = |map: &str, key| match self.sets.get(map).map(|map| map.elements.get(&key)) {
+            None => Some(PacketVerdict::Dropped),
+            Some(Some(Some(Value::Jump(chain)))) => jump(chain),
+            Some(_) => None,
         };
         for line in lines.iter().filter(|line| self.matches(line, packet)) {
-            match &line.action {
-                Action::Accept => return Outcome::Decided(PacketVerdict::Passed),
-                Action::Drop(_) => return Outcome::Decided(PacketVerdict::Dropped),
-                Action::Statement(_) => {}
-                Action::Return => return Outcome::Returned,
-                Action::Jump(chain) => {
-                    if let outcome @ Outcome::Decided(_) = self.chain(chain, packet, depth + 1) {
-                        return outcome;
-                    }
-                }
-                Action::Goto(chain) => return self.chain(chain, packet, depth + 1),
-                Action::Lookup(end, _, map) => {
-                    let outcome = self.lookup(map, &Key::Address(packet.end(*end)), packet, depth);
-                    if let Outcome::Decided(_) = outcome {
-                        return outcome;
-                    }
-                }
+            let verdict = match &line.action {
+                Action::Accept => Some(PacketVerdict::Passed),
+                Action::Drop(_) => Some(PacketVerdict::Dropped),
+                Action::Statement(_) => None,
+                Action::Return => return None,
+                Action::Jump(chain) => jump(chain),
+                Action::Goto(chain) => return jump(chain),
+                Action::Lookup(end, _, map) => look_up(map, Key::Address(packet.end(*end))),
                 Action::LookupReceiver(map) => {
-                    let Some(receiver) = packet.receiver else { continue };
-                    let outcome = self.lookup(map, &Key::Pod(receiver), packet, depth);
-                    if let Outcome::Decided(_) = outcome {
-                        return outcome;
-                    }
+                    packet.receiver.and_then(|receiver| look_up(map, Key::Pod(receiver)))
                 }
+            };
+            if verdict.is_some() {
+                return verdict;
             }
         }
-        Outcome::Returned
-    }
-
-    /// Evaluates the packet in the chain that a map has for a Pod, if it has one.
-    fn lookup(&self, map: &str, key: &Key, packet: &Packet, depth: usize) -> Outcome {
-        let Some(map) = self.sets.get(map) else { return Outcome::Decided(PacketVerdict::Dropped) };
-        match map.elements.get(key) {
-            Some(Some(Value::Jump(chain))) => self.chain(chain, packet, depth + 1),
-            _ => Outcome::Returned,
-        }
+        None
     }
 
     fn matches(&self, line: &Line, packet: &Packet) -> bool {

@@ -11,7 +11,7 @@ use weft_layout::CHECK_MAC;
 use weft_layout::rules::FamilyWords;
 
 use super::policies::isolated_name;
-use super::{ARRIVED, BASE, INPUT, Key, Line, Ruleset, Set};
+use super::{ARRIVED, BASE, INPUT, Key, Line, Ruleset};
 use crate::Family;
 
 /// The reasons for drops: the suffix of the chain that drops the packet, and the text for `weft policy drops`.
@@ -20,7 +20,7 @@ pub(super) const REASONS: [(&str, &str); 2] = [
     ("spoofed", "an address of the mesh, on an interface outside of it"),
 ];
 
-/// The host's place between the mesh and other networks.
+/// The host's role as a gateway between the mesh and other networks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Gateway {
     /// The host's own addresses in the mesh.
@@ -56,11 +56,8 @@ impl Ruleset {
             let (FamilyWords { ip, address_type, .. }, family) =
                 (FamilyWords::of(range.addr()), Family::of(range.addr()));
             let own = external.iter().filter(|address| range.contains(*address));
-            let elements = own.map(|address| (Key::Address(*address), None)).collect();
-            self.sets.insert(
-                format!("external_{ip}"),
-                Set { kind: format!("type {address_type}"), elements },
-            );
+            let keys = own.copied().map(Key::Address);
+            self.add_set(&format!("external_{ip}"), &format!("type {address_type}"), keys);
             let spoofed = format!("{foreign} {ip} saddr != @external_{ip} goto drop_spoofed");
             // Whatever its destination is, the packet would open a connection whose replies pass the Pod's policies.
             forwarded.push(format!("{ip} saddr {range} {spoofed}"));
@@ -80,44 +77,29 @@ impl Ruleset {
         // Not `established`: connections from outside end when the host is no longer exposed.
         let expected = ["ct direction reply", "ct state related", "ct status dnat"];
         admit.extend(expected.map(|condition| format!("{condition} return")));
-        let exposed = gateway.exposed_to.iter();
-        admit
-            .extend(exposed.map(|to| {
-                format!("{} saddr {} return", FamilyWords::of(to.addr()).ip, to.trunc())
-            }));
+        for to in gateway.exposed_to.iter().map(IpNet::trunc) {
+            admit.push(format!("{} saddr {to} return", FamilyWords::of(to.addr()).ip));
+        }
         admit.push("goto drop_unexposed".to_owned());
 
         // This comes before established flows, which connection tracking recognises by their addresses alone.
-        let first = format!("{foreign} jump from_outside");
-        self.chains.entry(BASE.to_owned()).or_default().splice(
-            ..0,
-            [first.into(), format!("ct status & {ENDING:#x} != 0 jump ending").into()],
-        );
-        let ending = ["iifname", "oifname"]
-            .map(|side| format!("{side} \"{bridge}\" meta l4proto 17 counter drop"));
-        let test = |family| {
-            format!(
-                "iifname \"{bridge}\" ether saddr {CHECK_MAC} meta nfproto {family} counter drop"
-            )
-        };
-        let tests = if gateway.addresses.is_empty() {
-            Vec::new()
-        } else {
-            ["ipv4", "ipv6"].map(test).into()
-        };
-        let chains = [
-            ("from_outside", forwarded),
-            ("admit", admit),
-            ("ending", ending.into()),
-            (INPUT, input),
-            (ARRIVED, tests),
+        let first = [
+            format!("{foreign} jump from_outside"),
+            format!("ct status & {ENDING:#x} != 0 jump ending"),
         ];
-        let chains = chains.map(|(name, rules)| (name.to_owned(), rules));
-        let drops =
-            REASONS.map(|(reason, _)| (format!("drop_{reason}"), vec!["counter drop".to_owned()]));
-        for (name, rules) in chains.into_iter().chain(drops).filter(|(_, rules)| !rules.is_empty())
-        {
-            self.chains.insert(name, rules.into_iter().map(Line::from).collect());
+        self.chain(BASE).splice(..0, first.map(Line::from));
+        self.append("from_outside", forwarded);
+        self.append("admit", admit);
+        let ending = |side| format!("{side} \"{bridge}\" meta l4proto 17 counter drop");
+        self.append("ending", ["iifname", "oifname"].map(ending));
+        if !gateway.addresses.is_empty() {
+            let from_test_port = format!("iifname \"{bridge}\" ether saddr {CHECK_MAC}");
+            let test = |family| format!("{from_test_port} meta nfproto {family} counter drop");
+            self.append(ARRIVED, ["ipv4", "ipv6"].map(test));
+            self.append(INPUT, input);
+        }
+        for (reason, _) in REASONS {
+            self.append(&format!("drop_{reason}"), ["counter drop".to_owned()]);
         }
         self
     }

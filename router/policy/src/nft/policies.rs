@@ -6,11 +6,11 @@ use sha2::{Digest, Sha256};
 
 use super::selections::{Scope, Selections, Update};
 use super::{
-    Action, BASE, End, Key, Keys, Line, Match, POLICIES, Ruleset, Set, Value, pod_number, prefixes,
+    Action, BASE, End, Key, Keys, Line, Match, POLICIES, Ruleset, Value, pod_number, prefixes,
 };
 use crate::{
     Cluster, Direction, Family, IpBlock, Peer, Pod, PolicyRef, PortMatch, Protocol, Rule, Selector,
-    Tier, TierAction, TierPolicy,
+    Tier, TierAction,
 };
 
 /// Both address families.
@@ -41,7 +41,7 @@ impl Ruleset {
         let mut compiler = Compiler {
             cluster,
             pods: Update::new(&mut before, cluster, is_local),
-            ruleset: Self { id: &POLICIES, sets: BTreeMap::new(), chains: BTreeMap::new() },
+            ruleset: Self::new(&POLICIES),
         };
         compiler.base(bridge);
         for direction in [Direction::Egress, Direction::Ingress] {
@@ -55,7 +55,7 @@ impl Ruleset {
     #[must_use]
     pub fn with_resets(mut self) -> Self {
         let reset = Line::from("meta l4proto 6 reject with tcp reset".to_owned());
-        self.chains.entry(format!("drop_{UNTRACKED}")).or_default().insert(0, reset);
+        self.chain(&format!("drop_{UNTRACKED}")).insert(0, reset);
         self
     }
 }
@@ -95,7 +95,7 @@ impl<'a> Compiler<'a> {
             line(vec![Match::NeighbourDiscovery], Action::Accept, "neighbour discovery"),
             line(vec![Match::Igmp], Action::Accept, "IGMP"),
         ];
-        self.add_set(RECEIVERS.to_owned(), format!("{} : verdict", type_of(Keys::Receivers)), []);
+        self.ruleset.add_set(RECEIVERS, &format!("{} : verdict", type_of(Keys::Receivers)), []);
         for family in FAMILIES {
             // A connection that was cut must not be resumed from its other end.
             for end in [End::Source, End::Destination] {
@@ -105,22 +105,19 @@ impl<'a> Compiler<'a> {
                 let line = line(matches, action, "TCP without a tracked connection");
                 lines.push(Line { counted: true, ..line });
             }
-            self.add_set(isolated_name(family), type_of(Keys::Addresses(family)).to_owned(), []);
+            self.ruleset.add_set(&isolated_name(family), type_of(Keys::Addresses(family)), []);
         }
         for direction in [Direction::Egress, Direction::Ingress] {
             for family in FAMILIES {
                 let map = map_name(direction, family);
-                self.add_set(
-                    map.clone(),
-                    format!("{} : verdict", type_of(Keys::Addresses(family))),
-                    [],
-                );
+                let kind = format!("{} : verdict", type_of(Keys::Addresses(family)));
+                self.ruleset.add_set(&map, &kind, []);
                 let action = Action::Lookup(own_end(direction), family, map);
                 lines.push(line(Vec::new(), action, ""));
             }
         }
         self.ruleset.chains.insert(BASE.to_owned(), lines);
-        for reason in [word(Direction::Ingress), word(Direction::Egress), UNTRACKED] {
+        for reason in [Direction::Ingress.as_str(), Direction::Egress.as_str(), UNTRACKED] {
             self.ruleset.chains.insert(format!("drop_{reason}"), vec!["drop".to_owned().into()]);
         }
     }
@@ -133,43 +130,23 @@ impl<'a> Compiler<'a> {
             if class.0.is_empty() {
                 continue;
             }
-            let chain = match chains.get(&class) {
-                Some(chain) => String::clone(chain),
-                None => {
-                    let chain = self.chain(direction, &class);
-                    chains.insert(class, chain.clone());
-                    chain
-                }
-            };
+            let chain =
+                chains.entry(class).or_insert_with_key(|it| self.chain(direction, it)).clone();
+            let (ruleset, jump) = (&mut self.ruleset, Some(Value::Jump(chain)));
             if let Some(mac) = pod.mac.filter(|_| direction == Direction::Ingress) {
-                self.insert(RECEIVERS, Key::Pod(pod_number(mac)), Some(Value::Jump(chain.clone())));
+                ruleset.insert(RECEIVERS, Key::Pod(pod_number(mac)), jump.clone());
             }
             for address in pod.all_addresses() {
-                let map = map_name(direction, Family::of(address));
-                self.insert(&map, Key::Address(address), Some(Value::Jump(chain.clone())));
-                self.insert(&isolated_name(Family::of(address)), Key::Address(address), None);
+                let family = Family::of(address);
+                ruleset.insert(&map_name(direction, family), Key::Address(address), jump.clone());
+                ruleset.insert(&isolated_name(family), Key::Address(address), None);
             }
         }
-    }
-
-    /// Adds an element to a set or map that `base` created.
-    fn insert(&mut self, set: &str, key: Key, value: Option<Value>) {
-        if let Some(set) = self.ruleset.sets.get_mut(set) {
-            set.elements.insert(key, value);
-        }
-    }
-
-    fn add_set(&mut self, name: String, kind: String, keys: impl IntoIterator<Item = Key>) {
-        let elements = keys.into_iter().map(|key| (key, None)).collect();
-        self.ruleset.sets.insert(name, Set { kind, elements });
     }
 
     fn class(&self, direction: Direction, pod: &Pod) -> Class {
-        let mut class = Vec::new();
-        class.extend(self.tier_class(Tier::Admin, direction, pod));
-        let isolating = self.cluster.policies_of(&pod.namespace).filter(|policy| {
-            policy.rules(direction).is_some() && policy.subjects.matches(&pod.labels)
-        });
+        let mut class = self.tier_class(Tier::Admin, direction, pod);
+        let isolating = self.cluster.isolating(pod, direction);
         let isolating: Vec<_> = isolating.map(|policy| (Tier::Namespace, policy.into())).collect();
         // The baseline applies only if no NetworkPolicy isolates the Pod.
         if isolating.is_empty() {
@@ -179,26 +156,10 @@ impl<'a> Compiler<'a> {
         Class(class)
     }
 
-    fn tier(&self, tier: Tier) -> &'a [TierPolicy] {
-        match tier {
-            Tier::Admin => &self.cluster.admin,
-            Tier::Baseline => &self.cluster.baseline,
-            Tier::Namespace => &[],
-        }
-    }
-
     /// Returns the policies of a tier that have rules for the Pod, in the order of evaluation.
     fn tier_class(&self, tier: Tier, direction: Direction, pod: &Pod) -> Vec<(Tier, PolicyRef)> {
-        let mut policies: Vec<_> = self
-            .tier(tier)
-            .iter()
-            .filter(|policy| {
-                !policy.rules(direction).is_empty()
-                    && self.cluster.selects_namespace(&policy.namespaces, &pod.namespace)
-                    && policy.pods.matches(&pod.labels)
-            })
-            .collect();
-        policies.sort_by_key(|policy| (policy.priority, &policy.name));
+        let mut policies = self.cluster.selecting(tier, pod);
+        policies.retain(|policy| !policy.rules(direction).is_empty());
         policies.into_iter().map(|policy| (tier, policy.into())).collect()
     }
 
@@ -229,7 +190,7 @@ impl<'a> Compiler<'a> {
                 counted: true,
                 comment: comment("isolated", direction, None),
                 policies: isolating,
-                ..Line::new(Vec::new(), Action::Drop(word(direction)))
+                ..Line::new(Vec::new(), Action::Drop(direction.as_str()))
             });
         }
         let passes = |line: &Line| line.action == Action::Goto(after_pass.clone());
@@ -275,13 +236,12 @@ impl<'a> Compiler<'a> {
         after_pass: &str,
         lines: &mut Vec<Line>,
     ) {
-        let Some(policy) = self.tier(tier).iter().find(|known| known.name == policy.name) else {
-            return;
-        };
+        let known = self.cluster.tier(tier).iter().find(|known| known.name == policy.name);
+        let Some(policy) = known else { return };
         for (index, rule) in policy.rules(direction).iter().enumerate() {
             let action = match rule.action {
                 TierAction::Accept => Action::Return,
-                TierAction::Deny => Action::Drop(word(direction)),
+                TierAction::Deny => Action::Drop(direction.as_str()),
                 TierAction::Pass if tier == Tier::Baseline => Action::Return,
                 TierAction::Pass => Action::Goto(after_pass.to_owned()),
             };
@@ -372,10 +332,9 @@ impl<'a> Compiler<'a> {
     fn pods(&mut self, scope: Scope<'_>, family: Family) -> String {
         let name = format!("pods{}_{}", digit(family), hash(&scope));
         if !self.ruleset.sets.contains_key(&name) {
-            let keys = self
-                .pods
-                .keys(&name, scope, |pod| addresses(pod, family).map(Key::Address).collect());
-            self.add_set(name.clone(), type_of(Keys::Addresses(family)).to_owned(), keys);
+            let keys_of = |pod: &Pod| addresses(pod, family).map(Key::Address).collect();
+            let keys = self.pods.keys(&name, scope, keys_of);
+            self.ruleset.add_set(&name, type_of(Keys::Addresses(family)), keys);
         }
         name
     }
@@ -385,7 +344,7 @@ impl<'a> Compiler<'a> {
         let name = format!("block{}_{}", digit(family), hash(block));
         if !self.ruleset.sets.contains_key(&name) {
             let kind = format!("{}; flags interval", type_of(Keys::Addresses(family)));
-            self.add_set(name.clone(), kind, prefixes::of(block).into_iter().map(Key::Prefix));
+            self.ruleset.add_set(&name, &kind, prefixes::of(block).into_iter().map(Key::Prefix));
         }
         name
     }
@@ -419,18 +378,9 @@ impl<'a> Compiler<'a> {
                 Named::Selected(scope) => self.pods.keys(&set, *scope, ports_of),
             };
             let kind = format!("{} . inet_proto . inet_service", type_of(keys));
-            self.add_set(set.clone(), kind, ports);
+            self.ruleset.add_set(&set, &kind, ports);
         }
         Match::NamedPort(keys, set)
-    }
-}
-
-impl TierPolicy {
-    fn rules(&self, direction: Direction) -> &[crate::TierRule] {
-        match direction {
-            Direction::Ingress => &self.ingress,
-            Direction::Egress => &self.egress,
-        }
     }
 }
 
@@ -523,15 +473,8 @@ const fn type_of(keys: Keys) -> &'static str {
     }
 }
 
-const fn word(direction: Direction) -> &'static str {
-    match direction {
-        Direction::Ingress => "ingress",
-        Direction::Egress => "egress",
-    }
-}
-
 pub(super) fn map_name(direction: Direction, family: Family) -> String {
-    format!("{}{}", word(direction), digit(family))
+    format!("{}{}", direction.as_str(), digit(family))
 }
 
 pub(super) fn isolated_name(family: Family) -> String {
@@ -549,7 +492,7 @@ const fn digit(family: Family) -> char {
 /// are kept, so that no name can end the comment in a script for `nft`.
 fn comment(name: &str, direction: Direction, index: Option<usize>) -> String {
     let index = index.map(|index| format!("[{index}]")).unwrap_or_default();
-    let end = format!(" {}{index}", word(direction));
+    let end = format!(" {}{index}", direction.as_str());
     let room = COMMENT_MAX.saturating_sub(end.len());
     let allowed = |letter: &char| letter.is_ascii_alphanumeric() || "-._:/".contains(*letter);
     let mut text: String = name.chars().filter(allowed).take(room).collect();

@@ -14,7 +14,7 @@ use ipnet::IpNet;
 use weft_layout::ROUTE_PORT;
 use weft_layout::rules::PORTS;
 
-use super::{Key, Set, Table, Value, pod_number};
+use super::{Key, Table, Value, pod_number};
 
 /// The set with the ports of kernel paths through which the daemon has recently sent a probe. Only these carry packets of
 /// Pods, so the paths close by themselves when the daemon is killed and can no longer withdraw its trust in a peer.
@@ -36,59 +36,49 @@ pub struct Port {
 /// Returns the content of the table for these ports, by the names of their interfaces. Other interfaces with the name of a
 /// Pod's port forward nothing.
 pub fn ports(ports: &BTreeMap<String, Port>) -> Table<String> {
-    let set = |(name, kind): (&str, &str)| {
-        (name.to_owned(), Set { kind: kind.to_owned(), elements: BTreeMap::new() })
-    };
+    let mut table = Table::new(&PORTS);
     // The kernel adds the elements. One that is unused for a minute is deleted; its burst is full again by then.
     // Without `gc-interval`, the kernel would search each set for such elements every second.
     let limited = "type ifname; size 65535; flags dynamic,timeout; timeout 1m; gc-interval 1m";
     // Twice the longest interval between probes on a kernel path.
     let probed = "type ifname; size 4096; flags dynamic,timeout; timeout 3s; gc-interval 1m";
     let limits = LIMITS.map(|(name, _)| (name, limited));
-    let mut sets: BTreeMap<_, _> =
-        SETS.into_iter().chain(limits).chain([(PROBED, probed)]).map(set).collect();
-    let mut add = |set: &str, key, value| {
-        if let Some(set) = sets.get_mut(set) {
-            set.elements.insert(key, value);
-        }
-    };
+    for (name, kind) in SETS.into_iter().chain(limits).chain([(PROBED, probed)]) {
+        table.add_set(name, kind, []);
+    }
     // A table that replaces another one must not drop packets until the next probe.
     for name in ["weft-vxlan4", "weft-vxlan6", ROUTE_PORT] {
-        add(PROBED, Key::Interface(name.to_owned()), None);
+        table.insert(PROBED, Key::Interface(name.to_owned()), None);
     }
     for (name, port) in ports {
         let interface = Key::Interface(name.clone());
         let number = pod_number(port.mac);
         let with = |parts: &[Key]| Key::All([std::slice::from_ref(&interface), parts].concat());
-        add("ports", interface.clone(), None);
-        add("macs", with(&[Key::Mac(port.mac)]), None);
-        add("numbers", interface.clone(), Some(Value::Pod(number)));
-        add("members", with(&[Key::Pod(number)]), None);
+        table.insert("ports", interface.clone(), None);
+        table.insert("macs", with(&[Key::Mac(port.mac)]), None);
+        table.insert("numbers", interface.clone(), Some(Value::Pod(number)));
+        table.insert("members", with(&[Key::Pod(number)]), None);
         for &address in &port.addresses {
             let (set, owners, actual) = match address {
                 IpAddr::V4(_) => ("ipv4", "owners4", "actual4"),
                 IpAddr::V6(_) => ("ipv6", "owners6", "actual6"),
             };
-            add(set, with(&[Key::Mac(port.mac), Key::Address(address)]), None);
-            add(actual, Key::Address(address), Some(Value::Mac(port.mac)));
-            add(owners, Key::Raw(address), Some(Value::Pod(number)));
+            table.insert(set, with(&[Key::Mac(port.mac), Key::Address(address)]), None);
+            table.insert(actual, Key::Address(address), Some(Value::Mac(port.mac)));
+            table.insert(owners, Key::Raw(address), Some(Value::Pod(number)));
         }
     }
-    let rule = |rule: &&str| match LIMITS
-        .iter()
-        .find(|(name, _)| rule.strip_prefix("limit ") == Some(name))
-    {
-        Some((name, rate)) => {
-            format!("update @{name} {{ iifname limit rate over {rate} }} goto drop_rate")
-        }
-        None => (*rule).to_owned(),
+    let expand = |rule: &&str| {
+        let limit = LIMITS.iter().find(|(name, _)| rule.strip_prefix("limit ") == Some(name));
+        let Some((name, rate)) = limit else { return (*rule).to_owned() };
+        format!("update @{name} {{ iifname limit rate over {rate} }} goto drop_rate")
     };
-    let chains =
-        CHAINS.iter().map(|(name, rules)| ((*name).to_owned(), rules.iter().map(rule).collect()));
-    let drops = REASONS
-        .iter()
-        .map(|(reason, _)| (format!("drop_{reason}"), vec!["counter drop".to_owned()]));
-    let mut table = Table { id: &PORTS, sets, chains: chains.chain(drops).collect() };
+    for (name, rules) in CHAINS {
+        table.append(name, rules.iter().map(expand));
+    }
+    for (reason, _) in REASONS {
+        table.append(&format!("drop_{reason}"), ["counter drop"]);
+    }
     super::further::allow(&mut table, ports);
     table
 }

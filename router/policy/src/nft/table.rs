@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use weft_layout::Mac;
 use weft_layout::rules::TableId;
 
 use super::LOG_GROUP;
@@ -126,6 +127,36 @@ impl Transaction {
     }
 }
 
+impl<R> Table<R> {
+    /// Creates a table without sets and chains.
+    pub fn new(id: &'static TableId) -> Self {
+        Self { id, sets: BTreeMap::new(), chains: BTreeMap::new() }
+    }
+
+    /// Adds a set with these keys, or an empty map. `kind` is as in [`Set::kind`].
+    pub fn add_set(&mut self, name: &str, kind: &str, keys: impl IntoIterator<Item = Key>) {
+        let elements = keys.into_iter().map(|key| (key, None)).collect();
+        self.sets.insert(name.to_owned(), Set { kind: kind.to_owned(), elements });
+    }
+
+    /// Adds an element to a set or map, if the table has one of this name.
+    pub fn insert(&mut self, set: &str, key: Key, value: Option<Value>) {
+        if let Some(set) = self.sets.get_mut(set) {
+            set.elements.insert(key, value);
+        }
+    }
+
+    /// Returns the rules of a chain, and creates the chain if it is missing.
+    pub fn chain(&mut self, name: &str) -> &mut Vec<R> {
+        self.chains.entry(name.to_owned()).or_default()
+    }
+
+    /// Appends rules to a chain, and creates the chain if it is missing.
+    pub fn append(&mut self, chain: &str, rules: impl IntoIterator<Item: Into<R>>) {
+        self.chain(chain).extend(rules.into_iter().map(Into::into));
+    }
+}
+
 impl<R: fmt::Display + PartialEq> Table<R> {
     /// Returns the transaction that turns `old` into this content. `None` means an unknown state of the kernel.
     ///
@@ -135,7 +166,7 @@ impl<R: fmt::Display + PartialEq> Table<R> {
         if old.is_none() {
             commands.extend([Command::Delete, Command::Create]);
         }
-        let nothing = Self { id: self.id, sets: BTreeMap::new(), chains: BTreeMap::new() };
+        let nothing = Self::new(self.id);
         let old = old.unwrap_or(&nothing);
         let sets = self.sets.iter().filter(|(name, _)| !old.sets.contains_key(*name));
         commands.extend(sets.map(|(name, set)| Command::AddSet(name.clone(), set.kind.clone())));
@@ -271,9 +302,7 @@ impl fmt::Display for Key {
             Self::Protocol(protocol) => write!(f, "{}", protocol.number()),
             Self::Port(port) => write!(f, "{port}"),
             Self::Interface(name) => write!(f, "\"{name}\""),
-            Self::Mac([a, b, c, d, e, g]) => {
-                write!(f, "{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{g:02x}")
-            }
+            Self::Mac(mac) => write!(f, "{}", Mac::new(*mac)),
             Self::All(parts) => {
                 for (index, part) in parts.iter().enumerate() {
                     write!(f, "{}{part}", if index == 0 { "" } else { " . " })?;

@@ -31,6 +31,15 @@ impl Reader {
         self.push(Severity::Invalid, field, message.into());
     }
 
+    /// Returns the value of a result. An error is reported as the rule that the field breaks.
+    pub(super) fn check<T>(
+        &mut self,
+        field: &str,
+        result: Result<T, impl Into<String>>,
+    ) -> Option<T> {
+        result.map_err(|rule| self.invalid(field, rule)).ok()
+    }
+
     pub(super) fn unknown(&mut self, field: &str, message: impl Into<String>) {
         self.push(Severity::Unknown, field, message.into());
     }
@@ -69,10 +78,7 @@ pub(super) struct Fields<'v> {
 impl<'v> Fields<'v> {
     /// Creates a reader for the fields of `value` at `path`.
     pub(super) fn new(reader: &mut Reader, value: &'v Value, path: &str) -> Self {
-        let map = value.as_object();
-        if map.is_none() {
-            reader.invalid(path, "must be an object");
-        }
+        let map = reader.check(path, value.as_object().ok_or("must be an object"));
         Self { path: path.to_owned(), map, known: BTreeSet::new() }
     }
 
@@ -103,19 +109,12 @@ impl<'v> Fields<'v> {
 
     pub(super) fn text(&mut self, reader: &mut Reader, key: &'static str) -> Option<&'v str> {
         let value = self.value(key)?;
-        let text = value.as_str();
-        if text.is_none() {
-            reader.invalid(&self.at(key), not_a_string(value));
-        }
-        text
+        reader.check(&self.at(key), string(value))
     }
 
     pub(super) fn boolean(&mut self, reader: &mut Reader, key: &'static str) -> Option<bool> {
         let value = self.value(key)?.as_bool();
-        if value.is_none() {
-            reader.invalid(&self.at(key), "must be true or false");
-        }
-        value
+        reader.check(&self.at(key), value.ok_or("must be true or false"))
     }
 
     /// Returns the elements of a list, each with its path. An absent list is empty.
@@ -125,16 +124,21 @@ impl<'v> Fields<'v> {
         key: &'static str,
     ) -> Vec<(&'v Value, String)> {
         let path = self.at(key);
-        match self.value(key).map(Value::as_array) {
-            Some(Some(list)) => {
-                list.iter().enumerate().map(|(i, value)| (value, format!("{path}[{i}]"))).collect()
-            }
-            Some(None) => {
-                reader.invalid(&path, "must be a list");
-                Vec::new()
-            }
-            None => Vec::new(),
-        }
+        let Some(value) = self.value(key) else { return Vec::new() };
+        let list =
+            reader.check(&path, value.as_array().ok_or("must be a list")).into_iter().flatten();
+        list.enumerate().map(|(i, value)| (value, format!("{path}[{i}]"))).collect()
+    }
+
+    /// Reads each element of a list with `read`, which gets its value and its path. Invalid elements are left out.
+    pub(super) fn each<T>(
+        &mut self,
+        reader: &mut Reader,
+        key: &'static str,
+        read: impl Fn(&mut Reader, &Value, &str) -> Option<T>,
+    ) -> Vec<T> {
+        let list = self.list(reader, key).into_iter();
+        list.filter_map(|(value, path)| read(reader, value, &path)).collect()
     }
 
     pub(super) fn object(&mut self, reader: &mut Reader, key: &'static str) -> Option<Self> {
@@ -150,18 +154,11 @@ impl<'v> Fields<'v> {
     ) -> Vec<(&'v str, &'v str)> {
         let path = self.at(key);
         let Some(value) = self.value(key) else { return Vec::new() };
-        let Some(map) = value.as_object() else {
-            reader.invalid(&path, "must be an object");
-            return Vec::new();
+        let map = reader.check(&path, value.as_object().ok_or("must be an object"));
+        let text = |(name, value): (&'v String, _)| {
+            Some((name.as_str(), reader.check(&format!("{path}[{name}]"), string(value))?))
         };
-        let mut texts = Vec::with_capacity(map.len());
-        for (name, value) in map {
-            match value.as_str() {
-                Some(text) => texts.push((name.as_str(), text)),
-                None => reader.invalid(&format!("{path}[{name}]"), not_a_string(value)),
-            }
-        }
-        texts
+        map.into_iter().flatten().filter_map(text).collect()
     }
 
     /// Reports fields that were neither read nor declared.
@@ -189,10 +186,17 @@ pub(super) fn one_of(value: &Value, words: &[&str]) -> String {
     format!("must be {} or {last}{hint}", others.join(", "))
 }
 
-/// Returns the advice for a common mistake in YAML: a value that needs quotes.
-fn not_a_string(value: &Value) -> &'static str {
+/// Returns the text of a string. The error has advice for a common mistake in YAML: a value that needs quotes.
+fn string(value: &Value) -> Result<&str, &'static str> {
     match value {
-        Value::Bool(_) | Value::Number(_) => "must be a string: put it in quotes",
-        Value::Null | Value::String(_) | Value::Array(_) | Value::Object(_) => "must be a string",
+        Value::String(text) => Ok(text),
+        Value::Bool(_) | Value::Number(_) => Err("must be a string: put it in quotes"),
+        Value::Null | Value::Array(_) | Value::Object(_) => Err("must be a string"),
     }
+}
+
+/// Returns a port number, or the rule that the value breaks.
+pub(super) fn port_number(value: Option<&Value>) -> Result<u16, &'static str> {
+    let number = value.and_then(Value::as_u64).and_then(|number| u16::try_from(number).ok());
+    number.filter(|number| *number != 0).ok_or("must be a number from 1 to 65535")
 }

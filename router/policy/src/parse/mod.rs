@@ -173,12 +173,8 @@ fn take_apart(
         && let Some(Value::Array(items)) = value.get("items")
     {
         let of_item = |(index, item): (usize, &Value)| {
-            take_apart(
-                source,
-                &format!("{called}, items[{index}]"),
-                item.clone(),
-                item_kind(&value),
-            )
+            let called = format!("{called}, items[{index}]");
+            take_apart(source, &called, item.clone(), item_kind(&value))
         };
         return items.iter().enumerate().flat_map(of_item).collect();
     }

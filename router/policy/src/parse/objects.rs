@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use serde_json::Value;
 use weft_input::{LabelKey, LabelValue, NamespaceName, PortName, Subdomain};
 
-use super::field::{Fields, Reader, one_of};
+use super::field::{Fields, Reader, one_of, port_number};
 use crate::{Labels, NamedPort, Namespace, Pod, Protocol};
 
 /// The namespace of objects that name none.
@@ -72,9 +72,7 @@ pub(super) fn metadata(
         None if reader.count() == before => reader.invalid("metadata.name", "is missing"),
         None => {}
     }
-    if let Err(rule) = NamespaceName::check(namespace) {
-        reader.invalid("metadata.namespace", rule);
-    }
+    reader.check("metadata.namespace", NamespaceName::check(namespace));
     let named = reader.count() == before;
     let labels = labels(reader, &mut fields, "labels");
     fields.allow(&SERVER_METADATA);
@@ -89,11 +87,9 @@ pub(super) fn labels(reader: &mut Reader, fields: &mut Fields<'_>, key: &'static
     let path = fields.at(key);
     let mut labels = Labels::new();
     for (name, value) in fields.texts(reader, key) {
-        for rule in [LabelKey::check(name), LabelValue::check(value)] {
-            if let Err(rule) = rule {
-                reader.invalid(&format!("{path}[{}]", name.escape_debug()), rule);
-            }
-        }
+        let field = format!("{path}[{}]", name.escape_debug());
+        reader.check(&field, LabelKey::check(name));
+        reader.check(&field, LabelValue::check(value));
         labels.insert(name.to_owned(), value.to_owned());
     }
     labels
@@ -112,13 +108,8 @@ pub(super) fn namespace(reader: &mut Reader, mut top: Fields<'_>) -> Option<Name
 
 /// Reads a Pod. Fields that no verdict depends on are ignored.
 pub(super) fn pod(reader: &mut Reader, mut top: Fields<'_>) -> Option<Pod> {
-    let metadata = metadata(reader, &mut top, "Pod", true)?;
-    let mut pod = Pod {
-        namespace: metadata.namespace,
-        name: metadata.name,
-        labels: metadata.labels,
-        ..Pod::default()
-    };
+    let Metadata { namespace, name, labels } = metadata(reader, &mut top, "Pod", true)?;
+    let mut pod = Pod { namespace, name, labels, ..Pod::default() };
     pod_spec(reader, &mut top, &mut pod);
     if let Some(mut status) = top.object(reader, "status") {
         let phase = status.text(reader, "phase");
@@ -177,11 +168,7 @@ fn pod_spec(reader: &mut Reader, top: &mut Fields<'_>, pod: &mut Pod) {
 
 fn address(reader: &mut Reader, fields: &mut Fields<'_>, key: &'static str) -> Option<IpAddr> {
     let text = fields.text(reader, key).filter(|text| !text.is_empty())?;
-    let address = text.parse().ok();
-    if address.is_none() {
-        reader.invalid(&fields.at(key), "is no IP address");
-    }
-    address
+    reader.check(&fields.at(key), text.parse().or(Err("is no IP address")))
 }
 
 fn named_ports(reader: &mut Reader, mut container: Fields<'_>) -> Vec<NamedPort> {
@@ -189,17 +176,12 @@ fn named_ports(reader: &mut Reader, mut container: Fields<'_>) -> Vec<NamedPort>
     for (value, path) in container.list(reader, "ports") {
         let mut fields = Fields::new(reader, value, &path);
         let protocol = protocol(reader, &mut fields);
-        let number = fields.value("containerPort").and_then(Value::as_u64);
-        let number = number.and_then(|number| u16::try_from(number).ok()).filter(|&n| n != 0);
-        if number.is_none() {
-            reader.invalid(&fields.at("containerPort"), "must be a number from 1 to 65535");
-        }
+        let number = port_number(fields.value("containerPort"));
+        let number = reader.check(&fields.at("containerPort"), number);
         let Some(name) = fields.text(reader, "name").filter(|name| !name.is_empty()) else {
             continue;
         };
-        if let Err(rule) = PortName::check(name) {
-            reader.invalid(&fields.at("name"), rule);
-        }
+        reader.check(&fields.at("name"), PortName::check(name));
         if let (Some(protocol), Some(number)) = (protocol, number) {
             ports.push(NamedPort { name: name.to_owned(), protocol, number });
         }
@@ -211,10 +193,8 @@ fn named_ports(reader: &mut Reader, mut container: Fields<'_>) -> Vec<NamedPort>
 pub(super) fn protocol(reader: &mut Reader, fields: &mut Fields<'_>) -> Option<Protocol> {
     let Some(value) = fields.value("protocol") else { return Some(Protocol::Tcp) };
     let protocol = value.as_str().and_then(Protocol::from_api);
-    if protocol.is_none() {
-        reader.invalid(&fields.at("protocol"), one_of(value, &Protocol::ALL.map(Protocol::as_str)));
-    }
-    protocol
+    let rule = || one_of(value, &Protocol::ALL.map(Protocol::as_str));
+    reader.check(&fields.at("protocol"), protocol.ok_or_else(rule))
 }
 
 /// Adds the default namespace to a valid object, and removes the fields that only a Kubernetes API server uses. Otherwise

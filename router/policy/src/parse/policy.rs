@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use serde_json::Value;
 use weft_input::{LabelKey, LabelValue, PortName};
 
-use super::field::{Fields, Reader, one_of};
+use super::field::{Fields, Reader, one_of, port_number};
 use super::objects::{self, metadata};
 use crate::{
     Direction, Expression, IpBlock, NetworkPolicy, Operator, Peer, PortMatch, Rule, RulePort,
@@ -68,40 +68,27 @@ fn types(reader: &mut Reader, spec: &mut Fields<'_>) -> Option<BTreeSet<Directio
     if list.len() > 2 {
         reader.invalid(&spec.at("policyTypes"), "must have at most two elements");
     }
-    let mut types = BTreeSet::new();
-    for (value, path) in list {
-        match value.as_str() {
-            Some("Ingress") => types.insert(Direction::Ingress),
-            Some("Egress") => types.insert(Direction::Egress),
-            _ => {
-                reader.invalid(&path, one_of(value, &["Ingress", "Egress"]));
-                false
-            }
+    let direction = |(value, path): (&Value, String)| {
+        let direction = match value.as_str() {
+            Some("Ingress") => Ok(Direction::Ingress),
+            Some("Egress") => Ok(Direction::Egress),
+            _ => Err(one_of(value, &["Ingress", "Egress"])),
         };
-    }
-    Some(types)
+        reader.check(&path, direction)
+    };
+    Some(list.into_iter().filter_map(direction).collect())
 }
 
 fn rules(reader: &mut Reader, spec: &mut Fields<'_>, direction: Direction) -> Vec<Rule> {
-    let (list, peers) = match direction {
-        Direction::Ingress => ("ingress", "from"),
-        Direction::Egress => ("egress", "to"),
-    };
-    let list = spec.list(reader, list);
-    list.into_iter().map(|(value, path)| rule(reader, value, &path, peers)).collect()
+    let peers = if direction == Direction::Ingress { "from" } else { "to" };
+    spec.each(reader, direction.as_str(), |reader, value, at| Some(rule(reader, value, at, peers)))
 }
 
 fn rule(reader: &mut Reader, value: &Value, path: &str, peers_key: &'static str) -> Rule {
     let before = reader.count();
     let mut fields = Fields::new(reader, value, path);
-    let mut peers = Vec::new();
-    for (value, path) in fields.list(reader, peers_key) {
-        peers.extend(peer(reader, value, &path));
-    }
-    let mut ports = Vec::new();
-    for (value, path) in fields.list(reader, "ports") {
-        ports.extend(port(reader, value, &path));
-    }
+    let peers = fields.each(reader, peers_key, peer);
+    let ports = fields.each(reader, "ports", port);
     fields.finish(reader);
     // A list that lost an invalid element may be empty now, and an empty list would match everything.
     let usable = reader.count() == before;
@@ -119,10 +106,8 @@ fn peer(reader: &mut Reader, value: &Value, path: &str) -> Option<Peer> {
             ip_block(reader, block).map(Peer::Block)
         }
         Some(block) => {
-            reader.invalid(
-                block.path(),
-                "must not be combined with podSelector or namespaceSelector",
-            );
+            let rule = "must not be combined with podSelector or namespaceSelector";
+            reader.invalid(block.path(), rule);
             None
         }
         None if !fields.is_object() => None,
@@ -138,13 +123,8 @@ fn peer(reader: &mut Reader, value: &Value, path: &str) -> Option<Peer> {
 
 fn ip_block(reader: &mut Reader, mut fields: Fields<'_>) -> Option<IpBlock> {
     let at = fields.at("cidr");
-    let cidr = match fields.value("cidr") {
-        Some(value) => network(reader, value, &at),
-        None => {
-            reader.invalid(&at, "is missing");
-            None
-        }
-    };
+    let cidr = reader.check(&at, fields.value("cidr").ok_or("is missing"));
+    let cidr = cidr.and_then(|value| network(reader, value, &at));
     let mut except = Vec::new();
     for (value, path) in fields.list(reader, "except") {
         let Some(hole) = network(reader, value, &path) else { continue };
@@ -162,20 +142,11 @@ fn ip_block(reader: &mut Reader, mut fields: Fields<'_>) -> Option<IpBlock> {
 /// Reads a network. Host bits are cleared.
 fn network(reader: &mut Reader, value: &Value, path: &str) -> Option<IpNet> {
     let text = value.as_str().unwrap_or_default();
-    let network = text.parse::<IpNet>().ok();
-    if network.is_none() {
-        let hint = text
-            .parse::<IpAddr>()
-            .map(|address| format!("; did you mean {}?", IpNet::from(address)));
-        reader.invalid(
-            path,
-            format!(
-                "must be a network such as 10.0.0.0/8 or 2001:db8::/32{}",
-                hint.unwrap_or_default()
-            ),
-        );
-    }
-    network.map(|network| network.trunc())
+    let rule = |_| {
+        let hint = text.parse::<IpAddr>().map(|it| format!("; did you mean {}?", IpNet::from(it)));
+        format!("must be a network such as 10.0.0.0/8 or 2001:db8::/32{}", hint.unwrap_or_default())
+    };
+    reader.check(path, text.parse::<IpNet>().map_err(rule)).map(|network| network.trunc())
 }
 
 fn port(reader: &mut Reader, value: &Value, path: &str) -> Option<RulePort> {
@@ -186,65 +157,35 @@ fn port(reader: &mut Reader, value: &Value, path: &str) -> Option<RulePort> {
     let end = fields.value("endPort");
     fields.finish(reader);
 
-    let number = |value: &Value| value.as_u64().and_then(|number| u16::try_from(number).ok());
-    let number = |value: &Value| number(value).filter(|&number| number != 0);
-    let last = end.and_then(|end| {
-        let last = number(end);
-        if last.is_none() {
-            reader.invalid(&end_at, "must be a number from 1 to 65535");
-        }
-        last
-    });
+    // It is `Some(None)` if the field is there, but invalid.
+    let end = end.map(|_| reader.check(&end_at, port_number(end)));
+    // The errors of this match are those of `endPort`.
     let matching = match (port, end) {
-        (None, None) => PortMatch::Any,
-        (None, Some(_)) => {
-            reader.invalid(&end_at, "needs port");
-            return None;
-        }
+        (None, None) => Ok(PortMatch::Any),
+        (None, Some(_)) => Err("needs port".to_owned()),
         (Some(Value::String(name)), None) => {
-            if let Err(rule) = PortName::check(name) {
-                let is_number = name.parse::<u16>().is_ok();
-                reader.invalid(
-                    &port_at,
-                    if is_number {
-                        "is a number in quotes, which means the name of a port: remove the quotes"
-                    } else {
-                        rule
-                    },
-                );
-                return None;
-            }
-            PortMatch::Named(name.clone())
+            let quoted = "is a number in quotes, which means the name of a port: remove the quotes";
+            let explain = |rule| if name.parse::<u16>().is_ok() { quoted } else { rule };
+            reader.check(&port_at, PortName::check(name).map_err(explain))?;
+            Ok(PortMatch::Named(name.clone()))
         }
-        (Some(Value::String(_)), Some(_)) => {
-            reader.invalid(&end_at, "needs a port that is a number");
-            return None;
-        }
-        (Some(port), _) => {
-            let Some(first) = number(port) else {
-                reader.invalid(&port_at, "must be a number from 1 to 65535, or the name of a port");
-                return None;
-            };
-            match (end, last) {
-                (None, _) => PortMatch::Range(first, first),
-                (Some(_), Some(last)) if last >= first => PortMatch::Range(first, last),
-                (Some(_), Some(_)) => {
-                    reader.invalid(&end_at, format!("must not be less than port, {first}"));
-                    return None;
-                }
-                (Some(_), None) => return None,
+        (Some(Value::String(_)), Some(_)) => Err("needs a port that is a number".to_owned()),
+        (Some(_), _) => {
+            let first = port_number(port).map_err(|rule| format!("{rule}, or the name of a port"));
+            let first = reader.check(&port_at, first)?;
+            match end.unwrap_or(Some(first))? {
+                last if last >= first => Ok(PortMatch::Range(first, last)),
+                _ => Err(format!("must not be less than port, {first}")),
             }
         }
     };
-    Some(RulePort { protocol: protocol?, port: matching })
+    let port = reader.check(&end_at, matching)?;
+    Some(RulePort { protocol: protocol?, port })
 }
 
 fn selector(reader: &mut Reader, mut fields: Fields<'_>) -> Selector {
     let labels = objects::labels(reader, &mut fields, "matchLabels");
-    let mut expressions = Vec::new();
-    for (value, path) in fields.list(reader, "matchExpressions") {
-        expressions.extend(expression(reader, value, &path));
-    }
+    let expressions = fields.each(reader, "matchExpressions", expression);
     fields.finish(reader);
     Selector { labels, expressions }
 }
@@ -254,35 +195,20 @@ fn expression(reader: &mut Reader, value: &Value, path: &str) -> Option<Expressi
     let (key_at, operator_at, values_at) =
         (fields.at("key"), fields.at("operator"), fields.at("values"));
     let key = fields.text(reader, "key").unwrap_or_default();
-    if let Err(rule) = LabelKey::check(key) {
-        reader.invalid(&key_at, rule);
-    }
+    reader.check(&key_at, LabelKey::check(key));
     let operator = match fields.text(reader, "operator") {
-        Some("In") => Some(Operator::In),
-        Some("NotIn") => Some(Operator::NotIn),
-        Some("Exists") => Some(Operator::Exists),
-        Some("DoesNotExist") => Some(Operator::DoesNotExist),
-        other => {
-            reader.invalid(
-                &operator_at,
-                one_of(&other.into(), &["In", "NotIn", "Exists", "DoesNotExist"]),
-            );
-            None
-        }
+        Some("In") => Ok(Operator::In),
+        Some("NotIn") => Ok(Operator::NotIn),
+        Some("Exists") => Ok(Operator::Exists),
+        Some("DoesNotExist") => Ok(Operator::DoesNotExist),
+        other => Err(one_of(&other.into(), &["In", "NotIn", "Exists", "DoesNotExist"])),
     };
-    let mut values = BTreeSet::new();
-    for (value, path) in fields.list(reader, "values") {
-        match value
-            .as_str()
-            .ok_or("must be a string: put it in quotes")
-            .map(|text| (text, LabelValue::check(text)))
-        {
-            Ok((text, Ok(()))) => {
-                values.insert(text.to_owned());
-            }
-            Ok((_, Err(rule))) | Err(rule) => reader.invalid(&path, rule),
-        }
-    }
+    let operator = reader.check(&operator_at, operator);
+    let values = BTreeSet::from_iter(fields.each(reader, "values", |reader, value, path| {
+        let text =
+            reader.check(path, value.as_str().ok_or("must be a string: put it in quotes"))?;
+        reader.check(path, LabelValue::check(text)).map(|()| text.to_owned())
+    }));
     fields.finish(reader);
     match operator? {
         Operator::In | Operator::NotIn if values.is_empty() => {

@@ -168,7 +168,7 @@ proptest! {
             let transaction = new.transaction_from(Some(&old));
             if transaction.holds_for_whole() {
                 prop_assert_eq!(&transaction, &compile(&cluster).transaction_from(Some(&ruleset)));
-                ruleset.follow(&transaction, new);
+                ruleset.apply(&transaction, new);
                 prop_assert_eq!(ruleset, compile(&cluster));
             }
         }

@@ -2,6 +2,7 @@
 //! follows it.
 
 use super::*;
+use crate::Selector;
 
 /// Returns a policy for the ingress of all Pods of namespace x, from Pods labelled `a`.
 fn tier(name: &str, priority: u32, action: TierAction) -> TierPolicy {
