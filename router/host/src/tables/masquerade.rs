@@ -4,12 +4,11 @@
 //! another of its addresses arrive on another interface, where the filter drops them. Otherwise the address stays, because
 //! policies may name it.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ipnet::IpNet;
 use weft_layout::rules::{FamilyWords, NAT};
-use weft_policy::nft::{ARRIVED, Key, Set, Table};
+use weft_policy::nft::{ARRIVED, Key, Table};
 
 pub(super) const PREROUTING: &str = "prerouting";
 pub(super) const OUTPUT: &str = "output";
@@ -18,26 +17,24 @@ pub(super) const POSTROUTING: &str = "postrouting";
 /// The chain that keeps Pods from the host's loopback addresses. Published ports need `route_localnet`, which lets them in.
 pub(super) const LOOPBACK: &str = "loopback";
 
-/// The destinations of the test packets to other networks, which this table ends: addresses for documentation (RFC 5737,
-/// RFC 3849), and the port of the service "discard".
+/// The destinations of the test packets to other networks, which this table counts and drops: addresses for
+/// documentation (RFC 5737, RFC 3849), and the port of the service "discard".
 pub(crate) const OUTSIDE: [SocketAddr; 2] = [
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 254)), 9),
     SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 0xfe)), 9),
 ];
 
 /// Returns the content of the table for the mesh's address ranges. `exempt` has the Pods that keep their addresses; `None`
-/// means all. `is_strict` is whether `rp_filter` is.
+/// means all. `is_strict` tells whether `rp_filter` is strict.
 pub(crate) fn masquerade(
     bridge: &str,
     ranges: &[IpNet],
     exempt: Option<&[IpAddr]>,
     is_strict: bool,
 ) -> Table<String> {
-    // An element changes within a millisecond, but a rule needs `nft`.
-    let elements =
-        is_strict.then(|| (Key::Interface(bridge.to_owned()), None)).into_iter().collect();
-    let mut sets =
-        BTreeMap::from([("strict".to_owned(), Set { kind: "type ifname".to_owned(), elements })]);
+    let mut table = Table::new(&NAT);
+    // This is a set because an element changes within a millisecond, whereas a rule needs `nft`.
+    table.add_set("strict", "type ifname", is_strict.then(|| Key::Interface(bridge.to_owned())));
     let inside = format!("oifname \"{bridge}\"");
     // Only packets of the host's own sockets have a user.
     let mut rules = vec![
@@ -58,12 +55,9 @@ pub(crate) fn masquerade(
             continue;
         }
         let keys = exempt.into_iter().flatten().filter(|address| address.is_ipv4() == is_ipv4);
-        let keys = keys.copied().map(Key::Address).collect();
-        for (name, flags, keys) in [("mesh", "; flags interval", mesh), ("exempt", "", keys)] {
-            let kind = format!("type {}{flags}", words.address_type);
-            let elements = keys.into_iter().map(|key| (key, None)).collect();
-            sets.insert(format!("{name}_{family}"), Set { kind, elements });
-        }
+        let kind = format!("type {}", words.address_type);
+        table.add_set(&format!("mesh_{family}"), &format!("{kind}; flags interval"), mesh);
+        table.add_set(&format!("exempt_{family}"), &kind, keys.copied().map(Key::Address));
         let leaves = format!(
             "{family} saddr @mesh_{family} {family} daddr != @mesh_{family} {family} saddr != @exempt_{family}"
         );
@@ -73,18 +67,14 @@ pub(crate) fn masquerade(
         rules.extend(exempt.map(|_| format!("{leaves} masquerade")));
         leaks.push(format!("{leaves} counter drop"));
     }
-    let mut chains = vec![(POSTROUTING, rules), ("from_host", own)];
+    table.append(POSTROUTING, rules);
+    table.append("from_host", own);
     if exempt.is_some() {
-        let [four, six] = OUTSIDE.map(|it| it.ip());
-        let tests =
-            [format!("ip daddr {four} counter drop"), format!("ip6 daddr {six} counter drop")];
-        chains.extend([("untranslated", leaks), (ARRIVED, tests.into())]);
+        let test = |to: IpAddr| format!("{} daddr {to} counter drop", FamilyWords::of(to).ip);
+        table.append(ARRIVED, OUTSIDE.map(|to| test(to.ip())));
+        table.append("untranslated", leaks);
     }
-    Table {
-        id: &NAT,
-        sets,
-        chains: chains.into_iter().map(|(name, rules)| (name.to_owned(), rules)).collect(),
-    }
+    table
 }
 
 #[cfg(test)]

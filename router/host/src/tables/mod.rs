@@ -1,5 +1,5 @@
 //! The content of the nftables tables that carry or translate packets. Nothing here talks to the kernel.
-//! [`weft_layout::rules`] has their hooks, and a packet's way through them.
+//! [`weft_layout::rules`] has their hooks, and a packet's path through them.
 //!
 //! | module | content |
 //! |---|---|

@@ -16,14 +16,14 @@ pub(crate) fn host_nat(
     let mut table =
         masquerade(bridge, ranges, host.masquerade.then_some(&host.exempt[..]), is_strict);
     let addresses: Vec<_> = host.addresses.iter().map(IpNet::addr).collect();
-    // The setting outlasts the ports, and the daemon.
+    // This guard exists even without published ports, because `route_localnet` outlasts them and the daemon.
     let guard = [
         format!("iifname != \"{bridge}\" return"),
         "ct direction reply return".into(),
         "ct status dnat return".into(),
         "ip daddr 127.0.0.0/8 counter drop".into(),
     ];
-    table.chains.insert(LOOPBACK.to_owned(), guard.into());
+    table.append(LOOPBACK, guard);
     if let Some(domain) = &host.redirected_domain {
         super::queries::add(&mut table, bridge, &addresses, domain);
     }

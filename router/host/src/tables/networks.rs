@@ -1,4 +1,5 @@
-//! The tables for networks outside the mesh and for exits. They exist only while this host has a part in that traffic.
+//! The tables for networks outside the mesh and for exits. They exist only while this host sends or forwards such
+//! traffic.
 //!
 //! Routes take the packets of Pods to the data plane. If a route is missing, a rule here drops the packet, so that it never
 //! leaves unencrypted. These rules also stay while the daemon is down.
@@ -28,10 +29,7 @@ struct Builder {
 
 impl Builder {
     fn new(id: &'static TableId) -> Self {
-        Self {
-            table: Table { id, sets: BTreeMap::new(), chains: BTreeMap::new() },
-            family: FamilyWords::V4,
-        }
+        Self { table: Table::new(id), family: FamilyWords::V4 }
     }
 
     fn select(&mut self, range: &IpNet) -> &'static str {
@@ -53,11 +51,8 @@ impl Builder {
     fn prefixes(&mut self, name: &str, prefixes: impl Iterator<Item = IpNet>) -> String {
         let prefixes =
             IpNet::aggregate(&prefixes.filter(|it| self.is_selected(it.addr())).collect());
-        self.set(
-            name,
-            "; flags interval",
-            prefixes.into_iter().map(|it| (Key::Prefix(it), None)).collect(),
-        )
+        let elements = prefixes.into_iter().map(|it| (Key::Prefix(it), None));
+        self.set(name, "; flags interval", elements.collect())
     }
 
     fn addresses(&mut self, name: &str, addresses: &BTreeSet<IpAddr>) -> String {
@@ -65,8 +60,8 @@ impl Builder {
         self.set(name, "", addresses.map(|it| (Key::Address(*it), None)).collect())
     }
 
-    fn rule(&mut self, chain: &str, rule: String) {
-        self.table.chains.entry(chain.to_owned()).or_default().push(rule);
+    fn rule(&mut self, chain: &str, rule: impl Into<String>) {
+        self.table.append(chain, [rule]);
     }
 
     fn finish(self) -> Option<Table<String>> {
@@ -84,21 +79,20 @@ pub(crate) fn networks(
     state.host?;
     let mut table = Builder::new(&NETWORKS);
     let (from, to) = (format!("iifname \"{bridge}\""), format!("oifname \"{bridge}\""));
+    let elsewhere = format!("oifname != \"{bridge}\"");
     let mark = format!("meta mark set meta mark | {DIVERTED_MARK:#x}");
     if state.diverts() {
         table.rule(DIVERT, format!("iifname != \"{bridge}\" return"));
         if !state.returns.is_empty() {
-            table.rule(
-                DIVERT,
-                format!("ct direction reply ct mark & {DIVERTED_MARK:#x} != 0 {mark}"),
-            );
+            let is_marked = format!("ct mark & {DIVERTED_MARK:#x} != 0");
+            table.rule(DIVERT, format!("ct direction reply {is_marked} {mark}"));
         }
         for range in ranges.iter().filter(|_| state.has_exits) {
             let (ip, exit_elsewhere) =
                 (table.select(range), table.addresses("exit_elsewhere", &state.exit_elsewhere));
             table.rule(DIVERT, format!("ct direction reply {ip} saddr {exit_elsewhere} meta mark set meta mark | {REPLY_MARK:#x}"));
         }
-        table.rule(DIVERT, "ct direction reply return".to_owned());
+        table.rule(DIVERT, "ct direction reply return");
         // VXLAN would pass the mark on to its own packet.
         let marks = DIVERTED_MARK | REPLY_MARK;
         let unmark = format!("meta mark set meta mark & {:#x}", !marks);
@@ -116,62 +110,38 @@ pub(crate) fn networks(
         if !state.routes.is_empty() {
             let routed = table.prefixes("routed", state.routes.keys().copied());
             table.rule(GUARD, format!("{ip} daddr {routed} counter drop"));
-            table.rule(
-                FROM_HOST,
-                format!(
-                    "oifname != \"{bridge}\" {ip} saddr {} {ip} daddr {routed} counter drop",
-                    range.trunc()
-                ),
-            );
+            let from_mesh = format!("{elsewhere} {ip} saddr {}", range.trunc());
+            table.rule(FROM_HOST, format!("{from_mesh} {ip} daddr {routed} counter drop"));
         }
         if !state.returns.is_empty() {
             let returns = table.prefixes("returns", state.returns.iter().copied());
-            table.rule(
-                DIVERT,
-                format!("{ip} saddr {returns} ct mark set ct mark | {DIVERTED_MARK:#x}"),
-            );
+            let mark_flow = format!("ct mark set ct mark | {DIVERTED_MARK:#x}");
+            table.rule(DIVERT, format!("{ip} saddr {returns} {mark_flow}"));
         }
         add_gateway(&mut table, bridge, range.trunc(), &state.gateway_to);
-        if state.has_exits {
-            let exit_bypass = table.prefixes("exit_bypass", state.exit_bypass.iter().copied());
-            let exit_elsewhere = table.addresses("exit_elsewhere", &state.exit_elsewhere);
-            table.rule(
-                DIVERT,
-                format!("{ip} saddr {exit_elsewhere} {ip} daddr != {exit_bypass} {mark}"),
-            );
-            table.rule(
-                GUARD,
-                format!(
-                    "{ip} saddr {exit_elsewhere} {ip} daddr != {exit_bypass} jump unless_reply"
-                ),
-            );
-            let remote_exit_users = table.addresses("remote_exit_users", &state.remote_exit_users);
-            let lans = state
-                .gateway_to
-                .iter()
-                .map(|it| it.network)
-                .chain(state.served.iter().map(|it| it.0));
-            let lans = table.prefixes("lans", lans);
-            table.rule(
-                GUARD,
-                format!(
-                    "{ip} saddr {remote_exit_users} {ip} daddr {exit_bypass} {ip} daddr != {lans} counter drop"
-                ),
-            );
-            if !state.remote_exit_users.is_empty() || !state.local_exit_users.is_empty() {
-                for pods in [
-                    remote_exit_users,
-                    table.addresses("local_exit_users", &state.local_exit_users),
-                ] {
-                    table.rule(SOURCES, format!("oifname != \"{bridge}\" {ip} saddr {pods} {ip} daddr != {exit_bypass} masquerade"));
-                }
+        if !state.has_exits {
+            continue;
+        }
+        let bypass = table.prefixes("exit_bypass", state.exit_bypass.iter().copied());
+        let to_internet = |pods: &str| format!("{ip} saddr {pods} {ip} daddr != {bypass}");
+        let for_exit = to_internet(&table.addresses("exit_elsewhere", &state.exit_elsewhere));
+        table.rule(DIVERT, format!("{for_exit} {mark}"));
+        table.rule(GUARD, format!("{for_exit} jump unless_reply"));
+        let remote = table.addresses("remote_exit_users", &state.remote_exit_users);
+        let lans = state.gateway_to.iter().map(|it| it.network);
+        let lans = table.prefixes("lans", lans.chain(state.served.iter().map(|it| it.0)));
+        let to_private = format!("{ip} daddr {bypass} {ip} daddr != {lans}");
+        table.rule(GUARD, format!("{ip} saddr {remote} {to_private} counter drop"));
+        if !state.remote_exit_users.is_empty() || !state.local_exit_users.is_empty() {
+            for pods in [remote, table.addresses("local_exit_users", &state.local_exit_users)] {
+                table.rule(SOURCES, format!("{elsewhere} {} masquerade", to_internet(&pods)));
             }
         }
     }
     if state.has_exits {
-        // A published port answers where it was asked.
-        table.rule("unless_reply", "ct direction reply return".to_owned());
-        table.rule("unless_reply", "counter drop".to_owned());
+        // Replies from a published port leave by the interface on which the request arrived.
+        table.rule("unless_reply", "ct direction reply return");
+        table.rule("unless_reply", "counter drop");
     }
     table.finish()
 }
@@ -222,14 +192,10 @@ pub(crate) fn local_networks(ranges: &[IpNet], state: &NetworkState) -> Option<T
         let served = table.set("served", " : ether_addr; flags interval", served);
         table.rule("local", format!("ether daddr set {ip} daddr map {served}"));
         if let Some(host) = state.host {
-            let (local_exit_users, exit_bypass) = (
-                table.addresses("local_exit_users", &state.local_exit_users),
-                table.prefixes("exit_bypass", state.exit_bypass.iter().copied()),
-            );
-            table.rule(
-                "local",
-                format!("{ip} saddr {local_exit_users} {ip} daddr != {exit_bypass} ether daddr set {host}"),
-            );
+            let pods = table.addresses("local_exit_users", &state.local_exit_users);
+            let bypass = table.prefixes("exit_bypass", state.exit_bypass.iter().copied());
+            let to_internet = format!("{ip} saddr {pods} {ip} daddr != {bypass}");
+            table.rule("local", format!("{to_internet} ether daddr set {host}"));
         }
     }
     if let Some(host) = state.host {

@@ -16,7 +16,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use weft_layout::rules::{FamilyWords, INGRESS, PLAIN_ROUTES};
-use weft_policy::nft::{Key, Set, Table, Value};
+use weft_policy::nft::{Key, Table, Value};
 
 /// See [`weft_layout::ROUTE_PORT`].
 pub(crate) const ROUTE_END: &str = "weft-route-end";
@@ -67,25 +67,19 @@ pub(crate) fn plain_routes(ends: RouteEnds<'_>, hops: &[NextHop]) -> Table<Strin
     let used = format!(
         "type ether_addr; size 4096; flags dynamic,timeout; timeout {ROUTE_USE_SECONDS}s; gc-interval 1m"
     );
-    let set = |(name, kind): (&str, &str)| {
-        (name.to_owned(), Set { kind: kind.to_owned(), elements: BTreeMap::new() })
-    };
-    let sets = SETS.into_iter().chain([(USED_ROUTES, used.as_str())]);
-    let mut sets: BTreeMap<_, _> = sets.map(set).collect();
-    let mut add = |set: &str, key, value: Option<[u8; 6]>| {
-        if let Some(set) = sets.get_mut(set) {
-            set.elements.insert(key, value.map(Value::Mac));
-        }
-    };
+    let mut table = Table { chains: chains(ends), ..Table::new(&PLAIN_ROUTES) };
+    for (name, kind) in SETS.into_iter().chain([(USED_ROUTES, used.as_str())]) {
+        table.add_set(name, kind, []);
+    }
     for NextHop { mac, probes, ranges } in hops {
-        add("probes", Key::Mac(*probes), Some(*mac));
-        add("peers", Key::All(vec![Key::Mac(*mac); 2]), None);
+        table.insert("probes", Key::Mac(*probes), Some(Value::Mac(*mac)));
+        table.insert("peers", Key::All(vec![Key::Mac(*mac); 2]), None);
         for (first, last) in ranges {
             let set = if first.is_ipv4() { "owners4" } else { "owners6" };
-            add(set, Key::Range(*first, *last), Some(*mac));
+            table.insert(set, Key::Range(*first, *last), Some(Value::Mac(*mac)));
         }
     }
-    Table { id: &PLAIN_ROUTES, sets, chains: chains(ends) }
+    table
 }
 
 const SETS: [(&str, &str); 4] = [

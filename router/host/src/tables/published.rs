@@ -1,4 +1,4 @@
-//! The part of `inet weft_nat` that leads ports of the host to Pods.
+//! The part of `inet weft_nat` that forwards published ports of the host to Pods.
 //!
 //! The rules are always the same, and each port is an element of a map. So a change needs no `nft`.
 
@@ -60,27 +60,15 @@ pub(super) fn add(
                 table.sets.insert(name, Set { kind, elements });
             }
         }
-        let elements =
-            ports().map(|(_, pod)| (Key::All(vec![Key::Address(*pod); 2]), None)).collect();
-        table.sets.insert(
-            format!("selves_{ip}"),
-            Set { kind: format!("type {address} . {address}"), elements },
-        );
+        let keys = ports().map(|(_, pod)| Key::All(vec![Key::Address(*pod); 2]));
+        table.add_set(&format!("selves_{ip}"), &format!("type {address} . {address}"), keys);
         sources.push(format!("{ip} saddr . {ip} daddr @selves_{ip} masquerade"));
     }
-    table.chains.entry(POSTROUTING.to_owned()).or_default().splice(..0, sources);
+    table.chain(POSTROUTING).splice(..0, sources);
     // Another machine on the link can send packets to a loopback address.
-    table
-        .chains
-        .entry(PREROUTING.to_owned())
-        .or_default()
-        .push("ip daddr 127.0.0.0/8 return".to_owned());
+    table.append(PREROUTING, ["ip daddr 127.0.0.0/8 return"]);
     for hook in [PREROUTING, OUTPUT] {
-        table
-            .chains
-            .entry(hook.to_owned())
-            .or_default()
-            .push("fib daddr type local goto published".to_owned());
+        table.append(hook, ["fib daddr type local goto published"]);
     }
-    table.chains.insert("published".to_owned(), targets);
+    table.append("published", targets);
 }

@@ -2,7 +2,7 @@
 //!
 //! The resolvers of Docker and Podman pass names that they do not know to the host's name servers: from the container, or as
 //! root on the host. Only two kinds of names are redirected, those without a dot and those in the mesh's domain. So all other
-//! lookups take their usual way, also while the daemon is down.
+//! lookups go to their usual servers, also while the daemon is down.
 
 use std::net::IpAddr;
 
@@ -59,11 +59,9 @@ pub(super) fn add(table: &mut Table<String>, bridge: &str, addresses: &[IpAddr],
     names.extend(single.chain(in_domain).map(|condition| format!("{condition} goto ask_weft")));
 
     let priority = format!("{:x}:{:x}", FORWARDER_PRIORITY >> 16, FORWARDER_PRIORITY & 0xffff);
-    let outgoing =
-        vec![format!("udp dport 53 meta skuid 0 meta priority != {priority} jump mesh_names")];
-    for (chain, rules) in
-        [(PREROUTING, incoming), (OUTPUT, outgoing), ("mesh_names", names), ("ask_weft", redirect)]
-    {
-        table.chains.entry(chain.to_owned()).or_default().extend(rules);
-    }
+    let outgoing = format!("udp dport 53 meta skuid 0 meta priority != {priority} jump mesh_names");
+    table.append(PREROUTING, incoming);
+    table.append(OUTPUT, [outgoing]);
+    table.append("mesh_names", names);
+    table.append("ask_weft", redirect);
 }

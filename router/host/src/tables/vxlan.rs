@@ -20,12 +20,11 @@
 //! address into the packet's priority. Then the pair of outer source address and priority must be known. `nft` 0.9.8
 //! and later can read the rules.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use weft_layout::rules::{FamilyWords, VXLAN};
-use weft_policy::nft::{Key, Set, Table, Value};
+use weft_policy::nft::{Key, Table, Value};
 use weft_policy::{Family, link_local};
 
 use super::Card;
@@ -80,38 +79,31 @@ pub(crate) fn vxlan(
     ranges: &[NumberedRange],
     routed: Option<(&Card, &[IpNet])>,
 ) -> Table<String> {
-    let mut sets: BTreeMap<String, Set> = SETS
-        .iter()
-        .map(|(name, kind)| {
-            ((*name).to_owned(), Set { kind: (*kind).to_owned(), elements: BTreeMap::new() })
-        })
-        .collect();
-    let mut add = |set: &str, key, value| {
-        if let Some(set) = sets.get_mut(set) {
-            set.elements.insert(key, value);
-        }
-    };
+    let mut table = Table::new(&VXLAN);
+    for (name, kind) in SETS {
+        table.add_set(name, kind, []);
+    }
     for (name, family) in cards {
         let set = if *family == Family::V4 { "cards4" } else { "cards6" };
-        add(set, Key::Interface((*name).to_owned()), None);
+        table.insert(set, Key::Interface((*name).to_owned()), None);
     }
     for Sender { address, number, is_confirmed } in peers {
         let (known, owners) = match address {
             IpAddr::V4(_) => ("peers4", "senders4"),
             IpAddr::V6(_) => ("peers6", "senders6"),
         };
-        add(known, Key::Address(*address), None);
+        table.insert(known, Key::Address(*address), None);
         for number in [OUTSIDE, *number].into_iter().filter(|_| *is_confirmed) {
-            add(owners, Key::All(vec![Key::Address(*address), Key::Pod(number)]), None);
+            table.insert(owners, Key::All(vec![Key::Address(*address), Key::Pod(number)]), None);
         }
     }
     for NumberedRange { start, end, owner } in ranges {
         let set = if start.is_ipv4() { "owners4" } else { "owners6" };
-        add(set, Key::RawRange(*start, *end), Some(Value::Pod(*owner)));
+        table.insert(set, Key::RawRange(*start, *end), Some(Value::Pod(*owner)));
         if let (IpAddr::V4(start), IpAddr::V4(end)) = (start, end) {
             for (start, end) in link_local_ranges(*start, *end) {
                 let key = Key::RawRange(start.into(), end.into());
-                add("owners6", key, Some(Value::Pod(*owner)));
+                table.insert("owners6", key, Some(Value::Pod(*owner)));
             }
         }
     }
@@ -120,27 +112,22 @@ pub(crate) fn vxlan(
         format!("meta priority {SENT} meta l4proto udp @th,224,16 0x86dd goto check_receiver");
     let is_owner =
         |ip, set| format!("{ip} daddr . meta priority @{set} meta priority set {SENT} accept");
-    let base = [
-        ("input", vec![own("goto check_card")]),
-        ("prerouting", vec![own("notrack")]),
-        ("output", vec![own("notrack"), is_ipv6]),
-        // A captured node can choose an IPv6 address that has the MAC address of another node's host. It must not get the
-        // packets for that host.
-        (
-            "check_receiver",
-            vec![
-                "meta priority set none".to_owned(),
-                "meta priority set @th,432,128 map @owners6".to_owned(),
-                is_owner("ip", "senders4"),
-                is_owner("ip6", "senders6"),
-                "counter drop".to_owned(),
-            ],
-        ),
+    table.append("input", [own("goto check_card")]);
+    table.append("prerouting", [own("notrack")]);
+    table.append("output", [own("notrack"), is_ipv6]);
+    // A compromised node can choose an IPv6 address that has the MAC address of another node's host. It must not get
+    // the packets for that host.
+    let check_receiver: [&str; 5] = [
+        "meta priority set none",
+        "meta priority set @th,432,128 map @owners6",
+        &is_owner("ip", "senders4"),
+        &is_owner("ip6", "senders6"),
+        "counter drop",
     ];
-    let base = base.map(|(chain, rules)| (chain.to_owned(), rules));
-    let chains = CHAINS.iter().map(|(name, rules)| {
-        ((*name).to_owned(), rules.iter().map(|rule| (*rule).to_owned()).collect())
-    });
+    table.append("check_receiver", check_receiver);
+    for (name, rules) in CHAINS {
+        table.append(name, rules.iter().copied());
+    }
     let mut sent = vec![
         format!("oifname \"{bridge}\" accept"),
         format!("meta priority {SENT} meta nfproto ipv4 oifname @cards4 accept"),
@@ -153,8 +140,8 @@ pub(crate) fn vxlan(
             format!("oifname \"{name}\" {ip} saddr {range} {ip} daddr {range} counter drop")
         }));
     }
-    let chains = chains.chain(base).chain([("postrouting".to_owned(), sent)]).collect();
-    Table { id: &VXLAN, sets, chains }
+    table.append("postrouting", sent);
+    table
 }
 
 /// Returns the link-local addresses of Pods with these IPv4 addresses. Between the first and the second byte of the
