@@ -3,12 +3,12 @@
 use std::fs;
 use std::path::Path;
 
-use futures_util::TryStreamExt;
 use ipnet::IpNet;
-use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use tracing::info;
+use weft_wiring::interface_sysctl;
+use weft_wiring::messages::{add_address, address_of};
 
-use super::{Bridge, HostError, LISTING, is_own_port};
+use super::{Bridge, HostError, is_own_port, list};
 use crate::repairs::Repairs;
 use crate::sysctl::{failed, read, watch, write};
 
@@ -21,13 +21,10 @@ pub(super) async fn set(
 ) -> Result<(), HostError> {
     let (handle, name) = (bridge.handle(), bridge.name());
     let get = handle.address().get().set_link_index_filter(bridge.index());
-    let alone = LISTING.lock().await;
-    let present: Result<Vec<AddressMessage>, _> = get.execute().try_collect().await;
-    drop(alone);
-    let present = present.map_err(HostError::during(format!("read the addresses of {name}")))?;
+    let present = list(&format!("read the addresses of {name}"), || get.execute()).await?;
     let mut kept = Vec::new();
     for message in present {
-        let Some(address) = address(&message) else { continue };
+        let Some(address) = address_of(&message) else { continue };
         if !ranges.iter().any(|range| range.contains(&address.addr())) {
             continue;
         }
@@ -43,14 +40,8 @@ pub(super) async fn set(
         if address.addr().is_ipv6() {
             enable_ipv6(name)?;
         }
-        let mut request =
-            handle.address().add(bridge.index(), address.addr(), address.prefix_len());
-        if address.addr().is_ipv6() {
-            // The allocator assigns each address once, so duplicate address detection would only cause a delay.
-            request.message_mut().header.flags = AddressHeaderFlags::Nodad;
-        }
         let action = format!("add {address} to {name}");
-        request.execute().await.map_err(HostError::during(action))?;
+        add_address(handle, bridge.index(), *address).await.map_err(HostError::during(action))?;
     }
     wanted.iter().for_each(|address| repairs.done(&subject(address)));
     Ok(())
@@ -70,19 +61,11 @@ fn subject(address: &IpNet) -> String {
 
 /// Enables IPv6 on the bridge, which `net.ipv6.conf.all.disable_ipv6` disables too.
 fn enable_ipv6(bridge: &str) -> Result<(), HostError> {
-    let path = Path::new("/proc/sys/net/ipv6/conf").join(bridge).join("disable_ipv6");
+    let path = interface_sysctl("ipv6", bridge, "disable_ipv6");
     if read(&path).is_ok_and(|value| value != "0") {
         write(&path, "0")?;
     }
     Ok(())
-}
-
-fn address(message: &AddressMessage) -> Option<IpNet> {
-    let address = message.attributes.iter().find_map(|attribute| match attribute {
-        AddressAttribute::Address(address) => Some(*address),
-        _ => None,
-    })?;
-    IpNet::new(address, message.header.prefix_len).ok()
 }
 
 /// Returns the sysctl that enables forwarding for the family of an address.

@@ -9,9 +9,10 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use netlink_packet_route::route::{RouteMessage, RouteProtocol, RouteScope};
 use nix::errno::Errno;
-use rtnetlink::{Error, RouteMessageBuilder};
+use rtnetlink::RouteMessageBuilder;
 use tracing::warn;
 use weft_layout::rules::{OWN_ROUTES_TABLE, ROUTES_TABLE};
+use weft_wiring::messages::ignoring;
 
 use super::Bridge;
 
@@ -37,10 +38,8 @@ async fn change(bridge: &Bridge, table: u8, changes: Vec<(IpNet, bool)>) {
         let Some(message) = route(&range, table, bridge.tap()) else { continue };
         if is_wanted {
             // An existing route is not replaced: a kernel without further tables would use the main one.
-            match routes.add(message).execute().await {
-                Err(Error::NetlinkError(error)) if error.raw_code() == -(Errno::EEXIST as i32) => {}
-                Err(error) => warn!(%error, %range, "cannot add a route for routing daemons"),
-                Ok(()) => {}
+            if let Err(error) = ignoring(&[Errno::EEXIST], routes.add(message).execute().await) {
+                warn!(%error, %range, "cannot add a route for routing daemons");
             }
         } else {
             // Usually there is no such route.

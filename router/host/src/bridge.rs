@@ -4,10 +4,11 @@ use rtnetlink::{Handle, LinkBridge};
 use tracing::info;
 use weft_layout::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::tap::Tap;
+use weft_wiring::messages::{controller_of, mac_of, mtu_of, name_of};
 
 use crate::interface::{Interface, Role, is_bridge, subject};
 use crate::repairs::Repairs;
-use crate::{HostError, controller_of, is_own_port, link, mac_of, mtu_of, name_of, ports_of};
+use crate::{HostError, is_own_port, link, ports_of};
 
 /// The number of ports that a bridge of Linux can have.
 const MAX_PORTS: usize = 1023;
@@ -35,20 +36,13 @@ impl Bridge {
     /// The kernel cannot be asked.
     pub async fn new(handle: Handle, name: &str, mac: Mac, mtu: u32) -> Result<Self, HostError> {
         let found = link(&handle, name).await?;
-        let is_of_weft = |found: &[u8; 6]| found[..2] == mac.octets()[..2];
-        let mac = found.as_ref().and_then(mac_of).filter(is_of_weft).map_or(mac, Mac::new);
+        let is_of_weft = |found: &Mac| found.octets()[..2] == mac.octets()[..2];
+        let mac = found.as_ref().and_then(mac_of).filter(is_of_weft).unwrap_or(mac);
         if found.as_ref().is_some_and(is_bridge) {
             info!(bridge = name, "using the existing bridge");
         }
-        Ok(Self {
-            handle,
-            name: name.to_owned(),
-            index: 0,
-            tap: 0,
-            mac,
-            mtu,
-            is_new: found.is_none(),
-        })
+        let is_new = found.is_none();
+        Ok(Self { handle, name: name.to_owned(), index: 0, tap: 0, mac, mtu, is_new })
     }
 
     /// Returns its MAC address.
@@ -78,7 +72,7 @@ impl Bridge {
         &self.handle
     }
 
-    /// Makes the bridge as it should be. Returns whether it had to be changed.
+    /// Creates or corrects the bridge. Returns whether it had to be changed.
     pub(crate) async fn ensure(&mut self, repairs: &mut Repairs) -> Result<bool, HostError> {
         let Self { handle, name, mac, mtu, .. } = &*self;
         let create = async {
@@ -92,7 +86,7 @@ impl Bridge {
         Ok(ensured.was_changed)
     }
 
-    /// Makes the TAP with these queues a port. It is the only one that gets frames to unknown MAC addresses.
+    /// Attaches the TAP with these queues to the bridge. It is the only port that gets frames to unknown MAC addresses.
     pub(crate) async fn ensure_tap(
         &mut self,
         queues: &[Tap],
@@ -105,8 +99,8 @@ impl Bridge {
         Ok(())
     }
 
-    /// Makes the TAP for test packets a port, unless the bridge is full. Returns whether it is one. The bridge learns their
-    /// MAC address, and sends it nothing else.
+    /// Attaches the TAP for test packets to the bridge, unless the bridge is full. Returns whether it is attached. The
+    /// bridge learns the source MAC address of the test packets, and floods nothing to this port.
     pub(crate) async fn ensure_test_port(
         &self,
         tap: &Tap,

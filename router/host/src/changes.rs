@@ -3,14 +3,16 @@
 use std::future::ready;
 
 use futures_util::stream::{BoxStream, StreamExt};
-use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkEvent, LinkInfo};
-use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourFlags, NeighbourMessage};
+use netlink_packet_route::link::{LinkAttribute, LinkEvent};
+use netlink_packet_route::neighbour::{NeighbourFlags, NeighbourMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
 use rtnetlink::MulticastGroup;
 use rtnetlink::packet_core::NetlinkPayload;
 use weft_layout::Mac;
+use weft_wiring::messages::{entry_mac, name_of};
 
-use crate::{HostError, name_of};
+use crate::HostError;
+use crate::interface::is_bridge;
 
 /// A subscription to notifications.
 pub(crate) struct Notifications {
@@ -34,14 +36,14 @@ impl Notifications {
     }
 
     /// Waits for a notification. `None` means that some were lost, because the kernel had more than fit into the socket's
-    /// buffer. None is lost if the future is dropped.
+    /// buffer. This method is cancel-safe.
     pub(crate) async fn next(&mut self) -> Option<Message> {
         if let Some(message) = self.messages.next().await {
             return message;
         }
         match Self::subscribe(self.groups) {
             Ok(again) => *self = again,
-            // The caller then looks at everything, once a second.
+            // The caller then invalidates everything, once a second.
             Err(_) => tokio::time::sleep(std::time::Duration::from_secs(1)).await,
         }
         None
@@ -51,9 +53,7 @@ impl Notifications {
 /// Returns whether a bridge only reports that it has computed its features again, as it does for each port that comes or goes.
 fn is_about_features(message: &Message) -> bool {
     let Message::NewLink(link) = message else { return false };
-    let is_bridge = |it: &LinkAttribute| matches!(it, LinkAttribute::LinkInfo(all) if all.contains(&LinkInfo::Kind(InfoKind::Bridge)));
-    link.attributes.contains(&LinkAttribute::Event(LinkEvent::Features))
-        && link.attributes.iter().any(is_bridge)
+    link.attributes.contains(&LinkAttribute::Event(LinkEvent::Features)) && is_bridge(link)
 }
 
 /// A change on the host. Most are not Weft's concern.
@@ -100,14 +100,7 @@ impl Change {
     }
 
     fn of_entry(entry: &NeighbourMessage, is_deleted: bool) -> Option<Self> {
-        let mac = entry.attributes.iter().find_map(|attribute| match attribute {
-            NeighbourAttribute::LinkLayerAddress(bytes) => bytes.as_slice().try_into().ok(),
-            _ => None,
-        })?;
-        (entry.header.family == AddressFamily::Bridge).then_some(Self::Entry {
-            mac: Mac::new(mac),
-            port: entry.header.ifindex,
-            is_deleted,
-        })
+        let mac = entry_mac(entry).filter(|_| entry.header.family == AddressFamily::Bridge)?;
+        Some(Self::Entry { mac, port: entry.header.ifindex, is_deleted })
     }
 }

@@ -1,7 +1,7 @@
 //! The desired state of the host, and the round that makes the kernel match it.
 //!
-//! A round is the same at the first start, after a restart, for a new order and after damage: it compares, and changes what
-//! differs. To stay cheap, it looks only at the parts that orders and notifications have put in doubt.
+//! A round is the same at the first start, after a restart, for a new request and after damage: it compares, and
+//! changes what differs. To stay cheap, it checks only the parts that requests and notifications have marked as stale.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use ipnet::IpNet;
 use tokio::sync::oneshot;
 use tracing::warn;
+use weft_api::diagnosis::Diagnosis;
 use weft_api::problem::Code;
 use weft_desired::host::{DisconnectedPort, HostEvent, HostProblems, HostState, PodPorts};
 use weft_desired::kernel_paths::KernelState;
@@ -24,11 +25,12 @@ use crate::pod_ports::Ports;
 use crate::policy::OptionalTables;
 use crate::repairs::Repairs;
 use crate::sysctl::is_rp_filter_strict;
+use crate::tables::ROUTE_END;
 use crate::{Bridge, HostError, addresses, is_own_port};
 
-/// A new part of the desired state. It replaces the earlier order of its kind.
+/// A request to the reconciler. A new part of the desired state replaces the earlier one of its kind.
 #[derive(Debug)]
-pub enum Order {
+pub enum HostRequest {
     /// The host's addresses, forwarding and masquerading. [`HostEvent::Configured`] returns the token.
     Host(u64, HostState),
     /// The routes to networks outside the mesh, with the daemon's UDP port.
@@ -41,7 +43,7 @@ pub enum Order {
     KernelPaths(KernelState),
     /// A request for [`HostEvent::KernelUse`].
     CheckKernelUse,
-    /// A request for the result of all earlier orders, except those for ports.
+    /// A request for the result of all earlier requests, except those for ports.
     Confirm(oneshot::Sender<Result<(), String>>),
     /// A hint that something is wrong which no notification may report.
     Check,
@@ -55,27 +57,27 @@ pub struct DesiredHost {
     tap: Vec<Tap>,
     /// The port for test packets.
     test_port: Tap,
-    /// Whether that port has left its place at the bridge to a Pod.
+    /// Whether that port was detached from the full bridge to make room for a Pod.
     is_full: Arc<AtomicBool>,
-    ranges: Vec<IpNet>,
-    /// `None` before the first order: the addresses of an earlier daemon stay until then.
+    pub(crate) ranges: Vec<IpNet>,
+    /// `None` before the first request: the addresses of an earlier daemon stay until then.
     host: Option<HostState>,
-    /// The token of the order for `host`, until its result is reported.
+    /// The token of the request for `host`, until its result is reported.
     host_token: Option<u64>,
     /// The addresses that were set last.
     addresses: Vec<IpNet>,
-    /// Whether `rp_filter` was strict at the last look.
+    /// Whether `rp_filter` was strict at the last check.
     is_strict: bool,
     networks: NetworkRoutes,
-    /// The error of the last look at these routes, if it failed.
-    networks_failure: Option<String>,
+    /// The error of the last update of these routes, if it failed.
+    networks_failure: Option<Diagnosis>,
     ports: Ports,
     disconnect: Option<(u64, Vec<DisconnectedPort>)>,
     pub(crate) kernel_paths: Option<KernelPaths>,
-    /// Whether the bridge, the TAP, and the host's addresses and routes need a look.
+    /// Whether the bridge, the TAP, and the host's addresses and routes must be compared with the kernel.
     is_stale: bool,
     repairs: Repairs,
-    /// The error of the last look at the bridge, the TAP and the host's addresses, if it failed.
+    /// The error of the last update of the bridge, the TAP and the host's addresses, if it failed.
     failure: Option<String>,
     reported: HostProblems,
     confirmations: Vec<oneshot::Sender<Result<(), String>>>,
@@ -122,37 +124,33 @@ impl DesiredHost {
         self.is_full.clone()
     }
 
-    pub(crate) fn ranges(&self) -> &[IpNet] {
-        &self.ranges
-    }
-
-    /// Takes an order. The next round carries it out.
-    pub(crate) fn order(&mut self, order: Order) {
-        match order {
-            Order::Host(token, state) => {
+    /// Records a request. The next round carries it out.
+    pub(crate) fn handle(&mut self, request: HostRequest) {
+        match request {
+            HostRequest::Host(token, state) => {
                 (self.host, self.host_token, self.is_stale) = (Some(state), Some(token), true);
             }
-            Order::Networks(port, state) => self.is_stale |= self.networks.set(port, state),
-            Order::Ports(ports) => self.ports.set(ports, &mut self.repairs),
-            Order::Disconnect(token, ports) => self.disconnect = Some((token, ports)),
-            Order::KernelPaths(state) => self.kernel_paths.iter_mut().for_each(|it| it.set(&state)),
-            Order::CheckKernelUse => {
+            HostRequest::Networks(port, state) => self.is_stale |= self.networks.set(port, state),
+            HostRequest::Ports(ports) => self.ports.set(ports, &mut self.repairs),
+            HostRequest::Disconnect(token, ports) => self.disconnect = Some((token, ports)),
+            HostRequest::KernelPaths(state) => {
+                self.kernel_paths.iter_mut().for_each(|it| it.set(&state))
+            }
+            HostRequest::CheckKernelUse => {
                 self.kernel_paths.iter_mut().for_each(KernelPaths::request_use)
             }
-            Order::Confirm(reply) => self.confirmations.push(reply),
-            Order::Check => {
-                self.is_stale = true;
-                self.kernel_paths.iter_mut().for_each(KernelPaths::invalidate_devices);
-            }
+            HostRequest::Confirm(reply) => self.confirmations.push(reply),
+            HostRequest::Check => self.invalidate_devices(),
         }
     }
 
-    /// Answers each [`Order::Confirm`] with the result of the last round.
+    /// Answers each [`HostRequest::Confirm`] with the result of the last round.
     pub(crate) fn confirm(&mut self) {
-        let failure = self.failure.as_ref().or(self.networks_failure.as_ref());
+        let failure =
+            || self.failure.clone().or(self.networks_failure.as_ref().map(Diagnosis::to_string));
         for reply in self.confirmations.drain(..) {
             // The caller may have gone away.
-            let _ = reply.send(failure.cloned().map_or(Ok(()), Err));
+            let _ = reply.send(failure().map_or(Ok(()), Err));
         }
     }
 
@@ -165,36 +163,37 @@ impl DesiredHost {
                 let former =
                     self.repairs.subject_at(index).and_then(|it| it.strip_prefix(&subject("")));
                 let name = former.map_or(name, str::to_owned);
-                if !self.ports.suspect(&name)
-                    && (name == self.bridge.name()
-                        || is_own_port(&name)
-                        || name == crate::tables::ROUTE_END)
-                {
-                    self.is_stale = true;
-                    self.kernel_paths.iter_mut().for_each(KernelPaths::invalidate_devices);
+                let is_own = name == self.bridge.name() || is_own_port(&name) || name == ROUTE_END;
+                if !self.ports.invalidate(&name) && is_own {
+                    self.invalidate_devices();
                 }
             }
             Change::Address(index) => self.is_stale |= index == self.bridge.index(),
             Change::Entry { mac, port, is_deleted } => {
-                self.ports.suspect_entry(mac, (!is_deleted).then_some(port));
+                self.ports.invalidate_entry(mac, (!is_deleted).then_some(port));
                 self.kernel_paths.iter_mut().for_each(|it| it.notice_entry(mac, port, is_deleted));
             }
             Change::Unknown => {
                 self.invalidate_all();
-                self.ports.suspect_all(true);
+                self.ports.invalidate_all(true);
                 self.kernel_paths.iter_mut().for_each(KernelPaths::invalidate_entries);
             }
         }
     }
 
-    /// Has the next round look at all interfaces, addresses and routes.
+    /// Marks all interfaces, addresses and routes as stale.
     pub(crate) fn invalidate_all(&mut self) {
+        self.invalidate_devices();
+        self.ports.invalidate_all(false);
+    }
+
+    /// Marks everything as stale, except the ports of Pods.
+    fn invalidate_devices(&mut self) {
         self.is_stale = true;
-        self.ports.suspect_all(false);
         self.kernel_paths.iter_mut().for_each(KernelPaths::invalidate_devices);
     }
 
-    /// Checks the sysctls. Returns whether `rp_filter` has changed, which new connections cannot wait for.
+    /// Checks the sysctls. Returns whether `rp_filter` has changed: new connections then need a round at once.
     pub(crate) fn check_sysctls(&mut self) -> bool {
         let has_changed =
             std::mem::replace(&mut self.is_strict, is_rp_filter_strict()) != self.is_strict;
@@ -206,7 +205,7 @@ impl DesiredHost {
     pub(crate) fn is_unsettled(&self) -> bool {
         self.is_stale
             || self.disconnect.is_some()
-            || self.ports.has_suspects()
+            || self.ports.is_stale()
             || self.kernel_paths.as_ref().is_some_and(KernelPaths::is_stale)
     }
 
@@ -225,14 +224,14 @@ impl DesiredHost {
             let routed = self.networks.reconcile(&self.bridge, &self.ranges, self.is_strict).await;
             if matches!(routed, Ok(true)) {
                 // This fails only when the daemon stops.
-                let _ = tables.follow_routes().await;
+                let _ = tables.end_rerouted_flows().await;
             }
             self.networks_failure =
-                routed.err().filter(|_| result.is_ok()).map(|it| it.to_string());
+                routed.err().filter(|_| result.is_ok()).map(|it| it.diagnosis());
             (self.is_stale, self.failure) = (result.is_err(), result.clone().err());
-            events.extend(
-                self.host_token.take().map(|token| HostEvent::Configured { token, result }),
-            );
+            if let Some(token) = self.host_token.take() {
+                events.push(HostEvent::Configured { token, result });
+            }
         }
         let ports = self.ports.reconcile(&self.bridge, &mut self.repairs).await;
         let news = self.ports.take_news();
@@ -240,10 +239,10 @@ impl DesiredHost {
         if let Some(paths) = &mut self.kernel_paths {
             events.extend(paths.reconcile(&self.bridge, tables, &mut self.repairs).await);
         }
-        let damaged = Code::HostDamaged.each(ports.err().map(|error| error.to_string()));
+        let damaged = Code::HostDamaged.each(ports.err().map(|error| error.diagnosis()));
         let repaired = self.repairs.end_round().filter(|_| self.failure.is_none());
         let warnings = damaged
-            .chain(Code::NetworkDown.each(&self.networks_failure))
+            .chain(Code::NetworkDown.each(self.networks_failure.clone()))
             .chain(Code::HostRepaired.each(repaired))
             .collect();
         let problems = HostProblems { failure: self.failure.clone(), warnings };
@@ -254,10 +253,10 @@ impl DesiredHost {
         events
     }
 
-    /// Makes the bridge and the TAPs as they should be.
+    /// Creates or corrects the bridge and the TAPs.
     async fn reconcile_devices(&mut self) -> Result<(), HostError> {
         if self.bridge.ensure(&mut self.repairs).await? {
-            self.ports.suspect_all(false);
+            self.ports.invalidate_all(false);
             self.kernel_paths.iter_mut().for_each(KernelPaths::retry_now);
         }
         self.bridge.ensure_tap(&self.tap, &mut self.repairs).await?;
@@ -274,13 +273,14 @@ impl DesiredHost {
         addresses::forget(self.addresses.iter().filter(|it| !host.addresses.contains(it)), repairs);
         self.addresses.clone_from(&host.addresses);
         // A packet that is forwarded before its translation exists would leave with the address of its Pod.
-        let translated = tables.masquerade(host.clone()).await.map_err(HostError::Masquerade);
+        let translated = tables.masquerade(host.clone()).await;
         addresses::set(bridge, ranges, &host.addresses, repairs).await?;
         for range in ranges.iter() {
             guard_range(bridge, *range, !host.addresses.is_empty()).await?;
         }
         addresses::forward(&host.addresses, bridge.name(), repairs)?;
         announce(bridge, ranges, if host.is_exposed { &host.addresses } else { &[] }).await;
-        translated
+        let failed = |error| format!("cannot masquerade traffic that leaves the mesh: {error}");
+        Ok(translated.map_err(|error| Diagnosis { cause: failed(error.cause), ..error })?)
     }
 }

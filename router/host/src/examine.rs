@@ -13,12 +13,13 @@ use weft_policy::nft::{self, Gateway, Ruleset, TableId};
 
 use crate::firewall::Firewall;
 use crate::netfilter::compare;
+pub use crate::netfilter::compare::disabled_settings;
 use crate::netfilter::netlink::Netfilter;
 use crate::netfilter::transaction::{self, NftError};
 use crate::tables::{masquerade, vxlan};
 
 /// Returns the warnings about the host's own firewall that a daemon would probably have. There are none if a
-/// running one masquerades Pods, because it has then tested all their ways.
+/// running daemon masquerades Pods, because its test packets then cover every kind of Pod traffic.
 ///
 /// # Errors
 /// The kernel could not list the rules.
@@ -44,14 +45,6 @@ fn has_rules(table: &TableId) -> bool {
     let mut found = false;
     crate::netfilter::objects::rules(&mut Netfilter::default(), table, |_, _| found = true).is_ok()
         && found
-}
-
-/// Returns the settings that send the packets of Pods through the rules, as far as they are disabled.
-///
-/// # Errors
-/// The kernel module `br_netfilter` is not loaded.
-pub fn disabled_settings() -> io::Result<Vec<&'static str>> {
-    compare::disabled_settings()
 }
 
 /// Creates the tables of a node without Pods. Call this in a network namespace that nobody uses. Returns the version of

@@ -3,15 +3,16 @@
 use std::mem::discriminant;
 
 use netlink_packet_route::link::{
-    BridgeStpState, InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoPortData, LinkAttribute,
-    LinkFlags, LinkInfo, LinkMessage,
+    BridgeStpState, InfoBridge, InfoBridgePort, InfoData, InfoKind, LinkInfo, LinkMessage,
 };
 use rtnetlink::{Handle, LinkBridge, LinkBridgePort, LinkUnspec};
+use weft_api::diagnosis::Diagnosis;
 use weft_layout::Mac;
+use weft_wiring::messages::{controller_of, infos_of, is_up, mac_of, mtu_of, port_options_of};
 
 use crate::repairs::Repairs;
 use crate::sysctl::ignore_routers;
-use crate::{HostError, controller_of, link, link_at, mac_of, mtu_of};
+use crate::{HostError, created_link, link, link_at};
 
 /// The options of the bridge.
 ///
@@ -32,15 +33,15 @@ pub(crate) struct Interface<'a> {
     pub(crate) mtu: Option<u32>,
 }
 
-/// The place of an interface at the bridge.
+/// The relation of an interface to the bridge.
 #[derive(Debug, Clone)]
 pub(crate) enum Role {
     /// The bridge itself. It has its own MAC address, so that it does not take that of a port.
     Bridge(Mac),
     /// A port of the bridge with this index.
     Port(u32, Vec<InfoBridgePort>),
-    /// No port of any bridge.
-    Apart,
+    /// An interface that is not a port of any bridge.
+    Standalone,
 }
 
 impl Role {
@@ -81,17 +82,12 @@ impl Interface<'_> {
         repairs: &mut Repairs,
         create: impl Future<Output = Result<(), HostError>>,
     ) -> Result<Ensured, HostError> {
-        let found = match self.find(handle, repairs).await? {
-            Some(found) => found,
-            None => {
-                repairs.begin(&subject(self.name), "was deleted")?;
-                create.await?;
-                let gone = || HostError::Gone { name: self.name.to_owned() };
-                let found = link(handle, self.name).await?.ok_or_else(gone)?;
-                return self.configure(handle, repairs, &found).await;
-            }
-        };
-        self.correct(handle, repairs, &found).await
+        if let Some(found) = self.find(handle, repairs).await? {
+            return self.correct(handle, repairs, &found).await;
+        }
+        repairs.begin(&subject(self.name), "was deleted")?;
+        create.await?;
+        self.configure(handle, repairs, &created_link(handle, self.name).await?).await
     }
 
     /// Returns the kernel's interface. If other software has renamed it, it gets its name back.
@@ -112,12 +108,8 @@ impl Interface<'_> {
         let change = || LinkUnspec::new_with_index(index);
         for message in [change().down(), change().name(self.name), change().up()] {
             let action = format!("give {} its name back", self.name);
-            handle
-                .link()
-                .set(message.build())
-                .execute()
-                .await
-                .map_err(HostError::during(action))?;
+            let request = handle.link().set(message.build());
+            request.execute().await.map_err(HostError::during(action))?;
         }
         let found = link(handle, self.name).await?;
         if let Some(found) = &found {
@@ -134,7 +126,9 @@ impl Interface<'_> {
         found: &LinkMessage,
     ) -> Result<Ensured, HostError> {
         if matches!(self.role, Role::Bridge(_)) && !is_bridge(found) {
-            return Err(HostError::NotABridge { name: self.name.to_owned() });
+            let cause =
+                Diagnosis::new(format!("interface {} exists and is not a bridge", self.name));
+            return Err(cause.advise("remove it").advise("set another name with --bridge").into());
         }
         let (subject, index) = (subject(self.name), found.header.index);
         let Some(what) = self.difference(found) else {
@@ -145,34 +139,24 @@ impl Interface<'_> {
         self.configure(handle, repairs, found).await
     }
 
-    /// Returns the first way in which the kernel's interface differs, as the end of a sentence.
+    /// Returns the first difference of the kernel's interface, as the end of a sentence.
     pub(crate) fn difference(&self, found: &LinkMessage) -> Option<&'static str> {
-        let bridge = if let Role::Port(bridge, _) = self.role { Some(bridge) } else { None };
-        if controller_of(found) != bridge && !matches!(self.role, Role::Bridge(_)) {
-            return Some(if bridge.is_some() {
+        Some(match &self.role {
+            Role::Port(bridge, _) if controller_of(found) != Some(*bridge) => {
                 "was detached from the bridge"
-            } else {
-                "became a port"
-            });
-        }
-        if !found.header.flags.contains(LinkFlags::Up) {
-            return Some("was set down");
-        }
-        if self.mtu.is_some_and(|mtu| mtu_of(found) != Some(mtu)) {
-            return Some("got another MTU");
-        }
-        match &self.role {
-            Role::Bridge(mac) if mac_of(found) != Some(mac.octets()) => {
-                Some("got another MAC address")
             }
+            Role::Standalone if controller_of(found).is_some() => "became a port",
+            _ if !is_up(found) => "was set down",
+            _ if self.mtu.is_some_and(|mtu| mtu_of(found) != Some(mtu)) => "got another MTU",
+            Role::Bridge(mac) if mac_of(found) != Some(*mac) => "got another MAC address",
             Role::Bridge(_) if !differing(&BRIDGE_OPTIONS, bridge_options(found)).is_empty() => {
-                Some("got other options")
+                "got other options"
             }
-            Role::Port(_, options) if !differing(options, port_options(found)).is_empty() => {
-                Some("got other options")
+            Role::Port(_, options) if !differing(options, port_options_of(found)).is_empty() => {
+                "got other options"
             }
-            _ => None,
-        }
+            _ => return None,
+        })
     }
 
     /// Sets everything, and brings the interface up last.
@@ -191,7 +175,7 @@ impl Interface<'_> {
         match &self.role {
             Role::Bridge(mac) => {
                 // Setting the same address again would make the kernel forget the host's neighbours.
-                let is_right = mac_of(found) == Some(mac.octets());
+                let is_right = mac_of(found) == Some(*mac);
                 let basics = if is_right { basics } else { basics.address(mac.octets().to_vec()) };
                 set(basics.build()).await.map_err(refused())?;
                 // A kernel refuses options that it was built without.
@@ -206,7 +190,7 @@ impl Interface<'_> {
                 let port = options.iter().cloned().fold(port, |port, it| port.append_info_data(it));
                 handle.link().set_port(port.build()).execute().await.map_err(refused())?;
             }
-            Role::Apart => set(basics.nocontroller().build()).await.map_err(refused())?,
+            Role::Standalone => set(basics.nocontroller().build()).await.map_err(refused())?,
         }
         set(change().up().build()).await.map_err(refused())?;
         repairs.done_at(&subject(self.name), index);
@@ -214,12 +198,12 @@ impl Interface<'_> {
     }
 }
 
-/// Returns the words for an interface in warnings.
+/// Returns the subject under which [`Repairs`] and its warnings know an interface.
 pub(crate) fn subject(name: &str) -> String {
     format!("interface {name}")
 }
 
-/// Returns the wanted options that have another value in the kernel. Those that it does not know are left out.
+/// Returns the wanted options that have another value in the kernel. Options that the kernel lacks are left out.
 fn differing<T: PartialEq + Clone>(wanted: &[T], found: &[T]) -> Vec<T> {
     let differs = |wanted: &&T| {
         found.iter().any(|found| discriminant(found) == discriminant(*wanted) && found != *wanted)
@@ -227,29 +211,13 @@ fn differing<T: PartialEq + Clone>(wanted: &[T], found: &[T]) -> Vec<T> {
     wanted.iter().filter(differs).cloned().collect()
 }
 
-fn infos(link: &LinkMessage) -> impl Iterator<Item = &LinkInfo> {
-    link.attributes.iter().flat_map(|attribute| match attribute {
-        LinkAttribute::LinkInfo(infos) => &infos[..],
-        _ => &[],
-    })
-}
-
 pub(crate) fn is_bridge(link: &LinkMessage) -> bool {
-    infos(link).any(|info| matches!(info, LinkInfo::Kind(InfoKind::Bridge)))
+    infos_of(link).any(|info| matches!(info, LinkInfo::Kind(InfoKind::Bridge)))
 }
 
 fn bridge_options(link: &LinkMessage) -> &[InfoBridge] {
-    let options = infos(link).find_map(|info| match info {
+    let options = infos_of(link).find_map(|info| match info {
         LinkInfo::Data(InfoData::Bridge(options)) => Some(&options[..]),
-        _ => None,
-    });
-    options.unwrap_or_default()
-}
-
-/// Returns the options of a bridge's port.
-pub(crate) fn port_options(link: &LinkMessage) -> &[InfoBridgePort] {
-    let options = infos(link).find_map(|info| match info {
-        LinkInfo::PortData(InfoPortData::BridgePort(options)) => Some(&options[..]),
         _ => None,
     });
     options.unwrap_or_default()

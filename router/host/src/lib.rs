@@ -1,8 +1,8 @@
 //! Everything that the daemon changes in the kernel. It happens in the daemon's network namespace, most of it by netlink.
 //!
-//! The engine's orders (`weft-desired`) form one desired state. Two workers compare it with the kernel, and change what
-//! differs: the [`Reconciler`] for interfaces, addresses, routes and sysctls, and [`policy::Enforcer`] for nftables, whose
-//! calls block.
+//! The engine's requests (`weft-desired`) form one desired state. Two workers compare it with the kernel, and change
+//! what differs: the [`Reconciler`] for interfaces, addresses, routes and sysctls, and [`policy::Enforcer`] for
+//! nftables, whose calls block.
 //!
 //! | module | content |
 //! |---|---|
@@ -45,17 +45,17 @@ mod sysctl;
 mod tables;
 mod uninstall;
 
-use futures_util::TryStreamExt;
+use futures_util::{TryStream, TryStreamExt};
 use netlink_packet_route::link::{LinkAttribute, LinkMessage};
-use nix::errno::Errno;
-use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::{Handle, LinkGetRequest};
+use rtnetlink::Handle;
 use tokio::sync::Mutex;
+use weft_api::diagnosis::Diagnosis;
 use weft_layout::{CHECK_PORT, TAP_NAME};
 use weft_netio::tap::TapError;
+use weft_wiring::messages::{find_link, name_of};
 
 pub use bridge::{Bridge, Kept, mtu_in_use};
-pub use desired::{DesiredHost, Order};
+pub use desired::{DesiredHost, HostRequest, HostRequest as Order};
 pub use firewall::input::closed_chains;
 pub use firewall::passage::TestPort;
 pub use kernel_paths::{KernelSettings, is_kernel_port};
@@ -80,14 +80,6 @@ pub enum HostError {
     /// The netlink socket could not be opened.
     #[error("cannot open a netlink socket: {0}")]
     Socket(std::io::Error),
-    /// An interface with the name of the bridge exists and is no bridge.
-    #[error(
-        "interface {name} exists and is not a bridge: remove it, or set another name with --bridge"
-    )]
-    NotABridge {
-        /// The interface.
-        name: String,
-    },
     /// An interface that the daemon has just created no longer exists.
     #[error("interface {name} was deleted by other software as soon as weft had created it")]
     Gone {
@@ -97,26 +89,23 @@ pub enum HostError {
     /// The TAP was deleted, and cannot be created again.
     #[error("{0}; if that does not help, restart weft")]
     Tap(#[from] TapError),
-    /// Other software undoes a repair again and again. Nothing was changed.
-    #[error("{damage} again and again, so weft restores it only every ten seconds: {advice}")]
-    Contested {
-        /// The change by the other software.
-        damage: String,
-        /// The way out.
-        advice: &'static str,
-    },
     /// A kernel setting could not be read or written.
     #[error(transparent)]
     Sysctl(#[from] SysctlError),
-    /// The nftables table for masquerading could not be changed.
-    #[error("cannot masquerade traffic that leaves the mesh: {0}")]
-    Masquerade(String),
-    /// A kernel path cannot be used.
-    #[error("{0}")]
-    KernelPath(String),
+    /// Any other cause, with its fixes.
+    #[error(transparent)]
+    Other(#[from] Diagnosis),
 }
 
 impl HostError {
+    /// Returns the cause with its fixes.
+    pub fn diagnosis(&self) -> Diagnosis {
+        match self {
+            Self::Other(diagnosis) => diagnosis.clone(),
+            other => other.to_string().into(),
+        }
+    }
+
     /// Creates the error for a failed netlink request.
     fn during(action: impl Into<String>) -> impl FnOnce(rtnetlink::Error) -> Self {
         move |source| Self::Netlink { action: action.into(), source }
@@ -132,40 +121,43 @@ pub fn connect() -> Result<Handle, HostError> {
 
 /// Returns the interface with that name, if there is one.
 async fn link(handle: &Handle, name: &str) -> Result<Option<LinkMessage>, HostError> {
-    find_link(handle.link().get().match_name(name.to_owned()), name).await
+    let found = find_link(handle.link().get().match_name(name)).await;
+    found.map_err(HostError::during(format!("look up interface {name}")))
 }
 
 /// Returns the interface with that index, if there is one.
 async fn link_at(handle: &Handle, index: u32) -> Result<Option<LinkMessage>, HostError> {
-    find_link(handle.link().get().match_index(index), &index.to_string()).await
+    let found = find_link(handle.link().get().match_index(index)).await;
+    found.map_err(HostError::during(format!("look up interface {index}")))
 }
 
-async fn find_link(request: LinkGetRequest, which: &str) -> Result<Option<LinkMessage>, HostError> {
-    match request.execute().try_next().await {
-        Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == -(Errno::ENODEV as i32) => {
-            Ok(None)
-        }
-        found => found.map_err(HostError::during(format!("look up interface {which}"))),
-    }
+/// Returns an interface that the daemon has just created.
+async fn created_link(handle: &Handle, name: &str) -> Result<LinkMessage, HostError> {
+    link(handle, name).await?.ok_or_else(|| HostError::Gone { name: name.to_owned() })
 }
 
 /// Held during each listing. The kernel allows one at a time on a socket and refuses others with `EBUSY`.
 static LISTING: Mutex<()> = Mutex::const_new(());
 
+/// Starts a listing as soon as no other one is running, and returns its messages. `action` is for the error.
+async fn list<S: TryStream<Error = rtnetlink::Error>>(
+    action: &str,
+    start: impl FnOnce() -> S,
+) -> Result<Vec<S::Ok>, HostError> {
+    let _alone = LISTING.lock().await;
+    start().try_collect().await.map_err(HostError::during(action))
+}
+
 /// Returns all interfaces.
 async fn links(handle: &Handle) -> Result<Vec<LinkMessage>, HostError> {
-    let _alone = LISTING.lock().await;
-    let mut get = handle.link().get();
-    get.message_mut().header.interface_family = AddressFamily::Unspec;
-    get.execute().try_collect().await.map_err(HostError::during("list the interfaces"))
+    list("list the interfaces", || handle.link().get().execute()).await
 }
 
 /// Returns the ports of the bridge with that index. The kernel leaves out all other interfaces.
 async fn ports_of(handle: &Handle, bridge: u32) -> Result<Vec<LinkMessage>, HostError> {
-    let _alone = LISTING.lock().await;
     let mut get = handle.link().get();
     get.message_mut().attributes.push(LinkAttribute::Controller(bridge));
-    get.execute().try_collect().await.map_err(HostError::during("list the ports of the bridge"))
+    list("list the ports of the bridge", || get.execute()).await
 }
 
 /// Returns the names of all interfaces.
@@ -173,41 +165,9 @@ pub async fn interfaces(handle: &Handle) -> Result<Vec<String>, HostError> {
     Ok(links(handle).await?.iter().filter_map(name_of).map(str::to_owned).collect())
 }
 
-/// Returns the name of an interface.
-fn name_of(link: &LinkMessage) -> Option<&str> {
-    link.attributes.iter().find_map(|attribute| match attribute {
-        LinkAttribute::IfName(name) => Some(name.as_str()),
-        _ => None,
-    })
-}
-
-/// Returns the MAC address of an interface.
-fn mac_of(link: &LinkMessage) -> Option<[u8; 6]> {
-    link.attributes.iter().find_map(|attribute| match attribute {
-        LinkAttribute::Address(bytes) => bytes.as_slice().try_into().ok(),
-        _ => None,
-    })
-}
-
-/// Returns the MTU of an interface, bytes.
-fn mtu_of(link: &LinkMessage) -> Option<u32> {
-    link.attributes.iter().find_map(|attribute| match attribute {
-        LinkAttribute::Mtu(mtu) => Some(*mtu),
-        _ => None,
-    })
-}
-
 /// Returns whether an interface is one of Weft's own ports at the bridge.
 fn is_own_port(name: &str) -> bool {
     name == TAP_NAME || name == CHECK_PORT || is_kernel_port(name)
-}
-
-/// Returns the index of the bridge that an interface is a port of.
-fn controller_of(link: &LinkMessage) -> Option<u32> {
-    link.attributes.iter().find_map(|attribute| match attribute {
-        LinkAttribute::Controller(index) => Some(*index),
-        _ => None,
-    })
 }
 
 #[cfg(test)]

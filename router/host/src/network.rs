@@ -8,7 +8,7 @@ use futures_util::TryStreamExt;
 use ipnet::IpNet;
 use netlink_packet_route::RouteNetlinkMessage as Message;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressScope};
-use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use netlink_packet_route::link::{InfoKind, LinkInfo, LinkMessage};
 use netlink_packet_route::route::{
     RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteType,
 };
@@ -18,13 +18,15 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 use weft_desired::network::HostNetwork;
+use weft_wiring::messages::{destination, device, infos_of, is_up, name_of};
 
 use crate::changes::Notifications;
-use crate::routes::{destination, device, is_announcement, routes};
-use crate::{HostError, connect, link, link_at, name_of};
+use crate::netfilter::netlink::ip_from;
+use crate::routes::{is_announcement, routes};
+use crate::{HostError, connect, link, link_at};
 
 /// The time in which changes are collected, and the least time between two reports.
-const GATHERING: Duration = Duration::from_millis(10);
+const DEBOUNCE: Duration = Duration::from_millis(10);
 const PAUSE: Duration = Duration::from_millis(250);
 
 const GROUPS: &[MulticastGroup] = &[
@@ -54,9 +56,9 @@ pub async fn watch_network(
         loop {
             tokio::select! {
                 notification = notifications.next() => {
-                    if let Some(is_large) = notification.map_or(Some(true), |it| weigh(&it, &known)) {
-                        must_survey |= is_large;
-                        due.get_or_insert(paused_until.max(Instant::now() + GATHERING));
+                    if let Some(is_needed) = notification.map_or(Some(true), |it| needs_survey(&it, &known)) {
+                        must_survey |= is_needed;
+                        due.get_or_insert(paused_until.max(Instant::now() + DEBOUNCE));
                     }
                 }
                 () = sleep_until(due.unwrap_or(paused_until)), if due.is_some() => {
@@ -79,8 +81,9 @@ pub async fn watch_network(
     Ok(first)
 }
 
-/// Returns whether a change needs a new survey, or `None` if it does not even concern routes. Those of containers do not.
-fn weigh(message: &Message, known: &HostNetwork) -> Option<bool> {
+/// Returns whether a change needs a new survey, or `None` if it cannot affect any route, as with the interfaces of
+/// containers.
+fn needs_survey(message: &Message, known: &HostNetwork) -> Option<bool> {
     match message {
         Message::NewRoute(route) | Message::DelRoute(route) => {
             let to = destination(route).filter(|_| !is_announcement(route))?;
@@ -122,8 +125,7 @@ async fn survey(handle: &Handle, ranges: &[IpNet], bridge: &str) -> Result<HostN
         let name = name_of(link).unwrap_or_default();
         network.names.insert(index, name.to_owned());
         // An interface that is down keeps its IPv4 addresses, but not their routes.
-        let is_up = link.header.flags.contains(LinkFlags::Up);
-        if is_up && name != bridge && !is_mesh(net.addr()) && !net.addr().is_loopback() {
+        if is_up(link) && name != bridge && !is_mesh(net.addr()) && !net.addr().is_loopback() {
             network.networks.insert(net.trunc());
             network.uplink_networks.extend(network.uplinks.contains(&index).then(|| net.trunc()));
         }
@@ -143,15 +145,12 @@ async fn survey(handle: &Handle, ranges: &[IpNet], bridge: &str) -> Result<HostN
 fn default_route(route: &RouteMessage) -> Option<(bool, bool, u32, u32)> {
     let to = destination(route)
         .filter(|to| to.prefix_len() == 0 && !route.header.flags.contains(RouteFlags::Linkdown))?;
-    let metric = route.attributes.iter().find_map(|it| {
-        if let RouteAttribute::Priority(metric) = it { Some(*metric) } else { None }
+    let metric = route.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Priority(metric) => Some(*metric),
+        _ => None,
     });
-    Some((
-        route.header.table != RouteHeader::RT_TABLE_MAIN,
-        to.addr().is_ipv6(),
-        metric.unwrap_or(0),
-        device(route)?,
-    ))
+    let is_in_other_table = route.header.table != RouteHeader::RT_TABLE_MAIN;
+    Some((is_in_other_table, to.addr().is_ipv6(), metric.unwrap_or(0), device(route)?))
 }
 
 /// Returns an address with its prefix, unless it is link-local.
@@ -181,31 +180,20 @@ fn is_lasting(address: &AddressMessage) -> bool {
     address.header.scope == AddressScope::Universe && !address.attributes.iter().any(is_passing)
 }
 
-fn link_info(link: &LinkMessage) -> impl Iterator<Item = &LinkInfo> {
-    link.attributes
-        .iter()
-        .flat_map(|it| if let LinkAttribute::LinkInfo(info) = it { info.as_slice() } else { &[] })
-}
-
 /// Returns whether an interface is of a kind that hosts create for containers, virtual machines and Services.
 fn is_for_guests(link: &LinkMessage) -> bool {
-    link_info(link).any(|info| matches!(info, LinkInfo::Kind(InfoKind::Bridge | InfoKind::Dummy)))
+    infos_of(link).any(|info| matches!(info, LinkInfo::Kind(InfoKind::Bridge | InfoKind::Dummy)))
 }
 
-/// Returns the addresses of a tunnel's ends. Each kind of tunnel has other numbers for them, so all values of their length count.
+/// Returns the addresses of a tunnel's ends. Their attribute numbers differ between kinds of tunnel, so every attribute
+/// with the length of an address counts.
 fn tunnel_ends(link: &LinkMessage) -> impl Iterator<Item = IpAddr> {
     let data =
-        link_info(link).filter(|info| matches!(info, LinkInfo::Data(_)) && !is_for_guests(link));
+        infos_of(link).filter(|info| matches!(info, LinkInfo::Data(_)) && !is_for_guests(link));
     data.flat_map(|info| {
         let mut bytes = vec![0; info.value_len()];
         info.emit_value(&mut bytes);
         let values = NlasIterator::new(bytes.as_slice()).map_while(Result::ok);
-        let ends = values.filter_map(|it| {
-            <[u8; 4]>::try_from(it.value())
-                .map(IpAddr::from)
-                .or(<[u8; 16]>::try_from(it.value()).map(IpAddr::from))
-                .ok()
-        });
-        ends.collect::<Vec<_>>()
+        values.filter_map(|it| ip_from(it.value())).collect::<Vec<_>>()
     })
 }

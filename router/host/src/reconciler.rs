@@ -1,4 +1,4 @@
-//! The task that keeps the host as Weft wants it. Orders, notifications and timers decide when it runs a round.
+//! The task that keeps the host as Weft wants it. Requests, notifications and timers decide when it runs a round.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tracing::error;
 use weft_desired::host::HostEvent;
 
 use crate::changes::{Change, Notifications};
-use crate::desired::{DesiredHost, Order};
+use crate::desired::{DesiredHost, HostRequest};
 use crate::kernel_paths::{KernelPaths, KernelSettings};
 use crate::networks::{remove_guards, remove_rules};
 use crate::policy::OptionalTables;
@@ -18,18 +18,18 @@ use crate::route_watch::watch_routes;
 use crate::{Bridge, HostError, Kept, sysctl};
 
 /// The time between a notification and its round. Changes come in bursts, and one round is enough for each.
-const GATHERING: Duration = Duration::from_millis(100);
+const DEBOUNCE: Duration = Duration::from_millis(100);
 
 /// The longest time between two rounds. They retry what has failed, and read the sysctls.
 const TICK: Duration = Duration::from_secs(1);
 
-/// The time between two rounds that look at everything, in case a change has no notification.
+/// The time between two rounds that treat everything as stale, in case a change has no notification.
 const SWEEP: Duration = Duration::from_secs(60);
 
 /// The handle of the task. Dropping it ends the task.
 #[derive(Debug)]
 pub struct Reconciler {
-    orders: mpsc::UnboundedSender<Order>,
+    requests: mpsc::UnboundedSender<HostRequest>,
     task: JoinHandle<()>,
     bridge: Bridge,
     tables: OptionalTables,
@@ -49,15 +49,11 @@ impl Reconciler {
         tables: OptionalTables,
         events: mpsc::Sender<HostEvent>,
     ) -> Result<Self, HostError> {
-        let (bridge, (orders, queue)) = (desired.bridge.clone(), mpsc::unbounded_channel());
+        let (bridge, (requests, queue)) = (desired.bridge.clone(), mpsc::unbounded_channel());
         let notifications = Notifications::subscribe(Change::GROUPS)?;
         let sysctls = sysctl::Changes::subscribe().map_err(HostError::Socket)?;
-        watch_routes(
-            desired.ranges().to_vec(),
-            bridge.name().to_owned(),
-            orders.clone(),
-            events.clone(),
-        )?;
+        let (ranges, name) = (desired.ranges.clone(), bridge.name().to_owned());
+        watch_routes(ranges, name, requests.clone(), events.clone())?;
         // An earlier daemon may have been killed.
         bridge.end_kernel_paths(&tables).await;
         desired.kernel_paths = kernel.clone().map(KernelPaths::new);
@@ -65,18 +61,16 @@ impl Reconciler {
         desired.invalidate_all();
         let task =
             tokio::spawn(run(desired, tables.clone(), queue, notifications, sysctls, events));
-        Ok(Self { orders, task, bridge, tables, kernel, keeps_rules: AtomicBool::new(true) })
+        Ok(Self { requests, task, bridge, tables, kernel, keeps_rules: AtomicBool::new(true) })
     }
 
     /// Changes the desired state.
-    pub fn order(&self, order: Order) {
-        if let Order::Networks(_, state) = &order {
-            self.keeps_rules.store(
-                state.has_exits || !state.routes.is_empty() || !state.lans.is_empty(),
-                Ordering::Relaxed,
-            );
+    pub fn order(&self, request: HostRequest) {
+        if let HostRequest::Networks(_, state) = &request {
+            let has_guards = state.has_exits || !state.routes.is_empty() || !state.lans.is_empty();
+            self.keeps_rules.store(has_guards, Ordering::Relaxed);
         }
-        if self.orders.send(order).is_err() {
+        if self.requests.send(request).is_err() {
             error!("the task that configures the host has ended: restart weft");
         }
     }
@@ -91,7 +85,7 @@ impl Reconciler {
         self.kernel.as_ref()
     }
 
-    /// Ends the task, and removes what neither attached Pods need, nor a host that `has_address` in the mesh.
+    /// Ends the task, and removes the host's set-up, unless Pods are attached or the host `has_address` in the mesh.
     ///
     /// # Errors
     /// The bridge could not be removed.
@@ -123,31 +117,31 @@ impl Drop for Reconciler {
 async fn run(
     mut desired: DesiredHost,
     tables: OptionalTables,
-    mut orders: mpsc::UnboundedReceiver<Order>,
+    mut requests: mpsc::UnboundedReceiver<HostRequest>,
     mut notifications: Notifications,
     sysctls: sysctl::Changes,
     events: mpsc::Sender<HostEvent>,
 ) {
     let (mut round_at, mut sweep_at) = (Instant::now(), Instant::now() + SWEEP);
     loop {
-        // Each order that needs a round at once has had it.
+        // The round for each urgent request has run by now.
         desired.confirm();
         tokio::select! {
-            Some(order) = orders.recv() => {
-                let delay = match order {
-                    // Nothing waits for ports, and a new Pod's does not exist yet.
-                    Order::Ports(_) | Order::Check => GATHERING,
-                    Order::Confirm(_) => TICK,
+            Some(request) = requests.recv() => {
+                let delay = match request {
+                    // Nothing waits for ports, and a new Pod's port does not exist yet.
+                    HostRequest::Ports(_) | HostRequest::Check => DEBOUNCE,
+                    HostRequest::Confirm(_) => TICK,
                     _ => Duration::ZERO,
                 };
                 round_at = round_at.min(Instant::now() + delay);
-                desired.order(order);
+                desired.handle(request);
             }
             notification = notifications.next() => {
                 if let Some(change) = Change::of(notification) {
                     desired.notice(change);
                     if desired.is_unsettled() {
-                        round_at = round_at.min(Instant::now() + GATHERING);
+                        round_at = round_at.min(Instant::now() + DEBOUNCE);
                     }
                 }
             }
@@ -162,8 +156,8 @@ async fn run(
         if now < round_at {
             continue;
         }
-        // A round must not act on an order that a newer one has replaced.
-        std::iter::from_fn(|| orders.try_recv().ok()).for_each(|order| desired.order(order));
+        // A round must not act on a request that a newer one has replaced.
+        std::iter::from_fn(|| requests.try_recv().ok()).for_each(|request| desired.handle(request));
         if sweep_at <= now {
             sweep_at = now + SWEEP;
             desired.invalidate_all();

@@ -1,15 +1,14 @@
 //! Tells a repair from a first set-up, and keeps Weft from fighting with other software.
 //!
 //! A *subject* is something that Weft wants on the host, in the words of a warning: `interface weft`. A change of a subject
-//! is a repair only if this daemon has seen it in order before.
+//! is a repair only if this daemon has seen the subject intact before.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tracing::{debug, warn};
+use weft_api::diagnosis::Diagnosis;
 use weft_rate::{Allowance, Rate};
-
-use crate::HostError;
 
 /// The repairs of one subject, each of which costs [`COST`]: ten in a row, and then one every ten seconds.
 const RATE: Rate = Rate { per_second: 1, burst: 100 };
@@ -18,14 +17,14 @@ const COST: usize = 10;
 /// The time for which a repair stays among the warnings.
 const REMEMBERED: Duration = Duration::from_secs(60);
 
-/// The subjects that were in order, and the last repair.
+/// The subjects that have been intact, and the last repair.
 #[derive(Debug)]
 pub(crate) struct Repairs {
     subjects: BTreeMap<String, Subject>,
     /// The first repair of this round. The others often follow from it.
-    first: Option<String>,
+    first: Option<Diagnosis>,
     /// The warning about the last round with a repair, and the time at which it ends.
-    warning: Option<(String, Instant)>,
+    warning: Option<(Diagnosis, Instant)>,
     started: Instant,
 }
 
@@ -43,42 +42,44 @@ impl Repairs {
         Self { subjects: BTreeMap::new(), first: None, warning: None, started: Instant::now() }
     }
 
-    /// Asks for leave to change a subject. `what` ends the sentence about it: `was deleted`.
+    /// Checks whether a subject may be changed now. `what` describes the damage: `was deleted`.
     ///
     /// # Errors
-    /// [`HostError::Contested`] if it was repaired too often.
-    pub(crate) fn begin(&mut self, subject: &str, what: &'static str) -> Result<(), HostError> {
+    /// The subject was repaired too often.
+    pub(crate) fn begin(&mut self, subject: &str, what: &'static str) -> Result<(), Diagnosis> {
         let Some(known) = self.subjects.get_mut(subject) else {
             debug!("setting up {subject}");
             return Ok(());
         };
         // A repair that failed is no new damage.
         if known.damage.is_none() && !known.repairs.try_take(RATE, COST, self.started.elapsed()) {
-            let advice = advice(known.index);
-            return Err(HostError::Contested { damage: format!("{subject} {what}"), advice });
+            let cause = format!(
+                "{subject} {what} again and again, so weft restores it only every ten seconds"
+            );
+            return Err(diagnose(cause, known.index));
         }
         known.damage.get_or_insert(what);
         Ok(())
     }
 
-    /// Notes that a subject is in order.
+    /// Notes that a subject is intact.
     pub(crate) fn done(&mut self, subject: &str) {
         let known = self.subjects.entry(subject.to_owned()).or_default();
         if let Some(what) = known.damage.take() {
-            warn!("{subject} {what}; weft restored it");
-            let warning = || format!("{subject} {what}; weft restored it: {}", advice(known.index));
-            self.first.get_or_insert_with(warning);
+            let cause = format!("{subject} {what}; weft restored it");
+            warn!("{cause}");
+            self.first.get_or_insert_with(|| diagnose(cause, known.index));
         }
     }
 
-    /// Notes that an interface is in order. Returns whether it had another index before, or none.
+    /// Notes that an interface is intact. Returns whether it had another index before, or none.
     pub(crate) fn done_at(&mut self, subject: &str, index: u32) -> bool {
         let before = self.subjects.entry(subject.to_owned()).or_default().index.replace(index);
         self.done(subject);
         before != Some(index)
     }
 
-    /// Returns the index that an interface had when it was last in order.
+    /// Returns the index that an interface had when it was last intact.
     pub(crate) fn index_of(&self, subject: &str) -> Option<u32> {
         self.subjects.get(subject)?.index
     }
@@ -95,30 +96,31 @@ impl Repairs {
     }
 
     /// Ends a round. Returns the warning about the last repair, if that was recently.
-    pub(crate) fn end_round(&mut self) -> Option<String> {
+    pub(crate) fn end_round(&mut self) -> Option<Diagnosis> {
         let now = Instant::now();
         if let Some(first) = self.first.take() {
             self.warning = Some((first, now + REMEMBERED));
         }
         self.warning.take_if(|(_, end)| *end <= now);
-        self.warning.as_ref().map(|(text, _)| text.clone())
+        self.warning.as_ref().map(|(warning, _)| warning.clone())
     }
 }
 
-/// Returns what to do about the software that changes something. Network managers record the interfaces that they manage.
-fn advice(index: Option<u32>) -> &'static str {
+/// Adds the fix for damage by other software. For an interface, the state files of network managers show which one
+/// manages it.
+fn diagnose(cause: String, index: Option<u32>) -> Diagnosis {
     let state = |directory: &str| {
-        index
-            .and_then(|index| std::fs::read_to_string(format!("{directory}/{index}")).ok())
-            .unwrap_or_default()
+        let path = index.map(|index| format!("/run/{directory}/{index}"));
+        path.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default()
     };
-    if state("/run/systemd/netif/links").lines().any(|line| line.starts_with("ADMIN_STATE=config"))
-    {
-        "systemd-networkd manages it: add a .network file with Unmanaged=yes for it"
-    } else if state("/run/NetworkManager/devices").lines().any(|line| line == "managed=true") {
-        "NetworkManager manages it: add it to unmanaged-devices in NetworkManager.conf"
+    if state("systemd/netif/links").lines().any(|line| line.starts_with("ADMIN_STATE=config")) {
+        Diagnosis::new(format!("{cause}: systemd-networkd manages it"))
+            .advise("add a .network file with Unmanaged=yes for it")
+    } else if state("NetworkManager/devices").lines().any(|line| line == "managed=true") {
+        Diagnosis::new(format!("{cause}: NetworkManager manages it"))
+            .advise("add it to unmanaged-devices in NetworkManager.conf")
     } else {
-        "find the software that changes it"
+        Diagnosis::new(cause).advise("find the software that changes it")
     }
 }
 
@@ -148,6 +150,6 @@ mod tests {
         assert!(repair("address A") && repair("address B"));
         assert_eq!((0..100).filter(|_| repair("address A")).count(), 10);
         assert!(repair("address B"));
-        assert!(repairs.end_round().unwrap().starts_with("address A was removed; weft restored"));
+        assert_eq!(repairs.end_round().unwrap().cause, "address A was removed; weft restored it");
     }
 }

@@ -14,7 +14,7 @@ use tracing::warn;
 use weft_desired::host::HostEvent;
 
 use crate::changes::Notifications;
-use crate::desired::Order;
+use crate::desired::HostRequest;
 use crate::routes::{is_announcement, overlapped_range};
 use crate::{HostError, connect, overlapping_route};
 
@@ -33,14 +33,14 @@ const GROUPS: &[MulticastGroup] = &[
 ];
 
 /// Starts a task that reports each change of the conflict. If one of Weft's own routes or any routing rule is deleted,
-/// it orders a check.
+/// it requests a check.
 ///
 /// # Errors
 /// No netlink socket can be opened.
 pub(crate) fn watch_routes(
     ranges: Vec<IpNet>,
     bridge: String,
-    orders: mpsc::UnboundedSender<Order>,
+    requests: mpsc::UnboundedSender<HostRequest>,
     events: mpsc::Sender<HostEvent>,
 ) -> Result<(), HostError> {
     let (handle, mut notifications) = (connect()?, Notifications::subscribe(GROUPS)?);
@@ -52,11 +52,11 @@ pub(crate) fn watch_routes(
                 notification = notifications.next() => match notification {
                     Some(Message::DelRoute(route)) if is_announcement(&route) => {
                         // The reconciler is gone only when the daemon stops.
-                        let _ = orders.send(Order::Check);
+                        let _ = requests.send(HostRequest::Check);
                         continue;
                     }
                     Some(Message::DelRule(_)) => {
-                        let _ = orders.send(Order::Check);
+                        let _ = requests.send(HostRequest::Check);
                         continue;
                     }
                     Some(Message::NewRoute(route) | Message::DelRoute(route)) => {

@@ -4,16 +4,15 @@ use std::net::IpAddr;
 
 use futures_util::TryStreamExt;
 use ipnet::IpNet;
-use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteType,
-};
+use netlink_packet_route::route::{RouteMessage, RouteProtocol, RouteType};
 use rtnetlink::{Handle, RouteMessageBuilder};
 use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_layout::rules::{
     DIVERTED_TABLE, EXIT_TABLE, NETWORKS_TABLE, OWN_ROUTES_TABLE, ROUTES_TABLE,
 };
+use weft_wiring::messages::{destination, device, mtu_of, name_of};
 
-use super::{HostError, link, link_at, links, mtu_of, name_of};
+use super::{HostError, link, link_at, links};
 
 /// The shortest prefix of a route to a particular network. Shorter ones stand in for the default route, such as the two
 /// halves of the address space with which a VPN overrides it.
@@ -52,11 +51,8 @@ impl Overlap {
         ));
         let other_range = Fix::manual("give the mesh another ipalloc-range");
         let device = self.device.as_ref().map(|device| format!(" dev {device}"));
-        let delete = Fix::run([&format!(
-            "ip route delete {}{}",
-            self.destination,
-            device.unwrap_or_default()
-        )]);
+        let route = format!("{}{}", self.destination, device.unwrap_or_default());
+        let delete = Fix::run([&format!("ip route delete {route}")]);
         match (self.is_own, self.is_network()) {
             (true, _) => {
                 cause.fix(other_range).fix(Fix::manual("change the addresses of this host"))
@@ -117,34 +113,19 @@ fn is_used(route: &RouteMessage) -> bool {
 pub async fn underlay_mtu(handle: &Handle, peers: &[IpAddr]) -> Result<u32, HostError> {
     const ETHERNET_MTU: u32 = 1500;
     let is_relevant =
-        |to: IpNet| to.prefix_len() == 0 || peers.iter().any(|peer| to.contains(peer));
-    let routes =
-        routes(handle, |route| destination(route).is_some_and(is_relevant).then(|| route.clone()))
-            .await?;
-    let mut devices: Vec<u32> = Vec::new();
-    for peer in peers {
-        let best = routes
-            .iter()
-            .filter_map(|r| Some((destination(r)?, device(r)?)))
-            .filter(|(net, _)| net.contains(peer))
-            .max_by_key(|(net, _)| net.prefix_len());
-        devices.extend(best.map(|(_, device)| device));
+        |to: &IpNet| to.prefix_len() == 0 || peers.iter().any(|peer| to.contains(peer));
+    let select = |route: &RouteMessage| destination(route).filter(is_relevant).zip(device(route));
+    let routes = routes(handle, select).await?;
+    let best = |peer: &IpAddr| {
+        routes.iter().filter(|(to, _)| to.contains(peer)).max_by_key(|(to, _)| to.prefix_len())
+    };
+    let mut chosen: Vec<_> = peers.iter().filter_map(best).collect();
+    if chosen.is_empty() {
+        chosen.extend(routes.iter().filter(|(to, _)| to.prefix_len() == 0));
     }
-    if devices.is_empty() {
-        devices.extend(
-            routes
-                .iter()
-                .filter(|r| destination(r).is_some_and(|net| net.prefix_len() == 0))
-                .filter_map(device),
-        );
-    }
-    let links = links(handle).await?;
-    let smallest = links
-        .iter()
-        .filter(|l| devices.contains(&l.header.index))
-        .filter_map(mtu_of)
-        .min()
-        .unwrap_or(ETHERNET_MTU);
+    let mut links = links(handle).await?;
+    links.retain(|link| chosen.iter().any(|(_, device)| *device == link.header.index));
+    let smallest = links.iter().filter_map(mtu_of).min().unwrap_or(ETHERNET_MTU);
     // A loopback interface has 65536, but no tunnel over it needs more than a jumbo frame.
     Ok(smallest.min(9216))
 }
@@ -157,7 +138,7 @@ pub(crate) async fn routes<T>(
     all_routes(handle, |route| is_used(route).then(|| select(route)).flatten()).await
 }
 
-/// The same with Weft's own routes.
+/// Like [`routes`], but lists all routes, including Weft's own.
 pub(crate) async fn all_routes<T>(
     handle: &Handle,
     select: impl Fn(&RouteMessage) -> Option<T>,
@@ -174,27 +155,4 @@ pub(crate) async fn all_routes<T>(
         }
     }
     Ok(selected)
-}
-
-/// Returns the destination. That of a default route has length 0.
-pub(crate) fn destination(route: &RouteMessage) -> Option<IpNet> {
-    let length = route.header.destination_prefix_length;
-    let address = route.attributes.iter().find_map(|attribute| match attribute {
-        RouteAttribute::Destination(RouteAddress::Inet(a)) => Some(IpAddr::V4(*a)),
-        RouteAttribute::Destination(RouteAddress::Inet6(a)) => Some(IpAddr::V6(*a)),
-        _ => None,
-    });
-    let address = address.or_else(|| match route.header.address_family {
-        netlink_packet_route::AddressFamily::Inet => Some(IpAddr::from([0u8; 4])),
-        netlink_packet_route::AddressFamily::Inet6 => Some(IpAddr::from([0u8; 16])),
-        _ => None,
-    })?;
-    IpNet::new(address, length).ok()
-}
-
-pub(crate) fn device(route: &RouteMessage) -> Option<u32> {
-    route.attributes.iter().find_map(|attribute| match attribute {
-        RouteAttribute::Oif(index) => Some(*index),
-        _ => None,
-    })
 }

@@ -7,25 +7,22 @@ use ipnet::IpNet;
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
 };
-use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteType,
-};
+use netlink_packet_route::route::{RouteAttribute, RouteFlags, RouteMessage, RouteType};
 use netlink_packet_route::{AddressFamily, IpProtocol, RouteNetlinkMessage as Message};
-use netlink_sys::{Socket, protocols::NETLINK_ROUTE};
+use netlink_sys::Socket;
+use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::net::if_::{if_indextoname, if_nametoindex};
 use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use weft_desired::network::{Egress, HostNetwork, RouteLookup, RoutedTo};
 use weft_layout::rules::DIVERTED_MARK;
+use weft_wiring::messages::{LOOPBACK, device, gateway, preferred_source};
 
 use crate::HostError;
-use crate::routes::{NETWORK_PREFIX, device};
+use crate::routes::NETWORK_PREFIX;
 
 /// The maximum number of remembered routes.
 const MAX_CACHED: usize = 4096;
-
-/// The index of the loopback interface, in every network namespace.
-const LOOPBACK: u32 = 1;
 
 /// The host's routes to single addresses. The kernel answers at once, without its lock for changes.
 #[derive(Debug)]
@@ -33,12 +30,12 @@ pub struct Routing {
     socket: Socket,
     port: u16,
     cache: BTreeMap<IpAddr, Option<(IpAddr, u32)>>,
-    /// The interfaces of particular routes that work.
+    /// The interface for each address to which a working route other than a default route leads.
     particular: BTreeMap<IpAddr, Option<u32>>,
 }
 
 impl Routing {
-    /// Opens the socket for the questions. `port` is the daemon's.
+    /// Opens the socket for route lookups. `port` is the daemon's.
     ///
     /// # Errors
     /// No netlink socket can be opened.
@@ -48,7 +45,7 @@ impl Routing {
         Ok(Self { socket, port, cache: BTreeMap::new(), particular: BTreeMap::new() })
     }
 
-    /// Forgets all answers, because routes may have changed.
+    /// Clears the cached routes, because routes may have changed.
     pub fn forget(&mut self) {
         self.cache.clear();
         self.particular.clear();
@@ -103,19 +100,16 @@ impl Routing {
             }
             _ => return RoutedTo::Nowhere,
         };
-        let via = route
-            .attributes
-            .iter()
-            .find_map(|it| if let RouteAttribute::Gateway(it) = it { ip(it) } else { None });
+        let via = gateway(&route);
         let own =
             get_route(&self.socket, to, RouteFlags::empty(), &[RouteAttribute::Oif(interface)]);
         let reply = [RouteAttribute::Source(to.into()), RouteAttribute::Iif(interface)];
-        let way_back = |pod| {
+        let reverse_path = |pod| {
             get_route(&self.socket, pod, RouteFlags::empty(), &reply).as_ref().and_then(device)
         };
         RoutedTo::Interface {
             lacks_return: lookup.is_forwarded
-                && lookup.from.is_some_and(|pod| way_back(pod) != bridge),
+                && lookup.from.is_some_and(|pod| reverse_path(pod) != bridge),
             name: if_indextoname(interface).unwrap_or_default().to_string_lossy().into_owned(),
             via,
             own_address: own.as_ref().and_then(preferred_source),
@@ -149,7 +143,7 @@ fn get_route(
     Some(route)
 }
 
-/// Returns whether the kernel is trying in vain to resolve a neighbour, or has given up.
+/// Returns whether the kernel is still trying to resolve a neighbour, or has given up.
 fn is_silent(socket: &Socket, address: IpAddr, interface: u32) -> bool {
     let (family, address) = match address {
         IpAddr::V4(ip) => (AddressFamily::Inet, NeighbourAddress::Inet(ip)),
@@ -175,19 +169,4 @@ fn exchange(socket: &Socket, request: Message) -> Option<Message> {
     let reply = NetlinkMessage::deserialize(&socket.recv_from_full().ok()?.0).ok()?;
     let NetlinkPayload::InnerMessage(reply) = reply.payload else { return None };
     Some(reply)
-}
-
-fn preferred_source(route: &RouteMessage) -> Option<IpAddr> {
-    route
-        .attributes
-        .iter()
-        .find_map(|it| if let RouteAttribute::PrefSource(it) = it { ip(it) } else { None })
-}
-
-fn ip(address: &RouteAddress) -> Option<IpAddr> {
-    match *address {
-        RouteAddress::Inet(ip) => Some(ip.into()),
-        RouteAddress::Inet6(ip) => Some(ip.into()),
-        _ => None,
-    }
 }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use nix::libc::RTNLGRP_IPV4_NETCONF;
 use rtnetlink::sys::constants::NETLINK_ROUTE;
 use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, TokioSocket};
+use weft_wiring::interface_sysctl;
 
 /// A sysctl could not be read or changed.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +43,7 @@ const ROUTER_SETTINGS: [(&str, &str); 4] = [
 pub(crate) fn ignore_routers(interface: &str) -> Result<Vec<PathBuf>, SysctlError> {
     let mut changed = Vec::new();
     for (family, name) in ROUTER_SETTINGS {
-        let path: PathBuf = ["/proc/sys/net", family, "conf", interface, name].iter().collect();
+        let path = interface_sysctl(family, interface, name);
         match watch(&path) {
             Ok(0) => {}
             Ok(_) => match fs::write(&path, "0") {
@@ -60,7 +61,7 @@ pub(crate) fn ignore_routers(interface: &str) -> Result<Vec<PathBuf>, SysctlErro
 /// Lets packets from loopback addresses go to the bridge, so that published ports answer at `localhost`. In a container,
 /// `/proc/sys` is read-only; the CNI plugin does it then.
 pub(crate) fn route_loopback(bridge: &str) {
-    let path = format!("/proc/sys/net/ipv4/conf/{bridge}/route_localnet");
+    let path = interface_sysctl("ipv4", bridge, "route_localnet");
     if watch(&path).is_ok_and(|value| value == 0) {
         let _ = fs::write(path, "1");
     }

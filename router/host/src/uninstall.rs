@@ -1,11 +1,14 @@
 //! Removes Weft's interfaces and tables. Their addresses and routes go with them.
 
-use weft_layout::{ROUTE_PORT, TAP_NAME, is_host_ifname};
+use nix::errno::Errno;
+use weft_layout::{TAP_NAME, is_host_ifname};
+use weft_wiring::messages::{ignoring, name_of};
 
 use crate::interface::is_bridge;
-use crate::{HostError, connect, is_kernel_port, links, name_of};
+use crate::{connect, is_kernel_port, links};
 
-/// Removes everything of Weft from the kernel, and returns what that was. Without `force`, Pods prevent this.
+/// Removes everything of Weft from the kernel, and returns a list of it. Without `force`, it fails if Pods are
+/// attached.
 ///
 /// # Errors
 /// Text for the operator.
@@ -25,19 +28,10 @@ pub async fn uninstall(bridge: &str, force: bool) -> Result<Vec<String>, String>
     let mut removed = Vec::new();
     for link in &all {
         let name = name_of(link).unwrap_or_default();
-        if is_host_ifname(name)
-            || is_kernel_port(name)
-            || name == ROUTE_PORT
-            || name == bridge && is_bridge(link)
-        {
-            match handle.link().del(link.header.index).execute().await {
-                // The end of a veth disappears with the other one.
-                Err(rtnetlink::Error::NetlinkError(error))
-                    if error.raw_code() == -(nix::errno::Errno::ENODEV as i32) => {}
-                result => result.map_err(|error| {
-                    HostError::during(format!("delete {name}"))(error).to_string()
-                })?,
-            }
+        if is_host_ifname(name) || is_kernel_port(name) || name == bridge && is_bridge(link) {
+            // The end of a veth disappears with the other one.
+            ignoring(&[Errno::ENODEV], handle.link().del(link.header.index).execute().await)
+                .map_err(|error| format!("cannot delete {name}: {error}"))?;
             removed.push(format!("the interface {name}"));
         }
     }

@@ -1,4 +1,4 @@
-//! Explains why packets of Pods were lost, with the command that helps in the words of the software that owns the rules.
+//! Explains why packets of Pods were lost, with a fix in the syntax of the software that owns the rules.
 
 use std::io;
 
@@ -19,17 +19,17 @@ enum Owner<'a> {
 }
 
 impl Firewall {
-    /// Explains why packets are lost on a way. Returns `None` if the operator wants that.
+    /// Explains why a kind of traffic is lost. Returns `None` if the operator's rules drop it on purpose.
     pub(super) fn explain(
         &self,
         netlink: &mut Netfilter,
-        way: PodTraffic,
+        traffic: PodTraffic,
         is_ipv6: bool,
     ) -> Option<Diagnosis> {
         let (bridge, readings) = (&self.bridge, [&self.nft, &self.legacy]);
         let is_concerned = |chain: &&Chain| if is_ipv6 { chain.is_ipv6 } else { chain.is_ipv4 };
         let chains = || readings.into_iter().flat_map(|it| &it.chains).filter(is_concerned);
-        match way {
+        match traffic {
             PodTraffic::Pods => {
                 let failure = readings.into_iter().flat_map(|it| &it.failures).next().cloned();
                 let found = || chains().find_map(|chain| chain.against_pods(bridge));
@@ -87,7 +87,7 @@ fn unexplained<'a>(chains: impl Iterator<Item = &'a Chain>, is_ipv6: bool) -> Di
         if places.is_empty() { String::new() } else { format!(" ({})", places.join("; ")) };
     let family = if is_ipv6 { "IPv6" } else { "IPv4" };
     Diagnosis::new(format!("this host drops {family} packets between Pods{places}"))
-        .fix(Fix::manual("find the rule that drops them, in nftables, iptables, ebtables or tc"))
+        .advise("find the rule that drops them, in nftables, iptables, ebtables or tc")
 }
 
 fn iptables(is_ipv6: bool) -> Owner<'static> {
@@ -116,26 +116,22 @@ impl Chain {
             }
             (_, Place::Legacy { .. }) => Fix::manual("delete the rule"),
         };
-        let cause = format!(
-            "the host's firewall has a rule that drops packets of {bridge} ({})",
-            self.place
-        );
+        let place = &self.place;
+        let cause =
+            format!("the host's firewall has a rule that drops packets of {bridge} ({place})");
         Some(Diagnosis::new(cause).fix(fix.only_if("Pods should reach each other")))
     }
 
-    /// Returns a warning if it drops packets to other networks by default, and the operator has not decided about those
-    /// of Pods.
+    /// Returns a warning if the chain drops packets to other networks by default, and the operator has no rule for the
+    /// packets of Pods.
     fn against_outside(&self, bridge: &str) -> Option<Diagnosis> {
         let decides = |rule: &Rule| {
             let is_exception = rule.verdict == Verdict::Drop && rule.is_conditional;
             rule.from_bridge && !rule.to_bridge && !is_exception
         };
         (self.drops && !self.rules.iter().any(decides)).then(|| {
-            let cause = format!(
-                "the host's firewall drops packets from Pods to other networks ({})",
-                self.place
-            );
-            Diagnosis::new(cause).fix(self.advice(bridge))
+            let cause = "the host's firewall drops packets from Pods to other networks";
+            Diagnosis::new(format!("{cause} ({})", self.place)).fix(self.advice(bridge))
         })
     }
 

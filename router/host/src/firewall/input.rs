@@ -67,21 +67,17 @@ fn warning<'a>(chain: &Value, all: impl Iterator<Item = &'a Value>, port: u16) -
     let is_ufw = all
         .filter_map(|object| object["chain"]["name"].as_str())
         .any(|name| name.starts_with("ufw"));
-    let fix = match (family, table) {
-        (_, "firewalld") => Fix::run([
-            &format!("firewall-cmd --permanent --add-port={port}/udp"),
-            "firewall-cmd --reload",
-        ]),
-        _ if is_ufw => Fix::run([&format!("ufw allow {port}/udp")]),
-        ("ip", "filter") => {
-            Fix::run([&format!("iptables -I INPUT -p udp --dport {port} -j ACCEPT")])
-        }
-        ("ip6", "filter") => {
-            Fix::run([&format!("ip6tables -I INPUT -p udp --dport {port} -j ACCEPT")])
-        }
-        _ => {
-            Fix::run([&format!("nft insert rule {family} {table} {name} udp dport {port} accept")])
-        }
+    let insert = |program| format!("{program} -I INPUT -p udp --dport {port} -j ACCEPT");
+    let command = match (family, table) {
+        (_, "firewalld") => format!("firewall-cmd --permanent --add-port={port}/udp"),
+        _ if is_ufw => format!("ufw allow {port}/udp"),
+        ("ip", "filter") => insert("iptables"),
+        ("ip6", "filter") => insert("ip6tables"),
+        _ => format!("nft insert rule {family} {table} {name} udp dport {port} accept"),
+    };
+    let fix = match table {
+        "firewalld" => Fix::run([&command, "firewall-cmd --reload"]),
+        _ => Fix::run([&command]),
     };
     let over = if family == "ip6" { " over IPv6" } else { "" };
     let cause = format!(
@@ -181,13 +177,8 @@ fn covers(left: &Value, values: &Value, port: u16) -> Option<bool> {
 fn contains(values: &Value, name: &str, number: u64) -> Option<bool> {
     if let Some(list) = values.as_array().or(values["set"].as_array()) {
         let found: Vec<_> = list.iter().map(|value| contains(value, name, number)).collect();
-        return if found.contains(&Some(true)) {
-            Some(true)
-        } else if found.contains(&None) {
-            None
-        } else {
-            Some(false)
-        };
+        let is_found = found.contains(&Some(true));
+        return (is_found || !found.contains(&None)).then_some(is_found);
     }
     match (values, values["range"].as_array().map(Vec::as_slice)) {
         (_, Some([low, high])) => Some((low.as_u64()?..=high.as_u64()?).contains(&number)),

@@ -4,6 +4,8 @@
 use std::fs;
 use std::process::Command;
 
+use weft_api::diagnosis::{Diagnosis, Fix};
+
 use super::{COMMENT, Chain, Crossing, Place, Reading, Rule, Verdict};
 
 /// The programs, each with the file that lists the tables of its family, and whether this is IPv4.
@@ -11,6 +13,9 @@ const PROGRAMS: [(&str, &str, bool); 2] = [
     ("iptables-legacy", "/proc/thread-self/net/ip_tables_names", true),
     ("ip6tables-legacy", "/proc/thread-self/net/ip6_tables_names", false),
 ];
+
+/// The cause of the warnings about chains that cannot be read.
+const MAY_DROP: &str = "the host's firewall may drop packets between Pods";
 
 /// Returns the chain FORWARD of each family that has one. Without a table, the programs would create it.
 pub(super) fn read(bridge: &str) -> Reading {
@@ -22,17 +27,17 @@ pub(super) fn read(bridge: &str) -> Reading {
         }
         let Ok(output) = Command::new(program).args(["-w", "-S"]).output() else {
             // A container does not have the program.
-            failures.push(format!(
-                "the host's firewall may drop packets between Pods, and weft cannot run {program}: run `{program} -I FORWARD -i {bridge} -o {bridge} -j ACCEPT` on the host"
-            ));
+            let command = format!("{program} -I FORWARD -i {bridge} -o {bridge} -j ACCEPT");
+            let fix = Fix { text: format!("run `{command}` on the host"), command: Some(command) };
+            let cause = format!("{MAY_DROP}, and weft cannot run {program}");
+            failures.push(Diagnosis::new(cause).fix(fix));
             continue;
         };
         if !output.status.success() {
             let why = String::from_utf8_lossy(&output.stderr);
-            failures.push(format!(
-                "the host's firewall may drop packets between Pods, and weft cannot read it ({program}: {}): give weft the capability CAP_NET_RAW",
-                why.lines().next().unwrap_or_default().trim()
-            ));
+            let why = why.lines().next().unwrap_or_default().trim();
+            let cause = format!("{MAY_DROP}, and weft cannot read it ({program}: {why})");
+            failures.push(Diagnosis::new(cause).advise("give weft the capability CAP_NET_RAW"));
             continue;
         }
         let listing = String::from_utf8_lossy(&output.stdout);
@@ -43,7 +48,7 @@ pub(super) fn read(bridge: &str) -> Reading {
         let place = Place::Legacy { program };
         chains.push(Chain { place, is_ipv4, is_ipv6: !is_ipv4, drops, rules });
     }
-    Reading { chains, failures: failures.into_iter().map(Into::into).collect() }
+    Reading { chains, failures }
 }
 
 /// Reads a rule: `-A FORWARD -i weft -j ACCEPT`.
@@ -94,11 +99,8 @@ pub(super) fn change(
         .output()
         .map_err(|error| format!("cannot run {program}: {error}"))?;
     let error = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() {
-        Ok(())
-    } else {
-        Err(error.lines().next().unwrap_or("").to_owned())
-    }
+    let error = error.lines().next().unwrap_or_default();
+    if output.status.success() { Ok(()) } else { Err(error.to_owned()) }
 }
 
 #[cfg(test)]

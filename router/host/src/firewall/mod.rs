@@ -6,8 +6,8 @@
 //!
 //! On a host with containers of Docker or Podman, or with published ports, two more rules at the end of the chain let packets
 //! pass to and from other networks, as these runtimes do for their own. `weft_policy` still limits what enters the mesh.
-//! Otherwise such packets, and those to the host, stay the decision of the operator. Whether packets pass is not
-//! concluded from rules: `passage` tests it.
+//! On other hosts, the operator decides about such packets, as always about packets to the host. Whether packets pass
+//! is not concluded from rules: `passage` tests it.
 //!
 //! | module | content |
 //! |---|---|
@@ -15,7 +15,7 @@
 //! | `nft` | chains of nftables, which includes `iptables` in its present form |
 //! | `legacy` | chains of `iptables-legacy` |
 //! | `input` | finds chains that drop the packets of other nodes, for `weft check` |
-//! | `passage`, `way` | tests with real packets whether those of Pods pass the host |
+//! | `passage`, `traffic` | tests with real packets whether those of Pods pass the host |
 
 mod advice;
 pub(crate) mod input;
@@ -31,6 +31,7 @@ use weft_api::diagnosis::Diagnosis;
 
 use crate::netfilter::compare;
 use crate::netfilter::netlink::Netfilter;
+use crate::netfilter::transaction::run;
 
 /// The comment of the rules that Weft inserts.
 const COMMENT: &str = "weft";
@@ -38,7 +39,7 @@ const COMMENT: &str = "weft";
 const LEGACY_INTERVAL: u32 = 10;
 
 /// The view of the host's firewall.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Firewall {
     bridge: String,
     /// The generation of the nftables ruleset at the last reading.
@@ -60,7 +61,7 @@ struct Reading {
     failures: Vec<Diagnosis>,
 }
 
-/// A chain through which all forwarded packets go, or all for the host.
+/// A base chain of the host's firewall, at the hook for forwarded packets or at that for input.
 #[derive(Debug, PartialEq, Eq)]
 struct Chain {
     place: Place,
@@ -72,7 +73,7 @@ struct Chain {
     rules: Vec<Rule>,
 }
 
-/// The place of a chain.
+/// The location of a chain: in nftables, or in `iptables-legacy`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Place {
     Nft { family: &'static str, table: String, chain: String },
@@ -113,16 +114,7 @@ const INBOUND: Crossing = (false, true);
 impl Firewall {
     /// Returns the view of a node with this bridge.
     pub(super) fn new(bridge: String) -> Self {
-        let (nft, legacy) = Default::default();
-        Self {
-            bridge,
-            generation: None,
-            was_blocked: false,
-            is_open_to_outside: false,
-            legacy_due: 0,
-            nft,
-            legacy,
-        }
+        Self { bridge, ..Self::default() }
     }
 
     /// Lets packets between Pods pass the firewall. `is_blocked` is whether they are being lost. Returns whether any rules
@@ -160,8 +152,8 @@ impl Firewall {
     fn insert(&self, mut reading: Reading) -> Reading {
         let bridge = &self.bridge;
         for chain in reading.chains.iter().filter(|chain| chain.drops && !chain.allows_pods()) {
-            // Weft's rule would come first, and so overrule the operator's. One for particular packets gives way only if no
-            // packets pass at all.
+            // Weft's rule would come first, and so overrule the operator's. A conditional rule of the operator is
+            // overruled only if no test packets pass at all.
             let is_against = |rule: &Rule| rule.names_bridge() && rule.verdict == Verdict::Drop;
             let is_needless = !self.was_blocked && chain.rules.iter().any(is_against);
             if is_needless || chain.rule_against_pods().is_some() {
@@ -180,7 +172,7 @@ impl Firewall {
         }
         for chain in reading.chains.iter().filter(|_| self.is_open_to_outside) {
             for crossing in chain.closed_to_outside() {
-                // The test packets show the consequence.
+                // If this fails, lost test packets cause a warning.
                 if let Err(error) = chain.place.insert(bridge, crossing) {
                     debug!(%error, place = %chain.place, "cannot open the host's firewall for containers");
                 }
@@ -229,8 +221,8 @@ impl Chain {
         })
     }
 
-    /// Returns the directions in which only its default drops packets between Pods and other networks. A rule of the operator
-    /// about packets from the bridge is the whole decision about those.
+    /// Returns the directions in which only the chain's policy drops packets between Pods and other networks. If the
+    /// operator has any rule for packets from the bridge, Weft adds none for them.
     fn closed_to_outside(&self) -> impl Iterator<Item = Crossing> {
         let last = self.rules.iter().rfind(|rule| rule.chain == self.name());
         let can_append = self.drops && !last.is_some_and(Rule::drops_all);
@@ -257,16 +249,29 @@ impl Chain {
 impl Place {
     /// Adds a rule: that for packets between Pods at the beginning, others at the end.
     fn insert(&self, bridge: &str, crossing: Crossing) -> Result<(), String> {
-        let (nft, legacy) = if crossing == BETWEEN_PODS { ("insert", "-I") } else { ("add", "-A") };
+        let (command, legacy) =
+            if crossing == BETWEEN_PODS { ("insert", "-I") } else { ("add", "-A") };
         match self {
-            Self::Nft { .. } => nft::add(self, nft, bridge, crossing),
+            Self::Nft { family, table, chain } => {
+                let ends = [(crossing.0, "iifname"), (crossing.1, "oifname")];
+                let ends = ends.iter().filter(|(is_named, _)| *is_named);
+                let ends: String = ends.map(|(_, key)| format!("{key} \"{bridge}\" ")).collect();
+                // `iptables` must be able to read the rule, too.
+                let rule = format!("{ends}counter accept comment \"{COMMENT}\"");
+                run(&format!("{command} rule {family} {table} {chain} {rule}\n"))
+                    .map_err(|error| error.to_string())
+            }
             Self::Legacy { program } => legacy::change(program, legacy, bridge, crossing),
         }
     }
 
     fn delete(&self, rule: &Rule, bridge: &str) -> Result<(), String> {
+        let Rule { chain, handle, .. } = rule;
         match self {
-            Self::Nft { .. } => nft::delete(self, rule),
+            Self::Nft { family, table, .. } => {
+                run(&format!("delete rule {family} {table} {chain} handle {handle}\n"))
+                    .map_err(|error| error.to_string())
+            }
             Self::Legacy { program } => {
                 legacy::change(program, "-D", bridge, (rule.from_bridge, rule.to_bridge))
             }

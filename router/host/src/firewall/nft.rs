@@ -2,31 +2,25 @@
 
 use std::io;
 
-use super::{COMMENT, Chain, Crossing, Place, Rule, Verdict};
-use crate::netfilter::netlink::{DUMP, Netfilter, Request, Subsystem, attributes, find};
-use crate::netfilter::objects::{GET_CHAIN, GET_RULE, number, text};
-use crate::netfilter::transaction::run;
+use super::{COMMENT, Chain, Place, Rule, Verdict};
+use crate::netfilter::netlink::{DUMP, Netfilter, Request, array, find, number, text};
+use crate::netfilter::objects::{
+    CHAIN_NAME, GET_CHAIN, GET_RULE, RULE_CHAIN, TABLE, expressions, list,
+};
 
 /// The families with forwarded packets: name, number in the kernel, and whether they include IPv4 and IPv6.
 const FAMILIES: [(&str, u8, bool, bool); 3] =
     [("ip", 2, true, false), ("ip6", 10, false, true), ("inet", 1, true, true)];
 
 /// Attributes and values of `linux/netfilter/nf_tables.h`.
-const CHAIN_TABLE: u16 = 1;
-const CHAIN_NAME: u16 = 3;
 const CHAIN_HOOK: u16 = 4;
 const CHAIN_POLICY: u16 = 5;
 const CHAIN_TYPE: u16 = 7;
 const HOOK_NUMBER: u16 = 1;
 pub(super) const INPUT: u32 = 1;
 pub(super) const FORWARD: u32 = 2;
-const RULE_TABLE: u16 = 1;
-const RULE_CHAIN: u16 = 2;
 const RULE_HANDLE: u16 = 3;
-const RULE_EXPRESSIONS: u16 = 4;
 const RULE_COMMENT: u16 = 7;
-const EXPRESSION_NAME: u16 = 1;
-const EXPRESSION_DATA: u16 = 2;
 const EXTENSION_NAME: u16 = 1;
 const META_KEY: u16 = 2;
 const KEY_FROM: u32 = 6;
@@ -45,11 +39,11 @@ const ACCEPT: u32 = 1;
 pub(super) fn chains(netlink: &mut Netfilter, bridge: &str, wanted: u32) -> io::Result<Vec<Chain>> {
     let mut chains = Vec::new();
     for (family, code, is_ipv4, is_ipv6) in FAMILIES {
-        let ask = |message| Request::new(Subsystem::Tables, message, DUMP, code, 0);
+        let ask = |message| Request::tables(message, DUMP, code);
         let mut found = Vec::new();
         netlink.ask(&ask(GET_CHAIN), |chain| {
             let hook = find(chain, CHAIN_HOOK).and_then(|hook| number(hook, HOOK_NUMBER));
-            let table = text(chain, CHAIN_TABLE);
+            let table = text(chain, TABLE);
             let is_filter = find(chain, CHAIN_TYPE) == Some(b"filter\0");
             if hook == Some(wanted) && is_filter && !table.starts_with("weft_") {
                 let drops = number(chain, CHAIN_POLICY) == Some(DROP);
@@ -58,13 +52,7 @@ pub(super) fn chains(netlink: &mut Netfilter, bridge: &str, wanted: u32) -> io::
         })?;
         for (table, chain, by_policy) in found {
             let mut rules = Vec::new();
-            let id: Vec<u8> = table.bytes().chain([0]).collect();
-            netlink.ask(&ask(GET_RULE).attribute(RULE_TABLE, &id), |message| {
-                // Older kernels ignore the filter and list the rules of all tables.
-                if find(message, RULE_TABLE) == Some(&id) {
-                    rules.push(rule(message, bridge));
-                }
-            })?;
+            list(netlink, ask(GET_RULE), &table, |message| rules.push(rule(message, bridge)))?;
             let last = rules.iter().rfind(|rule| rule.chain == chain);
             let drops = by_policy || last.is_some_and(Rule::drops_all);
             let place = Place::Nft { family, table, chain };
@@ -75,10 +63,9 @@ pub(super) fn chains(netlink: &mut Netfilter, bridge: &str, wanted: u32) -> io::
 }
 
 fn rule(message: &[u8], bridge: &str) -> Rule {
-    let handle = find(message, RULE_HANDLE).and_then(|handle| handle.first_chunk().copied());
     let mut rule = Rule {
         chain: text(message, RULE_CHAIN),
-        handle: handle.map_or(0, u64::from_be_bytes),
+        handle: array(message, RULE_HANDLE).map_or(0, u64::from_be_bytes),
         // Type, length, and the text with its terminating zero.
         is_own: find(message, RULE_COMMENT)
             .and_then(|comment| comment.get(2..)?.strip_suffix(&[0]))
@@ -86,11 +73,10 @@ fn rule(message: &[u8], bridge: &str) -> Rule {
         ..Rule::default()
     };
     let mut key = None;
-    for (_, expression) in attributes(find(message, RULE_EXPRESSIONS).unwrap_or_default()) {
-        let data = find(expression, EXPRESSION_DATA).unwrap_or_default();
+    for (kind, data) in expressions(message) {
         let nested = |outer, inner| find(find(data, outer)?, inner);
         let extension = find(data, EXTENSION_NAME);
-        match find(expression, EXPRESSION_NAME).unwrap_or_default() {
+        match kind {
             b"counter\0" | b"log\0" => {}
             b"meta\0" => key = number(data, META_KEY),
             b"cmp\0" => {
@@ -123,28 +109,4 @@ fn rule(message: &[u8], bridge: &str) -> Rule {
         }
     }
     rule
-}
-
-/// Adds a rule to a chain with this command of `nft`. `iptables` can read it, too.
-pub(super) fn add(
-    place: &Place,
-    command: &str,
-    bridge: &str,
-    (from, to): Crossing,
-) -> Result<(), String> {
-    let Place::Nft { family, table, chain } = place else { return Ok(()) };
-    let ends = [(from, "iifname"), (to, "oifname")].into_iter().filter(|(is_named, _)| *is_named);
-    let ends: String = ends.map(|(_, key)| format!("{key} \"{bridge}\" ")).collect();
-    run(&format!(
-        "{command} rule {family} {table} {chain} {ends}counter accept comment \"{COMMENT}\"\n"
-    ))
-    .map_err(|error| error.to_string())
-}
-
-/// Deletes a rule.
-pub(super) fn delete(place: &Place, rule: &Rule) -> Result<(), String> {
-    let Place::Nft { family, table, .. } = place else { return Ok(()) };
-    let Rule { chain, handle, .. } = rule;
-    run(&format!("delete rule {family} {table} {chain} handle {handle}\n"))
-        .map_err(|error| error.to_string())
 }

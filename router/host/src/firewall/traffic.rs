@@ -1,17 +1,17 @@
-//! The ways through the host that are tested.
+//! The kinds of Pod traffic that test packets cover.
 
 use std::time::Duration;
 
 use weft_api::problem::Code;
 
-/// A way that the packets of Pods take.
+/// A kind of traffic from Pods, by its path through the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PodTraffic {
     /// Through the bridge to the data plane, and back.
     Pods,
     /// To port 53 of the host. A rule after those of other software counts the packet, and drops it.
     Dns,
-    /// To another network. It ends in the same way, before it leaves the host.
+    /// To another network. A rule counts and drops the packet before it leaves the host.
     Outside,
 }
 

@@ -1,18 +1,17 @@
 //! Finds the interfaces that lead to trusted networks: those on which the host has an address in a trusted subnet.
 //!
-//! Routes are no evidence. When such an interface fails, the route to a peer leads through another one.
+//! Routes cannot identify them: when such an interface fails, the route to a peer leads through another one.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use futures_util::TryStreamExt;
 use ipnet::IpNet;
-use netlink_packet_route::address::{AddressAttribute, AddressMessage};
+use netlink_packet_route::address::AddressAttribute;
 use netlink_packet_route::link::LinkFlags;
 use weft_policy::Family;
 
 use super::port::rule_name;
-use crate::{Bridge, HostError, LISTING};
+use crate::{Bridge, HostError, link_at, list};
 
 /// The trusted interfaces: their names, by their index and the address family of the subnet.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -21,12 +20,10 @@ pub(super) struct TrustedCards(BTreeMap<(u32, Family), String>);
 impl TrustedCards {
     /// Reads the host's addresses. The bridge never counts, because all Pods are behind it.
     pub(super) async fn find(bridge: &Bridge, subnets: &[IpNet]) -> Result<Self, HostError> {
-        let alone = LISTING.lock().await;
-        let all: Result<Vec<AddressMessage>, _> =
-            bridge.handle().address().get().execute().try_collect().await;
-        drop(alone);
+        let handle = bridge.handle();
+        let all = list("list the host's addresses", || handle.address().get().execute()).await?;
         let mut cards = BTreeMap::new();
-        for message in all.map_err(HostError::during("list the host's addresses"))? {
+        for message in all {
             let trusted = message.attributes.iter().find_map(|attribute| match attribute {
                 AddressAttribute::Address(ip) | AddressAttribute::Local(ip) => {
                     subnets.iter().any(|subnet| subnet.contains(ip)).then_some(*ip)
@@ -35,9 +32,8 @@ impl TrustedCards {
             });
             let index = message.header.index;
             let Some(address) = trusted.filter(|_| index != bridge.index()) else { continue };
-            let mut links = bridge.handle().link().get().match_index(index).execute();
             // The interface may have been deleted meanwhile.
-            if let Ok(Some(link)) = links.try_next().await
+            if let Ok(Some(link)) = link_at(handle, index).await
                 && !link.header.flags.contains(LinkFlags::Loopback)
                 && let Some(name) = rule_name(&link)
             {

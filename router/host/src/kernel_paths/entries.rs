@@ -9,7 +9,7 @@ use weft_layout::Mac;
 #[derive(Debug)]
 pub(super) struct Entries<T> {
     set: BTreeMap<Mac, T>,
-    /// Those that may no longer be in the kernel.
+    /// The entries that may no longer be in the kernel.
     stale: BTreeSet<Mac>,
 }
 
@@ -24,7 +24,8 @@ impl<T: Copy + PartialEq> Entries<T> {
         self.stale = self.set.keys().copied().collect();
     }
 
-    /// Doubts the entry for a MAC address if there is one, and `is_wrong` holds for it. Returns whether it did.
+    /// Marks the entry for a MAC address as stale, if it exists and `is_wrong` holds for it. Returns whether it has
+    /// become stale.
     pub(super) fn invalidate_if(&mut self, mac: Mac, is_wrong: impl Fn(&T) -> bool) -> bool {
         self.set.get(&mac).is_some_and(is_wrong) && self.stale.insert(mac)
     }

@@ -43,6 +43,9 @@ use vxlan::Vxlan;
 /// The pause after a failure, and between searches for trusted interfaces and for peers in the host's own subnet.
 const RETRY: Duration = Duration::from_secs(5);
 
+/// The effect of a failure that leaves no kernel path.
+const ALL_ENCRYPTED: &str = "trusted-subnets has no effect, all packets are encrypted";
+
 // Checks can be late, so the periods that they cover overlap.
 const _: () = assert!(ROUTE_USE_SECONDS > KERNEL_USE_INTERVAL.as_secs());
 
@@ -74,7 +77,7 @@ pub struct KernelSettings {
 #[derive(Debug)]
 pub(crate) struct KernelPaths {
     settings: KernelSettings,
-    /// The newest order.
+    /// The newest desired state.
     state: KernelState,
     vxlan: Vxlan,
     cards: TrustedCards,
@@ -91,9 +94,9 @@ pub(crate) struct KernelPaths {
 /// The work for the next round.
 #[derive(Debug, Default)]
 struct Due {
-    /// The order has changed.
-    order: bool,
-    /// The order has other peers.
+    /// The desired state has changed.
+    state: bool,
+    /// The desired state has other peers.
     peers: bool,
     /// Other software may have changed the devices, their entries or the routes for routing daemons.
     check: bool,
@@ -117,32 +120,33 @@ impl KernelPaths {
         }
     }
 
-    /// Takes a new order.
+    /// Sets the desired state.
     pub(crate) fn set(&mut self, state: &KernelState) {
         if self.has_failed || *state != self.state {
-            self.due.order = true;
+            self.due.state = true;
             self.due.peers |= !state.peers.keys().eq(self.state.peers.keys());
             self.state.clone_from(state);
         }
     }
 
-    /// Has the next round report [`HostEvent::KernelUse`].
+    /// Makes the next round report [`HostEvent::KernelUse`].
     pub(crate) fn request_use(&mut self) {
         self.due.report = true;
     }
 
-    /// Has the next round look at the devices. After a failure they are removed, and the next attempt has its own time.
+    /// Marks the devices as stale. This has no effect after a failure: they are removed then, and the retry has its own
+    /// timer.
     pub(crate) fn invalidate_devices(&mut self) {
         self.due.check |= !self.has_failed && self.state != KernelState::default();
     }
 
-    /// Has the next round look at the devices, even after a failure, whose cause may be gone.
+    /// Marks the devices as stale, and retries a failed update at once, because the failure's cause may be gone.
     pub(crate) fn retry_now(&mut self) {
         self.invalidate_devices();
         self.search_at = Instant::now();
     }
 
-    /// Has the next round set all entries again.
+    /// Marks all forwarding entries as stale, so that the next round sets them again.
     pub(crate) fn invalidate_entries(&mut self) {
         self.vxlan.entries.invalidate_all();
         self.routes.entries.invalidate_all();
@@ -161,7 +165,7 @@ impl KernelPaths {
         self.due.check
     }
 
-    /// Does what is due. Returns the events for the engine.
+    /// Does the work that is due. Returns the events for the engine.
     pub(crate) async fn reconcile(
         &mut self,
         bridge: &Bridge,
@@ -175,13 +179,13 @@ impl KernelPaths {
         }
         let has_other_cards = (due.peers || is_time) && self.find_cards(bridge).await;
         let is_retry = is_time && self.has_failed;
-        let must_search = (due.order && self.subnet.follow(&self.state))
+        let must_search = (due.state && self.subnet.set_peers(&self.state))
             || has_other_cards
             || is_retry
             || (is_time && self.subnet.is_incomplete());
         let has_found = must_search && self.search(bridge).await;
         let mut events = Vec::new();
-        if due.order || due.check || has_other_cards || is_retry || has_found {
+        if due.state || due.check || has_other_cards || is_retry || has_found {
             let failures = self.update(bridge, tables, repairs, due.check).await;
             self.has_failed = failures.iter().next().is_some();
             events.push(HostEvent::KernelFailures(failures));
@@ -227,8 +231,8 @@ impl KernelPaths {
         [or_none(by_vxlan), or_none(by_route)].concat()
     }
 
-    /// Carries out the newest order. After a failure, other software may have changed anything, so the next attempt
-    /// begins with nothing.
+    /// Applies the desired state. A path that fails is removed, so that the next attempt starts from scratch: other
+    /// software may have changed any part of it.
     async fn update(
         &mut self,
         bridge: &Bridge,
@@ -241,13 +245,14 @@ impl KernelPaths {
             announce_own(bridge, announced, &state.announced).await;
             announced.clone_from(&state.announced);
         }
-        // From here on, only current peers are heard, and nothing else on this host sends in the name of its Pods.
+        // From here on, only packets of current peers are accepted, and nothing else on this host sends in the name of
+        // its Pods.
         let routed = subnet.card().map(|card| (card, &settings.ranges[..]));
         let table = vxlan.table(bridge, settings.port, cards, state, routed);
         if let Err(error) = tables.replace(&VXLAN, Some(table)).await {
             log_failure(routes.remove(bridge, tables, repairs).await);
             log_failure(vxlan.remove(bridge, repairs).await);
-            let text = format!("trusted-subnets has no effect, all packets are encrypted: {error}");
+            let text = format!("{ALL_ENCRYPTED}: {error}");
             return KernelFailures { vxlan: Some(text), routes: None };
         }
         let mut addresses = state.peers.values().map(|peer| peer.address.0);
@@ -260,13 +265,12 @@ impl KernelPaths {
         let mut failures = KernelFailures { vxlan: unserved, routes: None };
         if let Err(error) = vxlan.update(bridge, settings, state, repairs).await {
             log_failure(vxlan.remove(bridge, repairs).await);
-            failures.vxlan = Some(if settings.plain_routes {
-                format!(
-                    "VXLAN cannot be used, packets without a plain route are encrypted: {error}"
-                )
+            let effect = if settings.plain_routes {
+                "VXLAN cannot be used, packets without a plain route are encrypted"
             } else {
-                format!("trusted-subnets has no effect, all packets are encrypted: {error}")
-            });
+                ALL_ENCRYPTED
+            };
+            failures.vxlan = Some(format!("{effect}: {error}"));
         }
         if let Err(error) = routes.update(bridge, tables, settings, subnet, state, repairs).await {
             log_failure(routes.remove(bridge, tables, repairs).await);
@@ -285,7 +289,8 @@ fn log_failure(removal: Result<bool, HostError>) {
 }
 
 impl Bridge {
-    /// Deletes what a daemon has left, or leaves: the ports of the kernel paths, and their tables.
+    /// Deletes the ports and tables of the kernel paths: those of an earlier daemon at the start, and its own at the
+    /// end.
     pub(crate) async fn end_kernel_paths(&self, tables: &OptionalTables) {
         let repairs = &mut Repairs::new();
         let removals = [

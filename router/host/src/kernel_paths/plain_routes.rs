@@ -5,8 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
-use netlink_packet_route::link::{AfSpecInet6, AfSpecUnspec, In6AddrGenMode, LinkAttribute};
 use netlink_packet_route::neighbour::NeighbourFlags;
 use rtnetlink::{LinkUnspec, LinkVeth};
 use tracing::info;
@@ -16,16 +14,17 @@ use weft_forwarding::{KernelPath, data_plane_mac};
 use weft_layout::rules::PLAIN_ROUTES;
 use weft_layout::{Mac, ROUTE_PORT, TAP_NAME};
 use weft_policy::nft::Key;
+use weft_wiring::messages::no_link_local;
 
 use super::KernelSettings;
 use super::entries::Entries;
-use super::port::{PIPELINE, STATIC, deleted, index_of, remove_link};
+use super::port::{STATIC, delete_entry, pipelined, remove_link};
 use super::subnet::Subnet;
 use crate::interface::{Ensured, Interface, Role, subject};
 use crate::policy::OptionalTables;
 use crate::repairs::Repairs;
 use crate::tables::{NextHop, ROUTE_END, RouteEnds, USED_ROUTES, plain_routes};
-use crate::{Bridge, HostError, link};
+use crate::{Bridge, HostError, created_link, link};
 
 /// The port and its entries, as far as this daemon has created them.
 #[derive(Debug, Default)]
@@ -77,10 +76,11 @@ impl PlainRoutes {
         let before = self.interfaces.replace([port, card_index, bridge.tap()]);
         if before.is_some() && before != self.interfaces {
             repairs.forget(&subject(ROUTE_END));
-            tables.replace(&PLAIN_ROUTES, None).await.map_err(HostError::KernelPath)?;
+            tables.replace(&PLAIN_ROUTES, None).await?;
         }
         let gone = async { Err(HostError::Gone { name: ROUTE_END.to_owned() }) };
-        Interface { name: ROUTE_END, role: Role::Apart, mtu }.ensure(handle, repairs, gone).await?;
+        let end = Interface { name: ROUTE_END, role: Role::Standalone, mtu };
+        end.ensure(handle, repairs, gone).await?;
         if was_changed {
             self.entries.invalidate_all();
         }
@@ -92,18 +92,15 @@ impl PlainRoutes {
             data_plane: data_plane_mac(&settings.name).octets(),
         };
         let table = plain_routes(ends, &next_hops(subnet, state));
-        tables.replace(&PLAIN_ROUTES, Some(table)).await.map_err(HostError::KernelPath)?;
+        tables.replace(&PLAIN_ROUTES, Some(table)).await?;
         if before.is_none() {
             info!(card = card.name, "Pods can use plain routes to nodes in this host's subnet");
         }
-        let near = state.peers.values().filter(|peer| subnet.mac_of(peer.address.0).is_some());
-        let wanted = near.flat_map(|peer| &peer.route.macs).map(|mac| (*mac, port));
+        let on_link = state.peers.values().filter(|peer| subnet.mac_of(peer.address.0).is_some());
+        let wanted = on_link.flat_map(|peer| &peer.route.macs).map(|mac| (*mac, port));
         let [old, new] = self.entries.change_to(wanted.collect(), |_, _| true);
-        let removals = stream::iter(old).map(|(mac, port)| remove_entry(bridge, mac, port));
-        removals.buffer_unordered(PIPELINE).try_collect::<()>().await?;
-        let additions = stream::iter(new).map(|(mac, port)| add_entry(bridge, mac, port));
-        additions.buffer_unordered(PIPELINE).try_collect::<()>().await?;
-        Ok(())
+        pipelined(old.into_iter().map(|(mac, port)| remove_entry(bridge, mac, port))).await?;
+        pipelined(new.into_iter().map(|(mac, port)| add_entry(bridge, mac, port))).await
     }
 }
 
@@ -117,8 +114,7 @@ pub(super) async fn used_peers(
     let keys = routed.filter_map(|(name, peer)| Some((*name, subnet.mac_of(peer.address.0)?)));
     let keys: Vec<_> = keys.map(|(name, mac)| (name, Key::Mac(mac))).collect();
     let asked = keys.iter().map(|(_, key)| key.clone()).collect();
-    let used = tables.find(&PLAIN_ROUTES, USED_ROUTES, asked).await;
-    let used = used.map_err(HostError::KernelPath)?;
+    let used = tables.find(&PLAIN_ROUTES, USED_ROUTES, asked).await?;
     Ok(keys.into_iter().filter(|(_, key)| used.contains(key)).map(|(name, _)| name).collect())
 }
 
@@ -146,9 +142,8 @@ async fn create_pair(bridge: &Bridge) -> Result<(), HostError> {
     links().add(pair).execute().await.map_err(HostError::during(format!("create {ROUTE_PORT}")))?;
     for name in [ROUTE_PORT, ROUTE_END] {
         // Without a link-local address, the host sends nothing through the pair. A kernel without IPv6 refuses this.
-        let mode = AfSpecUnspec::Inet6(vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)]);
-        let silent = LinkUnspec::new_with_index(index_of(bridge, name).await?);
-        let silent = silent.append_extra_attribute(LinkAttribute::AfSpecUnspec(vec![mode]));
+        let index = created_link(bridge.handle(), name).await?.header.index;
+        let silent = LinkUnspec::new_with_index(index).append_extra_attribute(no_link_local());
         let _ = links().set(silent.build()).execute().await;
     }
     Ok(())
@@ -162,10 +157,7 @@ async fn add_entry(bridge: &Bridge, mac: Mac, port: u32) -> Result<(), HostError
 }
 
 async fn remove_entry(bridge: &Bridge, mac: Mac, port: u32) -> Result<(), HostError> {
-    let neighbours = bridge.handle().neighbours();
-    let mut message = neighbours.add_bridge(port, &mac.octets()).message_mut().clone();
-    message.header.flags = NeighbourFlags::Controller;
     // The entry may have moved to a VXLAN device.
-    deleted(neighbours.del(message).execute().await)
-        .map_err(HostError::during(format!("stop routing frames for {mac}")))
+    let deleted = delete_entry(bridge, mac, port, NeighbourFlags::Controller).await;
+    deleted.map_err(HostError::during(format!("stop routing frames for {mac}")))
 }

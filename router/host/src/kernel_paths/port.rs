@@ -2,28 +2,31 @@
 
 use std::collections::BTreeSet;
 
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::link::LinkMessage;
-use netlink_packet_route::neighbour::{NeighbourMessage, NeighbourState};
+use netlink_packet_route::neighbour::{NeighbourFlags, NeighbourMessage, NeighbourState};
 use nix::errno::Errno;
 use rtnetlink::Error;
+use weft_layout::Mac;
+use weft_wiring::messages::{ignoring, name_of};
 
 use crate::interface::subject;
 use crate::repairs::Repairs;
-use crate::{Bridge, HostError, LISTING, link, name_of};
+use crate::{Bridge, HostError, LISTING, link};
 
 /// The number of netlink requests that are sent before the first reply is needed.
-pub(super) const PIPELINE: usize = 64;
+const PIPELINE: usize = 64;
 
 /// The state `NUD_NOARP | NUD_REACHABLE` of `linux/neighbour.h`. A bridge takes the first for a static entry, and a
 /// VXLAN device needs the second.
 pub(super) const STATIC: NeighbourState = NeighbourState::Other(0x42);
 
-/// Returns the index of an interface that was just created.
-pub(super) async fn index_of(bridge: &Bridge, name: &str) -> Result<u32, HostError> {
-    let found = link(bridge.handle(), name).await?;
-    Ok(found.ok_or_else(|| HostError::Gone { name: name.to_owned() })?.header.index)
+/// Executes requests without waiting for the reply to each. Stops at the first error.
+pub(super) async fn pipelined(
+    requests: impl Iterator<Item: Future<Output = Result<(), HostError>>>,
+) -> Result<(), HostError> {
+    stream::iter(requests).buffer_unordered(PIPELINE).try_collect().await
 }
 
 /// Returns the name of an interface, if rules can contain it.
@@ -45,15 +48,18 @@ pub(super) async fn remove_link(
     Ok(true)
 }
 
-/// Returns the result of a request to delete an entry. One that is gone already, perhaps with its port, is no error.
-pub(super) fn deleted(outcome: Result<(), Error>) -> Result<(), Error> {
+/// Deletes a forwarding entry of a port. One that is gone already, perhaps with its port, is no error.
+pub(super) async fn delete_entry(
+    bridge: &Bridge,
+    mac: Mac,
+    port: u32,
+    flags: NeighbourFlags,
+) -> Result<(), Error> {
     const GONE: [Errno; 3] = [Errno::ENOENT, Errno::ENODEV, Errno::EOPNOTSUPP];
-    match outcome {
-        Err(Error::NetlinkError(error)) if GONE.contains(&Errno::from_raw(-error.raw_code())) => {
-            Ok(())
-        }
-        outcome => outcome,
-    }
+    let neighbours = bridge.handle().neighbours();
+    let mut message = neighbours.add_bridge(port, &mac.octets()).message_mut().clone();
+    message.header.flags = flags;
+    ignoring(&GONE, neighbours.del(message).execute().await)
 }
 
 /// Lists the neighbours of a family, and returns what `select` makes of them. Those of `Bridge` are forwarding entries.

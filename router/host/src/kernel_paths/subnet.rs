@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use futures_util::TryStreamExt;
 use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::link::LinkLayerType;
@@ -14,12 +13,12 @@ use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
 };
 use weft_desired::kernel_paths::KernelState;
-use weft_layout::Mac;
+use weft_wiring::messages::{entry_mac, mac_of};
 
 use super::cards::TrustedCards;
 use super::port::{neighbours, rule_name};
 use crate::tables::Card;
-use crate::{Bridge, HostError, mac_of};
+use crate::{Bridge, HostError, link_at};
 
 /// An entry of the neighbour table. Of several for one address, a reachable one is the greatest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,7 +63,7 @@ impl Subnet {
     }
 
     /// Takes over the current peers. Returns whether they need a search now.
-    pub(super) fn follow(&mut self, state: &KernelState) -> bool {
+    pub(super) fn set_peers(&mut self, state: &KernelState) -> bool {
         let all: BTreeSet<IpAddr> = state.peers.values().map(|peer| peer.address.0).collect();
         self.known.retain(|address, _| all.contains(address));
         let unrouted = state.peers.values().filter(|peer| !peer.route.carries_pods);
@@ -86,7 +85,7 @@ impl Subnet {
                 && cards.contains(found.interface, found.address)
                 && !ranges.iter().any(|range| range.contains(&found.address))
         };
-        let select = |entry| neighbour(entry).filter(is_wanted);
+        let select = |entry| neighbour(&entry).filter(is_wanted);
         let found = neighbours(bridge, AddressFamily::Unspec, select).await?;
         let mut known = self.known.clone();
         known.retain(|address, (interface, _)| cards.contains(*interface, *address));
@@ -109,30 +108,21 @@ impl Subnet {
 }
 
 /// Reads an entry. The kernel reports a MAC address only if it is valid.
-fn neighbour(entry: NeighbourMessage) -> Option<Neighbour> {
-    let (mut address, mut mac) = (None, None);
-    for attribute in entry.attributes {
-        match attribute {
-            NeighbourAttribute::Destination(NeighbourAddress::Inet(ip)) => {
-                address = Some(ip.into())
-            }
-            NeighbourAttribute::Destination(NeighbourAddress::Inet6(ip)) => {
-                address = Some(ip.into())
-            }
-            NeighbourAttribute::LinkLayerAddress(bytes) => mac = bytes.try_into().ok(),
-            _ => {}
-        }
-    }
-    let mac = mac.filter(|mac| !Mac::new(*mac).is_group())?;
+fn neighbour(entry: &NeighbourMessage) -> Option<Neighbour> {
+    let address = entry.attributes.iter().find_map(|attribute| match attribute {
+        NeighbourAttribute::Destination(NeighbourAddress::Inet(ip)) => Some((*ip).into()),
+        NeighbourAttribute::Destination(NeighbourAddress::Inet6(ip)) => Some((*ip).into()),
+        _ => None,
+    })?;
+    let mac = entry_mac(entry).filter(|mac| !mac.is_group())?.octets();
     let is_reachable = entry.header.state == NeighbourState::Reachable;
-    Some(Neighbour { address: address?, is_reachable, interface: entry.header.ifindex, mac })
+    Some(Neighbour { address, is_reachable, interface: entry.header.ifindex, mac })
 }
 
 /// Returns an interface if it exists, has Ethernet frames, and has a name that rules can contain.
 async fn card(bridge: &Bridge, index: u32) -> Option<Card> {
-    let mut links = bridge.handle().link().get().match_index(index).execute();
-    let link = links.try_next().await.ok()??;
+    let link = link_at(bridge.handle(), index).await.ok()??;
     let name = rule_name(&link)?;
     let mac = mac_of(&link).filter(|_| link.header.link_layer_type == LinkLayerType::Ether)?;
-    Some(Card { name, mac })
+    Some(Card { name, mac: mac.octets() })
 }

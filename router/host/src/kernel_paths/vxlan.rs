@@ -8,24 +8,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
 use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourFlags, NeighbourMessage};
 use nix::errno::Errno;
-use rtnetlink::{Error, LinkVxlan};
+use rtnetlink::LinkVxlan;
 use tracing::info;
+use weft_api::diagnosis::Diagnosis;
 use weft_crypto::PeerName;
 use weft_desired::kernel_paths::{KernelState, TrustedPeer};
 use weft_forwarding::KernelPath;
 use weft_layout::Mac;
 use weft_netio::checksum::compute_in_software;
 use weft_policy::nft::Table;
+use weft_wiring::messages::{entry_mac, errno};
 
 use super::KernelSettings;
 use super::cards::TrustedCards;
 use super::entries::Entries;
-use super::port::{PIPELINE, STATIC, deleted, neighbours, remove_link};
+use super::port::{STATIC, delete_entry, neighbours, pipelined, remove_link};
 use crate::interface::{Ensured, Interface, Role};
 use crate::repairs::Repairs;
 use crate::tables::{Card, NOBODY, NumberedRange, ROUTE_USE_SECONDS, Sender, VXLAN_ID, vxlan};
@@ -38,7 +39,7 @@ const DEVICES: [&str; 2] = ["weft-vxlan4", "weft-vxlan6"];
 const TICK: Duration = Duration::from_millis(10);
 
 /// The kernel's errors if a socket or another VXLAN device has the port.
-const IN_USE: [i32; 2] = [-(Errno::EADDRINUSE as i32), -(Errno::EEXIST as i32)];
+const IN_USE: [Errno; 2] = [Errno::EADDRINUSE, Errno::EEXIST];
 
 /// Returns whether an interface is one of the devices.
 pub(super) fn is_vxlan(name: &str) -> bool {
@@ -116,11 +117,8 @@ impl Vxlan {
             let Ensured { index: device, was_changed } =
                 ensured.await.map_err(|error| explain(error, settings.port))?;
             if known.replace(device).is_none() {
-                info!(
-                    device = name,
-                    port = settings.port,
-                    "Pods can use VXLAN to nodes in trusted networks"
-                );
+                let port = settings.port;
+                info!(device = name, port, "Pods can use VXLAN to nodes in trusted networks");
             }
             if was_changed {
                 self.entries.invalidate_all();
@@ -131,11 +129,8 @@ impl Vxlan {
             }
         }
         let [old, new] = self.entries.change_to(wanted, |new, old| new.device == old.device);
-        let removals = stream::iter(old).map(|(mac, at)| remove_entry(bridge, mac, at));
-        removals.buffer_unordered(PIPELINE).try_collect::<()>().await?;
-        let additions = stream::iter(new).map(|(mac, at)| add_entry(bridge, mac, at));
-        additions.buffer_unordered(PIPELINE).try_collect::<()>().await?;
-        Ok(())
+        pipelined(old.into_iter().map(|(mac, at)| remove_entry(bridge, mac, at))).await?;
+        pipelined(new.into_iter().map(|(mac, at)| add_entry(bridge, mac, at))).await
     }
 
     /// Returns the table that checks packets from these peers. `routed` is the network card for plain routes, and the
@@ -185,30 +180,23 @@ async fn create(
     // The family of this address is that of the device.
     let device = if v6 { device.local6(Ipv6Addr::UNSPECIFIED) } else { device };
     let action = format!("create {name} with UDP port {}", settings.port);
-    bridge
-        .handle()
-        .link()
-        .add(device.build())
-        .execute()
-        .await
-        .map_err(HostError::during(action))?;
+    let request = bridge.handle().link().add(device.build());
+    request.execute().await.map_err(HostError::during(action))?;
     if settings.offload {
         return Ok(());
     }
-    compute_in_software(name).map_err(|error| {
-        HostError::KernelPath(format!("cannot turn off checksums of {name}: {error}"))
-    })
+    let failed = |error| Diagnosis::new(format!("cannot turn off checksums of {name}: {error}"));
+    Ok(compute_in_software(name).map_err(failed)?)
 }
 
 /// Replaces the kernel's error for a port that is in use.
 fn explain(error: HostError, port: u16) -> HostError {
     match error {
-        HostError::Netlink { source: Error::NetlinkError(reason), .. }
-            if IN_USE.contains(&reason.raw_code()) =>
+        HostError::Netlink { source, .. }
+            if errno(&source).is_some_and(|it| IN_USE.contains(&it)) =>
         {
-            HostError::KernelPath(format!(
-                "other software uses UDP port {port}: set another --port, which is one less"
-            ))
+            let cause = Diagnosis::new(format!("other software uses UDP port {port}"));
+            cause.advise("set another --port, which is one less").into()
         }
         error => error,
     }
@@ -221,17 +209,13 @@ async fn used_entries(
 ) -> Result<BTreeSet<Mac>, HostError> {
     let recent = Duration::from_secs(ROUTE_USE_SECONDS);
     let used = |entry: NeighbourMessage| {
-        let (mut mac, mut is_recent) = (None, false);
-        for attribute in entry.attributes {
-            match attribute {
-                NeighbourAttribute::LinkLayerAddress(bytes) => mac = bytes.try_into().ok(),
-                NeighbourAttribute::CacheInfo(ages) => is_recent = TICK * ages.used <= recent,
-                _ => {}
-            }
-        }
+        let is_recent = entry.attributes.iter().any(|attribute| match attribute {
+            NeighbourAttribute::CacheInfo(ages) => TICK * ages.used <= recent,
+            _ => false,
+        });
         let is_ours = devices.contains(&Some(entry.header.ifindex))
             && entry.header.flags.contains(NeighbourFlags::Own);
-        mac.filter(|_| is_ours && is_recent).map(Mac::new)
+        entry_mac(&entry).filter(|_| is_ours && is_recent)
     };
     neighbours(bridge, AddressFamily::Bridge, used).await
 }
@@ -248,9 +232,7 @@ async fn add_entry(bridge: &Bridge, mac: Mac, to: Destination) -> Result<(), Hos
 }
 
 async fn remove_entry(bridge: &Bridge, mac: Mac, from: Destination) -> Result<(), HostError> {
-    let neighbours = bridge.handle().neighbours();
-    let mut message = neighbours.add_bridge(from.device, &mac.octets()).message_mut().clone();
-    message.header.flags = NeighbourFlags::Own | NeighbourFlags::Controller;
+    let flags = NeighbourFlags::Own | NeighbourFlags::Controller;
     let action = format!("send frames for {mac} through the TAP");
-    deleted(neighbours.del(message).execute().await).map_err(HostError::during(action))
+    delete_entry(bridge, mac, from.device, flags).await.map_err(HostError::during(action))
 }

@@ -9,8 +9,8 @@ use tracing::{info, warn};
 use weft_policy::nft::{Action, Ruleset, Table, TableId};
 
 use super::content::{self, Fingerprint};
-use super::netlink::{ACK, Netfilter, Request, Subsystem, attributes, find, name};
-use super::objects::{self, EXPRESSION_NAME, RULE_EXPRESSIONS, TABLE, number};
+use super::netlink::{ACK, Netfilter, Request, array, name, number};
+use super::objects::{self, GENERATION, TABLE, expressions};
 use crate::sysctl;
 
 /// The settings that send bridged packets through connection tracking and tables of the family `inet`.
@@ -22,11 +22,9 @@ const SETTINGS: [&str; 2] = [
 /// Messages and attributes of `linux/netfilter/nf_tables.h`.
 const GET_TABLE: u8 = 1;
 const GET_GENERATION: u8 = 16;
-const GENERATION: u16 = 1;
 const TABLE_FLAGS: u16 = 2;
 /// The flag of a disabled table (`NFT_TABLE_F_DORMANT`).
 const DORMANT: u32 = 1;
-const EXPRESSION_DATA: u16 = 2;
 const COUNTER_PACKETS: u16 = 2;
 
 /// The maximum number of attempts to list a table without a concurrent transaction.
@@ -59,11 +57,11 @@ pub(crate) fn bridge_settings() -> Result<Vec<&'static str>, (&'static str, io::
     Ok(off)
 }
 
-/// Returns those of the settings that are disabled. Changes nothing.
+/// Returns the disabled ones among the settings that send the packets of Pods through the rules. Changes nothing.
 ///
 /// # Errors
 /// The module `br_netfilter` is not loaded.
-pub(crate) fn disabled_settings() -> io::Result<Vec<&'static str>> {
+pub fn disabled_settings() -> io::Result<Vec<&'static str>> {
     let mut off = Vec::new();
     for path in SETTINGS {
         if std::fs::read_to_string(path)?.trim() != "1" {
@@ -87,7 +85,7 @@ fn load_module() {
 /// Returns the generation of the nftables ruleset, which each transaction increments.
 pub(crate) fn generation(netlink: &mut Netfilter) -> io::Result<Option<u32>> {
     let mut generation = None;
-    let request = Request::new(Subsystem::Tables, GET_GENERATION, ACK, 0, 0);
+    let request = Request::tables(GET_GENERATION, ACK, 0);
     netlink.ask(&request, |message| generation = generation.or(number(message, GENERATION)))?;
     Ok(generation)
 }
@@ -166,7 +164,7 @@ pub(crate) fn counters(
 
 /// Returns the rules in a table, or why the table is not in force.
 fn rules(netlink: &mut Netfilter, table: &TableId) -> io::Result<Result<Rules, &'static str>> {
-    let request = Request::new(Subsystem::Tables, GET_TABLE, ACK, table.family as u8, 0);
+    let request = Request::tables(GET_TABLE, ACK, table.family as u8);
     let mut flags = None;
     let found = netlink.ask(&request.attribute(TABLE, &name(table.name)), |message| {
         flags = flags.or(number(message, TABLE_FLAGS));
@@ -188,10 +186,6 @@ fn rules(netlink: &mut Netfilter, table: &TableId) -> io::Result<Result<Rules, &
 
 /// Returns the number of packets that a rule has counted.
 fn counted(rule: &[u8]) -> u64 {
-    let mut expressions = attributes(find(rule, RULE_EXPRESSIONS).unwrap_or_default());
-    let counter = expressions.find(|(_, found)| find(found, EXPRESSION_NAME) == Some(b"counter\0"));
-    let packets = counter.and_then(|(_, counter)| {
-        find(find(counter, EXPRESSION_DATA)?, COUNTER_PACKETS)?.first_chunk()
-    });
-    packets.copied().map_or(0, u64::from_be_bytes)
+    let counter = expressions(rule).find(|(name, _)| *name == b"counter\0");
+    counter.and_then(|(_, data)| array(data, COUNTER_PACKETS)).map_or(0, u64::from_be_bytes)
 }

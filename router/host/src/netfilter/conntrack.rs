@@ -17,7 +17,10 @@ use ipnet::IpNet;
 use weft_policy::Protocol;
 use weft_policy::nft::{ENDING, Payload, Port};
 
-use super::netlink::{ACK, CREATE, DUMP, Netfilter, Request, Subsystem, find, put, put_nested};
+use super::netlink::{
+    ACK, CREATE, DUMP, Netfilter, Request, Subsystem, array, attribute, find, ip_from, nested,
+    number,
+};
 use super::transaction::octets;
 use crate::sysctl;
 
@@ -52,7 +55,7 @@ const ASSURED: u32 = 4;
 const ICMP_TYPE: [u16; 2] = [5, 8];
 
 /// The maximum number of addresses that are queried one by one. A complete listing costs as much as about fifteen queries.
-const FEW: usize = 12;
+const MAX_FILTERED: usize = 12;
 
 /// The seconds for which the packets of a UDP flow are dropped, if it may go on with another translation.
 const DRAINING_TIME: u32 = 2;
@@ -164,9 +167,8 @@ impl Flow {
 
     /// Returns whether one of its addresses is among these.
     fn concerns(&self, addresses: &BTreeSet<IpAddr>) -> bool {
-        [self.source, self.asked, self.destination, self.answered]
-            .iter()
-            .any(|address| addresses.contains(address))
+        let own = [self.source, self.asked, self.destination, self.answered];
+        own.iter().any(|address| addresses.contains(address))
     }
 }
 
@@ -267,14 +269,11 @@ impl Conntrack {
     /// # Errors
     /// The kernel could not list the flows.
     pub(crate) fn relax_windows(&mut self, ranges: &[IpNet]) -> io::Result<()> {
-        let (mut flags, mut info) = (Vec::new(), Vec::new());
-        TCP_FLAGS.into_iter().for_each(|direction| put(&mut flags, direction, &[BE_LIBERAL; 2]));
-        put_nested(&mut info, PROTOINFO_TCP, &flags);
+        let flags = TCP_FLAGS.map(|direction| attribute(direction, &[BE_LIBERAL; 2]));
+        let info = nested(PROTOINFO_TCP, &flags);
         let is_affected = |flow: &Flow| {
-            matches!(flow.payload, Payload::Port(Protocol::Tcp, _))
-                && ranges
-                    .iter()
-                    .any(|it| it.contains(&flow.source) || it.contains(&flow.destination))
+            let has_end = |it: &IpNet| it.contains(&flow.source) || it.contains(&flow.destination);
+            matches!(flow.payload, Payload::Port(Protocol::Tcp, _)) && ranges.iter().any(has_end)
         };
         self.netlink.ask(&Request::new(Subsystem::Conntrack, GET, DUMP, 0, 0), |message| {
             if let Some(flow) = read(message).filter(is_affected) {
@@ -286,7 +285,8 @@ impl Conntrack {
 
     /// Returns whether the flows of these addresses should be selected by filters.
     fn can_filter(&mut self, addresses: &BTreeSet<IpAddr>) -> bool {
-        addresses.len() <= FEW && (addresses.iter().all(IpAddr::is_ipv4) || self.filters_ipv6())
+        addresses.len() <= MAX_FILTERED
+            && (addresses.iter().all(IpAddr::is_ipv4) || self.filters_ipv6())
     }
 
     /// Returns whether a filter for an IPv6 address finds its flow. Kernels without commit 1ae2d094b020 select all other IPv6
@@ -356,70 +356,50 @@ enum End {
 
 /// Returns the tuple of a UDP flow between the discard ports of two IPv6 addresses.
 fn udp_tuple(source: IpAddr, destination: IpAddr) -> Vec<u8> {
-    let (mut ip, mut protocol, mut tuple) = (Vec::new(), Vec::new(), Vec::new());
-    put(&mut ip, IP_SOURCE[1], &octets(source));
-    put(&mut ip, IP_DESTINATION[1], &octets(destination));
-    put(&mut protocol, PROTO_NUMBER, &[Protocol::Udp.number()]);
-    for port in [PROTO_SOURCE_PORT, PROTO_DESTINATION_PORT] {
-        put(&mut protocol, port, &9_u16.to_be_bytes());
-    }
-    put_nested(&mut tuple, TUPLE_IP, &ip);
-    put_nested(&mut tuple, TUPLE_PROTO, &protocol);
-    tuple
+    let ip = [(IP_SOURCE[1], source), (IP_DESTINATION[1], destination)];
+    let ip = ip.map(|(kind, address)| attribute(kind, &octets(address)));
+    let protocol = [
+        attribute(PROTO_NUMBER, &[Protocol::Udp.number()]),
+        attribute(PROTO_SOURCE_PORT, &9_u16.to_be_bytes()),
+        attribute(PROTO_DESTINATION_PORT, &9_u16.to_be_bytes()),
+    ];
+    [nested(TUPLE_IP, &ip), nested(TUPLE_PROTO, &protocol)].concat()
 }
 
 /// Creates requests for the flows with this address at one of these ends, for each tuple.
 fn about(kind: u8, flags: u16, address: IpAddr, ends: &[End]) -> Vec<Request> {
-    let mut requests = Vec::new();
-    for (tuple, end) in [TUPLE_ORIG, TUPLE_REPLY]
-        .into_iter()
-        .flat_map(|tuple| ends.iter().map(move |end| (tuple, end)))
-    {
-        let (attributes, flag) = match end {
+    let request = |tuple, end: &End| {
+        let ([v4, v6], flag) = match end {
             End::Source => (IP_SOURCE, FILTER_SOURCE),
             End::Destination => (IP_DESTINATION, FILTER_DESTINATION),
         };
-        let (family, attribute) =
-            if address.is_ipv4() { (AF_INET, attributes[0]) } else { (AF_INET6, attributes[1]) };
-        let (mut value, mut ip, mut filter) = (Vec::new(), Vec::new(), Vec::new());
-        put(&mut value, attribute, &octets(address));
-        put_nested(&mut ip, TUPLE_IP, &value);
-        for (of, name) in [(TUPLE_ORIG, FILTER_ORIG), (TUPLE_REPLY, FILTER_REPLY)] {
-            let flag = if of == tuple { flag } else { 0 };
-            put(&mut filter, name, &flag.to_ne_bytes());
-        }
+        let (family, field) = if address.is_ipv4() { (AF_INET, v4) } else { (AF_INET6, v6) };
+        let ip = nested(TUPLE_IP, &[attribute(field, &octets(address))]);
+        let filter = [(TUPLE_ORIG, FILTER_ORIG), (TUPLE_REPLY, FILTER_REPLY)]
+            .map(|(of, name)| attribute(name, &if of == tuple { flag } else { 0 }.to_ne_bytes()));
         let request = Request::new(Subsystem::Conntrack, kind, flags, family, 0);
-        requests.push(request.nested(tuple, &ip).nested(FILTER, &filter));
-    }
-    requests
+        request.nested(tuple, &ip).nested(FILTER, &filter.concat())
+    };
+    let of_tuple = |tuple| ends.iter().map(move |end| request(tuple, end));
+    of_tuple(TUPLE_ORIG).chain(of_tuple(TUPLE_REPLY)).collect()
 }
 
 /// Reads a flow from its message; `None` if the message is malformed.
 fn read(message: &[u8]) -> Option<Flow> {
     let original = find(message, TUPLE_ORIG)?;
     let reply = find(message, TUPLE_REPLY)?;
-    let address = |tuple, kinds| address(find(tuple, TUPLE_IP)?, kinds);
-    let protocol = find(reply, TUPLE_PROTO)?;
-    let number = *find(protocol, PROTO_NUMBER)?.first()?;
-    let port = || Some(u16::from_be_bytes(find(protocol, PROTO_SOURCE_PORT)?.try_into().ok()?));
-    let payload = match number {
-        1 | 58 => {
-            let asked = find(original, TUPLE_PROTO)?;
-            let kind = ICMP_TYPE.iter().find_map(|kind| find(asked, *kind)?.first().copied());
-            Payload::Icmp(kind?)
-        }
+    let address = |tuple, kinds: [u16; 2]| {
+        kinds.into_iter().find_map(|kind| ip_from(find(find(tuple, TUPLE_IP)?, kind)?))
+    };
+    let port = |tuple, kind| array(find(tuple, TUPLE_PROTO)?, kind).map(u16::from_be_bytes);
+    let byte = |tuple, kind| array(find(tuple, TUPLE_PROTO)?, kind).map(u8::from_be_bytes);
+    let payload = match byte(reply, PROTO_NUMBER)? {
+        1 | 58 => Payload::Icmp(ICMP_TYPE.into_iter().find_map(|kind| byte(original, kind))?),
         2 => Payload::Igmp,
-        _ => match Protocol::ALL.into_iter().find(|protocol| protocol.number() == number) {
-            Some(protocol) => Payload::Port(protocol, port()?),
+        other => match Protocol::ALL.into_iter().find(|protocol| protocol.number() == other) {
+            Some(protocol) => Payload::Port(protocol, port(reply, PROTO_SOURCE_PORT)?),
             None => Payload::Other,
         },
-    };
-    let expires = find(message, TIMEOUT).and_then(<[u8]>::first_chunk);
-    let id = *find(message, ID)?.first_chunk()?;
-    let asked_port = || {
-        Some(u16::from_be_bytes(
-            *find(find(original, TUPLE_PROTO)?, PROTO_DESTINATION_PORT)?.first_chunk()?,
-        ))
     };
     Some(Flow {
         source: address(original, IP_SOURCE)?,
@@ -427,18 +407,12 @@ fn read(message: &[u8]) -> Option<Flow> {
         destination: address(reply, IP_SOURCE)?,
         answered: address(reply, IP_DESTINATION)?,
         payload,
-        id: u32::from_be_bytes(id),
+        id: number(message, ID)?,
         // Flows that hardware forwards have no timeout.
-        expires: expires.copied().map_or(u32::MAX, u32::from_be_bytes),
+        expires: number(message, TIMEOUT).unwrap_or(u32::MAX),
         original: original.to_vec(),
-        zone: find(message, ZONE).and_then(<[u8]>::first_chunk).copied(),
-        status: u32::from_be_bytes(*find(message, STATUS)?.first_chunk()?),
-        asked_port: asked_port(),
+        zone: array(message, ZONE),
+        status: number(message, STATUS)?,
+        asked_port: port(original, PROTO_DESTINATION_PORT),
     })
-}
-
-fn address(tuple: &[u8], [v4, v6]: [u16; 2]) -> Option<IpAddr> {
-    let four = || Some(IpAddr::from(<[u8; 4]>::try_from(find(tuple, v4)?).ok()?));
-    let six = || Some(IpAddr::from(<[u8; 16]>::try_from(find(tuple, v6)?).ok()?));
-    four().or_else(six)
 }

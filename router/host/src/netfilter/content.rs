@@ -1,7 +1,8 @@
 //! Compares the content of a table in the kernel with what was installed.
 //!
-//! Elements of plain sets are compared with the desired ones. Rules and intervals cannot be, because only `nft` knows how it
-//! encodes them. So they are read back right after `nft` has written them, and later compared with that [`Fingerprint`].
+//! Elements of plain sets are compared with the desired ones. That is impossible for rules and intervals, because only
+//! `nft` knows their encoding. So they are read back right after `nft` has written them, and later compared with that
+//! [`Fingerprint`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -9,8 +10,8 @@ use std::io;
 
 use weft_policy::nft::{Set, Table, TableId};
 
-use super::netlink::{DUMP, Netfilter, Request, Subsystem, attributes, find, name};
-use super::objects::{EXPRESSION_NAME, RULE_EXPRESSIONS, chains, rules};
+use super::netlink::{DUMP, Netfilter, Request, attributes, find, name};
+use super::objects::{chains, expressions, rules};
 use super::transaction::{
     DATA_VALUE, DATA_VERDICT, ELEMENT_DATA, ELEMENT_KEY, GET_ELEMENTS, LIST_ELEMENTS, LIST_SET,
     LIST_TABLE, VERDICT_CHAIN, encode, register,
@@ -33,10 +34,8 @@ impl Fingerprint {
             settings.hash(parts.entry(format!("chain {chain}")).or_default());
         })?;
         rules(netlink, table.id, |chain, message| {
-            let expressions = attributes(find(message, RULE_EXPRESSIONS).unwrap_or_default());
-            let is_constant =
-                |(_, it): &(_, &[u8])| find(it, EXPRESSION_NAME) != Some(b"counter\0");
-            let constant: Vec<_> = expressions.filter(is_constant).collect();
+            let constant: Vec<_> =
+                expressions(message).filter(|(name, _)| *name != b"counter\0").collect();
             constant.hash(parts.entry(format!("chain {chain}")).or_default());
         })?;
         for set in table.sets.iter().filter(|(_, set)| has_intervals(set)).map(|(name, _)| name) {
@@ -80,7 +79,7 @@ struct Element {
 
 /// Returns the elements of a set. A missing set has none.
 fn elements(netlink: &mut Netfilter, table: &TableId, set: &str) -> io::Result<BTreeSet<Element>> {
-    let request = Request::new(Subsystem::Tables, GET_ELEMENTS, DUMP, table.family as u8, 0)
+    let request = Request::tables(GET_ELEMENTS, DUMP, table.family as u8)
         .attribute(LIST_TABLE, &name(table.name))
         .attribute(LIST_SET, &name(set));
     let mut found = BTreeSet::new();

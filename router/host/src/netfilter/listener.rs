@@ -1,4 +1,4 @@
-//! A thread that reads the messages which netfilter sends by itself.
+//! A thread that reads netfilter's unsolicited messages: notifications and logged packets.
 
 use std::io;
 use std::os::fd::AsFd;

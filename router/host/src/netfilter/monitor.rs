@@ -1,19 +1,18 @@
-//! The kernel's notifications about the transactions of nftables, of whatever program.
+//! The kernel's notifications about the transactions of nftables by any program.
 
 use std::io;
 
 use super::listener::Listener;
-use super::netlink::Netfilter;
-use super::objects::{TABLE, number, text};
+use super::netlink::{Netfilter, number, text};
+use super::objects::{GENERATION, TABLE};
 
 /// The multicast group of nftables, the message that ends a transaction, and its attributes.
 const GROUP: u32 = 7;
 const NEW_GENERATION: u8 = 15;
-const GENERATION: u16 = 1;
 const PROCESS_ID: u16 = 2;
 const PROCESS_NAME: u16 = 3;
 
-/// A transaction.
+/// A transaction that the kernel has reported.
 #[derive(Debug)]
 pub(crate) enum Seen {
     /// It changed none of Weft's tables, and led to this generation.

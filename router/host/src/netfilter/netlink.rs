@@ -4,6 +4,7 @@
 //! attributes are in network order.
 
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::{AsFd, BorrowedFd};
 
 use netlink_sys::constants::NETLINK_NETFILTER;
@@ -59,16 +60,20 @@ impl Request {
         Self(bytes)
     }
 
-    /// Appends an attribute. The kernel refuses one that is too long for its length field.
+    /// Creates a request to nftables for the tables of a family.
+    pub(crate) fn tables(message: u8, flags: u16, family: u8) -> Self {
+        Self::new(Subsystem::Tables, message, flags, family, 0)
+    }
+
+    /// Appends an attribute.
     pub(crate) fn attribute(mut self, kind: u16, value: &[u8]) -> Self {
-        put(&mut self.0, kind, value);
+        self.0.extend(attribute(kind, value));
         self
     }
 
     /// Appends an attribute that holds attributes.
-    pub(crate) fn nested(mut self, kind: u16, value: &[u8]) -> Self {
-        put_nested(&mut self.0, kind, value);
-        self
+    pub(crate) fn nested(self, kind: u16, value: &[u8]) -> Self {
+        self.attribute(kind | NESTED, value)
     }
 
     pub(crate) fn bytes(&self) -> Vec<u8> {
@@ -79,24 +84,23 @@ impl Request {
     }
 }
 
-/// Appends an attribute to others, or to a message. The kernel refuses one that is too long for its length field.
-pub(crate) fn put(bytes: &mut Vec<u8>, kind: u16, value: &[u8]) {
+/// Encodes an attribute, with its padding. The kernel refuses one that is too long for its length field.
+pub(crate) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
     let length = u16::try_from(value.len() + 4).unwrap_or(u16::MAX);
-    bytes.extend(length.to_ne_bytes());
-    bytes.extend(kind.to_ne_bytes());
-    bytes.extend(value);
+    let mut bytes = [&length.to_ne_bytes(), &kind.to_ne_bytes(), value].concat();
     bytes.resize(bytes.len().next_multiple_of(4), 0);
+    bytes
 }
 
-/// Appends an attribute that holds attributes.
-pub(crate) fn put_nested(bytes: &mut Vec<u8>, kind: u16, value: &[u8]) {
-    put(bytes, kind | NESTED, value);
+/// Encodes an attribute that holds these encoded attributes.
+pub(crate) fn nested(kind: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
+    attribute(kind | NESTED, &attributes.concat())
 }
 
 /// A persistent socket to netfilter. Closing such a socket takes 4 ms and more, because the kernel first waits for an
 /// RCU grace period and frees what transactions removed (`nft_rcv_nl_event` in Linux 6.18). It is opened on first use, in the
 /// namespace of the calling thread, and again after a failure, because more replies may still arrive on the old one.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Netfilter(Option<Socket>);
 
 impl Netfilter {
@@ -173,12 +177,6 @@ impl Netfilter {
     }
 }
 
-impl std::fmt::Debug for Netfilter {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Netfilter").field(&self.0.is_some()).finish()
-    }
-}
-
 fn open() -> io::Result<Socket> {
     let mut socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
@@ -211,6 +209,28 @@ pub(crate) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])>
 /// Returns the value of the first attribute of a type.
 pub(crate) fn find(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
     attributes(bytes).find(|(kind, _)| *kind == wanted).map(|(_, value)| value)
+}
+
+/// Returns the first bytes of an attribute's value, such as those of a number.
+pub(crate) fn array<const N: usize>(message: &[u8], attribute: u16) -> Option<[u8; N]> {
+    find(message, attribute)?.first_chunk().copied()
+}
+
+/// Reads an attribute with a number of 32 bits.
+pub(crate) fn number(message: &[u8], attribute: u16) -> Option<u32> {
+    array(message, attribute).map(u32::from_be_bytes)
+}
+
+/// Reads an attribute with a name and its terminating zero.
+pub(crate) fn text(message: &[u8], attribute: u16) -> String {
+    let name = find(message, attribute).unwrap_or_default();
+    String::from_utf8_lossy(name.strip_suffix(&[0]).unwrap_or(name)).into_owned()
+}
+
+/// Reads a value as an IP address, if it has the length of one.
+pub(crate) fn ip_from(value: &[u8]) -> Option<IpAddr> {
+    let four = <[u8; 4]>::try_from(value).map(IpAddr::from);
+    four.or(<[u8; 16]>::try_from(value).map(IpAddr::from)).ok()
 }
 
 /// Returns the code in an error message. That of an acknowledgement is 0.

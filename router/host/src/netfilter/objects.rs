@@ -4,16 +4,19 @@ use std::io;
 
 use weft_policy::nft::TableId;
 
-use super::netlink::{DUMP, Netfilter, Request, Subsystem, find, name};
+use super::netlink::{DUMP, Netfilter, Request, attributes, find, name, text};
 
 pub(crate) const GET_CHAIN: u8 = 4;
 pub(crate) const GET_RULE: u8 = 7;
 /// The attribute with the name of the table, in every message about a table or its content.
 pub(crate) const TABLE: u16 = 1;
-const CHAIN_NAME: u16 = 3;
-const RULE_CHAIN: u16 = 2;
-pub(crate) const RULE_EXPRESSIONS: u16 = 4;
-pub(crate) const EXPRESSION_NAME: u16 = 1;
+pub(crate) const CHAIN_NAME: u16 = 3;
+pub(crate) const RULE_CHAIN: u16 = 2;
+const RULE_EXPRESSIONS: u16 = 4;
+const EXPRESSION_NAME: u16 = 1;
+const EXPRESSION_DATA: u16 = 2;
+/// The attribute of a message about a generation, which has its number.
+pub(crate) const GENERATION: u16 = 1;
 
 /// Passes the name and the message of each chain of a table to `each`.
 pub(crate) fn chains(
@@ -21,7 +24,8 @@ pub(crate) fn chains(
     table: &TableId,
     mut each: impl FnMut(String, &[u8]),
 ) -> io::Result<()> {
-    list(netlink, GET_CHAIN, table, |message| each(text(message, CHAIN_NAME), message))
+    let request = Request::tables(GET_CHAIN, DUMP, table.family as u8);
+    list(netlink, request, table.name, |message| each(text(message, CHAIN_NAME), message))
 }
 
 /// Passes the chain and the message of each rule of a table to `each`, in their order.
@@ -30,7 +34,8 @@ pub(crate) fn rules(
     table: &TableId,
     mut each: impl FnMut(String, &[u8]),
 ) -> io::Result<()> {
-    list(netlink, GET_RULE, table, |message| each(text(message, RULE_CHAIN), message))
+    let request = Request::tables(GET_RULE, DUMP, table.family as u8);
+    list(netlink, request, table.name, |message| each(text(message, RULE_CHAIN), message))
 }
 
 /// Passes the message of each rule of one chain to `each`, in their order.
@@ -40,7 +45,7 @@ pub(crate) fn rules_of(
     chain: &str,
     mut each: impl FnMut(&[u8]),
 ) -> io::Result<()> {
-    let request = Request::new(Subsystem::Tables, GET_RULE, DUMP, table.family as u8, 0);
+    let request = Request::tables(GET_RULE, DUMP, table.family as u8);
     let request = request.attribute(TABLE, &name(table.name)).attribute(RULE_CHAIN, &name(chain));
     netlink.ask(&request, |message| {
         if text(message, TABLE) == table.name && text(message, RULE_CHAIN) == chain {
@@ -49,14 +54,14 @@ pub(crate) fn rules_of(
     })
 }
 
-fn list(
+/// Sends a request for the chains or rules of one table, and passes the message of each to `each`.
+pub(crate) fn list(
     netlink: &mut Netfilter,
-    kind: u8,
-    table: &TableId,
+    request: Request,
+    table: &str,
     mut each: impl FnMut(&[u8]),
 ) -> io::Result<()> {
-    let id = name(table.name);
-    let request = Request::new(Subsystem::Tables, kind, DUMP, table.family as u8, 0);
+    let id = name(table);
     netlink.ask(&request.attribute(TABLE, &id), |message| {
         // Older kernels ignore the filter and list those of all tables.
         if find(message, TABLE) == Some(&id) {
@@ -65,12 +70,10 @@ fn list(
     })
 }
 
-pub(crate) fn number(message: &[u8], attribute: u16) -> Option<u32> {
-    find(message, attribute)?.first_chunk().copied().map(u32::from_be_bytes)
-}
-
-/// Reads a name with its terminating zero.
-pub(crate) fn text(message: &[u8], attribute: u16) -> String {
-    let name = find(message, attribute).unwrap_or_default();
-    String::from_utf8_lossy(name.strip_suffix(&[0]).unwrap_or(name)).into_owned()
+/// Returns the expressions of a rule: the name of each with its terminating zero, and its data.
+pub(crate) fn expressions(rule: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    attributes(find(rule, RULE_EXPRESSIONS).unwrap_or_default()).map(|(_, expression)| {
+        let part = |attribute| find(expression, attribute).unwrap_or_default();
+        (part(EXPRESSION_NAME), part(EXPRESSION_DATA))
+    })
 }

@@ -14,7 +14,7 @@ use tracing::{debug, info};
 use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_policy::nft::{self, Key, TableId, Transaction, Value};
 
-use super::netlink::{ACK, CREATE, Netfilter, Request, Subsystem, name, put, put_nested};
+use super::netlink::{ACK, CREATE, Netfilter, Request, Subsystem, attribute, name, nested};
 
 /// The name of `nft` 1.1.2 or later in Weft's image. It is not the first choice, because older versions crash on the sets
 /// that it writes, and the host may have one (decision 38).
@@ -54,9 +54,7 @@ pub enum NftError {
     #[error("cannot run nft: {0}")]
     Program(io::Error),
     /// `nft` was ended by this signal. Versions up to 1.1.1 crash on sets that later ones have written, in whatever table.
-    #[error(
-        "nft crashed with signal {0}: other software on this host probably uses nftables 1.1.2 or later: install such a version, or 1.0.6.1"
-    )]
+    #[error("{}", self.diagnosis())]
     Crashed(i32),
     /// `nft` or the kernel refused.
     #[error("nft: {0}")]
@@ -70,7 +68,12 @@ impl NftError {
             Fix::with("install the package nftables, for example", "apt-get install nftables");
         match self {
             Self::Missing => Diagnosis::new("nft is not installed").fix(install),
-            other => other.to_string().into(),
+            Self::Crashed(signal) => {
+                let why = "other software on this host probably uses nftables 1.1.2 or later";
+                let cause = Diagnosis::new(format!("nft crashed with signal {signal}: {why}"));
+                cause.advise("install such a version, or 1.0.6.1")
+            }
+            Self::Program(_) | Self::Refused(_) => self.to_string().into(),
         }
     }
 }
@@ -198,28 +201,22 @@ fn request(
 ) -> Option<Request> {
     let mut list = Vec::new();
     for (key, value) in elements {
-        let (mut body, mut bytes) = (Vec::new(), Vec::new());
-        put(&mut bytes, DATA_VALUE, &register(key)?);
-        put_nested(&mut body, ELEMENT_KEY, &bytes);
+        let mut element = vec![nested(ELEMENT_KEY, &[attribute(DATA_VALUE, &register(key)?)])];
         if let Some(value) = value.as_ref().filter(|_| kind == NEW_ELEMENTS) {
-            let (mut verdict, mut data) = (Vec::new(), Vec::new());
-            match value {
+            let data = match value {
                 Value::Jump(chain) => {
-                    put(&mut verdict, VERDICT_CODE, &JUMP.to_be_bytes());
-                    put(&mut verdict, VERDICT_CHAIN, &name(chain));
-                    put_nested(&mut data, DATA_VERDICT, &verdict);
+                    let code = attribute(VERDICT_CODE, &JUMP.to_be_bytes());
+                    nested(DATA_VERDICT, &[code, attribute(VERDICT_CHAIN, &name(chain))])
                 }
-                plain => put(&mut data, DATA_VALUE, &encode(plain)),
-            }
-            put_nested(&mut body, ELEMENT_DATA, &data);
+                plain => attribute(DATA_VALUE, &encode(plain)),
+            };
+            element.push(nested(ELEMENT_DATA, &[data]));
         }
-        put_nested(&mut list, ELEMENT, &body);
+        list.extend(nested(ELEMENT, &element));
     }
-    let request = Request::new(Subsystem::Tables, kind, flags, table.family as u8, 0)
-        .attribute(LIST_TABLE, &name(table.name))
-        .attribute(LIST_SET, &name(set))
-        .nested(LIST_ELEMENTS, &list);
-    Some(request)
+    let request =
+        Request::tables(kind, flags, table.family as u8).attribute(LIST_TABLE, &name(table.name));
+    Some(request.attribute(LIST_SET, &name(set)).nested(LIST_ELEMENTS, &list))
 }
 
 /// Returns a key as it is in the kernel's registers; `None` for a prefix or range. In a key with several parts, each is

@@ -5,7 +5,8 @@
 //! address yet. They never apply to the daemon's own port and streams, or to replies from the host's other addresses. So no announcement
 //! can cut the mesh, or a login on the host.
 //!
-//! A *guard* is a route that drops packets, behind the one that works. It needs neither the bridge, nor nftables, nor the daemon.
+//! A *guard* is a route that drops packets when the working route is missing. It needs neither the bridge, nor
+//! nftables, nor the daemon.
 
 mod routes;
 mod rules;
@@ -34,14 +35,15 @@ const GUARD_SOURCE: Ipv6Addr = Ipv6Addr::LOCALHOST;
 /// The desired routes and rules.
 #[derive(Debug, Default)]
 pub(crate) struct NetworkRoutes {
-    /// The daemon's UDP port and the state. `None` before the first order: those of an earlier daemon stay until then.
+    /// The daemon's UDP port and the state. `None` before the first request: the routes of an earlier daemon stay until
+    /// then.
     wanted: Option<(u16, Arc<NetworkState>)>,
-    /// Whether the kernel is known to have none of them.
+    /// Whether the kernel is known to have no such routes or rules.
     is_clean: bool,
 }
 
 impl NetworkRoutes {
-    /// Takes an order. Returns whether the kernel must follow it.
+    /// Sets the desired state. Returns whether it needs other routes or rules.
     pub(crate) fn set(&mut self, port: u16, state: Arc<NetworkState>) -> bool {
         let differs = |(_, old): (_, Arc<NetworkState>)| {
             let [old, new] = [&old, &state].map(|it| {
@@ -52,8 +54,8 @@ impl NetworkRoutes {
         self.wanted.replace((port, state.clone())).is_none_or(differs)
     }
 
-    /// Makes the kernel's routes and rules as they should be. Returns whether any had to change. `is_strict` is whether
-    /// `rp_filter` is.
+    /// Corrects the kernel's routes and rules. Returns whether any had to change. `is_strict` tells whether `rp_filter`
+    /// is strict.
     pub(crate) async fn reconcile(
         &mut self,
         bridge: &Bridge,
@@ -61,20 +63,20 @@ impl NetworkRoutes {
         is_strict: bool,
     ) -> Result<bool, HostError> {
         let Some((port, state)) = &self.wanted else { return Ok(false) };
-        let mut plan = Plan::default();
+        let mut wanted = RoutesAndRules::default();
         for range in ranges.iter().filter(|_| state.host.is_some()).map(IpNet::trunc) {
-            plan.add_networks(range, state, *port);
-            plan.add_exits(range, state, bridge.name(), is_strict);
+            wanted.add_networks(range, state, *port);
+            wanted.add_exits(range, state, bridge.name(), is_strict);
         }
-        let is_empty = plan.routes.is_empty();
+        let is_empty = wanted.routes.is_empty();
         if std::mem::replace(&mut self.is_clean, false) && is_empty {
             self.is_clean = true;
             return Ok(false);
         }
-        // Everything new comes before anything old goes, so that no address is ever unguarded.
-        let (has_added, stale) = routes::add(bridge, plan.routes).await?;
-        let has_changed_rules = match rules::set(bridge.handle(), plan.rules).await {
-            // A kernel without routing rules serves all meshes that need none.
+        // New routes and rules are added before old ones are deleted, so that no address is ever unguarded.
+        let (has_added, stale) = routes::add(bridge, wanted.routes).await?;
+        let has_changed_rules = match rules::set(bridge.handle(), wanted.rules).await {
+            // A kernel without routing rules is no problem if this host needs none.
             Err(_) if is_empty => false,
             outcome => outcome?,
         };
@@ -86,12 +88,12 @@ impl NetworkRoutes {
 }
 
 #[derive(Default)]
-struct Plan {
+struct RoutesAndRules {
     routes: Vec<Entry>,
     rules: Vec<RuleMessage>,
 }
 
-impl Plan {
+impl RoutesAndRules {
     /// Adds those of the routes that have the family of a range. Returns whether there are any.
     fn add(
         &mut self,
@@ -107,10 +109,8 @@ impl Plan {
     }
 
     fn add_networks(&mut self, range: IpNet, state: &NetworkState, port: u16) {
-        let routes = state
-            .routes
-            .iter()
-            .map(|(to, pod)| (*to, Next::Via(pod.unwrap_or(router_for(to.addr())))));
+        let via = |pod: &Option<_>| Next::Via(pod.unwrap_or(router_for(range.addr())));
+        let routes = state.routes.iter().map(|(to, pod)| (*to, via(pod)));
         if self.add(range, NETWORKS_TABLE, routes) {
             let guard = if range.addr().is_ipv4() { Next::Unreachable } else { Next::Discard };
             self.add(range, GUARD_TABLE, state.routes.keys().map(|to| (*to, guard)));
@@ -128,22 +128,16 @@ impl Plan {
             self.add(range, DIVERTED_TABLE, [to_data_plane]);
             self.rules.push(rules::for_diverted(range, bridge));
         }
-        let exit_elsewhere: Vec<IpNet> = state
-            .exit_elsewhere
-            .iter()
-            .filter(|it| range.contains(*it))
-            .copied()
-            .map(IpNet::from)
-            .collect();
-        // A strict filter would apply the rule to the way back of each request to a published port, and drop the request.
-        if exit_elsewhere.is_empty() || is_strict && range.addr().is_ipv4() {
+        let pods = state.exit_elsewhere.iter().filter(|it| range.contains(*it));
+        let pods = IpNet::aggregate(&pods.copied().map(IpNet::from).collect());
+        // A strict filter would apply the rule to the reverse path of each request to a published port, and drop the
+        // request.
+        if pods.is_empty() || is_strict && range.addr().is_ipv4() {
             return;
         }
         self.add(range, EXIT_TABLE, [to_data_plane, (everywhere, Next::Unreachable)]);
         self.add(range, EXIT_TABLE, state.exit_bypass.iter().map(|to| (*to, Next::Throw)));
-        self.rules.extend(
-            IpNet::aggregate(&exit_elsewhere).into_iter().map(|pods| rules::for_exit(pods, bridge)),
-        );
+        self.rules.extend(pods.into_iter().map(|pods| rules::for_exit(pods, bridge)));
     }
 }
 

@@ -5,26 +5,24 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType,
+    RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType,
 };
 use nix::errno::Errno;
 use rtnetlink::{Handle, RouteMessageBuilder};
 use weft_layout::rules::{DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, NETWORKS_TABLE};
+use weft_wiring::messages::{LOOPBACK, destination, device, gateway, ignoring};
 
 use super::{GUARD_SOURCE, PROTOCOL};
-use crate::routes::{all_routes, destination, device};
+use crate::routes::all_routes;
 use crate::{Bridge, HostError, LISTING};
 
 /// The metric of guards. Every other route to the same destination overrules them.
 const LAST_RESORT: u32 = 0xffff_0000;
 
-/// The index of the loopback interface in every network namespace.
-const LOOPBACK: u32 = 1;
-
 /// The action of a route, in the order in which routes are added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Next {
-    /// The next rule decides.
+    /// The lookup continues with the next routing rule.
     Throw,
     Unreachable,
     /// The loopback interface, which drops IPv6 packets for other hosts. After `unreachable`, the kernel would give an IPv6
@@ -47,11 +45,7 @@ impl Entry {
             RouteType::Throw => Next::Throw,
             RouteType::Unreachable => Next::Unreachable,
             _ if device(route) == Some(LOOPBACK) => Next::Discard,
-            _ => route.attributes.iter().find_map(|attribute| match attribute {
-                RouteAttribute::Gateway(RouteAddress::Inet(ip)) => Some(Next::Via((*ip).into())),
-                RouteAttribute::Gateway(RouteAddress::Inet6(ip)) => Some(Next::Via((*ip).into())),
-                _ => None,
-            })?,
+            _ => Next::Via(gateway(route)?),
         };
         Some(Self { next, table: route.header.table, to: destination(route)? })
     }
@@ -63,17 +57,13 @@ impl Entry {
         let route = match self.next {
             Next::Throw => route.kind(RouteType::Throw),
             Next::Unreachable => route.kind(RouteType::Unreachable).priority(LAST_RESORT),
-            Next::Discard => route
-                .output_interface(LOOPBACK)
-                .pref_source(GUARD_SOURCE.into())
-                .ok()?
-                .priority(LAST_RESORT),
+            Next::Discard => {
+                let route = route.output_interface(LOOPBACK).pref_source(GUARD_SOURCE.into());
+                route.ok()?.priority(LAST_RESORT)
+            }
             Next::Via(via) => {
-                let route = route
-                    .gateway(via)
-                    .ok()?
-                    .output_interface(bridge.index())
-                    .protocol(RouteProtocol::Static);
+                let route = route.gateway(via).ok()?.output_interface(bridge.index());
+                let route = route.protocol(RouteProtocol::Static);
                 if via.is_ipv4() { route.onlink() } else { route }
             }
         };
@@ -123,7 +113,7 @@ pub(super) async fn add(
 /// Deletes routes. A new one may have replaced some of them.
 pub(super) async fn delete(handle: &Handle, routes: Vec<RouteMessage>) -> Result<(), HostError> {
     for route in routes {
-        unless(Errno::ESRCH, handle.route().del(route).execute().await)
+        ignoring(&[Errno::ESRCH], handle.route().del(route).execute().await)
             .map_err(HostError::during("delete a route"))?;
     }
     Ok(())
@@ -143,15 +133,6 @@ pub(crate) async fn guard_range(
         return delete(bridge.handle(), vec![route]).await.or(Ok(()));
     }
     let added = bridge.handle().route().add(route).execute().await;
-    unless(Errno::EEXIST, added)
+    ignoring(&[Errno::EEXIST], added)
         .map_err(HostError::during(format!("add the unreachable route to {range}")))
-}
-
-fn unless(harmless: Errno, result: Result<(), rtnetlink::Error>) -> Result<(), rtnetlink::Error> {
-    match result {
-        Err(rtnetlink::Error::NetlinkError(error)) if error.raw_code() == -(harmless as i32) => {
-            Ok(())
-        }
-        result => result,
-    }
 }

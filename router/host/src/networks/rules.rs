@@ -2,22 +2,22 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use futures_util::TryStreamExt;
 use ipnet::IpNet;
+use netlink_packet_route::IpProtocol;
 use netlink_packet_route::route::RouteHeader;
 use netlink_packet_route::rule::{
     RuleAction, RuleAttribute, RuleFlags, RuleMessage, RulePortRange,
 };
-use netlink_packet_route::{AddressFamily, IpProtocol};
 use rtnetlink::{Handle, IpVersion};
 use weft_layout::rules::{
     AFTER_GUARDS, AFTER_NETWORKS, DIVERTED_MARK, DIVERTED_TABLE, EXIT_TABLE, FIRST_RULE,
     GUARD_TABLE, GUARDS, LAN_TABLE, MAIN_RULE, NETWORKS_TABLE, REPLY_MARK,
 };
+use weft_wiring::messages::family_of;
 
 use super::{GUARD_SOURCE, PROTOCOL};
 use crate::routes::NETWORK_PREFIX;
-use crate::{HostError, LISTING};
+use crate::{HostError, list};
 
 /// The flag with which an IPv6 rule also matches the source address that its route would choose.
 const FIND_SOURCE: u32 = 0x1_0000;
@@ -47,10 +47,8 @@ pub(super) fn for_networks(range: IpNet, port: u16) -> Vec<RuleMessage> {
             RuleAttribute::FwMask(DIVERTED_MARK),
         ];
         rules.push(rule(family, end, None, []));
-        rules.extend(
-            [rule(family, first, None, own_port), rule(family, first, None, own_streams)]
-                .map(|it| skip(it, end)),
-        );
+        rules.push(skip(rule(family, first, None, own_port), end));
+        rules.push(skip(rule(family, first, None, own_streams), end));
     }
     let mut from_mesh = from(range, FIRST_RULE + 2, Some(NETWORKS_TABLE));
     if family.is_ipv6() {
@@ -96,7 +94,7 @@ fn from(source: IpNet, priority: u32, table: Option<u8>) -> RuleMessage {
     rule
 }
 
-/// Lets a rule continue at a priority.
+/// Turns a rule into a jump to the rule with this priority.
 fn skip(mut rule: RuleMessage, to: u32) -> RuleMessage {
     rule.header.action = RuleAction::Goto;
     rule.attributes.push(RuleAttribute::Goto(to));
@@ -111,7 +109,7 @@ fn rule<const N: usize>(
     conditions: [RuleAttribute; N],
 ) -> RuleMessage {
     let mut rule = RuleMessage::default();
-    rule.header.family = if family.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    rule.header.family = family_of(family);
     rule.header.action = if table.is_some() { RuleAction::ToTable } else { RuleAction::Nop };
     rule.header.table = table.unwrap_or(0);
     rule.attributes =
@@ -120,17 +118,12 @@ fn rule<const N: usize>(
     rule
 }
 
-/// Makes Weft's rules the wanted ones. Returns whether any had to change.
+/// Replaces Weft's routing rules with the wanted ones. Returns whether any had to change.
 pub(super) async fn set(handle: &Handle, wanted: Vec<RuleMessage>) -> Result<bool, HostError> {
-    let mut present: Vec<RuleMessage> = Vec::new();
-    for version in [IpVersion::V4, IpVersion::V6] {
-        let _alone = LISTING.lock().await;
-        match handle.rule().get(version.clone()).execute().try_collect::<Vec<_>>().await {
-            // The kernel may lack IPv6.
-            Err(_) if version == IpVersion::V6 => {}
-            listed => present.extend(listed.map_err(HostError::during("list the routing rules"))?),
-        }
-    }
+    let rules = |version| list("list the routing rules", || handle.rule().get(version).execute());
+    let mut present = rules(IpVersion::V4).await?;
+    // The kernel may lack IPv6.
+    present.extend(rules(IpVersion::V6).await.unwrap_or_default());
     present.retain(|rule| rule.attributes.contains(&RuleAttribute::Protocol(PROTOCOL.into())));
     let is_same = |wanted: &RuleMessage, found: &RuleMessage| {
         let [one, other] =
@@ -146,17 +139,12 @@ pub(super) async fn set(handle: &Handle, wanted: Vec<RuleMessage>) -> Result<boo
             "add a routing rule, which needs Linux with CONFIG_IP_MULTIPLE_TABLES",
         ))?;
     }
-    // The exception for the daemon's port goes last.
-    for rule in
-        present.into_iter().rev().filter(|found| !wanted.iter().any(|it| is_same(it, found)))
-    {
+    // In reverse order, so that the exception for the daemon's port is deleted last.
+    present.retain(|found| !wanted.iter().any(|it| is_same(it, found)));
+    for rule in present.into_iter().rev() {
         has_changed = true;
-        handle
-            .rule()
-            .del(rule)
-            .execute()
-            .await
-            .map_err(HostError::during("delete a routing rule"))?;
+        let deleted = handle.rule().del(rule).execute().await;
+        deleted.map_err(HostError::during("delete a routing rule"))?;
     }
     Ok(has_changed)
 }

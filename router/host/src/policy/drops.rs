@@ -16,7 +16,7 @@ use weft_policy::nft::{LOG_GROUP, drop_reason};
 use weft_policy::{Cluster, Direction, Protocol};
 
 use crate::netfilter::listener::Listener;
-use crate::netfilter::netlink::{ACK, Netfilter, Request, Subsystem, find};
+use crate::netfilter::netlink::{ACK, Netfilter, Request, Subsystem, array, find, number};
 
 /// The number of entries that are kept.
 const KEPT: usize = 1000;
@@ -90,8 +90,7 @@ fn now_ms() -> u64 {
 
 /// Creates an entry from a message of the log.
 fn describe(message: &[u8], state: &PolicyState, time_ms: u64) -> Option<DroppedPacket> {
-    let header = find(message, PACKET_HEADER)?;
-    let ether_type = u16::from_be_bytes(*header.first_chunk()?);
+    let ether_type = u16::from_be_bytes(array(message, PACKET_HEADER)?);
     let packet = find(message, PAYLOAD)?;
     let prefix = find(message, PREFIX).unwrap_or_default();
     let prefix = String::from_utf8_lossy(prefix).trim_end_matches('\0').to_owned();
@@ -110,8 +109,7 @@ fn describe(message: &[u8], state: &PolicyState, time_ms: u64) -> Option<Dropped
     };
     // Each receiver gets its own copy of a broadcast or multicast packet. Its port identifies it.
     let receiver = || {
-        let index = find(message, PORT_OUT)?.first_chunk().copied().map(u32::from_be_bytes)?;
-        let port = if_indextoname(index).ok()?;
+        let port = if_indextoname(number(message, PORT_OUT)?).ok()?;
         named(*state.ports.get(port.to_str().ok()?)?.addresses.first()?)
     };
     let (from, to) = (named(source), named(destination).or_else(receiver));
@@ -135,18 +133,9 @@ fn describe(message: &[u8], state: &PolicyState, time_ms: u64) -> Option<Dropped
 
 /// Returns a text with the policies that isolate a Pod.
 fn policies(cluster: &Cluster, pod: Option<&weft_policy::Pod>, direction: Direction) -> String {
-    let word = match direction {
-        Direction::Ingress => "ingress",
-        Direction::Egress => "egress",
-    };
-    let names: Vec<_> = pod
-        .into_iter()
-        .flat_map(|pod| {
-            let policies = cluster.policies_of(&pod.namespace);
-            policies.filter(|p| p.rules(direction).is_some() && p.subjects.matches(&pod.labels))
-        })
-        .map(|policy| format!("{}/{}", policy.namespace, policy.name))
-        .collect();
+    let word = direction.as_str();
+    let isolating = pod.into_iter().flat_map(|pod| cluster.isolating(pod, direction));
+    let names: Vec<_> = isolating.map(|it| format!("{}/{}", it.namespace, it.name)).collect();
     if names.is_empty() {
         return format!("isolated for {word}");
     }

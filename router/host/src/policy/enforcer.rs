@@ -10,6 +10,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::{mpsc as events, oneshot};
 use tracing::{error, warn};
 use weft_api::attach::{Attachment, EXPOSED};
+use weft_api::diagnosis::Diagnosis;
 use weft_api::enforcement::{DroppedPacket, PolicyStatus};
 use weft_api::problem::{Code, Problem};
 use weft_desired::host::HostState;
@@ -19,7 +20,7 @@ use weft_policy::nft::{Key, Table, TableId};
 
 use super::Options;
 use super::drops::{self, Log};
-use super::kernel::Kernel;
+use super::kernel::{Damage, Kernel};
 use crate::Kept;
 use crate::firewall::passage::{Passage, TestPort};
 use crate::netfilter::conntrack::Usage;
@@ -34,34 +35,37 @@ const EARLIEST: Duration = Duration::from_millis(200);
 /// The number of checks for which a warning stays visible.
 const REMEMBERED: u32 = 120;
 /// The number of checks until connection tracking is read again, if no Pod has opened more than its share.
-const PATIENCE: u32 = 60;
+const CONNTRACK_BACKOFF: u32 = 60;
 
 /// The handle of the thread.
 #[derive(Debug)]
 pub struct Enforcer {
-    orders: mpsc::Sender<Order>,
-    thread: Option<JoinHandle<()>>,
+    requests: mpsc::Sender<Request>,
+    thread: JoinHandle<()>,
     log: Arc<Mutex<Log>>,
     _listeners: [Option<Listener>; 2],
 }
 
-/// An order to the thread.
+/// A request to the thread.
 #[derive(Debug)]
-pub(super) enum Order {
+pub(super) enum Request {
     Enforce(u64, Arc<PolicyState>),
-    Masquerade(HostState, oneshot::Sender<Result<(), String>>),
-    Replace(&'static TableId, Option<Table<String>>, oneshot::Sender<Result<(), String>>),
-    Find(&'static TableId, &'static str, Vec<Key>, oneshot::Sender<Result<Vec<Key>, String>>),
+    Masquerade(HostState, Reply<()>),
+    Replace(&'static TableId, Option<Table<String>>, Reply<()>),
+    Find(&'static TableId, &'static str, Vec<Key>, Reply<Vec<Key>>),
     Count(Vec<PolicyStatus>, oneshot::Sender<Vec<PolicyStatus>>),
     Check(Vec<Attachment>, oneshot::Sender<Vec<Attachment>>),
-    Rerouted(oneshot::Sender<Result<(), String>>),
+    Rerouted(Reply<()>),
     Note(Seen),
     Stop(Kept),
 }
 
+/// The channel for the result of a request about an optional table.
+type Reply<T> = oneshot::Sender<Result<T, Diagnosis>>;
+
 impl Enforcer {
-    /// Starts the thread. It reports each completed order on `events`. If a newer order replaces one, only the newer
-    /// one is reported.
+    /// Starts the thread. It reports each completed request on `events`. If a newer request replaces one, only the
+    /// newer one is reported.
     ///
     /// # Errors
     /// The thread cannot be created.
@@ -79,10 +83,10 @@ impl Enforcer {
                  logged"
             );
         });
-        let (orders, queue) = mpsc::channel();
-        let notes = orders.clone();
+        let (requests, queue) = mpsc::channel();
+        let notes = requests.clone();
         // Sending fails only when the daemon stops.
-        let monitor = monitor::start(move |seen| drop(notes.send(Order::Note(seen)))).inspect_err(|error| {
+        let monitor = monitor::start(move |seen| drop(notes.send(Request::Note(seen)))).inspect_err(|error| {
             warn!(%error, "cannot subscribe to changes of nftables: the rules are checked twice a second only");
         });
         let worker = Worker {
@@ -96,40 +100,40 @@ impl Enforcer {
             author: None,
             unrepaired: None,
             warning: None,
-            patience: 0,
+            conntrack_backoff: 0,
             reported: Warnings::default(),
         };
         let thread = std::thread::Builder::new()
             .name("weft-policy".to_owned())
             .spawn(move || worker.run(&queue))?;
-        Ok(Self { orders, thread: Some(thread), log, _listeners: [reader.ok(), monitor.ok()] })
+        Ok(Self { requests, thread, log, _listeners: [reader.ok(), monitor.ok()] })
     }
 
-    fn order(&self, order: Order) {
-        if self.orders.send(order).is_err() {
+    fn send(&self, request: Request) {
+        if self.requests.send(request).is_err() {
             error!("the thread that enforces policies has ended: restart weft");
         }
     }
 
-    /// Orders the thread to enforce this state.
+    /// Asks the thread to enforce this state.
     pub fn set(&self, token: u64, state: Arc<PolicyState>) {
-        self.order(Order::Enforce(token, state));
+        self.send(Request::Enforce(token, state));
     }
 
     /// Returns these policies with their counters filled in.
     pub fn count(&self, rows: Vec<PolicyStatus>, reply: oneshot::Sender<Vec<PolicyStatus>>) {
-        self.order(Order::Count(rows, reply));
+        self.send(Request::Count(rows, reply));
     }
 
     /// Checks whether the kernel has the rules of these Pods, and returns the Pods with the result
     /// ([`Attachment::unprotected`]). Missing rules are restored afterwards.
     pub fn check(&self, rows: Vec<Attachment>, reply: oneshot::Sender<Vec<Attachment>>) {
-        self.order(Order::Check(rows, reply));
+        self.send(Request::Check(rows, reply));
     }
 
-    /// Returns a handle for orders about the tables that only exist sometimes.
+    /// Returns a handle for requests about the tables that only exist sometimes.
     pub fn optional_tables(&self) -> OptionalTables {
-        OptionalTables(self.orders.clone())
+        OptionalTables(self.requests.clone())
     }
 
     /// Returns the dropped packets after one, oldest first.
@@ -138,29 +142,29 @@ impl Enforcer {
     }
 
     /// Ends the thread. It first deletes the rules that are not `kept`.
-    pub fn stop(mut self, kept: Kept) {
+    pub fn stop(self, kept: Kept) {
         // If the thread is gone, it has logged the reason.
-        let _ = self.orders.send(Order::Stop(kept));
-        if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
+        let _ = self.requests.send(Request::Stop(kept));
+        if self.thread.join().is_err() {
             error!("the thread that enforces policies panicked");
         }
     }
 }
 
-/// Orders changes of the tables that only exist sometimes. Each call returns when the change is in force, or the error
-/// message.
+/// Requests changes of the tables that only exist sometimes. Each call returns when the change is in force, or has
+/// failed.
 #[derive(Debug, Clone)]
-pub struct OptionalTables(mpsc::Sender<Order>);
+pub struct OptionalTables(mpsc::Sender<Request>);
 
 impl OptionalTables {
     /// Translates the source addresses that a host in this state needs.
-    pub async fn masquerade(&self, host: HostState) -> Result<(), String> {
-        self.order(|reply| Order::Masquerade(host, reply)).await
+    pub async fn masquerade(&self, host: HostState) -> Result<(), Diagnosis> {
+        self.call(|reply| Request::Masquerade(host, reply)).await
     }
 
     /// Ends the flows that need another translation after a change of the routes.
-    pub async fn follow_routes(&self) -> Result<(), String> {
-        self.order(Order::Rerouted).await
+    pub async fn end_rerouted_flows(&self) -> Result<(), Diagnosis> {
+        self.call(Request::Rerouted).await
     }
 
     /// Replaces a table of the kernel paths. `None` deletes it.
@@ -168,8 +172,8 @@ impl OptionalTables {
         &self,
         id: &'static TableId,
         table: Option<Table<String>>,
-    ) -> Result<(), String> {
-        self.order(|reply| Order::Replace(id, table, reply)).await
+    ) -> Result<(), Diagnosis> {
+        self.call(|reply| Request::Replace(id, table, reply)).await
     }
 
     /// Returns those of the keys that are in a set of such a table.
@@ -178,18 +182,15 @@ impl OptionalTables {
         id: &'static TableId,
         set: &'static str,
         keys: Vec<Key>,
-    ) -> Result<Vec<Key>, String> {
-        self.order(|reply| Order::Find(id, set, keys, reply)).await
+    ) -> Result<Vec<Key>, Diagnosis> {
+        self.call(|reply| Request::Find(id, set, keys, reply)).await
     }
 
-    async fn order<T>(
-        &self,
-        order: impl FnOnce(oneshot::Sender<Result<T, String>>) -> Order,
-    ) -> Result<T, String> {
+    async fn call<T>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Result<T, Diagnosis> {
         let (reply, done) = oneshot::channel();
         // If the thread is gone, there is no reply.
-        let _ = self.0.send(order(reply));
-        done.await.unwrap_or_else(|_| Err("the thread that runs nft has ended".to_owned()))
+        let _ = self.0.send(request(reply));
+        done.await.unwrap_or_else(|_| Err("the thread that runs nft has ended".into()))
     }
 }
 
@@ -200,12 +201,12 @@ struct Worker {
     events: events::Sender<PolicyEvent>,
     /// The state that the log of drops takes the names of Pods from.
     named: Arc<ArcSwap<PolicyState>>,
-    /// The newest order.
+    /// The newest state to enforce, with the token of its request.
     wanted: Option<(u64, Arc<PolicyState>)>,
-    /// The error of the newest order, if it has failed so far.
+    /// The error of the last attempt to enforce that state, if it failed.
     failure: Option<String>,
     /// The change by other software that is not repaired yet.
-    damage: Option<String>,
+    damage: Option<Damage>,
     /// The program that last changed one of the tables, since they were last compared.
     author: Option<String>,
     /// The warning about the last repair, if it failed.
@@ -213,17 +214,17 @@ struct Worker {
     /// The last warning, and the number of checks for which it stays visible.
     warning: Option<(Problem, u32)>,
     /// The number of checks until connection tracking is read again.
-    patience: u32,
+    conntrack_backoff: u32,
     /// The last warnings that were reported.
     reported: Warnings,
 }
 
 impl Worker {
-    fn run(mut self, queue: &mpsc::Receiver<Order>) {
+    fn run(mut self, queue: &mpsc::Receiver<Request>) {
         // Pods of an earlier daemon may be waiting for the first check.
         let (mut check_at, mut early_at) = (Instant::now(), Instant::now());
         loop {
-            // In a large mesh, orders may never pause.
+            // In a large mesh, requests may never pause.
             if check_at <= Instant::now() {
                 self.check_rules();
                 check_at = Instant::now() + INTERVAL;
@@ -235,48 +236,48 @@ impl Worker {
                 Err(RecvTimeoutError::Timeout) => continue,
                 Err(RecvTimeoutError::Disconnected) => return,
             };
-            let rest: Vec<_> = std::iter::from_fn(|| queue.try_recv().ok()).collect();
+            let rest: Vec<_> = queue.try_iter().collect();
             let mut changed = false;
             let (mut checks, mut rerouted) = (Vec::new(), Vec::new());
-            for order in std::iter::once(first).chain(rest) {
-                match order {
-                    // Each order contains the complete state, so only the last one matters.
-                    Order::Enforce(token, state) => {
+            for request in std::iter::once(first).chain(rest) {
+                match request {
+                    // Each request contains the complete state, so only the last one matters.
+                    Request::Enforce(token, state) => {
                         self.named.store(state.clone());
                         self.wanted = Some((token, state));
                         changed = true;
                     }
-                    Order::Note(Seen::Elsewhere(generation)) => self.kernel.skip(generation),
-                    Order::Note(Seen::InOwnTables { generation, author }) => {
+                    Request::Note(Seen::Elsewhere(generation)) => self.kernel.skip(generation),
+                    Request::Note(Seen::InOwnTables { generation, author }) => {
                         if !self.kernel.has_checked(generation) {
                             (self.author, check_at) = (Some(author), check_at.min(early_at));
                         }
                     }
-                    Order::Masquerade(host, reply) => {
+                    Request::Masquerade(host, reply) => {
                         self.restore_if_changed();
                         let result = self.kernel.masquerade(&host);
                         if host.opens_firewall {
                             self.passage.open_to_outside();
                         }
                         // The task that configures the host may have ended.
-                        let _ = reply.send(result.map_err(|error| error.to_string()));
+                        let _ = reply.send(result.map_err(|error| error.diagnosis()));
                     }
-                    Order::Replace(id, table, reply) => {
+                    Request::Replace(id, table, reply) => {
                         self.restore_if_changed();
                         let result = self.kernel.replace(id, table);
-                        let _ = reply.send(result.map_err(|error| error.to_string()));
+                        let _ = reply.send(result.map_err(|error| error.diagnosis()));
                     }
-                    Order::Find(id, set, keys, reply) => {
+                    Request::Find(id, set, keys, reply) => {
                         let found = self.kernel.find(id, set, keys);
-                        let _ = reply.send(found.map_err(|error| error.to_string()));
+                        let _ = reply.send(found.map_err(|error| error.to_string().into()));
                     }
-                    Order::Rerouted(reply) => {
+                    Request::Rerouted(reply) => {
                         self.kernel.invalidate_translations();
                         rerouted.push(reply);
                     }
-                    Order::Count(rows, reply) => self.count(rows, reply),
-                    Order::Check(rows, reply) => checks.push((rows, reply)),
-                    Order::Stop(kept) => {
+                    Request::Count(rows, reply) => self.count(rows, reply),
+                    Request::Check(rows, reply) => checks.push((rows, reply)),
+                    Request::Stop(kept) => {
                         self.remove(kept);
                         return;
                     }
@@ -286,7 +287,7 @@ impl Worker {
                 self.enforce();
             }
             for reply in rerouted {
-                self.kernel.follow_translations();
+                self.kernel.end_stale_flows();
                 let _ = reply.send(Ok(()));
             }
             for (rows, reply) in checks {
@@ -309,13 +310,16 @@ impl Worker {
     /// Restores the tables if other software has changed them, and returns whether it has. This precedes each change, which
     /// would hide earlier ones.
     fn restore_if_changed(&mut self) -> bool {
-        let wrong = self.kernel.interference();
-        wrong.iter().for_each(|wrong| self.restore(wrong));
+        let damage = self.kernel.interference();
+        let is_damaged = damage.is_some();
+        if let Some(damage) = damage {
+            self.restore(damage);
+        }
         self.author.take_if(|_| self.damage.is_none());
-        wrong.is_some()
+        is_damaged
     }
 
-    /// Executes the newest order.
+    /// Enforces the newest state.
     fn enforce(&mut self) {
         let Some((token, state)) = self.wanted.clone() else { return };
         if state.basis == Basis::Provisional && self.kernel.has_inherited_rules() {
@@ -331,14 +335,14 @@ impl Worker {
         if !self.restore_if_changed() {
             self.repair(self.failure.is_some() || self.kernel.state().is_none());
         }
-        self.kernel.follow_translations();
-        self.patience = self.patience.saturating_sub(1);
+        self.kernel.end_stale_flows();
+        self.conntrack_backoff = self.conntrack_backoff.saturating_sub(1);
         if let Some(usage) = Usage::read().filter(|usage| usage.is_nearly_full())
-            && self.patience == 0
+            && self.conntrack_backoff == 0
         {
             self.relieve(usage);
         }
-        let failure = self.unrepaired.clone().or_else(|| self.kernel.unverified());
+        let failure = self.unrepaired.clone().or_else(|| self.kernel.unverified.clone());
         let firewall = self.passage.check(self.kernel.state(), self.kernel.masquerades());
         let mut warnings = Warnings { failure, firewall, others: Vec::new() };
         if let Some((problem, left)) = &mut self.warning
@@ -355,6 +359,7 @@ impl Worker {
 
     /// Makes room in connection tracking if one Pod has filled it, and warns in any case.
     fn relieve(&mut self, Usage { count, max }: Usage) {
+        const RAISE: &str = "raise net.netfilter.nf_conntrack_max";
         let warning = match self.kernel.relieve(max) {
             Ok(Some((port, flows))) => {
                 let named = self.named.load();
@@ -362,22 +367,20 @@ impl Worker {
                 let pod =
                     pods.find(|pod| pod.addresses.iter().any(|ip| port.addresses.contains(ip)));
                 let name = pod.map_or_else(String::new, weft_policy::Pod::full_name);
-                format!(
+                let cause = format!(
                     "Pod {name} opened {flows} of the {max} connections that this node can track: weft deleted those \
-                     that were idle, so that other Pods can open new ones: stop the Pod, or raise \
-                     net.netfilter.nf_conntrack_max"
-                )
+                     that were idle, so that other Pods can open new ones"
+                );
+                Diagnosis::new(cause).advise("stop the Pod").advise(RAISE)
             }
             Ok(None) => {
-                self.patience = PATIENCE;
-                format!(
-                    "this node tracks {count} connections of at most {max}: new ones will fail: raise \
-                     net.netfilter.nf_conntrack_max"
-                )
+                self.conntrack_backoff = CONNTRACK_BACKOFF;
+                let cause = format!("this node tracks {count} connections of at most {max}");
+                Diagnosis::new(format!("{cause}: new ones will fail")).advise(RAISE)
             }
             Err(error) => {
-                self.patience = PATIENCE;
-                format!("connection tracking is nearly full, and cannot be read: {error}")
+                self.conntrack_backoff = CONNTRACK_BACKOFF;
+                format!("connection tracking is nearly full, and cannot be read: {error}").into()
             }
         };
         warn!("{warning}");
@@ -385,8 +388,8 @@ impl Worker {
     }
 
     /// Restores the tables after a change by other software.
-    fn restore(&mut self, wrong: &str) {
-        self.damage = Some(wrong.to_owned());
+    fn restore(&mut self, damage: Damage) {
+        self.damage = Some(damage);
         self.kernel.invalidate();
         self.repair(true);
     }
@@ -407,13 +410,13 @@ impl Worker {
             // An earlier repair no longer holds.
             self.warning.take_if(|(problem, _)| problem.is(Code::HostRepaired));
         } else if let Some(wrong) = self.damage.take() {
-            let author = self.author.take().filter(|_| wrong.starts_with("table"));
-            let author = author
-                .map(|author| format!(" (the change came from {author})"))
-                .unwrap_or_default();
-            warn!("{wrong}; weft restored it{author}");
+            let author = self.author.take().filter(|_| matches!(wrong, Damage::Table(_)));
+            let author =
+                author.map(|it| format!(" (the change came from {it})")).unwrap_or_default();
+            let cause = format!("{wrong}; weft restored it");
+            warn!("{cause}{author}");
             let warning =
-                format!("{wrong}; weft restored it: find the software that changes it{author}");
+                Diagnosis::new(cause).advise(format!("find the software that changes it{author}"));
             self.warning = Some((Code::HostRepaired.with(warning), REMEMBERED));
         }
     }
@@ -431,7 +434,7 @@ impl Worker {
         // The caller may have gone away.
         let _ = reply.send(rows);
         if let Some(wrong) = wrong.filter(|_| self.wanted.is_some() && self.failure.is_none()) {
-            self.restore(&wrong);
+            self.restore(Damage::Other(wrong));
         }
     }
 

@@ -36,8 +36,19 @@ const LACKING: &str = "No such file or directory";
 /// All tables except that for plain routes.
 const TABLES: [&TableId; 6] = [&POLICIES, &PORTS, &NAT, &VXLAN, &NETWORKS, &LOCAL_NETWORKS];
 
+/// A change by other software that breaks the enforcement of policies, as text for the operator.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Damage {
+    /// A table differs from its installed content, so a transaction has changed it.
+    #[error("{0}")]
+    Table(String),
+    /// A sysctl has another value, or the check of a Pod has failed.
+    #[error("{0}")]
+    Other(String),
+}
+
 /// The tables, as far as this daemon knows them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Kernel {
     options: Options,
     /// Whether the kernel can log dropped packets.
@@ -46,8 +57,6 @@ pub(super) struct Kernel {
     conntrack: Conntrack,
     /// Whether the kernel can reset TCP connections, as far as this is known.
     resets: bool,
-    /// Whether Pods are masqueraded.
-    masquerades: bool,
     /// The state that the table for masquerading follows.
     host: Option<HostState>,
     /// Whether translations or routes have changed since the flows were checked, and the translations at that time.
@@ -64,36 +73,25 @@ pub(super) struct Kernel {
     /// that the table is unknown, and `None` that there is none.
     optional: BTreeMap<&'static str, Option<Table<String>>>,
     /// The last content of these tables that the kernel accepted. A table that it never accepted needs no repair: the
-    /// sender of the order got the error, and may do without the table.
+    /// sender of the request got the error, and may do without the table.
     kept: BTreeMap<&'static str, Table<String>>,
     /// The generation of the nftables ruleset when the tables were last known to be intact.
     intact: Option<u32>,
     /// The rules and intervals of each table as `nft` last wrote them, by its name.
     fingerprints: BTreeMap<&'static str, Fingerprint>,
-    unverified: Option<String>,
+    /// The reason why the last [`Self::interference`] could not check or correct something.
+    pub(super) unverified: Option<String>,
 }
 
 impl Kernel {
     pub(super) fn new(options: Options, log: bool) -> Self {
         Self {
-            resets: true,
-            masquerades: false,
-            host: None,
-            may_have_stale_flows: true,
-            former: Former::default(),
-            is_first: true,
-            networks: None,
             options,
             log,
-            netlink: Netfilter::default(),
-            conntrack: Conntrack::default(),
-            selections: Selections::default(),
-            installed: None,
-            optional: BTreeMap::new(),
-            kept: BTreeMap::new(),
-            intact: None,
-            fingerprints: BTreeMap::new(),
-            unverified: None,
+            resets: true,
+            may_have_stale_flows: true,
+            is_first: true,
+            ..Self::default()
         }
     }
 
@@ -154,7 +152,7 @@ impl Kernel {
                 }
             }
         }
-        // The disk may lack the Pods and policies that allowed the connections of an earlier daemon.
+        // The state on disk may lack the Pods and policies that allowed the connections of an earlier daemon.
         let is_current = |state: &PolicyState| state.basis == Basis::Current;
         if std::mem::take(&mut self.is_first) && !is_current(state) {
             tightening = Tightening::At(BTreeSet::new());
@@ -167,23 +165,17 @@ impl Kernel {
         if self.options.cut || before.is_some() {
             self.cut_flows(&tightening, ruleset).map_err(PolicyError::Conntrack)?;
         }
-        let isolated_pods = state
-            .cluster
-            .pods
-            .iter()
-            .map(Arc::as_ref)
-            .map(ruleset.isolates())
-            .filter(|it| *it)
-            .count();
+        let isolated = state.cluster.pods.iter().map(Arc::as_ref).map(ruleset.isolates());
+        let isolated_pods = isolated.filter(|it| *it).count();
         let networks = state.networks.clone();
         self.installed = Some(installed);
-        self.follow_networks(networks)?;
+        self.update_networks(networks)?;
         Ok(InForce { isolated_pods })
     }
 
     /// Updates the tables for networks outside the mesh. They belong to the policies, because a Pod must not start before the
     /// rules of its exit.
-    fn follow_networks(&mut self, state: Arc<NetworkState>) -> Result<(), NftError> {
+    fn update_networks(&mut self, state: Arc<NetworkState>) -> Result<(), NftError> {
         if self.networks.take().is_none_or(|known| known != state) {
             let Options { bridge, ranges, .. } = &self.options;
             let (routed, local) =
@@ -193,7 +185,7 @@ impl Kernel {
             self.may_have_stale_flows = true;
         }
         self.networks = Some(state);
-        self.follow_translations();
+        self.end_stale_flows();
         Ok(())
     }
 
@@ -203,7 +195,7 @@ impl Kernel {
         let wanted = (!host.addresses.is_empty())
             .then(|| host_nat(bridge, ranges, host, is_rp_filter_strict()));
         match self.replace(&NAT, wanted) {
-            // A kernel without NAT serves all Pods that need none.
+            // A kernel without NAT is no problem if no Pod needs a translation.
             Err(error) if !host.masquerade && host.published.is_none() => {
                 debug!(%error, "cannot create table {NAT}")
             }
@@ -212,31 +204,29 @@ impl Kernel {
         if host.published.is_some() {
             route_loopback(&self.options.bridge);
         }
-        // A new connection to a TCP port needs no help, and listing all flows would delay its Pod.
+        // Published TCP ports are left out: each new connection gets the current translation, and listing all flows
+        // would delay the Pod's start.
         let relevant = |host: &HostState| {
-            let ports = host
-                .published
-                .iter()
-                .flatten()
-                .filter(|(port, _)| port.protocol != PortProtocol::Tcp);
+            let ports = host.published.iter().flatten();
+            let ports = ports.filter(|(port, _)| port.protocol != PortProtocol::Tcp);
             (host.masquerade, ports.copied().collect::<Vec<_>>())
         };
-        self.may_have_stale_flows |=
-            self.host.replace(host.clone()).as_ref().map(relevant) != Some(relevant(host));
-        self.follow_translations();
-        if !std::mem::replace(&mut self.masquerades, host.masquerade) && host.masquerade {
+        let before = self.host.replace(host.clone());
+        self.may_have_stale_flows |= before.as_ref().map(relevant) != Some(relevant(host));
+        self.end_stale_flows();
+        if host.masquerade && !before.is_some_and(|before| before.masquerade) {
             info!(table = NAT.name, "masquerading traffic that leaves the mesh");
         }
         Ok(())
     }
 
-    /// Has [`Self::follow_translations`] check the flows, because routes have changed.
+    /// Makes the next [`Self::end_stale_flows`] check the flows, because routes have changed.
     pub(super) fn invalidate_translations(&mut self) {
         self.may_have_stale_flows = true;
     }
 
     /// Ends the flows with an outdated translation, if there may be any. After an error, the next call tries again.
-    pub(super) fn follow_translations(&mut self) {
+    pub(super) fn end_stale_flows(&mut self) {
         let (true, Some(host), Some(networks)) =
             (self.may_have_stale_flows, &self.host, &self.networks)
         else {
@@ -273,11 +263,6 @@ impl Kernel {
             }
         }
         failure
-    }
-
-    /// Returns the reason why the last [`Self::interference`] could not check or correct something.
-    pub(super) fn unverified(&self) -> Option<String> {
-        self.unverified.clone()
     }
 
     /// Returns those of the keys that are in a set.
@@ -335,7 +320,8 @@ impl Kernel {
 
     /// Returns whether traffic that leaves the mesh is masqueraded.
     pub(super) fn masquerades(&self) -> bool {
-        self.masquerades && matches!(self.optional.get(NAT.name), Some(Some(_)))
+        self.host.as_ref().is_some_and(|host| host.masquerade)
+            && matches!(self.optional.get(NAT.name), Some(Some(_)))
     }
 
     /// Deletes all tables. Missing tables are no error. That for plain routes
@@ -390,26 +376,23 @@ impl Kernel {
         compare::generation(&mut self.netlink).ok().flatten()
     }
 
-    /// Returns a description of what other software changed, if it did.
-    pub(super) fn interference(&mut self) -> Option<String> {
+    /// Returns the first damage by other software, if there is any. Sysctls are corrected at once.
+    pub(super) fn interference(&mut self) -> Option<Damage> {
         self.unverified = None;
         self.installed.as_ref()?;
         if let Ok(off) =
             self.enable_bridge_settings().inspect_err(|e| self.unverified = Some(e.to_string()))
             && let [first, ..] = off[..]
         {
-            return Some(format!(
-                "{first} was disabled: traffic bypassed NetworkPolicy until it was re-enabled"
-            ));
+            let effect = "traffic bypassed NetworkPolicy until it was re-enabled";
+            return Some(Damage::Other(format!("{first} was disabled: {effect}")));
         }
         if let Ok(changed) = ignore_routers(&self.options.bridge)
             .inspect_err(|e| self.unverified = Some(e.to_string()))
             && let [first, ..] = &changed[..]
         {
-            return Some(format!(
-                "{} was enabled: a Pod could have posed as a router until it was disabled",
-                first.display()
-            ));
+            let effect = "a Pod could have posed as a router until it was disabled";
+            return Some(Damage::Other(format!("{} was enabled: {effect}", first.display())));
         }
         if self.host.as_ref().is_some_and(|host| host.published.is_some()) {
             route_loopback(&self.options.bridge);
@@ -423,7 +406,7 @@ impl Kernel {
                 self.intact = generation;
                 None
             }
-            Ok(wrong) => wrong,
+            Ok(wrong) => wrong.map(Damage::Table),
             Err(error) => {
                 self.unverified =
                     Some(format!("cannot check whether the rules are installed: {error}"));
@@ -476,18 +459,14 @@ impl Kernel {
 
     /// Returns the packets that each policy allowed and denied.
     pub(super) fn counts(&mut self) -> io::Result<Counts> {
-        match &self.installed {
-            None => Ok(Counts::new()),
-            Some(installed) => compare::counts(&mut self.netlink, &installed.ruleset),
-        }
+        let Some(Installed { ruleset, .. }) = &self.installed else { return Ok(Counts::new()) };
+        compare::counts(&mut self.netlink, ruleset)
     }
 
     /// Deletes connections of a Pod that opened too many, and returns its port and the number that it had.
     pub(super) fn relieve(&mut self, max: usize) -> io::Result<Option<(&Port, usize)>> {
-        match &self.installed {
-            None => Ok(None),
-            Some(installed) => self.conntrack.relieve(&installed.state.ports, max),
-        }
+        let Some(Installed { state, .. }) = &self.installed else { return Ok(None) };
+        self.conntrack.relieve(&state.ports, max)
     }
 
     /// Deletes the established flows that the rules no longer allow.
@@ -497,7 +476,7 @@ impl Kernel {
             Tightening::At(addresses) => Some(addresses),
             Tightening::Anywhere => None,
         };
-        // Listing them takes long on a host with many Pods.
+        // Listing the host's addresses takes long on a host with many Pods.
         let own = OnceCell::new();
         let bridge = &self.options.bridge;
         let forbidden = |flow: &Flow| {

@@ -4,11 +4,11 @@
 //! [`Enforcer`] turns it into the tables of [`weft_layout::rules`], with one transaction for each change. `weft_policy::nft` and
 //! `tables` generate their content.
 //!
-//! All stay in force when the daemon ends or is killed, as long as Pods are attached.
+//! All tables stay in force when the daemon ends or is killed, as long as Pods are attached.
 //!
 //! | module | content |
 //! |---|---|
-//! | `enforcer` | the thread that carries out orders |
+//! | `enforcer` | the thread that carries out requests |
 //! | `kernel`, `step` | the tables in the kernel, and their changes |
 //! | `translations` | finds the tracked flows with an outdated translation |
 //! | `drops` | the log of dropped packets |
@@ -29,7 +29,7 @@ pub(crate) use kernel::remove_tables;
 use crate::netfilter::transaction::NftError;
 
 /// Options for the enforcement of policies.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Options {
     /// The bridge of the Pods.
     pub bridge: String,

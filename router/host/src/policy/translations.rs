@@ -15,7 +15,8 @@ use weft_policy::nft::Payload;
 use crate::netfilter::conntrack::{Ending, Flow};
 use crate::tables::protocol;
 
-/// The translations that were in force at the last check. Any others that flows have may be those of other software.
+/// The translations that were in force at the last check. A flow with any other translation may have got it from other
+/// software.
 #[derive(Debug, Default)]
 pub(super) struct Former {
     aliases: Vec<IpNet>,
@@ -55,9 +56,9 @@ fn publishers(host: &HostState, flow: &Flow) -> impl Iterator<Item = IpAddr> {
 }
 
 impl Translations<'_> {
-    /// Returns the way in which a flow must end, if it must.
+    /// Returns how to end a flow, if its translation is outdated.
     pub(super) fn judge(&self, flow: &Flow) -> Option<Ending> {
-        // A connection cannot survive another translation. If its own no longer works, its program opens a new one.
+        // A TCP connection cannot survive a change of its translation. If it breaks, its program opens a new one.
         let is_connection = matches!(flow.payload, Payload::Port(Protocol::Tcp, _));
         if is_connection && flow.is_answered() || !self.is_stale(flow) {
             return None;
@@ -103,15 +104,7 @@ impl Translations<'_> {
 
     /// Returns whether a flow out of the mesh gets the host's address; `None` if Weft has no rule for it.
     fn masquerades(&self, source: IpAddr, destination: IpAddr) -> Option<bool> {
-        let NetworkState {
-            gateway_to,
-            routes,
-            exit_elsewhere,
-            local_exit_users,
-            remote_exit_users,
-            exit_bypass,
-            ..
-        } = self.networks;
+        let networks @ NetworkState { gateway_to, routes, exit_bypass, .. } = self.networks;
         let is_on_link = match destination {
             IpAddr::V4(ip) => ip.is_broadcast(),
             IpAddr::V6(ip) => ip.is_unicast_link_local(),
@@ -129,8 +122,9 @@ impl Translations<'_> {
         match lans.max_by_key(|it| it.network.prefix_len()) {
             Some(route) => Some(!route.keep_addresses),
             // The kernel itself ends a masqueraded flow when it takes another interface.
-            None if is_for_exit(exit_elsewhere) => None,
-            None if is_for_exit(local_exit_users) || is_for_exit(remote_exit_users) => Some(true),
+            None if is_for_exit(&networks.exit_elsewhere) => None,
+            None if is_for_exit(&networks.local_exit_users) => Some(true),
+            None if is_for_exit(&networks.remote_exit_users) => Some(true),
             None => (self.host.masquerade
                 && self.host.exempt.binary_search(&source).is_err()
                 && !self.is_bridged(source, destination))

@@ -1,4 +1,4 @@
-//! Finds out with real packets whether those of Pods pass this host. Decision 37 has the reasons.
+//! Finds out with test packets whether the traffic of Pods passes this host. Decision 37 has the reasons.
 //!
 //! The packets enter the bridge through a port of their own. One check sends them, and the next one looks for their
 //! arrival, so the thread never waits.
@@ -29,7 +29,7 @@ use crate::netfilter::netlink::Netfilter;
 use crate::tables::OUTSIDE;
 use packet::{Packet, spare_addresses};
 
-/// The number of packets in a row that must be lost before a way counts as blocked.
+/// The number of packets in a row that must be lost before a kind of traffic counts as blocked.
 const MISSES: u32 = 3;
 /// The source ports. Each packet takes the next one, so that it opens a connection. Linux assigns only lower ones.
 const PORTS: Range<u16> = 61_000..65_000;
@@ -53,19 +53,19 @@ pub struct TestPort {
     pub has_dns: bool,
 }
 
-/// The tests of one way in one address family.
+/// The tests of one kind of traffic in one address family.
 #[derive(Debug, Default)]
 struct Test {
     /// The time of the next packet; `None` for at once.
     due: Option<Instant>,
-    /// The number of arrivals before the packet that is under way.
+    /// The number of arrivals before the packet in flight was sent.
     pending: Option<u64>,
     /// The number of lost packets since the last one that arrived.
     misses: u32,
     problem: Option<Problem>,
 }
 
-/// The evidence about this host, and the firewall that may explain it.
+/// The results of the test packets, and the host's firewall, which may explain their loss.
 #[derive(Debug)]
 pub(crate) struct Passage {
     port: TestPort,
@@ -97,10 +97,10 @@ impl Passage {
     }
 
     /// Lets packets between Pods pass the host's firewall, and continues the tests. `state` is the one in force: without
-    /// Weft's rules, nothing can be tested. Returns the ways that are blocked.
+    /// Weft's rules, nothing can be tested. Returns a problem for each kind of traffic that is blocked.
     pub(crate) fn check(&mut self, state: Option<&PolicyState>, masquerades: bool) -> Vec<Problem> {
         let is_blocked =
-            self.tests.iter().any(|((way, _), it)| *way == PodTraffic::Pods && it.misses > 1);
+            self.tests.iter().any(|((kind, _), it)| *kind == PodTraffic::Pods && it.misses > 1);
         let has_changed = self.firewall.open(&mut self.netlink, is_blocked);
         if self.port.is_full.load(Ordering::Relaxed) {
             self.tests.clear();
@@ -108,18 +108,18 @@ impl Passage {
             let mut before = std::mem::take(&mut self.tests);
             for range in self.ranges.clone() {
                 let has_gateway = gateway(state, range).is_some();
-                let ways = [
+                let kinds = [
                     Some(PodTraffic::Pods),
                     (has_gateway && self.port.has_dns).then_some(PodTraffic::Dns),
                     (has_gateway && masquerades).then_some(PodTraffic::Outside),
                 ];
-                for way in ways.into_iter().flatten() {
-                    let mut test = before.remove(&(way, range)).unwrap_or_default();
-                    self.judge(&mut test, way, range);
+                for kind in kinds.into_iter().flatten() {
+                    let mut test = before.remove(&(kind, range)).unwrap_or_default();
+                    self.judge(&mut test, kind, range);
                     if has_changed || test.due.is_none_or(|due| due <= Instant::now()) {
-                        self.send(&mut test, way, range, state);
+                        self.send(&mut test, kind, range, state);
                     }
-                    self.tests.insert((way, range), test);
+                    self.tests.insert((kind, range), test);
                 }
             }
         }
@@ -139,10 +139,10 @@ impl Passage {
         self.firewall.restore(&mut self.netlink);
     }
 
-    /// Finds out what has become of the last packet.
-    fn judge(&mut self, test: &mut Test, way: PodTraffic, range: IpNet) {
+    /// Checks whether the last packet has arrived, and updates the test's problem.
+    fn judge(&mut self, test: &mut Test, kind: PodTraffic, range: IpNet) {
         let Some(before) = test.pending.take() else { return };
-        let arrivals = self.arrivals(way, range);
+        let arrivals = self.arrivals(kind, range);
         if arrivals.is_some_and(|arrivals| arrivals > before) {
             test.misses = 0;
             if let Some(problem) = test.problem.take() {
@@ -150,16 +150,16 @@ impl Passage {
             }
             return;
         }
-        // A counter that was replaced shows nothing. Neither does a queue that a Pod has filled.
-        if arrivals == Some(before) && !(way == PodTraffic::Pods && self.has_overflowed()) {
+        // The packet does not count as lost if the counter was replaced, or if a Pod has filled a TAP's queue.
+        if arrivals == Some(before) && !(kind == PodTraffic::Pods && self.has_overflowed()) {
             test.misses = test.misses.saturating_add(1);
         }
-        if test.misses < MISSES || way == PodTraffic::Pods {
+        if test.misses < MISSES || kind == PodTraffic::Pods {
             test.due = None;
         }
         if test.misses >= MISSES {
-            let why = self.firewall.explain(&mut self.netlink, way, range.addr().is_ipv6());
-            let problem = why.map(|why| way.code().with(why));
+            let why = self.firewall.explain(&mut self.netlink, kind, range.addr().is_ipv6());
+            let problem = why.map(|why| kind.code().with(why));
             if let Some(new) = problem.as_ref().filter(|_| problem != test.problem) {
                 warn!("{new}");
             }
@@ -167,30 +167,25 @@ impl Passage {
         }
     }
 
-    fn send(&mut self, test: &mut Test, way: PodTraffic, range: IpNet, state: &PolicyState) {
-        test.due = Some(Instant::now() + way.interval());
-        let Some(packet) = self.packet(way, range, state) else {
+    fn send(&mut self, test: &mut Test, kind: PodTraffic, range: IpNet, state: &PolicyState) {
+        test.due = Some(Instant::now() + kind.interval());
+        let Some(packet) = self.packet(kind, range, state) else {
             (test.misses, test.problem) = (0, None);
             return;
         };
-        test.pending = self.arrivals(way, range);
+        test.pending = self.arrivals(kind, range);
         // It fails while the port is down. The packet is lost then, as that of a Pod might be.
         let _ = test.pending.and(packet.encode()).map(|frame| self.port.tap.send(&frame));
     }
 
-    /// Returns the packet for a way, unless the host has no such way.
-    fn packet(&mut self, way: PodTraffic, range: IpNet, state: &PolicyState) -> Option<Packet> {
+    /// Returns the test packet for a kind of traffic, unless the host lacks an address or a route for it.
+    fn packet(&mut self, kind: PodTraffic, range: IpNet, state: &PolicyState) -> Option<Packet> {
         let gateway = gateway(state, range);
-        let local: BTreeSet<IpAddr> = state
-            .ports
-            .values()
-            .flat_map(|port| &port.addresses)
-            .filter(|it| range.contains(*it))
-            .copied()
-            .collect();
+        let local = state.ports.values().flat_map(|port| &port.addresses);
+        let local: BTreeSet<IpAddr> = local.filter(|it| range.contains(*it)).copied().collect();
         let [source, other] = spare_addresses(range, gateway, &local)?;
         // If Weft's rule is missing, the hop limit ends the packet at the next router at the latest.
-        let (next_hop, destination, hop_limit) = match way {
+        let (next_hop, destination, hop_limit) = match kind {
             PodTraffic::Pods => (self.port.data_plane, (other, DISCARD).into(), 64),
             PodTraffic::Dns => (self.port.bridge, (gateway?, 53).into(), 1),
             PodTraffic::Outside => {
@@ -202,10 +197,10 @@ impl Passage {
         Some(Packet { next_hop, source, destination, hop_limit, token: self.token })
     }
 
-    /// Returns the number of packets that have reached the end of a way.
-    fn arrivals(&mut self, way: PodTraffic, range: IpNet) -> Option<u64> {
+    /// Returns the number of test packets of this kind that have arrived.
+    fn arrivals(&mut self, kind: PodTraffic, range: IpNet) -> Option<u64> {
         let family = usize::from(range.addr().is_ipv6());
-        let table = match way {
+        let table = match kind {
             PodTraffic::Pods => {
                 self.count_reflected();
                 return self.reflected.get(family).copied();

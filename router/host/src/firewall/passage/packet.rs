@@ -34,8 +34,8 @@ impl Packet {
     }
 }
 
-/// Returns two addresses of a range that are not in use on this host, so that no policy applies to them here. They follow
-/// the host's own address, because the errors of a firewall should stay on this node.
+/// Returns two addresses of a range that are not in use on this host, so that no policy applies to them here. They are
+/// next to the host's own address, so that ICMP errors from a firewall stay on this node.
 ///
 /// The first and the last address are left out: reverse path filters refuse them.
 pub(super) fn spare_addresses(
@@ -53,8 +53,8 @@ pub(super) fn spare_addresses(
     };
     let (first, last) = (number(range.network()), number(range.broadcast()));
     let own = gateway.map_or(last, number);
-    let around = (own.saturating_add(1)..last).chain((first.saturating_add(1)..own).rev());
-    let mut spare = around.filter_map(address).filter(|address| !local.contains(address));
+    let candidates = (own.saturating_add(1)..last).chain((first.saturating_add(1)..own).rev());
+    let mut spare = candidates.filter_map(address).filter(|address| !local.contains(address));
     Some([spare.next()?, spare.next()?])
 }
 

@@ -13,7 +13,7 @@ use weft_policy::nft::{Port, Ruleset};
 use weft_policy::{Cluster, parse};
 
 use super::Options;
-use super::kernel::Kernel;
+use super::kernel::{Damage, Kernel};
 use crate::netfilter::compare;
 use crate::netfilter::conntrack::{Conntrack, Flow, Usage};
 use crate::netfilter::netlink::Netfilter;
@@ -93,7 +93,11 @@ fn changes_of_the_tables_are_detected_and_named() {
             nft("table inet other { chain more { accept; }; }").unwrap();
             assert_eq!(kernel.interference(), None, "{command}");
             nft(command).unwrap();
-            assert_eq!(kernel.interference().as_deref(), Some(expected), "{command}");
+            assert_eq!(
+                kernel.interference(),
+                Some(Damage::Table(expected.to_owned())),
+                "{command}"
+            );
         }
     });
 }
