@@ -1,4 +1,4 @@
-//! The orders for the host's addresses and for the ports of its bridge, and the reports about the host.
+//! The desired state of the host's addresses and of the ports of its bridge, and the reports about the host.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -25,7 +25,7 @@ pub struct HostState {
     pub exempt: Vec<IpAddr>,
     /// The published ports, each with an address of its Pod. `None` until the first one.
     pub published: Option<Vec<(PublishedPort, IpAddr)>>,
-    /// Whether the host's firewall must let Pods reach other networks, and these the published ports.
+    /// Whether the host's firewall must let Pods reach other networks, and let other networks reach published ports.
     pub opens_firewall: bool,
     /// The domain of the mesh, if the resolvers of container runtimes must find its names.
     pub redirected_domain: Option<String>,
@@ -45,7 +45,8 @@ pub struct DisconnectedPort {
 pub struct PodPorts {
     /// The ports by their names.
     pub ports: BTreeMap<String, PodPort>,
-    /// Whether a port that has left the bridge may be connected again. That needs the policies in force.
+    /// Whether a port that has left the bridge may be connected again. That is allowed only while the policies are in
+    /// force.
     pub may_connect: bool,
 }
 
@@ -75,7 +76,7 @@ pub enum PortNews {
 /// The problems with the host's interfaces, addresses and sysctls.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostProblems {
-    /// The reason why the bridge, the TAP or the host's addresses are not in order. The node is not ready then.
+    /// The reason why the bridge, the TAP or the host's addresses could not be set up. The node is not ready then.
     pub failure: Option<String>,
     /// Recent repairs, and ports of Pods that cannot be repaired.
     pub warnings: Vec<Problem>,
@@ -84,16 +85,16 @@ pub struct HostProblems {
 /// A report about the host.
 #[derive(Debug)]
 pub enum HostEvent {
-    /// The order of a [`HostState`] and all earlier ones were carried out, or failed and will be tried again.
+    /// The request with a [`HostState`] and all earlier ones were carried out, or failed and will be tried again.
     Configured {
-        /// The order's token.
+        /// The request's token.
         token: u64,
         /// An error message if it failed.
         result: Result<(), String>,
     },
-    /// The same for an order to disconnect ports.
+    /// A request to disconnect ports was carried out, or failed and will be tried again.
     Disconnected {
-        /// The order's token.
+        /// The request's token.
         token: u64,
         /// An error message if it failed.
         result: Result<(), String>,
@@ -102,7 +103,7 @@ pub enum HostEvent {
     Ports(Vec<(String, PortNews)>),
     /// The current problems.
     Problems(HostProblems),
-    /// The warning about a route of the host that overlaps the mesh's ranges, or that there is none any more.
+    /// The warning about a route of the host that overlaps the mesh's ranges. `None` means that the conflict has ended.
     RouteConflict(Option<Diagnosis>),
     /// The result of a change of the kernel paths.
     KernelFailures(KernelFailures),

@@ -1,4 +1,4 @@
-//! The orders for kernel paths.
+//! The desired state of the kernel paths.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -30,7 +30,8 @@ pub struct PathUse {
     pub is_confirmed: bool,
     /// Whether it is the path for the packets of Pods.
     pub carries_pods: bool,
-    /// The MAC addresses whose frames take it: that for probes, and those of the peer's Pods.
+    /// The destination MAC addresses of the frames that take this path: the one for probes, and those of the peer's
+    /// Pods.
     pub macs: BTreeSet<Mac>,
 }
 

@@ -1,4 +1,4 @@
-//! The host's place on the underlay.
+//! The host's addresses and routes on the underlay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,7 +15,7 @@ pub struct HostNetwork {
     pub dialable: Vec<IpNet>,
     /// The networks of all its addresses outside the mesh, also those of container bridges.
     pub networks: BTreeSet<IpNet>,
-    /// Those of them on an interface with a default route.
+    /// The subset of [`Self::networks`] that is on an interface with a default route.
     pub uplink_networks: BTreeSet<IpNet>,
     /// The indices of the interfaces with a default route, the preferred one first.
     pub uplinks: Vec<u32>,
@@ -47,18 +47,18 @@ impl HostNetwork {
     }
 }
 
-/// The way on which the host routes packets to an address.
+/// The route by which the host sends packets to an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Egress {
-    /// Their source address.
+    /// The source address of the packets.
     pub source: IpAddr,
     /// The index of the interface.
     pub interface: u32,
-    /// Whether they would travel through the mesh.
+    /// Whether the packets would travel through the mesh.
     pub is_inside: bool,
 }
 
-/// A question to the kernel about the route of a packet.
+/// A request to the kernel for the route of a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RouteLookup {
     /// The source; `None` if the host chooses it.
@@ -84,7 +84,7 @@ pub enum RoutedTo {
         name: String,
         /// The router, if the destination is not on the link.
         via: Option<IpAddr>,
-        /// The host's address there, with which it would masquerade the packet.
+        /// The host's address on that interface, with which it would masquerade the packet.
         own_address: Option<IpAddr>,
         /// Whether the route is a default route.
         is_default: bool,

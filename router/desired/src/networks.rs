@@ -1,4 +1,4 @@
-//! The part of this host in the traffic with networks outside the mesh.
+//! The role of this host in the traffic with networks outside the mesh.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,7 +20,8 @@ pub struct NetworkState {
     pub lans: BTreeSet<IpNet>,
     /// The addresses of this node's Pods without a default gateway, if there are such networks.
     pub without_gateway: BTreeSet<IpAddr>,
-    /// The addresses to which this node leads, with the MAC address of the host or of a Pod. The prefixes do not overlap.
+    /// The prefixes that are reached through this node, each with the MAC address of its next hop: the host or a Pod.
+    /// The prefixes do not overlap.
     pub served: Vec<(IpNet, Mac)>,
     /// The networks from which other hosts let connections into the mesh. Replies go back through the mesh.
     pub returns: Vec<IpNet>,
@@ -28,9 +29,9 @@ pub struct NetworkState {
     pub has_exits: bool,
     /// The addresses of this node's Pods that take an exit on another node.
     pub exit_elsewhere: BTreeSet<IpAddr>,
-    /// The addresses of this node's Pods for which it is the exit.
+    /// The addresses of this node's Pods whose exit is this node.
     pub local_exit_users: BTreeSet<IpAddr>,
-    /// The addresses of other nodes' Pods for which this one is an exit.
+    /// The addresses of other nodes' Pods that may use this node as their exit.
     pub remote_exit_users: BTreeSet<IpAddr>,
     /// The destinations that are not the Internet, if any Pod takes an exit here. The prefixes do not overlap.
     pub exit_bypass: Vec<IpNet>,

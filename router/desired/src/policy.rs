@@ -1,4 +1,4 @@
-//! The orders to the thread that enforces policies, and its reports.
+//! The requests to the thread that enforces policies, and its reports.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,21 +22,22 @@ pub struct PolicyState {
     pub ports: BTreeMap<String, Port>,
     /// The host's addresses in the mesh, and the networks to which it is exposed.
     pub gateway: Gateway,
-    /// The host's part in the traffic with networks outside the mesh.
+    /// The host's role in the traffic with networks outside the mesh.
     pub networks: Arc<NetworkState>,
-    /// The knowledge about other nodes on which all this rests.
+    /// The source of this state's data about other nodes.
     pub basis: Basis,
 }
 
-/// The knowledge on which a [`PolicyState`] rests.
+/// The source of the data about other nodes in a [`PolicyState`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Basis {
-    /// The disk, and better knowledge is expected soon. If an earlier daemon has left its rules, they stay, and the order gets
-    /// no result.
+    /// The data is from the disk, and current data is expected soon. If an earlier daemon has left its rules, they
+    /// stay, and the request gets no result.
     Provisional,
-    /// The disk, which may be older than the rules of an earlier daemon. The connections that those allowed are not cut.
+    /// The data is from the disk, and may be older than the rules of an earlier daemon. Connections that those rules
+    /// allowed are not cut.
     Stored,
-    /// The mesh.
+    /// The data is from the mesh, and up to date.
     #[default]
     Current,
 }
@@ -44,9 +45,9 @@ pub enum Basis {
 /// An event from the thread.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PolicyEvent {
-    /// An order and all earlier ones were carried out, or failed and will be tried again.
+    /// A request and all earlier ones were carried out, or failed and will be tried again.
     Done {
-        /// The order's token.
+        /// The request's token.
         token: u64,
         /// The rules in force, or an error message.
         result: Result<InForce, String>,
@@ -60,9 +61,9 @@ pub enum PolicyEvent {
 pub struct Warnings {
     /// The reason why the rules could not be checked or repaired. The thread retries, and the node is not ready.
     pub failure: Option<String>,
-    /// The ways on which the host drops packets of Pods.
+    /// The kinds of Pod traffic that the host drops.
     pub firewall: Vec<Problem>,
-    /// Its changes of Weft's tables, and everything else.
+    /// The other warnings: repairs after other software changed Weft's tables, and nearly full connection tracking.
     pub others: Vec<Problem>,
 }
 

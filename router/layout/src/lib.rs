@@ -1,6 +1,6 @@
 //! The names and numbers that Weft derives or reserves on a host: MAC addresses, interfaces, ports, and the [`rules`] of nftables and routing.
 //!
-//! They follow from rules alone, so the daemon, the command line and the plugins find the same objects without sharing
+//! They are constant or computed, so the daemon, the command line and the plugins find the same objects without sharing
 //! any state. The crate is pure.
 
 mod mac;
@@ -20,7 +20,7 @@ pub const CHECK_PORT: &str = "weft-check";
 /// The source MAC address of these packets.
 pub const CHECK_MAC: Mac = Mac::new([0x0a, 0x5c, 0, 0, 0, 1]);
 
-/// The names of the veth pair: the port at the bridge, and its other end.
+/// The name of the bridge's port for plain routes. It is one end of a veth pair.
 pub const ROUTE_PORT: &str = "weft-route";
 
 /// The next hop for packets that the data plane routes to networks outside the mesh, on every host. The data plane answers
@@ -44,7 +44,8 @@ pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 0, 53);
 /// it while the daemon is down.
 pub const HOST_QUERY_PORT: u16 = 678;
 
-/// The priority of the DNS queries that the daemon passes on, by which they escape that redirection.
+/// The priority of the DNS queries that the daemon forwards. The redirection to [`HOST_QUERY_PORT`] skips packets with
+/// it.
 pub const FORWARDER_PRIORITY: u32 = 0x1a7f_0035;
 
 /// Returns whether [`host_ifname`] may have returned this name.

@@ -1,7 +1,7 @@
 //! Weft's places in the kernel's packet path: nftables tables with their hooks and priorities, marks, routing tables, and the
 //! priorities of routing rules. `weft_policy::nft` and `weft_host::tables` generate the rules.
 //!
-//! The way of a Pod's packet, with the priority of each chain:
+//! The path of a Pod's packet, with the priority of each chain:
 //!
 //! ```text
 //!  Pod
@@ -89,7 +89,7 @@ pub const NETWORKS: TableId = TableId {
         ("divert", "filter hook prerouting priority -90"),
         // After the policies.
         ("guard", "filter hook forward priority -4"),
-        // Before DNAT, after which the interface is outdated.
+        // Before DNAT, because the output interface no longer matches the destination after it.
         ("from_host", "filter hook output priority -102"),
         // Before all other masquerading.
         ("sources", "nat hook postrouting priority 99"),
@@ -151,7 +151,8 @@ pub const EXIT_TABLE: u8 = 72;
 /// The number of the table that refuses packets of Pods to a LAN which the host has lost.
 pub const LAN_TABLE: u8 = 73;
 
-/// The bit in the marks of replies from Pods that take an exit. They leave where the request came in.
+/// The bit in the marks of replies from Pods that take an exit. They leave by the interface on which the request
+/// arrived.
 pub const REPLY_MARK: u32 = 0x40;
 
 /// The bit in the marks of diverted packets, and of connections whose replies are diverted. Kubernetes, Calico, Cilium and
@@ -170,13 +171,13 @@ pub const DIVERTED_MARK: u32 = 0x80;
 /// | 32765 | from the mesh | [`LAN_TABLE`] |
 pub const FIRST_RULE: u32 = 6780;
 
-/// The priority of the rule after those for announced networks. It does nothing.
+/// The priority of the rule after those for announced networks. It is only a target for jumps.
 pub const AFTER_NETWORKS: u32 = FIRST_RULE + 4;
 
 /// The priority of the first rule for the guards of announced networks.
 pub const GUARDS: u32 = FIRST_RULE + 5;
 
-/// The priority of the rule after those for the guards. It does nothing.
+/// The priority of the rule after those for the guards. It is only a target for jumps.
 pub const AFTER_GUARDS: u32 = FIRST_RULE + 9;
 
 /// The priority of the kernel's rule for the main table.
