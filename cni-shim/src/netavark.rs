@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::Write;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
 use ipnet::IpNet;
@@ -20,6 +20,7 @@ use weft_client::{ATTACH_TIMEOUT, Client, RESTART_TIMEOUT, with_retry};
 use weft_layout::mac_for;
 use weft_wiring::{InterfacePlan, NamespacePair, fault};
 
+use crate::cni::result::gateway_for;
 use crate::podman::{Podman, callers};
 
 /// The commands.
@@ -79,12 +80,10 @@ struct PortMapping {
 pub fn main(command: &str) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let outcome = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(run(command)));
+    let failure = |text: &str| json!({"error": weft_api::redact::redact(text)});
     let (document, code) = match outcome {
         Ok(document) => (document, ExitCode::SUCCESS),
-        Err(error) => (
-            Some(json!({"error": weft_api::redact::redact(&error.to_string())})),
-            ExitCode::FAILURE,
-        ),
+        Err(error) => (Some(failure(&error.to_string())), ExitCode::FAILURE),
     };
     match document.map(|document| writeln!(std::io::stdout(), "{document}")) {
         Some(Err(_)) => ExitCode::FAILURE,
@@ -105,11 +104,8 @@ async fn run(command: &str) -> Outcome<Option<Value>> {
     if command == "teardown" {
         return teardown(&call).await.map(|()| None);
     }
-    let netns = std::env::args_os()
-        .nth(2)
-        .map(PathBuf::from)
-        .ok_or("the path of the network namespace is missing")?;
-    setup(&call, &netns).await.map(Some)
+    let netns = std::env::args_os().nth(2).ok_or("the path of the network namespace is missing")?;
+    setup(&call, Path::new(&netns)).await.map(Some)
 }
 
 impl Network {
@@ -125,17 +121,12 @@ impl Network {
 
 /// Checks a new network, and returns it as Podman should store it.
 async fn create(network: &Network, mut document: Value) -> Outcome<Value> {
-    if let Some(option) =
-        network.options.iter().flatten().map(|(key, _)| key).find(|key| *key != "socket")
-    {
+    if let Some((option, _)) = network.options.iter().flatten().find(|(key, _)| *key != "socket") {
         return Err(format!("unknown option {option:?}: the only one is socket").into());
     }
     let subnets = || network.subnets.iter().flatten();
-    let has_ipam = network
-        .ipam_options
-        .iter()
-        .flatten()
-        .any(|(_, driver)| !["", "none"].contains(&driver.as_str()));
+    let mut drivers = network.ipam_options.iter().flat_map(BTreeMap::values);
+    let has_ipam = drivers.any(|driver| !["", "none"].contains(&driver.as_str()));
     let refusals = [
         (network.internal, "--internal: a NetworkPolicy can deny egress"),
         (
@@ -199,21 +190,16 @@ impl Call {
         }
         let mut published = Vec::new();
         for mapping in self.port_mappings.iter().flatten() {
-            let host_ip = Some(&mapping.host_ip)
-                .filter(|it| !it.is_empty())
-                .map(|it| it.parse())
-                .transpose()?;
+            let host_ip = Some(&mapping.host_ip).filter(|it| !it.is_empty());
+            let host_ip = host_ip.map(|it| it.parse()).transpose()?;
             for protocol in mapping.protocol.split(',') {
                 let protocol = protocol.parse()?;
                 let ports = (mapping.host_port..=u16::MAX)
                     .zip(mapping.container_port..=u16::MAX)
                     .take(mapping.range.max(1).into());
-                published.extend(ports.map(|(host_port, port)| PublishedPort {
-                    host_ip,
-                    host_port,
-                    port,
-                    protocol,
-                }));
+                for (host_port, port) in ports {
+                    published.push(PublishedPort { host_ip, host_port, port, protocol });
+                }
             }
         }
         let podman =
@@ -255,7 +241,7 @@ async fn setup(call: &Call, netns: &Path) -> Outcome<Value> {
         };
         namespaces.attach(&plan).await?;
         if callers() != started_by {
-            // Nobody knows of the interface, and the namespace would keep it alive.
+            // Podman will never tear the interface down, and the namespace would keep it alive.
             weft_wiring::detach(&request.container, &request.ifname).await?;
             return Err("Podman has ended".into());
         }
@@ -271,7 +257,8 @@ async fn setup(call: &Call, netns: &Path) -> Outcome<Value> {
         }
     };
     let attachment = &reply.attachment;
-    let subnet = |ip: &IpNet| json!({"ipnet": ip, "gateway": attachment.gateways.iter().find(|it| it.is_ipv4() == ip.addr().is_ipv4())});
+    let subnet =
+        |ip: &IpNet| json!({"ipnet": ip, "gateway": gateway_for(ip, &attachment.gateways)});
     let interface = json!({"mac_address": attachment.mac, "subnets": attachment.ips.iter().map(subnet).collect::<Vec<_>>()});
     let (servers, search) = reply.dns.map(|dns| (dns.servers, dns.search)).unwrap_or_default();
     Ok(
@@ -279,7 +266,7 @@ async fn setup(call: &Call, netns: &Path) -> Outcome<Value> {
     )
 }
 
-/// Removes the interface, and then releases its addresses. A daemon that is down does that at its next start.
+/// Removes the interface, and then releases its addresses. If the daemon is down, it releases them at its next start.
 async fn teardown(call: &Call) -> Outcome<()> {
     weft_wiring::detach(&call.container_id, &call.network_options.interface_name).await?;
     match call.network.client().detach(&call.key()).await {

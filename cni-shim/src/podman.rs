@@ -1,7 +1,8 @@
-//! The Podman that has started a plugin. It passes on no labels, so the plugin asks for them.
+//! The Podman process that has started a plugin. Podman does not pass the container's labels, so the plugin queries
+//! them.
 //!
-//! Podman holds the container's lock meanwhile, for which `inspect` and `ps` would wait. `generate spec` reads only the
-//! configuration.
+//! Podman holds the container's lock while the plugin runs, so `inspect` and `ps` would block. `generate spec` reads
+//! only the configuration.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -14,7 +15,7 @@ use serde::Deserialize;
 use weft_api::container::Description;
 
 /// The global options that say where Podman keeps its containers.
-const PLACES: [&str; 9] = [
+const STORAGE_OPTIONS: [&str; 9] = [
     "--root",
     "--runroot",
     "--storage-driver",
@@ -27,7 +28,7 @@ const PLACES: [&str; 9] = [
 ];
 
 /// The global flags that do the same, and have no separate value.
-const FLAGS: [&str; 1] = ["--transient-store"];
+const STORAGE_FLAGS: [&str; 1] = ["--transient-store"];
 
 /// The process of Podman.
 #[derive(Debug)]
@@ -73,7 +74,7 @@ impl Podman {
             fs::read(self.process.join("cmdline")).map_err(|error| failed(error.to_string()))?;
         let mut podman = Command::new(self.process.join("exe"));
         podman
-            .args(places(&arguments))
+            .args(storage_options(&arguments))
             .args(["generate", "spec", "--compact", "--name=false", container])
             .stdin(Stdio::null());
         // These are meant for the Podman that systemd has started.
@@ -81,17 +82,17 @@ impl Podman {
             podman.env_remove(name);
         }
         let output = podman.output().map_err(|error| failed(error.to_string()))?;
-        let said = String::from_utf8_lossy(&output.stderr);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         if !output.status.success() {
             // The containers of `podman build` are not in the database, and have no labels.
-            let is_build = said.contains("could not find a pod or container")
-                && has_word(&arguments, &["build", "service"]);
+            let is_build = stderr.contains("could not find a pod or container")
+                && words(&arguments).any(|word| is_among(word, &["build", "service"]));
             // Podman has had the command since 4.3.
-            let is_old =
-                said.contains("unknown flag: --compact") || said.contains("unrecognized command");
+            let is_old = stderr.contains("unknown flag: --compact")
+                || stderr.contains("unrecognized command");
             return (is_build || is_old)
                 .then(Description::default)
-                .ok_or_else(|| failed(said.trim().to_owned()));
+                .ok_or_else(|| failed(stderr.trim().to_owned()));
         }
         let spec: Spec =
             serde_json::from_slice(&output.stdout).map_err(|error| failed(error.to_string()))?;
@@ -107,10 +108,8 @@ impl Podman {
 pub(crate) fn callers() -> Vec<PathBuf> {
     let parent = |process: &PathBuf| {
         let status = fs::read_to_string(process.join("status")).ok()?;
-        Some(
-            Path::new("/proc")
-                .join(status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim()),
-        )
+        let pid = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
+        Some(Path::new("/proc").join(pid.trim()))
     };
     std::iter::successors(Some(PathBuf::from("/proc/self")), parent).skip(1).take(2).collect()
 }
@@ -119,12 +118,12 @@ fn words(command_line: &[u8]) -> impl Iterator<Item = &[u8]> {
     command_line.split(|byte| *byte == 0).skip(1)
 }
 
-fn has_word(command_line: &[u8], any: &[&str]) -> bool {
-    words(command_line).any(|word| any.iter().any(|it| it.as_bytes() == word))
+fn is_among(word: &[u8], any: &[&str]) -> bool {
+    any.iter().any(|it| it.as_bytes() == word)
 }
 
-/// Returns the options among [`PLACES`] and [`FLAGS`] that precede the command.
-fn places(command_line: &[u8]) -> Vec<OsString> {
+/// Returns the options among [`STORAGE_OPTIONS`] and [`STORAGE_FLAGS`] that precede the command.
+fn storage_options(command_line: &[u8]) -> Vec<OsString> {
     const COMMANDS: [&str; 10] = [
         "run",
         "start",
@@ -137,13 +136,12 @@ fn places(command_line: &[u8]) -> Vec<OsString> {
         "network",
         "system",
     ];
-    let is = |word: &[u8], any: &[&str]| any.iter().any(|it| it.as_bytes() == word);
     let (mut found, mut words) = (Vec::new(), words(command_line));
-    while let Some(word) = words.next().filter(|word| !is(word, &COMMANDS)) {
+    while let Some(word) = words.next().filter(|word| !is_among(word, &COMMANDS)) {
         let name = word.split(|byte| *byte == b'=').next().unwrap_or_default();
-        if is(name, &PLACES) || is(name, &FLAGS) {
+        if is_among(name, &STORAGE_OPTIONS) || is_among(name, &STORAGE_FLAGS) {
             found.push(word);
-            found.extend(is(word, &PLACES).then(|| words.next()).flatten());
+            found.extend(is_among(word, &STORAGE_OPTIONS).then(|| words.next()).flatten());
         }
     }
     found.into_iter().map(|word| OsString::from_vec(word.to_vec())).collect()
@@ -157,7 +155,7 @@ mod tests {
     fn only_global_options_about_the_storage_are_passed_on() {
         let line = "podman --log-level debug --root run --tmpdir=/t --transient-store run --rm image app --root /";
         assert_eq!(
-            places(line.replace(' ', "\0").as_bytes()),
+            storage_options(line.replace(' ', "\0").as_bytes()),
             ["--root", "run", "--tmpdir=/t", "--transient-store"]
         );
     }

@@ -63,38 +63,29 @@ pub struct Config {
 }
 
 /// The configuration as it is written.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
 struct Raw {
-    #[serde(default)]
     name: String,
     socket: Option<PathBuf>,
     mtu: Option<u32>,
-    #[serde(default)]
     routes: Vec<RouteEntry>,
     default_route: Option<bool>,
-    #[serde(default)]
     ip_masq: bool,
-    #[serde(default)]
     ip_masq_exempt: Vec<IpNet>,
-    #[serde(default)]
     hairpin_mode: bool,
     retry_seconds: Option<u32>,
     dns: Option<Value>,
-    #[serde(default)]
     subnet: Value,
-    #[serde(default)]
     allowed_addresses: Vec<String>,
     ipam: Option<Map<String, Value>>,
-    #[serde(default)]
     runtime_config: RuntimeConfig,
-    #[serde(default)]
     args: Args,
     prev_result: Option<Value>,
-    #[serde(rename = "cni.dev/valid-attachments", default, deserialize_with = "go_slice")]
+    #[serde(rename = "cni.dev/valid-attachments", deserialize_with = "go_slice")]
     valid_attachments: Option<Vec<ValidAttachment>>,
     /// The name of the same key in drafts of the specification; libcni writes both.
-    #[serde(rename = "cni.dev/attachments", default, deserialize_with = "go_slice")]
+    #[serde(rename = "cni.dev/attachments", deserialize_with = "go_slice")]
     attachments: Option<Vec<ValidAttachment>>,
 }
 
@@ -136,8 +127,7 @@ struct PortMapping {
 
 impl PortMapping {
     fn parse(self) -> Result<PublishedPort, CniError> {
-        let invalid =
-            |why: String| CniError::new(Code::CONFIG, format!("invalid portMappings: {why}"));
+        let invalid = |why: String| Code::CONFIG.with(format!("invalid portMappings: {why}"));
         let host_ip =
             Some(&self.host_ip).filter(|it| !it.is_empty()).map(|it| it.parse()).transpose();
         Ok(PublishedPort {
@@ -159,10 +149,9 @@ struct Args {
 }
 
 #[derive(Debug, Default, Deserialize)]
+#[serde(default)]
 struct CniArgs {
-    #[serde(default)]
     ips: Vec<String>,
-    #[serde(default)]
     labels: Vec<Label>,
 }
 
@@ -201,12 +190,8 @@ impl Config {
             "cni.dev/attachments",
         ];
         let mut outer = decode(input)?;
-        let ours = outer.get_mut("ipam").map(Value::take);
-        let mut document = match ours {
-            Some(Value::Object(ipam)) => ipam,
-            _ => {
-                return Err(CniError::new(Code::CONFIG, "the configuration has no ipam section"));
-            }
+        let Some(Value::Object(mut document)) = outer.get_mut("ipam").map(Value::take) else {
+            return Err(Code::CONFIG.with("the configuration has no ipam section"));
         };
         document.remove("type");
         document.entry("defaultRoute").or_insert(Value::Bool(false));
@@ -234,26 +219,27 @@ impl Config {
         let version = Version::parse(requested)?;
         // The other commands must go on serving the Pods that exist.
         if let (Command::Add, Some(Err(why))) = (command, keys) {
-            return Err(CniError::new(Code::FIELD, why));
+            return Err(Code::FIELD.with(why));
         }
         let raw: Raw = serde_path_to_error::deserialize(document).map_err(|error| {
-            CniError::new(Code::CONFIG, format!("invalid network configuration: {error}"))
+            Code::CONFIG.with(format!("invalid network configuration: {error}"))
         })?;
         if !is_identifier(&raw.name) {
-            return Err(CniError::new(
-                Code::CONFIG,
-                format!("invalid network name \"{}\"", raw.name),
-            ));
+            return Err(Code::CONFIG.with(format!("invalid network name \"{}\"", raw.name)));
         }
         reject_ipam_plugin(raw.ipam.as_ref())?;
+        // Other nodes rely on the MAC address that follows from the IP address.
         if let Some(mac) = raw.runtime_config.mac.filter(|mac| !mac.is_empty()) {
-            return Err(unsupported_mac("runtimeConfig.mac", &mac));
+            let why = "a Pod's MAC address follows from its IP address";
+            let text = format!("unsupported field runtimeConfig.mac \"{mac}\": {why}");
+            return Err(Code::FIELD.with(text));
         }
         let requested = if raw.runtime_config.ips.is_empty() {
             raw.args.cni.ips
         } else {
             raw.runtime_config.ips
         };
+        let mappings = raw.runtime_config.port_mappings.into_iter().flatten();
         Ok(Self {
             version,
             name: raw.name,
@@ -270,26 +256,9 @@ impl Config {
             dns: raw.dns.filter(|dns| !dns.is_null()),
             ips: requested.iter().map(|ip| parse_ip(ip)).collect::<Result<_, _>>()?,
             subnets: parse_subnets(&raw.subnet)?,
-            allowed_addresses: raw
-                .allowed_addresses
-                .iter()
-                .map(|text| {
-                    parse_prefix(text).map_err(|why| {
-                        CniError::new(
-                            Code::CONFIG,
-                            format!("invalid allowedAddresses {text:?}: {why}"),
-                        )
-                    })
-                })
-                .collect::<Result<_, _>>()?,
+            allowed_addresses: parse_allowed_addresses(&raw.allowed_addresses)?,
             labels: parse_labels(raw.args.cni.labels, command)?,
-            published: raw
-                .runtime_config
-                .port_mappings
-                .into_iter()
-                .flatten()
-                .map(PortMapping::parse)
-                .collect::<Result<_, _>>()?,
+            published: mappings.map(PortMapping::parse).collect::<Result<_, _>>()?,
             prev_result: raw.prev_result,
             valid_attachments: raw
                 .valid_attachments
@@ -297,17 +266,14 @@ impl Config {
                 .map(|all| all.into_iter().map(|valid| (valid.container, valid.ifname)).collect()),
         })
     }
-}
 
-impl Config {
     /// Returns the previous result, if there is one.
     ///
     /// # Errors
     /// [`Code::CONFIG`] if it is not a valid result.
     pub fn previous(&self) -> Result<Option<CniResult>, CniError> {
         let previous = self.prev_result.clone().map(serde_path_to_error::deserialize).transpose();
-        previous
-            .map_err(|error| CniError::new(Code::CONFIG, format!("invalid prevResult: {error}")))
+        previous.map_err(|error| Code::CONFIG.with(format!("invalid prevResult: {error}")))
     }
 
     /// Returns the previous result, which CHECK requires.
@@ -315,9 +281,8 @@ impl Config {
     /// # Errors
     /// [`Code::CONFIG`] if it is missing or not a valid result.
     pub fn previous_of_check(&self) -> Result<CniResult, CniError> {
-        self.previous()?.ok_or_else(|| {
-            CniError::new(Code::CONFIG, "prevResult is missing: CHECK compares with it")
-        })
+        self.previous()?
+            .ok_or_else(|| Code::CONFIG.with("prevResult is missing: CHECK compares with it"))
     }
 }
 
@@ -327,10 +292,10 @@ impl Config {
 /// [`Code::DECODE`] if it is not one.
 pub(super) fn decode(input: &[u8]) -> Result<Value, CniError> {
     let document = weft_input::strict_json(input).map_err(|error| {
-        CniError::new(Code::DECODE, format!("the network configuration is not JSON: {error}"))
+        Code::DECODE.with(format!("the network configuration is not JSON: {error}"))
     })?;
     if !document.is_object() {
-        return Err(CniError::new(Code::DECODE, "the network configuration is not a JSON object"));
+        return Err(Code::DECODE.with("the network configuration is not a JSON object"));
     }
     Ok(document)
 }
@@ -340,25 +305,11 @@ pub(super) fn decode(input: &[u8]) -> Result<Value, CniError> {
 fn reject_ipam_plugin(ipam: Option<&Map<String, Value>>) -> Result<(), CniError> {
     match ipam.and_then(|ipam| ipam.get("type")).and_then(Value::as_str) {
         None | Some("") => Ok(()),
-        Some(name) => Err(CniError::new(
-            Code::FIELD,
-            format!(
-                "unsupported field ipam.type \"{name}\": weft-net assigns addresses of the mesh, \
+        Some(name) => Err(Code::FIELD.with(format!(
+            "unsupported field ipam.type \"{name}\": weft-net assigns addresses of the mesh, \
                  remove the ipam section"
-            ),
-        )),
+        ))),
     }
-}
-
-/// Returns the error for a requested MAC address. A Pod's MAC address follows from its IP address,
-/// and other nodes rely on that.
-pub(super) fn unsupported_mac(field: &str, mac: &str) -> CniError {
-    CniError::new(
-        Code::FIELD,
-        format!(
-            "unsupported field {field} \"{mac}\": a Pod's MAC address follows from its IP address"
-        ),
-    )
 }
 
 /// Collects the labels. The daemon checks their syntax.
@@ -371,13 +322,18 @@ fn parse_labels(
         if all.insert(key.clone(), value.clone()).is_some_and(|earlier| earlier != value)
             && command == Command::Add
         {
-            return Err(CniError::new(
-                Code::CONFIG,
-                format!("the label {key:?} is given twice: a Pod has one value for each key"),
-            ));
+            return Err(Code::CONFIG.with(format!(
+                "the label {key:?} is given twice: a Pod has one value for each key"
+            )));
         }
     }
     Ok(all)
+}
+
+fn parse_allowed_addresses(texts: &[String]) -> Result<Vec<IpNet>, CniError> {
+    let invalid =
+        |text, why| Code::CONFIG.with(format!("invalid allowedAddresses {text:?}: {why}"));
+    texts.iter().map(|text| parse_prefix(text).map_err(|why| invalid(text, why))).collect()
 }
 
 /// Parses one subnet, or a list with one subnet of each range.
@@ -388,12 +344,8 @@ fn parse_subnets(value: &Value) -> Result<Vec<IpNet>, CniError> {
         one => std::slice::from_ref(one),
     };
     let parse = |one: &Value| one.as_str().and_then(|text| text.parse().ok());
-    let subnets = all.iter().map(|one| {
-        parse(one).ok_or_else(|| {
-            CniError::new(Code::CONFIG, format!("invalid subnet {one}: not in CIDR notation"))
-        })
-    });
-    subnets.collect()
+    let invalid = |one| Code::CONFIG.with(format!("invalid subnet {one}: not in CIDR notation"));
+    all.iter().map(|one| parse(one).ok_or_else(|| invalid(one))).collect()
 }
 
 #[cfg(test)]

@@ -44,7 +44,8 @@ impl Command {
             "GC" => Ok(Self::Gc),
             "STATUS" => Ok(Self::Status),
             "VERSION" => Ok(Self::Version),
-            _ => Err(CniError::new(Code::ENVIRONMENT, format!("unknown CNI_COMMAND \"{text}\""))
+            _ => Err(Code::ENVIRONMENT
+                .with(format!("unknown CNI_COMMAND \"{text}\""))
                 .details("known commands: ADD, DEL, CHECK, GC, STATUS, VERSION")),
         }
     }
@@ -61,10 +62,9 @@ impl Command {
             Self::Status => ("STATUS", Version::V1_1_0),
         };
         if version < since {
-            return Err(CniError::new(
-                Code::VERSION,
-                format!("CNI version {} has no {name}", version.as_str()),
-            ));
+            return Err(
+                Code::VERSION.with(format!("CNI version {} has no {name}", version.as_str()))
+            );
         }
         Ok(())
     }
@@ -146,7 +146,7 @@ impl Environment {
         if errors.is_empty() {
             Ok(environment)
         } else {
-            Err(CniError::new(Code::ENVIRONMENT, errors.join("; ")))
+            Err(Code::ENVIRONMENT.with(errors.join("; ")))
         }
     }
 
@@ -203,7 +203,7 @@ pub(super) fn is_identifier(text: &str) -> bool {
 pub(super) fn parse_ip(text: &str) -> Result<IpNet, CniError> {
     text.parse::<IpNet>()
         .or_else(|_| text.parse::<IpAddr>().map(IpNet::from))
-        .map_err(|_| CniError::new(Code::CONFIG, format!("invalid address \"{text}\" in ips")))
+        .map_err(|_| Code::CONFIG.with(format!("invalid address \"{text}\" in ips")))
 }
 
 #[cfg(test)]

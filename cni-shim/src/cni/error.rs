@@ -34,6 +34,11 @@ impl Code {
     pub const EXISTS: Self = Self(101);
     /// Weft's own: CHECK found something missing or different.
     pub const CHECK: Self = Self(102);
+
+    /// Creates an error with this code and without details.
+    pub fn with(self, msg: impl Into<String>) -> CniError {
+        CniError { code: self, msg: msg.into(), details: String::new() }
+    }
 }
 
 /// An error in the form that the plugin prints.
@@ -49,11 +54,6 @@ pub struct CniError {
 }
 
 impl CniError {
-    /// Creates an error without details.
-    pub fn new(code: Code, msg: impl Into<String>) -> Self {
-        Self { code, msg: msg.into(), details: String::new() }
-    }
-
     /// Appends to the details.
     #[must_use]
     pub fn details(mut self, details: impl AsRef<str>) -> Self {
@@ -78,7 +78,7 @@ impl From<WireError> for CniError {
     fn from(error: WireError) -> Self {
         let code = match &error {
             WireError::Namespace { .. } | WireError::OwnNamespace { .. } => {
-                return Self::new(Code::ENVIRONMENT, format!("invalid CNI_NETNS: {error}"));
+                return Code::ENVIRONMENT.with(format!("invalid CNI_NETNS: {error}"));
             }
             WireError::InterfaceExists { .. } | WireError::HostInterfaceExists { .. } => {
                 Code::EXISTS
@@ -90,7 +90,7 @@ impl From<WireError> for CniError {
             | WireError::BridgeFull { .. }
             | WireError::NotUndone { .. } => Code::IO,
         };
-        Self::new(code, error.to_string())
+        code.with(error.to_string())
     }
 }
 
@@ -107,7 +107,7 @@ impl From<ClientError> for CniError {
                 ErrorCode::NotFound | ErrorCode::Conflict | ErrorCode::Internal => Code::DAEMON,
             },
         };
-        Self::new(code, error.to_string())
+        code.with(error.to_string())
     }
 }
 
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn error_document_follows_the_specification() {
-        let error = CniError::new(Code::ENVIRONMENT, "CNI_IFNAME is missing");
+        let error = Code::ENVIRONMENT.with("CNI_IFNAME is missing");
         assert_eq!(
             error.to_json("1.0.0"),
             json!({"cniVersion": "1.0.0", "code": 4, "msg": "CNI_IFNAME is missing"})

@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 use weft_client::ATTACH_TIMEOUT;
 use weft_wiring::fault;
 
@@ -27,10 +27,9 @@ pub async fn add(call: &Call) -> Result<Value, CniError> {
     let key = call.key();
     if !call.with_retry(|| call.client.attachments(&key)).await?.is_empty() {
         let (ifname, container) = (&environment.ifname, &environment.container);
-        return Err(CniError::new(
-            Code::EXISTS,
-            format!("interface \"{ifname}\" of container {container} already has addresses"),
-        ));
+        return Err(Code::EXISTS.with(format!(
+            "interface \"{ifname}\" of container {container} already has addresses"
+        )));
     }
     let mut request = request(call)?;
     request.external = true;
@@ -43,16 +42,7 @@ pub async fn add(call: &Call) -> Result<Value, CniError> {
     };
     fault::point("reserved");
     let attachment = &reply.attachment;
-    let gateway = |ip: &ipnet::IpNet| {
-        attachment.gateways.iter().find(|g| g.is_ipv4() == ip.addr().is_ipv4()).copied()
-    };
-    let ips = attachment.ips.iter().map(|ip| IpEntry {
-        version: None,
-        address: *ip,
-        gateway: gateway(ip),
-        interface: None,
-        other: Map::new(),
-    });
+    let ips = attachment.ips.iter().map(|ip| IpEntry::new(*ip, &attachment.gateways, None));
     let configured = call.routes(&attachment.gateways);
     let result = CniResult {
         ips: ips.collect(),
@@ -79,18 +69,10 @@ pub async fn del(call: &Call) -> Result<(), CniError> {
 /// [`Code::CHECK`], naming the first address that is missing.
 pub async fn check(call: &Call) -> Result<(), CniError> {
     let previous = call.config.previous_of_check()?;
-    let known = call.client.attachments(&call.key()).await?;
-    let Some(attachment) = known.first() else {
-        let (ifname, container) = (&call.environment.ifname, &call.environment.container);
-        let text =
-            format!("the weft daemon has no interface \"{ifname}\" of container {container}");
-        return Err(CniError::new(Code::CHECK, text));
-    };
+    let attachment = call.attachment().await?;
     // The result is that of the whole chain, so it may contain addresses of other plugins.
     match attachment.ips.iter().find(|ip| !previous.ips.iter().any(|p| p.address == **ip)) {
-        Some(ip) => {
-            Err(CniError::new(Code::CHECK, format!("address {ip} is missing in prevResult")))
-        }
+        Some(ip) => Err(Code::CHECK.with(format!("address {ip} is missing in prevResult"))),
         None => Ok(()),
     }
 }

@@ -2,7 +2,7 @@
 //! a plugin of this name. The standard one is a part of other packages, so `weft setup-cni` installs
 //! this one where there is none.
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::cmd::Call;
 use super::env::Command;
@@ -35,16 +35,6 @@ fn result(call: &Call, addresses: &[ipnet::IpNet]) -> CniResult {
         sandbox: Some(call.sandbox()),
         ..Interface::default()
     };
-    let entry = |address: &ipnet::IpNet| IpEntry {
-        version: None,
-        address: *address,
-        gateway: None,
-        interface: Some(0),
-        other: Map::new(),
-    };
-    CniResult {
-        interfaces: vec![interface],
-        ips: addresses.iter().map(entry).collect(),
-        ..CniResult::default()
-    }
+    let ips = addresses.iter().map(|address| IpEntry::new(*address, &[], Some(0))).collect();
+    CniResult { interfaces: vec![interface], ips, ..CniResult::default() }
 }

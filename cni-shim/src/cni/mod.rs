@@ -132,10 +132,10 @@ fn dispatch(
 }
 
 fn run(plugin: Plugin, call: Call) -> Result<Option<Value>, CniError> {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| {
-            CniError::new(Code::IO, "cannot start the runtime").details(error.to_string())
-        })?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| Code::IO.with("cannot start the runtime").details(error.to_string()))?;
     runtime.block_on(async {
         match call.environment.command {
             _ if plugin == Plugin::Loopback => loopback::run(&call).await,
@@ -157,15 +157,14 @@ fn read_config() -> Result<Vec<u8>, CniError> {
     let mut input = Vec::new();
     if !stdin.is_terminal() {
         stdin.lock().take(MAX_CONFIG + 1).read_to_end(&mut input).map_err(|error| {
-            CniError::new(Code::IO, "cannot read the network configuration from standard input")
+            Code::IO
+                .with("cannot read the network configuration from standard input")
                 .details(error.to_string())
         })?;
     }
     if input.len() as u64 > MAX_CONFIG {
-        return Err(CniError::new(
-            Code::CONFIG,
-            format!("the network configuration is longer than {MAX_CONFIG} bytes"),
-        ));
+        return Err(Code::CONFIG
+            .with(format!("the network configuration is longer than {MAX_CONFIG} bytes")));
     }
     Ok(input)
 }

@@ -67,6 +67,19 @@ pub struct IpEntry {
     pub other: Map<String, Value>,
 }
 
+impl IpEntry {
+    /// Creates the entry of an address, with the gateway of its family.
+    pub(super) fn new(address: IpNet, gateways: &[IpAddr], interface: Option<usize>) -> Self {
+        let gateway = gateway_for(&address, gateways);
+        Self { version: None, address, gateway, interface, other: Map::new() }
+    }
+}
+
+/// Returns the gateway that has the address family of a network.
+pub(crate) fn gateway_for(network: &IpNet, gateways: &[IpAddr]) -> Option<IpAddr> {
+    gateways.iter().find(|gateway| gateway.is_ipv4() == network.addr().is_ipv4()).copied()
+}
+
 /// A route in a result or a configuration.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RouteEntry {
@@ -87,18 +100,13 @@ impl CniResult {
     /// Returns the JSON document to print, in the format of `version`.
     pub fn to_json(mut self, version: Version) -> Value {
         self.other.insert("cniVersion".into(), version.as_str().into());
-        for interface in &mut self.interfaces {
-            if version < Version::V1_1_0 {
+        if version < Version::V1_1_0 {
+            for interface in &mut self.interfaces {
                 interface.mtu = None;
-                for key in ["socketPath", "pciID"] {
-                    interface.other.remove(key);
-                }
+                interface.other.remove("socketPath");
+                interface.other.remove("pciID");
             }
-        }
-        for route in &mut self.routes {
-            if version < Version::V1_1_0 {
-                route.settings = RouteSettings::default();
-            }
+            self.routes.iter_mut().for_each(|route| route.settings = RouteSettings::default());
         }
         for ip in &mut self.ips {
             let family = if ip.address.addr().is_ipv4() { "4" } else { "6" };

@@ -44,7 +44,8 @@ impl Version {
     /// [`Code::VERSION`] if the plugin does not support the version.
     pub fn parse(text: &str) -> Result<Self, CniError> {
         Self::ALL.into_iter().find(|version| version.as_str() == text).ok_or_else(|| {
-            CniError::new(Code::VERSION, format!("CNI version \"{text}\" is not supported"))
+            Code::VERSION
+                .with(format!("CNI version \"{text}\" is not supported"))
                 .details(format!("supported versions: {}", Self::list()))
         })
     }

@@ -75,11 +75,8 @@ pub(in crate::cni) fn request(call: &Call) -> Result<AttachRequest, CniError> {
     } else if environment.namespace.is_none()
         && let Some(podman) = Podman::caller()
     {
-        description = Some(
-            podman
-                .describe(&environment.container, &config.name)
-                .map_err(|why| CniError::new(Code::DAEMON, why))?,
-        );
+        let described = podman.describe(&environment.container, &config.name);
+        description = Some(described.map_err(|why| Code::DAEMON.with(why))?);
     }
     Ok(AttachRequest {
         container: environment.container.clone(),
@@ -88,13 +85,9 @@ pub(in crate::cni) fn request(call: &Call) -> Result<AttachRequest, CniError> {
         pod,
         uid: environment.uid.clone(),
         labels: config.labels.clone(),
-        ports: Vec::new(),
         ips: if config.ips.is_empty() { &environment.ips } else { &config.ips }.clone(),
         subnets: config.subnets.clone(),
-        mac: None,
         network: Some(config.name.clone()),
-        external: false,
-        hairpin: None,
         outbound: (config.default_route || config.ip_masq).then(|| Outbound {
             masquerade: config.ip_masq,
             exempt: config.ip_masq_exempt.clone(),
@@ -104,6 +97,7 @@ pub(in crate::cni) fn request(call: &Call) -> Result<AttachRequest, CniError> {
         published: config.published.clone(),
         allowed_addresses: config.allowed_addresses.clone(),
         description,
+        ..AttachRequest::default()
     })
 }
 
@@ -112,18 +106,16 @@ fn plan(call: &Call, netns: &Path, reply: &AttachReply) -> Result<InterfacePlan,
     let attachment = &reply.attachment;
     if (&attachment.container, &attachment.ifname) != (&environment.container, &environment.ifname)
     {
-        return Err(CniError::new(Code::DAEMON, "the weft daemon answered for another attachment"));
+        return Err(Code::DAEMON.with("the weft daemon answered for another attachment"));
     }
     let mut plan = InterfacePlan::from_reply(netns.to_owned(), reply)?;
     if let Some(mtu) = config.mtu {
         if mtu > reply.mtu {
-            return Err(CniError::new(
-                Code::CONFIG,
-                format!(
-                    "mtu {mtu} in the configuration exceeds the overlay's MTU of {}",
-                    reply.mtu
-                ),
-            ));
+            let text = format!(
+                "mtu {mtu} in the configuration exceeds the overlay's MTU of {}",
+                reply.mtu
+            );
+            return Err(Code::CONFIG.with(text));
         }
         plan.mtu = mtu;
     }
@@ -132,10 +124,8 @@ fn plan(call: &Call, netns: &Path, reply: &AttachReply) -> Result<InterfacePlan,
         plan.default_via = attachment.gateways.clone();
         // A default route in the configuration takes precedence.
         plan.default_via.retain(|via| {
-            !plan
-                .routes
-                .iter()
-                .any(|route| route.is_default() && route.dst.addr().is_ipv4() == via.is_ipv4())
+            let mut routes = plan.routes.iter();
+            !routes.any(|route| route.is_default() && route.dst.addr().is_ipv4() == via.is_ipv4())
         });
     }
     plan.hairpin = config.hairpin;
@@ -171,14 +161,7 @@ fn result(
         sandbox: Some(call.sandbox()),
         ..Interface::default()
     });
-    result.ips.extend(plan.ips.iter().map(|address| IpEntry {
-        version: None,
-        address: *address,
-        gateway:
-            gateways.iter().find(|gateway| gateway.is_ipv4() == address.addr().is_ipv4()).copied(),
-        interface: Some(index),
-        other: serde_json::Map::new(),
-    }));
+    result.ips.extend(plan.ips.iter().map(|ip| IpEntry::new(*ip, gateways, Some(index))));
     result.routes.extend(routes(call, &outcome.defaults, &plan.routes));
     result.dns = dns(call, result.dns, reply.dns.as_ref());
     result

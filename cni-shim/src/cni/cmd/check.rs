@@ -15,11 +15,7 @@ use crate::cni::result::CniResult;
 pub async fn run(call: &Call) -> Result<(), CniError> {
     let previous = call.config.previous_of_check()?;
     let mut plan = plan(call, &previous)?;
-    let known = call.client.attachments(&call.key()).await?;
-    let attachment = known.first().ok_or_else(|| {
-        let (container, ifname) = (&call.environment.container, &call.environment.ifname);
-        differs(format!("the weft daemon has no interface \"{ifname}\" of container {container}"))
-    })?;
+    let attachment = call.attachment().await?;
     if let Some(missing) = &attachment.unprotected {
         return Err(differs(format!(
             "the policy rules for the Pod's port are not installed: {missing}"
@@ -68,20 +64,17 @@ fn plan(call: &Call, previous: &CniResult) -> Result<InterfacePlan, CniError> {
         host_ifname,
         bridge: bridge.name.clone(),
         mac: mac.parse().map_err(WireError::from)?,
-        ips: ips.map(|ip| ip.address).collect(),
+        ips: ips.clone().map(|ip| ip.address).collect(),
         // The MTU is not compared. Any valid value will do if the result's version has none.
         mtu: pod.mtu.unwrap_or(weft_wiring::MIN_MTU),
         routes: Vec::new(),
         default_via: Vec::new(),
         hairpin: call.config.hairpin,
         publishes: false,
-        multicast_route: previous
-            .ips
-            .iter()
-            .any(|ip| ip.interface == Some(index) && ip.address.addr().is_ipv4()),
+        multicast_route: ips.clone().any(|ip| ip.address.addr().is_ipv4()),
     })
 }
 
 fn differs(text: String) -> CniError {
-    CniError::new(Code::CHECK, text)
+    Code::CHECK.with(text)
 }

@@ -4,6 +4,7 @@ use weft_wiring::fault;
 
 use super::Call;
 use crate::cni::error::CniError;
+use crate::cni::ipam;
 
 /// Removes the veth pair, then releases the addresses of (container, interface). The order matters:
 /// an address must not be free while an interface still answers to it. DEL needs neither the
@@ -16,6 +17,5 @@ pub async fn run(call: &Call) -> Result<(), CniError> {
     let environment = &call.environment;
     weft_wiring::detach(&environment.container, &environment.ifname).await?;
     fault::point("unwired");
-    let key = call.key();
-    call.with_retry(|| call.client.detach(&key)).await.map(drop)
+    ipam::del(call).await
 }

@@ -17,7 +17,7 @@ use crate::cni::error::{CniError, Code};
 /// with the others in its details.
 pub async fn run(call: &Call, plugin: Plugin) -> Result<(), CniError> {
     let valid = call.config.valid_attachments.as_ref().ok_or_else(|| {
-        CniError::new(Code::CONFIG, "cni.dev/valid-attachments is missing: nothing is released")
+        Code::CONFIG.with("cni.dev/valid-attachments is missing: nothing is released")
     })?;
     let network =
         AttachmentQuery { network: Some(call.config.name.clone()), ..AttachmentQuery::default() };

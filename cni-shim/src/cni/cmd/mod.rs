@@ -9,15 +9,14 @@ pub mod version;
 
 use std::net::IpAddr;
 
-use ipnet::IpNet;
-use weft_api::attach::AttachmentQuery;
+use weft_api::attach::{Attachment, AttachmentQuery};
 use weft_client::{Client, ClientError};
 use weft_wiring::PodRoute;
 
 use super::config::Config;
 use super::env::Environment;
-use super::error::CniError;
-use super::result::RouteEntry;
+use super::error::{CniError, Code};
+use super::result::{RouteEntry, gateway_for};
 
 /// One call of the plugin.
 #[derive(Debug)]
@@ -47,15 +46,20 @@ impl Call {
         }
     }
 
+    /// Returns the daemon's attachment for this call, which CHECK requires.
+    pub(super) async fn attachment(&self) -> Result<Attachment, CniError> {
+        let Environment { container, ifname, .. } = &self.environment;
+        let text =
+            format!("the weft daemon has no interface \"{ifname}\" of container {container}");
+        self.client.attachments(&self.key()).await?.into_iter().next().ok_or(Code::CHECK.with(text))
+    }
+
     /// Returns the configured routes. A route without a gateway goes through the host if the Pod
     /// asked for a default route. Otherwise, and if its scope says so, the destination is on the
     /// link.
     pub(super) fn routes(&self, gateways: &[IpAddr]) -> Vec<PodRoute> {
-        let host_gateway = |dst: &IpNet| {
-            gateways.iter().find(|gateway| gateway.is_ipv4() == dst.addr().is_ipv4()).copied()
-        };
         let via = |route: &RouteEntry| match route.gw {
-            None if !route.settings.on_link() => host_gateway(&route.dst),
+            None if !route.settings.on_link() => gateway_for(&route.dst, gateways),
             configured => configured,
         };
         let routes = self.config.routes.iter();
