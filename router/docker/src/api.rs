@@ -5,7 +5,7 @@
 //! [`Docker::inspect`] waits for it.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -135,10 +135,9 @@ pub(crate) struct Membership {
 impl Docker {
     /// Returns a client for the Unix socket in `DOCKER_HOST`, or else for the usual one.
     pub fn from_env() -> Self {
-        let named = std::env::var("DOCKER_HOST")
-            .ok()
-            .and_then(|it| it.strip_prefix("unix://").map(PathBuf::from));
-        Self(Client::new(named.unwrap_or_else(|| "/run/docker.sock".into())))
+        let host = std::env::var("DOCKER_HOST").unwrap_or_default();
+        let socket = host.strip_prefix("unix://").unwrap_or("/run/docker.sock");
+        Self(Client::new(socket.into()))
     }
 
     /// Returns whether Docker runs. Unlike a call, this does not make systemd start it.
@@ -154,16 +153,11 @@ impl Docker {
 
     /// Sends a request, and waits for its answer however long that takes.
     async fn send(&self, method: Method, path: &str) -> Outcome<Vec<u8>> {
-        let (status, body) = self
-            .0
-            .exchange(method, path, Default::default())
-            .await
-            .map_err(|_| self.no_answer())?;
+        let response = self.0.exchange(method, path, Default::default()).await;
+        let (status, body) = response.map_err(|_| self.no_answer())?;
         if status.is_client_error() || status.is_server_error() {
-            return refuse(format!(
-                "Docker answered {path} with {status}: {}",
-                String::from_utf8_lossy(&body).trim()
-            ));
+            let body = String::from_utf8_lossy(&body);
+            return refuse(format!("Docker answered {path} with {status}: {}", body.trim()));
         }
         Ok(body.into())
     }
@@ -202,7 +196,7 @@ impl Docker {
         self.get_soon(&path).await
     }
 
-    /// Returns the containers that do not run, newest first: those of these networks, or without any, all.
+    /// Returns the containers that do not run, newest first: those of these networks, or all if `networks` is empty.
     pub(crate) async fn stopped(&self, networks: &[Network]) -> Outcome<Vec<Container>> {
         let mut filters = json!({"status": ["created", "restarting", "exited"]});
         // A container that has never run may know only the name of its network.

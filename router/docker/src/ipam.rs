@@ -14,7 +14,7 @@ use weft_client::ATTACH_TIMEOUT;
 
 use crate::{Driver, Outcome, or_default, refuse};
 
-/// The option that marks an address as the gateway, and the name of that in a pool's data.
+/// The option that marks an address as the gateway, and its value, which is also the gateway's key in a pool's data.
 const ADDRESS_TYPE: &str = "RequestAddressType";
 const GATEWAY: &str = "com.docker.network.gateway";
 
@@ -57,10 +57,8 @@ impl Driver {
         let Some(range) = ranges.find(|range| range.addr().is_ipv6() == call.v6) else {
             let (family, flag) =
                 if call.v6 { ("IPv6", "remove --ipv6") } else { ("IPv4", "use --ipv4=false") };
-            return refuse(format!(
-                "the mesh has no {family} range, only {}: {flag}",
-                all.join(", ")
-            ));
+            let all = all.join(", ");
+            return refuse(format!("the mesh has no {family} range, only {all}: {flag}"));
         };
         let mut chosen = range;
         for text in [&call.pool, &call.sub_pool].into_iter().filter(|text| !text.is_empty()) {
@@ -125,7 +123,7 @@ impl Driver {
         Ok(json!({"Address": reply.attachment.ips.first()}))
     }
 
-    /// Ends the reservation of an address. That of a container is released with its endpoint.
+    /// Ends the reservation of an address. The address of an attached container is released with its endpoint.
     pub(crate) async fn release_address(&self, call: AddressCall) -> Outcome {
         let has_address =
             |it: &Attachment| it.ips.iter().any(|ip| ip.addr().to_string() == call.address);
@@ -133,11 +131,14 @@ impl Driver {
         Ok(json!({}))
     }
 
+    /// Returns all attachments of this node.
+    pub(crate) async fn attachments(&self) -> Outcome<Vec<Attachment>> {
+        Ok(self.daemon.attachments(&AttachmentQuery::default()).await?)
+    }
+
     /// Removes the attachments for which `is_gone` returns true, with their interfaces.
     pub(crate) async fn release(&self, is_gone: impl Fn(&Attachment) -> bool) -> Outcome<()> {
-        for gone in
-            self.daemon.attachments(&AttachmentQuery::default()).await?.into_iter().filter(is_gone)
-        {
+        for gone in self.attachments().await?.into_iter().filter(is_gone) {
             self.detach(gone.container, gone.ifname).await?;
         }
         Ok(())
@@ -146,18 +147,14 @@ impl Driver {
     /// Removes an interface, and then releases its addresses.
     pub(crate) async fn detach(&self, container: String, ifname: String) -> Outcome<()> {
         weft_wiring::detach(&container, &ifname).await?;
-        self.daemon
-            .detach(&AttachmentQuery {
-                container: Some(container),
-                ifname: Some(ifname),
-                network: None,
-            })
-            .await?;
+        let key =
+            AttachmentQuery { container: Some(container), ifname: Some(ifname), network: None };
+        self.daemon.detach(&key).await?;
         Ok(())
     }
 }
 
-/// Returns a text that no reservation has had, also under an earlier daemon.
+/// Returns an ID for a reservation. It is unique even across restarts of the daemon.
 fn unique() -> String {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();

@@ -6,7 +6,7 @@
 //!
 //! | call | effect |
 //! |---|---|
-//! | `RequestAddress` | reserves an address: that which the container had before, if it is known who asks |
+//! | `RequestAddress` | reserves an address: the container's previous one, if the driver can identify the container |
 //! | `CreateEndpoint` | returns the MAC address |
 //! | `Join` | reads the container's name and labels, attaches it, and only then creates its interface |
 //! | `ProgramExternalConnectivity` | publishes its ports |
@@ -188,9 +188,7 @@ impl Driver {
 fn read<T: DeserializeOwned>(body: &[u8]) -> Outcome<T> {
     // When Docker repeats a call that was interrupted, it has already consumed the body.
     if body.is_empty() {
-        return Err(DriverError::Refused(format!(
-            "the daemon has restarted during the call, so {LATER}: try again"
-        )));
+        return refuse(format!("the daemon has restarted during the call, so {LATER}: try again"));
     }
     serde_json::from_slice(body)
         .or_else(|error| refuse(format!("weft cannot read the call of Docker: {error}")))

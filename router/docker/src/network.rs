@@ -165,13 +165,8 @@ impl Driver {
             weft_wiring::attach_port(&plan).await?;
         }
         let gateway = |is_ipv4| {
-            reply
-                .attachment
-                .gateways
-                .iter()
-                .find(|it| it.is_ipv4() == is_ipv4)
-                .map(IpAddr::to_string)
-                .unwrap_or_default()
+            let found = reply.attachment.gateways.iter().find(|it| it.is_ipv4() == is_ipv4);
+            found.map(IpAddr::to_string).unwrap_or_default()
         };
         let joined = json!({
             "InterfaceName": {"SrcName": plan.ifname, "DstPrefix": "eth"},
@@ -184,20 +179,16 @@ impl Driver {
         Ok(joined)
     }
 
-    /// Gives a container its aliases. Docker tells them only when the container has started.
+    /// Gives a container its aliases. Docker reports them only after the container has started.
     pub(crate) async fn add_aliases(self: Arc<Self>, attachment: Attachment) {
         let added = async {
             let networks =
                 self.docker.inspect(&attachment.container).await?.network_settings.networks;
             let own = networks.into_values().find(|it| ifname(&it.endpoint) == attachment.ifname);
             if let Some(aliases) = own.map(|it| it.aliases).filter(|it| !it.is_empty()) {
-                self.daemon
-                    .change(&ChangeRequest {
-                        pod: format!(":{}", attachment.ifname),
-                        aliases,
-                        ..ChangeRequest::default()
-                    })
-                    .await?;
+                let pod = format!(":{}", attachment.ifname);
+                let request = ChangeRequest { pod, aliases, ..ChangeRequest::default() };
+                self.daemon.change(&request).await?;
             }
             Outcome::Ok(())
         };

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use serde::Deserialize;
 use serde_json::json;
-use weft_api::attach::{AttachmentQuery, ChangeRequest};
+use weft_api::attach::ChangeRequest;
 use weft_api::error::ErrorCode;
 use weft_api::publish::{PortProtocol, PublishedPort};
 use weft_client::ClientError;
@@ -50,34 +50,27 @@ impl Binding {
         };
         let range =
             if self.host_port == 0 { ANY_PORT } else { self.host_port..=self.host_port_end };
-        if range.start() >= range.end() {
-            return check_free(&at(self.host_port))
-                .map(|()| at(self.host_port))
-                .map_err(DriverError::Refused);
+        let (first, last) = range.into_inner();
+        if first >= last {
+            let port = at(self.host_port);
+            return check_free(&port).map(|()| port).map_err(DriverError::Refused);
         }
-        let mut unused = range.clone().filter(|port| !taken.contains(&(protocol, *port))).map(at);
+        let mut unused = (first..=last).filter(|port| !taken.contains(&(protocol, *port))).map(at);
         unused.find(|port| check_free(port).is_ok()).ok_or_else(|| {
-            DriverError::Refused(format!(
-                "no port of this host from {} to {} is free",
-                range.start(),
-                range.end()
-            ))
+            DriverError::Refused(format!("no port of this host from {first} to {last} is free"))
         })
     }
 }
 
 impl Driver {
     pub(crate) async fn publish(&self, mut call: EndpointCall) -> Outcome {
-        let bindings = serde_json::from_value::<Option<Vec<Binding>>>(
-            call.options.remove(PORT_MAP).unwrap_or_default(),
-        );
-        let bindings = bindings
+        let bindings = call.options.remove(PORT_MAP).unwrap_or_default();
+        let bindings = serde_json::from_value::<Option<Vec<Binding>>>(bindings)
             .or_else(|error| refuse(format!("weft cannot read the ports to publish: {error}")))?;
         let Some(bindings) = bindings.filter(|all| !all.is_empty()) else { return Ok(json!({})) };
         // Two containers must not choose the same port.
         let _turn = self.publishing.lock().await;
-        let (attachments, own) =
-            (self.daemon.attachments(&AttachmentQuery::default()).await?, ifname(&call.endpoint));
+        let (attachments, own) = (self.attachments().await?, ifname(&call.endpoint));
         let others = attachments.iter().filter(|it| it.ifname != own).flat_map(|it| &it.published);
         let mut taken: BTreeSet<_> = others.map(|it| (it.protocol, it.host_port)).collect();
         let mut ports = Vec::new();
@@ -104,9 +97,7 @@ impl Driver {
         ports: Vec<PublishedPort>,
     ) -> Result<(), ClientError> {
         let pod = format!(":{}", ifname(&call.endpoint));
-        self.daemon
-            .change(&ChangeRequest { pod, published: Some(ports), ..ChangeRequest::default() })
-            .await
-            .map(drop)
+        let request = ChangeRequest { pod, published: Some(ports), ..ChangeRequest::default() };
+        self.daemon.change(&request).await.map(drop)
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
-use weft_api::attach::{Attachment, AttachmentQuery};
+use weft_api::attach::Attachment;
 use weft_api::container::{KeptAddress, Runtime};
 use weft_api::path;
 
@@ -20,17 +20,18 @@ use crate::network::ifname;
 use crate::{Driver, LATER, Outcome, socket_path};
 
 /// The time for which calls wait for the API of a Docker that has just appeared. One that has started long ago answers at once.
-const FIRST_PATIENCE: Duration = Duration::from_secs(1);
+const FIRST_WAIT: Duration = Duration::from_secs(1);
 
-/// The time for which each later call waits. The API may have answered the user just now, and the daemon not yet.
-const PATIENCE: Duration = Duration::from_millis(50);
+/// The time for which each later call waits. The API may already serve the user's command, but not yet have
+/// answered the daemon's ping.
+const LATER_WAIT: Duration = Duration::from_millis(50);
 
 /// The pause between two attempts to reach the API, and the time after which they end. The next call starts them again.
 const RETRY: Duration = Duration::from_millis(500);
 const GIVE_UP: Duration = Duration::from_secs(600);
 
-/// The error of a container that shares the network of one that does not run.
-const NO_PARTNER: &str = "non running container";
+/// Docker's error for a container that shares the network namespace of a container that does not run.
+const SHARED_NETWORK_DOWN: &str = "non running container";
 
 #[derive(Debug, Default)]
 pub(crate) struct Recovery {
@@ -55,7 +56,7 @@ impl Driver {
     pub(crate) async fn require_docker(&self) -> Outcome<()> {
         let mut awaited = self.recovery.awaited.subscribe();
         let Some(since) = *awaited.borrow() else { return Ok(()) };
-        let deadline = (since + FIRST_PATIENCE).max(Instant::now() + PATIENCE);
+        let deadline = (since + FIRST_WAIT).max(Instant::now() + LATER_WAIT);
         timeout_at(deadline, awaited.wait_for(Option::is_none))
             .await
             .map(drop)
@@ -64,15 +65,12 @@ impl Driver {
 
     /// Catches up with a running Docker, if it has had containers on the mesh.
     pub(crate) async fn recover_if_used(self: Arc<Self>) {
-        let attached =
-            self.daemon.attachments(&AttachmentQuery::default()).await.unwrap_or_default();
+        let attached = self.attachments().await.unwrap_or_default();
         let kept: Vec<KeptAddress> =
             self.daemon.get(path::KEPT_ADDRESSES).await.unwrap_or_default();
-        let mut networks = attached
-            .iter()
-            .map(|it| it.network.as_ref())
-            .chain(kept.iter().map(|it| it.network.as_ref()));
-        if networks.any(is_of_docker) && self.docker.is_running() {
+        let is_used = attached.iter().any(|it| is_of_docker(it.network.as_ref()))
+            || kept.iter().any(|it| is_of_docker(it.network.as_ref()));
+        if is_used && self.docker.is_running() {
             self.await_docker();
         }
     }
@@ -99,21 +97,17 @@ impl Driver {
         });
     }
 
-    /// Removes the attachments whose endpoints Docker has deleted without a call, and completes the others.
+    /// Removes the attachments whose endpoints Docker has deleted without a call, and gives the others their
+    /// aliases.
     async fn sweep(self: &Arc<Self>) -> Outcome<()> {
-        // These are read first, so Docker lists the endpoint of each that still exists.
-        let mut attached = self.daemon.attachments(&AttachmentQuery::default()).await?;
+        // The attachments are read before the networks, so Docker lists the endpoint of each attachment that is still
+        // in use.
+        let mut attached = self.attachments().await?;
         attached.retain(|it| is_of_docker(it.network.as_ref()));
         let mut existing = BTreeSet::new();
         for network in self.docker.networks().await?.iter().filter(|it| it.is_of_weft()) {
-            existing.extend(
-                self.docker
-                    .network(&network.id)
-                    .await?
-                    .containers
-                    .values()
-                    .map(|it| ifname(&it.id)),
-            );
+            let endpoints = self.docker.network(&network.id).await?.containers;
+            existing.extend(endpoints.values().map(|it| ifname(&it.id)));
         }
         for attachment in attached {
             if existing.contains(&attachment.ifname) {
@@ -139,7 +133,7 @@ impl Driver {
             let partner = host_config.network_mode.strip_prefix("container:");
             let is_refused = state.error.contains(LATER)
                 || state.error.contains(&*socket)
-                || state.error.replace('-', " ").contains(NO_PARTNER)
+                || state.error.replace('-', " ").contains(SHARED_NETWORK_DOWN)
                     && started.iter().any(|it| Some(it.as_str()) == partner);
             if !is_refused
                 || state.running
@@ -147,16 +141,15 @@ impl Driver {
             {
                 continue;
             }
+            let name = container.name();
             match self.docker.start(&container.id).await {
                 Ok(()) => info!(
-                    container = container.name(),
+                    container = name,
                     "started a container that Docker could not connect before"
                 ),
-                Err(error) => {
-                    warn!(container = container.name(), %error, "cannot start a container")
-                }
+                Err(error) => warn!(container = name, %error, "cannot start a container"),
             }
-            started.extend([container.id.clone(), container.name().to_owned()]);
+            started.extend([container.id.clone(), name.to_owned()]);
         }
         Ok(())
     }

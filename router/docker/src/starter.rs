@@ -1,27 +1,27 @@
 //! Finds out for which container Docker requests an address, so that it gets the one that it had before.
 //!
-//! Before version 29, Docker does not say. But it holds the lock of a container while it starts it. So of all containers that
-//! do not run, the one that cannot be inspected is starting. If there are several, each could be the one that asks. It then gets
-//! a new address, and never that of another.
+//! Before version 29, Docker does not name the container. But it holds the lock of a container while it starts it. So
+//! of all containers that do not run, the one that cannot be inspected is starting. If several are locked, the request
+//! could be for any of them. The container then gets a new address, and never that of another container.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use tokio::time::sleep;
-use weft_api::attach::AttachmentQuery;
 use weft_api::container::KeptAddress;
 use weft_api::path;
 
 use crate::api::{Container, Network};
 use crate::{Driver, Outcome};
 
-/// The last container that has not answered counts as locked after this time and two other answers of Docker, which take
-/// longer on a busy host. An answer takes about a millisecond.
-const LAST_PATIENCE: Duration = Duration::from_millis(5);
+/// The time for which the only remaining `inspect` call may stay unanswered before its container counts as locked.
+/// Docker must also answer two other calls first, which extends the wait on a busy host. A call takes about a
+/// millisecond.
+const LAST_LOCK_TIMEOUT: Duration = Duration::from_millis(5);
 
-/// The time after which containers count as locked if several have not answered.
-const PATIENCE: Duration = Duration::from_millis(250);
+/// The same time if several `inspect` calls are unanswered.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The number of containers that are inspected at once.
 const AT_ONCE: usize = 16;
@@ -59,17 +59,17 @@ impl Driver {
             }
         }
         if locked.len() > 1 {
-            // These have their addresses already, unless they need more.
-            for attached in self.daemon.attachments(&AttachmentQuery::default()).await? {
+            // Attached containers already have their addresses, so the request is probably not for them.
+            for attached in self.attachments().await? {
                 locked.remove(&attached.container);
             }
         }
         Ok(locked.pop_first().map(|(_, it)| it).filter(|it| locked.is_empty() && is_known(it)))
     }
 
-    /// Waits for as long as this number of containers needs to answer, unless they are locked.
+    /// Waits for as long as Docker needs to inspect this number of containers if none of them is locked.
     async fn wait_for_answers(&self, containers: usize) -> Outcome<()> {
-        sleep(if containers == 1 { LAST_PATIENCE } else { PATIENCE }).await;
+        sleep(if containers == 1 { LAST_LOCK_TIMEOUT } else { LOCK_TIMEOUT }).await;
         for _ in 0..2 {
             self.docker.networks().await?;
         }
