@@ -29,8 +29,7 @@ impl Local for Daemon {
     }
 
     fn reset(&self, data_dir: &Path, force: bool) -> Result<(Option<PeerName>, PeerName), String> {
-        let reset = daemon::reset_data_dir(data_dir, force).map_err(|error| error.to_string())?;
-        Ok((reset.former, reset.name))
+        daemon::reset_data_dir(data_dir, force).map_err(|error| error.to_string())
     }
 
     fn uninstall<'a>(

@@ -4,8 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kube::config::{InClusterError, Kubeconfig, KubeconfigError};
+use kube::config::Kubeconfig;
 use kube::{Client, Config};
+use weft_api::diagnosis::Diagnosis;
+
+use crate::failure::chain;
 
 /// The source of the API server's address and of the credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,71 +46,45 @@ const READ_TIMEOUT: Duration = Duration::from_secs(55);
 /// The directory in which the kubelet mounts a service account.
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// The reason that the client cannot start. Nothing has been started, and waiting does not help. An
-/// API server that cannot be reached is not such an error.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum StartError {
-    /// The kubeconfig does not exist, cannot be read, or is invalid.
-    #[error("kubeconfig {}: {}: set --kubeconfig to a file whose current context has a cluster and a user", path.display(), crate::problem::chain(source))]
-    Kubeconfig {
-        /// The file.
-        path: PathBuf,
-        /// The error.
-        source: KubeconfigError,
-    },
-    /// No service account is mounted, or the API server's Service is unknown.
-    #[error("no service account in {SERVICE_ACCOUNT}: {}: run weft in a Pod with a service account, or set --kubeconfig", crate::problem::chain(.0))]
-    ServiceAccount(#[source] InClusterError),
-    /// [`Settings::server`] is not a valid URL.
-    #[error("{url:?} is not the URL of an API server ({why}): write it as https://ADDRESS:PORT")]
-    Server {
-        /// The URL as configured.
-        url: String,
-        /// The error.
-        why: String,
-    },
-    /// The configured keys, certificates or tokens cannot be used.
-    #[error(
-        "the credentials for the API server cannot be used: {}: check {from} and the files that it \
-         names",
-        crate::problem::chain(source)
-    )]
-    Credentials {
-        /// The file or directory of the credentials.
-        from: String,
-        /// The error.
-        source: kube::Error,
-    },
-    /// [`crate::Kubernetes::start`] was called outside a tokio runtime.
-    #[error("the Kubernetes client must be started inside a tokio runtime")]
-    NoRuntime,
+/// Creates clients. Each client has its own connections and reads the credential files again. Waiting does not solve
+/// its errors. An API server that cannot be reached is not such an error.
+pub(crate) type Dial = Arc<dyn Fn() -> Result<Client, Diagnosis> + Send + Sync>;
+
+/// Returns a function that creates clients, after checking that it can create one. Both must be called on a tokio
+/// runtime.
+pub(crate) fn dial(access: Access, server: Option<String>) -> Result<Dial, Diagnosis> {
+    connect(&access, server.as_deref())?;
+    Ok(Arc::new(move || connect(&access, server.as_deref())))
 }
 
-/// Creates clients. Each client has its own connections and reads the credential files again.
-pub(crate) type Dial = Arc<dyn Fn() -> Result<Client, StartError> + Send + Sync>;
-
-/// Returns a function that creates clients. Both must be called on a tokio runtime.
-pub(crate) fn dial(access: Access, server: Option<String>) -> Dial {
-    Arc::new(move || connect(&access, server.as_deref()))
-}
-
-fn connect(access: &Access, server: Option<&str>) -> Result<Client, StartError> {
+fn connect(access: &Access, server: Option<&str>) -> Result<Client, Diagnosis> {
     // More than one rustls provider may be compiled in, and then rustls panics unless one is
     // chosen. This call fails if one has already been chosen.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let (mut config, from) = match access {
         Access::Kubeconfig(path) => {
             let read = || Config::try_from(Kubeconfig::read_from(path)?);
-            let config =
-                read().map_err(|source| StartError::Kubeconfig { path: path.clone(), source })?;
+            let config = read().map_err(|error| {
+                let fix =
+                    "set --kubeconfig to a file whose current context has a cluster and a user";
+                Diagnosis::new(format!("kubeconfig {}: {}", path.display(), chain(&error)))
+                    .advise(fix)
+            })?;
             (config, path.display().to_string())
         }
         // If the URL is configured, the environment variables with the address are not needed.
         Access::InCluster => {
             let config =
                 if server.is_some() { Config::incluster_dns() } else { Config::incluster_env() };
-            (config.map_err(StartError::ServiceAccount)?, SERVICE_ACCOUNT.to_owned())
+            let config = config.map_err(|error| {
+                Diagnosis::new(format!(
+                    "no service account in {SERVICE_ACCOUNT}: {}",
+                    chain(&error)
+                ))
+                .advise("run weft in a Pod with a service account")
+                .advise("set --kubeconfig")
+            })?;
+            (config, SERVICE_ACCOUNT.to_owned())
         }
     };
     if let Some(url) = server {
@@ -120,18 +97,24 @@ fn connect(access: &Access, server: Option<&str>) -> Result<Client, StartError> 
     config.reset_reader_on_write = true;
     // The watches must see every failed attempt, and choose the delay themselves.
     config.default_retry = false;
-    Client::try_from(config).map_err(|source| StartError::Credentials { from, source })
+    Client::try_from(config).map_err(|error| {
+        let cause = format!("the credentials for the API server cannot be used: {}", chain(&error));
+        Diagnosis::new(cause).advise(format!("check {from} and the files that it names"))
+    })
 }
 
-fn parse_server(url: &str) -> Result<http::Uri, StartError> {
-    let wrong = |why: String| StartError::Server { url: url.to_owned(), why };
-    let uri: http::Uri = url.parse().map_err(|e: http::uri::InvalidUri| wrong(e.to_string()))?;
+fn parse_server(url: &str) -> Result<http::Uri, Diagnosis> {
+    let wrong = |why: &str| {
+        Diagnosis::new(format!("{url:?} is not the URL of an API server ({why})"))
+            .advise("write it as https://ADDRESS:PORT")
+    };
+    let uri: http::Uri = url.parse().map_err(|e: http::uri::InvalidUri| wrong(&e.to_string()))?;
     // Without TLS the token could be read on the network.
     if uri.scheme() != Some(&http::uri::Scheme::HTTPS) {
-        return Err(wrong("not https".to_owned()));
+        return Err(wrong("not https"));
     }
     if uri.host().is_none_or(str::is_empty) {
-        return Err(wrong("no host".to_owned()));
+        return Err(wrong("no host"));
     }
     Ok(uri)
 }

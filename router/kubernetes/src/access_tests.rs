@@ -1,6 +1,6 @@
 use std::path::PathBuf;
 
-use super::{StartError, connect};
+use super::connect;
 use crate::Access;
 
 const KUBECONFIG: &str = r#"{"apiVersion":"v1","kind":"Config","current-context":"c",
@@ -57,7 +57,7 @@ async fn missing_service_account_is_reported() {
     let Err(error) = connect(&Access::InCluster, Some("https://192.0.2.1:6443")) else {
         panic!("there is a service account where this test runs")
     };
-    assert!(matches!(error, StartError::ServiceAccount(_)));
+    assert_eq!(error.fixes.len(), 2, "{error}");
     let text = error.to_string();
     assert!(
         text.starts_with("no service account in /var/run/secrets/kubernetes.io/serviceaccount: "),

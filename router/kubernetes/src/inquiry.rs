@@ -1,4 +1,4 @@
-//! Single requests to the API server, for what is needed before a node starts or hardly ever changes.
+//! Single requests to the API server, for data that a node needs before it starts, or that rarely changes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,19 +6,20 @@ use std::time::Duration;
 use ipnet::IpNet;
 use serde_json::Value;
 use tokio::sync::mpsc;
+use weft_api::diagnosis::Diagnosis;
 
-use crate::access::{self, Access, Dial, StartError};
+use crate::access::{self, Access, Dial};
 use crate::node::{RANGES_ANNOTATION, annotation};
-use crate::publish::{Outcome, send};
-use crate::{ClusterRanges, Event, PEER_ANNOTATION, Rollout, problem};
+use crate::publish::send;
+use crate::{ClusterRanges, Event, PEER_ANNOTATION, Rollout, failure};
 
 /// The time after which the cluster's ranges are read again, and the same after a failure.
 const RANGES_INTERVAL: Duration = Duration::from_secs(300);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Asks the API server. Errors are text for the operator.
+/// A client for single requests to the API server.
 pub struct Inquiry {
-    dial: Dial,
+    pub(crate) dial: Dial,
 }
 
 /// The ranges of the mesh according to the other Nodes.
@@ -36,22 +37,16 @@ impl Inquiry {
     /// Checks the credentials, and sends nothing. It must be called on a tokio runtime.
     ///
     /// # Errors
-    /// See [`StartError`].
-    pub fn new(access: Access, server: Option<String>) -> Result<Self, StartError> {
-        let dial = access::dial(access, server);
-        dial()?;
-        Ok(Self::with(dial))
-    }
-
-    pub(crate) fn with(dial: Dial) -> Self {
-        Self { dial }
+    /// The configuration or the credentials cannot be used.
+    pub fn new(access: Access, server: Option<String>) -> Result<Self, Diagnosis> {
+        Ok(Self { dial: access::dial(access, server)? })
     }
 
     /// Returns the ranges with which the cluster was configured.
     ///
     /// # Errors
     /// The API server does not answer.
-    pub async fn cluster_ranges(&self) -> Result<ClusterRanges, String> {
+    pub async fn cluster_ranges(&self) -> Result<ClusterRanges, Diagnosis> {
         let maps = "/api/v1/namespaces/kube-system/configmaps";
         let kubeadm = self.get_optional(&format!("{maps}/kubeadm-config")).await?;
         let proxy = self.get_optional(&format!("{maps}/kube-proxy")).await?;
@@ -63,10 +58,9 @@ impl Inquiry {
     ///
     /// # Errors
     /// The API server does not answer, or refuses.
-    pub async fn cluster(&self) -> Result<Option<String>, String> {
-        let list = self
-            .list("/api/v1/namespaces?fieldSelector=metadata.name%3Dkube-system", "namespaces")
-            .await?;
+    pub async fn cluster(&self) -> Result<Option<String>, Diagnosis> {
+        let path = "/api/v1/namespaces?fieldSelector=metadata.name%3Dkube-system";
+        let list = self.list(path, "namespaces").await?;
         Ok(list["items"][0]["metadata"]["uid"].as_str().map(str::to_owned))
     }
 
@@ -74,7 +68,7 @@ impl Inquiry {
     ///
     /// # Errors
     /// The API server does not answer, or refuses.
-    pub async fn mesh_ranges(&self, own: &str) -> Result<MeshRanges, String> {
+    pub async fn mesh_ranges(&self, own: &str) -> Result<MeshRanges, Diagnosis> {
         Ok(mesh_ranges(&self.list("/api/v1/nodes", "nodes").await?, own))
     }
 
@@ -82,7 +76,7 @@ impl Inquiry {
     ///
     /// # Errors
     /// The API server does not answer, or refuses.
-    pub async fn rollout(&self, namespace: &str, pod: &str) -> Result<Rollout, String> {
+    pub async fn rollout(&self, namespace: &str, pod: &str) -> Result<Rollout, Diagnosis> {
         let selector = "labelSelector=app.kubernetes.io%2Fname%3Dweft";
         let pods =
             self.list(&format!("/api/v1/namespaces/{namespace}/pods?{selector}"), "pods").await?;
@@ -90,7 +84,7 @@ impl Inquiry {
     }
 
     /// Reports the cluster's ranges until the receiver is dropped. The watches report failures.
-    pub(crate) async fn follow_ranges(self, events: mpsc::Sender<Event>) {
+    pub(crate) async fn poll_ranges(self, events: mpsc::Sender<Event>) {
         let mut reported = ClusterRanges::default();
         loop {
             let found = self.cluster_ranges().await;
@@ -105,27 +99,25 @@ impl Inquiry {
         }
     }
 
-    async fn list(&self, path: &str, resource: &str) -> Result<Value, String> {
-        self.get(path).await?.map_err(|error| problem::from_request(&error, "list", resource).why)
+    async fn list(&self, path: &str, resource: &str) -> Result<Value, Diagnosis> {
+        self.get(path)
+            .await?
+            .map_err(|error| failure::from_request(&error, "list", resource).diagnosis)
     }
 
-    /// Returns `null` for what this cluster lacks, or does not let the daemon read.
-    async fn get_optional(&self, path: &str) -> Result<Value, String> {
+    /// Returns an object, or `null` if it does not exist or the daemon may not read it.
+    async fn get_optional(&self, path: &str) -> Result<Value, Diagnosis> {
         match self.get(path).await? {
             Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(Value::Null),
-            found => found.map_err(|error| problem::from_request(&error, "get", path).why),
+            found => found.map_err(|error| failure::from_request(&error, "get", path).diagnosis),
         }
     }
 
-    async fn get(&self, path: &str) -> Result<kube::Result<Value>, String> {
-        let client = (self.dial)().map_err(|error| error.to_string())?;
+    async fn get(&self, path: &str) -> Result<kube::Result<Value>, Diagnosis> {
+        let client = (self.dial)()?;
         let request =
             http::Request::get(path).body(Vec::new()).map_err(|error| error.to_string())?;
-        match send(client.request(request)).await {
-            Outcome::Done(value) => Ok(Ok(value)),
-            Outcome::Refused(error) => Ok(Err(error)),
-            Outcome::Timeout => Err(problem::no_response()),
-        }
+        send(client.request(request)).await
     }
 }
 
@@ -151,12 +143,8 @@ fn mesh_ranges(nodes: &Value, own: &str) -> MeshRanges {
 fn cluster_ranges(kubeadm: &Value, proxy: &Value, services: &Value) -> ClusterRanges {
     let (kubeadm, proxy) =
         (&kubeadm["data"]["ClusterConfiguration"], &proxy["data"]["config.conf"]);
-    let ranges = |text: &str| {
-        text.split(',')
-            .filter_map(|it| it.trim().parse::<IpNet>().ok())
-            .map(|it| it.trunc())
-            .collect()
-    };
+    let parse = |range: &str| Some(range.trim().parse::<IpNet>().ok()?.trunc());
+    let ranges = |text: &str| text.split(',').filter_map(parse).collect();
     let listed = items(services).iter().filter_map(|it| it["spec"]["cidrs"].as_array()).flatten();
     let listed: Vec<IpNet> = listed.filter_map(|it| it.as_str()?.parse().ok()).collect();
     let goes_by_range = matches!(setting(proxy, "detectLocalMode"), "" | "ClusterCIDR");

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use weft_api::diagnosis::Diagnosis;
 
-use crate::access::{self, Dial};
+use crate::access;
 use crate::publish::{self, Identity, StatusQueue};
-use crate::{Event, Inquiry, Resource, Settings, StartError, StatusUpdate};
+use crate::{Event, Inquiry, Resource, Settings, StatusUpdate};
 
 /// The tasks that watch the API server and publish to it. They end when this or the receiver of the
 /// events is dropped.
@@ -15,7 +16,7 @@ use crate::{Event, Inquiry, Resource, Settings, StartError, StatusUpdate};
 pub struct Kubernetes {
     queue: Arc<StatusQueue>,
     /// Dropping the set ends the tasks.
-    tasks: JoinSet<()>,
+    _tasks: JoinSet<()>,
 }
 
 impl Kubernetes {
@@ -26,38 +27,24 @@ impl Kubernetes {
     ///
     /// # Errors
     ///
-    /// [`StartError`] for problems that waiting cannot solve; then nothing has been started.
-    pub fn start(settings: Settings, events: mpsc::Sender<Event>) -> Result<Self, StartError> {
+    /// The configuration or the credentials cannot be used. Nothing has been started.
+    pub fn start(settings: Settings, events: mpsc::Sender<Event>) -> Result<Self, Diagnosis> {
         if tokio::runtime::Handle::try_current().is_err() {
-            return Err(StartError::NoRuntime);
+            return Err("the Kubernetes client must be started inside a tokio runtime".into());
         }
-        let dial = access::dial(settings.access.clone(), settings.server.clone());
-        // Creating a client here only checks that the configuration is usable.
-        dial()?;
-        let ranges = Inquiry::with(dial.clone()).follow_ranges(events.clone());
-        let mut running = Self::run(settings, dial, events);
-        running.tasks.spawn(ranges);
-        Ok(running)
-    }
-
-    fn run(settings: Settings, dial: Dial, events: mpsc::Sender<Event>) -> Self {
-        let Settings { node, peer, ranges, .. } = settings;
+        let Settings { access, server, node, peer, ranges } = settings;
+        let dial = access::dial(access, server)?;
         let queue = Arc::new(StatusQueue::default());
         let (own, seen) = watch::channel(None);
         let mut tasks = JoinSet::new();
         for resource in Resource::ALL {
-            let watch = crate::watch::run(
-                resource,
-                node.clone(),
-                dial.clone(),
-                events.clone(),
-                own.clone(),
-            );
-            tasks.spawn(watch);
+            let (node, dial) = (node.clone(), dial.clone());
+            tasks.spawn(crate::watch::run(resource, node, dial, events.clone(), own.clone()));
         }
+        tasks.spawn(Inquiry { dial: dial.clone() }.poll_ranges(events.clone()));
         let identity = Identity { node, peer, ranges };
         tasks.spawn(publish::run(identity, dial, queue.clone(), seen, events));
-        Self { queue, tasks }
+        Ok(Self { queue, _tasks: tasks })
     }
 
     /// Publishes an update as soon as possible. Never blocks. Only the latest update of each kind

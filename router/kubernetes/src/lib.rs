@@ -36,6 +36,7 @@
 
 mod access;
 mod backoff;
+mod failure;
 #[cfg(test)]
 mod fake;
 mod inquiry;
@@ -43,13 +44,12 @@ mod kubernetes;
 mod node;
 mod objects;
 mod pending;
-mod problem;
 mod publish;
 mod rollout;
 mod watch;
 mod watch_counter;
 
-pub use access::{Access, Settings, StartError};
+pub use access::{Access, Settings};
 pub use inquiry::{Inquiry, MeshRanges};
 pub use kubernetes::Kubernetes;
 pub use rollout::Rollout;

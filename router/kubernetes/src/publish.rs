@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 use tracing::instrument::WithSubscriber as _;
+use weft_api::diagnosis::Diagnosis;
 use weft_api::problem::Problem;
 use weft_rate::Backoff;
 
@@ -20,7 +21,7 @@ use crate::node::{CONDITION, Condition, OwnNode, PROBLEM_CONDITION, RANGES_ANNOT
 use crate::objects::api_resource;
 use crate::pending::{NodeStatus, ObjectWarning, PendingUpdates};
 use crate::{Event, Resource, StatusUpdate};
-use crate::{PEER_ANNOTATION, problem};
+use crate::{PEER_ANNOTATION, failure};
 
 /// The time limit for a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -77,7 +78,7 @@ pub(crate) async fn run(
             Err(why) => {
                 // The next client reads renewed credentials.
                 publisher.client = None;
-                (Some(why), Some(next_delay(&mut backoff)))
+                (Some(why.to_string()), Some(next_delay(&mut backoff)))
             }
         };
         let failed = problem.is_some();
@@ -133,7 +134,7 @@ impl Publisher {
         &mut self,
         queue: &StatusQueue,
         seen: Option<&OwnNode>,
-    ) -> Result<Option<Duration>, String> {
+    ) -> Result<Option<Duration>, Diagnosis> {
         // Both are tried, because the permission may be missing for only one of them.
         let next_check = self.publish_node_status(queue, seen).await;
         let warned = self.publish_warnings(queue).await;
@@ -145,7 +146,7 @@ impl Publisher {
         &mut self,
         queue: &StatusQueue,
         seen: Option<&OwnNode>,
-    ) -> Result<Option<Duration>, String> {
+    ) -> Result<Option<Duration>, Diagnosis> {
         let wanted = queue.with(|pending| self.wanted(pending));
         if wanted == OwnNode::default() {
             return Ok(None);
@@ -157,7 +158,7 @@ impl Publisher {
         self.patch(wanted, seen).await.map(|()| None)
     }
 
-    async fn publish_warnings(&mut self, queue: &StatusQueue) -> Result<(), String> {
+    async fn publish_warnings(&mut self, queue: &StatusQueue) -> Result<(), Diagnosis> {
         while let Some(warning) = queue.with(|pending| pending.warning().cloned()) {
             if let Err(why) = self.publish_warning(&warning).await {
                 queue.with(|pending| pending.postpone(&warning));
@@ -190,7 +191,7 @@ impl Publisher {
         }
     }
 
-    async fn patch(&mut self, wanted: OwnNode, seen: Option<&OwnNode>) -> Result<(), String> {
+    async fn patch(&mut self, wanted: OwnNode, seen: Option<&OwnNode>) -> Result<(), Diagnosis> {
         let kind = api_resource(Resource::Nodes);
         let api: Api<DynamicObject> = Api::all_with(self.client()?, &kind);
         let patch = Patch::Strategic(node_status_patch(&wanted, seen, Timestamp::now()));
@@ -198,48 +199,43 @@ impl Publisher {
             PatchParams { field_manager: Some(COMPONENT.to_owned()), ..PatchParams::default() };
         let node = self.identity.node.clone();
         let request = api.patch_status(&node, &parameters, &patch);
-        match send(request).await {
-            Outcome::Done(_) => {
+        match send(request).await? {
+            Ok(_) => {
                 self.published = Some((wanted, Instant::now()));
                 Ok(())
             }
-            Outcome::Timeout => Err(problem::no_response()),
-            Outcome::Refused(kube::Error::Api(status)) if status.code == 404 => Err(format!(
-                "Node {node} does not exist: set --kubernetes-node to the name of this node's Node \
-                 object, or restart its kubelet, which creates the object"
-            )),
-            Outcome::Refused(error) => {
-                Err(problem::from_request(&error, "patch", "nodes/status").why)
+
+            Err(kube::Error::Api(status)) if status.code == 404 => {
+                Err(Diagnosis::new(format!("Node {node} does not exist"))
+                    .advise("set --kubernetes-node to the name of this node's Node object")
+                    .advise("restart its kubelet, which creates the object"))
             }
+            Err(error) => Err(failure::from_request(&error, "patch", "nodes/status").diagnosis),
         }
     }
 
     /// Publishes an Event. Also succeeds if the Event can never be published.
-    async fn publish_warning(&mut self, warning: &ObjectWarning) -> Result<(), String> {
+    async fn publish_warning(&mut self, warning: &ObjectWarning) -> Result<(), Diagnosis> {
         let kind = ApiResource::erase::<core::Event>(&());
         let event = event(warning, &self.identity.node, Timestamp::now());
-        let event: DynamicObject = match serde_json::from_value(event) {
-            Ok(event) => event,
-            Err(error) => return Err(format!("cannot encode an Event: {error}")),
-        };
+        let event: DynamicObject = serde_json::from_value(event)
+            .map_err(|error| format!("cannot encode an Event: {error}"))?;
         let namespace = event.metadata.namespace.clone().unwrap_or_default();
         let api: Api<DynamicObject> = Api::namespaced_with(self.client()?, &namespace, &kind);
-        match send(api.create(&PostParams::default(), &event)).await {
-            Outcome::Done(_) => Ok(()),
-            Outcome::Timeout => Err(problem::no_response()),
-            Outcome::Refused(kube::Error::Api(status)) if needs_no_retry(&status) => {
+        match send(api.create(&PostParams::default(), &event)).await? {
+            Ok(_) => Ok(()),
+
+            Err(kube::Error::Api(status)) if needs_no_retry(&status) => {
                 tracing::debug!(object = warning.id.name, reason = status.message, "Event dropped");
                 Ok(())
             }
-            Outcome::Refused(error) => Err(problem::from_request(&error, "create", "events").why),
+            Err(error) => Err(failure::from_request(&error, "create", "events").diagnosis),
         }
     }
 
-    fn client(&mut self) -> Result<Client, String> {
-        if self.client.is_none() {
-            self.client = Some((self.dial)().map_err(|error| error.to_string())?);
-        }
-        self.client.clone().ok_or_else(problem::no_response)
+    fn client(&mut self) -> Result<Client, Diagnosis> {
+        let client = self.client.take().map_or_else(&*self.dial, Ok)?;
+        Ok(self.client.insert(client).clone())
     }
 }
 
@@ -251,20 +247,12 @@ fn needs_no_retry(status: &kube::core::Status) -> bool {
     terminating || matches!(status.code, 400 | 404 | 409 | 413 | 422)
 }
 
-pub(crate) enum Outcome<T> {
-    Done(T),
-    Refused(kube::Error),
-    Timeout,
-}
-
-pub(crate) async fn send<T>(request: impl Future<Output = kube::Result<T>>) -> Outcome<T> {
-    match tokio::time::timeout(REQUEST_TIMEOUT, request.with_subscriber(tracing::Dispatch::none()))
-        .await
-    {
-        Ok(Ok(reply)) => Outcome::Done(reply),
-        Ok(Err(error)) => Outcome::Refused(error),
-        Err(_) => Outcome::Timeout,
-    }
+/// Sends a request without kube's log messages. The outer error is a timeout.
+pub(crate) async fn send<T>(
+    request: impl Future<Output = kube::Result<T>>,
+) -> Result<kube::Result<T>, Diagnosis> {
+    let request = request.with_subscriber(tracing::Dispatch::none());
+    tokio::time::timeout(REQUEST_TIMEOUT, request).await.map_err(|_| failure::no_response())
 }
 
 /// Creates a strategic merge patch. It merges conditions by type, so it does not touch other
@@ -297,11 +285,8 @@ fn node_status_patch(wanted: &OwnNode, seen: Option<&OwnNode>, now: Timestamp) -
 fn network_condition(node_status: &NodeStatus) -> Condition {
     let (status, reason) =
         if node_status.up { ("False", "WeftIsUp") } else { ("True", "WeftIsNotReady") };
-    Condition {
-        status: status.to_owned(),
-        reason: reason.to_owned(),
-        message: node_status.message.clone(),
-    }
+    let message = node_status.message.clone();
+    Condition { status: status.to_owned(), reason: reason.to_owned(), message }
 }
 
 /// Returns a condition whose reason is the codes of the problems.
@@ -320,26 +305,19 @@ fn problem_condition(problems: &[Problem]) -> Condition {
 /// create only one Event.
 fn event(warning: &ObjectWarning, node: &str, now: Timestamp) -> Value {
     let now = now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-    let kind = api_resource(warning.resource);
+    let (kind, id) = (api_resource(warning.resource), &warning.id);
     let uid = warning.uid.as_deref().unwrap_or_default();
-    let digest = fnv(&[
-        kind.kind.as_str(),
-        &warning.id.namespace,
-        &warning.id.name,
-        uid,
-        warning.reason,
-        &warning.message,
-    ]);
+    let digest = fnv(&[&kind.kind, &id.namespace, &id.name, uid, warning.reason, &warning.message]);
     // With the digest, the name stays below 253 characters. A shortened name must end with a valid
     // character.
-    let stem: String = warning.id.name.chars().take(230).collect();
+    let stem: String = id.name.chars().take(230).collect();
     let stem = stem.trim_end_matches(['.', '-']);
     // Events on objects without a namespace belong to the namespace `default`.
-    let namespace = if warning.id.namespace.is_empty() { "default" } else { &warning.id.namespace };
+    let namespace = if id.namespace.is_empty() { "default" } else { &id.namespace };
     let mut regarding =
-        json!({ "apiVersion": kind.api_version, "kind": kind.kind, "name": warning.id.name });
-    if !warning.id.namespace.is_empty() {
-        regarding["namespace"] = json!(warning.id.namespace);
+        json!({ "apiVersion": kind.api_version, "kind": kind.kind, "name": id.name });
+    if !id.namespace.is_empty() {
+        regarding["namespace"] = json!(id.namespace);
     }
     if let Some(uid) = &warning.uid {
         regarding["uid"] = json!(uid);

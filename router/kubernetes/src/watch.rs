@@ -12,9 +12,9 @@ use weft_rate::Backoff;
 
 use crate::access::Dial;
 use crate::backoff::next_delay;
+use crate::failure::{self, Failure, Recovery};
 use crate::node::{self, Nodes, OwnNode};
 use crate::objects::objects;
-use crate::problem::{self, Problem, Recovery};
 use crate::watch_counter::count_watches;
 use crate::{Event, Object, Resource};
 
@@ -84,11 +84,7 @@ impl Watch {
     async fn session(&mut self, dial: &Dial) -> Result<(), Closed> {
         let (client, mut opened) = match dial() {
             Ok(client) => count_watches(client),
-            Err(error) => {
-                let why = error.to_string();
-                let problem = Problem { why, answered: true, recovery: Recovery::Relist };
-                return self.handle_failure(problem).await;
-            }
+            Err(error) => return self.handle_failure(Failure::lasting(error)).await,
         };
         let mut stream = objects(self.resource, client, &self.node);
         loop {
@@ -111,9 +107,9 @@ impl Watch {
             match item {
                 Some(Ok(event)) => self.handle_event(event).await?,
                 Some(Err(error)) => {
-                    let problem = problem::from_watch(&error, self.resource.as_str());
-                    let recovery = problem.recovery;
-                    self.handle_failure(problem).await?;
+                    let failure = failure::from_watch(&error, self.resource.as_str());
+                    let recovery = failure.recovery;
+                    self.handle_failure(failure).await?;
                     if recovery != Recovery::Resume {
                         return Ok(());
                     }
@@ -209,29 +205,22 @@ impl Watch {
     }
 
     /// Reports a failure if it is worth reporting, and waits before the next attempt.
-    async fn handle_failure(&mut self, problem: Problem) -> Result<(), Closed> {
+    async fn handle_failure(&mut self, failure: Failure) -> Result<(), Closed> {
         self.clear_list();
         self.failures += 1;
         if self.working_since.take().is_some_and(|since| since.elapsed() >= SETTLED) {
             self.backoff.reset();
         }
-        let Problem { why, answered, recovery } = problem;
+        let Failure { diagnosis, answered, recovery } = failure;
+        let (resource, why) = (self.resource.as_str(), diagnosis.to_string());
         // A broken connection is normal, and it is only reported if the next attempt fails too.
-        let passing = self.health == Health::Watching && self.failures == 1 && !answered;
-        if passing || recovery == Recovery::Expired {
-            tracing::debug!(
-                resource = self.resource.as_str(),
-                reason = why,
-                "restarting a watch of the Kubernetes API"
-            );
+        let is_transient = self.health == Health::Watching && self.failures == 1 && !answered;
+        if is_transient || recovery == Recovery::Expired {
+            tracing::debug!(resource, reason = why, "restarting a watch of the Kubernetes API");
         } else {
             let health = Health::Failing { why: why.clone(), answered };
             if self.health != health {
-                tracing::warn!(
-                    resource = self.resource.as_str(),
-                    reason = why,
-                    "a watch of the Kubernetes API failed"
-                );
+                tracing::warn!(resource, reason = why, "a watch of the Kubernetes API failed");
                 self.health = health;
                 self.send(Event::Failing { resource: self.resource, why, answered }).await?;
             }

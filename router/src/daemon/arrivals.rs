@@ -1,4 +1,5 @@
-//! Hands the gateways of flows to the next daemon, in a file beside the control socket. Like the flows, it ends with a reboot.
+//! Saves the gateway of each flow for the next daemon, in a file next to the control socket. The file disappears with a
+//! reboot, as the flows do.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -28,7 +29,7 @@ impl SavedArrivals {
         Self { table: Arc::new(table), path, saved }
     }
 
-    /// Updates the file. It exists only while a flow can have more than one way.
+    /// Updates the file. It exists only while a flow can use more than one gateway.
     pub(super) fn save(&mut self, networks: &Networks) {
         let has_choice = networks.forwarding().gateways.iter().any(|it| it.all.len() > 1)
             || !networks.state().returns.is_empty();

@@ -31,9 +31,14 @@ impl Clock {
 
     /// Returns the number of milliseconds since the Unix epoch, for the timestamps of objects. Returns 0 if the system
     /// clock is set to an earlier time.
-    pub(super) fn millis_of_day() -> u64 {
+    pub(super) fn unix_millis() -> u64 {
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         since.ok().and_then(|since| u64::try_from(since.as_millis()).ok()).unwrap_or(0)
+    }
+
+    /// Returns the number of seconds since the Unix epoch.
+    pub(super) fn unix_seconds() -> u64 {
+        Self::unix_millis() / 1000
     }
 
     /// Blocks this thread until the future is ready, and returns its result. Returns `None` at the deadline.

@@ -51,7 +51,7 @@ pub(super) struct Components {
     pub(super) permits: Arc<Permits>,
     pub(super) history: History,
     pub(super) docker_backlog: weft_docker::Backlog,
-    /// The reset that the engine ordered. It follows when the node has stopped.
+    /// The reset that the engine requested. It is executed when the node has stopped.
     pub(super) reset: Option<Reset>,
 }
 
@@ -59,30 +59,13 @@ impl Components {
     /// Passes the current wall-clock time to the engine, because the operator may have changed it.
     pub(super) fn update_wall_clock(&mut self) {
         let now = self.clock.now();
-        self.engine.set_clock(Clock::millis_of_day(), now);
+        self.engine.set_clock(Clock::unix_millis(), now);
     }
 
-    /// Executes the outputs of the engine in their order.
-    pub(super) fn execute_outputs(&mut self) {
-        let Components {
-            clock,
-            engine,
-            links,
-            dataplane,
-            writer,
-            tables,
-            arrivals,
-            default_port,
-            name,
-            ranges,
-            host,
-            routing,
-            enforcer,
-            dns,
-            kubernetes,
-            reset,
-            ..
-        } = self;
+    /// Passes the engine's paths, keys and trust to the data plane, the links and the DNS server. Returns whether the
+    /// forwarding tables have changed.
+    fn update_tables(&mut self) -> bool {
+        let Self { clock, engine, links, routing, .. } = self;
         engine.settle(clock.now());
         let mut paths_changed = engine.take_tables_changed();
         if paths_changed {
@@ -98,8 +81,9 @@ impl Components {
         // Both calls reset their flag, so neither may be skipped.
         paths_changed |= engine.take_tables_changed() | links.take_keys_changed();
         if paths_changed {
-            tables.store(Arc::new(tables::build(*name, ranges, engine, links, &arrivals.table)));
-            dataplane.send_held();
+            let built = tables::build(self.name, &self.ranges, engine, links, &self.arrivals.table);
+            self.tables.store(Arc::new(built));
+            self.dataplane.send_held();
             let paths = engine.mesh.paths();
             let linked = engine.mesh.links().map(|(peer, link)| {
                 let selected = paths.selected(peer);
@@ -108,10 +92,17 @@ impl Components {
             for id in links.set_paths(linked, paths.unlinked(), paths.streams()) {
                 engine.mesh.handle_stream_closed(id, "the TCP connection has ended", clock.now());
             }
-            if let Some(dns) = dns {
+            if let Some(dns) = &mut self.dns {
                 dns.set_directory(engine.directory());
             }
         }
+        paths_changed
+    }
+
+    /// Executes the outputs of the engine in their order.
+    pub(super) fn execute_outputs(&mut self) {
+        let mut paths_changed = self.update_tables();
+        let Self { clock, engine, links, dataplane, writer, host, routing, dns, .. } = self;
         if let Some(dns) = dns {
             dns.listen(engine.pods.host_addresses());
         }
@@ -120,7 +111,7 @@ impl Components {
             host.order(Order::Ports(ports));
         }
         if let Some(state) = engine.take_networks() {
-            host.order(Order::Networks(*default_port, state));
+            host.order(Order::Networks(self.default_port, state));
         }
         // Writes that the engine requests together are executed atomically. The engine holds back all outputs that
         // depend on them, so nothing here has to wait.
@@ -144,11 +135,8 @@ impl Components {
                     if is_inside(address, routing, engine) =>
                 {
                     let text = "this host routes the address through the mesh".to_owned();
-                    engine.mesh.handle_dial_failed(
-                        &endpoint,
-                        DialError { text, retry: Retry::Slow },
-                        clock.now(),
-                    );
+                    let error = DialError { text, retry: Retry::Slow };
+                    engine.mesh.handle_dial_failed(&endpoint, error, clock.now());
                 }
                 Output::Dial(endpoint) => links.dial(endpoint, Local::Routed),
                 // Only packets from the usual port escape the routes to announced networks.
@@ -177,15 +165,15 @@ impl Components {
                     if let Some(dns) = dns {
                         dns.set_pods(state.clone());
                     }
-                    enforcer.set(token, state);
+                    self.enforcer.set(token, state);
                     paths_changed = true;
                 }
-                Output::Kubernetes(word) => {
-                    if let Some(kubernetes) = kubernetes {
-                        kubernetes.publish(word);
+                Output::Kubernetes(update) => {
+                    if let Some(kubernetes) = &self.kubernetes {
+                        kubernetes.publish(update);
                     }
                 }
-                Output::Reset(order) => *reset = Some(order),
+                Output::Reset(reset) => self.reset = Some(reset),
                 Output::Reply(reply) => reply.send(),
             }
         }

@@ -3,51 +3,35 @@
 use std::collections::BTreeSet;
 use std::net::{Ipv6Addr, TcpListener};
 use std::num::NonZeroU8;
-use std::path::PathBuf;
 
+use weft_api::diagnosis::Diagnosis;
 use weft_config::Config;
 use weft_crypto::{Identity, JoinToken};
 use weft_engine::{Kind, SavedMembership, SavedPeers, SavedTargets};
 use weft_gossip::Trust;
 use weft_netio::udp;
 
-use super::error::LaunchError;
+use super::error::{LaunchError, status_port};
 use super::random::random;
 use super::store::{Store, StoreError, format0, read_identity};
 use super::{links, preflight};
-
-/// The host has not become a member.
-#[derive(Debug, thiserror::Error)]
-pub enum EnrolError {
-    /// A daemon uses the data directory. Nothing was changed.
-    #[error(
-        "weft is running, so this host is already a member of a mesh: see `weft status`; to join with the token \
-         instead, run `weft reset` and `systemctl stop weft` first"
-    )]
-    Running,
-    /// The data directory belongs to a member. Nothing was changed.
-    #[error(
-        "this host is already a member of a mesh, with its state in {0}: run `systemctl start weft`; to join with \
-         the token instead, run `weft reset` first"
-    )]
-    Member(PathBuf),
-    /// The daemon could not start on this host, or the token was not redeemed. Nothing was changed.
-    #[error(transparent)]
-    Launch(#[from] LaunchError),
-    /// The data directory cannot be used. If a write failed, the token is spent.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-}
 
 /// Makes the data directory that of a member. `config` is the configuration with which the daemon will start. Does nothing
 /// if the token has already admitted this host.
 ///
 /// # Errors
-/// See [`EnrolError`].
-pub async fn enrol(config: &Config, token: &JoinToken) -> Result<(), EnrolError> {
+/// The host is a member already, the daemon could not start on it, or the token was not redeemed: nothing was changed.
+/// If a write to the data directory fails, the token is spent.
+pub async fn enrol(config: &Config, token: &JoinToken) -> Result<(), LaunchError> {
     let dir = &config.data_dir;
     let store = match dir.exists().then(|| Store::open(dir)).transpose() {
-        Err(StoreError::Locked { .. }) => return Err(EnrolError::Running),
+        Err(StoreError::Locked { .. }) => {
+            let cause =
+                Diagnosis::new("weft is running, so this host is already a member of a mesh");
+            let fix = "see `weft status`; to join with the token instead, run `weft reset` and \
+                       `systemctl stop weft` first";
+            return Err(cause.advise(fix).into());
+        }
         store => store?,
     };
     let identity = read_identity(dir)?;
@@ -59,14 +43,17 @@ pub async fn enrol(config: &Config, token: &JoinToken) -> Result<(), EnrolError>
             return Ok(());
         }
         if saved.is_some() || store.recover()?.1.saved.contains_key(&Kind::Gossip) {
-            return Err(EnrolError::Member(dir.clone()));
+            let dir = dir.display();
+            let cause = format!("this host is already a member of a mesh, with its state in {dir}");
+            let fix = "run `systemctl start weft`; to join with the token instead, run \
+                       `weft reset` first";
+            return Err(Diagnosis::new(cause).advise(fix).into());
         }
     }
     check_host(config).await?;
 
     let identity = identity.unwrap_or_else(|| Identity::from_seed(random()));
-    let certificate =
-        links::redeem(&identity, token, &config.proxy).await.map_err(LaunchError::from)?;
+    let certificate = links::redeem(&identity, token, &config.proxy).await?;
     let store = store.map_or_else(|| Store::open(dir), Ok)?;
     store.save_identity(&identity)?;
     // A reset has kept the peers, which may belong to another mesh.
@@ -86,13 +73,13 @@ pub(super) fn was_admitted_by(trust: &Trust, token: &JoinToken) -> bool {
     trust.certificates.iter().any(|it| it.permit().terms().key == token.key.public())
 }
 
-/// Checks what would keep the daemon from starting, before the token is spent.
+/// Checks the requirements of the daemon's start before the token is spent.
 async fn check_host(config: &Config) -> Result<(), LaunchError> {
     preflight::capabilities()?;
     preflight::ranges(&weft_host::connect()?, &config.ipalloc_range, &config.bridge, true).await?;
     udp::bind_group((Ipv6Addr::UNSPECIFIED, config.port).into(), NonZeroU8::MIN)?;
     super::start::listen(config).await?;
     let address = config.status_addr;
-    TcpListener::bind(address).map_err(|source| LaunchError::Status { address, source })?;
+    TcpListener::bind(address).map_err(|error| status_port(address, &error))?;
     Ok(())
 }

@@ -77,7 +77,7 @@ pub(super) fn begin_start(store: &Store, last: Option<SavedStart>) -> Start {
 /// Returns a boot ID: the time in seconds, and 32 random bits. It is higher than the last one, even if the clock was set
 /// back. So a daemon that runs on a copy has a higher one than the daemon that ran when the copy was made.
 fn next_boot_id(last: Option<u64>) -> u64 {
-    let seconds = Clock::millis_of_day() / 1000;
+    let seconds = Clock::unix_seconds();
     let seconds = seconds.max(last.map_or(0, |last| (last >> 32).saturating_add(1)));
     let random = u32::from_le_bytes(random());
     seconds.min(u32::MAX.into()) << 32 | u64::from(random)

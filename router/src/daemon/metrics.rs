@@ -14,37 +14,43 @@ use prometheus_client::registry::Registry;
 
 pub(super) use collect::collect;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Type {
-    /// A value that never decreases. The encoder adds `_total` to its name.
-    Counter,
-    /// A value that can increase and decrease.
-    Gauge,
-}
-
-impl Type {
-    fn metric_type(self) -> MetricType {
-        match self {
-            Self::Counter => MetricType::Counter,
-            Self::Gauge => MetricType::Gauge,
-        }
-    }
-
-    fn encode(self, value: u64, encoder: MetricEncoder<'_>) -> fmt::Result {
-        match self {
-            Self::Counter => ConstCounter::new(value).encode(encoder),
-            Self::Gauge => ConstGauge::new(value).encode(encoder),
-        }
-    }
-}
-
-/// A metric with one sample for each combination of labels.
+/// A metric with its samples.
 #[derive(Debug)]
 struct Family {
     name: &'static str,
     help: &'static str,
-    kind: Type,
-    samples: Vec<(Vec<(&'static str, String)>, u64)>,
+    kind: MetricType,
+    /// The sample of a metric without a label.
+    value: Option<u64>,
+    /// The samples of a metric with a label, each with the label's name and value.
+    labelled: Vec<([(&'static str, &'static str); 1], u64)>,
+}
+
+impl Family {
+    /// Sets the only sample.
+    fn set(&mut self, value: impl TryInto<u64>) {
+        self.value = Some(as_u64(value));
+    }
+
+    /// Sets a sample for each value of a label.
+    fn by<N: TryInto<u64>>(
+        &mut self,
+        label: &'static str,
+        samples: impl IntoIterator<Item = (&'static str, N)>,
+    ) {
+        self.labelled.extend(samples.into_iter().map(|(value, n)| ([(label, value)], as_u64(n))));
+    }
+
+    fn encode_sample(&self, value: u64, encoder: MetricEncoder<'_>) -> fmt::Result {
+        match self.kind {
+            MetricType::Counter => ConstCounter::new(value).encode(encoder),
+            _ => ConstGauge::new(value).encode(encoder),
+        }
+    }
+}
+
+fn as_u64(value: impl TryInto<u64>) -> u64 {
+    value.try_into().unwrap_or(u64::MAX)
 }
 
 /// The values of all metrics at one time.
@@ -54,46 +60,19 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Adds a counter without labels.
-    pub(super) fn counter(&mut self, name: &'static str, help: &'static str, value: u64) {
-        self.push(name, help, Type::Counter, vec![(Vec::new(), value)]);
+    /// Adds a metric that never decreases. The encoder adds `_total` to its name.
+    fn counter(&mut self, name: &'static str, help: &'static str) -> &mut Family {
+        self.add(name, help, MetricType::Counter)
     }
 
-    /// Adds a gauge without labels.
-    pub(super) fn gauge(&mut self, name: &'static str, help: &'static str, value: u64) {
-        self.push(name, help, Type::Gauge, vec![(Vec::new(), value)]);
+    /// Adds a metric that can increase and decrease.
+    fn gauge(&mut self, name: &'static str, help: &'static str) -> &mut Family {
+        self.add(name, help, MetricType::Gauge)
     }
 
-    /// Adds a counter for each value of a label.
-    pub(super) fn counters<V: Into<String>>(
-        &mut self,
-        name: &'static str,
-        help: &'static str,
-        label: &'static str,
-        values: impl IntoIterator<Item = (V, u64)>,
-    ) {
-        self.push(name, help, Type::Counter, labelled(label, values));
-    }
-
-    /// Adds a gauge for each value of a label.
-    pub(super) fn gauges<V: Into<String>>(
-        &mut self,
-        name: &'static str,
-        help: &'static str,
-        label: &'static str,
-        values: impl IntoIterator<Item = (V, u64)>,
-    ) {
-        self.push(name, help, Type::Gauge, labelled(label, values));
-    }
-
-    fn push(
-        &mut self,
-        name: &'static str,
-        help: &'static str,
-        kind: Type,
-        samples: Vec<(Vec<(&'static str, String)>, u64)>,
-    ) {
-        self.families.push(Family { name, help, kind, samples });
+    fn add(&mut self, name: &'static str, help: &'static str, kind: MetricType) -> &mut Family {
+        self.families.push(Family { name, help, kind, value: None, labelled: Vec::new() });
+        self.families.last_mut().expect("invariant: a family was just added")
     }
 
     /// Encodes the metrics in the OpenMetrics text format.
@@ -106,27 +85,16 @@ impl Snapshot {
     }
 }
 
-fn labelled<V: Into<String>>(
-    label: &'static str,
-    values: impl IntoIterator<Item = (V, u64)>,
-) -> Vec<(Vec<(&'static str, String)>, u64)> {
-    values.into_iter().map(|(value, n)| (vec![(label, value.into())], n)).collect()
-}
-
 impl Collector for Snapshot {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         for family in &self.families {
-            let kind = family.kind.metric_type();
-            let mut metric = encoder.encode_descriptor(family.name, family.help, None, kind)?;
-            // Without this case, a metric without labels would be encoded as `name{}`.
-            if let [(labels, value)] = family.samples.as_slice()
-                && labels.is_empty()
-            {
-                family.kind.encode(*value, metric)?;
-                continue;
+            let mut metric =
+                encoder.encode_descriptor(family.name, family.help, None, family.kind)?;
+            for (label, value) in &family.labelled {
+                family.encode_sample(*value, metric.encode_family(label)?)?;
             }
-            for (labels, value) in &family.samples {
-                family.kind.encode(*value, metric.encode_family(labels)?)?;
+            if let Some(value) = family.value {
+                family.encode_sample(value, metric)?;
             }
         }
         Ok(())
@@ -140,8 +108,10 @@ mod tests {
     #[test]
     fn metrics_are_encoded_as_openmetrics_text() {
         let mut snapshot = Snapshot::default();
-        snapshot.counter("things", "Things", 3);
-        snapshot.gauges("connections", "Connections", "state", [("established", 2), ("failed", 0)]);
+        snapshot.counter("things", "Things").set(3);
+        snapshot
+            .gauge("connections", "Connections")
+            .by("state", [("established", 2), ("failed", 0)]);
         let expected = "# HELP weft_things Things\n# TYPE weft_things counter\n\
             weft_things_total 3\n\
             # HELP weft_connections Connections\n# TYPE weft_connections gauge\n\

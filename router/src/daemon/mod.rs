@@ -25,7 +25,7 @@
 //! | `takeover` | opens the data directory, and checks what it can while another daemon uses it |
 //! | `predecessor` | waits until an earlier daemon releases its lock, port or TAP |
 
-pub mod api;
+mod api;
 mod arrivals;
 mod check;
 mod clock;
@@ -53,9 +53,9 @@ mod underlay;
 mod uninstall;
 
 pub use check::{check_host, check_peer};
-pub use enrol::{EnrolError, enrol};
+pub use enrol::enrol;
 pub use error::LaunchError;
-pub use reset::{OfflineReset, ResetError, reset_data_dir};
+pub use reset::reset_data_dir;
 #[doc(hidden)]
 pub use store::SyncJournal;
 pub use uninstall::uninstall;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
+use weft_api::diagnosis::Diagnosis;
 use weft_config::Config;
 use weft_engine::{Kind, SavedKubernetes};
 use weft_kubernetes::{Access, Inquiry, MeshRanges, Rollout};
@@ -20,7 +21,7 @@ use super::store::Store;
 /// The directory of the files. `deploy/kubernetes/weft.yaml` has the other half of the protocol.
 const DIR: &str = "/run/weft-pod";
 
-/// The time between two questions to the API server.
+/// The time between two requests to the API server.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time for which the daemons on other nodes must have been ready after their takeover. Until two of their probes have
@@ -29,16 +30,16 @@ const SETTLE_TIME: Duration = Duration::from_secs(10);
 
 /// The time for which a new Pod waits for the API server before it starts with the saved state. On a node that has just joined,
 /// kube-proxy has to start first.
-const CLUSTER_PATIENCE: Duration = Duration::from_secs(60);
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The state that the daemon reports to the probes.
 #[derive(Debug)]
 pub(super) enum Health {
-    /// It serves this node.
+    /// The daemon serves this node.
     Serving,
-    /// It is fit to take over.
+    /// The daemon is ready to take over from its predecessor.
     StandingBy,
-    /// It runs, and has this reason for not being ready.
+    /// The daemon runs, but is not ready for this reason.
     Unready(String),
 }
 
@@ -73,7 +74,7 @@ pub(super) fn access(config: &Config) -> Access {
 }
 
 /// Reports that the Pod is not ready, and logs each new reason.
-fn wait(logged: &mut String, why: String) {
+fn report_waiting(logged: &mut String, why: String) {
     if *logged != why {
         info!("{why}");
         logged.clone_from(&why);
@@ -81,29 +82,43 @@ fn wait(logged: &mut String, why: String) {
     report(&Health::Unready(why));
 }
 
+fn inquiry(config: &Config) -> Result<Inquiry, Diagnosis> {
+    Inquiry::new(access(config), config.kubernetes_api.clone())
+}
+
+/// Repeats a request until the API server answers it. Meanwhile, the Pod is not ready.
+async fn until_answered<T>(question: &str, ask: impl AsyncFn() -> Result<T, Diagnosis>) -> T {
+    let mut logged = String::new();
+    loop {
+        match ask().await {
+            Ok(answer) => return answer,
+            Err(why) => report_waiting(&mut logged, format!("cannot ask {question}: {why}")),
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
 /// Answers the probes while another daemon runs. The Pod becomes ready, which ends the other daemon, when the rollout has
 /// succeeded on all nodes before this one.
 pub(super) async fn stand_by(config: &Config) -> Result<Infallible, LaunchError> {
     let Some((namespace, name)) = of(config) else { return std::future::pending().await };
-    let api = Inquiry::new(access(config), config.kubernetes_api.clone())?;
+    let api = inquiry(config)?;
     let (mut healthy_since, mut logged) = (None, String::new());
     loop {
         let rollout = api.rollout(namespace, name).await;
         healthy_since =
             (rollout == Ok(Rollout::Healthy)).then(|| healthy_since.unwrap_or_else(Instant::now));
+        let is_settled = healthy_since.is_some_and(|since| since.elapsed() >= SETTLE_TIME);
         let why = match rollout {
             Ok(Rollout::First) => break,
-            Ok(Rollout::Healthy)
-                if healthy_since.is_some_and(|since| since.elapsed() >= SETTLE_TIME) =>
-            {
-                break;
-            }
+            Ok(Rollout::Healthy) if is_settled => break,
             Ok(Rollout::Healthy) => {
                 "the new Pods on other nodes have to stay ready for a while".to_owned()
             }
-            Ok(Rollout::Waiting(why)) | Err(why) => why,
+            Ok(Rollout::Waiting(why)) => why,
+            Err(error) => error.to_string(),
         };
-        wait(&mut logged, format!("the rollout waits: {why}"));
+        report_waiting(&mut logged, format!("the rollout waits: {why}"));
         sleep(INTERVAL).await;
     }
     loop {
@@ -112,8 +127,8 @@ pub(super) async fn stand_by(config: &Config) -> Result<Infallible, LaunchError>
     }
 }
 
-/// Drops the state if it is that of another cluster. The engine would notice that too, but by then the nodes of this cluster
-/// might have heard of the former node, and would miss it for ever.
+/// Deletes the saved state if it belongs to another cluster. The engine would detect that too, but by then the nodes of
+/// this cluster might have learned of the former node, and would report it as unreachable for ever.
 pub(super) async fn drop_foreign_state(config: &Config, store: &Store) -> Result<(), LaunchError> {
     let Some((_, name)) = of(config) else { return Ok(()) };
     let saved = store.load_json::<SavedKubernetes>(Kind::Kubernetes).ok().flatten();
@@ -122,18 +137,9 @@ pub(super) async fn drop_foreign_state(config: &Config, store: &Store) -> Result
     else {
         return Ok(());
     };
-    let (api, mut logged) =
-        (Inquiry::new(access(config), config.kubernetes_api.clone())?, String::new());
-    let ask = async {
-        loop {
-            match api.cluster().await {
-                Ok(found) => return found,
-                Err(why) => wait(&mut logged, format!("cannot ask which cluster this is: {why}")),
-            }
-            sleep(INTERVAL).await;
-        }
-    };
-    if timeout(CLUSTER_PATIENCE, ask).await.ok().flatten().is_some_and(|found| found != known) {
+    let api = inquiry(config)?;
+    let ask = until_answered("which cluster this is", async || api.cluster().await);
+    if timeout(CLUSTER_TIMEOUT, ask).await.ok().flatten().is_some_and(|found| found != known) {
         warn!("starting afresh, because the saved addresses belong to another cluster");
         start_afresh(store, &weft_host::interfaces(&weft_host::connect()?).await?)?;
     }
@@ -148,35 +154,29 @@ pub(super) async fn choose_ranges(
     if of(config).is_none() || std::mem::replace(&mut config.is_range_given, true) {
         return Ok(());
     }
-    let (api, mut logged) =
-        (Inquiry::new(access(config), config.kubernetes_api.clone())?, String::new());
-    let mut found = saved().map(Some);
-    while found.is_none() {
-        match ask_for_ranges(&api, config.node_object()).await {
-            Ok(ranges) => found = Some(ranges),
-            Err(why) => {
-                wait(&mut logged, format!("cannot ask the cluster for its address range: {why}"));
-                sleep(INTERVAL).await;
-            }
-        }
-    }
-    if let Some(text) = found.flatten() {
-        config.ipalloc_range =
-            weft_config::ranges(&text).map_err(|why| LaunchError::ClusterRange { text, why })?;
+    let api = inquiry(config)?;
+    let ask = async || ask_for_ranges(&api, config.node_object()).await;
+    let found = match saved() {
+        Some(saved) => Some(saved),
+        None => until_answered("the cluster for its address range", ask).await,
+    };
+    if let Some(text) = found {
+        config.ipalloc_range = weft_config::ranges(&text).map_err(|why| {
+            Diagnosis::new(format!("the cluster's address range {text} cannot be used ({why})"))
+                .advise("set ipalloc-range")
+        })?;
     }
     Ok(())
 }
 
-async fn ask_for_ranges(api: &Inquiry, node: &str) -> Result<Option<String>, String> {
+async fn ask_for_ranges(api: &Inquiry, node: &str) -> Result<Option<String>, Diagnosis> {
     Ok(match api.mesh_ranges(node).await? {
         MeshRanges::Published(ranges) => Some(ranges),
         MeshRanges::Unpublished => None,
         MeshRanges::NoMesh => {
             let cluster = api.cluster_ranges().await?;
-            [cluster.proxy, cluster.pods]
-                .iter()
-                .find(|ranges| !ranges.is_empty())
-                .map(|it| listed(it))
+            let candidates = [cluster.proxy, cluster.pods];
+            candidates.iter().find(|ranges| !ranges.is_empty()).map(|ranges| listed(ranges))
         }
     })
 }

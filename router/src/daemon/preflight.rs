@@ -13,20 +13,20 @@ pub(super) fn capabilities() -> Result<(), Diagnosis> {
     let held = caps::has_cap(None, CapSet::Effective, Capability::CAP_NET_ADMIN);
     if !held.unwrap_or(false) {
         return Err(Diagnosis::new("CAP_NET_ADMIN is missing")
-            .fix(Fix::manual("run weft as root"))
-            .fix(Fix::manual("set AmbientCapabilities=CAP_NET_ADMIN in its service")));
+            .advise("run weft as root")
+            .advise("set AmbientCapabilities=CAP_NET_ADMIN in its service"));
     }
     let Err(error) = File::options().read(true).write(true).open("/dev/net/tun") else {
         return Ok(());
     };
     Err(if error.kind() == ErrorKind::PermissionDenied {
         Diagnosis::new("this process may not open /dev/net/tun: crun 1.5 to 1.19 and runc 1.2.0 to 1.2.3 deny it to containers")
-            .fix(Fix::manual("update the runtime"))
-            .fix(Fix::manual("make the container privileged; with SELinux, it needs the type spc_t"))
+            .advise("update the runtime")
+            .advise("make the container privileged; with SELinux, it needs the type spc_t")
     } else {
         Diagnosis::new("/dev/net/tun is missing")
             .fix(Fix::with("load the kernel module", "modprobe tun"))
-            .fix(Fix::manual("make the device available to the container"))
+            .advise("make the device available to the container")
     })
 }
 
@@ -48,9 +48,9 @@ pub(super) async fn ranges(
     ));
     Err(if joins {
         cause
-            .fix(Fix::manual("change the range on all nodes, because a mesh has only one"))
+            .advise("change the range on all nodes, because a mesh has only one")
             .fix(Fix::manual("delete the route").only_if("this host does not need it"))
     } else {
-        cause.fix(Fix::manual("set another range with --ipalloc-range"))
+        cause.advise("set another range with --ipalloc-range")
     })
 }

@@ -1,54 +1,29 @@
 //! `weft reset` without a running daemon, which only changes the data directory.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use weft_api::attach::{Attachment, EXPOSED};
+use weft_api::diagnosis::Diagnosis;
 use weft_crypto::PeerName;
 use weft_engine::{Kind, list_connected_pods, read_attachments, released_reason};
 
 use super::store::{Store, StoreError, format0};
 
-/// The data directory was not reset. Nothing was changed.
-#[derive(Debug, thiserror::Error)]
-pub enum ResetError {
-    /// The directory cannot be used.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// The directory does not exist or has no identity.
-    #[error("{0} contains no state of a node: set --data-dir to the right directory")]
-    NoState(PathBuf),
-    /// Pods are still attached.
-    #[error(
-        "Pods are attached ({0}): start the daemon and delete them first, or use --force, which \
-         leaves them without addresses"
-    )]
-    Pods(String),
-    /// The list of attached Pods is damaged.
-    #[error("{0}; Pods may still be attached: use --force to continue anyway")]
-    Unreadable(StoreError),
-}
-
-/// The result of a reset.
-#[derive(Debug, Clone, Copy)]
-pub struct OfflineReset {
-    /// The name of the former node, if it could be read.
-    pub former: Option<PeerName>,
-    /// The name of the new node.
-    pub name: PeerName,
-}
-
 /// Replaces the node of a data directory by a new one. The targets are kept. The Pods of the former node are kept as
 /// disconnected, so that they can be detached. Its address ranges must be released with `weft rmpeer` on another node.
+/// Returns the name of the former node, if it could be read, and the name of the new one.
 ///
 /// # Errors
-/// See [`ResetError`].
-pub fn reset_data_dir(dir: &Path, force: bool) -> Result<OfflineReset, ResetError> {
+/// The directory has no node or cannot be used, or Pods may be attached and `force` is not set. Nothing was changed.
+pub fn reset_data_dir(dir: &Path, force: bool) -> Result<(Option<PeerName>, PeerName), Diagnosis> {
+    let no_state = Diagnosis::new(format!("{} contains no state of a node", dir.display()))
+        .advise("set --data-dir to the right directory");
     if !dir.is_dir() {
-        return Err(ResetError::NoState(dir.to_path_buf()));
+        return Err(no_state);
     }
     let store = Store::open(dir)?;
     let former = match store.existing_name() {
-        Ok(None) => return Err(ResetError::NoState(dir.to_path_buf())),
+        Ok(None) => return Err(no_state),
         Ok(name) => name,
         // A damaged identity is a reason for a reset.
         Err(StoreError::Damaged { .. }) => None,
@@ -57,14 +32,19 @@ pub fn reset_data_dir(dir: &Path, force: bool) -> Result<OfflineReset, ResetErro
     let attachments = match saved_attachments(&store) {
         Ok(attachments) => attachments,
         Err(StoreError::Damaged { .. }) if force => Vec::new(),
-        Err(e @ StoreError::Damaged { .. }) => return Err(ResetError::Unreadable(e)),
+        Err(e @ StoreError::Damaged { .. }) => {
+            let cause = Diagnosis::new(format!("{e}; Pods may still be attached"));
+            return Err(cause.advise("use --force to continue anyway"));
+        }
         Err(e) => return Err(e.into()),
     };
     let pods = list_connected_pods(attachments.iter());
     if !force && !pods.is_empty() {
-        return Err(ResetError::Pods(pods.join(", ")));
+        return Err(Diagnosis::new(format!("Pods are attached ({})", pods.join(", ")))
+            .advise("start the daemon and delete them first")
+            .advise("use --force, which leaves them without addresses"));
     }
-    Ok(OfflineReset { former, name: store.reset(disconnected(attachments))? })
+    Ok((former, store.reset(disconnected(attachments))?))
 }
 
 /// Replaces the node by a new one that knows no peers. Of its Pods, only those with one of these interfaces are kept, to be

@@ -7,13 +7,14 @@ use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::{error, info, warn};
+use weft_api::diagnosis::Diagnosis;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::reset::ResetReply;
 use weft_dataplane::DataEvent;
 use weft_desired::host::HostEvent;
 use weft_desired::network::HostNetwork;
 use weft_desired::policy::PolicyEvent;
-use weft_engine::{ApiMode, Fault, Kind, LinkDecision, LinkInfo, Reset, ResetCause};
+use weft_engine::{ApiMode, Fault, Kind, LinkDecision, Reset, ResetCause};
 use weft_forwarding::{Arrival, Pair};
 use weft_gossip::{DiskWrite, Time, Trust};
 use weft_host::{Kept, Order};
@@ -161,8 +162,7 @@ impl Running {
                 }
             }
             LinkEvent::Redeem { redemption } => {
-                let (permits, unix_time) =
-                    (self.parts.permits.clone(), Clock::millis_of_day() / 1000);
+                let (permits, unix_time) = (self.parts.permits.clone(), Clock::unix_seconds());
                 let standing = Standing::of(engine.gossip(), redemption.node);
                 tokio::spawn(async move {
                     let work =
@@ -191,25 +191,11 @@ impl Running {
         }
     }
 
-    fn on_admitted(&mut self, new: NewLink) {
-        let pair = Pair { remote: new.address, local: new.local };
-        let info = LinkInfo {
-            id: new.id,
-            peer: new.peer,
-            address: new.address,
-            local: simplified(pair, &mut self.parts.routing, &self.parts.engine).local,
-            stream: new.stream,
-            dialled: new.dialled.clone(),
-            boot_id: new.boot_id,
-            dial_number: new.dial_number,
-            suite: new.suite,
-            levels: new.levels,
-            settings: new.settings.clone(),
-            credentials: new.credentials.clone(),
-            carries_packets: new.carries_packets,
-        };
+    fn on_admitted(&mut self, mut new: NewLink) {
+        let pair = Pair { remote: new.info.address, local: new.info.local };
+        new.info.local = simplified(pair, &mut self.parts.routing, &self.parts.engine).local;
         let now = self.parts.clock.now();
-        match self.parts.engine.mesh.handle_admitted(&info, now) {
+        match self.parts.engine.mesh.handle_admitted(&new.info, now) {
             LinkDecision::Accept => self.parts.links.open(new, now.since_start()),
             LinkDecision::Decline(code) => self.parts.links.decline(new, code),
         }
@@ -260,16 +246,12 @@ impl Running {
     /// Handles all timers that are due.
     fn handle_due(&mut self) {
         let now = self.parts.clock.now();
-        for link in self.parts.links.handle_timeout(now.since_start()) {
-            self.parts.engine.mesh.handle_closed(
-                link,
-                "the peer did not renew the session keys",
-                now,
-            );
+        let Components { engine, links, .. } = &mut self.parts;
+        for link in links.handle_timeout(now.since_start()) {
+            engine.mesh.handle_closed(link, "the peer did not renew the session keys", now);
         }
-        if self.parts.engine.poll_timeout().is_some_and(|due| due <= now) {
-            let Components { engine, links, .. } = &mut self.parts;
-            engine.mesh.read_arrivals(|link| Some(links.traffic(link)?.arrivals()), now);
+        if engine.poll_timeout().is_some_and(|due| due <= now) {
+            engine.mesh.read_arrivals(|link| Some(links.get(link)?.traffic.arrivals()), now);
             engine.handle_timeout(now);
         }
     }
@@ -286,25 +268,24 @@ impl Running {
         // `DataEvent::GroupsReported` is lost if the queue is full, so reports are also collected here.
         self.take_group_reports();
         let now = self.parts.clock.now();
-        if self.is_pod && self.parts.engine.has_data_plane() {
-            pod::report(
-                &self.parts.engine.why_unproven(now).map_or(Health::Serving, Health::Unready),
-            );
+        let Components { engine, links, dns, dataplane, host, history, arrivals, .. } =
+            &mut self.parts;
+        if self.is_pod && engine.has_data_plane() {
+            pod::report(&engine.why_unproven(now).map_or(Health::Serving, Health::Unready));
         }
-        if self.parts.history.is_due(now) {
-            let sample = traffic::sample(&self.parts.dataplane);
-            self.parts.history.note_day(sample.time, self.parts.dataplane.upkeep());
-            self.parts.history.add(sample, now);
+        if history.is_due(now) {
+            let sample = traffic::sample(dataplane);
+            history.note_day(sample.time, dataplane.upkeep());
+            history.add(sample, now);
         }
-        let Components { engine, links, dns, dataplane, host, .. } = &mut self.parts;
         if let Some(dns) = dns {
             engine.handle_dns_problems(dns.problems());
             dns.refresh(engine, now);
         }
         let has_kernel_paths = host.kernel_settings().is_some();
         engine.check_traffic(&CounterSources { links, dataplane, has_kernel_paths }, now);
-        self.parts.dataplane.send_held();
-        self.parts.arrivals.save(&self.parts.engine.networks);
+        dataplane.send_held();
+        arrivals.save(&engine.networks);
     }
 
     fn on_data(&mut self, event: DataEvent) {
@@ -313,9 +294,9 @@ impl Running {
         match event {
             DataEvent::ProbeReply { peer, token, missing } => {
                 engine.mesh.handle_probe_reply(peer, token, now);
-                let link = engine.mesh.link_to(peer).map(|link| link.id);
-                if let Some(epochs) = link.and_then(|link| self.parts.links.epochs(link)) {
-                    engine.mesh.handle_report(peer, epochs.used(), missing);
+                let id = engine.mesh.link_to(peer).map(|link| link.id);
+                if let Some(link) = id.and_then(|id| self.parts.links.get(id)) {
+                    engine.mesh.handle_report(peer, link.epochs.used(), missing);
                 }
             }
             DataEvent::ProbeRequest { peer, mut via, kind } => {
@@ -353,18 +334,8 @@ impl Running {
             // This fails if the daemon was not started by systemd.
             let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
         }
-        let Components {
-            mut engine,
-            mut arrivals,
-            links,
-            dataplane,
-            writer,
-            store,
-            host,
-            enforcer,
-            reset: order,
-            ..
-        } = self.parts;
+        let mut parts = self.parts;
+        let Components { mut engine, writer, store, .. } = parts;
         // From here on there are no new requests.
         drop(self.docker);
         let responses_sent = self.socket.close();
@@ -374,25 +345,25 @@ impl Running {
         let unsaved =
             [(Kind::PeerRecords, records), (Kind::Kubernetes, kubernetes.map(DiskWrite::Snapshot))];
         let was_connected = engine.mesh.links().next().is_some();
-        arrivals.save(&engine.networks);
-        let has_address = order.is_none() && !engine.gateways().is_empty();
+        parts.arrivals.save(&engine.networks);
+        let has_address = parts.reset.is_none() && !engine.gateways().is_empty();
         // Clients that wait for a reply get the error that the daemon is stopping.
         drop(engine);
-        links.shutdown().await;
-        dataplane.shutdown();
+        parts.links.shutdown().await;
+        parts.dataplane.shutdown();
         // The next daemon needs the TAP's name as soon as the data directory is free.
-        let kept = host.stop(has_address).await;
+        let kept = parts.host.stop(has_address).await;
         let write = |(kind, content): (_, Option<_>)| {
             Some(WriteRequest { kind, token: 0, content: content? })
         };
         writer.save(unsaved.into_iter().filter_map(write).collect());
         writer.finish();
-        let reason = match order {
-            Some(order) => reset(&store, order, may_rejoin, was_connected),
+        let reason = match parts.reset {
+            Some(request) => reset(&store, request, may_rejoin, was_connected),
             None => Ok(ExitReason::Stopped),
         };
         drop(store);
-        enforcer.stop(*kept.as_ref().unwrap_or(&Kept::ForPods));
+        parts.enforcer.stop(*kept.as_ref().unwrap_or(&Kept::ForPods));
         match kept {
             Ok(Kept::Nothing) => info!("bridge removed"),
             Ok(Kept::ForPods) => info!("keeping the bridge, because Pods are connected to it"),
@@ -410,11 +381,11 @@ impl Running {
 /// The directory cannot be written, or the new node cannot join the mesh without a token.
 fn reset(
     store: &Store,
-    order: Reset,
+    request: Reset,
     may_rejoin: bool,
     was_connected: bool,
 ) -> Result<ExitReason, LaunchError> {
-    let Reset { cause, former, left_behind, cut_off, disconnected } = order;
+    let Reset { cause, former, left_behind, cut_off, disconnected } = request;
     let result = match cause {
         ResetCause::OtherCluster => store.reset_to_nothing(disconnected),
         _ => store.reset(disconnected),
@@ -456,7 +427,13 @@ fn reset(
             result?;
             let former = format!("{}({})", &former.peer[..10], former.nickname);
             if locked {
-                return Err(LaunchError::Copy { former });
+                let cause = format!(
+                    "the data directory was a copy of that of {former}, which runs on another \
+                     host: this host is no longer a member of the mesh"
+                );
+                let fix = "start it with --join TOKEN, with a new token from `weft token new` \
+                           on a member";
+                return Err(Diagnosis::new(cause).advise(fix).into());
             }
             let copy_warning = Some(format!(
                 "this host started with a copy of the data directory of {former}, which runs on another host: it is a new \

@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use weft_api::diagnosis::Diagnosis;
 use weft_api::problem::Problem;
 use weft_config::Config;
 use weft_crypto::{Identity, Suite, SuitePolicy};
 use weft_dataplane::Dataplane;
 use weft_engine::{KubernetesSettings, Listening, Settings};
 use weft_gossip::{Level, Trust};
+use weft_host::KernelSettings;
 use weft_layout::Mac;
 
 use super::pod;
@@ -69,15 +71,32 @@ pub(super) fn settings(
     }
 }
 
-/// Returns a warning if the connection limit is too low to keep a mesh together.
-pub(super) fn limit_warning(config: &Config) -> Option<String> {
-    let given = config.conn_limit;
-    (given < MIN_CONNECTIONS).then(|| {
-        format!(
-            "--conn-limit {given} is too low to keep a mesh together, so {MIN_CONNECTIONS} is used: remove the setting, or \
-             raise it"
-        )
+/// Returns the settings of VXLAN and plain routes, if a subnet is trusted.
+pub(super) fn kernel_settings(
+    config: &Config,
+    identity: &Identity,
+    mtu: u32,
+) -> Option<KernelSettings> {
+    let port = weft_forwarding::vxlan_port(config.port)?;
+    (!config.trusted_subnets.is_empty()).then(|| KernelSettings {
+        name: identity.name(),
+        ranges: config.ipalloc_range.clone(),
+        trusted: config.trusted_subnets.clone(),
+        port,
+        mtu,
+        offload: config.vxlan_offload,
+        plain_routes: config.plain_routes,
     })
+}
+
+/// Returns a warning if the connection limit is too low to keep a mesh together.
+pub(super) fn limit_warning(config: &Config) -> Option<Diagnosis> {
+    let given = config.conn_limit;
+    let cause = format!(
+        "--conn-limit {given} is too low to keep a mesh together, so {MIN_CONNECTIONS} is used"
+    );
+    (given < MIN_CONNECTIONS)
+        .then(|| Diagnosis::new(cause).advise("remove the setting").advise("raise it"))
 }
 
 /// Returns the configured peers, and those in the join token.

@@ -1,5 +1,6 @@
 //! Starts a node from its configuration.
 
+use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 use std::num::NonZeroU8;
 use std::sync::Arc;
@@ -8,7 +9,8 @@ use arc_swap::ArcSwap;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
-use weft_api::problem::{Code, Problem};
+use weft_api::diagnosis::Diagnosis;
+use weft_api::problem::Code;
 use weft_config::{Config, PolicyEstablished};
 use weft_crypto::{Identity, MeshSecret, RekeyTimes, Secrets};
 use weft_dataplane::{DataEvent, Dataplane, DataplaneConfig, QueuePair, Tables};
@@ -16,9 +18,8 @@ use weft_engine::{
     Engine, HostAtStart, Kind, Restored, SavedMembership, SharedSettings, read_attachments,
 };
 use weft_gossip::{Level, Trust};
-use weft_host::TestPort;
 use weft_host::policy::{Enforcer, Options};
-use weft_host::{Bridge, DesiredHost, KernelSettings, Reconciler};
+use weft_host::{Bridge, DesiredHost, Reconciler, TestPort};
 use weft_kubernetes::Kubernetes;
 use weft_layout::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::tap::{Tap, TapError};
@@ -28,7 +29,7 @@ use super::api::{self, CommandSender, ControlSocket};
 use super::clock::Clock;
 use super::components::Components;
 use super::dns::Dns;
-use super::error::LaunchError;
+use super::error::{LaunchError, status_port};
 use super::links::{self, ControlLinks, LocalNode};
 use super::machine::{Start, begin_start, last_start};
 use super::permits::Permits;
@@ -37,19 +38,37 @@ use super::predecessor::retry_briefly;
 use super::preflight;
 use super::random::random;
 use super::run::{Inputs, Running};
-use super::settings::{gossip_config, limit_warning, settings};
-use super::store::{Journal, Recovered, Store, Writer, format0};
+use super::settings::{gossip_config, kernel_settings, limit_warning, settings};
+use super::store::{Recovered, Store, Writer, format0};
 use super::takeover::open_store;
 use super::traffic::History;
 
 /// The length of each queue to the event loop. When a queue is full, its senders wait or drop events.
 const EVENTS: usize = 1024;
 
-/// Starts a node. Steps that change the host come last, so that most failures leave nothing behind.
+/// Starts a node. If that fails, removes the bridge unless it existed before.
 pub(super) async fn start(
+    config: Config,
+    secrets: Option<Secrets>,
+    copy_warning: Option<String>,
+) -> Result<Running, LaunchError> {
+    let mut new_bridge = None;
+    let running = start_parts(config, secrets, copy_warning, &mut new_bridge).await;
+    if let (Err(_), Some(bridge)) = (&running, new_bridge) {
+        // A second error is less important than the first.
+        let _ = bridge.remove_if_unused(false).await;
+    }
+    running
+}
+
+/// Starts all parts of a node, and sets `new_bridge` if it creates the bridge. Steps that change the host come last, so
+/// that most failures leave nothing behind. The TAP disappears with its file descriptor, and tasks end with the
+/// runtime.
+async fn start_parts(
     mut config: Config,
     secrets: Option<Secrets>,
     copy_warning: Option<String>,
+    new_bridge: &mut Option<Bridge>,
 ) -> Result<Running, LaunchError> {
     preflight::capabilities()?;
     let netlink = weft_host::connect()?;
@@ -76,13 +95,10 @@ pub(super) async fn start(
         config.nickname = name;
     }
     let permits = Arc::new(Permits::load(config.data_dir.clone(), identity.clone())?);
-    let status = retry_briefly(
-        |error: &std::io::Error| error.kind() == std::io::ErrorKind::AddrInUse,
-        async || TcpListener::bind(config.status_addr).await,
-    )
-    .await
-    .map_err(|source| LaunchError::Status { address: config.status_addr, source })?;
-    let socket = ControlSocket::bind(&config.socket)?;
+    let status =
+        retry_briefly(is_in_use, async || TcpListener::bind(config.status_addr).await).await;
+    let status = status.map_err(|error| status_port(config.status_addr, &error))?;
+    let mut socket = ControlSocket::bind(&config.socket)?;
 
     let secret = secrets.iter().flat_map(Secrets::iter).last();
     format0::migrate(&store, secret.map(MeshSecret::authority).as_ref())?;
@@ -91,18 +107,25 @@ pub(super) async fn start(
     if last.as_ref().is_some_and(|last| last.place.is_some()) {
         store.check_journal()?;
     }
-    let (journal, recovered) = store.recover()?;
+    let (journal, mut recovered) = store.recover()?;
     let saved_ranges = || recovered.saved.get(&Kind::Gossip)?.ranges(identity.name());
     pod::choose_ranges(&mut config, saved_ranges).await?;
     // The first events wait in the channel until the event loop starts.
     let (kubernetes_events, kubernetes_in) = mpsc::channel(EVENTS);
     let kubernetes = start_kubernetes(&config, &identity, kubernetes_events)?;
-    let kubernetes = (kubernetes, kubernetes_in);
     let Start { boot_id, moved, is_new_boot } = begin_start(&store, last);
-    let mut restored = Restored { moved, ..restore(&store, recovered, config.kubernetes)? };
-    keep_used_level(&mut config, &restored);
+    let mut restored = Restored { moved, ..restore(&store, &mut recovered, config.kubernetes)? };
+    let mut warnings: Vec<_> = Code::Setting.each(std::mem::take(&mut config.warnings)).collect();
+    warnings.extend(Code::Setting.each(keep_used_level(&mut config, &restored)));
+    warnings.extend(Code::Setting.each(limit_warning(&config)));
+    warnings.extend(Code::OldKernel.each(kernel_warning()));
+    warnings.extend(Code::CopiedData.each(copy_warning));
+    warnings.extend(Code::DamagedData.each(recovered.notes));
     let mtu = overlay_mtu(&netlink, &config).await?;
+
+    // The following steps change the host.
     let bridge = Bridge::new(netlink.clone(), &config.bridge, bridge_mac(&identity), mtu).await?;
+    *new_bridge = bridge.is_new().then(|| bridge.clone());
     if let Some(is_new_boot) = is_new_boot {
         let interfaces = weft_host::interfaces(&netlink).await?.into_iter().collect();
         restored.host = Some(HostAtStart {
@@ -113,98 +136,11 @@ pub(super) async fn start(
             interfaces,
         });
     }
-    let mut warnings: Vec<_> = Code::Setting.each(&config.warnings).collect();
-    warnings.extend(Code::Setting.each(limit_warning(&config)));
-    warnings.extend(Code::OldKernel.each(kernel_warning()));
-    warnings.extend(Code::CopiedData.each(copy_warning));
-    let parts = LaunchParts {
-        config,
-        warnings,
-        knows_secret: secrets.is_some(),
-        identity,
-        boot_id,
-        store,
-        journal,
-        restored,
-        kubernetes,
-        status,
-        socket,
-        port,
-        listener,
-        workers,
-        mtu,
-        trust,
-        permits,
-    };
-    let running = start_on_bridge(parts, bridge.clone()).await;
-    if running.is_err() && bridge.is_new() {
-        // A second error is less important than the first.
-        let _ = bridge.remove_if_unused(false).await;
-    }
-    running
-}
-
-/// The parts of a node that are created before the bridge.
-struct LaunchParts {
-    config: Config,
-    warnings: Vec<Problem>,
-    knows_secret: bool,
-    identity: Arc<Identity>,
-    boot_id: u64,
-    store: Store,
-    journal: Journal,
-    restored: Restored,
-    /// The client of the Kubernetes API, in API mode, and its events.
-    kubernetes: (Option<Kubernetes>, mpsc::Receiver<weft_kubernetes::Event>),
-    status: TcpListener,
-    socket: ControlSocket,
-    port: udp::PortGroup,
-    listener: Option<weft_stream::Listener>,
-    /// The number of data plane workers. `port` has one socket for each of them.
-    workers: NonZeroU8,
-    mtu: u32,
-    trust: Trust,
-    permits: Arc<Permits>,
-}
-
-/// Starts the remaining parts of a node. If this fails, the TAP disappears with its file descriptor, and the tasks end
-/// with the runtime.
-async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, LaunchError> {
-    let LaunchParts {
-        config,
-        warnings,
-        knows_secret,
-        identity,
-        boot_id,
-        store,
-        journal,
-        restored,
-        kubernetes,
-        status,
-        mut socket,
-        port,
-        listener,
-        workers,
-        mtu,
-        trust,
-        permits,
-    } = parts;
-    let (kubernetes, kubernetes_in) = kubernetes;
-    let taps = retry_briefly(
-        |error| matches!(error, TapError::Exists { .. }),
-        async || Tap::open_queues(TAP_NAME, workers),
-    )
-    .await?;
-    let clones = taps
-        .iter()
-        .map(Tap::try_clone)
-        .collect::<Result<_, _>>()
-        .map_err(LaunchError::Dataplane)?;
-    let tap = retry_briefly(
-        |error| matches!(error, TapError::Exists { .. }),
-        async || Tap::open(CHECK_PORT),
-    )
-    .await?;
+    let tap_exists = |error: &TapError| matches!(error, TapError::Exists { .. });
+    let taps = retry_briefly(tap_exists, async || Tap::open_queues(TAP_NAME, workers)).await?;
+    let clones: io::Result<_> = taps.iter().map(Tap::try_clone).collect();
+    let clones = clones.map_err(LaunchError::Dataplane)?;
+    let tap = retry_briefly(tap_exists, async || Tap::open(CHECK_PORT)).await?;
     let clone = tap.try_clone().map_err(LaunchError::Dataplane)?;
     let desired =
         DesiredHost::set_up(bridge.clone(), clones, clone, config.ipalloc_range.clone()).await?;
@@ -231,17 +167,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
     };
     let enforcer =
         Enforcer::start(options, test_port, policy_events).map_err(LaunchError::Runtime)?;
-    let vxlan_port =
-        weft_forwarding::vxlan_port(config.port).filter(|_| !config.trusted_subnets.is_empty());
-    let kernel = vxlan_port.map(|port| KernelSettings {
-        name: identity.name(),
-        ranges: config.ipalloc_range.clone(),
-        trusted: config.trusted_subnets.clone(),
-        port,
-        mtu,
-        offload: config.vxlan_offload,
-        plain_routes: config.plain_routes,
-    });
+    let kernel = kernel_settings(&config, &identity, mtu);
     let host = Reconciler::start(desired, kernel, enforcer.optional_tables(), host_events).await?;
 
     // If the queue is full, the event is dropped. A probe without a reply is sent again.
@@ -272,9 +198,8 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         Engine::new(settings, gossip, identity.clone(), random(), restored, clock.now())?;
     let (network_reports, network_in) = mpsc::channel(1);
     let (ranges, bridge_name) = (config.ipalloc_range.clone(), config.bridge.to_string());
-    engine
-        .mesh
-        .handle_network(weft_host::watch_network(ranges, bridge_name, network_reports).await?);
+    let network = weft_host::watch_network(ranges, bridge_name, network_reports).await?;
+    engine.mesh.handle_network(network);
     let routing = weft_host::Routing::new(config.port)?;
     let local = LocalNode {
         name: identity.name(),
@@ -289,38 +214,19 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         },
         rekey: RekeyTimes::with_max_age(config.rekey_interval),
     };
-    let streams = Arc::new(links::Streams::default());
-    let queues = streams.clone();
-    dataplane.set_stream_sender(Box::new(move |id, packet, is_control| {
-        queues.send(id, packet, is_control)
-    }));
-    let senders = links::Senders {
-        streams,
-        relay: dataplane.relay_sender(),
-        pair: dataplane.pair_sender(),
-        upkeep: dataplane.upkeep().clone(),
-    };
-    let ends = (senders, dataplane.tunnel_receiver());
-    let commands = CommandSender::new(commands);
+
+    let commands = CommandSender(commands);
     let answerer = api::answerer(commands.clone());
-    let for_streams =
-        links::StreamSettings { proxy: config.proxy.clone(), ranges: config.ipalloc_range.clone() };
-    let links = ControlLinks::start(
-        (port.control, listener),
-        for_streams,
-        &identity,
-        local,
-        ends,
-        answerer,
-        link_events,
-    )?;
+    let sockets = (port.control, listener);
+    let links =
+        ControlLinks::start(sockets, &config, &identity, local, &dataplane, answerer, link_events)?;
     // Sending fails only when the daemon stops.
     let writer =
         Writer::start(&store, journal, move |result| drop(saved_events.blocking_send(result)));
 
     socket.serve(commands.clone());
     let docker_backlog = weft_docker::Backlog::default();
-    // Nothing else depends on it.
+    // The node works without the socket of Docker's drivers.
     let docker = (!config.kubernetes)
         .then(|| socket.serve_docker(docker_backlog.clone()))
         .transpose()
@@ -367,7 +273,7 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
         ranges: config.ipalloc_range,
         default_port: config.port,
         secret_file: config.secret_file,
-        knows_secret,
+        knows_secret: secrets.is_some(),
         permits,
         history: History::default(),
         arrivals: super::arrivals::SavedArrivals::load(&config.socket),
@@ -378,23 +284,22 @@ async fn start_on_bridge(parts: LaunchParts, bridge: Bridge) -> Result<Running, 
 }
 
 /// Raises `--feature-level` to the level that the node already uses, with a warning.
-fn keep_used_level(config: &mut Config, restored: &Restored) {
+fn keep_used_level(config: &mut Config, restored: &Restored) -> Option<Diagnosis> {
     let used = restored.gossip.as_ref().map_or(Level::FIRST, |saved| saved.writer().level);
-    if let Some(limit) = config.feature_level.as_mut().filter(|limit| **limit < used.0) {
-        config.warnings.push(format!(
-            "--feature-level {limit} has no effect, because this node already uses level {used}: remove the setting"
-        ));
-        *limit = used.0;
-    }
+    let limit = config.feature_level.filter(|limit| *limit < used.0)?;
+    config.feature_level = Some(used.0);
+    let cause = format!(
+        "--feature-level {limit} has no effect, because this node already uses level {used}"
+    );
+    Some(Diagnosis::new(cause).advise("remove the setting"))
 }
 
 /// Returns a warning if the kernel cannot receive data packets in batches.
-fn kernel_warning() -> Option<String> {
-    weft_netio::kernel::joins_different_flows().then(|| {
-        "connections are slower than necessary, because this kernel mixes control and data packets when it receives \
-         them in batches, so weft does not let it: update the kernel"
-            .to_owned()
-    })
+fn kernel_warning() -> Option<Diagnosis> {
+    let cause = "connections are slower than necessary, because this kernel mixes control and data \
+                 packets when it receives them in batches, so weft does not let it";
+    weft_netio::kernel::joins_different_flows()
+        .then(|| Diagnosis::new(cause).advise("update the kernel"))
 }
 
 /// Starts the client of the Kubernetes API in API mode.
@@ -417,15 +322,23 @@ fn start_kubernetes(
 }
 
 /// Binds the port for streams, if there is one.
-pub(super) async fn listen(config: &Config) -> Result<Option<weft_stream::Listener>, LaunchError> {
+pub(super) async fn listen(config: &Config) -> Result<Option<weft_stream::Listener>, Diagnosis> {
     let Some(address) = config.tcp_listen else { return Ok(None) };
-    let is_in_use = |error: &std::io::Error| error.kind() == std::io::ErrorKind::AddrInUse;
     let bound = retry_briefly(is_in_use, async || weft_stream::bind(address)).await;
-    bound.map(Some).map_err(|source| LaunchError::Listen { address, source })
+    let fix = "change tcp-listen. A port below 1024 needs the capability NET_BIND_SERVICE. To \
+               share a port with a web server, let that forward a path to 127.0.0.1:8443, and set \
+               tcp-announce";
+    bound.map(Some).map_err(|error| {
+        Diagnosis::new(format!("cannot listen on TCP {address}: {error}")).advise(fix)
+    })
 }
 
-/// Returns whom this node trusts and its certificates: from the secret of the mesh, from an earlier start, or from a join
-/// token.
+fn is_in_use(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::AddrInUse
+}
+
+/// Returns the trusted authorities and this node's certificates: from the secret of the mesh, from an earlier start, or
+/// from a join token.
 async fn trust(
     config: &Config,
     secrets: Option<&Secrets>,
@@ -438,16 +351,21 @@ async fn trust(
     if let Some(saved) = store.load_json::<SavedMembership>(Kind::Membership)? {
         return saved.trust().ok_or_else(|| store.invalid_json(Kind::Membership).into());
     }
-    let token = config.join.as_ref().ok_or(LaunchError::NotAMember)?;
+    let token = config.join.as_ref().ok_or_else(|| {
+        let fix = "set --secret-file FILE, or --join TOKEN with a token from \
+                   `weft token new` on a member";
+        Diagnosis::new("this host is not a member of a mesh").advise(fix)
+    })?;
     let certificate = links::redeem(identity, token, &config.proxy).await?;
     let trust = Trust::new([token.authority].into(), vec![certificate]);
     store.save_json(Kind::Membership, &SavedMembership::from(&trust))?;
     Ok(trust)
 }
 
+/// Takes the state out of `recovered`, and reads the other files. Adds a note to `recovered` for each damaged file.
 fn restore(
     store: &Store,
-    mut recovered: Recovered,
+    recovered: &mut Recovered,
     api_mode: bool,
 ) -> Result<Restored, LaunchError> {
     let notes = &mut recovered.notes;
@@ -455,20 +373,13 @@ fn restore(
         store.load_cache(Kind::Targets, "the peers of `weft connect` are forgotten", notes)?;
     let peers =
         store.load_cache(Kind::Peers, "this node learns the addresses of others again", notes)?;
-    let kept = store.load_cache(
-        Kind::Addresses,
-        "containers that start again may get other addresses",
-        notes,
-    )?;
-    let networks = store.load_cache(
-        Kind::Networks,
-        "the networks of `weft route add` are forgotten",
-        notes,
-    )?;
-    let kubernetes = api_mode.then(|| {
-        store.load_cache(Kind::Kubernetes, "this node waits for the Kubernetes API", notes)
-    });
-    let kubernetes = kubernetes.transpose()?.flatten();
+    let consequence = "containers that start again may get other addresses";
+    let kept = store.load_cache(Kind::Addresses, consequence, notes)?;
+    let consequence = "the networks of `weft route add` are forgotten";
+    let networks = store.load_cache(Kind::Networks, consequence, notes)?;
+    let consequence = "this node waits for the Kubernetes API";
+    let kubernetes =
+        if api_mode { store.load_cache(Kind::Kubernetes, consequence, notes)? } else { None };
     for note in &recovered.notes {
         warn!("{note}");
     }
@@ -477,7 +388,7 @@ fn restore(
         gossip: recovered.saved.remove(&Kind::Gossip),
         attachments: read_attachments(&attachments)
             .map_err(|_| store.invalid_json(Kind::Attachments))?,
-        notes: recovered.notes,
+        notes: Vec::new(),
         journal_bytes: recovered.bytes,
         kept: kept.unwrap_or_default(),
         targets,

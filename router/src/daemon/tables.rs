@@ -12,7 +12,7 @@ use weft_dataplane::{
 use weft_engine::{Engine, TablePlan};
 use weft_forwarding::PeerGroups;
 
-use super::links::ControlLinks;
+use super::links::{ControlLinks, Link};
 
 /// Creates the forwarding tables. Packets to nodes without a tested path wait in the data plane if the node is reachable
 /// at all. Otherwise they are dropped and counted.
@@ -43,16 +43,17 @@ pub(super) fn build(
         is_metered,
     } = engine.table_plan();
     for (name, link) in planned {
-        let Some(epochs) = links.epochs(link.id) else { continue };
-        tunnels.extend(links.tunnel(link.id).map(|tunnel| (name, tunnel.clone())));
+        let Some(Link { epochs, tunnel, size_used, traffic, .. }) = links.get(link.id) else {
+            continue;
+        };
+        tunnels.push((name, tunnel.clone()));
         // Without a path, this node can still receive packets from the peer.
         if let Some((path, limit, known)) = link.path {
             slots.insert(name, PeerSlot(peers.len()));
             groups.insert(PeerSlot(peers.len()), link.groups);
             confined.extend((!link.outside_sources).then_some(PeerSlot(peers.len())));
-            let used = links.size_used(link.id).cloned().unwrap_or_default();
-            let (size, sealer) = (PathSize { limit, known, used }, epochs.sealer().clone());
-            let traffic = links.traffic(link.id).cloned().unwrap_or_default();
+            let size = PathSize { limit, known, used: size_used.clone() };
+            let (sealer, traffic) = (epochs.sealer().clone(), traffic.clone());
             // A peer that would discard a mark of congestion must not attract any (RFC 6040, section 4.3).
             let ecn = if link.knows_ecn { ECN_BITS } else { 0 };
             let copied_bits = ecn | if engine.copies_dscp() { !ECN_BITS } else { 0 };

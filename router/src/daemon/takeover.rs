@@ -4,10 +4,11 @@ use std::io::ErrorKind;
 
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::info;
+use weft_api::diagnosis::Diagnosis;
 use weft_client::Client;
 use weft_config::Config;
 
-use super::error::LaunchError;
+use super::error::{LaunchError, status_port};
 use super::pod::{self, Health};
 use super::predecessor::{retry_briefly, retry_until_free};
 use super::store::{Store, StoreError, check_versions};
@@ -36,7 +37,7 @@ pub(super) async fn open_store(config: &Config) -> Result<Store, LaunchError> {
         Err(error) = stand_by => return Err(error),
         _ = terminate.recv() => return Err(LaunchError::StoodBy),
     };
-    // The state of a daemon that has run until now is this cluster's, and Pods must not wait.
+    // If another daemon has run until now, the saved state belongs to this cluster. The check would only delay Pods.
     if !has_waited {
         tokio::select! {
             result = pod::drop_foreign_state(config, &store) => result?,
@@ -49,23 +50,25 @@ pub(super) async fn open_store(config: &Config) -> Result<Store, LaunchError> {
     Ok(store)
 }
 
-/// Finds errors while the other daemon still runs, so that they stop no node.
+/// Checks the configuration while the previous daemon still runs, so that an error does not leave the node without a
+/// daemon.
 async fn check(config: &Config) -> Result<(), LaunchError> {
     check_versions(&config.data_dir)?;
     let address = config.status_addr;
-    match std::net::TcpListener::bind(address) {
-        // The other daemon may be the one that uses it.
-        Err(source) if source.kind() != ErrorKind::AddrInUse => {
-            return Err(LaunchError::Status { address, source });
-        }
-        _ => {}
+    // The running daemon may be the process that uses the port.
+    if let Err(error) = std::net::TcpListener::bind(address)
+        && error.kind() != ErrorKind::AddrInUse
+    {
+        return Err(status_port(address, &error).into());
     }
-    // A daemon that does not answer is no reason to keep it.
+    // If the running daemon does not answer, the ranges cannot be compared, and the takeover continues.
     let Ok(running) = Client::new(config.socket.clone()).status().await else { return Ok(()) };
     let (used, given) = (running.ipam.ranges.join(","), pod::listed(&config.ipalloc_range));
     let is_chosen = config.is_range_given || pod::of(config).is_none();
     if is_chosen && running.ipam.why_not_ready().is_none() && used != given {
-        return Err(LaunchError::RangeChanged { used, given });
+        let cause = format!("this node uses the range {used}, but --ipalloc-range is {given}");
+        let change = "change it on all nodes as docs/howto/change-the-address-range.md describes";
+        return Err(Diagnosis::new(cause).advise("keep the range").advise(change).into());
     }
     Ok(())
 }

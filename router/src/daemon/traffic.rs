@@ -1,7 +1,6 @@
 //! The traffic of this node: that with each peer, that of each Pod, and the last hour.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use weft_host::is_kernel_port;
 use weft_layout::host_ifname;
 
 use super::clock::Clock;
-use super::links::ControlLinks;
+use super::links::{ControlLinks, Link};
 
 /// The time between two samples.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -73,7 +72,7 @@ impl History {
 pub(super) fn sample(dataplane: &Dataplane) -> Sample {
     let counters = dataplane.counters();
     Sample {
-        time: Clock::millis_of_day() / 1000,
+        time: Clock::unix_seconds(),
         sent: counters.sent.bytes,
         received: counters.received.bytes,
     }
@@ -88,20 +87,21 @@ pub(super) struct CounterSources<'a> {
 
 impl TrafficCounters for CounterSources<'_> {
     fn link(&self, link: LinkId) -> Option<LinkTraffic> {
+        let link = self.links.get(link)?;
         Some(LinkTraffic {
-            sent: self.links.epochs(link)?.used(),
-            has_sent_long: self.links.size_used(link)?.swap(false, Ordering::Relaxed),
-            received: self.links.traffic(link)?.received(),
+            sent: link.epochs.used(),
+            has_sent_long: link.size_used.swap(false, Ordering::Relaxed),
+            received: link.traffic.received(),
         })
     }
 
     fn acks(&self, link: LinkId) -> Option<u64> {
-        self.links.acks(link)
+        self.links.get(link).map(Link::acks)
     }
 
     fn kernel(&self) -> Option<KernelTraffic> {
         self.has_kernel_paths.then(|| {
-            let listing = std::fs::read_to_string(Path::new(INTERFACES)).unwrap_or_default();
+            let listing = std::fs::read_to_string(INTERFACES).unwrap_or_default();
             let devices = parse(&listing, SENT_PACKETS);
             let ports = devices.iter().filter(|(name, _)| is_kernel_port(name));
             let sent = ports.map(|(_, [sent])| sent).sum();
@@ -115,7 +115,7 @@ type Interfaces = BTreeMap<String, [u64; 2]>;
 
 /// Returns the counters of all network interfaces. Interfaces that cannot be read have none.
 pub(super) fn read_interfaces() -> Interfaces {
-    parse(&std::fs::read_to_string(Path::new(INTERFACES)).unwrap_or_default(), BYTES)
+    parse(&std::fs::read_to_string(INTERFACES).unwrap_or_default(), BYTES)
 }
 
 /// The columns with received and sent bytes, and that with sent packets. The first eight are about received packets.
@@ -142,7 +142,7 @@ pub(super) fn traffic(
     now: Time,
 ) -> Traffic {
     let peers = engine.mesh.links().filter_map(|(peer, link)| {
-        let traffic = links.traffic(link.id)?;
+        let traffic = &links.get(link.id)?.traffic;
         Some(PeerTraffic {
             peer: peer.to_string(),
             sent: traffic.sent(),

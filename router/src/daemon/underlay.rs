@@ -7,7 +7,8 @@ use weft_forwarding::{Local, Pair};
 use weft_gossip::Endpoint;
 use weft_host::Routing;
 
-/// Returns a pair in its simplest form: a local end that routing would choose anyway is not fixed.
+/// Returns a pair in its simplest form: if routing selects the same source address and interface, the local end
+/// becomes [`Local::Routed`].
 pub(super) fn simplified(pair: Pair, routing: &mut Routing, engine: &Engine) -> Pair {
     let Local::Fixed { address, interface } = pair.local else { return pair };
     let egress = routing.egress(pair.remote.ip(), engine.mesh.network());
@@ -22,7 +23,8 @@ pub(super) fn is_inside(address: SocketAddr, routing: &mut Routing, engine: &Eng
         && routing.egress(address.ip(), engine.mesh.network()).is_some_and(|it| it.is_inside)
 }
 
-/// Returns whether the route to an announced network may apply to an endpoint. The address of a name is not known yet.
+/// Returns whether the route to an announced network may apply to an endpoint. A host name is not resolved yet,
+/// so any such route may apply to it.
 pub(super) fn may_be_captured(endpoint: &Endpoint, engine: &Engine) -> bool {
     let address = match endpoint {
         Endpoint::Address(address, _) => Some(*address),

@@ -14,11 +14,8 @@ pub async fn uninstall(
     force: bool,
 ) -> Result<Vec<String>, String> {
     // The lock keeps a daemon from starting meanwhile.
-    let store = data_dir
-        .filter(|it| it.exists())
-        .map(Store::open)
-        .transpose()
-        .map_err(|error| error.to_string())?;
+    let store = data_dir.filter(|it| it.exists()).map(Store::open).transpose();
+    let store = store.map_err(|error| error.to_string())?;
     let mut removed = weft_host::uninstall(bridge, force).await?;
     if let Some((store, data_dir)) = store.zip(data_dir) {
         let had_node = Store::has_identity(data_dir);

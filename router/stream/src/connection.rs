@@ -14,7 +14,8 @@ use tokio_websockets::{ClientBuilder, Error, Limits, Message, ServerBuilder, Web
 use crate::message::MAX_MESSAGE;
 use crate::{COUNTERS, Datagrams, Queue};
 
-/// The number of unsent bytes from which the kernel takes no more. The rest waits in the [`Queue`].
+/// The number of unsent bytes at which the socket stops being writable (`TCP_NOTSENT_LOWAT`). Further data
+/// waits in the [`Queue`].
 const NOT_SENT: u32 = 16 << 10;
 
 /// The maximum number of pings in a row. Their answers take memory until the other end reads them.

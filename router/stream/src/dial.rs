@@ -12,7 +12,7 @@ use hyper::header::{
     AUTHORIZATION, CONNECTION, HOST, LOCATION, PROXY_AUTHORIZATION, SEC_WEBSOCKET_ACCEPT,
     SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, UPGRADE,
 };
-use hyper::{Request, Response, StatusCode, Uri};
+use hyper::{Request, Response, Uri};
 use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
@@ -21,6 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::time::timeout;
 use weft_config::{PeerAddr, Proxy};
+use weft_diagnosis::Diagnosis;
 
 use crate::connection::tune;
 use crate::{COUNTERS, Connection, accept_value, tls};
@@ -29,20 +30,15 @@ use crate::{COUNTERS, Connection, accept_value, tls};
 const CONNECT_TIME: Duration = Duration::from_secs(4);
 const DEADLINE: Duration = Duration::from_secs(12);
 
-/// The order to open a stream.
+/// A request to open a stream.
 pub struct Dial {
     /// The URL of the listener.
     pub url: PeerAddr,
-    /// The text that shows the listener that this node knows the mesh.
+    /// The bearer token, which shows the listener that this node knows the mesh's authority.
     pub pass: String,
-    /// Returns whether the listener may have an address.
+    /// Returns whether an IP address of the listener may be dialled.
     pub is_allowed: Box<dyn Fn(IpAddr) -> bool + Send + Sync>,
 }
-
-/// The reason why no stream was opened. The text has the cause and the fix, and never the proxy's password.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct DialError(String);
 
 impl Dial {
     /// Returns the proxy, unless its exceptions name the listener.
@@ -55,8 +51,8 @@ impl Dial {
     /// Opens the stream through the proxy, or else directly. Must run on [`crate::runtime`].
     ///
     /// # Errors
-    /// Neither way works.
-    pub async fn open(&self, proxy: Option<&Proxy>) -> Result<Connection, DialError> {
+    /// Both attempts fail. The error never contains the proxy's password.
+    pub async fn open(&self, proxy: Option<&Proxy>) -> Result<Connection, Diagnosis> {
         let Some(proxy) = proxy.and_then(|it| self.applicable(it)) else {
             return self.open_by(None).await;
         };
@@ -66,11 +62,11 @@ impl Dial {
         }
     }
 
-    /// Opens the stream in one way. Must run on [`crate::runtime`].
+    /// Opens the stream through `proxy`, or directly if it is `None`. Must run on [`crate::runtime`].
     ///
     /// # Errors
-    /// It does not work.
-    pub async fn open_by(&self, proxy: Option<&Proxy>) -> Result<Connection, DialError> {
+    /// The attempt fails. The error never contains the proxy's password.
+    pub async fn open_by(&self, proxy: Option<&Proxy>) -> Result<Connection, Diagnosis> {
         let attempt = async {
             let Some(proxy) = proxy else {
                 let (socket, remote) = connect(&self.url, &self.is_allowed).await?;
@@ -80,20 +76,19 @@ impl Dial {
                 return Err(forbidden(&self.url));
             }
             let connected = connect(&proxy.address, &|_| true).await;
-            let (socket, remote) =
-                connected.map_err(|why| format!("cannot reach the proxy: {why}"))?;
+            let (socket, remote) = connected.map_err(|Diagnosis { cause, fixes }| Diagnosis {
+                cause: format!("cannot reach the proxy: {cause}"),
+                fixes,
+            })?;
             self.upgrade(self.tunnel(socket, proxy).await?, remote).await
         };
-        let way = proxy.map(|it| format!(" through the proxy {}", it.address)).unwrap_or_default();
+        let via = proxy.map(|it| format!(" through the proxy {}", it.address)).unwrap_or_default();
         let late = |_| {
-            Err(format!(
-                "no answer{way} within {} s: check the address, and the firewalls",
-                DEADLINE.as_secs()
-            ))
+            let cause = format!("no answer{via} within {} s", DEADLINE.as_secs());
+            Err(Diagnosis::new(cause).advise("check the address, and the firewalls"))
         };
-        timeout(DEADLINE, attempt).await.unwrap_or_else(late).map_err(|why| {
+        timeout(DEADLINE, attempt).await.unwrap_or_else(late).inspect_err(|_| {
             COUNTERS.failed_dials.fetch_add(1, Ordering::Relaxed);
-            DialError(why)
         })
     }
 
@@ -102,38 +97,37 @@ impl Dial {
         &self,
         socket: TcpStream,
         proxy: &Proxy,
-    ) -> Result<impl AsyncRead + AsyncWrite + Send + Unpin + use<>, String> {
+    ) -> Result<impl AsyncRead + AsyncWrite + Send + Unpin + use<>, Diagnosis> {
         let (to, name) = (self.url.authority(), &proxy.address);
         let mut request = Request::connect(&to).header(HOST, &to);
         if let Some(credentials) = proxy.credentials() {
-            request = request.header(
-                PROXY_AUTHORIZATION,
-                format!("Basic {}", BASE64_STANDARD.encode(credentials)),
-            );
+            let basic = format!("Basic {}", BASE64_STANDARD.encode(credentials));
+            request = request.header(PROXY_AUTHORIZATION, basic);
         }
         let no_proxy = |why| {
-            format!("{name} is no HTTP proxy ({why}): correct the setting proxy, or HTTPS_PROXY")
+            Diagnosis::new(format!("{name} is no HTTP proxy ({why})"))
+                .advise("correct the setting proxy, or HTTPS_PROXY")
         };
         let response = exchange(socket, request).await.map_err(no_proxy)?;
         let status = response.status();
-        let why = match status.as_u16() {
+        let refused = |how: &str| Diagnosis::new(format!("the proxy {name} {how}"));
+        Err(match status.as_u16() {
             200..300 => {
-                return hyper::upgrade::on(response)
-                    .await
-                    .map(TokioIo::new)
-                    .map_err(|it| no_proxy(it.to_string()));
+                let upgraded = hyper::upgrade::on(response).await;
+                return upgraded.map(TokioIo::new).map_err(|it| no_proxy(it.to_string()));
             }
             401 | 407 if proxy.credentials().is_some() => {
-                "refuses the user name or the password: correct them".to_owned()
+                refused("refuses the user name or the password").advise("correct them")
             }
-            401 | 407 => "wants a password: set proxy to http://USER:PASSWORD@HOST:PORT".to_owned(),
-            500.. if status != StatusCode::NETWORK_AUTHENTICATION_REQUIRED => format!(
-                "cannot reach {to} ({status}): check the address, and that the listener runs"
-            ),
-            300..=399 | 511 => portal(&response),
-            _ => format!("refuses connections to {to} ({status}): ask its operator to allow them"),
-        };
-        Err(format!("the proxy {name} {why}"))
+            401 | 407 => {
+                refused("wants a password").advise("set proxy to http://USER:PASSWORD@HOST:PORT")
+            }
+            300..=399 | 511 => portal(&format!("the proxy {name}"), &response),
+            500.. => refused(&format!("cannot reach {to} ({status})"))
+                .advise("check the address, and that the listener runs"),
+            _ => refused(&format!("refuses connections to {to} ({status})"))
+                .advise("ask its operator to allow them"),
+        })
     }
 
     /// Runs the handshakes of TLS and WebSocket.
@@ -141,12 +135,11 @@ impl Dial {
         &self,
         socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         remote: SocketAddr,
-    ) -> Result<Connection, String> {
+    ) -> Result<Connection, Diagnosis> {
         let to = self.url.authority();
         let no_tls = |error: &dyn std::fmt::Display| {
-            format!(
-                "{to} does not answer with TLS ({error}): check the port, and log in if this network has a captive portal"
-            )
+            Diagnosis::new(format!("{to} does not answer with TLS ({error})"))
+                .advise("check the port, and log in if this network has a captive portal")
         };
         let name = ServerName::try_from(self.url.host.clone()).map_err(|it| no_tls(&it))?;
         let connector = tls::connector().map_err(|it| no_tls(&it))?;
@@ -163,47 +156,47 @@ impl Dial {
                 .header(SEC_WEBSOCKET_KEY, &key)
                 .header(AUTHORIZATION, format!("Bearer {}", self.pass));
         let no_weft = |why| {
-            format!(
-                "{to} is no listener of this mesh ({why}): check the URL, the secret, and tcp-listen there"
-            )
+            Diagnosis::new(format!("{to} is no listener of this mesh ({why})"))
+                .advise("check the URL, the secret, and tcp-listen there")
         };
         let response = exchange(secured, request).await.map_err(no_weft)?;
-        let is_accepted = response
-            .headers()
-            .get(SEC_WEBSOCKET_ACCEPT)
-            .is_some_and(|it| *it == accept_value(key.as_bytes()));
+        let accept = response.headers().get(SEC_WEBSOCKET_ACCEPT);
+        let is_accepted = accept.is_some_and(|it| *it == accept_value(key.as_bytes()));
         let status = response.status();
         match status.as_u16() {
             101 if is_accepted => match hyper::upgrade::on(response).await {
                 Ok(io) => Ok(Connection::dialled(io, remote)),
                 Err(error) => Err(no_weft(error.to_string())),
             },
-            300..400 | 511 => Err(format!("{to} {}", portal(&response))),
-            426 => Err(format!(
-                "a proxy in front of {to} does not pass WebSockets: let it forward the headers Upgrade and Connection"
-            )),
-            502..=504 => Err(format!(
-                "the web server at {to} does not reach the listener ({status}): start Weft there, and check tcp-listen"
-            )),
+            300..400 | 511 => Err(portal(&to, &response)),
+            426 => {
+                let cause = format!("a proxy in front of {to} does not pass WebSockets");
+                Err(Diagnosis::new(cause)
+                    .advise("let it forward the headers Upgrade and Connection"))
+            }
+            502..=504 => {
+                let cause =
+                    format!("the web server at {to} does not reach the listener ({status})");
+                Err(Diagnosis::new(cause).advise("start Weft there, and check tcp-listen"))
+            }
             _ => Err(no_weft(format!("it answers {status}"))),
         }
     }
 }
 
-fn portal(response: &Response<Incoming>) -> String {
+/// Returns the diagnosis for a `server` that answers with a redirection or a login page.
+fn portal(server: &str, response: &Response<Incoming>) -> Diagnosis {
     let location =
         response.headers().get(LOCATION).and_then(|it| it.to_str().ok()?.parse::<Uri>().ok());
-    let place = location
-        .as_ref()
-        .and_then(Uri::host)
-        .map_or("a login page".into(), weft_input::for_terminal);
-    format!(
-        "sends callers to {place:.100}: log in if this network has a captive portal, or else correct the URL"
-    )
+    let host = location.as_ref().and_then(Uri::host);
+    let place = host.map_or("a login page".into(), weft_input::for_terminal);
+    Diagnosis::new(format!("{server} sends callers to {place:.100}"))
+        .advise("log in if this network has a captive portal, or else correct the URL")
 }
 
-fn forbidden(url: &PeerAddr) -> String {
-    format!("{} has only addresses that cannot be those of another host: correct the URL", url.host)
+fn forbidden(url: &PeerAddr) -> Diagnosis {
+    let cause = format!("{} has only addresses that cannot be those of another host", url.host);
+    Diagnosis::new(cause).advise("correct the URL")
 }
 
 /// Sends one request, and returns the head of the response.
@@ -226,7 +219,7 @@ async fn exchange(
 async fn connect(
     to: &PeerAddr,
     is_allowed: &(impl Fn(IpAddr) -> bool + Sync),
-) -> Result<(TcpStream, SocketAddr), String> {
+) -> Result<(TcpStream, SocketAddr), Diagnosis> {
     let addresses = lookup_host(to.authority())
         .await
         .map_err(|error| format!("cannot resolve {}: {error}", to.host))?;
@@ -236,14 +229,13 @@ async fn connect(
         last = match timeout(CONNECT_TIME, connect_to(address)).await {
             Ok(Ok(socket)) => return Ok((socket, address)),
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                format!(
-                    "{address} refuses TCP connections: check that it listens there, and the firewalls"
-                )
+                Diagnosis::new(format!("{address} refuses TCP connections"))
+                    .advise("check that it listens there, and the firewalls")
             }
-            Ok(Err(error)) => format!("cannot connect to {address}: {error}"),
-            Err(_) => format!(
-                "{address} does not answer on TCP: allow port {port}, or set proxy if this network has one"
-            ),
+            Ok(Err(error)) => format!("cannot connect to {address}: {error}").into(),
+            Err(_) => Diagnosis::new(format!("{address} does not answer on TCP"))
+                .advise(format!("allow port {port}"))
+                .advise("set proxy if this network has one"),
         };
     }
     Err(last)

@@ -1,7 +1,7 @@
 //! Streams: the datagrams of two nodes in a WebSocket over TLS, for networks that block UDP.
 //!
-//! The stream is trusted with nothing. Its datagrams are those that UDP would carry, so QUIC and the seals of data packets
-//! protect them. `docs/dev/protocol/data.md`, section 5.6, has the format.
+//! Security does not depend on the stream. Its datagrams are those that UDP would carry, so QUIC and the seals of data
+//! packets protect them. `docs/dev/protocol/data.md`, section 5.6, has the format.
 //!
 //! | module | content |
 //! |---|---|
@@ -30,7 +30,7 @@ use base64::prelude::BASE64_STANDARD;
 use tokio::runtime::{Builder, Handle};
 
 pub use connection::{Connection, Ended};
-pub use dial::{Dial, DialError};
+pub use dial::Dial;
 pub use listen::{Listener, bind};
 pub use message::Datagrams;
 pub use queue::{Class, Queue};

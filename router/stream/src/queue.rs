@@ -20,8 +20,8 @@ pub(crate) const MAX_WAIT: Duration = Duration::from_millis(100);
 const MAX_CONTROL: usize = 64 << 10;
 const MAX_DATA: usize = 2 << 20;
 
-/// The range of the length at which a message is complete, in bytes. It is what the stream takes in about [`WRITE_TIME`]: long
-/// messages cost less, but nothing can overtake them.
+/// The limits of the length at which a message is complete, in bytes. That length is what the stream sends in about
+/// [`WRITE_TIME`]: long messages need less CPU time, but control traffic cannot overtake them.
 const MIN_BATCH: usize = 1 << 10;
 const MAX_BATCH: usize = 60 << 10;
 const WRITE_TIME: Duration = Duration::from_millis(5);

@@ -15,7 +15,7 @@ use weft_api::members::Accepted;
 use weft_api::networks::{RoutesReply, RoutesRequest};
 use weft_api::path;
 use weft_api::peers::{ConnectRequest, ForgetRequest, TargetsReply};
-use weft_api::reset::ResetRequest;
+use weft_api::reset::{ResetReply, ResetRequest};
 use weft_api::secret::SecretsReply;
 use weft_api::settings::Settings;
 use weft_config::{PeerAddr, read_secrets};
@@ -40,12 +40,7 @@ pub(super) fn router(commands: CommandSender) -> axum::Router {
         .route(&format!("{}/{{node}}/{{*path}}", path::AT), get(remote::ask).post(remote::ask))
         .route(path::SETTINGS, read(settings))
         .route(path::MATRIX, post(matrix))
-        .route(
-            path::RESET,
-            call(|node, request: ResetRequest, caller| {
-                node.engine.reset(caller, request.force, node.clock.now());
-            }),
-        )
+        .route(path::RESET, call(reset))
         .route(path::MEMBERS, read(members::membership))
         .route(path::ORDERS, call(members::orders))
         .route(path::KEPT_ADDRESSES, read(|node| node.engine.pods.kept_addresses()))
@@ -59,8 +54,8 @@ pub(super) fn router(commands: CommandSender) -> axum::Router {
 fn changes() -> axum::Router<CommandSender> {
     axum::Router::new()
         .route(path::CONFIRM, post(async || Json(Accepted {})))
-        .route(path::CONNECT, post(connect))
-        .route(path::FORGET, post(forget))
+        .route(path::CONNECT, call(connect))
+        .route(path::FORGET, call(forget))
         .route(
             path::REMOVE,
             call(|node, request, caller| node.engine.remove(caller, &request, node.clock.now())),
@@ -86,9 +81,7 @@ fn changes() -> axum::Router<CommandSender> {
         .route(path::NETWORKS, call(change_routes))
         .route(
             path::EXITS,
-            call(|node, request, caller| {
-                node.engine.change_exit(caller, &request, node.clock.now())
-            }),
+            call(|node, exit, caller| node.engine.change_exit(caller, &exit, node.clock.now())),
         )
         .route(path::EXPOSE, post(expose).delete(hide))
         .route(path::EXPOSE_OUTSIDE, delete(unexpose))
@@ -178,6 +171,10 @@ fn reject_host(container: &str) -> Result<(), ApiError> {
     Ok(())
 }
 
+fn reset(node: &mut Components, request: ResetRequest, caller: Caller<ResetReply>) {
+    node.engine.reset(caller, request.force, node.clock.now());
+}
+
 fn change_routes(node: &mut Components, request: RoutesRequest, caller: Caller<RoutesReply>) {
     let Components { engine, routing, clock, .. } = node;
     // The operator may have added a route just now.
@@ -188,10 +185,7 @@ fn change_routes(node: &mut Components, request: RoutesRequest, caller: Caller<R
 }
 
 async fn expose(State(commands): State<CommandSender>) -> ApiResult<AttachReply> {
-    let expose = |node: &mut Components, caller| {
-        node.engine.expose(caller, node.clock.now());
-    };
-    commands.call(expose).await
+    commands.call(|node, caller| node.engine.expose(caller, node.clock.now())).await
 }
 
 async fn unexpose(State(commands): State<CommandSender>) -> ApiResult<AttachReply> {
@@ -199,55 +193,37 @@ async fn unexpose(State(commands): State<CommandSender>) -> ApiResult<AttachRepl
 }
 
 async fn hide(State(commands): State<CommandSender>) -> ApiResult<DetachReply> {
-    let hide = |node: &mut Components, caller| {
-        node.engine.hide(caller, node.clock.now());
+    commands.call(|node, caller| node.engine.hide(caller, node.clock.now())).await
+}
+
+fn connect(node: &mut Components, request: ConnectRequest, caller: Caller<TargetsReply>) {
+    match targets(&request.peers, node.default_port) {
+        Ok(targets) => node.engine.connect(caller, targets, request.replace, node.clock.now()),
+        Err(ApiError(error)) => caller.send(Err(error)),
+    }
+}
+
+fn forget(node: &mut Components, request: ForgetRequest, caller: Caller<TargetsReply>) {
+    match targets(&request.peers, node.default_port) {
+        Ok(targets) => node.engine.forget(caller, &targets, node.clock.now()),
+        Err(ApiError(error)) => caller.send(Err(error)),
+    }
+}
+
+/// Parses the addresses of peers, and returns them as targets.
+fn targets(peers: &[String], default_port: u16) -> Result<BTreeSet<String>, ApiError> {
+    let target = |text: &String| match text.parse::<PeerAddr>() {
+        Ok(peer) => Ok(peer.target(default_port)),
+        Err(e) => Err(invalid(format!("invalid peer \"{text}\": {e}"))),
     };
-    commands.call(hide).await
-}
-
-async fn connect(
-    State(commands): State<CommandSender>,
-    request: JsonBody<ConnectRequest>,
-) -> ApiResult<TargetsReply> {
-    let Json(ConnectRequest { peers, replace }) = request.map_err(unreadable)?;
-    let peers = parse_peers(&peers)?;
-    let connect = move |node: &mut Components, caller| {
-        node.engine.connect(caller, targets(&peers, node), replace, node.clock.now());
-    };
-    commands.call(connect).await
-}
-
-async fn forget(
-    State(commands): State<CommandSender>,
-    request: JsonBody<ForgetRequest>,
-) -> ApiResult<TargetsReply> {
-    let Json(request) = request.map_err(unreadable)?;
-    let peers = parse_peers(&request.peers)?;
-    let forget = move |node: &mut Components, caller| {
-        node.engine.forget(caller, &targets(&peers, node), node.clock.now());
-    };
-    commands.call(forget).await
-}
-
-fn parse_peers(texts: &[String]) -> Result<Vec<PeerAddr>, ApiError> {
-    let parse =
-        |text: &String| text.parse().map_err(|e| invalid(format!("invalid peer \"{text}\": {e}")));
-    texts.iter().map(parse).collect()
-}
-
-fn targets(peers: &[PeerAddr], node: &Components) -> BTreeSet<String> {
-    peers.iter().map(|peer| peer.target(node.default_port)).collect()
+    peers.iter().map(target).collect()
 }
 
 async fn reload_secrets(State(commands): State<CommandSender>) -> ApiResult<SecretsReply> {
     let Json(file) = commands.read(|node| node.secret_file.clone()).await?;
-    let file = file.ok_or_else(|| {
-        invalid(
-            "the secret came from WEFT_SECRET, which cannot be read again: restart weft with \
-             --secret-file"
-                .to_owned(),
-        )
-    })?;
+    let from_env = "the secret came from WEFT_SECRET, which cannot be read again: restart weft \
+                    with --secret-file";
+    let file = file.ok_or_else(|| invalid(from_env.to_owned()))?;
     let name = file.display().to_string();
     // Reading the file may block, for example on a network file system.
     let read = tokio::task::spawn_blocking(move || read_secrets(&file)).await;

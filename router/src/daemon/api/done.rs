@@ -14,13 +14,14 @@ use weft_api::{hex, path};
 use weft_engine::{Caller, Scope};
 use weft_host::Order;
 
-use super::{ApiError, ApiResult, CommandSender};
+use super::{ApiError, ApiResult, CommandSender, not_ready};
 use crate::daemon::components::Components;
 
 /// The time after which a change that is not in force is an error. The command line waits longer.
 const REQUIRED_TIME: Duration = Duration::from_secs(25);
 
-/// The time for which a reply waits for work that cannot make its request fail. Another node waits 5 s for an answer.
+/// The time for which a reply waits for work whose failure does not fail the request. It is below the 5 s for which
+/// another node waits for the answer to a query.
 const OPTIONAL_TIME: Duration = Duration::from_secs(2);
 
 /// Holds back the reply to a successful change until the change is in force.
@@ -35,20 +36,20 @@ pub(super) async fn hold_reply(
         return response;
     }
     let result = match route.as_str() {
-        path::NETWORKS | path::EXITS => everything(&commands, REQUIRED_TIME).await,
+        path::NETWORKS | path::EXITS => await_all(&commands, REQUIRED_TIME).await,
         path::OBJECTS | path::DELETE_OBJECTS | path::CONFIRM => {
-            match everything(&commands, OPTIONAL_TIME).await {
+            match await_all(&commands, OPTIONAL_TIME).await {
                 // Policies need neither the host's address nor its routes.
-                Err(_) => engine(&commands, Scope::Rules, REQUIRED_TIME).await,
+                Err(_) => await_engine(&commands, Scope::Rules, REQUIRED_TIME).await,
                 done => done,
             }
         }
-        // The engine has waited for the Pod's rules. Those of later Pods must not delay it.
+        // The engine has waited for this Pod's rules. The rules of later Pods must not delay the reply.
         path::ATTACHMENTS if method == Method::POST => {
-            host(&commands, OPTIONAL_TIME).await.or(Ok(()))
+            await_host(&commands, OPTIONAL_TIME).await.or(Ok(()))
         }
         // A broken host must not keep a Pod from ending, or interrupt a change of membership that takes several requests.
-        _ => everything(&commands, OPTIONAL_TIME).await.or(Ok(())),
+        _ => await_all(&commands, OPTIONAL_TIME).await.or(Ok(())),
     };
     match result {
         Ok(()) => response,
@@ -75,19 +76,24 @@ pub(super) async fn progress(State(commands): State<CommandSender>) -> ApiResult
         }));
     };
     let Json(before) = commands.call(read).await?;
-    let failure = everything(&commands, OPTIONAL_TIME).await.err().map(|error| error.0.message);
+    let failure = await_all(&commands, OPTIONAL_TIME).await.err().map(|error| error.0.message);
     // Putting records into force can cause new ones, as when a gateway gets its address.
     let Json(Progress { digest, pending }) = commands.call(read).await?;
     let changing = (before.digest != digest).then(|| "its records are still changing".to_owned());
     Ok(Json(Progress { digest, pending: failure.or(pending).or(changing) }))
 }
 
-async fn everything(commands: &CommandSender, limit: Duration) -> Result<(), ApiError> {
-    engine(commands, Scope::AddressAndRules, limit).await?;
-    host(commands, limit).await
+/// Waits until the changes are in force in the engine and on the host.
+async fn await_all(commands: &CommandSender, limit: Duration) -> Result<(), ApiError> {
+    await_engine(commands, Scope::AddressAndRules, limit).await?;
+    await_host(commands, limit).await
 }
 
-async fn engine(commands: &CommandSender, scope: Scope, limit: Duration) -> Result<(), ApiError> {
+async fn await_engine(
+    commands: &CommandSender,
+    scope: Scope,
+    limit: Duration,
+) -> Result<(), ApiError> {
     let confirm = move |node: &mut Components, caller| {
         let now = node.clock.now();
         node.engine.confirm(caller, scope, now + limit, now);
@@ -96,16 +102,16 @@ async fn engine(commands: &CommandSender, scope: Scope, limit: Duration) -> Resu
 }
 
 /// Waits for the routes, the kernel paths and the DNS server.
-async fn host(commands: &CommandSender, limit: Duration) -> Result<(), ApiError> {
+async fn await_host(commands: &CommandSender, limit: Duration) -> Result<(), ApiError> {
     let (reply, confirmed) = tokio::sync::oneshot::channel();
-    let order = |node: &mut Components, caller: Caller<_>| {
+    let confirm = |node: &mut Components, caller: Caller<_>| {
         node.host.order(Order::Confirm(reply));
         caller.send(Ok(node.dns.as_mut().map(|dns| {
             dns.refresh(&node.engine, node.clock.now());
             dns.applied()
         })));
     };
-    let Json(dns) = commands.call(order).await?;
+    let Json(dns) = commands.call(confirm).await?;
     let both = async {
         if let Some(applied) = dns {
             applied.await;
@@ -116,8 +122,4 @@ async fn host(commands: &CommandSender, limit: Duration) -> Result<(), ApiError>
         Ok(Ok(result)) => result.map_err(not_ready),
         _ => Err(not_ready("the host's routes or its DNS server are not updated yet".to_owned())),
     }
-}
-
-fn not_ready(message: String) -> ApiError {
-    ApiError(ErrorBody { code: ErrorCode::NotReady, message })
 }

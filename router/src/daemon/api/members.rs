@@ -8,6 +8,7 @@ use weft_crypto::Permit;
 use weft_engine::{Caller, plan_orders};
 use weft_gossip::{Feature, MessageError};
 
+use super::invalid;
 use crate::daemon::clock::Clock;
 use crate::daemon::components::Components;
 
@@ -39,7 +40,7 @@ pub(super) fn add_permit(node: &mut Components, request: PermitRequest, caller: 
     // Writing to disk may block.
     tokio::task::spawn_blocking(move || {
         let added = decode(&request.permit).and_then(|permit| {
-            permits.add(&permit, Clock::millis_of_day() / 1000).map_err(invalid)
+            permits.add(&permit, Clock::unix_seconds()).map_err(|why| invalid(why).0)
         });
         // Sending fails if the client has disconnected.
         caller.send(added.map(|()| Accepted {}));
@@ -56,9 +57,7 @@ pub(super) fn publish(node: &mut Components, request: StatementsRequest, caller:
     let statements =
         request.statements.iter().map(|text| decode(text)).collect::<Result<Vec<_>, _>>();
     match statements {
-        Ok(statements) => {
-            node.engine.publish_statements(caller, &statements, node.clock.now());
-        }
+        Ok(statements) => node.engine.publish_statements(caller, &statements, node.clock.now()),
         // Sending fails if the client has disconnected.
         Err(refusal) => caller.send(Err(refusal)),
     }
@@ -66,9 +65,5 @@ pub(super) fn publish(node: &mut Components, request: StatementsRequest, caller:
 
 /// Decodes hex digits.
 fn decode(text: &str) -> Result<Vec<u8>, ErrorBody> {
-    weft_api::hex::decode(text).ok_or_else(|| invalid("not hex digits".to_owned()))
-}
-
-fn invalid(message: String) -> ErrorBody {
-    ErrorBody { code: ErrorCode::Invalid, message }
+    weft_api::hex::decode(text).ok_or_else(|| invalid("not hex digits".to_owned()).0)
 }

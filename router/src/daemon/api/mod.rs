@@ -29,7 +29,7 @@ use super::components::Components;
 
 pub(super) use remote::answerer;
 pub(super) use socket::ControlSocket;
-pub use socket::SocketError;
+
 pub(super) use status::serve as serve_status;
 
 /// A function that the event loop runs between two events.
@@ -37,7 +37,7 @@ pub(super) type Command = Box<dyn FnOnce(&mut Components) + Send>;
 
 /// Sends commands from the HTTP handlers to the event loop.
 #[derive(Debug, Clone)]
-pub(super) struct CommandSender(mpsc::Sender<Command>);
+pub(super) struct CommandSender(pub(super) mpsc::Sender<Command>);
 
 /// An error response with an [`ErrorBody`].
 #[derive(Debug)]
@@ -54,10 +54,6 @@ impl IntoResponse for ApiError {
 }
 
 impl CommandSender {
-    pub(super) fn new(commands: mpsc::Sender<Command>) -> Self {
-        Self(commands)
-    }
-
     /// Runs a command that sends a reply at any time.
     async fn request<T: Send + 'static>(
         &self,
@@ -67,10 +63,8 @@ impl CommandSender {
         let command: Command = Box::new(move |node| command(node, sender));
         // If the event loop has ended, it drops the command and with it the sender.
         let _ = self.0.send(command).await;
-        reply.await.map(Json).map_err(|_| {
-            let message = "weft is stopping: try again after its restart".to_owned();
-            ApiError(ErrorBody { code: ErrorCode::NotReady, message })
-        })
+        let stopping = |_| not_ready("weft is stopping: try again after its restart".to_owned());
+        reply.await.map(Json).map_err(stopping)
     }
 
     /// Returns data of the node.
@@ -130,6 +124,10 @@ type JsonBody<T> = Result<Json<T>, JsonRejection>;
 
 fn invalid(message: String) -> ApiError {
     ApiError(ErrorBody { code: ErrorCode::Invalid, message })
+}
+
+fn not_ready(message: String) -> ApiError {
+    ApiError(ErrorBody { code: ErrorCode::NotReady, message })
 }
 
 /// Returns the error for a request that cannot be read.

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use axum::body::{Body, Bytes, to_bytes};
-use axum::extract::{Path, RawQuery, State};
+use axum::extract::{Json, Path, RawQuery, State};
 use axum::http::{Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use tower::ServiceExt;
 use weft_api::error::{ErrorBody, ErrorCode};
-use weft_engine::{Caller, resolve};
+use weft_engine::resolve;
 
 use super::views::views;
-use super::{ApiError, CommandSender, invalid};
+use super::{ApiError, CommandSender, invalid, not_ready};
 use crate::daemon::components::Components;
 use crate::daemon::links::{Answerer, MAX_ANSWER, Query, QueryAnswer, QuerySender};
 
@@ -56,34 +56,20 @@ pub(super) async fn ask(
     Path((node, path)): Path<(String, String)>,
     RawQuery(query): RawQuery,
     body: Bytes,
-) -> Response {
+) -> Result<Response, ApiError> {
     let name = node.clone();
-    if let Err(error) = commands.connect(move |parts| resolve(parts.engine.gossip(), &name)).await {
-        return error.into_response();
-    }
-    let find = move |parts: &mut Components, caller: Caller<Node>| {
-        caller.send(find(parts, &node));
-    };
-    let axum::Json(node) = match commands.call(find).await {
-        Ok(node) => node,
-        Err(error) => return error.into_response(),
-    };
+    commands.connect(move |parts| resolve(parts.engine.gossip(), &name)).await?;
+    let Json(node) = commands.call(move |parts, caller| caller.send(find(parts, &node))).await?;
     let query = query.map(|query| format!("?{query}")).unwrap_or_default();
     let query = Query { path: format!("/v1/{path}{query}"), body: body.to_vec() };
     let answer = match &node.sender {
         Some(sender) => sender.ask(&query).await,
         None => Ok(answerer(commands)(query).await),
     };
-    match answer {
-        Ok(QueryAnswer { status, body }) => {
-            let status = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
-            (status, [(header::CONTENT_TYPE, "application/json")], body).into_response()
-        }
-        Err(error) => {
-            let message = format!("{} does not answer: {error}", node.label);
-            ApiError(ErrorBody { code: ErrorCode::NotReady, message }).into_response()
-        }
-    }
+    let QueryAnswer { status, body } =
+        answer.map_err(|error| not_ready(format!("{} does not answer: {error}", node.label)))?;
+    let status = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
+    Ok((status, [(header::CONTENT_TYPE, "application/json")], body).into_response())
 }
 
 fn find(parts: &Components, node: &str) -> Result<Node, ErrorBody> {
@@ -93,8 +79,8 @@ fn find(parts: &Components, node: &str) -> Result<Node, ErrorBody> {
         return Ok(Node { label, sender: None });
     }
     let link = parts.engine.mesh.link_to(peer);
-    match link.and_then(|link| parts.links.queries(link.id)) {
-        sender @ Some(_) => Ok(Node { label, sender }),
+    match link.and_then(|link| parts.links.get(link.id)) {
+        Some(link) => Ok(Node { label, sender: Some(link.queries()) }),
         None => Err(ErrorBody {
             code: ErrorCode::NotReady,
             message: format!(

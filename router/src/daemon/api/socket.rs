@@ -1,38 +1,17 @@
 //! The control socket, and that of Docker's drivers: HTTP with JSON, accessible only to root.
 
-use std::io;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::net::UnixListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+use weft_api::diagnosis::Diagnosis;
 use weft_server_limits::{CONTROL, http};
 
 use super::CommandSender;
 use super::control::router;
-
-/// The control socket could not be created.
-#[derive(Debug, thiserror::Error)]
-pub enum SocketError {
-    /// Another process uses the socket.
-    #[error("{0} is in use by another weft daemon: stop it, or set another path with --socket")]
-    InUse(PathBuf),
-    /// The path belongs to another type of file.
-    #[error("{0} exists and is not a socket: remove it, or set another path with --socket")]
-    NotASocket(PathBuf),
-    /// An operation on a file failed.
-    #[error("cannot {action} {path}: {source}")]
-    Io {
-        /// The operation.
-        action: &'static str,
-        /// The path of the socket.
-        path: PathBuf,
-        /// The reason.
-        source: io::Error,
-    },
-}
 
 /// The bound socket. Its file is deleted when this is dropped.
 #[derive(Debug)]
@@ -55,18 +34,23 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ControlSocket {
     /// Binds the socket with mode 0600. Replaces the socket of a daemon that was killed, but not that of a running one.
-    pub(in crate::daemon) fn bind(path: &Path) -> Result<Self, SocketError> {
-        let fail = |action, source| SocketError::Io { action, path: path.to_path_buf(), source };
+    pub(in crate::daemon) fn bind(path: &Path) -> Result<Self, Diagnosis> {
+        let name = path.display();
+        let fail = |action, error| format!("cannot {action} {name}: {error}");
+        let taken = |state, fix| {
+            Diagnosis::new(format!("{name} {state}"))
+                .advise(fix)
+                .advise("set another path with --socket")
+        };
         if let Some(dir) = path.parent() {
             std::fs::create_dir_all(dir).map_err(|e| fail("create the directory of", e))?;
         }
         if let Ok(found) = std::fs::symlink_metadata(path) {
-            use std::os::unix::fs::FileTypeExt;
             if !found.file_type().is_socket() {
-                return Err(SocketError::NotASocket(path.to_path_buf()));
+                return Err(taken("exists and is not a socket", "remove it"));
             }
             if std::os::unix::net::UnixStream::connect(path).is_ok() {
-                return Err(SocketError::InUse(path.to_path_buf()));
+                return Err(taken("is in use by another weft daemon", "stop it"));
             }
             std::fs::remove_file(path).map_err(|e| fail("replace", e))?;
         }
@@ -87,7 +71,7 @@ impl ControlSocket {
     pub(in crate::daemon) fn serve_docker(
         &self,
         backlog: weft_docker::Backlog,
-    ) -> Result<Self, SocketError> {
+    ) -> Result<Self, Diagnosis> {
         let mut socket = Self::bind(&weft_docker::socket_path(&self.path))?;
         socket.serve_routes(weft_docker::start(self.path.clone(), backlog));
         Ok(socket)

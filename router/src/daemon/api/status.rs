@@ -7,7 +7,7 @@ use axum::routing::get;
 use tokio::net::TcpListener;
 use weft_server_limits::{STATUS, http};
 
-use super::{ApiError, CommandSender};
+use super::{ApiError, ApiResult, CommandSender};
 use crate::daemon::metrics::collect;
 
 /// Serves the status port until the runtime ends.
@@ -35,23 +35,21 @@ async fn metrics(State(commands): State<CommandSender>) -> Response {
 
 /// Returns 200 if the event loop replies and the data plane runs. A restart would cure nothing else.
 async fn healthz(State(commands): State<CommandSender>) -> Response {
-    match commands.read(|node| node.engine.has_data_plane()).await {
-        Ok(Json(true)) => (StatusCode::OK, "ok\n").into_response(),
-        Ok(Json(false)) => {
-            (StatusCode::SERVICE_UNAVAILABLE, "the data plane has stopped\n").into_response()
-        }
-        Err(ApiError(e)) => (StatusCode::SERVICE_UNAVAILABLE, e.message).into_response(),
-    }
+    let is_alive = commands.read(|node| node.engine.has_data_plane()).await;
+    probe_response(is_alive, "ok\n", "the data plane has stopped\n")
 }
 
 /// Returns 200 if this node can serve Pods, otherwise 503. Every local user can read the reply, and the reasons may name
 /// Pods and peers. So only the control socket tells them.
 async fn readyz(State(commands): State<CommandSender>) -> Response {
-    match commands.read(|node| node.engine.ready(node.clock.now())).await {
-        Ok(Json(true)) => (StatusCode::OK, "ready\n").into_response(),
-        Ok(Json(false)) => {
-            (StatusCode::SERVICE_UNAVAILABLE, "not ready: see `weft status`\n").into_response()
-        }
+    let is_ready = commands.read(|node| node.engine.ready(node.clock.now())).await;
+    probe_response(is_ready, "ready\n", "not ready: see `weft status`\n")
+}
+
+fn probe_response(result: ApiResult<bool>, passed: &'static str, failed: &'static str) -> Response {
+    match result {
+        Ok(Json(true)) => (StatusCode::OK, passed).into_response(),
+        Ok(Json(false)) => (StatusCode::SERVICE_UNAVAILABLE, failed).into_response(),
         Err(ApiError(e)) => (StatusCode::SERVICE_UNAVAILABLE, e.message).into_response(),
     }
 }

@@ -28,6 +28,7 @@ use arc_swap::ArcSwap;
 use ipnet::IpNet;
 use tokio::sync::watch;
 use weft_api::container::PROJECT_LABEL;
+use weft_api::diagnosis::Diagnosis;
 use weft_api::dns::NamedAddress;
 use weft_api::problem::{Code, Problem};
 use weft_crypto::PeerName;
@@ -71,9 +72,9 @@ struct Shared {
     /// Whether names may be missing, because the node is catching up.
     is_behind: watch::Sender<bool>,
     /// The reason why the server does not listen, if it should.
-    failure: Mutex<Option<String>>,
+    failure: Mutex<Option<Diagnosis>>,
     /// The warning about the last ambiguous name, and its time.
-    ambiguity: Mutex<Option<(String, Instant)>>,
+    ambiguity: Mutex<Option<(Diagnosis, Instant)>>,
     queries: QueryCounts,
     /// The addresses on which the server has last tried to listen.
     applied: watch::Sender<Vec<IpAddr>>,
@@ -167,7 +168,7 @@ impl Dns {
         }
     }
 
-    /// Returns a future that ends when the server has followed [`Self::listen`], or has failed to.
+    /// Returns a future that ends when the server listens on the addresses of [`Self::listen`], or has failed to.
     pub(super) fn applied(&self) -> impl Future<Output = ()> + Send + use<> {
         let (mut applied, wanted) = (self.shared.applied.subscribe(), self.addresses.subscribe());
         // This fails only when the daemon stops.
@@ -335,7 +336,7 @@ impl Dns {
         let ambiguity =
             lock(&self.shared.ambiguity).clone().filter(|(_, at)| at.elapsed() < AMBIGUITY_TIME);
         let failure = Code::DnsServer.each(lock(&self.shared.failure).clone());
-        failure.chain(Code::AmbiguousName.each(ambiguity.map(|(text, _)| text))).collect()
+        failure.chain(Code::AmbiguousName.each(ambiguity.map(|(warning, _)| warning))).collect()
     }
 }
 
@@ -349,12 +350,13 @@ impl Shared {
     fn note_ambiguous(&self, query: &[u8], projects: &[String]) {
         let question = weft_dns::question(query).unwrap_or_default();
         let name = question.split([' ', '.']).next().unwrap_or_default();
-        let text = format!(
-            "Docker asked for the name {name} without saying for which of the projects {}, so it got no address: add `dns: \
-             {RESOLVER}` to their services",
+        let cause = format!(
+            "Docker asked for the name {name} without saying for which of the projects {}, so \
+             it got no address",
             projects.join(", ")
         );
-        *lock(&self.ambiguity) = Some((text, Instant::now()));
+        let fix = format!("add `dns: {RESOLVER}` to their services");
+        *lock(&self.ambiguity) = Some((Diagnosis::new(cause).advise(fix), Instant::now()));
     }
 }
 

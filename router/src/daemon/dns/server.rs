@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
+use weft_api::diagnosis::Diagnosis;
 use weft_dns::{Decision, Query, failure};
 use weft_engine::Presence;
 use weft_layout::HOST_QUERY_PORT;
@@ -105,7 +106,7 @@ async fn run(shared: Arc<Shared>, mut wanted: watch::Receiver<Vec<IpAddr>>) {
 }
 
 /// Listens on all addresses of the host.
-async fn listen(server: &Arc<Server>, tasks: &mut JoinSet<()>) -> Result<(), String> {
+async fn listen(server: &Arc<Server>, tasks: &mut JoinSet<()>) -> Result<(), Diagnosis> {
     for address in &server.own {
         let address = SocketAddr::new(*address, PORT);
         let bind = async {
@@ -113,10 +114,11 @@ async fn listen(server: &Arc<Server>, tasks: &mut JoinSet<()>) -> Result<(), Str
             Ok((udp.collect::<io::Result<Vec<_>>>()?, TcpListener::bind(address).await?))
         };
         let (udp, tcp) = bind.await.map_err(|error: io::Error| {
-            format!(
-                "the DNS server for Pods cannot listen on {address}: {error}: if another name server uses the port, let \
-                 it listen on its own addresses only, or set --dns off"
-            )
+            Diagnosis::new(format!("the DNS server for Pods cannot listen on {address}: {error}"))
+                .advise(
+                    "if another name server uses the port, let it listen on its own addresses only",
+                )
+                .advise("set --dns off")
         })?;
         for socket in udp {
             tasks.spawn(serve_udp(server.clone(), Arc::new(socket), false));
@@ -124,10 +126,8 @@ async fn listen(server: &Arc<Server>, tasks: &mut JoinSet<()>) -> Result<(), Str
         tasks.spawn(serve_tcp(server.clone(), tcp));
         info!(%address, "answering DNS queries");
     }
-    for address in [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()]
-        .into_iter()
-        .filter(|_| !server.own.is_empty())
-    {
+    let loopback = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
+    for address in loopback.into_iter().filter(|_| !server.own.is_empty()) {
         match UdpSocket::bind((address, HOST_QUERY_PORT)).await {
             Ok(socket) => drop(tasks.spawn(serve_udp(server.clone(), Arc::new(socket), true))),
             // The host may lack IPv6. Pods get their answers in any case.
@@ -301,10 +301,8 @@ impl Server {
         udp: bool,
     ) -> Option<Vec<u8>> {
         if matches!(reply, Reply::Later) {
-            timeout(MAX_WAIT, self.shared.is_behind.subscribe().wait_for(|it| !it))
-                .await
-                .ok()?
-                .ok()?;
+            let mut is_behind = self.shared.is_behind.subscribe();
+            timeout(MAX_WAIT, is_behind.wait_for(|it| !it)).await.ok()?.ok()?;
             reply = self.decide(client, from, query, udp);
         }
         match reply {

@@ -1,7 +1,8 @@
 //! Asks the host's name servers, with the result that its C library would get, but without its delays.
 //!
-//! The order of the servers counts, because the first one often knows names that the others deny. So the next server is asked
-//! early, but its denial is believed only when those before it have failed or are silent.
+//! The order of the servers matters, because the first one often knows names for which the others have no records. So
+//! the next server is asked early, but its negative answer is used only when all earlier servers have failed or are
+//! silent.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -39,9 +40,9 @@ pub(super) struct Upstreams {
 
 #[derive(Debug, Default, Clone, Copy)]
 struct Health {
-    /// Whether the last query that was followed to its end got no answer in time.
+    /// Whether the last monitored query got no answer in time.
     is_silent: bool,
-    /// Whether a query is being followed to its end, even if another server answers first.
+    /// Whether a query is being monitored: it runs until its answer or timeout, even if another server answers first.
     is_watched: bool,
 }
 
@@ -57,10 +58,10 @@ impl Upstreams {
         let (mut asking, mut asked, mut due) = (FuturesUnordered::new(), 0, Instant::now());
         // For each server, `None` until it has answered or failed.
         let mut results: Vec<Option<Option<Vec<u8>>>> = vec![None; servers.len()];
-        let patient_until = Instant::now() + conf.timeout;
+        let first_timeout = Instant::now() + conf.timeout;
         loop {
-            let is_patient = Instant::now() < patient_until;
-            let is_open = |result: &&Option<_>| result.is_none() && is_patient;
+            let is_before_timeout = Instant::now() < first_timeout;
+            let is_open = |result: &&Option<_>| result.is_none() && is_before_timeout;
             let believed = results.iter().take_while(|it| !is_open(it)).flatten().flatten();
             if let Some(denial) = believed.into_iter().find(|answer| !is_failure(answer)) {
                 return Some(denial.clone());
@@ -83,12 +84,13 @@ impl Upstreams {
                     results.get_mut(place)?.replace(answer);
                 }
                 () = sleep_until(due), if asked < servers.len() => {}
-                () = sleep_until(patient_until), if is_patient => {}
+                () = sleep_until(first_timeout), if is_before_timeout => {}
             }
         }
     }
 
-    /// Returns the servers to ask. Silent ones come last, and get the query aside, to find out whether they are back.
+    /// Returns the servers to ask. Silent servers come last. They also get the query in the background, to detect
+    /// their recovery.
     fn servers(&self, conf: &Arc<ResolvConf>, query: &[u8], udp: bool) -> Vec<SocketAddr> {
         let others = conf.servers.iter().filter(|(address, _)| !self.own.contains(address));
         let mut servers: Vec<_> = others
@@ -107,7 +109,8 @@ impl Upstreams {
         servers
     }
 
-    /// Asks one server. One query at a time goes on when its future is dropped, and decides whether the server is silent.
+    /// Asks one server. One query per server is monitored: it continues when its future is dropped, and its result
+    /// decides whether the server is silent.
     fn ask_one(
         &self,
         server: SocketAddr,
@@ -117,7 +120,7 @@ impl Upstreams {
     ) -> impl Future<Output = Option<Vec<u8>>> + use<> {
         // Only the server knows the ID, so nobody else can answer.
         let query = [&random::<2>(), query.get(2..).unwrap_or_default()].concat();
-        let (patience, conf) = (conf.timeout, conf.clone());
+        let (silent_after, conf) = (conf.timeout, conf.clone());
         let mut answer = Box::pin(async move {
             let limit = conf.timeout * conf.attempts;
             let answer = async {
@@ -137,7 +140,7 @@ impl Upstreams {
             lock(&health).insert(server, Health { is_silent, is_watched })
         };
         let watched = tokio::spawn(async move {
-            let answer = match timeout(patience, &mut answer).await {
+            let answer = match timeout(silent_after, &mut answer).await {
                 Ok(answer) => answer,
                 Err(_) => {
                     set(true, true);
@@ -161,7 +164,7 @@ fn socket_address(address: IpAddr, interface: Option<&str>) -> SocketAddr {
     }
 }
 
-/// Sends a query again and again, until the answer arrives.
+/// Repeats a query until the answer arrives.
 async fn ask_udp(server: SocketAddr, query: &[u8], interval: Duration) -> io::Result<Vec<u8>> {
     let any: IpAddr =
         if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };

@@ -49,11 +49,7 @@ async fn accept(incoming: Incoming, shared: Arc<SharedState>, slot: Slot) {
         let result = handshake::run(connection, Role::Server, 0, &shared.local).await;
         Ok((peer, result.map_err(|e| e.explain(peer))))
     };
-    let outcome: Result<_, HandshakeError> =
-        match tokio::time::timeout(handshake::DEADLINE, handshake).await {
-            Ok(outcome) => outcome,
-            Err(_) => Err(HandshakeError::TimedOut),
-        };
+    let outcome = handshake::within_deadline(handshake).await;
     drop(slot);
     let event = match outcome {
         Ok((_, Ok(admitted))) => LinkEvent::Admitted(shared.new_link(admitted, None)),
@@ -75,6 +71,5 @@ async fn accept(incoming: Incoming, shared: Arc<SharedState>, slot: Slot) {
             return;
         }
     };
-    // The receiver is gone only when the daemon stops.
-    let _ = shared.events.send(event).await;
+    shared.report(event).await;
 }

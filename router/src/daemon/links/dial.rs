@@ -10,7 +10,7 @@ use weft_netio::udp::{canonical, has_ipv6};
 
 use super::handshake::{self, Admitted, HandshakeError, error_code};
 use super::socket::SharedPaths;
-use super::{ControlLinks, Counters, LinkEvent, NewLink, SharedState, endpoint};
+use super::{ControlLinks, Counters, LinkEvent, SharedState, endpoint};
 
 impl ControlLinks {
     /// Binds another fresh port, unless the present one is new or a dial uses it.
@@ -29,11 +29,13 @@ impl ControlLinks {
         tokio::spawn(async move {
             let event = match dial(&endpoint, &shared, &to, number, (&paths, is_fresh)).await {
                 Ok(admitted) => {
-                    LinkEvent::Admitted(NewLink { local, ..shared.new_link(admitted, Some(to)) })
+                    let mut new = shared.new_link(admitted, Some(to));
+                    new.info.local = local;
+                    LinkEvent::Admitted(new)
                 }
                 Err(e) => {
                     if let HandshakeError::Copy { boot_id } = e {
-                        let _ = shared.events.send(LinkEvent::Copy { boot_id }).await;
+                        shared.report(LinkEvent::Copy { boot_id }).await;
                     }
                     let retry = match e {
                         HandshakeError::Ourselves => Retry::Never,
@@ -47,8 +49,7 @@ impl ControlLinks {
                     LinkEvent::DialFailed { endpoint: to, error }
                 }
             };
-            // The receiver is gone only when the daemon stops.
-            let _ = shared.events.send(event).await;
+            shared.report(event).await;
         });
     }
 }
@@ -72,15 +73,10 @@ async fn dial(
     let mut last = HandshakeError::NoAddress;
     for address in addresses {
         paths.set_fresh(canonical(address), is_fresh);
-        match tokio::time::timeout(
-            handshake::DEADLINE,
-            dial_address(endpoint, shared, address, expected, number),
-        )
-        .await
-        {
-            Ok(Ok(admitted)) => return Ok(admitted),
-            Ok(Err(e)) => last = e,
-            Err(_) => last = HandshakeError::TimedOut,
+        let attempt = dial_address(endpoint, shared, address, expected, number);
+        match handshake::within_deadline(attempt).await {
+            Ok(admitted) => return Ok(admitted),
+            Err(e) => last = e,
         }
         paths.set_fresh(canonical(address), false);
     }
@@ -106,11 +102,9 @@ async fn dial_address(
         return Err(HandshakeError::Duplicate);
     }
     let result = handshake::run(connection, Role::Client, number, &shared.local).await;
-    result.map_err(|e| {
-        let explained = e.explain(peer);
-        if matches!(explained, HandshakeError::WrongSecret { .. }) {
-            Counters::add(&shared.counters.admission_failures, 1);
-        }
-        explained
-    })
+    let result = result.map_err(|e| e.explain(peer));
+    if matches!(result, Err(HandshakeError::WrongSecret { .. })) {
+        Counters::add(&shared.counters.admission_failures, 1);
+    }
+    result
 }

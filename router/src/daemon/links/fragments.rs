@@ -48,7 +48,7 @@ const LONG_HEADER: u8 = 0x80;
 
 #[derive(Debug)]
 struct State {
-    /// The addresses that get fragments, each with the time until which, and whether they get whole datagrams too.
+    /// The addresses that get fragments, each with an expiry time, and whether it also gets the whole datagrams.
     narrow: BTreeMap<SocketAddr, (Instant, bool)>,
     reassembly: Reassembly<(SocketAddr, [u8; 2])>,
     next_id: u16,
@@ -77,11 +77,8 @@ pub(super) struct FragmentSocket {
 
 impl FragmentSocket {
     pub(super) fn new(inner: Arc<dyn AsyncUdpSocket>) -> Self {
-        let state = State {
-            narrow: BTreeMap::new(),
-            reassembly: Reassembly::new(MAX_INCOMPLETE),
-            next_id: 0,
-        };
+        let reassembly = Reassembly::new(MAX_INCOMPLETE);
+        let state = State { narrow: BTreeMap::new(), reassembly, next_id: 0 };
         Self { inner, state: Mutex::new(state), started: Instant::now() }
     }
 
@@ -132,11 +129,8 @@ fn split(datagram: &[u8], id: u16) -> impl Iterator<Item = Vec<u8>> {
 fn parse(datagram: &[u8]) -> Option<([u8; 2], Fragment, &[u8])> {
     let (&[low, high, place], bytes) = datagram.strip_prefix(&MARK)?.split_first_chunk()?;
     let (index, count) = (place >> 4, place & 0xf);
-    (index < count && count <= MAX_FRAGMENTS && datagram.len() <= SURE_DATAGRAM).then_some((
-        [low, high],
-        Fragment { index, count },
-        bytes,
-    ))
+    let is_valid = index < count && count <= MAX_FRAGMENTS && datagram.len() <= SURE_DATAGRAM;
+    is_valid.then_some(([low, high], Fragment { index, count }, bytes))
 }
 
 impl AsyncUdpSocket for FragmentSocket {
@@ -159,12 +153,10 @@ impl AsyncUdpSocket for FragmentSocket {
                 state.next_id
             };
             for bytes in split(datagram, id) {
-                // QUIC repeats what is lost.
-                let _ = self.inner.try_send(&Transmit {
-                    contents: &bytes,
-                    segment_size: None,
-                    ..transmit.clone()
-                });
+                let fragment =
+                    Transmit { contents: &bytes, segment_size: None, ..transmit.clone() };
+                // QUIC retransmits lost datagrams.
+                let _ = self.inner.try_send(&fragment);
             }
         }
         if also_whole { self.inner.try_send(transmit) } else { Ok(()) }

@@ -12,58 +12,27 @@ pub(super) const MAX_BEFORE_ADMISSION: usize = weft_gossip::MAX_CERTIFICATES_LEN
 /// The maximum length of a frame after the handshake, in bytes: a gossip message and the type.
 pub(super) const MAX_FRAME: usize = weft_gossip::limits::MAX_MESSAGE + 1;
 
+/// The type of a frame. Frames of unknown types are ignored and counted, so that later versions can add types.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum FrameType {
+pub(super) struct FrameType(pub(super) u8);
+
+impl FrameType {
     /// The certificates that make the sender a member.
-    Certificates,
+    pub(super) const CERTIFICATES: Self = Self(1);
     /// A [`super::hello::Hello`].
-    Hello,
+    pub(super) const HELLO: Self = Self(2);
     /// A gossip message.
-    Gossip,
+    pub(super) const GOSSIP: Self = Self(3);
     /// A message about new session keys.
-    Rekey,
+    pub(super) const REKEY: Self = Self(4);
     /// A request to start hole punching now. The body is empty.
-    Punch,
+    pub(super) const PUNCH: Self = Self(5);
     /// A request of a new node for a certificate: the key of its join token, and a signature with it.
-    Redeem,
+    pub(super) const REDEEM: Self = Self(6);
     /// Whether the sender wants to exchange gossip: one byte, 0 or 1.
-    Neighbour,
+    pub(super) const NEIGHBOUR: Self = Self(7);
     /// A frame without a body that only makes the peer's QUIC reply.
-    Ping,
-    /// Any other type. Such frames are ignored and counted, so that later versions can add types.
-    Unknown(u8),
-}
-
-impl From<u8> for FrameType {
-    fn from(value: u8) -> Self {
-        match value {
-            1 => Self::Certificates,
-            2 => Self::Hello,
-            3 => Self::Gossip,
-            4 => Self::Rekey,
-            5 => Self::Punch,
-            6 => Self::Redeem,
-            7 => Self::Neighbour,
-            8 => Self::Ping,
-            other => Self::Unknown(other),
-        }
-    }
-}
-
-impl From<FrameType> for u8 {
-    fn from(value: FrameType) -> Self {
-        match value {
-            FrameType::Certificates => 1,
-            FrameType::Hello => 2,
-            FrameType::Gossip => 3,
-            FrameType::Rekey => 4,
-            FrameType::Punch => 5,
-            FrameType::Redeem => 6,
-            FrameType::Neighbour => 7,
-            FrameType::Ping => 8,
-            FrameType::Unknown(other) => other,
-        }
-    }
+    pub(super) const PING: Self = Self(8);
 }
 
 /// A frame could not be read. The connection must then be closed.
@@ -104,7 +73,7 @@ pub(super) async fn read(
     stream.read_exact(&mut kind).await.map_err(closed)?;
     let mut body = BytesMut::zeroed(length - 1);
     stream.read_exact(&mut body).await.map_err(closed)?;
-    Ok((FrameType::from(kind[0]), body.freeze()))
+    Ok((FrameType(kind[0]), body.freeze()))
 }
 
 pub(super) async fn write(
@@ -120,7 +89,7 @@ fn encode(kind: FrameType, body: &[u8]) -> Bytes {
     let length = u32::try_from(body.len() + 1).unwrap_or(u32::MAX);
     let mut frame = BytesMut::with_capacity(body.len() + 5);
     frame.put_u32_le(length);
-    frame.put_u8(kind.into());
+    frame.put_u8(kind.0);
     frame.put_slice(body);
     frame.freeze()
 }
@@ -165,14 +134,22 @@ mod tests {
 
     #[test]
     fn encoding_of_frames_is_unchanged() {
-        assert_eq!(encode(FrameType::Gossip, b"ab")[..], [3, 0, 0, 0, 3, b'a', b'b']);
-        assert_eq!(encode(FrameType::Certificates, b"")[..], [1, 0, 0, 0, 1]);
+        assert_eq!(encode(FrameType::GOSSIP, b"ab")[..], [3, 0, 0, 0, 3, b'a', b'b']);
+        assert_eq!(encode(FrameType::CERTIFICATES, b"")[..], [1, 0, 0, 0, 1]);
     }
 
     #[test]
-    fn types_round_trip() {
-        for value in 0..=u8::MAX {
-            assert_eq!(u8::from(FrameType::from(value)), value);
-        }
+    fn numbers_of_types_are_unchanged() {
+        let types = [
+            FrameType::CERTIFICATES,
+            FrameType::HELLO,
+            FrameType::GOSSIP,
+            FrameType::REKEY,
+            FrameType::PUNCH,
+            FrameType::REDEEM,
+            FrameType::NEIGHBOUR,
+            FrameType::PING,
+        ];
+        assert_eq!(types.map(|kind| kind.0), [1, 2, 3, 4, 5, 6, 7, 8]);
     }
 }

@@ -1,8 +1,8 @@
 //! A second UDP port, for flows that get no answer on the usual one.
 //!
-//! A router that forwards packets before it has its NAT rules keeps a state without translation, for as long as packets refresh it.
-//! Any other source port works at once. A task receives here instead of the data plane's workers, which is slower, so paths return
-//! to the usual port when that works again.
+//! A router that forwards packets before it has its NAT rules keeps a connection-tracking entry without translation,
+//! for as long as packets refresh that entry. Any other source port works at once. A tokio task receives on the second
+//! port, which is slower than the data plane's workers, so paths return to the usual port when that works again.
 
 use std::time::Duration;
 

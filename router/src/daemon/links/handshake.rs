@@ -36,7 +36,7 @@ use crate::daemon::random::random;
 /// The maximum duration of the whole handshake, including that of QUIC.
 pub(super) const DEADLINE: Duration = Duration::from_secs(10);
 
-/// The maximum time to deliver the hello to a peer that is then refused.
+/// The maximum time to deliver the last frame before a connection is closed.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns the QUIC application error code for a reason.
@@ -118,9 +118,8 @@ impl Redemption {
             Ok(certificate) => [&[1], certificate.encode().as_slice()].concat(),
             Err(why) => [&[0], why.as_bytes()].concat(),
         };
-        let _ = frame::write(&mut self.send, FrameType::Certificates, &body).await;
-        let _ = self.send.finish();
-        let _ = tokio::time::timeout(Duration::from_secs(1), self.send.stopped()).await;
+        let _ = frame::write(&mut self.send, FrameType::CERTIFICATES, &body).await;
+        flush(&mut self.send).await;
         self.connection.close(error_code(CloseCode::Shutdown), b"");
     }
 }
@@ -229,6 +228,13 @@ pub(super) fn peer_of(connection: &Connection) -> Result<PeerName, HandshakeErro
     weft_crypto::peer_name(&certificates).map_err(HandshakeError::Identity)
 }
 
+/// Limits the steps of a handshake to [`DEADLINE`].
+pub(super) async fn within_deadline<T>(
+    steps: impl Future<Output = Result<T, HandshakeError>>,
+) -> Result<T, HandshakeError> {
+    tokio::time::timeout(DEADLINE, steps).await.unwrap_or(Err(HandshakeError::TimedOut))
+}
+
 /// Executes the handshake. If it fails, closes the connection with the matching code.
 pub(super) async fn run(
     connection: Connection,
@@ -259,59 +265,31 @@ async fn admit(
 ) -> Result<Admitted, HandshakeError> {
     let peer = peer_of(connection)?;
     let ours = encode_certificates(&local.trust.load().certificates);
-    let (credentials, streams) = match role {
+    let (credentials, (mut send, mut recv)) = match role {
         Role::Client => {
             let (mut send, mut recv) = connection.open_bi().await?;
-            frame::write(&mut send, FrameType::Certificates, &ours).await?;
+            frame::write(&mut send, FrameType::CERTIFICATES, &ours).await?;
             let (kind, body) = frame::read(&mut recv, MAX_BEFORE_ADMISSION).await?;
             (check_member(kind, &body, &local.trust.load(), peer)?, (send, recv))
         }
         Role::Server => {
             let (mut send, mut recv) = connection.accept_bi().await?;
             let (kind, body) = frame::read(&mut recv, MAX_BEFORE_ADMISSION).await?;
-            if kind == FrameType::Redeem {
+            if kind == FrameType::REDEEM {
                 let redemption = Redemption::decode(peer, &body, send, connection.clone())
                     .ok_or(HandshakeError::Protocol("a malformed request for a certificate"))?;
                 return Err(HandshakeError::Redemption(Box::new(redemption)));
             }
             let credentials = check_member(kind, &body, &local.trust.load(), peer)?;
-            frame::write(&mut send, FrameType::Certificates, &ours).await?;
+            frame::write(&mut send, FrameType::CERTIFICATES, &ours).await?;
             (credentials, (send, recv))
         }
     };
-    exchange_hellos(connection, role, dial_number, local, peer, credentials, streams).await
-}
 
-/// Checks that a frame contains certificates that make the peer a member.
-pub(super) fn check_member(
-    kind: FrameType,
-    body: &[u8],
-    trust: &Trust,
-    peer: PeerName,
-) -> Result<Credentials, HandshakeError> {
-    if kind != FrameType::Certificates {
-        return Err(HandshakeError::Protocol("a frame before the certificates"));
-    }
-    let certificates =
-        decode_certificates(body).ok_or(HandshakeError::Protocol("malformed certificates"))?;
-    trust.admit(peer, &certificates).map_err(|why| match why {
-        NotMember::Revoked => HandshakeError::Revoked { peer: peer.short() },
-        _ => HandshakeError::WrongSecret { peer: peer.short() },
-    })
-}
-
-async fn exchange_hellos(
-    connection: &Connection,
-    role: Role,
-    dial_number: u64,
-    local: &LocalNode,
-    peer: PeerName,
-    credentials: Credentials,
-    (mut send, mut recv): (SendStream, RecvStream),
-) -> Result<Admitted, HandshakeError> {
+    // Both nodes are members, so they exchange hellos.
     let receiver = ReceiverIndex(u32::from_le_bytes(random()));
     let levels = **local.levels.load();
-    let ours = Hello {
+    let own_hello = Hello {
         boot_id: local.boot_id,
         dial_number,
         receiver,
@@ -319,10 +297,10 @@ async fn exchange_hellos(
         levels,
         settings: local.settings.clone(),
     };
-    frame::write(&mut send, FrameType::Hello, &ours.encode()).await?;
+    frame::write(&mut send, FrameType::HELLO, &own_hello.encode()).await?;
     let (kind, body) = frame::read(&mut recv, MAX_BEFORE_ADMISSION).await?;
     let hello = match (kind, Hello::decode(&body)) {
-        (FrameType::Hello, Some(hello)) => hello,
+        (FrameType::HELLO, Some(hello)) => hello,
         _ => return Err(HandshakeError::Protocol("no hello after the certificates")),
     };
     if peer == local.name {
@@ -363,8 +341,26 @@ async fn exchange_hellos(
     })
 }
 
-/// Waits until the peer has this node's hello, because it needs the hello to find the same error. Closing the connection
-/// would discard it.
+/// Checks that a frame contains certificates that make the peer a member.
+pub(super) fn check_member(
+    kind: FrameType,
+    body: &[u8],
+    trust: &Trust,
+    peer: PeerName,
+) -> Result<Credentials, HandshakeError> {
+    if kind != FrameType::CERTIFICATES {
+        return Err(HandshakeError::Protocol("a frame before the certificates"));
+    }
+    let certificates =
+        decode_certificates(body).ok_or(HandshakeError::Protocol("malformed certificates"))?;
+    trust.admit(peer, &certificates).map_err(|why| match why {
+        NotMember::Revoked => HandshakeError::Revoked { peer: peer.short() },
+        _ => HandshakeError::WrongSecret { peer: peer.short() },
+    })
+}
+
+/// Waits until the peer has received all frames, because closing the connection would discard them. A refused peer
+/// needs this node's hello to find the same error.
 async fn flush(send: &mut SendStream) {
     let _ = send.finish();
     let _ = tokio::time::timeout(FLUSH_TIMEOUT, send.stopped()).await;

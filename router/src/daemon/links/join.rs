@@ -11,15 +11,16 @@ use std::time::Duration;
 use quinn::Connection;
 use tokio::time::{sleep, timeout};
 use tracing::info;
+use weft_api::diagnosis::Diagnosis;
 use weft_config::ProxySetting;
 use weft_crypto::{AuthorityKey, Certificate, Identity, JoinToken};
 use weft_engine::CloseCode;
 use weft_netio::udp::canonical;
 
 use super::frame::{self, FrameType, MAX_BEFORE_ADMISSION};
-use super::handshake::{Answer, HandshakeError, error_code};
+use super::handshake::{Answer, HandshakeError, error_code, within_deadline};
 use super::stream_ends::{NO_WEFT, dial_for, on_streams, open};
-use super::{EndpointError, dial_tag, endpoint, handshake};
+use super::{dial_tag, endpoint, handshake};
 
 /// The time after which an address that did not answer is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -28,49 +29,22 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const HEAD_START: Duration = Duration::from_secs(2);
 
 /// The time for which a new node tries to reach the members that its token names.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// The reason why a node could not join.
-#[derive(Debug, thiserror::Error)]
-pub enum JoinError {
-    /// The member refused the token.
-    #[error("the mesh refused the join token: {0}")]
-    Refused(String),
-    /// No member answered.
-    #[error(
-        "no member answered at {peers}: {last}; check the address and the firewalls, or create a new token there"
-    )]
-    Unreachable {
-        /// The addresses in the token.
-        peers: String,
-        /// The last error.
-        last: String,
-    },
-    /// The local endpoint cannot be created.
-    #[error(transparent)]
-    Endpoint(#[from] EndpointError),
-}
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Redeems a join token. Returns this node's certificate.
 ///
 /// # Errors
-/// See [`JoinError`].
+/// No member answers, or the member refuses the token.
 pub(in crate::daemon) async fn redeem(
     identity: &Identity,
     token: &JoinToken,
     proxy: &ProxySetting,
-) -> Result<Certificate, JoinError> {
+) -> Result<Certificate, Diagnosis> {
     let authorities = BTreeSet::from([token.authority]);
-    let dialler = Dialler {
-        identity,
-        proxy,
-        ids: {
-            let authorities = authorities.clone();
-            Arc::new(move || dial_tag::connection_id(&authorities))
-        },
-        authorities,
-    };
-    let endpoint = endpoint::client(identity, dialler.ids.clone())?;
+    let tagged = authorities.clone();
+    let ids = Arc::new(move || dial_tag::connection_id(&tagged));
+    let dialler = Dialler { identity, proxy, authorities, ids };
+    let endpoint = endpoint::client(identity, dialler.ids.clone()).map_err(|it| it.to_string())?;
     let (urls, addresses): (Vec<_>, Vec<_>) = token.peers.iter().partition(|it| it.contains("://"));
     let (mut udp_error, mut tcp_error) = (None, None);
     info!(peers = token.peers.join(", "), "joining with a token");
@@ -83,22 +57,24 @@ pub(in crate::daemon) async fn redeem(
                 connection = over_udp => connection,
                 connection = over_tcp => connection,
             };
-            let answer = timeout(handshake::DEADLINE, exchange(&connection, identity, token)).await;
+            let answer = within_deadline(exchange(&connection, identity, token)).await;
             connection.close(error_code(CloseCode::Shutdown), b"");
-            match answer.unwrap_or(Err(HandshakeError::TimedOut)) {
+            match answer {
                 Ok(answer) => return answer,
                 Err(error) => udp_error = Some(error.to_string()),
             }
             sleep(RETRY_INTERVAL).await;
         }
     };
-    if let Ok(answer) = timeout(PATIENCE, attempts).await {
-        return answer.map_err(JoinError::Refused);
+    if let Ok(answer) = timeout(JOIN_TIMEOUT, attempts).await {
+        return answer.map_err(|why| format!("the mesh refused the join token: {why}").into());
     }
     let errors: Vec<_> =
         udp_error.into_iter().chain(tcp_error.map(|it| format!("over TCP, {it}"))).collect();
     let last = if errors.is_empty() { "it has no address".to_owned() } else { errors.join("; ") };
-    Err(JoinError::Unreachable { peers: token.peers.join(", "), last })
+    Err(Diagnosis::new(format!("no member answered at {}: {last}", token.peers.join(", ")))
+        .advise("check the address and the firewalls")
+        .advise("create a new token there"))
 }
 
 /// Dials peers in turn until one answers. `last` gets the errors.
@@ -130,10 +106,9 @@ async fn over_udp(endpoint: &endpoint::Endpoint, peer: &str) -> Result<Connectio
         .map_err(|error| format!("cannot resolve {peer}: {error}"))?;
     let mut last = HandshakeError::NoAddress;
     for address in addresses {
-        match timeout(handshake::DEADLINE, endpoint.connect(canonical(address))).await {
-            Ok(Ok(connection)) => return Ok(connection),
-            Ok(Err(error)) => last = error,
-            Err(_) => last = HandshakeError::TimedOut,
+        match within_deadline(endpoint.connect(canonical(address))).await {
+            Ok(connection) => return Ok(connection),
+            Err(error) => last = error,
         }
     }
     Err(last.to_string())
@@ -168,10 +143,10 @@ async fn exchange(
     let (mut send, mut recv) = connection.open_bi().await?;
     let mut request = token.key.public().as_bytes().to_vec();
     request.extend_from_slice(token.key.redeem(name).as_bytes());
-    frame::write(&mut send, FrameType::Redeem, &request).await?;
+    frame::write(&mut send, FrameType::REDEEM, &request).await?;
     let (kind, body) = frame::read(&mut recv, MAX_BEFORE_ADMISSION).await?;
     match (kind, body.split_first()) {
-        (FrameType::Certificates, Some((1, bytes))) => {
+        (FrameType::CERTIFICATES, Some((1, bytes))) => {
             let is_ours = |certificate: &Certificate| {
                 certificate.verify(name).is_ok()
                     && certificate.permit().authority() == token.authority
@@ -179,7 +154,7 @@ async fn exchange(
             let certificate = Certificate::decode(bytes).filter(is_ours);
             certificate.map(Ok).ok_or(HandshakeError::Protocol("an invalid certificate"))
         }
-        (FrameType::Certificates, Some((0, why))) => {
+        (FrameType::CERTIFICATES, Some((0, why))) => {
             let why = String::from_utf8_lossy(why);
             Ok(Err(why.chars().filter(|c| !c.is_control()).collect()))
         }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quinn::{Connection, RecvStream, SendStream};
+use quinn::{Connection, ConnectionError, RecvStream, SendStream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tracing::trace;
@@ -33,18 +33,18 @@ const SILENT_AFTER: Duration = Duration::from_secs(45);
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
 
 /// An active link. If it is dropped, the connection ends.
-pub(super) struct Link {
+pub(in crate::daemon) struct Link {
     connection: Connection,
     queue: mpsc::Sender<(FrameType, Bytes)>,
     gossip_enabled: Arc<AtomicBool>,
     /// The session keys.
-    pub(super) epochs: Epochs,
+    pub(in crate::daemon) epochs: Epochs,
     /// Carries data packets inside the connection.
-    pub(super) tunnel: Tunnel,
+    pub(in crate::daemon) tunnel: Tunnel,
     /// Set when a long datagram is sent to the peer.
-    pub(super) size_used: Arc<AtomicBool>,
+    pub(in crate::daemon) size_used: Arc<AtomicBool>,
     /// The traffic of Pods with the peer.
-    pub(super) traffic: Arc<PeerTraffic>,
+    pub(in crate::daemon) traffic: Arc<PeerTraffic>,
 }
 
 impl Link {
@@ -79,7 +79,7 @@ impl Link {
     }
 
     /// Returns the number of acknowledgements that the connection has received.
-    pub(super) fn acks(&self) -> u64 {
+    pub(in crate::daemon) fn acks(&self) -> u64 {
         self.connection.stats().frame_rx.acks
     }
 
@@ -98,7 +98,7 @@ impl Link {
     }
 
     /// Returns a sender of queries to the peer.
-    pub(super) fn queries(&self) -> QuerySender {
+    pub(in crate::daemon) fn queries(&self) -> QuerySender {
         QuerySender(self.connection.clone())
     }
 
@@ -127,7 +127,7 @@ async fn write(
                 None => break,
             },
             () = sleep_until(due), if keeps_alive || unanswered.is_some() => match unanswered.take() {
-                None => (FrameType::Ping, Bytes::new()),
+                None => (FrameType::PING, Bytes::new()),
                 Some((before, ..)) if before != acks() => continue,
                 Some((_, _, true)) => break,
                 Some((before, at, false)) => {
@@ -147,7 +147,7 @@ async fn write(
         if frame::write(&mut stream, kind, &message).await.is_err() {
             return;
         }
-        if kind == FrameType::Gossip {
+        if kind == FrameType::GOSSIP {
             Counters::add(&shared.counters.messages_out, 1);
             Counters::add(&shared.counters.bytes_out, message.len());
         }
@@ -169,41 +169,30 @@ async fn read(
         if let Ok((_, bytes)) = &frame {
             limit.wait_for(bytes.len()).await;
         }
-        match frame {
-            Ok((FrameType::Gossip, _)) if !gossip_enabled.load(Ordering::Relaxed) => {
+        let event = match frame {
+            Ok((FrameType::GOSSIP, _)) if !gossip_enabled.load(Ordering::Relaxed) => {
                 Counters::add(&shared.counters.messages_ignored, 1);
+                continue;
             }
-            Ok((FrameType::Gossip, bytes)) => {
+            Ok((FrameType::GOSSIP, bytes)) => {
                 Counters::add(&shared.counters.messages_in, 1);
                 Counters::add(&shared.counters.bytes_in, bytes.len());
-                if shared.events.send(LinkEvent::Message { id, bytes }).await.is_err() {
-                    return;
-                }
+                LinkEvent::Message { id, bytes }
             }
-            Ok((FrameType::Rekey, bytes)) => {
-                if shared.events.send(LinkEvent::Rekey { id, bytes }).await.is_err() {
-                    return;
-                }
+            Ok((FrameType::REKEY, bytes)) => LinkEvent::Rekey { id, bytes },
+            Ok((FrameType::PUNCH, _)) => LinkEvent::Punch { id },
+            Ok((FrameType::NEIGHBOUR, body)) => {
+                LinkEvent::Neighbour { id, wanted: body.first().is_some_and(|byte| *byte != 0) }
             }
-            Ok((FrameType::Punch, _)) => {
-                if shared.events.send(LinkEvent::Punch { id }).await.is_err() {
-                    return;
-                }
-            }
-            Ok((FrameType::Neighbour, body)) => {
-                let wanted = body.first().is_some_and(|byte| *byte != 0);
-                if shared.events.send(LinkEvent::Neighbour { id, wanted }).await.is_err() {
-                    return;
-                }
-            }
-            Ok((FrameType::Ping, _)) => {}
-            Ok((FrameType::Unknown(kind), _)) => {
-                trace!(kind, "frame of an unknown type");
-                Counters::add(&shared.counters.unknown_frames, 1);
-            }
-            Ok((FrameType::Certificates | FrameType::Hello | FrameType::Redeem, _)) => {
+            Ok((FrameType::PING, _)) => continue,
+            Ok((FrameType::CERTIFICATES | FrameType::HELLO | FrameType::REDEEM, _)) => {
                 connection.close(error_code(CloseCode::Protocol), b"");
                 break ("the peer repeated the handshake".to_owned(), Ending::Broken);
+            }
+            Ok((FrameType(kind), _)) => {
+                trace!(kind, "frame of an unknown type");
+                Counters::add(&shared.counters.unknown_frames, 1);
+                continue;
             }
             Err(e) => {
                 connection.close(error_code(CloseCode::Protocol), b"");
@@ -214,18 +203,22 @@ async fn read(
                 };
                 break (describe(&e), ending);
             }
+        };
+        if shared.events.send(event).await.is_err() {
+            return;
         }
     };
-    // The receiver is gone only when the daemon stops.
-    let _ = shared.events.send(LinkEvent::Closed { id, reason, ending }).await;
+    shared.report(LinkEvent::Closed { id, reason, ending }).await;
+}
+
+fn connection_error(error: &FrameError) -> Option<&ConnectionError> {
+    let FrameError::Read(quinn::ReadError::ConnectionLost(error)) = error else { return None };
+    Some(error)
 }
 
 /// Returns the reason that the peer gave.
 fn close_code(error: &FrameError) -> Option<CloseCode> {
-    match error {
-        FrameError::Read(quinn::ReadError::ConnectionLost(e)) => application_code(e),
-        _ => None,
-    }
+    connection_error(error).and_then(application_code)
 }
 
 fn describe(error: &FrameError) -> String {
@@ -238,13 +231,7 @@ fn describe(error: &FrameError) -> String {
         Some(CloseCode::Silent) => "the packets of this node did not reach the peer".into(),
         Some(CloseCode::Idle) => "no Pod has used it for a while".into(),
         Some(CloseCode::Level) => "the peer uses a feature level that this node lacks".into(),
-        _ if matches!(
-            error,
-            FrameError::Read(quinn::ReadError::ConnectionLost(
-                quinn::ConnectionError::LocallyClosed
-            ))
-        ) =>
-        {
+        _ if connection_error(error) == Some(&ConnectionError::LocallyClosed) => {
             "connection lost: the peer acknowledges nothing".into()
         }
         _ => error.to_string(),

@@ -27,19 +27,21 @@ mod tunnel;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use ipnet::IpNet;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tracing::debug;
-use weft_crypto::{Epochs, Identity, PeerName, Suite};
-use weft_dataplane::{PathSize, PeerTraffic, Tunnel, TunnelReceiver};
-use weft_engine::{CloseCode, LinkId, PeerPaths, SharedSettings, stream_at, virtual_address};
+use weft_config::{Config, ProxySetting};
+use weft_crypto::{Identity, PeerName};
+use weft_dataplane::{Dataplane, PathSize, TunnelReceiver};
+use weft_engine::{CloseCode, LinkId, LinkInfo, PeerPaths, stream_at, virtual_address};
 use weft_forwarding::{Local, Path, Stream, StreamId};
-use weft_gossip::{Credentials, DialError, Endpoint, Levels, Trust};
+use weft_gossip::{DialError, Endpoint, Levels, Trust};
 use weft_netio::udp::canonical;
 
 pub use endpoint::EndpointError;
@@ -47,43 +49,18 @@ use frame::FrameType;
 use fresh_port::FreshPort;
 use handshake::{Admitted, error_code};
 pub(super) use handshake::{Answer, LocalNode, Redemption};
-pub use join::JoinError;
+
 pub(super) use join::redeem;
-use link::Link;
+pub(super) use link::Link;
 pub(super) use query::{Answer as QueryAnswer, Answerer, MAX_ANSWER, Query, QuerySender};
 pub(super) use reach::{Channel, Reached, reach};
-pub(super) use socket::Senders;
-use socket::{FRESH_PORT, PathSocket, Routes, SharedPaths};
-pub(super) use stream_ends::{StreamSettings, dial_for, on_streams};
-use streams::Receivers;
-pub(super) use streams::Streams;
+use socket::{FRESH_PORT, PathSocket, Routes, Senders, SharedPaths};
+pub(super) use stream_ends::{dial_for, on_streams};
+use streams::{Receivers, Streams};
 
 /// An admitted connection. The engine decides whether it is kept.
 pub(super) struct NewLink {
-    pub(super) id: LinkId,
-    pub(super) peer: PeerName,
-    /// The peer's address, as this node sees it.
-    pub(super) address: SocketAddr,
-    /// This node's end of the connection.
-    pub(super) local: Local,
-    /// The stream on which it has started, if any.
-    pub(super) stream: Option<Stream>,
-    /// The endpoint that this node dialled; `None` if the peer dialled.
-    pub(super) dialled: Option<Endpoint>,
-    /// The peer's boot ID.
-    pub(super) boot_id: u64,
-    /// The number of this dial among those of the dialling node.
-    pub(super) dial_number: u64,
-    /// The cipher suite for data packets.
-    pub(super) suite: Suite,
-    /// The peer's feature levels.
-    pub(super) levels: Levels,
-    /// The peer's settings.
-    pub(super) settings: SharedSettings,
-    /// The certificates that the peer showed.
-    pub(super) credentials: Credentials,
-    /// Whether the connection can also carry data packets, as a tunnelled path.
-    pub(super) carries_packets: bool,
+    pub(super) info: LinkInfo,
     admitted: Box<Admitted>,
 }
 
@@ -175,11 +152,13 @@ pub(super) struct ControlLinks {
 struct SharedState {
     local: LocalNode,
     events: mpsc::Sender<LinkEvent>,
-    counters: Arc<Counters>,
+    counters: Counters,
     receiver: TunnelReceiver,
     streams: Arc<Streams>,
     receivers: Receivers,
-    stream_settings: StreamSettings,
+    proxy: ProxySetting,
+    /// The address ranges of the mesh. A stream must not lead through the mesh.
+    ranges: Vec<IpNet>,
     answerer: Answerer,
     next_id: AtomicU64,
     /// The remote address of the connection to each peer, as QUIC sees it.
@@ -192,8 +171,14 @@ impl SharedState {
         self.remotes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Sends an event to the event loop.
+    async fn report(&self, event: LinkEvent) {
+        // The receiver is gone only when the daemon stops.
+        let _ = self.events.send(event).await;
+    }
+
     fn new_link(&self, admitted: Admitted, dialled: Option<Endpoint>) -> NewLink {
-        NewLink {
+        let info = LinkInfo {
             id: self.next_id.fetch_add(1, Ordering::Relaxed),
             peer: admitted.peer,
             address: admitted.address,
@@ -211,8 +196,8 @@ impl SharedState {
             settings: admitted.hello.settings.clone(),
             credentials: admitted.credentials.clone(),
             carries_packets: admitted.connection.max_datagram_size().is_some(),
-            admitted: Box::new(admitted),
-        }
+        };
+        NewLink { info, admitted: Box::new(admitted) }
     }
 }
 
@@ -220,14 +205,24 @@ impl ControlLinks {
     /// Starts to accept connections on the socket. Must be called inside the runtime.
     pub(super) fn start(
         (socket, listener): (std::net::UdpSocket, Option<weft_stream::Listener>),
-        stream_settings: StreamSettings,
+        config: &Config,
         identity: &Identity,
         local: LocalNode,
-        (senders, receiver): (Senders, TunnelReceiver),
+        dataplane: &Dataplane,
         answerer: Answerer,
         events: mpsc::Sender<LinkEvent>,
     ) -> Result<Self, EndpointError> {
-        let paths = SharedPaths::default();
+        let (paths, receiver) = (SharedPaths::default(), dataplane.tunnel_receiver());
+        let senders = Senders {
+            streams: Arc::default(),
+            relay: dataplane.relay_sender(),
+            pair: dataplane.pair_sender(),
+            upkeep: dataplane.upkeep().clone(),
+        };
+        let streams = senders.streams.clone();
+        dataplane.set_stream_sender(Box::new(move |id, packet, is_control| {
+            streams.send(id, packet, is_control)
+        }));
         let fresh_port = FreshPort::new(senders.pair.clone(), receiver.clone(), paths.clone());
         let shared = Arc::new(SharedState {
             local,
@@ -238,9 +233,10 @@ impl ControlLinks {
                 upkeep: senders.upkeep.clone(),
                 events: events.clone(),
             },
-            stream_settings,
+            proxy: config.proxy.clone(),
+            ranges: config.ipalloc_range.clone(),
             events,
-            counters: Arc::default(),
+            counters: Counters::default(),
             receiver,
             answerer,
             next_id: AtomicU64::new(1),
@@ -253,50 +249,46 @@ impl ControlLinks {
             endpoint::bind(PathSocket::new(socket, paths.clone(), senders)?, identity, ids)?;
         let accept = tokio::spawn(accept::run(endpoint.quic.clone(), shared.clone()));
         let listener = listener.map(|it| stream_ends::serve(it, &shared)).transpose()?;
-        Ok(Self {
-            endpoint,
-            fresh_port,
-            shared,
-            links: BTreeMap::new(),
-            paths,
-            dials: 0,
-            accept,
-            listener,
-        })
+        let links = BTreeMap::new();
+        Ok(Self { endpoint, fresh_port, shared, links, paths, dials: 0, accept, listener })
     }
 
-    pub(super) fn counters(&self) -> Arc<Counters> {
-        self.shared.counters.clone()
+    pub(super) fn counters(&self) -> &Counters {
+        &self.shared.counters
     }
 
     /// Keeps an admitted connection as a link.
     pub(super) fn open(&mut self, new: NewLink, now: Duration) {
-        self.links.insert(new.id, Link::start(new.id, *new.admitted, &self.shared, now));
+        let id = new.info.id;
+        self.links.insert(id, Link::start(id, *new.admitted, &self.shared, now));
     }
 
     /// Closes an admitted connection.
     pub(super) fn decline(&self, new: NewLink, code: CloseCode) {
-        debug!(peer = new.peer.short(), "declining a connection");
+        debug!(peer = new.info.peer.short(), "declining a connection");
         new.admitted.connection.close(error_code(code), b"");
     }
 
-    /// Queues a gossip message. Drops and counts it if the queue is full.
-    pub(super) fn send(&self, id: LinkId, bytes: Vec<u8>) {
+    /// Returns a link, unless it has ended.
+    pub(super) fn get(&self, id: LinkId) -> Option<&Link> {
+        self.links.get(&id)
+    }
+
+    /// Queues a frame. Drops and counts it if the queue is full.
+    fn send_frame(&self, id: LinkId, kind: FrameType, body: Vec<u8>) {
         if let Some(link) = self.links.get(&id) {
-            link.send(FrameType::Gossip, Bytes::from(bytes), &self.shared.counters);
+            link.send(kind, body.into(), &self.shared.counters);
         }
     }
 
-    /// Returns the number of acknowledgements that a link's connection has received.
-    pub(super) fn acks(&self, id: LinkId) -> Option<u64> {
-        self.links.get(&id).map(Link::acks)
+    /// Sends a gossip message.
+    pub(super) fn send(&self, id: LinkId, bytes: Vec<u8>) {
+        self.send_frame(id, FrameType::GOSSIP, bytes);
     }
 
     /// Sends a frame that the peer must acknowledge.
     pub(super) fn send_ping(&self, id: LinkId) {
-        if let Some(link) = self.links.get(&id) {
-            link.send(FrameType::Ping, Bytes::new(), &self.shared.counters);
-        }
+        self.send_frame(id, FrameType::PING, Vec::new());
     }
 
     /// Sets whether gossip messages of a link are processed or ignored.
@@ -308,17 +300,12 @@ impl ControlLinks {
 
     /// Tells the peer whether this node wants to exchange gossip.
     pub(super) fn send_neighbour(&self, id: LinkId, wanted: bool) {
-        if let Some(link) = self.links.get(&id) {
-            let body = Bytes::from(vec![wanted.into()]);
-            link.send(FrameType::Neighbour, body, &self.shared.counters);
-        }
+        self.send_frame(id, FrameType::NEIGHBOUR, vec![wanted.into()]);
     }
 
     /// Asks the peer to start hole punching now.
     pub(super) fn send_punch(&self, id: LinkId) {
-        if let Some(link) = self.links.get(&id) {
-            link.send(FrameType::Punch, Bytes::new(), &self.shared.counters);
-        }
+        self.send_frame(id, FrameType::PUNCH, Vec::new());
     }
 
     /// Closes a link without an event.
@@ -381,32 +368,7 @@ impl ControlLinks {
         self.paths.deliver(from, datagram);
     }
 
-    /// Returns the session keys of a link.
-    pub(super) fn epochs(&self, id: LinkId) -> Option<&Epochs> {
-        self.links.get(&id).map(|link| &link.epochs)
-    }
-
-    /// Returns the flag that is set when a long datagram is sent to the peer of a link.
-    pub(super) fn size_used(&self, id: LinkId) -> Option<&Arc<AtomicBool>> {
-        self.links.get(&id).map(|link| &link.size_used)
-    }
-
-    /// Returns the traffic of Pods with the peer of a link.
-    pub(super) fn traffic(&self, id: LinkId) -> Option<&Arc<PeerTraffic>> {
-        self.links.get(&id).map(|link| &link.traffic)
-    }
-
-    /// Returns a sender of queries to the peer of a link.
-    pub(super) fn queries(&self, id: LinkId) -> Option<QuerySender> {
-        self.links.get(&id).map(Link::queries)
-    }
-
-    /// Returns the tunnel that carries data packets inside a link.
-    pub(super) fn tunnel(&self, id: LinkId) -> Option<&Tunnel> {
-        self.links.get(&id).map(|link| &link.tunnel)
-    }
-
-    /// Sets who is accepted in new handshakes, and this node's certificates.
+    /// Sets the authorities that new handshakes accept, and this node's certificates.
     pub(super) fn set_trust(&self, trust: Trust) {
         self.shared.local.trust.store(Arc::new(trust));
     }

@@ -47,9 +47,9 @@ pub(in crate::daemon) enum Channel {
 pub(in crate::daemon) async fn reach(
     identity: &Identity,
     trust: &Trust,
-    way: Channel,
+    channel: Channel,
 ) -> Result<Reached, Unreached> {
-    let failed = |error: &HandshakeError| Unreached {
+    let failed = |error: HandshakeError| Unreached {
         text: error.to_string(),
         is_stranger: matches!(
             error,
@@ -60,7 +60,7 @@ pub(in crate::daemon) async fn reach(
     };
     let authorities = trust.authorities.clone();
     let ids = Arc::new(move || dial_tag::connection_id(&authorities));
-    let opened = match way {
+    let opened = match channel {
         Channel::Udp(address) => endpoint::client(identity, ids).map(|it| (it, canonical(address))),
         Channel::Stream(stream) => endpoint::client_on(*stream, identity, ids),
     };
@@ -75,9 +75,7 @@ pub(in crate::daemon) async fn reach(
         }
         Ok((connection, peer))
     };
-    let connected = timeout(handshake::DEADLINE, connect).await;
-    let (connection, peer) =
-        connected.unwrap_or(Err(HandshakeError::TimedOut)).map_err(|error| failed(&error))?;
+    let (connection, peer) = handshake::within_deadline(connect).await.map_err(failed)?;
     let rtt = connection.rtt();
     connection.close(error_code(CloseCode::Shutdown), b"");
     // The peer should learn of the end. QUIC keeps the connection for longer.
@@ -92,7 +90,7 @@ async fn show_certificates(
 ) -> Result<(), HandshakeError> {
     let (mut send, mut recv) = connection.open_bi().await?;
     let ours = encode_certificates(&trust.certificates);
-    frame::write(&mut send, FrameType::Certificates, &ours).await?;
+    frame::write(&mut send, FrameType::CERTIFICATES, &ours).await?;
     let (kind, body) = frame::read(&mut recv, MAX_BEFORE_ADMISSION).await?;
     handshake::check_member(kind, &body, trust, peer).map(drop)
 }

@@ -79,7 +79,7 @@ impl ControlLinks {
     pub(in crate::daemon) fn send_rekeys(&mut self) {
         for link in self.links.values_mut() {
             while let Some(message) = link.epochs.poll_message() {
-                link.send(FrameType::Rekey, Bytes::from(message), &self.shared.counters);
+                link.send(FrameType::REKEY, Bytes::from(message), &self.shared.counters);
             }
         }
     }

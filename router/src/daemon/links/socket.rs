@@ -131,13 +131,13 @@ impl SharedPaths {
     }
 }
 
-/// The ways into the data plane.
+/// The handles that send datagrams through the data plane and the streams, and count them.
 #[derive(Clone)]
-pub(in crate::daemon) struct Senders {
-    pub(in crate::daemon) relay: RelaySender,
-    pub(in crate::daemon) pair: PairSender,
-    pub(in crate::daemon) streams: Arc<Streams>,
-    pub(in crate::daemon) upkeep: Arc<Upkeep>,
+pub(super) struct Senders {
+    pub(super) relay: RelaySender,
+    pub(super) pair: PairSender,
+    pub(super) streams: Arc<Streams>,
+    pub(super) upkeep: Arc<Upkeep>,
 }
 
 /// The socket that QUIC uses. It always presents itself as one for both address families, because QUIC would otherwise refuse
@@ -191,11 +191,8 @@ impl AsyncUdpSocket for PathSocket {
             });
             // Only the end that was dialled has a source.
             let is_fresh = transmit.src_ip.map_or(fresh.contains(&to), |ip| ip == FRESH_PORT);
-            let pair = routes
-                .direct
-                .get(&to)
-                .copied()
-                .or(is_fresh.then_some(Pair { remote: to, local: Local::FreshPort }));
+            let fresh_pair = is_fresh.then_some(Pair { remote: to, local: Local::FreshPort });
+            let pair = routes.direct.get(&to).copied().or(fresh_pair);
             let stream =
                 routes.streamed.get(&to).copied().or(stream_at(&to).filter(|_| pair.is_none()));
             (too_long.or(routes.relayed.get(&to).copied()), stream, pair, routes.carries_pods(&to))
@@ -249,13 +246,8 @@ impl AsyncUdpSocket for PathSocket {
                 let Some(room) = buf.get_mut(..datagram.len()) else { continue };
                 room.copy_from_slice(&datagram);
                 let len = datagram.len();
-                *meta = RecvMeta {
-                    addr: mapped_for(self.dual_stack(), addr),
-                    len,
-                    stride: len,
-                    ecn: None,
-                    dst_ip,
-                };
+                let addr = mapped_for(self.dual_stack(), addr);
+                *meta = RecvMeta { addr, len, stride: len, ecn: None, dst_ip };
                 count += 1;
             }
             if count > 0 {

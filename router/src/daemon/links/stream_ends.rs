@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use ipnet::IpNet;
 use tokio::task::JoinHandle;
 use weft_config::{PeerAddr, ProxySetting};
 use weft_crypto::{AuthorityKey, PeerName, Role};
@@ -15,14 +14,7 @@ use weft_stream::{Connection, Dial, Listener};
 use super::handshake::{self, Admitted, HandshakeError, error_code};
 use super::{ControlLinks, LinkEvent, SharedState, dial_tag, endpoint};
 
-/// The settings for streams.
-pub(in crate::daemon) struct StreamSettings {
-    pub(in crate::daemon) proxy: ProxySetting,
-    /// The address ranges of the mesh. A stream must not lead through it.
-    pub(in crate::daemon) ranges: Vec<IpNet>,
-}
-
-/// Returns the order to dial a URL that the operator has named.
+/// Returns the request to dial a URL that the operator has named.
 pub(in crate::daemon) fn dial_for(url: PeerAddr, authorities: &BTreeSet<AuthorityKey>) -> Dial {
     Dial { url, pass: dial_tag::pass(authorities), is_allowed: Box::new(|_| true) }
 }
@@ -43,7 +35,8 @@ pub(super) async fn open(dial: &Dial, proxy: &ProxySetting) -> Result<Connection
     })
 }
 
-/// Returns whether an address means this host or its link, wherever it is dialled. Members must not point others there.
+/// Returns whether an address is loopback, link-local or unspecified. A member must not make other nodes dial such an
+/// address, because it would lead to their own host or link.
 fn is_local(address: IpAddr) -> bool {
     let is_link_local = match address {
         IpAddr::V4(address) => address.is_link_local(),
@@ -70,24 +63,18 @@ impl ControlLinks {
         self.dials += 1;
         let (endpoint, shared, number) = (self.endpoint.clone(), self.shared.clone(), self.dials);
         tokio::spawn(async move {
-            let (result, new) = match dial(&endpoint, &shared, &url, is_target, number).await {
-                Ok((new, peer, admitted)) => {
-                    if let Some(admitted) = admitted {
-                        let dialled = Endpoint::Address(admitted.address, peer);
-                        let _ = shared
-                            .events
-                            .send(LinkEvent::Admitted(shared.new_link(admitted, Some(dialled))))
-                            .await;
-                    }
-                    (Ok((peer, new.stream())), Some(new))
-                }
-                Err(error) => (Err(error), None),
+            let dialled = dial(&endpoint, &shared, &url, is_target, number).await;
+            let ended = |result| LinkEvent::StreamDialled { url, result };
+            let (new, peer, admitted) = match dialled {
+                Ok(dialled) => dialled,
+                Err(error) => return shared.report(ended(Err(error))).await,
             };
-            // The receiver is gone only when the daemon stops.
-            let _ = shared.events.send(LinkEvent::StreamDialled { url, result }).await;
-            if let Some(new) = new {
-                new.settled().await;
+            if let Some(admitted) = admitted {
+                let dialled = Endpoint::Address(admitted.address, peer);
+                shared.report(LinkEvent::Admitted(shared.new_link(admitted, Some(dialled)))).await;
             }
+            shared.report(ended(Ok((peer, new.stream())))).await;
+            new.settled().await;
         });
     }
 }
@@ -101,24 +88,20 @@ async fn dial(
     number: u64,
 ) -> Result<(super::streams::NewStream, PeerName, Option<Admitted>), String> {
     let url = url.parse().map_err(|why| format!("the URL is invalid: {why}"))?;
-    let (owner, ranges) = (shared.clone(), shared.stream_settings.ranges.clone());
+    let (owner, ranges) = (shared.clone(), shared.ranges.clone());
     let is_allowed = move |address| {
         (is_target || !is_local(address)) && !ranges.iter().any(|it| it.contains(&address))
     };
-    let order = Dial {
-        is_allowed: Box::new(is_allowed),
-        ..dial_for(url, &shared.local.trust.load().authorities)
-    };
+    let mut request = dial_for(url, &shared.local.trust.load().authorities);
+    request.is_allowed = Box::new(is_allowed);
     let new = on_streams(async move {
-        let connection = open(&order, &owner.stream_settings.proxy).await?;
+        let connection = open(&request, &owner.proxy).await?;
         Ok(owner.streams.start(connection, owner.receivers.clone()))
     })
     .await?;
     let exchange = async {
-        let connection = endpoint
-            .connect(stream_address(new.stream().id))
-            .await
-            .map_err(|it| it.explain(None))?;
+        let address = stream_address(new.stream().id);
+        let connection = endpoint.connect(address).await.map_err(|it| it.explain(None))?;
         let peer = handshake::peer_of(&connection)?;
         if shared.remotes().contains_key(&peer) {
             connection.close(error_code(CloseCode::Duplicate), b"");
@@ -131,7 +114,7 @@ async fn dial(
         Ok(Ok((peer, admitted))) => Ok((new, peer, admitted)),
         Ok(Err(error)) => {
             if let HandshakeError::Copy { boot_id } = error {
-                let _ = shared.events.send(LinkEvent::Copy { boot_id }).await;
+                shared.report(LinkEvent::Copy { boot_id }).await;
             }
             Err(error.to_string())
         }

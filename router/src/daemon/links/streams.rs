@@ -1,6 +1,7 @@
-//! The open streams of a node: their queues, and the way of their datagrams to QUIC and to the data plane.
+//! The open streams of a node: their queues, and the delivery of their datagrams to QUIC and to the data plane.
 //!
-//! A stream lives as long as a path uses it. A new one gets some time for that, in which its other end must prove to be a member.
+//! A stream lives as long as a path uses it. A new stream may stay unused for a short time, in which its other end must
+//! prove that it is a member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,12 +36,12 @@ struct Entry {
 
 /// The open streams.
 #[derive(Default)]
-pub(in crate::daemon) struct Streams {
+pub(super) struct Streams {
     open: ArcSwap<BTreeMap<StreamId, Arc<Entry>>>,
     next_id: AtomicU64,
 }
 
-/// The receivers of what happens on streams.
+/// The receivers of the datagrams and events of streams.
 #[derive(Clone)]
 pub(super) struct Receivers {
     pub(super) control: SharedPaths,
@@ -88,7 +89,7 @@ impl Entry {
 
 impl Streams {
     /// Queues a datagram without blocking. Returns whether the stream exists, and has room.
-    pub(in crate::daemon) fn send(&self, id: StreamId, datagram: &[u8], is_control: bool) -> bool {
+    pub(super) fn send(&self, id: StreamId, datagram: &[u8], is_control: bool) -> bool {
         let class = if is_control { Class::Control } else { Class::Data };
         self.open.load().get(&id).is_some_and(|entry| entry.queue.push(datagram, class))
     }
@@ -97,7 +98,8 @@ impl Streams {
         self.open.load().get(&id).map(|entry| entry.stream)
     }
 
-    /// Sets the streams that paths use, and closes those that they no longer do. Returns the used ones that have ended.
+    /// Sets the streams that paths use, and closes those that are no longer used. Returns the streams in `used` that
+    /// have ended.
     pub(super) fn set_used(&self, mut used: BTreeSet<StreamId>) -> BTreeSet<StreamId> {
         for (id, entry) in self.open.load().iter() {
             match used.remove(id) {
@@ -116,16 +118,12 @@ impl Streams {
     pub(super) fn start(self: &Arc<Self>, connection: Connection, to: Receivers) -> NewStream {
         let id = StreamId(self.next_id.fetch_add(1, Ordering::Relaxed));
         let stream = Stream { id, remote: connection.remote };
-        let entry = Arc::new(Entry {
-            stream,
-            queue: Queue::default(),
-            state: watch::Sender::new(Use::New),
-        });
+        let (queue, state) = (Queue::default(), watch::Sender::new(Use::New));
+        let entry = Arc::new(Entry { stream, queue, state });
         self.open.rcu(|open| {
-            open.iter()
-                .map(|(id, it)| (*id, it.clone()))
-                .chain([(id, entry.clone())])
-                .collect::<BTreeMap<_, _>>()
+            let mut open = BTreeMap::clone(open);
+            open.insert(id, entry.clone());
+            open
         });
         let (streams, new) = (self.clone(), NewStream(entry.clone()));
         tokio::spawn(async move {

@@ -43,7 +43,7 @@ fn read_with(dir: &Path, name: &str, steps: &[Migration]) -> Result<Option<Vec<u
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(StoreError::Io { action: "read", path, source }),
     };
-    let damaged = |problem| StoreError::Damaged { path: path.clone(), problem, dir: dir.into() };
+    let damaged = |problem| StoreError::damaged(dir, name, problem);
     let (version, words) = versions::header_line(MAGIC, &bytes)
         .filter(|(version, words)| *version > 0 && words.first() == Some(&name))
         .ok_or_else(|| damaged("wrong header"))?;
@@ -68,11 +68,7 @@ fn write_with(
         let Some(older) = (step.back)(&content) else { break };
         (version, content) = (version - 1, older.into());
     }
-    replace(dir, name, version, &content).map_err(|source| StoreError::Io {
-        action: "write",
-        path: dir.join(name),
-        source,
-    })
+    replace(dir, name, version, &content).map_err(StoreError::io("write", &dir.join(name)))
 }
 
 fn replace(dir: &Path, name: &str, version: usize, content: &[u8]) -> io::Result<()> {

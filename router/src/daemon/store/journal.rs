@@ -14,16 +14,17 @@
 //! previous checkpoint and two journals contain the state. Journal N starts only when all of journal N - 1 is synced.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use weft_api::diagnosis::Diagnosis;
 use weft_engine::Kind;
 use weft_gossip::{DiskWrite, Level, Saved};
 
 use super::frame::{self, JournalEnd, Marker};
-use super::{StoreError, envelope, versions};
+use super::{StoreError, envelope, open_private, versions};
 use crate::daemon::random::random;
 
 pub(super) const JOURNAL: &str = "journal-";
@@ -37,7 +38,7 @@ const EMPTY: &str = "it is empty or missing, although this node has used it";
 pub(in crate::daemon) struct Recovered {
     pub(in crate::daemon) saved: BTreeMap<Kind, Saved>,
     /// Damage to the files that could be repaired, as warnings for the operator.
-    pub(in crate::daemon) notes: Vec<String>,
+    pub(in crate::daemon) notes: Vec<Diagnosis>,
     /// The length of the journals that were read, in bytes.
     pub(in crate::daemon) bytes: u64,
 }
@@ -63,15 +64,6 @@ impl Recovered {
     }
 }
 
-/// The end of the valid part of the newest journal.
-struct End {
-    generation: u64,
-    marker: Marker,
-    length: u64,
-    /// The number of the next frame.
-    number: u64,
-}
-
 /// The newest journal, open for writing.
 #[derive(Debug)]
 pub(in crate::daemon) struct Journal {
@@ -92,12 +84,11 @@ impl Journal {
     /// # Errors
     /// [`StoreError::Damaged`] if a confirmed write cannot be read.
     pub(super) fn recover(dir: &Path) -> Result<(Self, Recovered), StoreError> {
-        let (End { generation, marker, length, number }, recovered) = Self::read(dir)?;
-        let mut journal =
-            Self { dir: dir.to_path_buf(), generation, marker, file: None, length, number };
+        let (mut journal, recovered) = Self::read(dir)?;
+        let has_header = journal.length > 0;
         match journal.open() {
             // Existing Pods need the node, and it has their state.
-            Err(error) if length > 0 && error.kind() == io::ErrorKind::ReadOnlyFilesystem => {}
+            Err(error) if has_header && error.kind() == io::ErrorKind::ReadOnlyFilesystem => {}
             Err(source) => {
                 return Err(StoreError::Io { action: "open", path: journal.path(), source });
             }
@@ -112,21 +103,22 @@ impl Journal {
     /// [`StoreError::Damaged`]. A node that took this for a first start would found a ring, or assign addresses twice.
     pub(super) fn check_not_lost(dir: &Path) -> Result<(), StoreError> {
         match Self::read(dir)?.0 {
-            End { generation: 1, length: 0, .. } => {
-                Err(damaged(dir, dir.join(name(JOURNAL, 1)), EMPTY))
+            Self { generation: 1, length: 0, .. } => {
+                Err(StoreError::damaged(dir, &name(JOURNAL, 1), EMPTY))
             }
             _ => Ok(()),
         }
     }
 
-    /// Reads the saved state. Changes nothing.
-    fn read(dir: &Path) -> Result<(End, Recovered), StoreError> {
+    /// Reads the saved state, and returns it with the newest journal, which is not open yet. Changes nothing.
+    fn read(dir: &Path) -> Result<(Self, Recovered), StoreError> {
         let mut recovered = Recovered::default();
         let journals = generations(dir, JOURNAL)?;
         let base = load_checkpoint(dir, &journals, &mut recovered)?;
         let newest = journals.last().copied().unwrap_or(0).max(base).max(1);
         let mut last = None;
         for generation in base.max(1)..=newest {
+            let damaged = |problem| StoreError::damaged(dir, &name(JOURNAL, generation), problem);
             let path = dir.join(name(JOURNAL, generation));
             let bytes = match fs::read(&path) {
                 Ok(bytes) => bytes,
@@ -135,53 +127,51 @@ impl Journal {
                     Vec::new()
                 }
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                    return Err(damaged(dir, path, "it is missing, although newer files exist"));
+                    return Err(damaged("it is missing, although newer files exist"));
                 }
                 Err(source) => return Err(StoreError::Io { action: "read", path, source }),
             };
             let parsed = frame::parse(generation, &bytes);
             match parsed.end {
                 JournalEnd::Incomplete(_) if parsed.valid_len == 0 && generation == base => {
-                    return Err(damaged(dir, path, EMPTY));
+                    return Err(damaged(EMPTY));
                 }
                 JournalEnd::Complete => {}
                 JournalEnd::Incomplete(lost) if generation == newest => {
                     if parsed.valid_len > 0 {
-                        recovered.notes.push(format!(
+                        recovered.notes.push(Diagnosis::new(format!(
                             "{} ended with {lost} bytes of an incomplete entry, left by a crash or \
                              power failure: the entry was dropped, and nothing depended on it",
                             path.display()
-                        ));
+                        )));
                     }
                 }
                 JournalEnd::Incomplete(_) => {
-                    return Err(damaged(dir, path, "it is truncated, although newer files exist"));
+                    return Err(damaged("it is truncated, although newer files exist"));
                 }
-                JournalEnd::Damaged(0) => {
-                    return Err(damaged(dir, path, "wrong header"));
-                }
-                JournalEnd::Damaged(_) => {
-                    return Err(damaged(dir, path, "an entry has a wrong checksum"));
-                }
+                JournalEnd::Damaged(0) => return Err(damaged("wrong header")),
+                JournalEnd::Damaged(_) => return Err(damaged("an entry has a wrong checksum")),
             }
-            let mut number = 1;
-            for body in parsed.bodies {
-                recovered.apply(body, &path)?;
-                number += 1;
-            }
+            parsed.bodies.iter().try_for_each(|body| recovered.apply(body, &path))?;
             recovered.bytes += bytes.len() as u64;
-            let length = parsed.valid_len as u64;
-            last = Some(End { generation, marker: parsed.marker, length, number });
+            let (length, number) = (parsed.valid_len as u64, parsed.bodies.len() as u64 + 1);
+            last =
+                Some(Self { marker: parsed.marker, length, number, ..Self::new(dir, generation) });
         }
-        let end =
+        let journal =
             last.expect("invariant: the loop runs at least once, because newest >= base.max(1)");
-        Ok((end, recovered))
+        Ok((journal, recovered))
+    }
+
+    /// Returns an empty journal that is not open yet.
+    fn new(dir: &Path, generation: u64) -> Self {
+        let (dir, marker) = (dir.to_path_buf(), Marker::default());
+        Self { dir, generation, marker, file: None, length: 0, number: 1 }
     }
 
     /// Starts an empty journal.
     pub(super) fn create(dir: &Path, generation: u64) -> Result<Self, StoreError> {
-        let (dir, marker) = (dir.to_path_buf(), Marker::default());
-        let mut journal = Self { dir, generation, marker, file: None, length: 0, number: 1 };
+        let mut journal = Self::new(dir, generation);
         if let Err(source) = journal.open() {
             // An empty newer journal would turn an incomplete frame at the end of the previous one into an error.
             let _ = fs::remove_file(journal.path());
@@ -196,12 +186,7 @@ impl Journal {
         if let Some(file) = self.file.take() {
             return Ok(self.file.insert(file));
         }
-        let file = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .mode(0o600)
-            .open(self.path())?;
+        let file = open_private(&self.path())?;
         file.set_len(self.length)?;
         if self.length == 0 {
             self.marker = random();
@@ -217,8 +202,7 @@ impl Journal {
     /// Appends a frame. If this returns `Ok`, the frame is on disk. Otherwise the journal is unchanged, and the next
     /// frame takes the place of the failed one.
     pub(super) fn append(&mut self, body: &[u8]) -> Result<(), StoreError> {
-        let result = self.try_append(body);
-        let result = match result {
+        let result = match self.try_append(body) {
             Err(e) if e.kind() == io::ErrorKind::StorageFull && self.remove_spare() => {
                 self.try_append(body)
             }
@@ -282,12 +266,9 @@ pub(super) fn write_checkpoint(
     let path = name(CHECKPOINT, generation);
     let mut body = Vec::new();
     for (kind, bytes) in all {
-        frame::put_entry(&mut body, *kind, &DiskWrite::Snapshot(bytes.clone())).ok_or_else(
-            || {
-                let source = io::Error::other("too large for one entry");
-                StoreError::Io { action: "write", path: dir.join(&path), source }
-            },
-        )?;
+        frame::put_entry(&mut body, *kind, &DiskWrite::Snapshot(bytes.clone()))
+            .ok_or_else(|| io::Error::other("too large for one entry"))
+            .map_err(StoreError::io("write", &dir.join(&path)))?;
     }
     envelope::write(dir, &path, &body)?;
     let older = generations(dir, CHECKPOINT)?.into_iter().rev().find(|other| *other < generation);
@@ -325,18 +306,12 @@ fn load_checkpoint(
     }
 }
 
-fn repaired_note(damage: StoreError) -> String {
-    match damage {
-        StoreError::Damaged { path, problem, .. } => format!(
-            "{} is damaged ({problem}): older files were used, and nothing is lost; check the disk",
-            path.display()
-        ),
-        other => other.to_string(),
-    }
-}
-
-fn damaged(dir: &Path, path: PathBuf, problem: &'static str) -> StoreError {
-    StoreError::Damaged { path, problem, dir: dir.to_path_buf() }
+fn repaired_note(damage: StoreError) -> Diagnosis {
+    let StoreError::Damaged { path, problem, .. } = damage else { return damage.into() };
+    let path = path.display();
+    let cause =
+        format!("{path} is damaged ({problem}): older files were used, and nothing is lost");
+    Diagnosis::new(cause).advise("check the disk")
 }
 
 /// Deletes the checkpoints and journals of all generations before this one. Returns whether there were any.
@@ -357,7 +332,7 @@ pub(super) fn name(prefix: &str, generation: u64) -> String {
 }
 
 pub(super) fn generations(dir: &Path, prefix: &str) -> Result<BTreeSet<u64>, StoreError> {
-    let fail = |source| StoreError::Io { action: "read", path: dir.to_path_buf(), source };
+    let fail = StoreError::io("read", dir);
     let mut found = BTreeSet::new();
     for entry in fs::read_dir(dir).map_err(fail)? {
         let file = entry.map_err(fail)?.file_name();

@@ -50,6 +50,9 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{Flock, FlockArg};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use weft_api::diagnosis::Diagnosis;
 use weft_crypto::Identity;
 use weft_engine::Kind;
 
@@ -67,12 +70,9 @@ pub(super) const PERMITS: &str = "permits";
 
 /// The data directory cannot be used. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.diagnosis())]
 pub enum StoreError {
     /// The directory belongs to another user.
-    #[error(
-        "data directory {path} is owned by uid {owner}, but the daemon runs as uid {us}: change \
-         its owner, or set another --data-dir"
-    )]
     Owner {
         /// The directory.
         path: PathBuf,
@@ -82,19 +82,11 @@ pub enum StoreError {
         us: u32,
     },
     /// Another daemon uses the directory.
-    #[error(
-        "data directory {path} is in use by another weft daemon: stop it, or set another --data-dir"
-    )]
     Locked {
         /// The directory.
         path: PathBuf,
     },
     /// A file is damaged.
-    #[error(
-        "{path} is damaged ({problem}): run `weft reset --force --data-dir {}` to start as a new \
-         node, then `weft rmpeer` with the old name on another node",
-        weft_input::for_shell(.dir.display())
-    )]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -104,11 +96,6 @@ pub enum StoreError {
         dir: PathBuf,
     },
     /// A newer release wrote a file in a form that this one cannot read.
-    #[error(
-        "{path} was written by {writer} ({format}), and this is Weft {}: nothing is wrong with the data \
-         directory, and nothing was changed; run that version or a later one",
-        env!("CARGO_PKG_VERSION")
-    )]
     Newer {
         /// The file.
         path: PathBuf,
@@ -118,7 +105,6 @@ pub enum StoreError {
         format: String,
     },
     /// An operation on a file failed.
-    #[error("cannot {action} {path}: {source}")]
     Io {
         /// The operation.
         action: &'static str,
@@ -127,6 +113,57 @@ pub enum StoreError {
         /// The reason.
         source: io::Error,
     },
+}
+
+impl StoreError {
+    /// Returns a function that converts the error of an operation on a file.
+    fn io(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Self + Copy {
+        move |source| Self::Io { action, path: path.to_path_buf(), source }
+    }
+
+    /// Returns the error for a damaged file of the data directory `dir`.
+    fn damaged(dir: &Path, file: &str, problem: &'static str) -> Self {
+        Self::Damaged { path: dir.join(file), problem, dir: dir.to_path_buf() }
+    }
+
+    fn diagnosis(&self) -> Diagnosis {
+        let unusable = |path: &Path, state: &str, fix| {
+            let cause = format!("data directory {} is {state}", path.display());
+            Diagnosis::new(cause).advise(fix).advise("set another --data-dir")
+        };
+        match self {
+            Self::Owner { path, owner, us } => {
+                let state = format!("owned by uid {owner}, but the daemon runs as uid {us}");
+                unusable(path, &state, "change its owner")
+            }
+            Self::Locked { path } => unusable(path, "in use by another weft daemon", "stop it"),
+            Self::Damaged { path, problem, dir } => {
+                Diagnosis::new(format!("{} is damaged ({problem})", path.display())).advise(
+                    format!(
+                        "run `weft reset --force --data-dir {}` to start as a new node, then \
+                     `weft rmpeer` with the old name on another node",
+                        weft_input::for_shell(dir.display())
+                    ),
+                )
+            }
+            Self::Newer { path, writer, format } => Diagnosis::new(format!(
+                "{} was written by {writer} ({format}), and this is Weft {}: nothing is wrong with \
+                 the data directory, and nothing was changed",
+                path.display(),
+                env!("CARGO_PKG_VERSION")
+            ))
+            .advise("run that version or a later one"),
+            Self::Io { action, path, source } => {
+                Diagnosis::new(format!("cannot {action} {}: {source}", path.display()))
+            }
+        }
+    }
+}
+
+impl From<StoreError> for Diagnosis {
+    fn from(error: StoreError) -> Self {
+        error.diagnosis()
+    }
 }
 
 /// An open data directory. It is locked until this is dropped.
@@ -140,39 +177,22 @@ impl Store {
     /// Opens and locks the directory, checks the versions of its files, and finishes an interrupted reset. Creates the
     /// directory (mode 0700) if it does not exist.
     pub(super) fn open(dir: &Path) -> Result<Self, StoreError> {
-        let fail = |action, path: &Path, source| StoreError::Io {
-            action,
-            path: path.to_path_buf(),
-            source,
-        };
         if !dir.exists() {
-            fs::DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(dir)
-                .map_err(|e| fail("create", dir, e))?;
+            let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+            created.map_err(StoreError::io("create", dir))?;
         }
-        let owner = fs::metadata(dir).map_err(|e| fail("read", dir, e))?.uid();
+        let owner = fs::metadata(dir).map_err(StoreError::io("read", dir))?.uid();
         let us = nix::unistd::geteuid().as_raw();
         if owner != us {
             return Err(StoreError::Owner { path: dir.to_path_buf(), owner, us });
         }
         let path = dir.join("lock");
-        let file = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .write(true)
-            .mode(0o600)
-            .open(&path)
+        let file = match open_private(&path) {
             // A lock needs no write access.
-            .or_else(|e| {
-                if e.kind() == io::ErrorKind::ReadOnlyFilesystem {
-                    File::open(&path)
-                } else {
-                    Err(e)
-                }
-            })
-            .map_err(|e| fail("open", &path, e))?;
+            Err(e) if e.kind() == io::ErrorKind::ReadOnlyFilesystem => File::open(&path),
+            opened => opened,
+        };
+        let file = file.map_err(StoreError::io("open", &path))?;
         let lock = Flock::lock(file, FlockArg::LockExclusiveNonblock)
             .map_err(|_| StoreError::Locked { path: dir.to_path_buf() })?;
         let store = Self { dir: dir.to_path_buf(), _lock: lock };
@@ -217,54 +237,39 @@ impl Store {
     }
 
     /// Reads a file that the node can do without. If it is damaged, adds a warning with `consequence` to `notes`.
-    pub(super) fn load_cache<T: serde::de::DeserializeOwned>(
+    pub(super) fn load_cache<T: DeserializeOwned>(
         &self,
         kind: Kind,
         consequence: &str,
-        notes: &mut Vec<String>,
+        notes: &mut Vec<Diagnosis>,
     ) -> Result<Option<T>, StoreError> {
         match self.load_json(kind) {
             Err(StoreError::Damaged { path, problem, .. }) => {
-                notes.push(format!(
-                    "{} was damaged ({problem}), so {consequence}: check the disk",
-                    path.display()
-                ));
+                let cause = format!("{} was damaged ({problem}), so {consequence}", path.display());
+                notes.push(Diagnosis::new(cause).advise("check the disk"));
                 Ok(None)
             }
             loaded => loaded,
         }
     }
 
-    /// Reads the file of a kind. Returns `None` if it was never written.
-    pub(super) fn load(&self, kind: Kind) -> Result<Option<Vec<u8>>, StoreError> {
-        envelope::read(&self.dir, kind.file_name())
-    }
-
     /// Writes the file of a kind as JSON. It is on disk when this returns.
-    pub(super) fn save_json(
-        &self,
-        kind: Kind,
-        value: &impl serde::Serialize,
-    ) -> Result<(), StoreError> {
+    pub(super) fn save_json(&self, kind: Kind, value: &impl Serialize) -> Result<(), StoreError> {
         write_json(&self.dir, kind.file_name(), value)
     }
 
-    /// Reads the file of a kind and decodes it from JSON.
-    pub(super) fn load_json<T: serde::de::DeserializeOwned>(
+    /// Reads the file of a kind and decodes it from JSON. Returns `None` if it was never written.
+    pub(super) fn load_json<T: DeserializeOwned>(
         &self,
         kind: Kind,
     ) -> Result<Option<T>, StoreError> {
-        let Some(bytes) = self.load(kind)? else { return Ok(None) };
-        serde_json::from_slice(&bytes).map(Some).map_err(|_| self.invalid_json(kind))
+        read_json(&self.dir, kind.file_name())
     }
 
     /// Returns the error for state that has a valid checksum, but cannot be decoded.
     pub(super) fn invalid_json(&self, kind: Kind) -> StoreError {
-        StoreError::Damaged {
-            path: self.dir.join(if kind.in_journal() { "journal" } else { kind.file_name() }),
-            problem: "invalid JSON",
-            dir: self.dir.clone(),
-        }
+        let file = if kind.in_journal() { "journal" } else { kind.file_name() };
+        StoreError::damaged(&self.dir, file, "invalid JSON")
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -272,37 +277,35 @@ impl Store {
     }
 }
 
+/// Opens a file for writing, and keeps its content. Creates it with mode 0600 if it does not exist.
+fn open_private(path: &Path) -> io::Result<File> {
+    OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path)
+}
+
 /// Reads the identity of the node with this data directory. Returns `None` if no node has ever started with it.
 pub(super) fn read_identity(dir: &Path) -> Result<Option<Identity>, StoreError> {
     let Some(bytes) = envelope::read(dir, IDENTITY)? else { return Ok(None) };
-    let seed: [u8; 32] = bytes.try_into().map_err(|_| StoreError::Damaged {
-        path: dir.join(IDENTITY),
-        problem: "not a 32-byte seed",
-        dir: dir.to_path_buf(),
-    })?;
+    let seed =
+        bytes.try_into().map_err(|_| StoreError::damaged(dir, IDENTITY, "not a 32-byte seed"))?;
     Ok(Some(Identity::from_seed(seed)))
 }
 
 /// Writes a file of the data directory as JSON. It is on disk when this returns.
-pub(super) fn write_json(
-    dir: &Path,
-    name: &str,
-    value: &impl serde::Serialize,
-) -> Result<(), StoreError> {
-    let bytes =
-        serde_json::to_vec(value).expect("invariant: maps of strings and numbers are always JSON");
-    envelope::write(dir, name, &bytes)
+pub(super) fn write_json(dir: &Path, name: &str, value: &impl Serialize) -> Result<(), StoreError> {
+    envelope::write(dir, name, &json(value))
+}
+
+fn json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("invariant: maps of strings and numbers are always JSON")
 }
 
 /// Reads such a file. Returns `None` if it was never written.
-pub(super) fn read_json<T: serde::de::DeserializeOwned>(
+pub(super) fn read_json<T: DeserializeOwned>(
     dir: &Path,
     name: &str,
 ) -> Result<Option<T>, StoreError> {
     let Some(bytes) = envelope::read(dir, name)? else { return Ok(None) };
-    serde_json::from_slice(&bytes).map(Some).map_err(|_| StoreError::Damaged {
-        path: dir.join(name),
-        problem: "invalid JSON",
-        dir: dir.to_path_buf(),
-    })
+    serde_json::from_slice(&bytes)
+        .map(Some)
+        .map_err(|_| StoreError::damaged(dir, name, "invalid JSON"))
 }

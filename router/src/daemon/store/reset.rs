@@ -12,7 +12,7 @@ use weft_crypto::{Identity, PeerName};
 use weft_engine::{Kind, SavedPeers, SavedTargets};
 
 use super::journal::{CHECKPOINT, JOURNAL, Journal, write_checkpoint};
-use super::{IDENTITY, PERMITS, Store, StoreError, envelope};
+use super::{IDENTITY, PERMITS, Store, StoreError, envelope, json, read_json, write_json};
 use crate::daemon::random::random;
 
 pub(super) const NAME: &str = "reset";
@@ -67,7 +67,7 @@ impl Store {
     }
 
     fn delete_files(&self, is_meant: impl Fn(&str) -> bool) -> Result<(), StoreError> {
-        let fail = |source| StoreError::Io { action: "empty", path: self.dir.clone(), source };
+        let fail = StoreError::io("empty", &self.dir);
         for entry in fs::read_dir(&self.dir).map_err(fail)? {
             let entry = entry.map_err(fail)?;
             let is_file = entry.file_type().map_err(fail)?.is_file();
@@ -81,26 +81,20 @@ impl Store {
     fn reset_keeping(&self, kept: KeptState) -> Result<PeerName, StoreError> {
         let identity = Identity::from_seed(random());
         let reset = Reset { identity: *identity.seed(), kept };
-        envelope::write(&self.dir, NAME, &json(&reset))?;
+        write_json(&self.dir, NAME, &reset)?;
         self.finish_reset()?;
         Ok(identity.name())
     }
 
     /// Completes a reset that a crash interrupted, if there is one.
     pub(super) fn finish_reset(&self) -> Result<(), StoreError> {
-        let Some(bytes) = envelope::read(&self.dir, NAME)? else { return Ok(()) };
-        let Reset { identity, kept } =
-            serde_json::from_slice(&bytes).map_err(|_| StoreError::Damaged {
-                path: self.dir.join(NAME),
-                problem: "invalid JSON",
-                dir: self.dir.clone(),
-            })?;
-        let fail = |source| StoreError::Io { action: "empty", path: self.dir.clone(), source };
+        let Some(Reset { identity, kept }) = read_json(&self.dir, NAME)? else { return Ok(()) };
+        let fail = StoreError::io("empty", &self.dir);
         self.delete_files(is_state)?;
-        envelope::write(&self.dir, "identity", &identity)?;
-        envelope::write(&self.dir, Kind::Peers.file_name(), &json(&kept.peers))?;
+        envelope::write(&self.dir, IDENTITY, &identity)?;
+        self.save_json(Kind::Peers, &kept.peers)?;
         if let Some(targets) = &kept.targets {
-            envelope::write(&self.dir, Kind::Targets.file_name(), &json(targets))?;
+            self.save_json(Kind::Targets, targets)?;
         }
         let generation = Journal::recover(&self.dir)?.0.rotate()?;
         let attachments = vec![(Kind::Attachments, json(&kept.attachments))];
@@ -111,12 +105,11 @@ impl Store {
 
     /// Returns the name of the node that the directory belongs to. Returns `None` if it has no identity yet.
     pub(in crate::daemon) fn existing_name(&self) -> Result<Option<PeerName>, StoreError> {
-        match fs::symlink_metadata(self.dir.join("identity")) {
+        let path = self.dir.join(IDENTITY);
+        match fs::symlink_metadata(&path) {
             Ok(_) => self.identity().map(|identity| Some(identity.name())),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(source) => {
-                Err(StoreError::Io { action: "read", path: self.dir.join("identity"), source })
-            }
+            Err(source) => Err(StoreError::Io { action: "read", path, source }),
         }
     }
 }
@@ -132,10 +125,6 @@ fn is_state(file: &str) -> bool {
         || [IDENTITY, PERMITS, super::format0::HEARD].contains(&name)
         || [JOURNAL, CHECKPOINT].into_iter().any(is_numbered)
         || copied == Some(NAME)
-}
-
-fn json(value: &impl serde::Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("invariant: maps of strings and numbers are always JSON")
 }
 
 #[cfg(test)]

@@ -123,7 +123,11 @@ fn damaged_checkpoint_is_reported_and_older_files_are_used() {
     fs::write(&path, bytes).unwrap();
     let (_, recovered) = Journal::recover(dir.path()).unwrap();
     assert_eq!(words_of(&recovered), words);
-    assert!(recovered.notes[0].contains("checkpoint-00000003 is damaged"), "{:?}", recovered.notes);
+    assert!(
+        recovered.notes[0].cause.contains("checkpoint-00000003 is damaged"),
+        "{:?}",
+        recovered.notes
+    );
 }
 
 #[test]
@@ -135,7 +139,7 @@ fn incomplete_last_entry_is_reported_and_overwritten() {
     fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
     let (mut journal, recovered) = Journal::recover(dir.path()).unwrap();
     assert_eq!(words_of(&recovered), words[..8]);
-    assert!(recovered.notes[0].contains("incomplete entry"), "{:?}", recovered.notes);
+    assert!(recovered.notes[0].cause.contains("incomplete entry"), "{:?}", recovered.notes);
     journal.append(&append("again")).unwrap();
     let (_, recovered) = Journal::recover(dir.path()).unwrap();
     assert_eq!((words_of(&recovered).len(), words_of(&recovered)[8].as_str()), (9, "again"));
@@ -206,7 +210,10 @@ fn each_kind_outside_the_journal_has_its_own_file() {
     writer.finish();
     assert_eq!(outcomes.iter().count(), files.len());
     for kind in files {
-        assert_eq!(store.load(kind).unwrap(), Some(format!("{kind:?}").into_bytes()));
+        assert_eq!(
+            envelope::read(store.dir(), kind.file_name()).unwrap(),
+            Some(format!("{kind:?}").into_bytes())
+        );
     }
 }
 

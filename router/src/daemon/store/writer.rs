@@ -4,7 +4,7 @@
 //! once cause only a few syncs. The other thread replaces whole files and writes checkpoints, so that the journal does
 //! not wait for them.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -23,6 +23,9 @@ const RETRY: Duration = Duration::from_secs(1);
 /// The length of a frame's body, in bytes, above which further requests wait for the next frame. A sync of this size
 /// takes no longer than an empty one.
 const MAX_BODY: usize = 256 << 10;
+
+const THREAD_ENDED: &str =
+    "the storage thread has ended, so the node's state is no longer saved: restart weft";
 
 /// A confirmation that all writes of a kind up to a token are on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,22 +95,15 @@ impl Writer {
             started.expect("invariant: a thread can be started at launch")
         };
         let dir = store.dir().to_path_buf();
-        let checkpoints = to_files.clone();
-        let on_append = on_result.clone();
+        let appender = Appender {
+            journal,
+            checkpoints: to_files.clone(),
+            on_result: on_result.clone(),
+            body: Vec::new(),
+            unconfirmed: Vec::new(),
+        };
         let threads = [
-            start(
-                "weft-journal",
-                Box::new(move || {
-                    Appender {
-                        journal,
-                        checkpoints,
-                        on_result: on_append,
-                        body: Vec::new(),
-                        unconfirmed: Vec::new(),
-                    }
-                    .run(&journal_queue);
-                }),
-            ),
+            start("weft-journal", Box::new(move || appender.run(&journal_queue))),
             start("weft-files", Box::new(move || replace_files(&dir, &files_queue, &on_result))),
         ];
         Self { journal: to_journal, files: to_files, threads }
@@ -126,18 +122,14 @@ impl Writer {
             gone |= self.files.send(FileRequest::Replace { kind, token, bytes }).is_err();
         }
         if gone {
-            error!(
-                "the storage thread has ended, so the node's state is no longer saved: restart weft"
-            );
+            error!("{THREAD_ENDED}");
         }
     }
 
     /// Starts a new journal with a checkpoint. `all` is the complete state after all writes that were requested so far.
     pub(in crate::daemon) fn checkpoint(&self, all: Vec<(Kind, Vec<u8>)>) {
         if self.journal.send(JournalRequest::Checkpoint(all)).is_err() {
-            error!(
-                "the storage thread has ended, so the node's state is no longer saved: restart weft"
-            );
+            error!("{THREAD_ENDED}");
         }
     }
 
@@ -239,59 +231,41 @@ impl Appender {
 
 /// Runs the thread that replaces whole files and writes checkpoints.
 fn replace_files(dir: &Path, queue: &mpsc::Receiver<FileRequest>, on_result: &OnResult) {
-    let mut waiting: Vec<(Kind, u64, Vec<u8>)> = Vec::new();
+    // The token and the content of the newest waiting write of each kind. It confirms the older writes as well.
+    let mut waiting: BTreeMap<Kind, (u64, Vec<u8>)> = BTreeMap::new();
     loop {
         let next = if waiting.is_empty() {
             queue.recv().map_err(|_| mpsc::RecvTimeoutError::Disconnected)
         } else {
             queue.recv_timeout(RETRY)
         };
+        if matches!(next, Err(mpsc::RecvTimeoutError::Disconnected)) {
+            return;
+        }
         let mut checkpoint = None;
-        match next {
-            Ok(first) => {
-                for message in std::iter::once(first).chain(queue.try_iter()) {
-                    match message {
-                        FileRequest::Replace { kind, token, bytes } => {
-                            waiting.push((kind, token, bytes))
-                        }
-                        // A newer checkpoint replaces an older one.
-                        FileRequest::Checkpoint { generation, all } => {
-                            checkpoint = Some((generation, all))
-                        }
-                    }
+        for message in next.into_iter().chain(queue.try_iter()) {
+            match message {
+                FileRequest::Replace { kind, token, bytes } => {
+                    waiting.insert(kind, (token, bytes));
                 }
+                // A newer checkpoint replaces an older one.
+                FileRequest::Checkpoint { generation, all } => checkpoint = Some((generation, all)),
             }
-            Err(mpsc::RecvTimeoutError::Timeout) => {}
-            Err(mpsc::RecvTimeoutError::Disconnected) => return,
         }
-        let kinds: BTreeSet<Kind> = waiting.iter().map(|(kind, ..)| *kind).collect();
-        for kind in kinds {
-            replace_newest(dir, kind, &mut waiting, on_result);
-        }
+        waiting.retain(|&kind, (token, bytes)| {
+            let result = envelope::write(dir, kind.file_name(), bytes);
+            let must_retry = result.is_err();
+            on_result(match result {
+                Ok(()) => WriteResult::Saved(vec![SavedUpTo { kind, token: *token }]),
+                Err(error) => WriteResult::Failed { kind, error },
+            });
+            must_retry
+        });
         if let Some((generation, all)) = checkpoint
             && let Err(e) = write_checkpoint(dir, generation, &all)
         {
             // Nothing is lost: both journals are kept until a later checkpoint succeeds.
             warn!(error = %e, "cannot write a checkpoint, so the old journals are kept");
         }
-    }
-}
-
-/// Executes the newest waiting write of a kind. If it succeeds, all waiting writes of that kind are done.
-fn replace_newest(
-    dir: &Path,
-    kind: Kind,
-    waiting: &mut Vec<(Kind, u64, Vec<u8>)>,
-    on_result: &OnResult,
-) {
-    let Some((_, token, bytes)) = waiting.iter().rev().find(|(other, ..)| *other == kind) else {
-        return;
-    };
-    match envelope::write(dir, kind.file_name(), bytes) {
-        Ok(()) => {
-            on_result(WriteResult::Saved(vec![SavedUpTo { kind, token: *token }]));
-            waiting.retain(|(other, ..)| *other != kind);
-        }
-        Err(error) => on_result(WriteResult::Failed { kind, error }),
     }
 }

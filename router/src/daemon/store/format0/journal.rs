@@ -35,11 +35,9 @@ pub(super) fn read(dir: &Path, newest: u64) -> Result<BTreeMap<Kind, Saved>, Sto
     let checkpoint = generations(dir, CHECKPOINT)?.into_iter().rev().find_map(checkpoint);
     let (first, mut entries) = checkpoint.unwrap_or((1, Vec::new()));
     for generation in first..=newest {
-        let path = dir.join(name(JOURNAL, generation));
-        let fail = |source| StoreError::Io { action: "read", path: path.clone(), source };
-        let bytes = fs::read(&path).map_err(fail)?;
-        let problem = "an entry has a wrong checksum";
-        let damaged = || StoreError::Damaged { path: path.clone(), problem, dir: dir.to_owned() };
+        let file = name(JOURNAL, generation);
+        let bytes = fs::read(dir.join(&file)).map_err(StoreError::io("read", &dir.join(&file)))?;
+        let damaged = || StoreError::damaged(dir, &file, "an entry has a wrong checksum");
         let frames = bytes.strip_prefix(HEADER).ok_or_else(damaged)?;
         let (bodies, end) = frame::parse_frames(MARKER, generation, frames);
         match end {

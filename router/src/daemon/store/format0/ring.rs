@@ -64,7 +64,7 @@ pub(super) fn create(
 
     let kind = OrderKind::Merge { from, into: ring };
     let content = OrderContent { after: Vec::new(), reach: 1, kind };
-    let at = Clock::millis_of_day() / 1000;
+    let at = Clock::unix_millis() / 1000;
     new.order = authority.filter(|_| !old.tentative).and_then(|authority| {
         decode(&LogEntry::sign(authority, 1, at, "migration", &Statement::Order(content.clone())))
     });

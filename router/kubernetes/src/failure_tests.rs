@@ -16,9 +16,9 @@ fn expired_certificate_error_mentions_the_clock() {
         (CertificateError::NotValidYet, "is not valid yet: correct the clock of this node"),
         (CertificateError::UnknownIssuer, "was issued by an unknown CA"),
     ] {
-        let problem =
+        let failure =
             from_request(&from_tls(rustls::Error::InvalidCertificate(error)), "list", "nodes");
-        assert!(problem.answered && problem.why.contains(pending), "{problem:?}");
+        assert!(failure.answered && failure.diagnosis.to_string().contains(pending), "{failure:?}");
     }
 }
 
@@ -33,8 +33,11 @@ fn wrapped_io_errors_are_recognised() {
         (io::ErrorKind::TimedOut, "did not respond in time"),
         (io::ErrorKind::BrokenPipe, "the request to list nodes failed"),
     ] {
-        let problem = from_request(&wrapped(kind), "list", "nodes");
-        assert!(!problem.answered && problem.why.contains(pending), "{problem:?}");
+        let failure = from_request(&wrapped(kind), "list", "nodes");
+        assert!(
+            !failure.answered && failure.diagnosis.to_string().contains(pending),
+            "{failure:?}"
+        );
     }
 }
 
