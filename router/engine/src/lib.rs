@@ -64,7 +64,7 @@ use tracing::{debug, warn};
 use weft_api::attach::Attachment;
 use weft_api::container::KeptAddress;
 use weft_api::diagnosis::Diagnosis;
-use weft_api::problem::{Code, Problem};
+use weft_api::problem::Problem;
 use weft_crypto::{Identity, PeerName};
 use weft_desired::host::{HostEvent, HostProblems, PodPorts};
 use weft_desired::networks::NetworkState;
@@ -119,8 +119,6 @@ pub struct Restored {
     pub peer_records: Saved,
     /// The cached state of the Kubernetes API. It is ignored outside of API mode.
     pub kubernetes: Option<SavedKubernetes>,
-    /// Warnings about damage on the disk that could be repaired.
-    pub notes: Vec<String>,
     /// Set if the data directory was last used on another machine.
     pub moved: Option<SavedStart>,
     /// The host, unless the data directory may have been used elsewhere since its last start here.
@@ -171,14 +169,13 @@ impl Engine {
     /// # Errors
     /// The saved state of the gossip node is unusable.
     pub fn new(
-        mut settings: Settings,
+        settings: Settings,
         gossip: weft_gossip::Config,
         identity: Arc<Identity>,
         seed: [u8; 32],
         restored: Restored,
         now: Time,
     ) -> Result<Self, RestoreError> {
-        settings.warnings.extend(Code::DamagedData.each(restored.notes));
         let settings = Arc::new(settings);
         let mut node = Node::new(gossip, identity, seed, restored.gossip.as_ref(), now)?;
         if settings.kubernetes.is_some() {

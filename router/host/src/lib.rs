@@ -55,7 +55,7 @@ use weft_netio::tap::TapError;
 use weft_wiring::messages::{find_link, name_of};
 
 pub use bridge::{Bridge, Kept, mtu_in_use};
-pub use desired::{DesiredHost, HostRequest, HostRequest as Order};
+pub use desired::{DesiredHost, HostRequest};
 pub use firewall::input::closed_chains;
 pub use firewall::passage::TestPort;
 pub use kernel_paths::{KernelSettings, is_kernel_port};

@@ -65,7 +65,7 @@ impl Reconciler {
     }
 
     /// Changes the desired state.
-    pub fn order(&self, request: HostRequest) {
+    pub fn request(&self, request: HostRequest) {
         if let HostRequest::Networks(_, state) = &request {
             let has_guards = state.has_exits || !state.routes.is_empty() || !state.lans.is_empty();
             self.keeps_rules.store(has_guards, Ordering::Relaxed);

@@ -12,7 +12,7 @@ use weft_engine::{Engine, Output, Reset};
 use weft_forwarding::{Local, Path};
 use weft_gossip::{DialError, Endpoint, Retry};
 use weft_host::policy::Enforcer;
-use weft_host::{Order, Reconciler, Routing};
+use weft_host::{HostRequest, Reconciler, Routing};
 
 use super::arrivals::SavedArrivals;
 use super::clock::Clock;
@@ -108,10 +108,10 @@ impl Components {
         }
         links.send_rekeys();
         if let Some(ports) = engine.take_ports() {
-            host.order(Order::Ports(ports));
+            host.request(HostRequest::Ports(ports));
         }
         if let Some(state) = engine.take_networks() {
-            host.order(Order::Networks(self.default_port, state));
+            host.request(HostRequest::Networks(self.default_port, state));
         }
         // Writes that the engine requests together are executed atomically. The engine holds back all outputs that
         // depend on them, so nothing here has to wait.
@@ -155,11 +155,11 @@ impl Components {
                     // A probe that could not be sent counts as lost.
                     let _ = dataplane.probe(peer, &path, token, kind);
                 }
-                Output::CheckKernelUse => host.order(Order::CheckKernelUse),
+                Output::CheckKernelUse => host.request(HostRequest::CheckKernelUse),
                 Output::QueryGroups => dataplane.query_groups(),
-                Output::Host { token, state } => host.order(Order::Host(token, state)),
+                Output::Host { token, state } => host.request(HostRequest::Host(token, state)),
                 Output::DisconnectPods { token, ports } => {
-                    host.order(Order::Disconnect(token, ports))
+                    host.request(HostRequest::Disconnect(token, ports))
                 }
                 Output::Policy { token, state } => {
                     if let Some(dns) = dns {
@@ -181,7 +181,7 @@ impl Components {
             dns.set_behind(engine.keeps_rules());
         }
         if paths_changed && host.kernel_settings().is_some() {
-            host.order(Order::KernelPaths(engine.kernel_state()));
+            host.request(HostRequest::KernelPaths(engine.kernel_state()));
         }
         writer.save(writes);
     }

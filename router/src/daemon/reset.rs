@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use weft_api::attach::{Attachment, EXPOSED};
-use weft_api::diagnosis::Diagnosis;
+use weft_api::diagnosis::{Diagnosis, few};
 use weft_crypto::PeerName;
 use weft_engine::{Kind, list_connected_pods, read_attachments, released_reason};
 
@@ -40,7 +40,7 @@ pub fn reset_data_dir(dir: &Path, force: bool) -> Result<(Option<PeerName>, Peer
     };
     let pods = list_connected_pods(attachments.iter());
     if !force && !pods.is_empty() {
-        return Err(Diagnosis::new(format!("Pods are attached ({})", pods.join(", ")))
+        return Err(Diagnosis::new(format!("Pods are attached ({})", few(pods)))
             .advise("start the daemon and delete them first")
             .advise("use --force, which leaves them without addresses"));
     }

@@ -17,7 +17,7 @@ use weft_desired::policy::PolicyEvent;
 use weft_engine::{ApiMode, Fault, Kind, LinkDecision, Reset, ResetCause};
 use weft_forwarding::{Arrival, Pair};
 use weft_gossip::{DiskWrite, Time, Trust};
-use weft_host::{Kept, Order};
+use weft_host::{HostRequest, Kept};
 
 use super::api::{Command, ControlSocket};
 use super::clock::Clock;
@@ -322,7 +322,7 @@ impl Running {
             DataEvent::AddressClaimed { pod, address } => {
                 engine.networks.handle_claim(pod, address, &engine.policy)
             }
-            DataEvent::DeviceLost => self.parts.host.order(Order::Check),
+            DataEvent::DeviceLost => self.parts.host.request(HostRequest::Check),
             DataEvent::GroupsReported => self.take_group_reports(),
             _ => {}
         }

@@ -388,7 +388,6 @@ fn restore(
         gossip: recovered.saved.remove(&Kind::Gossip),
         attachments: read_attachments(&attachments)
             .map_err(|_| store.invalid_json(Kind::Attachments))?,
-        notes: Vec::new(),
         journal_bytes: recovered.bytes,
         kept: kept.unwrap_or_default(),
         targets,

@@ -28,7 +28,7 @@ pub(super) fn read(bridge: &str) -> Reading {
         let Ok(output) = Command::new(program).args(["-w", "-S"]).output() else {
             // A container does not have the program.
             let command = format!("{program} -I FORWARD -i {bridge} -o {bridge} -j ACCEPT");
-            let fix = Fix { text: format!("run `{command}` on the host"), command: Some(command) };
+            let fix = Fix::with("let Pods pass on the host", &command);
             let cause = format!("{MAY_DROP}, and weft cannot run {program}");
             failures.push(Diagnosis::new(cause).fix(fix));
             continue;

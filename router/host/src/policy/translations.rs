@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use weft_desired::host::HostState;
-use weft_desired::networks::NetworkState;
+use weft_desired::networks::{Departure, NetworkState};
 use weft_policy::Protocol;
 use weft_policy::nft::Payload;
 
@@ -104,7 +104,7 @@ impl Translations<'_> {
 
     /// Returns whether a flow out of the mesh gets the host's address; `None` if Weft has no rule for it.
     fn masquerades(&self, source: IpAddr, destination: IpAddr) -> Option<bool> {
-        let networks @ NetworkState { gateway_to, routes, exit_bypass, .. } = self.networks;
+        let routes = &self.networks.routes;
         let is_on_link = match destination {
             IpAddr::V4(ip) => ip.is_broadcast(),
             IpAddr::V6(ip) => ip.is_unicast_link_local(),
@@ -116,16 +116,12 @@ impl Translations<'_> {
         {
             return None;
         }
-        let lans = gateway_to.iter().filter(|it| it.network.contains(&destination));
-        let is_for_exit =
-            |pods: &BTreeSet<IpAddr>| pods.contains(&source) && !is_in(exit_bypass, destination);
-        match lans.max_by_key(|it| it.network.prefix_len()) {
-            Some(route) => Some(!route.keep_addresses),
+        match self.networks.departure(source, destination) {
+            Departure::Lan { masquerades } => Some(masquerades),
             // The kernel itself ends a masqueraded flow when it takes another interface.
-            None if is_for_exit(&networks.exit_elsewhere) => None,
-            None if is_for_exit(&networks.local_exit_users) => Some(true),
-            None if is_for_exit(&networks.remote_exit_users) => Some(true),
-            None => (self.host.masquerade
+            Departure::ExitElsewhere => None,
+            Departure::ExitHere => Some(true),
+            Departure::Refused | Departure::Usual => (self.host.masquerade
                 && self.host.exempt.binary_search(&source).is_err()
                 && !self.is_bridged(source, destination))
             .then_some(true),

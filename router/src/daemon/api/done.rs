@@ -12,7 +12,7 @@ use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::progress::Progress;
 use weft_api::{hex, path};
 use weft_engine::{Caller, Scope};
-use weft_host::Order;
+use weft_host::HostRequest;
 
 use super::{ApiError, ApiResult, CommandSender, not_ready};
 use crate::daemon::components::Components;
@@ -105,7 +105,7 @@ async fn await_engine(
 async fn await_host(commands: &CommandSender, limit: Duration) -> Result<(), ApiError> {
     let (reply, confirmed) = tokio::sync::oneshot::channel();
     let confirm = |node: &mut Components, caller: Caller<_>| {
-        node.host.order(Order::Confirm(reply));
+        node.host.request(HostRequest::Confirm(reply));
         caller.send(Ok(node.dns.as_mut().map(|dns| {
             dns.refresh(&node.engine, node.clock.now());
             dns.applied()

@@ -36,7 +36,7 @@ const OTHER_NETWORKS: [(&str, &str); 10] = [
 pub(super) async fn check(host: &HostSettings) -> Vec<Check> {
     let mut checks = firewall(host);
     checks.extend(ports(host).await);
-    let failed = |name| move |error: HostError| vec![Check::fail(name, error.to_string())];
+    let failed = |name| move |error: HostError| vec![Check::fail(name, error.diagnosis())];
     checks.extend(range(host).await.map_or_else(failed("range"), |check| vec![check]));
     checks.extend(leftovers().await.unwrap_or_else(failed("leftovers")));
     checks
