@@ -77,7 +77,7 @@ pub enum PortNews {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostProblems {
     /// The reason why the bridge, the TAP or the host's addresses could not be set up. The node is not ready then.
-    pub failure: Option<String>,
+    pub failure: Option<Diagnosis>,
     /// Recent repairs, and ports of Pods that cannot be repaired.
     pub warnings: Vec<Problem>,
 }

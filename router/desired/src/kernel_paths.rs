@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use weft_api::diagnosis::Diagnosis;
 use weft_crypto::PeerName;
 use weft_layout::Mac;
 
@@ -61,14 +62,14 @@ pub struct KernelState {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KernelFailures {
     /// The warning about VXLAN.
-    pub vxlan: Option<String>,
+    pub vxlan: Option<Diagnosis>,
     /// The warning about plain routes.
-    pub routes: Option<String>,
+    pub routes: Option<Diagnosis>,
 }
 
 impl KernelFailures {
     /// Returns all warnings.
-    pub fn iter(&self) -> impl Iterator<Item = &String> {
+    pub fn iter(&self) -> impl Iterator<Item = &Diagnosis> {
         self.vxlan.iter().chain(&self.routes)
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use weft_api::diagnosis::Diagnosis;
 use weft_api::problem::Problem;
 use weft_policy::Cluster;
 use weft_policy::nft::{Gateway, Port};
@@ -50,7 +51,7 @@ pub enum PolicyEvent {
         /// The request's token.
         token: u64,
         /// The rules in force, or an error message.
-        result: Result<InForce, String>,
+        result: Result<InForce, Diagnosis>,
     },
     /// The current warnings about other software.
     Watched(Warnings),
@@ -60,7 +61,7 @@ pub enum PolicyEvent {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Warnings {
     /// The reason why the rules could not be checked or repaired. The thread retries, and the node is not ready.
-    pub failure: Option<String>,
+    pub failure: Option<Diagnosis>,
     /// The kinds of Pod traffic that the host drops.
     pub firewall: Vec<Problem>,
     /// The other warnings: repairs after other software changed Weft's tables, and nearly full connection tracking.

@@ -34,6 +34,12 @@ impl Diagnosis {
         Self { cause: cause.into(), fixes: Vec::new() }
     }
 
+    /// Puts the effect, or the action that has failed, in front of the cause.
+    #[must_use]
+    pub fn context(self, effect: impl fmt::Display) -> Self {
+        Self { cause: format!("{effect}: {}", self.cause), ..self }
+    }
+
     /// Adds a fix, which is less safe than the earlier ones.
     #[must_use]
     pub fn fix(mut self, fix: Fix) -> Self {

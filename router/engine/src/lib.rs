@@ -147,7 +147,7 @@ pub struct Engine {
     traffic: Traffic,
     confirmations: Vec<Confirmation>,
     /// The error that stopped the data plane, if it has stopped.
-    data_failure: Option<String>,
+    data_failure: Option<Diagnosis>,
     /// A warning about a route of the host that overlaps the mesh's ranges.
     route_conflict: Option<Diagnosis>,
     host_problems: HostProblems,

@@ -46,16 +46,18 @@ impl Engine {
         if self.kubernetes.as_ref().is_some_and(|kubernetes| !kubernetes.knows_policies()) {
             return Some("the NetworkPolicies of this cluster are not known yet".to_owned());
         }
-        let blockage = self.policy.blockage().map(ToString::to_string);
-        let unsaved = self.saving.failure().map(|it| it.to_string());
-        self.data_failure
-            .as_deref()
-            .or(unsaved.as_deref())
-            .or(self.host_problems.failure.as_deref())
+        let unsaved = self.saving.failure();
+        let failure = (self.data_failure.as_ref().or(unsaved.as_ref()))
+            .or(self.host_problems.failure.as_ref())
             .or(self.policy.failure())
-            .or(blockage.as_deref())
-            // A restarted node delays new Pods only for a moment.
-            .or(self.catch_up.why_waiting().filter(|_| self.mesh.node.is_joining()))
+            .or(self.policy.blockage().map(|it| &it.diagnosis));
+        if let Some(failure) = failure {
+            return Some(failure.to_string());
+        }
+        // A restarted node delays new Pods only for a moment.
+        self.catch_up
+            .why_waiting()
+            .filter(|_| self.mesh.node.is_joining())
             .or(self.copies.why_listening())
             .or(self.kubernetes.as_ref().and_then(ApiMode::why_unverified))
             .map(str::to_owned)

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use tracing::error;
+use weft_api::diagnosis::Diagnosis;
 use weft_api::members::Membership;
 use weft_api::problem::{Code, Problem, Severity};
 use weft_api::status::{
@@ -103,9 +104,9 @@ impl Engine {
     }
 
     /// Handles the failure of the data plane in one direction. It does not recover.
-    pub fn handle_data_failure(&mut self, text: String) {
-        error!("{text}");
-        self.data_failure = Some(text);
+    pub fn handle_data_failure(&mut self, failure: Diagnosis) {
+        error!("{failure}");
+        self.data_failure = Some(failure);
     }
 
     /// Returns whether the data plane runs.
@@ -117,7 +118,7 @@ impl Engine {
         let node = &self.mesh.node;
         let mut all = self.settings.warnings.clone();
         all.extend(node.concerns().into_iter().map(|(concern, text)| code_of(concern).with(text)));
-        all.extend(Code::DataPlaneStopped.each(&self.data_failure));
+        all.extend(Code::DataPlaneStopped.each(self.data_failure.clone()));
         all.extend(Code::RouteConflict.each(self.route_conflict.clone()));
         all.extend(self.dns_problems.iter().cloned());
         all.extend(Code::CannotSave.each(self.saving.failure()));
@@ -140,7 +141,7 @@ impl Engine {
             all.retain(|problem| !problem.is(Code::PodsBlocked));
             // If the host's own address was being configured, the warning about that names this failure already.
             let is_new = !all.iter().any(|problem| problem.is(Code::HostDamaged));
-            all.extend(is_new.then(|| Code::HostDamaged.with(why)));
+            all.extend(is_new.then(|| Code::HostDamaged.with(why.clone())));
         }
         all.extend(self.host_problems.warnings.clone());
         shorten(all)

@@ -508,7 +508,7 @@ fn attach_reply_waits_for_the_port_rules() {
     );
     assert_eq!(state.cluster.pods[0].full_name(), "default/c1");
 
-    let result = Err("nft: no such file".to_owned());
+    let result = Err("nft: no such file".into());
     engine.policy.handle_event(PolicyEvent::Done { token, result });
     carry_out(&mut engine);
     assert_eq!(attached.reply().unwrap_err().message, "nft: no such file");

@@ -78,7 +78,7 @@ pub struct DesiredHost {
     is_stale: bool,
     repairs: Repairs,
     /// The error of the last update of the bridge, the TAP and the host's addresses, if it failed.
-    failure: Option<String>,
+    failure: Option<Diagnosis>,
     reported: HostProblems,
     confirmations: Vec<oneshot::Sender<Result<(), String>>>,
 }
@@ -147,7 +147,7 @@ impl DesiredHost {
     /// Answers each [`HostRequest::Confirm`] with the result of the last round.
     pub(crate) fn confirm(&mut self) {
         let failure =
-            || self.failure.clone().or(self.networks_failure.as_ref().map(Diagnosis::to_string));
+            || self.failure.as_ref().or(self.networks_failure.as_ref()).map(Diagnosis::to_string);
         for reply in self.confirmations.drain(..) {
             // The caller may have gone away.
             let _ = reply.send(failure().map_or(Ok(()), Err));
@@ -219,7 +219,7 @@ impl DesiredHost {
             events.push(HostEvent::Disconnected { token, result });
         }
         if self.is_stale || self.networks_failure.is_some() {
-            let result = self.reconcile_host(tables).await.map_err(|error| error.to_string());
+            let result = self.reconcile_host(tables).await.map_err(|error| error.diagnosis());
             // Pods reach each other without these routes, so the node stays ready.
             let routed = self.networks.reconcile(&self.bridge, &self.ranges, self.is_strict).await;
             if matches!(routed, Ok(true)) {
@@ -229,6 +229,7 @@ impl DesiredHost {
             self.networks_failure =
                 routed.err().filter(|_| result.is_ok()).map(|it| it.diagnosis());
             (self.is_stale, self.failure) = (result.is_err(), result.clone().err());
+            let result = result.map_err(|failure| failure.to_string());
             if let Some(token) = self.host_token.take() {
                 events.push(HostEvent::Configured { token, result });
             }

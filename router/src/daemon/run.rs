@@ -311,9 +311,10 @@ impl Running {
                     self.parts.links.deliver(&peer, datagram);
                 }
             }
-            DataEvent::Failed { error } => engine.handle_data_failure(format!(
-                "a worker of the data plane stopped: {error}: restart weft"
-            )),
+            DataEvent::Failed { error } => {
+                let cause = format!("a worker of the data plane stopped: {error}");
+                engine.handle_data_failure(Diagnosis::new(cause).advise("restart weft"));
+            }
             DataEvent::SourceChanged { peer, via } => {
                 let via = simplified(via, &mut self.parts.routing, engine);
                 engine.mesh.handle_source_address(peer, via, now);

@@ -320,7 +320,7 @@ impl Mesh {
     pub(super) fn warnings(&self, now: Time) -> Vec<Problem> {
         let mut all: Vec<_> = Code::Overloaded.each(self.paths.overload_warning()).collect();
         all.extend(Code::ConnectionLimit.each(self.limit_warning(now)));
-        all.extend(Code::KernelPath.each(self.kernel_failures.iter()));
+        all.extend(Code::KernelPath.each(self.kernel_failures.iter().cloned()));
         all.extend(Code::SettingsDiffer.each(self.setting_warnings()));
         all.extend(Code::WrongSecret.each(self.wrong_secret_warning(now)));
         all.extend(Code::CannotConnect.each(self.mismatch_warnings(now)));

@@ -141,8 +141,7 @@ impl Networks {
             {
                 all.extend(offer.refusal.as_ref().map(|refusal| {
                     let (node, why) = (mesh.label(offer.node), explain(refusal, offer, mesh));
-                    let cause = format!("{prefix} of {node} is ignored: {}", why.cause);
-                    Code::NetworkIgnored.with(Diagnosis { cause, ..why })
+                    Code::NetworkIgnored.with(why.context(format!("{prefix} of {node} is ignored")))
                 }));
             }
             all.extend(self.hidden_network_warning(*prefix, offers, mesh));

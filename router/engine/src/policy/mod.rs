@@ -75,7 +75,7 @@ pub struct Policy {
     /// The token of the last order with a result.
     reported: u64,
     /// The error of the last order, if it failed.
-    failure: Option<String>,
+    failure: Option<Diagnosis>,
     /// Warnings about other software that changes the rules or drops packets of Pods.
     interference: Warnings,
     /// Whether shared objects or Pods have changed since the last [`Policy::take_changed`].
@@ -185,11 +185,11 @@ impl Policy {
     pub(super) fn check_order(&self, token: u64) -> Result<(), Unfinished> {
         match (self.orders.is_done(token), &self.failure, &self.interference.failure) {
             // The failure of an earlier order says nothing about this one, which may remove its cause.
-            (_, Some(why), _) if token <= self.reported => Err(Unfinished::Failed(why.clone())),
+            (_, Some(why), _) if token <= self.reported => Err(Unfinished::Failed(why.to_string())),
             (false, ..) => {
                 Err(Unfinished::Pending("the rules are not in the kernel yet".to_owned()))
             }
-            (true, _, Some(why)) => Err(Unfinished::Pending(why.clone())),
+            (true, _, Some(why)) => Err(Unfinished::Pending(why.to_string())),
             (true, _, None) => Ok(()),
         }
     }
@@ -225,7 +225,7 @@ impl Policy {
             warn!("{why}");
         }
         for (caller, reply) in due {
-            let result = failure.as_ref().map_or(Ok(reply), |why| Err(not_ready(why)));
+            let result = failure.as_ref().map_or(Ok(reply), |why| Err(not_ready(why.to_string())));
             self.outputs.push_back(Output::reply(caller, result));
         }
         (self.reported, self.failure) = (token, failure);
@@ -339,14 +339,14 @@ impl Policy {
     }
 
     /// Returns the reason why rules may be missing: the last order, check or repair has failed.
-    pub(super) fn failure(&self) -> Option<&str> {
-        self.interference.failure.as_deref().or(self.failure.as_deref())
+    pub(super) fn failure(&self) -> Option<&Diagnosis> {
+        self.interference.failure.as_ref().or(self.failure.as_ref())
     }
 
     /// Returns warnings for the operator.
     pub(super) fn warnings(&self, node: &Node) -> Vec<Problem> {
         let Warnings { firewall, others, .. } = &self.interference;
-        let mut all: Vec<_> = Code::NotEnforced.each(self.failure()).collect();
+        let mut all: Vec<_> = Code::NotEnforced.each(self.failure().cloned()).collect();
         all.extend(others.iter().chain(firewall).cloned());
         all.extend(Code::InvalidPolicy.each(self.objects.faults()));
         let rights = node.rights_of(node.name());

@@ -57,7 +57,7 @@ fn failure_of_rules_is_reported_but_not_to_the_change_that_repairs_them() {
     let mut engine = idle_engine();
     let token = change_rules(&mut engine, "a");
     let failed = confirm(&mut engine, Scope::Rules);
-    engine.policy.handle_event(PolicyEvent::Done { token, result: Err("too large".to_owned()) });
+    engine.policy.handle_event(PolicyEvent::Done { token, result: Err("too large".into()) });
     let repair = change_rules(&mut engine, "b");
     assert_eq!(failed.reply().unwrap_err().message, "too large");
     let repaired = confirm(&mut engine, Scope::Rules);

@@ -24,6 +24,7 @@ use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use tracing::warn;
+use weft_api::diagnosis::Diagnosis;
 use weft_crypto::PeerName;
 use weft_desired::host::HostEvent;
 use weft_desired::kernel_paths::{KERNEL_USE_INTERVAL, KernelFailures, KernelState};
@@ -252,15 +253,17 @@ impl KernelPaths {
         if let Err(error) = tables.replace(&VXLAN, Some(table)).await {
             log_failure(routes.remove(bridge, tables, repairs).await);
             log_failure(vxlan.remove(bridge, repairs).await);
-            let text = format!("{ALL_ENCRYPTED}: {error}");
-            return KernelFailures { vxlan: Some(text), routes: None };
+            return KernelFailures {
+                vxlan: Some(format!("{ALL_ENCRYPTED}: {error}").into()),
+                routes: None,
+            };
         }
         let mut addresses = state.peers.values().map(|peer| peer.address.0);
         let unserved = addresses.find(|address| !cards.serve(*address)).map(|address| {
-            format!(
+            Diagnosis::new(format!(
                 "packets to {address} are encrypted, because no interface of this host has an address in \
-                 trusted-subnets: add the network of the interface that leads there"
-            )
+                 trusted-subnets"
+            )).advise("add the network of the interface that leads there")
         });
         let mut failures = KernelFailures { vxlan: unserved, routes: None };
         if let Err(error) = vxlan.update(bridge, settings, state, repairs).await {
@@ -270,12 +273,12 @@ impl KernelPaths {
             } else {
                 ALL_ENCRYPTED
             };
-            failures.vxlan = Some(format!("{effect}: {error}"));
+            failures.vxlan = Some(error.diagnosis().context(effect));
         }
         if let Err(error) = routes.update(bridge, tables, settings, subnet, state, repairs).await {
             log_failure(routes.remove(bridge, tables, repairs).await);
-            failures.routes =
-                Some(format!("plain routes cannot be used: {error}: set plain-routes to off"));
+            let diagnosis = error.diagnosis().context("plain routes cannot be used");
+            failures.routes = Some(diagnosis.advise("set plain-routes to off"));
         }
         failures
     }

@@ -204,13 +204,13 @@ struct Worker {
     /// The newest state to enforce, with the token of its request.
     wanted: Option<(u64, Arc<PolicyState>)>,
     /// The error of the last attempt to enforce that state, if it failed.
-    failure: Option<String>,
+    failure: Option<Diagnosis>,
     /// The change by other software that is not repaired yet.
     damage: Option<Damage>,
     /// The program that last changed one of the tables, since they were last compared.
     author: Option<String>,
     /// The warning about the last repair, if it failed.
-    unrepaired: Option<String>,
+    unrepaired: Option<Diagnosis>,
     /// The last warning, and the number of checks for which it stays visible.
     warning: Option<(Problem, u32)>,
     /// The number of checks until connection tracking is read again.
@@ -325,7 +325,7 @@ impl Worker {
         if state.basis == Basis::Provisional && self.kernel.has_inherited_rules() {
             return;
         }
-        let result = self.kernel.enforce(state).map_err(|error| error.to_string());
+        let result = self.kernel.enforce(state).map_err(|error| error.diagnosis());
         self.failure = result.as_ref().err().cloned();
         self.report(PolicyEvent::Done { token, result });
     }
@@ -342,7 +342,8 @@ impl Worker {
         {
             self.relieve(usage);
         }
-        let failure = self.unrepaired.clone().or_else(|| self.kernel.unverified.clone());
+        let failure =
+            self.unrepaired.clone().or_else(|| self.kernel.unverified.as_ref().map(Diagnosis::new));
         let firewall = self.passage.check(self.kernel.state(), self.kernel.masquerades());
         let mut warnings = Warnings { failure, firewall, others: Vec::new() };
         if let Some((problem, left)) = &mut self.warning
@@ -397,13 +398,13 @@ impl Worker {
     /// Installs the optional tables whose content is unknown, and with `enforce` the other ones. Damage counts as repaired
     /// only when all are in force.
     fn repair(&mut self, enforce: bool) {
-        let failure = self.kernel.restore_optional();
+        let failure = self.kernel.restore_optional().map(Diagnosis::new);
         if enforce {
             self.enforce();
         }
         self.unrepaired = match &self.damage {
             Some(wrong) => (self.failure.clone().or(failure))
-                .map(|why| format!("{wrong}, and the repair has failed so far: {why}")),
+                .map(|why| why.context(format!("{wrong}, and the repair has failed so far"))),
             None => failure,
         };
         if self.unrepaired.is_some() {

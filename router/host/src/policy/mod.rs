@@ -22,6 +22,7 @@ mod tests;
 mod translations;
 
 use ipnet::IpNet;
+use weft_api::diagnosis::Diagnosis;
 
 pub use enforcer::{Enforcer, OptionalTables};
 pub(crate) use kernel::remove_tables;
@@ -46,9 +47,7 @@ pub enum PolicyError {
     #[error("cannot enforce policies: {0}")]
     Nft(#[from] NftError),
     /// A setting that sends bridged packets through the rules could not be changed.
-    #[error(
-        "cannot enforce policies: cannot set {path}: {source}: run `modprobe br_netfilter` on the host; if there is no such module, `weft check` names its package"
-    )]
+    #[error("{}", self.diagnosis())]
     Bridge {
         /// The setting.
         path: &'static str,
@@ -58,4 +57,13 @@ pub enum PolicyError {
     /// Tracked flows could not be read or deleted.
     #[error("cannot interrupt connections that policies no longer allow: {0}")]
     Conntrack(std::io::Error),
+}
+
+impl PolicyError {
+    /// Returns the cause, and the fixes if any are known.
+    pub fn diagnosis(&self) -> Diagnosis {
+        let Self::Bridge { path, source } = self else { return self.to_string().into() };
+        Diagnosis::new(format!("cannot enforce policies: cannot set {path}: {source}")).advise(
+            "run `modprobe br_netfilter` on the host; if there is no such module, `weft check` names its package")
+    }
 }
