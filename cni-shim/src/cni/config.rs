@@ -307,7 +307,7 @@ fn reject_ipam_plugin(ipam: Option<&Map<String, Value>>) -> Result<(), CniError>
         None | Some("") => Ok(()),
         Some(name) => Err(Code::FIELD.with(format!(
             "unsupported field ipam.type \"{name}\": weft-net assigns addresses of the mesh, \
-                 remove the ipam section"
+             remove the ipam section"
         ))),
     }
 }

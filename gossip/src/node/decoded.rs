@@ -40,7 +40,7 @@ impl Content for AllocatorRecord {
     }
 }
 
-/// The reason in [`DecodedRecords::quarantined`].
+/// The reason in `DecodedRecords::quarantined`.
 impl From<InvalidRecord> for String {
     fn from(error: InvalidRecord) -> Self {
         error.to_string()

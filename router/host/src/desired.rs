@@ -281,7 +281,7 @@ impl DesiredHost {
         }
         addresses::forward(&host.addresses, bridge.name(), repairs)?;
         announce(bridge, ranges, if host.is_exposed { &host.addresses } else { &[] }).await;
-        let failed = |error| format!("cannot masquerade traffic that leaves the mesh: {error}");
-        Ok(translated.map_err(|error| Diagnosis { cause: failed(error.cause), ..error })?)
+        Ok(translated
+            .map_err(|error| error.context("cannot masquerade traffic that leaves the mesh"))?)
     }
 }

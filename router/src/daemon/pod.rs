@@ -87,12 +87,12 @@ fn inquiry(config: &Config) -> Result<Inquiry, Diagnosis> {
 }
 
 /// Repeats a request until the API server answers it. Meanwhile, the Pod is not ready.
-async fn until_answered<T>(question: &str, ask: impl AsyncFn() -> Result<T, Diagnosis>) -> T {
+async fn until_answered<T>(failure: &str, ask: impl AsyncFn() -> Result<T, Diagnosis>) -> T {
     let mut logged = String::new();
     loop {
         match ask().await {
             Ok(answer) => return answer,
-            Err(why) => report_waiting(&mut logged, format!("cannot ask {question}: {why}")),
+            Err(why) => report_waiting(&mut logged, format!("{failure}: {why}")),
         }
         sleep(INTERVAL).await;
     }
@@ -138,7 +138,7 @@ pub(super) async fn drop_foreign_state(config: &Config, store: &Store) -> Result
         return Ok(());
     };
     let api = inquiry(config)?;
-    let ask = until_answered("which cluster this is", async || api.cluster().await);
+    let ask = until_answered("cannot ask which cluster this is", async || api.cluster().await);
     if timeout(CLUSTER_TIMEOUT, ask).await.ok().flatten().is_some_and(|found| found != known) {
         warn!("starting afresh, because the saved addresses belong to another cluster");
         start_afresh(store, &weft_host::interfaces(&weft_host::connect()?).await?)?;
@@ -158,7 +158,7 @@ pub(super) async fn choose_ranges(
     let ask = async || ask_for_ranges(&api, config.node_object()).await;
     let found = match saved() {
         Some(saved) => Some(saved),
-        None => until_answered("the cluster for its address range", ask).await,
+        None => until_answered("cannot ask the cluster for its address range", ask).await,
     };
     if let Some(text) = found {
         config.ipalloc_range = weft_config::ranges(&text).map_err(|why| {

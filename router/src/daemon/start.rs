@@ -14,6 +14,7 @@ use weft_api::problem::Code;
 use weft_config::{Config, PolicyEstablished};
 use weft_crypto::{Identity, MeshSecret, RekeyTimes, Secrets};
 use weft_dataplane::{DataEvent, Dataplane, DataplaneConfig, QueuePair, Tables};
+use weft_desired::{host::HostEvent, policy::PolicyEvent};
 use weft_engine::{
     Engine, HostAtStart, Kind, Restored, SavedMembership, SharedSettings, read_attachments,
 };
@@ -61,7 +62,7 @@ pub(super) async fn start(
     running
 }
 
-/// Starts all parts of a node, and sets `new_bridge` if it creates the bridge. Steps that change the host come last, so
+/// Starts all parts of a node, and sets `new_bridge` if the bridge did not exist. Steps that change the host come last, so
 /// that most failures leave nothing behind. The TAP disappears with its file descriptor, and tasks end with the
 /// runtime.
 async fn start_parts(
@@ -73,10 +74,7 @@ async fn start_parts(
     preflight::capabilities()?;
     let netlink = weft_host::connect()?;
     if !Store::has_identity(&config.data_dir) {
-        pod::choose_ranges(&mut config, || None).await?;
-        // A node that has started before rather starts with a warning, because Pods need it.
-        let joins = config.join.is_some() || !config.peers.is_empty();
-        preflight::ranges(&netlink, &config.ipalloc_range, &config.bridge, joins).await?;
+        check_first_start(&mut config, &netlink).await?;
     }
 
     let store = open_store(&config).await?;
@@ -123,7 +121,6 @@ async fn start_parts(
     warnings.extend(Code::DamagedData.each(recovered.notes));
     let mtu = overlay_mtu(&netlink, &config).await?;
 
-    // The following steps change the host.
     let bridge = Bridge::new(netlink.clone(), &config.bridge, bridge_mac(&identity), mtu).await?;
     *new_bridge = bridge.is_new().then(|| bridge.clone());
     if let Some(is_new_boot) = is_new_boot {
@@ -136,14 +133,12 @@ async fn start_parts(
             interfaces,
         });
     }
-    let tap_exists = |error: &TapError| matches!(error, TapError::Exists { .. });
-    let taps = retry_briefly(tap_exists, async || Tap::open_queues(TAP_NAME, workers)).await?;
-    let clones: io::Result<_> = taps.iter().map(Tap::try_clone).collect();
-    let clones = clones.map_err(LaunchError::Dataplane)?;
-    let tap = retry_briefly(tap_exists, async || Tap::open(CHECK_PORT)).await?;
-    let clone = tap.try_clone().map_err(LaunchError::Dataplane)?;
-    let desired =
-        DesiredHost::set_up(bridge.clone(), clones, clone, config.ipalloc_range.clone()).await?;
+    // The following steps change the host.
+    let (host_events, host_in) = mpsc::channel(EVENTS);
+    let (policy_events, policy_in) = mpsc::channel(EVENTS);
+    let events = (host_events, policy_events);
+    let (taps, enforcer, host) =
+        start_host(&config, &identity, &bridge, workers, mtu, events).await?;
     let queue_pairs: Vec<_> =
         taps.into_iter().zip(port.data).map(|(tap, socket)| QueuePair { tap, socket }).collect();
 
@@ -151,46 +146,9 @@ async fn start_parts(
     let (saved_events, saved_in) = mpsc::channel(EVENTS);
     let (data_events, data_in) = mpsc::channel(EVENTS);
     let (commands, commands_in) = mpsc::channel(EVENTS);
-    let (host_events, host_in) = mpsc::channel(EVENTS);
-    let (policy_events, policy_in) = mpsc::channel(EVENTS);
-    let options = Options {
-        bridge: config.bridge.to_string(),
-        ranges: config.ipalloc_range.clone(),
-        cut: config.policy_established == PolicyEstablished::Cut,
-    };
-    let test_port = TestPort {
-        tap,
-        is_full: desired.is_full(),
-        data_plane: weft_forwarding::data_plane_mac(&identity.name()),
-        bridge: bridge.mac(),
-        has_dns: config.served_domain().is_some(),
-    };
-    let enforcer =
-        Enforcer::start(options, test_port, policy_events).map_err(LaunchError::Runtime)?;
-    let kernel = kernel_settings(&config, &identity, mtu);
-    let host = Reconciler::start(desired, kernel, enforcer.optional_tables(), host_events).await?;
 
-    // If the queue is full, the event is dropped. A probe without a reply is sent again.
-    let on_data = move |event: DataEvent| drop(data_events.try_send(event));
     let tables = Arc::new(ArcSwap::from_pointee(Tables::empty()));
-    let dataplane = Dataplane::start(
-        queue_pairs,
-        tables.clone(),
-        Box::new(on_data),
-        DataplaneConfig {
-            datagram: weft_forwarding::datagram_len(mtu),
-            realtime: config.realtime,
-            uplink_rate: config.uplink_rate,
-            ..DataplaneConfig::default()
-        },
-    )
-    .map_err(LaunchError::Dataplane)?;
-    let domain = config.served_domain().cloned();
-    let dns = domain.map(|domain| {
-        let (bridge, ranges) = (config.bridge.to_string(), config.ipalloc_range.clone());
-        Dns::start(bridge, domain, ranges, tables.clone())
-    });
-    let dns = dns.transpose().map_err(LaunchError::Runtime)?;
+    let (dataplane, dns) = start_dataplane(&config, queue_pairs, &tables, mtu, data_events)?;
     let clock = Clock::start();
     let settings = settings(&config, &identity, bridge.mac(), mtu, &dataplane, warnings);
     let gossip = gossip_config(&config, boot_id, trust.clone());
@@ -281,6 +239,85 @@ async fn start_parts(
         reset: None,
     };
     Ok(Running { parts, inputs, socket, docker, is_pod })
+}
+
+/// Chooses the ranges of a node that has never started, and refuses ranges that the host uses otherwise.
+async fn check_first_start(
+    config: &mut Config,
+    netlink: &rtnetlink::Handle,
+) -> Result<(), LaunchError> {
+    pod::choose_ranges(config, || None).await?;
+    // A node that has started before rather starts with a warning, because Pods need it.
+    let joins = config.join.is_some() || !config.peers.is_empty();
+    preflight::ranges(netlink, &config.ipalloc_range, &config.bridge, joins).await?;
+    Ok(())
+}
+
+/// Creates the bridge and the TAPs, and starts the parts that maintain the host's rules and interfaces. Returns the
+/// queues of the data plane's TAP with these parts.
+async fn start_host(
+    config: &Config,
+    identity: &Identity,
+    bridge: &Bridge,
+    workers: NonZeroU8,
+    mtu: u32,
+    (host_events, policy_events): (mpsc::Sender<HostEvent>, mpsc::Sender<PolicyEvent>),
+) -> Result<(Vec<Tap>, Enforcer, Reconciler), LaunchError> {
+    let tap_exists = |error: &TapError| matches!(error, TapError::Exists { .. });
+    let taps = retry_briefly(tap_exists, async || Tap::open_queues(TAP_NAME, workers)).await?;
+    let clones: io::Result<_> = taps.iter().map(Tap::try_clone).collect();
+    let clones = clones.map_err(LaunchError::Dataplane)?;
+    let tap = retry_briefly(tap_exists, async || Tap::open(CHECK_PORT)).await?;
+    let clone = tap.try_clone().map_err(LaunchError::Dataplane)?;
+    let desired =
+        DesiredHost::set_up(bridge.clone(), clones, clone, config.ipalloc_range.clone()).await?;
+    let options = Options {
+        bridge: config.bridge.to_string(),
+        ranges: config.ipalloc_range.clone(),
+        cut: config.policy_established == PolicyEstablished::Cut,
+    };
+    let test_port = TestPort {
+        tap,
+        is_full: desired.is_full(),
+        data_plane: weft_forwarding::data_plane_mac(&identity.name()),
+        bridge: bridge.mac(),
+        has_dns: config.served_domain().is_some(),
+    };
+    let enforcer =
+        Enforcer::start(options, test_port, policy_events).map_err(LaunchError::Runtime)?;
+    let kernel = kernel_settings(config, identity, mtu);
+    let host = Reconciler::start(desired, kernel, enforcer.optional_tables(), host_events).await?;
+    Ok((taps, enforcer, host))
+}
+
+/// Starts the workers of the data plane, and the DNS server unless it is off.
+fn start_dataplane(
+    config: &Config,
+    queue_pairs: Vec<QueuePair>,
+    tables: &Arc<ArcSwap<Tables>>,
+    mtu: u32,
+    data_events: mpsc::Sender<DataEvent>,
+) -> Result<(Dataplane, Option<Dns>), LaunchError> {
+    // If the queue is full, the event is dropped. A probe without a reply is sent again.
+    let on_data = move |event: DataEvent| drop(data_events.try_send(event));
+    let dataplane = Dataplane::start(
+        queue_pairs,
+        tables.clone(),
+        Box::new(on_data),
+        DataplaneConfig {
+            datagram: weft_forwarding::datagram_len(mtu),
+            realtime: config.realtime,
+            uplink_rate: config.uplink_rate,
+            ..DataplaneConfig::default()
+        },
+    )
+    .map_err(LaunchError::Dataplane)?;
+    let domain = config.served_domain().cloned();
+    let dns = domain.map(|domain| {
+        let (bridge, ranges) = (config.bridge.to_string(), config.ipalloc_range.clone());
+        Dns::start(bridge, domain, ranges, tables.clone())
+    });
+    Ok((dataplane, dns.transpose().map_err(LaunchError::Runtime)?))
 }
 
 /// Raises `--feature-level` to the level that the node already uses, with a warning.

@@ -76,10 +76,8 @@ impl Dial {
                 return Err(forbidden(&self.url));
             }
             let connected = connect(&proxy.address, &|_| true).await;
-            let (socket, remote) = connected.map_err(|Diagnosis { cause, fixes }| Diagnosis {
-                cause: format!("cannot reach the proxy: {cause}"),
-                fixes,
-            })?;
+            let (socket, remote) =
+                connected.map_err(|error| error.context("cannot reach the proxy"))?;
             self.upgrade(self.tunnel(socket, proxy).await?, remote).await
         };
         let via = proxy.map(|it| format!(" through the proxy {}", it.address)).unwrap_or_default();

@@ -177,8 +177,11 @@ fn covers(left: &Value, values: &Value, port: u16) -> Option<bool> {
 fn contains(values: &Value, name: &str, number: u64) -> Option<bool> {
     if let Some(list) = values.as_array().or(values["set"].as_array()) {
         let found: Vec<_> = list.iter().map(|value| contains(value, name, number)).collect();
-        let is_found = found.contains(&Some(true));
-        return (is_found || !found.contains(&None)).then_some(is_found);
+        if found.contains(&Some(true)) {
+            return Some(true);
+        }
+        // An element that cannot be read may contain the value.
+        return if found.contains(&None) { None } else { Some(false) };
     }
     match (values, values["range"].as_array().map(Vec::as_slice)) {
         (_, Some([low, high])) => Some((low.as_u64()?..=high.as_u64()?).contains(&number)),

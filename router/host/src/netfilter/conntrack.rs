@@ -375,8 +375,9 @@ fn about(kind: u8, flags: u16, address: IpAddr, ends: &[End]) -> Vec<Request> {
         };
         let (family, field) = if address.is_ipv4() { (AF_INET, v4) } else { (AF_INET6, v6) };
         let ip = nested(TUPLE_IP, &[attribute(field, &octets(address))]);
+        let flags_of = |direction| if direction == tuple { flag } else { 0 };
         let filter = [(TUPLE_ORIG, FILTER_ORIG), (TUPLE_REPLY, FILTER_REPLY)]
-            .map(|(of, name)| attribute(name, &if of == tuple { flag } else { 0 }.to_ne_bytes()));
+            .map(|(direction, name)| attribute(name, &flags_of(direction).to_ne_bytes()));
         let request = Request::new(Subsystem::Conntrack, kind, flags, family, 0);
         request.nested(tuple, &ip).nested(FILTER, &filter.concat())
     };

@@ -87,10 +87,10 @@ impl Ruleset {
         };
         let jump = |chain: &str| self.run_chain(chain, packet, depth + 1);
         // Jumps to the chain that a map has for a Pod, if it has one.
-        let look_up = |map: &str, key| match self.sets.get(map).map(|map| map.elements.get(&key)) {
-            None => Some(PacketVerdict::Dropped),
-            Some(Some(Some(Value::Jump(chain)))) => jump(chain),
-            Some(_) => None,
+        let look_up = |map: &str, key| {
+            let Some(map) = self.sets.get(map) else { return Some(PacketVerdict::Dropped) };
+            let Value::Jump(chain) = map.elements.get(&key)?.as_ref()? else { return None };
+            jump(chain)
         };
         for line in lines.iter().filter(|line| self.matches(line, packet)) {
             let verdict = match &line.action {

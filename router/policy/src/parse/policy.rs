@@ -173,9 +173,11 @@ fn port(reader: &mut Reader, value: &Value, path: &str) -> Option<RulePort> {
         (Some(_), _) => {
             let first = port_number(port).map_err(|rule| format!("{rule}, or the name of a port"));
             let first = reader.check(&port_at, first)?;
-            match end.unwrap_or(Some(first))? {
-                last if last >= first => Ok(PortMatch::Range(first, last)),
-                _ => Err(format!("must not be less than port, {first}")),
+            match end {
+                None => Ok(PortMatch::Range(first, first)),
+                Some(Some(last)) if last >= first => Ok(PortMatch::Range(first, last)),
+                Some(Some(_)) => Err(format!("must not be less than port, {first}")),
+                Some(None) => return None,
             }
         }
     };
