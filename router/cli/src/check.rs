@@ -30,7 +30,7 @@ const STATUS: &str = "status";
 /// The codes of the daemon's warnings that count as checks of the firewall.
 const BLOCKED: [Code; 3] = [Code::PodsBlocked, Code::DnsBlocked, Code::OutsideBlocked];
 /// The codes that can mean only one finding on a host, whatever the words of its cause.
-const UNIQUE: [Code; 2] = [Code::RouteConflict, Code::CannotSave];
+const UNIQUE: [Code; 1] = [Code::RouteConflict];
 
 /// The output of `weft check --json`.
 #[derive(Serialize)]

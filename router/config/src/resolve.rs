@@ -169,9 +169,8 @@ impl<'a> Resolver<'a> {
             };
             self.given.insert(id, given);
         }
-        // The word would be a valid host name.
-        let is_off = |given: &Given| weft_input::switch(given.text.trim()) == Ok(false);
-        self.given.retain(|id, given| id != "tcp_announce" || !is_off(given));
+        // Other nodes would dial a keyword as a host. Without the setting, they get this host's addresses.
+        self.given.retain(|id, given| id != "tcp_announce" || !is_keyword(given.text.trim()));
         for key in file.keys() {
             let hint = self.hint(key);
             self.report(format!("unknown key \"{key}\" in {}: {hint}", path.display()));
@@ -349,13 +348,13 @@ impl<'a> Resolver<'a> {
                 format!("the nickname \"{name}\" is not valid as the name of a Node ({why})");
             self.report(Diagnosis::new(cause).advise("set --kubernetes-node NAME"));
         }
-        self.note_keywords(&mut config);
+        self.note_keywords(&config);
         config.warnings.append(&mut self.warnings);
         Some(config)
     }
 
     /// Warns about keywords in the place of names. They are no error, because each is also a valid name.
-    fn note_keywords(&mut self, config: &mut Config) {
+    fn note_keywords(&mut self, config: &Config) {
         for (id, kind, fix) in [
             ("peers", "host", "remove it"),
             ("metered", "network interface", "write on, off, or only the names of interfaces"),
@@ -367,10 +366,6 @@ impl<'a> Resolver<'a> {
                 self.warnings
                     .push(format!("{name} \"{word}\" is read as the name of a {kind}: {fix}"));
             }
-        }
-        // Other nodes would dial the keyword as a host. Without the setting, they get this host's addresses.
-        if self.given.get("tcp_announce").is_some_and(|given| is_keyword(given.text.trim())) {
-            config.tcp_announce = None;
         }
     }
 

@@ -57,6 +57,8 @@ fn keywords_are_understood_or_cause_a_warning() {
     for word in ["auto", "true"] {
         let config = Launch::new().flag("tcp_listen", "443").flag("tcp_announce", word).config();
         assert_eq!(config.tcp_announce, None);
+        let local = Launch::new().flag("tcp_listen", "127.0.0.1:8443").flag("tcp_announce", word);
+        assert!(local.problems().concat().contains("other hosts cannot dial it"), "{word}");
     }
     for (setting, text, warning) in [
         (

@@ -138,12 +138,12 @@ impl Pods {
 
     /// Returns warnings about disconnected Pods.
     pub(super) fn disconnected_warnings(&self) -> Vec<Diagnosis> {
-        let all = self.disconnected().filter_map(|pod| {
-            let cause =
-                format!("{} is disconnected because {}", describe_pod(pod), pod.fenced.as_ref()?);
-            Some(Diagnosis::new(cause).advise("delete and recreate it"))
-        });
-        let mut warnings = first_warnings(all, |more| {
+        let all = self.disconnected().filter_map(|pod| Some((pod, pod.fenced.as_ref()?)));
+        let warning = |(pod, why)| {
+            let cause = format!("{} is disconnected because {why}", describe_pod(pod));
+            Diagnosis::new(cause).advise("delete and recreate it")
+        };
+        let mut warnings = first_warnings(all, warning, |more| {
             Diagnosis::new(format!("{more} more Pods are disconnected")).advise("see `weft ps`")
         });
         warnings.extend(self.disconnected.failure.as_ref().map(Diagnosis::new));
@@ -153,8 +153,10 @@ impl Pods {
     /// Returns a warning for each Pod with carried addresses, because it is not decided yet whether the Pod keeps them.
     pub(super) fn carried_warnings(&self, node: &Node) -> Vec<Diagnosis> {
         let carried = node.ipam().carried();
-        let all = carried.iter().map(|carried| self.carried_warning(carried, node));
-        first_warnings(all, |more| format!("{more} more Pods wait for the same reason").into())
+        let warning = |carried| self.carried_warning(carried, node);
+        first_warnings(carried.iter(), warning, |more| {
+            format!("{more} more Pods wait for the same reason").into()
+        })
     }
 
     fn carried_warning(&self, carried: &CarriedAddresses, node: &Node) -> Diagnosis {
@@ -173,12 +175,13 @@ impl Pods {
     }
 }
 
-/// Returns the first warnings about single Pods, followed by a `summary` of the number of the others.
-fn first_warnings(
-    mut all: impl Iterator<Item = Diagnosis>,
+/// Returns a `warning` for each of the first Pods, followed by a `summary` of the number of the others.
+fn first_warnings<T>(
+    mut all: impl Iterator<Item = T>,
+    warning: impl Fn(T) -> Diagnosis,
     summary: impl Fn(usize) -> Diagnosis,
 ) -> Vec<Diagnosis> {
-    let mut warnings: Vec<_> = all.by_ref().take(MAX_POD_WARNINGS).collect();
+    let mut warnings: Vec<_> = all.by_ref().take(MAX_POD_WARNINGS).map(warning).collect();
     warnings.extend(Some(all.count()).filter(|more| *more > 0).map(summary));
     warnings
 }
