@@ -32,12 +32,20 @@ impl Node {
     /// Returns the current problems, sorted. Removals are reported by [`Self::removals`] and
     /// [`Self::own_removal`].
     pub fn concerns(&self) -> Vec<(Concern, Diagnosis)> {
-        let mut all: Vec<_> = self.ipam.conflicts().into_iter().map(diagnose_conflict).collect();
+        let conflicts = self.ipam.conflicts();
+        // The records of a node with other ranges are invalid here, but it is not faulty.
+        let has_other_ranges = |origin| {
+            conflicts
+                .iter()
+                .any(|it| matches!(it, Conflict::OtherAddressSpace { node, .. } if *node == origin))
+        };
+        let mut all: Vec<_> = conflicts.iter().map(diagnose_conflict).collect();
         let mut add = |concern, diagnosis| all.push((concern, diagnosis));
         for name in self.disputes.writers() {
             add(Concern::FaultyNode, self.diagnose_dispute(name));
         }
-        for ((origin, key), why) in &self.decoded.quarantined {
+        let invalid = self.decoded.quarantined.iter();
+        for ((origin, key), why) in invalid.filter(|((origin, _), _)| !has_other_ranges(*origin)) {
             add(Concern::FaultyNode, self.describe_invalid(*origin, key.kind, why).into());
         }
         for (name, count) in self.store.refusals() {
@@ -83,7 +91,7 @@ impl Node {
     }
 }
 
-fn diagnose_conflict(conflict: Conflict) -> (Concern, Diagnosis) {
+fn diagnose_conflict(conflict: &Conflict) -> (Concern, Diagnosis) {
     match conflict {
         Conflict::OtherRing { node } => {
             let node = node.short();
