@@ -78,7 +78,17 @@ async fn run(client: &Client, args: &CheckArgs, local: &dyn Local) -> Vec<Check>
     let (host, secret_file) = host(config.as_ref(), running);
     checks.insert(0, running_daemon(&daemon, &host));
     let member = member(config.as_ref(), running);
-    checks.push(secret(secret_file.as_deref(), &host, running, member.as_deref()));
+    // Settings that cannot be read may well name a secret, and a node with a token needs none.
+    if running.is_some()
+        || config.as_ref().is_some_and(|it| it.join.is_none() || it.secret_file.is_some())
+    {
+        checks.push(secret(secret_file.as_deref(), &host, running, member.as_deref()));
+    } else if config.is_some() {
+        checks.push(Check::ok(
+            "secret",
+            "this node is a member by its join token, without the secret",
+        ));
+    }
     checks.extend(local.check_host(&host).await);
     let has_cni = args.dirs.conf_dir.join(CONFLIST).exists();
     let runtimes =
@@ -271,8 +281,8 @@ fn secret(
         if running.is_some() {
             return Check::ok(NAME, "the daemon has it from WEFT_SECRET");
         }
-        let create = "mkdir -p /etc/weft; (umask 077; weft secret new > /etc/weft/secret); echo 'secret-file = \
-                      \"/etc/weft/secret\"' >> /etc/weft/weft.toml";
+        let create = "mkdir -p /etc/weft; test -s /etc/weft/secret || (umask 077; weft secret new > /etc/weft/secret); \
+                      echo 'secret-file = \"/etc/weft/secret\"' >> /etc/weft/weft.toml";
         let diagnosis = Diagnosis::new("neither secret-file nor a join token is set");
         return Check::fail(NAME, diagnosis.run(create));
     };
@@ -283,6 +293,10 @@ fn secret(
         Err(why) => {
             let create = Fix::run([&format!("(umask 077; weft secret new > {quoted})")]);
             let diagnosis = Diagnosis::new(format!("{name}: {why}"));
+            // A file with a typo may be the only copy of the secret.
+            let has_content = file.metadata().is_ok_and(|it| it.len() > 0);
+            let create =
+                if has_content { create.only_if("no mesh uses this secret") } else { create };
             return Check::fail(NAME, diagnosis.fix(copy.unwrap_or(create)));
         }
     };
