@@ -6,7 +6,7 @@ use netlink_packet_route::link::{
     BridgeStpState, InfoBridge, InfoBridgePort, InfoData, InfoKind, LinkInfo, LinkMessage,
 };
 use rtnetlink::{Handle, LinkBridge, LinkBridgePort, LinkUnspec};
-use weft_api::diagnosis::Diagnosis;
+use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_layout::Mac;
 use weft_wiring::messages::{controller_of, infos_of, is_up, mac_of, mtu_of, port_options_of};
 
@@ -128,7 +128,8 @@ impl Interface<'_> {
         if matches!(self.role, Role::Bridge(_)) && !is_bridge(found) {
             let cause =
                 Diagnosis::new(format!("interface {} exists and is not a bridge", self.name));
-            return Err(cause.advise("remove it").advise("set another name with --bridge").into());
+            let remove = Fix::manual("remove it").only_if("this host does not need it");
+            return Err(cause.advise("set another name with --bridge").fix(remove).into());
         }
         let (subject, index) = (subject(self.name), found.header.index);
         let Some(what) = self.difference(found) else {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use futures_util::TryStreamExt;
 use ipnet::IpNet;
-use netlink_packet_route::route::{RouteMessage, RouteProtocol, RouteType};
+use netlink_packet_route::route::{RouteHeader, RouteMessage, RouteProtocol, RouteType};
 use rtnetlink::{Handle, RouteMessageBuilder};
 use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_layout::rules::{
@@ -27,13 +27,15 @@ pub struct Overlap {
     device: Option<String>,
     /// Whether the route belongs to an address of the host, so that it must not be deleted.
     is_own: bool,
+    /// Whether the route discards packets, as those that Calico leaves behind do.
+    discards: bool,
 }
 
 impl Overlap {
-    /// Returns whether the route leads to a whole network. One to a single address is usually a leftover, and harms one Pod at
-    /// most, so it does not keep a node from starting.
-    pub fn is_network(&self) -> bool {
-        self.destination.prefix_len() < self.destination.max_prefix_len()
+    /// Returns whether the route keeps a new node from starting, because it leads to a whole network. A route to a single
+    /// address, or one that discards packets, is usually a leftover.
+    pub fn is_fatal(&self) -> bool {
+        !self.discards && self.destination.prefix_len() < self.destination.max_prefix_len()
     }
 
     /// Returns a description of the route: `10.32.4.0/24 on eth0`.
@@ -44,16 +46,22 @@ impl Overlap {
 
     /// Returns the warning of a node that has started.
     pub fn diagnosis(&self) -> Diagnosis {
+        let effect = match self.discards {
+            true => "it discards this host's packets to the Pods at these addresses",
+            false => "this host reaches either Pods or the other network at these addresses",
+        };
+        let (range, route) = (self.range, self.route());
         let cause = Diagnosis::new(format!(
-            "the range {} overlaps the host's route {}: this host reaches either Pods or the other network at these addresses",
-            self.range,
-            self.route()
+            "the range {range} overlaps the host's route {route}: {effect}"
         ));
         let other_range = Fix::manual("give the mesh another ipalloc-range");
         let device = self.device.as_ref().map(|device| format!(" dev {device}"));
         let route = format!("{}{}", self.destination, device.unwrap_or_default());
         let delete = Fix::run([&format!("ip route delete {route}")]);
-        match (self.is_own, self.is_network()) {
+        match (self.is_own, self.is_fatal()) {
+            _ if self.discards => {
+                cause.fix(delete.only_if("no other container network uses it")).fix(other_range)
+            }
             (true, _) => {
                 cause.fix(other_range).fix(Fix::manual("change the addresses of this host"))
             }
@@ -78,23 +86,36 @@ pub async fn overlapping_route(
     let overlap = |route: &RouteMessage| {
         let (range, device) = (overlapped_range(route, ranges)?, device(route));
         let is_own = route.header.protocol == RouteProtocol::Kernel;
-        (device.is_none() || device != ours).then_some((destination(route)?, range, device, is_own))
+        let (destination, discards) = (destination(route)?, discards(route));
+        let overlap = Overlap { range, destination, device: None, is_own, discards };
+        (device.is_none() || device != ours).then_some((overlap, device))
     };
-    let widest =
-        routes(handle, overlap).await?.into_iter().min_by_key(|found| found.0.prefix_len());
-    let Some((destination, range, index, is_own)) = widest else { return Ok(None) };
+    let all = all_routes(handle, overlap).await?.into_iter();
+    let widest = all.min_by_key(|(it, _)| (it.discards, it.destination.prefix_len()));
+    let Some((overlap, index)) = widest else { return Ok(None) };
     let link = match index {
         Some(index) => link_at(handle, index).await?,
         None => None,
     };
     let device = link.as_ref().and_then(name_of).map(str::to_owned);
-    Ok(Some(Overlap { range, destination, device, is_own }))
+    Ok(Some(Overlap { device, ..overlap }))
 }
 
-/// Returns the range that a route overlaps, if it leads to a particular network.
+/// Returns the range that a route overlaps, if it leads to a particular network or discards the packets to a part of the range.
 pub(crate) fn overlapped_range(route: &RouteMessage, ranges: &[IpNet]) -> Option<IpNet> {
-    let to = destination(route).filter(|to| to.prefix_len() >= NETWORK_PREFIX && is_used(route))?;
-    ranges.iter().copied().find(|range| range.contains(&to) || to.contains(range))
+    let to = destination(route).filter(|to| to.prefix_len() >= NETWORK_PREFIX)?;
+    ranges.iter().copied().find(|range| match discards(route) {
+        // The route to the bridge wins over a wider one.
+        true => range.contains(&to) && *range != to,
+        false => is_used(route) && (range.contains(&to) || to.contains(range)),
+    })
+}
+
+/// Returns whether a route of other software in the main table discards packets.
+fn discards(route: &RouteMessage) -> bool {
+    matches!(route.header.kind, RouteType::BlackHole | RouteType::Unreachable | RouteType::Prohibit)
+        && route.header.table == RouteHeader::RT_TABLE_MAIN
+        && !is_announcement(route)
 }
 
 /// Returns whether a route is in one of Weft's own tables, or is one of its guards.

@@ -40,7 +40,7 @@ pub(super) async fn ranges(
     let overlap = weft_host::overlapping_route(handle, ranges, bridge)
         .await
         .map_err(|error| error.to_string())?;
-    let Some(overlap) = overlap.filter(|it| it.is_network()) else { return Ok(()) };
+    let Some(overlap) = overlap.filter(|it| it.is_fatal()) else { return Ok(()) };
     let cause = Diagnosis::new(format!(
         "the range {} overlaps the host's route {}",
         overlap.range,

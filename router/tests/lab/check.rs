@@ -65,6 +65,13 @@ impl CheckedHost {
     }
 }
 
+/// Returns the command in the message of a check, which is no cure because the operator must judge it.
+#[track_caller]
+fn conditional_command(problem: &Value) -> &str {
+    assert!(problem["cure"].is_null(), "{problem}");
+    problem["message"].as_str().and_then(|it| it.split('`').nth(1)).expect("a command")
+}
+
 #[test]
 fn check_names_each_fault_with_a_command_that_repairs_it() {
     let host = CheckedHost::new(Lab::pair("check", &[]));
@@ -97,13 +104,34 @@ fn check_names_each_fault_with_a_command_that_repairs_it() {
         "fail",
         "drops packets to UDP port 6783",
     );
-    host.fault("ip route add 10.40.0.7 dev eth0", "range", "warn", "10.40.0.7/32 on eth0");
     host.fault(
-        "ip link add flannel.1 type bridge",
-        "leftovers",
-        "warn",
-        "Flannel has interfaces on this host (flannel.1)",
+        "iptables -F INPUT; iptables -P INPUT ACCEPT; iptables -A INPUT -i lo -j ACCEPT; \
+         iptables -A INPUT -m state --state ESTABLISHED -j ACCEPT; iptables -A INPUT -j REJECT",
+        "firewall",
+        "fail",
+        "other nodes cannot dial this one",
     );
+    host.fault(
+        "iptables -F INPUT; iptables -A OUTPUT -o lo -j ACCEPT; iptables -P OUTPUT DROP",
+        "firewall",
+        "warn",
+        "this node cannot dial others",
+    );
+    host.shell("iptables -P OUTPUT ACCEPT");
+    host.fault("ip route add 10.40.0.7 dev eth0", "range", "warn", "10.40.0.7/32 on eth0");
+    host.shell("ip route add unreachable 10.0.0.0/8");
+    for (fault, message) in [
+        ("ip route add blackhole 10.40.0.0/26", "route 10.40.0.0/26: it discards"),
+        ("ip link add flannel.1 type bridge", "Flannel has interfaces on this host (flannel.1)"),
+    ] {
+        host.shell(fault);
+        let problems = host.problems(&[]);
+        let [problem] = &problems[..] else { panic!("{fault}: {problems:?}") };
+        assert!(problem["message"].to_string().contains(message), "{problem}");
+        host.shell(conditional_command(problem));
+        host.await_no_problem();
+    }
+    host.shell("ip route delete unreachable 10.0.0.0/8");
 
     // The daemon has the old secret, and the peers too.
     let good = std::fs::read(&secret).expect("the lab has a secret");
@@ -158,7 +186,10 @@ fn check_finds_what_would_keep_a_daemon_from_starting() {
         host.shell(fault);
         let problems = found(&host);
         assert_eq!(names(&problems), [USUAL[0], problem, USUAL[1]]);
-        host.shell(&problems[1].1);
+        match problem {
+            "port fail" => host.shell(conditional_command(&host.problems(&[])[1])),
+            _ => host.shell(&problems[1].1),
+        };
         eventually("the effect of the cure", PATIENCE, || match names(&found(&host)) {
             names if names == USUAL => Ok(()),
             names => Err(format!("{names:?}")),
@@ -170,8 +201,11 @@ fn check_finds_what_would_keep_a_daemon_from_starting() {
     assert_eq!(found(&host)[1], ("range fail".to_owned(), String::new()));
     host.shell("ip route delete 10.0.0.0/8 dev eth0");
 
+    // No cure may replace a secret that is only damaged, or that the settings name.
+    host.shell(&format!("sed -i 's/.$//' {}", secret.display()));
+    assert_eq!(found(&host)[1], ("secret fail".to_owned(), String::new()));
     std::fs::write(&config, format!("{settings}prot = 1")).expect("the directory can be written");
-    assert_eq!(names(&found(&host)), [USUAL[0], "settings fail", "secret fail", USUAL[1]]);
+    assert_eq!(names(&found(&host)), [USUAL[0], "settings fail", USUAL[1]]);
 }
 
 /// A stand-in for `nft` refuses what the kernel of WSL2 lacks.

@@ -1,4 +1,4 @@
-//! Whether the host's firewall lets other nodes dial this one.
+//! Whether the host's firewall lets other nodes dial this one, and this one dial them.
 //!
 //! Rules can have many conditions. A chain counts as closed only if certainly none of its rules accepts the packets of a
 //! new peer. So a rule that is not understood causes no warning.
@@ -22,13 +22,13 @@ const LOCAL_INTERFACES: [&str; 6] = ["br-", "cni", "docker", "podman", "virbr", 
 /// A chain that drops the packets of new peers.
 #[derive(Debug)]
 pub struct ClosedChain {
-    /// Whether it concerns only IPv6. Many meshes do not use that.
-    pub is_ipv6: bool,
+    /// Whether it drops incoming packets of IPv4. Many meshes do not use IPv6, and a node that others dial need not dial them.
+    pub is_fatal: bool,
     /// A warning with the command that helps.
     pub warning: Diagnosis,
 }
 
-/// Returns the chains of nftables that drop packets of new peers to this UDP port. Chains of `iptables-legacy` are not
+/// Returns the chains of nftables that drop new flows to this UDP port, of this host or of its peers. Chains of `iptables-legacy` are not
 /// considered.
 pub fn closed_chains(port: u16) -> Vec<ClosedChain> {
     let listing = nft(&["--json", "--terse", "list", "ruleset"], "").unwrap_or_default();
@@ -39,11 +39,13 @@ pub fn closed_chains(port: u16) -> Vec<ClosedChain> {
 fn find_closed(ruleset: &Value, port: u16) -> Vec<ClosedChain> {
     let objects = || ruleset["nftables"].as_array().into_iter().flatten();
     let chains = objects().filter_map(|object| object.get("chain"));
-    let input = chains.filter(|chain| {
+    let filters = chains.filter(|chain| {
         let is_own = chain["table"].as_str().is_some_and(|table| table.starts_with("weft_"));
-        chain["hook"] == "input" && chain["type"] == "filter" && !is_own
+        (chain["hook"] == "input" || chain["hook"] == "output")
+            && chain["type"] == "filter"
+            && !is_own
     });
-    let closed = input.filter(|chain| {
+    let closed = filters.filter(|chain| {
         let rules = objects().filter_map(|object| object.get("rule"));
         let table = rules
             .filter(|rule| rule["family"] == chain["family"] && rule["table"] == chain["table"])
@@ -51,11 +53,14 @@ fn find_closed(ruleset: &Value, port: u16) -> Vec<ClosedChain> {
         let Some(name) = chain["name"].as_str() else { return false };
         let last = table.iter().rfind(|rule| rule["chain"] == name);
         let drops = chain["policy"] == "drop" || last.is_some_and(|rule| drops_all(rule));
-        drops && !may_accept(&table, name, port, &mut BTreeSet::new())
+        // The states of an iptables match are not listed, and rules for outgoing packets often accept new flows.
+        let is_unknown = chain["hook"] == "output"
+            && table.iter().any(|rule| expressions(rule).any(is_state_match));
+        drops && !is_unknown && !may_accept(&table, name, port, &mut BTreeSet::new())
     });
     closed
         .map(|chain| ClosedChain {
-            is_ipv6: chain["family"] == "ip6",
+            is_fatal: chain["family"] != "ip6" && chain["hook"] == "input",
             warning: warning(chain, objects(), port),
         })
         .collect()
@@ -67,8 +72,10 @@ fn warning<'a>(chain: &Value, all: impl Iterator<Item = &'a Value>, port: u16) -
     let is_ufw = all
         .filter_map(|object| object["chain"]["name"].as_str())
         .any(|name| name.starts_with("ufw"));
-    let insert = |program| format!("{program} -I INPUT -p udp --dport {port} -j ACCEPT");
+    let is_output = chain["hook"] == "output";
+    let insert = |program| format!("{program} -I {name} -p udp --dport {port} -j ACCEPT");
     let command = match (family, table) {
+        _ if is_ufw && is_output => format!("ufw allow out {port}/udp"),
         (_, "firewalld") => format!("firewall-cmd --permanent --add-port={port}/udp"),
         _ if is_ufw => format!("ufw allow {port}/udp"),
         ("ip", "filter") => insert("iptables"),
@@ -80,9 +87,10 @@ fn warning<'a>(chain: &Value, all: impl Iterator<Item = &'a Value>, port: u16) -
         _ => Fix::run([&command]),
     };
     let over = if family == "ip6" { " over IPv6" } else { "" };
+    let effect =
+        if is_output { "this node cannot dial others" } else { "other nodes cannot dial this one" };
     let cause = format!(
-        "the host's firewall drops packets to UDP port {port} (table {family} {table}, chain {name}), so other nodes \
-         cannot dial this one{over}"
+        "the host's firewall drops packets to UDP port {port} (table {family} {table}, chain {name}), so {effect}{over}"
     );
     Diagnosis::new(cause).fix(fix)
 }
@@ -93,8 +101,12 @@ fn expressions(rule: &Value) -> impl Iterator<Item = &Value> {
 
 /// Returns whether a rule drops every packet that gets to it.
 fn drops_all(rule: &Value) -> bool {
-    let ends = |part: &Value| part.get("drop").is_some() || part.get("reject").is_some();
-    let is_neutral = |part: &Value| part.get("counter").is_some() || part.get("log").is_some();
+    // The parts that iptables has added are listed as `xt`, with the name of the extension.
+    let is_one_of = |part: &Value, names: [&str; 4]| {
+        names.into_iter().any(|name| part.get(name).is_some() || part["xt"]["name"] == name)
+    };
+    let ends = |part: &Value| is_one_of(part, ["drop", "reject", "DROP", "REJECT"]);
+    let is_neutral = |part: &Value| is_one_of(part, ["counter", "log", "LOG", "comment"]);
     expressions(rule).any(ends) && expressions(rule).all(|part| ends(part) || is_neutral(part))
 }
 
@@ -142,9 +154,13 @@ fn excludes(rule: &Value, port: u16) -> bool {
     // The options of iptables matches are not listed. Most rules use these for established connections.
     let is_other = |part: &Value| {
         let name = part["xt"]["name"].as_str().unwrap_or_default();
-        OTHER_PROTOCOLS.contains(&name) || !names_port && ["conntrack", "state"].contains(&name)
+        OTHER_PROTOCOLS.contains(&name) || !names_port && is_state_match(part)
     };
     verdicts.contains(&Some(false)) || expressions(rule).any(is_other)
+}
+
+fn is_state_match(part: &Value) -> bool {
+    part["xt"]["name"] == "conntrack" || part["xt"]["name"] == "state"
 }
 
 /// Returns whether a packet of a new peer has one of these values. `None` means that it depends on the packet.
@@ -153,7 +169,7 @@ fn covers(left: &Value, values: &Value, port: u16) -> Option<bool> {
     if meta == "l4proto" || payload["field"] == "protocol" || payload["field"] == "nexthdr" {
         return contains(values, "udp", UDP);
     }
-    if meta == "iifname" || meta == "iif" {
+    if ["iifname", "iif", "oifname", "oif"].iter().any(|key| meta == key) {
         let is_local = |name: &str| {
             name == "lo" || LOCAL_INTERFACES.iter().any(|local| name.starts_with(local))
         };
@@ -232,7 +248,7 @@ mod tests {
             let warnings = found(&rules);
             let [warning] = &warnings[..] else { panic!("{rules}: {warnings:?}") };
             let cure = "run `nft insert rule inet filter input udp dport 6783 accept`";
-            assert!(warning.warning.to_string().contains(cure) && !warning.is_ipv6, "{warning:?}");
+            assert!(warning.warning.to_string().contains(cure) && warning.is_fatal, "{warning:?}");
         }
     }
 

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::num::NonZeroU8;
 
 use weft_api::check::Check;
-use weft_api::diagnosis::Diagnosis;
+use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_api::problem::{Code, Severity};
 use weft_config::HostSettings;
 use weft_crypto::Identity;
@@ -46,7 +46,7 @@ fn firewall(host: &HostSettings) -> Vec<Check> {
     const NAME: &str = "firewall";
     let closed = weft_host::closed_chains(host.port);
     let closed = closed.iter().map(|chain| {
-        let severity = if chain.is_ipv6 { Severity::Warn } else { Severity::Fail };
+        let severity = if chain.is_fatal { Severity::Fail } else { Severity::Warn };
         Check::of(NAME, severity, chain.warning.clone())
     });
     match examine::firewall(&host.bridge, &host.ranges, host.is_running) {
@@ -76,7 +76,10 @@ async fn ports(host: &HostSettings) -> Vec<Check> {
             Err(error) => {
                 let cause =
                     format!("the daemon does not answer at UDP port {port} of this host: {error}");
-                Check::fail(NAME, Diagnosis::new(cause).run("systemctl restart weft"))
+                let allow = format!(
+                    "let the host's firewall accept UDP port {port} on the interface lo too"
+                );
+                Check::fail(NAME, Diagnosis::new(cause).advise(allow).run("systemctl restart weft"))
             }
         }];
     }
@@ -98,11 +101,21 @@ async fn ports(host: &HostSettings) -> Vec<Check> {
 
 /// Describes the process that uses a port. `tables` are the files of `/proc/net` with its sockets.
 fn in_use(protocol: &str, port: u16, tables: &[&str]) -> Check {
-    let (user, cure) = match process_at(port, tables) {
-        Some((id, name)) => (format!(" by {name} (process {id})"), format!("kill {id}")),
-        None => (String::new(), format!("ss -Hlnp 'sport = :{port}'")),
+    let (user, release) = match process_at(port, tables) {
+        Some((id, name)) => {
+            let kill = Fix::run([&format!("kill {id}")]).only_if("nothing needs that process");
+            (format!(" by {name} (process {id})"), kill)
+        }
+        None => {
+            let find = format!(
+                "find its user with `ss -Hlnp 'sport = :{port}'` or `ip -d link show type vxlan`"
+            );
+            (String::new(), Fix::manual(find))
+        }
     };
-    Check::fail("port", Diagnosis::new(format!("{protocol} port {port} is in use{user}")).run(cure))
+    let cause = Diagnosis::new(format!("{protocol} port {port} is in use{user}"));
+    let setting = if protocol == "UDP" { "port" } else { "status-addr" };
+    Check::fail("port", cause.advise(format!("set another {setting}")).fix(release))
 }
 
 fn process_at(port: u16, tables: &[&str]) -> Option<(u32, String)> {
@@ -146,7 +159,7 @@ async fn range(host: &HostSettings) -> Result<Check, HostError> {
         Some(overlap) => {
             // The first start fails, later ones do not.
             let has_started = Store::has_identity(&host.data_dir);
-            let is_fatal = !has_started && overlap.is_network();
+            let is_fatal = !has_started && overlap.is_fatal();
             let severity = if is_fatal { Severity::Fail } else { Severity::Warn };
             Check::of(NAME, severity, overlap.diagnosis()).with_code(Code::RouteConflict)
         }
@@ -171,12 +184,10 @@ async fn leftovers() -> Result<Vec<Check>, HostError> {
             .iter()
             .map(|name| format!("ip link delete {}", weft_input::for_shell(name)))
             .collect();
-        let text = format!(
-            "{network} has interfaces on this host ({}), delete them if Weft replaces it",
-            interfaces.join(", ")
-        );
+        let cause = format!("{network} has interfaces on this host ({})", interfaces.join(", "));
         // The second end of a pair disappears with the first.
-        Check::warn(NAME, Diagnosis::new(text).run(deletions.join("; ")))
+        let delete = Fix::run([&deletions.join("; ")]).only_if("Weft replaces it");
+        Check::warn(NAME, Diagnosis::new(cause).fix(delete))
     };
     Ok(found.into_iter().map(describe).collect())
 }
