@@ -20,6 +20,10 @@ use super::routes::{DirectLinks, relays_of};
 const AVOID_TIME: Duration = Duration::from_secs(10);
 const MAX_AVOID_TIME: Duration = Duration::from_secs(640);
 
+/// The time after which a route whose probes got no reply is tried again, if there is no other one. On a congested line,
+/// a route can fail although it still works.
+const RETRY_TIME: Duration = Duration::from_secs(2);
+
 /// The time without a failure, after the relays are used again, until earlier failures are forgotten.
 const FORGET_TIME: Duration = Duration::from_secs(1800);
 
@@ -48,17 +52,13 @@ struct Failure {
     at: Time,
     /// The time for which its relays are used only if all others have failed too.
     avoid_time: Duration,
-    /// Whether even probes got no reply. The route is then not used at all for [`AVOID_TIME`].
+    /// Whether even probes got no reply. For [`AVOID_TIME`], the route is then used only if there is no other.
     silent: bool,
 }
 
 impl Failure {
     fn is_avoided(&self, now: Time) -> bool {
         now.since(self.at) < self.avoid_time
-    }
-
-    fn is_blocked(&self, now: Time) -> bool {
-        self.silent && now.since(self.at) < AVOID_TIME
     }
 }
 
@@ -162,6 +162,12 @@ impl Relays {
         !was_avoided
     }
 
+    /// Returns the routes whose probes have failed within this time, each with its peer.
+    fn silent_within(&self, time: Duration, now: Time) -> BTreeSet<(PeerName, RelayRoute)> {
+        let silent = self.failures.iter().filter(|(_, it)| it.silent && now.since(it.at) < time);
+        silent.map(|(route, _)| route.clone()).collect()
+    }
+
     /// Returns the relays to avoid on the way to a peer, each with the time of its last failure.
     fn suspects(&self, peer: PeerName, now: Time) -> BTreeMap<PeerName, Time> {
         let mut suspects = BTreeMap::new();
@@ -215,9 +221,21 @@ impl Relays {
             for ((peer, route), failure) in &mut self.failures {
                 failure.silent &= self.links.cost(us, *peer, route).is_some();
             }
-            let blocked = self.failures.iter().filter(|(_, failure)| failure.is_blocked(now));
-            let blocked = blocked.map(|(route, _)| route.clone()).collect();
-            for (peer, route) in self.links.routes(us, &wanted, &blocked) {
+            let blocked = self.silent_within(AVOID_TIME, now);
+            let mut found = self.links.routes(us, &wanted, &blocked);
+            let stranded = blocked
+                .iter()
+                .map(|(peer, _)| *peer)
+                .filter(|it| wanted.contains(it) && !found.contains_key(it));
+            let stranded: BTreeSet<PeerName> = stranded.collect();
+            if !stranded.is_empty() {
+                found.extend(self.links.routes(
+                    us,
+                    &stranded,
+                    &self.silent_within(RETRY_TIME, now),
+                ));
+            }
+            for (peer, route) in found {
                 let suspects = self.suspects(peer, now);
                 let route = self.choose(us, peer, route, &suspects, &blocked);
                 spares.extend(self.spare(us, peer, &route, &suspects).map(|spare| (peer, spare)));
@@ -369,14 +387,15 @@ mod tests {
     }
 
     #[test]
-    fn route_whose_probes_get_no_reply_is_not_used_for_ten_seconds() {
+    fn route_whose_probes_get_no_reply_is_soon_tried_again_if_there_is_no_other() {
         let mut relays = Relays::default();
         for (now, relay) in [(0, 2), (1, 3)] {
             assert_eq!(first_relays(&mut relays, now)[0], relay);
             relays.handle_silence(name(4), &via(relay), at(now));
         }
-        update(&mut relays, 2);
+        update(&mut relays, 1);
         assert!(relays.route_to(name(4)).is_none());
+        assert_eq!(first_relays(&mut relays, 2)[0], 2);
         assert_eq!(first_relays(&mut relays, 10)[0], 2);
     }
 }
