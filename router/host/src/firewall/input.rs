@@ -36,6 +36,13 @@ pub fn closed_chains(port: u16) -> Vec<ClosedChain> {
     find_closed(&ruleset, port)
 }
 
+/// The first packet of a flow between two nodes.
+#[derive(Clone, Copy)]
+struct Flow {
+    port: u16,
+    is_outgoing: bool,
+}
+
 fn find_closed(ruleset: &Value, port: u16) -> Vec<ClosedChain> {
     let objects = || ruleset["nftables"].as_array().into_iter().flatten();
     let chains = objects().filter_map(|object| object.get("chain"));
@@ -53,10 +60,8 @@ fn find_closed(ruleset: &Value, port: u16) -> Vec<ClosedChain> {
         let Some(name) = chain["name"].as_str() else { return false };
         let last = table.iter().rfind(|rule| rule["chain"] == name);
         let drops = chain["policy"] == "drop" || last.is_some_and(|rule| drops_all(rule));
-        // The states of an iptables match are not listed, and rules for outgoing packets often accept new flows.
-        let is_unknown = chain["hook"] == "output"
-            && table.iter().any(|rule| expressions(rule).any(is_state_match));
-        drops && !is_unknown && !may_accept(&table, name, port, &mut BTreeSet::new())
+        let flow = Flow { port, is_outgoing: chain["hook"] == "output" };
+        drops && !may_accept(&table, name, flow, &mut BTreeSet::new())
     });
     closed
         .map(|chain| ClosedChain {
@@ -111,50 +116,51 @@ fn drops_all(rule: &Value) -> bool {
 }
 
 /// Returns whether a rule of a chain, or of one that it jumps to, may accept packets of new peers.
-fn may_accept(table: &[&Value], chain: &str, port: u16, seen: &mut BTreeSet<String>) -> bool {
+fn may_accept(table: &[&Value], chain: &str, flow: Flow, seen: &mut BTreeSet<String>) -> bool {
     if !seen.insert(chain.to_owned()) {
         return false;
     }
     let mut rules = table.iter().filter(|rule| rule["chain"] == chain);
     rules.any(|rule| {
-        let mut verdict = |part: &Value| accepts(part, table, port, seen);
-        !excludes(rule, port) && expressions(rule).any(&mut verdict)
+        let mut verdict = |part: &Value| accepts(part, table, flow, seen);
+        !excludes(rule, flow) && expressions(rule).any(&mut verdict)
     })
 }
 
 /// Returns whether a verdict accepts packets, or a map that may contain such a verdict for them.
-fn accepts(part: &Value, table: &[&Value], port: u16, seen: &mut BTreeSet<String>) -> bool {
+fn accepts(part: &Value, table: &[&Value], flow: Flow, seen: &mut BTreeSet<String>) -> bool {
     let target = part.get("jump").or(part.get("goto")).and_then(|jump| jump["target"].as_str());
     if let Some(target) = target {
-        return may_accept(table, target, port, seen);
+        return may_accept(table, target, flow, seen);
     }
     let Some(map) = part.get("vmap") else { return part.get("accept").is_some() };
     match map["data"]["set"].as_array() {
         Some(pairs) => pairs.iter().any(|pair| {
-            covers(&map["key"], &pair[0], port) != Some(false)
-                && accepts(&pair[1], table, port, seen)
+            covers(&map["key"], &pair[0], flow.port) != Some(false)
+                && accepts(&pair[1], table, flow, seen)
         }),
         None => true,
     }
 }
 
 /// Returns whether the conditions of a rule exclude the packets of new peers.
-fn excludes(rule: &Value, port: u16) -> bool {
+fn excludes(rule: &Value, flow: Flow) -> bool {
     let matches = expressions(rule).filter_map(|part| part.get("match"));
     let verdicts: Vec<_> = matches
         .map(|part| {
-            let covered = covers(&part["left"], &part["right"], port);
+            let covered = covers(&part["left"], &part["right"], flow.port);
             if part["op"] == "!=" { covered.map(|covered| !covered) } else { covered }
         })
         .collect();
     let names_port = expressions(rule).filter_map(|part| part.get("match")).any(|part| {
         part["left"]["payload"]["field"] == "dport"
-            && covers(&part["left"], &part["right"], port) == Some(true)
+            && covers(&part["left"], &part["right"], flow.port) == Some(true)
     });
-    // The options of iptables matches are not listed. Most rules use these for established connections.
+    // The options of iptables matches are not listed. Most rules for incoming packets use these for established
+    // connections, but those for outgoing ones often accept new flows too.
     let is_other = |part: &Value| {
         let name = part["xt"]["name"].as_str().unwrap_or_default();
-        OTHER_PROTOCOLS.contains(&name) || !names_port && is_state_match(part)
+        OTHER_PROTOCOLS.contains(&name) || !names_port && !flow.is_outgoing && is_state_match(part)
     };
     verdicts.contains(&Some(false)) || expressions(rule).any(is_other)
 }
