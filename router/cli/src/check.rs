@@ -287,6 +287,9 @@ fn secret(
         return Check::fail(NAME, diagnosis.run(create));
     };
     let (name, quoted) = (file.display(), for_shell(file.display()));
+    // scp needs brackets around an IPv6 address.
+    let member =
+        member.map(|it| if it.contains(':') { format!("'[{it}]'") } else { it.to_owned() });
     let copy = member.map(|member| Fix::run([&format!("scp {member}:{quoted} {quoted}")]));
     let (secrets, warning) = match read_secrets(file) {
         Ok(read) => read,
@@ -367,6 +370,16 @@ warn status readable too
 FAIL status overlap
 ";
         assert_eq!(merged(checks, problems), expected);
+    }
+
+    #[test]
+    fn secret_is_copied_from_a_member_of_either_family() {
+        for (member, source) in [("192.0.2.1", "192.0.2.1"), ("fd00::1", "'[fd00::1]'")] {
+            let check =
+                secret(Some(Path::new("/missing")), &host(None, None).0, None, Some(member));
+            let cure = weft_api::check::Row::from(check).cure;
+            assert_eq!(cure, Some(format!("scp {source}:/missing /missing")));
+        }
     }
 
     #[test]

@@ -139,8 +139,9 @@ fn check_names_each_fault_with_a_command_that_repairs_it() {
     let problems = host.problems(&["--peer", "10.99.0.2"]);
     let names: Vec<_> = problems.iter().map(|problem| &problem["name"]).collect();
     assert_eq!(names, ["secret", "peer"], "{problems:?}");
-    let cure = format!("scp 10.99.0.2:{secret} {secret}");
-    assert_eq!(problems[0]["cure"], cure.as_str());
+    // The path may have moved to IPv6 while the firewall dropped IPv4.
+    let cures = ["10.99.0.2", "'[fd99::2]'"].map(|peer| format!("scp {peer}:{secret} {secret}"));
+    assert!(cures.iter().any(|cure| problems[0]["cure"] == cure.as_str()), "{problems:?}");
     assert_eq!(problems[1]["cure"], format!("ls -l {secret}; ssh 10.99.0.2 ls -l {secret}"));
     std::fs::write(&secret, good).expect("the lab's directory can be written");
     assert_eq!(host.problems(&["--peer", "10.99.0.2"]), [] as [Value; 0]);

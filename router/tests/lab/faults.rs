@@ -243,3 +243,13 @@ fn second_mesh_is_named() {
     lab.ok(["weft", "1", "merge", "h2"]);
     (1..=2).for_each(|host| await_health(&lab, host));
 }
+
+#[test]
+fn node_with_other_ranges_is_named_but_not_called_faulty() {
+    let lab = Lab::up("otherranges", 2);
+    lab.launch(1, &["--ipalloc-init", "founder"]);
+    lab.launch(2, &["h1", "--ipalloc-init", "founder", "--ipalloc-range", "10.128.0.0/16"]);
+    await_cause(&lab, 1, "uses the address space 10.128.0.0/16");
+    let problems = problems(&lab, 1).expect("the daemon runs");
+    assert!(!problems.contains("faulty-node"), "{problems}");
+}
