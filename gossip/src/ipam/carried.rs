@@ -61,7 +61,9 @@ impl Ipam {
     /// Returns the nodes that brought addresses into this ring, with these addresses. Without a merge there are none.
     fn carriers(&self) -> impl Iterator<Item = (PeerName, &[AddressRange])> {
         let ring = self.own_ring.id();
-        let was_merged = ring.is_some_and(|ring| self.orders.has_merged_into(ring));
+        // After merges in both directions, all nodes may have moved to the ring that should not remain. They stay there.
+        let remaining = ring.map(|ring| self.orders.remaining_ring(ring));
+        let was_merged = remaining.is_some_and(|ring| self.orders.has_merged_into(ring));
         let carriers = self.peers.in_transition().take_while(move |_| was_merged);
         let carriers = carriers.filter(|(_, peer)| self.is_in_ring(peer));
         carriers.map(|(name, peer)| (*name, peer.record.carried.as_slice()))

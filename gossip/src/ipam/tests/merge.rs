@@ -390,6 +390,26 @@ fn apply(world: &mut World, history: &[Vec<Records>], op: &MergeOp) {
     }
 }
 
+#[test]
+fn carried_addresses_are_decided_if_all_nodes_follow_the_losing_one_of_two_merges() {
+    let (mut world, _) = two_rings([2, 2], &["10.32.0.0/27"]);
+    for op in [
+        MergeOp::Receive { from: 0, to: 3, back: 0 },
+        MergeOp::Receive { from: 1, to: 2, back: 0 },
+        MergeOp::MergeOrder { host: 3, peer: 0 },
+        MergeOp::Receive { from: 0, to: 2, back: 0 },
+        MergeOp::MergeOrder { host: 2, peer: 0 },
+        MergeOp::Crash { host: 2 },
+        MergeOp::Receive { from: 3, to: 0, back: 0 },
+        MergeOp::AllocateSpecific { host: 0, key: 0, number: 1 },
+    ] {
+        let latest: Vec<_> = world.records().into_iter().map(|records| vec![records]).collect();
+        apply(&mut world, &latest, &op);
+    }
+    world.run(Duration::from_secs(40));
+    check_one_ring(&world, 32);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
