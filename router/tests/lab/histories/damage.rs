@@ -13,9 +13,10 @@ const TABLES: &str = "nft list tables | grep ' weft_' | grep -v 'vxlan\\|routes'
 const INTERFACES: &str = "(ip -o address show weft scope global; ip -o link show weft up
     ip -o link show master weft up | grep ': \\(wv\\|weft-tap\\)')";
 
-const BRIDGE_FILTER: &str =
-    "net.bridge.bridge-nf-call-iptables net.bridge.bridge-nf-call-ip6tables";
-const FORWARDING: &str = "net.ipv4.ip_forward net.ipv6.conf.all.forwarding";
+const NO_BRIDGE_FILTER: &str =
+    "sysctl -w net.bridge.bridge-nf-call-iptables=0 net.bridge.bridge-nf-call-ip6tables=0";
+const NO_FORWARDING: &str = "sysctl -ew net.ipv4.ip_forward=0 net.ipv6.conf.all.forwarding=0 \
+    net.ipv4.conf.weft.forwarding=0 net.ipv4.conf.eth0.forwarding=0";
 
 fn harm(interface: &str, harm: Harm) -> String {
     match harm {
@@ -27,12 +28,6 @@ fn harm(interface: &str, harm: Harm) -> String {
 
 /// Returns the script that does the damage, and one that prints a line for each item that must return.
 fn scripts(damage: Damage, saved: &str) -> [String; 2] {
-    let disable = |names| {
-        [
-            format!("for it in {names}; do sysctl -w $it=0; done"),
-            format!("sysctl -n {names} | grep 1"),
-        ]
-    };
     let (script, listing) = match damage {
         Damage::Firewall => ("nft flush ruleset".into(), TABLES),
         Damage::SavedRules => (
@@ -44,8 +39,11 @@ fn scripts(damage: Damage, saved: &str) -> [String; 2] {
             format!("{TABLES} | awk '{{ all[NR] = $0 }} END {{ print \"delete\", all[{number} % NR + 1] }}' | nft -f -"),
             TABLES,
         ),
-        Damage::BridgeFilter => return disable(BRIDGE_FILTER),
-        Damage::Forwarding => return disable(FORWARDING),
+        Damage::BridgeFilter => (
+            format!("{NO_BRIDGE_FILTER}; ip link set weft type bridge nf_call_iptables 0 nf_call_ip6tables 0"),
+            "ip -d link show weft | grep -o 'nf_call_ip6\\?tables 1'",
+        ),
+        Damage::Forwarding => (NO_FORWARDING.into(), "sysctl -n net.ipv4.conf.weft.forwarding | grep -x 67"),
         Damage::Routes => (
             "for v in -4 -6; do for t in $(ip $v route show table all dev weft | grep -Po 'table \\K\\d+' | uniq); do
                 ip $v route flush table $t dev weft; done; done".into(),
@@ -86,10 +84,20 @@ impl Hosts {
         let [script, listing] = scripts(damage, &saved);
         let count = self.lab.shell(host, &format!("touch {saved}; {listing} | wc -l"));
         self.lab.shell(host, &script);
+        match damage {
+            Damage::Firewall | Damage::Forwarding => self.on_twin(host, &script),
+            Damage::SavedRules => self.on_twin(
+                host,
+                &format!("touch {saved}.twin; (echo flush ruleset; cat {saved}.twin) | nft -f -"),
+            ),
+            Damage::BridgeFilter => self.on_twin(host, NO_BRIDGE_FILTER),
+            _ => {}
+        }
         if is_running {
             self.await_script(host, &format!("test $( {listing} | wc -l) -ge {count}"))?;
             await_ready(true)?;
             self.lab.shell(host, &format!("nft list ruleset > {saved}"));
+            self.on_twin(host, &format!("nft list ruleset > {saved}.twin"));
         }
         Ok(())
     }

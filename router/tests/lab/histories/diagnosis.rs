@@ -29,10 +29,7 @@ impl Hosts {
             flows.into_iter().skip(step % stride).step_by(stride).filter(|_| !self.mesh.low_limit)
         {
             let ends = self.traffic().ends_in_mesh(flow, model);
-            let compared = self.await_that(|| self.compare_diagnosis(flow, ends, model));
-            compared.map_err(|(fault, why)| {
-                (if fault == Fault::Unsettled { Fault::Diagnosis } else { fault }, why)
-            })?;
+            self.await_else(Fault::Diagnosis, || self.compare_diagnosis(flow, ends, model))?;
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! The hosts, LANs and daemons of a history.
 
+use std::cell::RefCell;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -9,11 +10,13 @@ use weft_lab::Nat;
 use weft_lab::namespace::{inside, ip, nft, run};
 
 use super::Outcome;
+use super::bystanders::Twins;
 use super::traffic::{Machine, Traffic};
 use crate::harness::{DUAL_STACK, Lab, repository};
 
 pub(super) struct Hosts {
     traffic: Arc<Mutex<Traffic>>,
+    pub(super) twins: RefCell<Option<Twins>>,
     pub(super) lab: Lab,
     pub(super) mesh: Mesh,
 }
@@ -33,7 +36,8 @@ pub(super) fn add_addresses(network: Network, machine: usize, interface: &str) -
 impl Hosts {
     pub(super) fn new(mesh: Mesh) -> Self {
         let lab = Lab::up("history", if mesh.low_limit { LOW_LIMIT.1 } else { EDGE });
-        let hosts = Self { traffic: Traffic::start(&lab.switch()), lab, mesh };
+        let hosts =
+            Self { traffic: Traffic::start(&lab.switch()), twins: RefCell::default(), lab, mesh };
         let serve = |machine, network: Network, namespace: &str, interface| {
             // A bridge would take the MAC address of a port, and ports come and go.
             let mac = format!("link set {interface} address 02:00:00:00:00:fe\n");
@@ -101,6 +105,7 @@ impl Hosts {
             configure(&self.lan(lan), &cable);
             self.set_cable(host, is_plugged);
         }
+        self.boot_bystanders(host);
     }
 
     pub(super) fn set_cable(&self, host: Host, is_up: bool) {
@@ -150,8 +155,8 @@ impl Hosts {
                 "",
             )?;
         }
-        let bystanders = (EDGE + 1..=LOW_LIMIT.1).filter(|_| self.mesh.low_limit);
-        (2..EDGE).chain(bystanders).try_for_each(|host| self.join(host))?;
+        let further = (EDGE + 1..=LOW_LIMIT.1).filter(|_| self.mesh.low_limit);
+        (2..EDGE).chain(further).try_for_each(|host| self.join(host))?;
         if self.mesh.slow_line {
             self.weft(2, "policy apply -f -", &self.mesh.ballast().join("\n---\n"))?;
         }

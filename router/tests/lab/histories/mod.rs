@@ -1,13 +1,15 @@
 //! Random histories on real hosts, judged by the model of `weft-histories`.
 //!
 //! [`hosts`] builds the world, [`steps`] and [`damage`] act in it, and [`traffic`] keeps [`flows`] and [`queries`] going all the time.
-//! [`diagnosis`] asks Weft about some of the flows.
+//! [`diagnosis`] asks Weft about some of the flows. [`bystanders`] compares the [`site`] of one host with a twin without Weft.
 
+mod bystanders;
 mod damage;
 mod diagnosis;
 mod flows;
 mod hosts;
 mod queries;
+mod site;
 mod steps;
 mod traffic;
 
@@ -33,8 +35,10 @@ fn play(history: &History) -> Result<(), Failure> {
     let mut first = None;
     for (steps, change) in (1..).zip(history.changes()) {
         let start = Instant::now();
-        if let Err((fault, detail)) =
-            hosts.pass(&change).and_then(|()| hosts.compare_diagnoses(&change.after, steps))
+        if let Err((fault, detail)) = hosts
+            .pass(&change)
+            .and_then(|()| hosts.compare_bystanders(&change))
+            .and_then(|()| hosts.compare_diagnoses(&change.after, steps))
         {
             let detail = format!("{detail}; see {}", hosts.keep_evidence().display());
             return Err(Failure { steps, fault, detail });
@@ -81,12 +85,17 @@ impl Hosts {
 
     /// Waits for a condition, unless a promise is broken first.
     fn await_that(&self, condition: impl Fn() -> Result<(), String>) -> Outcome {
+        self.await_else(Fault::Unsettled, condition)
+    }
+
+    /// Does the same, and reports this fault if the condition does not come true.
+    fn await_else(&self, fault: Fault, condition: impl Fn() -> Result<(), String>) -> Outcome {
         // A metered node notices a failure late.
         let deadline = Instant::now() + if is_survey() { PATIENCE / 10 } else { 2 * PATIENCE };
         loop {
             let (result, is_late) = (condition(), Instant::now() > deadline);
             if let Some(why) = result.as_ref().err().filter(|_| is_late) {
-                self.traffic().faults.push((Fault::Unsettled, why.clone()));
+                self.traffic().faults.push((fault, why.clone()));
             }
             if let Some(first) = self.traffic().faults.first().filter(|_| !is_survey()) {
                 return Err(first.clone());

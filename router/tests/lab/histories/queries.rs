@@ -14,17 +14,23 @@ pub(super) struct Query {
     pub(super) is_alive: bool,
 }
 
+/// Returns a query for the IPv4 addresses of a name.
+pub(super) fn question(name: &str) -> Vec<u8> {
+    let mut question = vec![0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+    for label in name.split('.') {
+        question.push(u8::try_from(label.len()).expect("a short label"));
+        question.extend(label.bytes());
+    }
+    question.extend([0, 0, 1, 0, 1]);
+    question
+}
+
 impl Query {
     /// Opens a client in the namespace of this thread.
     pub(super) fn open(server: IpAddr, name: Name) -> Self {
         let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
         socket.set_nonblocking(true).expect("a socket option");
-        let mut question = vec![0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
-        for label in name.to_string().split('.') {
-            question.push(u8::try_from(label.len()).expect("a short label"));
-            question.extend(label.bytes());
-        }
-        question.extend([0, 0, 1, 0, 1]);
+        let question = question(&name.to_string());
         Self { socket, server, question, answer: None, is_alive: false }
     }
 

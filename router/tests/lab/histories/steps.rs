@@ -83,7 +83,12 @@ impl Hosts {
                 )
             }
             Step::Remove(host) => {
-                self.stop(host, End::PowerCut, before)?;
+                if self.mesh.bystanders == Some(host) {
+                    self.uninstall(host, before)?;
+                    self.renew(host, before.is_plugged(host));
+                } else {
+                    self.stop(host, End::PowerCut, before)?;
+                }
                 std::fs::remove_dir_all(self.lab.host_dir(host).join("data")).expect("it exists");
                 // The command refuses a node that still seems to be alive.
                 self.await_that(|| {
@@ -98,6 +103,7 @@ impl Hosts {
             Step::Partition(host) => self.lab.partition(&[vec![host]]).map_err(failed),
             Step::Heal(_) => self.lab.heal().map_err(failed),
             Step::Damage(host, damage) => self.damage(host, damage, before.is_running(host)),
+            Step::Software(host, software) => self.start_software(host, software),
         }
     }
 
@@ -189,7 +195,7 @@ impl Hosts {
         run(&mut plugin, &config.to_string()).map_err(failed)
     }
 
-    fn destroy(&self, id: PodId, pod: Pod) {
+    pub(super) fn destroy(&self, id: PodId, pod: Pod) {
         self.traffic().remove_machine(Machine::Pod(id));
         ip(None, &format!("netns del {}", self.namespace_of(id, pod)))
             .expect("the namespace exists");

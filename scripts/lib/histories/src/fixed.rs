@@ -21,6 +21,8 @@ mod tests {
         let detail = match step {
             Step::Damage(host, Damage::Firewall) if !before.is_running(*host) => "stopped".into(),
             Step::Damage(_, damage) => name(damage),
+            Step::Software(_, software) => format!("{software:?}"),
+            Step::Remove(host) if before.mesh.bystanders == Some(*host) => "with bystanders".into(),
             Step::Restart(_, end) => name(end),
             Step::Route(_, mode) => format!("{mode:?}"),
             Step::Exit(_, exit) => format!("{:?}", exit.as_ref().map(|it| it.via.len())),

@@ -5,7 +5,8 @@ use rand_core::{Rng, SeedableRng};
 
 use crate::world::HOSTS;
 use crate::{
-    Damage, End, Exit, Harm, History, Mesh, Mode, Model, Namespace, Peer, Pod, PodId, Policy, Step,
+    Damage, End, Exit, Harm, History, Mesh, Mode, Model, Namespace, Peer, Pod, PodId, Policy,
+    Software, Step, Vpn,
 };
 
 /// The number of names for Pods.
@@ -40,6 +41,7 @@ impl Dice {
             dual_stack: self.percent(50),
             locked: self.percent(35),
             low_limit: self.percent(12),
+            bystanders: None,
             salt: self.0.next_u32(),
         }
     }
@@ -57,6 +59,22 @@ impl Dice {
             Damage::Tap(self.pick(&[Harm::Delete, Harm::Down, Harm::Detach])),
             Damage::Ports(self.pick(&[Harm::Down, Harm::Detach])),
             Damage::Blockade,
+        ];
+        self.pick(&all)
+    }
+
+    fn software(&mut self) -> Software {
+        let all = [
+            Software::Docker,
+            Software::Podman,
+            Software::Router,
+            Software::OneInterface,
+            Software::BridgeFilter,
+            Software::Firewall(self.percent(60)),
+            Software::Vpn(Some(Vpn::WgQuick)),
+            Software::Vpn(Some(Vpn::Tailscale)),
+            Software::Vpn(None),
+            Software::NameServer,
         ];
         self.pick(&all)
     }
@@ -123,15 +141,22 @@ impl Dice {
 }
 
 impl History {
-    /// Returns the first steps of the history of a seed.
+    /// Returns the first steps of the history of a seed. Those of other software come in addition to `length`.
     pub fn generate(seed: u64, length: usize) -> Self {
         let mut dice = Dice(ChaCha8Rng::seed_from_u64(seed));
-        let (mut model, mut steps) = (Model::new(dice.mesh()), Vec::new());
-        while steps.len() < length {
-            let step = dice.step(steps.len() < OPENING, &model);
+        // Bystanders have dice of their own, because only one of the players has them.
+        let mut others = Dice(ChaCha8Rng::seed_from_u64(!seed));
+        let host = others.pick(&HOSTS[1..]);
+        let mut model = Model::new(Mesh { bystanders: Some(host), ..dice.mesh() });
+        let (mut steps, mut count) = (Vec::new(), 0);
+        while count < length {
+            let step = dice.step(count < OPENING, &model);
             if model.allows(&step) {
+                let software = Step::Software(host, others.software());
+                steps.extend((others.percent(25) && model.allows(&software)).then_some(software));
                 model.apply(&step);
                 steps.push(step);
+                count += 1;
             }
         }
         Self { mesh: model.mesh, steps }

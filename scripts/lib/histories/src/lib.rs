@@ -29,4 +29,6 @@ pub use fate::{Answer, Fate, Flow, Limits, Name, Sender, Source, Target};
 pub use fixed::{FIXED_SEEDS, FIXED_STEPS};
 pub use model::Model;
 pub use search::{Failure, Fault, History, Search};
-pub use step::{Damage, End, Exit, Harm, Mesh, Mode, Namespace, Peer, Pod, PodId, Policy, Step};
+pub use step::{
+    Damage, End, Exit, Harm, Mesh, Mode, Namespace, Peer, Pod, PodId, Policy, Software, Step, Vpn,
+};

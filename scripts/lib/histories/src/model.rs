@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::orders::Orders;
 use crate::world::{EDGE, HUBS, Host, LOW_LIMIT, lan_of};
-use crate::{Damage, End, Mesh, Mode, Namespace, Pod, PodId, Step};
+use crate::{Damage, End, Mesh, Mode, Namespace, Pod, PodId, Software, Step};
 
 /// The number of steps for which the further addresses of an ended Pod are watched. Weft protects them for far longer.
 const LINGERING_STEPS: u8 = 3;
@@ -198,6 +198,16 @@ impl Model {
             Step::Damage(host, damage) => {
                 self.is_running(*host) || self.is_on(*host) && *damage == Damage::Firewall
             }
+            Step::Software(host, _) if self.mesh.bystanders != Some(*host) => false,
+            Step::Software(host, Software::Podman) => {
+                self.is_present(*host) && self.has_address(*host) && !self.is_limited(*host)
+            }
+            // The rules that a stopped daemon has left cannot adapt to these. docs/reference/host.md states that.
+            Step::Software(
+                host,
+                Software::Docker | Software::Router | Software::OneInterface | Software::Vpn(_),
+            ) => self.is_running(*host) || !self.is_on(*host),
+            Step::Software(..) => true,
         }
     }
 
@@ -209,7 +219,7 @@ impl Model {
 
     /// Takes a step that the model [allows](Self::allows).
     pub fn apply(&mut self, step: &Step) {
-        if self.refuses(step) {
+        if self.refuses(step) || matches!(step, Step::Software(..)) {
             return;
         }
         self.ended.values_mut().for_each(|(_, age)| *age = age.saturating_add(1));

@@ -25,6 +25,8 @@ pub struct Mesh {
     pub locked: bool,
     /// Whether further nodes make the mesh larger than the limit of connections.
     pub low_limit: bool,
+    /// The host that has other software, and machines around it that have nothing to do with the mesh.
+    pub bystanders: Option<Host>,
     /// The number that decides which flows are watched, and in which address family.
     pub salt: u32,
 }
@@ -220,6 +222,36 @@ pub enum Harm {
     Detach,
 }
 
+/// An action of other software, which must have the same effect on bystanders as on a host without Weft.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Software {
+    /// Docker starts, with a container that publishes port 53.
+    Docker,
+    /// Podman connects a container to the mesh. The model does not watch it.
+    Podman,
+    /// The operator enables forwarding.
+    Router,
+    /// The operator enables forwarding for the packets from one interface.
+    OneInterface,
+    /// The operator sends the packets of all bridges through the firewall.
+    BridgeFilter,
+    /// The firewall drops forwarded packets except those of Pods, or accepts all.
+    Firewall(bool),
+    /// A VPN starts or ends.
+    Vpn(Option<Vpn>),
+    /// A name server starts on port 53 of all addresses, or ends.
+    NameServer,
+}
+
+/// The routing rules with which a VPN takes all packets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Vpn {
+    /// Rules without a priority, which the kernel puts before all others.
+    WgQuick,
+    /// Rules with priorities before those of Weft.
+    Tailscale,
+}
+
 /// One step of a history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
@@ -261,4 +293,6 @@ pub enum Step {
     Heal(Host),
     /// Other software changes a host.
     Damage(Host, Damage),
+    /// Other software acts on the host with bystanders.
+    Software(Host, Software),
 }

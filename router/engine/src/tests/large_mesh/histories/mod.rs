@@ -1,7 +1,7 @@
 //! The random histories of `weft-histories`, in virtual time.
 //!
 //! [`steps`] calls the engines, and [`verdicts`] reads from their published state what packets and queries would meet. The
-//! kernel's own part is left to the lab: there is no kernel path, and the only damage is a flush of the rules while no daemon
+//! kernel's own part is left to the lab: there are no kernel paths or bystanders, and the only damage is a flush of the rules while no daemon
 //! runs. In a locked mesh, only the edge has limited rights. If Pods have both address families, the underlay has IPv4, IPv6, or
 //! both with an edge that lacks IPv6.
 
@@ -15,7 +15,7 @@ use std::net::IpAddr;
 
 use weft_api::problem::Code;
 use weft_histories::world::{EDGE, HOSTS, Host, LOW_LIMIT};
-use weft_histories::{Change, Failure, Fault, History, Model, PodId, Search};
+use weft_histories::{Change, Failure, Fault, History, Model, PodId, Search, Step};
 
 use super::shell::{Kernel, Published, Shell};
 use super::*;
@@ -44,7 +44,8 @@ fn simulate(history: &History) -> Result<Simulation, Failure> {
         fault,
         detail,
     })?;
-    (1..).zip(history.changes()).try_for_each(|(steps, change)| {
+    let is_simulated = |(_, change): &(_, Change)| !matches!(change.step, Step::Software(..));
+    (1..).zip(history.changes()).filter(is_simulated).try_for_each(|(steps, change)| {
         simulation.pass(&change).map_err(|(fault, detail)| Failure { steps, fault, detail })
     })?;
     Ok(simulation)
