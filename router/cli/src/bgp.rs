@@ -100,7 +100,7 @@ protocol bgp weft_neighbor{number} {{
 }
 
 /// Returns the configuration for FRR. It cannot announce routes of another table if the host's own table has the same
-/// ones, so it uses those of the bridge.
+/// ones, so it uses those of the bridge. The neighbours get only these routes, and the host takes none of theirs (RFC 8212).
 fn frr(args: &RoutesArgs, id: Option<&str>, bridge: &str) -> String {
     let id = id.map(|id| format!(" bgp router-id {id}\n")).unwrap_or_default();
     let RoutesArgs { local_as, neighbor_as, .. } = args;
@@ -109,10 +109,15 @@ fn frr(args: &RoutesArgs, id: Option<&str>, bridge: &str) -> String {
 ! FRR: announces the Pods' addresses, as long as this host has an address in the mesh.
 route-map weft permit 10
  match interface {bridge}
+ set tag {ROUTES_TABLE}
+exit
+route-map weft-out permit 10
+ match tag {ROUTES_TABLE}
+exit
+route-map weft-in deny 10
 exit
 router bgp {local_as}
-{id} no bgp ebgp-requires-policy
-"
+{id}"
     );
     for neighbor in &args.neighbor {
         text.push_str(&format!(
@@ -124,7 +129,9 @@ router bgp {local_as}
             " address-family {family} unicast\n  redistribute connected route-map weft\n"
         ));
         for neighbor in args.neighbor.iter().filter(|neighbor| family_of(neighbor) == family) {
-            text.push_str(&format!("  neighbor {neighbor} activate\n"));
+            for line in ["activate", "route-map weft-in in", "route-map weft-out out"] {
+                text.push_str(&format!("  neighbor {neighbor} {line}\n"));
+            }
         }
         text.push_str(" exit-address-family\n");
     }

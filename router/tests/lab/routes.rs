@@ -10,8 +10,9 @@ use crate::harness::{Background, Lab, PATIENCE, eventually};
 const ROUTER: &str = "
 router id 10.99.0.3;
 protocol device {}
+protocol static { ipv4; route 198.51.100.0/24 blackhole; }
 protocol kernel { merge paths on; ipv4 { export all; }; }
-template bgp node { local as 64513; hold time 3; ipv4 { import all; export none; }; }
+template bgp node { local as 64513; hold time 3; ipv4 { import all; export where source = RTS_STATIC; }; }
 protocol bgp one from node { neighbor 10.99.0.1 as 64512; }
 protocol bgp two from node { neighbor 10.99.0.2 as 64512; }
 ";
@@ -93,6 +94,13 @@ fn router_reaches_pods_through_the_nodes_that_are_alive() {
     lab.launch(1, &["h2"]);
     await_gateway(&lab, 1);
     reach(&pods);
+    for host in [1, 2] {
+        assert_eq!(
+            lab.shell(host, "ip route show table all 198.51.100.0/24"),
+            "",
+            "the router's own route"
+        );
+    }
     // The whole host is gone.
     lab.ok(["partition", "1", "2,3"]);
     await_gateway(&lab, 2);
