@@ -13,20 +13,21 @@ pub(crate) fn message(data: &[u8]) {
         names
             .set(&id, Some(Named { names: vec![own, "web".into()], addresses, ports: Vec::new() }));
     }
-    let namespaces = ["default".to_owned()];
+    names.is_asked_for(data);
+    weft_dns::addresses(data);
     for udp in [true, false] {
         let query = Query {
             message: data,
             client: [10, 32, 0, 1].into(),
-            namespaces: &namespaces,
+            namespace: Some("default"),
             udp,
             seed: 1,
         };
-        if let Decision::Answer(answer) = names.decide(query, |_| true, |_| false) {
+        if let Decision::Answer(answer) = names.decide(query, |_| true) {
             assert!(!udp || answer.len() <= MAX_UDP.into());
             // An answer is never answered, or two servers could keep each other busy.
             let reflected = Query { message: &answer, ..query };
-            assert_eq!(names.decide(reflected, |_| true, |_| false), Decision::Ignore);
+            assert_eq!(names.decide(reflected, |_| true), Decision::Ignore);
         }
     }
     let mut cached = data.to_vec();

@@ -31,9 +31,8 @@ pub struct Query<'a> {
     pub message: &'a [u8],
     /// The client's address.
     pub client: IpAddr,
-    /// The namespaces in which a name without a dot is looked up: that of the client. Docker's resolver asks for all its
-    /// containers from one address, so there can be several. With none, such a name does not belong to the mesh.
-    pub namespaces: &'a [String],
+    /// The client's namespace, in which a name without a dot is looked up. Without one, such a name does not belong to the mesh.
+    pub namespace: Option<&'a str>,
     /// Whether it came over UDP, which limits the length of the answer.
     pub udp: bool,
     /// A random number, which determines the order of the addresses.
@@ -45,8 +44,6 @@ pub struct Query<'a> {
 pub enum Decision {
     /// This is the answer.
     Answer(Vec<u8>),
-    /// This is the answer, which is negative, because the name means different hosts in several of the namespaces.
-    Ambiguous(Vec<u8>),
     /// The name does not belong to the mesh. Other name servers know the answer.
     Forward,
     /// It is not a query, and must get no answer.
@@ -68,13 +65,8 @@ pub fn failure(query: &[u8], refused: bool) -> Option<Vec<u8>> {
 
 impl<Id: Ord + Clone> Names<Id> {
     /// Decides about a message from a client. `is_reachable` returns whether packets can be sent to an address; only
-    /// such addresses are in the answer. `is_local` returns whether an address is on this node.
-    pub fn decide(
-        &self,
-        from: Query<'_>,
-        is_reachable: impl Fn(IpAddr) -> bool,
-        is_local: impl Fn(IpAddr) -> bool,
-    ) -> Decision {
+    /// such addresses are in the answer.
+    pub fn decide(&self, from: Query<'_>, is_reachable: impl Fn(IpAddr) -> bool) -> Decision {
         let Ok(query) = Message::from_octets(from.message) else { return Decision::Ignore };
         let header = query.header();
         if header.qr() {
@@ -101,10 +93,13 @@ impl<Id: Ord + Clone> Names<Id> {
                 }
                 // The C library then asks the container's next name server, which is Podman's.
                 _ if is_of_podman(name) => return Decision::Answer(error(&query, Rcode::REFUSED)),
-                _ => match &self.bare_keys(name, from.namespaces, is_local)[..] {
-                    [] => return Decision::Forward,
-                    [key] => (self.look_up(key, kind, from, is_reachable), false),
-                    _ => return Decision::Ambiguous(error(&query, Rcode::NXDOMAIN)),
+                _ => match from
+                    .namespace
+                    .zip(sole_label(name))
+                    .and_then(|(namespace, name)| self.key_in(namespace, &name))
+                {
+                    Some(key) => (self.look_up(&key, kind, from, is_reachable), false),
+                    None => return Decision::Forward,
                 },
             },
         };
@@ -113,30 +108,13 @@ impl<Id: Ord + Clone> Names<Id> {
         Decision::Answer(answer.unwrap_or_else(|_| error(&query, Rcode::SERVFAIL)))
     }
 
-    /// Returns the different keys that a name without a dot has in these namespaces.
-    fn bare_keys(
-        &self,
-        name: &impl ToLabelIter,
-        namespaces: &[String],
-        is_local: impl Fn(IpAddr) -> bool,
-    ) -> Vec<String> {
-        let mut labels = labels_from_root(name);
-        let (Some(name), None) = (labels.next().and_then(text_of), labels.next()) else {
-            return Vec::new();
-        };
-        let mut keys: Vec<_> =
-            namespaces.iter().filter_map(|namespace| self.key_in(namespace, &name)).collect();
-        keys.sort_unstable();
-        keys.dedup();
-        // Docker itself answers a container whose namespace has the name on this node.
-        let is_elsewhere = |key: &String| {
-            let hosts = self.find(key).into_iter().flatten();
-            !hosts.flat_map(|host| &host.addresses).any(|it| is_local(*it))
-        };
-        if keys.iter().any(is_elsewhere) {
-            keys.retain(is_elsewhere);
-        }
-        keys
+    /// Returns whether a message is a query for a name without a dot, or for one in the domain.
+    pub fn is_asked_for(&self, message: &[u8]) -> bool {
+        let Ok(query) = Message::from_octets(message) else { return false };
+        query.sole_question().is_ok_and(|it| {
+            let is_inside = !matches!(self.place(it.qname()), Place::Outside);
+            is_inside || it.qclass() == Class::IN && sole_label(it.qname()).is_some()
+        })
     }
 
     /// Returns the records of a name in the domain, or `None` if the name does not exist.
@@ -268,6 +246,12 @@ fn error(query: &Message<&[u8]>, rcode: Rcode) -> Vec<u8> {
         });
     }
     additional.finish()
+}
+
+/// Returns the text of a name without a dot.
+fn sole_label(name: &impl ToLabelIter) -> Option<String> {
+    let mut labels = labels_from_root(name);
+    labels.next().and_then(text_of).filter(|_| labels.next().is_none())
 }
 
 /// Returns whether a name is in the domain of Podman's own networks.

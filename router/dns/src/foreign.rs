@@ -1,7 +1,10 @@
 //! Messages about names outside the mesh, and the age of cached answers.
 
+use std::net::IpAddr;
+
 use domain::base::iana::Rcode;
-use domain::base::{Message, Rtype};
+use domain::base::{Message, MessageBuilder, Name, Rtype};
+use domain::rdata::{A, Aaaa};
 
 /// The type of the OPT record, whose flags are where other records have their TTL.
 const OPT: [u8; 2] = Rtype::OPT.to_int().to_be_bytes();
@@ -67,6 +70,25 @@ pub fn question(query: &[u8]) -> Option<String> {
     let question = query.sole_question().ok()?;
     let name = question.qname().to_string().to_ascii_lowercase();
     Some(format!("{name} {} {}", question.qclass(), question.qtype()))
+}
+
+/// Returns a query for the addresses of a name in one family, unless the name is invalid.
+pub fn address_query(name: &str, is_ipv6: bool, id: [u8; 2]) -> Option<Vec<u8>> {
+    let mut query = MessageBuilder::new_vec().question();
+    query.header_mut().set_id(u16::from_be_bytes(id));
+    query.header_mut().set_rd(true);
+    query
+        .push((Name::vec_from_str(name).ok()?, if is_ipv6 { Rtype::AAAA } else { Rtype::A }))
+        .ok()?;
+    Some(query.finish())
+}
+
+/// Returns the addresses in an answer.
+pub fn addresses(answer: &[u8]) -> Vec<IpAddr> {
+    let Ok(answer) = Message::from_octets(answer) else { return Vec::new() };
+    let Ok(records) = answer.answer() else { return Vec::new() };
+    let four = records.limit_to::<A>().flatten().map(|it| it.data().addr().into());
+    four.chain(records.limit_to::<Aaaa>().flatten().map(|it| it.data().addr().into())).collect()
 }
 
 /// Returns whether a message is the answer to this query.

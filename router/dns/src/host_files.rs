@@ -87,6 +87,11 @@ impl HostsFile {
         Self(names)
     }
 
+    /// Returns whether the file has a name.
+    pub fn contains(&self, name: &str) -> bool {
+        self.0.contains_key(&name.to_ascii_lowercase())
+    }
+
     /// Returns the answer to a query for the address of a name in the file. The first address of the queried family is
     /// used.
     pub fn answer(&self, query: &[u8]) -> Option<Vec<u8>> {

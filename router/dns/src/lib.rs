@@ -18,6 +18,8 @@ mod names;
 mod tests;
 
 pub use answer::{Decision, MAX_UDP, Query, failure};
-pub use foreign::{grow_older, has_records, is_answer, is_failure, lifetime, question};
+pub use foreign::{
+    address_query, addresses, grow_older, has_records, is_answer, is_failure, lifetime, question,
+};
 pub use host_files::{HostsFile, ResolvConf};
 pub use names::{Domain, Named, Names, Port, given_name};

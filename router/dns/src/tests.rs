@@ -43,7 +43,7 @@ fn query(name: &str, kind: Rtype, edns: Option<u16>) -> Vec<u8> {
 
 /// Returns a query from outside the mesh over UDP.
 fn from(message: &[u8]) -> Query<'_> {
-    Query { message, client: [192, 0, 2, 1].into(), namespaces: &[], udp: true, seed: 0 }
+    Query { message, client: [192, 0, 2, 1].into(), namespace: None, udp: true, seed: 0 }
 }
 
 /// An answer: its code, its records as text, and whether it was truncated.
@@ -61,8 +61,7 @@ fn read(decision: Decision) -> Answer {
 }
 
 fn ask(names: &Names<u16>, name: &str, kind: Rtype) -> (Rcode, Vec<String>) {
-    let (rcode, mut records, _) =
-        read(names.decide(from(&query(name, kind, None)), |_| true, |_| false));
+    let (rcode, mut records, _) = read(names.decide(from(&query(name, kind, None)), |_| true));
     records.sort();
     (rcode, records)
 }
@@ -109,14 +108,14 @@ fn missing_names_differ_from_missing_records() {
     }
     for name in ["internal", "a.internal", "xweft.internal", "example.com", "1.0.0.11.in-addr.arpa"]
     {
-        let decision = names.decide(from(&query(name, Rtype::A, None)), |_| true, |_| false);
+        let decision = names.decide(from(&query(name, Rtype::A, None)), |_| true);
         assert_eq!(decision, Decision::Forward, "{name}");
     }
 }
 
 #[test]
 fn refusals_follow_edns_as_well() {
-    let rcode = |query: &[u8]| read(names().decide(from(query), |_| true, |_| false)).0;
+    let rcode = |query: &[u8]| read(names().decide(from(query), |_| true)).0;
     let query = query("weft.internal", Rtype::AXFR, Some(1232));
     assert_eq!(rcode(&query), Rcode::REFUSED);
     let mut notify = query.clone();
@@ -144,7 +143,7 @@ fn replaced_host_loses_its_old_names() {
 fn unreachable_addresses_are_left_out() {
     let names = names();
     let near = |address: IpAddr| address.to_string().starts_with("10.32.");
-    let answer = |name| read(names.decide(from(&query(name, Rtype::ANY, None)), near, |_| false)).1;
+    let answer = |name| read(names.decide(from(&query(name, Rtype::ANY, None)), near)).1;
     assert_eq!(answer("web.weft.internal"), ["10.32.0.1"]);
     assert_eq!(answer("_http._tcp.web.weft.internal").len(), 1);
 }
@@ -157,7 +156,7 @@ fn many_replicas_come_in_any_order_and_completely_over_tcp() {
     }
     let ask = |udp, edns, seed| {
         let query = query("many.weft.internal", Rtype::A, edns);
-        let decision = names.decide(Query { udp, seed, ..from(&query) }, |_| true, |_| false);
+        let decision = names.decide(Query { udp, seed, ..from(&query) }, |_| true);
         let Decision::Answer(bytes) = &decision else { panic!("{decision:?}") };
         let length = bytes.len();
         (length, read(decision))
@@ -191,7 +190,7 @@ fn replicas_are_tried_first_equally_often_though_clients_sort_them() {
         let mut firsts = std::collections::BTreeMap::new();
         for seed in 0..4000 {
             let query = Query { client: client.parse().unwrap(), seed, ..from(&query) };
-            let mut addresses = read(names.decide(query, |_| true, |_| false)).1;
+            let mut addresses = read(names.decide(query, |_| true)).1;
             sort_like_glibc(client, &mut addresses);
             *firsts.entry(addresses[0].clone()).or_insert(0) += 1;
         }
@@ -223,9 +222,7 @@ fn only_valid_names_are_accepted() {
 #[test]
 fn cached_answer_grows_older() {
     let query = query("_http._tcp.web.weft.internal", Rtype::SRV, Some(1232));
-    let Decision::Answer(fresh) = names().decide(from(&query), |_| true, |_| false) else {
-        panic!()
-    };
+    let Decision::Answer(fresh) = names().decide(from(&query), |_| true) else { panic!() };
     assert_eq!(crate::lifetime(&fresh), Some(1));
     let mut old = fresh.clone();
     crate::grow_older(&mut old, 5);
@@ -245,7 +242,7 @@ proptest! {
         let mut bytes = query("_http._tcp.web.weft.internal", Rtype::SRV, Some(600));
         bytes.truncate(start + at);
         bytes.extend(&noise);
-        if let Decision::Answer(answer) = names().decide(from(&bytes), |_| true, |_| false) {
+        if let Decision::Answer(answer) = names().decide(from(&bytes), |_| true) {
             prop_assert!(answer.len() <= 1232);
         }
         let _ = crate::failure(&bytes, true);
@@ -261,36 +258,26 @@ fn name_without_a_dot_is_looked_up_in_the_namespace_of_the_client() {
     names.set(&4, Some(host(&["db.shop"], &["10.40.0.4"])));
     names.set(&5, Some(host(&["db.wiki"], &["10.32.0.5"])));
     names.set(&6, Some(host(&["db"], &["10.40.0.6"])));
-    let find = |names: &Names<u16>, name, namespaces: &[&str], local: &str| {
-        let (query, namespaces) = (
-            query(name, Rtype::A, None),
-            namespaces.iter().map(|it| (*it).to_owned()).collect::<Vec<_>>(),
-        );
-        match names.decide(
-            Query { namespaces: &namespaces, ..from(&query) },
-            |_| true,
-            |it| it.to_string() == local,
-        ) {
+    let find = |names: &Names<u16>, name, namespace| {
+        let query = query(name, Rtype::A, None);
+        match names.decide(Query { namespace, ..from(&query) }, |_| true) {
             Decision::Forward => "forwarded".to_owned(),
-            Decision::Ambiguous(_) => "ambiguous".to_owned(),
             answer => read(answer).1.concat(),
         }
     };
-    for (name, namespaces, local, expected) in [
-        ("DB", &["shop"][..], "", "10.40.0.4"),
-        ("db", &["wiki"], "10.32.0.5", "10.32.0.5"),
-        ("db", &["other"], "", "10.40.0.6"),
-        ("w2", &["default"], "", "10.40.0.2"),
-        ("w2", &["shop"], "", "forwarded"),
-        ("db", &[], "", "forwarded"),
-        ("db.shop", &["shop"], "", "forwarded"),
-        ("db", &["shop", "wiki"], "", "ambiguous"),
-        ("db", &["shop", "wiki"], "10.32.0.5", "10.40.0.4"),
+    for (name, namespace, expected) in [
+        ("DB", Some("shop"), "10.40.0.4"),
+        ("db", Some("wiki"), "10.32.0.5"),
+        ("db", Some("other"), "10.40.0.6"),
+        ("w2", Some("default"), "10.40.0.2"),
+        ("w2", Some("shop"), "forwarded"),
+        ("db", None, "forwarded"),
+        ("db.shop", Some("shop"), "forwarded"),
     ] {
-        assert_eq!(find(&names, name, namespaces, local), expected, "{name} in {namespaces:?}");
+        assert_eq!(find(&names, name, namespace), expected, "{name} in {namespace:?}");
     }
     names.set(&4, None);
-    assert_eq!(find(&names, "db", &["shop"], ""), "", "no other database stands in");
+    assert_eq!(find(&names, "db", Some("shop")), "", "no other database stands in");
     assert_eq!(ask(&names, "db.dns.podman", Rtype::A).0, Rcode::REFUSED);
     assert_eq!(
         names.domain().search("Shop"),
