@@ -5,7 +5,8 @@
 //! choose what is sent where. It never logs and never retries, but returns every failure.
 //!
 //! Reading order: [`tap::Tap`], [`udp::bind_group`], [`udp::enable_offload`], [`batch`],
-//! [`wait::Waker`], [`netns::Netns`], [`priority::set_realtime`], [`processors::Processors`],
+//! [`wait::Waker`], [`netns::Netns`], [`opener::Opener`],
+//! [`priority::set_realtime`], [`processors::Processors`],
 //! [`checksum::compute_in_software`].
 
 pub mod batch;
@@ -13,6 +14,7 @@ pub mod checksum;
 pub mod kernel;
 pub mod names;
 pub mod netns;
+pub mod opener;
 pub mod priority;
 pub mod processors;
 pub mod steer;
