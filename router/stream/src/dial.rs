@@ -18,7 +18,7 @@ use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 use weft_config::{PeerAddr, Proxy};
 use weft_diagnosis::Diagnosis;
@@ -218,11 +218,11 @@ async fn connect(
     to: &PeerAddr,
     is_allowed: &(impl Fn(IpAddr) -> bool + Sync),
 ) -> Result<(TcpStream, SocketAddr), Diagnosis> {
-    let addresses = lookup_host(to.authority())
+    let addresses = crate::lookup(&to.authority())
         .await
         .map_err(|error| format!("cannot resolve {}: {error}", to.host))?;
     let mut last = forbidden(to);
-    for address in addresses.filter(|it| is_allowed(it.ip().to_canonical())) {
+    for address in addresses.into_iter().filter(|it| is_allowed(it.ip().to_canonical())) {
         let port = address.port();
         last = match timeout(CONNECT_TIME, connect_to(address)).await {
             Ok(Ok(socket)) => return Ok((socket, address)),

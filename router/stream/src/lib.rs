@@ -6,6 +6,7 @@
 //! | module | content |
 //! |---|---|
 //! | `dial`, `listen` | the two ends of the handshake |
+//! | `lookup` | resolves the names of peers and proxies without the mesh |
 //! | `connection` | an open stream |
 //! | `queue` | the datagrams that wait for it |
 //! | `message` | the datagrams in one message |
@@ -14,6 +15,7 @@
 mod connection;
 mod dial;
 mod listen;
+mod lookup;
 mod message;
 mod queue;
 #[cfg(test)]
@@ -28,6 +30,8 @@ use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use tokio::runtime::{Builder, Handle};
+
+pub use lookup::lookup;
 
 pub use connection::{Connection, Ended};
 pub use dial::Dial;

@@ -64,10 +64,10 @@ async fn dial(
     let (addresses, expected) = match to {
         Endpoint::Address(address, peer) => (vec![*address], Some(*peer)),
         Endpoint::Target(target) => {
-            let addresses = tokio::net::lookup_host(target.as_str())
+            let addresses = weft_stream::lookup(target)
                 .await
                 .map_err(|e| HandshakeError::Resolve { target: target.clone(), source: e })?;
-            (addresses.collect(), None)
+            (addresses, None)
         }
     };
     let mut last = HandshakeError::NoAddress;
