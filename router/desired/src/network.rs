@@ -17,6 +17,12 @@ pub struct HostNetwork {
     pub networks: BTreeSet<IpNet>,
     /// The subset of [`Self::networks`] that is on an interface with a default route.
     pub uplink_networks: BTreeSet<IpNet>,
+    /// The networks to which it has a route other than a default route, in any table that applies to its ordinary packets.
+    pub routed: BTreeSet<IpNet>,
+    /// Whether [`Self::routed`] lacks the private networks, because there are too many.
+    pub omits_private_routes: bool,
+    /// Whether it lacks the public ones.
+    pub omits_public_routes: bool,
     /// The indices of the interfaces with a default route, the preferred one first.
     pub uplinks: Vec<u32>,
     /// The indices of the interfaces that lead into the mesh: the bridge, and tunnels with an end in the mesh.
@@ -25,7 +31,23 @@ pub struct HostNetwork {
     pub names: BTreeMap<u32, String>,
 }
 
+/// Returns whether an address means the same host everywhere.
+pub fn is_public(ip: IpAddr) -> bool {
+    match ip {
+        // The second range is that of carriers' NATs (RFC 6598).
+        IpAddr::V4(ip) => {
+            !(ip.is_private() || ip.is_link_local() || ip.to_bits() >> 22 == 0x6440_0000 >> 22)
+        }
+        IpAddr::V6(ip) => !(ip.is_unique_local() || ip.is_unicast_link_local()),
+    }
+}
+
 impl HostNetwork {
+    /// Returns whether [`Self::routed`] lacks the networks that are as private or public as this one.
+    pub fn omits_routes_like(&self, network: IpNet) -> bool {
+        if is_public(network.addr()) { self.omits_public_routes } else { self.omits_private_routes }
+    }
+
     /// Returns whether the host has an address.
     pub fn has_address(&self, ip: IpAddr) -> bool {
         self.addresses.contains(&ip)

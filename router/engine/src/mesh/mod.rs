@@ -62,7 +62,6 @@ use rejoin::Rejoin;
 pub use shared_settings::SharedSettings;
 pub use streams::Listening;
 use streams::Streams;
-pub(crate) use uplink::is_public;
 
 /// The state machine of this node's place in the mesh.
 pub struct Mesh {

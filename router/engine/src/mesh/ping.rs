@@ -10,10 +10,11 @@ use weft_api::diagnosis::few;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::ping::{PingReply, PingedPod};
 use weft_crypto::PeerName;
+use weft_desired::network::is_public;
 use weft_gossip::Time;
 
+use super::Mesh;
 use super::connections::RttLookup;
-use super::{Mesh, is_public};
 use crate::errors::not_found;
 use crate::naming::{find_pod, named, resolve};
 use crate::output::{Caller, Output};

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use tracing::{debug, info, warn};
 use weft_crypto::PeerName;
+use weft_desired::network::is_public;
 use weft_forwarding::{Stream, StreamId};
 use weft_gossip::{Attempt, AttemptState, Endpoint, Time};
 use weft_rate::{Backoff, Pauses};
 
 use super::Mesh;
 use super::paths::PeerPaths;
-use super::uplink::is_public;
 use crate::link::{URL_PREFIX, host_of_target};
 use crate::output::Output;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use weft_crypto::PeerName;
-use weft_desired::network::{Egress, HostNetwork};
+use weft_desired::network::{Egress, HostNetwork, is_public};
 use weft_forwarding::{Metered, Path};
 use weft_gossip::{Node, Time};
 
@@ -84,17 +84,6 @@ impl Underlay {
         {
             self.nat64 = Some(ip.to_bits() >> 32 << 32);
         }
-    }
-}
-
-/// Returns whether an address means the same host everywhere.
-pub(crate) fn is_public(ip: IpAddr) -> bool {
-    match ip {
-        // The second range is that of carriers' NATs (RFC 6598).
-        IpAddr::V4(ip) => {
-            !(ip.is_private() || ip.is_link_local() || ip.to_bits() >> 22 == 0x6440_0000 >> 22)
-        }
-        IpAddr::V6(ip) => !(ip.is_unique_local() || ip.is_unicast_link_local()),
     }
 }
 

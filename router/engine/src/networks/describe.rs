@@ -129,6 +129,24 @@ impl Networks {
             );
             all.push(Code::NetworkIgnored.with(Diagnosis::new(cause).advise(FEWER_NETWORKS)));
         }
+        let is_wide = |it: &&IpNet| it.prefix_len() < it.max_prefix_len();
+        if let Some(prefix) = self
+            .state
+            .routes
+            .keys()
+            .filter(is_wide)
+            .find(|it| mesh.network().omits_routes_like(**it))
+        {
+            let cause = format!(
+                "this host has too many routes for weft to follow, so announced networks such as {prefix} overrule its longer ones"
+            );
+            all.push(
+                Code::RouteConflict.with(
+                    Diagnosis::new(cause)
+                        .advise("announce only the networks that the host does not route itself"),
+                ),
+            );
+        }
         for (prefix, offers) in &self.offers {
             // A node in the same LAN is expected to announce it.
             let is_distant = |it: &Offer| {

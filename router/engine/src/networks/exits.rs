@@ -11,6 +11,7 @@ use weft_api::error::ErrorBody;
 use weft_api::networks::{Exit, ExitRequest};
 use weft_api::policy::ChangeReply;
 use weft_crypto::PeerName;
+use weft_desired::network::is_public;
 use weft_desired::networks::NetworkState;
 use weft_gossip::{Node, ObjectKey, Time};
 use weft_input::{LabelKey, LabelValue, NamespaceName, Subdomain};
@@ -19,7 +20,6 @@ use weft_policy::Pod;
 use super::view::{Forwarding, Gateways, expected, peer_addresses};
 use super::{Networks, prefixes, require_level};
 use crate::errors::{invalid, not_found};
-use crate::mesh::is_public;
 use crate::output::{Caller, Output};
 use crate::{Engine, Mesh, Policy, resolve};
 
@@ -114,7 +114,8 @@ impl Networks {
         let mut all: Vec<IpNet> = ON_LINK.iter().filter_map(|it| it.parse().ok()).collect();
         all.extend(self.settings.ranges.iter().chain(state.routes.keys()).chain(&state.lans));
         all.extend(state.gateway_to.iter().flat_map(|it| [it.network, it.prefix()]));
-        all.extend(mesh.network().networks.iter().filter(|it| !is_public(it.addr())));
+        let host = mesh.network();
+        all.extend(host.networks.iter().chain(&host.routed).filter(|it| !is_public(it.addr())));
         // Pods reach the API server and the kubelets at the addresses of their nodes.
         all.extend(peer_addresses(mesh).filter(|_| self.settings.kubernetes.is_some()));
         prefixes::merged(all)

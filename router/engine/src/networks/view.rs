@@ -194,6 +194,9 @@ impl Networks {
         let is_followed = |offers: &&Vec<Offer>| offers.iter().any(|it| it.refusal.is_none());
         let mut followed: Vec<_> =
             self.offers.iter().filter(|(_, offers)| is_followed(offers)).collect();
+        // A route of the host wins only against shorter prefixes.
+        let cuts =
+            if followed.is_empty() { BTreeSet::new() } else { &holes | &mesh.network().routed };
         // Holes can cut equal pieces out of two prefixes. The longer prefix must come last.
         followed.sort_by_key(|(prefix, _)| prefix.prefix_len());
         let mut served: BTreeMap<IpNet, Option<Mac>> = BTreeMap::new();
@@ -230,7 +233,7 @@ impl Networks {
                 all: nodes(&mut allowed()),
                 expected: expected(mesh, allowed().filter_map(Offer::translator)),
             });
-            for piece in without_longer(*prefix, &holes) {
+            for piece in without_longer(*prefix, &cuts) {
                 forwarding.routed.insert(piece, place);
                 state.routes.insert(piece, local.map(|(pod, _)| pod));
             }

@@ -7,13 +7,12 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use weft_api::error::ErrorBody;
 use weft_api::hop::{Hop, HopQuery, HopReply, HostRoute};
-use weft_desired::network::{RouteLookup, RoutedTo};
+use weft_desired::network::{RouteLookup, RoutedTo, is_public};
 use weft_desired::networks::Departure;
 use weft_layout::Mac;
 
 use super::explain::parse_port;
 use crate::Engine;
-use crate::mesh::is_public;
 use crate::naming::named;
 
 /// The place at which a packet enters the node.
