@@ -1,52 +1,51 @@
 //! The kernel's notifications about interfaces, addresses and forwarding tables.
 
-use std::future::ready;
-
-use futures_util::stream::{BoxStream, StreamExt};
 use netlink_packet_route::link::{LinkAttribute, LinkEvent};
 use netlink_packet_route::neighbour::{NeighbourFlags, NeighbourMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
+use nix::sys::socket::{setsockopt, sockopt};
 use rtnetlink::MulticastGroup;
 use rtnetlink::packet_core::NetlinkPayload;
 use weft_layout::Mac;
 use weft_wiring::messages::{entry_mac, name_of};
 
 use crate::HostError;
+use crate::dump::Reader;
 use crate::interface::is_bridge;
 
+/// The room for notifications that wait, in bytes. The kernel takes memory only while there are any.
+const QUEUE: usize = 4 << 20;
+
 /// A subscription to notifications.
-pub(crate) struct Notifications {
-    groups: &'static [MulticastGroup],
-    messages: BoxStream<'static, Option<Message>>,
-}
+pub(crate) struct Notifications(Reader);
 
 impl Notifications {
     /// Subscribes to these groups, on the current runtime.
-    pub(crate) fn subscribe(groups: &'static [MulticastGroup]) -> Result<Self, HostError> {
-        let (connection, _, messages) =
-            rtnetlink::new_multicast_connection(groups).map_err(HostError::Socket)?;
-        tokio::spawn(connection);
-        let messages = messages.map(|(message, _)| match message.payload {
-            NetlinkPayload::InnerMessage(message) => Some(message),
-            _ => None,
-        });
-        let messages =
-            messages.filter(|message| ready(!message.as_ref().is_some_and(is_about_features)));
-        Ok(Self { groups, messages: messages.boxed() })
+    pub(crate) fn subscribe(groups: &[MulticastGroup]) -> Result<Self, HostError> {
+        let reader = Reader::open().map_err(HostError::Socket)?;
+        // With the default, notifications are only lost more often.
+        let _ = setsockopt(reader.socket(), sockopt::RcvBufForce, &QUEUE);
+        let joined =
+            groups.iter().try_for_each(|group| reader.socket().add_membership(*group as u32));
+        joined.map(|()| Self(reader)).map_err(HostError::Socket)
     }
 
     /// Waits for a notification. `None` means that some were lost, because the kernel had more than fit into the socket's
     /// buffer. This method is cancel-safe.
     pub(crate) async fn next(&mut self) -> Option<Message> {
-        if let Some(message) = self.messages.next().await {
-            return message;
+        loop {
+            match self.0.next().await {
+                Ok(NetlinkPayload::InnerMessage(message)) if !is_about_features(&message) => {
+                    return Some(message);
+                }
+                Ok(_) => {}
+                Err(_) => {
+                    // The kernel drops all further notifications until the queue is empty, and reports that only once.
+                    while self.0.socket().recv(&mut &mut [0][..], 0).is_ok() {}
+                    return None;
+                }
+            }
         }
-        match Self::subscribe(self.groups) {
-            Ok(again) => *self = again,
-            // The caller then invalidates everything, once a second.
-            Err(_) => tokio::time::sleep(std::time::Duration::from_secs(1)).await,
-        }
-        None
     }
 }
 

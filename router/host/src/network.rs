@@ -1,6 +1,6 @@
-//! Watches the host's addresses and uplinks.
+//! Watches the host's addresses, uplinks and routed networks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -17,17 +17,24 @@ use rtnetlink::{Handle, MulticastGroup};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
-use weft_desired::network::HostNetwork;
+use weft_desired::network::{HostNetwork, is_public};
 use weft_wiring::messages::{destination, device, infos_of, is_up, name_of};
 
 use crate::changes::Notifications;
+use crate::foreign_rules::{ForeignRule, all_rules, is_own};
 use crate::netfilter::netlink::ip_from;
-use crate::routes::{is_announcement, routes};
-use crate::{HostError, connect, link, link_at};
+use crate::routes::{NETWORK_PREFIX, is_announcement, is_used};
+use crate::{HostError, connect, dump, link, link_at};
 
 /// The time in which changes are collected, and the least time between two reports.
 const DEBOUNCE: Duration = Duration::from_millis(10);
 const PAUSE: Duration = Duration::from_millis(250);
+
+/// The maximum number of routed networks that are kept, of private and of public ones each.
+const MAX_ROUTED: usize = 2048;
+
+/// The least time between two surveys that find out whether there are still more. Changes of such routes cause none.
+const RECOUNT: Duration = Duration::from_secs(60);
 
 const GROUPS: &[MulticastGroup] = &[
     MulticastGroup::Ipv4Route,
@@ -39,6 +46,13 @@ const GROUPS: &[MulticastGroup] = &[
     MulticastGroup::Ipv6Ifaddr,
 ];
 
+/// The things on which the routed networks depend.
+struct Basis {
+    rules: Vec<ForeignRule>,
+    /// The indices of the interfaces that their routes lead to.
+    interfaces: BTreeSet<u32>,
+}
+
 /// Returns the host's network. A task then reports it again whenever any route may have changed.
 ///
 /// # Errors
@@ -49,14 +63,18 @@ pub async fn watch_network(
     reports: mpsc::Sender<HostNetwork>,
 ) -> Result<HostNetwork, HostError> {
     let (handle, mut notifications) = (connect()?, Notifications::subscribe(GROUPS)?);
-    let first = survey(&handle, &ranges, &bridge).await?;
+    let (first, mut basis) = survey(&handle, &ranges, &bridge).await?;
     let mut known = first.clone();
     tokio::spawn(async move {
         let (mut due, mut must_survey, mut paused_until) = (None, false, Instant::now());
+        let mut recount_at = Instant::now() + RECOUNT;
         loop {
             tokio::select! {
+                () = sleep_until(recount_at), if due.is_none() && (known.omits_private_routes || known.omits_public_routes) => {
+                    (due, must_survey) = (Some(recount_at), true);
+                }
                 notification = notifications.next() => {
-                    if let Some(is_needed) = notification.map_or(Some(true), |it| needs_survey(&it, &known)) {
+                    if let Some(is_needed) = notification.map_or(Some(true), |it| needs_survey(&it, &known, &basis)) {
                         must_survey |= is_needed;
                         due.get_or_insert(paused_until.max(Instant::now() + DEBOUNCE));
                     }
@@ -65,9 +83,10 @@ pub async fn watch_network(
                     let started = Instant::now();
                     if std::mem::take(&mut must_survey) {
                         match survey(&handle, &ranges, &bridge).await {
-                            Ok(found) => known = found,
+                            Ok(found) => (known, basis) = found,
                             Err(error) => warn!(%error, "cannot read the host's addresses and routes"),
                         }
+                        recount_at = Instant::now() + RECOUNT.max(100 * started.elapsed());
                     }
                     // A router with a million routes needs seconds to list them.
                     (due, paused_until) = (None, Instant::now() + PAUSE.max(10 * started.elapsed()));
@@ -83,15 +102,24 @@ pub async fn watch_network(
 
 /// Returns whether a change needs a new survey, or `None` if it cannot affect any route, as with the interfaces of
 /// containers.
-fn needs_survey(message: &Message, known: &HostNetwork) -> Option<bool> {
+fn needs_survey(message: &Message, known: &HostNetwork, basis: &Basis) -> Option<bool> {
     match message {
         Message::NewRoute(route) | Message::DelRoute(route) => {
             let to = destination(route).filter(|_| !is_announcement(route))?;
-            let is_of_link = matches!(to.addr(), IpAddr::V6(ip) if ip.is_unicast_link_local() || ip.is_multicast());
-            (!is_of_link).then_some(to.prefix_len() == 0 || route.header.kind == RouteType::Local)
+            let is_news = |network| match message {
+                Message::NewRoute(_) => {
+                    !known.routed.contains(&network) && !known.omits_routes_like(network)
+                }
+                _ => known.routed.contains(&network),
+            };
+            let is_basic = to.prefix_len() == 0 || route.header.kind == RouteType::Local;
+            (!is_of_link(to)).then(|| is_basic || routed(route, &basis.rules).any(is_news))
         }
+        Message::NewRule(rule) | Message::DelRule(rule) => Some(!is_own(rule)),
         Message::NewLink(link) | Message::DelLink(link) => {
-            known.names.contains_key(&link.header.index).then_some(true)
+            // The kernel deletes the IPv4 routes of an interface without a notification of their own.
+            let index = &link.header.index;
+            (known.names.contains_key(index) || basis.interfaces.contains(index)).then_some(true)
         }
         Message::NewAddress(address) | Message::DelAddress(address) => {
             network_of(address).map(|_| true)
@@ -100,10 +128,53 @@ fn needs_survey(message: &Message, known: &HostNetwork) -> Option<bool> {
     }
 }
 
-async fn survey(handle: &Handle, ranges: &[IpNet], bridge: &str) -> Result<HostNetwork, HostError> {
+fn is_of_link(to: IpNet) -> bool {
+    matches!(to.addr(), IpAddr::V6(ip) if ip.is_unicast_link_local() || ip.is_multicast())
+}
+
+/// Returns the particular networks for which a route of other software decides, as far as the rules use its table.
+fn routed(route: &RouteMessage, rules: &[ForeignRule]) -> impl Iterator<Item = IpNet> {
+    let decides = !is_announcement(route) && route.header.kind != RouteType::Throw;
+    let table = route.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Table(table) => Some(*table),
+        _ => None,
+    });
+    let (table, to) =
+        (table.unwrap_or(route.header.table.into()), destination(route).filter(|_| decides));
+    let applied = rules.iter().filter_map(move |rule| rule.applies(table, to?));
+    applied.filter(|to| to.prefix_len() >= NETWORK_PREFIX && !is_of_link(*to))
+}
+
+/// Returns the host's network.
+async fn survey(
+    handle: &Handle,
+    ranges: &[IpNet],
+    bridge: &str,
+) -> Result<(HostNetwork, Basis), HostError> {
     let is_mesh = |ip: IpAddr| ranges.iter().any(|range| range.contains(&ip));
     let mut network = HostNetwork::default();
-    let mut defaults = routes(handle, default_route).await?;
+    let rules = match all_rules(handle).await {
+        Ok(all) if !all.is_empty() => {
+            all.iter().filter_map(|it| ForeignRule::read(it, bridge)).collect()
+        }
+        // The kernel may lack routing rules.
+        _ => ForeignRule::defaults(),
+    };
+    let mut interfaces = BTreeSet::new();
+    let (mut defaults, mut kinds) = (Vec::new(), [BTreeSet::new(), BTreeSet::new()]);
+    let listing = dump::routes(RouteHeader::default(), |route| {
+        defaults.extend(default_route(&route).filter(|_| is_used(&route)));
+        for to in routed(&route, &rules) {
+            interfaces.extend(device(&route));
+            let [private, public] = &mut kinds;
+            let kind = if is_public(to.addr()) { public } else { private };
+            kind.extend((kind.len() <= MAX_ROUTED).then_some(to));
+        }
+    });
+    listing.await?;
+    [network.omits_private_routes, network.omits_public_routes] =
+        kinds.each_ref().map(|it| it.len() > MAX_ROUTED);
+    network.routed = kinds.into_iter().filter(|it| it.len() <= MAX_ROUTED).flatten().collect();
     defaults.sort_unstable();
     for (.., interface) in defaults {
         network.uplinks.extend((!network.uplinks.contains(&interface)).then_some(interface));
@@ -138,7 +209,7 @@ async fn survey(handle: &Handle, ranges: &[IpNet], bridge: &str) -> Result<HostN
             network.dialable.push(net);
         }
     }
-    Ok(network)
+    Ok((network, Basis { rules, interfaces }))
 }
 
 /// Returns the rank and the interface of a default route that works.

@@ -32,8 +32,8 @@ const GROUPS: &[MulticastGroup] = &[
     MulticastGroup::Ipv4Ifaddr,
 ];
 
-/// Starts a task that reports each change of the conflict. If one of Weft's own routes or any routing rule is deleted,
-/// it requests a check.
+/// Starts a task that reports each change of the conflict. If one of Weft's own routes is deleted, or any routing rule
+/// changes, it requests a check.
 ///
 /// # Errors
 /// No netlink socket can be opened.
@@ -55,7 +55,7 @@ pub(crate) fn watch_routes(
                         let _ = requests.send(HostRequest::Check);
                         continue;
                     }
-                    Some(Message::DelRule(_)) => {
+                    Some(Message::NewRule(_) | Message::DelRule(_)) => {
                         let _ = requests.send(HostRequest::Check);
                         continue;
                     }
@@ -63,7 +63,10 @@ pub(crate) fn watch_routes(
                         overlapped_range(&route, &ranges).map(|_| PAUSE)
                     }
                     Some(_) => reported.as_ref().map(|_| PAUSE),
-                    None => Some(LONG_PAUSE),
+                    None => {
+                        let _ = requests.send(HostRequest::Check);
+                        Some(LONG_PAUSE)
+                    }
                 },
                 () = sleep_until(due.unwrap_or(listed)), if due.is_some() => {
                     let found = overlapping_route(&handle, &ranges, &bridge).await;

@@ -2,17 +2,16 @@
 
 use std::net::IpAddr;
 
-use futures_util::TryStreamExt;
 use ipnet::IpNet;
 use netlink_packet_route::route::{RouteHeader, RouteMessage, RouteProtocol, RouteType};
-use rtnetlink::{Handle, RouteMessageBuilder};
+use rtnetlink::Handle;
 use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_layout::rules::{
     DIVERTED_TABLE, EXIT_TABLE, NETWORKS_TABLE, OWN_ROUTES_TABLE, ROUTES_TABLE,
 };
 use weft_wiring::messages::{destination, device, mtu_of, name_of};
 
-use super::{HostError, link, link_at, links};
+use super::{HostError, dump, link, link_at, links};
 
 /// The shortest prefix of a route to a particular network. Shorter ones stand in for the default route, such as the two
 /// halves of the address space with which a VPN overrides it.
@@ -90,7 +89,7 @@ pub async fn overlapping_route(
         let overlap = Overlap { range, destination, device: None, is_own, discards };
         (device.is_none() || device != ours).then_some((overlap, device))
     };
-    let all = all_routes(handle, overlap).await?.into_iter();
+    let all = all_routes(overlap).await?.into_iter();
     let widest = all.min_by_key(|(it, _)| (it.discards, it.destination.prefix_len()));
     let Some((overlap, index)) = widest else { return Ok(None) };
     let link = match index {
@@ -125,7 +124,7 @@ pub(crate) fn is_announcement(route: &RouteMessage) -> bool {
         || route.header.protocol == crate::networks::PROTOCOL.into()
 }
 
-fn is_used(route: &RouteMessage) -> bool {
+pub(crate) fn is_used(route: &RouteMessage) -> bool {
     route.header.kind == RouteType::Unicast && !is_announcement(route)
 }
 
@@ -136,7 +135,7 @@ pub async fn underlay_mtu(handle: &Handle, peers: &[IpAddr]) -> Result<u32, Host
     let is_relevant =
         |to: &IpNet| to.prefix_len() == 0 || peers.iter().any(|peer| to.contains(peer));
     let select = |route: &RouteMessage| destination(route).filter(is_relevant).zip(device(route));
-    let routes = routes(handle, select).await?;
+    let routes = all_routes(|route| select(route).filter(|_| is_used(route))).await?;
     let best = |peer: &IpAddr| {
         routes.iter().filter(|(to, _)| to.contains(peer)).max_by_key(|(to, _)| to.prefix_len())
     };
@@ -151,29 +150,9 @@ pub async fn underlay_mtu(handle: &Handle, peers: &[IpAddr]) -> Result<u32, Host
     Ok(smallest.min(9216))
 }
 
-/// Lists the routes of other software, and returns what `select` makes of them. A router has too many to keep all.
-pub(crate) async fn routes<T>(
-    handle: &Handle,
-    select: impl Fn(&RouteMessage) -> Option<T>,
-) -> Result<Vec<T>, HostError> {
-    all_routes(handle, |route| is_used(route).then(|| select(route)).flatten()).await
-}
-
-/// Like [`routes`], but lists all routes, including Weft's own.
-pub(crate) async fn all_routes<T>(
-    handle: &Handle,
-    select: impl Fn(&RouteMessage) -> Option<T>,
-) -> Result<Vec<T>, HostError> {
+/// Lists the routes, and returns what `select` makes of them. A router has too many to keep all.
+async fn all_routes<T>(select: impl Fn(&RouteMessage) -> Option<T>) -> Result<Vec<T>, HostError> {
     let mut selected = Vec::new();
-    let v4 = RouteMessageBuilder::<std::net::Ipv4Addr>::new().build();
-    let v6 = RouteMessageBuilder::<std::net::Ipv6Addr>::new().build();
-    for message in [v4, v6] {
-        let mut routes = handle.route().get(message).execute();
-        while let Some(route) =
-            routes.try_next().await.map_err(HostError::during("list the routes"))?
-        {
-            selected.extend(select(&route));
-        }
-    }
+    dump::routes(RouteHeader::default(), |route| selected.extend(select(&route))).await?;
     Ok(selected)
 }

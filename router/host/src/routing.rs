@@ -160,12 +160,7 @@ fn is_silent(socket: &Socket, address: IpAddr, interface: u32) -> bool {
 
 /// Sends a request, and returns the reply unless it is an error.
 fn exchange(socket: &Socket, request: Message) -> Option<Message> {
-    let mut request = NetlinkMessage::from(request);
-    request.header.flags = NLM_F_REQUEST;
-    request.finalize();
-    let mut bytes = vec![0; request.buffer_len()];
-    request.serialize(&mut bytes);
-    socket.send(&bytes, 0).ok()?;
+    socket.send(&crate::dump::encode(request, NLM_F_REQUEST), 0).ok()?;
     let reply = NetlinkMessage::deserialize(&socket.recv_from_full().ok()?.0).ok()?;
     let NetlinkPayload::InnerMessage(reply) = reply.payload else { return None };
     Some(reply)

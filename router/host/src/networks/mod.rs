@@ -15,12 +15,16 @@ use std::net::Ipv6Addr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use netlink_packet_route::route::RouteHeader;
 use netlink_packet_route::rule::RuleMessage;
 use rtnetlink::Handle;
+use weft_api::diagnosis::Diagnosis;
 use weft_desired::networks::NetworkState;
 use weft_layout::router_for;
 use weft_layout::rules::{DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, NETWORKS_TABLE};
+use weft_wiring::messages::destination;
 
+use crate::foreign_rules::{ForeignRule, Placement, all_rules, place};
 use crate::{Bridge, HostError};
 pub(crate) use routes::guard_range;
 use routes::{Entry, Next};
@@ -38,8 +42,9 @@ pub(crate) struct NetworkRoutes {
     /// The daemon's UDP port and the state. `None` before the first request: the routes of an earlier daemon stay until
     /// then.
     wanted: Option<(u16, Arc<NetworkState>)>,
-    /// Whether the kernel is known to have no such routes or rules.
+    /// Whether the kernel is known to have no such routes.
     is_clean: bool,
+    conflicts: Vec<Diagnosis>,
 }
 
 impl NetworkRoutes {
@@ -54,8 +59,13 @@ impl NetworkRoutes {
         self.wanted.replace((port, state.clone())).is_none_or(differs)
     }
 
-    /// Corrects the kernel's routes and rules. Returns whether any had to change. `is_strict` tells whether `rp_filter`
-    /// is strict.
+    /// Returns the warnings about rules of other software that take Weft's packets.
+    pub(crate) fn conflicts(&self) -> impl Iterator<Item = Diagnosis> {
+        self.conflicts.iter().cloned()
+    }
+
+    /// Corrects the kernel's routes and rules. Returns whether any had to change. `ranges` are the mesh's, or none if the host has
+    /// no address there. `is_strict` tells whether `rp_filter` is strict.
     pub(crate) async fn reconcile(
         &mut self,
         bridge: &Bridge,
@@ -63,22 +73,33 @@ impl NetworkRoutes {
         is_strict: bool,
     ) -> Result<bool, HostError> {
         let Some((port, state)) = &self.wanted else { return Ok(false) };
+        let present = all_rules(bridge.handle()).await;
+        let foreign: Vec<_> = present
+            .iter()
+            .flatten()
+            .filter_map(|it| ForeignRule::read(it, bridge.name()))
+            .collect();
         let mut wanted = RoutesAndRules::default();
-        for range in ranges.iter().filter(|_| state.host.is_some()).map(IpNet::trunc) {
-            wanted.add_networks(range, state, *port);
-            wanted.add_exits(range, state, bridge.name(), is_strict);
+        self.conflicts.clear();
+        for range in ranges.iter().map(IpNet::trunc) {
+            let Placement { first, is_contested, conflict } = place(&foreign, range, state);
+            self.conflicts.extend(conflict);
+            wanted.rules.extend(is_contested.then(|| rules::for_range(range, first)));
+            if state.host.is_some() {
+                wanted.add_networks(range, first, state, *port);
+                wanted.add_exits(range, first, state, bridge.name(), is_strict);
+            }
         }
         let is_empty = wanted.routes.is_empty();
-        if std::mem::replace(&mut self.is_clean, false) && is_empty {
-            self.is_clean = true;
-            return Ok(false);
-        }
         // New routes and rules are added before old ones are deleted, so that no address is ever unguarded.
-        let (has_added, stale) = routes::add(bridge, wanted.routes).await?;
-        let has_changed_rules = match rules::set(bridge.handle(), wanted.rules).await {
+        let (has_added, stale) = match std::mem::replace(&mut self.is_clean, false) && is_empty {
+            true => (false, Vec::new()),
+            false => routes::add(bridge, wanted.routes).await?,
+        };
+        let has_changed_rules = match present {
             // A kernel without routing rules is no problem if this host needs none.
             Err(_) if is_empty => false,
-            outcome => outcome?,
+            present => rules::set(bridge.handle(), present?, wanted.rules).await?,
         };
         let has_changed = has_added || has_changed_rules || !stale.is_empty();
         routes::delete(bridge.handle(), stale).await?;
@@ -108,25 +129,32 @@ impl RoutesAndRules {
         self.routes.len() > before
     }
 
-    fn add_networks(&mut self, range: IpNet, state: &NetworkState, port: u16) {
+    fn add_networks(&mut self, range: IpNet, first: u32, state: &NetworkState, port: u16) {
         let via = |pod: &Option<_>| Next::Via(pod.unwrap_or(router_for(range.addr())));
         let routes = state.routes.iter().map(|(to, pod)| (*to, via(pod)));
         if self.add(range, NETWORKS_TABLE, routes) {
             let guard = if range.addr().is_ipv4() { Next::Unreachable } else { Next::Discard };
             self.add(range, GUARD_TABLE, state.routes.keys().map(|to| (*to, guard)));
-            self.rules.extend(rules::for_networks(range, port));
+            self.rules.extend(rules::for_networks(range, first, port));
         }
         if self.add(range, LAN_TABLE, state.lans.iter().map(|to| (*to, Next::Unreachable))) {
             self.rules.extend(rules::for_lans(range));
         }
     }
 
-    fn add_exits(&mut self, range: IpNet, state: &NetworkState, bridge: &str, is_strict: bool) {
+    fn add_exits(
+        &mut self,
+        range: IpNet,
+        first: u32,
+        state: &NetworkState,
+        bridge: &str,
+        is_strict: bool,
+    ) {
         let everywhere = IpNet::new(range.addr(), 0).unwrap_or(range).trunc();
         let to_data_plane = (everywhere, Next::Via(router_for(range.addr())));
         if state.diverts() {
             self.add(range, DIVERTED_TABLE, [to_data_plane]);
-            self.rules.push(rules::for_diverted(range, bridge));
+            self.rules.push(rules::for_diverted(range, first, bridge));
         }
         let pods = state.exit_elsewhere.iter().filter(|it| range.contains(*it));
         let pods = IpNet::aggregate(&pods.copied().map(IpNet::from).collect());
@@ -137,19 +165,34 @@ impl RoutesAndRules {
         }
         self.add(range, EXIT_TABLE, [to_data_plane, (everywhere, Next::Unreachable)]);
         self.add(range, EXIT_TABLE, state.exit_bypass.iter().map(|to| (*to, Next::Throw)));
-        self.rules.extend(pods.into_iter().map(|pods| rules::for_exit(pods, bridge)));
+        self.rules.extend(pods.into_iter().map(|pods| rules::for_exit(pods, first, bridge)));
     }
 }
 
-/// Deletes the rules, which would outlast the bridge. An earlier release does not know them.
-pub(crate) async fn remove_rules(handle: &Handle) {
-    if let Err(error) = rules::set(handle, Vec::new()).await {
+/// Deletes the rules, which would outlast the bridge. An earlier release does not know them. With `keeps_range`, those stay that
+/// keep the packets to the mesh from a VPN.
+pub(crate) async fn remove_rules(handle: &Handle, keeps_range: bool) {
+    let removal = async {
+        let mut present = all_rules(handle).await?;
+        present.retain(|it| !(keeps_range && rules::is_for_range(it)));
+        rules::set(handle, present, Vec::new()).await
+    };
+    if let Err(error) = removal.await {
         tracing::debug!(%error, "cannot delete the routing rules");
     }
 }
 
 /// Deletes the routes that would outlast the bridge.
 pub(crate) async fn remove_guards(handle: &Handle) -> Result<(), HostError> {
-    let guards = routes::list(handle, |route| route.header.protocol == PROTOCOL.into()).await?;
-    routes::delete(handle, guards).await
+    routes::delete(handle, routes::guards().await?).await
+}
+
+/// Returns the mesh's ranges, as far as the host has had an address in them.
+pub(crate) async fn guarded_ranges() -> Result<Vec<IpNet>, HostError> {
+    let guards = routes::guards().await?;
+    Ok(guards
+        .iter()
+        .filter(|it| it.header.table == RouteHeader::RT_TABLE_MAIN)
+        .filter_map(destination)
+        .collect())
 }

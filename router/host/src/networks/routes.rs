@@ -9,12 +9,11 @@ use netlink_packet_route::route::{
 };
 use nix::errno::Errno;
 use rtnetlink::{Handle, RouteMessageBuilder};
-use weft_layout::rules::{DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, NETWORKS_TABLE};
+use weft_layout::rules::{DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, NETWORKS_TABLE};
 use weft_wiring::messages::{LOOPBACK, destination, device, gateway, ignoring};
 
 use super::{GUARD_SOURCE, PROTOCOL};
-use crate::routes::all_routes;
-use crate::{Bridge, HostError, LISTING};
+use crate::{Bridge, HostError, dump};
 
 /// The metric of guards. Every other route to the same destination overrules them.
 const LAST_RESORT: u32 = 0xffff_0000;
@@ -71,12 +70,15 @@ impl Entry {
     }
 }
 
-pub(super) async fn list(
-    handle: &Handle,
-    is_own: impl Fn(&RouteMessage) -> bool,
-) -> Result<Vec<RouteMessage>, HostError> {
-    let _alone = LISTING.lock().await;
-    all_routes(handle, |route| is_own(route).then(|| route.clone())).await
+/// Returns the routes that outlast the bridge.
+pub(super) async fn guards() -> Result<Vec<RouteMessage>, HostError> {
+    let (filter, mut found) =
+        (RouteHeader { protocol: PROTOCOL.into(), ..RouteHeader::default() }, Vec::new());
+    dump::routes(filter, |route| {
+        found.extend(Some(route).filter(|it| it.header.protocol == PROTOCOL.into()))
+    })
+    .await?;
+    Ok(found)
 }
 
 /// Adds the routes that are missing. Returns whether there were any, and the routes that are no longer wanted.
@@ -84,14 +86,17 @@ pub(super) async fn add(
     bridge: &Bridge,
     wanted: Vec<Entry>,
 ) -> Result<(bool, Vec<RouteMessage>), HostError> {
-    let is_own = |route: &RouteMessage| match route.header.table {
-        NETWORKS_TABLE | DIVERTED_TABLE | EXIT_TABLE if device(route) == Some(bridge.index()) => {
-            true
-        }
-        table => table != RouteHeader::RT_TABLE_MAIN && route.header.protocol == PROTOCOL.into(),
-    };
-    let (mut missing, mut stale) =
-        (BTreeSet::from_iter(wanted), list(bridge.handle(), is_own).await?);
+    let (mut missing, mut stale) = (BTreeSet::from_iter(wanted), Vec::new());
+    for table in [NETWORKS_TABLE, DIVERTED_TABLE, GUARD_TABLE, EXIT_TABLE, LAN_TABLE] {
+        let is_own = |it: &RouteMessage| {
+            it.header.table == table
+                && (it.header.protocol == PROTOCOL.into() || device(it) == Some(bridge.index()))
+        };
+        dump::routes(RouteHeader { table, ..RouteHeader::default() }, |route| {
+            stale.extend(Some(route).filter(is_own))
+        })
+        .await?;
+    }
     stale.retain(|route| !Entry::read(route).is_some_and(|entry| missing.remove(&entry)));
     // An IPv6 socket that has taken a guard keeps it until the guard itself changes, so each is renewed after its route.
     let restored = missing.iter().filter(|it| it.table == NETWORKS_TABLE && it.to.addr().is_ipv6());

@@ -1,4 +1,4 @@
-//! The routing rules.
+//! The routing rules. `first` is always the priority of the first one.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -8,35 +8,44 @@ use netlink_packet_route::route::RouteHeader;
 use netlink_packet_route::rule::{
     RuleAction, RuleAttribute, RuleFlags, RuleMessage, RulePortRange,
 };
-use rtnetlink::{Handle, IpVersion};
+use rtnetlink::Handle;
 use weft_layout::rules::{
-    AFTER_GUARDS, AFTER_NETWORKS, DIVERTED_MARK, DIVERTED_TABLE, EXIT_TABLE, FIRST_RULE,
-    GUARD_TABLE, GUARDS, LAN_TABLE, MAIN_RULE, NETWORKS_TABLE, REPLY_MARK,
+    DIVERTED_MARK, DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, MAIN_RULE, NETWORKS_TABLE,
+    REPLY_MARK,
 };
 use weft_wiring::messages::family_of;
 
 use super::{GUARD_SOURCE, PROTOCOL};
+use crate::HostError;
+use crate::foreign_rules::is_own;
 use crate::routes::NETWORK_PREFIX;
-use crate::{HostError, list};
+
+/// The distances from the first rule: of the rule after those for announced networks, of the first rule for their guards, and of
+/// the rule after these. The rules after others are only targets for jumps.
+const AFTER_NETWORKS: u32 = 4;
+const GUARDS: u32 = 5;
+const AFTER_GUARDS: u32 = 9;
 
 /// The flag with which an IPv6 rule also matches the source address that its route would choose.
 const FIND_SOURCE: u32 = 0x1_0000;
 
 /// Returns the rule for packets that nftables has marked.
-pub(super) fn for_diverted(range: IpNet, bridge: &str) -> RuleMessage {
+pub(super) fn for_diverted(range: IpNet, first: u32, bridge: &str) -> RuleMessage {
     let conditions = [
         RuleAttribute::FwMark(DIVERTED_MARK),
         RuleAttribute::FwMask(DIVERTED_MARK),
         RuleAttribute::Iifname(bridge.to_owned()),
     ];
-    rule(range.addr(), FIRST_RULE, Some(DIVERTED_TABLE), conditions)
+    rule(range.addr(), first, Some(DIVERTED_TABLE), conditions)
 }
 
 /// Returns the rules for announced networks and for their guards. Each exception comes before the rules that it skips.
-pub(super) fn for_networks(range: IpNet, port: u16) -> Vec<RuleMessage> {
+pub(super) fn for_networks(range: IpNet, first: u32, port: u16) -> Vec<RuleMessage> {
     let family = range.addr();
     let mut rules = Vec::new();
-    for (first, end) in [(FIRST_RULE + 1, AFTER_NETWORKS), (GUARDS, AFTER_GUARDS)] {
+    for (start, end) in
+        [(first + 1, first + AFTER_NETWORKS), (first + GUARDS, first + AFTER_GUARDS)]
+    {
         let own_port = [
             RuleAttribute::IpProtocol(IpProtocol::Udp),
             RuleAttribute::SourcePortRange(RulePortRange { start: port, end: port }),
@@ -47,38 +56,54 @@ pub(super) fn for_networks(range: IpNet, port: u16) -> Vec<RuleMessage> {
             RuleAttribute::FwMask(DIVERTED_MARK),
         ];
         rules.push(rule(family, end, None, []));
-        rules.push(skip(rule(family, first, None, own_port), end));
-        rules.push(skip(rule(family, first, None, own_streams), end));
+        rules.push(skip(rule(family, start, None, own_port), end));
+        rules.push(skip(rule(family, start, None, own_streams), end));
     }
-    let mut from_mesh = from(range, FIRST_RULE + 2, Some(NETWORKS_TABLE));
+    let mut from_mesh = from(range, first + 2, Some(NETWORKS_TABLE));
     if family.is_ipv6() {
         from_mesh.header.flags = RuleFlags::from_bits_retain(FIND_SOURCE);
     }
-    rules.extend([from_mesh, from(range, GUARDS + 1, Some(GUARD_TABLE))]);
+    rules.extend([from_mesh, from(range, first + GUARDS + 1, Some(GUARD_TABLE))]);
     if family.is_ipv4() {
         let unbound = IpAddr::from(Ipv4Addr::UNSPECIFIED).into();
         rules.extend([
-            from(unbound, FIRST_RULE + 3, Some(NETWORKS_TABLE)),
-            from(unbound, GUARDS + 3, Some(GUARD_TABLE)),
+            from(unbound, first + 3, Some(NETWORKS_TABLE)),
+            from(unbound, first + GUARDS + 3, Some(GUARD_TABLE)),
         ]);
     } else {
-        rules.push(from(IpAddr::from(GUARD_SOURCE).into(), GUARDS + 1, Some(GUARD_TABLE)));
+        rules.push(from(IpAddr::from(GUARD_SOURCE).into(), first + GUARDS + 1, Some(GUARD_TABLE)));
         // No IPv6 rule selects the connections without a source address, so all others skip the guards.
         let halves = [0, 1 << 127]
             .into_iter()
             .flat_map(|bits| IpNet::new(Ipv6Addr::from_bits(bits).into(), 1));
-        rules.extend(halves.map(|half| skip(from(half, GUARDS + 2, None), AFTER_GUARDS)));
-        rules.push(rule(family, GUARDS + 3, Some(GUARD_TABLE), []));
+        rules.extend(
+            halves.map(|half| skip(from(half, first + GUARDS + 2, None), first + AFTER_GUARDS)),
+        );
+        rules.push(rule(family, first + GUARDS + 3, Some(GUARD_TABLE), []));
     }
     rules
 }
 
 /// Returns the rule for Pods that take an exit. It spares the packets that nftables has marked as replies.
-pub(super) fn for_exit(pods: IpNet, bridge: &str) -> RuleMessage {
-    let mut rule = from(pods, AFTER_GUARDS + 1, Some(EXIT_TABLE));
+pub(super) fn for_exit(pods: IpNet, first: u32, bridge: &str) -> RuleMessage {
+    let mut rule = from(pods, first + AFTER_GUARDS + 1, Some(EXIT_TABLE));
     rule.attributes
         .extend([RuleAttribute::Iifname(bridge.to_owned()), RuleAttribute::FwMask(REPLY_MARK)]);
     rule
+}
+
+/// Returns the rule that keeps the packets to the mesh from the rules of other software.
+pub(super) fn for_range(range: IpNet, first: u32) -> RuleMessage {
+    let to = [RuleAttribute::Destination(range.addr())];
+    let mut rule =
+        rule(range.addr(), first + AFTER_GUARDS + 2, Some(RouteHeader::RT_TABLE_MAIN), to);
+    rule.header.dst_len = range.prefix_len();
+    rule
+}
+
+/// Returns whether a rule is one of [`for_range`].
+pub(super) fn is_for_range(rule: &RuleMessage) -> bool {
+    is_own(rule) && rule.header.dst_len > 0
 }
 
 /// Returns the rules that put the guards of LANs between the other routes of the main table and its default routes.
@@ -118,13 +143,13 @@ fn rule<const N: usize>(
     rule
 }
 
-/// Replaces Weft's routing rules with the wanted ones. Returns whether any had to change.
-pub(super) async fn set(handle: &Handle, wanted: Vec<RuleMessage>) -> Result<bool, HostError> {
-    let rules = |version| list("list the routing rules", || handle.rule().get(version).execute());
-    let mut present = rules(IpVersion::V4).await?;
-    // The kernel may lack IPv6.
-    present.extend(rules(IpVersion::V6).await.unwrap_or_default());
-    present.retain(|rule| rule.attributes.contains(&RuleAttribute::Protocol(PROTOCOL.into())));
+/// Replaces Weft's routing rules among the `present` ones with the wanted ones. Returns whether any had to change.
+pub(super) async fn set(
+    handle: &Handle,
+    mut present: Vec<RuleMessage>,
+    wanted: Vec<RuleMessage>,
+) -> Result<bool, HostError> {
+    present.retain(is_own);
     let is_same = |wanted: &RuleMessage, found: &RuleMessage| {
         let [one, other] =
             [wanted, found].map(|it| (it.header.family, it.header.src_len, it.header.table));

@@ -2,6 +2,7 @@
 
 mod exits;
 mod guards;
+mod own_routes;
 mod pods;
 mod sites;
 mod traces;
