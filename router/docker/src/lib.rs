@@ -1,6 +1,6 @@
 //! The network driver and the IPAM driver for Docker, both named `weft`. The daemon serves them on a socket of its own.
 //!
-//! Like the other plugins, they know the daemon only through its control socket, and store nothing. So a restart between two
+//! Like the other plugins, they know the daemon only through its control socket, except for [`Resolvers`], and store nothing. So a restart between two
 //! calls loses nothing. `docs/dev/decisions/0039-docker-and-podman.md` explains the design. Docker starts a container with
 //! these calls:
 //!
@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `RequestAddress` | reserves an address: the container's previous one, if the driver can identify the container |
 //! | `CreateEndpoint` | returns the MAC address |
-//! | `Join` | reads the container's name and labels, attaches it, and only then creates its interface |
+//! | `Join` | reads the container's name and labels, attaches it, has its DNS queries answered, and only then creates its interface |
 //! | `ProgramExternalConnectivity` | publishes its ports |
 
 mod api;
@@ -16,8 +16,10 @@ mod ipam;
 mod network;
 mod ports;
 mod recovery;
+mod removal;
 mod starter;
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -26,6 +28,7 @@ use axum::extract::{DefaultBodyLimit, Path as Route, State};
 use axum::http::StatusCode;
 use axum::routing::post;
 use axum::{Json, Router};
+use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, watch};
@@ -34,6 +37,7 @@ use weft_wiring::WireError;
 
 pub use api::{Docker, Network};
 use recovery::Recovery;
+pub use removal::remove_networks;
 
 /// The name of both drivers.
 pub const DRIVER: &str = "weft";
@@ -70,8 +74,11 @@ fn refuse<T>(why: impl Into<String>) -> Outcome<T> {
     Err(DriverError::Refused(why.into()))
 }
 
+/// The function that has the DNS queries answered in a container's network namespace. It takes the container's first address,
+/// and the path that the namespace has or will have.
+pub type Resolvers = Arc<dyn Fn(IpAddr, PathBuf) -> BoxFuture<'static, ()> + Send + Sync>;
+
 /// The state of both drivers.
-#[derive(Debug)]
 struct Driver {
     daemon: Client,
     docker: Docker,
@@ -79,6 +86,8 @@ struct Driver {
     /// Held while ports are chosen and published.
     publishing: Mutex<()>,
     backlog: Backlog,
+    /// `None` if the DNS server is off.
+    resolvers: Option<Resolvers>,
 }
 
 /// The work that the drivers do after they have answered Docker. Clones share it.
@@ -109,13 +118,14 @@ pub fn socket_path(control: &Path) -> PathBuf {
 
 /// Returns the routes of the drivers. Starts a task on the current runtime that catches up on what Docker did while the daemon
 /// was down.
-pub fn start(control: PathBuf, backlog: Backlog) -> Router {
+pub fn start(control: PathBuf, backlog: Backlog, resolvers: Option<Resolvers>) -> Router {
     let driver = Arc::new(Driver {
         daemon: Client::new(control),
         docker: Docker::from_env(),
         recovery: Recovery::default(),
         publishing: Mutex::default(),
         backlog,
+        resolvers,
     });
     tokio::spawn(driver.clone().recover_if_used());
     Router::new()

@@ -15,6 +15,7 @@ use weft_client::ATTACH_TIMEOUT;
 use weft_layout::mac_for;
 use weft_wiring::InterfacePlan;
 
+use crate::api::Membership;
 use crate::{DRIVER, Driver, Outcome, or_default, refuse};
 
 /// The beginning of the options that Docker sets itself.
@@ -53,6 +54,9 @@ pub(crate) struct EndpointCall {
     network: String,
     #[serde(rename = "EndpointID")]
     pub(crate) endpoint: String,
+    /// The path of the container's network namespace. Only `Join` has it.
+    #[serde(rename = "SandboxKey", default)]
+    sandbox: PathBuf,
     #[serde(rename = "Interface", default, deserialize_with = "or_default")]
     interface: Interface,
     #[serde(rename = "Options", default, deserialize_with = "or_default")]
@@ -159,6 +163,7 @@ impl Driver {
             ..AttachRequest::default()
         };
         let reply = self.daemon.attach(&request, ATTACH_TIMEOUT).await?;
+        self.answer_queries(&reply.attachment, call.sandbox).await;
         let plan = InterfacePlan::from_reply(PathBuf::new(), &reply)?;
         // Docker may repeat the call. After an error it deletes the endpoint.
         if !weft_wiring::interface_exists(&plan.host_ifname).await? {
@@ -175,17 +180,29 @@ impl Driver {
             // Docker would otherwise add a second interface, which no policy covers.
             "DisableGatewayService": true,
         });
-        self.backlog.spawn(self.clone().add_aliases(reply.attachment));
+        self.backlog.spawn(self.clone().complete(reply.attachment));
         Ok(joined)
     }
 
-    /// Gives a container its aliases. Docker reports them only after the container has started.
-    pub(crate) async fn add_aliases(self: Arc<Self>, attachment: Attachment) {
+    async fn answer_queries(&self, attachment: &Attachment, sandbox: PathBuf) {
+        let address = attachment.ips.first().filter(|_| sandbox.is_absolute());
+        if let Some((resolvers, address)) = self.resolvers.as_ref().zip(address) {
+            resolvers(address.addr(), sandbox).await;
+        }
+    }
+
+    /// Gives a container its aliases, which Docker reports only after the container has started. After a restart of the daemon,
+    /// this also resumes the answers to its DNS queries.
+    pub(crate) async fn complete(self: Arc<Self>, attachment: Attachment) {
         let added = async {
-            let networks =
-                self.docker.inspect(&attachment.container).await?.network_settings.networks;
-            let own = networks.into_values().find(|it| ifname(&it.endpoint) == attachment.ifname);
-            if let Some(aliases) = own.map(|it| it.aliases).filter(|it| !it.is_empty()) {
+            let settings = self.docker.inspect(&attachment.container).await?.network_settings;
+            let own = settings
+                .networks
+                .into_values()
+                .find(|it| ifname(&it.endpoint) == attachment.ifname);
+            let Some(Membership { aliases, .. }) = own else { return Ok(()) };
+            self.answer_queries(&attachment, settings.sandbox_key).await;
+            if !aliases.is_empty() {
                 let pod = format!(":{}", attachment.ifname);
                 let request = ChangeRequest { pod, aliases, ..ChangeRequest::default() };
                 self.daemon.change(&request).await?;

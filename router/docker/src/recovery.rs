@@ -97,8 +97,7 @@ impl Driver {
         });
     }
 
-    /// Removes the attachments whose endpoints Docker has deleted without a call, and gives the others their
-    /// aliases.
+    /// Removes the attachments whose endpoints Docker has deleted without a call, and completes the others.
     async fn sweep(self: &Arc<Self>) -> Outcome<()> {
         // The attachments are read before the networks, so Docker lists the endpoint of each attachment that is still
         // in use.
@@ -111,7 +110,7 @@ impl Driver {
         }
         for attachment in attached {
             if existing.contains(&attachment.ifname) {
-                self.backlog.spawn(self.clone().add_aliases(attachment));
+                self.backlog.spawn(self.clone().complete(attachment));
             } else {
                 self.detach(attachment.container, attachment.ifname).await?;
             }

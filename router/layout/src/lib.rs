@@ -40,13 +40,8 @@ pub fn router_for(address: IpAddr) -> IpAddr {
 /// The address at which containers reach the DNS server of their node, on every host.
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 0, 53);
 
-/// The UDP port at the loopback addresses to which the host's own DNS queries about the mesh are redirected. Only root can take
-/// it while the daemon is down.
-pub const HOST_QUERY_PORT: u16 = 678;
-
-/// The priority of the DNS queries that the daemon forwards. The redirection to [`HOST_QUERY_PORT`] skips packets with
-/// it.
-pub const FORWARDER_PRIORITY: u32 = 0x1a7f_0035;
+/// The port on which the DNS server listens, although clients ask at port 53. Only root can take it while the daemon is down.
+pub const DNS_PORT: u16 = 678;
 
 /// Returns whether [`host_ifname`] may have returned this name.
 pub fn is_host_ifname(name: &str) -> bool {

@@ -23,7 +23,7 @@ use tracing::debug;
 /// The status port. Its clients are a few probes and scrapers, but every local user can connect.
 pub static STATUS: Limits = Limits::new("status", 64, 10, Eviction::AtOnce);
 
-/// DNS over TCP, for each address of the host. The timeout is that of RFC 7766, section 6.2.3.
+/// DNS over TCP, for each address of the host, and for all containers of Docker. The timeout is that of RFC 7766, section 6.2.3.
 pub static DNS: Limits = Limits::new("dns", 128, 10, Eviction::AtOnce);
 
 /// `weft ui`. A browser opens six connections, possibly through a slow tunnel.
@@ -36,8 +36,9 @@ pub static CONTROL: Limits =
 /// The setting `tcp-listen`, until a caller has proved to be a member. Anybody on the Internet may connect.
 pub static STREAMS: Limits = Limits::new("tcp", 256, 10, Eviction::AtOnce);
 
-/// The limit of open files that the daemon asks for. The listeners and the forwarded DNS queries need 3,200 at most.
-pub const OPEN_FILES: u64 = 4096;
+/// The limit of open files that the daemon asks for. The listeners and the forwarded DNS queries need 4,400 at most, and each
+/// container of Docker nine.
+pub const OPEN_FILES: u64 = 16_384;
 
 /// The time between two attempts to accept a connection, or to find one to evict.
 const RETRY: Duration = Duration::from_millis(100);

@@ -18,6 +18,7 @@
 //! | `machine` | the number of this start, and the machine on which the data directory is used |
 //! | `clock`, `random` | the time and the seeds for the state machines |
 //! | `preflight` | the checks before anything on the host is changed |
+//! | `privileges` | the child process that keeps `CAP_SYS_ADMIN` |
 //! | `enrol` | redeems a join token for a daemon that is started later |
 //! | `reset` | `weft reset` without a running daemon |
 //! | `uninstall` | `weft uninstall` |
@@ -40,6 +41,7 @@ mod permits;
 mod pod;
 mod predecessor;
 mod preflight;
+mod privileges;
 mod random;
 mod reset;
 mod run;
@@ -79,6 +81,7 @@ pub fn run(mut config: Config, mut secrets: Option<Secrets>) -> Result<(), Launc
     if let Err(error) = getrlimit(RLIMIT_NOFILE).and_then(raise) {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }
+    let opener = privileges::separate(&config);
     let (mut is_provisional, mut was_copy) = (false, None);
     loop {
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -90,8 +93,12 @@ pub fn run(mut config: Config, mut secrets: Option<Secrets>) -> Result<(), Launc
             .enable_all()
             .build()
             .map_err(LaunchError::Runtime)?;
-        let started =
-            runtime.block_on(start::start(config.clone(), secrets.clone(), was_copy.take()));
+        let started = runtime.block_on(start::start(
+            config.clone(),
+            secrets.clone(),
+            was_copy.take(),
+            opener.clone(),
+        ));
         let reason = started.and_then(|mut running| {
             running.parts.engine.set_provisional(is_provisional);
             running

@@ -23,6 +23,7 @@ use weft_host::policy::{Enforcer, Options};
 use weft_host::{Bridge, DesiredHost, Reconciler, TestPort};
 use weft_kubernetes::Kubernetes;
 use weft_layout::{CHECK_PORT, Mac, TAP_NAME};
+use weft_netio::opener::Opener;
 use weft_netio::tap::{Tap, TapError};
 use weft_netio::udp::{self, BindError};
 
@@ -52,9 +53,10 @@ pub(super) async fn start(
     config: Config,
     secrets: Option<Secrets>,
     copy_warning: Option<String>,
+    opener: Result<Arc<Opener>, Diagnosis>,
 ) -> Result<Running, LaunchError> {
     let mut new_bridge = None;
-    let running = start_parts(config, secrets, copy_warning, &mut new_bridge).await;
+    let running = start_parts(config, secrets, copy_warning, opener, &mut new_bridge).await;
     if let (Err(_), Some(bridge)) = (&running, new_bridge) {
         // A second error is less important than the first.
         let _ = bridge.remove_if_unused(false).await;
@@ -69,6 +71,7 @@ async fn start_parts(
     mut config: Config,
     secrets: Option<Secrets>,
     copy_warning: Option<String>,
+    opener: Result<Arc<Opener>, Diagnosis>,
     new_bridge: &mut Option<Bridge>,
 ) -> Result<Running, LaunchError> {
     preflight::capabilities()?;
@@ -148,7 +151,8 @@ async fn start_parts(
     let (commands, commands_in) = mpsc::channel(EVENTS);
 
     let tables = Arc::new(ArcSwap::from_pointee(Tables::empty()));
-    let (dataplane, dns) = start_dataplane(&config, queue_pairs, &tables, mtu, data_events)?;
+    let (dataplane, dns) =
+        start_dataplane(&config, queue_pairs, &tables, mtu, data_events, opener)?;
     let clock = Clock::start();
     let settings = settings(&config, &identity, bridge.mac(), mtu, &dataplane, warnings);
     let gossip = gossip_config(&config, boot_id, trust.clone());
@@ -186,7 +190,7 @@ async fn start_parts(
     let docker_backlog = weft_docker::Backlog::default();
     // The node works without the socket of Docker's drivers.
     let docker = (!config.kubernetes)
-        .then(|| socket.serve_docker(docker_backlog.clone()))
+        .then(|| socket.serve_docker(docker_backlog.clone(), dns.as_ref().map(Dns::resolvers)))
         .transpose()
         .unwrap_or_else(|error| {
             warn!(%error, "Docker cannot use this node");
@@ -297,6 +301,7 @@ fn start_dataplane(
     tables: &Arc<ArcSwap<Tables>>,
     mtu: u32,
     data_events: mpsc::Sender<DataEvent>,
+    opener: Result<Arc<Opener>, Diagnosis>,
 ) -> Result<(Dataplane, Option<Dns>), LaunchError> {
     // If the queue is full, the event is dropped. A probe without a reply is sent again.
     let on_data = move |event: DataEvent| drop(data_events.try_send(event));
@@ -315,7 +320,7 @@ fn start_dataplane(
     let domain = config.served_domain().cloned();
     let dns = domain.map(|domain| {
         let (bridge, ranges) = (config.bridge.to_string(), config.ipalloc_range.clone());
-        Dns::start(bridge, domain, ranges, tables.clone())
+        Dns::start(bridge, domain, ranges, tables.clone(), opener)
     });
     Ok((dataplane, dns.transpose().map_err(LaunchError::Runtime)?))
 }

@@ -195,3 +195,27 @@ fn flood_of_one_pod_does_not_stop_the_answers_for_others() {
         assert_eq!(found.code, 0, "{found:?}");
     }
 }
+
+#[test]
+fn server_answers_beside_another_one_and_without_checksums() {
+    let lab = Lab::single("dnsbeside", &[]);
+    client(&lab, 1, "client");
+    let conf = std::fs::read_to_string(resolv_conf(&lab, 1, "client")).expect("it was written");
+    let server = conf.split_whitespace().nth(1).expect("a name server");
+    let _other = ["UDP-RECVFROM:53,fork", "TCP-LISTEN:53,fork"]
+        .map(|it| lab.spawn(1, &["socat", it, "SYSTEM:echo other"]));
+    await_text("2", || lab.shell(1, "ss -Hlntu sport = :53 | wc -l"));
+    let query = r"\0\1\1\0\0\1\0\0\0\0\0\0\6client\0\0\1\0\1";
+    // The socket option is SO_NO_CHECK.
+    for (length, to) in [
+        ("", "UDP:$0:53"),
+        ("", "UDP:$0:53,setsockopt-int=1:11:1"),
+        (r"\0\30", "TCP:$0:53"),
+        ("", "UDP:169.254.0.53:53"),
+    ] {
+        let script = format!(
+            "ip route replace default via $0; printf '{length}{query}' | socat -t 1 - {to} | strings"
+        );
+        await_text("client", || lab.podexec(1, "client", &["sh", "-c", &script, server]).stdout);
+    }
+}

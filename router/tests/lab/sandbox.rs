@@ -46,6 +46,11 @@ fn unit_reaches_only_its_own_files_and_network_settings() {
             inside test ! -w $path || { echo $path; exit 1; }
         done",
         "for path in /run/weft /var/lib/weft /proc/sys/net/ipv4/ip_forward; do inside test -w $path; done",
+        // CAP_SYS_ADMIN is bit 21. Only the child keeps it.
+        r#"has_it() { (( 0x$(awk '/^CapPrm/ { print $2 }' "$1/status") >> 21 & 1 )); }
+        daemon=/proc/$(systemctl show --value -p MainPID weft)
+        for thread in "$daemon"/task/*; do if has_it "$thread"; then exit 1; fi; done
+        has_it "/proc/$(awk '{ print $1 }' "$daemon/task/${daemon##*/}/children")""#,
         // This program needs a raw socket, and a lock in /run.
         "iptables-legacy -P FORWARD DROP
         opened() { iptables-legacy -w -S FORWARD | grep 'comment weft'; }

@@ -2,7 +2,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `netlink`, `objects`, `listener` | messages to and from netfilter |
+//! | `netlink`, `objects`, `expressions`, `listener` | messages to and from netfilter |
 //! | `transaction` | executes a transaction, with netlink or the program `nft` |
 //! | `monitor` | learns of the transactions of other software |
 //! | `compare`, `content` | finds their changes of chains, and of rules and elements; reads the counters of the rules |
@@ -11,6 +11,7 @@
 pub(crate) mod compare;
 pub(crate) mod conntrack;
 pub(crate) mod content;
+pub(crate) mod expressions;
 pub(crate) mod listener;
 pub(crate) mod monitor;
 pub(crate) mod netlink;

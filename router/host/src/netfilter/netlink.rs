@@ -233,6 +233,13 @@ pub(crate) fn ip_from(value: &[u8]) -> Option<IpAddr> {
     four.or(<[u8; 16]>::try_from(value).map(IpAddr::from)).ok()
 }
 
+/// Returns the first error among the replies in a datagram.
+pub(crate) fn first_error(datagram: &[u8]) -> Option<io::Error> {
+    let mut codes =
+        messages(datagram).filter(|(kind, _)| *kind == ERROR).map(|(_, body)| code(body));
+    codes.find(|code| *code != 0).map(|code| io::Error::from_raw_os_error(code.saturating_neg()))
+}
+
 /// Returns the code in an error message. That of an acknowledgement is 0.
 fn code(body: &[u8]) -> i32 {
     body.first_chunk().copied().map_or(0, i32::from_ne_bytes)

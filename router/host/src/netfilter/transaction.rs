@@ -181,13 +181,18 @@ pub(crate) fn batch(transactions: &[Transaction]) -> Option<Vec<Request>> {
     if changes.iter().map(|(_, _, part, ..)| part.len()).sum::<usize>() > MOST {
         return None;
     }
-    // The message that begins a batch has the subsystem in place of a group.
-    let frame = |kind| Some(Request::new(Subsystem::Batch, kind, 0, 0, Subsystem::Tables as u16));
     let Some((last, others)) = changes.split_last() else { return Some(Vec::new()) };
     let change = |&(table, set, part, kind, flags): &(_, &String, _, _, _), more| {
         request(table, set, part, kind, flags | more)
     };
     let changes = others.iter().map(|other| change(other, 0)).chain([change(last, ACK)]);
+    changes.collect::<Option<_>>().map(framed)
+}
+
+/// Puts changes between the messages that begin and end a batch.
+pub(crate) fn framed(changes: Vec<Request>) -> Vec<Request> {
+    // These messages have the subsystem in place of a group.
+    let frame = |kind| Request::new(Subsystem::Batch, kind, 0, 0, Subsystem::Tables as u16);
     [frame(BEGIN)].into_iter().chain(changes).chain([frame(END)]).collect()
 }
 

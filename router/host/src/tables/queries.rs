@@ -1,67 +1,47 @@
-//! The part of `inet weft_nat` that takes DNS queries about the mesh to Weft's server.
+//! The part of `inet weft_nat` that takes DNS queries at the host's addresses in the mesh to Weft's server.
 //!
-//! The resolvers of Docker and Podman pass names that they do not know to the host's name servers: from the container, or as
-//! root on the host. Only two kinds of names are redirected, those without a dot and those in the mesh's domain. So all other
-//! lookups go to their usual servers, also while the daemon is down.
+//! The server listens on [`DNS_PORT`], so that other programs can have port 53 of all addresses. The port is rewritten after all
+//! other rules for input, and back before all others for output. So firewalls and connection tracking only see port 53.
 
 use std::net::IpAddr;
 
 use weft_layout::rules::FamilyWords;
-use weft_layout::{FORWARDER_PRIORITY, HOST_QUERY_PORT, RESOLVER};
+use weft_layout::{DNS_PORT, RESOLVER};
 use weft_policy::nft::Table;
 
-use super::masquerade::{OUTPUT, PREROUTING};
+const PROTOCOLS: [&str; 2] = ["udp", "tcp"];
 
-/// The position of the name in a query, in bytes from the UDP header.
-const NAME: usize = 8 + 12;
-
-/// The maximum length of a label in bytes.
-const MAX_LABEL: usize = 63;
-
-/// The maximum length of the labels before the domain that is recognised, in bytes.
-const MAX_PREFIX: usize = 128;
-
-/// The number of bytes that one expression can compare.
-const MAX_COMPARED: usize = 16;
-
-/// Adds the rules. `addresses` are those of the host in the mesh.
-pub(super) fn add(table: &mut Table<String>, bridge: &str, addresses: &[IpAddr], domain: &str) {
-    let from_pod = format!("iifname \"{bridge}\"");
-    let (mut incoming, mut names, mut redirect) = (Vec::new(), Vec::new(), Vec::new());
+/// Adds the rules that change the port. `addresses` are those of the host in the mesh.
+pub(super) fn add_port(table: &mut Table<String>, addresses: &[IpAddr]) {
     for address in addresses {
-        let FamilyWords { ip, nfproto: family, .. } = FamilyWords::of(*address);
-        names.push(format!("{ip} daddr @mesh_{ip} return"));
-        redirect.push(format!("{from_pod} meta nfproto {family} dnat {ip} to {address}"));
-        if address.is_ipv4() {
-            incoming
-                .push(format!("{from_pod} ip daddr {RESOLVER} th dport 53 dnat ip to {address}"));
+        let ip = FamilyWords::of(*address).ip;
+        // A datagram without a checksum must not get one.
+        let raw =
+            format!("{ip} daddr {address} udp dport 53 udp checksum 0 @th,16,16 set {DNS_PORT}");
+        table.append("queries", address.is_ipv4().then_some(raw));
+        for it in PROTOCOLS {
+            table.append(
+                "queries",
+                [format!("{ip} daddr {address} {it} dport 53 {it} dport set {DNS_PORT}")],
+            );
+            table.append(
+                "answers",
+                [format!("{ip} saddr {address} {it} sport {DNS_PORT} {it} sport set 53")],
+            );
         }
     }
-    incoming.push(format!("{from_pod} udp dport 53 jump mesh_names"));
-    redirect.extend([
-        format!("{from_pod} return"),
-        format!("meta l4proto udp redirect to :{HOST_QUERY_PORT}"),
-    ]);
-    // A name is a list of labels, each after its length, and ends with a zero.
-    let bytes = |at: usize, value: &[u8]| {
-        let digits = weft_api::hex::encode(value);
-        format!("@th,{},{} 0x{digits}", 8 * (NAME + at), 8 * value.len())
-    };
-    let length = |len: usize| u8::try_from(len).unwrap_or(u8::MAX);
-    let single =
-        (1..=MAX_LABEL).map(|len| format!("{} {}", bytes(0, &[length(len)]), bytes(1 + len, &[0])));
-    let labels =
-        domain.split('.').flat_map(|label| [length(label.len())].into_iter().chain(label.bytes()));
-    let suffix: Vec<u8> = labels.chain([0]).collect();
-    let skipped = suffix.len().saturating_sub(MAX_COMPARED);
-    let in_domain = (2..=MAX_PREFIX.saturating_sub(skipped))
-        .map(|at| bytes(at + skipped, suffix.get(skipped..).unwrap_or_default()));
-    names.extend(single.chain(in_domain).map(|condition| format!("{condition} goto ask_weft")));
+}
 
-    let priority = format!("{:x}:{:x}", FORWARDER_PRIORITY >> 16, FORWARDER_PRIORITY & 0xffff);
-    let outgoing = format!("udp dport 53 meta skuid 0 meta priority != {priority} jump mesh_names");
-    table.append(PREROUTING, incoming);
-    table.append(OUTPUT, [outgoing]);
-    table.append("mesh_names", names);
-    table.append("ask_weft", redirect);
+/// Adds the translation of [`RESOLVER`], and exempts the queries from all others, such as that of a published port 53.
+pub(super) fn add_translations(table: &mut Table<String>, bridge: &str, addresses: &[IpAddr]) {
+    for (address, it) in addresses.iter().flat_map(|address| PROTOCOLS.map(|it| (address, it))) {
+        let ip = FamilyWords::of(*address).ip;
+        let to_server = |from| format!("{ip} daddr {from} {it} dport 53 dnat {ip} to {address}");
+        let of_resolver = format!("iifname \"{bridge}\" {}", to_server(IpAddr::from(RESOLVER)));
+        table.append(
+            "to_server",
+            [to_server(*address)].into_iter().chain(address.is_ipv4().then_some(of_resolver)),
+        );
+        table.append("own_to_server", [to_server(*address)]);
+    }
 }

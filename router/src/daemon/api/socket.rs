@@ -71,9 +71,10 @@ impl ControlSocket {
     pub(in crate::daemon) fn serve_docker(
         &self,
         backlog: weft_docker::Backlog,
+        resolvers: Option<weft_docker::Resolvers>,
     ) -> Result<Self, Diagnosis> {
         let mut socket = Self::bind(&weft_docker::socket_path(&self.path))?;
-        socket.serve_routes(weft_docker::start(self.path.clone(), backlog));
+        socket.serve_routes(weft_docker::start(self.path.clone(), backlog, resolvers));
         Ok(socket)
     }
 

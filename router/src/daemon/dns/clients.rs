@@ -30,8 +30,6 @@ const MANY: usize = 1024;
 pub(super) enum Client {
     /// A Pod on this node, or the node itself.
     Local(IpAddr),
-    /// The programs of this host whose queries were redirected, above all the resolvers of Docker and Podman.
-    Host,
     /// Another node with all its Pods.
     Peer(PeerName),
     /// All machines outside the mesh to which the host is exposed. They could forge each other's addresses.

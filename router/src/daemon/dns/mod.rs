@@ -9,11 +9,13 @@
 //! | `server` | the sockets, and the treatment of each query |
 //! | `clients` | who may ask, and how much |
 //! | `forward`, `upstream`, `watched` | names outside the mesh; the host's name servers; its files |
+//! | `sandboxes` | the queries that containers of Docker send to their resolver |
 //! | `resolved` | systemd-resolved, which sends the host's own queries here |
 
 mod clients;
 mod forward;
 mod resolved;
+mod sandboxes;
 mod server;
 mod upstream;
 mod watched;
@@ -22,12 +24,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use ipnet::IpNet;
 use tokio::sync::watch;
-use weft_api::container::PROJECT_LABEL;
 use weft_api::diagnosis::Diagnosis;
 use weft_api::dns::NamedAddress;
 use weft_api::problem::{Code, Problem};
@@ -37,17 +38,16 @@ use weft_desired::policy::PolicyState;
 use weft_dns::{Domain, Named, Names, ResolvConf};
 use weft_engine::{Directory, Engine, Presence, distant_names, pod_names};
 use weft_gossip::Time;
-use weft_layout::RESOLVER;
+use weft_netio::opener::Opener;
 use weft_policy::{Connection, Delta, Endpoint, Family, Pod, PodGroup, Protocol, Traffic};
 
-/// The port of DNS.
+use sandboxes::Sandboxes;
+
+/// The port at which clients ask.
 const PORT: u16 = 53;
 
 /// The minimum time between two updates of the nodes without a connection. Each reads the links of the whole mesh.
 const DISTANT_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The time for which operators are warned of an ambiguous name.
-const AMBIGUITY_TIME: Duration = Duration::from_secs(60);
 
 /// The ID of a host in the table of names.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,27 +66,18 @@ struct Shared {
     names: Mutex<Names<HostId>>,
     /// The addresses of this node's Pods whose policies deny DNS.
     denied: Mutex<BTreeSet<IpAddr>>,
-    local: Mutex<LocalPods>,
+    /// The namespace of each address of this node's Pods.
+    local: Mutex<BTreeMap<IpAddr, String>>,
     tables: Arc<ArcSwap<Tables>>,
     directory: ArcSwap<Directory>,
     /// Whether names may be missing, because the node is catching up.
     is_behind: watch::Sender<bool>,
     /// The reason why the server does not listen, if it should.
     failure: Mutex<Option<Diagnosis>>,
-    /// The warning about the last ambiguous name, and its time.
-    ambiguity: Mutex<Option<(Diagnosis, Instant)>>,
+    sandboxes: Sandboxes,
     queries: QueryCounts,
     /// The addresses on which the server has last tried to listen.
     applied: watch::Sender<Vec<IpAddr>>,
-}
-
-/// The Pods of this node, as far as names without a dot depend on them.
-#[derive(Debug, Default)]
-struct LocalPods {
-    /// The namespace of each address.
-    namespaces: BTreeMap<IpAddr, String>,
-    /// The namespaces that are projects of Compose, or `default` if there is none.
-    projects: Vec<String>,
 }
 
 /// The numbers of queries by result.
@@ -130,7 +121,9 @@ impl Dns {
         domain: Domain,
         ranges: Vec<IpNet>,
         tables: Arc<ArcSwap<Tables>>,
+        opener: Result<Arc<Opener>, Diagnosis>,
     ) -> std::io::Result<Self> {
+        let runtime = server::runtime()?;
         let names = Mutex::new(Names::new(domain.clone(), ranges));
         let shared = Arc::new(Shared {
             bridge,
@@ -138,7 +131,7 @@ impl Dns {
             names,
             denied: Mutex::default(),
             local: Mutex::default(),
-            ambiguity: Mutex::default(),
+            sandboxes: Sandboxes::new(opener, runtime.handle().clone()),
             tables,
             directory: ArcSwap::default(),
             is_behind: watch::Sender::new(true),
@@ -147,7 +140,7 @@ impl Dns {
             applied: watch::Sender::default(),
         });
         let (addresses, wanted) = watch::channel(Vec::new());
-        server::start(shared.clone(), wanted)?;
+        server::start(runtime, shared.clone(), wanted)?;
         Ok(Self {
             shared,
             addresses,
@@ -246,22 +239,20 @@ impl Dns {
         });
         let mut local = lock(&self.shared.local);
         for address in gone.iter().flat_map(|pod| &pod.addresses) {
-            local.namespaces.remove(address);
+            local.remove(address);
         }
         for pod in added {
-            local
-                .namespaces
-                .extend(pod.addresses.iter().map(|it| (*it, pod.namespace.to_ascii_lowercase())));
+            local.extend(pod.addresses.iter().map(|it| (*it, pod.namespace.to_ascii_lowercase())));
         }
-        let is_of_project = |pod: &&Arc<Pod>| pod.labels.contains_key(PROJECT_LABEL);
-        if local.projects.is_empty() || gone.iter().chain(added).any(|pod| is_of_project(&pod)) {
-            let projects =
-                state.cluster.pods.iter().filter(is_of_project).map(|pod| pod.namespace.clone());
-            local.projects = projects.collect::<BTreeSet<_>>().into_iter().collect();
-            if local.projects.is_empty() {
-                local.projects.push("default".to_owned());
-            }
+        if !gone.is_empty() {
+            self.shared.sandboxes.retain(|address| local.contains_key(address));
         }
+    }
+
+    /// Returns the function with which Docker's driver has the queries of a container answered.
+    pub(super) fn resolvers(&self) -> weft_docker::Resolvers {
+        let shared = self.shared.clone();
+        Arc::new(move |address, path| Box::pin(sandboxes::adopt(shared.clone(), address, path)))
     }
 
     /// Sets whether queries without an answer wait, because the node is catching up.
@@ -333,10 +324,8 @@ impl Dns {
 
     /// Returns warnings for the operator.
     pub(super) fn problems(&self) -> Vec<Problem> {
-        let ambiguity =
-            lock(&self.shared.ambiguity).clone().filter(|(_, at)| at.elapsed() < AMBIGUITY_TIME);
-        let failure = Code::DnsServer.each(lock(&self.shared.failure).clone());
-        failure.chain(Code::AmbiguousName.each(ambiguity.map(|(warning, _)| warning))).collect()
+        let failures = [lock(&self.shared.failure).clone(), self.shared.sandboxes.failure()];
+        failures.into_iter().flatten().map(|it| Code::DnsServer.with(it)).collect()
     }
 }
 
@@ -345,18 +334,9 @@ pub(super) fn host_search() -> Vec<String> {
     ResolvConf::parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default()).search
 }
 
-impl Shared {
-    /// Notes that the name in a query means different hosts in these projects.
-    fn note_ambiguous(&self, query: &[u8], projects: &[String]) {
-        let question = weft_dns::question(query).unwrap_or_default();
-        let name = question.split([' ', '.']).next().unwrap_or_default();
-        let cause = format!(
-            "Docker asked for the name {name} without saying for which of the projects {}, so \
-             it got no address",
-            projects.join(", ")
-        );
-        let fix = format!("add `dns: {RESOLVER}` to their services");
-        *lock(&self.ambiguity) = Some((Diagnosis::new(cause).advise(fix), Instant::now()));
+impl Drop for Dns {
+    fn drop(&mut self) {
+        self.shared.sandboxes.close();
     }
 }
 

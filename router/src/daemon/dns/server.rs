@@ -1,7 +1,7 @@
 //! The server's thread and its sockets.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU8;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -9,27 +9,29 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 use weft_api::diagnosis::Diagnosis;
 use weft_dns::{Decision, Query, failure};
 use weft_engine::Presence;
-use weft_layout::HOST_QUERY_PORT;
+use weft_layout::DNS_PORT;
 use weft_netio::udp::bind_by_source;
 use weft_server_limits::{Activity, DNS, Slots, accept};
 
 use super::clients::{Client, Clients};
 use super::forward::Forwarder;
-use super::{PORT, Shared, count, lock, resolved};
+use super::sandboxes::Sandbox;
+use super::{Shared, count, lock, resolved};
 use crate::daemon::random::random;
 
 /// The number of sockets for UDP on each address. A Pod that floods the server can delay the answers only for those that
 /// have the same socket.
 const UDP_SOCKETS: NonZeroU8 = NonZeroU8::new(16).expect("invariant: not zero");
 
-/// The time between two attempts to listen, for example because another name server uses the port.
+/// The time between two attempts to listen, for example because another program uses the port.
 const RETRY: Duration = Duration::from_secs(5);
 
 /// The maximum time for which a query for a name outside the mesh waits for its turn.
@@ -45,21 +47,34 @@ const CHILD_DELAY: Duration = Duration::from_millis(200);
 /// would delay the others by milliseconds.
 const POLL_INTERVAL: u32 = 4;
 
-/// The state of the server's tasks, which all run on one thread.
-struct Server {
+/// The limit of TCP connections, which several listeners can share.
+pub(super) type SharedSlots = Arc<tokio::sync::Mutex<Slots>>;
+
+/// The state of the tasks for the host's addresses, or for one container. All run on one thread.
+pub(super) struct Server {
     shared: Arc<Shared>,
-    /// The host's own addresses.
-    own: Vec<IpAddr>,
     clients: Mutex<Clients>,
-    forwarder: Forwarder,
+    place: Place,
+}
+
+/// The place where a server listens, with the source of its answers about other names.
+enum Place {
+    /// The host's own addresses.
+    Host(Vec<IpAddr>, Box<Forwarder>),
+    Container(Sandbox),
+}
+
+/// Returns the runtime for the server's thread.
+pub(super) fn runtime() -> io::Result<Runtime> {
+    tokio::runtime::Builder::new_current_thread().event_interval(POLL_INTERVAL).enable_all().build()
 }
 
 /// Starts the thread. It listens on the newest addresses from `wanted`, and ends when their sender is dropped.
-pub(super) fn start(shared: Arc<Shared>, wanted: watch::Receiver<Vec<IpAddr>>) -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .event_interval(POLL_INTERVAL)
-        .enable_all()
-        .build()?;
+pub(super) fn start(
+    runtime: Runtime,
+    shared: Arc<Shared>,
+    wanted: watch::Receiver<Vec<IpAddr>>,
+) -> io::Result<()> {
     let work = move || runtime.block_on(run(shared, wanted));
     std::thread::Builder::new().name("weft-dns".into()).spawn(work).map(drop)
 }
@@ -68,18 +83,15 @@ async fn run(shared: Arc<Shared>, mut wanted: watch::Receiver<Vec<IpAddr>>) {
     let mut routed = Vec::new();
     loop {
         let own = wanted.borrow_and_update().clone();
-        let server = Arc::new(Server {
-            shared: shared.clone(),
-            own: own.clone(),
-            clients: Mutex::default(),
-            forwarder: Forwarder::new(Path::new("/etc"), own.clone()),
-        });
+        let place =
+            Place::Host(own.clone(), Box::new(Forwarder::new(Path::new("/etc"), own.clone())));
+        let server = Arc::new(Server { shared: shared.clone(), clients: Mutex::default(), place });
         let mut tasks = JoinSet::new();
-        let mut listening = listen(&server, &mut tasks).await;
+        let mut listening = listen(&server, &own, &mut tasks).await;
         if listening.is_err() {
             tasks.shutdown().await;
             sleep(CHILD_DELAY).await;
-            listening = listen(&server, &mut tasks).await;
+            listening = listen(&server, &own, &mut tasks).await;
         }
         let failed = listening.is_err();
         *lock(&shared.failure) = listening.err();
@@ -106,44 +118,33 @@ async fn run(shared: Arc<Shared>, mut wanted: watch::Receiver<Vec<IpAddr>>) {
 }
 
 /// Listens on all addresses of the host.
-async fn listen(server: &Arc<Server>, tasks: &mut JoinSet<()>) -> Result<(), Diagnosis> {
-    for address in &server.own {
-        let address = SocketAddr::new(*address, PORT);
+async fn listen(
+    server: &Arc<Server>,
+    own: &[IpAddr],
+    tasks: &mut JoinSet<()>,
+) -> Result<(), Diagnosis> {
+    for address in own {
+        let address = SocketAddr::new(*address, DNS_PORT);
         let bind = async {
             let udp = bind_by_source(address, UDP_SOCKETS)?.into_iter().map(UdpSocket::from_std);
             Ok((udp.collect::<io::Result<Vec<_>>>()?, TcpListener::bind(address).await?))
         };
         let (udp, tcp) = bind.await.map_err(|error: io::Error| {
             Diagnosis::new(format!("the DNS server for Pods cannot listen on {address}: {error}"))
-                .advise(
-                    "if another name server uses the port, let it listen on its own addresses only",
-                )
+                .advise("if another program uses the port, let it listen on its own addresses only")
                 .advise("set --dns off")
         })?;
         for socket in udp {
-            tasks.spawn(serve_udp(server.clone(), Arc::new(socket), false));
+            tasks.spawn(serve_udp(server.clone(), Arc::new(socket)));
         }
-        tasks.spawn(serve_tcp(server.clone(), tcp));
+        tasks.spawn(serve_tcp(server.clone(), tcp, Arc::new(Slots::new(&DNS).into())));
         info!(%address, "answering DNS queries");
-    }
-    let loopback = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()];
-    for address in loopback.into_iter().filter(|_| !server.own.is_empty()) {
-        match UdpSocket::bind((address, HOST_QUERY_PORT)).await {
-            Ok(socket) => drop(tasks.spawn(serve_udp(server.clone(), Arc::new(socket), true))),
-            // The host may lack IPv6. Pods get their answers in any case.
-            Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
-                debug!(%error, %address, "cannot listen")
-            }
-            Err(error) => {
-                warn!(%error, "containers of Docker may not find names on other hosts: free UDP port {HOST_QUERY_PORT}")
-            }
-        }
     }
     Ok(())
 }
 
-/// Answers the queries at a socket. `is_for_host` is whether it gets the host's own, by redirection.
-async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>, is_for_host: bool) {
+/// Answers the queries at a socket.
+pub(super) async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>) {
     // Longer queries are malformed.
     let mut buffer = [0; 4096];
     // Queries that wait for other name servers. They end with this task.
@@ -158,7 +159,7 @@ async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>, is_for_host: boo
             }
         };
         while forwarded.try_join_next().is_some() {}
-        let Some(client) = server.admit(if is_for_host { None } else { Some(from.ip()) }) else {
+        let Some(client) = server.admit(from.ip()) else {
             continue;
         };
         let query = buffer.get(..length).unwrap_or_default();
@@ -166,8 +167,8 @@ async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>, is_for_host: boo
         match server.decide(client, from.ip(), query, true) {
             Reply::Now(answer) => drop(socket.try_send_to(&answer, from)),
             Reply::Never => {}
-            Reply::Later if forwarded.len() >= MAX_DELAYED => {}
-            reply @ (Reply::Forward | Reply::Later) => {
+            Reply::Later | Reply::UnlessNeighbour(_) if forwarded.len() >= MAX_DELAYED => {}
+            reply @ (Reply::Forward | Reply::Later | Reply::UnlessNeighbour(_)) => {
                 let (server, socket, query) = (server.clone(), socket.clone(), query.to_vec());
                 forwarded.spawn(async move {
                     if let Some(answer) =
@@ -181,15 +182,14 @@ async fn serve_udp(server: Arc<Server>, socket: Arc<UdpSocket>, is_for_host: boo
     }
 }
 
-async fn serve_tcp(server: Arc<Server>, listener: TcpListener) {
+pub(super) async fn serve_tcp(server: Arc<Server>, listener: TcpListener, slots: SharedSlots) {
     let mut connections = JoinSet::new();
-    let mut slots = Slots::new(&DNS);
     loop {
         while connections.try_join_next().is_some() {}
         let (stream, from) = accept(|| listener.accept()).await;
-        let Some(client) = server.admit(Some(from.ip())) else { continue };
+        let Some(client) = server.admit(from.ip()) else { continue };
         let Some(open) = server.open(client) else { continue };
-        let slot = slots.take().await;
+        let slot = slots.lock().await.take().await;
         let (server, activity) = (server.clone(), slot.activity());
         connections.spawn(slot.run(async move {
             let _ = server.serve_connection(client, from.ip(), stream, activity).await;
@@ -198,9 +198,16 @@ async fn serve_tcp(server: Arc<Server>, listener: TcpListener) {
     }
 }
 
+/// Returns whether a query is about a name without a dot.
+fn is_short(query: &[u8]) -> bool {
+    weft_dns::question(query).is_some_and(|it| !it.contains('.'))
+}
+
 /// The reply to a query.
 enum Reply {
     Now(Vec<u8>),
+    /// The answer, unless the container knows the name from another network.
+    UnlessNeighbour(Vec<u8>),
     Forward,
     /// The name may be among the records that are about to arrive.
     Later,
@@ -217,10 +224,17 @@ impl Drop for Open {
 }
 
 impl Server {
-    /// Returns the client with this address if it may send a query now. Without an address, it is the host.
-    fn admit(&self, from: Option<IpAddr>) -> Option<Client> {
-        let client =
-            from.map_or(Some(Client::Host), |from| Client::at(from, &self.shared.tables.load()))?;
+    /// Returns the server for a container.
+    pub(super) fn inside(shared: Arc<Shared>, sandbox: Sandbox) -> Self {
+        Self { shared, clients: Mutex::default(), place: Place::Container(sandbox) }
+    }
+
+    /// Returns the client with this address if it may send a query now.
+    fn admit(&self, from: IpAddr) -> Option<Client> {
+        let client = match &self.place {
+            Place::Host(..) => Client::at(from, &self.shared.tables.load())?,
+            Place::Container(sandbox) => Client::Local(sandbox.address),
+        };
         let admitted = lock(&self.clients).admit(client, Instant::now());
         if !admitted {
             count(&self.shared.queries.too_many);
@@ -241,54 +255,57 @@ impl Server {
             count(&self.shared.queries.refused);
             failure(message, true).map_or(Reply::Never, Reply::Now)
         };
-        if lock(&self.shared.denied).contains(&from) {
-            return refuse();
-        }
-        let (is_behind, directory) =
-            (*self.shared.is_behind.borrow(), self.shared.directory.load());
-        let local = lock(&self.shared.local);
-        let namespaces = match client {
-            Client::Host => &local.projects[..],
-            Client::Local(_) | Client::Peer(_) | Client::Outside => {
-                local.namespaces.get(&from).map(std::slice::from_ref).unwrap_or_default()
+        let decision = match &self.place {
+            Place::Host(..) if lock(&self.shared.denied).contains(&from) => return refuse(),
+            Place::Host(..) => self.look_up(from, message, udp, false),
+            // Docker would not answer it either.
+            Place::Container(_) if failure(message, false).is_none() => Decision::Ignore,
+            Place::Container(_) if !lock(&self.shared.names).is_asked_for(message) => {
+                Decision::Forward
+            }
+            Place::Container(sandbox) => {
+                self.look_up(sandbox.address, message, udp, is_short(message))
             }
         };
-        let query =
-            Query { message, client: from, namespaces, udp, seed: u64::from_ne_bytes(random()) };
-        let names = lock(&self.shared.names);
-        let decide = |worst| {
-            names.decide(
-                query,
-                |it| directory.presence(it) <= worst,
-                |it| local.namespaces.contains_key(&it),
-            )
-        };
-        // A Pod whose node may only be restarting is better than none.
-        let decision = Some(decide(Presence::Alive)).filter(|it| !it.is_empty());
-        match decision.unwrap_or_else(|| decide(Presence::Missing)) {
-            decision if is_behind && decision.is_empty() => Reply::Later,
-            Decision::Answer(answer) => {
+        match (decision, &self.place) {
+            (decision, _) if *self.shared.is_behind.borrow() && decision.is_empty() => Reply::Later,
+            (Decision::Answer(answer), place) => {
                 count(&self.shared.queries.answered);
-                Reply::Now(answer)
+                match place {
+                    Place::Container(_) if is_short(message) => Reply::UnlessNeighbour(answer),
+                    _ => Reply::Now(answer),
+                }
             }
-            Decision::Ambiguous(answer) => {
-                count(&self.shared.queries.answered);
-                self.shared.note_ambiguous(message, namespaces);
-                Reply::Now(answer)
-            }
-            Decision::Ignore => Reply::Never,
+            (Decision::Ignore, _) => Reply::Never,
             // The host has name servers of its own. One of them may be what asks here, and would be asked again.
-            Decision::Forward
-                if matches!(client, Client::Peer(_) | Client::Outside)
-                    || client != Client::Host && self.own.contains(&from) =>
+            (Decision::Forward, Place::Host(own, _))
+                if !matches!(client, Client::Local(_)) || own.contains(&from) =>
             {
                 refuse()
             }
-            Decision::Forward => {
+            (Decision::Forward, _) => {
                 count(&self.shared.queries.forwarded);
                 Reply::Forward
             }
         }
+    }
+
+    /// Looks a name up for the client with an address. With `prefers_local`, Pods of this node come alone if there are any, as
+    /// from Docker's own resolver.
+    fn look_up(&self, client: IpAddr, message: &[u8], udp: bool, prefers_local: bool) -> Decision {
+        let (directory, local) = (self.shared.directory.load(), lock(&self.shared.local));
+        let namespace = local.get(&client).map(String::as_str);
+        let query = Query { message, client, namespace, udp, seed: u64::from_ne_bytes(random()) };
+        let names = lock(&self.shared.names);
+        let among = |is_wanted: &dyn Fn(IpAddr) -> bool| {
+            Some(names.decide(query, is_wanted)).filter(|it| !it.is_empty())
+        };
+        let found = prefers_local.then(|| among(&|it| local.contains_key(&it))).flatten();
+        let found = found.or_else(|| among(&|it| directory.presence(it) == Presence::Alive));
+        // A Pod whose node may only be restarting is better than none.
+        found.unwrap_or_else(|| {
+            names.decide(query, |it| directory.presence(it) <= Presence::Missing)
+        })
     }
 
     /// Waits for the answer that a reply stands for.
@@ -307,12 +324,18 @@ impl Server {
         }
         match reply {
             Reply::Now(answer) => Some(answer),
+            Reply::UnlessNeighbour(answer) => match &self.place {
+                Place::Container(it) if it.has_neighbour(query).await => {
+                    self.forward(client, query, udp).await
+                }
+                _ => Some(answer),
+            },
             Reply::Forward => self.forward(client, query, udp).await,
             Reply::Later | Reply::Never => None,
         }
     }
 
-    /// Asks the host's name servers. Returns `None` if the message is no query, or if the client must send it again later.
+    /// Asks the host's name servers, or Docker. Returns `None` if the message is no query, or if the client must send it again later.
     async fn forward(&self, client: Client, query: &[u8], udp: bool) -> Option<Vec<u8>> {
         let Some(turns) = lock(&self.clients).turns(client, Instant::now()) else {
             count(&self.shared.queries.too_many);
@@ -320,7 +343,11 @@ impl Server {
         };
         // Clients give up after some seconds.
         let _turn = timeout(MAX_WAIT, turns.acquire()).await.ok()?;
-        self.forwarder.ask(query, udp).await.or_else(|| failure(query, false))
+        let answer = match &self.place {
+            Place::Host(_, forwarder) => forwarder.ask(query, udp).await,
+            Place::Container(sandbox) => sandbox.ask(query, udp).await,
+        };
+        answer.or_else(|| failure(query, false))
     }
 
     async fn serve_connection(
@@ -335,7 +362,7 @@ impl Server {
             let mut query = vec![0; length.into()];
             stream.read_exact(&mut query).await?;
             activity.busy();
-            if self.admit(Some(from)).is_none() {
+            if self.admit(from).is_none() {
                 return Ok(());
             }
             let reply = self.decide(client, from, &query, false);

@@ -15,12 +15,10 @@ use futures_util::StreamExt;
 use futures_util::future::Either;
 use futures_util::stream::FuturesUnordered;
 use nix::net::if_::if_nametoindex;
-use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, sleep_until, timeout};
 use weft_dns::{ResolvConf, has_records, is_answer, is_failure};
-use weft_layout::FORWARDER_PRIORITY;
 
 use super::lock;
 use super::watched::Watched;
@@ -127,7 +125,7 @@ impl Upstreams {
                 if udp && !conf.uses_tcp {
                     ask_udp(server, &query, conf.timeout).await
                 } else {
-                    ask_tcp(server, &query).await
+                    exchange_tcp(TcpStream::connect(server).await?, &query).await
                 }
             };
             timeout(limit, answer).await.ok()?.ok()
@@ -164,12 +162,19 @@ fn socket_address(address: IpAddr, interface: Option<&str>) -> SocketAddr {
     }
 }
 
-/// Repeats a query until the answer arrives.
 async fn ask_udp(server: SocketAddr, query: &[u8], interval: Duration) -> io::Result<Vec<u8>> {
     let any: IpAddr =
         if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).await?;
-    setsockopt(&socket, sockopt::Priority, &FORWARDER_PRIORITY.cast_signed())?;
+    exchange_udp(UdpSocket::bind((any, 0)).await?, server, query, interval).await
+}
+
+/// Repeats a query until the answer arrives.
+pub(super) async fn exchange_udp(
+    socket: UdpSocket,
+    server: SocketAddr,
+    query: &[u8],
+    interval: Duration,
+) -> io::Result<Vec<u8>> {
     socket.connect(server).await?;
     let mut repeats = tokio::time::interval(interval);
     let mut answer = Vec::with_capacity(usize::from(u16::MAX));
@@ -188,8 +193,7 @@ async fn ask_udp(server: SocketAddr, query: &[u8], interval: Duration) -> io::Re
     }
 }
 
-async fn ask_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(server).await?;
+pub(super) async fn exchange_tcp(mut stream: TcpStream, query: &[u8]) -> io::Result<Vec<u8>> {
     let length = u16::try_from(query.len()).map_err(io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes(), query].concat()).await?;
     let mut answer = vec![0; stream.read_u16().await?.into()];

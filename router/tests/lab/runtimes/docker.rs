@@ -16,7 +16,7 @@ fn docker_behaves_as_its_users_expect() {
     // The host has a route to the mesh's range now, for which Docker would reject the pool.
     machines.sh(1, &format!("weft expose; weft hide --keep-address; {CREATE} weft; weft check | grep 'docker .*uses Weft on weft'"));
     machines.sh(2, &format!("{CREATE} weft"));
-    for part in [addresses, ports, labels, names, bad_input, failures] {
+    for part in [addresses, ports, labels, names, resolver, bad_input, failures] {
         part(&machines);
         for host in [1, 2] {
             machines.sh(host, "docker ps -aq | xargs -r docker rm -f");
@@ -150,16 +150,86 @@ fn names(machines: &Machines) {
         "docker exec shop-app-1 wget -T 5 -qO- near/passwd; docker exec shop-app-1 ping -c 1 host2",
     );
 
-    // Docker asks from the host, because that has systemd-resolved.
+    // Each container gets the database of its own project, although Docker would ask from the host.
     up(1, "my_wiki", "app", "");
-    machines.refused(1, "docker exec shop-app-1 ping -c 1 db", "bad address");
-    machines.until(1, "weft status | grep -F 'dns: 169.254.0.53'");
-    for project in ["shop", "my_wiki"] {
-        up(1, project, "app", "dns: 169.254.0.53");
-        await_db(project, "db");
-    }
+    ["shop", "my_wiki"].into_iter().for_each(|project| await_db(project, "db"));
+    up(1, "test", "app", "");
+    Promise::Isolation
+        .check(|| machines.refused(1, "docker exec test-app-1 ping -c 1 db", "bad address"));
+    up(1, "my_wiki", "app", "dns: 169.254.0.53");
+    await_db("my_wiki", "db");
     machines.refused(1, "weft ping db", "may mean my-wiki/my_wiki-db-1 or shop/shop-db-1");
     (1..=2).for_each(|host| drop(machines.sh(host, "docker ps -aq | xargs docker rm -f")));
+}
+
+/// Checks which queries Weft answers, and what becomes of them without the daemon. `ask` prints the response code and the number of
+/// answers, for a query from the network namespace of a container.
+fn resolver(machines: &Machines) {
+    const ASK: &str = r#"ask() { local n=$2 prefix=
+            [ "${3:-UDP}" = UDP ] || prefix='\0\'$(printf %o $((${#n} + 18)))
+            printf "$prefix"'\0\1\1\0\0\1\0\0\0\0\0\0\'$(printf %o ${#n})$n'\0\0\1\0\1' |
+            nsenter -n -t $(docker inspect -f {{.State.Pid}} $1) socat -t 1 - "${3:-UDP}:127.0.0.11:53" |
+            od -An -v -tu1 -w512 -j $((${#prefix} ? 2 : 0)) | awk '{ print $4 % 16, $8 }'; }
+    "#;
+    let await_reply = |query: &str, expected: &str| {
+        machines.until(1, &format!("{ASK} ask {query} | grep -x '{expected}'"))
+    };
+    // The host's name server denies every name.
+    machines.sh(
+        1,
+        r#"ip address add 192.0.2.53 dev lo
+        cat >/run/deny <<'END'
+query=$(dd bs=512 count=1 status=none | od -An -v -to1 -w512 | sed 's/ /\\/g')
+printf "${query:0:8}\201\203${query:16}"
+END
+        systemd-run -u deny socat UDP-RECVFROM:53,bind=192.0.2.53,fork 'EXEC:bash /run/deny'"#,
+    );
+    let run = |host, name: &str, more: &str| {
+        machines.sh(host, &format!("docker run -d --name {name} --dns 192.0.2.53 {more} {SERVER}"))
+    };
+    for (host, name) in [(2, "far"), (2, "twin"), (1, "client"), (1, "local")] {
+        run(host, name, "--network weft");
+    }
+    run(1, "twin", "--network plain");
+    machines.sh(1, "weft wait");
+    for (query, expected) in [
+        ("client far", "0 1"),
+        ("client far TCP", "0 1"),
+        ("client nothing", "3 0"),
+        ("twin far", "3 0"),
+    ] {
+        await_reply(query, expected);
+    }
+    // Docker 26 creates the namespace only after its last call of the driver.
+    machines.sh(
+        1,
+        &format!(
+            "for i in 1 2 3 4 5; do {ONCE} busybox nslookup -type=a far | grep -F {}; done",
+            machines.address(2, "far")
+        ),
+    );
+    machines.refused(1, "getent -s dns hosts far || { echo unknown; false; }", "unknown");
+
+    // A name on another network of the container comes first. Over TCP, that answer is Docker's too.
+    machines.sh(1, "docker network connect plain client; docker exec client ping -c 1 twin | grep -F '(172.'; docker exec client ping -c 1 far");
+    await_reply("client twin TCP", "0 1");
+
+    // Without the daemon, Docker answers alone, but denies no name that the mesh may have.
+    machines.sh(1, "systemctl kill -s KILL weft; systemctl stop weft");
+    await_reply("client local", "0 1");
+    await_reply("client far", "2 0");
+    machines.sh(1, "systemctl start weft");
+    await_reply("client far", "0 1");
+    await_reply("client nothing", "3 0");
+
+    machines.sh(1, "pkill -f 'weft open-socket[s]'");
+    await_reply("client nothing", "2 0");
+    await_reply("client local", "0 1");
+    machines.until(1, "weft status | grep 'open-sockets. has ended'");
+    machines.sh(1, "systemctl restart weft");
+    await_reply("client far", "0 1");
+    machines.sh(1, "docker network disconnect weft client");
+    await_reply("client far", "3 0");
 }
 
 fn bad_input(machines: &Machines) {

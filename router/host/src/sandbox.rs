@@ -1,0 +1,253 @@
+//! The nftables tables in the network namespace of a Docker container.
+//!
+//! `weft_dns` leads its DNS queries to other ports than those of Docker's resolver. It belongs to its netlink socket, so the kernel
+//! deletes it when the daemon ends. Its rules keep no state, so the very next query goes to Docker again.
+//!
+//! `weft_dns_down` stays. It turns Docker's denials of the mesh's names into failures, which clients do not cache.
+//!
+//! The program `nft` could neither enter the namespace nor keep the socket.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr};
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use ipnet::IpNet;
+use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::address::AddressMessage;
+use nix::errno::Errno;
+use nix::libc::{NF_INET_LOCAL_OUT, NFPROTO_IPV4};
+use nix::sys::socket::{MsgFlags, recv, send};
+use rtnetlink::packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use weft_wiring::messages::address_of;
+
+use crate::netfilter::expressions::{Field, go_to, has, has_bits, lacks, number, untrack, write};
+use crate::netfilter::netlink::{CREATE, Request, first_error, name};
+use crate::netfilter::objects::{CHAIN_NAME, RULE_CHAIN, RULE_EXPRESSIONS, TABLE};
+use crate::netfilter::transaction::framed;
+
+/// The address of Docker's resolver in each container.
+pub const DOCKER_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+
+/// The source address from which queries reach Docker's resolver all the same.
+pub const RELAY: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 67);
+
+/// The tables, each with the priority of its chain. Both come before connection tracking.
+const REDIRECTING: (&str, i32) = ("weft_dns", -450);
+const STAYING: (&str, i32) = ("weft_dns_down", -460);
+
+const OUTPUT: &str = "output";
+
+/// Messages, attributes and values of `linux/netfilter/nf_tables.h`.
+const NEW_TABLE: u8 = 0;
+const DELETE_TABLE: u8 = 2;
+const NEW_CHAIN: u8 = 3;
+const NEW_RULE: u8 = 6;
+const APPEND: u16 = 0x800;
+const TABLE_FLAGS: u16 = 2;
+const OWNER: u32 = 2;
+const CHAIN_HOOK: u16 = 4;
+const CHAIN_TYPE: u16 = 7;
+
+/// The fields of IPv4, and those of UDP and TCP.
+const PROTOCOL: Field = Field::Network(9);
+const SOURCE: Field = Field::Network(12);
+const DESTINATION: Field = Field::Network(16);
+const SOURCE_PORT: Field = Field::Transport(0);
+const DESTINATION_PORT: Field = Field::Transport(2);
+
+/// The protocols, each with the position of its checksum.
+const UDP: (u8, u32) = (17, 6);
+const TCP: (u8, u32) = (6, 16);
+
+/// The flags of a DNS message over UDP, and the position of the name in its question.
+const FLAGS: Field = Field::Transport(10);
+const NAME: u32 = 20;
+
+/// The maximum length of a label, and of the labels before the domain that is recognised, in bytes.
+const MAX_LABEL: u8 = 63;
+const MAX_PREFIX: u32 = 128;
+
+/// The number of bytes that one expression can compare.
+const MAX_COMPARED: usize = 16;
+
+/// The tables in one namespace. Dropping it deletes `weft_dns`, which takes some milliseconds.
+#[derive(Debug)]
+pub struct Redirection {
+    socket: OwnedFd,
+    /// Whether the table belongs to the socket. That needs Linux 5.12.
+    is_owned: bool,
+}
+
+impl Redirection {
+    /// Leads the queries for [`DOCKER_RESOLVER`] to these ports of the same address. `socket` is one for netfilter in the
+    /// namespace, and `domain` is the mesh's.
+    ///
+    /// # Errors
+    /// The kernel refused, for example because an earlier daemon still has the table.
+    pub fn install(socket: OwnedFd, [udp, tcp]: [u16; 2], domain: &str) -> io::Result<Self> {
+        let install =
+            |flags| commit(&socket, [redirecting(flags, udp, tcp), staying(udp, domain)].concat());
+        let is_owned = match install(OWNER) {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported
+                ) =>
+            {
+                install(0).map(|()| false)
+            }
+            outcome => outcome.map(|()| true),
+        }?;
+        Ok(Self { socket, is_owned })
+    }
+
+    /// Deletes both tables, because the container has left the mesh.
+    pub fn remove(self) {
+        // The container may have deleted it.
+        let _ = commit(&self.socket, deletion(STAYING.0));
+    }
+}
+
+impl Drop for Redirection {
+    fn drop(&mut self) {
+        if !self.is_owned {
+            let _ = commit(&self.socket, deletion(REDIRECTING.0));
+        }
+    }
+}
+
+/// Deletes the tables that a daemon has left in the namespace of this thread.
+///
+/// # Errors
+/// The kernel refused.
+pub fn remove_tables() -> io::Result<()> {
+    let socket = netlink_sys::Socket::new(netlink_sys::constants::NETLINK_NETFILTER)?;
+    commit(&socket, [deletion(REDIRECTING.0), deletion(STAYING.0)].concat())
+}
+
+/// Returns the requests for this table:
+///
+/// ```text
+/// ip daddr 127.0.0.11 ip saddr != RELAY udp dport 53 notrack udp dport set PORT
+/// ip saddr 127.0.0.11 ip daddr != RELAY udp sport PORT notrack udp sport set 53
+/// ```
+fn redirecting(flags: u32, udp: u16, tcp: u16) -> Vec<Request> {
+    let mut batch = creation(REDIRECTING, flags);
+    for ((protocol, checksum), port) in [(UDP, udp), (TCP, tcp)] {
+        let query = ([DESTINATION, SOURCE, DESTINATION_PORT], [53, port]);
+        for ([server, client, field], [old, new]) in
+            [query, ([SOURCE, DESTINATION, SOURCE_PORT], [port, 53])]
+        {
+            let expressions = [
+                has(PROTOCOL, &[protocol]),
+                has(server, &DOCKER_RESOLVER.octets()),
+                lacks(client, &RELAY.octets()),
+                has(field, &old.to_be_bytes()),
+                untrack(),
+                write(field, &new.to_be_bytes(), checksum),
+            ];
+            batch.push(rule(REDIRECTING.0, OUTPUT, &expressions));
+        }
+    }
+    batch
+}
+
+/// Returns the requests for the table that changes Docker's NXDOMAIN to SERVFAIL, for names without a dot and names in the
+/// domain. `own` is the port from which Weft answers.
+fn staying(own: u16, domain: &str) -> Vec<Request> {
+    let (table, mut batch) = (STAYING.0, creation(STAYING, 0));
+    batch.extend(
+        ["denial", "failure"]
+            .map(|it| request(table, NEW_CHAIN, CREATE).attribute(CHAIN_NAME, &name(it))),
+    );
+    let is_denial = [
+        has(PROTOCOL, &[UDP.0]),
+        has(SOURCE, &DOCKER_RESOLVER.octets()),
+        lacks(DESTINATION, &RELAY.octets()),
+        lacks(SOURCE_PORT, &own.to_be_bytes()),
+        has_bits(FLAGS, &[0x80, 0x0f], &[0x80, 3]),
+        go_to("denial"),
+    ];
+    batch.extend([
+        rule(table, OUTPUT, &is_denial),
+        rule(table, "failure", &[write(FLAGS, &[0x81, 0x82], UDP.1)]),
+    ]);
+    // A name is a list of labels, each after its length, and ends with a zero.
+    let name_has = |at, bytes: &[u8]| has(Field::Transport(NAME + at), bytes);
+    let single = (1..=MAX_LABEL)
+        .map(|len| [name_has(0, &[len]), name_has(1 + u32::from(len), &[0])].concat());
+    let labels = domain
+        .split('.')
+        .flat_map(|label| u8::try_from(label.len()).into_iter().chain(label.bytes()));
+    let whole: Vec<u8> = labels.chain([0]).collect();
+    let (skipped, end) = whole.split_at(whole.len().saturating_sub(MAX_COMPARED));
+    let skipped = u32::try_from(skipped.len()).unwrap_or(0);
+    let in_domain = (2..=MAX_PREFIX).map(|at| name_has(at + skipped, end));
+    batch.extend(
+        single
+            .chain(in_domain)
+            .map(|condition| rule(table, "denial", &[condition, go_to("failure")])),
+    );
+    batch
+}
+
+fn request(table: &str, message: u8, flags: u16) -> Request {
+    Request::tables(message, flags, NFPROTO_IPV4.to_le_bytes()[0]).attribute(TABLE, &name(table))
+}
+
+/// Returns the requests that delete a table if it exists.
+fn deletion(table: &str) -> Vec<Request> {
+    vec![request(table, NEW_TABLE, CREATE), request(table, DELETE_TABLE, 0)]
+}
+
+/// Returns the requests that replace a table with one that has an empty chain for output.
+fn creation((table, priority): (&str, i32), flags: u32) -> Vec<Request> {
+    let hook = [number(1, NF_INET_LOCAL_OUT.cast_unsigned()), number(2, priority.cast_unsigned())];
+    let chain = request(table, NEW_CHAIN, CREATE).attribute(CHAIN_NAME, &name(OUTPUT));
+    let mut batch = deletion(table);
+    batch.push(request(table, NEW_TABLE, CREATE).attribute(TABLE_FLAGS, &flags.to_be_bytes()));
+    batch.push(chain.nested(CHAIN_HOOK, &hook.concat()).attribute(CHAIN_TYPE, &name("filter")));
+    batch
+}
+
+fn rule(table: &str, chain: &str, expressions: &[Vec<u8>]) -> Request {
+    let rule = request(table, NEW_RULE, CREATE | APPEND).attribute(RULE_CHAIN, &name(chain));
+    rule.nested(RULE_EXPRESSIONS, &expressions.concat())
+}
+
+/// Executes a batch. When it is sent, the kernel has queued its errors, as far as they fit.
+fn commit(socket: &impl AsRawFd, batch: Vec<Request>) -> io::Result<()> {
+    let bytes: Vec<u8> = framed(batch).iter().flat_map(Request::bytes).collect();
+    send(socket.as_raw_fd(), &bytes, MsgFlags::empty())?;
+    let (mut reply, mut error) = ([0; 4096], None);
+    loop {
+        match recv(socket.as_raw_fd(), &mut reply, MsgFlags::MSG_DONTWAIT) {
+            Ok(len) => error = error.or(first_error(reply.get(..len).unwrap_or_default())),
+            Err(Errno::ENOBUFS) => {}
+            Err(_) => return error.map_or(Ok(()), Err),
+        }
+    }
+}
+
+/// Returns the IPv4 addresses with their prefixes, except those for loopback. `socket` is one for routes in the namespace.
+///
+/// # Errors
+/// The kernel does not answer.
+pub fn addresses(socket: &impl AsRawFd) -> io::Result<Vec<IpNet>> {
+    let mut message = AddressMessage::default();
+    message.header.family = netlink_packet_route::AddressFamily::Inet;
+    let request =
+        crate::dump::encode(RouteNetlinkMessage::GetAddress(message), NLM_F_REQUEST | NLM_F_DUMP);
+    send(socket.as_raw_fd(), &request, MsgFlags::empty())?;
+    let (mut reply, mut found) = (vec![0; crate::dump::MAX_DATAGRAM], Vec::new());
+    while let Ok(len) = recv(socket.as_raw_fd(), &mut reply, MsgFlags::MSG_DONTWAIT) {
+        for NetlinkMessage { payload, .. } in
+            crate::dump::decode(reply.get(..len).unwrap_or_default())
+        {
+            if let NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewAddress(it)) = payload {
+                found.extend(address_of(&it).filter(|it| !IpAddr::is_loopback(&it.addr())));
+            }
+        }
+    }
+    Ok(found)
+}
