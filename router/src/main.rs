@@ -34,11 +34,19 @@ impl Local for Daemon {
 
     fn uninstall<'a>(
         &self,
-        data_dir: Option<&'a Path>,
-        bridge: &'a str,
+        config: &'a Config,
+        keeps_data: bool,
         force: bool,
     ) -> LocalBoxFuture<'a, Result<Vec<String>, String>> {
-        Box::pin(daemon::uninstall(data_dir, bridge, force))
+        Box::pin(daemon::uninstall(config, keeps_data, force))
+    }
+
+    fn load_modules(&self) {
+        weft_host::bridge_filter::load();
+    }
+
+    fn open_sockets(&self) -> std::io::Result<()> {
+        weft_netio::opener::serve()
     }
 
     fn check_host<'a>(&self, host: &'a HostSettings) -> LocalBoxFuture<'a, Vec<Check>> {

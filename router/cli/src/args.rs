@@ -226,6 +226,12 @@ pub(super) enum Command {
         /// The shell
         shell: Shell,
     },
+    /// Load the kernel modules that the daemon needs
+    #[command(hide = true)]
+    LoadModules,
+    /// Open sockets in the network namespaces of containers for the daemon that has started this command
+    #[command(hide = true)]
+    OpenSockets,
     /// Write the man pages of all commands into a directory
     #[command(hide = true)]
     ManPages {

@@ -197,6 +197,13 @@ fn dispatch(cli: Cli, local: &dyn Local) -> Result<(), Failure> {
             clap_complete::generate(shell, &mut Cli::command(), "weft", &mut script);
             output::print_bytes(&script)
         }
+        Command::LoadModules => {
+            local.load_modules();
+            Ok(())
+        }
+        Command::OpenSockets => local.open_sockets().map_err(|error| {
+            Failure::Failed(format!("only the daemon can use this command: {error}"))
+        }),
         Command::ManPages { dir } => {
             clap_mangen::generate_to(Cli::command(), &dir).map_err(|error| {
                 Failure::Failed(format!("cannot write to {}: {error}", dir.display()))

@@ -26,10 +26,16 @@ pub trait Local {
     /// Removes interfaces, rules and state of a daemon that has ended. Returns what it has removed.
     fn uninstall<'a>(
         &self,
-        data_dir: Option<&'a Path>,
-        bridge: &'a str,
+        config: &'a Config,
+        keeps_data: bool,
         force: bool,
     ) -> LocalBoxFuture<'a, Result<Vec<String>, String>>;
+
+    /// Loads the kernel modules, which the daemon's sandbox forbids.
+    fn load_modules(&self);
+
+    /// Works as the daemon's child process, which opens sockets in the network namespaces of containers.
+    fn open_sockets(&self) -> std::io::Result<()>;
 
     /// Checks whether this host can run Weft. Changes nothing.
     fn check_host<'a>(&self, host: &'a HostSettings) -> LocalBoxFuture<'a, Vec<Check>>;

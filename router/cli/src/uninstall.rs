@@ -13,8 +13,7 @@ pub(super) fn uninstall(args: &UninstallArgs, local: &dyn Local) -> Result<(), F
         _ => None,
     };
     let config = Config::settings(&sources(&flags))?;
-    let removal =
-        local.uninstall((!args.keep_data).then_some(&config.data_dir), &config.bridge, args.force);
+    let removal = local.uninstall(&config, args.keep_data, args.force);
     let removed = block_on(async { removal.await.map_err(Failure::Failed) })?;
     let lines =
         removed.iter().map(|what| format!("removed {what}")).chain(setup_cni::remove(&args.dirs)?);

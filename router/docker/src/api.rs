@@ -5,7 +5,7 @@
 //! [`Docker::inspect`] waits for it.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -120,6 +120,9 @@ pub(crate) struct RestartPolicy {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct NetworkSettings {
+    /// The path of the network namespace.
+    #[serde(default)]
+    pub(crate) sandbox_key: PathBuf,
     #[serde(default, deserialize_with = "or_default")]
     pub(crate) networks: BTreeMap<String, Membership>,
 }
@@ -153,7 +156,11 @@ impl Docker {
 
     /// Sends a request, and waits for its answer however long that takes.
     async fn send(&self, method: Method, path: &str) -> Outcome<Vec<u8>> {
-        let response = self.0.exchange(method, path, Default::default()).await;
+        self.send_with(method, path, String::new()).await
+    }
+
+    async fn send_with(&self, method: Method, path: &str, body: String) -> Outcome<Vec<u8>> {
+        let response = self.0.exchange(method, path, body.into()).await;
         let (status, body) = response.map_err(|_| self.no_answer())?;
         if status.is_client_error() || status.is_server_error() {
             let body = String::from_utf8_lossy(&body);
@@ -217,6 +224,20 @@ impl Docker {
     /// Returns the details of a container, as soon as Docker does not hold its lock.
     pub(crate) async fn inspect(&self, id: &str) -> Outcome<Details> {
         self.get(&format!("/containers/{id}/json")).await
+    }
+
+    /// Removes a network. Its running containers lose it, and so can be stopped without the driver.
+    /// Returns the paths of their network namespaces.
+    pub(crate) async fn remove_network(&self, network: &Network) -> Outcome<Vec<PathBuf>> {
+        let (path, mut sandboxes) = (format!("/networks/{}", network.id), Vec::new());
+        for endpoint in self.network(&network.id).await?.containers.into_values() {
+            // The endpoint may have outlived its container.
+            let details = self.inspect(&endpoint.name).await;
+            sandboxes.extend(details.map(|it| it.network_settings.sandbox_key));
+            let body = json!({"Container": endpoint.name, "Force": true}).to_string();
+            self.send_with(Method::POST, &format!("{path}/disconnect"), body).await?;
+        }
+        self.send(Method::DELETE, &path).await.map(|_| sandboxes)
     }
 
     pub(crate) async fn start(&self, id: &str) -> Outcome<()> {

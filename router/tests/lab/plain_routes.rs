@@ -112,7 +112,7 @@ fn plain_routes_return_after_changes_of_the_hosts() {
 }
 
 #[test]
-fn purge_of_the_package_removes_what_a_killed_daemon_left() {
+fn removal_of_the_package_removes_what_a_killed_daemon_left_despite_invalid_settings() {
     let lab = Lab::pair("plainpurge", &TRUST);
     await_transport(&lab, "route");
     lab.ok(["kill", "1", "-9"]);
@@ -120,9 +120,11 @@ fn purge_of_the_package_removes_what_a_killed_daemon_left() {
     assert!(left().contains("weft_routes"), "{}", left());
     // The script must not see this machine's own settings, data and systemd. It is opened first, because the checkout
     // may be in one of these directories.
-    let hide = r#"exec <"$0"; for dir in /etc /var/lib /run; do mount -t tmpfs none $dir; done; sh -s purge"#;
-    let script = repository().join("deploy/package/postrm").display().to_string();
-    let purge = lab.exec(1, &["unshare", "--mount", "sh", "-ec", hide, &script]);
+    let hide = r#"exec <"$0"; for dir in /etc /opt /var/lib /run; do mount -t tmpfs none $dir; done
+        mkdir /etc/weft; echo 'port = "none"' >/etc/weft/weft.toml; PATH=$1:$PATH sh -s remove"#;
+    let script = repository().join("deploy/package/prerm").display().to_string();
+    let programs = crate::harness::binaries().display().to_string();
+    let purge = lab.exec(1, &["unshare", "--mount", "sh", "-ec", hide, &script, &programs]);
     assert_eq!(purge.code, 0, "{purge:?}");
     assert!(!left().contains("weft"), "{}", left());
 }

@@ -67,7 +67,7 @@ pub(crate) struct SetupCniArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct UninstallArgs {
-    /// Disconnect the attached Pods
+    /// Disconnect the attached Pods, and remove Docker's networks of Weft
     #[arg(long)]
     pub(crate) force: bool,
     /// Keep the data directory, so that the node can start again
