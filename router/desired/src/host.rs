@@ -27,8 +27,10 @@ pub struct HostState {
     pub published: Option<Vec<(PublishedPort, IpAddr)>>,
     /// Whether the host's firewall must let Pods reach other networks, and let other networks reach published ports.
     pub opens_firewall: bool,
-    /// The domain of the mesh, if the resolvers of container runtimes must find its names.
-    pub redirected_domain: Option<String>,
+    /// Whether the DNS server answers at the host's addresses.
+    pub serves_dns: bool,
+    /// Whether the host is a node of Kubernetes, whose Services can lead from one of its interfaces to another.
+    pub has_services: bool,
 }
 
 /// A port to disconnect from the bridge.

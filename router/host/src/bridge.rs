@@ -6,7 +6,7 @@ use weft_layout::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::tap::Tap;
 use weft_wiring::messages::{controller_of, mac_of, mtu_of, name_of};
 
-use crate::interface::{Interface, Role, is_bridge, subject};
+use crate::interface::{Interface, Role, is_bridge, is_unfiltered, subject};
 use crate::repairs::Repairs;
 use crate::{HostError, is_own_port, link, ports_of};
 
@@ -70,6 +70,11 @@ impl Bridge {
 
     pub(crate) fn handle(&self) -> &Handle {
         &self.handle
+    }
+
+    /// Returns whether the bridge exists, and its packets may bypass connection tracking.
+    pub(crate) async fn is_unfiltered(&self) -> Result<bool, HostError> {
+        Ok(link(&self.handle, &self.name).await?.is_some_and(|it| is_unfiltered(&it)))
     }
 
     /// Creates or corrects the bridge. Returns whether it had to be changed.
@@ -144,7 +149,7 @@ impl Bridge {
 pub enum Kept {
     /// Everything, because Pods may be attached.
     ForPods,
-    /// Everything but the rules in the host's own firewall, because the host has an address in the mesh.
+    /// Everything but forwarding and the rules in the host's own firewall, because the host has an address in the mesh.
     ForHost,
     /// The bridge is removed, and all rules go too.
     Nothing,

@@ -18,6 +18,7 @@ use weft_netio::tap::Tap;
 
 use crate::announce::announce;
 use crate::changes::Change;
+use crate::forwarding::{self, Forwarding};
 use crate::interface::subject;
 use crate::kernel_paths::KernelPaths;
 use crate::networks::{NetworkRoutes, guard_range};
@@ -68,6 +69,13 @@ pub struct DesiredHost {
     addresses: Vec<IpNet>,
     /// Whether `rp_filter` was strict at the last check.
     is_strict: bool,
+    /// The state of forwarding after the last round, and the host's switches for it at the last check.
+    forwarding: Forwarding,
+    switches: [Option<i64>; 2],
+    /// Whether the sysctls of an interface may have changed since the last round.
+    has_new_sysctls: bool,
+    /// Whether the bridge has lacked the options for connection tracking, and its flows have not been adapted since.
+    was_unfiltered: bool,
     networks: NetworkRoutes,
     /// The error of the last update of these routes, if it failed.
     networks_failure: Option<Diagnosis>,
@@ -104,6 +112,10 @@ impl DesiredHost {
             host_token: None,
             addresses: Vec::new(),
             is_strict: false,
+            forwarding: Forwarding::default(),
+            switches: forwarding::switches(),
+            has_new_sysctls: false,
+            was_unfiltered: false,
             networks: NetworkRoutes::default(),
             networks_failure: None,
             ports: Ports::default(),
@@ -193,11 +205,18 @@ impl DesiredHost {
         self.kernel_paths.iter_mut().for_each(KernelPaths::invalidate_devices);
     }
 
-    /// Checks the sysctls. Returns whether `rp_filter` has changed: new connections then need a round at once.
+    /// Notes that the sysctls of an interface may have changed.
+    pub(crate) fn notice_sysctls(&mut self) {
+        self.has_new_sysctls = true;
+    }
+
+    /// Checks the sysctls of the whole host. Returns whether one has changed: new connections then need a round at once.
     pub(crate) fn check_sysctls(&mut self) -> bool {
         let has_changed =
             std::mem::replace(&mut self.is_strict, is_rp_filter_strict()) != self.is_strict;
-        self.is_stale |= has_changed || !addresses::is_forwarding(&self.addresses);
+        let has_changed = has_changed
+            | (std::mem::replace(&mut self.switches, forwarding::switches()) != self.switches);
+        self.is_stale |= has_changed;
         has_changed
     }
 
@@ -218,10 +237,15 @@ impl DesiredHost {
             self.disconnect = result.is_err().then_some((token, ports));
             events.push(HostEvent::Disconnected { token, result });
         }
+        if std::mem::take(&mut self.has_new_sysctls) {
+            self.is_stale |= Forwarding::read(&self.addresses) != self.forwarding;
+        }
         if self.is_stale || self.networks_failure.is_some() {
             let result = self.reconcile_host(tables).await.map_err(|error| error.diagnosis());
             // Pods reach each other without these routes, so the node stays ready.
-            let routed = self.networks.reconcile(&self.bridge, &self.ranges, self.is_strict).await;
+            let has_address = self.host.as_ref().is_none_or(|host| !host.addresses.is_empty());
+            let ranges = if has_address { &self.ranges[..] } else { &[] };
+            let routed = self.networks.reconcile(&self.bridge, ranges, self.is_strict).await;
             if matches!(routed, Ok(true)) {
                 // This fails only when the daemon stops.
                 let _ = tables.end_rerouted_flows().await;
@@ -244,6 +268,7 @@ impl DesiredHost {
         let repaired = self.repairs.end_round().filter(|_| self.failure.is_none());
         let warnings = damaged
             .chain(Code::NetworkDown.each(self.networks_failure.clone()))
+            .chain(self.networks.conflicts().map(|it| Code::RouteConflict.with(it)))
             .chain(Code::HostRepaired.each(repaired))
             .collect();
         let problems = HostProblems { failure: self.failure.clone(), warnings };
@@ -256,6 +281,7 @@ impl DesiredHost {
 
     /// Creates or corrects the bridge and the TAPs.
     async fn reconcile_devices(&mut self) -> Result<(), HostError> {
+        self.was_unfiltered |= self.bridge.is_unfiltered().await?;
         if self.bridge.ensure(&mut self.repairs).await? {
             self.ports.invalidate_all(false);
             self.kernel_paths.iter_mut().for_each(KernelPaths::retry_now);
@@ -270,16 +296,25 @@ impl DesiredHost {
 
     async fn reconcile_host(&mut self, tables: &OptionalTables) -> Result<(), HostError> {
         self.reconcile_devices().await?;
+        if std::mem::take(&mut self.was_unfiltered) {
+            tables.relax_windows().await?;
+        }
         let Self { bridge, ranges, repairs, host: Some(host), .. } = self else { return Ok(()) };
         addresses::forget(self.addresses.iter().filter(|it| !host.addresses.contains(it)), repairs);
         self.addresses.clone_from(&host.addresses);
-        // A packet that is forwarded before its translation exists would leave with the address of its Pod.
-        let translated = tables.masquerade(host.clone()).await;
+        // The rules come before forwarding, and go after it. A packet would otherwise leave with the address of its Pod, or
+        // cross between other networks.
+        forwarding::restore(&host.addresses, bridge.name())?;
+        self.forwarding = Forwarding::read(&host.addresses);
+        let translated = tables.configure_host(host.clone(), self.forwarding.routers.clone()).await;
         addresses::set(bridge, ranges, &host.addresses, repairs).await?;
         for range in ranges.iter() {
             guard_range(bridge, *range, !host.addresses.is_empty()).await?;
         }
-        addresses::forward(&host.addresses, bridge.name(), repairs)?;
+        if translated.is_ok() {
+            self.forwarding.enable(bridge.name(), repairs)?;
+            forwarding::note(&host.addresses, repairs);
+        }
         announce(bridge, ranges, if host.is_exposed { &host.addresses } else { &[] }).await;
         Ok(translated
             .map_err(|error| error.context("cannot masquerade traffic that leaves the mesh"))?)

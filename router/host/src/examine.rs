@@ -13,7 +13,6 @@ use weft_policy::nft::{self, Gateway, Ruleset, TableId};
 
 use crate::firewall::Firewall;
 use crate::netfilter::compare;
-pub use crate::netfilter::compare::disabled_settings;
 use crate::netfilter::netlink::Netfilter;
 use crate::netfilter::transaction::{self, NftError};
 use crate::tables::{masquerade, vxlan};

@@ -24,6 +24,10 @@ const BRIDGE_OPTIONS: [InfoBridge; 3] = [
     InfoBridge::VlanFiltering(false),
 ];
 
+/// The options that send the bridge's packets through the module `br_netfilter`, whatever its sysctls say.
+const FILTER_OPTIONS: [InfoBridge; 2] =
+    [InfoBridge::NfCallIpTables(true), InfoBridge::NfCallIp6Tables(true)];
+
 /// An interface as Weft wants it. It is always up.
 #[derive(Debug, Clone)]
 pub(crate) struct Interface<'a> {
@@ -150,6 +154,9 @@ impl Interface<'_> {
             _ if !is_up(found) => "was set down",
             _ if self.mtu.is_some_and(|mtu| mtu_of(found) != Some(mtu)) => "got another MTU",
             Role::Bridge(mac) if mac_of(found) != Some(*mac) => "got another MAC address",
+            Role::Bridge(_) if is_unfiltered(found) => {
+                "lost the option nf_call_iptables, so that traffic could bypass NetworkPolicy"
+            }
             Role::Bridge(_) if !differing(&BRIDGE_OPTIONS, bridge_options(found)).is_empty() => {
                 "got other options"
             }
@@ -180,7 +187,8 @@ impl Interface<'_> {
                 let basics = if is_right { basics } else { basics.address(mac.octets().to_vec()) };
                 set(basics.build()).await.map_err(refused())?;
                 // A kernel refuses options that it was built without.
-                for option in differing(&BRIDGE_OPTIONS, bridge_options(found)) {
+                let wanted = [&FILTER_OPTIONS[..], &BRIDGE_OPTIONS].concat();
+                for option in differing(&wanted, bridge_options(found)) {
                     let message = LinkBridge::new(self.name).append_info_data(option).build();
                     handle.link().change(message).execute().await.map_err(refused())?;
                 }
@@ -210,6 +218,11 @@ fn differing<T: PartialEq + Clone>(wanted: &[T], found: &[T]) -> Vec<T> {
         found.iter().any(|found| discriminant(found) == discriminant(*wanted) && found != *wanted)
     };
     wanted.iter().filter(differs).cloned().collect()
+}
+
+/// Returns whether a bridge lacks the options that send its packets through the policies.
+pub(crate) fn is_unfiltered(link: &LinkMessage) -> bool {
+    !differing(&FILTER_OPTIONS, bridge_options(link)).is_empty()
 }
 
 pub(crate) fn is_bridge(link: &LinkMessage) -> bool {

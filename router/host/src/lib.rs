@@ -10,25 +10,32 @@
 //! | `desired` | the desired state, and the round that establishes it |
 //! | `interface`, `repairs` | compares and corrects one interface; tells damage from a first set-up, and backs off |
 //! | `bridge`, `pod_ports`, `disconnect` | the bridge and the TAP; the ports of Pods |
-//! | `addresses`, `announce`, `sysctl` | the host's addresses and forwarding; routes for routing daemons |
+//! | `addresses`, `forwarding`, `announce`, `sysctl` | the host's addresses; forwarding for Pods alone; routes for routing daemons |
+//! | [`bridge_filter`] | the kernel module that lets nftables see bridged packets |
 //! | `kernel_paths` | VXLAN and plain routes |
-//! | `routes`, `route_watch` | the routes of other software |
-//! | `network`, `routing` | the addresses and uplinks of the host; its route to a single address |
+//! | `routes`, `route_watch`, `foreign_rules` | the routes and routing rules of other software |
+//! | `dump` | reads long listings and notifications in bounded memory |
+//! | `network`, `routing` | the addresses, uplinks and routed networks of the host; its route to a single address |
 //! | `networks` | the routes to announced networks and to exits |
 //! | [`policy`] | puts all nftables tables into the kernel, and keeps them there |
 //! | `netfilter` | the messages of nftables and of connection tracking |
 //! | `firewall` | the host's own firewall; tests with real packets whether those of Pods pass it |
 //! | [`examine`] | finds out for `weft check` what would go wrong, without a change |
+//! | [`sandbox`] | leads the DNS queries in a container of Docker to Weft |
 //! | `tables` | the content of the tables for VXLAN, plain routes and masquerading |
 
 mod addresses;
 mod announce;
 mod bridge;
+pub mod bridge_filter;
 mod changes;
 mod desired;
 mod disconnect;
+mod dump;
 pub mod examine;
 mod firewall;
+mod foreign_rules;
+mod forwarding;
 mod interface;
 mod kernel_paths;
 mod netfilter;
@@ -41,6 +48,7 @@ mod repairs;
 mod route_watch;
 mod routes;
 mod routing;
+pub mod sandbox;
 mod sysctl;
 mod tables;
 mod uninstall;
@@ -64,7 +72,7 @@ pub use reconciler::Reconciler;
 pub use routes::{overlapping_route, underlay_mtu};
 pub use routing::Routing;
 use sysctl::SysctlError;
-pub use uninstall::uninstall;
+pub use uninstall::{may_uninstall, uninstall};
 
 /// The host could not be configured.
 #[derive(Debug, thiserror::Error)]

@@ -96,10 +96,17 @@ impl Reconciler {
         if self.kernel.is_some() {
             self.bridge.end_kernel_paths(&self.tables).await;
         }
-        let kept = self.bridge.remove_if_unused(has_address).await;
+        let mut kept = self.bridge.remove_if_unused(has_address).await;
+        if matches!(kept, Ok(Kept::Nothing | Kept::ForHost))
+            && let Err(error) = crate::forwarding::restore(&[], self.bridge.name())
+        {
+            error!(%error, "cannot disable forwarding");
+            // The rules that confine it must stay.
+            kept = Ok(Kept::ForPods);
+        }
         let is_removed = matches!(kept, Ok(Kept::Nothing));
         if !self.keeps_rules.load(Ordering::Relaxed) || is_removed {
-            remove_rules(self.bridge.handle()).await;
+            remove_rules(self.bridge.handle(), !is_removed).await;
         }
         if is_removed && let Err(error) = remove_guards(self.bridge.handle()).await {
             error!(%error, "cannot delete the guards");
@@ -146,9 +153,9 @@ async fn run(
                 }
             }
             () = sysctls.next() => {
-                if desired.check_sysctls() {
-                    round_at = Instant::now();
-                }
+                desired.notice_sysctls();
+                let delay = if desired.check_sysctls() { Duration::ZERO } else { DEBOUNCE };
+                round_at = round_at.min(Instant::now() + delay);
             }
             () = sleep_until(round_at) => {}
         }

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use nix::libc::RTNLGRP_IPV4_NETCONF;
+use nix::libc::{RTNLGRP_IPV4_NETCONF, RTNLGRP_IPV6_NETCONF};
 use rtnetlink::sys::constants::NETLINK_ROUTE;
 use rtnetlink::sys::{AsyncSocket, AsyncSocketExt, TokioSocket};
 use weft_wiring::interface_sysctl;
@@ -75,7 +75,7 @@ pub(crate) fn is_rp_filter_strict() -> bool {
     files.into_iter().filter_map(|file| watch(file).ok()).max() == Some(1)
 }
 
-/// The kernel's notifications about IPv4 settings, such as forwarding and `rp_filter`. Their content is not read.
+/// The kernel's notifications about settings, such as forwarding and `rp_filter`. Their content is not read.
 pub(crate) struct Changes(TokioSocket);
 
 impl Changes {
@@ -83,6 +83,7 @@ impl Changes {
         let mut socket = TokioSocket::new(NETLINK_ROUTE)?;
         socket.socket_mut().bind_auto()?;
         socket.socket_ref().add_membership(RTNLGRP_IPV4_NETCONF)?;
+        socket.socket_ref().add_membership(RTNLGRP_IPV6_NETCONF)?;
         Ok(Self(socket))
     }
 

@@ -9,19 +9,22 @@
 //!   |                      -290 weft_networks_local  redirects frames of Pods without a gateway
 //!   |  inet prerouting     -300 weft_vxlan           exempts VXLAN from tracking
 //!   |                      -200 (connection tracking)
+//!   |                      -103 weft_nat             keeps DNS queries for Weft's server
 //!   |                      -101 weft_networks        translates aliases
-//!   |                      -100 weft_nat             translates published ports and DNS queries
+//!   |                      -100 weft_nat             translates published ports
 //!   |                       -90 weft_networks        marks packets for exits, and replies
 //!   +--------------------------+---------------------------------+
 //!   | to a Pod, bridged        | to another network, routed      | to the host
-//!   |                          |  routing rules 6780 to 6790,    |  bridge input  -200 weft_ports
+//!   |                          |  routing rules 6780 to 6791,    |  bridge input  -200 weft_ports
 //!   |  bridge forward          |  the main table, table 73       |  inet input    -150 weft_vxlan
 //!   |    -200 weft_ports       |                                 |                 -10 weft_nat
 //!   +--------------------------+                                 |                  -5 weft_policy
 //!   |  inet forward          -5 weft_policy          policies    |                1000 weft_policy
-//!   |                        -4 weft_networks        guards      v
+//!   |                        -4 weft_networks        guards      |                1001 weft_nat
+//!   |                        -3 weft_nat             transit     v
 //!   |  bridge postrouting     0 weft_ports           picks the kernel path of a bridged packet
-//!   |  inet postrouting      99 weft_networks        masquerades for gateways and exits
+//!   |  inet postrouting      98 weft_nat             drops transit from other bridges
+//!   |                        99 weft_networks        masquerades for gateways and exits
 //!   |                       100 weft_nat             masquerades for Pods
 //!   |                       101 weft_nat             drops packets that escaped translation
 //!   |                       300 weft_vxlan           drops forged VXLAN
@@ -29,7 +32,8 @@
 //!  Pod, TAP, VXLAN device, plain route (netdev weft_routes), or another interface
 //! ```
 //!
-//! The host's own packets enter at `inet output`: `weft_vxlan` at -300, `weft_networks` at -102 and -101, `weft_nat` at -100.
+//! The host's own packets enter at `inet output`: `weft_vxlan` at -300, `weft_networks` at -102 and -101, `weft_nat` at -450, -103
+//! and -100.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -64,7 +68,7 @@ pub const POLICIES: TableId = TableId {
     ],
 };
 
-/// The table for masquerading, published ports and DNS queries.
+/// The table for masquerading, published ports and DNS queries. It also confines the forwarding that Weft has enabled.
 pub const NAT: TableId = TableId {
     family: TableFamily::Inet,
     name: "weft_nat",
@@ -75,6 +79,15 @@ pub const NAT: TableId = TableId {
         ("loopback", "filter hook input priority -10"),
         // After NAT, which leaves packets alone that belong to no connection, such as a late FIN.
         ("untranslated", "filter hook postrouting priority 101"),
+        // Before the translations of other software.
+        ("to_server", "nat hook prerouting priority -103"),
+        ("own_to_server", "nat hook output priority -103"),
+        // After and before everything else.
+        ("queries", "filter hook input priority 1001"),
+        ("answers", "filter hook output priority -450"),
+        // After the policies, which count forged packets.
+        ("forward", "filter hook forward priority -3"),
+        ("from_bridges", "filter hook postrouting priority 98"),
     ],
 };
 
@@ -159,7 +172,8 @@ pub const REPLY_MARK: u32 = 0x40;
 /// Tailscale use higher ones. On the daemon's own streams, it means that announced networks do not apply.
 pub const DIVERTED_MARK: u32 = 0x80;
 
-/// The priority of the first routing rule. It is before those of `wg-quick`, whose VPN would take the packets.
+/// The usual priority of the first routing rule. If the rules of a VPN would take Weft's packets, the first five rows move
+/// before them, in steps of [`RULE_SPAN`].
 ///
 /// | priority | packets | table |
 /// |---|---|---|
@@ -167,18 +181,13 @@ pub const DIVERTED_MARK: u32 = 0x80;
 /// | 6781 to 6784 | from the mesh, or without a source yet, except the daemon's own | [`NETWORKS_TABLE`] |
 /// | 6785 to 6789 | the same | [`GUARD_TABLE`] |
 /// | 6790 | of Pods with an exit, without [`REPLY_MARK`] | [`EXIT_TABLE`] |
+/// | 6791 | to the mesh, if a rule of other software could take them | the main table |
 /// | 32764 | from the mesh | the main table, without its default routes |
 /// | 32765 | from the mesh | [`LAN_TABLE`] |
 pub const FIRST_RULE: u32 = 6780;
 
-/// The priority of the rule after those for announced networks. It is only a target for jumps.
-pub const AFTER_NETWORKS: u32 = FIRST_RULE + 4;
-
-/// The priority of the first rule for the guards of announced networks.
-pub const GUARDS: u32 = FIRST_RULE + 5;
-
-/// The priority of the rule after those for the guards. It is only a target for jumps.
-pub const AFTER_GUARDS: u32 = FIRST_RULE + 9;
+/// The number of priorities in these five rows. [`FIRST_RULE`] is a multiple of it.
+pub const RULE_SPAN: u32 = 12;
 
 /// The priority of the kernel's rule for the main table.
 pub const MAIN_RULE: u32 = 32766;

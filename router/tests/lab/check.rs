@@ -180,22 +180,15 @@ fn check_finds_what_would_keep_a_daemon_from_starting() {
     assert_eq!(names(&found(&host)), USUAL);
 
     let _server = host.lab.spawn(1, &["socat", "-u", "UDP-RECV:6783", "-"]);
-    for (fault, problem) in [
-        ("until ss -Hlun | grep -q :6783; do :; done", "port fail"),
-        ("echo 0 > /proc/sys/net/bridge/bridge-nf-call-iptables", "br_netfilter warn"),
-    ] {
-        host.shell(fault);
-        let problems = found(&host);
-        assert_eq!(names(&problems), [USUAL[0], problem, USUAL[1]]);
-        match problem {
-            "port fail" => host.shell(conditional_command(&host.problems(&[])[1])),
-            _ => host.shell(&problems[1].1),
-        };
-        eventually("the effect of the cure", PATIENCE, || match names(&found(&host)) {
-            names if names == USUAL => Ok(()),
-            names => Err(format!("{names:?}")),
-        });
-    }
+    host.shell("until ss -Hlun | grep -q :6783; do :; done");
+    assert_eq!(names(&found(&host)), [USUAL[0], "port fail", USUAL[1]]);
+    host.shell(conditional_command(&host.problems(&[])[1]));
+    // The bridge has options of its own instead.
+    host.shell("echo 0 > /proc/sys/net/bridge/bridge-nf-call-iptables");
+    eventually("the effect of the cure", PATIENCE, || match names(&found(&host)) {
+        names if names == USUAL => Ok(()),
+        names => Err(format!("{names:?}")),
+    });
 
     // No command may delete the route to a whole network.
     host.shell("ip route add 10.0.0.0/8 dev eth0");

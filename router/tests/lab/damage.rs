@@ -82,7 +82,7 @@ impl Damaged {
             (Item::Interface(_), Way::Detach) if settings.contains("master null") => return None,
             (Item::Interface(name), Way::Detach) => format!("ip link set {name} nomaster"),
             (Item::Interface(name), Way::Alter) if name == "weft" => {
-                "ip link set weft mtu 1300 address 02:00:00:00:00:01 type bridge mcast_snooping 1"
+                "ip link set weft mtu 1300 address 02:00:00:00:00:01 type bridge mcast_snooping 1 nf_call_iptables 0"
                     .to_owned()
             }
             (Item::Interface(name), Way::Alter) if settings.contains("master null") => {

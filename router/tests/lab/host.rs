@@ -30,7 +30,7 @@ fn daemon_starts_although_sysctls_are_read_only_as_in_a_container() {
 }
 
 #[test]
-fn missing_kernel_module_is_loaded() {
+fn missing_kernel_module_is_loaded_for_the_own_bridge_alone() {
     let lab = Lab::up("module", 1);
     // Without the module, this directory does not exist. A stand-in for `modprobe` makes it appear again.
     let settings = "/proc/sys/net/bridge";
@@ -38,8 +38,10 @@ fn missing_kernel_module_is_loaded() {
     std::fs::create_dir(&bin).expect("the lab's directory can be written");
     let script = format!("#!/bin/sh\n[ \"$*\" = br_netfilter ] && umount {settings}\n");
     std::fs::write(bin.join("modprobe"), script).expect("the directory can be written");
+    std::fs::write(bin.join("dockerd"), "#!/bin/sh\necho Docker version 28.0.0\n")
+        .expect("the directory can be written");
     let script = format!(
-        "chmod +x {0}/modprobe; mount -t tmpfs none {settings}; export PATH={0}:$PATH",
+        "chmod +x {0}/*; mount -t tmpfs none {settings}; export PATH={0}:$PATH",
         bin.display()
     );
     let _daemon = launch_after(&lab, &script);
@@ -48,6 +50,7 @@ fn missing_kernel_module_is_loaded() {
         if status["policy"]["enforcing"] == true { Ok(()) } else { Err(status.to_string()) }
     });
     await_warnings(&lab, &[]);
+    assert_eq!(lab.shell(1, &format!("cat {settings}/bridge-nf-call-*")), "0\n0\n0\n");
 }
 
 #[test]
@@ -132,4 +135,35 @@ fn address_of_a_forgotten_container_is_found_and_released() {
     Promise::Durability.check(|| assert!(!ps.contains(&leaks) && ps.contains(&stays), "{ps}"));
     assert_eq!(lab.weft(1, &["ipam", "check"]).code, 0);
     lab.ok(["unpod", "1", "stays"]);
+}
+
+#[test]
+fn forwarding_is_put_back_and_router_advertisements_keep_their_route() {
+    let lab = Lab::up("forward", 2);
+    // The second host plays the router. Its advertisement gives a default route for half an hour.
+    let message = r"\206\0\0\0\100\0\7\10\0\0\0\0\0\0\0\0";
+    let advertise = format!(
+        "printf '{message}' | socat -u - 'IP6-SENDTO:[ff02::1%eth0]:58,setsockopt-int=41:18:255'"
+    );
+    lab.shell(1, "ip -6 route delete default; sysctl -w net.ipv6.conf.eth0.accept_ra=1");
+    let routes = || lab.shell(1, "ip -6 route show default proto ra");
+    crate::waits::await_text("fe80::", || {
+        lab.exec(2, &["sh", "-c", &advertise]).stderr + &routes()
+    });
+    let settings = || {
+        lab.shell(1, "cd /proc/sys/net; grep . ipv4/ip_forward ipv[46]/conf/[ael]*/*forwarding ipv6/conf/eth0/accept_ra")
+    };
+    let before = settings();
+
+    lab.launch(1, &[&["--ipalloc-init", "founder"][..], &crate::harness::DUAL_STACK].concat());
+    for end in [&["weft", "1", "hide"][..], &["kill", "1"]] {
+        lab.ok(["weft", "1", "expose"]);
+        let during = settings();
+        let changed = Vec::from_iter(during.lines().filter(|it| !before.contains(it)));
+        assert_eq!(changed, ["ipv4/conf/eth0/forwarding:67", "ipv6/conf/all/forwarding:67"]);
+        lab.ok(end);
+        assert_eq!(settings(), before);
+        assert!(!lab.ruleset(1, &[]).contains("transit"), "others could not forward");
+        assert_ne!(routes(), "");
+    }
 }

@@ -8,13 +8,14 @@ use crate::machines::Machines;
 
 /// Follows the quick start on two hosts after a script has run on both.
 #[track_caller]
-fn follow_after(script: &str) {
+fn follow_after(script: &str) -> Machines {
     let machines = Machines::up();
     let prepared = (1..=2).try_for_each(|host| machines.run(host, script));
     let blocks = blocks(QUICK_START);
     let done = prepared
         .and_then(|()| blocks.iter().try_for_each(|block| machines.type_in(QUICK_START, block)));
     done.unwrap_or_else(|failure| panic!("{failure}"));
+    machines
 }
 
 #[test]
@@ -59,22 +60,14 @@ fn quick_start_works_with_ufw() {
 
 #[test]
 fn quick_start_works_where_no_module_is_loaded() {
-    // Without the module, /proc/sys/net/bridge does not exist. Here, the daemon cannot see it until the service that loads
-    // modules has read that this one is needed.
-    follow_after(
-        "hidden=/etc/systemd/system/weft.service.d loader=/usr/lib/systemd/systemd-modules-load
-        mkdir -p $hidden
-        printf '[Service]\\nTemporaryFileSystem=/proc/sys/net/bridge\\n' > $hidden/module.conf
-        cat > $loader <<END
-        #!/bin/sh
-        if grep -qsx br_netfilter /usr/lib/modules-load.d/*; then
-            rm $hidden/module.conf
-            systemctl daemon-reload
-        fi
-END
-        sed -i 's/^ *#!/#!/' $loader
-        chmod +x $loader",
+    // Without the module, /proc/sys/net/bridge does not exist. The stand-in for modprobe fails inside the daemon's sandbox.
+    let machines = follow_after(
+        r"mount -t tmpfs none /proc/sys/net/bridge
+        printf '#!/bin/sh\n[ $1 = br_netfilter ] && touch /etc/loaded && umount /proc/sys/net/bridge\n' >/usr/local/sbin/modprobe
+        chmod +x /usr/local/sbin/modprobe
+        echo net.bridge.bridge-nf-call-ip6tables=1 >/etc/sysctl.d/own.conf",
     );
+    assert_eq!(machines.sh(1, "rm /etc/loaded; umount /proc/sys/net/bridge; cat /proc/sys/net/bridge/bridge-nf-call-{ip,ip6}tables"), "0\n1");
 }
 
 #[test]

@@ -313,10 +313,9 @@ fn port_rules_survive_the_daemon_and_are_restored() {
     new_pod(&lab, "later");
     warned("chain check has");
     assert_spoofing_fails("after a foreign rule and a new Pod");
-    lab.ok(["exec", "1", "sysctl", "-qw", "net.bridge.bridge-nf-call-iptables=0"]);
-    warned("bridge-nf-call-iptables was disabled");
-    let setting = lab.ok(["exec", "1", "sysctl", "-n", "net.bridge.bridge-nf-call-iptables"]);
-    assert_eq!(setting, "1");
+    lab.shell(1, "ip link set weft type bridge nf_call_iptables 0");
+    warned("lost the option nf_call_iptables, so that traffic could bypass NetworkPolicy");
+    lab.shell(1, "ip -d link show weft | grep 'nf_call_iptables 1'");
     assert_eq!(lab.status(1).expect("it answers")["policy"]["enforcing"], true);
 }
 

@@ -87,7 +87,7 @@ fn idle_dns_connections_of_many_pods_stop_neither_queries_nor_repairs() {
     }
     let exposed = lab.weft_ok(1, &["expose"], "");
     let server = format!("{}:53", exposed.split('/').next().expect("an address").trim());
-    await_text(&server, || lab.exec(1, &["ss", "-ltn"]).stdout);
+    await_text(":678 ", || lab.exec(1, &["ss", "-ltn"]).stdout);
     limit_files(&lab, 300);
     let from =
         |name: &str, count, text: &[u8]| hold(&lab.pod_namespace(1, name), &server, count, text);
@@ -212,7 +212,7 @@ fn failed_change_of_the_hosts_firewall_is_repeated() {
 
 #[test]
 fn setting_that_cannot_be_repaired_makes_the_node_not_ready() {
-    const SETTING: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
+    const SETTING: &str = "/proc/sys/net/ipv4/conf/eth0/forwarding";
     let lab = Lab::up("resysctl", 1);
     // With a machine ID of its own, the daemon gets a mount namespace of its own.
     fs::write(lab.host_dir(1).join("machine-id"), "1".repeat(32)).expect("the host exists");
@@ -224,11 +224,11 @@ fn setting_that_cannot_be_repaired_makes_the_node_not_ready() {
     let inside = format!("nsenter --target {pid} --mount");
     shell(&lab, &format!("{inside} mount --bind -o ro {SETTING} {SETTING}; echo 0 > {SETTING}"));
     lab.await_status(1, "the failed repair", |status| {
-        status["ready"] == false && status["warnings"].to_string().contains(SETTING)
+        status["ready"] == false && status["warnings"].to_string().contains("net.ipv4.ip_forward=1")
     });
     shell(&lab, &format!("{inside} umount --lazy {SETTING}"));
     lab.await_status(1, "a ready node", |status| status["ready"] == true);
-    shell(&lab, &format!("grep -x 1 {SETTING}"));
+    shell(&lab, &format!("grep -x 67 {SETTING}"));
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn daemon_raises_its_limit_of_open_files() {
     let sockets = lab.exec(1, &["ss", "-ltnp"]).stdout;
     let pid = sockets.split("pid=").nth(1).and_then(|rest| rest.split(',').next());
     let query = ["prlimit", "--nofile", "--noheadings", "-o", "SOFT", "--pid", pid.expect("a PID")];
-    assert_eq!(lab.exec(1, &query).stdout.trim(), "4096");
+    assert_eq!(lab.exec(1, &query).stdout.trim(), "16384");
 }
 
 #[test]

@@ -423,8 +423,6 @@ impl Pods {
         let published =
             Some(self.published()).filter(|all| !all.is_empty() || before.published.is_some());
         let has_containers = outbound().any(|it| Runtime::of(it.network.as_deref()).is_some());
-        let is_redirected = has_containers || before.redirected_domain.is_some();
-        let domain = self.settings.dns_domain.as_ref();
         HostState {
             addresses: own.ips.clone(),
             is_exposed,
@@ -435,7 +433,8 @@ impl Pods {
                 || self.exposure.forwards
                 || published.is_some() && self.settings.kubernetes.is_none(),
             published,
-            redirected_domain: domain.filter(|_| is_redirected).map(ToString::to_string),
+            serves_dns: self.settings.dns_domain.is_some(),
+            has_services: self.settings.kubernetes.is_some(),
         }
     }
 

@@ -1,23 +1,13 @@
-//! Compares the tables in the kernel with what was installed. Other software may flush them and disable settings.
+//! Compares the tables in the kernel with what was installed. Other software may flush or change them.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::process::Command;
-use std::sync::Once;
 
-use tracing::{info, warn};
 use weft_policy::nft::{Action, Ruleset, Table, TableId};
 
 use super::content::{self, Fingerprint};
 use super::netlink::{ACK, Netfilter, Request, array, name, number};
 use super::objects::{self, GENERATION, TABLE, expressions};
-use crate::sysctl;
-
-/// The settings that send bridged packets through connection tracking and tables of the family `inet`.
-const SETTINGS: [&str; 2] = [
-    "/proc/sys/net/bridge/bridge-nf-call-iptables",
-    "/proc/sys/net/bridge/bridge-nf-call-ip6tables",
-];
 
 /// Messages and attributes of `linux/netfilter/nf_tables.h`.
 const GET_TABLE: u8 = 1;
@@ -35,52 +25,6 @@ type Rules = BTreeMap<String, Vec<u64>>;
 
 /// The numbers of allowed and denied packets, by the full name of the policy.
 pub(crate) type Counts = BTreeMap<String, (u64, u64)>;
-
-/// Enables the settings that send bridged packets through the rules. Returns those that were disabled, or the one that
-/// cannot be enabled.
-///
-/// The settings belong to the kernel module `br_netfilter`, which no distribution loads by itself.
-pub(crate) fn bridge_settings() -> Result<Vec<&'static str>, (&'static str, io::Error)> {
-    if sysctl::watch(SETTINGS[0]).is_err() {
-        // If the module cannot be loaded, further attempts would not help either.
-        static ATTEMPT: Once = Once::new();
-        ATTEMPT.call_once(load_module);
-    }
-    let mut off = Vec::new();
-    for path in SETTINGS {
-        let fail = |error| (path, error);
-        if sysctl::watch(path).map_err(fail)? != 1 {
-            std::fs::write(path, "1").map_err(fail)?;
-            off.push(path);
-        }
-    }
-    Ok(off)
-}
-
-/// Returns the disabled ones among the settings that send the packets of Pods through the rules. Changes nothing.
-///
-/// # Errors
-/// The module `br_netfilter` is not loaded.
-pub fn disabled_settings() -> io::Result<Vec<&'static str>> {
-    let mut off = Vec::new();
-    for path in SETTINGS {
-        if std::fs::read_to_string(path)?.trim() != "1" {
-            off.push(path);
-        }
-    }
-    Ok(off)
-}
-
-fn load_module() {
-    match Command::new("modprobe").arg("br_netfilter").output() {
-        Ok(output) if output.status.success() => info!("loaded the kernel module br_netfilter"),
-        Ok(output) => {
-            let error = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-            warn!(error, "cannot load the kernel module br_netfilter");
-        }
-        Err(error) => warn!(%error, "cannot run modprobe to load the kernel module br_netfilter"),
-    }
-}
 
 /// Returns the generation of the nftables ruleset, which each transaction increments.
 pub(crate) fn generation(netlink: &mut Netfilter) -> io::Result<Option<u32>> {

@@ -23,6 +23,7 @@ use super::drops::{self, Log};
 use super::kernel::{Damage, Kernel};
 use crate::Kept;
 use crate::firewall::passage::{Passage, TestPort};
+use crate::forwarding::Routers;
 use crate::netfilter::conntrack::Usage;
 use crate::netfilter::listener::Listener;
 use crate::netfilter::monitor::{self, Seen};
@@ -50,7 +51,8 @@ pub struct Enforcer {
 #[derive(Debug)]
 pub(super) enum Request {
     Enforce(u64, Arc<PolicyState>),
-    Masquerade(HostState, Reply<()>),
+    Host(HostState, Routers, Reply<()>),
+    Bypassed(Reply<()>),
     Replace(&'static TableId, Option<Table<String>>, Reply<()>),
     Find(&'static TableId, &'static str, Vec<Key>, Reply<Vec<Key>>),
     Count(Vec<PolicyStatus>, oneshot::Sender<Vec<PolicyStatus>>),
@@ -157,9 +159,18 @@ impl Enforcer {
 pub struct OptionalTables(mpsc::Sender<Request>);
 
 impl OptionalTables {
-    /// Translates the source addresses that a host in this state needs.
-    pub async fn masquerade(&self, host: HostState) -> Result<(), Diagnosis> {
-        self.call(|reply| Request::Masquerade(host, reply)).await
+    /// Installs the translations that a host in this state needs, and the limits of its forwarding.
+    pub(crate) async fn configure_host(
+        &self,
+        host: HostState,
+        routers: Routers,
+    ) -> Result<(), Diagnosis> {
+        self.call(|reply| Request::Host(host, routers, reply)).await
+    }
+
+    /// Lets the connections go on whose packets have bypassed connection tracking for a while.
+    pub(crate) async fn relax_windows(&self) -> Result<(), Diagnosis> {
+        self.call(Request::Bypassed).await
     }
 
     /// Ends the flows that need another translation after a change of the routes.
@@ -253,9 +264,13 @@ impl Worker {
                             (self.author, check_at) = (Some(author), check_at.min(early_at));
                         }
                     }
-                    Request::Masquerade(host, reply) => {
+                    Request::Bypassed(reply) => {
+                        self.kernel.relax_windows();
+                        let _ = reply.send(Ok(()));
+                    }
+                    Request::Host(host, routers, reply) => {
                         self.restore_if_changed();
-                        let result = self.kernel.masquerade(&host);
+                        let result = self.kernel.configure_host(&host, &routers);
                         if host.opens_firewall {
                             self.passage.open_to_outside();
                         }
@@ -299,6 +314,11 @@ impl Worker {
     fn remove(&mut self, kept: Kept) {
         if kept != Kept::ForPods {
             self.passage.close();
+        }
+        if kept == Kept::ForHost
+            && let Err(error) = self.kernel.release_forwarding()
+        {
+            error!(%error, "cannot remove the rules that confine forwarding");
         }
         if kept == Kept::Nothing
             && let Err(error) = self.kernel.remove()

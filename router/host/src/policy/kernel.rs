@@ -12,7 +12,7 @@ use weft_api::publish::PortProtocol;
 use weft_desired::host::HostState;
 use weft_desired::networks::NetworkState;
 use weft_desired::policy::{Basis, InForce, PolicyState};
-use weft_layout::rules::{LOCAL_NETWORKS, NAT, NETWORKS, PLAIN_ROUTES, VXLAN};
+use weft_layout::rules::{FORMER, LOCAL_NETWORKS, NAT, NETWORKS, PLAIN_ROUTES, VXLAN};
 use weft_policy::PodGroup;
 use weft_policy::nft::{
     self, Key, POLICIES, PORTS, Packet, PacketState, PacketVerdict, Port, Ruleset, Selections,
@@ -22,13 +22,15 @@ use weft_policy::nft::{
 use super::step::{Installed, Rules, Step};
 use super::translations::{Former, Translations};
 use super::{Options, PolicyError};
+use crate::bridge_filter;
+use crate::forwarding::Routers;
 use crate::netfilter::compare::{self, Counts};
 use crate::netfilter::conntrack::{Conntrack, Ending, Flow};
 use crate::netfilter::content::Fingerprint;
 use crate::netfilter::netlink::Netfilter;
 use crate::netfilter::transaction::{self, NftError};
 use crate::sysctl::{ignore_routers, is_rp_filter_strict, route_loopback};
-use crate::tables::{host_nat, local_networks, networks};
+use crate::tables::{host_nat, host_without_nat, local_networks, networks};
 
 /// The words with which `nft` reports an expression that the kernel does not have.
 const LACKING: &str = "No such file or directory";
@@ -57,6 +59,8 @@ pub(super) struct Kernel {
     conntrack: Conntrack,
     /// Whether the kernel can reset TCP connections, as far as this is known.
     resets: bool,
+    /// Whether the module `br_netfilter` was missing at the last check.
+    was_bypassed: bool,
     /// The state that the table for masquerading follows.
     host: Option<HostState>,
     /// Whether translations or routes have changed since the flows were checked, and the translations at that time.
@@ -112,20 +116,27 @@ impl Kernel {
         }
     }
 
-    /// Sends bridged packets through the rules and through connection tracking. Returns the settings that were disabled.
-    fn enable_bridge_settings(&mut self) -> Result<Vec<&'static str>, PolicyError> {
-        let disabled = compare::bridge_settings()
-            .map_err(|(path, source)| PolicyError::Bridge { path, source })?;
-        if !disabled.is_empty()
-            && let Err(error) = self.conntrack.relax_windows(&self.options.ranges)
-        {
+    /// Makes sure that the kernel can send bridged packets through the rules and through connection tracking.
+    fn require_bridge_filter(&mut self) -> Result<(), PolicyError> {
+        self.was_bypassed |= bridge_filter::is_loaded().is_err();
+        if self.was_bypassed {
+            bridge_filter::load();
+            bridge_filter::is_loaded().map_err(PolicyError::Bridge)?;
+            self.relax_windows();
+        }
+        Ok(())
+    }
+
+    /// Lets the connections go on whose packets have bypassed connection tracking for a while.
+    pub(super) fn relax_windows(&mut self) {
+        self.was_bypassed = false;
+        if let Err(error) = self.conntrack.relax_windows(&self.options.ranges) {
             warn!(%error, "cannot list the connections that have bypassed connection tracking");
         }
-        Ok(disabled)
     }
 
     fn install(&mut self, state: Arc<PolicyState>) -> Result<InForce, PolicyError> {
-        self.enable_bridge_settings()?;
+        self.require_bridge_filter()?;
         let rules = Rules { options: &self.options, log: self.log, resets: self.resets };
         let known = self.installed.take();
         let before = known.as_ref().map(|known| known.state.clone());
@@ -189,15 +200,21 @@ impl Kernel {
         Ok(())
     }
 
-    /// Translates the source addresses that a host in this state needs.
-    pub(super) fn masquerade(&mut self, host: &HostState) -> Result<(), NftError> {
+    /// Installs the translations that a host in this state needs, and the limits of its forwarding.
+    pub(super) fn configure_host(
+        &mut self,
+        host: &HostState,
+        routers: &Routers,
+    ) -> Result<(), NftError> {
         let Options { bridge, ranges, .. } = &self.options;
         let wanted = (!host.addresses.is_empty())
-            .then(|| host_nat(bridge, ranges, host, is_rp_filter_strict()));
+            .then(|| host_nat(bridge, ranges, host, routers, is_rp_filter_strict()));
         match self.replace(&NAT, wanted) {
             // A kernel without NAT is no problem if no Pod needs a translation.
             Err(error) if !host.masquerade && host.published.is_none() => {
-                debug!(%error, "cannot create table {NAT}")
+                debug!(%error, "cannot create table {NAT}");
+                let rest = host_without_nat(&self.options.bridge, host, routers);
+                self.replace(&NAT, Some(rest).filter(|it| !it.chains.is_empty()))?;
             }
             outcome => outcome?,
         }
@@ -218,6 +235,11 @@ impl Kernel {
             info!(table = NAT.name, "masquerading traffic that leaves the mesh");
         }
         Ok(())
+    }
+
+    /// Removes the limits of the host's forwarding, which Weft has disabled again.
+    pub(super) fn release_forwarding(&mut self) -> Result<(), NftError> {
+        self.host.clone().map_or(Ok(()), |host| self.configure_host(&host, &Routers::default()))
     }
 
     /// Makes the next [`Self::end_stale_flows`] check the flows, because routes have changed.
@@ -380,12 +402,8 @@ impl Kernel {
     pub(super) fn interference(&mut self) -> Option<Damage> {
         self.unverified = None;
         self.installed.as_ref()?;
-        if let Ok(off) =
-            self.enable_bridge_settings().inspect_err(|e| self.unverified = Some(e.to_string()))
-            && let [first, ..] = off[..]
-        {
-            let effect = "traffic bypassed NetworkPolicy until it was re-enabled";
-            return Some(Damage::Other(format!("{first} was disabled: {effect}")));
+        if let Err(error) = self.require_bridge_filter() {
+            self.unverified = Some(error.to_string());
         }
         if let Ok(changed) = ignore_routers(&self.options.bridge)
             .inspect_err(|e| self.unverified = Some(e.to_string()))
@@ -529,5 +547,6 @@ fn ip_of(address: nix::sys::socket::SockaddrStorage) -> Option<IpAddr> {
 pub(crate) fn remove_tables() -> Result<(), NftError> {
     // This fails if the kernel has no tables of this family.
     let _ = transaction::run(&Transaction::deletion(&PLAIN_ROUTES).to_string());
-    transaction::run(&TABLES.map(|id| Transaction::deletion(id).to_string()).concat())
+    let all = TABLES.into_iter().chain(FORMER);
+    transaction::run(&all.map(|id| Transaction::deletion(id).to_string()).collect::<String>())
 }

@@ -46,14 +46,9 @@ pub enum PolicyError {
     /// The tables could not be changed.
     #[error("cannot enforce policies: {0}")]
     Nft(#[from] NftError),
-    /// A setting that sends bridged packets through the rules could not be changed.
+    /// The module that sends bridged packets through the rules is missing.
     #[error("{}", self.diagnosis())]
-    Bridge {
-        /// The setting.
-        path: &'static str,
-        /// The reason.
-        source: std::io::Error,
-    },
+    Bridge(std::io::Error),
     /// Tracked flows could not be read or deleted.
     #[error("cannot interrupt connections that policies no longer allow: {0}")]
     Conntrack(std::io::Error),
@@ -62,8 +57,8 @@ pub enum PolicyError {
 impl PolicyError {
     /// Returns the cause, and the fixes if any are known.
     pub fn diagnosis(&self) -> Diagnosis {
-        let Self::Bridge { path, source } = self else { return self.to_string().into() };
-        Diagnosis::new(format!("cannot enforce policies: cannot set {path}: {source}")).advise(
-            "run `modprobe br_netfilter` on the host; if there is no such module, `weft check` names its package")
+        let Self::Bridge(source) = self else { return self.to_string().into() };
+        Diagnosis::new(format!("cannot enforce policies: cannot read the settings of br_netfilter: {source}")).advise(
+            "restart weft, or in a container run `modprobe br_netfilter` on the host; if there is no such module, `weft check` names its package")
     }
 }

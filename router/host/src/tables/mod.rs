@@ -4,7 +4,8 @@
 //! | module | content |
 //! |---|---|
 //! | `nat` | the table that translates the addresses of Pods |
-//! | `masquerade`, `published`, `queries` | its rules for traffic that leaves the mesh, for published ports, and for the DNS queries of container runtimes |
+//! | `masquerade`, `published`, `queries` | its rules for traffic that leaves the mesh, for published ports, and for DNS queries |
+//! | `transit` | its rules for forwarded packets that have nothing to do with the mesh |
 //! | `networks` | the tables for networks outside the mesh, and for exits |
 //! | `plain_routes` | the table that carries packets between nodes over plain routes |
 //! | `vxlan` | the table that checks packets between nodes over VXLAN |
@@ -17,10 +18,11 @@ mod published;
 mod queries;
 #[cfg(test)]
 mod tests;
+mod transit;
 mod vxlan;
 
 pub(crate) use masquerade::{OUTSIDE, masquerade};
-pub(crate) use nat::host_nat;
+pub(crate) use nat::{host_nat, host_without_nat};
 pub(crate) use networks::{local_networks, networks};
 pub(crate) use plain_routes::{
     Card, NextHop, ROUTE_END, ROUTE_USE_SECONDS, RouteEnds, USED_ROUTES, plain_routes,

@@ -69,10 +69,12 @@ fn host_that_translates_for_containers() {
         masquerade: true,
         exempt: all("10.32.0.7"),
         published: Some(vec![("8080:80".parse().unwrap(), [10, 32, 0, 2].into())]),
-        redirected_domain: Some("weft.internal".to_owned()),
+        serves_dns: true,
         ..HostState::default()
     };
-    insta::assert_snapshot!(script([host_nat(BRIDGE, &ranges(), &host, true)]));
+    let routers =
+        crate::forwarding::Routers { ipv4: Some(all("wg0")), ipv6: Some(BTreeSet::new()) };
+    insta::assert_snapshot!(script([host_nat(BRIDGE, &ranges(), &host, &routers, true)]));
 }
 
 #[test]

@@ -70,15 +70,10 @@ fn try_devices(bridge: &str) -> Result<(), String> {
     created.map(drop).map_err(|error| error.to_string())
 }
 
-/// Checks the settings that send the packets between Pods through the rules.
+/// Checks the module that sends the packets between Pods through the rules.
 fn netfilter(is_running: bool) -> Check {
-    match examine::disabled_settings() {
-        Ok(off) if off.is_empty() => Check::ok(NETFILTER, "passes the packets of Pods to nftables"),
-        Ok(off) => {
-            let set: Vec<_> = off.iter().map(|path| format!("echo 1 > {path}")).collect();
-            let text = format!("{} is off, so NetworkPolicy has no effect", off.join(" and "));
-            Check::warn(NETFILTER, Diagnosis::new(text).run(set.join(" && ")))
-        }
+    match weft_host::bridge_filter::is_loaded() {
+        Ok(()) => Check::ok(NETFILTER, "passes the packets of Pods to nftables"),
         // The daemon loads the module if it may.
         Err(_) => {
             let severity = if is_running { Severity::Fail } else { Severity::Warn };

@@ -29,15 +29,21 @@ pub(super) fn lacking(
     let is_installed = modules.contains(&format!("/{module}.ko"));
     let is_wsl = release.contains("microsoft");
     let lacks = format!("the kernel lacks {description} ({option})");
+    // modprobe alone would send the frames of all bridges through the firewall. A container has no other way.
+    let is_own = module == "br_netfilter" && !modules.is_empty();
+    let load = if is_own { "weft load-modules".to_owned() } else { format!("modprobe {module}") };
     let not_installed = |install: String| {
         let cause = format!("{lacks}, because the module {module} is not installed");
-        Check::fail(name, Diagnosis::new(cause).run(format!("{install} && modprobe {module}")))
+        Check::fail(name, Diagnosis::new(cause).run(format!("{install} && {load}")))
     };
     let could_be_module = !is_present && !is_left_out;
+    if could_be_module && is_installed && is_own && unloaded == Severity::Warn {
+        return Check::ok(name, "is installed, and weft loads it when it starts");
+    }
     // A container does not see the modules of its host.
     if could_be_module && (is_installed || modules.is_empty() && !is_wsl) {
         let cause = format!("{lacks}, because the module {module} is not loaded");
-        Check::of(name, unloaded, Diagnosis::new(cause).run(format!("modprobe {module}")))
+        Check::of(name, unloaded, Diagnosis::new(cause).run(&load))
     } else if could_be_module && !is_wsl && (is_like("rhel") || is_like("fedora")) {
         not_installed(format!("dnf install kernel-modules-extra-{release}"))
     } else if could_be_module && !is_wsl && is_like("ubuntu") {

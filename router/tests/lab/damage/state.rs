@@ -6,9 +6,9 @@ use serde_json::Value;
 
 use crate::harness::Lab;
 
-/// The sysctls that hold for the whole host.
+/// The sysctls that Weft changes, and those that it must not.
 const SYSCTLS: &str = "net.ipv4.ip_forward net.ipv6.conf.all.forwarding net.bridge.bridge-nf-call-iptables \
-    net.bridge.bridge-nf-call-ip6tables net.ipv4.conf.weft.route_localnet";
+    net.bridge.bridge-nf-call-ip6tables net.ipv4.conf.eth0.forwarding net.ipv4.conf.weft.forwarding net.ipv4.conf.weft.route_localnet";
 
 /// One thing on a host, by the words that its tool needs to name it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,7 +90,8 @@ pub(super) fn read(lab: &Lab, host: usize) -> State {
 fn settings(link: &Value) -> String {
     let is_up = link["flags"].as_array().is_some_and(|flags| flags.contains(&"UP".into()));
     let info = &link["linkinfo"];
-    let bridge = ["mcast_snooping", "stp_state"].map(|key| info["info_data"][key].to_string());
+    let bridge = ["mcast_snooping", "stp_state", "nf_call_iptables", "nf_call_ip6tables"]
+        .map(|key| info["info_data"][key].to_string());
     let port = ["learning", "flood", "hairpin", "isolated"]
         .map(|key| info["info_slave_data"][key].to_string());
     let mac = if info["info_kind"] == "bridge" { &link["address"] } else { &Value::Null };

@@ -135,6 +135,10 @@ impl Site {
         ip(Some(&namespace), &host).expect("the host is wired");
         for (name, commands) in machines {
             ip(Some(&of(name)), &commands).expect("the machine is set up");
+            // Whether a machine has got a redirect depends on the timing.
+            let script =
+                "for it in /proc/sys/net/ipv[46]/conf/*/accept_redirects; do echo 0 > $it; done";
+            run(inside(&of(name), "sh").args(["-ec", script]), "").expect("the sysctls exist");
         }
         let ports = MACHINES.map(|(name, ..)| (name, of(name), PORT));
         let ports =
@@ -231,10 +235,11 @@ impl Site {
         received(&self.stream.1).map(|it| format!("{it} at far")).collect()
     }
 
-    /// Returns the lines of the host's sysctls, routing rules and ruleset.
+    /// Returns the lines of the host's sysctls, routing rules and ruleset. Of the rules, only the order counts: the kernel numbers
+    /// those without a priority after the first one that exists.
     pub(super) fn settings(&self) -> BTreeSet<String> {
         let script = "cd /proc/sys/net; grep -rs . ipv4/ip_forward bridge ipv[46]/conf/all ipv[46]/conf/default ipv[46]/conf/near || true
-            ip -4 rule; ip -6 rule; ip route show table all | grep 'proto 67' || true; nft -s list ruleset";
+            for it in -4 -6; do ip $it rule | cut -f 2 | tr '\\n' ,; echo; done; ip route show table all | grep 'proto 67' || true; nft -s list ruleset";
         self.shell(script).lines().map(str::to_owned).collect()
     }
 

@@ -88,7 +88,7 @@ fn changes_of_the_tables_are_detected_and_named() {
         for (command, expected) in cases {
             kernel.invalidate();
             kernel.enforce(Arc::default()).unwrap();
-            kernel.masquerade(&masquerading(&[])).unwrap();
+            kernel.configure_host(&masquerading(&[]), &Default::default()).unwrap();
             // Other tables do not matter.
             nft("table inet other { chain more { accept; }; }").unwrap();
             assert_eq!(kernel.interference(), None, "{command}");
@@ -107,11 +107,11 @@ fn changes_of_the_tables_are_detected_and_named() {
 fn table_for_masquerading_of_an_earlier_daemon_is_removed() {
     alone(|| {
         let tables = || shell("nft list tables");
-        kernel().masquerade(&masquerading(&[])).unwrap();
+        kernel().configure_host(&masquerading(&[]), &Default::default()).unwrap();
         assert_eq!(tables(), "table inet weft_nat\n");
-        kernel().masquerade(&HostState::default()).unwrap();
+        kernel().configure_host(&HostState::default(), &Default::default()).unwrap();
         assert_eq!(tables(), "");
-        kernel().masquerade(&masquerading(&[])).unwrap();
+        kernel().configure_host(&masquerading(&[]), &Default::default()).unwrap();
         kernel().remove().unwrap();
         assert_eq!(tables(), "");
     });
@@ -125,14 +125,14 @@ fn exempt_addresses_change_without_replacing_the_table() {
         let handle = |table: &str| table.lines().next().map(str::to_owned);
         let address = IpAddr::from([10, 32, 0, 7]);
         let mut kernel = kernel();
-        kernel.masquerade(&masquerading(&[])).unwrap();
+        kernel.configure_host(&masquerading(&[]), &Default::default()).unwrap();
         let before = table();
-        kernel.masquerade(&masquerading(&[address])).unwrap();
+        kernel.configure_host(&masquerading(&[address]), &Default::default()).unwrap();
         let after = table();
         assert!(after.contains("elements = { 10.32.0.7 }"), "{after}");
         assert_eq!(handle(&after), handle(&before));
         nft("delete table inet weft_nat").unwrap();
-        kernel.masquerade(&masquerading(&[])).unwrap();
+        kernel.configure_host(&masquerading(&[]), &Default::default()).unwrap();
         assert!(!table().contains("elements = { 10.32.0.7 }"));
     });
 }
