@@ -2,6 +2,7 @@
 
 mod application;
 mod docker;
+mod footprint;
 mod podman;
 
 use weft_lab::Nat;
@@ -11,8 +12,14 @@ use crate::machines::Machines;
 /// Boots a machine behind each of these NATs, and creates a mesh with these further settings.
 fn mesh(nats: &[Nat], settings: &str) -> Machines {
     let machines = Machines::with_containers(nats);
+    install(&machines, nats.len(), settings);
+    machines
+}
+
+/// Installs Weft on a number of machines, and creates the mesh.
+fn install(machines: &Machines, hosts: usize, settings: &str) {
     machines.sh(1, "scripts/package deb");
-    for host in 1..=nats.len() {
+    for host in 1..=hosts {
         let join = match host {
             1 => "weft secret new >/etc/weft/secret",
             _ => {
@@ -24,8 +31,7 @@ fn mesh(nats: &[Nat], settings: &str) -> Machines {
         );
         machines.sh(host, &script);
     }
-    (1..=nats.len()).for_each(|host| drop(machines.sh(host, "weft status --wait")));
-    machines
+    (1..=hosts).for_each(|host| drop(machines.sh(host, "weft status --wait")));
 }
 
 impl Machines {
