@@ -251,3 +251,72 @@ pub fn addresses(socket: &impl AsRawFd) -> io::Result<Vec<IpNet>> {
     }
     Ok(found)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::UdpSocket;
+    use std::time::Duration;
+
+    use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
+    use weft_netio::netns::Netns;
+
+    use super::*;
+
+    fn bind(address: Ipv4Addr, port: u16) -> UdpSocket {
+        let socket = UdpSocket::bind((address, port)).unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        socket
+    }
+
+    /// Sends a query from an address, lets a server deny it, and returns the response code that the client gets.
+    fn denial(from: Ipv4Addr, name: &str, server: &UdpSocket) -> u8 {
+        let mut message = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+        for label in name.split('.') {
+            message.push(label.len().try_into().unwrap());
+            message.extend(label.bytes());
+        }
+        message.extend([0, 0, 1, 0, 1]);
+        let client = bind(from, 0);
+        client.connect((DOCKER_RESOLVER, 53)).unwrap();
+        client.send(&message).unwrap();
+        let (_, sender) = server.recv_from(&mut message).unwrap();
+        message[2..4].copy_from_slice(&[0x81, 0x83]);
+        server.send_to(&message, sender).unwrap();
+        client.recv(&mut message).unwrap();
+        message[3] & 0xf
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn queries_return_to_docker_without_the_daemon_but_its_denials_of_mesh_names_do_not() {
+        let test = || {
+            assert!(
+                std::process::Command::new("ip")
+                    .args(["link", "set", "lo", "up"])
+                    .status()
+                    .unwrap()
+                    .success()
+            );
+            let ([docker, weft], client) =
+                ([53, 5353].map(|port| bind(DOCKER_RESOLVER, port)), Ipv4Addr::LOCALHOST);
+            let install = || {
+                let protocol = SockProtocol::NetlinkNetFilter;
+                let socket =
+                    socket(AddressFamily::Netlink, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)
+                        .unwrap();
+                Redirection::install(socket, [5353; 2], "a-rather-long-domain.internal").unwrap()
+            };
+            let redirection = install();
+            assert_eq!([denial(client, "db", &weft), denial(RELAY, "db", &docker)], [3, 3]);
+            drop(redirection);
+            for (name, code) in
+                [("db", 2), ("db.shop.a-rather-long-domain.internal", 2), ("db.example", 3)]
+            {
+                assert_eq!(denial(client, name, &docker), code, "{name}");
+            }
+            install().remove();
+            assert_eq!(denial(client, "db", &docker), 3);
+        };
+        Netns::unshared().unwrap().run(test).unwrap();
+    }
+}
