@@ -239,7 +239,9 @@ impl Networks {
             }
         }
         // The host reaches its own networks at their real addresses. Only replies to other gateways are left for an alias.
-        state.routes.extend(state.gateway_to.iter().filter_map(|route| Some((route.alias?, None))));
+        let aliases = state.gateway_to.iter().filter_map(|route| route.alias);
+        let pieces = aliases.flat_map(|alias| without_longer(alias, &mesh.network().routed));
+        state.routes.extend(pieces.map(|piece| (piece, None)));
         for (prefix, offers) in self
             .offers
             .iter()

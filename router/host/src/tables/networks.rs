@@ -107,7 +107,7 @@ pub(crate) fn networks(
     }
     for range in ranges {
         let ip = table.select(range);
-        if !state.routes.is_empty() {
+        if !state.routes.is_empty() || state.gateway_to.iter().any(|it| it.alias.is_some()) {
             let routed = table.prefixes("routed", state.routes.keys().copied());
             table.rule(GUARD, format!("{ip} daddr {routed} counter drop"));
             let from_mesh = format!("{elsewhere} {ip} saddr {}", range.trunc());
@@ -159,7 +159,8 @@ fn add_gateway(table: &mut Builder, bridge: &str, range: IpNet, routes: &[LanRou
             let translate =
                 format!("{ip} daddr {alias} dnat {ip} to {ip} daddr & {mask} | {outside}");
             table.rule(ALIASES, format!("iifname \"{bridge}\" {translate}"));
-            table.rule(OWN_ALIASES, translate);
+            // The host's longer routes are cut out of this set.
+            table.rule(OWN_ALIASES, format!("{ip} daddr @routed_{ip} {translate}"));
             table.rule(SOURCES, format!("oifname \"{bridge}\" {ip} saddr {network} snat {ip} to {ip} saddr & {mask} | {inside}"));
         }
         // A translation to the same address keeps later chains from masquerading.
