@@ -237,6 +237,40 @@ def networks(hosts: Hosts) -> None:
         hosts("weft", 1, *remove.split())
 
 
+def guest(hosts: Hosts) -> None:
+    """Checks host 1 as a guest: it filters no other bridge, forwards only for Pods, and answers DNS beside another server."""
+    hosts("weft", 1, "expose")
+    sides = [hosts.namespace(1, f"side{number}") for number in (5, 6)]
+    for number, side in zip((5, 6), sides):
+        run("ip", "netns", "add", side)
+        for command in (f"link add br{number} up type bridge", f"link add side{number} up master br{number} type veth peer name eth0 netns {side}",
+                        f"address add 192.168.{number}.1/24 dev br{number}"):
+            hosts.ip(1, command)
+        for command in ("link set eth0 up", f"address add 192.168.{number}.2/24 dev eth0", f"route add default via 192.168.{number}.1"):
+            run("ip", "-n", side, *command.split())
+    with inside(hosts.namespace(1)):
+        if run("sysctl", "-n", "net.bridge.bridge-nf-call-iptables").strip() != "0":
+            raise Failed("the frames of all bridges pass the firewall")
+        run("iptables-nft", "-I", "FORWARD", "-s", "192.168.4.0/22", "-j", "ACCEPT")
+        other = socket.create_server(("", 53))
+    wait_until(PATIENCE, "the host does not answer", hosts.pings, (1, "side5"), "192.168.5.1")
+    if hosts.pings((1, "side5"), "192.168.6.2"):
+        raise Failed("the host forwards between other networks")
+    with inside(hosts.namespace(1)):
+        run("sysctl", "-w", "net.ipv4.ip_forward=1")
+    wait_until(PATIENCE, "the host does not forward when the operator wants it", hosts.pings, (1, "side5"), "192.168.6.2")
+    server = json.loads(hosts("weft", 1, "ps", "--json"))[0]["ips"][0].split("/")[0]
+    query = b"\0\1\1\0\0\1\0\0\0\0\0\0\2h2\4node\4weft\10internal\0\0\1\0\1"
+    for kind, length in ((socket.SOCK_DGRAM, b""), (socket.SOCK_STREAM, len(query).to_bytes(2, "big"))):
+        with inside(hosts.namespace(2, "a")), socket.socket(socket.AF_INET, kind) as client:
+            client.settimeout(PATIENCE)
+            client.connect((server, 53))
+            client.send(length + query)
+            if b"\2h2" not in client.recv(512):
+                raise Failed("the DNS server gives another answer")
+    other.close()
+
+
 def stop(hosts):
     for host in (1, 2):
         for name in ("a", "b"):
@@ -274,6 +308,7 @@ CHECKS = {
     "Streams and policies work over VXLAN": functools.partial(kernel_path, "vxlan", "weft-vxlan4"),
     "Streams and policies work over plain routes": functools.partial(kernel_path, "route", "weft-route"),
     "Pods reach a LAN, an exit and a Pod's further address": networks,
+    "Other networks and port 53 stay as they are": guest,
     "Weft removes everything when it stops": stop,
     "The kernel logs no errors": kernel_log,
 }
