@@ -58,5 +58,7 @@ pub async fn remove_networks(control: &Path) -> Outcome<Vec<(String, Vec<PathBuf
         .unwrap_or_else(|_| crate::refuse("Docker does not answer"));
     server.abort();
     let _ = std::fs::remove_file(&socket);
+    // This fails if the directory has other files.
+    let _ = socket.parent().map(std::fs::remove_dir);
     removed
 }

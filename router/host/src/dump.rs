@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::io;
 
-use netlink_packet_route::route::{RouteHeader, RouteMessage};
+use netlink_packet_route::route::{RouteAttribute, RouteMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
 use rtnetlink::packet_core::{
     NLM_F_DUMP, NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage, NetlinkPayload,
@@ -73,9 +73,26 @@ impl Reader {
     }
 }
 
-/// Passes routes to `each`. If `filter` has a table or a protocol, the kernel leaves out those with another one.
+/// The routes of a listing.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Filter {
+    All,
+    Table(u32),
+    Protocol(u8),
+}
+
+/// Returns the table of a route. The header has room only for small numbers.
+pub(crate) fn table_of(route: &RouteMessage) -> u32 {
+    let table = route.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Table(table) => Some(*table),
+        _ => None,
+    });
+    table.unwrap_or(route.header.table.into())
+}
+
+/// Passes routes to `each`. The kernel leaves out those that the filter refuses.
 pub(crate) async fn routes(
-    filter: RouteHeader,
+    filter: Filter,
     mut each: impl FnMut(RouteMessage),
 ) -> Result<(), HostError> {
     let listing = async {
@@ -83,7 +100,12 @@ pub(crate) async fn routes(
         reader.socket().set_netlink_get_strict_chk(true)?;
         for address_family in [AddressFamily::Inet, AddressFamily::Inet6] {
             let mut request = RouteMessage::default();
-            request.header = RouteHeader { address_family, ..filter.clone() };
+            request.header.address_family = address_family;
+            match filter {
+                Filter::All => {}
+                Filter::Table(table) => request.attributes.push(RouteAttribute::Table(table)),
+                Filter::Protocol(protocol) => request.header.protocol = protocol.into(),
+            }
             reader
                 .socket()
                 .send(&encode(Message::GetRoute(request), NLM_F_REQUEST | NLM_F_DUMP), 0)?;

@@ -1,5 +1,7 @@
 //! The routing rules of other software, and the place of Weft's own among them.
 
+use std::collections::BTreeSet;
+
 use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage};
@@ -10,7 +12,8 @@ use weft_desired::networks::NetworkState;
 use weft_layout::rules::{FIRST_RULE, MAIN_RULE, RULE_SPAN};
 
 use crate::networks::PROTOCOL;
-use crate::{HostError, list};
+use crate::routes::is_default;
+use crate::{HostError, dump, list};
 
 const MAIN_TABLE: u32 = 254;
 const LOCAL_TABLE: u32 = 255;
@@ -29,7 +32,31 @@ pub(crate) fn is_own(rule: &RuleMessage) -> bool {
     rule.attributes.contains(&RuleAttribute::Protocol(PROTOCOL.into()))
 }
 
-/// A rule of other software that can apply to ordinary packets of the host or of Pods.
+/// Returns the rules of other software that can take packets of the mesh. One for certain marks, interfaces, users or ports counts
+/// only if it leads to another uplink, as on a router with several. Others belong to proxies, or exempt a VPN's own packets.
+pub(crate) async fn contenders(
+    all: &[RuleMessage],
+    bridge: &str,
+) -> Result<Vec<ForeignRule>, HostError> {
+    let (mut rules, mut uplinks) = (
+        Vec::from_iter(all.iter().filter_map(|it| ForeignRule::read(it, bridge))),
+        BTreeSet::new(),
+    );
+    let tables = rules.iter().filter(|it| it.is_selective).map(|it| it.table);
+    for table in tables.filter(|it| ![0, MAIN_TABLE].contains(it)).collect::<BTreeSet<_>>() {
+        let listing = dump::routes(dump::Filter::Table(table), |route| {
+            uplinks.extend(
+                is_default(&route)
+                    .then_some((table, route.header.address_family == AddressFamily::Inet)),
+            );
+        });
+        listing.await?;
+    }
+    rules.retain(|it| !it.is_selective || uplinks.contains(&(it.table, it.is_ipv4)));
+    Ok(rules)
+}
+
+/// A rule of other software.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ForeignRule {
     is_ipv4: bool,
@@ -42,10 +69,12 @@ pub(crate) struct ForeignRule {
     suppresses: bool,
     /// Whether it may spare the packets of the host, or those of Pods.
     is_partial: bool,
+    /// Whether it only applies to certain marks, users or ports, or to other interfaces than the bridge.
+    is_selective: bool,
 }
 
 impl ForeignRule {
-    /// Reads a rule, unless it is Weft's, or only applies to certain marks, interfaces, users or ports.
+    /// Reads a rule, unless it is Weft's or does nothing.
     pub(crate) fn read(rule: &RuleMessage, bridge: &str) -> Option<Self> {
         let header = &rule.header;
         let is_ipv4 = header.family == AddressFamily::Inet;
@@ -80,7 +109,7 @@ impl ForeignRule {
             read.is_partial = !is_marked;
             (read.from, read.to, is_selective) = (None, None, false);
         }
-        (!is_selective && !is_own(rule) && header.action != RuleAction::Nop).then_some(read)
+        (!is_own(rule) && header.action != RuleAction::Nop).then_some(Self { is_selective, ..read })
     }
 
     /// Returns the destinations that this rule sends along a route, whatever their source is.
@@ -88,6 +117,7 @@ impl ForeignRule {
         let is_general = self.table != LOCAL_TABLE
             && self.from.is_none()
             && !self.is_partial
+            && !self.is_selective
             && self.priority <= MAIN_RULE;
         let is_used = is_general && self.table == table && self.is_ipv4 == route.addr().is_ipv4();
         let to = self.to.unwrap_or(route);
@@ -109,6 +139,8 @@ pub(crate) struct Placement {
     pub(crate) first: u32,
     /// Whether another rule could take the packets to the mesh's range before the main table gets them.
     pub(crate) is_contested: bool,
+    /// The tables of the passed rules whose longer routes win against the range, as those of the main table do.
+    pub(crate) tables: BTreeSet<u32>,
     /// The warning about a rule that takes Weft's packets all the same.
     pub(crate) conflict: Option<Diagnosis>,
 }
@@ -149,7 +181,9 @@ pub(crate) fn place(rules: &[ForeignRule], range: IpNet, state: &NetworkState) -
     });
     let conflict =
         conflict.map(|it| it.diagnosis((!is_deliberate(it)).then_some(lowest + RULE_SPAN)));
-    Placement { first, is_contested: !passed.is_empty(), conflict }
+    let general = passed.iter().filter(|it| it.applies(it.table, range).is_some());
+    let tables = general.map(|it| it.table).filter(|it| ![0, MAIN_TABLE].contains(it)).collect();
+    Placement { first, is_contested: !passed.is_empty(), tables, conflict }
 }
 
 impl ForeignRule {

@@ -135,12 +135,7 @@ fn is_of_link(to: IpNet) -> bool {
 /// Returns the particular networks for which a route of other software decides, as far as the rules use its table.
 fn routed(route: &RouteMessage, rules: &[ForeignRule]) -> impl Iterator<Item = IpNet> {
     let decides = !is_announcement(route) && route.header.kind != RouteType::Throw;
-    let table = route.attributes.iter().find_map(|attribute| match attribute {
-        RouteAttribute::Table(table) => Some(*table),
-        _ => None,
-    });
-    let (table, to) =
-        (table.unwrap_or(route.header.table.into()), destination(route).filter(|_| decides));
+    let (table, to) = (dump::table_of(route), destination(route).filter(|_| decides));
     let applied = rules.iter().filter_map(move |rule| rule.applies(table, to?));
     applied.filter(|to| to.prefix_len() >= NETWORK_PREFIX && !is_of_link(*to))
 }
@@ -162,7 +157,7 @@ async fn survey(
     };
     let mut interfaces = BTreeSet::new();
     let (mut defaults, mut kinds) = (Vec::new(), [BTreeSet::new(), BTreeSet::new()]);
-    let listing = dump::routes(RouteHeader::default(), |route| {
+    let listing = dump::routes(dump::Filter::All, |route| {
         defaults.extend(default_route(&route).filter(|_| is_used(&route)));
         for to in routed(&route, &rules) {
             interfaces.extend(device(&route));

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use netlink_packet_route::RouteNetlinkMessage as Message;
+use netlink_packet_route::route::RouteHeader;
 use rtnetlink::MulticastGroup;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
@@ -15,7 +16,7 @@ use weft_desired::host::HostEvent;
 
 use crate::changes::Notifications;
 use crate::desired::HostRequest;
-use crate::routes::{is_announcement, overlapped_range};
+use crate::routes::{is_announcement, is_default, overlapped_range};
 use crate::{HostError, connect, overlapping_route};
 
 /// The least time between two listings, and between two that are needed only because notifications were lost.
@@ -60,6 +61,10 @@ pub(crate) fn watch_routes(
                         continue;
                     }
                     Some(Message::NewRoute(route) | Message::DelRoute(route)) => {
+                        // It decides whether a rule for its table matters.
+                        if is_default(&route) && route.header.table != RouteHeader::RT_TABLE_MAIN {
+                            let _ = requests.send(HostRequest::Check);
+                        }
                         overlapped_range(&route, &ranges).map(|_| PAUSE)
                     }
                     Some(_) => reported.as_ref().map(|_| PAUSE),

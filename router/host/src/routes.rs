@@ -24,6 +24,7 @@ pub struct Overlap {
     destination: IpNet,
     /// The interface.
     device: Option<String>,
+    table: u32,
     /// Whether the route belongs to an address of the host, so that it must not be deleted.
     is_own: bool,
     /// Whether the route discards packets, as those that Calico leaves behind do.
@@ -55,7 +56,14 @@ impl Overlap {
         ));
         let other_range = Fix::manual("give the mesh another ipalloc-range");
         let device = self.device.as_ref().map(|device| format!(" dev {device}"));
-        let route = format!("{}{}", self.destination, device.unwrap_or_default());
+        let table = (self.table != u32::from(RouteHeader::RT_TABLE_MAIN))
+            .then(|| format!(" table {}", self.table));
+        let route = format!(
+            "{}{}{}",
+            self.destination,
+            device.unwrap_or_default(),
+            table.unwrap_or_default()
+        );
         let delete = Fix::run([&format!("ip route delete {route}")]);
         match (self.is_own, self.is_fatal()) {
             _ if self.discards => {
@@ -86,7 +94,14 @@ pub async fn overlapping_route(
         let (range, device) = (overlapped_range(route, ranges)?, device(route));
         let is_own = route.header.protocol == RouteProtocol::Kernel;
         let (destination, discards) = (destination(route)?, discards(route));
-        let overlap = Overlap { range, destination, device: None, is_own, discards };
+        let overlap = Overlap {
+            range,
+            destination,
+            device: None,
+            table: dump::table_of(route),
+            is_own,
+            discards,
+        };
         (device.is_none() || device != ours).then_some((overlap, device))
     };
     let all = all_routes(overlap).await?.into_iter();
@@ -124,6 +139,11 @@ pub(crate) fn is_announcement(route: &RouteMessage) -> bool {
         || route.header.protocol == crate::networks::PROTOCOL.into()
 }
 
+/// Returns whether a route of other software leads packets to all destinations, or to a half of them, out of the host.
+pub(crate) fn is_default(route: &RouteMessage) -> bool {
+    is_used(route) && route.header.destination_prefix_length < NETWORK_PREFIX
+}
+
 pub(crate) fn is_used(route: &RouteMessage) -> bool {
     route.header.kind == RouteType::Unicast && !is_announcement(route)
 }
@@ -153,6 +173,6 @@ pub async fn underlay_mtu(handle: &Handle, peers: &[IpAddr]) -> Result<u32, Host
 /// Lists the routes, and returns what `select` makes of them. A router has too many to keep all.
 async fn all_routes<T>(select: impl Fn(&RouteMessage) -> Option<T>) -> Result<Vec<T>, HostError> {
     let mut selected = Vec::new();
-    dump::routes(RouteHeader::default(), |route| selected.extend(select(&route))).await?;
+    dump::routes(dump::Filter::All, |route| selected.extend(select(&route))).await?;
     Ok(selected)
 }

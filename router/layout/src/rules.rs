@@ -172,7 +172,7 @@ pub const REPLY_MARK: u32 = 0x40;
 /// Tailscale use higher ones. On the daemon's own streams, it means that announced networks do not apply.
 pub const DIVERTED_MARK: u32 = 0x80;
 
-/// The usual priority of the first routing rule. If the rules of a VPN would take Weft's packets, the first five rows move
+/// The usual priority of the first routing rule. If the rules of a VPN would take Weft's packets, all but the last two move
 /// before them, in steps of [`RULE_SPAN`].
 ///
 /// | priority | packets | table |
@@ -181,12 +181,13 @@ pub const DIVERTED_MARK: u32 = 0x80;
 /// | 6781 to 6784 | from the mesh, or without a source yet, except the daemon's own | [`NETWORKS_TABLE`] |
 /// | 6785 to 6789 | the same | [`GUARD_TABLE`] |
 /// | 6790 | of Pods with an exit, without [`REPLY_MARK`] | [`EXIT_TABLE`] |
+/// | 6790 | to a part of the mesh | a VPN's, if it has a longer route |
 /// | 6791 | to the mesh, if a rule of other software could take them | the main table |
 /// | 32764 | from the mesh | the main table, without its default routes |
 /// | 32765 | from the mesh | [`LAN_TABLE`] |
 pub const FIRST_RULE: u32 = 6780;
 
-/// The number of priorities in these five rows. [`FIRST_RULE`] is a multiple of it.
+/// The number of priorities that move. [`FIRST_RULE`] is a multiple of it.
 pub const RULE_SPAN: u32 = 12;
 
 /// The priority of the kernel's rule for the main table.

@@ -24,7 +24,7 @@ use weft_layout::router_for;
 use weft_layout::rules::{DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, NETWORKS_TABLE};
 use weft_wiring::messages::destination;
 
-use crate::foreign_rules::{ForeignRule, Placement, all_rules, place};
+use crate::foreign_rules::{Placement, all_rules, contenders, place};
 use crate::{Bridge, HostError};
 pub(crate) use routes::guard_range;
 use routes::{Entry, Next};
@@ -74,16 +74,15 @@ impl NetworkRoutes {
     ) -> Result<bool, HostError> {
         let Some((port, state)) = &self.wanted else { return Ok(false) };
         let present = all_rules(bridge.handle()).await;
-        let foreign: Vec<_> = present
-            .iter()
-            .flatten()
-            .filter_map(|it| ForeignRule::read(it, bridge.name()))
-            .collect();
+        let foreign = contenders(present.as_deref().unwrap_or_default(), bridge.name()).await?;
         let mut wanted = RoutesAndRules::default();
         self.conflicts.clear();
         for range in ranges.iter().map(IpNet::trunc) {
-            let Placement { first, is_contested, conflict } = place(&foreign, range, state);
+            let Placement { first, is_contested, tables, conflict } = place(&foreign, range, state);
             self.conflicts.extend(conflict);
+            wanted
+                .rules
+                .extend(tables.into_iter().map(|it| rules::for_longer_routes(range, first, it)));
             wanted.rules.extend(is_contested.then(|| rules::for_range(range, first)));
             if state.host.is_some() {
                 wanted.add_networks(range, first, state, *port);

@@ -72,8 +72,7 @@ impl Entry {
 
 /// Returns the routes that outlast the bridge.
 pub(super) async fn guards() -> Result<Vec<RouteMessage>, HostError> {
-    let (filter, mut found) =
-        (RouteHeader { protocol: PROTOCOL.into(), ..RouteHeader::default() }, Vec::new());
+    let (filter, mut found) = (dump::Filter::Protocol(PROTOCOL), Vec::new());
     dump::routes(filter, |route| {
         found.extend(Some(route).filter(|it| it.header.protocol == PROTOCOL.into()))
     })
@@ -92,7 +91,7 @@ pub(super) async fn add(
             it.header.table == table
                 && (it.header.protocol == PROTOCOL.into() || device(it) == Some(bridge.index()))
         };
-        dump::routes(RouteHeader { table, ..RouteHeader::default() }, |route| {
+        dump::routes(dump::Filter::Table(table.into()), |route| {
             stale.extend(Some(route).filter(is_own))
         })
         .await?;

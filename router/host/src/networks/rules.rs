@@ -53,7 +53,8 @@ pub(super) fn for_networks(range: IpNet, first: u32, port: u16) -> Vec<RuleMessa
         let own_streams = [
             RuleAttribute::Iifname("lo".to_owned()),
             RuleAttribute::FwMark(DIVERTED_MARK),
-            RuleAttribute::FwMask(DIVERTED_MARK),
+            // Proxies mark their own sockets with 0xff. Other software may add higher bits to the daemon's mark.
+            RuleAttribute::FwMask(0xff),
         ];
         rules.push(rule(family, end, None, []));
         rules.push(skip(rule(family, start, None, own_port), end));
@@ -101,7 +102,20 @@ pub(super) fn for_range(range: IpNet, first: u32) -> RuleMessage {
     rule
 }
 
-/// Returns whether a rule is one of [`for_range`].
+/// Returns the rule before that one, which finds the routes to parts of the range in the table of other software.
+pub(super) fn for_longer_routes(range: IpNet, first: u32, table: u32) -> RuleMessage {
+    let conditions = [
+        RuleAttribute::Destination(range.addr()),
+        RuleAttribute::Table(table),
+        RuleAttribute::SuppressPrefixLen(range.prefix_len().into()),
+    ];
+    let short = u8::try_from(table).unwrap_or(nix::libc::RT_TABLE_COMPAT);
+    let mut rule = rule(range.addr(), first + AFTER_GUARDS + 1, Some(short), conditions);
+    rule.header.dst_len = range.prefix_len();
+    rule
+}
+
+/// Returns whether a rule is one of these two.
 pub(super) fn is_for_range(rule: &RuleMessage) -> bool {
     is_own(rule) && rule.header.dst_len > 0
 }

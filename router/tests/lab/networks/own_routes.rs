@@ -168,3 +168,34 @@ fn longer_route_wins_only_while_all_packets_would_take_it() {
     lab.shell(2, "ip link set tunnel down");
     await_route("192.168.1.130", "dev weft");
 }
+
+#[test]
+fn marks_of_a_router_with_several_uplinks_take_nothing_from_the_mesh() {
+    let (lab, _server) = site("ownmarks");
+    let (pod, address) = lab.pod_with(2, "a", MASQUERADED);
+    lab.shell(
+        2,
+        "ip rule add priority 2001 fwmark 0x100/0x3f00 table 1000; ip rule add priority 1001 iif eth0 table 1000
+        ip rule add priority 10 fwmark 1 table 100; ip route add local default dev lo table 100
+        ip route add default via 10.99.0.254 table 1000
+        nft 'table ip wans { chain c { type filter hook prerouting priority -150; meta mark set meta mark | 0x100; }; }'",
+    );
+    await_answer(&pod, "192.168.1.50", "nas", "192.168.1.2");
+    let await_route = |to: &str, text| {
+        crate::waits::await_text(text, || lab.shell(2, &format!("ip route get {to}")))
+    };
+    for packet in [
+        &format!("{address} mark 0x100"),
+        &format!("{address} from 10.99.0.1 iif eth0"),
+        "192.168.1.50 mark 0xff",
+    ] {
+        await_route(packet, "dev weft");
+    }
+    await_warnings_of(&lab, &[]);
+
+    // A VPN's route to a part of the range wins, and the warning has the command that deletes it.
+    lab.shell(2, "ip route add default via 10.99.0.254 table 5200; ip rule add priority 5270 table 5200; ip route add 10.40.0.0/16 dev eth0 table 5200");
+    await_route("10.40.0.9", "table 5200");
+    await_route(&address, "dev weft");
+    await_warnings_of(&lab, &["`ip route delete 10.40.0.0/16 dev eth0 table 5200`"]);
+}
