@@ -249,7 +249,7 @@ def guest(hosts: Hosts) -> None:
         for command in ("link set eth0 up", f"address add 192.168.{number}.2/24 dev eth0", f"route add default via 192.168.{number}.1"):
             run("ip", "-n", side, *command.split())
     with inside(hosts.namespace(1)):
-        if run("sysctl", "-n", "net.bridge.bridge-nf-call-iptables").strip() != "0":
+        if Path("/proc/sys/net/bridge/bridge-nf-call-iptables").read_text(encoding="utf-8").strip() != "0":
             raise Failed("the frames of all bridges pass the firewall")
         run("iptables-nft", "-I", "FORWARD", "-s", "192.168.4.0/22", "-j", "ACCEPT")
         other = socket.create_server(("", 53))
@@ -257,7 +257,7 @@ def guest(hosts: Hosts) -> None:
     if hosts.pings((1, "side5"), "192.168.6.2"):
         raise Failed("the host forwards between other networks")
     with inside(hosts.namespace(1)):
-        run("sysctl", "-w", "net.ipv4.ip_forward=1")
+        Path("/proc/sys/net/ipv4/ip_forward").write_text("1", encoding="utf-8")
     wait_until(PATIENCE, "the host does not forward when the operator wants it", hosts.pings, (1, "side5"), "192.168.6.2")
     server = json.loads(hosts("weft", 1, "ps", "--json"))[0]["ips"][0].split("/")[0]
     query = b"\0\1\1\0\0\1\0\0\0\0\0\0\2h2\4node\4weft\10internal\0\0\1\0\1"
