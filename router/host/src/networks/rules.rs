@@ -102,7 +102,7 @@ pub(super) fn for_range(range: IpNet, first: u32) -> RuleMessage {
     rule
 }
 
-/// Returns the rule before that one, which finds the routes to parts of the range in the table of other software.
+/// Returns the rule that precedes [`for_range`]. It finds the routes to parts of the range in the table of other software.
 pub(super) fn for_longer_routes(range: IpNet, first: u32, table: u32) -> RuleMessage {
     let conditions = [
         RuleAttribute::Destination(range.addr()),

@@ -16,7 +16,7 @@ use super::site::{Arrivals, Site};
 pub(super) struct Twins {
     host: Site,
     twin: Site,
-    /// What has arrived at the twin after the last step.
+    /// The probes that have arrived at the twin after the last step.
     expected: RefCell<Arrivals>,
 }
 

@@ -1,4 +1,4 @@
-//! What Weft changes on a machine with Docker and ufw: no more than its manual lists, and nothing after its removal.
+//! Tests that Weft changes a machine with Docker and ufw only as its manual lists, and undoes that when it is removed.
 
 use std::collections::BTreeSet;
 
