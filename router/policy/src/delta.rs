@@ -16,7 +16,7 @@ pub struct Delta<'a> {
     pub removed: Range<usize>,
     /// The indices of the new Pods.
     pub added: Range<usize>,
-    /// The policies that differ, each before and after; `None` if there are many, or if namespaces or tiers differ.
+    /// The policies that differ, each before and after; `None` if there are many, or if anything else differs.
     pub policies: Option<Vec<[Option<&'a NetworkPolicy>; 2]>>,
 }
 
@@ -27,8 +27,8 @@ impl<'a> Delta<'a> {
         let start = old.iter().zip(new).take_while(|(old, new)| old == new).count();
         let from_end = old.iter().skip(start).rev().zip(new.iter().skip(start).rev());
         let end = from_end.take_while(|(old, new)| old == new).count();
-        let is_rest_equal = (&before.namespaces, &before.admin, &before.baseline)
-            == (&after.namespaces, &after.admin, &after.baseline);
+        let is_rest_equal = (&before.namespaces, &before.admin, &before.baseline, &before.mesh)
+            == (&after.namespaces, &after.admin, &after.baseline, &after.mesh);
         let policies = is_rest_equal
             .then(|| changed_policies(before, after))
             .filter(|all| all.len() < MANY_POLICIES);

@@ -1,8 +1,8 @@
 //! Decides whether a connection may be opened, and names the policy that decided.
 //!
 //! Both ends must allow it: the source for egress and the destination for ingress. Some traffic always passes:
-//! established flows, neighbour discovery, and traffic with the Pod's own node. Everything else goes through
-//! the tiers in their order. A connection that no tier decides is allowed.
+//! established flows, neighbour discovery, and traffic with the Pod's own node. Everything else needs a
+//! common network, and then goes through the tiers in their order. A connection that no tier decides is allowed.
 
 use std::net::IpAddr;
 
@@ -81,6 +81,8 @@ pub enum FlowState {
     /// The packet opens a connection.
     #[default]
     New,
+    /// The packet opens a connection, and the node has translated its destination, as for a published port.
+    Translated,
     /// The packet belongs to an allowed connection, or is an ICMP error about one.
     Established,
 }
@@ -150,6 +152,11 @@ pub enum Reason {
     Neighbour,
     /// The other end is the Pod's own node.
     OwnNode,
+    /// The other end is outside the Pod's networks.
+    NoNetwork {
+        /// The Pod's isolated networks.
+        networks: Vec<String>,
+    },
     /// No policy isolates the Pod in this direction.
     NotIsolated,
     /// A rule matched.
@@ -226,6 +233,10 @@ impl Cluster {
         }
         if is_node_of(subject, other) {
             return Decision::allow(Reason::OwnNode);
+        }
+        let mesh = self.mesh.as_ref();
+        if let Some(why) = mesh.and_then(|it| it.denial(direction, subject, other, connection)) {
+            return Decision::deny(why);
         }
         let evaluation = Evaluation { cluster: self, direction, subject, other, connection };
         evaluation

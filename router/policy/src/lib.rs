@@ -33,6 +33,7 @@ mod delta;
 mod difference;
 mod evaluate;
 mod matrix;
+mod membership;
 mod model;
 pub mod nft;
 mod object;
@@ -46,6 +47,7 @@ pub use evaluate::{
     Connection, Decision, Endpoint, Family, FlowState, PolicyRef, Reason, Traffic, Verdict,
 };
 pub use matrix::{Cell, Matrix};
+pub use membership::{Isolation, Membership, MeshAddresses};
 pub use model::{
     Cluster, Duplicate, Namespaces, PodGroup, Policies, Tier, TierAction, TierPolicy, TierRule,
 };

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::{Direction, Labels, Namespace, NetworkPolicy, Object, Pod, Rule, Selector};
+use crate::{
+    Direction, Labels, MeshAddresses, Namespace, NetworkPolicy, Object, Pod, Rule, Selector,
+};
 
 /// Namespaces by name.
 pub type Namespaces = BTreeMap<String, Namespace>;
@@ -34,6 +36,8 @@ pub struct Cluster {
     pub admin: Vec<TierPolicy>,
     /// The baseline, which is evaluated if no NetworkPolicy isolates the Pod.
     pub baseline: Vec<TierPolicy>,
+    /// The addresses of the mesh, if any Pod is [confined](Pod::is_confined). Without them, networks decide nothing.
+    pub mesh: Option<Arc<MeshAddresses>>,
 }
 
 /// An object was added twice.
@@ -138,6 +142,7 @@ impl Cluster {
             policies: Arc::new(policies.collect()),
             admin: self.admin.clone(),
             baseline: self.baseline.clone(),
+            mesh: self.mesh.clone(),
             ..Self::default()
         }
     }

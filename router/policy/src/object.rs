@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-use crate::{Labels, Selector};
+use crate::{Labels, Membership, Selector};
 
 /// An object of a manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,6 +61,12 @@ pub struct Pod {
     pub finished: bool,
     /// The node that it runs on, if known.
     pub node: Option<String>,
+    /// The networks of its container. Without any, it counts as a member of an open one.
+    pub networks: Vec<Membership>,
+    /// Its names in those of these networks that are its own. The first is that of its container.
+    pub aliases: Vec<String>,
+    /// Whether it fails its health check.
+    pub is_unhealthy: bool,
 }
 
 impl Pod {

@@ -498,10 +498,11 @@ impl Kernel {
         let own = OnceCell::new();
         let bridge = &self.options.bridge;
         let forbidden = |flow: &Flow| {
+            let is_translated = flow.asked != flow.destination;
             let packet = Packet {
                 from: bridge.clone(),
                 to: bridge.clone(),
-                state: PacketState::New,
+                state: if is_translated { PacketState::Translated } else { PacketState::New },
                 source: flow.source,
                 destination: flow.destination,
                 payload: flow.payload,

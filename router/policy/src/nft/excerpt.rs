@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::policies::map_name;
-use super::{Command, Key, Port, Ruleset, Table, Transaction, pod_number};
+use super::{Command, Key, Port, Ruleset, Table, Transaction, networks, pod_number};
 use crate::delta::changed_values;
 use crate::{Cluster, Delta, Direction, Family, NetworkPolicy, Pod};
 
@@ -34,9 +34,13 @@ impl Ruleset {
             };
             policies.iter().any(|[old, new]| directions(*old) != directions(*new))
         };
-        let maps = [Direction::Ingress, Direction::Egress].map(|direction| {
-            [Family::V4, Family::V6].map(|family| self.sets.get(&map_name(direction, family)))
-        });
+        let maps = [
+            [Family::V4, Family::V6].map(|it| map_name(Direction::Ingress, it)),
+            [Family::V4, Family::V6].map(|it| map_name(Direction::Egress, it)),
+            // The chain for egress follows from that for ingress.
+            [Family::V4, Family::V6].map(|it| networks::map_name(Direction::Ingress, it)),
+        ];
+        let maps = maps.map(|names| names.map(|name| self.sets.get(&name)));
         let class = |address: IpAddr| {
             maps.map(|[v4, v6]| {
                 if address.is_ipv4() { v4 } else { v6 }?.elements.get(&Key::Address(address))
@@ -71,6 +75,7 @@ impl Ruleset {
             policies: cluster.policies.clone(),
             admin: cluster.admin.clone(),
             baseline: cluster.baseline.clone(),
+            mesh: cluster.mesh.clone(),
         }))
     }
 }

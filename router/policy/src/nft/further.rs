@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use weft_layout::rules::FamilyWords;
 
 use super::policies::{UNTRACKED, map_name};
-use super::{Action, BASE, End, Key, Line, Match, Port, Ruleset, Table, Value};
+use super::{Action, BASE, End, Key, Line, Match, Port, Ruleset, Table, Value, networks};
 use crate::{Direction, Family};
 
 fn prefixes(ports: &BTreeMap<String, Port>) -> impl Iterator<Item = (&String, &Port, IpNet)> {
@@ -58,14 +58,17 @@ pub(super) fn allow(table: &mut Table<String>, ports: &BTreeMap<String, Port>) {
 }
 
 impl Ruleset {
-    /// Applies the policies of this node's Pods to their further prefixes.
+    /// Applies the networks and policies of this node's Pods to their further prefixes.
     #[must_use]
     pub fn with_prefixes(mut self, ports: &BTreeMap<String, Port>) -> Self {
         let mut lines = Vec::new();
         for (direction, end) in
             [(Direction::Egress, End::Source), (Direction::Ingress, End::Destination)]
         {
-            for (_, port, prefix) in prefixes(ports) {
+            let maps: [fn(Direction, Family) -> String; 2] = [networks::map_name, map_name];
+            for ((_, port, prefix), map_name) in
+                prefixes(ports).flat_map(|it| maps.map(|map| (it, map)))
+            {
                 let class = port.addresses.first().and_then(|address| {
                     let map = self.sets.get(&map_name(direction, Family::of(*address)))?;
                     map.elements.get(&Key::Address(*address))

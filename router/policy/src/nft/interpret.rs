@@ -31,6 +31,8 @@ pub struct Packet {
 pub enum PacketState {
     /// The packet opens a flow.
     New,
+    /// It opens a flow, and this host has translated its destination.
+    Translated,
     /// It belongs to an established flow.
     Established,
     /// It is related to an established flow, for example an ICMP error.
@@ -117,6 +119,7 @@ impl Ruleset {
             Match::NotFrom(name) => packet.from != *name,
             Match::NotTo(name) => packet.to != *name,
             Match::Established => packet.state == PacketState::Established,
+            Match::Translated => packet.state == PacketState::Translated,
             Match::RelatedError => {
                 packet.state == PacketState::Related && matches!(packet.payload, Payload::Icmp(_))
             }

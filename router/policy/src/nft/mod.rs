@@ -4,6 +4,7 @@
 //! | module | content |
 //! |---|---|
 //! | `policies` | the table of policies: [`Ruleset::compile`] makes it from a [`crate::Cluster`] |
+//! | `networks` | its rules that keep the networks of containers apart |
 //! | `outside` | its rules for packets from the host's other interfaces |
 //! | `ports` | the table at the Pods' ports |
 //! | `further` | the rules of both for further addresses of Pods |
@@ -16,6 +17,7 @@
 mod excerpt;
 mod further;
 mod interpret;
+mod networks;
 mod outside;
 mod policies;
 mod ports;
@@ -58,7 +60,8 @@ pub const fn pod_number([_, _, a, b, c, d]: [u8; 6]) -> u32 {
 /// `egress` have none, because it depends on the policies.
 pub fn drop_reason(reason: &str) -> Option<&'static str> {
     let untracked = (policies::UNTRACKED, "TCP packet does not belong to a tracked connection");
-    let mut reasons = ports::REASONS.iter().chain(&outside::REASONS).chain([&untracked]);
+    let mut reasons =
+        ports::REASONS.iter().chain(&outside::REASONS).chain([&untracked, &networks::REASON]);
     reasons.find(|(name, _)| *name == reason).map(|(_, text)| *text)
 }
 

@@ -6,7 +6,8 @@ use sha2::{Digest, Sha256};
 
 use super::selections::{Scope, Selections, Update};
 use super::{
-    Action, BASE, End, Key, Keys, Line, Match, POLICIES, Ruleset, Value, pod_number, prefixes,
+    Action, BASE, End, Key, Keys, Line, Match, POLICIES, Ruleset, Value, networks, pod_number,
+    prefixes,
 };
 use crate::{
     Cluster, Direction, Family, IpBlock, Peer, Pod, PolicyRef, PortMatch, Protocol, Rule, Selector,
@@ -14,7 +15,7 @@ use crate::{
 };
 
 /// Both address families.
-const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
+pub(super) const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
 /// The map from receivers of broadcast and multicast packets to the classes of their ingress.
 const RECEIVERS: &str = "receivers";
 /// The longest comment of a rule. The kernel stores 128 bytes with the terminating zero.
@@ -47,6 +48,7 @@ impl Ruleset {
         for direction in [Direction::Egress, Direction::Ingress] {
             compiler.members(direction);
         }
+        cluster.mesh.iter().for_each(|mesh| compiler.networks(mesh));
         *selections = compiler.pods.next;
         compiler.ruleset
     }
@@ -60,10 +62,10 @@ impl Ruleset {
     }
 }
 
-struct Compiler<'a> {
+pub(super) struct Compiler<'a> {
     cluster: &'a Cluster,
-    pods: Update<'a>,
-    ruleset: Ruleset,
+    pub(super) pods: Update<'a>,
+    pub(super) ruleset: Ruleset,
 }
 
 /// The policies that apply to a Pod in one direction. Pods with equal classes share a chain.
@@ -106,6 +108,13 @@ impl<'a> Compiler<'a> {
                 lines.push(Line { counted: true, ..line });
             }
             self.ruleset.add_set(&isolated_name(family), type_of(Keys::Addresses(family)), []);
+        }
+        if self.cluster.mesh.is_some() {
+            lines.insert(
+                0,
+                line(Vec::new(), Action::LookupReceiver(networks::RECEIVERS.into()), ""),
+            );
+            lines.extend(networks::lookups());
         }
         for direction in [Direction::Egress, Direction::Ingress] {
             for family in FAMILIES {
@@ -426,7 +435,7 @@ fn merged(mut ranges: Vec<(u16, u16)>) -> Vec<(u16, u16)> {
     merged
 }
 
-fn addresses(pod: &Pod, family: Family) -> impl Iterator<Item = std::net::IpAddr> + '_ {
+pub(super) fn addresses(pod: &Pod, family: Family) -> impl Iterator<Item = std::net::IpAddr> + '_ {
     pod.all_addresses().filter(move |&address| Family::of(address) == family)
 }
 
@@ -451,21 +460,21 @@ const fn destinations(direction: Direction) -> &'static [Keys] {
 }
 
 /// Returns the end of the Pod that the policies of a direction select.
-const fn own_end(direction: Direction) -> End {
+pub(super) const fn own_end(direction: Direction) -> End {
     match direction {
         Direction::Ingress => End::Destination,
         Direction::Egress => End::Source,
     }
 }
 
-const fn other_end(direction: Direction) -> End {
+pub(super) const fn other_end(direction: Direction) -> End {
     match direction {
         Direction::Ingress => End::Source,
         Direction::Egress => End::Destination,
     }
 }
 
-const fn type_of(keys: Keys) -> &'static str {
+pub(super) const fn type_of(keys: Keys) -> &'static str {
     match keys {
         Keys::Addresses(Family::V4) => "type ipv4_addr",
         Keys::Addresses(Family::V6) => "type ipv6_addr",
@@ -481,7 +490,7 @@ pub(super) fn isolated_name(family: Family) -> String {
     format!("isolated{}", digit(family))
 }
 
-const fn digit(family: Family) -> char {
+pub(super) const fn digit(family: Family) -> char {
     match family {
         Family::V4 => '4',
         Family::V6 => '6',
@@ -501,7 +510,7 @@ fn comment(name: &str, direction: Direction, index: Option<usize>) -> String {
 }
 
 /// Returns a name for a value. `Debug` quotes strings, so different values have different texts.
-fn hash(value: &impl std::fmt::Debug) -> String {
+pub(super) fn hash(value: &impl std::fmt::Debug) -> String {
     let mut text = data_encoding::HEXLOWER.encode(&Sha256::digest(format!("{value:?}")));
     text.truncate(HASH_DIGITS);
     text

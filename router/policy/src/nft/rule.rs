@@ -31,6 +31,8 @@ pub enum Match {
     Established,
     /// It is an ICMP error about one.
     RelatedError,
+    /// This host has translated its destination.
+    Translated,
     /// It is neighbour discovery or MLD, and no router's message.
     NeighbourDiscovery,
     /// It is IGMP.
@@ -123,6 +125,7 @@ impl fmt::Display for Match {
             Self::NeighbourDiscovery => {
                 f.write_str("icmpv6 type { 130, 131, 132, 143, 133, 135, 136 }")
             }
+            Self::Translated => f.write_str("ct status dnat"),
             Self::Igmp => f.write_str("meta l4proto 2"),
             Self::Untracked => {
                 f.write_str("ct state new tcp flags & (fin | syn | rst | ack) != syn")

@@ -257,9 +257,11 @@ fn check(
     traffic: Traffic,
 ) -> Result<(), TestCaseError> {
     let payload = payload(traffic, family);
-    for (state, flow) in
-        [(PacketState::New, FlowState::New), (PacketState::Established, FlowState::Established)]
-    {
+    for (state, flow) in [
+        (PacketState::New, FlowState::New),
+        (PacketState::Translated, FlowState::Translated),
+        (PacketState::Established, FlowState::Established),
+    ] {
         let mut connection = Connection::new(source, destination, family, traffic);
         connection.state = flow;
         let packet = Packet {

@@ -5,9 +5,9 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
 use weft_policy::{
-    Cluster, Expression, IpBlock, Labels, NamedPort, Namespace, NetworkPolicy, Object, Operator,
-    Peer, Pod, PortMatch, Protocol, Rule, RulePort, Selector, TierAction, TierPolicy, TierRule,
-    Traffic,
+    Cluster, Expression, IpBlock, Isolation, Labels, Membership, MeshAddresses, NamedPort,
+    Namespace, NetworkPolicy, Object, Operator, Peer, Pod, PortMatch, Protocol, Rule, RulePort,
+    Selector, TierAction, TierPolicy, TierRule, Traffic,
 };
 
 pub(crate) const NAMESPACES: [&str; 3] = ["x", "y", "z"];
@@ -20,9 +20,14 @@ pub(crate) fn arbitrary_cluster() -> impl Strategy<Value = Cluster> {
     let namespaces = vec(labels(), NAMESPACES.len());
     let policies = vec(policy(), 0..6);
     let (admin, baseline) = (vec(tier_policy(), 0..3), vec(tier_policy(), 0..3));
-    (namespaces, vec(pod(), 1..8), policies, admin, baseline).prop_map(
-        |(namespaces, pods, policies, admin, baseline)| {
-            let mut cluster = Cluster::default();
+    (namespaces, vec(pod(), 1..8), policies, admin, baseline, any::<bool>()).prop_map(
+        |(namespaces, pods, policies, admin, baseline, has_networks)| {
+            let mesh = MeshAddresses {
+                ranges: ["10.0.0.0/24", "fd00::/64"].map(|it| it.parse().unwrap()).into(),
+                hosts: ["fd00::77".parse().unwrap()].into(),
+            };
+            let mut cluster =
+                Cluster { mesh: has_networks.then(|| mesh.into()), ..Cluster::default() };
             for (name, labels) in NAMESPACES.into_iter().zip(namespaces) {
                 cluster.add([Object::Namespace(Namespace::new(name, labels))]).unwrap();
             }
@@ -93,10 +98,17 @@ pub(crate) fn pod() -> impl Strategy<Value = Pod> {
         (select(&NAMESPACES[..]), labels(), addresses, vec(port, 0..3)),
         (prop::bool::weighted(0.1), prop::bool::weighted(0.1), select(vec!["n0", "n1"])),
         option::weighted(0.8, Just([0; 6])),
+        networks(),
     )
         .prop_map(
-            |((namespace, labels, addresses, ports), (host_network, finished, node), mac)| Pod {
+            |(
+                (namespace, labels, addresses, ports),
+                (host_network, finished, node),
                 mac,
+                networks,
+            )| Pod {
+                mac,
+                networks,
                 namespace: namespace.to_owned(),
                 name: String::new(),
                 labels,
@@ -105,8 +117,21 @@ pub(crate) fn pod() -> impl Strategy<Value = Pod> {
                 host_network,
                 finished,
                 node: Some(node.to_owned()),
+                ..Pod::default()
             },
         )
+}
+
+pub(crate) fn networks() -> impl Strategy<Value = Vec<Membership>> {
+    let isolation = select(vec![Isolation::Open, Isolation::Isolated, Isolation::Internal]);
+    btree_map(select(&VALUES[..]), isolation, 0..=2).prop_map(|all| {
+        let membership = |(name, isolation): (&str, _)| Membership {
+            network: name.into(),
+            isolation,
+            is_own: true,
+        };
+        all.into_iter().map(membership).collect()
+    })
 }
 
 fn protocol() -> impl Strategy<Value = Protocol> {

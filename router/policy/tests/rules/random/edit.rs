@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
-use weft_policy::{Cluster, Labels, Namespace, NetworkPolicy, Pod, Rule, TierPolicy, TierRule};
+use weft_policy::{
+    Cluster, Labels, Membership, Namespace, NetworkPolicy, Pod, Rule, TierPolicy, TierRule,
+};
 
-use super::cluster::{NAMESPACES, labels, pod, policy, rule, tier_policy, tier_rule};
+use super::cluster::{NAMESPACES, labels, networks, pod, policy, rule, tier_policy, tier_rule};
 
 /// A change. An index selects an existing object; without objects, nothing changes.
 #[derive(Debug, Clone)]
@@ -14,6 +16,7 @@ pub(crate) enum Edit {
     AddPod(Pod),
     RemovePod(Index),
     LabelPod(Index, Labels),
+    MovePod(Index, Vec<Membership>),
     LabelNamespace(&'static str, Labels),
     AddPolicy(NetworkPolicy),
     RemovePolicy(Index),
@@ -35,6 +38,7 @@ pub(crate) fn arbitrary_edit() -> impl Strategy<Value = Edit> {
         4 => pod().prop_map(Edit::AddPod),
         4 => index().prop_map(Edit::RemovePod),
         3 => (index(), labels()).prop_map(|(index, labels)| Edit::LabelPod(index, labels)),
+        3 => (index(), networks()).prop_map(|(index, networks)| Edit::MovePod(index, networks)),
         3 => (select(&NAMESPACES[..]), labels())
             .prop_map(|(name, labels)| Edit::LabelNamespace(name, labels)),
         3 => policy().prop_map(Edit::AddPolicy),
@@ -73,6 +77,12 @@ impl Edit {
                 if !cluster.pods.is_empty() {
                     let index = index.index(cluster.pods.len());
                     Arc::make_mut(&mut cluster.pods[index]).labels = labels;
+                }
+            }
+            Self::MovePod(index, networks) => {
+                let index = index.index(cluster.pods.len().max(1));
+                if let Some(pod) = cluster.pods.get_mut(index) {
+                    Arc::make_mut(pod).networks = networks;
                 }
             }
             Self::LabelNamespace(name, labels) => {

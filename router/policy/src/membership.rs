@@ -1,0 +1,116 @@
+//! The networks of containers. Pods on isolated networks reach each other only if they share one, whatever policies allow.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+
+use crate::{Connection, Direction, Endpoint, FlowState, Pod, Reason};
+
+/// The destinations that every Pod may send to, because each receiver decides about its own copy.
+const GROUPS: [IpNet; 3] = [
+    IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 4)),
+    IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::BROADCAST, 32)),
+    IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0), 8)),
+];
+
+const LINK_LOCAL: IpNet =
+    IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10));
+
+/// The separation of a network from all others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Isolation {
+    /// All open networks are one, together with the Pods that have no network.
+    Open,
+    /// Only members reach its members.
+    Isolated,
+    /// Like `Isolated`, and it leads nowhere else.
+    Internal,
+}
+
+/// A Pod's place in a network.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Membership {
+    /// The network's name, which is the same on all nodes.
+    pub network: String,
+    /// The network's isolation on the Pod's node.
+    pub isolation: Isolation,
+    /// Whether the Pod's addresses are those of the container in this network. Otherwise another interface has them.
+    pub is_own: bool,
+}
+
+/// The addresses that the rules for networks need besides those of Pods.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MeshAddresses {
+    /// The address ranges of the mesh.
+    pub ranges: Vec<IpNet>,
+    /// The addresses of hosts in these ranges.
+    pub hosts: BTreeSet<IpAddr>,
+}
+
+impl MeshAddresses {
+    /// Returns the addresses of broadcast and multicast.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = IpNet> {
+        let ipv4 = self.ranges.iter().filter(|range| range.addr().is_ipv4());
+        ipv4.map(|range| range.broadcast().into()).chain(GROUPS)
+    }
+
+    /// Returns the prefixes in which an address may be that of a Pod which this node does not know yet.
+    pub(crate) fn inside(&self) -> impl Iterator<Item = IpNet> {
+        self.ranges.iter().map(IpNet::trunc).chain([LINK_LOCAL])
+    }
+
+    /// Returns the reason why the networks of `subject` deny a connection, if they do.
+    pub(crate) fn denial(
+        &self,
+        direction: Direction,
+        subject: &Pod,
+        other: Endpoint<'_>,
+        connection: &Connection<'_>,
+    ) -> Option<Reason> {
+        if other.pod().is_some_and(|other| subject.shares_network(other)) {
+            return None;
+        }
+        let is_published = connection.state == FlowState::Translated && !subject.is_internal();
+        let is_allowed = match direction {
+            _ if is_published => true,
+            Direction::Ingress => {
+                !subject.is_confined() && !other.pod().is_some_and(Pod::is_confined)
+            }
+            Direction::Egress if !subject.is_confined() => true,
+            Direction::Egress => other.address(connection.family).is_some_and(|address| {
+                let is_inside = || self.inside().any(|it| it.contains(&address));
+                self.groups().any(|it| it.contains(&address))
+                    || !subject.is_internal() && (self.hosts.contains(&address) || !is_inside())
+            }),
+        };
+        let networks = subject.isolated_networks().map(str::to_owned).collect();
+        (!is_allowed).then_some(Reason::NoNetwork { networks })
+    }
+}
+
+impl Pod {
+    /// Returns the names of its networks that are not open.
+    pub fn isolated_networks(&self) -> impl Iterator<Item = &str> {
+        let isolated = self.networks.iter().filter(|it| it.isolation != Isolation::Open);
+        isolated.map(|it| it.network.as_str())
+    }
+
+    /// Returns whether it has networks, and none is open.
+    pub fn is_confined(&self) -> bool {
+        self.least_isolation() != Isolation::Open
+    }
+
+    /// Returns whether it has networks, and all are internal.
+    pub fn is_internal(&self) -> bool {
+        self.least_isolation() == Isolation::Internal
+    }
+
+    fn least_isolation(&self) -> Isolation {
+        self.networks.iter().map(|it| it.isolation).min().unwrap_or(Isolation::Open)
+    }
+
+    fn shares_network(&self, other: &Self) -> bool {
+        self.isolated_networks().any(|own| other.isolated_networks().any(|it| it == own))
+    }
+}
