@@ -1,6 +1,6 @@
 //! The fuzz target for DNS messages of Pods and of other name servers.
 
-use weft_dns::{Decision, MAX_UDP, Named, Names, Query};
+use weft_dns::{Decision, MAX_UDP, Member, Named, Names, Network, Query};
 
 /// Handles a message as a query, and as the answer of another name server.
 pub(crate) fn message(data: &[u8]) {
@@ -10,16 +10,23 @@ pub(crate) fn message(data: &[u8]) {
     for id in 0..100_u8 {
         let own = format!("web-{id}.default.pod");
         let addresses = vec![[10, 32, 0, id].into()];
-        names
-            .set(&id, Some(Named { names: vec![own, "web".into()], addresses, ports: Vec::new() }));
+        let networks =
+            vec![Network { name: "shop_back".into(), is_open: id % 2 == 0, is_own: true }];
+        let member = Member { networks, aliases: vec!["db.example".into()], ..Member::default() };
+        let member = Some(member.into());
+        names.set(
+            &id,
+            Some(Named { names: vec![own, "web".into()], addresses, ports: Vec::new(), member }),
+        );
     }
-    names.is_asked_for(data);
+    names.is_asked_for([10, 32, 0, 1].into(), data);
     weft_dns::addresses(data);
     for udp in [true, false] {
         let query = Query {
             message: data,
             client: [10, 32, 0, 1].into(),
             namespace: Some("default"),
+            is_host: false,
             udp,
             seed: 1,
         };

@@ -8,6 +8,7 @@ use domain::base::name::ToLabelIter;
 use domain::base::{Message, MessageBuilder, Name, Rtype, Serial, StaticCompressor, ToName, Ttl};
 use domain::rdata::{A, Aaaa, Ptr, Soa, Srv, ZoneRecordData};
 
+use crate::members::Viewer;
 use crate::names::{Named, Names, Place, labels_from_root, text_of};
 
 /// The longest answer over UDP, in bytes. It fits into the smallest MTU of IPv6 (RFC 9715).
@@ -33,6 +34,8 @@ pub struct Query<'a> {
     pub client: IpAddr,
     /// The client's namespace, in which a name without a dot is looked up. Without one, such a name does not belong to the mesh.
     pub namespace: Option<&'a str>,
+    /// Whether the client is the server's host, which resolves the Pods of all networks.
+    pub is_host: bool,
     /// Whether it came over UDP, which limits the length of the answer.
     pub udp: bool,
     /// A random number, which determines the order of the addresses.
@@ -84,23 +87,32 @@ impl<Id: Ord + Clone> Names<Id> {
             return Decision::Answer(error(&query, Rcode::REFUSED));
         }
         let (name, kind) = (question.qname(), question.qtype());
+        let viewer = self.viewer(from.client, from.is_host);
         let (found, in_domain) = match self.place(name) {
             Place::Inside(key) => (self.look_up(&key, kind, from, is_reachable), true),
             Place::Impossible => (None, true),
-            Place::Outside => match address_of(name) {
-                Some(address) if self.ranges.iter().any(|range| range.contains(&address)) => {
-                    (self.look_up_address(address, kind), false)
-                }
+            Place::Outside => match self.address_in_ranges(name) {
+                Some(address) => (self.look_up_address(viewer, address, kind), false),
                 // The C library then asks the container's next name server, which is Podman's.
-                _ if is_of_podman(name) => return Decision::Answer(error(&query, Rcode::REFUSED)),
-                _ => match from
-                    .namespace
-                    .zip(sole_label(name))
-                    .and_then(|(namespace, name)| self.key_in(namespace, &name))
-                {
-                    Some(key) => (self.look_up(&key, kind, from, is_reachable), false),
-                    None => return Decision::Forward,
-                },
+                None if is_of_podman(name) => {
+                    return Decision::Answer(error(&query, Rcode::REFUSED));
+                }
+                None => {
+                    let key = from.namespace.zip(sole_label(name));
+                    let key =
+                        key.and_then(|(namespace, name)| self.key_in(viewer, namespace, &name));
+                    match (self.aliased(viewer, name, kind), key) {
+                        // On an open network, a project's own service comes first.
+                        (None | Some((_, true)), Some(key)) => {
+                            (self.look_up(&key, kind, from, is_reachable), false)
+                        }
+                        (Some((hosts, _)), _) => {
+                            let addresses = addresses(hosts, kind, from.seed, is_reachable);
+                            (Some(addresses.into_iter().map(record).collect()), false)
+                        }
+                        (None, None) => return Decision::Forward,
+                    }
+                }
             },
         };
         let soa = in_domain && found.as_ref().is_none_or(Vec::is_empty);
@@ -108,13 +120,45 @@ impl<Id: Ord + Clone> Names<Id> {
         Decision::Answer(answer.unwrap_or_else(|_| error(&query, Rcode::SERVFAIL)))
     }
 
-    /// Returns whether a message is a query for a name without a dot, or for one in the domain.
-    pub fn is_asked_for(&self, message: &[u8]) -> bool {
+    /// Returns whether a container's query may be for the mesh: a name without a dot, one in the domain, an alias in the
+    /// container's networks, or the address of a Pod.
+    pub fn is_asked_for(&self, client: IpAddr, message: &[u8]) -> bool {
         let Ok(query) = Message::from_octets(message) else { return false };
         query.sole_question().is_ok_and(|it| {
-            let is_inside = !matches!(self.place(it.qname()), Place::Outside);
-            is_inside || it.qclass() == Class::IN && sole_label(it.qname()).is_some()
+            let (name, viewer) = (it.qname(), self.viewer(client, false));
+            let is_pod = |address| self.hosts_at(address).any(|pod| viewer.sees(pod));
+            !matches!(self.place(name), Place::Outside)
+                || it.qclass() == Class::IN
+                    && (sole_label(name).is_some()
+                        || self.aliased(viewer, name, it.qtype()).is_some()
+                        || self.address_in_ranges(name).is_some_and(is_pod))
         })
+    }
+
+    /// Returns whether a query is for an alias in an isolated network of the client.
+    pub fn is_isolated_alias(&self, client: IpAddr, message: &[u8]) -> bool {
+        let Ok(query) = Message::from_octets(message) else { return false };
+        let (question, viewer) = (query.sole_question().ok(), self.viewer(client, false));
+        let found = question.and_then(|it| self.aliased(viewer, it.qname(), it.qtype()));
+        found.is_some_and(|(_, is_open)| !is_open)
+    }
+
+    /// Returns the result of [`Self::find_alias`]. Like Docker, it leaves other records than those for addresses and mail to the
+    /// Internet, where an alias with dots may have some.
+    fn aliased(
+        &self,
+        viewer: Viewer<'_>,
+        name: &impl ToLabelIter,
+        kind: Rtype,
+    ) -> Option<(Vec<&Named>, bool)> {
+        let mut labels: Vec<_> = labels_from_root(name).map(text_of).collect::<Option<_>>()?;
+        labels.reverse();
+        let is_own = labels.len() == 1 || matches!(kind, Rtype::A | Rtype::AAAA | Rtype::MX);
+        is_own.then(|| self.find_alias(viewer, &labels.join(".")))?
+    }
+
+    fn address_in_ranges(&self, name: &impl ToLabelIter) -> Option<IpAddr> {
+        address_of(name).filter(|address| self.ranges.iter().any(|range| range.contains(address)))
     }
 
     /// Returns the records of a name in the domain, or `None` if the name does not exist.
@@ -125,6 +169,7 @@ impl<Id: Ord + Clone> Names<Id> {
         from: Query<'_>,
         is_reachable: impl Fn(IpAddr) -> bool,
     ) -> Option<Vec<Data>> {
+        let viewer = self.viewer(from.client, from.is_host);
         let wants = |one: Rtype| kind == one || kind == Rtype::ANY;
         let shuffled = |mut hosts: Vec<_>| {
             shuffle(&mut hosts, from.seed);
@@ -133,7 +178,7 @@ impl<Id: Ord + Clone> Names<Id> {
         if let Some((rest, port)) = key.rsplit_once("._")
             && let Some((host, protocol)) = rest.rsplit_once("._")
         {
-            let hosts = self.find(host)?;
+            let hosts = self.find(viewer, host)?;
             let matches = |it: &&crate::Port| it.name == port && it.protocol == protocol;
             if !hosts.iter().any(|host| host.ports.iter().any(|port| matches(&port))) {
                 return None;
@@ -145,20 +190,12 @@ impl<Id: Ord + Clone> Names<Id> {
             });
             return Some(records.collect());
         }
-        let hosts = self.find(key)?;
+        let hosts = self.find(viewer, key)?;
         if key.is_empty() {
             return Some(if wants(Rtype::SOA) { vec![self.soa()?.into()] } else { Vec::new() });
         }
-        let is_wanted = |address: &IpAddr| {
-            wants(if address.is_ipv4() { Rtype::A } else { Rtype::AAAA }) && is_reachable(*address)
-        };
-        let addresses = shuffled(hosts).into_iter().flat_map(|host| host.addresses.iter().copied());
-        let mut addresses: Vec<IpAddr> = addresses.filter(is_wanted).collect();
+        let mut addresses = addresses(hosts, kind, from.seed, is_reachable);
         self.keep_first(&mut addresses, from.client);
-        let record = |address| match address {
-            IpAddr::V4(v4) => A::new(v4).into(),
-            IpAddr::V6(v6) => Aaaa::new(v6).into(),
-        };
         Some(addresses.into_iter().map(record).collect())
     }
 
@@ -174,8 +211,18 @@ impl<Id: Ord + Clone> Names<Id> {
     }
 
     /// Returns the records of an address's reverse name, or `None` if nobody has the address.
-    fn look_up_address(&self, address: IpAddr, kind: Rtype) -> Option<Vec<Data>> {
-        let records: Vec<Data> = self.names_of(address).map(|name| Ptr::new(name).into()).collect();
+    fn look_up_address(
+        &self,
+        viewer: Viewer<'_>,
+        address: IpAddr,
+        kind: Rtype,
+    ) -> Option<Vec<Data>> {
+        let name = |host| match viewer.name_of(host).filter(|_| viewer.is_confined()) {
+            Some(name) => name.parse().ok(),
+            None => self.name_of(host),
+        };
+        let names = self.hosts_at(address).filter(|it| viewer.sees(it)).filter_map(name);
+        let records: Vec<Data> = names.map(|name| Ptr::new(name).into()).collect();
         let wanted = kind == Rtype::PTR || kind == Rtype::ANY;
         (!records.is_empty()).then(|| if wanted { records } else { Vec::new() })
     }
@@ -230,6 +277,32 @@ impl<Id: Ord + Clone> Names<Id> {
             })?;
         }
         Ok(additional.finish().into_target())
+    }
+}
+
+/// Returns the reachable addresses of some hosts in random order. Those that fail their health checks count only if all do.
+fn addresses(
+    mut hosts: Vec<&Named>,
+    kind: Rtype,
+    seed: u64,
+    is_reachable: impl Fn(IpAddr) -> bool,
+) -> Vec<IpAddr> {
+    hosts.retain(|host| host.addresses.iter().any(|it| is_reachable(*it)));
+    if hosts.iter().any(|host| !host.is_unhealthy()) {
+        hosts.retain(|host| !host.is_unhealthy());
+    }
+    shuffle(&mut hosts, seed);
+    let is_wanted = |address: &IpAddr| {
+        let own = if address.is_ipv4() { Rtype::A } else { Rtype::AAAA };
+        (kind == own || kind == Rtype::ANY) && is_reachable(*address)
+    };
+    hosts.into_iter().flat_map(|host| host.addresses.iter().copied()).filter(is_wanted).collect()
+}
+
+fn record(address: IpAddr) -> Data {
+    match address {
+        IpAddr::V4(v4) => A::new(v4).into(),
+        IpAddr::V6(v6) => Aaaa::new(v6).into(),
     }
 }
 

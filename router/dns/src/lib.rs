@@ -9,10 +9,13 @@
 //! | `NAME` | all Pods that were given this name |
 //! | `NAME.NAMESPACE` | the same, for a name that belongs to a namespace |
 //! | `_PORT._tcp.` before one of these | the port of that name (SRV) |
+//!
+//! A container also finds the members of its networks by their aliases, which are not below the domain.
 
 mod answer;
 mod foreign;
 mod host_files;
+mod members;
 mod names;
 #[cfg(test)]
 mod tests;
@@ -22,4 +25,5 @@ pub use foreign::{
     address_query, addresses, grow_older, has_records, is_answer, is_failure, lifetime, question,
 };
 pub use host_files::{HostsFile, ResolvConf};
+pub use members::{Member, Network, is_host_name};
 pub use names::{Domain, Named, Names, Port, given_name};

@@ -9,6 +9,8 @@ use domain::base::Name;
 use domain::base::name::{Label, ToLabelIter};
 use ipnet::IpNet;
 
+use crate::members::{Aliases, Member, Viewer};
+
 /// The maximum length of a label in bytes (RFC 1035, section 2.3.4).
 const MAX_LABEL: usize = 63;
 
@@ -58,7 +60,7 @@ impl fmt::Display for Domain {
 }
 
 /// Returns whether this can be one label of a name. Case does not matter.
-fn is_label(label: &str) -> bool {
+pub(crate) fn is_label(label: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     !label.is_empty() && label.len() <= MAX_LABEL && label.bytes().all(plain)
 }
@@ -90,6 +92,8 @@ pub struct Named {
     pub addresses: Vec<IpAddr>,
     /// The named ports.
     pub ports: Vec<Port>,
+    /// The networks of its container, if it has any.
+    pub member: Option<Box<Member>>,
 }
 
 /// A named port.
@@ -113,6 +117,7 @@ pub struct Names<Id> {
     /// The hosts of each name. The keys have their labels in reverse order, so that names below another one follow it.
     by_name: BTreeMap<String, Vec<Id>>,
     by_address: BTreeMap<IpAddr, Vec<Id>>,
+    pub(crate) aliases: Aliases<Id>,
     /// The keys of names that were given within a namespace, and that nobody has now. A project whose `db` is down must
     /// not resolve the name to the `db` of another project.
     vacant: BTreeSet<String>,
@@ -138,6 +143,7 @@ impl<Id: Ord + Clone> Names<Id> {
             hosts: BTreeMap::new(),
             by_name: BTreeMap::new(),
             by_address: BTreeMap::new(),
+            aliases: Aliases::new(),
             vacant: BTreeSet::new(),
         }
     }
@@ -145,6 +151,11 @@ impl<Id: Ord + Clone> Names<Id> {
     /// Returns the domain.
     pub fn domain(&self) -> &Domain {
         &self.domain
+    }
+
+    /// Returns the address ranges of the mesh.
+    pub fn ranges(&self) -> &[IpNet] {
+        &self.ranges
     }
 
     /// Replaces or removes the host with this ID.
@@ -158,6 +169,7 @@ impl<Id: Ord + Clone> Names<Id> {
             return;
         }
         if let Some(old) = self.hosts.remove(id) {
+            self.aliases.remove(id, &old);
             for key in old.names.iter().map(|name| key_of(name)) {
                 remove(&mut self.by_name, &key, id);
                 if key.matches('.').count() == 1 && self.vacant.len() < MAX_VACANT {
@@ -177,6 +189,7 @@ impl<Id: Ord + Clone> Names<Id> {
         for address in &host.addresses {
             insert(&mut self.by_address, *address, id);
         }
+        self.aliases.add(id, &host);
         self.hosts.insert(id.clone(), host);
     }
 
@@ -210,16 +223,22 @@ impl<Id: Ord + Clone> Names<Id> {
     }
 
     /// Returns the key that a name without a dot has in a namespace, in the order of [`Domain::search`].
-    pub(crate) fn key_in(&self, namespace: &str, name: &str) -> Option<String> {
+    pub(crate) fn key_in(&self, viewer: Viewer<'_>, namespace: &str, name: &str) -> Option<String> {
         let keys =
             [format!("{namespace}.{name}"), name.to_owned(), format!("pod.{namespace}.{name}")];
-        keys.into_iter().find(|key| self.by_name.contains_key(key) || self.vacant.contains(key))
+        keys.into_iter().find(|key| {
+            let is_known = self.by_name.contains_key(key) && self.find(viewer, key).is_some();
+            is_known || !viewer.is_confined() && self.vacant.contains(key)
+        })
     }
 
     /// Returns the hosts with the name of this key. `None` means that neither this name exists nor one below it.
-    pub(crate) fn find(&self, key: &str) -> Option<Vec<&Named>> {
-        if let Some(ids) = self.by_name.get(key) {
-            return Some(ids.iter().filter_map(|id| self.hosts.get(id)).collect());
+    pub(crate) fn find(&self, viewer: Viewer<'_>, key: &str) -> Option<Vec<&Named>> {
+        let hosts = self.by_name.get(key).into_iter().flatten().filter_map(|id| self.host(id));
+        let hosts: Vec<_> =
+            hosts.filter(|it| key.starts_with("node.") || viewer.sees(it)).collect();
+        if !hosts.is_empty() {
+            return Some(hosts);
         }
         let below = format!("{key}.");
         let next = self.by_name.range(below.clone()..).next();
@@ -227,10 +246,13 @@ impl<Id: Ord + Clone> Names<Id> {
         exists.then(Vec::new)
     }
 
-    /// Returns the complete names of the hosts with this address.
-    pub(crate) fn names_of(&self, address: IpAddr) -> impl Iterator<Item = Name<Vec<u8>>> {
-        let ids = self.by_address.get(&address).into_iter().flatten();
-        ids.filter_map(|id| self.name_of(self.hosts.get(id)?))
+    pub(crate) fn host(&self, id: &Id) -> Option<&Named> {
+        self.hosts.get(id)
+    }
+
+    /// Returns the hosts with this address.
+    pub(crate) fn hosts_at(&self, address: IpAddr) -> impl Iterator<Item = &Named> {
+        self.by_address.get(&address).into_iter().flatten().filter_map(|id| self.host(id))
     }
 
     /// Returns all addresses of the host that has this one.
@@ -251,14 +273,14 @@ impl<Id: Ord + Clone> Names<Id> {
 }
 
 /// Adds a host to an index. Most keys have one host, so a sorted list takes much less memory than a set.
-fn insert<K: Ord, Id: Ord + Clone>(index: &mut BTreeMap<K, Vec<Id>>, key: K, id: &Id) {
+pub(crate) fn insert<K: Ord, Id: Ord + Clone>(index: &mut BTreeMap<K, Vec<Id>>, key: K, id: &Id) {
     let ids = index.entry(key).or_insert_with(|| vec![id.clone()]);
     if let Err(at) = ids.binary_search(id) {
         ids.insert(at, id.clone());
     }
 }
 
-fn remove<K: Ord, Id: Ord>(index: &mut BTreeMap<K, Vec<Id>>, key: &K, id: &Id) {
+pub(crate) fn remove<K: Ord, Id: Ord>(index: &mut BTreeMap<K, Vec<Id>>, key: &K, id: &Id) {
     if let Some(ids) = index.get_mut(key) {
         if let Ok(at) = ids.binary_search(id) {
             ids.remove(at);

@@ -1,3 +1,5 @@
+mod members;
+
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
@@ -13,6 +15,7 @@ fn host(names: &[&str], addresses: &[&str]) -> Named {
         names: names.iter().map(|&name| name.to_owned()).collect(),
         addresses: addresses.iter().map(|address| address.parse().unwrap()).collect(),
         ports: vec![Port { name: "http".into(), protocol: "tcp", number: 80 }],
+        member: None,
     }
 }
 
@@ -43,7 +46,14 @@ fn query(name: &str, kind: Rtype, edns: Option<u16>) -> Vec<u8> {
 
 /// Returns a query from outside the mesh over UDP.
 fn from(message: &[u8]) -> Query<'_> {
-    Query { message, client: [192, 0, 2, 1].into(), namespace: None, udp: true, seed: 0 }
+    Query {
+        message,
+        client: [192, 0, 2, 1].into(),
+        namespace: None,
+        is_host: false,
+        udp: true,
+        seed: 0,
+    }
 }
 
 /// An answer: its code, its records as text, and whether it was truncated.
