@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::container::{Description, RESERVED};
+use crate::container::{ContainerState, Description, Membership, Profile, RESERVED, Runtime};
 use crate::dns::DnsSettings;
 use crate::publish::PublishedPort;
 
@@ -94,6 +94,27 @@ pub struct AttachRequest {
     /// The labels and aliases of a container of Docker or Podman.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<Description>,
+    /// The networks of which the interface makes its container a member.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub networks: Vec<Membership>,
+    /// The daemon derives this from the description.
+    #[serde(skip)]
+    pub profile: Profile,
+}
+
+impl AttachRequest {
+    /// Checks that the daemon has isolated the Pod as requested.
+    ///
+    /// # Errors
+    /// A message: the daemon is of a release without networks.
+    pub fn check_isolated(&self, attachment: &Attachment) -> Result<(), String> {
+        match self.networks.iter().find(|it| !it.is_open() && !attachment.networks.contains(it)) {
+            Some(Membership { name, .. }) => Err(format!(
+                "the daemon is too old to isolate the network {name}: run `systemctl restart weft`"
+            )),
+            None => Ok(()),
+        }
+    }
 }
 
 /// A change of a connected Pod, on its node.
@@ -109,6 +130,9 @@ pub struct ChangeRequest {
     pub aliases: Vec<String>,
     /// The ports that replace the published ones.
     pub published: Option<Vec<PublishedPort>>,
+    /// The present names and health of its container.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<ContainerState>,
 }
 
 /// An interface with its addresses, as `weft ps --json` prints it.
@@ -159,6 +183,12 @@ pub struct Attachment {
     /// The prefixes outside the mesh that the Pod may use besides its addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allowed_addresses: Vec<IpNet>,
+    /// The networks of which the interface makes its container a member. Use [`Self::memberships`] to read them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub networks: Vec<Membership>,
+    /// The aliases and the health of its container.
+    #[serde(flatten)]
+    pub profile: Profile,
     /// The reason that the interface was disconnected: its addresses were revoked. It can only be
     /// detached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -182,6 +212,14 @@ impl Attachment {
     /// Returns the name by which commands know the Pod: `NAMESPACE/NAME`. A Pod without a name has that of its container.
     pub fn full_name(&self) -> String {
         format!("{}/{}", self.namespace(), self.pod.as_ref().unwrap_or(&self.container))
+    }
+
+    /// Returns its networks. Containers that 0.3.0 has attached have only the name of theirs, which is open.
+    pub fn memberships(&self) -> impl Iterator<Item = Membership> {
+        let former = self.network.as_deref().filter(|_| self.networks.is_empty());
+        let former = former.and_then(Runtime::name_of);
+        let former = former.map(|name| Membership { name: name.to_owned(), isolation: None });
+        self.networks.iter().cloned().chain(former)
     }
 
     /// Returns whether this is only a reservation of addresses ([`RESERVED`]).

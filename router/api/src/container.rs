@@ -12,6 +12,12 @@ pub const RESERVED: &str = "weft:reserved:";
 /// The label with the project of Compose, which is the container's namespace.
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";
 
+/// The entry of [`Profile::unmapped_labels`] for a container whose labels are unknown.
+pub const ALL_LABELS: &str = "*";
+
+/// The option of a network that says whether it is isolated.
+pub const ISOLATE: &str = "isolate";
+
 /// A runtime that has a network driver of Weft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Runtime {
@@ -34,6 +40,11 @@ impl Runtime {
         format!("{}{name}", self.prefix())
     }
 
+    /// Returns the runtime's own name for the network of an attachment.
+    pub fn name_of(network: &str) -> Option<&str> {
+        network.strip_prefix(Self::of(Some(network))?.prefix())
+    }
+
     fn prefix(self) -> &'static str {
         match self {
             Self::Docker => "docker:",
@@ -50,6 +61,94 @@ pub struct Description {
     pub labels: BTreeMap<String, String>,
     /// The container's further names on the network.
     pub aliases: Vec<String>,
+    /// The names that count in its network, but not below the mesh's domain: its short ID and its host name.
+    pub host_names: Vec<String>,
+    /// Whether the runtime cannot tell the labels.
+    pub lacks_labels: bool,
+}
+
+/// The part of a container's description that changes while it runs, or that Docker tells only after the start.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ContainerState {
+    /// Its name.
+    pub name: String,
+    /// Its further names on the network.
+    pub aliases: Vec<String>,
+    /// The names as in [`Description::host_names`].
+    pub host_names: Vec<String>,
+    /// Whether it fails its health check.
+    pub unhealthy: bool,
+}
+
+/// The result of turning a container's description into a Pod, apart from its namespace and labels.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Profile {
+    /// The names by which the members of its networks find it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub aliases: Vec<String>,
+    /// Whether it fails its health check. Its names then lead to it only if they have no healthy Pod.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unhealthy: bool,
+    /// The keys of the labels that the Pod lacks, or has with an empty value, because no policy could name them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unmapped_labels: Vec<String>,
+    /// The names that DNS cannot have.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unmapped_names: Vec<String>,
+}
+
+/// The separation of a network from all others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Isolation {
+    /// All open networks are one, together with the Pods that have no network.
+    Open,
+    /// Only members reach and resolve its members.
+    Isolated,
+    /// Like `Isolated`, and it leads nowhere else.
+    Internal,
+}
+
+/// A network of which a Pod is a member.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Membership {
+    /// Its name, which means the same network on all hosts.
+    pub name: String,
+    /// Its isolation. In a request, `None` stands for the host's default. In an attachment, that default was open.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub isolation: Option<Isolation>,
+}
+
+impl Membership {
+    /// Returns the membership in a network of a runtime, from the value of its option [`ISOLATE`] and from `--internal`.
+    ///
+    /// # Errors
+    /// A message: the value is invalid, or contradicts `--internal`.
+    pub fn from_options(name: &str, isolate: Option<&str>, internal: bool) -> Result<Self, String> {
+        let read = |text| {
+            weft_input::switch(text)
+                .map_err(|_| format!("the option {ISOLATE} must be true or false, not {text:?}"))
+        };
+        let isolation = match (isolate.map(read).transpose()?, internal) {
+            (Some(false), true) => {
+                return Err(format!(
+                    "an internal network is always isolated: remove {ISOLATE}=false"
+                ));
+            }
+            (_, true) => Some(Isolation::Internal),
+            (isolate, false) => {
+                isolate.map(|it| if it { Isolation::Isolated } else { Isolation::Open })
+            }
+        };
+        Ok(Self { name: name.to_owned(), isolation })
+    }
+
+    /// Returns whether the network is open.
+    pub fn is_open(&self) -> bool {
+        matches!(self.isolation, None | Some(Isolation::Open))
+    }
 }
 
 /// A free address that a Pod with this name gets back.

@@ -172,8 +172,14 @@ codes! {
     ManyGroups = "many-groups",
     /// The rules of policies may be missing in the kernel.
     NotEnforced = "not-enforced",
-    /// A Pod has a namespace, label or port that no policy can name.
+    /// A Pod has a namespace, label or port that no policy can name, or a name that DNS cannot have.
     InvalidPod = "invalid-pod",
+    /// A network of containers is isolated on one host, and open on another.
+    NetworksDiffer = "networks-differ",
+    /// Several networks of containers are one, although nobody has said so.
+    OpenNetworks = "open-networks",
+    /// A published port is not reserved, or does not answer over IPv6.
+    PublishedPort = "published-port",
     /// A policy cannot be read, or is not in force here.
     InvalidPolicy = "invalid-policy",
     /// Other nodes may enforce other policies.

@@ -10,13 +10,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use hyper::Request;
+use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HOST};
 pub use hyper::{Method, StatusCode};
+use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use weft_api::attach::{
     AttachReply, AttachRequest, Attachment, AttachmentQuery, ChangeRequest, DetachReply,
@@ -265,22 +267,7 @@ impl Client {
         path: &str,
         body: Bytes,
     ) -> Result<(StatusCode, Bytes), ClientError> {
-        let stream = UnixStream::connect(&self.socket)
-            .await
-            .map_err(|source| ClientError::Unreachable { socket: self.socket.clone(), source })?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        // The connection lives as long as the sender, which this function owns. The sender reports
-        // the connection's errors too.
-        let driver = tokio::spawn(connection);
-        let request = Request::builder()
-            .method(method)
-            .uri(self.uri(path))
-            .header(HOST, "weft")
-            .header(CONTENT_TYPE, "application/json")
-            .body(Full::new(body))
-            .map_err(|error| ClientError::Protocol(format!("bad request path: {error}")))?;
-        let response = sender.send_request(request).await.map_err(broken)?;
+        let (response, _driver) = self.send(method, path, body).await?;
         let status = response.status();
         let body = Limited::new(response.into_body(), MAX_RESPONSE).collect().await;
         let body = body.map_err(|error| match error.is::<LengthLimitError>() {
@@ -289,8 +276,49 @@ impl Client {
             }
             false => ClientError::Interrupted(error.to_string()),
         })?;
-        driver.abort();
         Ok((status, body.to_bytes()))
+    }
+
+    /// Sends a `GET` request to any server, and passes each line of the response to `handle` until it ends.
+    pub async fn follow(
+        &self,
+        path: &str,
+        mut handle: impl FnMut(&[u8]),
+    ) -> Result<(), ClientError> {
+        let (response, _driver) = self.send(Method::GET, path, Bytes::new()).await?;
+        let (mut body, mut rest) = (response.into_body(), Vec::new());
+        while let Some(frame) = body.frame().await.filter(|_| rest.len() < MAX_RESPONSE) {
+            rest.extend(frame.map_err(broken)?.into_data().unwrap_or_default());
+            while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
+                handle(rest.drain(..=end).as_slice());
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends a request. The connection ends when the set with its task is dropped.
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<(Response<Incoming>, JoinSet<hyper::Result<()>>), ClientError> {
+        let stream = UnixStream::connect(&self.socket)
+            .await
+            .map_err(|source| ClientError::Unreachable { socket: self.socket.clone(), source })?;
+        let (mut sender, connection) =
+            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
+        // The sender and the body report the connection's errors too.
+        let mut driver = JoinSet::new();
+        driver.spawn(connection);
+        let request = Request::builder()
+            .method(method)
+            .uri(self.uri(path))
+            .header(HOST, "weft")
+            .header(CONTENT_TYPE, "application/json")
+            .body(Full::new(body))
+            .map_err(|error| ClientError::Protocol(format!("bad request path: {error}")))?;
+        Ok((sender.send_request(request).await.map_err(broken)?, driver))
     }
 }
 

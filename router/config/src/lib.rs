@@ -191,6 +191,13 @@ pub struct Config {
     #[arg(value_parser = value::switch())]
     pub vxlan_offload: bool,
 
+    /// Isolate the networks of Docker and Podman that lack the option isolate: on or off
+    ///
+    /// Containers then reach and resolve each other only if they share a network. It applies when a container starts.
+    #[arg(long, value_name = "on|off", default_value = "off", action = ArgAction::Set)]
+    #[arg(value_parser = value::switch())]
+    pub isolate_networks: bool,
+
     /// Save bytes: on, off, or the interfaces on which they cost money, such as wwan0
     ///
     /// A metered node keeps only two neighbours, connects to others when Pods talk, and is not used as a relay.
