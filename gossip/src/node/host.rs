@@ -28,6 +28,11 @@ impl Node {
         claimed.filter(|address| self.owner_of(*address) == Some(node)).collect()
     }
 
+    /// Returns the [addresses](Self::host_addresses) of all hosts.
+    pub fn all_host_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.decoded.hosts.keys().flat_map(|node| self.host_addresses(*node))
+    }
+
     /// Applies a record of [`Kind::HOST`].
     pub(super) fn apply_host(&mut self, record: &Record) -> Result<(), String> {
         self.decoded.hosts.remove(&record.origin());

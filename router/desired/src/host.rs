@@ -25,6 +25,8 @@ pub struct HostState {
     pub exempt: Vec<IpAddr>,
     /// The published ports, each with an address of its Pod. `None` until the first one.
     pub published: Option<Vec<(PublishedPort, IpAddr)>>,
+    /// The pairs of addresses of two interfaces of one container, of which the second has published ports.
+    pub siblings: Vec<[IpAddr; 2]>,
     /// Whether the host's firewall must let Pods reach other networks, and let other networks reach published ports.
     pub opens_firewall: bool,
     /// Whether the DNS server answers at the host's addresses.

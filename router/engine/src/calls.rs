@@ -21,16 +21,24 @@ use super::mesh::RttLookup;
 use super::pods::{ATTACH_DEADLINE, AttachCall, apply_description, check_request, shorten_names};
 use super::policy::{check_attachment, check_publishable};
 use super::{Caller, Engine, Output};
-use crate::errors::{not_found, not_ready};
+use crate::errors::{conflict, not_found, not_ready};
 use crate::saved::SavedTargets;
 
 impl Engine {
     /// Requests addresses for an interface. Repeating the call returns the same addresses.
     pub fn attach(&mut self, caller: Caller<AttachReply>, mut request: AttachRequest, now: Time) {
-        apply_description(&mut request);
+        apply_description(&mut request, self.settings.isolate_networks);
         if let Err(body) = shorten_names(&mut request, self.settings.dns_domain.as_ref())
             .and_then(|()| check_publishable(&request))
             .and_then(|()| check_request(&request, &self.settings.ranges))
+            .and_then(|()| {
+                match self.kubernetes.is_some() && request.networks.iter().any(|it| !it.is_open()) {
+                    true => Err(conflict(
+                        "a node of Kubernetes has no isolated networks: use a NetworkPolicy",
+                    )),
+                    false => Ok(()),
+                }
+            })
         {
             self.outputs.push_back(Output::reply(caller, Err(body)));
             return;
@@ -58,7 +66,13 @@ impl Engine {
                 self.outputs.push_back(call.refuse(not_ready(failure.to_string())))
             }
             _ if is_new && self.catch_up.why_waiting().is_some() => self.catch_up.hold(call),
-            _ => self.pods.attach(call, &mut self.mesh.node, now),
+            _ => {
+                let siblings = self.pods.of_container(&call.request.container);
+                match self.policy.check_networks(&call.request, siblings, &self.mesh.node) {
+                    Err(body) if is_new => self.outputs.push_back(call.refuse(body)),
+                    _ => self.pods.attach(call, &mut self.mesh.node, now),
+                }
+            }
         }
     }
 

@@ -92,7 +92,7 @@ pub use networks::{Forwarding, Gateways, Networks, SavedNetworks};
 pub use output::{Caller, Output, Reset, ResetCause};
 pub use pods::{HostAtStart, Pods, list_connected_pods, read_attachments, released_reason};
 pub use policy::Policy;
-use policy::local_pod;
+use policy::{local_pod, with_siblings};
 pub use saved::{Kind, Machine, Place, SavedPeers, SavedStart, SavedTargets};
 use saving::Saving;
 pub use settings::{KubernetesSettings, Settings};
@@ -158,7 +158,7 @@ pub struct Engine {
     /// The newest [`Output::Host`], which is held back until the first rules have a result, because a host with an
     /// address forwards packets into the mesh.
     held_host_state: Option<Output>,
-    dns_problems: Vec<Problem>,
+    service_problems: Vec<Problem>,
     tables_changed: bool,
     outputs: VecDeque<Output>,
 }
@@ -214,7 +214,7 @@ impl Engine {
             may_connect_ports: None,
             inherits_policies: host.is_some_and(|it| it.has_policies),
             held_host_state: None,
-            dns_problems: Vec::new(),
+            service_problems: Vec::new(),
             tables_changed: true,
             outputs: VecDeque::new(),
             mesh: Mesh::new(settings.clone(), node, restored.peers, seed),
@@ -385,6 +385,7 @@ impl Engine {
                 Event::GroupsChanged => self.tables_changed = true,
                 Event::RoutesChanged | Event::HostsChanged => {
                     self.tables_changed = true;
+                    self.policy.handle_hosts_changed();
                     self.kubernetes.iter_mut().for_each(ApiMode::invalidate_hosts);
                 }
                 Event::TrustChanged => {
@@ -461,7 +462,13 @@ impl Engine {
             let changes = keys.into_iter().map(|key| {
                 let found = self.pods.find(&key).map(|(attachment, is_connected)| {
                     let annotated = kubernetes.map(|it| it.annotated(attachment, &self.settings).0);
-                    (attachment, pod(attachment), is_connected, annotated.unwrap_or_default())
+                    let all = self.pods.of_container(&attachment.container);
+                    (
+                        attachment,
+                        with_siblings(pod(attachment), all),
+                        is_connected,
+                        annotated.unwrap_or_default(),
+                    )
                 });
                 (key, found)
             });
@@ -481,6 +488,7 @@ impl Engine {
                 self.networks.state().clone(),
                 kubernetes.map(ApiMode::policy_set),
                 basis,
+                &self.mesh.node,
             );
         }
         while let Some((caller, reply)) = self.pods.poll_ready() {

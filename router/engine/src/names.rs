@@ -5,10 +5,10 @@ use std::net::IpAddr;
 
 use weft_api::dns::NAME_LABEL;
 use weft_crypto::PeerName;
-use weft_dns::{Named, Port};
+use weft_dns::{Member, Named, Port};
 use weft_forwarding::Path;
 use weft_gossip::ipam::RingRoute;
-use weft_policy::{Pod, Protocol};
+use weft_policy::{Isolation, Membership, Pod, Protocol};
 
 use crate::{Engine, Presence, is_virtual};
 
@@ -48,7 +48,26 @@ pub fn pod_names(pod: &Pod) -> Option<Named> {
         names: std::iter::once(own).chain(given).collect(),
         addresses: pod.addresses.clone(),
         ports: pod.ports.iter().map(port).collect(),
+        member: (!pod.networks.is_empty()).then(|| member(pod).into()),
     })
+}
+
+/// Returns the place of a Pod in the networks of its container.
+fn member(pod: &Pod) -> Member {
+    // Docker searches the networks in this order.
+    let mut networks = Vec::from_iter(&pod.networks);
+    networks.sort_by_key(|it| (it.isolation == Isolation::Internal, &it.network));
+    let network = |it: &Membership| weft_dns::Network {
+        name: it.network.clone(),
+        is_open: it.isolation == Isolation::Open,
+        is_own: it.is_own,
+    };
+    Member {
+        networks: networks.into_iter().map(network).collect(),
+        name: pod.name.clone(),
+        aliases: pod.aliases.clone(),
+        is_unhealthy: pod.is_unhealthy,
+    }
 }
 
 impl Engine {
@@ -99,5 +118,5 @@ fn host(engine: &Engine, node: PeerName, addresses: Vec<IpAddr>) -> Named {
     let short = &node.short();
     let names = [engine.mesh.node.nickname(node).unwrap_or(short), short];
     let names = names.map(|name| format!("{name}.node")).into();
-    Named { names, addresses, ports: Vec::new() }
+    Named { names, addresses, ..Named::default() }
 }

@@ -44,6 +44,8 @@ pub struct Settings {
     pub plain_routes: bool,
     /// The uplinks on which bytes cost money.
     pub metered: Metered,
+    /// Whether the networks of containers are isolated unless they say otherwise.
+    pub isolate_networks: bool,
     /// Whether datagrams get the DSCP of the packets in them.
     pub copy_dscp: bool,
     /// The cipher suites for data packets, as text for `weft status`.

@@ -18,12 +18,12 @@ use super::{Engine, upgrade};
 const MAX_WARNINGS: usize = 50;
 
 impl Engine {
-    /// Handles the current problems of the DNS server.
-    pub fn handle_dns_problems(&mut self, problems: Vec<Problem>) {
-        for problem in problems.iter().filter(|it| !self.dns_problems.contains(it)) {
+    /// Handles the current problems of the DNS server and of Docker's drivers.
+    pub fn handle_service_problems(&mut self, problems: Vec<Problem>) {
+        for problem in problems.iter().filter(|it| !self.service_problems.contains(it)) {
             tracing::warn!("{problem}");
         }
-        self.dns_problems = problems;
+        self.service_problems = problems;
     }
 
     /// Returns the data for `weft status`.
@@ -120,7 +120,7 @@ impl Engine {
         all.extend(node.concerns().into_iter().map(|(concern, text)| code_of(concern).with(text)));
         all.extend(Code::DataPlaneStopped.each(self.data_failure.clone()));
         all.extend(Code::RouteConflict.each(self.route_conflict.clone()));
-        all.extend(self.dns_problems.iter().cloned());
+        all.extend(self.service_problems.iter().cloned());
         all.extend(Code::CannotSave.each(self.saving.failure()));
         all.extend(self.mesh.warnings(now));
         all.extend(self.catch_up.warning(node, now));
@@ -135,6 +135,7 @@ impl Engine {
         }
         all.extend(self.membership.warnings(node));
         all.extend(self.pods.warnings(node, now));
+        all.extend(self.policy.container_warnings(self.pods.connected(), node));
         all.extend(Code::CopiedData.each(self.copies.warnings(node, now)));
         if let Some(why) = &self.host_problems.failure {
             // Without the bridge or the TAP, no packet can pass.

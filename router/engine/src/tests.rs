@@ -107,6 +107,7 @@ fn engine_of(
         expose_to: Vec::new(),
         metered: weft_forwarding::Metered::Never,
         copy_dscp: false,
+        isolate_networks: false,
         trusted_subnets: Vec::new(),
         plain_routes: true,
         cipher: "chacha20-poly1305".to_owned(),

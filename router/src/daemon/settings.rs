@@ -49,6 +49,7 @@ pub(super) fn settings(
         trusted_subnets: config.trusted_subnets.clone(),
         plain_routes: config.plain_routes,
         metered: config.metered.clone(),
+        isolate_networks: config.isolate_networks,
         copy_dscp: config.copy_dscp,
         cipher: cipher(config.cipher),
         tunnel: config.tunnel,

@@ -132,6 +132,10 @@ impl Networks {
         }
         (self.is_due, self.in_force) = (false, policy.networks_in_force().cloned());
         self.announce(mesh, pods, policy, now);
+        let isolates = policy.own_pods().any(|pod| pod.isolated_networks().next().is_some());
+        if std::mem::replace(&mut self.saved.isolates, isolates) != isolates {
+            self.save();
+        }
         let is_exit = self.exits.values().flat_map(exits::nodes).any(|it| it == self.settings.name);
         pods.set_forwarding(is_exit || self.routes().next().is_some(), &mut mesh.node, now);
         self.offers = self.collect_offers(mesh);

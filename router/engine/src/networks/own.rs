@@ -29,6 +29,9 @@ pub struct SavedNetworks {
     claims: BTreeMap<IpNet, ([u8; 6], u32)>,
     /// The announced prefixes of Pods, each with the address that its Pod has or had.
     pub(super) of_pods: BTreeMap<IpNet, IpAddr>,
+    /// Whether a Pod of this node is on an isolated network. Releases that would open it then refuse the file.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) isolates: bool,
 }
 
 impl Networks {

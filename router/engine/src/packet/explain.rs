@@ -9,7 +9,8 @@ use weft_api::enforcement::{DirectionVerdict, ExplainQuery, Explanation};
 use weft_api::error::ErrorBody;
 use weft_api::states::PolicyVerdict;
 use weft_policy::{
-    Cluster, Connection, Decision, Endpoint, Family, Pod, PolicyRef, PortSpec, Reason, Traffic,
+    Cluster, Connection, Decision, Endpoint, Family, FlowState, Pod, PolicyRef, PortSpec, Reason,
+    Traffic,
 };
 
 use super::addresses::Addresses;
@@ -65,6 +66,7 @@ impl<'a> Explainer<'a> {
         // Only the node that publishes a port translates it, so the rules of another one see the address of the host.
         let other_node =
             node(&sender).filter(|it| published.is_some() && *it != self.addresses.own);
+        let is_sent_here = other_node.is_none();
         let (sent_to, sent_port, arrives_from) = match other_node.zip(address) {
             Some((node, host)) => {
                 (asked, &asked_port, self.masqueraded(&node, host).unwrap_or(source))
@@ -72,16 +74,20 @@ impl<'a> Explainer<'a> {
             None => (destination, port, source),
         };
         let connection = |from, to, traffic| Connection::new(from, to, family, traffic);
-        let leaving = connection(
+        let mut leaving = connection(
             as_subject(source, sender.as_ref()),
             self.seen_by(sender.as_ref(), sent_to),
             traffic(sent_port, sent_to)?,
         );
-        let arriving = connection(
+        let mut arriving = connection(
             self.seen_by(receiver.as_ref(), arrives_from),
             as_subject(destination, receiver.as_ref()),
             traffic(port, destination)?,
         );
+        if published.is_some() {
+            arriving.state = FlowState::Translated;
+            leaving.state = if is_sent_here { FlowState::Translated } else { FlowState::New };
+        }
         let (egress, ingress) =
             (self.cluster.evaluate(&leaving).egress, self.cluster.evaluate(&arriving).ingress);
         let host = address.and_then(|it| self.addresses.host_at(it)).map(|host| &host.node);
@@ -237,6 +243,12 @@ fn direction_verdict(decision: &Decision) -> DirectionVerdict {
         Reason::Established => "part of an allowed connection".to_owned(),
         Reason::Neighbour => "neighbour discovery is always allowed".to_owned(),
         Reason::OwnNode => "the other end is the Pod's own node".to_owned(),
+        Reason::NoNetwork { networks } if networks.is_empty() => {
+            "the other end is on isolated networks, and the Pod is on none".to_owned()
+        }
+        Reason::NoNetwork { networks } => {
+            format!("the other end is not on the network {}", networks.join(" or "))
+        }
         Reason::NotIsolated => "no policy isolates the Pod".to_owned(),
         Reason::Rule { policy, rule, .. } => {
             verdict.policy = Some(name(policy));

@@ -141,6 +141,8 @@ impl Pods {
             masqueraded,
             published: request.published,
             allowed_addresses: request.allowed_addresses,
+            networks: request.networks,
+            profile: request.profile,
             fenced: None,
             unprotected: None,
             exposed: None,
@@ -212,7 +214,9 @@ impl Pods {
 fn log(attachment: &Attachment, event: &str) {
     let Attachment { pod, container, ips, .. } = attachment;
     if !attachment.is_reservation() {
-        info!(pod, container, ips = join(ips), "{event}");
+        let lost = &attachment.profile.unmapped_labels;
+        let unmapped_labels = (!lost.is_empty()).then(|| join(lost));
+        info!(pod, container, ips = join(ips), unmapped_labels, "{event}");
     }
 }
 
@@ -238,6 +242,7 @@ fn check_repeated(existing: &Attachment, request: &AttachRequest) -> Result<(), 
             "other allowed addresses",
             !allowed.iter().all(|it| existing.allowed_addresses.contains(it)),
         ),
+        ("other networks", !request.networks.is_empty() && request.networks != existing.networks),
         ("other named ports", !request.ports.iter().all(|port| existing.ports.contains(port))),
         ("another MAC address", request.mac.as_ref().is_some_and(is_other_mac)),
     ];

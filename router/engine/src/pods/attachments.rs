@@ -106,6 +106,15 @@ impl Attachments {
         self.iter().filter(|attachment| attachment.fenced.is_none())
     }
 
+    /// Returns the attached and the prepared interfaces of a container.
+    pub(super) fn of_container(&self, container: &str) -> impl Iterator<Item = &Attachment> {
+        let first = (container.to_owned(), String::new());
+        let attached = self.attached.range(first.clone()..).map(|(_, it)| it);
+        let prepared = self.prepared.range(first..).map(|(_, it)| &it.attachment);
+        let is_of = move |it: &&Attachment| it.container == container;
+        attached.take_while(is_of).chain(prepared.take_while(is_of))
+    }
+
     /// Returns the attached and the prepared interfaces.
     pub(super) fn with_prepared(&self) -> impl Iterator<Item = &Attachment> {
         // If a key is in both maps, the attached interface counts.

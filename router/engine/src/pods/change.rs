@@ -6,7 +6,7 @@ use weft_api::dns::NameRequest;
 use weft_api::error::ErrorBody;
 
 use super::attachments::key_of;
-use super::container::name_labels;
+use super::container::{apply_state, name_labels};
 use super::request::WaitingReply;
 use super::syntax::{check_label, name_label};
 use super::{Caller, Output, Pods};
@@ -72,6 +72,7 @@ impl Pods {
             }
             let names = name_labels(&request.aliases, pod.namespace.as_deref(), &pod.container);
             pod.labels.extend(names);
+            request.state.iter().for_each(|state| apply_state(pod, state));
             if let Some(ports) = &request.published {
                 self.check_published(&pod.container, ports, !pod.gateways.is_empty())?;
                 pod.published.clone_from(ports);

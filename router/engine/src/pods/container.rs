@@ -1,9 +1,15 @@
 //! Turns a container of Docker or Podman into a Pod: a project of Compose is a namespace, and aliases are given names.
 
-use weft_api::attach::AttachRequest;
-use weft_api::container::{Description, PROJECT_LABEL};
+use std::collections::BTreeSet;
+
+use weft_api::attach::{AttachRequest, Attachment};
+use weft_api::container::{
+    ALL_LABELS, ContainerState, Description, Isolation, PROJECT_LABEL, Profile,
+};
 use weft_api::dns::NAME_LABEL;
 use weft_input::{LabelKey, LabelValue, NamespaceName, PodName};
+
+use crate::policy::check_attachment;
 
 /// The labels with which Compose names the service of a container, and marks one of `docker compose run`.
 const SERVICE_LABEL: &str = "com.docker.compose.service";
@@ -21,9 +27,20 @@ const BOOKKEEPING: [&str; 5] = [
 /// The length of the beginning of an ID that runtimes add as an alias.
 const SHORT_ID: usize = 12;
 
-/// Moves the description of a container into the namespace and the labels of its request.
-pub(crate) fn apply_description(request: &mut AttachRequest) {
-    let Some(Description { labels, mut aliases }) = request.description.take() else { return };
+/// Returns whether a label is left out of every Pod.
+pub(crate) fn is_bookkeeping(key: &str) -> bool {
+    ![PROJECT_LABEL, SERVICE_LABEL].contains(&key)
+        && BOOKKEEPING.iter().any(|it| key.starts_with(it))
+}
+
+/// Moves the description of a container into the namespace, the labels and the profile of its request. `isolates` is whether
+/// networks are isolated by default.
+pub(crate) fn apply_description(request: &mut AttachRequest, isolates: bool) {
+    for network in &mut request.networks {
+        network.isolation = network.isolation.or(isolates.then_some(Isolation::Isolated));
+    }
+    let Some(description) = request.description.take() else { return };
+    let Description { labels, mut aliases, host_names, lacks_labels } = description;
     let namespace = request.namespace.as_ref().or(labels.get(PROJECT_LABEL));
     request.namespace =
         namespace.and_then(|name| NamespaceName::derived_from(name)).map(String::from);
@@ -33,19 +50,61 @@ pub(crate) fn apply_description(request: &mut AttachRequest) {
     if labels.get(ONE_OFF_LABEL).is_some_and(|it| it == "False") {
         aliases.extend(labels.get(SERVICE_LABEL).cloned());
     }
-    aliases.extend(request.pod.clone());
-    let is_selectable = |key: &str| {
-        LabelKey::check(key).is_ok()
-            && ([PROJECT_LABEL, SERVICE_LABEL].contains(&key)
-                || !BOOKKEEPING.iter().any(|it| key.starts_with(it)))
-    };
-    for (key, value) in labels.into_iter().filter(|(key, _)| is_selectable(key)) {
-        // No policy can name such a value, but one may ask whether the label exists.
-        let value = if LabelValue::check(&value).is_ok() { value } else { String::new() };
-        request.labels.entry(key).or_insert(value);
+    aliases.splice(..0, request.pod.clone());
+    let profile = &mut request.profile;
+    profile.unmapped_labels.extend(lacks_labels.then(|| ALL_LABELS.to_owned()));
+    for (key, value) in labels.into_iter().filter(|(key, _)| !is_bookkeeping(key)) {
+        let (has_key, has_value) =
+            (LabelKey::check(&key).is_ok(), LabelValue::check(&value).is_ok());
+        profile.unmapped_labels.extend((!has_key || !has_value).then(|| key.clone()));
+        if has_key {
+            // No policy can name such a value, but one may ask whether the label exists.
+            request.labels.entry(key).or_insert(if has_value { value } else { String::new() });
+        }
     }
-    let names = name_labels(&aliases, request.namespace.as_deref(), &request.container);
-    request.labels.extend(names.collect::<Vec<_>>());
+    let (namespace, id) = (request.namespace.as_deref(), &request.container);
+    request.labels.extend(name_labels(&aliases, namespace, id));
+    if request.networks.is_empty() {
+        let has_label =
+            |it: &String| name_labels(std::slice::from_ref(it), namespace, "").count() > 0;
+        profile.unmapped_names = aliases.into_iter().filter(|it| !has_label(it)).collect();
+    } else {
+        set_aliases(profile, aliases.iter().chain(&host_names));
+    }
+}
+
+/// Replaces the names that a container has in its network.
+fn set_aliases<'a>(profile: &mut Profile, names: impl Iterator<Item = &'a String>) {
+    let names: BTreeSet<_> =
+        names.map(|it| it.trim_end_matches('.').to_ascii_lowercase()).collect();
+    (profile.aliases, profile.unmapped_names) =
+        names.into_iter().partition(|it| weft_dns::is_host_name(it));
+}
+
+/// Gives the Pod of a container its present names and health. Leaves out the last aliases if its record has no room for them.
+pub(super) fn apply_state(pod: &mut Attachment, state: &ContainerState) {
+    let name = PodName::derived_from(&state.name).map(String::from).or(pod.pod.clone());
+    let former = std::mem::replace(&mut pod.pod, name).filter(|it| Some(it) != pod.pod.as_ref());
+    // As with Docker, an isolated network to which a container was connected later lacks the name of its service.
+    let service =
+        pod.labels.get(SERVICE_LABEL).filter(|_| pod.networks.iter().any(|it| !it.is_open()));
+    let is_gone =
+        |name: &&String| pod.profile.aliases.contains(name) && !state.aliases.contains(name);
+    let gone: Vec<_> = former.iter().chain(service.filter(is_gone)).cloned().collect();
+    for (key, _) in name_labels(&gone, pod.namespace.as_deref(), &pod.container) {
+        pod.labels.remove(&key);
+    }
+    pod.profile.unhealthy = state.unhealthy;
+    let with = |count: usize| {
+        let (mut pod, aliases) = (pod.clone(), state.aliases.iter().take(count));
+        let given: Vec<_> = pod.pod.iter().chain(aliases).cloned().collect();
+        pod.labels.extend(name_labels(&given, pod.namespace.as_deref(), &pod.container));
+        set_aliases(&mut pod.profile, given.iter().chain(&state.host_names));
+        pod.profile.unmapped_names.extend(state.aliases.iter().skip(count).cloned());
+        pod
+    };
+    let counts: Vec<_> = (1..=state.aliases.len()).collect();
+    *pod = with(counts.partition_point(|count| check_attachment(&with(*count)).is_ok()));
 }
 
 /// Returns the labels that give a container these names within its namespace. Names that DNS cannot have are left out.
@@ -77,6 +136,7 @@ mod tests {
                 .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
                 .collect(),
             aliases: aliases.iter().map(|it| (*it).to_owned()).collect(),
+            ..Description::default()
         };
         let mut request = AttachRequest {
             container: "0123456789abcdef".into(),
@@ -84,7 +144,7 @@ mod tests {
             description: Some(description),
             ..AttachRequest::default()
         };
-        apply_description(&mut request);
+        apply_description(&mut request, false);
         (
             request.namespace,
             request.labels.iter().map(|(key, value)| format!("{key}={value}")).collect(),
@@ -116,6 +176,35 @@ mod tests {
     fn container_of_an_image_from_compose_is_not_the_service() {
         let (_, labels) = described("try", &[(PROJECT_LABEL, "shop"), (SERVICE_LABEL, "db")], &[]);
         assert_eq!(labels[2..], ["dns.weft.internal/try.shop="]);
+    }
+
+    #[test]
+    fn rename_replaces_the_name_and_aliases_beyond_the_room_of_a_record_are_listed() {
+        let labels = [(format!("{NAME_LABEL}old"), String::new())].into();
+        let mut pod = Attachment {
+            container: "c".into(),
+            pod: Some("old".into()),
+            labels,
+            ..Attachment::default()
+        };
+        let aliases = ["no name".to_owned()]
+            .into_iter()
+            .chain((100..300).map(|it| format!("a{it}")))
+            .collect();
+        let state = ContainerState { name: "New".into(), aliases, ..ContainerState::default() };
+        apply_state(&mut pod, &state);
+        let Profile { aliases, unmapped_names, .. } = &pod.profile;
+        assert!(
+            check_attachment(&pod).is_ok()
+                && aliases.len() > 100
+                && aliases.contains(&"new".into())
+        );
+        assert_eq!(aliases.len() + unmapped_names.len(), 202);
+        assert_eq!([&unmapped_names[0], unmapped_names.last().unwrap()], ["no name", "a299"]);
+        assert_eq!(
+            ["old", "new"].map(|it| pod.labels.contains_key(&format!("{NAME_LABEL}{it}"))),
+            [false, true]
+        );
     }
 
     #[test]

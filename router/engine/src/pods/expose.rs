@@ -433,6 +433,7 @@ impl Pods {
                 || self.exposure.forwards
                 || published.is_some() && self.settings.kubernetes.is_none(),
             published,
+            siblings: self.siblings(),
             serves_dns: self.settings.dns_domain.is_some(),
             has_services: self.settings.kubernetes.is_some(),
         }

@@ -1,13 +1,13 @@
 //! The addresses of Pods that have ended.
 //!
 //! A Pod with the same name gets them back, so clients that never look a name up again keep working. Other Pods get them last.
-//! A Pod with other labels that asks for one waits until all nodes know that its predecessor has ended.
+//! A Pod with other labels or networks that asks for one waits until all nodes know that its predecessor has ended.
 
 use std::collections::VecDeque;
 
 use ipnet::IpNet;
 use weft_api::attach::{AttachRequest, Attachment};
-use weft_api::container::{KeptAddress, RESERVED};
+use weft_api::container::{KeptAddress, Membership, RESERVED};
 use weft_api::dns::NAME_LABEL;
 use weft_gossip::ipam::{HANDOVER, Request};
 use weft_gossip::{Node, Time};
@@ -34,7 +34,7 @@ struct Predecessor {
 }
 
 impl Predecessor {
-    /// Returns whether policies treat a new Pod like this one.
+    /// Returns whether policies treat a new Pod like this one, networks aside.
     fn is_like(&self, request: &AttachRequest) -> bool {
         // A container of Docker gets its aliases only after its start.
         let is_same = request.pod.is_some() && request.pod == self.pod.pod;
@@ -42,6 +42,10 @@ impl Predecessor {
         self.pod.namespace() == request.namespace.as_deref().unwrap_or("default")
             && self.pod.labels.iter().filter(counts).eq(request.labels.iter().filter(counts))
     }
+}
+
+fn isolated(networks: &[Membership]) -> impl Iterator<Item = &Membership> {
+    networks.iter().filter(|it| !it.is_open())
 }
 
 impl KeptAddresses {
@@ -109,8 +113,18 @@ impl KeptAddresses {
         let is_taken_over = |ip: &IpNet| {
             preferred.contains(&ip.addr()) || request.ips.iter().any(|it| it.addr() == ip.addr())
         };
+        // The interfaces of a container that starts again may swap their addresses.
+        let had_networks = |former: &Predecessor| {
+            let is_sibling = |it: &&Predecessor| it.pod.container == former.pod.container;
+            self.recent
+                .iter()
+                .filter(is_sibling)
+                .any(|it| isolated(&it.pod.networks).eq(isolated(&request.networks)))
+        };
         let unlike = self.recent.iter().filter(|it| {
-            !is_reservation && it.pod.ips.iter().any(is_taken_over) && !it.is_like(request)
+            !is_reservation
+                && it.pod.ips.iter().any(is_taken_over)
+                && !(it.is_like(request) && had_networks(it))
         });
         Request {
             not_before: unlike.map(|it| it.forgotten_at).max(),

@@ -46,7 +46,7 @@ use crate::saved::Kind;
 pub use attachments::read_attachments;
 pub(super) use attachments::{AttachmentKey, allocation_key};
 use attachments::{Attachments, key_of};
-pub(super) use container::apply_description;
+pub(super) use container::{apply_description, is_bookkeeping};
 use disconnected::DisconnectedPods;
 pub use disconnected::{list_connected_pods, released_reason};
 use expose::Exposure;
@@ -144,7 +144,15 @@ impl Pods {
         let mut keys = self.attachments.take_touched();
         keys.extend(all.then(|| self.with_prepared().map(key_of)).into_iter().flatten());
         keys.iter().for_each(|key| self.update_interface(key));
+        // Each interface has the networks of all others.
+        let siblings = keys.iter().flat_map(|(container, _)| self.of_container(container));
+        keys.extend(siblings.map(key_of).collect::<Vec<_>>());
         keys
+    }
+
+    /// Returns the connected and the prepared interfaces of a container.
+    pub(super) fn of_container(&self, container: &str) -> impl Iterator<Item = &Attachment> {
+        self.attachments.of_container(container).filter(|attachment| is_pod(attachment))
     }
 
     /// Marks all attachments as changed.

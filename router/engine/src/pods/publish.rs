@@ -57,6 +57,23 @@ impl Pods {
         Ok(())
     }
 
+    /// Returns the other addresses of each container with published ports, each with the one that the ports lead to.
+    pub(super) fn siblings(&self) -> Vec<[IpAddr; 2]> {
+        let mut pairs = Vec::new();
+        for pod in self.connected().filter(|pod| !pod.published.is_empty()) {
+            let others = self.of_container(&pod.container).filter(|it| it.ifname != pod.ifname);
+            for other in others.flat_map(|it| &it.ips) {
+                pairs.extend(
+                    pod.ips
+                        .iter()
+                        .filter(|it| it.contains(other))
+                        .map(|it| [other.addr(), it.addr()]),
+                );
+            }
+        }
+        pairs
+    }
+
     /// Returns the published ports, each with the addresses of its Pod that it leads to.
     pub(super) fn published(&self) -> Vec<(PublishedPort, IpAddr)> {
         let all = self.connected().flat_map(|pod| {

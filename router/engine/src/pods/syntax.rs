@@ -1,10 +1,11 @@
 //! The syntax of a Pod's names, labels and ports. A Pod that breaks it would escape the policies that were meant for it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use ipnet::IpNet;
 use weft_api::attach::{AttachRequest, Attachment, NamedPort};
+use weft_api::container::Membership;
 use weft_api::diagnosis::Diagnosis;
 use weft_api::dns::NAME_LABEL;
 use weft_api::error::ErrorBody;
@@ -21,7 +22,17 @@ pub(crate) fn check_request(request: &AttachRequest, ranges: &[IpNet]) -> Result
     let name = request.pod.as_deref().map_or(Ok(()), |name| parse::<PodName>("the name", name));
     name.and_then(|()| check(request.namespace.as_deref(), &request.labels, &request.ports))
         .and_then(|()| check_prefixes(&request.allowed_addresses, ranges))
+        .and_then(|()| check_networks(&request.networks))
         .map_err(invalid)
+}
+
+fn check_networks(networks: &[Membership]) -> Result<(), String> {
+    let mut names = BTreeSet::new();
+    match networks.iter().find(|it| it.name.is_empty() || !names.insert(&it.name)) {
+        Some(it) if it.name.is_empty() => Err("the name of a network is empty".to_owned()),
+        Some(it) => Err(format!("the network {:?} is given twice", it.name)),
+        None => Ok(()),
+    }
 }
 
 /// Returns the label that gives a name to a Pod. The name may be a full one, which ends with the mesh's domain.

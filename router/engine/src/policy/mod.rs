@@ -7,22 +7,27 @@
 //! | `pods` | the Pods of all nodes, as policies see them |
 //! | `own_pods` | those of this node, and their publication |
 //! | `hosts` | the addresses by which policies know hosts |
-//! | `names` | the names that nodes with limited namespaces may give to Pods |
+//! | `names` | the names and networks that nodes with limited namespaces may give to Pods |
+//! | `record` | the networks and aliases of a Pod in its record |
+//! | `containers` | refusals and warnings about the networks and labels of containers |
 //!
 //! The event loop updates the kernel on [`Output::Policy`] and reports the result. The reply for a new Pod waits until
 //! the Pod's rules are in force.
 
+mod containers;
 pub(super) mod hosts;
 mod names;
 mod objects;
 mod own_pods;
 pub(super) mod parse;
 mod pods;
+mod record;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ipnet::IpNet;
 use tracing::warn;
 use weft_api::attach::AttachReply;
 use weft_api::diagnosis::Diagnosis;
@@ -34,7 +39,7 @@ use weft_desired::policy::{Basis, InForce, PolicyEvent, PolicyState, Warnings};
 use weft_gossip::{DiskWrite, Node, Saved, Time};
 use weft_layout::Mac;
 use weft_policy::nft::{Gateway, Port};
-use weft_policy::{Cluster, Direction, Pod};
+use weft_policy::{Cluster, Direction, MeshAddresses, Pod};
 
 use super::confirm::Unfinished;
 use super::orders::Orders;
@@ -48,7 +53,7 @@ use objects::Objects;
 use own_pods::{OwnPods, PodState};
 use parse::PolicySet;
 use pods::RemotePods;
-pub(super) use pods::{check_attachment, check_publishable, local_pod};
+pub(super) use pods::{check_attachment, check_publishable, local_pod, with_siblings};
 
 /// The policies, and the state of their enforcement.
 #[derive(Default)]
@@ -63,6 +68,9 @@ pub struct Policy {
     /// The hosts that the ordered policies know.
     hosts: Arc<[HostAddresses]>,
     own_pods: OwnPods,
+    /// The addresses that the rules for isolated networks need; `None` after a change.
+    mesh: Option<Arc<MeshAddresses>>,
+    ranges: Vec<IpNet>,
     /// The newest state that was ordered to be enforced.
     ordered: Arc<PolicyState>,
     /// The orders, and the replies for new Pods that wait for them.
@@ -96,7 +104,8 @@ impl Policy {
             );
         }
         let is_api_mode = settings.kubernetes.is_some();
-        let mut policy = Self { node: settings.name.to_string(), is_api_mode, ..Self::default() };
+        let (name, ranges) = (settings.name.to_string(), settings.ranges.clone());
+        let mut policy = Self { node: name, is_api_mode, ranges, ..Self::default() };
         policy.handle_objects_changed(node, now);
         policy.handle_pods_changed(node);
         policy
@@ -112,11 +121,16 @@ impl Policy {
     pub(super) fn handle_pods_changed(&mut self, node: &mut Node) {
         while let Some(mut change) = node.poll_pod() {
             if let Some((pod, rights)) = change.pod.as_mut().zip(node.rights_of(change.node)) {
-                pod.labels.retain(|(label, _)| names::allows_label(rights, label));
+                names::restrict(rights, &mut pod.labels);
             }
             self.remote_pods.apply(change);
         }
         self.changed = true;
+    }
+
+    /// Handles a change of the hosts' addresses.
+    pub(super) fn handle_hosts_changed(&mut self) {
+        self.changed |= self.mesh.take().is_some();
     }
 
     /// Returns whether shared objects or Pods have changed since the last call.
@@ -147,12 +161,23 @@ impl Policy {
         networks: Arc<NetworkState>,
         policy_set: Option<&PolicySet>,
         basis: Basis,
+        node: &Node,
     ) {
         let (pods, ports) = (self.own_pods.pods(), self.own_pods.ports.clone());
         let others = self.remote_pods.groups();
         let PolicySet { namespaces, policies, hosts } =
             policy_set.unwrap_or(&self.objects.policy_set).clone();
-        let cluster = Cluster { pods, others, namespaces, policies, ..Cluster::default() };
+        let has_confined =
+            self.remote_pods.has_confined() || pods.iter().any(|it| it.is_confined());
+        let known = self.mesh.take().filter(|_| self.has_gateway(&gateway));
+        self.mesh = has_confined.then(|| {
+            known.unwrap_or_else(|| {
+                let hosts = node.all_host_addresses().chain(gateway.addresses.iter().copied());
+                Arc::new(MeshAddresses { ranges: self.ranges.clone(), hosts: hosts.collect() })
+            })
+        });
+        let mesh = self.mesh.clone();
+        let cluster = Cluster { pods, others, namespaces, policies, mesh, ..Cluster::default() };
         self.hosts = hosts;
         let state =
             PolicyState { cluster, node: self.node.clone(), ports, gateway, networks, basis };

@@ -12,8 +12,10 @@ use weft_gossip::limits::MAX_POD;
 use weft_gossip::{PodChange, PodInfo, PodPort};
 use weft_layout::{Mac, host_ifname, mac_for};
 use weft_policy::nft::Port;
-use weft_policy::{NamedPort, Pod, PodGroup, Protocol, link_local};
+use weft_policy::{Isolation, Membership, NamedPort, Pod, PodGroup, Protocol, link_local};
 
+use super::containers::isolation_of;
+use super::record;
 use crate::errors::invalid;
 
 /// Converts an attachment to the form that policies use. A Pod without a name gets that of its container.
@@ -32,7 +34,36 @@ pub(crate) fn local_pod(attachment: &Attachment, node: &str) -> Pod {
         host_network: false,
         finished: false,
         node: Some(node.to_owned()),
+        networks: memberships(attachment, true).collect(),
+        aliases: attachment.profile.aliases.clone(),
+        is_unhealthy: attachment.profile.unhealthy,
     }
+}
+
+fn memberships(attachment: &Attachment, is_own: bool) -> impl Iterator<Item = Membership> {
+    attachment.memberships().map(move |it| Membership {
+        network: it.name,
+        isolation: isolation_of(it.isolation),
+        is_own,
+    })
+}
+
+/// Adds the networks of all interfaces of its container to a Pod. An interface without any is in an open one without a name.
+pub(crate) fn with_siblings<'a>(mut pod: Pod, all: impl Iterator<Item = &'a Attachment>) -> Pod {
+    let (mut has_plain, is_plain) = (false, pod.networks.is_empty());
+    for sibling in all {
+        has_plain |= sibling.memberships().next().is_none();
+        for membership in memberships(sibling, false) {
+            if pod.networks.iter().all(|it| it.network != membership.network) {
+                pod.networks.push(membership);
+            }
+        }
+    }
+    if has_plain && !pod.networks.is_empty() {
+        let (network, isolation) = (String::new(), Isolation::Open);
+        pod.networks.push(Membership { network, isolation, is_own: is_plain });
+    }
+    pod
 }
 
 /// Returns the port of a Pod and its name. An attachment with an invalid MAC address has no port, so nothing gets
@@ -59,6 +90,8 @@ pub(crate) fn check_publishable(request: &AttachRequest) -> Result<(), ErrorBody
         pod: request.pod.clone(),
         labels: request.labels.clone(),
         ports: request.ports.clone(),
+        networks: request.networks.clone(),
+        profile: request.profile.clone(),
         ..Default::default()
     };
     check_attachment(&attachment)
@@ -88,7 +121,7 @@ pub(super) fn pod_info(pod: &Pod) -> PodInfo {
     PodInfo {
         namespace: pod.namespace.clone(),
         name: pod.name.clone(),
-        labels: pod.labels.clone().into_iter().collect(),
+        labels: record::labels_of(pod).into_iter().collect(),
         ports: pod.ports.iter().map(port).collect(),
         addresses: pod.addresses.clone(),
     }
@@ -118,6 +151,8 @@ struct RemoteNode {
     pods: BTreeMap<u16, Arc<Pod>>,
     /// The same Pods as a group for the policy engine; `None` after a change.
     group: Option<PodGroup>,
+    /// Whether a Pod of that group is on isolated networks alone.
+    has_confined: bool,
 }
 
 impl RemotePods {
@@ -128,6 +163,7 @@ impl RemotePods {
             name: node.to_string(),
             pods: BTreeMap::new(),
             group: None,
+            has_confined: false,
         });
         match pod.map(|pod| remote_pod(pod, &node_pods.name)) {
             // A change of the ring that was reverted can report a Pod that is still the same.
@@ -155,9 +191,18 @@ impl RemotePods {
     pub(super) fn groups(&mut self) -> Vec<PodGroup> {
         let group = |node_pods: &mut RemoteNode| {
             let pods = &node_pods.pods;
-            node_pods.group.get_or_insert_with(|| pods.values().cloned().collect()).clone()
+            let group = node_pods.group.get_or_insert_with(|| {
+                node_pods.has_confined = pods.values().any(|pod| pod.is_confined());
+                pods.values().cloned().collect()
+            });
+            group.clone()
         };
         self.nodes.values_mut().map(group).collect()
+    }
+
+    /// Returns whether a Pod of the last [`Self::groups`] is on isolated networks alone.
+    pub(super) fn has_confined(&self) -> bool {
+        self.nodes.values().any(|it| it.has_confined)
     }
 }
 
@@ -171,15 +216,13 @@ fn remote_pod(pod: PodInfo, node: &str) -> Pod {
     Pod {
         namespace: pod.namespace,
         name: pod.name,
-        labels: pod.labels.into_iter().collect(),
         ports: ports.collect(),
         // The Pod's node derives the MAC address in the same way. If a runtime requested another one there, this node
         // does not know the Pod's link-local address, and no rule that selects the Pod allows it.
         mac: pod.addresses.first().map(|address| mac_for(*address).octets()),
         addresses: pod.addresses,
-        host_network: false,
-        finished: false,
         node: Some(node.to_owned()),
+        ..record::pod_with(pod.labels)
     }
 }
 

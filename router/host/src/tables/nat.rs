@@ -31,7 +31,7 @@ pub(crate) fn host_nat(
         super::queries::add_translations(&mut table, bridge, &addresses);
     }
     if let Some(ports) = &host.published {
-        super::published::add(&mut table, bridge, &addresses, ports);
+        super::published::add(&mut table, bridge, &addresses, ports, &host.siblings);
     }
     add_filters(table, bridge, host, routers)
 }

@@ -27,8 +27,9 @@ pub(super) fn add(
     bridge: &str,
     addresses: &[IpAddr],
     ports: &[(PublishedPort, IpAddr)],
+    siblings: &[[IpAddr; 2]],
 ) {
-    // A reply to a loopback address, or to the Pod's own, would not come back through the host.
+    // A reply to a loopback address, or to one of the container's own, would not come back through the host.
     let mut sources = vec![format!("oifname \"{bridge}\" ip saddr 127.0.0.0/8 masquerade")];
     // The kernel never forwards packets from ::1. A client that is refused there tries 127.0.0.1.
     let mut targets = vec!["ip6 daddr ::1 return".to_owned()];
@@ -60,7 +61,9 @@ pub(super) fn add(
                 table.sets.insert(name, Set { kind, elements });
             }
         }
-        let keys = ports().map(|(_, pod)| Key::All(vec![Key::Address(*pod); 2]));
+        let siblings = siblings.iter().copied().filter(|[it, _]| FamilyWords::of(*it) == words);
+        let pairs = ports().map(|(_, pod)| [*pod; 2]).chain(siblings);
+        let keys = pairs.map(|pair| Key::All(pair.map(Key::Address).into()));
         table.add_set(&format!("selves_{ip}"), &format!("type {address} . {address}"), keys);
         sources.push(format!("{ip} saddr . {ip} daddr @selves_{ip} masquerade"));
     }

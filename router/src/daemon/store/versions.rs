@@ -14,7 +14,16 @@ pub(super) struct Migration {
 }
 
 /// The files that have more than one version, each with its steps from version 1 on.
-const MIGRATIONS: &[(&str, &[Migration])] = &[];
+const MIGRATIONS: &[(&str, &[Migration])] = &[("networks", &[ISOLATION])];
+
+/// Version 2 of `networks` can say that Pods are on isolated networks.
+const ISOLATION: Migration = Migration {
+    forward: |content| Some(content.to_vec()),
+    back: |content| {
+        let saved = serde_json::from_slice::<serde_json::Value>(content).unwrap_or_default();
+        saved.get("isolates").is_none().then(|| content.to_vec())
+    },
+};
 
 /// Returns the steps from version 1 of a file to its newest version.
 pub(super) fn migrations(name: &str) -> &'static [Migration] {

@@ -1,0 +1,192 @@
+//! Finds the containers whose networks or labels do not mean what their owners expect.
+
+use std::collections::BTreeSet;
+
+use weft_api::attach::{AttachRequest, Attachment};
+use weft_api::container::{ALL_LABELS, Isolation, Membership, PROJECT_LABEL, Runtime};
+use weft_api::diagnosis::{Diagnosis, few};
+use weft_api::error::ErrorBody;
+use weft_api::problem::{Code, Problem};
+use weft_gossip::Node;
+use weft_policy::{Cluster, NetworkPolicy, Peer, Pod};
+
+use super::{Policy, names};
+use crate::errors::conflict;
+use crate::pods::is_bookkeeping;
+
+/// The maximum number of warnings of one kind.
+const MAX_WARNINGS: usize = 8;
+
+const ALIKE: &str =
+    "create the network with `-o isolate=true` on all hosts, and start its containers again";
+
+/// Returns the networks in which a Pod has its addresses, each with whether it is open.
+fn own_networks(pod: &Pod) -> impl Iterator<Item = (&str, bool)> {
+    let own = pod.networks.iter().filter(|it| it.is_own && !it.network.is_empty());
+    own.map(|it| (it.network.as_str(), it.isolation == weft_policy::Isolation::Open))
+}
+
+/// Returns a Pod that has a network as an open one, or as an isolated one.
+fn member<'a>(cluster: &'a Cluster, network: &str, is_open: bool) -> Option<&'a Pod> {
+    cluster.all_pods().find(|pod| own_networks(pod).any(|it| it == (network, is_open)))
+}
+
+/// Returns a Pod's name with its node.
+fn describe(pod: &Pod, node: &Node) -> String {
+    let place = pod.node.as_ref().and_then(|it| it.parse().ok()).map(|it| node.label(it));
+    format!("{} on {}", pod.full_name(), place.unwrap_or_default())
+}
+
+impl Policy {
+    /// Refuses a Pod that other nodes would not accept in its networks, or that would be open on a network which is isolated.
+    pub(crate) fn check_networks<'a>(
+        &self,
+        request: &AttachRequest,
+        siblings: impl Iterator<Item = &'a Attachment>,
+        node: &Node,
+    ) -> Result<(), ErrorBody> {
+        // The owner of such a container expects that its networks are apart.
+        let is_undecided = |it: &Membership| it.isolation.is_none();
+        let mut others =
+            siblings.filter(|it| it.network != request.network).flat_map(Attachment::memberships);
+        if Runtime::of(request.network.as_deref()) == Some(Runtime::Docker)
+            && request.networks.iter().any(is_undecided)
+            && others.any(|it| is_undecided(&it))
+        {
+            return Err(conflict(format!(
+                "{} is on a network of Weft already, and all that are not isolated are one: create them with \
+                 `-o isolate=true`, which `weft compose` does for a project",
+                request.pod.as_ref().unwrap_or(&request.container)
+            )));
+        }
+        for network in &request.networks {
+            let (name, rights) = (&network.name, node.rights_of(node.name()));
+            let refusal = if network.is_open() {
+                member(&self.ordered.cluster, name, false).map(|other| {
+                    let other = describe(other, node);
+                    Diagnosis::new(format!(
+                        "the network {name} is open here, but isolated for {other}"
+                    ))
+                    .advise(ALIKE)
+                })
+            } else {
+                rights.and_then(|rights| names::refusal(rights, name))
+            };
+            refusal.map_or(Ok(()), |why| Err(conflict(why.to_string())))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the warnings about the containers among these Pods of this node.
+    pub(crate) fn container_warnings<'a>(
+        &self,
+        own: impl Iterator<Item = &'a Attachment>,
+        node: &Node,
+    ) -> Vec<Problem> {
+        let (cluster, own): (_, Vec<_>) = (&self.ordered.cluster, own.collect());
+        let mut all: Vec<_> = Code::NetworksDiffer.each(differences(cluster, node)).collect();
+        all.extend(Code::OpenNetworks.each(unseparated(cluster, &own)));
+        let lost = own.iter().flat_map(|pod| [lost_name(pod), lost_label(cluster, pod)]).flatten();
+        all.extend(Code::InvalidPod.each(lost.take(MAX_WARNINGS)));
+        all
+    }
+}
+
+/// Returns a warning for each network of this node's Pods that another Pod has with the opposite isolation.
+fn differences(cluster: &Cluster, node: &Node) -> Vec<Diagnosis> {
+    let own: BTreeSet<_> = cluster.pods.iter().flat_map(|pod| own_networks(pod)).collect();
+    let differing = own.into_iter().filter_map(|(network, is_open)| {
+        let other = describe(member(cluster, network, !is_open)?, node);
+        let [here, there] = if is_open { ["open", "isolated"] } else { ["isolated", "open"] };
+        let cause = format!(
+            "the network {network} is {here} here, but {there} for {other}, so their containers do not reach each other"
+        );
+        Some(Diagnosis::new(cause).advise(ALIKE))
+    });
+    let confined = cluster.pods.iter().filter(|pod| pod.is_confined());
+    let projects: BTreeSet<_> = confined.filter_map(|pod| pod.labels.get(PROJECT_LABEL)).collect();
+    let is_left_out = |pod: &&Pod| {
+        pod.networks.is_empty()
+            && pod.labels.get(PROJECT_LABEL).is_some_and(|it| projects.contains(it))
+    };
+    let left_out = cluster.all_pods().find(is_left_out).map(|pod| {
+        let pod = describe(pod, node);
+        Diagnosis::new(format!(
+            "{pod} is on no network, so it does not reach the isolated containers of its project"
+        ))
+        .advise("upgrade Weft on that host if it has 0.3.0 or earlier")
+        .advise(ALIKE)
+    });
+    differing.chain(left_out).take(MAX_WARNINGS).collect()
+}
+
+/// Returns a warning if a container is on a network that nobody has declared open, and that is one with others.
+fn unseparated(cluster: &Cluster, own: &[&Attachment]) -> Option<Diagnosis> {
+    own.iter().flat_map(|pod| pod.memberships()).find(|it| it.isolation.is_none())?;
+    let networks = cluster.all_pods().flat_map(own_networks);
+    let open: BTreeSet<_> = networks.filter(|(_, is_open)| *is_open).map(|(it, _)| it).collect();
+    let cause = format!(
+        "the networks {} are not isolated, so all their containers reach each other",
+        few(&open)
+    );
+    (open.len() > 1).then(|| {
+        Diagnosis::new(cause)
+            .advise("create them with `-o isolate=true`, which `weft compose` does for a project")
+            .advise("create them with `-o isolate=false` if that is intended")
+    })
+}
+
+fn lost_name(pod: &Attachment) -> Option<Diagnosis> {
+    let names = &pod.profile.unmapped_names;
+    let cause = format!("other hosts cannot resolve {} of {}", few(names), pod.full_name());
+    (!names.is_empty()).then(|| {
+        Diagnosis::new(cause)
+            .advise("use fewer names, with at most 63 letters, digits, hyphens and underscores in each part")
+    })
+}
+
+/// Returns a warning if a policy selects by a label that a container has, but its Pod lacks.
+fn lost_label(cluster: &Cluster, pod: &Attachment) -> Option<Diagnosis> {
+    let (lost, name) = (&pod.profile.unmapped_labels, pod.full_name());
+    if lost.iter().any(|it| it == ALL_LABELS) {
+        let cause =
+            format!("policies may miss {name}, because its runtime does not tell its labels");
+        return Some(Diagnosis::new(cause).advise("use Podman 4.3 or later"));
+    }
+    let is_container = !pod.profile.aliases.is_empty();
+    let is_lost = |key: &&String| {
+        lost.contains(key) || is_container && is_bookkeeping(key) && !pod.labels.contains_key(*key)
+    };
+    let mut policies = cluster.policies.values().filter(|_| is_container || !lost.is_empty());
+    let (policy, key) =
+        policies.find_map(|it| Some((it, keys(it, pod.namespace()).find(is_lost)?)))?;
+    let cause = format!(
+        "the policy {}/{} may miss {name}, because it selects by the label {key}, which Weft cannot carry",
+        policy.namespace, policy.name
+    );
+    Some(
+        Diagnosis::new(cause)
+            .advise("select by a label of your own, with a value that Kubernetes would accept"),
+    )
+}
+
+/// Returns the keys of the labels by which a policy may select Pods of a namespace.
+fn keys<'a>(policy: &'a NetworkPolicy, namespace: &str) -> impl Iterator<Item = &'a String> {
+    let is_own = policy.namespace == namespace;
+    let rules = policy.ingress.iter().chain(&policy.egress).flatten();
+    let peers = rules.flat_map(|rule| &rule.peers).filter_map(move |peer| match peer {
+        Peer::Pods { namespaces, pods } => (is_own || namespaces.is_some()).then_some(pods),
+        Peer::Block(_) => None,
+    });
+    let selectors = peers.chain(is_own.then_some(&policy.subjects));
+    selectors.flat_map(|it| it.labels.keys().chain(it.expressions.iter().map(|it| &it.key)))
+}
+
+/// Converts the isolation of an attachment's network.
+pub(super) fn isolation_of(given: Option<Isolation>) -> weft_policy::Isolation {
+    match given {
+        None | Some(Isolation::Open) => weft_policy::Isolation::Open,
+        Some(Isolation::Isolated) => weft_policy::Isolation::Isolated,
+        Some(Isolation::Internal) => weft_policy::Isolation::Internal,
+    }
+}
