@@ -4,7 +4,7 @@
 //! and the socket.
 
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, IntoRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, PoisonError};
@@ -68,6 +68,12 @@ impl Drop for Opener {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// Converts a socket to a type that can be created only from a raw descriptor, as those for netlink.
+pub fn convert<T: FromRawFd>(socket: Socket) -> T {
+    // SAFETY: The descriptor is open, and the new value is its only owner.
+    unsafe { T::from_raw_fd(socket.into_raw_fd()) }
 }
 
 /// Answers the requests on standard input until the parent has ended.

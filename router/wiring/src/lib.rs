@@ -19,6 +19,7 @@ mod detach;
 mod error;
 #[doc(hidden)]
 pub mod fault;
+mod further;
 mod loopback;
 pub mod messages;
 mod namespace;
@@ -34,6 +35,7 @@ pub use attach::{
 pub use check::check;
 pub use detach::{detach, interface_exists};
 pub use error::WireError;
+pub use further::Container;
 pub use loopback::{check_loopback, set_loopback_up};
 pub use plan::{InterfacePlan, MIN_MTU, PodRoute, RouteSettings, default_destination};
 pub use port::{add_entry, port_options};

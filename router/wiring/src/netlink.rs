@@ -31,6 +31,12 @@ impl Netlink {
         Ok(Self { handle, driver: tokio::spawn(connection) })
     }
 
+    /// Uses a socket that another process has opened.
+    pub(super) fn with(socket: rtnetlink::sys::TokioSocket) -> Self {
+        let (connection, handle, _) = rtnetlink::from_socket(socket);
+        Self { handle, driver: tokio::spawn(connection) }
+    }
+
     /// Returns the interface `name`, if it exists.
     pub(super) async fn link(&self, name: &str) -> Result<Option<LinkMessage>, WireError> {
         let found = find_link(self.handle.link().get().match_name(name)).await;

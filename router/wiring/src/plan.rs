@@ -74,7 +74,7 @@ pub struct RouteSettings {
 }
 
 /// The routing table that is used if none is given (`RT_TABLE_MAIN`).
-const MAIN_TABLE: u32 = 254;
+pub(super) const MAIN_TABLE: u32 = 254;
 
 /// The scope of destinations on the link (`RT_SCOPE_LINK`). Nearer destinations have higher values.
 const LINK_SCOPE: u8 = 253;

@@ -26,7 +26,7 @@ const LAST_RESORT: u32 = 0xffff_0000;
 const OWN_TABLE: u32 = 6_783_000;
 
 /// The priority of the rule for that table: just before the main one.
-const OWN_RULE: u32 = 32_700;
+pub(super) const OWN_RULE: u32 = 32_700;
 
 /// Adds the last-resort route and the source routing. The interface must have its addresses and its planned routes.
 pub(super) async fn complete(
@@ -67,26 +67,16 @@ fn is_unsupported(error: &std::io::Error) -> bool {
 /// Sends the packets from an address through its own interface. The port of another one would drop them.
 ///
 /// The routes disappear with the interface, and the rule then has no effect.
-async fn route_by_source(
+pub(super) async fn route_by_source(
     plan: &InterfacePlan,
     pod: &Netlink,
     index: u32,
     ip: IpNet,
     gateway: Option<IpAddr>,
 ) -> Result<(), WireError> {
-    let table = OWN_TABLE.saturating_add(index);
-    let mut request = pod.handle.rule().add();
-    let rule = request.message_mut();
-    rule.header.family = family_of(ip.addr());
-    (rule.header.action, rule.header.table, rule.header.src_len) =
-        (RuleAction::ToTable, 0, ip.max_prefix_len());
-    rule.attributes = vec![
-        RuleAttribute::Priority(OWN_RULE),
-        RuleAttribute::Source(ip.addr()),
-        RuleAttribute::Table(table),
-    ];
-    ignoring(&[Errno::EEXIST], request.execute().await)
-        .map_err(refused(format!("add a routing rule for {}", ip.addr())))?;
+    let table = own_table(index);
+    let attributes = vec![RuleAttribute::Priority(OWN_RULE), RuleAttribute::Table(table)];
+    add_rule(pod, RuleAttribute::Source, ip.addr().into(), attributes).await?;
     let is_relevant = |it: &&PodRoute| {
         it.dst.addr().is_ipv4() == ip.addr().is_ipv4() && it.settings.table.is_none()
     };
@@ -98,6 +88,31 @@ async fn route_by_source(
         add(pod, index, wanted).await?;
     }
     Ok(())
+}
+
+pub(super) fn own_table(index: u32) -> u32 {
+    OWN_TABLE.saturating_add(index)
+}
+
+/// Adds a rule for the packets whose source or destination is in a prefix.
+pub(super) async fn add_rule(
+    pod: &Netlink,
+    end: fn(IpAddr) -> RuleAttribute,
+    prefix: IpNet,
+    attributes: Vec<RuleAttribute>,
+) -> Result<(), WireError> {
+    let (mut request, end) = (pod.handle.rule().add(), end(prefix.addr()));
+    let rule = request.message_mut();
+    let header = &mut rule.header;
+    (header.family, header.action, header.table) =
+        (family_of(prefix.addr()), RuleAction::ToTable, 0);
+    match end {
+        RuleAttribute::Source(_) => header.src_len = prefix.prefix_len(),
+        _ => header.dst_len = prefix.prefix_len(),
+    }
+    rule.attributes = [attributes, vec![end]].concat();
+    ignoring(&[Errno::EEXIST], request.execute().await)
+        .map_err(refused(format!("add a routing rule for {prefix}")))
 }
 
 async fn add(pod: &Netlink, index: u32, wanted: PodRoute) -> Result<(), WireError> {
