@@ -6,11 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::json;
+use weft_api::container::{ISOLATE, Membership};
 use weft_client::{Client, Method, percent_encode};
 
 use crate::{DRIVER, DriverError, Outcome, or_default, refuse};
@@ -32,6 +33,12 @@ pub struct Network {
     driver: String,
     #[serde(rename = "IPAM")]
     ipam: Ipam,
+    #[serde(default)]
+    pub(crate) internal: bool,
+    #[serde(rename = "EnableIPv6", default)]
+    has_ipv6: bool,
+    #[serde(default, deserialize_with = "or_default")]
+    options: BTreeMap<String, String>,
     /// Its endpoints, also those that no container has joined yet. A list of networks has none.
     #[serde(default, deserialize_with = "or_default")]
     pub(crate) containers: BTreeMap<String, Endpoint>,
@@ -47,6 +54,21 @@ impl Network {
     /// Returns whether Weft connects its containers.
     pub fn is_of_weft(&self) -> bool {
         self.driver == DRIVER
+    }
+
+    pub(crate) fn membership(&self) -> Outcome<Membership> {
+        let isolate = self.options.get(ISOLATE).map(String::as_str);
+        Membership::from_options(&self.name, isolate, self.internal).or_else(refuse)
+    }
+
+    /// Returns whether a container means this network by a name or an ID.
+    pub(crate) fn is_called(&self, text: &str) -> bool {
+        text == self.name || text.len() >= 12 && self.id.starts_with(text)
+    }
+
+    /// Returns the key by which Docker sorts the networks of a container. The first has the default route.
+    pub(crate) fn rank(&self) -> impl Ord {
+        (self.internal, !self.has_ipv6, self.name.clone())
     }
 
     /// Returns whether it takes addresses of the mesh, although another driver connects its containers.
@@ -78,9 +100,23 @@ pub(crate) struct Container {
     names: Vec<String>,
     #[serde(default, deserialize_with = "or_default")]
     pub(crate) labels: BTreeMap<String, String>,
+    #[serde(default, deserialize_with = "or_default")]
+    network_settings: Wanted,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Wanted {
+    #[serde(default, deserialize_with = "or_default")]
+    networks: BTreeMap<String, IgnoredAny>,
 }
 
 impl Container {
+    /// Returns the networks that it joins when it starts, each by its name or ID.
+    pub(crate) fn networks(&self) -> impl Iterator<Item = &str> {
+        self.network_settings.networks.keys().map(String::as_str)
+    }
+
     pub(crate) fn name(&self) -> &str {
         let mut names = self.names.iter().map(|name| name.trim_start_matches('/'));
         names.find(|name| !name.contains('/')).unwrap_or(&self.id)
@@ -91,6 +127,8 @@ impl Container {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Details {
+    pub(crate) name: String,
+    pub(crate) config: Config,
     pub(crate) state: Condition,
     pub(crate) host_config: HostConfig,
     pub(crate) network_settings: NetworkSettings,
@@ -102,6 +140,20 @@ pub(crate) struct Condition {
     pub(crate) running: bool,
     /// The reason why the last start has failed.
     pub(crate) error: String,
+    pub(crate) health: Option<Health>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Health {
+    pub(crate) status: String,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Config {
+    #[serde(default)]
+    pub(crate) hostname: String,
 }
 
 #[derive(Debug, Deserialize)]
@@ -124,18 +176,47 @@ pub(crate) struct NetworkSettings {
     #[serde(default)]
     pub(crate) sandbox_key: PathBuf,
     #[serde(default, deserialize_with = "or_default")]
-    pub(crate) networks: BTreeMap<String, Membership>,
+    pub(crate) networks: BTreeMap<String, EndpointSettings>,
 }
 
 #[derive(Debug, Deserialize)]
-pub(crate) struct Membership {
+pub(crate) struct EndpointSettings {
     #[serde(rename = "EndpointID", default)]
     pub(crate) endpoint: String,
     #[serde(rename = "Aliases", default, deserialize_with = "or_default")]
     pub(crate) aliases: Vec<String>,
 }
 
+/// A subscription to the changes of names and health.
+#[derive(Debug)]
+pub(crate) struct Events {
+    docker: Docker,
+    path: String,
+}
+
+impl Events {
+    /// Calls `handle` with the ID of the container of each event, until Docker ends.
+    pub(crate) async fn read(self, mut handle: impl FnMut(String)) -> Outcome<()> {
+        let handle_line = |line: &[u8]| {
+            let event: serde_json::Value = serde_json::from_slice(line).unwrap_or_default();
+            let id = event.pointer("/Actor/ID").and_then(|id| id.as_str());
+            id.map(str::to_owned).into_iter().for_each(&mut handle);
+        };
+        self.docker.0.follow(&self.path, handle_line).await.map_err(|_| self.docker.no_answer())
+    }
+}
+
 impl Docker {
+    /// Returns a subscription that begins now, however late it is read.
+    pub(crate) fn events(&self) -> Events {
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let mut path =
+            format!("/events?since={}.{:09}&filters=", now.as_secs(), now.subsec_nanos());
+        let filters = json!({"type": ["container"], "event": ["rename", "health_status"]});
+        percent_encode(&filters.to_string(), &mut path);
+        Events { docker: self.clone(), path }
+    }
+
     /// Returns a client for the Unix socket in `DOCKER_HOST`, or else for the usual one.
     pub fn from_env() -> Self {
         let host = std::env::var("DOCKER_HOST").unwrap_or_default();

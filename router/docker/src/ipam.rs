@@ -116,7 +116,7 @@ impl Driver {
             if let Some(starter) = starter {
                 request.pod = Some(starter.name().to_owned());
                 request.description =
-                    Some(Description { labels: starter.labels, aliases: Vec::new() });
+                    Some(Description { labels: starter.labels, ..Description::default() });
             }
         }
         let reply = self.daemon.attach(&request, ATTACH_TIMEOUT).await?;
@@ -139,17 +139,20 @@ impl Driver {
     /// Removes the attachments for which `is_gone` returns true, with their interfaces.
     pub(crate) async fn release(&self, is_gone: impl Fn(&Attachment) -> bool) -> Outcome<()> {
         for gone in self.attachments().await?.into_iter().filter(is_gone) {
-            self.detach(gone.container, gone.ifname).await?;
+            self.detach(gone).await?;
         }
         Ok(())
     }
 
     /// Removes an interface, and then releases its addresses.
-    pub(crate) async fn detach(&self, container: String, ifname: String) -> Outcome<()> {
+    pub(crate) async fn detach(&self, gone: Attachment) -> Outcome<()> {
+        let Attachment { container, ifname, published, .. } = gone;
+        if !published.is_empty() {
+            self.listeners.lock().await.close(&ifname).await;
+        }
         weft_wiring::detach(&container, &ifname).await?;
-        let key =
-            AttachmentQuery { container: Some(container), ifname: Some(ifname), network: None };
-        self.daemon.detach(&key).await?;
+        self.daemon.detach(&AttachmentQuery::of(&container, &ifname)).await?;
+        [container, ifname].iter().for_each(|about| self.backlog.report(about, None));
         Ok(())
     }
 }

@@ -1,8 +1,8 @@
 //! The network driver and the IPAM driver for Docker, both named `weft`. The daemon serves them on a socket of its own.
 //!
-//! Like the other plugins, they know the daemon only through its control socket, except for [`Resolvers`], and store nothing. So a restart between two
+//! Like the other plugins, they know the daemon only through its control socket, except for [`Host`], and store nothing. So a restart between two
 //! calls loses nothing. `docs/dev/decisions/0039-docker-and-podman.md` explains the design. Docker starts a container with
-//! these calls:
+//! these calls for each of its networks:
 //!
 //! | call | effect |
 //! |---|---|
@@ -12,14 +12,19 @@
 //! | `ProgramExternalConnectivity` | publishes its ports |
 
 mod api;
+mod follow;
+mod host;
 mod ipam;
+mod join;
+mod listeners;
 mod network;
 mod ports;
 mod recovery;
+mod relay;
 mod removal;
+mod standby;
 mod starter;
 
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -28,16 +33,19 @@ use axum::extract::{DefaultBodyLimit, Path as Route, State};
 use axum::http::StatusCode;
 use axum::routing::post;
 use axum::{Json, Router};
-use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::Mutex;
 use weft_client::{Client, ClientError};
 use weft_wiring::WireError;
 
 pub use api::{Docker, Network};
+use follow::Follower;
+pub use host::{Backlog, Host};
+use listeners::Listeners;
 use recovery::Recovery;
 pub use removal::remove_networks;
+pub use standby::stand_by;
 
 /// The name of both drivers.
 pub const DRIVER: &str = "weft";
@@ -74,39 +82,16 @@ fn refuse<T>(why: impl Into<String>) -> Outcome<T> {
     Err(DriverError::Refused(why.into()))
 }
 
-/// The function that has the DNS queries answered in a container's network namespace. It takes the container's first address,
-/// and the path that the namespace has or will have.
-pub type Resolvers = Arc<dyn Fn(IpAddr, PathBuf) -> BoxFuture<'static, ()> + Send + Sync>;
-
 /// The state of both drivers.
 struct Driver {
     daemon: Client,
+    host: Arc<dyn Host>,
     docker: Docker,
     recovery: Recovery,
-    /// Held while ports are chosen and published.
-    publishing: Mutex<()>,
+    follower: Follower,
+    /// Locked while ports are chosen and published.
+    listeners: Mutex<Listeners>,
     backlog: Backlog,
-    /// `None` if the DNS server is off.
-    resolvers: Option<Resolvers>,
-}
-
-/// The work that the drivers do after they have answered Docker. Clones share it.
-#[derive(Debug, Clone, Default)]
-pub struct Backlog(watch::Sender<()>);
-
-impl Backlog {
-    /// Returns whether all of it is done.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_closed()
-    }
-
-    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let unfinished = self.0.subscribe();
-        tokio::spawn(async move {
-            work.await;
-            drop(unfinished);
-        });
-    }
 }
 
 /// Returns the path of the drivers' socket, which is next to the control socket: `/run/weft/weft-docker.sock`.
@@ -118,14 +103,15 @@ pub fn socket_path(control: &Path) -> PathBuf {
 
 /// Returns the routes of the drivers. Starts a task on the current runtime that catches up on what Docker did while the daemon
 /// was down.
-pub fn start(control: PathBuf, backlog: Backlog, resolvers: Option<Resolvers>) -> Router {
+pub fn start(control: PathBuf, backlog: Backlog, host: Arc<dyn Host>) -> Router {
     let driver = Arc::new(Driver {
         daemon: Client::new(control),
         docker: Docker::from_env(),
         recovery: Recovery::default(),
-        publishing: Mutex::default(),
+        follower: Follower::default(),
+        listeners: Mutex::new(Listeners::new(host.clone())),
+        host,
         backlog,
-        resolvers,
     });
     tokio::spawn(driver.clone().recover_if_used());
     Router::new()
@@ -160,39 +146,44 @@ async fn serve(
 impl Driver {
     /// Serves a call. Returns `None` if it is unknown.
     async fn dispatch(self: &Arc<Self>, call: &str, body: &[u8]) -> Outcome<Option<Value>> {
+        if call == "Plugin.Activate" {
+            self.handle_docker_start().await?;
+        }
         Ok(Some(match call {
-            "Plugin.Activate" => {
-                self.handle_docker_start().await?;
-                json!({"Implements": ["NetworkDriver", "IpamDriver"]})
-            }
-            "IpamDriver.GetCapabilities" => {
-                json!({"RequiresMACAddress": false, "RequiresRequestReplay": false})
-            }
-            "IpamDriver.GetDefaultAddressSpaces" => {
-                json!({"LocalDefaultAddressSpace": DRIVER, "GlobalDefaultAddressSpace": DRIVER})
-            }
             "IpamDriver.RequestPool" => self.request_pool(read(body)?).await?,
             "IpamDriver.RequestAddress" => self.request_address(read(body)?).await?,
             "IpamDriver.ReleaseAddress" => self.release_address(read(body)?).await?,
-            // Each host has a network of its own, so Docker needs neither Swarm nor a store.
-            "NetworkDriver.GetCapabilities" => {
-                json!({"Scope": "local", "ConnectivityScope": "global"})
-            }
             "NetworkDriver.CreateNetwork" => network::check_network(&read(body)?)?,
             "NetworkDriver.CreateEndpoint" => network::create_endpoint(&read(body)?)?,
             "NetworkDriver.Join" => self.join(read(body)?).await?,
             "NetworkDriver.DeleteEndpoint" => self.delete_endpoint(read(body)?).await?,
             "NetworkDriver.ProgramExternalConnectivity" => self.publish(read(body)?).await?,
             "NetworkDriver.RevokeExternalConnectivity" => self.unpublish(read(body)?).await?,
-            "NetworkDriver.EndpointOperInfo" => json!({"Value": {}}),
-            "IpamDriver.ReleasePool"
-            | "NetworkDriver.DeleteNetwork"
-            | "NetworkDriver.Leave"
-            | "NetworkDriver.DiscoverNew"
-            | "NetworkDriver.DiscoverDelete" => json!({}),
-            _ => return Ok(None),
+            _ => return Ok(fixed_reply(call)),
         }))
     }
+}
+
+/// Returns the reply to a call that is always the same.
+fn fixed_reply(call: &str) -> Option<Value> {
+    Some(match call {
+        "Plugin.Activate" => json!({"Implements": ["NetworkDriver", "IpamDriver"]}),
+        "IpamDriver.GetCapabilities" => {
+            json!({"RequiresMACAddress": false, "RequiresRequestReplay": false})
+        }
+        "IpamDriver.GetDefaultAddressSpaces" => {
+            json!({"LocalDefaultAddressSpace": DRIVER, "GlobalDefaultAddressSpace": DRIVER})
+        }
+        // Each host has a network of its own, so Docker needs neither Swarm nor a store.
+        "NetworkDriver.GetCapabilities" => json!({"Scope": "local", "ConnectivityScope": "global"}),
+        "NetworkDriver.EndpointOperInfo" => json!({"Value": {}}),
+        "IpamDriver.ReleasePool"
+        | "NetworkDriver.DeleteNetwork"
+        | "NetworkDriver.Leave"
+        | "NetworkDriver.DiscoverNew"
+        | "NetworkDriver.DiscoverDelete" => json!({}),
+        _ => return None,
+    })
 }
 
 fn read<T: DeserializeOwned>(body: &[u8]) -> Outcome<T> {

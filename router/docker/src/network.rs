@@ -1,21 +1,16 @@
 //! The calls of the network driver about networks and endpoints.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tracing::debug;
-use weft_api::attach::{AttachRequest, Attachment, AttachmentQuery, ChangeRequest, Outbound};
-use weft_api::container::{Description, Runtime};
-use weft_client::ATTACH_TIMEOUT;
+use weft_api::attach::Attachment;
+use weft_api::container::{ISOLATE, Membership};
 use weft_layout::mac_for;
-use weft_wiring::InterfacePlan;
 
-use crate::api::Membership;
+use crate::join::{endpoint_of, short_id};
 use crate::{DRIVER, Driver, Outcome, or_default, refuse};
 
 /// The beginning of the options that Docker sets itself.
@@ -51,12 +46,12 @@ struct Pool {
 #[derive(Deserialize)]
 pub(crate) struct EndpointCall {
     #[serde(rename = "NetworkID")]
-    network: String,
+    pub(crate) network: String,
     #[serde(rename = "EndpointID")]
     pub(crate) endpoint: String,
     /// The path of the container's network namespace. Only `Join` has it.
     #[serde(rename = "SandboxKey", default)]
-    sandbox: PathBuf,
+    pub(crate) sandbox: PathBuf,
     #[serde(rename = "Interface", default, deserialize_with = "or_default")]
     interface: Interface,
     #[serde(rename = "Options", default, deserialize_with = "or_default")]
@@ -74,12 +69,7 @@ struct Interface {
     mac: String,
 }
 
-/// Returns the name of the container's end of an endpoint, until Docker renames it. Attachments have it as their interface.
-pub(crate) fn ifname(endpoint: &str) -> String {
-    format!("ep-{}", endpoint.get(..12).unwrap_or(endpoint))
-}
-
-fn addresses(texts: [&String; 2]) -> Vec<IpNet> {
+pub(crate) fn addresses(texts: [&String; 2]) -> Vec<IpNet> {
     texts.into_iter().filter_map(|text| text.parse().ok()).collect()
 }
 
@@ -96,13 +86,14 @@ pub(crate) fn check_network(call: &NetworkCall) -> Outcome {
             "a network of Weft has no --aux-address: choose a --subnet without these addresses",
         );
     }
-    if call.options.internal {
-        return refuse("a network of Weft has no --internal: a NetworkPolicy can deny egress");
-    }
+    let isolate = call.options.generic.get(ISOLATE).map(|it| it.as_str().unwrap_or_default());
+    Membership::from_options("", isolate, call.options.internal).or_else(refuse)?;
     let is_family =
         |key: &str| key.strip_prefix(OF_DOCKER).is_some_and(|it| it.starts_with("enable_ipv"));
-    match call.options.generic.keys().find(|key| !is_family(key)) {
-        Some(option) => refuse(format!("unknown option {option:?}: the driver weft has none")),
+    match call.options.generic.keys().find(|key| !is_family(key) && *key != ISOLATE) {
+        Some(option) => {
+            refuse(format!("unknown option {option:?}: the driver weft has only {ISOLATE}"))
+        }
         None => Ok(json!({})),
     }
 }
@@ -128,96 +119,20 @@ pub(crate) fn create_endpoint(call: &EndpointCall) -> Outcome {
 }
 
 impl Driver {
-    /// Attaches a container. Its interface exists only when the policies for its labels are in force.
-    pub(crate) async fn join(self: &Arc<Self>, call: EndpointCall) -> Outcome {
-        self.require_docker().await?;
-        let network = self.docker.network(&call.network).await?;
-        let Some(endpoint) = network.containers.values().find(|it| it.id == call.endpoint) else {
-            return refuse("Docker does not list the container on its network: try again");
-        };
-        let Some(container) = self.docker.named(&endpoint.name).await? else {
-            return refuse(format!(
-                "Docker has no container {}, so its labels are unknown: try again",
-                endpoint.name
-            ));
-        };
-        let name = Some(Runtime::Docker.network(&network.name));
-        let own =
-            AttachmentQuery { container: Some(container.id.clone()), ..AttachmentQuery::default() };
-        // Docker would refuse a second interface in the same subnet, with a message about routes.
-        if self.daemon.attachments(&own).await?.iter().any(|it| it.network != name) {
-            return refuse(format!(
-                "{} is on a network of Weft already, which reaches the containers of all others: use only one",
-                endpoint.name
-            ));
-        }
-        let request = AttachRequest {
-            container: container.id,
-            pod: Some(endpoint.name.clone()),
-            description: Some(Description { labels: container.labels, aliases: Vec::new() }),
-            ifname: ifname(&endpoint.id),
-            ips: addresses([&endpoint.ipv4, &endpoint.ipv6]),
-            network: name,
-            hairpin: Some(true),
-            outbound: Some(Outbound { masquerade: true, exempt: Vec::new() }),
-            ..AttachRequest::default()
-        };
-        let reply = self.daemon.attach(&request, ATTACH_TIMEOUT).await?;
-        self.answer_queries(&reply.attachment, call.sandbox).await;
-        let plan = InterfacePlan::from_reply(PathBuf::new(), &reply)?;
-        // Docker may repeat the call. After an error it deletes the endpoint.
-        if !weft_wiring::interface_exists(&plan.host_ifname).await? {
-            weft_wiring::attach_port(&plan).await?;
-        }
-        let gateway = |is_ipv4| {
-            let found = reply.attachment.gateways.iter().find(|it| it.is_ipv4() == is_ipv4);
-            found.map(IpAddr::to_string).unwrap_or_default()
-        };
-        let joined = json!({
-            "InterfaceName": {"SrcName": plan.ifname, "DstPrefix": "eth"},
-            "Gateway": gateway(true),
-            "GatewayIPv6": gateway(false),
-            // Docker would otherwise add a second interface, which no policy covers.
-            "DisableGatewayService": true,
-        });
-        self.backlog.spawn(self.clone().complete(reply.attachment));
-        Ok(joined)
-    }
-
-    async fn answer_queries(&self, attachment: &Attachment, sandbox: PathBuf) {
-        let address = attachment.ips.first().filter(|_| sandbox.is_absolute());
-        if let Some((resolvers, address)) = self.resolvers.as_ref().zip(address) {
-            resolvers(address.addr(), sandbox).await;
-        }
-    }
-
-    /// Gives a container its aliases, which Docker reports only after the container has started. After a restart of the daemon,
-    /// this also resumes the answers to its DNS queries.
-    pub(crate) async fn complete(self: Arc<Self>, attachment: Attachment) {
-        let added = async {
-            let settings = self.docker.inspect(&attachment.container).await?.network_settings;
-            let own = settings
-                .networks
-                .into_values()
-                .find(|it| ifname(&it.endpoint) == attachment.ifname);
-            let Some(Membership { aliases, .. }) = own else { return Ok(()) };
-            self.answer_queries(&attachment, settings.sandbox_key).await;
-            if !aliases.is_empty() {
-                let pod = format!(":{}", attachment.ifname);
-                let request = ChangeRequest { pod, aliases, ..ChangeRequest::default() };
-                self.daemon.change(&request).await?;
-            }
-            Outcome::Ok(())
-        };
-        if let Err(error) = added.await {
-            // The container may have ended already.
-            debug!(%error, pod = attachment.pod, "cannot give a container its aliases");
-        }
+    /// Returns the attachment of an endpoint.
+    pub(crate) async fn attachment_of(&self, call: &EndpointCall) -> Outcome<Option<Attachment>> {
+        let id = Some(short_id(&call.endpoint));
+        Ok(self.attachments().await?.into_iter().find(|it| endpoint_of(it) == id))
     }
 
     pub(crate) async fn delete_endpoint(&self, call: EndpointCall) -> Outcome {
-        let ifname = ifname(&call.endpoint);
-        self.release(|it| it.ifname == ifname).await?;
+        let (id, all) = (short_id(&call.endpoint), self.attachments().await?);
+        if all.iter().filter_map(endpoint_of).all(|it| it == id) {
+            self.follower.stop();
+        }
+        for gone in all.into_iter().filter(|it| endpoint_of(it) == Some(id)) {
+            self.detach(gone).await?;
+        }
         Ok(json!({}))
     }
 }

@@ -1,17 +1,20 @@
 //! The calls of the network driver about published ports. Docker makes them for the network that has a container's default route.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::json;
-use weft_api::attach::ChangeRequest;
-use weft_api::error::ErrorCode;
+use tokio::time::{Instant, sleep};
+use weft_api::attach::{Attachment, ChangeRequest};
+use weft_api::problem::Code;
 use weft_api::publish::{PortProtocol, PublishedPort};
-use weft_client::ClientError;
 use weft_wiring::check_free;
 
-use crate::network::{EndpointCall, ifname};
+use crate::join::{endpoint_of, short_id};
+use crate::listeners::Listeners;
+use crate::network::EndpointCall;
 use crate::{Driver, DriverError, Outcome, refuse};
 
 /// The option with the ports.
@@ -19,6 +22,16 @@ const PORT_MAP: &str = "com.docker.network.portmap";
 
 /// The ports of the host from which one is chosen if the user names none: above those that Linux gives to connections.
 const ANY_PORT: RangeInclusive<u16> = 61000..=65535;
+
+/// The time for which a port may seem to be in use after its socket was closed.
+const CHILD_DELAY: Duration = Duration::from_millis(200);
+
+/// The published ports by protocol and number.
+type Taken = BTreeMap<(PortProtocol, u16), Vec<PublishedPort>>;
+
+fn take(taken: &mut Taken, port: PublishedPort) {
+    taken.entry((port.protocol, port.host_port)).or_default().push(port);
+}
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -35,7 +48,7 @@ struct Binding {
 
 impl Binding {
     /// Returns the first port that fits and is free.
-    fn choose(&self, taken: &BTreeSet<(PortProtocol, u16)>) -> Outcome<PublishedPort> {
+    fn choose(&self, taken: &Taken) -> Outcome<PublishedPort> {
         let protocol = match self.proto {
             6 => PortProtocol::Tcp,
             17 => PortProtocol::Udp,
@@ -53,9 +66,14 @@ impl Binding {
         let (first, last) = range.into_inner();
         if first >= last {
             let port = at(self.host_port);
+            // The daemon's refusal names the container that has the port.
+            if taken.get(&(protocol, first)).into_iter().flatten().any(|it| it.overlaps(&port)) {
+                return Ok(port);
+            }
             return check_free(&port).map(|()| port).map_err(DriverError::Refused);
         }
-        let mut unused = (first..=last).filter(|port| !taken.contains(&(protocol, *port))).map(at);
+        let mut unused =
+            (first..=last).filter(|port| !taken.contains_key(&(protocol, *port))).map(at);
         unused.find(|port| check_free(port).is_ok()).ok_or_else(|| {
             DriverError::Refused(format!("no port of this host from {first} to {last} is free"))
         })
@@ -69,35 +87,51 @@ impl Driver {
             .or_else(|error| refuse(format!("weft cannot read the ports to publish: {error}")))?;
         let Some(bindings) = bindings.filter(|all| !all.is_empty()) else { return Ok(json!({})) };
         // Two containers must not choose the same port.
-        let _turn = self.publishing.lock().await;
-        let (attachments, own) = (self.attachments().await?, ifname(&call.endpoint));
-        let others = attachments.iter().filter(|it| it.ifname != own).flat_map(|it| &it.published);
-        let mut taken: BTreeSet<_> = others.map(|it| (it.protocol, it.host_port)).collect();
+        let mut listeners = self.listeners.lock().await;
+        let (own, others): (Vec<_>, Vec<_>) = (self.attachments().await?.into_iter())
+            .partition(|it| endpoint_of(it) == Some(short_id(&call.endpoint)));
+        let Some(own) = own.first() else {
+            return refuse("the container has lost its address: try again");
+        };
+        listeners.close(&own.ifname).await;
+        let mut taken = Taken::new();
         let mut ports = Vec::new();
+        others.iter().flat_map(|it| &it.published).for_each(|port| take(&mut taken, *port));
         for binding in bindings {
-            let port = binding.choose(&taken)?;
-            taken.insert((port.protocol, port.host_port));
+            // A child process of the daemon that is just starting holds copies of the sockets that were closed last.
+            let deadline = Instant::now() + CHILD_DELAY;
+            let port = loop {
+                match binding.choose(&taken) {
+                    Err(_) if Instant::now() < deadline => sleep(CHILD_DELAY / 20).await,
+                    chosen => break chosen?,
+                }
+            };
+            take(&mut taken, port);
             ports.push(port);
         }
-        self.set_ports(&call, ports).await?;
+        let published = self.set_ports(own, ports).await?;
+        self.listen(&mut listeners, &published).await;
         Ok(json!({}))
+    }
+
+    /// Opens the host's sockets for the ports of a container.
+    pub(crate) async fn listen(&self, listeners: &mut Listeners, pod: &Attachment) {
+        let failure = listeners.open(pod).await;
+        self.backlog.report(&pod.ifname, failure.map(|it| Code::PublishedPort.with(it)));
     }
 
     pub(crate) async fn unpublish(&self, call: EndpointCall) -> Outcome {
-        match self.set_ports(&call, Vec::new()).await {
-            Err(ClientError::Api(error)) if error.code == ErrorCode::NotFound => {}
-            outcome => outcome?,
+        if let Some(own) = self.attachment_of(&call).await?.filter(|it| !it.published.is_empty()) {
+            let mut listeners = self.listeners.lock().await;
+            let unpublished = self.set_ports(&own, Vec::new()).await?;
+            self.listen(&mut listeners, &unpublished).await;
         }
         Ok(json!({}))
     }
 
-    async fn set_ports(
-        &self,
-        call: &EndpointCall,
-        ports: Vec<PublishedPort>,
-    ) -> Result<(), ClientError> {
-        let pod = format!(":{}", ifname(&call.endpoint));
+    async fn set_ports(&self, own: &Attachment, ports: Vec<PublishedPort>) -> Outcome<Attachment> {
+        let pod = format!(":{}", own.ifname);
         let request = ChangeRequest { pod, published: Some(ports), ..ChangeRequest::default() };
-        self.daemon.change(&request).await.map(drop)
+        Ok(self.daemon.change(&request).await?.attachment)
     }
 }

@@ -16,7 +16,7 @@ use weft_api::container::{KeptAddress, Runtime};
 use weft_api::path;
 
 use crate::api::Details;
-use crate::network::ifname;
+use crate::join::{endpoint_of, short_id};
 use crate::{Driver, LATER, Outcome, socket_path};
 
 /// The time for which calls wait for the API of a Docker that has just appeared. One that has started long ago answers at once.
@@ -48,6 +48,7 @@ fn is_of_docker(network: Option<&String>) -> bool {
 impl Driver {
     /// Handles the first call of a Docker. An earlier one may have been killed while it had reservations.
     pub(crate) async fn handle_docker_start(self: &Arc<Self>) -> Outcome<()> {
+        self.follower.stop();
         self.await_docker();
         self.release(Attachment::is_reservation).await
     }
@@ -65,7 +66,12 @@ impl Driver {
 
     /// Catches up with a running Docker, if it has had containers on the mesh.
     pub(crate) async fn recover_if_used(self: Arc<Self>) {
+        let mut listeners = self.listeners.lock().await;
         let attached = self.attachments().await.unwrap_or_default();
+        for pod in attached.iter().filter(|it| is_of_docker(it.network.as_ref())) {
+            self.listen(&mut listeners, pod).await;
+        }
+        drop(listeners);
         let kept: Vec<KeptAddress> =
             self.daemon.get(path::KEPT_ADDRESSES).await.unwrap_or_default();
         let is_used = attached.iter().any(|it| is_of_docker(it.network.as_ref()))
@@ -97,25 +103,36 @@ impl Driver {
         });
     }
 
-    /// Removes the attachments whose endpoints Docker has deleted without a call, and completes the others.
+    /// Removes the attachments whose endpoints Docker has deleted without a call, and refreshes the others.
     async fn sweep(self: &Arc<Self>) -> Outcome<()> {
-        // The attachments are read before the networks, so Docker lists the endpoint of each attachment that is still
-        // in use.
-        let mut attached = self.attachments().await?;
-        attached.retain(|it| is_of_docker(it.network.as_ref()));
-        let mut existing = BTreeSet::new();
-        for network in self.docker.networks().await?.iter().filter(|it| it.is_of_weft()) {
-            let endpoints = self.docker.network(&network.id).await?.containers;
-            existing.extend(endpoints.values().map(|it| ifname(&it.id)));
-        }
-        for attachment in attached {
-            if existing.contains(&attachment.ifname) {
-                self.backlog.spawn(self.clone().complete(attachment));
-            } else {
-                self.detach(attachment.container, attachment.ifname).await?;
-            }
+        let attached = self.remove_stale(self.attachments().await?).await?;
+        for container in BTreeSet::from_iter(attached.into_iter().map(|it| it.container)) {
+            self.backlog.spawn(self.clone().refresh(container));
         }
         Ok(())
+    }
+
+    /// Removes those of some attachments whose endpoints no longer exist. Returns the other ones of Docker.
+    pub(crate) async fn remove_stale(
+        &self,
+        mut attached: Vec<Attachment>,
+    ) -> Outcome<Vec<Attachment>> {
+        // The attachments were read before the networks, so Docker lists the endpoint of each one that is still in use.
+        attached.retain(|it| is_of_docker(it.network.as_ref()));
+        let names: BTreeSet<_> = attached.iter().filter_map(|it| it.network.as_ref()).collect();
+        let mut existing = BTreeSet::new();
+        for network in self.docker.networks().await? {
+            if names.contains(&Runtime::Docker.network(&network.name)) {
+                let endpoints = self.docker.network(&network.id).await?.containers;
+                existing.extend(endpoints.values().map(|it| short_id(&it.id).to_owned()));
+            }
+        }
+        let is_stale =
+            |it: &mut Attachment| endpoint_of(it).is_none_or(|id| !existing.contains(id));
+        for stale in attached.extract_if(.., is_stale).collect::<Vec<_>>() {
+            self.detach(stale).await?;
+        }
+        Ok(attached)
     }
 
     /// Starts the containers with a restart policy that Docker could not connect, the oldest first.

@@ -51,6 +51,7 @@ pub(super) struct Components {
     pub(super) permits: Arc<Permits>,
     pub(super) history: History,
     pub(super) docker_backlog: weft_docker::Backlog,
+    pub(super) docker_host: Arc<super::docker::DockerHost>,
     /// The reset that the engine requested. It is executed when the node has stopped.
     pub(super) reset: Option<Reset>,
 }
@@ -165,6 +166,7 @@ impl Components {
                     if let Some(dns) = dns {
                         dns.set_pods(state.clone());
                     }
+                    self.docker_host.set_policies(state.clone());
                     self.enforcer.set(token, state);
                     paths_changed = true;
                 }

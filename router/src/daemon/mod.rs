@@ -32,6 +32,7 @@ mod check;
 mod clock;
 mod components;
 mod dns;
+mod docker;
 mod enrol;
 mod error;
 pub mod links;

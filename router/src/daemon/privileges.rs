@@ -16,7 +16,7 @@ use weft_netio::opener::Opener;
 pub(super) fn separate(config: &Config) -> Result<Arc<Opener>, Diagnosis> {
     const CAPABILITY: Capability = Capability::CAP_SYS_ADMIN;
     let is_held = caps::has_cap(None, CapSet::Effective, CAPABILITY).unwrap_or(false);
-    let opener = if is_held && !config.kubernetes && config.served_domain().is_some() {
+    let opener = if is_held && !config.kubernetes {
         let started = std::env::current_exe().map(Command::new).and_then(|mut command| {
             command.arg("open-sockets").env_clear();
             Opener::start(command)

@@ -268,6 +268,7 @@ impl Running {
         // `DataEvent::GroupsReported` is lost if the queue is full, so reports are also collected here.
         self.take_group_reports();
         let now = self.parts.clock.now();
+        let of_docker = self.parts.docker_backlog.problems();
         let Components { engine, links, dns, dataplane, host, history, arrivals, .. } =
             &mut self.parts;
         if self.is_pod && engine.has_data_plane() {
@@ -278,8 +279,9 @@ impl Running {
             history.note_day(sample.time, dataplane.upkeep());
             history.add(sample, now);
         }
+        let of_dns = dns.iter().flat_map(|dns| dns.problems());
+        engine.handle_service_problems(of_dns.chain(of_docker).collect());
         if let Some(dns) = dns {
-            engine.handle_dns_problems(dns.problems());
             dns.refresh(engine, now);
         }
         let has_kernel_paths = host.kernel_settings().is_some();

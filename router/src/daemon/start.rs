@@ -31,6 +31,7 @@ use super::api::{self, CommandSender, ControlSocket};
 use super::clock::Clock;
 use super::components::Components;
 use super::dns::Dns;
+use super::docker::DockerHost;
 use super::error::{LaunchError, status_port};
 use super::links::{self, ControlLinks, LocalNode};
 use super::machine::{Start, begin_start, last_start};
@@ -152,7 +153,7 @@ async fn start_parts(
 
     let tables = Arc::new(ArcSwap::from_pointee(Tables::empty()));
     let (dataplane, dns) =
-        start_dataplane(&config, queue_pairs, &tables, mtu, data_events, opener)?;
+        start_dataplane(&config, queue_pairs, &tables, mtu, data_events, opener.clone())?;
     let clock = Clock::start();
     let settings = settings(&config, &identity, bridge.mac(), mtu, &dataplane, warnings);
     let gossip = gossip_config(&config, boot_id, trust.clone());
@@ -188,9 +189,10 @@ async fn start_parts(
 
     socket.serve(commands.clone());
     let docker_backlog = weft_docker::Backlog::default();
+    let docker_host = Arc::new(DockerHost::new(dns.as_ref().map(Dns::resolvers), opener));
     // The node works without the socket of Docker's drivers.
     let docker = (!config.kubernetes)
-        .then(|| socket.serve_docker(docker_backlog.clone(), dns.as_ref().map(Dns::resolvers)))
+        .then(|| socket.serve_docker(docker_backlog.clone(), docker_host.clone()))
         .transpose()
         .unwrap_or_else(|error| {
             warn!(%error, "Docker cannot use this node");
@@ -240,6 +242,7 @@ async fn start_parts(
         history: History::default(),
         arrivals: super::arrivals::SavedArrivals::load(&config.socket),
         docker_backlog,
+        docker_host,
         reset: None,
     };
     Ok(Running { parts, inputs, socket, docker, is_pod })

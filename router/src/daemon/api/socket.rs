@@ -71,10 +71,13 @@ impl ControlSocket {
     pub(in crate::daemon) fn serve_docker(
         &self,
         backlog: weft_docker::Backlog,
-        resolvers: Option<weft_docker::Resolvers>,
+        host: std::sync::Arc<dyn weft_docker::Host>,
     ) -> Result<Self, Diagnosis> {
-        let mut socket = Self::bind(&weft_docker::socket_path(&self.path))?;
-        socket.serve_routes(weft_docker::start(self.path.clone(), backlog, resolvers));
+        let path = weft_docker::socket_path(&self.path);
+        // The owner of the control socket owns this one too. `weft stand-by` may have answered there so far.
+        let _ = std::fs::remove_file(&path);
+        let mut socket = Self::bind(&path)?;
+        socket.serve_routes(weft_docker::start(self.path.clone(), backlog, host));
         Ok(socket)
     }
 

@@ -22,6 +22,7 @@ mod watched;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -39,7 +40,7 @@ use weft_dns::{Domain, Named, Names, ResolvConf};
 use weft_engine::{Directory, Engine, Presence, distant_names, pod_names};
 use weft_gossip::Time;
 use weft_netio::opener::Opener;
-use weft_policy::{Connection, Delta, Endpoint, Family, Pod, PodGroup, Protocol, Traffic};
+use weft_policy::{Cluster, Connection, Delta, Endpoint, Family, Pod, PodGroup, Protocol, Traffic};
 
 use sandboxes::Sandboxes;
 
@@ -66,8 +67,8 @@ struct Shared {
     names: Mutex<Names<HostId>>,
     /// The addresses of this node's Pods whose policies deny DNS.
     denied: Mutex<BTreeSet<IpAddr>>,
-    /// The namespace of each address of this node's Pods.
-    local: Mutex<BTreeMap<IpAddr, String>>,
+    /// This node's Pods by their addresses.
+    local: Mutex<BTreeMap<IpAddr, Arc<Pod>>>,
     tables: Arc<ArcSwap<Tables>>,
     directory: ArcSwap<Directory>,
     /// Whether names may be missing, because the node is catching up.
@@ -91,6 +92,17 @@ struct QueryCounts {
     refused: AtomicU64,
     /// Queries dropped because the client sent too many.
     too_many: AtomicU64,
+}
+
+/// The servers in the network namespaces of Docker's containers.
+#[derive(Debug)]
+pub(super) struct Resolvers(Arc<Shared>);
+
+impl Resolvers {
+    /// Serves the container with an address in the namespace at `path`, as soon as that exists.
+    pub(super) async fn adopt(&self, address: IpAddr, path: PathBuf) {
+        sandboxes::adopt(self.0.clone(), address, path).await;
+    }
 }
 
 /// The handle of the server. It ends when this is dropped.
@@ -173,12 +185,20 @@ impl Dns {
     fn apply_policies(&self, gone: &[Arc<Pod>], is_changed: impl Fn((usize, &Pod)) -> bool) {
         let servers = self.addresses.borrow().clone();
         let cluster = &self.state.cluster;
+        // Only policies count, because an internal network has names too.
+        let policies = Cluster {
+            namespaces: cluster.namespaces.clone(),
+            policies: cluster.policies.clone(),
+            admin: cluster.admin.clone(),
+            baseline: cluster.baseline.clone(),
+            ..Cluster::default()
+        };
         let is_denied = |pod: &Pod| {
             servers.iter().any(|server| {
                 let family = Family::of(*server);
                 let (pod, server) = (Endpoint::Pod(pod), Endpoint::Address(*server));
                 let dns = Traffic::Port(Protocol::Udp, PORT);
-                !cluster.evaluate(&Connection::new(pod, server, family, dns)).egress.allowed
+                !policies.evaluate(&Connection::new(pod, server, family, dns)).egress.allowed
             })
         };
         let changed = cluster
@@ -242,17 +262,16 @@ impl Dns {
             local.remove(address);
         }
         for pod in added {
-            local.extend(pod.addresses.iter().map(|it| (*it, pod.namespace.to_ascii_lowercase())));
+            local.extend(pod.addresses.iter().map(|it| (*it, pod.clone())));
         }
         if !gone.is_empty() {
             self.shared.sandboxes.retain(|address| local.contains_key(address));
         }
     }
 
-    /// Returns the function with which Docker's driver has the queries of a container answered.
-    pub(super) fn resolvers(&self) -> weft_docker::Resolvers {
-        let shared = self.shared.clone();
-        Arc::new(move |address, path| Box::pin(sandboxes::adopt(shared.clone(), address, path)))
+    /// Returns the handle with which Docker's driver has the queries of containers answered.
+    pub(super) fn resolvers(&self) -> Resolvers {
+        Resolvers(self.shared.clone())
     }
 
     /// Sets whether queries without an answer wait, because the node is catching up.

@@ -3,7 +3,7 @@
 //! Docker passes on the names that it does not know from the host, where nothing tells for which container. So Weft gets each
 //! query first, and hands it to Docker unless it is about the mesh. Decision 39 has the reasons.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -60,16 +60,19 @@ pub(super) struct Sandboxes {
     /// The process that opens sockets, or the reason why there is none.
     opener: Result<Arc<Opener>, Diagnosis>,
     runtime: Handle,
-    /// The entries by the first address of their container.
-    entries: Mutex<BTreeMap<IpAddr, Entry>>,
+    /// The entries by the path of their namespace.
+    entries: Mutex<BTreeMap<PathBuf, Entry>>,
     pending: Arc<Semaphore>,
     slots: SharedSlots,
 }
 
+/// The first address of each interface that a container has in the mesh.
+type Addresses = Arc<Mutex<BTreeSet<IpAddr>>>;
+
 /// A container. Dropping it leaves its queries to Docker.
 #[derive(Debug)]
 struct Entry {
-    path: PathBuf,
+    addresses: Addresses,
     task: AbortHandle,
     /// The result of the last attempt that counts.
     state: Option<Result<Redirection, Diagnosis>>,
@@ -104,7 +107,12 @@ impl Sandboxes {
 
     /// Ends the service for the containers whose addresses `is_local` refuses.
     pub(super) fn retain(&self, is_local: impl Fn(&IpAddr) -> bool) {
-        for (_, mut entry) in lock(&self.entries).extract_if(.., |address, _| !is_local(address)) {
+        let has_left = |_: &PathBuf, entry: &mut Entry| {
+            let mut addresses = lock(&entry.addresses);
+            addresses.retain(&is_local);
+            addresses.is_empty()
+        };
+        for (_, mut entry) in lock(&self.entries).extract_if(.., has_left) {
             entry.replace(None, Redirection::remove);
         }
     }
@@ -122,8 +130,8 @@ impl Sandboxes {
         lock(&self.entries).values().find_map(|it| it.state.as_ref()?.as_ref().err().cloned())
     }
 
-    fn set_state(&self, address: IpAddr, path: &Path, state: Result<Redirection, Diagnosis>) {
-        if let Some(entry) = lock(&self.entries).get_mut(&address).filter(|it| it.path == path) {
+    fn set_state(&self, path: &Path, state: Result<Redirection, Diagnosis>) {
+        if let Some(entry) = lock(&self.entries).get_mut(path) {
             entry.replace(Some(state), drop);
         }
     }
@@ -134,12 +142,16 @@ pub(super) async fn adopt(shared: Arc<Shared>, address: IpAddr, path: PathBuf) {
     let (attempted, attempt) = oneshot::channel::<()>();
     {
         let mut entries = lock(&shared.sandboxes.entries);
-        if entries.get(&address).is_some_and(|it| it.path == path) {
+        if let Some(entry) = entries.get(&path) {
+            lock(&entry.addresses).insert(address);
             return;
         }
-        let task =
-            shared.sandboxes.runtime.spawn(serve(shared.clone(), address, path.clone(), attempted));
-        entries.insert(address, Entry { path, task: task.abort_handle(), state: None });
+        // An earlier container may have had the address a moment ago.
+        entries.retain(|_, entry| !lock(&entry.addresses).contains(&address));
+        let addresses = Addresses::new(Mutex::new([address].into()));
+        let serving = serve(shared.clone(), addresses.clone(), path.clone(), attempted);
+        let task = shared.sandboxes.runtime.spawn(serving).abort_handle();
+        entries.insert(path, Entry { addresses, task, state: None });
     }
     // The sender is dropped.
     let _ = attempt.await;
@@ -147,25 +159,26 @@ pub(super) async fn adopt(shared: Arc<Shared>, address: IpAddr, path: PathBuf) {
 
 async fn serve(
     shared: Arc<Shared>,
-    address: IpAddr,
+    addresses: Addresses,
     path: PathBuf,
     attempted: oneshot::Sender<()>,
 ) {
+    let Some(address) = lock(&addresses).first().copied() else { return };
     let (sandboxes, since, mut attempted) = (&shared.sandboxes, Instant::now(), Some(attempted));
     let fail = |why: Diagnosis| {
         let cause =
             format!("the container with the address {address} cannot resolve names on other hosts");
         let failure = why.context(cause).advise(format!("start it with `--dns {RESOLVER}`"));
-        sandboxes.set_state(address, &path, Err(failure));
+        sandboxes.set_state(&path, Err(failure));
     };
     let opener = match &sandboxes.opener {
         Ok(opener) => opener,
         Err(why) => return fail(why.clone()),
     };
     let (sandbox, udp, tcp) = loop {
-        match Sandbox::enter(&shared, opener.clone(), address, &path).await {
+        match Sandbox::enter(&shared, opener.clone(), addresses.clone(), &path).await {
             Ok((sandbox, udp, tcp, redirection)) => {
-                sandboxes.set_state(address, &path, Ok(redirection));
+                sandboxes.set_state(&path, Ok(redirection));
                 break (sandbox, udp, tcp);
             }
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return fail(opener_ended()),
@@ -192,8 +205,9 @@ fn opener_ended() -> Diagnosis {
 /// The network namespace of a container.
 #[derive(Debug)]
 pub(super) struct Sandbox {
-    /// The container's first address in the mesh.
-    pub(super) address: IpAddr,
+    addresses: Addresses,
+    /// The mesh's ranges.
+    ranges: Vec<IpNet>,
     namespace: Arc<Netns>,
     opener: Arc<Opener>,
     /// The socket that lists its addresses.
@@ -212,11 +226,12 @@ impl Sandbox {
     async fn enter(
         shared: &Shared,
         opener: Arc<Opener>,
-        address: IpAddr,
+        addresses: Addresses,
         path: &Path,
     ) -> io::Result<(Self, UdpSocket, TcpListener, Redirection)> {
         let namespace = Arc::new(Netns::open(path)?);
         let (domain, pending) = (shared.domain.to_string(), shared.sandboxes.pending.clone());
+        let ranges = lock(&shared.names).ranges().to_vec();
         let entered = spawn_blocking(move || {
             let listen = |kind| {
                 let socket = opener.open(&namespace, kind)?;
@@ -234,7 +249,8 @@ impl Sandbox {
                 &domain,
             )?;
             let sandbox = Self {
-                address,
+                addresses,
+                ranges,
                 namespace,
                 opener,
                 route,
@@ -252,6 +268,11 @@ impl Sandbox {
             TcpListener::from_std(tcp.into())?,
             redirection,
         ))
+    }
+
+    /// Returns an address of the container in the mesh. All have the same networks.
+    pub(super) fn address(&self) -> Option<IpAddr> {
+        lock(&self.addresses).first().copied()
     }
 
     /// Returns the answer of Docker's resolver, or `None` if there is none in time.
@@ -302,7 +323,9 @@ impl Sandbox {
                 .flatten();
             *known = Some((
                 Instant::now(),
-                all.filter(|it| it.addr() != self.address).take(MAX_NETWORKS).collect(),
+                all.filter(|it| !self.ranges.iter().any(|range| range.contains(&it.addr())))
+                    .take(MAX_NETWORKS)
+                    .collect(),
             ));
         }
         known.iter().flat_map(|(_, networks)| networks).copied().collect()

@@ -233,7 +233,7 @@ impl Server {
     fn admit(&self, from: IpAddr) -> Option<Client> {
         let client = match &self.place {
             Place::Host(..) => Client::at(from, &self.shared.tables.load())?,
-            Place::Container(sandbox) => Client::Local(sandbox.address),
+            Place::Container(sandbox) => Client::Local(sandbox.address()?),
         };
         let admitted = lock(&self.clients).admit(client, Instant::now());
         if !admitted {
@@ -260,11 +260,14 @@ impl Server {
             Place::Host(..) => self.look_up(from, message, udp, false),
             // Docker would not answer it either.
             Place::Container(_) if failure(message, false).is_none() => Decision::Ignore,
-            Place::Container(_) if !lock(&self.shared.names).is_asked_for(message) => {
-                Decision::Forward
-            }
             Place::Container(sandbox) => {
-                self.look_up(sandbox.address, message, udp, is_short(message))
+                let names = lock(&self.shared.names);
+                let address = sandbox.address().filter(|it| names.is_asked_for(*it, message));
+                let is_isolated = address.is_some_and(|it| names.is_isolated_alias(it, message));
+                drop(names);
+                address.map_or(Decision::Forward, |it| {
+                    self.look_up(it, message, udp, is_short(message) && !is_isolated)
+                })
             }
         };
         match (decision, &self.place) {
@@ -283,6 +286,12 @@ impl Server {
             {
                 refuse()
             }
+            // Queries would be a way out.
+            (Decision::Forward, Place::Host(..))
+                if lock(&self.shared.local).get(&from).is_some_and(|pod| pod.is_internal()) =>
+            {
+                refuse()
+            }
             (Decision::Forward, _) => {
                 count(&self.shared.queries.forwarded);
                 Reply::Forward
@@ -294,13 +303,17 @@ impl Server {
     /// from Docker's own resolver.
     fn look_up(&self, client: IpAddr, message: &[u8], udp: bool, prefers_local: bool) -> Decision {
         let (directory, local) = (self.shared.directory.load(), lock(&self.shared.local));
-        let namespace = local.get(&client).map(String::as_str);
-        let query = Query { message, client, namespace, udp, seed: u64::from_ne_bytes(random()) };
+        let namespace = local.get(&client).map(|pod| pod.namespace.to_ascii_lowercase());
+        let is_host = matches!(&self.place, Place::Host(own, _) if own.contains(&client));
+        let (namespace, seed) = (namespace.as_deref(), u64::from_ne_bytes(random()));
+        let query = Query { message, client, namespace, is_host, udp, seed };
         let names = lock(&self.shared.names);
         let among = |is_wanted: &dyn Fn(IpAddr) -> bool| {
             Some(names.decide(query, is_wanted)).filter(|it| !it.is_empty())
         };
-        let found = prefers_local.then(|| among(&|it| local.contains_key(&it))).flatten();
+        let found = prefers_local
+            .then(|| among(&|it| local.get(&it).is_some_and(|pod| !pod.is_unhealthy)))
+            .flatten();
         let found = found.or_else(|| among(&|it| directory.presence(it) == Presence::Alive));
         // A Pod whose node may only be restarting is better than none.
         found.unwrap_or_else(|| {

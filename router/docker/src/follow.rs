@@ -1,0 +1,120 @@
+//! Keeps the names and the health of containers up to date. Docker tells them only after the start, and they can change.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::task::AbortHandle;
+use tracing::debug;
+use weft_api::attach::{Attachment, AttachmentQuery, ChangeRequest};
+use weft_api::container::ContainerState;
+use weft_api::diagnosis::Diagnosis;
+use weft_api::problem::Code;
+
+use crate::api::Details;
+use crate::join::{endpoint_of, is_further, short_id};
+use crate::{Driver, Outcome};
+
+/// The task that reads Docker's events.
+#[derive(Debug, Default)]
+pub(crate) struct Follower {
+    task: Mutex<Option<AbortHandle>>,
+    /// Held while a state is passed to the daemon, so that the states arrive in the order of Docker's answers.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Follower {
+    /// Ends the subscription. It would delay Docker's shutdown.
+    pub(crate) fn stop(&self) {
+        let task = self.task.lock().unwrap_or_else(PoisonError::into_inner).take();
+        task.iter().for_each(AbortHandle::abort);
+    }
+}
+
+impl Driver {
+    /// Reads a container, and passes its state to the daemon. After a restart of the daemon, this also resumes the answers to its
+    /// DNS queries.
+    pub(crate) async fn refresh(self: Arc<Self>, container: String) {
+        self.follow();
+        self.update(&container).await;
+    }
+
+    async fn update(&self, container: &str) {
+        let own = AttachmentQuery { container: Some(container.to_owned()), ..Default::default() };
+        let updated = async {
+            let details = self.docker.inspect(container).await?;
+            let _turn = self.follower.turn.lock().await;
+            self.apply(&details, &self.daemon.attachments(&own).await?).await
+        };
+        let failure = updated.await.err();
+        // A container that has ended has no attachments.
+        let attached = match failure {
+            Some(_) => self.daemon.attachments(&own).await.unwrap_or_default(),
+            None => Vec::new(),
+        };
+        let problem = failure.zip(attached.first()).map(|(error, pod)| {
+            let cause = format!("{} may lack its names and DNS: {error}", pod.full_name());
+            Code::DnsServer.with(Diagnosis::new(cause).advise("restart the container"))
+        });
+        self.backlog.report(container, problem);
+    }
+
+    async fn apply(&self, details: &Details, attached: &[Attachment]) -> Outcome<()> {
+        let (settings, config) = (&details.network_settings, &details.config);
+        for attachment in attached {
+            let mut endpoints = settings.networks.values();
+            let own = endpoints.find(|it| endpoint_of(attachment) == Some(short_id(&it.endpoint)));
+            let Some(own) = own else { continue };
+            self.answer_queries(attachment, &settings.sandbox_key).await;
+            let host_names = [short_id(&attachment.container), &config.hostname];
+            let state = ContainerState {
+                name: details.name.trim_start_matches('/').to_owned(),
+                aliases: own.aliases.clone(),
+                host_names: host_names
+                    .into_iter()
+                    .filter(|it| !it.is_empty())
+                    .map(Into::into)
+                    .collect(),
+                unhealthy: details.state.health.as_ref().is_some_and(|it| it.status == "unhealthy"),
+            };
+            let pod = format!(":{}", attachment.ifname);
+            let request = ChangeRequest { pod, state: Some(state), ..ChangeRequest::default() };
+            let reply = self.daemon.change(&request).await?;
+            // An earlier daemon may have ended before the namespace existed.
+            if is_further(attachment) && weft_wiring::interface_exists(&attachment.ifname).await? {
+                self.try_to_move(&reply, &settings.sandbox_key).await?;
+            }
+        }
+        if attached.len() > 1
+            && let Ok(Some((_, container))) = self.host.enter(settings.sandbox_key.clone()).await
+        {
+            let macs: Vec<_> = attached.iter().filter_map(|it| it.mac.parse().ok()).collect();
+            container.separate_arp(&macs).await?;
+        }
+        Ok(())
+    }
+
+    /// Subscribes to Docker's events, unless that is done. The subscription ends with Docker, whose next start renews it.
+    fn follow(self: &Arc<Self>) {
+        let mut task = self.follower.task.lock().unwrap_or_else(PoisonError::into_inner);
+        if task.as_ref().is_some_and(|it| !it.is_finished()) {
+            return;
+        }
+        let (driver, events) = (self.clone(), self.docker.events());
+        let follow = async move {
+            let handle = |container: String| {
+                let updating = driver.clone();
+                driver.backlog.spawn(async move { updating.update_if_attached(container).await });
+            };
+            if let Err(error) = events.read(handle).await {
+                debug!(%error, "Docker sends no more events");
+            }
+        };
+        *task = Some(tokio::spawn(follow).abort_handle());
+    }
+
+    async fn update_if_attached(&self, container: String) {
+        let own = AttachmentQuery { container: Some(container.clone()), ..Default::default() };
+        if self.daemon.attachments(&own).await.is_ok_and(|found| !found.is_empty()) {
+            self.update(&container).await;
+        }
+    }
+}

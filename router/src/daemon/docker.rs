@@ -1,0 +1,104 @@
+//! The services that Docker's drivers get from the daemon besides the control socket.
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use futures_util::future::BoxFuture;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use weft_api::diagnosis::Diagnosis;
+use weft_api::publish::PortProtocol;
+use weft_desired::policy::PolicyState;
+use weft_netio::netns::Netns;
+use weft_netio::opener::{Kind, Opener, convert};
+use weft_policy::{Connection, Endpoint, Family, FlowState, Pod, Protocol, Traffic};
+use weft_wiring::Container;
+
+use super::dns::Resolvers;
+
+/// The daemon as the drivers see it.
+#[derive(Debug)]
+pub(super) struct DockerHost {
+    /// `None` if the DNS server is off.
+    resolvers: Option<Resolvers>,
+    opener: Result<Arc<Opener>, Diagnosis>,
+    policies: ArcSwap<PolicyState>,
+    changes: watch::Sender<()>,
+}
+
+impl DockerHost {
+    pub(super) fn new(
+        resolvers: Option<Resolvers>,
+        opener: Result<Arc<Opener>, Diagnosis>,
+    ) -> Self {
+        Self { resolvers, opener, policies: ArcSwap::default(), changes: watch::Sender::default() }
+    }
+
+    pub(super) fn set_policies(&self, state: Arc<PolicyState>) {
+        self.policies.store(state);
+        self.changes.send_replace(());
+    }
+}
+
+/// Returns the end that an address is, if one of these Pods has it.
+fn pod_at(pods: &[Arc<Pod>], address: IpAddr) -> Option<Endpoint<'_>> {
+    let pod = pods.iter().find(|pod| pod.all_addresses().any(|it| it == address))?;
+    Some(Endpoint::PodAt(pod, address))
+}
+
+impl weft_docker::Host for DockerHost {
+    fn answer_queries(&self, address: IpAddr, netns: PathBuf) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(resolvers) = &self.resolvers {
+                resolvers.adopt(address, netns).await;
+            }
+        })
+    }
+
+    fn enter(
+        &self,
+        netns: PathBuf,
+    ) -> BoxFuture<'_, Result<Option<(OwnedFd, Container)>, Diagnosis>> {
+        Box::pin(async move {
+            let opener = self.opener.clone()?;
+            let opened = spawn_blocking(move || {
+                let namespace = Netns::open(&netns)?;
+                let socket = opener.open(&namespace, Kind::Route)?;
+                std::io::Result::Ok((namespace.as_fd().try_clone_to_owned()?, socket))
+            });
+            match opened.await.unwrap_or_else(|error| Err(error.into())) {
+                Ok((namespace, socket)) => Ok(Some((namespace, Container::new(convert(socket))))),
+                // Docker creates an empty file first.
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidInput) =>
+                {
+                    Ok(None)
+                }
+                Err(error) => Err(Diagnosis::new(format!("cannot enter its namespace: {error}"))
+                    .advise("restart weft")),
+            }
+        })
+    }
+
+    fn admits(&self, client: IpAddr, pod: SocketAddr, protocol: PortProtocol) -> bool {
+        let state = self.policies.load();
+        let cluster = &state.cluster;
+        let Some(destination) = pod_at(&cluster.pods, pod.ip()) else { return false };
+        let source = match pod_at(&cluster.pods, client) {
+            _ if client.is_loopback() => Endpoint::OwnNode,
+            local => local.unwrap_or(Endpoint::Address(client)),
+        };
+        let protocol = if protocol == PortProtocol::Tcp { Protocol::Tcp } else { Protocol::Udp };
+        let traffic = Traffic::Port(protocol, pod.port());
+        let connection = Connection::new(source, destination, Family::of(client), traffic);
+        cluster.evaluate(&Connection { state: FlowState::Translated, ..connection }).is_allowed()
+    }
+
+    fn policy_changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+}
