@@ -14,7 +14,7 @@ use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use weft_api::attach::{AttachRequest, AttachmentQuery, Outbound};
-use weft_api::container::Runtime;
+use weft_api::container::{ISOLATE, Membership, Runtime};
 use weft_api::publish::PublishedPort;
 use weft_client::{ATTACH_TIMEOUT, Client, RESTART_TIMEOUT, with_retry};
 use weft_layout::mac_for;
@@ -114,6 +114,11 @@ impl Network {
         socket.map_or_else(Client::from_env, |socket| Client::new(socket.into()))
     }
 
+    fn membership(&self) -> Result<Membership, String> {
+        let isolate = self.options.as_ref().and_then(|options| options.get(ISOLATE));
+        Membership::from_options(&self.name, isolate.map(String::as_str), self.internal)
+    }
+
     fn subnets(&self) -> Vec<IpNet> {
         self.subnets.iter().flatten().map(|it| it.subnet).collect()
     }
@@ -121,14 +126,17 @@ impl Network {
 
 /// Checks a new network, and returns it as Podman should store it.
 async fn create(network: &Network, mut document: Value) -> Outcome<Value> {
-    if let Some((option, _)) = network.options.iter().flatten().find(|(key, _)| *key != "socket") {
-        return Err(format!("unknown option {option:?}: the only one is socket").into());
+    let mut options = network.options.iter().flat_map(BTreeMap::keys);
+    if let Some(option) = options.find(|key| !["socket", ISOLATE].contains(&key.as_str())) {
+        return Err(
+            format!("unknown option {option:?}: the only ones are {ISOLATE} and socket").into()
+        );
     }
+    network.membership()?;
     let subnets = || network.subnets.iter().flatten();
     let mut drivers = network.ipam_options.iter().flat_map(BTreeMap::values);
     let has_ipam = drivers.any(|driver| !["", "none"].contains(&driver.as_str()));
     let refusals = [
-        (network.internal, "--internal: a NetworkPolicy can deny egress"),
         (
             subnets().any(|it| it.gateway.is_some()),
             "--gateway: each host is the gateway of its containers",
@@ -189,7 +197,7 @@ impl Call {
             return Err(format!("unknown option {option:?} of the container's network").into());
         }
         let mut published = Vec::new();
-        for mapping in self.port_mappings.iter().flatten() {
+        for mapping in self.port_mappings.iter().flatten().filter(|_| !self.network.internal) {
             let host_ip = Some(&mapping.host_ip).filter(|it| !it.is_empty());
             let host_ip = host_ip.map(|it| it.parse()).transpose()?;
             for protocol in mapping.protocol.split(',') {
@@ -213,6 +221,7 @@ impl Call {
             ips: interface.static_ips.iter().flatten().map(|ip| IpNet::from(*ip)).collect(),
             subnets: self.network.subnets(),
             network: Some(Runtime::Podman.network(&self.network.name)),
+            networks: vec![self.network.membership()?],
             hairpin: Some(true),
             outbound: Some(Outbound { masquerade: true, exempt: Vec::new() }),
             published,
@@ -234,9 +243,11 @@ async fn setup(call: &Call, netns: &Path) -> Outcome<Value> {
     let client = call.network.client();
     let connected: Outcome<_> = async {
         let reply = with_retry(RESTART_TIMEOUT, || client.attach(&request, ATTACH_TIMEOUT)).await?;
+        request.check_isolated(&reply.attachment)?;
         fault::point("reserved");
+        let gateways = reply.attachment.gateways.iter().filter(|_| !call.network.internal);
         let plan = InterfacePlan {
-            default_via: reply.attachment.gateways.clone(),
+            default_via: gateways.copied().collect(),
             ..InterfacePlan::from_reply(netns.to_owned(), &reply)?
         };
         namespaces.attach(&plan).await?;

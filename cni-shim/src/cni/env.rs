@@ -70,7 +70,8 @@ impl Command {
     }
 }
 
-/// The label with the group of an allocation of Nomad.
+/// The labels with the job and the group of an allocation of Nomad.
+pub(super) const NOMAD_JOB: &str = "nomad/job";
 pub(super) const NOMAD_GROUP: &str = "nomad/group";
 
 /// The parameters of a call.
@@ -164,7 +165,13 @@ impl Environment {
                 "IgnoreUnknown" => {
                     ignore_unknown = weft_input::switch(value) == Ok(true);
                 }
-                "NOMAD_JOB_ID" => drop(self.nomad.insert("nomad/job".into(), value.into())),
+                "NOMAD_JOB_ID" => {
+                    // Each run of a periodic or parameterized job has the ID of that job, and a suffix.
+                    let ends =
+                        ["/periodic-", "/dispatch-"].into_iter().filter_map(|it| value.find(it));
+                    let job = ends.min().and_then(|end| value.get(..end)).unwrap_or(value);
+                    self.nomad.insert(NOMAD_JOB.into(), job.into());
+                }
                 "NOMAD_GROUP_NAME" => drop(self.nomad.insert(NOMAD_GROUP.into(), value.into())),
                 "K8S_POD_NAMESPACE" | "NOMAD_NAMESPACE" => self.namespace = filled,
                 "K8S_POD_NAME" => self.pod = filled,
@@ -214,6 +221,24 @@ mod tests {
         Environment::parse(command, |name| {
             pairs.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned())
         })
+    }
+
+    #[test]
+    fn run_of_a_nomad_job_has_the_label_of_that_job() {
+        for id in [
+            "report",
+            "report/periodic-1790000000",
+            "report/dispatch-1790000000-1a2b3c4d/periodic-1",
+        ] {
+            let args = format!("NOMAD_JOB_ID={id}");
+            let pairs = [
+                ("CNI_CONTAINERID", "c"),
+                ("CNI_NETNS", "/n"),
+                ("CNI_IFNAME", "eth0"),
+                ("CNI_ARGS", &args),
+            ];
+            assert_eq!(parse(Command::Add, &pairs).unwrap().nomad[NOMAD_JOB], "report");
+        }
     }
 
     #[test]

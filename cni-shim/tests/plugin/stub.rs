@@ -150,6 +150,8 @@ impl State {
         }
         let last = self.attachments.len() + 1;
         let attachment = Attachment {
+            networks: request.networks.clone(),
+            profile: Default::default(),
             allowed_addresses: Default::default(),
             container: request.container.clone(),
             ifname: request.ifname.clone(),

@@ -11,7 +11,7 @@ use weft_client::ATTACH_TIMEOUT;
 use weft_wiring::{AttachOutcome, InterfacePlan, NamespacePair, PodRoute, RouteSettings, fault};
 
 use super::Call;
-use crate::cni::env::NOMAD_GROUP;
+use crate::cni::env::{NOMAD_GROUP, NOMAD_JOB};
 use crate::cni::error::{CniError, Code};
 use crate::cni::result::{CniResult, Interface, IpEntry, RouteEntry};
 use crate::podman::Podman;
@@ -70,8 +70,14 @@ pub(in crate::cni) fn request(call: &Call) -> Result<AttachRequest, CniError> {
         let (allocation, _) =
             environment.container.split_once('-').unwrap_or((&environment.container, ""));
         pod = pod.or(Some(format!("{group}-{allocation}")));
-        description =
-            Some(Description { labels: environment.nomad.clone(), aliases: vec![group.clone()] });
+        // Several jobs may have a group of this name.
+        let unique = environment.nomad.get(NOMAD_JOB).map(|job| format!("{job}-{group}"));
+        let aliases = [group.clone()].into_iter().chain(unique).collect();
+        description = Some(Description {
+            labels: environment.nomad.clone(),
+            aliases,
+            ..Description::default()
+        });
     } else if environment.namespace.is_none()
         && let Some(podman) = Podman::caller()
     {
