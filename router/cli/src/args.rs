@@ -27,7 +27,7 @@ pub(super) use members::{
     LockArgs, MemberCommand, RevokeArgs, SecretFileArgs, SetMemberArgs, TokenCommand, TokenNewArgs,
 };
 pub(super) use networks::{AddRouteArgs, ExitCommand, NamedExitArgs, RouteCommand};
-pub(super) use pods::{AttachArgs, DnsCommand, InterfaceArgs, LabelArgs, NameArgs};
+pub(super) use pods::{AttachArgs, ComposeArgs, DnsCommand, InterfaceArgs, LabelArgs, NameArgs};
 pub(super) use policy::{
     DeletePolicyArgs, DropsArgs, ExplainArgs, FilesArgs, GetPolicyArgs, MatrixArgs, ObjectFormat,
     PolicyCommand,
@@ -162,6 +162,11 @@ pub(super) enum Command {
     /// Show and change the names of Pods
     #[command(subcommand)]
     Dns(DnsCommand),
+    /// Print an override file that moves a Compose project to Weft
+    ///
+    /// Reads the project with `docker compose config`, and changes none of its files. Notes name what
+    /// cannot be carried over. Save the output as compose.override.yaml, or pass it with a second -f.
+    Compose(ComposeArgs),
     /// Manage and test NetworkPolicies
     #[command(subcommand)]
     Policy(PolicyCommand),
@@ -232,6 +237,9 @@ pub(super) enum Command {
     /// Open sockets in the network namespaces of containers for the daemon that has started this command
     #[command(hide = true)]
     OpenSockets,
+    /// Answer Docker's calls whenever the daemon is down
+    #[command(hide = true)]
+    StandBy,
     /// Write the man pages of all commands into a directory
     #[command(hide = true)]
     ManPages {

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use weft_api::attach::{AttachReply, AttachRequest, AttachmentQuery, DetachReply, Outbound};
+use weft_api::container::{Isolation, Membership};
 use weft_api::dns::{DnsSettings, NAME_LABEL};
 use weft_api::path;
 use weft_client::{ATTACH_TIMEOUT, Client};
@@ -23,7 +24,12 @@ pub(super) fn attach(client: &Client, args: &AttachArgs) -> Result<(), Failure> 
     let named = by_name(&args.interface.netns).filter(|it| it.exists());
     let netns = existing(named.as_ref().unwrap_or(&args.interface.netns))?;
     args.published.iter().try_for_each(weft_wiring::check_free).map_err(Failure::Failed)?;
+    let of_kind = |isolation| {
+        move |name: &String| Membership { name: name.clone(), isolation: Some(isolation) }
+    };
+    let internal = args.internal_networks.iter().map(of_kind(Isolation::Internal));
     let request = AttachRequest {
+        networks: args.networks.iter().map(of_kind(Isolation::Isolated)).chain(internal).collect(),
         container: key(&netns)?,
         ifname: args.interface.ifname.to_string(),
         namespace: args.namespace.clone().map(String::from),
@@ -88,8 +94,11 @@ async fn reserve_and_connect(
     // A failure must not undo an attachment that existed before this call.
     let repeated = !client.attachments(&query).await?.is_empty();
     let reply = client.attach(request, ATTACH_TIMEOUT).await?;
-    let Err(error) = create_interface(netns, &reply, repeated).await else { return Ok(reply) };
-    let mut text = error.to_string();
+    let created = async {
+        request.check_isolated(&reply.attachment)?;
+        create_interface(netns, &reply, repeated).await.map_err(|error| error.to_string())
+    };
+    let Err(mut text) = created.await else { return Ok(reply) };
     if !repeated && let Err(undo) = client.detach(&query).await {
         text = format!(
             "{text}; releasing the addresses failed too ({undo}): \

@@ -10,6 +10,7 @@ mod attach;
 mod bgp;
 mod bugreport;
 mod check;
+mod compose;
 mod dns;
 mod echo;
 mod enforcement;
@@ -201,6 +202,8 @@ fn dispatch(cli: Cli, local: &dyn Local) -> Result<(), Failure> {
             local.load_modules();
             Ok(())
         }
+        Command::Compose(args) => compose::compose(client, &args),
+        Command::StandBy => block_on(runtimes::stand_by(client.socket())),
         Command::OpenSockets => local.open_sockets().map_err(|error| {
             Failure::Failed(format!("only the daemon can use this command: {error}"))
         }),

@@ -1,12 +1,16 @@
-//! The part of `weft check` about Docker and Podman: whether each one that the host has can use Weft.
+//! The part of `weft check` about Docker and Podman: whether each one that the host has can use Weft. Also `weft stand-by`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use futures_util::future::{Either, select};
+use tokio::signal::unix::{SignalKind, signal};
 use weft_api::check::Check;
 use weft_api::diagnosis::Diagnosis;
 use weft_docker::{Docker, Network};
 use weft_input::for_shell;
+
+use super::Failure;
 
 /// The files by which Docker finds a plugin named weft, and the directories of netavark's plugins.
 const SPECS: [&str; 2] = ["/etc/docker/plugins/weft.spec", "/usr/lib/docker/plugins/weft.spec"];
@@ -22,6 +26,18 @@ const PLUGIN_DIRS: [&str; 4] = [
 pub(super) async fn check(control: &Path, has_cni: bool) -> Vec<Check> {
     let docker = if is_installed("dockerd") { Some(docker(control).await) } else { None };
     docker.into_iter().chain(is_installed("podman").then(|| podman(has_cni))).collect()
+}
+
+/// Answers Docker whenever the daemon is down, until the process is stopped.
+pub(super) async fn stand_by(control: &Path) -> Result<(), Failure> {
+    let served = async {
+        let mut stop = signal(SignalKind::terminate())?;
+        match select(Box::pin(weft_docker::stand_by(control)), Box::pin(stop.recv())).await {
+            Either::Left((outcome, _)) => outcome,
+            Either::Right(_) => Ok(()),
+        }
+    };
+    served.await.map_err(|error| Failure::Failed(format!("cannot answer Docker: {error}")))
 }
 
 /// Returns whether the host has a runtime that can use Weft only through CNI. Docker has a containerd of its own.
@@ -61,7 +77,11 @@ async fn docker(control: &Path) -> Check {
         return Check::fail(NAME, Diagnosis::new(message).run(remove));
     }
     let names = networks.iter().filter(|it| it.is_of_weft()).map(|it| it.name.as_str());
-    usable(NAME, names.collect(), "docker network create -d weft --ipam-driver weft weft")
+    usable(
+        NAME,
+        names.collect(),
+        "docker network create -d weft --ipam-driver weft -o isolate=true weft",
+    )
 }
 
 fn podman(has_cni: bool) -> Check {
@@ -97,7 +117,11 @@ fn podman(has_cni: bool) -> Check {
         _ => {
             let networks =
                 ask(&["network", "ls", "--quiet", "--filter", "driver=weft"]).unwrap_or_default();
-            usable(NAME, networks.lines().collect(), "podman network create -d weft weft")
+            usable(
+                NAME,
+                networks.lines().collect(),
+                "podman network create -d weft -o isolate=true weft",
+            )
         }
     }
 }

@@ -62,9 +62,30 @@ pub(crate) struct AttachArgs {
     /// A router or a VPN needs this for the network behind it, and keepalived for its address.
     #[arg(long, value_name = "CIDR,..", value_delimiter = ',', value_parser = weft_api::networks::parse_prefix)]
     pub(crate) allowed_addresses: Vec<IpNet>,
+    /// Isolated network of the Pod, as containers have them; repeatable
+    ///
+    /// The Pod then reaches only the Pods with which it shares one.
+    #[arg(long = "network", value_name = "NAME", value_delimiter = ',')]
+    pub(crate) networks: Vec<String>,
+    /// The same for a network that leads nowhere else; repeatable
+    #[arg(long = "internal-network", value_name = "NAME", value_delimiter = ',')]
+    pub(crate) internal_networks: Vec<String>,
     /// Print the same JSON object as `weft ps --json`
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ComposeArgs {
+    /// File of the project, as for `docker compose`; repeatable [default: those in the current directory]
+    #[arg(short, long = "file", value_name = "FILE")]
+    pub(crate) files: Vec<PathBuf>,
+    /// Name of the project, as for `docker compose`
+    #[arg(short, long, value_name = "NAME")]
+    pub(crate) project_name: Option<String>,
+    /// File with variables, as for `docker compose`; repeatable
+    #[arg(long = "env-file", value_name = "FILE")]
+    pub(crate) env_files: Vec<PathBuf>,
 }
 
 #[derive(Debug, Args)]

@@ -2,6 +2,8 @@
 
 use itertools::Itertools;
 use weft_api::attach::{Attachment, EXPOSED};
+use weft_api::container::Isolation;
+use weft_api::diagnosis::few;
 
 use super::clean;
 use super::table::table;
@@ -23,13 +25,30 @@ pub(crate) fn ps(attachments: &[Attachment]) -> String {
         let state = match row.fenced {
             Some(_) => "disconnected",
             None if row.is_reservation() => "starting",
+            None if row.profile.unhealthy => "unhealthy",
             None => "",
         };
         let (id, ifname) = (short_id(&row.container), clean(&row.ifname));
-        [pod, ips(row), state.to_owned(), ports(row), ifname, clean(&row.mac), id]
+        [pod, ips(row), state.to_owned(), networks(row), ports(row), ifname, clean(&row.mac), id]
     });
-    let headings = ["POD", "ADDRESSES", "STATE", "PORTS", "INTERFACE", "MAC", "CONTAINER"];
-    table(headings, rows)
+    let headings =
+        ["POD", "ADDRESSES", "STATE", "NETWORKS", "PORTS", "INTERFACE", "MAC", "CONTAINER"];
+    let lost = attachments.iter().filter(|row| !row.profile.unmapped_labels.is_empty());
+    let lost = lost.unique_by(|row| &row.container).map(|row| {
+        let keys = few(&row.profile.unmapped_labels);
+        clean(&format!("{}: policies cannot select by the labels {keys}", row.full_name())) + "\n"
+    });
+    table(headings, rows) + &lost.collect::<String>()
+}
+
+/// Returns the networks of an interface in one text.
+fn networks(row: &Attachment) -> String {
+    let described = row.memberships().map(|it| match it.isolation {
+        Some(Isolation::Isolated) => it.name,
+        Some(Isolation::Internal) => format!("{}(internal)", it.name),
+        Some(Isolation::Open) | None => format!("{}(open)", it.name),
+    });
+    clean(&described.format(" ").to_string())
 }
 
 /// Renders the output of `weft attach`: one address per line.
