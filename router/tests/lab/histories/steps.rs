@@ -158,7 +158,7 @@ impl Hosts {
         Ok(())
     }
 
-    /// Connects or disconnects a Pod: by CNI if it has a gateway, and otherwise by `weft attach`. Returns the output.
+    /// Connects or disconnects a Pod: by CNI if it has a gateway and no networks, and otherwise by `weft attach`. Returns the output.
     fn call_plugin(&self, verb: &str, id: PodId, pod: Pod, wanted: &[IpAddr]) -> Outcome<String> {
         let (netns, namespace) = (self.namespace_of(id, pod), pod.namespace.as_str());
         let further = self
@@ -169,9 +169,16 @@ impl Hosts {
         let wanted = wanted.iter().map(|it| format!("{it}/{}", if it.is_ipv4() { 12 } else { 48 }));
         let web = pod.is_web.then(|| (format!("dns.weft.internal/web.{namespace}"), String::new()));
         let labels = [("app".to_owned(), pod.app.to_string())].into_iter().chain(web);
-        if !pod.has_gateway {
+        if !pod.has_gateway || pod.networks != 0 {
             let flags = labels.map(|(key, value)| format!(" --label {key}={value}"));
             let flags = flags.chain(further.map(|it| format!(" --allowed-addresses {it}")));
+            let flags = flags.chain(pod.networks().map(|(name, is_internal)| {
+                format!(" --{}network {name}", if is_internal { "internal-" } else { "" })
+            }));
+            // Any published port gives the Pod a gateway.
+            let port = if pod.publishes { PUBLISHED } else { PUBLISHED + 1 + u16::from(id) };
+            let ports = ["tcp", "udp"].into_iter().filter(|_| pod.has_gateway);
+            let flags = flags.chain(ports.map(|it| format!(" --publish {port}:{PORT}/{it}")));
             let flags: String = flags.chain(wanted.map(|it| format!(" --ip {it}"))).collect();
             let attach = format!("attach --namespace {namespace} --pod p{id}{flags}");
             let command = if verb == "ADD" { &attach } else { "detach" };

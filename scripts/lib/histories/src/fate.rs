@@ -218,21 +218,45 @@ impl Model {
         is_selected.then(|| exit.via.clone())
     }
 
-    /// Returns the hosts whose policies deny a flow: that of the sender, and that of the receiver.
+    /// Returns the networks of a peer, as far as a Pod's host knows them.
+    fn networks_of(&self, peer: Sender, seen_by: Pod) -> u8 {
+        let Sender::Pod(id) = peer else { return 0 };
+        self.view(seen_by.host).pods.get(&id).map_or(0, |it| it.networks)
+    }
+
+    /// Returns the hosts whose networks or policies deny a flow: that of the sender, and that of the receiver.
     pub fn denials(&self, flow: Flow) -> [Option<Host>; 2] {
+        let [egress, ingress] = self.own_denials(flow);
+        // A Pod on no network refuses a sender as soon as its host knows that this is on one.
+        let receiver = self.receiver(flow).map(|(_, pod)| pod);
+        let open =
+            receiver.filter(|pod| pod.networks == 0 && self.networks_of(flow.from, *pod) != 0);
+        [egress, ingress.or(open.map(|pod| pod.host))]
+    }
+
+    /// Returns the denials that hold whether or not a host has learned of the other end.
+    fn own_denials(&self, flow: Flow) -> [Option<Host>; 2] {
         let server = if let Target::Pod(id) = flow.to { Sender::Pod(id) } else { Sender::Internet };
-        let egress = self.sending_pod(flow).filter(|pod| !self.admits(*pod, true, server));
-        let ingress = self
-            .receiver(flow)
-            .map(|(_, pod)| pod)
-            .filter(|pod| !self.admits(*pod, false, flow.from));
+        let is_member =
+            |pod: Pod, peer| pod.networks == 0 || pod.networks & self.networks_of(peer, pod) != 0;
+        let may_send = |pod: Pod| {
+            let leaves = server == Sender::Internet && !pod.is_internal();
+            (leaves || is_member(pod, server)) && self.admits(pod, true, server)
+        };
+        let may_receive = |pod: Pod| {
+            let is_published = matches!(flow.to, Target::Port(_)) && !pod.is_internal();
+            (is_published || flow.from == Sender::Host(pod.host) || is_member(pod, flow.from))
+                && self.admits(pod, false, flow.from)
+        };
+        let egress = self.sending_pod(flow).filter(|pod| !may_send(*pod));
+        let ingress = self.receiver(flow).map(|(_, pod)| pod).filter(|pod| !may_receive(*pod));
         [egress, ingress].map(|pod| Some(pod?.host))
     }
 
     /// Returns the limits of one of the [`Self::flows`].
     pub fn limits(&self, flow: Flow) -> Limits {
         let host = self.entry(flow);
-        let mut denied_at: BTreeSet<Host> = self.denials(flow).into_iter().flatten().collect();
+        let mut denied_at: BTreeSet<Host> = self.own_denials(flow).into_iter().flatten().collect();
         if flow.from == Sender::Device && !self.orders.exposed.contains(&EDGE) {
             denied_at.insert(EDGE);
         }
@@ -262,6 +286,7 @@ impl Model {
             _ if self.receiver(flow).is_some_and(|(_, pod)| self.lacks_rules(pod.host)) => {
                 Fate::Unspecified
             }
+            _ if self.denials(flow) != [None; 2] => Fate::Lost,
             Target::Pod(_) if flow.from == Sender::Device => match self.orders.routes.get(&EDGE) {
                 _ if !is_linked || !self.is_plugged(EDGE) => Fate::Lost,
                 _ if !self.is_running(EDGE) => Fate::Unspecified,

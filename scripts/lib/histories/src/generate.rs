@@ -15,18 +15,28 @@ pub(crate) const PODS: PodId = 8;
 /// The number of first steps that only build, so that the others have something to disturb.
 const OPENING: usize = 9;
 
-struct Dice(ChaCha8Rng);
+/// A source of choices that a seed determines.
+#[derive(Debug)]
+pub struct Dice(ChaCha8Rng);
 
 impl Dice {
-    fn below(&mut self, bound: u8) -> u8 {
+    /// Creates the dice of a seed.
+    pub fn new(seed: u64) -> Self {
+        Self(ChaCha8Rng::seed_from_u64(seed))
+    }
+
+    /// Returns a number below `bound`.
+    pub fn below(&mut self, bound: u8) -> u8 {
         u8::try_from(self.0.next_u32() % u32::from(bound)).unwrap_or(0)
     }
 
-    fn percent(&mut self, chance: u8) -> bool {
+    /// Returns true in this many of a hundred cases.
+    pub fn percent(&mut self, chance: u8) -> bool {
         self.below(100) < chance
     }
 
-    fn pick<T: Copy>(&mut self, all: &[T]) -> T {
+    /// Returns one of some values.
+    pub fn pick<T: Copy>(&mut self, all: &[T]) -> T {
         all[self.0.next_u32() as usize % all.len()]
     }
 
@@ -41,6 +51,7 @@ impl Dice {
             dual_stack: self.percent(50),
             locked: self.percent(35),
             low_limit: self.percent(12),
+            networks: false,
             bystanders: None,
             salt: self.0.next_u32(),
         }
@@ -85,7 +96,8 @@ impl Dice {
         let namespace = self.pick(&[Namespace::Office, Namespace::Shop, Namespace::Shop]);
         let [is_web, has_gateway, publishes, is_router] =
             [30, 70, 30, 15].map(|it| self.percent(it));
-        let pod = Pod { host, namespace, app, is_web, has_gateway, publishes, is_router };
+        let pod =
+            Pod { host, namespace, app, is_web, has_gateway, publishes, is_router, networks: 0 };
         let end = self.pick(&[End::Clean, End::Clean, End::Crash, End::Crash, End::PowerCut]);
         let adds = is_opening || self.percent(65);
         match self.below(if is_opening { 80 } else { 255 }) {
@@ -143,14 +155,21 @@ impl Dice {
 impl History {
     /// Returns the first steps of the history of a seed. Those of other software come in addition to `length`.
     pub fn generate(seed: u64, length: usize) -> Self {
-        let mut dice = Dice(ChaCha8Rng::seed_from_u64(seed));
+        let mut dice = Dice::new(seed);
         // Bystanders have dice of their own, because only one of the players has them.
-        let mut others = Dice(ChaCha8Rng::seed_from_u64(!seed));
+        let mut others = Dice::new(!seed);
         let host = others.pick(&HOSTS[1..]);
-        let mut model = Model::new(Mesh { bystanders: Some(host), ..dice.mesh() });
+        let mut members = Dice::new(seed.rotate_left(32));
+        let networks = members.percent(40);
+        let mut model = Model::new(Mesh { bystanders: Some(host), networks, ..dice.mesh() });
         let (mut steps, mut count) = (Vec::new(), 0);
         while count < length {
-            let step = dice.step(count < OPENING, &model);
+            let mut step = dice.step(count < OPENING, &model);
+            if let Step::Attach(_, pod) | Step::Join(_, pod) | Step::Move(_, pod) = &mut step
+                && networks
+            {
+                pod.networks = members.pick(&[0, 0, 0b1, 0b1, 0b10, 0b11, 0b100, 0b101]);
+            }
             if model.allows(&step) {
                 let software = Step::Software(host, others.software());
                 steps.extend((others.percent(25) && model.allows(&software)).then_some(software));

@@ -27,6 +27,7 @@ pub mod world;
 pub use change::Change;
 pub use fate::{Answer, Fate, Flow, Limits, Name, Sender, Source, Target};
 pub use fixed::{FIXED_SEEDS, FIXED_STEPS};
+pub use generate::Dice;
 pub use model::Model;
 pub use search::{Failure, Fault, History, Search};
 pub use step::{

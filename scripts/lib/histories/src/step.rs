@@ -25,6 +25,8 @@ pub struct Mesh {
     pub locked: bool,
     /// Whether further nodes make the mesh larger than the limit of connections.
     pub low_limit: bool,
+    /// Whether some Pods are on isolated networks.
+    pub networks: bool,
     /// The host that has other software, and machines around it that have nothing to do with the mesh.
     pub bystanders: Option<Host>,
     /// The number that decides which flows are watched, and in which address family.
@@ -84,6 +86,24 @@ pub struct Pod {
     pub publishes: bool,
     /// Whether it has further addresses.
     pub is_router: bool,
+    /// Its isolated networks, with one bit for each of [`NETWORKS`].
+    #[serde(default)]
+    pub networks: u8,
+}
+
+/// The isolated networks, each with whether it is internal. All belong to [`Namespace::Shop`].
+const NETWORKS: [(&str, bool); 3] =
+    [("shop_front", false), ("shop_back", false), ("shop_vault", true)];
+
+impl Pod {
+    /// Returns the names of its networks, each with whether it is internal.
+    pub fn networks(self) -> impl Iterator<Item = (&'static str, bool)> {
+        (0..).zip(NETWORKS).filter(move |(bit, _)| self.networks >> bit & 1 == 1).map(|(_, it)| it)
+    }
+
+    pub(crate) fn is_internal(self) -> bool {
+        self.networks != 0 && self.networks().all(|(_, is_internal)| is_internal)
+    }
 }
 
 /// A NetworkPolicy with at most one rule.

@@ -8,7 +8,16 @@ use super::*;
 
 fn pod(host: Host, has_gateway: bool) -> Pod {
     let namespace = Namespace::Shop;
-    Pod { host, namespace, app: 0, is_web: false, has_gateway, publishes: false, is_router: false }
+    Pod {
+        host,
+        namespace,
+        app: 0,
+        is_web: false,
+        has_gateway,
+        publishes: false,
+        is_router: false,
+        networks: 0,
+    }
 }
 
 #[track_caller]

@@ -205,6 +205,10 @@ impl Simulation {
                 .into_iter()
                 .map(|ip| IpNet::new(ip, if ip.is_ipv4() { 12 } else { 48 }).unwrap())
                 .collect(),
+            networks: Vec::from_iter(pod.networks().map(|(name, is_internal)| {
+                weft_api::container::Membership::from_options(name, Some("true"), is_internal)
+                    .unwrap()
+            })),
             hairpin: Some(false),
             outbound: pod.has_gateway.then(|| Outbound { masquerade: true, exempt: Vec::new() }),
             published: Vec::from_iter(pod.publishes.then(|| "8000:7000".parse().unwrap())),

@@ -16,6 +16,7 @@ const ROUTER: Pod = Pod {
     has_gateway: true,
     publishes: false,
     is_router: true,
+    networks: 0,
 };
 
 /// Starts the Pod 0 with further addresses on h3, and takes these steps.

@@ -3,12 +3,12 @@
 use weft_desired::policy::PolicyState;
 use weft_histories::world::{MACHINE, Network, lan_of};
 use weft_histories::{Fate, Flow, Name, Sender, Source, Target};
-use weft_policy::{Connection, Endpoint, Family, Protocol, Traffic};
+use weft_policy::{Connection, Endpoint, Family, FlowState, Protocol, Traffic};
 
 use super::*;
 
 /// Returns whether a host's rules let a connection pass, as far as an end is a Pod there.
-fn admits(rules: &PolicyState, [source, destination]: [IpAddr; 2]) -> Option<bool> {
+fn admits(rules: &PolicyState, flow: Flow, [source, destination]: [IpAddr; 2]) -> Option<bool> {
     let owner =
         rules.ports.values().find(|port| port.prefixes.iter().any(|it| it.contains(&destination)));
     let receiver = owner.and_then(|port| port.addresses.first()).unwrap_or(&destination);
@@ -20,12 +20,13 @@ fn admits(rules: &PolicyState, [source, destination]: [IpAddr; 2]) -> Option<boo
             .map_or(Endpoint::Address(address), Endpoint::Pod)
     };
     let verdict = |to| {
-        rules.cluster.evaluate(&Connection::new(
-            end(source),
-            end(to),
-            Family::of(source),
-            Traffic::Port(Protocol::Udp, 7000),
-        ))
+        let traffic = Traffic::Port(Protocol::Udp, 7000);
+        let state =
+            if matches!(flow.to, Target::Port(_)) { FlowState::Translated } else { FlowState::New };
+        rules.cluster.evaluate(&Connection {
+            state,
+            ..Connection::new(end(source), end(to), Family::of(source), traffic)
+        })
     };
     let is_local = |address| rules.ports.values().any(|port| port.addresses.contains(address));
     let egress = is_local(&source).then(|| verdict(destination).egress.allowed);
@@ -107,7 +108,7 @@ impl Simulation {
             }
             _ => false,
         };
-        if is_shut_out || admits(rules, ends) == Some(false) {
+        if is_shut_out || admits(rules, flow, ends) == Some(false) {
             return None;
         }
         let is_aliased =
@@ -137,11 +138,10 @@ impl Simulation {
         let is_served =
             last == entry || forwarding.served.iter().any(|(it, _)| it.contains(&destination));
         match flow.to {
-            Target::Pod(_) | Target::Port(_) => {
-                admits(rules, ends)?.then_some(if is_aliased { Source::Alias } else { Source::Own })
-            }
+            Target::Pod(_) | Target::Port(_) => admits(rules, flow, ends)?
+                .then_some(if is_aliased { Source::Alias } else { Source::Own }),
             Target::Further(_) => {
-                (is_served && model.receiver(flow)?.1.host == last && admits(rules, ends)?)
+                (is_served && model.receiver(flow)?.1.host == last && admits(rules, flow, ends)?)
                     .then_some(Source::Own)
             }
             Target::Device(_) | Target::Alias => match rules
@@ -271,7 +271,7 @@ impl Simulation {
                 let is_closed = flow.from == Sender::Device
                     && host == entry
                     && rules.gateway.exposed_to.is_empty();
-                let verdict = admits(rules, ends).filter(|_| has_ports);
+                let verdict = admits(rules, flow, ends).filter(|_| has_ports);
                 let is_outside = host == entry && has_ports && !matches!(flow.to, Target::Pod(_));
                 let is_moved = |gateway: Host| {
                     let name = self.mesh.name(gateway - 1);
