@@ -125,7 +125,7 @@ build_tests() { cargo test --workspace --tests --locked --no-run --quiet; }
 # install_machines: installs the Debian systems that tests boot. Otherwise the first of these tests would, while others wait.
 install_machines() {
     local name
-    for name in oldest trixie containers; do "$WEFT_REPO/scripts/lib/docs/debian" "$WEFT_REPO/target/debian-machines/$name" "$name"; done
+    for name in oldest trixie containers newer-docker; do "$WEFT_REPO/scripts/lib/docs/debian" "$WEFT_REPO/target/debian-machines/$name" "$name"; done
 }
 
 # run_long: runs simulations with new seeds, the long model check, transfers of a gigabyte, meshes of 300 simulated nodes

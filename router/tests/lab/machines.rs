@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use weft_lab::Nat;
 
@@ -36,7 +37,12 @@ impl Machines {
 
     /// Boots a machine behind each of these NATs, with Docker, Podman and the images busybox, nginx and redis.
     pub(crate) fn with_containers(nats: &[Nat]) -> Self {
-        let machines = Self::boot("containers", nats);
+        Self::with_runtimes("containers", nats)
+    }
+
+    /// Does the same with one of the systems of `scripts/lib/docs/debian`.
+    pub(crate) fn with_runtimes(system: &str, nats: &[Nat]) -> Self {
+        let machines = Self::boot(system, nats);
         (1..=nats.len())
             .for_each(|host| drop(machines.sh(host, "load-images docker; load-images podman")));
         machines
@@ -101,6 +107,12 @@ impl Machines {
         self.await_boot(host);
     }
 
+    /// Writes a file on a host.
+    pub(crate) fn put(&self, host: usize, path: &str, content: &str) {
+        let root = format!("/proc/{}/root", self.process(host).expect("the machine is there"));
+        std::fs::write(root + path, content).expect("the file can be written");
+    }
+
     /// Runs a script on a host.
     pub(crate) fn run(&self, host: usize, script: &str) -> Result<(), String> {
         self.attempt(host, script).map(drop)
@@ -127,10 +139,10 @@ impl Machines {
 
     /// Runs a script in the repository. Returns its output, after a failure together with the script.
     pub(crate) fn attempt(&self, host: usize, script: &str) -> Result<String, String> {
-        let said = self.lab.dir().join("said");
+        static COUNT: AtomicU32 = AtomicU32::new(0);
         // This is a file and not a pipe, because background processes of a script would keep a pipe open.
-        let _ = std::fs::remove_file(&said);
-        let file = File::create(&said).expect("the lab's directory can be written");
+        let path = self.lab.dir().join(format!("said{}", COUNT.fetch_add(1, Ordering::Relaxed)));
+        let file = File::create(&path).expect("the lab's directory can be written");
         let status = Command::new("nsenter")
             .args(["--target", &self.process(host).expect("the machine is there")])
             .args(["--all", "--", "env", "--ignore-environment"])
@@ -142,7 +154,8 @@ impl Machines {
             .stderr(file)
             .status()
             .expect("nsenter starts");
-        let said = std::fs::read_to_string(said).unwrap_or_default().trim_end().to_owned();
+        let said = std::fs::read_to_string(&path).unwrap_or_default().trim_end().to_owned();
+        let _ = std::fs::remove_file(path);
         if status.success() {
             Ok(said)
         } else {

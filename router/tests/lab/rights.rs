@@ -266,6 +266,32 @@ fn other_nodes_enforce_the_limits_of_a_certificate() {
 }
 
 #[test]
+fn member_joins_only_the_networks_of_its_namespaces() {
+    let mesh = Locked::new("netright", 2);
+    let lab = &mesh.lab;
+    let set =
+        |namespaces| mesh.signed_on(1, &["member", "set", "h2", "--namespaces", namespaces], "");
+    let db = lab.attach(1, "db", &["--network", "billing_back"]).swap_remove(0);
+    set("default,billing");
+    lab.attach(2, "client", &["--network", "billing_back"]);
+    lab.await_ping(2, "client", &db);
+
+    // The Pod stays a member on its own node, but not for the others.
+    set("default");
+    lab.await_warning(2, "may not join the network billing_back");
+    lab.settle(1);
+    lab.assert_ping_denied(1, (2, "client"), &db);
+    let netns = format!("/run/netns/{}", lab.pod_namespace(2, "client"));
+    let refused = lab
+        .weft(2, &["attach", "--netns", &netns, "--ifname", "eth1", "--network", "billing_front"]);
+    assert!(
+        refused.code == 1 && refused.stderr.contains("the namespace billing"),
+        "{}",
+        refused.stderr
+    );
+}
+
+#[test]
 fn locked_mesh_says_that_its_new_rules_wait_for_an_older_node() {
     let lab = Lab::up("oldrules", 3);
     lab.launch(1, &["--ipalloc-init", "founder"]);

@@ -1,8 +1,10 @@
-//! Docker 26, Compose and Podman 5 on whole machines, with Weft from its package.
+//! Docker, Compose and Podman 5 on whole machines, with Weft from its package.
 
 mod application;
 mod docker;
 mod footprint;
+mod networks;
+mod oracle;
 mod podman;
 
 use weft_lab::Nat;
@@ -53,7 +55,7 @@ impl Machines {
     fn await_nothing_left(&self, host: usize) {
         let script = "weft ps --json | jq -e 'all(.container == \"weft:expose\")'
             weft status --json | jq -e '.ipam.active <= 2'
-            ip -o link | { ! grep -E ' (wv|ep-)'; }
+            ip -o link | { ! grep -E ' (wv|ep-|wf-)'; }
             weft dns list | { ! grep -vE '^NAME|[.]node[.]'; }
             nft list table inet weft_nat | { ! grep -E ' : [0-9a-f.:]+ [.] [0-9]'; }";
         self.until(host, script);

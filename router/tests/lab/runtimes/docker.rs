@@ -240,7 +240,8 @@ fn bad_input(machines: &Machines) {
         ),
         (format!("{CREATE} -o colour=red bad"), "unknown option \"colour\""),
         (format!("{CREATE} --ipam-opt colour=red bad"), "unknown option \"colour\""),
-        (format!("{CREATE} --internal bad"), "has no --internal"),
+        (format!("{CREATE} -o isolate=strict bad"), "must be true or false"),
+        (format!("{CREATE} --internal -o isolate=false bad"), "always isolated"),
         (format!("{CREATE} --subnet 10.32.7.0/24 --gateway 10.32.7.1 bad"), "has no --gateway"),
         (
             format!("{CREATE} --subnet 10.32.7.0/24 --aux-address a=10.32.7.1 bad"),

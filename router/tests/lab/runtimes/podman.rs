@@ -44,6 +44,31 @@ fn podman_behaves_as_its_users_expect() {
         machines.refused(1, &format!("{ONCE} busybox ping -c 1 -W 1 db"), "0 packets received");
     });
     machines.sh(1, &format!("{ONCE} --label app=web --ip 10.32.9.9 busybox sh -ec 'ping -c 1 db; ip a | grep -F 10.32.9.9/12'"));
+    // `podman generate spec` fails for such a container.
+    let secret = format!("{ONCE} --secret pw,type=env,target=PASSWORD");
+    machines.sh(
+        1,
+        &format!(
+            "echo x | podman secret create pw -; {secret} --label app=web busybox ping -c 1 db"
+        ),
+    );
+    Promise::Isolation.check(|| {
+        machines.refused(1, &format!("{secret} busybox ping -c 1 -W 1 db"), "0 packets received");
+    });
+    machines.sh(1, "podman network create -d weft --internal inner");
+    let inner = "podman run --rm --cap-add NET_RAW --network inner";
+    machines.sh(
+        1,
+        &format!(
+            "podman run -d --name vault --network inner {SERVER}; {inner} busybox ping -c 1 vault"
+        ),
+    );
+    Promise::Isolation.check(|| {
+        machines.refused(1, &format!("{inner} --label app=web busybox ping -c 1 -W 1 {address}"), "0 packets received");
+        let leave = "ip route add default via $(sed -n \"s/nameserver //p\" /etc/resolv.conf); ping -c 1 -W 1 10.99.0.254";
+        machines.refused(1, &format!("{inner} --cap-add NET_ADMIN busybox sh -ec '{leave}'"), "0 packets received");
+        machines.refused(1, &format!("{inner} busybox nslookup -type=a example.org."), "REFUSED");
+    });
     machines.sh(1, "podman pod create --name site --network weft --label app=web; podman run --rm --cap-add NET_RAW --pod site busybox ping -c 1 db; weft ping site");
     machines.sh(
         1,
@@ -56,7 +81,7 @@ fn podman_behaves_as_its_users_expect() {
             "outside the mesh's range 10.32.0.0/12",
         ),
         ("podman network create -d weft -o colour=red bad".to_owned(), "unknown option"),
-        ("podman network create -d weft --internal bad".to_owned(), "has no --internal"),
+        ("podman network create -d weft -o isolate=strict bad".to_owned(), "must be true or false"),
         (format!("{ONCE} --ip {address} busybox true"), "container db"),
         (format!("{ONCE} --ip 192.0.2.1 busybox true"), "outside"),
         (format!("{ONCE} --mac-address 02:00:00:00:00:01 busybox true"), "remove --mac-address"),

@@ -1,0 +1,182 @@
+//! What Docker's bridge cannot judge: health, policies on isolated networks, hosts that disagree, and a daemon that is down.
+
+use weft_lab::Nat;
+
+use super::install;
+use crate::harness::Promise;
+use crate::machines::Machines;
+
+const CREATE: &str = "docker network create -d weft --ipam-driver weft";
+const SERVER: &str = "--stop-signal KILL busybox httpd -f -h /etc";
+
+#[test]
+fn isolated_networks_keep_their_promises() {
+    let machines = Machines::with_runtimes("newer-docker", &[Nat::None; 2]);
+    install(&machines, 2, "");
+    for part in [health, policies, disagreement, ports] {
+        for host in [1, 2] {
+            machines
+                .sh(host, &format!("for it in front back; do {CREATE} -o isolate=true $it; done"));
+        }
+        part(&machines);
+        for host in [1, 2] {
+            machines.sh(host, "docker ps -aq | xargs -r docker rm -f; docker network prune -f");
+        }
+        machines.await_nothing_left(1);
+    }
+    daemon_that_cannot_start(&machines);
+}
+
+impl Machines {
+    fn serve(&self, host: usize, name: &str, options: &str) {
+        self.sh(host, &format!("docker run -d --name {name} {options} {SERVER}; weft wait"));
+    }
+
+    fn await_warning(&self, host: usize, code: &str, text: &str) {
+        let script = format!(
+            "weft status --json | jq -r '.problems[] | select(.code == \"{code}\").message' | grep -F '{text}'"
+        );
+        self.until(host, &script);
+    }
+}
+
+fn health(machines: &Machines) {
+    let check = "--health-cmd 'test ! -e /tmp/sick' --health-interval 200ms --health-retries 1";
+    ["one", "two"].into_iter().for_each(|it| {
+        machines.serve(1, it, &format!("--network back --network-alias web {check}"))
+    });
+    machines.serve(2, "client", "--network back");
+    let await_web = |names: &[&str]| {
+        let mut addresses: Vec<_> = names.iter().map(|it| machines.address(1, it)).collect();
+        addresses.sort();
+        let ask = "docker exec client nslookup -type=a web | sed -n 's/^Address: //p' | LC_ALL=C sort | xargs";
+        machines.until(2, &format!("{ask} | grep -xF '{}'", addresses.join(" ")));
+    };
+    await_web(&["one", "two"]);
+    machines.sh(1, "docker exec one touch /tmp/sick");
+    await_web(&["two"]);
+    machines.sh(2, "docker exec client nslookup -type=a one");
+    // The events of Docker are followed again after a restart.
+    machines.sh(1, "systemctl restart weft; weft wait; docker exec two touch /tmp/sick");
+    await_web(&["one", "two"]);
+    machines.sh(1, "docker exec one rm /tmp/sick");
+    await_web(&["one"]);
+}
+
+fn policies(machines: &Machines) {
+    machines.serve(2, "db", "--network back --label app=db --label 'rule=Host(`a`)'");
+    machines.serve(1, "api", "--network front");
+    let (db, api) = (machines.address(2, "db"), machines.address(1, "api"));
+    let ping = format!("docker exec api ping -c 1 -W 1 -I {api} {db}");
+    machines.apply("db", "{podSelector: {matchLabels: {app: db}}, ingress: [{}]}");
+    Promise::Isolation
+        .check(|| machines.refused(1, &format!("weft wait; {ping}"), "0 packets received"));
+    machines.sh(1, "weft policy explain --from api --to db --port 80 | grep 'not on the network front' || [ ${PIPESTATUS[1]} = 0 ]");
+    machines.sh(1, "docker network connect back api");
+    machines.until(1, &ping);
+
+    // A flow from the other address ends with the membership.
+    let drops = "weft policy drops | grep -c 'share no network'";
+    let before = machines.sh(1, drops);
+    machines.sh(1, &format!("docker exec -d api sh -c 'ping -I {api} -i 0.1 {db} >/tmp/log'"));
+    machines.until(1, "docker exec api grep 'bytes from' /tmp/log");
+    machines.sh(1, "docker network disconnect back api");
+    machines.until(1, &format!("[ $({drops}) -gt {before} ]"));
+
+    machines.sh(1, "docker exec api killall ping; docker network connect back api");
+    machines.until(1, &ping);
+    machines.apply("db", "{podSelector: {matchLabels: {app: db}}, ingress: [{from: [{podSelector: {matchLabels: {rule: a}}}]}]}");
+    Promise::Isolation
+        .check(|| machines.refused(1, &format!("weft wait; {ping}"), "0 packets received"));
+    machines.await_warning(2, "invalid-pod", "selects by the label rule");
+    machines.sh(2, "weft ps | grep 'default/db: policies cannot select by the labels rule'");
+    machines.sh(1, "weft policy delete default/db");
+}
+
+fn disagreement(machines: &Machines) {
+    // Releases that would open these containers refuse the file.
+    let await_version = |version| {
+        machines
+            .until(1, &format!("head -n 1 /var/lib/weft/networks | grep '^weft-file {version} '"))
+    };
+    await_version(1);
+    machines.sh(2, &format!("{CREATE} shop; {CREATE} other"));
+    machines.serve(2, "open", "--network shop");
+    machines.serve(2, "stranger", "--network other");
+    machines.await_warning(2, "open-networks", "other, shop are not isolated");
+    machines.sh(1, &format!("echo 'isolate-networks = true' >>/etc/weft/weft.toml; systemctl restart weft; {CREATE} shop"));
+    machines.serve(1, "closed", "--network shop");
+    await_version(2);
+    machines.await_warning(
+        1,
+        "networks-differ",
+        "the network shop is isolated here, but open for default/open",
+    );
+    machines.await_warning(
+        2,
+        "networks-differ",
+        "the network shop is open here, but isolated for default/closed",
+    );
+    Promise::Isolation.check(|| {
+        machines.refused(
+            2,
+            "docker run --rm --network shop busybox true",
+            "the network shop is open here, but isolated",
+        );
+        for (host, client, server) in
+            [(2, "open", machines.address(1, "closed")), (1, "closed", machines.address(2, "open"))]
+        {
+            machines.refused(
+                host,
+                &format!("docker exec {client} ping -c 1 -W 1 {server}"),
+                "0 packets received",
+            );
+        }
+    });
+    machines.sh(1, &format!("{CREATE} -o isolate=false other"));
+    machines.until(1, "docker run --rm --network other busybox ping -c 1 -W 1 stranger");
+}
+
+fn ports(machines: &Machines) {
+    // The first host would choose its other address for a reply.
+    machines.sh(1, "ip address add 2001:db8::1/64 dev eth0 nodad; ip address add 2001:db8::3/64 dev eth0 nodad");
+    machines.sh(2, "ip address add 2001:db8::2/64 dev eth0 nodad");
+    machines.serve(1, "site", "--network front --label app=site -p 8080:80 -p 8080:7/udp");
+    machines.sh(1, "systemd-run -u echo nsenter -n -t $(docker inspect -f {{.State.Pid}} site) socat UDP4-RECVFROM:7,fork PIPE");
+    let fetch = "curl -fsSm 2 '[2001:db8::1]:8080/passwd'";
+    for _ in 0..2 {
+        machines.until(
+            2,
+            &format!("{fetch}; echo hello | socat -t 1 - 'UDP6:[2001:db8::1]:8080' | grep hello"),
+        );
+        machines.sh(1, "curl -fsSm 5 '[::1]:8080/passwd'");
+        machines.refused(1, "docker run --rm -p 8080:80 busybox true", "address already in use");
+        machines.sh(1, "systemctl restart weft");
+    }
+    // The container sees the host as the source, but the policies see the client.
+    let policy = |cidr| {
+        format!(
+            "{{podSelector: {{matchLabels: {{app: site}}}}, ingress: [{{from: [{{ipBlock: {{cidr: '{cidr}'}}}}]}}]}}"
+        )
+    };
+    machines.apply("site", &policy("2001:db8::2/128"));
+    machines.until(2, fetch);
+    machines.sh(2, "systemd-run -u idle socat -u 'TCP6:[2001:db8::1]:8080' /dev/null");
+    machines.until(1, "ss -Htn state established '( dport = :80 )' | grep .");
+    machines.apply("site", &policy("2001:db8::9/128"));
+    machines.until(2, "! systemctl is-active idle");
+    Promise::Isolation.check(|| machines.refused(2, fetch, "curl: (5"));
+    machines.sh(1, "weft policy delete default/site; systemctl stop echo; docker rm -f site; docker run --rm -p 8080:80 busybox true");
+}
+
+/// Docker gets an answer at once, and the containers of Weft start after the repair.
+fn daemon_that_cannot_start(machines: &Machines) {
+    machines.sh(1, &format!("{CREATE} front; {CREATE} back"));
+    machines.serve(1, "api", "--network front --network back --restart always");
+    machines.serve(1, "plain", "--restart always");
+    machines.sh(1, "echo 'no-such-setting = 1' >>/etc/weft/weft.toml");
+    machines.reboot(1, false);
+    machines.until(1, "docker exec plain true; docker inspect -f {{.State.Error}} api | grep 'the weft daemon does not run'");
+    machines.sh(1, "sed -i /no-such/d /etc/weft/weft.toml; systemctl restart weft");
+    machines.until(1, "docker run --rm --network front --network back busybox sh -ec 'for it in front back; do ping -c 1 -W 1 api.$it; done'");
+}
