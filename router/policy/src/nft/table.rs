@@ -194,6 +194,13 @@ impl<R: fmt::Display + PartialEq> Table<R> {
             let add = |rule: &R| Command::AddRule(name.clone(), rule.to_string());
             commands.extend(rules.iter().map(add));
         }
+        // A chain cannot be deleted while a map leads to it.
+        for (name, set) in old.sets.iter().filter(|(name, _)| !self.sets.contains_key(*name)) {
+            let mut jumps = missing(&set.elements, &BTreeMap::new());
+            jumps.retain(|(_, value)| matches!(value, Some(Value::Jump(_))));
+            commands
+                .extend((!jumps.is_empty()).then(|| Command::DeleteElements(name.clone(), jumps)));
+        }
         // Rules of unused chains may refer to other chains and to sets.
         let unused: Vec<_> =
             old.chains.keys().filter(|name| !self.chains.contains_key(*name)).collect();
