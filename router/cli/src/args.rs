@@ -239,7 +239,7 @@ pub(super) enum Command {
     OpenSockets,
     /// Answer Docker's calls whenever the daemon is down
     #[command(hide = true)]
-    StandBy,
+    AnswerDocker,
     /// Write the man pages of all commands into a directory
     #[command(hide = true)]
     ManPages {

@@ -203,7 +203,7 @@ fn dispatch(cli: Cli, local: &dyn Local) -> Result<(), Failure> {
             Ok(())
         }
         Command::Compose(args) => compose::compose(client, &args),
-        Command::StandBy => block_on(runtimes::stand_by(client.socket())),
+        Command::AnswerDocker => block_on(runtimes::stand_by(client.socket())),
         Command::OpenSockets => local.open_sockets().map_err(|error| {
             Failure::Failed(format!("only the daemon can use this command: {error}"))
         }),

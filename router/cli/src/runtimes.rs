@@ -1,4 +1,4 @@
-//! The part of `weft check` about Docker and Podman: whether each one that the host has can use Weft. Also `weft stand-by`.
+//! The part of `weft check` about Docker and Podman: whether each one that the host has can use Weft. Also `weft answer-docker`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -74,7 +74,7 @@ impl ControlSocket {
         host: std::sync::Arc<dyn weft_docker::Host>,
     ) -> Result<Self, Diagnosis> {
         let path = weft_docker::socket_path(&self.path);
-        // The owner of the control socket owns this one too. `weft stand-by` may have answered there so far.
+        // The owner of the control socket owns this one too. `weft answer-docker` may have answered there so far.
         let _ = std::fs::remove_file(&path);
         let mut socket = Self::bind(&path)?;
         socket.serve_routes(weft_docker::start(self.path.clone(), backlog, host));
