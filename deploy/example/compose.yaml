@@ -1,4 +1,4 @@
-# An application on two hosts; docs/docker.md shows how to run it. Each host starts some of the services.
+# An application for two hosts. It also runs on one without Weft; docs/docker.md shows how to move it.
 name: shop
 
 services:
@@ -7,6 +7,8 @@ services:
     restart: unless-stopped
     ports: ["8080:80"]
     volumes: ["./nginx.conf:/etc/nginx/nginx.conf:ro"]
+    networks: [front]
+    depends_on: [web]
 
   web:
     image: busybox
@@ -14,15 +16,17 @@ services:
     command: httpd -f -p 8080 -h /www
     stop_signal: SIGKILL
     volumes: ["./www:/www:ro"]
+    networks: [front, back]
+    depends_on: [db]
     deploy:
       replicas: 2
 
   db:
     image: redis
     restart: unless-stopped
+    networks: [back]
 
 networks:
-  default:
-    driver: weft
-    ipam:
-      driver: weft
+  front:
+  back:
+    internal: true

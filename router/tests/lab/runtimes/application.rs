@@ -8,7 +8,7 @@ use super::mesh;
 use crate::harness::{PATIENCE, Promise, eventually};
 use crate::machines::Machines;
 
-const COMPOSE: &str = "docker compose -f deploy/example/compose.yaml";
+const COMPOSE: &str = "docker compose -f deploy/example/compose.yaml -f /root/weft.yaml";
 
 /// The containers with their hosts.
 const CONTAINERS: [(usize, &str); 5] =
@@ -30,25 +30,36 @@ fn application_returns_after_a_reboot_and_a_power_cut_of_each_host() {
     // Docker asks the host's name server from the container on the first host, and from the host on the second.
     machines.sh(1, "rm /etc/resolv.conf; echo nameserver 10.99.0.254 >/etc/resolv.conf");
     machines.sh(2, "grep -x 'nameserver 127.0.0.53' /etc/resolv.conf");
+    (1..=2).for_each(|host| {
+        drop(machines.sh(host, "weft compose -f deploy/example/compose.yaml >/root/weft.yaml"))
+    });
     machines.sh(
         1,
-        &format!("weft policy apply -f deploy/example/policy.yaml; {COMPOSE} up -d proxy db"),
+        &format!(
+            "weft policy apply -f deploy/example/policy.yaml; {COMPOSE} up -d --no-deps proxy db"
+        ),
     );
-    machines.sh(2, &format!("{COMPOSE} up -d web"));
-    let quadlet = "podman network create -d weft weft; cp -r deploy/example/www /srv
+    machines.sh(2, &format!("{COMPOSE} up -d --no-deps web"));
+    let quadlet = "podman network create -d weft -o isolate=true shop_front; podman network create -d weft --internal shop_back
+        cp -r deploy/example/www /srv
         cp deploy/example/web.container /etc/containers/systemd; systemctl daemon-reload; systemctl start web";
     machines.sh(3, quadlet);
     await_service(&machines);
-    let addresses = || CONTAINERS.map(|(host, name)| machines.address(host, name));
+    let addresses = || {
+        let all = |name| {
+            format!(
+                "weft ps --json | jq -er '[.[] | select(.pod == \"{name}\").ips[0] | split(\"/\")[0]] | sort | join(\" \")'"
+            )
+        };
+        CONTAINERS.map(|(host, name)| machines.sh(host, &all(name)))
+    };
     let before = addresses();
 
     // A container outside the service sends to the database all the time, also while that starts.
     let db = &before[1];
     machines.sh(
         2,
-        &format!(
-            "docker run -d --name intruder --network shop_default busybox ping -q -i 0.005 {db}"
-        ),
+        &format!("docker run -d --name intruder --network shop_back busybox ping -q -i 0.005 {db}"),
     );
     machines.sh(1, "for i in 1 2 3; do docker restart shop-db-1; done");
     let report = machines.sh(2, "docker kill -s INT intruder; docker wait intruder; docker logs intruder; docker rm intruder");
@@ -70,7 +81,7 @@ fn application_returns_after_a_reboot_and_a_power_cut_of_each_host() {
         }
     }
     Promise::Isolation.check(|| {
-        machines.refused(1, "docker exec shop-proxy-1 nc -w 1 db 6379", "timed out");
+        machines.refused(1, &format!("docker exec shop-proxy-1 nc -w 1 {db} 6379"), "timed out");
     });
     for host in 1..=3 {
         machines

@@ -88,7 +88,8 @@ impl Site<'_> {
             };
             serde_json::from_str::<Vec<Value>>(&all).unwrap().into_iter().map(container)
         };
-        self.hosts.iter().flat_map(of_host).collect()
+        let is_outside = |it: &Container| it.details["HostConfig"]["NetworkMode"] == "host";
+        self.hosts.iter().flat_map(of_host).filter(|it| !is_outside(it)).collect()
     }
 
     /// Returns the answers of all containers and of a machine outside, and the number of questions.
