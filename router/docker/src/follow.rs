@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::task::AbortHandle;
 use tracing::debug;
-use weft_api::attach::{Attachment, AttachmentQuery, ChangeRequest};
+use weft_api::attach::{Attachment, ChangeRequest};
 use weft_api::container::ContainerState;
 use weft_api::diagnosis::Diagnosis;
 use weft_api::problem::Code;
@@ -38,16 +38,15 @@ impl Driver {
     }
 
     async fn update(&self, container: &str) {
-        let own = AttachmentQuery { container: Some(container.to_owned()), ..Default::default() };
         let updated = async {
             let details = self.docker.inspect(container).await?;
             let _turn = self.follower.turn.lock().await;
-            self.apply(&details, &self.daemon.attachments(&own).await?).await
+            self.apply(&details, self.interfaces_of(container).await?).await
         };
         let failure = updated.await.err();
         // A container that has ended has no attachments.
         let attached = match failure {
-            Some(_) => self.daemon.attachments(&own).await.unwrap_or_default(),
+            Some(_) => self.interfaces_of(container).await.unwrap_or_default(),
             None => Vec::new(),
         };
         let problem = failure.zip(attached.first()).map(|(error, pod)| {
@@ -57,9 +56,9 @@ impl Driver {
         self.backlog.report(container, problem);
     }
 
-    async fn apply(&self, details: &Details, attached: &[Attachment]) -> Outcome<()> {
+    async fn apply(&self, details: &Details, attached: Vec<Attachment>) -> Outcome<()> {
         let (settings, config) = (&details.network_settings, &details.config);
-        for attachment in attached {
+        for attachment in &attached {
             let mut endpoints = settings.networks.values();
             let own = endpoints.find(|it| endpoint_of(attachment) == Some(short_id(&it.endpoint)));
             let Some(own) = own else { continue };
@@ -77,17 +76,11 @@ impl Driver {
             };
             let pod = format!(":{}", attachment.ifname);
             let request = ChangeRequest { pod, state: Some(state), ..ChangeRequest::default() };
-            let reply = self.daemon.change(&request).await?;
-            // An earlier daemon may have ended before the namespace existed.
-            if is_further(attachment) && weft_wiring::interface_exists(&attachment.ifname).await? {
-                self.try_to_move(&reply, &settings.sandbox_key).await?;
-            }
+            self.daemon.change(&request).await?;
         }
-        if attached.len() > 1
-            && let Ok(Some((_, container))) = self.host.enter(settings.sandbox_key.clone()).await
-        {
-            let macs: Vec<_> = attached.iter().filter_map(|it| it.mac.parse().ok()).collect();
-            container.separate_arp(&macs).await?;
+        // An earlier daemon may have ended before it could do this.
+        if attached.len() > 1 || attached.iter().any(is_further) {
+            self.separate(attached, &settings.sandbox_key, false).await?;
         }
         Ok(())
     }
@@ -112,8 +105,7 @@ impl Driver {
     }
 
     async fn update_if_attached(&self, container: String) {
-        let own = AttachmentQuery { container: Some(container.clone()), ..Default::default() };
-        if self.daemon.attachments(&own).await.is_ok_and(|found| !found.is_empty()) {
+        if self.interfaces_of(&container).await.is_ok_and(|found| !found.is_empty()) {
             self.update(&container).await;
         }
     }

@@ -1,7 +1,8 @@
 //! Connects a container to a network.
 //!
-//! As on bridges, a container has an interface and an address in each of its networks. Docker sets up only one of them, because it
-//! refuses a second one in the mesh's range. The driver sets up the further ones.
+//! As on bridges, a container has an interface and an address in each of its networks. Docker refuses a second one in the mesh's range,
+//! unless the driver first takes the range out of the container's main table. Before version 28, a starting container has no namespace
+//! for that yet, so the driver itself sets up all its interfaces but one.
 
 use std::net::IpAddr;
 use std::os::fd::AsFd;
@@ -11,8 +12,8 @@ use std::time::Duration;
 
 use serde_json::json;
 use tokio::time::{Instant, sleep};
-use weft_api::attach::{AttachReply, AttachRequest, Attachment, AttachmentQuery, Outbound};
-use weft_api::container::{Description, Isolation, Runtime};
+use weft_api::attach::{AttachRequest, Attachment, AttachmentQuery, Outbound};
+use weft_api::container::{Description, Runtime};
 use weft_api::diagnosis::Diagnosis;
 use weft_api::problem::Code;
 use weft_client::ATTACH_TIMEOUT;
@@ -60,7 +61,19 @@ impl Driver {
                 endpoint.name
             ));
         };
-        let ifname = self.choose_ifname(&container, &network, &call).await?;
+        let id = short_id(&call.endpoint);
+        let (repeated, mut others): (Vec<_>, Vec<_>) =
+            (self.interfaces_of(&container.id).await?.into_iter())
+                .partition(|it| endpoint_of(it) == Some(id));
+        if !others.is_empty() {
+            others = self.remove_stale(others).await?;
+        }
+        let is_of_docker =
+            call.sandbox.exists() || self.comes_first(&container, &network, &others).await?;
+        let ifname = match repeated.into_iter().next() {
+            Some(repeated) => repeated.ifname,
+            None => format!("{}{id}", if is_of_docker { OF_DOCKER } else { FURTHER }),
+        };
         let host_names = vec![short_id(&container.id).to_owned()];
         let request = AttachRequest {
             container: container.id,
@@ -89,58 +102,50 @@ impl Driver {
             let found = reply.attachment.gateways.iter().find(|it| it.is_ipv4() == is_ipv4);
             found.filter(|_| !network.internal).map(IpAddr::to_string).unwrap_or_default()
         };
-        let is_further = is_further(&reply.attachment);
+        // With `live-restore`, Docker expects that the name of each interface begins with its prefix.
+        let [name, prefix] =
+            if is_further(&reply.attachment) { ["", &plan.ifname] } else { [&plan.ifname, "eth"] };
         let joined = json!({
-            "InterfaceName": (!is_further).then(|| json!({"SrcName": plan.ifname, "DstPrefix": "eth"})),
+            "InterfaceName": {"SrcName": name, "DstPrefix": prefix},
             "Gateway": gateway(true),
             "GatewayIPv6": gateway(false),
             // Docker would otherwise add an interface that no policy covers.
             "DisableGatewayService": true,
         });
-        if is_further && !self.try_to_move(&reply, &call.sandbox).await? {
-            self.backlog.spawn(self.clone().move_later(reply.clone(), call.sandbox));
+        if !others.is_empty() {
+            self.separate(others, &call.sandbox, true).await?;
+            self.backlog.spawn(self.clone().separate_later(reply.attachment.clone(), call.sandbox));
         }
         self.backlog.spawn(self.clone().refresh(reply.attachment.container));
         Ok(joined)
     }
 
-    /// Returns the name of an endpoint's interface, which says who sets it up.
-    ///
-    /// Docker gets the first one. Before version 28, it joins all networks in random order before the namespace exists, and then
-    /// begins with the network of the default route. That one counts as the first there.
-    async fn choose_ifname(
+    /// Returns whether a network is the one that Docker before version 28 sets up. It joins all networks in random order, and then
+    /// begins with the network of the default route.
+    async fn comes_first(
         &self,
         container: &Container,
         network: &Network,
-        call: &EndpointCall,
-    ) -> Outcome<String> {
-        let id = short_id(&call.endpoint);
-        let own = AttachmentQuery { container: Some(container.id.clone()), ..Default::default() };
-        let mut attached = self.daemon.attachments(&own).await?;
-        if let Some(repeated) = attached.iter().find(|it| endpoint_of(it) == Some(id)) {
-            return Ok(repeated.ifname.clone());
+        joined: &[Attachment],
+    ) -> Outcome<bool> {
+        if container.networks().all(|it| network.is_called(it)) {
+            return Ok(true);
         }
-        if attached.is_empty() && container.networks().all(|it| network.is_called(it)) {
-            return Ok(format!("{OF_DOCKER}{id}"));
-        }
-        attached = self.remove_stale(attached).await?;
-        let is_joined = |other: &Network| {
-            attached.iter().any(|it| it.network == Some(Runtime::Docker.network(&other.name)))
-        };
-        let comes_first = |other: &Network| {
+        let precedes = |other: &Network| {
             other.is_of_weft()
                 && container.networks().any(|it| other.is_called(it))
-                && !is_joined(other)
+                && joined.iter().all(|it| it.network != Some(Runtime::Docker.network(&other.name)))
                 && other.rank() < network.rank()
         };
-        let is_first = match call.sandbox.exists() {
-            true => attached.is_empty(),
-            false => {
-                attached.iter().all(is_further)
-                    && !self.docker.networks().await?.iter().any(comes_first)
-            }
-        };
-        Ok(format!("{}{id}", if is_first { OF_DOCKER } else { FURTHER }))
+        Ok(joined.iter().all(is_further) && !self.docker.networks().await?.iter().any(precedes))
+    }
+
+    /// Returns the attachments that Docker's networks have given a container.
+    pub(crate) async fn interfaces_of(&self, container: &str) -> Outcome<Vec<Attachment>> {
+        let own = AttachmentQuery { container: Some(container.to_owned()), ..Default::default() };
+        let mut attached = self.daemon.attachments(&own).await?;
+        attached.retain(|it| endpoint_of(it).is_some());
+        Ok(attached)
     }
 
     pub(crate) async fn answer_queries(&self, attachment: &Attachment, sandbox: &Path) {
@@ -149,48 +154,48 @@ impl Driver {
         }
     }
 
-    /// Sets up a further interface. Returns false if the namespace does not exist yet.
-    pub(crate) async fn try_to_move(&self, reply: &AttachReply, sandbox: &Path) -> Outcome<bool> {
+    /// Sets up the further ones among some interfaces, and gives each its own routes. Returns false if it is too early for that.
+    pub(crate) async fn separate(
+        &self,
+        mut all: Vec<Attachment>,
+        sandbox: &Path,
+        makes_room: bool,
+    ) -> Outcome<bool> {
         let entered = self.host.enter(sandbox.to_owned()).await.map_err(|why| {
             DriverError::Refused(
                 why.context("cannot give the container a further network").to_string(),
             )
         })?;
         let Some((netns, container)) = entered else { return Ok(false) };
-        let is_internal =
-            reply.attachment.memberships().any(|it| it.isolation == Some(Isolation::Internal));
-        let plan = InterfacePlan {
-            default_via: reply
-                .attachment
-                .gateways
-                .iter()
-                .copied()
-                .filter(|_| !is_internal)
-                .collect(),
-            ..InterfacePlan::from_reply(sandbox.to_owned(), reply)?
-        };
-        container.adopt(&plan, netns.as_fd()).await?;
-        Ok(true)
+        for further in all.iter().filter(|it| is_further(it)) {
+            container.adopt(further, netns.as_fd()).await?;
+        }
+        all.sort_by_key(is_further);
+        Ok(container.separate(&all, makes_room).await?)
     }
 
-    async fn move_later(self: Arc<Self>, reply: AttachReply, sandbox: PathBuf) {
-        let (deadline, attachment) = (Instant::now() + TIMEOUT, &reply.attachment);
+    /// Separates the interfaces of a container as soon as Docker has set up a new one.
+    async fn separate_later(self: Arc<Self>, new: Attachment, sandbox: PathBuf) {
+        let deadline = Instant::now() + TIMEOUT;
+        let attempt = async || {
+            let all = self.interfaces_of(&new.container).await?;
+            // The start of the container may have failed.
+            Outcome::Ok(
+                all.iter().all(|it| it.ifname != new.ifname)
+                    || self.separate(all, &sandbox, false).await?,
+            )
+        };
         let why = loop {
-            match self.try_to_move(&reply, &sandbox).await {
+            match attempt().await {
                 Ok(true) => return,
-                Ok(false) if Instant::now() < deadline => sleep(PAUSE).await,
-                Ok(false) => break format!("{} does not exist", sandbox.display()),
+                _ if Instant::now() < deadline => sleep(PAUSE).await,
+                Ok(false) => break "Docker has not set it up".to_owned(),
                 Err(error) => break error.to_string(),
             }
         };
-        // The start of the container may have failed.
-        let key = AttachmentQuery::of(&attachment.container, &attachment.ifname);
-        if self.daemon.attachments(&key).await.is_ok_and(|found| !found.is_empty()) {
-            let cause =
-                format!("{} lacks the interface for a network: {why}", attachment.full_name());
-            let problem =
-                Code::PodDisconnected.with(Diagnosis::new(cause).advise("restart the container"));
-            self.backlog.report(&attachment.ifname, Some(problem));
-        }
+        let cause = format!("{} lacks the interface for a network: {why}", new.full_name());
+        let problem =
+            Code::PodDisconnected.with(Diagnosis::new(cause).advise("restart the container"));
+        self.backlog.report(&new.ifname, Some(problem));
     }
 }

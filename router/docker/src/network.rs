@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use serde::Deserialize;
@@ -10,7 +11,7 @@ use weft_api::attach::Attachment;
 use weft_api::container::{ISOLATE, Membership};
 use weft_layout::mac_for;
 
-use crate::join::{endpoint_of, short_id};
+use crate::join::{endpoint_of, is_further, short_id};
 use crate::{DRIVER, Driver, Outcome, or_default, refuse};
 
 /// The beginning of the options that Docker sets itself.
@@ -125,13 +126,23 @@ impl Driver {
         Ok(self.attachments().await?.into_iter().find(|it| endpoint_of(it) == id))
     }
 
-    pub(crate) async fn delete_endpoint(&self, call: EndpointCall) -> Outcome {
+    pub(crate) async fn delete_endpoint(self: &Arc<Self>, call: EndpointCall) -> Outcome {
         let (id, all) = (short_id(&call.endpoint), self.attachments().await?);
         if all.iter().filter_map(endpoint_of).all(|it| it == id) {
             self.follower.stop();
         }
-        for gone in all.into_iter().filter(|it| endpoint_of(it) == Some(id)) {
+        let (gone, kept): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|it| endpoint_of(it) == Some(id));
+        for gone in gone {
+            // After `live-restore`, Docker takes all further interfaces down with one of them.
+            let sibling = kept
+                .iter()
+                .find(|it| it.container == gone.container && is_further(it))
+                .filter(|_| is_further(&gone));
             self.detach(gone).await?;
+            if let Some(sibling) = sibling {
+                self.backlog.spawn(self.clone().refresh(sibling.container.clone()));
+            }
         }
         Ok(json!({}))
     }

@@ -1,25 +1,34 @@
-//! Further interfaces of a Docker container.
+//! A Docker container with several interfaces in the mesh.
 //!
-//! Docker refuses an interface whose address is covered by a route in the container's main table. So Weft moves these interfaces
-//! itself, and gives them only routes in tables of their own.
+//! Docker refuses an interface whose address is covered by a route in the container's main table. So each interface gets its routes in
+//! a table of its own, with these rules:
+//!
+//! | priority | packets | table |
+//! |---|---|---|
+//! | 32699 | all | the main one, for routes that are longer than the mesh's range |
+//! | 32700 | from an interface's address | its own |
+//! | 32701 | to the mesh | that of the oldest interface. Docker finds its default route again only while this stays the same |
+//! | 32800 | without any other route | that of the oldest interface with a gateway |
 
+use std::net::IpAddr;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 use futures_util::TryStreamExt;
 use ipnet::IpNet;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags};
 use netlink_packet_route::link::{AfSpecInet, AfSpecUnspec, InetDevConf, LinkAttribute};
-use netlink_packet_route::rule::RuleAttribute;
+use netlink_packet_route::rule::RuleAttribute::{Destination, Priority, SuppressPrefixLen, Table};
 use nix::errno::Errno;
 use rtnetlink::LinkUnspec;
 use rtnetlink::sys::TokioSocket;
-use weft_layout::Mac;
+use weft_api::attach::Attachment;
+use weft_api::container::Isolation;
 
-use super::messages::{ignoring, mac_of};
+use super::messages::{ignoring, is_up, mac_of};
 use super::netlink::{Netlink, refused};
 use super::plan::MAIN_TABLE;
-use super::routing::{OWN_RULE, add_rule, own_table, route_by_source};
-use super::{InterfacePlan, WireError, default_destination};
+use super::routing::{OWN_RULE, add_rule, own_table, route, route_by_source};
+use super::{PodRoute, WireError, default_destination};
 
 /// The priority of a rule that follows those for the kernel's own tables.
 const AFTER_MAIN: u32 = 32_800;
@@ -34,70 +43,104 @@ impl Container {
         Self(Netlink::with(socket))
     }
 
-    /// Moves the Pod's end of [`super::attach_port`] into the namespace, and configures it. This can be repeated.
+    /// Moves the Pod's end of [`super::attach_port`] into the namespace, and gives it its addresses. This can be repeated, and does
+    /// nothing if the interface does not exist.
     ///
     /// # Errors
-    /// Any [`WireError`].
+    /// [`WireError::Kernel`].
     pub async fn adopt(
         &self,
-        plan: &InterfacePlan,
+        interface: &Attachment,
         netns: BorrowedFd<'_>,
     ) -> Result<(), WireError> {
-        let (host, pod, name) = (Netlink::open()?, &self.0, &plan.ifname);
+        let (host, pod, name) = (Netlink::open()?, &self.0, &interface.ifname);
         if let Some(link) = host.link(name).await? {
             let moved =
                 LinkUnspec::new_with_index(link.header.index).setns_by_fd(netns.as_raw_fd());
-            let moved = host.handle.link().change(moved.build()).execute().await;
-            moved.map_err(refused(format!("move interface \"{name}\" into the container")))?;
+            // Another call may just have moved it.
+            ignoring(&[Errno::ENODEV], host.handle.link().change(moved.build()).execute().await)
+                .map_err(refused(format!("move interface \"{name}\" into the container")))?;
         }
-        let missing = || WireError::Missing(format!("interface \"{name}\" does not exist"));
-        let index = pod.link(name).await?.ok_or_else(missing)?.header.index;
-        for ip in &plan.ips {
+        let Some(index) = pod.link(name).await?.map(|link| link.header.index) else {
+            return Ok(());
+        };
+        for ip in &interface.ips {
             let mut request = pod.handle.address().add(index, ip.addr(), ip.prefix_len());
             let flags = AddressFlags::Noprefixroute | AddressFlags::Nodad;
             request.message_mut().attributes.push(AddressAttribute::Flags(flags));
             ignoring(&[Errno::EEXIST], request.execute().await)
                 .map_err(refused(format!("add address {ip} to interface \"{name}\"")))?;
         }
-        pod.set_up(name, index).await?;
-        for ip in &plan.ips {
-            let gateway = plan.default_via.iter().find(|via| via.is_ipv4() == ip.addr().is_ipv4());
-            route_by_source(plan, pod, index, *ip, gateway.copied()).await?;
-            self.route_as_last_resort(ip.trunc(), index).await?;
-        }
-        Ok(())
+        pod.set_up(name, index).await
     }
 
-    /// Lets an interface carry the packets for which the main table has no route, as after the first interface is gone. Its default
-    /// route does not count for the mesh's range.
-    async fn route_as_last_resort(&self, range: IpNet, index: u32) -> Result<(), WireError> {
-        use RuleAttribute::{Priority, SuppressPrefixLen, Table};
-        let main = vec![Priority(OWN_RULE + 1), Table(MAIN_TABLE), SuppressPrefixLen(0)];
-        let own = |priority| vec![Priority(priority), Table(own_table(index))];
-        let all = default_destination(range.addr());
-        for (to, attributes) in [(range, main), (range, own(OWN_RULE + 2)), (all, own(AFTER_MAIN))]
-        {
-            add_rule(&self.0, RuleAttribute::Destination, to, attributes).await?;
-        }
-        Ok(())
-    }
-
-    /// Lets the interfaces with these MAC addresses answer ARP only for their own addresses. Their ports would drop other replies.
+    /// Gives some interfaces their tables and rules, in their order. With `makes_room`, the main table then loses its routes to the
+    /// mesh. Returns false if an interface is not up yet. This can be repeated.
     ///
     /// # Errors
     /// [`WireError::Kernel`].
-    pub async fn separate_arp(&self, macs: &[Mac]) -> Result<(), WireError> {
-        let (handle, step) = (&self.0.handle, "set arp_ignore in the container");
-        let links: Vec<_> =
-            handle.link().get().execute().try_collect().await.map_err(refused(step))?;
-        for link in links.iter().filter(|it| mac_of(it).is_some_and(|mac| macs.contains(&mac))) {
-            let mut settings = InetDevConf::default();
-            settings.arp_ignore = 1;
-            let settings = AfSpecUnspec::Inet(vec![AfSpecInet::DevConfRequest(settings)]);
-            let message = LinkUnspec::new_with_index(link.header.index)
-                .append_extra_attribute(LinkAttribute::AfSpecUnspec(vec![settings]));
-            handle.link().change(message.build()).execute().await.map_err(refused(step))?;
+    pub async fn separate(
+        &self,
+        interfaces: &[Attachment],
+        makes_room: bool,
+    ) -> Result<bool, WireError> {
+        let links = self.0.handle.link().get().execute().try_collect::<Vec<_>>();
+        let links = links.await.map_err(refused("read the container's interfaces"))?;
+        for interface in interfaces {
+            let mac = interface.mac.parse()?;
+            let Some(link) = links.iter().find(|it| is_up(it) && mac_of(it) == Some(mac)) else {
+                return Ok(false);
+            };
+            let index = link.header.index;
+            self.answer_own_arp(index).await?;
+            let is_internal =
+                interface.memberships().any(|it| it.isolation == Some(Isolation::Internal));
+            for ip in &interface.ips {
+                let mut gateways = interface.gateways.iter().copied().filter(|_| !is_internal);
+                self.add_table(index, *ip, gateways.find(|it| it.is_ipv4() == ip.addr().is_ipv4()))
+                    .await?;
+                if makes_room {
+                    let mut range =
+                        route(&PodRoute { dst: ip.trunc(), ..PodRoute::default() }, index)?;
+                    range.header.protocol = netlink_packet_route::route::RouteProtocol::Kernel;
+                    ignoring(&[Errno::ESRCH], self.0.handle.route().del(range).execute().await)
+                        .map_err(refused(format!(
+                            "move the container's route to {}",
+                            ip.trunc()
+                        )))?;
+                }
+            }
         }
-        Ok(())
+        Ok(true)
+    }
+
+    async fn add_table(
+        &self,
+        index: u32,
+        ip: IpNet,
+        gateway: Option<IpAddr>,
+    ) -> Result<(), WireError> {
+        let own = |priority| vec![Priority(priority), Table(own_table(index))];
+        let longer = vec![
+            Priority(OWN_RULE - 1),
+            Table(MAIN_TABLE),
+            SuppressPrefixLen(ip.prefix_len().into()),
+        ];
+        let all = default_destination(ip.addr());
+        add_rule(&self.0, Destination, all, longer).await?;
+        route_by_source(&[], &self.0, index, ip, gateway).await?;
+        add_rule(&self.0, Destination, ip.trunc(), own(OWN_RULE + 1)).await?;
+        add_rule(&self.0, Destination, all, own(AFTER_MAIN)).await
+    }
+
+    /// Lets an interface answer ARP only for its own addresses. Its port would drop other replies.
+    async fn answer_own_arp(&self, index: u32) -> Result<(), WireError> {
+        let mut settings = InetDevConf::default();
+        settings.arp_ignore = 1;
+        let settings = AfSpecUnspec::Inet(vec![AfSpecInet::DevConfRequest(settings)]);
+        let message = LinkUnspec::new_with_index(index)
+            .append_extra_attribute(LinkAttribute::AfSpecUnspec(vec![settings]));
+        let changed = self.0.handle.link().change(message.build()).execute().await;
+        changed.map_err(refused("set arp_ignore in the container"))
     }
 }

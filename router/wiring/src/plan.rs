@@ -36,7 +36,7 @@ impl PodRoute {
     }
 
     /// Returns the default route through a gateway.
-    pub(super) fn default_via(via: IpAddr) -> Self {
+    pub fn default_via(via: IpAddr) -> Self {
         Self { dst: default_destination(via), via: Some(via), ..Self::default() }
     }
 

@@ -49,7 +49,7 @@ pub(super) async fn complete(
             add(pod, index, PodRoute::default_via(via).with_priority(priority)).await?;
         }
         if is_second {
-            match route_by_source(plan, pod, index, *ip, gateway.or(router)).await {
+            match route_by_source(&plan.routes, pod, index, *ip, gateway.or(router)).await {
                 // Without routing rules in the kernel, the Pod still answers on its first interface.
                 Err(WireError::Kernel { source, .. }) if is_unsupported(&source) => {}
                 outcome => outcome?,
@@ -68,7 +68,7 @@ fn is_unsupported(error: &std::io::Error) -> bool {
 ///
 /// The routes disappear with the interface, and the rule then has no effect.
 pub(super) async fn route_by_source(
-    plan: &InterfacePlan,
+    planned: &[PodRoute],
     pod: &Netlink,
     index: u32,
     ip: IpNet,
@@ -81,7 +81,7 @@ pub(super) async fn route_by_source(
         it.dst.addr().is_ipv4() == ip.addr().is_ipv4() && it.settings.table.is_none()
     };
     let mut routes = vec![PodRoute { dst: ip.trunc(), ..PodRoute::default() }];
-    routes.extend(plan.routes.iter().filter(is_relevant).cloned());
+    routes.extend(planned.iter().filter(is_relevant).cloned());
     routes.extend(gateway.map(PodRoute::default_via));
     for mut wanted in routes {
         wanted.settings.table = Some(table);
