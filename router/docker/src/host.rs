@@ -30,7 +30,10 @@ pub trait Host: Send + Sync {
     /// Returns whether the policies let a client reach a Pod through a published port.
     fn admits(&self, client: IpAddr, pod: SocketAddr, protocol: PortProtocol) -> bool;
 
-    /// Returns a channel that is notified when [`Self::admits`] may have another result.
+    /// Returns whether the bridge has a port of this name for a Pod.
+    fn has_port(&self, name: &str) -> bool;
+
+    /// Returns a channel that is notified when [`Self::admits`] or [`Self::has_port`] may have another result.
     fn policy_changes(&self) -> watch::Receiver<()>;
 }
 

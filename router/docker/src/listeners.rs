@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use weft_api::attach::Attachment;
 use weft_api::diagnosis::Diagnosis;
 use weft_api::publish::{PortProtocol, PublishedPort};
+use weft_layout::host_ifname;
 
 use crate::Host;
 use crate::relay::Relay;
@@ -48,6 +49,10 @@ impl Listeners {
     pub(crate) async fn open(&mut self, pod: &Attachment) -> Option<Diagnosis> {
         self.close(&pod.ifname).await;
         let address = pod.ips.first()?.addr();
+        self.tasks.retain(|_, tasks| {
+            while tasks.try_join_next().is_some() {}
+            !tasks.is_empty()
+        });
         let room = MAX_SOCKETS.saturating_sub(self.tasks.values().map(JoinSet::len).sum());
         let (mut tasks, mut failure) = (JoinSet::new(), None);
         for port in pod.published.iter().filter(|it| it.protocol != PortProtocol::Sctp) {
@@ -61,7 +66,13 @@ impl Listeners {
                 Ok((socket, runtime)) => {
                     let (host, flows) = (self.host.clone(), self.flows.clone());
                     let target = SocketAddr::new(address, port.port);
-                    let relay = Relay { host, flows, target, protocol: port.protocol };
+                    let relay = Relay {
+                        host,
+                        flows,
+                        port: host_ifname(&pod.container, &pod.ifname),
+                        target,
+                        protocol: port.protocol,
+                    };
                     tasks.spawn_on(relay.serve(socket), &runtime);
                 }
                 Err(error) => failure = failure.or(Some((port, error))),
@@ -86,6 +97,18 @@ impl Listeners {
         let run = move || runtime.block_on(std::future::pending::<()>());
         std::thread::Builder::new().name("weft-ports".into()).spawn(run)?;
         Ok(self.runtime.insert(handle).clone())
+    }
+}
+
+/// Fails if a program on the host uses a port, with either address family.
+pub(crate) fn check_free(port: &PublishedPort) -> Result<(), String> {
+    weft_wiring::check_free(port)?;
+    match (port.protocol != PortProtocol::Sctp).then(|| bind(port)) {
+        Some(Err(error)) if error.kind() == ErrorKind::AddrInUse => Err(format!(
+            "a program on this host uses port {} with IPv6: stop it, or publish another port",
+            port.host_side()
+        )),
+        _ => Ok(()),
     }
 }
 

@@ -10,10 +10,9 @@ use tokio::time::{Instant, sleep};
 use weft_api::attach::{Attachment, ChangeRequest};
 use weft_api::problem::Code;
 use weft_api::publish::{PortProtocol, PublishedPort};
-use weft_wiring::check_free;
 
 use crate::join::{endpoint_of, short_id};
-use crate::listeners::Listeners;
+use crate::listeners::{Listeners, check_free};
 use crate::network::EndpointCall;
 use crate::{Driver, DriverError, Outcome, refuse};
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice, IoSliceMut};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,16 +41,32 @@ pub(crate) struct Relay {
     pub(crate) host: Arc<dyn Host>,
     /// The connections and flows that all relays may still open.
     pub(crate) flows: Arc<Semaphore>,
+    /// The container's port on the bridge. Without it, another container may have the address.
+    pub(crate) port: String,
     pub(crate) target: SocketAddr,
     pub(crate) protocol: PortProtocol,
 }
 
 impl Relay {
-    /// Serves a socket until the future is dropped.
+    /// Serves a socket until the future is dropped, or the container has lost its interface.
     pub(crate) async fn serve(self, socket: Socket) {
-        let served = match self.protocol {
-            PortProtocol::Tcp => self.serve_tcp(socket).await,
-            _ => self.serve_udp(socket).await,
+        let mut changes = self.host.policy_changes();
+        let gone = async {
+            for has_port in [false, true] {
+                while self.host.has_port(&self.port) == has_port && changes.changed().await.is_ok()
+                {
+                }
+            }
+        };
+        let serve = async {
+            match self.protocol {
+                PortProtocol::Tcp => self.serve_tcp(socket).await,
+                _ => self.serve_udp(socket).await,
+            }
+        };
+        let served = tokio::select! {
+            served = serve => served,
+            () = gone => Ok(()),
         };
         if let Err(error) = served {
             tracing::warn!(%error, target = %self.target, "cannot serve a published port");
@@ -58,7 +74,8 @@ impl Relay {
     }
 
     fn admits(&self, client: SocketAddr) -> bool {
-        self.host.admits(client.ip().to_canonical(), self.target, self.protocol)
+        self.host.has_port(&self.port)
+            && self.host.admits(client.ip().to_canonical(), self.target, self.protocol)
     }
 
     /// Returns the permit for a new flow, if there is room for it and the policies allow it.
@@ -83,6 +100,7 @@ impl Relay {
         let (listener, mut tasks) = (TcpListener::from_std(socket.into())?, JoinSet::new());
         loop {
             let (mut outside, client) = weft_server_limits::accept(|| listener.accept()).await;
+            let client = outside.local_addr().map_or(client, |own| source_of(client, own.ip()));
             let Some(permit) = self.admit(client, &mut tasks) else { continue };
             let relay = self.clone();
             tasks.spawn(async move {
@@ -114,14 +132,15 @@ impl Relay {
                 continue;
             };
             if flows.get(&client).is_none_or(mpsc::Sender::is_closed) {
-                let Some(permit) = self.admit(client.into(), &mut tasks) else { continue };
+                let source = source_of(client.into(), own.ipi6_addr.s6_addr.into());
+                let Some(permit) = self.admit(source, &mut tasks) else { continue };
                 let ((queue, queued), relay, socket) =
                     (mpsc::channel(QUEUE), self.clone(), socket.clone());
                 flows.retain(|_, queue| !queue.is_closed());
                 flows.insert(client, queue);
                 tasks.spawn(async move {
                     let reply = |datagram: &[u8]| send(&socket, datagram, client, &own);
-                    relay.while_admitted(client.into(), relay.pass_datagrams(queued, reply)).await;
+                    relay.while_admitted(source, relay.pass_datagrams(queued, reply)).await;
                     drop(permit);
                 });
             }
@@ -158,6 +177,11 @@ impl Relay {
             }
         }
     }
+}
+
+/// Returns the source that the policies judge. A client with the host's own address is the host.
+fn source_of(client: SocketAddr, own: IpAddr) -> SocketAddr {
+    if client.ip() == own { (Ipv6Addr::LOCALHOST, client.port()).into() } else { client }
 }
 
 /// Returns a datagram with its sender, and the host's address to which it was sent.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use futures_util::future::BoxFuture;
+use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use weft_api::diagnosis::Diagnosis;
@@ -26,6 +27,7 @@ pub(super) struct DockerHost {
     /// `None` if the DNS server is off.
     resolvers: Option<Resolvers>,
     opener: Result<Arc<Opener>, Diagnosis>,
+    ranges: Vec<IpNet>,
     policies: ArcSwap<PolicyState>,
     changes: watch::Sender<()>,
 }
@@ -34,8 +36,15 @@ impl DockerHost {
     pub(super) fn new(
         resolvers: Option<Resolvers>,
         opener: Result<Arc<Opener>, Diagnosis>,
+        ranges: Vec<IpNet>,
     ) -> Self {
-        Self { resolvers, opener, policies: ArcSwap::default(), changes: watch::Sender::default() }
+        Self {
+            resolvers,
+            opener,
+            ranges,
+            policies: ArcSwap::default(),
+            changes: watch::Sender::default(),
+        }
     }
 
     pub(super) fn set_policies(&self, state: Arc<PolicyState>) {
@@ -45,8 +54,8 @@ impl DockerHost {
 }
 
 /// Returns the end that an address is, if one of these Pods has it.
-fn pod_at(pods: &[Arc<Pod>], address: IpAddr) -> Option<Endpoint<'_>> {
-    let pod = pods.iter().find(|pod| pod.all_addresses().any(|it| it == address))?;
+fn pod_at<'a>(mut pods: impl Iterator<Item = &'a Pod>, address: IpAddr) -> Option<Endpoint<'a>> {
+    let pod = pods.find(|pod| pod.all_addresses().any(|it| it == address))?;
     Some(Endpoint::PodAt(pod, address))
 }
 
@@ -87,15 +96,24 @@ impl weft_docker::Host for DockerHost {
     fn admits(&self, client: IpAddr, pod: SocketAddr, protocol: PortProtocol) -> bool {
         let state = self.policies.load();
         let cluster = &state.cluster;
-        let Some(destination) = pod_at(&cluster.pods, pod.ip()) else { return false };
-        let source = match pod_at(&cluster.pods, client) {
-            _ if client.is_loopback() => Endpoint::OwnNode,
-            local => local.unwrap_or(Endpoint::Address(client)),
+        let Some(destination) = pod_at(cluster.pods.iter().map(Arc::as_ref), pod.ip()) else {
+            return false;
         };
+        // A flood from outside must not cause a search among all Pods.
+        let may_be_pod = self.ranges.iter().any(|range| range.contains(&client))
+            || matches!(client, IpAddr::V6(address) if address.is_unicast_link_local());
+        let other =
+            if client.is_loopback() { Endpoint::OwnNode } else { Endpoint::Address(client) };
+        let source =
+            may_be_pod.then(|| pod_at(cluster.all_pods(), client)).flatten().unwrap_or(other);
         let protocol = if protocol == PortProtocol::Tcp { Protocol::Tcp } else { Protocol::Udp };
         let traffic = Traffic::Port(protocol, pod.port());
         let connection = Connection::new(source, destination, Family::of(client), traffic);
         cluster.evaluate(&Connection { state: FlowState::Translated, ..connection }).is_allowed()
+    }
+
+    fn has_port(&self, name: &str) -> bool {
+        self.policies.load().ports.contains_key(name)
     }
 
     fn policy_changes(&self) -> watch::Receiver<()> {

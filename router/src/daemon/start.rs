@@ -189,7 +189,11 @@ async fn start_parts(
 
     socket.serve(commands.clone());
     let docker_backlog = weft_docker::Backlog::default();
-    let docker_host = Arc::new(DockerHost::new(dns.as_ref().map(Dns::resolvers), opener));
+    let docker_host = Arc::new(DockerHost::new(
+        dns.as_ref().map(Dns::resolvers),
+        opener,
+        config.ipalloc_range.clone(),
+    ));
     // The node works without the socket of Docker's drivers.
     let docker = (!config.kubernetes)
         .then(|| socket.serve_docker(docker_backlog.clone(), docker_host.clone()))
