@@ -174,7 +174,7 @@ codes! {
     NotEnforced = "not-enforced",
     /// A Pod has a namespace, label or port that no policy can name, or a name that DNS cannot have.
     InvalidPod = "invalid-pod",
-    /// A network of containers is isolated on one host, and open on another.
+    /// A network of containers has another isolation on another host.
     NetworksDiffer = "networks-differ",
     /// Several networks of containers are one, although nobody has said so.
     OpenNetworks = "open-networks",

@@ -28,6 +28,17 @@ pub enum Isolation {
     Internal,
 }
 
+impl Isolation {
+    /// Returns its name in messages and records.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Open => "open",
+            Self::Isolated => "isolated",
+            Self::Internal => "internal",
+        }
+    }
+}
+
 /// A Pod's place in a network.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Membership {

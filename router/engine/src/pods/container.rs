@@ -27,6 +27,9 @@ const BOOKKEEPING: [&str; 5] = [
 /// The length of the beginning of an ID that runtimes add as an alias.
 const SHORT_ID: usize = 12;
 
+/// The number of labels for which aliases leave room in a Pod's record.
+const SPARE_LABELS: usize = 16;
+
 /// Returns whether a label is left out of every Pod.
 pub(crate) fn is_bookkeeping(key: &str) -> bool {
     ![PROJECT_LABEL, SERVICE_LABEL].contains(&key)
@@ -104,7 +107,12 @@ pub(super) fn apply_state(pod: &mut Attachment, state: &ContainerState) {
         pod
     };
     let counts: Vec<_> = (1..=state.aliases.len()).collect();
-    *pod = with(counts.partition_point(|count| check_attachment(&with(*count)).is_ok()));
+    // Further networks and a failing health check take labels of the record too.
+    let leaves_room = |mut pod: Attachment| {
+        pod.labels.extend((0..SPARE_LABELS).map(|it| (format!("{it:063}"), String::new())));
+        check_attachment(&pod).is_ok()
+    };
+    *pod = with(counts.partition_point(|count| leaves_room(with(*count))));
 }
 
 /// Returns the labels that give a container these names within its namespace. Names that DNS cannot have are left out.

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use weft_api::attach::{AttachRequest, Attachment};
-use weft_api::container::{ALL_LABELS, Isolation, Membership, PROJECT_LABEL, Runtime};
+use weft_api::container::{self, ALL_LABELS, Membership, PROJECT_LABEL, Runtime};
 use weft_api::diagnosis::{Diagnosis, few};
 use weft_api::error::ErrorBody;
 use weft_api::problem::{Code, Problem};
 use weft_gossip::Node;
-use weft_policy::{Cluster, NetworkPolicy, Peer, Pod};
+use weft_policy::{Cluster, Isolation, NetworkPolicy, Peer, Pod};
 
 use super::{Policy, names};
 use crate::errors::conflict;
@@ -17,18 +17,32 @@ use crate::pods::is_bookkeeping;
 /// The maximum number of warnings of one kind.
 const MAX_WARNINGS: usize = 8;
 
-const ALIKE: &str =
-    "create the network with `-o isolate=true` on all hosts, and start its containers again";
+const ALIKE: &str = "create the network with `-o isolate=true` on all hosts, with `--internal` on all or none, and start its containers again";
 
-/// Returns the networks in which a Pod has its addresses, each with whether it is open.
-fn own_networks(pod: &Pod) -> impl Iterator<Item = (&str, bool)> {
+/// Returns the networks in which a Pod has its addresses, each with its isolation.
+fn own_networks(pod: &Pod) -> impl Iterator<Item = (&str, Isolation)> {
     let own = pod.networks.iter().filter(|it| it.is_own && !it.network.is_empty());
-    own.map(|it| (it.network.as_str(), it.isolation == weft_policy::Isolation::Open))
+    own.map(|it| (it.network.as_str(), it.isolation))
 }
 
-/// Returns a Pod that has a network as an open one, or as an isolated one.
-fn member<'a>(cluster: &'a Cluster, network: &str, is_open: bool) -> Option<&'a Pod> {
-    cluster.all_pods().find(|pod| own_networks(pod).any(|it| it == (network, is_open)))
+/// Describes the difference, if a Pod has a network with an isolation for which `differs` is true.
+fn difference(
+    cluster: &Cluster,
+    node: &Node,
+    (network, here): (&str, Isolation),
+    differs: fn(&Isolation, &Isolation) -> bool,
+) -> Option<Diagnosis> {
+    let (other, there) = cluster.all_pods().find_map(|pod| {
+        Some((
+            pod,
+            own_networks(pod).find(|(name, there)| *name == network && differs(&here, there))?.1,
+        ))
+    })?;
+    let (here, there, other) = (here.as_str(), there.as_str(), describe(other, node));
+    Some(
+        Diagnosis::new(format!("the network {network} is {here} here, but {there} for {other}"))
+            .advise(ALIKE),
+    )
 }
 
 /// Returns a Pod's name with its node.
@@ -38,7 +52,7 @@ fn describe(pod: &Pod, node: &Node) -> String {
 }
 
 impl Policy {
-    /// Refuses a Pod that other nodes would not accept in its networks, or that would be open on a network which is isolated.
+    /// Refuses a Pod that other nodes would not accept in its networks, or whose network is stricter on another node.
     pub(crate) fn check_networks<'a>(
         &self,
         request: &AttachRequest,
@@ -61,17 +75,12 @@ impl Policy {
         }
         for network in &request.networks {
             let (name, rights) = (&network.name, node.rights_of(node.name()));
-            let refusal = if network.is_open() {
-                member(&self.ordered.cluster, name, false).map(|other| {
-                    let other = describe(other, node);
-                    Diagnosis::new(format!(
-                        "the network {name} is open here, but isolated for {other}"
-                    ))
-                    .advise(ALIKE)
-                })
-            } else {
-                rights.and_then(|rights| names::refusal(rights, name))
-            };
+            let forbidden = rights
+                .filter(|_| !network.is_open())
+                .and_then(|rights| names::refusal(rights, name));
+            let own = (name.as_str(), isolation_of(network.isolation));
+            let refusal =
+                forbidden.or_else(|| difference(&self.ordered.cluster, node, own, Isolation::lt));
             refusal.map_or(Ok(()), |why| Err(conflict(why.to_string())))?;
         }
         Ok(())
@@ -92,17 +101,10 @@ impl Policy {
     }
 }
 
-/// Returns a warning for each network of this node's Pods that another Pod has with the opposite isolation.
+/// Returns a warning for each network of this node's Pods that another Pod has with another isolation.
 fn differences(cluster: &Cluster, node: &Node) -> Vec<Diagnosis> {
     let own: BTreeSet<_> = cluster.pods.iter().flat_map(|pod| own_networks(pod)).collect();
-    let differing = own.into_iter().filter_map(|(network, is_open)| {
-        let other = describe(member(cluster, network, !is_open)?, node);
-        let [here, there] = if is_open { ["open", "isolated"] } else { ["isolated", "open"] };
-        let cause = format!(
-            "the network {network} is {here} here, but {there} for {other}, so their containers do not reach each other"
-        );
-        Some(Diagnosis::new(cause).advise(ALIKE))
-    });
+    let differing = own.into_iter().filter_map(|it| difference(cluster, node, it, Isolation::ne));
     let confined = cluster.pods.iter().filter(|pod| pod.is_confined());
     let projects: BTreeSet<_> = confined.filter_map(|pod| pod.labels.get(PROJECT_LABEL)).collect();
     let is_left_out = |pod: &&Pod| {
@@ -124,7 +126,8 @@ fn differences(cluster: &Cluster, node: &Node) -> Vec<Diagnosis> {
 fn unseparated(cluster: &Cluster, own: &[&Attachment]) -> Option<Diagnosis> {
     own.iter().flat_map(|pod| pod.memberships()).find(|it| it.isolation.is_none())?;
     let networks = cluster.all_pods().flat_map(own_networks);
-    let open: BTreeSet<_> = networks.filter(|(_, is_open)| *is_open).map(|(it, _)| it).collect();
+    let open: BTreeSet<_> =
+        networks.filter(|(_, it)| *it == Isolation::Open).map(|(it, _)| it).collect();
     let cause = format!(
         "the networks {} are not isolated, so all their containers reach each other",
         few(&open)
@@ -183,10 +186,10 @@ fn keys<'a>(policy: &'a NetworkPolicy, namespace: &str) -> impl Iterator<Item = 
 }
 
 /// Converts the isolation of an attachment's network.
-pub(super) fn isolation_of(given: Option<Isolation>) -> weft_policy::Isolation {
+pub(super) fn isolation_of(given: Option<container::Isolation>) -> Isolation {
     match given {
-        None | Some(Isolation::Open) => weft_policy::Isolation::Open,
-        Some(Isolation::Isolated) => weft_policy::Isolation::Isolated,
-        Some(Isolation::Internal) => weft_policy::Isolation::Internal,
+        None | Some(container::Isolation::Open) => Isolation::Open,
+        Some(container::Isolation::Isolated) => Isolation::Isolated,
+        Some(container::Isolation::Internal) => Isolation::Internal,
     }
 }

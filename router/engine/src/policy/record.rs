@@ -18,13 +18,8 @@ const OTHER: &str = " other";
 pub(super) fn labels_of(pod: &Pod) -> Labels {
     let mut labels = pod.labels.clone();
     for Membership { network, isolation, is_own } in &pod.networks {
-        let word = match isolation {
-            Isolation::Open => OPEN,
-            Isolation::Isolated => "isolated",
-            Isolation::Internal => "internal",
-        };
         let end = if *is_own { "" } else { OTHER };
-        labels.insert(format!("{NETWORK}{network}"), format!("{word}{end}"));
+        labels.insert(format!("{NETWORK}{network}"), format!("{}{end}", isolation.as_str()));
     }
     labels.extend(pod.aliases.iter().map(|alias| (format!("{ALIAS}{alias}"), String::new())));
     labels.extend(pod.is_unhealthy.then(|| (UNHEALTHY.to_owned(), String::new())));
