@@ -17,8 +17,8 @@ use weft_api::attach::{AttachRequest, AttachmentQuery, Outbound};
 use weft_api::container::{ISOLATE, Membership, Runtime};
 use weft_api::publish::PublishedPort;
 use weft_client::{ATTACH_TIMEOUT, Client, RESTART_TIMEOUT, with_retry};
-use weft_layout::mac_for;
-use weft_wiring::{InterfacePlan, NamespacePair, fault};
+use weft_layout::{RESOLVER, mac_for};
+use weft_wiring::{InterfacePlan, NamespacePair, PodRoute, fault};
 
 use crate::cni::result::gateway_for;
 use crate::podman::{Podman, callers};
@@ -186,6 +186,11 @@ impl Call {
         AttachmentQuery { container: Some(self.container_id.clone()), ifname, network: None }
     }
 
+    /// Returns the number of the interface, unless it is the container's first one.
+    fn further_number(&self) -> Option<u32> {
+        self.network_options.interface_name.strip_prefix("eth")?.parse().ok().filter(|it| *it > 0)
+    }
+
     fn request(&self) -> Outcome<AttachRequest> {
         let interface = &self.network_options;
         // `podman network reload` asks for the former addresses.
@@ -246,10 +251,22 @@ async fn setup(call: &Call, netns: &Path) -> Outcome<Value> {
         request.check_isolated(&reply.attachment)?;
         fault::point("reserved");
         let gateways = reply.attachment.gateways.iter().filter(|_| !call.network.internal);
-        let plan = InterfacePlan {
-            default_via: gateways.copied().collect(),
-            ..InterfacePlan::from_reply(netns.to_owned(), &reply)?
-        };
+        let mut plan = InterfacePlan::from_reply(netns.to_owned(), &reply)?;
+        match call.further_number() {
+            None => plan.default_via.extend(gateways),
+            // These routes stay when the container leaves its first network.
+            Some(number) => {
+                plan.routes.extend(gateways.copied().map(PodRoute::default_via));
+                let via = reply.attachment.gateways.iter().copied().find(IpAddr::is_ipv4);
+                let dst = IpAddr::from(RESOLVER).into();
+                plan.routes.extend(via.map(|via| PodRoute {
+                    dst,
+                    via: Some(via),
+                    ..PodRoute::default()
+                }));
+                plan.routes.iter_mut().for_each(|it| it.settings.priority = Some(number));
+            }
+        }
         namespaces.attach(&plan).await?;
         if callers() != started_by {
             // Podman will never tear the interface down, and the namespace would keep it alive.
@@ -271,7 +288,11 @@ async fn setup(call: &Call, netns: &Path) -> Outcome<Value> {
     let subnet =
         |ip: &IpNet| json!({"ipnet": ip, "gateway": gateway_for(ip, &attachment.gateways)});
     let interface = json!({"mac_address": attachment.mac, "subnets": attachment.ips.iter().map(subnet).collect::<Vec<_>>()});
-    let (servers, search) = reply.dns.map(|dns| (dns.servers, dns.search)).unwrap_or_default();
+    let (mut servers, search) = reply.dns.map(|dns| (dns.servers, dns.search)).unwrap_or_default();
+    // With a network, Podman removes its name servers from the container, also if another network has the same ones.
+    if call.further_number().is_some() && servers.iter().any(IpAddr::is_ipv4) {
+        servers = vec![RESOLVER.into()];
+    }
     Ok(
         json!({"dns_server_ips": servers, "dns_search_domains": search, "interfaces": {&attachment.ifname: interface}}),
     )

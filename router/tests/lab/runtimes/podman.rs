@@ -69,6 +69,11 @@ fn podman_behaves_as_its_users_expect() {
         machines.refused(1, &format!("{inner} --cap-add NET_ADMIN busybox sh -ec '{leave}'"), "0 packets received");
         machines.refused(1, &format!("{inner} busybox nslookup -type=a example.org."), "REFUSED");
     });
+    machines.sh(1, "podman network create -d weft outer; podman network connect outer db; podman network disconnect weft db");
+    machines.until(1, "podman exec db sh -ec 'nslookup -type=a db; ip route | grep default'");
+    machines.sh(1, "podman network connect weft db; podman network disconnect outer db");
+    machines.until(1, "podman exec db sh -ec 'nslookup -type=a db; ip route | grep default'");
+    let address = machines.address(1, "db");
     machines.sh(1, "podman pod create --name site --network weft --label app=web; podman run --rm --cap-add NET_RAW --pod site busybox ping -c 1 db; weft ping site");
     machines.sh(
         1,
