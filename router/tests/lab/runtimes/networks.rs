@@ -13,7 +13,7 @@ const SERVER: &str = "--stop-signal KILL busybox httpd -f -h /etc";
 fn isolated_networks_keep_their_promises() {
     let machines = Machines::with_runtimes("newer-docker", &[Nat::None; 2]);
     install(&machines, 2, "");
-    for part in [health, policies, disagreement, ports] {
+    for part in [health, policies, disagreement, ports, live_restore] {
         for host in [1, 2] {
             machines
                 .sh(host, &format!("for it in front back; do {CREATE} -o isolate=true $it; done"));
@@ -133,6 +133,10 @@ fn disagreement(machines: &Machines) {
             );
         }
     });
+    machines.sh(1, &format!("{CREATE} --internal vault"));
+    machines.serve(1, "vault", "--network vault");
+    machines.sh(2, &format!("{CREATE} -o isolate=true vault"));
+    machines.until(2, "{ docker run --rm --network vault busybox true 2>&1 || true; } | grep 'vault is isolated here, but internal'");
     machines.sh(1, &format!("{CREATE} -o isolate=false other"));
     machines.until(1, "docker run --rm --network other busybox ping -c 1 -W 1 stranger");
 }
@@ -167,6 +171,41 @@ fn ports(machines: &Machines) {
     machines.until(2, "! systemctl is-active idle");
     Promise::Isolation.check(|| machines.refused(2, fetch, "curl: (5"));
     machines.sh(1, "weft policy delete default/site; systemctl stop echo; docker rm -f site; docker run --rm -p 8080:80 busybox true");
+
+    machines.sh(1, "systemd-run -u taken socat TCP6-LISTEN:8081,ipv6only=1 /dev/null");
+    machines.until(1, "ss -Hltn 'sport = :8081' | grep .");
+    machines.refused(
+        1,
+        "docker run --rm --network front -p 8081:80 busybox true",
+        "uses port 8081/tcp with IPv6",
+    );
+    // Docker tells nothing if it is killed with its containers.
+    machines.serve(1, "site", "--network front -p 8080:80");
+    machines.sh(1, "systemctl stop taken; nsenter -n -t $(docker inspect -f {{.State.Pid}} site) ip link delete eth0");
+    machines.until(1, "! ss -Hltn 'sport = :8080' | grep .");
+}
+
+/// Docker takes over a container with several networks from its predecessor.
+pub(super) fn live_restore(machines: &Machines) {
+    let restart = "systemctl reset-failed docker; systemctl restart docker";
+    machines.sh(1, &format!("mkdir -p /etc/docker; [ -e /etc/docker/daemon.json ] || echo {{}} >/etc/docker/daemon.json; cp /etc/docker/daemon.json /tmp
+        jq '.[\"live-restore\"] = true' /tmp/daemon.json >/etc/docker/daemon.json; {restart}
+        for it in x y z; do {CREATE} -o isolate=true $it; done"));
+    machines.serve(1, "hub", "--network x --network y --network z");
+    for network in ["x", "y", "z"] {
+        machines.serve(1, &format!("on-{network}"), &format!("--network {network}"));
+    }
+    let reach = |names| {
+        machines
+            .until(1, &format!("for it in {names}; do docker exec hub ping -c 1 -W 1 on-$it; done"))
+    };
+    let pid = machines.sh(1, &format!("{restart}; systemctl show -P MainPID docker"));
+    reach("x y z");
+    machines.sh(1, "docker network disconnect y hub");
+    reach("x z");
+    machines.sh(1, "docker stop hub; docker rm -f hub on-x on-y on-z");
+    assert_eq!(machines.sh(1, "systemctl show -P MainPID docker"), pid);
+    machines.sh(1, &format!("docker network rm x y z; cp /tmp/daemon.json /etc/docker; {restart}"));
 }
 
 /// Docker gets an answer at once, and the containers of Weft start after the repair.

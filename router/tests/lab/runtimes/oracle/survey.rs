@@ -19,6 +19,7 @@ const FUNCTIONS: &str = r#"
     resolve() { echo "? $1"; nslookup -type=a $2.; }
     reverse() { echo "? $1"; nslookup $2; }
     fetch() { busybox wget -T 2 -qO /dev/null http://$2/passwd && echo "! $1" & }
+    visit() { busybox wget -T 2 -qO /dev/null http://$2/passwd && echo "! $1"; }
     leave() { ping -c 1 -W 2 $2 >/dev/null && echo "! $1" & }
 "#;
 
@@ -162,7 +163,7 @@ fn questions(client: &Container, all: &[Container], names: &BTreeSet<String>) ->
         let name = of.map_or(question.as_str(), Container::id);
         questions.push(format!("resolve resolve={question} {name}"));
         // This takes the C library's way, with its search list.
-        questions.extend((!name.contains('.')).then(|| format!("fetch fetch={question} {name}")));
+        questions.extend((!name.contains('.')).then(|| format!("visit fetch={question} {name}")));
     }
     for server in all.iter().filter(|it| it.name != owner.name) {
         for (network, address) in server.addresses() {
@@ -174,6 +175,6 @@ fn questions(client: &Container, all: &[Container], names: &BTreeSet<String>) ->
         }
     }
     // Those that may wait start first.
-    questions.sort_by_key(|it| it.starts_with("re"));
+    questions.sort_by_key(|it| it.starts_with("re") || it.starts_with("visit"));
     questions
 }
