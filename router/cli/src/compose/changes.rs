@@ -68,7 +68,7 @@ impl Override {
             let is_builtin = ["bridge", "host", "none"].contains(&network.name.as_str());
             self.notes.extend((!is_builtin).then(|| {
                 format!(
-                    "the network {key} is external: create it on each host with `docker network create -d weft --ipam-driver weft -o {ISOLATE}=true {}`",
+                    "the network {key} is external: on each host, create or replace it with `docker network create -d weft --ipam-driver weft -o {ISOLATE}=true {}`",
                     for_shell(&network.name)
                 )
             }));

@@ -63,6 +63,11 @@ fn read_project(args: &ComposeArgs) -> Result<Project, Failure> {
             String::from_utf8_lossy(&read.stderr).trim().lines().last().unwrap_or_default()
         )));
     }
+    if String::from_utf8_lossy(&read.stderr).contains("multiple override files") {
+        output::eprint_lines(
+            "note: Compose reads only one of this project's override files: print into a file of another name, and name all files with --file\n",
+        );
+    }
     serde_json::from_slice(&read.stdout).map_err(|error| {
         Failure::Failed(format!("cannot read the output of `docker compose config`: {error}: use Compose 2.24.4 or later"))
     })

@@ -37,7 +37,7 @@ fn addresses_outside_the_mesh_are_removed_and_named() {
 # Note: the network back loses IPv6, because the mesh has no IPv6 range
 # Note: the network fixed loses its gateway and auxiliary addresses: each host is the gateway of its containers
 # Note: the network lan keeps the driver macvlan, so Weft does not carry it
-# Note: the network proxy is external: create it on each host with `docker network create -d weft --ipam-driver weft -o isolate=true edge`
+# Note: the network proxy is external: on each host, create or replace it with `docker network create -d weft --ipam-driver weft -o isolate=true edge`
 # Note: unbound loses the fixed address 172.22.1.25, which is outside the mesh: use its name instead
 # Note: 123 no longer asks unbound for names, because `dns` needs a fixed address
 # Note: 123 still has 172.22.1.25 in `environment`: write unbound there
