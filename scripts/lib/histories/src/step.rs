@@ -86,7 +86,7 @@ pub struct Pod {
     pub publishes: bool,
     /// Whether it has further addresses.
     pub is_router: bool,
-    /// Its isolated networks, with one bit for each of [`NETWORKS`].
+    /// Its isolated networks, with one bit for each of `NETWORKS`.
     #[serde(default)]
     pub networks: u8,
 }

@@ -161,8 +161,8 @@ impl Sites<'_> {
 
 /// Gives the hosts a name server that knows no name. Without one, each such query would take seconds.
 fn deny_all_names(machines: &Machines) {
-    let socket = bind(&machines.lab.switch(), survey::OUTSIDE.parse().unwrap(), 53);
-    socket.set_nonblocking(false).unwrap();
+    let socket = bind(&machines.lab.switch(), survey::OUTSIDE.parse().expect("an address"), 53);
+    socket.set_nonblocking(false).expect("a socket");
     thread::spawn(move || {
         let mut message = [0; 512];
         while let Ok((length, client)) = socket.recv_from(&mut message) {
@@ -205,12 +205,15 @@ fn play(system: &str, has_podman: bool, scenes: &[Scene]) {
 /// Returns the scenes of the long tier: the files in `WEFT_COMPOSE_DIR`, or `WEFT_COMPOSE_COUNT` seeds from `WEFT_COMPOSE_SEED` on.
 fn new_scenes(count: u64) -> Vec<Scene> {
     if let Some(directory) = std::env::var_os("WEFT_COMPOSE_DIR") {
-        let files: BTreeSet<_> =
-            std::fs::read_dir(directory).unwrap().map(|it| it.unwrap().path()).collect();
+        let files: BTreeSet<_> = std::fs::read_dir(directory)
+            .expect("a directory")
+            .map(|it| it.expect("a file").path())
+            .collect();
         return files.iter().map(|it| Scene::read(it)).collect();
     }
     let number = |name| std::env::var(name).ok().map(|it| it.parse::<u64>().expect("a number"));
-    let first = number("WEFT_COMPOSE_SEED").unwrap_or_else(|| getrandom::u32().unwrap().into());
+    let first =
+        number("WEFT_COMPOSE_SEED").unwrap_or_else(|| getrandom::u32().expect("randomness").into());
     (first..first + number("WEFT_COMPOSE_COUNT").unwrap_or(count)).map(Scene::generate).collect()
 }
 

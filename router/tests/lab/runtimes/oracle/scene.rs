@@ -36,7 +36,8 @@ pub(super) fn partner(service: &Value) -> Option<&str> {
 
 /// Returns the names of the containers of a service.
 pub(super) fn containers(project: &Value, name: &str) -> Vec<String> {
-    let (service, project) = (&project["services"][name], project["name"].as_str().unwrap());
+    let (service, project) =
+        (&project["services"][name], project["name"].as_str().expect("a name"));
     let numbered = |number| format!("{project}-{name}-{number}");
     let replicas = (1..=service["deploy"]["replicas"].as_u64().unwrap_or(1)).map(numbered);
     service["container_name"].as_str().map_or_else(|| replicas.collect(), |it| vec![it.to_owned()])
@@ -55,7 +56,8 @@ fn place(project: &Value, first: usize) -> BTreeMap<String, usize> {
 impl Scene {
     /// Reads a project that somebody has prepared.
     pub(super) fn read(file: &Path) -> Self {
-        let project: Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
+        let project: Value =
+            serde_json::from_slice(&std::fs::read(file).expect("a file")).expect("JSON");
         let (title, places) = (file.display().to_string(), vec![place(&project, 0)]);
         Self { title, projects: vec![project], changes: Vec::new(), places }
     }
@@ -75,7 +77,7 @@ impl Scene {
         let (of, (name, service)) = dice.pick(&services);
         let container = containers(of, name).remove(0);
         let own: Vec<_> = entries(&service["networks"])
-            .map(|(key, _)| of["networks"][key]["name"].as_str().unwrap())
+            .map(|(key, _)| of["networks"][key]["name"].as_str().expect("a name"))
             .collect();
         let mut changes = Vec::new();
         if !own.contains(&SHARED) && dice.percent(60) {

@@ -36,7 +36,7 @@ pub(super) struct Container {
 
 impl Container {
     fn id(&self) -> &str {
-        &self.details["Id"].as_str().unwrap()[..12]
+        &self.details["Id"].as_str().expect("an ID")[..12]
     }
 
     fn networks(&self) -> impl Iterator<Item = (&str, &Value)> {
@@ -84,10 +84,11 @@ impl Site<'_> {
                 &format!("{runtime} ps -q | xargs -r {runtime} inspect | jq -s 'add // []'"),
             );
             let container = move |details: Value| {
-                let name = details["Name"].as_str().unwrap().trim_start_matches('/').to_owned();
+                let name =
+                    details["Name"].as_str().expect("a name").trim_start_matches('/').to_owned();
                 Container { host, name, details }
             };
-            serde_json::from_str::<Vec<Value>>(&all).unwrap().into_iter().map(container)
+            serde_json::from_str::<Vec<Value>>(&all).expect("JSON").into_iter().map(container)
         };
         let is_outside = |it: &Container| it.details["HostConfig"]["NetworkMode"] == "host";
         self.hosts.iter().flat_map(of_host).filter(|it| !is_outside(it)).collect()
