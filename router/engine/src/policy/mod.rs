@@ -21,7 +21,7 @@ mod objects;
 mod own_pods;
 pub(super) mod parse;
 mod pods;
-mod record;
+pub(crate) mod record;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;

@@ -15,7 +15,7 @@ pub(super) const OPEN: &str = "open";
 const OTHER: &str = " other";
 
 /// Returns all labels of a Pod's record.
-pub(super) fn labels_of(pod: &Pod) -> Labels {
+pub(crate) fn labels_of(pod: &Pod) -> Labels {
     let mut labels = pod.labels.clone();
     for Membership { network, isolation, is_own } in &pod.networks {
         let end = if *is_own { "" } else { OTHER };
