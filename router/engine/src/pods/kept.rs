@@ -89,13 +89,32 @@ impl KeptAddresses {
 
     /// Notes that a Pod has got its addresses.
     pub(super) fn note_start(&mut self, pod: &Attachment) {
+        if pod.is_reservation() {
+            return;
+        }
+        let is_own = |it: &KeptAddress| {
+            (&*it.namespace, Some(&it.pod)) == (pod.namespace(), pod.pod.as_ref())
+        };
+        // An interface may have got the address of another network of its container. That network then gets this one's.
+        for address in pod.ips.iter().map(IpNet::addr) {
+            let Some(taken) = self.iter().find(|it| is_own(it) && it.address == address).cloned()
+            else {
+                continue;
+            };
+            let is_left = |it: &&mut KeptAddress| {
+                is_own(it) && it.network == pod.network && it.address.is_ipv4() == address.is_ipv4()
+            };
+            self.kept
+                .iter_mut()
+                .filter(is_left)
+                .for_each(|it| it.network.clone_from(&taken.network));
+        }
         let is_replaced = |it: &KeptAddress| {
             pod.ips.iter().any(|ip| ip.addr() == it.address)
-                || (&*it.namespace, Some(&it.pod), &it.network)
-                    == (pod.namespace(), pod.pod.as_ref(), &pod.network)
+                || is_own(it) && it.network == pod.network
         };
         let before = self.kept.len();
-        self.kept.retain(|it| pod.is_reservation() || !is_replaced(it));
+        self.kept.retain(|it| !is_replaced(it));
         self.has_changed |= self.kept.len() < before;
     }
 
@@ -167,6 +186,21 @@ mod tests {
         assert_eq!(waits(pod("other", 2, &[])), None);
         assert_eq!(waits(pod("db", 1, &[])), Some(Time::START + HANDOVER));
         assert_eq!(waits(pod("db2", 1, &["app"])), Some(Time::START + HANDOVER));
+    }
+
+    #[test]
+    fn container_keeps_all_addresses_if_its_networks_swap_them() {
+        let on = |network: &str, number| Attachment {
+            network: Some(network.into()),
+            ..pod("web", number, &[])
+        };
+        let mut kept = KeptAddresses::new(Vec::new());
+        kept.note_end(&on("front", 1), true, Time::START);
+        kept.note_end(&on("back", 2), true, Time::START);
+        kept.note_start(&on("front", 2));
+        let Attachment { pod, network, ips, .. } = on("back", 1);
+        let request = AttachRequest { pod, network, ..AttachRequest::default() };
+        assert_eq!(kept.request_for(&request).preferred, [ips[0].addr()]);
     }
 
     #[test]
