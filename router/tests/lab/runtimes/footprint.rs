@@ -85,7 +85,8 @@ fn manual_lists_all_changes_and_a_purge_undoes_them() {
         docker network create -d weft --ipam-driver weft weft; docker network connect weft both
         docker run -d --network weft --label app=out -p 8080:80 --stop-signal KILL busybox sleep 1000",
     );
-    let listed = listed();
+    // The page names published ports outside its table.
+    let listed = [listed(), vec![("Ports".into(), "TCP 8080".into())]].concat();
     eventually("a host as in the manual", 2 * PATIENCE, || {
         let changes = &state(&machines) - &before;
         let unlisted = Vec::from_iter(
