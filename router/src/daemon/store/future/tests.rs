@@ -6,7 +6,7 @@ use std::fs;
 use weft_gossip::DiskWrite;
 
 use super::super::journal::{Journal, write_checkpoint};
-use super::super::{Store, frame};
+use super::super::{Store, frame, versions};
 use super::*;
 
 fn contents(dir: &Path) -> BTreeMap<String, Vec<u8>> {
@@ -53,7 +53,7 @@ fn any_file_from_the_future_names_its_writer_and_nothing_changes() {
         let (line, rest) = bytes.split_at(bytes.iter().position(|byte| *byte == b'\n').unwrap());
         let line = str::from_utf8(line)
             .unwrap()
-            .replace("file 1", "file 2")
+            .replace("file 1", &format!("file {}", versions::migrations(&name).len() + 2))
             .replace("journal 2", "journal 3");
         for (word, writer) in
             [(" 0.9.1", "Weft 0.9.1"), ("", "a newer Weft"), (" \x1b[2J", "a newer Weft")]
