@@ -90,7 +90,7 @@ def inventory(shell: Shell) -> dict[str, int]:
         "static entries of the bridge": shell("bridge fdb show br weft").count("static"),
         "elements in nftables": sum(len(part.get("elem", [])) for entry in json.loads(shell("nft -json list ruleset"))["nftables"]
                                     for part in entry.values() if "timeout" not in part),
-        "open files of the daemon, except sockets": int(shell("find /proc/$(pidof weft)/fd -type l ! -lname 'socket:*' | wc -l")),
+        "open files of the daemon, except sockets": int(shell("find /proc/$(systemctl show -P MainPID weft)/fd -type l ! -lname 'socket:*' | wc -l")),
     }
 
 
