@@ -176,7 +176,7 @@ codes! {
     InvalidPod = "invalid-pod",
     /// A network of containers has another isolation on another host.
     NetworksDiffer = "networks-differ",
-    /// Several networks of containers are one, although nobody has said so.
+    /// Containers of several networks reach each other, because these lack the option `isolate`.
     OpenNetworks = "open-networks",
     /// A published port is not reserved, or does not answer over IPv6.
     PublishedPort = "published-port",

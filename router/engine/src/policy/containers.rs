@@ -122,7 +122,7 @@ fn differences(cluster: &Cluster, node: &Node) -> Vec<Diagnosis> {
     differing.chain(left_out).take(MAX_WARNINGS).collect()
 }
 
-/// Returns a warning if a container is on a network that nobody has declared open, and that is one with others.
+/// Returns a warning if a container is on a network without the option `isolate`, while other open ones are in use.
 fn unseparated(cluster: &Cluster, own: &[&Attachment]) -> Option<Diagnosis> {
     own.iter().flat_map(|pod| pod.memberships()).find(|it| it.isolation.is_none())?;
     let networks = cluster.all_pods().flat_map(own_networks);

@@ -1,4 +1,4 @@
-//! What Docker's bridge cannot judge: health, policies on isolated networks, hosts that disagree, and a daemon that is down.
+//! Tests of networks for which Docker's bridge is no oracle: health, policies, hosts that disagree, and a daemon that is down.
 
 use weft_lab::Nat;
 

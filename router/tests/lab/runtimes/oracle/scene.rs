@@ -54,7 +54,7 @@ fn place(project: &Value, first: usize) -> BTreeMap<String, usize> {
 }
 
 impl Scene {
-    /// Reads a project that somebody has prepared.
+    /// Reads a project from a file in `WEFT_COMPOSE_DIR`.
     pub(super) fn read(file: &Path) -> Self {
         let project: Value =
             serde_json::from_slice(&std::fs::read(file).expect("a file")).expect("JSON");
