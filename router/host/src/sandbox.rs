@@ -309,6 +309,12 @@ mod tests {
             let redirection = install();
             assert_eq!([denial(client, "db", &weft), denial(RELAY, "db", &docker)], [3, 3]);
             drop(redirection);
+            // A child that another test is just starting holds a copy of the socket.
+            let is_gone = |_| {
+                let tables = crate::netfilter::transaction::nft(&["list", "tables"], "").unwrap();
+                !String::from_utf8(tables).unwrap().contains(&format!("{}\n", REDIRECTING.0))
+            };
+            assert!((0..1000).any(is_gone));
             for (name, code) in
                 [("db", 2), ("db.shop.a-rather-long-domain.internal", 2), ("db.example", 3)]
             {
