@@ -56,6 +56,8 @@ const ICMP_TYPE: [u16; 2] = [5, 8];
 
 /// The maximum number of addresses that are queried one by one. A complete listing costs as much as about fifteen queries.
 const MAX_FILTERED: usize = 12;
+/// Each query walks through all buckets of the table. If less than this part of it is used, in percent, one listing is faster.
+const SPARSE: usize = 10;
 
 /// The seconds for which the packets of a UDP flow are dropped, if it may go on with another translation.
 const DRAINING_TIME: u32 = 2;
@@ -88,7 +90,11 @@ impl Usage {
     }
 
     pub(crate) fn is_nearly_full(self) -> bool {
-        self.count.saturating_mul(100) >= self.max.saturating_mul(NEARLY_FULL)
+        self.reaches(NEARLY_FULL)
+    }
+
+    fn reaches(self, percent: usize) -> bool {
+        self.count.saturating_mul(100) >= self.max.saturating_mul(percent)
     }
 }
 
@@ -233,9 +239,13 @@ impl Conntrack {
         at: Option<&BTreeSet<IpAddr>>,
         judge: impl Fn(&Flow) -> Option<Ending>,
     ) -> io::Result<usize> {
+        let is_sparse = Usage::read().is_some_and(|usage| !usage.reaches(SPARSE));
+        let is_selected = |flow: &Flow| {
+            at.is_none_or(|at| at.contains(&flow.source) || at.contains(&flow.destination))
+        };
         let requests: Vec<_> = match at {
             // Replies come from the destination. Kernels without filters list all flows.
-            Some(addresses) if self.can_filter(addresses) => addresses
+            Some(addresses) if !is_sparse && self.can_filter(addresses) => addresses
                 .iter()
                 .flat_map(|address| about(GET, DUMP, *address, &[End::Source]))
                 .collect(),
@@ -244,10 +254,8 @@ impl Conntrack {
         let (mut deleted, mut failure) = (0, None);
         for request in &requests {
             self.netlink.ask(request, |message| {
-                let Some((ending, flow)) = read(message).and_then(|it| Some((judge(&it)?, it)))
-                else {
-                    return;
-                };
+                let Some(flow) = read(message).filter(is_selected) else { return };
+                let Some(ending) = judge(&flow) else { return };
                 let seconds = if ending == Ending::Block { BLOCKING_TIME } else { DRAINING_TIME };
                 if ending != Ending::Delete && flow.drain(&mut self.deleting, seconds) {
                     deleted += 1;

@@ -244,3 +244,22 @@ fn forgetting_an_ipv6_address_keeps_the_flows_of_others() {
         assert_eq!(left.into_inner(), [addresses[1]]);
     });
 }
+
+#[test]
+#[ignore = "needs root"]
+fn deletion_at_some_addresses_keeps_the_flows_of_others() {
+    alone(|| {
+        shell("ip link set lo up");
+        nft("table inet t { chain c { type filter hook output priority 0; ct state new; }; }\n")
+            .unwrap();
+        let address = |last| IpAddr::from([127, 0, 0, last]);
+        for [from, to] in [[2, 1], [1, 3], [1, 100]] {
+            UdpSocket::bind((address(from), 0)).unwrap().send_to(b"x", (address(to), 9)).unwrap();
+        }
+        let mut conntrack = Conntrack::default();
+        // These are too many for the kernel's filters.
+        let doomed = (2..50).map(address).collect();
+        assert_eq!(conntrack.delete(Some(&doomed), |_| true).unwrap(), 2);
+        assert_eq!(conntrack.delete(None, |flow| flow.destination == address(100)).unwrap(), 1);
+    });
+}
