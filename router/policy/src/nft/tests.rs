@@ -193,10 +193,12 @@ fn tightening_is_limited_to_addresses_that_may_be_denied() {
     Arc::make_mut(&mut fewer.policies).remove(&("x".to_owned(), "db".to_owned()));
     assert_eq!(between(&before, &fewer), nowhere(), "a deleted policy");
     assert_eq!(between(&fewer, &before), at(3), "a new policy");
-    assert_eq!(between(&Cluster::default(), &before), {
-        let addresses = before.pods.iter().flat_map(|pod| pod.addresses.clone());
-        Tightening::At(addresses.collect())
-    });
+    let all = Tightening::At(before.pods.iter().flat_map(|pod| pod.addresses.clone()).collect());
+    assert_eq!(between(&Cluster::default(), &before), all);
+
+    let with_networks = Cluster { mesh: Some(Arc::default()), ..before.clone() };
+    assert_eq!(between(&before, &with_networks), all, "the first isolated network");
+    assert_eq!(between(&with_networks, &before), nowhere(), "the last one");
 }
 
 #[test]

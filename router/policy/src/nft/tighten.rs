@@ -37,7 +37,8 @@ impl Ruleset {
     ///    set that only denies, never denies more. Other changes affect packets from or to the element's
     ///    address. No old line uses a new set.
     /// 2. Lines change, with the new sets. Adding lines that allow, or deleting lines that deny, never denies
-    ///    more if the other lines keep their order. Only new members of a map lead to a new chain.
+    ///    more if the other lines keep their order. Only new members of a map lead to a new chain. A new map
+    ///    is still empty here, and the lookup in one that is deleted could only deny.
     /// 3. Maps change. An address that is deleted is no longer isolated. At an address that is added, or that
     ///    gets another chain, connections may be denied.
     /// 4. Unused sets and chains are deleted, which has no effect on packets.
@@ -53,7 +54,7 @@ impl Ruleset {
                         Command::AddElements(..) => Effect::Allows,
                         _ => Effect::Denies,
                     };
-                    let effects = effects.get_or_insert_with(|| old.effects());
+                    let effects = effects.get_or_insert_with(|| old.effects(self));
                     if effects.get(set.as_str()).is_none_or(|effect| *effect == harmless) {
                         continue;
                     }
@@ -74,25 +75,24 @@ impl Ruleset {
                 | Command::DeleteChain(_) => {}
             }
         }
+        let comes_or_goes = |map: &str| old.sets.contains_key(map) != self.sets.contains_key(map);
         let tightened = |chain: &&String| match (old.chains.get(*chain), self.chains.get(*chain)) {
-            (Some(old), Some(new)) => !only_allows_more(old, new),
+            (Some(old_lines), Some(lines)) => !only_allows_more(old_lines, lines, comes_or_goes),
             _ => false,
         };
         if chains.iter().any(tightened) { Tightening::Anywhere } else { Tightening::At(at) }
     }
 
-    /// Returns the effect of each set and map that lines use. A Pod in a map is isolated.
-    fn effects(&self) -> BTreeMap<&str, Effect> {
-        let mut effects = BTreeMap::new();
+    /// Returns the effect of each set that lines use, and of each map here or in `next`. A Pod in a map is isolated.
+    fn effects<'a>(&'a self, next: &'a Self) -> BTreeMap<&'a str, Effect> {
+        let maps = self.chains.values().chain(next.chains.values()).flatten().filter_map(map_of);
+        let mut effects: BTreeMap<_, _> = maps.map(|map| (map, Effect::Denies)).collect();
         for line in self.chains.values().flatten() {
             let effect = match &line.action {
                 Action::Accept | Action::Return => Effect::Allows,
                 Action::Drop(_) => Effect::Denies,
                 _ => Effect::Mixed,
             };
-            if let Action::Lookup(_, _, map) | Action::LookupReceiver(map) = &line.action {
-                effects.insert(map.as_str(), Effect::Denies);
-            }
             for matching in &line.matches {
                 if let Match::Address(_, _, set) | Match::NamedPort(_, set) = matching {
                     let known = effects.entry(set.as_str()).or_insert(effect);
@@ -106,13 +106,22 @@ impl Ruleset {
     }
 }
 
+/// Returns the map in which a line looks a Pod up.
+fn map_of(line: &Line) -> Option<&str> {
+    match &line.action {
+        Action::Lookup(_, _, map) | Action::LookupReceiver(map) => Some(map),
+        _ => None,
+    }
+}
+
 /// Returns whether the new lines differ from the old ones only in added lines that allow and deleted lines that deny.
-/// It may return false although that is the case, but never true if it is not.
-fn only_allows_more(old: &[Line], new: &[Line]) -> bool {
+/// It may return false although that is the case, but never true if it is not. Lookups in maps that come or go do not count.
+fn only_allows_more(old: &[Line], new: &[Line], comes_or_goes: impl Fn(&str) -> bool) -> bool {
+    let counts = |line: &&Line| !map_of(line).is_some_and(&comes_or_goes);
     let allows = |line: &Line| matches!(line.action, Action::Accept | Action::Return);
     let denies = |line: &Line| matches!(line.action, Action::Drop(_));
-    let mut old = old.iter().peekable();
-    for line in new {
+    let mut old = old.iter().filter(counts).peekable();
+    for line in new.iter().filter(counts) {
         loop {
             match old.peek() {
                 Some(known) if known.matches == line.matches && known.action == line.action => {
@@ -158,6 +167,7 @@ mod tests {
             chain(&lines)
         };
         let before = chain(&before);
+        let only_allows_more = |old: &[Line], new: &[Line]| only_allows_more(old, new, |_| false);
         assert!(only_allows_more(&before, &before));
         for at in 0..=4 {
             assert!(only_allows_more(&before, &with(at, (9, allow.clone()))), "{at}");
@@ -184,7 +194,7 @@ mod tests {
             let lines = actions.iter().cloned().map(asking).collect();
             let mut ruleset = Ruleset::compile(&crate::Cluster::default(), "weft", |_| true);
             ruleset.chains.insert("c".to_owned(), lines);
-            ruleset.effects().get("s").copied()
+            ruleset.effects(&ruleset).get("s").copied()
         };
         assert_eq!(effect(&[Action::Return, Action::Accept]), Some(Effect::Allows));
         assert_eq!(

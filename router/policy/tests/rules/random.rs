@@ -178,11 +178,15 @@ proptest! {
     /// not checked.
     #[test]
     fn nothing_is_denied_outside_of_a_tightening(
-        before in arbitrary_cluster(),
+        mut before in arbitrary_cluster(),
         edits in prop::collection::vec(arbitrary_edit(), 1..4),
         traffics in prop::collection::vec(arbitrary_traffic(), 1..6),
+        without_networks in 0..4_usize,
     ) {
         let mut after = before.clone();
+        if let Some(cluster) = [&mut before, &mut after].get_mut(without_networks) {
+            cluster.mesh = None;
+        }
         for edit in edits {
             edit.apply(&mut after);
         }
