@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use serde_json::json;
 use tokio::time::{Instant, sleep};
-use weft_api::attach::{AttachRequest, Attachment, AttachmentQuery, Outbound};
+use weft_api::attach::{AttachRequest, Attachment, Outbound};
 use weft_api::container::{Description, Runtime};
 use weft_api::diagnosis::Diagnosis;
 use weft_api::problem::Code;
 use weft_client::ATTACH_TIMEOUT;
+use weft_layout::host_ifname;
 use weft_wiring::InterfacePlan;
 
 use crate::api::{Container, Network};
@@ -142,9 +143,9 @@ impl Driver {
 
     /// Returns the attachments that Docker's networks have given a container.
     pub(crate) async fn interfaces_of(&self, container: &str) -> Outcome<Vec<Attachment>> {
-        let own = AttachmentQuery { container: Some(container.to_owned()), ..Default::default() };
-        let mut attached = self.daemon.attachments(&own).await?;
-        attached.retain(|it| endpoint_of(it).is_some());
+        // For a query about one container, the daemon would also look up each of its rules in the kernel.
+        let mut attached = self.attachments().await?;
+        attached.retain(|it| it.container == container && endpoint_of(it).is_some());
         Ok(attached)
     }
 
@@ -177,13 +178,16 @@ impl Driver {
     /// Separates the interfaces of a container as soon as Docker has set up a new one.
     async fn separate_later(self: Arc<Self>, new: Attachment, sandbox: PathBuf) {
         let deadline = Instant::now() + TIMEOUT;
+        let port = host_ifname(&new.container, &new.ifname);
         let attempt = async || {
-            let all = self.interfaces_of(&new.container).await?;
             // The start of the container may have failed.
-            Outcome::Ok(
-                all.iter().all(|it| it.ifname != new.ifname)
-                    || self.separate(all, &sandbox, false).await?,
-            )
+            if !self.host.has_port(&port) {
+                return Ok(true);
+            }
+            if !sandbox.exists() {
+                return Ok(false);
+            }
+            self.separate(self.interfaces_of(&new.container).await?, &sandbox, false).await
         };
         let why = loop {
             match attempt().await {
