@@ -237,6 +237,21 @@ def networks(hosts: Hosts) -> None:
         hosts("weft", 1, *remove.split())
 
 
+def isolation(hosts: Hosts) -> None:
+    """Attaches a Pod on each host to an isolated network. They reach each other, but no other Pod."""
+    for host in (1, 2):
+        run("ip", "netns", "add", hosts.namespace(host, "member"))
+        hosts("weft", host, "attach", "--netns", f"/run/netns/{hosts.namespace(host, 'member')}", "--pod", "member", "--network", "back")
+    hosts.await_pings((1, "member"), (2, "member"))
+    for source, target in (((1, "a"), (2, "member")), ((2, "member"), (1, "a"))):
+        if any(hosts.pings(source, address) for address in hosts.addresses(target)):
+            raise Failed(f"{source} reaches {target}")
+    hosts.await_drop(2, "share no network")
+    for host in (1, 2):
+        hosts("weft", host, "detach", "--netns", f"/run/netns/{hosts.namespace(host, 'member')}")
+    hosts.await_no_warnings()
+
+
 def guest(hosts: Hosts) -> None:
     """Checks host 1 as a guest: it filters no other bridge, forwards only for Pods, and answers DNS beside another server."""
     hosts("weft", 1, "expose")
@@ -308,6 +323,7 @@ CHECKS = {
     "Streams and policies work over VXLAN": functools.partial(kernel_path, "vxlan", "weft-vxlan4"),
     "Streams and policies work over plain routes": functools.partial(kernel_path, "route", "weft-route"),
     "Pods reach a LAN, an exit and a Pod's further address": networks,
+    "Only the members of an isolated network reach each other": isolation,
     "Other networks and port 53 stay as they are": guest,
     "Weft removes everything when it stops": stop,
     "The kernel logs no errors": kernel_log,
