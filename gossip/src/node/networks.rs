@@ -8,10 +8,15 @@ use weft_crypto::PeerName;
 
 use super::Node;
 use crate::{
-    Event, Time, codec,
+    Event, Time,
+    codec::{self, Fields},
     limits::{MAX_EXPOSED_NETWORKS, MAX_PREFIXES},
     record::{Key, Kind, Record},
 };
+
+/// The number of the field with [`Networks::node_addresses`], and their maximum number.
+const NODE_ADDRESSES: u16 = 0;
+const MAX_NODE_ADDRESSES: usize = 8;
 
 /// The networks of one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -21,6 +26,9 @@ pub struct Networks {
     /// The networks of its host that may open connections to Pods. Other nodes route only the replies of these
     /// connections to this node.
     pub exposed: Vec<IpNet>,
+    /// If it is a node of Kubernetes, the addresses of its Node at which it accepts connections through the mesh. This needs
+    /// [`crate::Feature::EXTENSIONS`].
+    pub node_addresses: Option<Vec<IpAddr>>,
 }
 
 /// The announcement of one prefix.
@@ -55,13 +63,19 @@ pub enum Behind {
 struct Value {
     announced: Vec<((IpAddr, u8), Behind, bool, u32)>,
     exposed: Vec<(IpAddr, u8)>,
+    fields: Fields,
 }
 
 impl From<&Networks> for Value {
     fn from(networks: &Networks) -> Self {
         let pack = |prefix: &IpNet| (prefix.addr(), prefix.prefix_len());
         let announced = networks.announced.iter().take(MAX_PREFIXES);
+        let mut fields = Fields::default();
+        if let Some(addresses) = &networks.node_addresses {
+            fields.set(NODE_ADDRESSES, &Vec::from_iter(addresses.iter().take(MAX_NODE_ADDRESSES)));
+        }
         Self {
+            fields,
             announced: announced
                 .map(|it| (pack(&it.prefix), it.behind, it.is_down, it.claim))
                 .collect(),
@@ -73,8 +87,13 @@ impl From<&Networks> for Value {
 impl TryFrom<Value> for Networks {
     type Error = &'static str;
 
-    fn try_from(Value { announced, exposed }: Value) -> Result<Self, Self::Error> {
-        if announced.len() > MAX_PREFIXES || exposed.len() > MAX_EXPOSED_NETWORKS {
+    fn try_from(Value { announced, exposed, fields }: Value) -> Result<Self, Self::Error> {
+        let node_addresses: Option<Vec<IpAddr>> =
+            fields.get(NODE_ADDRESSES).map_err(|_| "invalid addresses")?;
+        if announced.len() > MAX_PREFIXES
+            || exposed.len() > MAX_EXPOSED_NETWORKS
+            || node_addresses.as_ref().is_some_and(|it| it.len() > MAX_NODE_ADDRESSES)
+        {
             return Err("too many prefixes");
         }
         let unpack = |(address, len)| {
@@ -87,7 +106,8 @@ impl TryFrom<Value> for Networks {
         if !announced.is_sorted_by(|a, b| a.prefix < b.prefix) {
             return Err("prefixes out of order");
         }
-        Ok(Self { announced, exposed: exposed.into_iter().map(unpack).collect::<Result<_, _>>()? })
+        let exposed = exposed.into_iter().map(unpack).collect::<Result<_, _>>()?;
+        Ok(Self { announced, exposed, node_addresses })
     }
 }
 
@@ -145,6 +165,7 @@ mod tests {
         Networks {
             announced: (0..MAX_PREFIXES).map(announcement).collect(),
             exposed: (0..MAX_EXPOSED_NETWORKS).map(prefix).collect(),
+            node_addresses: Some((0..MAX_NODE_ADDRESSES).map(|it| prefix(it).addr()).collect()),
         }
     }
 
@@ -158,7 +179,8 @@ mod tests {
     #[test]
     fn faulty_values_are_refused() {
         type Damage = fn(&mut Value);
-        let faults: [(Damage, &str); 4] = [
+        let faults: [(Damage, &str); 5] = [
+            (|it| it.fields.set(NODE_ADDRESSES, &vec![9_u8]), "invalid addresses"),
             (|it| it.exposed.push(it.exposed[0]), "too many prefixes"),
             (|it| it.announced[1].0 = it.announced[0].0, "prefixes out of order"),
             (|it| it.announced[1].0.1 = 64, "an invalid prefix"),

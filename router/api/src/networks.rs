@@ -233,6 +233,17 @@ pub struct Exit {
     pub via: Vec<String>,
 }
 
+/// An exit that the settings of a cluster declare.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DeclaredExit {
+    /// The exit's name.
+    pub name: String,
+    /// The labels of its Nodes.
+    pub nodes: BTreeMap<String, String>,
+    /// Its Pods. It has no nodes yet.
+    pub exit: Exit,
+}
+
 /// A change of an exit, for the whole mesh.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitRequest {

@@ -192,6 +192,10 @@ codes! {
     KubernetesNode = "kubernetes-node",
     /// The mesh's ranges contain addresses that the cluster uses otherwise.
     KubernetesRange = "kubernetes-range",
+    /// A member outside the cluster lacks the cluster's policies.
+    KubernetesPolicies = "kubernetes-policies",
+    /// The daemon of a Node of Kubernetes has ended with an error.
+    CannotStart = "cannot-start",
 }
 
 impl Code {
@@ -207,6 +211,7 @@ impl Code {
             Self::PodsBlocked
             | Self::DataPlaneStopped
             | Self::CannotSave
+            | Self::CannotStart
             | Self::NotEnforced
             | Self::Isolated => Severity::Fail,
             _ => Severity::Warn,

@@ -1,5 +1,6 @@
 //! The events from the API server, and the updates that are published there.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -70,6 +71,13 @@ pub struct NodeInfo {
     pub peer: Option<String>,
     /// Whether its condition `Ready` is true.
     pub is_ready: bool,
+    /// Its labels.
+    pub labels: BTreeMap<String, String>,
+}
+
+/// Returns whether a Node with these labels has all those of a selector.
+pub fn selects(selector: &BTreeMap<String, String>, labels: &BTreeMap<String, String>) -> bool {
+    selector.iter().all(|(key, value)| labels.get(key) == Some(value))
 }
 
 /// The address ranges with which the cluster was configured. A list is empty if the API does not tell.
@@ -81,6 +89,8 @@ pub struct ClusterRanges {
     pub proxy: Vec<IpNet>,
     /// The ranges of the Services.
     pub services: Vec<IpNet>,
+    /// The ports at which the API servers listen.
+    pub api_ports: Vec<u16>,
 }
 
 /// An event from the API server.
@@ -128,6 +138,9 @@ pub enum StatusUpdate {
         /// Text for people; if the node cannot serve Pods, the reason.
         message: String,
     },
+    /// The name of the daemon's Pod once the daemon has shown that it works, and otherwise an empty text. The next Pod of a
+    /// rollout waits for it.
+    Proof(String),
     /// The warnings of `weft status`, as the Node's condition `WeftProblem`.
     Problems(Vec<Problem>),
     /// An Event of type `Warning` on an object. It is published once, until its text changes.

@@ -37,6 +37,27 @@ pub struct NetworkState {
     pub exit_bypass: Vec<IpNet>,
     /// The MAC address of the host, if it has an address in the mesh.
     pub host: Option<Mac>,
+    /// The traffic to the addresses of the other Nodes of Kubernetes, if any takes the mesh.
+    pub nodes: Option<NodeRoutes>,
+}
+
+/// The connections to the addresses of other Nodes that take the mesh. Their replies do too.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NodeRoutes {
+    /// The addresses of this host's Node, at most one of each family.
+    pub own: Vec<IpAddr>,
+    /// The addresses of the other Nodes that accept such connections.
+    pub others: BTreeSet<IpAddr>,
+    /// Those of them that Pods reach through the mesh.
+    pub for_pods: BTreeSet<IpAddr>,
+    /// Those of them that the host reaches through the mesh.
+    pub for_host: BTreeSet<IpAddr>,
+    /// Whether the connections of Pods get the address of this host's Node.
+    pub masquerades: bool,
+    /// The UDP ports of the mesh itself.
+    pub mesh_ports: Vec<u16>,
+    /// The TCP ports that must work while the mesh is down.
+    pub control_ports: Vec<u16>,
 }
 
 impl NetworkState {

@@ -1,13 +1,17 @@
 //! The bridge of the Pods, and the TAP that connects it to the mesh.
 
+use netlink_packet_route::link::{AfSpecInet, AfSpecUnspec, InetDevConf, LinkAttribute};
+use rtnetlink::LinkUnspec;
 use rtnetlink::{Handle, LinkBridge};
 use tracing::info;
 use weft_layout::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::tap::Tap;
+use weft_wiring::interface_sysctl;
 use weft_wiring::messages::{controller_of, mac_of, mtu_of, name_of};
 
 use crate::interface::{Interface, Role, is_bridge, is_unfiltered, subject};
 use crate::repairs::Repairs;
+use crate::sysctl::watch;
 use crate::{HostError, is_own_port, link, ports_of};
 
 /// The number of ports that a bridge of Linux can have.
@@ -70,6 +74,21 @@ impl Bridge {
 
     pub(crate) fn handle(&self) -> &Handle {
         &self.handle
+    }
+
+    /// Lets a strict `rp_filter` consider the marks of packets from the bridge. Unlike `/proc/sys`, netlink works in a container.
+    pub(crate) async fn validate_sources_by_mark(&self) -> Result<(), HostError> {
+        // Each change is notified, and so causes another round.
+        if watch(interface_sysctl("ipv4", self.name(), "src_valid_mark")).is_ok_and(|it| it != 0) {
+            return Ok(());
+        }
+        let mut settings = InetDevConf::default();
+        settings.src_vmark = 1;
+        let settings = AfSpecUnspec::Inet(vec![AfSpecInet::DevConfRequest(settings)]);
+        let message = LinkUnspec::new_with_index(self.index())
+            .append_extra_attribute(LinkAttribute::AfSpecUnspec(vec![settings]));
+        let changed = self.handle.link().change(message.build()).execute().await;
+        changed.map_err(HostError::during("set src_valid_mark on the bridge"))
     }
 
     /// Returns whether the bridge exists, and its packets may bypass connection tracking.

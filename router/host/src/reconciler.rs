@@ -67,7 +67,10 @@ impl Reconciler {
     /// Changes the desired state.
     pub fn request(&self, request: HostRequest) {
         if let HostRequest::Networks(_, state) = &request {
-            let has_guards = state.has_exits || !state.routes.is_empty() || !state.lans.is_empty();
+            let has_guards = state.has_exits
+                || !state.routes.is_empty()
+                || !state.lans.is_empty()
+                || state.nodes.is_some();
             self.keeps_rules.store(has_guards, Ordering::Relaxed);
         }
         if self.requests.send(request).is_err() {

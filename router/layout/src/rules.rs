@@ -12,7 +12,7 @@
 //!   |                      -103 weft_nat             keeps DNS queries for Weft's server
 //!   |                      -101 weft_networks        translates aliases
 //!   |                      -100 weft_nat             translates published ports
-//!   |                       -90 weft_networks        marks packets for exits, and replies
+//!   |                       -90 weft_networks        marks packets for exits and Nodes, and replies
 //!   +--------------------------+---------------------------------+
 //!   | to a Pod, bridged        | to another network, routed      | to the host
 //!   |                          |  routing rules 6780 to 6791,    |  bridge input  -200 weft_ports
@@ -23,7 +23,8 @@
 //!   |                        -4 weft_networks        guards      |                1001 weft_nat
 //!   |                        -3 weft_nat             transit     v
 //!   |  bridge postrouting     0 weft_ports           picks the kernel path of a bridged packet
-//!   |  inet postrouting      98 weft_nat             drops transit from other bridges
+//!   |  inet postrouting      97 weft_networks        guards the packets to Nodes
+//!   |                        98 weft_nat             drops transit from other bridges
 //!   |                        99 weft_networks        masquerades for gateways and exits
 //!   |                       100 weft_nat             masquerades for Pods
 //!   |                       101 weft_nat             drops packets that escaped translation
@@ -32,7 +33,7 @@
 //!  Pod, TAP, VXLAN device, plain route (netdev weft_routes), or another interface
 //! ```
 //!
-//! The host's own packets enter at `inet output`: `weft_vxlan` at -300, `weft_networks` at -102 and -101, `weft_nat` at -450, -103
+//! The host's own packets enter at `inet output`: `weft_vxlan` at -300, `weft_networks` at -102, -101 and -90, `weft_nat` at -450, -103
 //! and -100.
 
 use std::fmt;
@@ -104,6 +105,9 @@ pub const NETWORKS: TableId = TableId {
         ("guard", "filter hook forward priority -4"),
         // Before DNAT, because the output interface no longer matches the destination after it.
         ("from_host", "filter hook output priority -102"),
+        // After DNAT. A new mark leads to another route.
+        ("own_divert", "route hook output priority -90"),
+        ("to_nodes", "filter hook postrouting priority 97"),
         // Before all other masquerading.
         ("sources", "nat hook postrouting priority 99"),
     ],
@@ -164,6 +168,12 @@ pub const EXIT_TABLE: u8 = 72;
 /// The number of the table that refuses packets of Pods to a LAN which the host has lost.
 pub const LAN_TABLE: u8 = 73;
 
+/// The number of the table with the addresses of the other Nodes of Kubernetes.
+pub const NODES_TABLE: u8 = 74;
+
+/// The lowest byte in the marks of connections between Nodes that take the mesh, and of their packets.
+pub const NODE_MARK: u32 = 0x20;
+
 /// The bit in the marks of replies from Pods that take an exit. They leave by the interface on which the request
 /// arrived.
 pub const REPLY_MARK: u32 = 0x40;
@@ -178,6 +188,7 @@ pub const DIVERTED_MARK: u32 = 0x80;
 /// | priority | packets | table |
 /// |---|---|---|
 /// | 6780 | with [`DIVERTED_MARK`], from the bridge | [`DIVERTED_TABLE`] |
+/// | 6780 | with [`NODE_MARK`] | [`NODES_TABLE`] |
 /// | 6781 to 6784 | from the mesh, or without a source yet, except the daemon's own | [`NETWORKS_TABLE`] |
 /// | 6785 to 6789 | the same | [`GUARD_TABLE`] |
 /// | 6790 | of Pods with an exit, without [`REPLY_MARK`] | [`EXIT_TABLE`] |

@@ -21,7 +21,9 @@ use rtnetlink::Handle;
 use weft_api::diagnosis::Diagnosis;
 use weft_desired::networks::NetworkState;
 use weft_layout::router_for;
-use weft_layout::rules::{DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, NETWORKS_TABLE};
+use weft_layout::rules::{
+    DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, NETWORKS_TABLE, NODES_TABLE,
+};
 use weft_wiring::messages::destination;
 
 use crate::foreign_rules::{Placement, all_rules, contenders, place};
@@ -52,7 +54,8 @@ impl NetworkRoutes {
     pub(crate) fn set(&mut self, port: u16, state: Arc<NetworkState>) -> bool {
         let differs = |(_, old): (_, Arc<NetworkState>)| {
             let [old, new] = [&old, &state].map(|it| {
-                (&it.routes, &it.lans, &it.exit_elsewhere, &it.exit_bypass, it.diverts(), it.host)
+                let (exits, nodes) = ((&it.exit_elsewhere, &it.exit_bypass), it.nodes.as_ref());
+                (&it.routes, &it.lans, exits, it.diverts(), it.host, nodes.map(|it| &it.others))
             });
             old != new
         };
@@ -88,6 +91,9 @@ impl NetworkRoutes {
                 wanted.add_networks(range, first, state, *port);
                 wanted.add_exits(range, first, state, bridge.name(), is_strict);
             }
+        }
+        if is_strict && state.nodes.is_some() {
+            bridge.validate_sources_by_mark().await?;
         }
         let is_empty = wanted.routes.is_empty();
         // New routes and rules are added before old ones are deleted, so that no address is ever unguarded.
@@ -135,6 +141,10 @@ impl RoutesAndRules {
             let guard = if range.addr().is_ipv4() { Next::Unreachable } else { Next::Discard };
             self.add(range, GUARD_TABLE, state.routes.keys().map(|to| (*to, guard)));
             self.rules.extend(rules::for_networks(range, first, port));
+        }
+        let nodes = state.nodes.iter().flat_map(|it| &it.others);
+        if self.add(range, NODES_TABLE, nodes.map(|to| (IpNet::from(*to), via(&None)))) {
+            self.rules.push(rules::for_nodes(range, first));
         }
         if self.add(range, LAN_TABLE, state.lans.iter().map(|to| (*to, Next::Unreachable))) {
             self.rules.extend(rules::for_lans(range));

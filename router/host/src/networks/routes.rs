@@ -9,7 +9,9 @@ use netlink_packet_route::route::{
 };
 use nix::errno::Errno;
 use rtnetlink::{Handle, RouteMessageBuilder};
-use weft_layout::rules::{DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, NETWORKS_TABLE};
+use weft_layout::rules::{
+    DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, NETWORKS_TABLE, NODES_TABLE,
+};
 use weft_wiring::messages::{LOOPBACK, destination, device, gateway, ignoring};
 
 use super::{GUARD_SOURCE, PROTOCOL};
@@ -86,7 +88,7 @@ pub(super) async fn add(
     wanted: Vec<Entry>,
 ) -> Result<(bool, Vec<RouteMessage>), HostError> {
     let (mut missing, mut stale) = (BTreeSet::from_iter(wanted), Vec::new());
-    for table in [NETWORKS_TABLE, DIVERTED_TABLE, GUARD_TABLE, EXIT_TABLE, LAN_TABLE] {
+    for table in [NETWORKS_TABLE, DIVERTED_TABLE, GUARD_TABLE, EXIT_TABLE, LAN_TABLE, NODES_TABLE] {
         let is_own = |it: &RouteMessage| {
             it.header.table == table
                 && (it.header.protocol == PROTOCOL.into() || device(it) == Some(bridge.index()))

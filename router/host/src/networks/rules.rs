@@ -11,7 +11,7 @@ use netlink_packet_route::rule::{
 use rtnetlink::Handle;
 use weft_layout::rules::{
     DIVERTED_MARK, DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, MAIN_RULE, NETWORKS_TABLE,
-    REPLY_MARK,
+    NODE_MARK, NODES_TABLE, REPLY_MARK,
 };
 use weft_wiring::messages::family_of;
 
@@ -37,6 +37,12 @@ pub(super) fn for_diverted(range: IpNet, first: u32, bridge: &str) -> RuleMessag
         RuleAttribute::Iifname(bridge.to_owned()),
     ];
     rule(range.addr(), first, Some(DIVERTED_TABLE), conditions)
+}
+
+/// Returns the rule for packets to the addresses of other Nodes.
+pub(super) fn for_nodes(range: IpNet, first: u32) -> RuleMessage {
+    let conditions = [RuleAttribute::FwMark(NODE_MARK), RuleAttribute::FwMask(0xff)];
+    rule(range.addr(), first, Some(NODES_TABLE), conditions)
 }
 
 /// Returns the rules for announced networks and for their guards. Each exception comes before the rules that it skips.

@@ -100,6 +100,21 @@ fn gateway_and_exit_node() {
 }
 
 #[test]
+fn node_of_kubernetes() {
+    let nodes = weft_desired::networks::NodeRoutes {
+        own: all("192.0.2.1 2001:db8::1"),
+        others: all("192.0.2.2 192.168.7.3 2001:db8::2"),
+        for_pods: all("192.0.2.2 192.168.7.3 2001:db8::2"),
+        for_host: all("192.168.7.3"),
+        masquerades: true,
+        mesh_ports: vec![6783],
+        control_ports: vec![2379, 2380, 6443],
+    };
+    let state = NetworkState { host: Some(HOST), nodes: Some(nodes), ..NetworkState::default() };
+    insta::assert_snapshot!(script(networks(BRIDGE, &ranges(), &state)));
+}
+
+#[test]
 fn host_on_a_trusted_network() {
     let (card, ranges) = (Card { name: "eth0".to_owned(), mac: [2, 0, 0, 0, 0, 1] }, ranges());
     let [start, end] = [[10, 40, 0, 0], [10, 40, 0, 255]].map(IpAddr::from);
