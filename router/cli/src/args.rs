@@ -295,12 +295,16 @@ impl Args for LaunchArgs {
         // All commands have the flag --socket.
         let settings = settings.get_arguments().filter(|setting| *setting.get_id() != "socket");
         let as_text = |setting: Arg| setting.value_parser(NonEmptyStringValueParser::new());
-        command.arg(file).args(settings.cloned().map(|setting| match setting.get_action() {
-            ArgAction::SetTrue => setting,
-            _ if setting.get_id() == "peers" => {
-                as_text(setting).long(Resettable::Reset).num_args(1..)
+        // The manifest names the directory with the keys of its ConfigMap.
+        let config_map = Arg::new("config_map").long("config-map").value_name("DIR").hide(true);
+        command.args([file, config_map]).args(settings.cloned().map(|setting| {
+            match setting.get_action() {
+                ArgAction::SetTrue => setting,
+                _ if setting.get_id() == "peers" => {
+                    as_text(setting).long(Resettable::Reset).num_args(1..)
+                }
+                _ => as_text(setting),
             }
-            _ => as_text(setting),
         }))
     }
 

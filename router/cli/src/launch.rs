@@ -1,6 +1,7 @@
 //! `weft launch`: collects the configuration, starts logging, and runs the daemon.
 
 use std::io::{self, IsTerminal};
+use std::sync::Once;
 
 use tracing::Level;
 use tracing_subscriber::EnvFilter;
@@ -20,6 +21,16 @@ pub(super) fn launch(args: &LaunchArgs, local: &dyn Local) -> Result<(), Failure
         Some(token) if id == "join" => Some(token.to_string()),
         _ => args.flag(id),
     };
+    if let Some(dir) = args.flag("config_map") {
+        let logging = Once::new();
+        let on_resolved = |config: &Config| {
+            logging.call_once(|| start_logging(config.log_level));
+            log_config(config);
+        };
+        return local
+            .launch_declared(dir.as_ref(), &sources(&flags), &on_resolved)
+            .map_err(failure);
+    }
     let inaccessible = inaccessible_paths(&sources(&flags));
     let (config, secrets) = Config::resolve(&sources(&flags))
         .map_err(|problems| Problems([problems.0, inaccessible.clone()].concat()))?;
@@ -29,11 +40,15 @@ pub(super) fn launch(args: &LaunchArgs, local: &dyn Local) -> Result<(), Failure
     }
     start_logging(config.log_level);
     log_config(&config);
-    local.launch(config, secrets).map_err(|error| match error {
+    local.launch(config, secrets).map_err(failure)
+}
+
+fn failure(error: LaunchFailure) -> Failure {
+    match error {
         // systemd does not restart the daemon after this exit code.
         LaunchFailure::Left => Failure::Usage(LEFT_MESH.to_owned()),
         LaunchFailure::Other(error) => Failure::Failed(error),
-    })
+    }
 }
 
 /// Logs to stderr. Panics are logged too, so that they are not lost in a service's output.

@@ -4,13 +4,21 @@ use std::path::Path;
 
 use futures_util::future::LocalBoxFuture;
 use weft_api::check::Check;
-use weft_config::{Config, HostSettings, PeerAddr};
+use weft_config::{Config, HostSettings, PeerAddr, Sources};
 use weft_crypto::{JoinToken, PeerName, Secrets};
 
 /// The code of the daemon, which the program links and this crate does not know. Errors are text for the operator.
 pub trait Local {
     /// Runs the daemon until it is stopped.
     fn launch(&self, config: Config, secrets: Option<Secrets>) -> Result<(), LaunchFailure>;
+
+    /// Does the same with the settings of the ConfigMap in a directory. Calls `on_resolved` before each start.
+    fn launch_declared(
+        &self,
+        dir: &Path,
+        sources: &Sources<'_>,
+        on_resolved: &dyn Fn(&Config),
+    ) -> Result<(), LaunchFailure>;
 
     /// Redeems a join token for a daemon that is started later with `config`.
     fn enrol<'a>(

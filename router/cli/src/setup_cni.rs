@@ -76,7 +76,9 @@ fn install(client: &Client, args: &SetupCniArgs) -> Result<Vec<String>, Failure>
     let socket = client.socket();
     let socket = (socket != Path::new(DEFAULT_SOCKET)).then_some(socket);
     let to = args.dirs.conf_dir.join(CONFLIST);
-    let list = conflist::update(&to, socket, &args.dirs.bin_dir, args.ip_masq)?;
+    let chain =
+        args.chain.as_deref().map(|it| conflist::read_chain(it, &args.dirs.bin_dir)).transpose()?;
+    let list = conflist::update(&to, socket, &args.dirs.bin_dir, args.ip_masq, chain)?;
     let text = format!("{list:#}\n");
     replace(&to, text.as_bytes(), 0o644)?;
     done.push(format!("installed {}", to.display()));

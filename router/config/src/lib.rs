@@ -2,8 +2,9 @@
 //!
 //! [`Config`] declares each setting once. `value` parses the values. `resolve` combines the sources:
 //! flags take precedence over environment variables, these over the file, and the file over the
-//! defaults.
+//! defaults. `declared` reads the ConfigMap of a cluster, whose keys count as flags.
 
+mod declared;
 mod host;
 mod peer;
 mod proxy;
@@ -27,12 +28,13 @@ use weft_forwarding::Transport;
 use weft_gossip::ipam::Init;
 use weft_input::{Interface, Nickname, Subdomain};
 
+pub use declared::{Declared, Pairs};
 pub use host::HostSettings;
 pub use peer::{PeerAddr, PeerAddrError};
 pub use proxy::{Proxy, ProxySetting};
 pub use resolve::read_secrets;
 pub use resolve::{Problems, Sources};
-pub use value::{AutoOr, DnsMode, OffOr, PolicyEstablished, Ranges};
+pub use value::{AutoOr, DnsMode, NodeTraffic, OffOr, PolicyEstablished, Ranges};
 pub use value::{join_token, ranges};
 
 /// The validated settings of `weft launch`. Nothing in it was checked with the kernel.
@@ -292,6 +294,13 @@ pub struct Config {
     #[arg(long, value_name = "URL", value_parser = value::url)]
     pub kubernetes_api: Option<String>,
 
+    /// Connections to the addresses of other Nodes that take the mesh: auto, all or off
+    ///
+    /// With auto, those of Pods do, and those of hosts that do not reach each other otherwise. Connections to the API server and
+    /// etcd never do.
+    #[arg(long, value_name = "auto|all|off", default_value = "auto")]
+    pub node_traffic: NodeTraffic,
+
     /// Highest feature level that the mesh may use: auto or a number
     ///
     /// A mesh uses new features once all nodes have them, and cannot be rolled back after that. To
@@ -309,6 +318,10 @@ pub struct Config {
     #[arg(value_parser = PossibleValuesParser::new(["error", "warn", "info", "debug", "trace"])
         .try_map(|text| text.parse::<tracing::Level>()))]
     pub log_level: tracing::Level,
+
+    /// The exits that the ConfigMap of a cluster declares.
+    #[arg(skip)]
+    pub exits: Vec<weft_api::networks::DeclaredExit>,
 
     /// Whether a source contains `ipalloc_range`.
     #[arg(skip)]

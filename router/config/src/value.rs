@@ -60,6 +60,17 @@ pub enum PolicyEstablished {
     Keep,
 }
 
+/// The connections to the addresses of other Nodes that take the mesh.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum NodeTraffic {
+    /// Those of Pods, and those of hosts that do not reach each other otherwise.
+    Auto,
+    /// Those of Pods and hosts.
+    All,
+    /// None.
+    Off,
+}
+
 /// Whether there is a DNS server for the names of Pods and nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum DnsMode {

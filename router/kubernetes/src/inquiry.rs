@@ -7,15 +7,20 @@ use ipnet::IpNet;
 use serde_json::Value;
 use tokio::sync::mpsc;
 use weft_api::diagnosis::Diagnosis;
+use weft_api::problem::Code;
 
 use crate::access::{self, Access, Dial};
-use crate::node::{RANGES_ANNOTATION, annotation};
-use crate::publish::send;
+use crate::node::{PROOF_ANNOTATION, RANGES_ANNOTATION, annotation, labels};
+use crate::publish::{self, send};
 use crate::{ClusterRanges, Event, PEER_ANNOTATION, Rollout, failure};
 
 /// The time after which the cluster's ranges are read again, and the same after a failure.
 const RANGES_INTERVAL: Duration = Duration::from_secs(300);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The media types of whole objects, and of lists with only the metadata of each.
+const WHOLE: &str = "application/json";
+const METADATA: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
 
 /// A client for single requests to the API server.
 pub struct Inquiry {
@@ -51,7 +56,11 @@ impl Inquiry {
         let kubeadm = self.get_optional(&format!("{maps}/kubeadm-config")).await?;
         let proxy = self.get_optional(&format!("{maps}/kube-proxy")).await?;
         let services = self.get_optional("/apis/networking.k8s.io/v1/servicecidrs").await?;
-        Ok(cluster_ranges(&kubeadm, &proxy, &services))
+        let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+        let api = self.get_optional(&format!("{slices}/kubernetes")).await?;
+        let ports = api["ports"].as_array().into_iter().flatten();
+        let api_ports = ports.filter_map(|it| it["port"].as_u64()?.try_into().ok()).collect();
+        Ok(ClusterRanges { api_ports, ..cluster_ranges(&kubeadm, &proxy, &services) })
     }
 
     /// Returns the identity of the cluster: the UID of the namespace `kube-system`.
@@ -60,7 +69,7 @@ impl Inquiry {
     /// The API server does not answer, or refuses.
     pub async fn cluster(&self) -> Result<Option<String>, Diagnosis> {
         let path = "/api/v1/namespaces?fieldSelector=metadata.name%3Dkube-system";
-        let list = self.list(path, "namespaces").await?;
+        let list = self.list(path, "namespaces", WHOLE).await?;
         Ok(list["items"][0]["metadata"]["uid"].as_str().map(str::to_owned))
     }
 
@@ -69,7 +78,35 @@ impl Inquiry {
     /// # Errors
     /// The API server does not answer, or refuses.
     pub async fn mesh_ranges(&self, own: &str) -> Result<MeshRanges, Diagnosis> {
-        Ok(mesh_ranges(&self.list("/api/v1/nodes", "nodes").await?, own))
+        Ok(mesh_ranges(&self.list("/api/v1/nodes", "nodes", METADATA).await?, own))
+    }
+
+    /// Returns the labels of a Node.
+    ///
+    /// # Errors
+    /// The API server does not answer, refuses, or has no such Node.
+    pub async fn node_labels(&self, name: &str) -> Result<BTreeMap<String, String>, Diagnosis> {
+        self.node(name, METADATA).await.map(|node| labels(&node))
+    }
+
+    /// Shows on a Node why its daemon cannot start. `is_alone` is false if another daemon runs there.
+    ///
+    /// # Errors
+    /// The API server does not answer, refuses, or has no such Node.
+    pub async fn report_failure(
+        &self,
+        name: &str,
+        why: Diagnosis,
+        is_alone: bool,
+    ) -> Result<(), Diagnosis> {
+        let node = self.node(name, WHOLE).await?;
+        publish::failure(self.dial.clone(), &node, Code::CannotStart.with(why), is_alone).await
+    }
+
+    async fn node(&self, name: &str, form: &str) -> Result<Value, Diagnosis> {
+        let path = format!("/api/v1/nodes?fieldSelector=metadata.name%3D{name}");
+        let list = self.list(&path, "nodes", form).await?;
+        items(&list).first().cloned().ok_or_else(|| format!("Node {name} does not exist").into())
     }
 
     /// Returns the state of the rollout to which a Pod of Weft belongs.
@@ -78,9 +115,13 @@ impl Inquiry {
     /// The API server does not answer, or refuses.
     pub async fn rollout(&self, namespace: &str, pod: &str) -> Result<Rollout, Diagnosis> {
         let selector = "labelSelector=app.kubernetes.io%2Fname%3Dweft";
-        let pods =
-            self.list(&format!("/api/v1/namespaces/{namespace}/pods?{selector}"), "pods").await?;
-        Ok(Rollout::of(items(&pods), pod))
+        let path = format!("/api/v1/namespaces/{namespace}/pods?{selector}");
+        let pods = self.list(&path, "pods", WHOLE).await?;
+        let nodes = self.list("/api/v1/nodes", "nodes", METADATA).await?;
+        let proven = items(&nodes).iter().filter_map(|it| {
+            Some((it["metadata"]["name"].as_str()?, annotation(it, PROOF_ANNOTATION)?))
+        });
+        Ok(Rollout::of(items(&pods), pod, &proven.collect()))
     }
 
     /// Reports the cluster's ranges until the receiver is dropped. The watches report failures.
@@ -99,24 +140,24 @@ impl Inquiry {
         }
     }
 
-    async fn list(&self, path: &str, resource: &str) -> Result<Value, Diagnosis> {
-        self.get(path)
+    async fn list(&self, path: &str, resource: &str, form: &str) -> Result<Value, Diagnosis> {
+        self.get(path, form)
             .await?
             .map_err(|error| failure::from_request(&error, "list", resource).diagnosis)
     }
 
     /// Returns an object, or `null` if it does not exist or the daemon may not read it.
     async fn get_optional(&self, path: &str) -> Result<Value, Diagnosis> {
-        match self.get(path).await? {
+        match self.get(path, WHOLE).await? {
             Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(Value::Null),
             found => found.map_err(|error| failure::from_request(&error, "get", path).diagnosis),
         }
     }
 
-    async fn get(&self, path: &str) -> Result<kube::Result<Value>, Diagnosis> {
+    async fn get(&self, path: &str, form: &str) -> Result<kube::Result<Value>, Diagnosis> {
         let client = (self.dial)()?;
-        let request =
-            http::Request::get(path).body(Vec::new()).map_err(|error| error.to_string())?;
+        let request = http::Request::get(path).header(http::header::ACCEPT, form);
+        let request = request.body(Vec::new()).map_err(|error| error.to_string())?;
         send(client.request(request)).await
     }
 }
@@ -156,6 +197,7 @@ fn cluster_ranges(kubeadm: &Value, proxy: &Value, services: &Value) -> ClusterRa
         } else {
             listed
         },
+        api_ports: Vec::new(),
     }
 }
 

@@ -17,6 +17,7 @@
 //! | `networking.k8s.io` | `networkpolicies` | `list`, `watch` | [`Event`] |
 //! | core | `configmaps` named `kubeadm-config` and `kube-proxy` | `get` | [`ClusterRanges`] |
 //! | `networking.k8s.io` | `servicecidrs` | `list` | [`ClusterRanges`] |
+//! | `discovery.k8s.io` | `endpointslices` named `kubernetes` | `get` | [`ClusterRanges`] |
 //! | core | `nodes/status` | `patch` | [`StatusUpdate::Node`]: annotation and condition |
 //! | core | `events` | `create` | [`StatusUpdate::Warning`] |
 //!

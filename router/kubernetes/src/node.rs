@@ -16,12 +16,16 @@ pub(crate) const PROBLEM_CONDITION: &str = "WeftProblem";
 /// The annotation of a Node that contains the ranges of its daemon.
 pub(crate) const RANGES_ANNOTATION: &str = "weft.network/ranges";
 
+/// The annotation of a Node that names the Pod whose daemon has shown that it works there.
+pub(crate) const PROOF_ANNOTATION: &str = "weft.network/proven";
+
 /// The daemon's annotations and conditions in this node's Node object. They are compared with the
 /// published values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OwnNode {
     pub(crate) peer: Option<String>,
     pub(crate) ranges: Option<String>,
+    pub(crate) proof: Option<String>,
     pub(crate) condition: Option<Condition>,
     pub(crate) problems: Option<Condition>,
 }
@@ -34,6 +38,7 @@ impl OwnNode {
         }
         has(&self.peer, &wanted.peer)
             && has(&self.ranges, &wanted.ranges)
+            && has(&self.proof, &wanted.proof)
             && has(&self.condition, &wanted.condition)
             && has(&self.problems, &wanted.problems)
     }
@@ -88,7 +93,12 @@ fn info(object: &Object) -> NodeInfo {
         addresses,
         peer: annotation(value, PEER_ANNOTATION),
         is_ready: condition(value, "Ready").is_some_and(|it| it.status == "True"),
+        labels: labels(value),
     }
+}
+
+pub(crate) fn labels(node: &Value) -> BTreeMap<String, String> {
+    serde_json::from_value(node["metadata"]["labels"].clone()).unwrap_or_default()
 }
 
 /// Returns the addresses of one type in the order of the Node, without invalid ones.
@@ -114,6 +124,7 @@ pub(crate) fn own(node: &Value) -> OwnNode {
     OwnNode {
         peer: annotation(node, PEER_ANNOTATION),
         ranges: annotation(node, RANGES_ANNOTATION),
+        proof: annotation(node, PROOF_ANNOTATION),
         condition: condition(node, CONDITION),
         problems: condition(node, PROBLEM_CONDITION),
     }

@@ -43,6 +43,8 @@ impl ObjectWarning {
 pub(crate) struct PendingUpdates {
     /// The latest node status, published or not.
     pub(crate) node_status: Option<NodeStatus>,
+    /// The latest proof, published or not.
+    pub(crate) proof: Option<String>,
     /// The latest warnings of `weft status`, published or not.
     pub(crate) problems: Option<Vec<Problem>>,
     warnings: VecDeque<ObjectWarning>,
@@ -58,6 +60,7 @@ impl PendingUpdates {
             StatusUpdate::Node { up, message } => {
                 self.node_status = Some(NodeStatus { up, message })
             }
+            StatusUpdate::Proof(proof) => self.proof = Some(proof),
             StatusUpdate::Problems(problems) => self.problems = Some(problems),
             StatusUpdate::Warning { resource, id, uid, reason, message } => {
                 self.put_warning(ObjectWarning { resource, id, uid, reason, message });

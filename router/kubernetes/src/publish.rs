@@ -17,10 +17,12 @@ use weft_rate::Backoff;
 
 use crate::access::Dial;
 use crate::backoff::next_delay;
-use crate::node::{CONDITION, Condition, OwnNode, PROBLEM_CONDITION, RANGES_ANNOTATION};
+use crate::node::{
+    CONDITION, Condition, OwnNode, PROBLEM_CONDITION, PROOF_ANNOTATION, RANGES_ANNOTATION,
+};
 use crate::objects::api_resource;
 use crate::pending::{NodeStatus, ObjectWarning, PendingUpdates};
-use crate::{Event, Resource, StatusUpdate};
+use crate::{Event, ObjectId, Resource, StatusUpdate};
 use crate::{PEER_ANNOTATION, failure};
 
 /// The time limit for a request.
@@ -111,6 +113,38 @@ pub(crate) async fn run(
     }
 }
 
+/// Shows on a Node that its daemon has ended with a problem: as an Event, and in the conditions unless another daemon still runs.
+pub(crate) async fn failure(
+    dial: Dial,
+    node: &Value,
+    problem: Problem,
+    is_alone: bool,
+) -> Result<(), Diagnosis> {
+    let text = |key: &str| node["metadata"][key].as_str().unwrap_or_default().to_owned();
+    let identity = Identity { node: text("name"), peer: String::new(), ranges: None };
+    let mut publisher = Publisher { identity, dial, client: None, published: None };
+    let warning = ObjectWarning {
+        resource: Resource::Nodes,
+        id: ObjectId { namespace: String::new(), name: text("name") },
+        uid: Some(text("uid")),
+        reason: weft_api::problem::Code::CannotStart.as_str(),
+        message: problem.to_string(),
+    };
+    if is_alone {
+        let seen = crate::node::own(node);
+        let status = NodeStatus { up: false, message: problem.to_string() };
+        let wanted = OwnNode {
+            // Where Weft has never run, another network may serve the Pods.
+            condition: seen.peer.is_some().then(|| network_condition(&status)),
+            problems: Some(problem_condition(&[problem])),
+            proof: Some(String::new()),
+            ..OwnNode::default()
+        };
+        publisher.patch(wanted, Some(&seen)).await?;
+    }
+    publisher.publish_warning(&warning).await
+}
+
 /// The node whose status is published.
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
@@ -186,6 +220,7 @@ impl Publisher {
         OwnNode {
             peer: node_status.map(|_| self.identity.peer.clone()),
             ranges: node_status.and_then(|_| self.identity.ranges.clone()),
+            proof: pending.proof.clone(),
             condition: node_status.map(network_condition),
             problems: pending.problems.as_deref().map(problem_condition),
         }
@@ -274,7 +309,12 @@ fn node_status_patch(wanted: &OwnNode, seen: Option<&OwnNode>, now: Timestamp) -
         Some(entry)
     });
     let mut patch = json!({ "status": { "conditions": conditions.collect::<Vec<_>>() } });
-    for (key, value) in [(PEER_ANNOTATION, &wanted.peer), (RANGES_ANNOTATION, &wanted.ranges)] {
+    let annotations = [
+        (PEER_ANNOTATION, &wanted.peer),
+        (RANGES_ANNOTATION, &wanted.ranges),
+        (PROOF_ANNOTATION, &wanted.proof),
+    ];
+    for (key, value) in annotations {
         if let Some(value) = value {
             patch["metadata"]["annotations"][key] = json!(value);
         }

@@ -63,6 +63,9 @@ pub(crate) struct SetupCniArgs {
     /// Give traffic from Pods to destinations outside the mesh the address of their host [default: as it is, at first on]
     #[arg(long, ignore_case = true, value_name = "on|off")]
     pub(crate) ip_masq: Option<Switch>,
+    /// Chain the plugins in this JSON list after Weft's, instead of those of an earlier --chain
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["remove", "check"])]
+    pub(crate) chain: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]

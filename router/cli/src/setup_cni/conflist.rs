@@ -6,19 +6,54 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Map, Value, json};
 
-use super::{PLUGINS, failed};
+use super::{PLUGINS, failed, is_there};
 use crate::Failure;
 use crate::args::Switch;
 
 /// The first version of CNI with the commands GC and STATUS.
 const WITH_GC: &str = "1.1.0";
 
-/// Returns the new content of the conflist at `path`. Without `ip_masq`, that setting stays as it is.
+/// The key that marks the plugins of `--chain`.
+const CHAINED: &str = "chainedByWeft";
+
+fn kind(plugin: &Value) -> String {
+    plugin.get("type").and_then(Value::as_str).unwrap_or_default().to_owned()
+}
+
+/// Reads the file of `--chain`. With a plugin that is not installed, no Pod could start.
+pub(super) fn read_chain(file: &Path, bin_dir: &Path) -> Result<Vec<Value>, Failure> {
+    let text = std::fs::read(file).map_err(|error| failed("read", file, &error))?;
+    let plugins: Vec<Map<String, Value>> = serde_json::from_slice(&text).map_err(|error| {
+        Failure::Failed(format!("{} is no JSON list of plugins: {error}", file.display()))
+    })?;
+    let mark = |mut plugin: Map<String, Value>| {
+        plugin.insert(CHAINED.to_owned(), json!(true));
+        let plugin = Value::from(plugin);
+        let name = kind(&plugin);
+        if name.is_empty() || name == PLUGINS[0] {
+            return Err(Failure::Failed(format!(
+                "each plugin in {} needs a type other than {}",
+                file.display(),
+                PLUGINS[0]
+            )));
+        }
+        is_there(&bin_dir.join(&name)).then_some(plugin).ok_or_else(|| {
+            Failure::Failed(format!(
+                "the plugin {name} is not in {}, so no Pod could start: install it there, or do not chain it",
+                bin_dir.display()
+            ))
+        })
+    };
+    plugins.into_iter().map(mark).collect()
+}
+
+/// Returns the new content of the conflist at `path`. Without `ip_masq` or `chain`, these stay as they are.
 pub(super) fn update(
     path: &Path,
     socket: Option<&Path>,
     bin_dir: &Path,
     ip_masq: Option<Switch>,
+    chain: Option<Vec<Value>>,
 ) -> Result<Value, Failure> {
     let text = match std::fs::read(path) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
@@ -43,8 +78,12 @@ pub(super) fn update(
     list.entry("name").or_insert(json!("weft"));
     let plugins = list.entry("plugins").or_insert(json!([])).as_array_mut();
     let plugins = plugins.ok_or_else(|| unusable("its plugins are no list"))?;
-    let kind =
-        |plugin: &Value| plugin.get("type").and_then(Value::as_str).unwrap_or_default().to_owned();
+    if let Some(chain) = chain {
+        plugins.retain(|old| {
+            old.get(CHAINED).is_none() && chain.iter().all(|new| kind(new) != kind(old))
+        });
+        plugins.extend(chain);
+    }
     let others: Vec<_> = plugins.iter().map(kind).filter(|it| it != PLUGINS[0]).collect();
     if others.len() == plugins.len() {
         plugins.insert(0, json!({"type": PLUGINS[0]}));
@@ -123,7 +162,7 @@ mod tests {
 
     fn updated(dir: &Path, before: &str, ip_masq: Option<Switch>) -> Result<Value, String> {
         std::fs::write(dir.join("list"), before).unwrap();
-        update(&dir.join("list"), None, dir, ip_masq).map_err(|error| error.to_string())
+        update(&dir.join("list"), None, dir, ip_masq, None).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -134,6 +173,7 @@ mod tests {
             Some(Path::new("/tmp/w.sock")),
             dir.path(),
             Some(Switch::Off),
+            None,
         )
         .unwrap();
         let ours = json!({"type": "weft-net", "ipMasq": false, "hairpinMode": true, "socket": "/tmp/w.sock", "capabilities": {"ips": true, "portMappings": true}});
@@ -159,6 +199,31 @@ mod tests {
                 "{broken}"
             );
         }
+    }
+
+    #[test]
+    fn chain_replaces_its_predecessor_and_needs_its_programs() {
+        let dir = tempfile::tempdir().unwrap();
+        let [list, file] = ["list", "chain"].map(|it| dir.path().join(it));
+        std::fs::write(
+            &list,
+            r#"{"plugins": [{"type": "weft-net"}, {"type": "mine"}, {"type": "tuning"}]}"#,
+        )
+        .unwrap();
+        let chain = |text: &str| {
+            std::fs::write(&file, text).unwrap();
+            let chain = read_chain(&file, dir.path()).map_err(|it| it.to_string())?;
+            let new = update(&list, None, dir.path(), None, Some(chain)).unwrap();
+            std::fs::write(&list, new.to_string()).unwrap();
+            Ok::<_, String>(new["plugins"].as_array().unwrap().iter().map(kind).collect::<Vec<_>>())
+        };
+        let both = r#"[{"type": "bandwidth"}, {"type": "tuning"}]"#;
+        assert!(chain(both).unwrap_err().contains("the plugin bandwidth is not in"));
+        ["bandwidth", "tuning"]
+            .iter()
+            .for_each(|it| std::fs::write(dir.path().join(it), "").unwrap());
+        assert_eq!(chain(both).unwrap(), ["weft-net", "mine", "bandwidth", "tuning"]);
+        assert_eq!(chain("[]").unwrap(), ["weft-net", "mine"]);
     }
 
     #[test]
