@@ -95,7 +95,7 @@ pub use policy::Policy;
 use policy::{local_pod, with_siblings};
 pub use saved::{Kind, Machine, Place, SavedPeers, SavedStart, SavedTargets};
 use saving::Saving;
-pub use settings::{KubernetesSettings, Settings};
+pub use settings::{KubernetesSettings, NodeTraffic, Settings};
 pub use tables::{PlannedLink, TablePlan};
 use traffic::Traffic;
 pub use traffic::{KernelTraffic, LinkTraffic, TrafficCounters};
@@ -371,6 +371,10 @@ impl Engine {
                 self.networks.invalidate();
             }
             nodes_changed |= matches!(event, Event::LinksChanged | Event::RoutesChanged);
+            if matches!(event, Event::MemberChanged(_) | Event::ObjectsChanged | Event::PodsChanged)
+            {
+                self.kubernetes.iter_mut().for_each(|it| it.invalidate_mirror(now));
+            }
             match event {
                 Event::Allocated { id, result } => {
                     self.pods.handle_allocated(id, result, &mut self.mesh.node, now);
@@ -505,9 +509,15 @@ impl Engine {
         kubernetes.check_origin(&self.mesh.node, is_connected, &mut self.pods, now);
         kubernetes.check_isolation(is_connected, now);
         kubernetes.update_hosts(&self.mesh.node);
+        if let Some(cluster) = kubernetes.take_cluster() {
+            self.networks.set_cluster(cluster, &self.mesh.node, now);
+        }
+        let has_pods = |node| self.policy.addresses_of(node).next().is_some();
+        let has_written = kubernetes.update_mirror(&mut self.mesh.node, has_pods, now);
         let isolation = kubernetes.isolation().map(|it| it.to_string());
         let mut again = self.why_not_assigning().is_none()
             && self.pods.require_host_address(&mut self.mesh.node, now);
+        again |= has_written;
         let why_not_serving = self.why_not_serving().or(isolation);
         let Some(kubernetes) = &mut self.kubernetes else { return false };
         // This takes a moment at each start, which must not make the Node unavailable.

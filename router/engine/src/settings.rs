@@ -79,7 +79,7 @@ impl Settings {
 }
 
 /// The settings of API mode.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct KubernetesSettings {
     /// The name of this node's Node object.
     pub node: String,
@@ -87,4 +87,20 @@ pub struct KubernetesSettings {
     pub service: Option<IpAddr>,
     /// The daemon's own Pod, if it runs in one.
     pub pod: Option<String>,
+    /// The connections to the addresses of other Nodes that take the mesh.
+    pub node_traffic: NodeTraffic,
+    /// The exits that the cluster's settings declare.
+    pub exits: Vec<weft_api::networks::DeclaredExit>,
+}
+
+/// The connections to the addresses of other Nodes that take the mesh.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum NodeTraffic {
+    /// Those of Pods, and those of the host to Nodes that it may not reach otherwise.
+    #[default]
+    Auto,
+    /// All.
+    All,
+    /// None, and other nodes keep theirs to this one out of the mesh too.
+    Off,
 }

@@ -127,6 +127,10 @@ impl Engine {
         all.extend(Code::Clock.each(node.clock_warnings(now)));
         all.extend(self.policy.warnings(node));
         all.extend(self.kubernetes.iter().flat_map(|kubernetes| kubernetes.warnings(node)));
+        all.extend(Code::KubernetesPolicies.each(match &self.kubernetes {
+            Some(kubernetes) => kubernetes.mirror_warning(now),
+            None => self.policy.lack_of_cluster_policies(node),
+        }));
         all.extend(self.networks.warnings(&self.mesh));
         for (kubernetes, pod) in
             self.kubernetes.iter().flat_map(|it| self.pods.connected().map(move |pod| (it, pod)))

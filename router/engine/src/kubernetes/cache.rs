@@ -33,6 +33,12 @@ pub struct SavedKubernetes {
     /// The addresses of the Nodes, by the full names of their peers.
     #[serde(default)]
     pub(super) addresses: BTreeMap<String, Vec<IpAddr>>,
+    /// The full names of the nodes of each declared exit.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) exits: BTreeMap<String, Vec<String>>,
+    /// The ports of the API servers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) api_ports: Vec<u16>,
     #[serde(default)]
     pub(super) home: VerifiedOrigin,
 }

@@ -83,6 +83,11 @@ impl NodePeers {
         self.peers.iter().map(|(name, peer)| (name.to_string(), peer.node.clone())).collect()
     }
 
+    /// Returns whether a Node names a peer, or has named it.
+    pub(super) fn contains(&self, peer: PeerName) -> bool {
+        self.peers.contains_key(&peer)
+    }
+
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         self.check_at
     }

@@ -6,6 +6,7 @@
 //! | `watches` | the state of the watches of the API |
 //! | `nodes` | the cluster's Nodes: as targets, and as voters on a new ring |
 //! | `policies` | policies and namespaces for the policy engine |
+//! | `mirror` | their copies for members outside the cluster |
 //! | `pods` | labels and ports of attached Pods |
 //! | `attach_queue` | requests for addresses that wait for data from the API |
 //! | `deleted_nodes` | removal of nodes from the ring after their Node was deleted |
@@ -21,6 +22,7 @@ mod attach_queue;
 mod cache;
 mod deleted_nodes;
 mod isolation;
+mod mirror;
 mod node_status;
 mod nodes;
 mod origin;
@@ -47,6 +49,8 @@ use cache::Cache;
 pub use cache::SavedKubernetes;
 use deleted_nodes::NodePeers;
 use isolation::Isolation;
+use mirror::Mirror;
+pub(crate) use mirror::is_mirrored;
 use node_status::NodeStatus;
 use nodes::Nodes;
 use origin::{StateOrigin, VerifiedOrigin};
@@ -71,6 +75,7 @@ pub struct ApiMode {
     attach_queue: AttachQueue,
     node_status: NodeStatus,
     policy_warnings: PolicyWarnings,
+    mirror: Mirror,
     /// The error of the last status update, until it is published.
     publish_error: Option<String>,
     /// The time at which changes are written to disk, if there are any.
@@ -92,7 +97,7 @@ impl ApiMode {
     ) -> Option<Self> {
         let mut saved = saved.unwrap_or_default();
         let node_peers = NodePeers::restored(&saved.peers);
-        let nodes = Nodes::restored(std::mem::take(&mut saved.addresses));
+        let nodes = Nodes::restored(&mut saved);
         let verified = VerifiedOrigin {
             cluster: saved.cluster().map(str::to_owned),
             pod: saved.home.pod.take(),
@@ -110,6 +115,7 @@ impl ApiMode {
             attach_queue: AttachQueue::default(),
             node_status: NodeStatus::default(),
             policy_warnings: PolicyWarnings::default(),
+            mirror: Mirror::default(),
             publish_error: None,
             save_at: None,
             unix_time: 0,
@@ -172,7 +178,10 @@ impl ApiMode {
                     self.cache.delete(resource, &id);
                     changed.insert(resource);
                 }
-                Event::Ranges(ranges) => self.cluster_ranges = ranges,
+                Event::Ranges(ranges) => {
+                    self.handle_api_ports(&ranges.api_ports, now);
+                    self.cluster_ranges = ranges;
+                }
                 Event::Watching(resource) => {
                     self.watches.set(resource, WatchState::Watching, seconds, now)
                 }
@@ -183,6 +192,7 @@ impl ApiMode {
             }
         }
         // The consequences are handled once for all events.
+        self.invalidate_mirror(now);
         if changed.contains(&Resource::Namespaces) || changed.contains(&Resource::NetworkPolicies) {
             self.cache.update_policy_set();
             self.policy_warnings.update(&self.cache, now);
@@ -215,6 +225,7 @@ impl ApiMode {
             self.attach_queue.poll_timeout(),
             self.node_peers.poll_timeout(),
             self.policy_warnings.poll_timeout(),
+            self.mirror.poll_timeout(),
         ];
         timers.into_iter().flatten().min()
     }
@@ -240,7 +251,7 @@ impl ApiMode {
         self.save_at.take()?;
         let mut saved = self.cache.saved();
         saved.peers = self.node_peers.saved();
-        saved.addresses = self.nodes.addresses.clone();
+        self.nodes.save(&mut saved);
         saved.home = self.origin.verified.clone();
         Some(to_json(&saved))
     }

@@ -9,11 +9,13 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use weft_api::diagnosis::{Diagnosis, few};
+use weft_api::networks::{DeclaredExit, Exit};
 use weft_crypto::PeerName;
-use weft_desired::kubernetes::{ClusterRanges, NodeInfo};
+use weft_desired::kubernetes::{ClusterRanges, NodeInfo, selects};
 use weft_gossip::{Connector, Node, Time};
 
-use super::ApiMode;
+use super::{ApiMode, SavedKubernetes};
+use crate::networks::ClusterView;
 use crate::policy::hosts::HostAddresses;
 
 /// The last known Nodes.
@@ -29,11 +31,27 @@ pub(super) struct Nodes {
     pub(super) addresses: BTreeMap<String, Vec<IpAddr>>,
     /// Whether the hosts of the policies are up to date.
     pub(super) are_hosts_known: bool,
+    /// The full names of the nodes of each declared exit, and the ports of the API servers. They are saved like the addresses.
+    exits: BTreeMap<String, Vec<String>>,
+    api_ports: Vec<u16>,
+    /// Whether the networks have the present [`ClusterView`].
+    is_view_known: bool,
 }
 
 impl Nodes {
-    pub(super) fn restored(addresses: BTreeMap<String, Vec<IpAddr>>) -> Self {
-        Self { addresses, ..Self::default() }
+    pub(super) fn restored(saved: &mut SavedKubernetes) -> Self {
+        Self {
+            addresses: std::mem::take(&mut saved.addresses),
+            exits: std::mem::take(&mut saved.exits),
+            api_ports: std::mem::take(&mut saved.api_ports),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn save(&self, saved: &mut SavedKubernetes) {
+        saved.addresses.clone_from(&self.addresses);
+        saved.exits.clone_from(&self.exits);
+        saved.api_ports.clone_from(&self.api_ports);
     }
 
     /// Returns all Nodes except this node's own.
@@ -46,6 +64,38 @@ impl ApiMode {
     /// Returns this node's Node, if it is listed.
     pub(super) fn own_node(&self) -> Option<&NodeInfo> {
         self.nodes.listed.as_ref()?.get(&self.settings.node)
+    }
+
+    /// Returns the labels of this node's Node, if it is listed.
+    pub fn node_labels(&self) -> Option<&BTreeMap<String, String>> {
+        self.own_node().map(|it| &it.labels)
+    }
+
+    /// Returns what the networks need of the cluster, if it has changed since the last call.
+    pub(crate) fn take_cluster(&mut self) -> Option<ClusterView> {
+        if std::mem::replace(&mut self.nodes.is_view_known, true) {
+            return None;
+        }
+        let Nodes { addresses, exits, api_ports, .. } = &self.nodes;
+        let exit = |it: &DeclaredExit| {
+            let via = exits.get(&it.name).cloned().unwrap_or_default();
+            (it.name.clone(), Exit { via, ..it.exit.clone() })
+        };
+        let addresses =
+            addresses.iter().filter_map(|(peer, all)| Some((peer.parse().ok()?, all.clone())));
+        Some(ClusterView {
+            addresses: addresses.collect(),
+            api_ports: api_ports.clone(),
+            exits: self.settings.exits.iter().map(exit).collect(),
+        })
+    }
+
+    /// Handles the ports of the API servers. There are none if the API does not tell them.
+    pub(super) fn handle_api_ports(&mut self, ports: &[u16], now: Time) {
+        if !ports.is_empty() && self.nodes.api_ports != ports {
+            (self.nodes.api_ports, self.nodes.is_view_known) = (ports.to_vec(), false);
+            self.save_later(now);
+        }
     }
 
     /// Returns the peers that other Nodes name, each with the name of its Node.
@@ -127,8 +177,14 @@ impl ApiMode {
         let addresses =
             nodes.iter().filter_map(|node| Some((node.peer.clone()?, node.addresses.clone())));
         let addresses = addresses.collect();
-        if self.nodes.addresses != addresses {
-            self.nodes.addresses = addresses;
+        let members = |exit: &DeclaredExit| {
+            let selected = nodes.iter().filter(|node| selects(&exit.nodes, &node.labels));
+            (exit.name.clone(), selected.filter_map(|node| node.peer.clone()).collect())
+        };
+        let exits = self.settings.exits.iter().map(members).collect();
+        if self.nodes.addresses != addresses || self.nodes.exits != exits {
+            (self.nodes.addresses, self.nodes.exits) = (addresses, exits);
+            self.nodes.is_view_known = false;
             self.invalidate_hosts();
             self.save_later(now);
         }
@@ -139,6 +195,11 @@ impl ApiMode {
         let others = self.nodes.others(&self.settings.node);
         let found = others.flat_map(|node| node.addresses.iter().map(target)).collect();
         connector.set_discovered_targets(found, now);
+        // One connection serves all addresses of a Node.
+        for node in self.nodes.others(&self.settings.node) {
+            let Some(Ok(peer)) = node.peer.as_deref().map(str::parse) else { continue };
+            node.addresses.iter().for_each(|ip| connector.set_peer_at(target(ip), peer));
+        }
         self.update_deleted_nodes(now);
     }
 

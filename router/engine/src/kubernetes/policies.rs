@@ -87,7 +87,7 @@ impl ApiMode {
     }
 
     /// Returns the namespaces, then the policies, each sorted by name.
-    fn all_objects(&self) -> impl Iterator<Item = (Resource, &ObjectId, &ApiObject)> {
+    pub(super) fn all_objects(&self) -> impl Iterator<Item = (Resource, &ObjectId, &ApiObject)> {
         let tag = |resource| move |(id, object)| (resource, id, object);
         let namespaces = self.cache.namespaces.iter().map(tag(Resource::Namespaces));
         namespaces.chain(self.cache.policies.iter().map(tag(Resource::NetworkPolicies)))

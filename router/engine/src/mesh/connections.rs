@@ -220,6 +220,7 @@ impl Mesh {
                     .find(|(_, link)| link.address.to_string() == *target)
                     .map(|(peer, _)| peer)
                     .or(self.streams.peer_at(target))
+                    .or(self.connector.peer_at(target))
                     .map(|peer| peer.to_string()),
             },
         });

@@ -184,7 +184,11 @@ impl Networks {
             let cause = format!(
                 "the Pods of the exit {name} cannot reach the Internet, because none of its nodes is reachable"
             );
-            all.push(Code::NetworkDown.with(Diagnosis::new(cause).advise("see `weft exit list`")));
+            let fix = match self.cluster.exits.get(name) {
+                Some(exit) if exit.via.is_empty() => "give a Node the labels of its nodeSelector",
+                _ => "see `weft exit list`",
+            };
+            all.push(Code::NetworkDown.with(Diagnosis::new(cause).advise(fix)));
         }
         all
     }

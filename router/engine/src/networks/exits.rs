@@ -19,7 +19,7 @@ use weft_policy::Pod;
 
 use super::view::{Forwarding, Gateways, expected, peer_addresses};
 use super::{Networks, prefixes, require_level};
-use crate::errors::{invalid, not_found};
+use crate::errors::{conflict, invalid, not_found};
 use crate::output::{Caller, Output};
 use crate::{Engine, Mesh, Policy, resolve};
 
@@ -118,6 +118,7 @@ impl Networks {
         all.extend(host.networks.iter().chain(&host.routed).filter(|it| !is_public(it.addr())));
         // Pods reach the API server and the kubelets at the addresses of their nodes.
         all.extend(peer_addresses(mesh).filter(|_| self.settings.kubernetes.is_some()));
+        all.extend(state.nodes.iter().flat_map(|it| &it.others).copied().map(IpNet::from));
         prefixes::merged(all)
     }
 
@@ -130,6 +131,11 @@ impl Networks {
             })
         };
         check("the name", name, name.parse::<Subdomain>().map(drop))?;
+        if self.cluster.exits.contains_key(name) {
+            return Err(conflict(format!(
+                "the exit {name} comes from the key `exits` of the ConfigMap: change it there"
+            )));
+        }
         let Some(exit) = exit else {
             let message = format!("there is no exit {name}: see `weft exit list`");
             let is_known = self.exits.contains_key(name);

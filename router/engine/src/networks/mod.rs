@@ -6,6 +6,7 @@
 //! | `lingering` | the further addresses of Pods that have ended |
 //! | `view` | the next hop for each announced prefix |
 //! | `exits` | the Pods that take an exit, and `weft exit add` |
+//! | `nodes` | the addresses of the Nodes of Kubernetes |
 //! | `describe` | what operators see of all this |
 //! | `prefixes` | subtracts prefixes |
 //!
@@ -14,6 +15,7 @@
 mod describe;
 mod exits;
 mod lingering;
+mod nodes;
 mod own;
 mod prefixes;
 mod view;
@@ -26,6 +28,7 @@ use ipnet::IpNet;
 use weft_api::diagnosis::{Diagnosis, few};
 use weft_api::error::ErrorBody;
 use weft_api::networks::Exit;
+use weft_crypto::PeerName;
 use weft_desired::networks::NetworkState;
 use weft_gossip::{Feature, Node, Time};
 
@@ -34,6 +37,7 @@ use crate::orders::Orders;
 use crate::output::{HeldReply, Output};
 use crate::{HostAtStart, Mesh, Pods, Policy, Settings};
 pub(crate) use exits::EXIT_KIND;
+pub(crate) use nodes::ClusterView;
 pub use own::SavedNetworks;
 use view::Offer;
 pub use view::{Forwarding, Gateways};
@@ -52,6 +56,9 @@ pub struct Networks {
     offers: BTreeMap<IpNet, Vec<Offer>>,
     /// The exits by their names.
     exits: BTreeMap<String, Exit>,
+    cluster: ClusterView,
+    /// The peers that the host reaches at the addresses of their Nodes.
+    reached: BTreeSet<PeerName>,
     forwarding: Forwarding,
     state: Arc<NetworkState>,
     /// The state that was last requested of the host.
@@ -84,6 +91,8 @@ impl Networks {
             own: weft_gossip::Networks::default(),
             offers: BTreeMap::new(),
             exits: exits::read(node, now),
+            cluster: ClusterView::default(),
+            reached: BTreeSet::new(),
             forwarding: Forwarding::default(),
             state: Arc::default(),
             requested: None,
@@ -116,6 +125,7 @@ impl Networks {
     /// Handles a change of the shared objects.
     pub(crate) fn handle_objects_changed(&mut self, node: &Node, now: Time) {
         self.exits = exits::read(node, now);
+        self.exits.extend(self.cluster.exits.clone());
         self.invalidate();
     }
 
@@ -143,6 +153,7 @@ impl Networks {
         let (mut forwarding, mut state) =
             (Forwarding::default(), NetworkState { host, ..NetworkState::default() });
         self.add_routes(mesh, policy, &mut forwarding, &mut state);
+        self.add_nodes(mesh, pods, &mut forwarding, &mut state);
         self.add_exits(mesh, policy, &mut forwarding, &mut state);
         if !state.lans.is_empty() {
             let bridged = pods.connected().filter(|it| it.gateways.is_empty());

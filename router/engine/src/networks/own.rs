@@ -101,6 +101,7 @@ impl Networks {
         self.own = weft_gossip::Networks {
             announced: announced.into_values().collect(),
             exposed: prefixes::merged(exposed),
+            node_addresses: None,
         };
         let (mut public, translated) = (self.own.clone(), self.translated());
         for own in public.announced.iter_mut().filter(|it| matches!(it.behind, Behind::Host { .. }))
@@ -110,6 +111,7 @@ impl Networks {
         if !public.announced.is_empty() && !mesh.node.require(Feature::NETWORKS.level, now) {
             public.announced.clear();
         }
+        public.node_addresses = self.announced_node_addresses(mesh, now);
         mesh.node.set_networks(&public, now);
     }
 

@@ -10,6 +10,7 @@ use weft_api::hop::{Hop, HopQuery, HopReply, HostRoute};
 use weft_desired::network::{RouteLookup, RoutedTo, is_public};
 use weft_desired::networks::Departure;
 use weft_layout::Mac;
+use weft_policy::{PortSpec, Protocol};
 
 use super::explain::parse_port;
 use crate::Engine;
@@ -66,6 +67,9 @@ impl Engine {
                 "the mesh carries packets to {to} only from Pods and nodes"
             )));
         }
+        if let Some(reply) = self.hop_to_node(entry, source, to, &port) {
+            return Ok(reply);
+        }
         let (state, real) = (self.networks.state(), addresses.seen_on(&addresses.own, to));
         let departure = source.map_or(Departure::Usual, |source| state.departure(source, real));
         if departure == Departure::Refused {
@@ -104,6 +108,30 @@ impl Engine {
                 })
             }
         }
+    }
+
+    /// Returns the way of a packet to the address of another Node of Kubernetes, if it takes the mesh.
+    fn hop_to_node(
+        &self,
+        entry: Entry,
+        source: Option<IpAddr>,
+        to: IpAddr,
+        port: &PortSpec,
+    ) -> Option<HopReply> {
+        let nodes = self.networks.state().nodes.as_ref()?;
+        let is_control = matches!(port, PortSpec::Number(port, Protocol::Tcp) if nodes.control_ports.contains(port));
+        let (diverted, is_translated) = match entry {
+            Entry::Host => (&nodes.for_host, true),
+            Entry::RoutedPod => (&nodes.for_pods, nodes.masquerades),
+            Entry::BridgedPod | Entry::Peer | Entry::Outside => return None,
+        };
+        let peer = self.networks.node_at(to).filter(|_| !is_control && diverted.contains(&to))?;
+        let own = nodes.own.iter().copied().find(|it| it.is_ipv4() == to.is_ipv4());
+        let next = match self.mesh.is_alive(peer) {
+            true => Hop::Gateway { node: named(&self.mesh.node, peer), network: to.into() },
+            false => dropped(format!("{}, which has {to}, is unreachable", self.mesh.label(peer))),
+        };
+        Some(HopReply { source: if is_translated { own } else { source }, next })
     }
 
     /// Returns the place at which a packet enters, and its source in the family of its destination.

@@ -431,7 +431,8 @@ impl Pods {
             opens_firewall: before.opens_firewall
                 || has_containers
                 || self.exposure.forwards
-                || published.is_some() && self.settings.kubernetes.is_none(),
+                || published.is_some()
+                || self.settings.kubernetes.is_some(),
             published,
             siblings: self.siblings(),
             serves_dns: self.settings.dns_domain.is_some(),

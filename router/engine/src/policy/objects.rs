@@ -13,6 +13,7 @@ use weft_gossip::{Node, ObjectError, ObjectKey, Stamp, Statement, Time, WriteId}
 use super::parse::{PolicyObject, PolicySet, key_of, name_of, read_object};
 use super::{Caller, HeldReply, Output, Policy};
 use crate::errors::{conflict, not_found};
+use crate::kubernetes::is_mirrored;
 use crate::naming::join;
 use crate::networks::EXIT_KIND;
 
@@ -34,12 +35,14 @@ struct ParsedObject {
     object: Option<PolicyObject>,
     /// The description of what is invalid in the object.
     fault: Option<Diagnosis>,
+    /// Whether it is the copy of an object of Kubernetes.
+    is_copy: bool,
 }
 
 impl Objects {
-    /// Returns the number of shared objects.
+    /// Returns the number of the objects of `weft policy apply`.
     pub(super) fn count(&self) -> usize {
-        self.parsed.len()
+        self.parsed.values().filter(|it| !it.is_copy).count()
     }
 
     /// Returns the descriptions of what is invalid.
@@ -61,8 +64,8 @@ impl Objects {
                 if let Some(fault) = &fault {
                     warn!("{fault}");
                 }
-                let object = parsed.object;
-                ParsedObject { stamp: view.stamp, writer: view.writer, object, fault }
+                let (object, is_copy) = (parsed.object, is_mirrored(&view.body));
+                ParsedObject { stamp: view.stamp, writer: view.writer, object, fault, is_copy }
             });
             self.parsed.insert(view.key, known);
         }
@@ -72,6 +75,17 @@ impl Objects {
 }
 
 impl Policy {
+    /// Returns a warning if this node has Pods, and shares its mesh with a cluster whose policies it lacks.
+    pub(crate) fn lack_of_cluster_policies(&self, node: &Node) -> Option<Diagnosis> {
+        self.own_pods().next().filter(|_| !self.objects.parsed.values().any(|it| it.is_copy))?;
+        let (peer, _) = node.networks().find(|(_, it)| it.node_addresses.is_some())?;
+        let cause = format!(
+            "the NetworkPolicies of the cluster of {} have not arrived, so they do not protect this node's Pods",
+            node.label(peer)
+        );
+        Some(Diagnosis::new(cause).advise("see `weft status` there"))
+    }
+
     /// Writes objects that are already validated, and replies when they are on disk. If this node may not write
     /// objects, but the caller `can_sign` for the authority, the caller gets the statements to publish instead.
     pub(crate) fn apply(

@@ -26,7 +26,7 @@ fn in_api_mode(n: u8, init: Init, restored: Restored) -> Engine {
     let mut engine = engine_with(n, init, restored, |settings| {
         settings.launch_peers = BTreeSet::new();
         settings.kubernetes =
-            Some(KubernetesSettings { node: format!("n{n}"), service: None, pod: None });
+            Some(KubernetesSettings { node: format!("n{n}"), ..Default::default() });
     });
     engine.set_clock(1_786_042_538_000, at(0));
     engine
@@ -43,6 +43,7 @@ fn node(n: u8, peer: Option<u8>) -> NodeInfo {
         addresses: vec![format!("10.0.0.{n}").parse().unwrap()],
         peer: peer.map(|peer| identity(peer).name().to_string()),
         is_ready: false,
+        labels: BTreeMap::new(),
     }
 }
 

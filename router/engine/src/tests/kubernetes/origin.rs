@@ -9,8 +9,11 @@ use super::*;
 fn in_pod(name: &str, restored: Restored) -> Engine {
     engine_with(1, Init::Founder, restored, |settings| {
         settings.launch_peers = BTreeSet::new();
-        settings.kubernetes =
-            Some(KubernetesSettings { node: OWN.into(), service: None, pod: Some(name.into()) });
+        settings.kubernetes = Some(KubernetesSettings {
+            node: OWN.into(),
+            pod: Some(name.into()),
+            ..Default::default()
+        });
     })
 }
 
@@ -136,7 +139,7 @@ fn ranges_that_do_not_suit_the_cluster_are_named() {
     let wider = own.supernet().unwrap();
     let mut found = |proxy: IpNet, services: IpNet| {
         let ranges =
-            ClusterRanges { pods: Vec::new(), proxy: vec![proxy], services: vec![services] };
+            ClusterRanges { proxy: vec![proxy], services: vec![services], ..Default::default() };
         handle(&mut engine, Event::Ranges(ranges), at(1));
         let problems = engine.status(at(1)).problems.into_iter();
         problems

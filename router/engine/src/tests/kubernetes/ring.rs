@@ -187,8 +187,7 @@ fn nodes_that_all_lost_their_state_create_a_new_ring() {
 #[test]
 fn nodes_are_targets_in_addition_to_configured_ones() {
     let mut engine = engine_with(1, Init::Founder, Restored::default(), |settings| {
-        settings.kubernetes =
-            Some(KubernetesSettings { node: OWN.into(), service: None, pod: None });
+        settings.kubernetes = Some(KubernetesSettings { node: OWN.into(), ..Default::default() });
     });
     let mut disk = BTreeMap::new();
     collect(&mut engine, &mut disk, at(0));

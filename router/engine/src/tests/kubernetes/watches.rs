@@ -116,7 +116,8 @@ fn range_that_contains_nodes_or_services_causes_a_warning() {
     );
     let engine = engine_with(1, Init::Founder, Restored::default(), |settings| {
         let service = Some("10.40.0.1".parse().unwrap());
-        settings.kubernetes = Some(KubernetesSettings { node: OWN.into(), service, pod: None });
+        settings.kubernetes =
+            Some(KubernetesSettings { node: OWN.into(), service, ..Default::default() });
     });
     warning(
         &engine,
