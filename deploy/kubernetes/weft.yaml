@@ -26,6 +26,10 @@ rules:
   resources: [configmaps]
   resourceNames: [kubeadm-config, kube-proxy]
   verbs: [get]
+- apiGroups: [discovery.k8s.io]
+  resources: [endpointslices]
+  resourceNames: [kubernetes]
+  verbs: [get]
 - apiGroups: [""]
   resources: [nodes/status]
   verbs: [patch]
@@ -76,7 +80,7 @@ spec:
   policyName: weft-own-node
   validationActions: [Deny]
 ---
-# Each key sets the flag of `weft launch` with the same name. You can add others from docs/reference/cli.md.
+# Most keys set the flag of `weft launch` with the same name. You can add others from docs/reference/cli.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -104,10 +108,17 @@ data:
   ip-masq: "on"
   # The networks outside the cluster that may open connections to the Pods' addresses, separated by commas.
   expose-to: ""
+  # The connections to the addresses of other nodes that take the mesh. auto: those of Pods, and those of nodes that do not
+  # reach each other otherwise. all: also those between all nodes. off: none.
+  node-traffic: "auto"
   # The maximum number of connections of a node.
   conn-limit: "200"
   # The log level: error, warn, info, debug or trace.
   log-level: "info"
+  # Lists in YAML: the settings of some nodes, the exits, and the plugins that follow Weft's.
+  nodes: ""
+  exits: ""
+  cni-plugins: ""
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -152,15 +163,7 @@ spec:
         - -euc
         - |
           : >/run/weft-pod/ready
-          for file in /etc/weft/config/*; do
-            key=${file##*/} value=$(cat "$file")
-            case $key in
-              ip-masq) case $value in on | off) ;; *) echo "weft: ip-masq must be on or off, not $value" >&2; exit 2 ;; esac ;;
-              peers) export WEFT_PEERS="$value" ;;
-              *) [ -z "$value" ] || set -- "$@" "--$key" "$value" ;;
-            esac
-          done
-          exec weft launch --kubernetes "$@"
+          exec weft launch --kubernetes --config-map /etc/weft/config "$@"
         - weft
         env:
         - name: WEFT_NICKNAME
@@ -205,8 +208,8 @@ spec:
           capabilities:
             drop: [ALL]
             # NET_ADMIN is required, for the bridge, the TAP, routes, nftables and connection tracking. SYS_NICE is
-            # optional, and gives the data-plane threads real-time priority.
-            add: [NET_ADMIN, SYS_NICE]
+            # optional, and gives the data-plane threads real-time priority. NET_BIND_SERVICE is only for tcp-listen.
+            add: [NET_ADMIN, SYS_NICE, NET_BIND_SERVICE]
         volumeMounts:
         - {name: tun, mountPath: /dev/net/tun}
         - {name: run, mountPath: /run/weft}
@@ -224,10 +227,8 @@ spec:
         - -euc
         - |
           trap 'exit 0' TERM
-          masq=on file=/etc/weft/config/ip-masq
-          [ ! -e "$file" ] || masq=$(cat "$file")
           until [ -e /run/weft-pod/served ]; do sleep 0.2; done
-          weft setup-cni --ip-masq "$masq"
+          weft setup-cni --ip-masq "$(cat /run/weft-pod/ip-masq)" --chain /run/weft-pod/cni-plugins
           while :; do sleep 3600 & wait $!; done
         terminationMessagePolicy: FallbackToLogsOnError
         # Fails if the runtime uses another network's configuration, and names that file.
@@ -242,7 +243,6 @@ spec:
           allowPrivilegeEscalation: false
           capabilities: {drop: [ALL]}
         volumeMounts:
-        - {name: config, mountPath: /etc/weft/config, readOnly: true}
         - {name: run, mountPath: /run/weft}
         - {name: pod, mountPath: /run/weft-pod, readOnly: true}
         - {name: cni-bin, mountPath: /opt/cni/bin}

@@ -6,18 +6,31 @@ use std::process::ExitCode;
 use futures_util::future::LocalBoxFuture;
 use weft_api::check::Check;
 use weft_cli::{LaunchFailure, Local};
-use weft_config::{Config, HostSettings, PeerAddr};
+use weft_config::{Config, HostSettings, PeerAddr, Sources};
 use weft_crypto::{JoinToken, PeerName, Secrets};
 use weft_router::daemon::{self, LaunchError};
 
 struct Daemon;
 
+fn failure(error: LaunchError) -> LaunchFailure {
+    match error {
+        LaunchError::Left => LaunchFailure::Left,
+        _ => LaunchFailure::Other(error.to_string()),
+    }
+}
+
 impl Local for Daemon {
     fn launch(&self, config: Config, secrets: Option<Secrets>) -> Result<(), LaunchFailure> {
-        daemon::run(config, secrets).map_err(|error| match error {
-            LaunchError::Left => LaunchFailure::Left,
-            _ => LaunchFailure::Other(error.to_string()),
-        })
+        daemon::run(config, secrets).map_err(failure)
+    }
+
+    fn launch_declared(
+        &self,
+        dir: &Path,
+        sources: &Sources<'_>,
+        on_resolved: &dyn Fn(&Config),
+    ) -> Result<(), LaunchFailure> {
+        daemon::run_declared(dir, sources, on_resolved).map_err(failure)
     }
 
     fn enrol<'a>(

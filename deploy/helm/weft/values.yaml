@@ -9,6 +9,12 @@ createSecret: false
 # Settings that differ from the defaults, such as ipalloc-range. The ConfigMap in weft.yaml has all keys and their
 # defaults, and docs/kubernetes.md explains them.
 config: {}
+# Settings for the nodes with some labels, such as [{nodeSelector: {site: shop}, config: {metered: wwan0}}]. Later ones win.
+nodes: []
+# Exits to the Internet, such as [{name: shop, namespace: shop, podSelector: {app: till}, nodeSelector: {egress: "yes"}}].
+exits: []
+# CNI plugins that follow Weft's, such as [{type: bandwidth, capabilities: {bandwidth: true}}]. Each node must have their programs.
+cniPlugins: []
 # The directories in which the container runtime looks for plugins and for the network's configuration.
 cniBinDir: /opt/cni/bin
 cniConfDir: /etc/cni/net.d

@@ -23,6 +23,8 @@
 //! | `reset` | `weft reset` without a running daemon |
 //! | `uninstall` | `weft uninstall` |
 //! | `pod` | the daemon as a Pod of the DaemonSet |
+//! | `declared` | starts it with the cluster's ConfigMap, or with its last good settings |
+//! | `proof` | tells the probes and the next Pod of a rollout whether it works |
 //! | `takeover` | opens the data directory, and checks what it can while another daemon uses it |
 //! | `predecessor` | waits until an earlier daemon releases its lock, port or TAP |
 
@@ -31,6 +33,7 @@ mod arrivals;
 mod check;
 mod clock;
 mod components;
+mod declared;
 mod dns;
 mod docker;
 mod enrol;
@@ -43,6 +46,7 @@ mod pod;
 mod predecessor;
 mod preflight;
 mod privileges;
+mod proof;
 mod random;
 mod reset;
 mod run;
@@ -56,6 +60,7 @@ mod underlay;
 mod uninstall;
 
 pub use check::{check_host, check_peer};
+pub use declared::run_declared;
 pub use enrol::enrol;
 pub use error::LaunchError;
 pub use reset::reset_data_dir;
@@ -65,7 +70,7 @@ pub use uninstall::uninstall;
 
 use nix::sys::resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit};
 use run::ExitReason;
-use weft_config::{Config, read_secrets};
+use weft_config::{Config, Pairs, read_secrets};
 use weft_crypto::Secrets;
 use weft_gossip::Trust;
 use weft_gossip::ipam::Init;
@@ -75,7 +80,16 @@ use weft_gossip::ipam::Init;
 /// # Errors
 ///
 /// [`LaunchError`] if the daemon cannot start. Then it leaves no bridge, TAP or socket behind.
-pub fn run(mut config: Config, mut secrets: Option<Secrets>) -> Result<(), LaunchError> {
+pub fn run(config: Config, secrets: Option<Secrets>) -> Result<(), LaunchError> {
+    run_node(config, secrets, None).map(drop)
+}
+
+/// Does the same with settings that may come from a ConfigMap. Returns the Node's labels if these have come to select others.
+fn run_node(
+    mut config: Config,
+    mut secrets: Option<Secrets>,
+    origin: Option<declared::Origin>,
+) -> Result<Option<Pairs>, LaunchError> {
     let raise = |(soft, hard): (u64, u64)| {
         setrlimit(RLIMIT_NOFILE, soft.max(weft_server_limits::OPEN_FILES.min(hard)), hard)
     };
@@ -102,13 +116,15 @@ pub fn run(mut config: Config, mut secrets: Option<Secrets>) -> Result<(), Launc
         ));
         let reason = started.and_then(|mut running| {
             running.parts.engine.set_provisional(is_provisional);
+            running.proof.origin.clone_from(&origin);
             running
                 .run_until_stopped(&runtime, |trust| may_rejoin(&config, secrets.as_ref(), trust))
         });
         // This ends all tasks and closes their sockets.
         drop(runtime);
         match reason? {
-            ExitReason::Stopped => return Ok(()),
+            ExitReason::Stopped => return Ok(None),
+            ExitReason::Relabelled(labels) => return Ok(Some(labels)),
             ExitReason::Reset { copy_warning, was_connected } => {
                 tracing::info!("restarting with a new identity");
                 // On Kubernetes, the deletion of the Node removes it from the mesh.

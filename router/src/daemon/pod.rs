@@ -7,10 +7,10 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 use weft_api::diagnosis::Diagnosis;
-use weft_config::Config;
+use weft_config::{Config, Declared, Pairs};
 use weft_engine::{Kind, SavedKubernetes};
 use weft_kubernetes::{Access, Inquiry, MeshRanges, Rollout};
 
@@ -24,10 +24,6 @@ const DIR: &str = "/run/weft-pod";
 /// The time between two requests to the API server.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The time for which the daemons on other nodes must have been ready after their takeover. Until two of their probes have
-/// failed and the kubelet has reported that, they are still ready from the time when they stood by.
-const SETTLE_TIME: Duration = Duration::from_secs(10);
-
 /// The time for which a new Pod waits for the API server before it starts with the saved state. On a node that has just joined,
 /// kube-proxy has to start first.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,28 +33,38 @@ const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) enum Health {
     /// The daemon serves this node.
     Serving,
+    /// The daemon serves this node, but with earlier settings, because the present ones have this problem.
+    FallenBack(String),
     /// The daemon is ready to take over from its predecessor.
     StandingBy,
     /// The daemon runs, but is not ready for this reason.
     Unready(String),
 }
 
+fn write(name: &str, text: &str) {
+    let new = Path::new(DIR).join("new");
+    let written = std::fs::write(&new, format!("{text}\n"));
+    if let Err(error) = written.and_then(|()| std::fs::rename(&new, Path::new(DIR).join(name))) {
+        debug!(%error, "cannot write {name} in {DIR}");
+    }
+}
+
+/// Passes its settings to the container that installs the plugins.
+pub(super) fn share(declared: &Declared) {
+    write("ip-masq", if declared.ip_masq { "on" } else { "off" });
+    write("cni-plugins", &serde_json::json!(declared.cni_plugins).to_string());
+}
+
 /// Answers the next probes.
 pub(super) fn report(health: &Health) {
-    let write = |name: &str, text: &str| {
-        let new = Path::new(DIR).join("new");
-        let written = std::fs::write(&new, format!("{text}\n"));
-        if let Err(error) = written.and_then(|()| std::fs::rename(&new, Path::new(DIR).join(name)))
-        {
-            debug!(%error, "cannot answer the Pod's probes in {DIR}");
-        }
-    };
     write("alive", "yes");
     match health {
         Health::Serving | Health::StandingBy => write("ready", "yes"),
-        Health::Unready(why) => write("ready", why),
+        Health::Unready(why) | Health::FallenBack(why) => write("ready", why),
     }
-    if matches!(health, Health::Serving) && !Path::new(DIR).join("served").exists() {
+    if matches!(health, Health::Serving | Health::FallenBack(_))
+        && !Path::new(DIR).join("served").exists()
+    {
         write("served", "yes");
     }
 }
@@ -82,7 +88,7 @@ fn report_waiting(logged: &mut String, why: String) {
     report(&Health::Unready(why));
 }
 
-fn inquiry(config: &Config) -> Result<Inquiry, Diagnosis> {
+pub(super) fn inquiry(config: &Config) -> Result<Inquiry, Diagnosis> {
     Inquiry::new(access(config), config.kubernetes_api.clone())
 }
 
@@ -103,18 +109,10 @@ async fn until_answered<T>(failure: &str, ask: impl AsyncFn() -> Result<T, Diagn
 pub(super) async fn stand_by(config: &Config) -> Result<Infallible, LaunchError> {
     let Some((namespace, name)) = of(config) else { return std::future::pending().await };
     let api = inquiry(config)?;
-    let (mut healthy_since, mut logged) = (None, String::new());
+    let mut logged = String::new();
     loop {
-        let rollout = api.rollout(namespace, name).await;
-        healthy_since =
-            (rollout == Ok(Rollout::Healthy)).then(|| healthy_since.unwrap_or_else(Instant::now));
-        let is_settled = healthy_since.is_some_and(|since| since.elapsed() >= SETTLE_TIME);
-        let why = match rollout {
-            Ok(Rollout::First) => break,
-            Ok(Rollout::Healthy) if is_settled => break,
-            Ok(Rollout::Healthy) => {
-                "the new Pods on other nodes have to stay ready for a while".to_owned()
-            }
+        let why = match api.rollout(namespace, name).await {
+            Ok(Rollout::Healthy) => break,
             Ok(Rollout::Waiting(why)) => why,
             Err(error) => error.to_string(),
         };
@@ -125,6 +123,20 @@ pub(super) async fn stand_by(config: &Config) -> Result<Infallible, LaunchError>
         report(&Health::StandingBy);
         sleep(INTERVAL).await;
     }
+}
+
+/// Returns the labels of the daemon's Node, or the `saved` ones if the API server does not answer in time.
+pub(super) async fn node_labels(
+    config: &Config,
+    saved: Option<&Pairs>,
+) -> Result<Pairs, Diagnosis> {
+    let api = inquiry(config)?;
+    let ask = async || api.node_labels(config.node_object()).await;
+    let ask = until_answered("cannot read the labels of this node", ask);
+    Ok(match saved {
+        Some(saved) => timeout(CLUSTER_TIMEOUT, ask).await.unwrap_or_else(|_| saved.clone()),
+        None => ask.await,
+    })
 }
 
 /// Deletes the saved state if it belongs to another cluster. The engine would detect that too, but by then the nodes of

@@ -25,7 +25,7 @@ use super::components::Components;
 use super::error::LaunchError;
 use super::links::{Ending, LinkEvent, NewLink};
 use super::permits::Standing;
-use super::pod::{self, Health};
+use super::proof::Proof;
 use super::store::{SavedUpTo, Store, WriteRequest, WriteResult};
 use super::traffic::{self, CounterSources};
 use super::underlay::simplified;
@@ -53,6 +53,8 @@ pub(super) struct Inputs {
 pub(super) enum ExitReason {
     /// A signal stopped the daemon.
     Stopped,
+    /// Its Node has got these labels, which select other settings.
+    Relabelled(weft_config::Pairs),
     /// The node was reset. The data directory now belongs to a new node, which must be started.
     Reset {
         /// The warning that the new node must show, if the former one was a copy.
@@ -69,8 +71,7 @@ pub(super) struct Running {
     pub(super) socket: ControlSocket,
     /// The socket of Docker's drivers. Docker waits for a daemon that restarts.
     pub(super) docker: Option<ControlSocket>,
-    /// Whether the daemon answers the probes of a Pod.
-    pub(super) is_pod: bool,
+    pub(super) proof: Proof,
 }
 
 impl Running {
@@ -89,7 +90,7 @@ impl Running {
         // This fails if the daemon was not started by systemd.
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
         let clock = self.parts.clock;
-        while self.parts.reset.is_none() {
+        while self.parts.reset.is_none() && self.proof.new_labels.is_none() {
             let keys = self.parts.links.poll_timeout().map(Time::from_start);
             let timeouts = self.parts.engine.poll_timeout().into_iter().chain(keys);
             let due = timeouts.fold(self.parts.engine.traffic_due(), Time::min);
@@ -269,11 +270,9 @@ impl Running {
         self.take_group_reports();
         let now = self.parts.clock.now();
         let of_docker = self.parts.docker_backlog.problems();
+        self.proof.check(&self.parts, now);
         let Components { engine, links, dns, dataplane, host, history, arrivals, .. } =
             &mut self.parts;
-        if self.is_pod && engine.has_data_plane() {
-            pod::report(&engine.why_unproven(now).map_or(Health::Serving, Health::Unready));
-        }
         if history.is_due(now) {
             let sample = traffic::sample(dataplane);
             history.note_day(sample.time, dataplane.upkeep());
@@ -363,7 +362,7 @@ impl Running {
         writer.finish();
         let reason = match parts.reset {
             Some(request) => reset(&store, request, may_rejoin, was_connected),
-            None => Ok(ExitReason::Stopped),
+            None => Ok(self.proof.new_labels.map_or(ExitReason::Stopped, ExitReason::Relabelled)),
         };
         drop(store);
         parts.enforcer.stop(*kept.as_ref().unwrap_or(&Kept::ForPods));

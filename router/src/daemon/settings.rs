@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use weft_api::diagnosis::Diagnosis;
 use weft_api::problem::Problem;
-use weft_config::Config;
+use weft_config::{Config, NodeTraffic};
 use weft_crypto::{Identity, Suite, SuitePolicy};
 use weft_dataplane::Dataplane;
 use weft_engine::{KubernetesSettings, Listening, Settings};
@@ -68,6 +68,12 @@ pub(super) fn settings(
             node: config.node_object().to_owned(),
             service: std::env::var(API_SERVICE).ok().and_then(|address| address.parse().ok()),
             pod: pod::of(config).map(|(_, name)| name.clone()),
+            node_traffic: match config.node_traffic {
+                NodeTraffic::Auto => weft_engine::NodeTraffic::Auto,
+                NodeTraffic::All => weft_engine::NodeTraffic::All,
+                NodeTraffic::Off => weft_engine::NodeTraffic::Off,
+            },
+            exits: config.exits.clone(),
         }),
     }
 }

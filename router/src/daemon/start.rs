@@ -39,6 +39,7 @@ use super::permits::Permits;
 use super::pod;
 use super::predecessor::retry_briefly;
 use super::preflight;
+use super::proof::Proof;
 use super::random::random;
 use super::run::{Inputs, Running};
 use super::settings::{gossip_config, kernel_settings, limit_warning, settings};
@@ -223,7 +224,7 @@ async fn start_parts(
         policy: policy_in,
         kubernetes: kubernetes_in,
     };
-    let is_pod = pod::of(&config).is_some();
+    let proof = Proof::new(pod::of(&config).map(|(_, name)| name.clone()));
     let parts = Components {
         clock,
         engine,
@@ -249,7 +250,7 @@ async fn start_parts(
         docker_host,
         reset: None,
     };
-    Ok(Running { parts, inputs, socket, docker, is_pod })
+    Ok(Running { parts, inputs, socket, docker, proof })
 }
 
 /// Chooses the ranges of a node that has never started, and refuses ranges that the host uses otherwise.

@@ -9,6 +9,11 @@
 {{- /* YAML reads on and off as true and false. */}}
 {{- $_ := set $config $key (kindIs "bool" $value | ternary (eq (toString $value) "true" | ternary "on" "off") (toString $value)) }}
 {{- end }}
+{{- range $key, $list := dict "nodes" .Values.nodes "exits" .Values.exits "cni-plugins" .Values.cniPlugins }}
+{{- if $list }}
+{{- $_ := set $config $key (toJson $list) }}
+{{- end }}
+{{- end }}
 {{- range .Files.Get "weft.yaml" | replace "kube-system" .Release.Namespace | splitList "\n---\n" }}
 {{- $object := fromYaml . }}
 {{- if eq $object.kind "ConfigMap" }}

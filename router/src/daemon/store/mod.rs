@@ -14,6 +14,7 @@
 //! | `peers` | the last known addresses of the other members, as JSON | when they change |
 //! | `addresses` | the addresses that Pods which have ended get back, as JSON | when they change |
 //! | `networks` | the routes of `weft route add`, and the shared addresses that Pods have taken, as JSON | before the reply to `route add` |
+//! | `settings` | the ConfigMap and the Node's labels with which the daemon has last worked, as JSON | when it has shown that |
 //! | `reset` | the new identity and the state that a reset keeps; deleted when the reset is complete | before a reset deletes anything |
 //!
 //! All files except `lock` and the journals are [`envelope`]s: a header with a checksum, then the content. Each is
@@ -67,6 +68,9 @@ const IDENTITY: &str = "identity";
 
 /// The file with the permits with which the node may admit others.
 pub(super) const PERMITS: &str = "permits";
+
+/// The file with the last good settings of a node of Kubernetes.
+pub(super) const SETTINGS: &str = "settings";
 
 /// The data directory cannot be used. Nothing was changed.
 #[derive(Debug, thiserror::Error)]

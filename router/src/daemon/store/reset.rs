@@ -12,7 +12,9 @@ use weft_crypto::{Identity, PeerName};
 use weft_engine::{Kind, SavedPeers, SavedTargets};
 
 use super::journal::{CHECKPOINT, JOURNAL, Journal, write_checkpoint};
-use super::{IDENTITY, PERMITS, Store, StoreError, envelope, json, read_json, write_json};
+use super::{
+    IDENTITY, PERMITS, SETTINGS, Store, StoreError, envelope, json, read_json, write_json,
+};
 use crate::daemon::random::random;
 
 pub(super) const NAME: &str = "reset";
@@ -122,7 +124,7 @@ fn is_state(file: &str) -> bool {
     let is_numbered =
         |prefix| name.strip_prefix(prefix).is_some_and(|rest: &str| rest.parse::<u64>().is_ok());
     Kind::ALL.map(Kind::file_name).contains(&name)
-        || [IDENTITY, PERMITS, super::format0::HEARD].contains(&name)
+        || [IDENTITY, PERMITS, SETTINGS, super::format0::HEARD].contains(&name)
         || [JOURNAL, CHECKPOINT].into_iter().any(is_numbered)
         || copied == Some(NAME)
 }

@@ -23,7 +23,7 @@ fn complete_directory() -> tempfile::TempDir {
     let store = Store::open(dir).unwrap();
     store.identity().unwrap();
     let files = Kind::ALL.into_iter().filter(|kind| !kind.in_journal()).map(Kind::file_name);
-    for name in files.chain([PERMITS, reset::NAME]) {
+    for name in files.chain([PERMITS, SETTINGS, reset::NAME]) {
         envelope::write(dir, name, b"{}").unwrap();
     }
     let generation = store.recover().unwrap().0.rotate().unwrap();
