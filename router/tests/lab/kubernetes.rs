@@ -3,6 +3,8 @@
 //! `scripts/test` installs the API server, and then runs this test. There is no kubelet. The test writes Nodes and Pods as
 //! a kubelet would.
 
+mod declared;
+
 use serde_json::{Value, json};
 use weft_lab::address;
 use weft_lab::apiserver::ApiServer;
@@ -24,7 +26,7 @@ const STEPS: [(&str, Step); 5] = [
 #[test]
 #[ignore = "needs an API server"]
 fn daemons_follow_a_real_api_server() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start(Lab::up("kube", 2));
     for (name, step) in STEPS {
         println!("step: {name}");
         step(&mut cluster);
@@ -154,15 +156,14 @@ fn deleted_node(cluster: &mut Cluster) {
     }
 }
 
-/// Two hosts with an API server on the first one. The fields are dropped in order, so the API server ends first.
-struct Cluster {
-    server: ApiServer,
-    lab: Lab,
+/// Hosts with an API server on the first one. The fields are dropped in order, so the API server ends first.
+pub(crate) struct Cluster {
+    pub(crate) server: ApiServer,
+    pub(crate) lab: Lab,
 }
 
 impl Cluster {
-    fn start() -> Self {
-        let lab = Lab::up("kube", 2);
+    pub(crate) fn start(lab: Lab) -> Self {
         let dir = lab.dir().join("kube");
         std::fs::create_dir_all(&dir).expect("the lab's directory can be written");
         let server = ApiServer::start(dir, Some(lab.namespace(1)), &address(1));
@@ -170,19 +171,18 @@ impl Cluster {
     }
 
     fn launch(&self, host: usize) {
-        let kubeconfig = self.server.kubeconfig("admin").display().to_string();
-        let node = format!("n{host}");
-        self.lab.launch(
-            host,
-            &[
-                "--kubeconfig",
-                &kubeconfig,
-                "--annotated-addresses",
-                "192.0.2.0/24",
-                "--kubernetes-node",
-                &node,
-            ],
-        );
+        self.launch_with(host, &["--annotated-addresses", "192.0.2.0/24"]);
+    }
+
+    /// Returns the flags that make a host a node of the cluster.
+    fn flags(&self, host: usize) -> [String; 2] {
+        let kubeconfig = self.server.kubeconfig("admin");
+        [format!("--kubeconfig={}", kubeconfig.display()), format!("--kubernetes-node=n{host}")]
+    }
+
+    pub(crate) fn launch_with(&self, host: usize, arguments: &[&str]) {
+        let flags = self.flags(host);
+        self.lab.launch(host, &[&flags.each_ref().map(String::as_str), arguments].concat());
     }
 
     #[track_caller]
@@ -204,15 +204,21 @@ impl Cluster {
 
     /// Creates a Node as a kubelet would.
     fn node(&self, host: usize) {
+        self.node_at(host, &[&address(host)]);
+    }
+
+    pub(crate) fn node_at(&self, host: usize, addresses: &[&str]) {
         let name = format!("n{host}");
         self.apply(&json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": name } }));
-        let addresses = json!([{ "type": "InternalIP", "address": address(host) }]);
+        let addresses = Vec::from_iter(
+            addresses.iter().map(|it| json!({ "type": "InternalIP", "address": it })),
+        );
         let patch = json!({ "status": { "addresses": addresses } }).to_string();
         self.kubectl(&["patch", "node", &name, "--subresource", "status", "-p", &patch]);
     }
 
     /// Creates a Pod that is already assigned to a host.
-    fn kube_pod(&self, name: &str, host: usize, app: &str) {
+    pub(crate) fn kube_pod(&self, name: &str, host: usize, app: &str) {
         let container = json!({ "name": "c", "image": "none" });
         self.apply(&json!({
             "apiVersion": "v1", "kind": "Pod",

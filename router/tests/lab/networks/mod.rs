@@ -2,6 +2,7 @@
 
 mod exits;
 mod guards;
+mod nodes;
 mod own_routes;
 mod pods;
 mod sites;
