@@ -16,6 +16,7 @@ pub mod env;
 pub mod error;
 pub mod ipam;
 pub mod loopback;
+mod previous;
 pub mod result;
 pub mod version;
 
@@ -126,7 +127,11 @@ fn dispatch(
         };
         command.require(config.version)?;
         let environment = Environment::parse(command, &lookup)?;
-        run(plugin, Call::new(config, environment))
+        let result = run(plugin, Call::new(config, environment))?;
+        if (plugin, command) == (Plugin::Net, Command::Del) {
+            previous::del(&input, &lookup("CNI_PATH").unwrap_or_default());
+        }
+        Ok(result)
     })();
     (requested.unwrap_or(Version::NEWEST), outcome)
 }

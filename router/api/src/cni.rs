@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use weft_input::nearest;
 
 /// The keys that Weft reads.
-const OWN: [&str; 14] = [
+const OWN: [&str; 15] = [
     "socket",
     "mtu",
     "routes",
@@ -19,6 +19,7 @@ const OWN: [&str; 14] = [
     "dns",
     "subnet",
     "allowedAddresses",
+    "previousNetwork",
     "ipam",
     "runtimeConfig",
     "args",

@@ -21,7 +21,7 @@ const ACCESS: [&str; 6] =
     ["data-dir", "kubeconfig", "kubernetes-api", "kubernetes-node", "kubernetes-pod", "nickname"];
 
 /// The other settings that cannot differ between nodes.
-const COMMON: [&str; 3] = ["bridge", "ipalloc-range", "port"];
+const COMMON: [&str; 4] = ["bridge", "ipalloc-range", "old-range", "port"];
 
 /// The maximum number of exits in a mesh.
 const MAX_EXITS: usize = 64;

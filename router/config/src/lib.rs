@@ -4,6 +4,7 @@
 //! flags take precedence over environment variables, these over the file, and the file over the
 //! defaults. `declared` reads the ConfigMap of a cluster, whose keys count as flags.
 
+pub mod conflists;
 mod declared;
 mod host;
 mod peer;
@@ -300,6 +301,12 @@ pub struct Config {
     /// etcd never do.
     #[arg(long, value_name = "auto|all|off", default_value = "auto")]
     pub node_traffic: NodeTraffic,
+
+    /// Ranges of the network from which the cluster moves; `weft-cluster migrate` sets this
+    ///
+    /// Its Pods and those of the mesh then reach each other with their own addresses, and policies hold for both.
+    #[arg(long, value_name = "CIDR,..", value_parser = value::network)]
+    pub old_range: Vec<IpNet>,
 
     /// Highest feature level that the mesh may use: auto or a number
     ///

@@ -302,6 +302,22 @@ impl<'a> Resolver<'a> {
         self.problems.push(problem.into());
     }
 
+    fn check_old_range(&mut self, config: &Config) {
+        let overlaps = |old: &ipnet::IpNet| {
+            config.ipalloc_range.iter().any(|new| new.contains(old) || old.contains(new))
+        };
+        if config.old_range.iter().any(overlaps) {
+            self.reject(
+                "old_range",
+                Diagnosis::new("it overlaps ipalloc-range").advise("give the mesh a free range"),
+            );
+        } else if !config.trusted_subnets.is_empty() {
+            let why = Diagnosis::new("the kernel's paths do not carry old Pods")
+                .advise("set trusted-subnets after the move");
+            self.reject("old_range", why);
+        }
+    }
+
     /// Parses the settings, and checks how they fit together.
     fn config(&mut self) -> Option<Config> {
         let config = Config::from_arg_matches(&self.parse()?);
@@ -339,7 +355,7 @@ impl<'a> Resolver<'a> {
             config.kubernetes = true;
         }
         if !config.kubernetes {
-            for id in ["kubernetes_node", "kubernetes_api"] {
+            for id in ["kubernetes_node", "kubernetes_api", "old_range"] {
                 self.reject(id, "it needs --kubernetes or --kubeconfig FILE");
             }
         } else if let Err(why) = Subdomain::check(config.node_object()) {
@@ -348,6 +364,7 @@ impl<'a> Resolver<'a> {
                 format!("the nickname \"{name}\" is not valid as the name of a Node ({why})");
             self.report(Diagnosis::new(cause).advise("set --kubernetes-node NAME"));
         }
+        self.check_old_range(&config);
         self.note_keywords(&config);
         config.warnings.append(&mut self.warnings);
         Some(config)

@@ -39,6 +39,30 @@ pub struct NetworkState {
     pub host: Option<Mac>,
     /// The traffic to the addresses of the other Nodes of Kubernetes, if any takes the mesh.
     pub nodes: Option<NodeRoutes>,
+    /// The Services of Kubernetes, if this host is a gateway to them.
+    pub services: Option<ServiceGateway>,
+    /// The network from which the cluster moves.
+    pub old: Option<OldNetwork>,
+}
+
+/// A gateway to the Services. The replies to other nodes' Pods must return through it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ServiceGateway {
+    /// The announced ranges of Services.
+    pub networks: Vec<IpNet>,
+    /// The addresses of this node's Pods, which keep them.
+    pub local_pods: BTreeSet<IpAddr>,
+}
+
+/// The network from which a cluster moves. The mesh carries the connections between its Pods and those of the mesh.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct OldNetwork {
+    /// Its ranges.
+    pub ranges: Vec<IpNet>,
+    /// The addresses of its Pods on this host.
+    pub here: BTreeSet<IpAddr>,
+    /// The addresses of its Pods on other hosts.
+    pub elsewhere: BTreeSet<IpAddr>,
 }
 
 /// The connections to the addresses of other Nodes that take the mesh. Their replies do too.
@@ -61,6 +85,11 @@ pub struct NodeRoutes {
 }
 
 impl NetworkState {
+    /// Returns whether some connections are marked for the way to another node.
+    pub fn marks_for_nodes(&self) -> bool {
+        self.nodes.is_some() || self.old.is_some()
+    }
+
     /// Returns whether rules may divert packets to the data plane, whatever their destination is.
     pub fn diverts(&self) -> bool {
         self.has_exits || !self.returns.is_empty()

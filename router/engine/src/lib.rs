@@ -460,6 +460,9 @@ impl Engine {
             let known = kubernetes.and_then(|kubernetes| kubernetes.own_pod(attachment, &name));
             known.unwrap_or_else(|| local_pod(attachment, &name))
         };
+        if data_changed {
+            self.policy.old_pods = kubernetes.and_then(ApiMode::old_pods);
+        }
         if pods_changed || data_changed {
             self.mesh.node.set_host_addresses(&self.pods.host_ips().collect::<Vec<_>>(), now);
             let keys = self.pods.take_touched(data_changed);

@@ -91,6 +91,8 @@ pub struct KubernetesSettings {
     pub node_traffic: NodeTraffic,
     /// The exits that the cluster's settings declare.
     pub exits: Vec<weft_api::networks::DeclaredExit>,
+    /// The ranges of the network from which the cluster moves.
+    pub old_ranges: Vec<IpNet>,
 }
 
 /// The connections to the addresses of other Nodes that take the mesh.

@@ -70,7 +70,7 @@ impl Reconciler {
             let has_guards = state.has_exits
                 || !state.routes.is_empty()
                 || !state.lans.is_empty()
-                || state.nodes.is_some();
+                || state.marks_for_nodes();
             self.keeps_rules.store(has_guards, Ordering::Relaxed);
         }
         if self.requests.send(request).is_err() {

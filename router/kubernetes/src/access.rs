@@ -33,6 +33,8 @@ pub struct Settings {
     pub peer: String,
     /// The mesh's ranges, separated by commas. They are published for new nodes.
     pub ranges: Option<String>,
+    /// Whether the Pods of other nodes are watched too.
+    pub watches_all_pods: bool,
 }
 
 /// The time limit for a new connection, including the TLS handshake. It is short, because an

@@ -149,6 +149,6 @@ pub(crate) fn policy(name: &str, version: &str) -> Value {
 pub(crate) fn watch(fake: &Fake, resource: Resource) -> mpsc::Receiver<Event> {
     let (sender, events) = mpsc::channel(64);
     let (own, _) = watch::channel(None);
-    tokio::spawn(crate::watch::run(resource, "node-1".to_owned(), fake.dial(), sender, own));
+    tokio::spawn(crate::watch::run(resource, "node-1".to_owned(), false, fake.dial(), sender, own));
     events
 }

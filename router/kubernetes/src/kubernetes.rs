@@ -32,14 +32,21 @@ impl Kubernetes {
         if tokio::runtime::Handle::try_current().is_err() {
             return Err("the Kubernetes client must be started inside a tokio runtime".into());
         }
-        let Settings { access, server, node, peer, ranges } = settings;
+        let Settings { access, server, node, peer, ranges, watches_all_pods } = settings;
         let dial = access::dial(access, server)?;
         let queue = Arc::new(StatusQueue::default());
         let (own, seen) = watch::channel(None);
         let mut tasks = JoinSet::new();
         for resource in Resource::ALL {
             let (node, dial) = (node.clone(), dial.clone());
-            tasks.spawn(crate::watch::run(resource, node, dial, events.clone(), own.clone()));
+            tasks.spawn(crate::watch::run(
+                resource,
+                node,
+                watches_all_pods,
+                dial,
+                events.clone(),
+                own.clone(),
+            ));
         }
         tasks.spawn(Inquiry { dial: dial.clone() }.poll_ranges(events.clone()));
         let identity = Identity { node, peer, ranges };

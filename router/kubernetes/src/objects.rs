@@ -32,15 +32,18 @@ const NODES_PAGE: u32 = 100;
 
 /// Returns all objects of a resource and then their changes. Lists come in pages and from a quorum
 /// of the API server's store. Otherwise an API server that lags behind could restore a deleted
-/// policy.
-pub(crate) fn objects(resource: Resource, client: Client, node: &str) -> Objects {
+/// policy. With `node`, there are only the Pods of that Node.
+pub(crate) fn objects(resource: Resource, client: Client, node: Option<&str>) -> Objects {
     let spread = getrandom::u32().unwrap_or(0) % (WATCH_SPREAD + 1);
     let config = watcher::Config::default().timeout(WATCH_SECONDS + spread);
     let kind = api_resource(resource);
     match resource {
         Resource::Nodes => full(kind, client, config.page_size(NODES_PAGE)),
         Resource::NetworkPolicies => full(kind, client, config),
-        Resource::Pods => full(kind, client, config.fields(&format!("spec.nodeName={node}"))),
+        Resource::Pods => match node {
+            Some(node) => full(kind, client, config.fields(&format!("spec.nodeName={node}"))),
+            None => full(kind, client, config),
+        },
         Resource::Namespaces => {
             let api: Api<PartialObjectMeta<DynamicObject>> = Api::all_with(client, &kind);
             convert(watcher(api, config), move |partial| from_metadata(&kind, partial.metadata))

@@ -29,6 +29,7 @@ struct Closed;
 pub(crate) async fn run(
     resource: Resource,
     node: String,
+    all_pods: bool,
     dial: Dial,
     events: mpsc::Sender<Event>,
     own: watch::Sender<Option<OwnNode>>,
@@ -36,6 +37,7 @@ pub(crate) async fn run(
     let mut watch = Watch {
         resource,
         node,
+        all_pods,
         events,
         own,
         listed: Vec::new(),
@@ -53,6 +55,8 @@ pub(crate) async fn run(
 struct Watch {
     resource: Resource,
     node: String,
+    /// Whether a watch of Pods includes those of other nodes.
+    all_pods: bool,
     events: mpsc::Sender<Event>,
     own: watch::Sender<Option<OwnNode>>,
     /// The objects of an incomplete list. For Nodes, only the relevant fields are kept.
@@ -86,7 +90,7 @@ impl Watch {
             Ok(client) => count_watches(client),
             Err(error) => return self.handle_failure(Failure::lasting(error)).await,
         };
-        let mut stream = objects(self.resource, client, &self.node);
+        let mut stream = objects(self.resource, client, (!self.all_pods).then_some(&self.node));
         loop {
             // Kube logs every attempt at WARN or ERROR. This module logs only changes.
             let next = stream.next().with_subscriber(tracing::Dispatch::none());

@@ -215,8 +215,14 @@ async fn full_queue_loses_no_events_and_closed_queue_ends_the_watch() {
     fake.script("networkpolicies", [list("5", &[]), Response::LinesThenSilence(many)]);
     let (sender, mut events) = tokio::sync::mpsc::channel(1);
     let (own, _) = tokio::sync::watch::channel(None);
-    let task =
-        tokio::spawn(crate::watch::run(POLICIES, "node-1".to_owned(), fake.dial(), sender, own));
+    let task = tokio::spawn(crate::watch::run(
+        POLICIES,
+        "node-1".to_owned(),
+        false,
+        fake.dial(),
+        sender,
+        own,
+    ));
     tokio::time::sleep(Duration::from_secs(1)).await;
     let texts = next_events(&mut events, 502).await;
     let expected: Vec<String> = (0..500).map(|i| format!("applied p{i}")).collect();

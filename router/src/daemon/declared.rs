@@ -85,9 +85,11 @@ fn read_keys(dir: &Path) -> std::io::Result<Pairs> {
     Ok(keys)
 }
 
-fn block_on<T>(work: impl Future<Output = Result<T, Diagnosis>>) -> Result<T, LaunchError> {
+fn block_on<T, E: Into<LaunchError>>(
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T, LaunchError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    Ok(runtime.map_err(LaunchError::Runtime)?.block_on(work)?)
+    runtime.map_err(LaunchError::Runtime)?.block_on(work).map_err(E::into)
 }
 
 impl Launcher<'_> {
@@ -140,7 +142,10 @@ impl Launcher<'_> {
         config.stand_by &= refusal.is_none();
         (self.on_resolved)(&config);
         if wanted.pod.is_some() {
-            pod::share(&declared);
+            pod::share(&declared, &config);
+            if config.old_range.is_empty() && !Store::has_identity(&config.data_dir) {
+                block_on(pod::wait_for_other_network(&config))?;
+            }
         }
         let declared = Declared::parse(&wanted.keys).unwrap_or_default();
         run_node(config, secrets, Some(Origin { wanted: wanted.clone(), declared, refusal }))

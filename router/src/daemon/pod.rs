@@ -7,9 +7,11 @@ use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
 
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
-use weft_api::diagnosis::Diagnosis;
+use weft_api::diagnosis::{Diagnosis, Fix};
+use weft_config::conflists::preferred_configurations;
 use weft_config::{Config, Declared, Pairs};
 use weft_engine::{Kind, SavedKubernetes};
 use weft_kubernetes::{Access, Inquiry, MeshRanges, Rollout};
@@ -20,6 +22,9 @@ use super::store::Store;
 
 /// The directory of the files. `deploy/kubernetes/weft.yaml` has the other half of the protocol.
 const DIR: &str = "/run/weft-pod";
+
+/// The place at which the manifest mounts the configurations of the container runtime.
+const CONFLISTS: &str = "/etc/cni/net.d";
 
 /// The time between two requests to the API server.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -50,7 +55,8 @@ fn write(name: &str, text: &str) {
 }
 
 /// Passes its settings to the container that installs the plugins.
-pub(super) fn share(declared: &Declared) {
+pub(super) fn share(declared: &Declared, config: &Config) {
+    write("old-range", &listed(&config.old_range));
     write("ip-masq", if declared.ip_masq { "on" } else { "off" });
     write("cni-plugins", &serde_json::json!(declared.cni_plugins).to_string());
 }
@@ -123,6 +129,33 @@ pub(super) async fn stand_by(config: &Config) -> Result<Infallible, LaunchError>
         report(&Health::StandingBy);
         sleep(INTERVAL).await;
     }
+}
+
+/// Changes nothing on the host as long as its Pods use another network. The Pod's probe and the Node say why.
+pub(super) async fn wait_for_other_network(config: &Config) -> Result<(), LaunchError> {
+    let other = || preferred_configurations(Path::new(CONFLISTS)).ok()?.into_iter().next();
+    if other().is_none() {
+        return Ok(());
+    }
+    let mut terminate = signal(SignalKind::terminate()).map_err(LaunchError::Signal)?;
+    let (api, mut logged, mut is_reported) = (inquiry(config)?, String::new(), false);
+    while let Some(file) = other() {
+        let why = Diagnosis::new(format!(
+            "weft waits, because the Pods of this node use the network in {file}"
+        ))
+        .fix(Fix::with("move the cluster to weft", "weft-cluster migrate"))
+        .fix(
+            Fix::manual(format!("delete {CONFLISTS}/{file} on the node"))
+                .only_if("that network is gone"),
+        );
+        report_waiting(&mut logged, why.to_string());
+        is_reported =
+            is_reported || api.report_failure(config.node_object(), why, true).await.is_ok();
+        if timeout(INTERVAL, terminate.recv()).await.is_ok() {
+            return Err(LaunchError::StoodBy);
+        }
+    }
+    Ok(())
 }
 
 /// Returns the labels of the daemon's Node, or the `saved` ones if the API server does not answer in time.

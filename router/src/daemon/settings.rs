@@ -74,6 +74,7 @@ pub(super) fn settings(
                 NodeTraffic::Off => weft_engine::NodeTraffic::Off,
             },
             exits: config.exits.clone(),
+            old_ranges: config.old_range.clone(),
         }),
     }
 }

@@ -367,6 +367,7 @@ fn start_kubernetes(
         node: config.node_object().to_owned(),
         peer: identity.name().to_string(),
         ranges: Some(pod::listed(&config.ipalloc_range)),
+        watches_all_pods: !config.old_range.is_empty(),
     };
     Ok(Some(Kubernetes::start(settings, events)?))
 }

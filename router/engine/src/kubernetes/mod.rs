@@ -8,6 +8,7 @@
 //! | `policies` | policies and namespaces for the policy engine |
 //! | `mirror` | their copies for members outside the cluster |
 //! | `pods` | labels and ports of attached Pods |
+//! | `old_pods` | the Pods of the network from which the cluster moves |
 //! | `attach_queue` | requests for addresses that wait for data from the API |
 //! | `deleted_nodes` | removal of nodes from the ring after their Node was deleted |
 //! | `origin` | state of another cluster, or of a node that was removed |
@@ -25,6 +26,7 @@ mod isolation;
 mod mirror;
 mod node_status;
 mod nodes;
+mod old_pods;
 mod origin;
 mod pods;
 mod policies;
@@ -119,7 +121,7 @@ impl ApiMode {
             publish_error: None,
             save_at: None,
             unix_time: 0,
-            changed: false,
+            changed: node_settings.kubernetes.as_ref().is_some_and(|it| !it.old_ranges.is_empty()),
             outputs: VecDeque::new(),
         })
     }
@@ -162,6 +164,7 @@ impl ApiMode {
                 Event::Nodes(nodes) => {
                     self.watches.listed(Resource::Nodes, seconds, now);
                     self.handle_nodes(nodes, connector, now);
+                    self.changed |= self.is_moving();
                 }
                 Event::Listed(resource, objects) => {
                     let (kind, count) = (resource.as_str(), objects.len());
@@ -181,6 +184,7 @@ impl ApiMode {
                 Event::Ranges(ranges) => {
                     self.handle_api_ports(&ranges.api_ports, now);
                     self.cluster_ranges = ranges;
+                    self.nodes.is_view_known = false;
                 }
                 Event::Watching(resource) => {
                     self.watches.set(resource, WatchState::Watching, seconds, now)
@@ -198,6 +202,7 @@ impl ApiMode {
             self.policy_warnings.update(&self.cache, now);
         }
         if changed.contains(&Resource::Pods) {
+            self.nodes.is_view_known &= !self.is_moving();
             // A deleted Pod is kept while it is attached.
             let attached: Vec<_> = attachments.collect();
             self.cache.remove_unused_pods(|key, pod| {

@@ -47,7 +47,8 @@ impl ApiMode {
             return;
         }
         let update = StatusUpdate::Node {
-            up: why_not_serving.is_none(),
+            // During a move, the old network still serves the node.
+            up: why_not_serving.is_none() || self.is_moving(),
             message: why_not_serving
                 .unwrap_or_else(|| "Weft assigns addresses and enforces policies".to_owned()),
         };

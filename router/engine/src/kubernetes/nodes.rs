@@ -35,7 +35,7 @@ pub(super) struct Nodes {
     exits: BTreeMap<String, Vec<String>>,
     api_ports: Vec<u16>,
     /// Whether the networks have the present [`ClusterView`].
-    is_view_known: bool,
+    pub(super) is_view_known: bool,
 }
 
 impl Nodes {
@@ -86,6 +86,8 @@ impl ApiMode {
         Some(ClusterView {
             addresses: addresses.collect(),
             api_ports: api_ports.clone(),
+            services: self.cluster_ranges.services.clone(),
+            old_pods: self.old_addresses(),
             exits: self.settings.exits.iter().map(exit).collect(),
         })
     }
@@ -188,6 +190,7 @@ impl ApiMode {
             self.invalidate_hosts();
             self.save_later(now);
         }
+        self.nodes.is_view_known &= !self.is_moving();
         let nodes = nodes.into_iter().map(|node| (node.name.clone(), node)).collect();
         self.nodes.listed = Some(nodes);
         let port = self.node_settings.port;

@@ -5,6 +5,7 @@
 //! so that policies apply to it until its end.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -43,6 +44,9 @@ pub(super) struct KnownPod {
     /// The annotation with further addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     allowed_addresses: Option<String>,
+    /// Its Node, and the addresses in its status.
+    #[serde(default)]
+    place: (String, Vec<IpAddr>),
     /// Whether the Pod was deleted from the API.
     pub(super) gone: bool,
 }
@@ -76,8 +80,26 @@ impl KnownPod {
             finished: pod.finished,
             static_uid: annotations[STATIC_UID].as_str().map(str::to_owned),
             allowed_addresses: annotations[ADDRESSES_ANNOTATION].as_str().map(str::to_owned),
+            place: (
+                object.value["spec"]["nodeName"].as_str().unwrap_or_default().to_owned(),
+                pod.addresses,
+            ),
             gone: false,
         })
+    }
+
+    /// Returns the Node and the addresses of a Pod that has not ended.
+    pub(super) fn place(&self) -> Option<(&str, &[IpAddr])> {
+        (!self.gone && !self.finished).then_some((&self.place.0, &self.place.1))
+    }
+
+    /// Returns the Pod in the form that policies use, without what only its attachment could tell.
+    pub(super) fn unattached(&self, key: &PodKey) -> Pod {
+        let (namespace, pod) = (Some(key.namespace.clone()), Some(key.name.clone()));
+        local_pod(
+            &with_known_pod(&Attachment { namespace, pod, ..Attachment::default() }, self),
+            "",
+        )
     }
 
     /// Returns whether an attachment belongs to this Pod.

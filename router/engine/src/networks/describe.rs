@@ -120,7 +120,7 @@ impl Networks {
     pub(crate) fn warnings(&self, mesh: &Mesh) -> Vec<Problem> {
         let us = self.settings.name;
         let mut all = Vec::new();
-        for route in self.routes().filter(|it| !self.reachable.contains(&it.network)) {
+        for route in self.routes().filter(|it| !self.is_reachable(it.network)) {
             all.push(Code::NetworkDown.with(unreachable_network(route.network)));
         }
         if self.own.announced.len() > MAX_PREFIXES {

@@ -7,11 +7,13 @@
 //! | `view` | the next hop for each announced prefix |
 //! | `exits` | the Pods that take an exit, and `weft exit add` |
 //! | `nodes` | the addresses of the Nodes of Kubernetes |
+//! | `cluster` | its Services, and the Pods of the network from which it moves |
 //! | `describe` | what operators see of all this |
 //! | `prefixes` | subtracts prefixes |
 //!
 //! Everything is computed again from the records, the shared objects and the paths, whenever one of them may have changed.
 
+mod cluster;
 mod describe;
 mod exits;
 mod lingering;
@@ -154,6 +156,8 @@ impl Networks {
             (Forwarding::default(), NetworkState { host, ..NetworkState::default() });
         self.add_routes(mesh, policy, &mut forwarding, &mut state);
         self.add_nodes(mesh, pods, &mut forwarding, &mut state);
+        self.add_services(policy, &mut state);
+        self.add_old_pods(&mut forwarding, &mut state);
         self.add_exits(mesh, policy, &mut forwarding, &mut state);
         if !state.lans.is_empty() {
             let bridged = pods.connected().filter(|it| it.gateways.is_empty());

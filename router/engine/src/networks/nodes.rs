@@ -24,6 +24,10 @@ pub(crate) struct ClusterView {
     pub(crate) addresses: BTreeMap<PeerName, Vec<IpAddr>>,
     /// The ports of the API servers, as far as they are known.
     pub(crate) api_ports: Vec<u16>,
+    /// The ranges of the Services, as far as they are known.
+    pub(crate) services: Vec<IpNet>,
+    /// The addresses of the Pods on the network from which the cluster moves, each with its peer.
+    pub(crate) old_pods: BTreeMap<IpAddr, PeerName>,
     /// The declared exits by their names.
     pub(crate) exits: BTreeMap<String, Exit>,
 }

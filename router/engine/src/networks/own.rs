@@ -48,6 +48,11 @@ impl Networks {
         self.invalidate();
     }
 
+    /// Returns whether the host reaches a network to which it is the gateway.
+    pub(super) fn is_reachable(&self, network: IpNet) -> bool {
+        self.reachable.contains(&network) || self.is_for_services(network)
+    }
+
     /// Publishes this node's networks, as far as the mesh's feature level allows.
     pub(super) fn announce(&mut self, mesh: &mut Mesh, pods: &Pods, policy: &Policy, now: Time) {
         let mut announced = BTreeMap::new();
@@ -79,7 +84,7 @@ impl Networks {
         for route in self.routes() {
             let behind =
                 Behind::Host { network: route.network.addr(), masquerades: !route.keep_addresses };
-            let is_down = !self.reachable.contains(&route.network) || !has_address;
+            let is_down = !self.is_reachable(route.network) || !has_address;
             announced.insert(
                 route.prefix(),
                 Announcement { prefix: route.prefix(), behind, is_down, claim: 0 },
@@ -207,7 +212,7 @@ impl Networks {
                 );
                 return refuse(ErrorCode::Conflict, why);
             }
-            if !reaches(network, mesh.network(), has_route) {
+            if !self.is_for_services(network) && !reaches(network, mesh.network(), has_route) {
                 return refuse(ErrorCode::Conflict, unreachable_network(network).to_string());
             }
             let is_known = routes.iter().any(|route| route.network == network);

@@ -39,7 +39,7 @@ use weft_desired::policy::{Basis, InForce, PolicyEvent, PolicyState, Warnings};
 use weft_gossip::{DiskWrite, Node, Saved, Time};
 use weft_layout::Mac;
 use weft_policy::nft::{Gateway, Port};
-use weft_policy::{Cluster, Direction, MeshAddresses, Pod};
+use weft_policy::{Cluster, Direction, MeshAddresses, Pod, PodGroup};
 
 use super::confirm::Unfinished;
 use super::orders::Orders;
@@ -65,6 +65,8 @@ pub struct Policy {
     objects: Objects,
     /// The Pods of other nodes.
     remote_pods: RemotePods,
+    /// The Pods on the network from which the cluster moves, of all nodes.
+    pub(super) old_pods: Option<PodGroup>,
     /// The hosts that the ordered policies know.
     hosts: Arc<[HostAddresses]>,
     own_pods: OwnPods,
@@ -164,7 +166,8 @@ impl Policy {
         node: &Node,
     ) {
         let (pods, ports) = (self.own_pods.pods(), self.own_pods.ports.clone());
-        let others = self.remote_pods.groups();
+        let mut others = self.remote_pods.groups();
+        others.extend(self.old_pods.clone());
         let PolicySet { namespaces, policies, hosts } =
             policy_set.unwrap_or(&self.objects.policy_set).clone();
         let has_confined =

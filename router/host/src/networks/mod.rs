@@ -55,7 +55,8 @@ impl NetworkRoutes {
         let differs = |(_, old): (_, Arc<NetworkState>)| {
             let [old, new] = [&old, &state].map(|it| {
                 let (exits, nodes) = ((&it.exit_elsewhere, &it.exit_bypass), it.nodes.as_ref());
-                (&it.routes, &it.lans, exits, it.diverts(), it.host, nodes.map(|it| &it.others))
+                let cluster = (nodes.map(|it| &it.others), it.old.is_some());
+                (&it.routes, &it.lans, exits, it.diverts(), it.host, cluster)
             });
             old != new
         };
@@ -92,7 +93,7 @@ impl NetworkRoutes {
                 wanted.add_exits(range, first, state, bridge.name(), is_strict);
             }
         }
-        if is_strict && state.nodes.is_some() {
+        if is_strict && state.marks_for_nodes() {
             bridge.validate_sources_by_mark().await?;
         }
         let is_empty = wanted.routes.is_empty();
@@ -142,8 +143,9 @@ impl RoutesAndRules {
             self.add(range, GUARD_TABLE, state.routes.keys().map(|to| (*to, guard)));
             self.rules.extend(rules::for_networks(range, first, port));
         }
-        let nodes = state.nodes.iter().flat_map(|it| &it.others);
-        if self.add(range, NODES_TABLE, nodes.map(|to| (IpNet::from(*to), via(&None)))) {
+        let nodes = state.nodes.iter().flat_map(|it| &it.others).map(|it| IpNet::from(*it));
+        let old = state.old.iter().flat_map(|it| &it.ranges).copied();
+        if self.add(range, NODES_TABLE, nodes.chain(old).map(|to| (to, via(&None)))) {
             self.rules.push(rules::for_nodes(range, first));
         }
         if self.add(range, LAN_TABLE, state.lans.iter().map(|to| (*to, Next::Unreachable))) {

@@ -96,7 +96,8 @@ impl Rules<'_> {
         let external = external.flat_map(|port| &port.addresses).copied().collect();
         let ruleset = Ruleset::recompile(selections, cluster, bridge, |pod| is_local(state, pod))
             .with_gateway(bridge, ranges, &state.gateway, &external)
-            .with_prefixes(&state.ports);
+            .with_prefixes(&state.ports)
+            .with_old_network(state.networks.old.as_ref().map_or(&[], |it| &it.ranges));
         let ruleset = if self.resets { ruleset.with_resets() } else { ruleset };
         if self.log { ruleset.with_drop_log() } else { ruleset }
     }

@@ -14,7 +14,7 @@ use weft_layout::ROUTER_MAC;
 use weft_layout::rules::{DIVERTED_MARK, FamilyWords, LOCAL_NETWORKS, NETWORKS, REPLY_MARK};
 use weft_policy::nft::{Key, Set, Table, TableId, Value};
 
-mod nodes;
+mod cluster;
 
 const ALIASES: &str = "aliases";
 const OWN_ALIASES: &str = "own_aliases";
@@ -83,7 +83,7 @@ pub(crate) fn networks(
     let (from, to) = (format!("iifname \"{bridge}\""), format!("oifname \"{bridge}\""));
     let elsewhere = format!("oifname != \"{bridge}\"");
     let mark = format!("meta mark set meta mark | {DIVERTED_MARK:#x}");
-    state.nodes.iter().for_each(|it| nodes::add(&mut table, bridge, ranges, it));
+    cluster::add(&mut table, bridge, ranges, state);
     if state.diverts() {
         table.rule(DIVERT, format!("iifname != \"{bridge}\" return"));
         if !state.returns.is_empty() {
@@ -105,7 +105,7 @@ pub(crate) fn networks(
         table.rule(GUARD, format!("{to} return"));
         table.rule(GUARD, format!("iifname != \"{bridge}\" return"));
     }
-    if state.diverts() || !state.routes.is_empty() || state.nodes.is_some() {
+    if state.diverts() || !state.routes.is_empty() || state.marks_for_nodes() {
         // These packets come from the bridge and return to it, but the Pod must go on sending them to the host.
         table.rule(FROM_HOST, format!("{to} icmp type redirect drop"));
         table.rule(FROM_HOST, format!("{to} icmpv6 type nd-redirect drop"));

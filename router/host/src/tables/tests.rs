@@ -115,6 +115,24 @@ fn node_of_kubernetes() {
 }
 
 #[test]
+fn node_beside_an_old_network_and_gateway_to_services() {
+    use weft_desired::networks::{OldNetwork, ServiceGateway};
+    let old = OldNetwork {
+        ranges: all("10.244.0.0/16"),
+        here: all("10.244.1.2"),
+        elsewhere: all("10.244.2.2"),
+    };
+    let services = ServiceGateway { networks: all("10.96.0.0/16"), local_pods: all("10.32.0.2") };
+    let state = NetworkState {
+        host: Some(HOST),
+        old: Some(old),
+        services: Some(services),
+        ..NetworkState::default()
+    };
+    insta::assert_snapshot!(script(networks(BRIDGE, &ranges(), &state)));
+}
+
+#[test]
 fn host_on_a_trusted_network() {
     let (card, ranges) = (Card { name: "eth0".to_owned(), mac: [2, 0, 0, 0, 0, 1] }, ranges());
     let [start, end] = [[10, 40, 0, 0], [10, 40, 0, 255]].map(IpAddr::from);

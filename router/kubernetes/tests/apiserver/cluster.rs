@@ -87,7 +87,14 @@ impl Cluster {
         let (sender, events) = tokio::sync::mpsc::channel(1024);
         let access = Access::Kubeconfig(self.server.kubeconfig(user));
         let peer = format!("peer-of-{node}");
-        let settings = Settings { access, server, node: node.to_owned(), peer, ranges: None };
+        let settings = Settings {
+            access,
+            server,
+            node: node.to_owned(),
+            peer,
+            ranges: None,
+            watches_all_pods: false,
+        };
         (Kubernetes::start(settings, sender).unwrap(), events)
     }
 

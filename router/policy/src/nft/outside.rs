@@ -11,7 +11,7 @@ use weft_layout::CHECK_MAC;
 use weft_layout::rules::FamilyWords;
 
 use super::policies::isolated_name;
-use super::{ARRIVED, BASE, INPUT, Key, Line, Ruleset};
+use super::{ARRIVED, BASE, INPUT, Key, Line, Match, Ruleset};
 use crate::Family;
 
 /// The reasons for drops: the suffix of the chain that drops the packet, and the text for `weft policy drops`.
@@ -100,6 +100,20 @@ impl Ruleset {
         }
         for (reason, _) in REASONS {
             self.append(&format!("drop_{reason}"), ["counter drop".to_owned()]);
+        }
+        self
+    }
+
+    /// Admits the Pods of the network from which a cluster moves, and applies policies on its interfaces too.
+    #[must_use]
+    pub fn with_old_network(mut self, ranges: &[IpNet]) -> Self {
+        for range in ranges {
+            let is_for_other_interfaces =
+                |line: &Line| matches!(line.matches[..], [Match::NotFrom(_), Match::NotTo(_)]);
+            self.chain(BASE).retain(|line| !is_for_other_interfaces(line));
+            let rule = format!("{} saddr {range} return", FamilyWords::of(range.addr()).ip);
+            let admit = self.chain("admit");
+            admit.insert(admit.len().saturating_sub(1), rule.into());
         }
         self
     }
