@@ -217,6 +217,7 @@ spec:
         - {name: state, mountPath: /var/lib/weft}
         - {name: config, mountPath: /etc/weft/config, readOnly: true}
         - {name: secret, mountPath: /etc/weft/secret, readOnly: true}
+        - {name: cni-conf, mountPath: /etc/cni/net.d, readOnly: true}
         - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
       # Waits until this Pod's daemon serves the node, and then installs the CNI plugins and the conflist for the runtime.
       - name: cni
@@ -231,9 +232,9 @@ spec:
           weft setup-cni --ip-masq "$(cat /run/weft-pod/ip-masq)" --chain /run/weft-pod/cni-plugins
           while :; do sleep 3600 & wait $!; done
         terminationMessagePolicy: FallbackToLogsOnError
-        # Fails if the runtime uses another network's configuration, and names that file.
+        # Fails if the runtime uses another network's configuration, and names that file. During a move, it may.
         readinessProbe:
-          exec: {command: [weft, setup-cni, --check]}
+          exec: {command: [/bin/sh, -c, 'read -r old </run/weft-pod/old-range; [ -n "$old" ] || exec weft setup-cni --check']}
           periodSeconds: 10
           timeoutSeconds: 5
         resources:
