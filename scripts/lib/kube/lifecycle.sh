@@ -10,7 +10,7 @@ kube_up() {
         --three-nodes) KUBE_NODES+=(kn3) ;;
         --pod-range) (($# >= 2)) || usage_error 'up: --pod-range needs a range' && KUBE_POD_RANGE=$2 && shift ;;
         --network)
-            [[ ${2:-} =~ ^(weft|bridge|none)$ ]] || usage_error 'up: --network must be weft, bridge or none'
+            [[ ${2:-} =~ ^(weft|bridge|weave|flannel|none)$ ]] || usage_error 'up: --network must be weft, bridge, weave, flannel or none'
             network=$2
             shift
             ;;

@@ -4,11 +4,15 @@
 # kube_weft_up: installs Weft with the manifest in deploy/, and waits until all nodes are Ready.
 kube_weft_up() {
     say "Installing Weft with deploy/kubernetes/weft.yaml"
+    kube_weft_apply
+    kube_weft_wait
+}
+
+kube_weft_apply() {
     kube_secret weft
     sed -e "s|^  trusted-subnets: .*|  trusted-subnets: \"${WEFT_TRUSTED_SUBNETS:-}\"|" \
         -e "s|^  plain-routes: .*|  plain-routes: \"${WEFT_PLAIN_ROUTES:-on}\"|" \
         "$WEFT_REPO/deploy/kubernetes/weft.yaml" | kubectl apply -f - >/dev/null
-    kube_weft_wait
 }
 
 # kube_secret NAME: creates a Secret with a new secret.
