@@ -87,7 +87,7 @@ pub struct NodeRoutes {
 impl NetworkState {
     /// Returns whether some connections are marked for the way to another node.
     pub fn marks_for_nodes(&self) -> bool {
-        self.nodes.is_some() || self.old.is_some()
+        self.nodes.is_some() || self.old.is_some() || self.services.is_some()
     }
 
     /// Returns whether rules may divert packets to the data plane, whatever their destination is.

@@ -30,6 +30,8 @@ pub struct Bridge {
     mac: Mac,
     mtu: u32,
     is_new: bool,
+    /// Whether frames from the TAP may return to it.
+    reflects: bool,
 }
 
 impl Bridge {
@@ -46,7 +48,23 @@ impl Bridge {
             info!(bridge = name, "using the existing bridge");
         }
         let is_new = found.is_none();
-        Ok(Self { handle, name: name.to_owned(), index: 0, tap: 0, mac, mtu, is_new })
+        Ok(Self {
+            handle,
+            name: name.to_owned(),
+            index: 0,
+            tap: 0,
+            mac,
+            mtu,
+            is_new,
+            reflects: false,
+        })
+    }
+
+    /// Sets whether a packet from the mesh may return there after its destination was translated, as at a NodePort. The kernel
+    /// bridges such a packet, and does not route it.
+    #[must_use]
+    pub fn reflecting(self, reflects: bool) -> Self {
+        Self { reflects, ..self }
     }
 
     /// Returns its MAC address.
@@ -116,7 +134,7 @@ impl Bridge {
         queues: &[Tap],
         repairs: &mut Repairs,
     ) -> Result<(), HostError> {
-        let role = Role::uplink(self.index, true);
+        let role = Role::uplink(self.index, true).with_hairpin(self.reflects);
         let wanted = Interface { name: TAP_NAME, role, mtu: Some(self.mtu) };
         let create = async { Ok(Tap::create_again(queues)?) };
         self.tap = wanted.ensure(&self.handle, repairs, create).await?.index;

@@ -67,6 +67,15 @@ impl Role {
         ];
         Self::Port(bridge, options)
     }
+
+    /// Sets whether frames may leave by the port on which they arrived.
+    pub(crate) fn with_hairpin(mut self, is_on: bool) -> Self {
+        if let Self::Port(_, options) = &mut self {
+            options.retain(|it| !matches!(it, InfoBridgePort::HairpinMode(_)));
+            options.push(InfoBridgePort::HairpinMode(is_on));
+        }
+        self
+    }
 }
 
 /// An interface that is as Weft wants it.

@@ -127,6 +127,7 @@ async fn start_parts(
     let mtu = overlay_mtu(&netlink, &config).await?;
 
     let bridge = Bridge::new(netlink.clone(), &config.bridge, bridge_mac(&identity), mtu).await?;
+    let bridge = bridge.reflecting(config.kubernetes);
     *new_bridge = bridge.is_new().then(|| bridge.clone());
     if let Some(is_new_boot) = is_new_boot {
         let interfaces = weft_host::interfaces(&netlink).await?.into_iter().collect();

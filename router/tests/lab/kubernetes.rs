@@ -186,7 +186,7 @@ impl Cluster {
     }
 
     #[track_caller]
-    fn kubectl(&self, arguments: &[&str]) -> String {
+    pub(crate) fn kubectl(&self, arguments: &[&str]) -> String {
         self.server.kubectl(arguments).unwrap_or_else(|why| panic!("{why}"))
     }
 
@@ -196,7 +196,7 @@ impl Cluster {
     }
 
     #[track_caller]
-    fn apply(&self, object: &Value) {
+    pub(crate) fn apply(&self, object: &Value) {
         let file = self.lab.dir().join("object.json");
         std::fs::write(&file, object.to_string()).expect("the lab's directory can be written");
         self.kubectl(&["apply", "-f", &file.display().to_string()]);

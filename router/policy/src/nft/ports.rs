@@ -204,6 +204,8 @@ const CHAINS: [(&str, &[&str]); 24] = [
             "ip6 nexthdr { tcp, udp } oifname . ether daddr . ip6 daddr @ipv6 accept",
             r#"iifname "wv*" meta l4proto ipv6-icmp jump check_icmpv6"#,
             r#"oifname "wv*" goto receive"#,
+            // On Kubernetes, the TAP is in hairpin mode for the connections with `NODE_MARK`.
+            r#"iifname "weft-tap" oifname "weft-tap" meta mark & 0xff != 0x20 drop"#,
             // Over VXLAN, other nodes reach only the Pods and the host. The TAP gets their probes.
             r#"iifname "weft-vxlan*" oifname "weft-*" ether type != 0x88b5 counter drop"#,
             r#"iifname "weft-tap" oifname "weft-*" oifname != "weft-check" update @probed { oifname }"#,

@@ -3,6 +3,7 @@
 mod exits;
 mod guards;
 mod nodes;
+mod old_pods;
 mod own_routes;
 mod pods;
 mod sites;

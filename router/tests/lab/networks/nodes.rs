@@ -64,6 +64,18 @@ fn connections_to_nodes_take_the_mesh_and_keep_their_source() {
     }
     lab.await_diversion(2, "host", edge, true);
 
+    let far = crate::mesh::address_of(lab, 3, "p3");
+    let node_port = format!("-t nat -A PREROUTING -p tcp --dport 81 -j DNAT --to {far}:80");
+    lab.shell(
+        1,
+        &format!("iptables {node_port}; iptables -t nat -A POSTROUTING -d {far} -j MASQUERADE"),
+    );
+    let _backend = serve(&pods[2], "p3");
+    eventually("a NodePort that leads to a third node", PATIENCE, || {
+        let ask = format!("echo | socat -T2 -t2 - TCP:{}:81,connect-timeout=0.3 || true", ONE[0]);
+        Some(shell(&pods[1], &ask)).filter(|it| it.starts_with("p3 ")).ok_or(String::new())
+    });
+
     let talk = || {
         for (one, two) in ONE.into_iter().zip(TWO) {
             await_answer(&pods[0], two, "h2", one);

@@ -71,6 +71,7 @@ fn add_services(table: &mut Builder, bridge: &str, ranges: &[IpNet], services: &
         let local = table.addresses("local_pods", &services.local_pods);
         let from_other_node = format!("{ip} saddr {range} {ip} saddr != {local}");
         let to_service = format!("ct status dnat ct original {ip} daddr {networks}");
+        table.rule(NEW, format!("{from_other_node} {ip} daddr {range} {to_service} goto {MARK}"));
         table.rule(
             SOURCES,
             format!("oifname \"{bridge}\" {from_other_node} {to_service} masquerade"),
