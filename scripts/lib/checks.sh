@@ -115,8 +115,11 @@ run_kubernetes() {
     WEFT_KUBE_PROXY_MODE=nftables "${run[@]}" --three-nodes 'life all' || result=1
     "${run[@]}" '--three-nodes --network none' upgrade || result=1
     "${run[@]}" '--three-nodes --network none' docs || result=1
-    "${run[@]}" '' check example || result=1
-    "${run[@]}" --three-nodes 'e2e netpol' || result=1
+    "${run[@]}" --dual-stack check example || result=1
+    "${run[@]}" --nat check || result=1
+    "${run[@]}" '--three-nodes --network weave' 'migrate helm' || result=1
+    "${run[@]}" '--three-nodes --network flannel --pod-range 10.244.0.0/16' 'migrate manifest' || result=1
+    "${run[@]}" --three-nodes 'e2e netpol conformance webhooks' || result=1
     return "$result"
 }
 

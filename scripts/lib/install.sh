@@ -28,6 +28,7 @@ crun crun
 /usr/lib/cni/bridge containernetworking-plugins
 iptables iptables
 nc.openbsd netcat-openbsd
+dig bind9-dnsutils
 openssl openssl
 dash dash
 python3 python3

@@ -41,8 +41,9 @@ kube_check() {
     check 'Pod to the API server by its Service' pod_run one "${FETCH[@]}" -k https://10.96.0.1/version -o /dev/null
     check 'node to ClusterIP' kube_on kn1 "${FETCH[@]}" "http://$(service_address two)/"
     port=$(in_ns get service two -o jsonpath='{.spec.ports[0].nodePort}')
-    check 'outside to NodePort, backend on the node' kube_control "${FETCH[@]}" "http://$(kube_node_address kn2):$port/"
+    check 'outside to NodePort, backend on the node' nsenter --net="/run/netns/$(kube_lan kn2)" -- "${FETCH[@]}" "http://$(kube_node_address kn2):$port/"
     check 'outside to NodePort, backend on the other node' kube_control "${FETCH[@]}" "http://$(kube_node_address kn1):$port/"
+    check 'Pod to NodePort of the other node, backend on its own' pod_run two "${FETCH[@]}" "http://$(kube_node_address kn1):$port/"
     check 'hostPort from outside' kube_control "${FETCH[@]}" "http://$(kube_node_address kn1):9090/"
     check 'hostPort from a Pod of the other node' pod_run two "${FETCH[@]}" "http://$(kube_node_address kn1):9090/"
     check 'hostPort from a Pod of the same node' pod_run one "${FETCH[@]}" "http://$(kube_node_address kn1):9090/"
@@ -50,7 +51,7 @@ kube_check() {
     check 'traffic from a Pod to outside has the address of the node' \
         kube_check_masquerade "$(kube_node_address kn1)" "$KUBE_CONTROL_ADDRESS"
     if kube_dual; then kube_check_dual; fi
-    check 'exec and logs' grep -q . <(in_ns logs one --tail=1)
+    check 'exec and logs' grep -q . <(in_ns logs two --tail=1)
     check 'port-forward' kube_check_forward
     check 'a policy is enforced until it is deleted' kube_check_policy "$one"
     check 'a rollout of Weft causes no packet loss between Pods of the same node' kube_check_rollout "$near" "$two"
@@ -80,6 +81,7 @@ kube_check_dual() {
     check 'v6: Pod to itself by its ClusterIP (hairpin)' pod_run one "${FETCH[@]}" "http://[$(service_address6 one)]/"
     port=$(in_ns get service two -o jsonpath='{.spec.ports[0].nodePort}')
     check 'v6: outside to NodePort, backend on the other node' kube_control "${FETCH[@]}" "http://[$(kube_node_address6 kn1)]:$port/"
+    check 'v6: Pod to NodePort of the other node, backend on its own' pod_run two "${FETCH[@]}" "http://[$(kube_node_address6 kn1)]:$port/"
     check 'v6: hostPort from outside' kube_control "${FETCH[@]}" "http://[$(kube_node_address6 kn1)]:9090/"
     check 'v6: traffic from a Pod to outside has the address of the node' \
         kube_check_masquerade "$(kube_node_address6 kn1)" "[$KUBE_CONTROL_ADDRESS6]"

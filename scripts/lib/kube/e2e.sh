@@ -4,6 +4,8 @@
 # Each line: the name of a group, and a regular expression for the full names of its tests.
 readonly KUBE_E2E='
 netpol      \[sig-network\] Netpol
+conformance \[sig-network\].*\[Conformance\]
+webhooks    \[sig-api-machinery\] (AdmissionWebhook|CustomResourceConversionWebhook).*\[Conformance\]
 granular    Granular Checks: Pods should function for (intra-pod|node-pod) communication: (http|udp)
 hostport    HostPort validates that there is no conflict between pods with same hostPort
 nosnat      NoSNAT Should be able to send traffic between Pods without SNAT
@@ -20,7 +22,7 @@ kube_e2e_groups() {
 # kube_e2e GROUP...: runs groups of tests one after the other. Prints each test with its duration, and the number of
 # passed tests.
 kube_e2e() {
-    local group focus node failed=0
+    local group focus failed=0
     if [[ $* == all ]]; then
         # shellcheck disable=SC2046
         set -- $(awk 'NF { print $1 }' <<<"$KUBE_E2E")
@@ -31,8 +33,7 @@ kube_e2e() {
     done
     ((${#KUBE_NODES[@]} > 2)) || die "the upstream tests need two workers beside the control plane: use up --three-nodes"
     kube_build
-    kube_test_image "$KUBE_DIR/images/agnhost.tar" "$(kube_cache)/bin/agnhost" "$(kube_e2e_image)"
-    for node in "${KUBE_NODES[@]}"; do kube_import "$node" "$KUBE_DIR/images/agnhost.tar"; done
+    kube_e2e_images
     for group in "$@"; do
         heading "$group"
         focus=$(awk -v group="$group" '$1 == group { sub(/^[^ ]+ +/, ""); print }' <<<"$KUBE_E2E")
@@ -41,7 +42,16 @@ kube_e2e() {
     return "$failed"
 }
 
-kube_e2e_image() { "$(kube_cache)/bin/e2e.test" --list-images | grep -F /agnhost: | sort -V | tail -n 1; }
+# Gives each node one image under the names of those that the tests use.
+kube_e2e_images() {
+    local node names
+    mapfile -t names < <("$(kube_cache)/bin/e2e.test" --list-images | grep -E 'e2e-test-images/(agnhost|busybox|jessie-dnsutils):')
+    kube_test_image "$KUBE_DIR/images/agnhost.tar" "$(kube_cache)/bin/agnhost" "${names[0]}" bash dig getent nslookup
+    for node in "${KUBE_NODES[@]}"; do
+        kube_import "$node" "$KUBE_DIR/images/agnhost.tar"
+        kube_on "$node" ctr -n k8s.io images tag --force "${names[@]}" >/dev/null
+    done
+}
 
 # kube_e2e_run GROUP FOCUS: runs the tests of a group. FOCUS is its regular expression.
 kube_e2e_run() {

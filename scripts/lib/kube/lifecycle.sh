@@ -2,11 +2,12 @@
 # Starts and removes the lab and its nodes.
 
 kube_up() {
-    local node dual='' network=weft
+    local node dual='' nat='' network=weft
     KUBE_NODES=(kn1 kn2)
     while (($#)); do
         case $1 in
         --dual-stack) dual=1 ;;
+        --nat) nat=1 ;;
         --three-nodes) KUBE_NODES+=(kn3) ;;
         --pod-range) (($# >= 2)) || usage_error 'up: --pod-range needs a range' && KUBE_POD_RANGE=$2 && shift ;;
         --network)
@@ -18,12 +19,14 @@ kube_up() {
         esac
         shift
     done
+    [[ -z $dual || -z $nat ]] || usage_error 'up: --nat has only IPv4'
     find_binaries
     kube_create
     trap 'trap - EXIT; kube_down' EXIT
     trap 'exit 130' INT
     trap 'exit 143' TERM HUP
     [[ -z $dual ]] || : >"$KUBE_DIR/dual-stack"
+    [[ -z $nat ]] || : >"$KUBE_DIR/nat"
     say "Creating images and ${#KUBE_NODES[@]} nodes"
     kube_weft_image "$KUBE_DIR/images/weft.tar"
     kube_machines_up
@@ -89,7 +92,7 @@ kube_node_off() {
 
 kube_cgroups_down() { find /sys/fs/cgroup/{,*/}"weft-kube-$1" -depth -type d -exec rmdir {} + 2>/dev/null || true; }
 
-kube_node_unplugged() { ! ip -n "$KUBE_SWITCH" link show dev "$1"; }
+kube_node_unplugged() { ! ip -n "$(kube_lan "$1")" link show dev "$1"; }
 
 # kube_node_wipe NODE: deletes the files of a node that is off, as if a new machine replaced it.
 kube_node_wipe() {

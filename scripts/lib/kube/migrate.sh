@@ -118,7 +118,7 @@ migrate_both_networks() {
         check "the host port of $from works" migrate_host_port "$from"
     done
     check 'the control plane reaches a Service' kube_on kn1 "${FETCH[@]}" "http://$(service_address web)/"
-    check 'the old network has released the addresses of kn2' is '' kube_on kn2 find /var/lib/cni/networks -name '10.*'
+    check 'the old network has released the addresses of kn2' is '' kube_on kn2 find /var/lib/cni -path '*/networks/*/10.*'
     check 'uninstall is refused' fails kube_admin "$WEFT_REPO/deploy/kubernetes/weft-cluster" uninstall
 }
 

@@ -11,22 +11,36 @@ kube_network_up() {
     ip -n "$KUBE_SWITCH" address add "$KUBE_CONTROL_ADDRESS/24" dev underlay
     ip -n "$KUBE_SWITCH" link set underlay up
     if kube_dual; then ip -n "$KUBE_SWITCH" address add "$KUBE_CONTROL_ADDRESS6/64" dev underlay nodad; fi
+    if kube_is_behind_nat kn2; then kube_nat_up "$(kube_lan kn2)"; fi
     for node in "${KUBE_NODES[@]}"; do kube_node_network_up "$node"; done
+}
+
+# kube_nat_up NAMESPACE: creates a home router. No other machine has a route to its LAN.
+kube_nat_up() {
+    ip netns add "$1"
+    ip -n "$1" link add wan up type veth peer name nat netns "$KUBE_SWITCH"
+    ip -n "$KUBE_SWITCH" link set nat master underlay up
+    nsenter --net="/run/netns/$1" -- sh -euc 'ip link add underlay up type bridge
+        ip address add 10.98.0.30/24 dev wan
+        ip address add 192.168.77.254/24 dev underlay
+        sysctl -q -w net.ipv4.ip_forward=1
+        iptables -t nat -A POSTROUTING -o wan -j MASQUERADE
+        iptables -A INPUT -i wan -j DROP'
 }
 
 # kube_node_network_up NODE: creates the network namespace of a node and connects it to the underlay.
 kube_node_network_up() {
-    local node=$1 ns
-    ns=$(kube_node_ns "$node")
+    local node=$1 ns address
+    ns=$(kube_node_ns "$node") address=$(kube_node_address "$node")
     ip netns add "$ns"
     ip -n "$ns" link set lo up
     # Like that of a real network card, the MAC address stays the same after a restart. Otherwise neighbours would use
     # the old one for some time.
-    ip link add eth0 netns "$ns" address "02:00:0a:62:00:0${node#kn}" type veth peer name "$node" netns "$KUBE_SWITCH"
-    ip -n "$KUBE_SWITCH" link set "$node" master underlay up
-    ip -n "$ns" address add "$(kube_node_address "$node")/24" dev eth0
+    ip link add eth0 netns "$ns" address "02:00:0a:62:00:0${node#kn}" type veth peer name "$node" netns "$(kube_lan "$node")"
+    ip -n "$(kube_lan "$node")" link set "$node" master underlay up
+    ip -n "$ns" address add "$address/24" dev eth0
     ip -n "$ns" link set eth0 up
-    ip -n "$ns" route add default via "$KUBE_CONTROL_ADDRESS"
+    ip -n "$ns" route add default via "${address%.*}.254"
     # Kubernetes requires forwarding, which is disabled in new namespaces.
     nsenter --net="/run/netns/$ns" -- sysctl -q -w net.ipv4.ip_forward=1
     if kube_dual; then

@@ -24,7 +24,13 @@ readonly KUBE_WEFT_NAMESPACE=kube-system
 kube_node_ns() { printf 'weft-kube-%s\n' "$1"; }
 kube_node_dir() { printf '%s/%s\n' "$KUBE_DIR" "$1"; }
 kube_node_address6() { printf 'fd98::%s\n' "${1#kn}"; }
-kube_node_address() { printf '10.98.0.%s\n' "${1#kn}"; }
+kube_node_address() { if kube_is_behind_nat "$1"; then printf '192.168.77.2\n'; else printf '10.98.0.%s\n' "${1#kn}"; fi; }
+
+# kube_is_behind_nat NODE: with `up --nat`, kn2 is behind a home router.
+kube_is_behind_nat() { [[ $1 == kn2 && -e $KUBE_DIR/nat ]]; }
+
+# kube_lan NODE: prints the network namespace of the node's router, which has the bridge `underlay`.
+kube_lan() { if kube_is_behind_nat "$1"; then printf 'weft-kube-nat\n'; else printf '%s\n' "$KUBE_SWITCH"; fi; }
 
 # kube_dual: returns whether this lab has IPv4 and IPv6.
 kube_dual() { [[ -e $KUBE_DIR/dual-stack ]]; }
