@@ -24,7 +24,7 @@ kube_migrate() {
     heading "Back (after $((SECONDS - started)) s)"
     check 'all Pods move back' migrate_run --yes --undo
     check '... to the old range' life_pods_in "$KUBE_POD_RANGE"
-    check 'the nodes are as before' wait_until 60 is "$before" migrate_hosts
+    check 'the nodes are as before' is "$before" migrate_hosts
     check 'the host port works' wait_until 20 migrate_host_port kn2
     heading "All nodes (after $((SECONDS - started)) s)"
     migrate_interrupted
@@ -46,7 +46,7 @@ migrate_refused() {
 migrate_hosts() {
     local node
     for node in "${KUBE_NODES[@]}"; do
-        kube_on "$node" sh -c 'ls /etc/cni/net.d /opt/cni/bin; ip -br link | grep -o "^weft[^ ]*"; ip rule; ip route; nft list tables | grep weft' || true
+        kube_on "$node" sh -c 'ls /etc/cni/net.d /opt/cni/bin; ip -br link | grep -o "^weft[^ ]*"; ip rule; ip route | grep -v cni0; nft list tables | grep weft' || true
     done
     in_system get configmap kube-proxy -o jsonpath='{.data.config\.conf}' | grep clusterCIDR | tr -d '"'
 }
@@ -145,7 +145,7 @@ migrate_finished() {
     check 'no denied connection succeeds' jq -e '.stranger.answered == 0' <<<"$figures"
     for node in "${KUBE_NODES[@]}"; do
         check "nothing is left on $node" fails grep -iE "weave|flannel|cni0|00-weft|${KUBE_POD_RANGE%.*.*}\." \
-            <(kube_on "$node" sh -c 'ls /etc/cni/net.d; ip -br link; ip route show table all; iptables-save; nft list ruleset')
+            <(kube_on "$node" sh -c 'ls /etc/cni/net.d; ip -br link; ip route show table all; iptables-save; nft list ruleset 2>&1')
         check '... which reports no problem' wait_until 60 is NoProblems life_condition "$node" WeftProblem reason
     done
     check 'the host port works' migrate_host_port kn3

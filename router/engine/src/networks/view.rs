@@ -132,8 +132,8 @@ impl Networks {
     /// Returns the networks that this host reaches without the mesh, whoever announces them.
     fn own_networks(&self, mesh: &Mesh) -> BTreeSet<IpNet> {
         let translated = self.routes().filter(|it| it.alias.is_some()).map(|it| it.network);
-        let trusted = self.settings.trusted_subnets.iter().copied();
-        mesh.network().networks.iter().copied().chain(trusted).chain(translated).collect()
+        let direct = self.settings.trusted_subnets.iter().chain(&self.cluster.services).copied();
+        mesh.network().networks.iter().copied().chain(direct).chain(translated).collect()
     }
 
     /// Returns all announcements by their prefixes, the best one first.
@@ -269,7 +269,10 @@ impl Networks {
                 .served
                 .extend(without_longer(prefix, &prefixes).into_iter().map(|piece| (piece, mac)));
         }
-        state.lans.extend(self.routes().map(|route| route.network));
+        // The host's connections to Services, among them the daemon's own, need the default route until they are translated.
+        state
+            .lans
+            .extend(self.routes().map(|it| it.network).filter(|it| !self.is_for_services(*it)));
         let untranslated: BTreeSet<IpNet> = &own_prefixes - &self.translated();
         forwarding
             .served

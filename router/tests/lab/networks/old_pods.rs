@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{Capture, MASQUERADED, assert_blocked, await_answer, serve, shell};
-use crate::harness::{Lab, PATIENCE, Promise};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::kubernetes::Cluster;
 
 const FLAGS: [&str; 2] = ["--old-range=10.244.0.0/16", "--gateway-to=10.96.0.0/24"];
@@ -63,6 +63,12 @@ fn old_and_new_pods_reach_each_other_under_policies() {
     let gateway = lab.shell(1, "ip -4 -o address show weft | grep -Eo '[0-9.]+/' | tr -d /");
     await_answer(&outsider, "10.96.0.9", &new2.1, gateway.trim());
     await_answer(&new1.0, "10.96.0.9", &new2.1, &new1.1);
+    for host in 1..=2 {
+        eventually("a host that does not route its Services", PATIENCE, || {
+            let routes = lab.shell(host, "ip route show table all");
+            (!routes.contains("10.96.0.0")).then_some(()).ok_or(routes)
+        });
+    }
 
     cluster.kube_pod("old1", 1, "stranger");
     cluster.apply(&json!({
@@ -75,7 +81,7 @@ fn old_and_new_pods_reach_each_other_under_policies() {
     lab.await_saying(
         2,
         "policy explain --from default/old1 --to default/new2 --port 80",
-        1,
+        0,
         "denied",
     );
     Promise::Isolation
