@@ -268,7 +268,7 @@ mod tests {
     #[test]
     fn mistakes_are_named() {
         for (key, value, words) in [
-            ("mut", "1400", "did you mean \"mtu\""),
+            ("conn-limt", "9", "did you mean \"conn-limit\""),
             ("ip-masq", "false", "must be on or off"),
             ("nodes", "metered: on", "must be a list"),
             ("nodes", "[{selector: {}, config: {}}]", "entry 1 of nodes: unknown field `selector`"),
