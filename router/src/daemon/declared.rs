@@ -49,7 +49,7 @@ struct Launcher<'a> {
     access: Config,
 }
 
-/// Runs the daemon like [`super::run`], with the keys of a ConfigMap in `dir`. Calls `on_resolved` before each start.
+/// Runs the daemon like [`super::run()`], with the keys of a ConfigMap in `dir`. Calls `on_resolved` before each start.
 ///
 /// # Errors
 /// The daemon cannot start, not even with its last good settings. Its Node shows that too.

@@ -10,6 +10,7 @@ import pathlib
 import signal
 import sys
 import threading
+import time
 from typing import TextIO
 
 
@@ -29,7 +30,7 @@ def summary(logs: list[list[tuple[float, str]]]) -> dict[str, float]:
 
 
 def main(file: str, directories: list[str]) -> None:
-    ended, began = threading.Event(), datetime.datetime.now(datetime.timezone.utc).timestamp()
+    ended, began = threading.Event(), time.time()
     signal.signal(signal.SIGTERM, lambda *_: ended.set())
     opened: dict[pathlib.Path, TextIO] = {}
     while not ended.wait(0.5):
