@@ -111,6 +111,8 @@ data:
   # The connections to the addresses of other nodes that take the mesh. auto: those of Pods, and those of nodes that do not
   # reach each other otherwise. all: also those between all nodes. off: none.
   node-traffic: "auto"
+  # The UDP port between the nodes. If empty, it is 6783.
+  port: ""
   # The maximum number of connections of a node.
   conn-limit: "200"
   # The log level: error, warn, info, debug or trace.
@@ -217,7 +219,7 @@ spec:
         - {name: state, mountPath: /var/lib/weft}
         - {name: config, mountPath: /etc/weft/config, readOnly: true}
         - {name: secret, mountPath: /etc/weft/secret, readOnly: true}
-        - {name: cni-conf, mountPath: /etc/cni/net.d, readOnly: true}
+        - {name: cni-conf, mountPath: /etc/weft/cni, readOnly: true}
         - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
       # Waits until this Pod's daemon serves the node, and then installs the CNI plugins and the conflist for the runtime.
       - name: cni

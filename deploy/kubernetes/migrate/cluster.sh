@@ -71,8 +71,8 @@ YAML
 }
 
 stop_helpers() {
-    in_namespace delete --ignore-not-found --wait=false daemonset/weft-migrate pod/weft-migrate-test >/dev/null
     rm -rf -- "$work"
+    in_namespace delete --ignore-not-found --wait=false daemonset/weft-migrate pod/weft-migrate-test >/dev/null
 }
 
 # pod_on NODE APPLICATION: prints the newest Pod of a DaemonSet on a node.

@@ -43,7 +43,7 @@ start_beside() {
     in_namespace exec "$(pod_on "$first" weft)" -c weft -- sh -c 'for node; do
         for _ in 1 2 3 4 5 6 7 8 9 10; do weft ping "$node" >/dev/null 2>&1 && continue 2; sleep 1; done
         weft ping "$node" || exit
-    done' sh "$@" || stop "$first does not reach all nodes through Weft; check that UDP port $port is open between them"
+    done' sh "$@" || stop "$first does not reach the node above; check that it runs, and that UDP port $port is open between them"
     set_proxy_range ''
 }
 
@@ -82,6 +82,7 @@ next_steps() {
         $7 == "ending" && (leaves || $4 != "Job") { ending[$5] = $1 " " $2; touched[$5] += leaves }
         $7 == "unready" && $4 != "Job" && !force { unready[$5] = $1 " " $2 }
         $7 == "unready" && $4 != "Job" && $6 == "-" { unready[$5] = $1 " " $2 }
+        leaves && $4 == "Job" && !force { print "wait", $1, $2; next }
         leaves && $7 == "ready" { later[$5] = $1 " " $2 }
         leaves && $7 == "unready" { now[$5] = $1 " " $2 }
         END {
@@ -111,7 +112,7 @@ drain() {
         done <"$work/due"
         if [ "$(date +%s)" -ge "$end" ]; then
             [ ! -s "$work/refusal" ] || stop "$(sed 's/\.$//' "$work/refusal"); add a replica, or relax the budget"
-            stop "these Pods do not end, or do not become ready: $(cut -d' ' -f2- "$work/steps" | names); repair them, or add --force"
+            stop "these Pods do not end, or do not become ready: $(cut -d' ' -f2- "$work/steps" | names); wait for Jobs and repair the others, or add --force"
         fi
         mv "$work/steps" "$work/before"
         sleep 1
@@ -184,6 +185,12 @@ move_back() {
     echo "The cluster runs on $(title). The daemons of Weft wait; weft-cluster uninstall removes them."
 }
 
+# finish STATUS: cleans up, and says what to do after an error that had no advice.
+finish() {
+    stop_helpers 2>/dev/null || true
+    [ "$1" -eq 0 ] || [ -n "$has_advice" ] || echo 'weft-cluster: stopped. Nothing is lost: run this command again to continue' >&2
+}
+
 migrate() {
     yes='' undo='' force='' range='' old='' phase='' timeout=300
     while [ $# -gt 0 ]; do
@@ -212,12 +219,13 @@ migrate() {
     has_begun=$(saved network)
     [ -n "$has_begun" ] || [ -z "$undo" ] || refuse 'no move has begun'
     work=$(mktemp -d)
-    trap stop_helpers EXIT
+    trap 'finish $?' EXIT
     trap 'exit 130' INT TERM HUP
     start_helpers
     if [ -z "$has_begun" ]; then
         make_plan
         show_plan
+        [ $# -eq 0 ] || echo "This run moves only $*, and leaves out step 3."
         confirm
         save_plan
     else

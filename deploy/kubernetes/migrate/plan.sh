@@ -130,6 +130,9 @@ show_plan() {
     echo "2. One node after the other is switched, and its Pods are evicted: one of each controller at a time."
     found=$(awk '$8 == "yes"' "$work/moving" | names)
     [ -z "$found" ] || echo "   These lose their emptyDir: $found."
+    found=$(awk '$4 == "Job"' "$work/moving" | names)
+    if [ -n "$force" ]; then fate='are evicted, which their Jobs count as a failure'; else fate='belong to Jobs, and are waited for'; fi
+    [ -z "$found" ] || echo "   These $fate: $found."
     found=$(awk '$4 == "-"' "$work/moving" | names)
     [ -z "$found" ] || echo "   These are deleted for good: $found."
     echo "3. $(title) is removed from the nodes$(old_daemonsets | awk '{ printf ", with the DaemonSet %s/%s", $1, $2 }')."

@@ -118,6 +118,10 @@ impl Declared {
         labels: &Pairs,
         sources: &Sources<'_>,
     ) -> Result<(Config, Option<Secrets>), Problems> {
+        // A mistake must stop the rollout, also if it is in the settings of other nodes.
+        for (selector, _) in &self.nodes {
+            with_flags(&self.settings_for(selector), sources, Config::settings)?;
+        }
         let (config, secrets) = with_flags(&self.settings_for(labels), sources, Config::resolve)?;
         Ok((Config { exits: self.exits.clone(), ..config }, secrets))
     }
@@ -263,6 +267,21 @@ mod tests {
         ] {
             assert_eq!(declared.settings_for(&pairs(labels)), pairs(expected));
         }
+    }
+
+    #[test]
+    fn wrong_value_for_other_nodes_is_refused() {
+        let nodes = "[{nodeSelector: {site: shop}, config: {uplink-rate: fast}}]";
+        let declared = Declared::parse(&pairs(&[("nodes", nodes)])).unwrap();
+        let sources = Sources {
+            flags: &|_| None,
+            environment: &|_| None,
+            variables: Default::default(),
+            default_file: "/nonexistent".into(),
+            hostname: "h1".into(),
+        };
+        let error = declared.resolve(&Pairs::new(), &sources).unwrap_err().to_string();
+        assert!(error.contains("uplink-rate"), "{error}");
     }
 
     #[test]

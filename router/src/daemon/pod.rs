@@ -24,7 +24,7 @@ use super::store::Store;
 const DIR: &str = "/run/weft-pod";
 
 /// The place at which the manifest mounts the configurations of the container runtime.
-const CONFLISTS: &str = "/etc/cni/net.d";
+const CONFLISTS: &str = "/etc/weft/cni";
 
 /// The time between two requests to the API server.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -144,10 +144,7 @@ pub(super) async fn wait_for_other_network(config: &Config) -> Result<(), Launch
             "weft waits, because the Pods of this node use the network in {file}"
         ))
         .fix(Fix::with("move the cluster to weft", "weft-cluster migrate"))
-        .fix(
-            Fix::manual(format!("delete {CONFLISTS}/{file} on the node"))
-                .only_if("that network is gone"),
-        );
+        .fix(Fix::manual("delete that file on the node").only_if("that network is gone"));
         report_waiting(&mut logged, why.to_string());
         is_reported =
             is_reported || api.report_failure(config.node_object(), why, true).await.is_ok();

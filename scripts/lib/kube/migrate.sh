@@ -19,6 +19,7 @@ kube_migrate() {
     migrate_obstacles
     check 'no node has changed' is "$before" migrate_hosts
     heading "One node (after $((SECONDS - started)) s)"
+    migrate_job
     check 'kn2 moves' migrate_run --yes kn2
     migrate_both_networks
     heading "Back (after $((SECONDS - started)) s)"
@@ -96,6 +97,15 @@ migrate_obstacles() {
     life_admit "{\"cidr\": \"0.0.0.0/0\", \"except\": [\"$KUBE_POD_RANGE\"]}"
     check 'a policy with the old range' migrate_refused 'an ipBlock in these NetworkPolicies' --yes
     in_ns delete networkpolicy block >/dev/null
+}
+
+migrate_job() {
+    kube_pod_json job kn1 '{"spec": {"restartPolicy": "Never"}}' |
+        jq '{apiVersion: "batch/v1", kind: "Job", metadata, spec: {backoffLimit: 0, template: {spec}}}' | in_ns apply -f - >/dev/null
+    check 'a Job runs' in_ns wait --for=jsonpath='{.status.ready}=1' job/job --timeout=60s
+    check '... and is waited for' migrate_refused 'wait for Jobs' --yes --timeout 30 kn1
+    check '... and still runs' is 1 in_ns get job job -o jsonpath='{.status.ready}'
+    in_ns delete job job --cascade=foreground >/dev/null
 }
 
 migrate_pod() { in_ns get pods --selector "pod=$1" --field-selector "spec.nodeName=$2" -o jsonpath='{.items[0].metadata.name}'; }

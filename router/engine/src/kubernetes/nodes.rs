@@ -146,7 +146,8 @@ impl ApiMode {
             }
             let ClusterRanges { proxy, services, .. } = &self.cluster_ranges;
             let known = proxy.iter().find(|known| known.addr().is_ipv4() == range.addr().is_ipv4());
-            if let Some(known) = known.filter(|known| !known.contains(range)) {
+            // During a move, `weft-cluster migrate` changes that setting.
+            if let Some(known) = known.filter(|known| !known.contains(range) && !self.is_moving()) {
                 let cause = format!(
                     "kube-proxy expects Pods in {known}, but they are in {range}, so policies do not recognise Pods \
                      that use a Service"

@@ -55,7 +55,7 @@ impl NetworkRoutes {
         let differs = |(_, old): (_, Arc<NetworkState>)| {
             let [old, new] = [&old, &state].map(|it| {
                 let (exits, nodes) = ((&it.exit_elsewhere, &it.exit_bypass), it.nodes.as_ref());
-                let cluster = (nodes.map(|it| &it.others), it.old.is_some());
+                let cluster = (nodes.map(|it| &it.others), it.old.as_ref().map(|it| &it.here));
                 (&it.routes, &it.lans, exits, it.diverts(), it.host, cluster)
             });
             old != new
@@ -148,6 +148,8 @@ impl RoutesAndRules {
         if self.add(range, NODES_TABLE, nodes.chain(old).map(|to| (to, via(&None)))) {
             self.rules.push(rules::for_nodes(range, first));
         }
+        let here = state.old.iter().flat_map(|it| &it.here);
+        self.add(range, NODES_TABLE, here.map(|to| (IpNet::from(*to), Next::Throw)));
         if self.add(range, LAN_TABLE, state.lans.iter().map(|to| (*to, Next::Unreachable))) {
             self.rules.extend(rules::for_lans(range));
         }

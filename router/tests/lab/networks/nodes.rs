@@ -13,7 +13,7 @@ const TWO: [&str; 2] = ["10.99.0.2", "fd99::2"];
 impl Lab {
     /// Waits until an address is in a set of a host's rules, or is not.
     #[track_caller]
-    fn await_diversion(&self, host: usize, set: &str, address: &str, is_in: bool) {
+    pub(super) fn await_diversion(&self, host: usize, set: &str, address: &str, is_in: bool) {
         let set = format!("nodes_for_{set}_ip{}", if address.contains(':') { "6" } else { "" });
         eventually(&format!("{address} in {set}: {is_in}"), PATIENCE, || {
             let listed = self.exec(host, &["nft", "list", "set", "inet", "weft_networks", &set]);

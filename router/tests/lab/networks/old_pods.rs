@@ -19,7 +19,7 @@ fn old_pod(cluster: &Cluster, host: usize) -> (String, String) {
         host,
         "sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.rp_filter=1
         iptables -t nat -A POSTROUTING -s 10.244.0.0/16 ! -d 10.244.0.0/16 -j MASQUERADE
-        iptables -t nat -A POSTROUTING ! -s 10.244.0.0/16 -d 10.244.0.0/16 -j MASQUERADE",
+        iptables -t nat -A POSTROUTING -s 10.32.0.0/12 -d 10.244.0.0/16 -j MASQUERADE",
     );
     cluster.kube_pod(&name, host, "friend");
     let status = json!({"status": {"podIP": address, "podIPs": [{"ip": address}]}}).to_string();
@@ -53,6 +53,16 @@ fn old_and_new_pods_reach_each_other_under_policies() {
         }
     };
     all_talk();
+    // A host port of an old Pod.
+    lab.shell(
+        2,
+        &format!(
+            "iptables -t nat -A PREROUTING -d 10.99.0.2 -p tcp --dport 80 -j DNAT --to {}",
+            old2.1
+        ),
+    );
+    lab.await_diversion(1, "pods", "10.99.0.2", true);
+    await_answer(&new1.0, "10.99.0.2", &old2.1, "10.99.0.1");
     let capture = Capture::start(lab, &lab.namespace(2));
     all_talk();
     assert_ne!(capture.packets("udp port 6783"), "");

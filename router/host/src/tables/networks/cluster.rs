@@ -52,7 +52,6 @@ fn add_old(table: &mut Builder, bridge: &str, ranges: &[IpNet], old: &OldNetwork
         let olds: Vec<_> = old.ranges.iter().filter(|it| table.is_selected(it.addr())).collect();
         let here = table.addresses("old_here", &old.here);
         let elsewhere = table.addresses("old_elsewhere", &old.elsewhere);
-        table.rule(DIVERT, format!("{} {ip} daddr {here} return", is_marked("ct")));
         let to_old = |pods: &str| format!("{ip} saddr {new} {ip} daddr {pods}");
         let from_old = olds.iter().map(|old| format!("{ip} saddr {old} {ip} daddr {new}"));
         for between in from_old.chain([to_old(&elsewhere)]) {
