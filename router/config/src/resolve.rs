@@ -306,7 +306,12 @@ impl<'a> Resolver<'a> {
         let overlaps = |old: &ipnet::IpNet| {
             config.ipalloc_range.iter().any(|new| new.contains(old) || old.contains(new))
         };
-        if config.old_range.iter().any(overlaps) {
+        if config.old_range.is_empty() {
+            return;
+        }
+        if !config.kubernetes {
+            self.reject("old_range", "it needs --kubernetes or --kubeconfig FILE");
+        } else if config.old_range.iter().any(overlaps) {
             self.reject(
                 "old_range",
                 Diagnosis::new("it overlaps ipalloc-range").advise("give the mesh a free range"),
@@ -355,7 +360,7 @@ impl<'a> Resolver<'a> {
             config.kubernetes = true;
         }
         if !config.kubernetes {
-            for id in ["kubernetes_node", "kubernetes_api", "old_range"] {
+            for id in ["kubernetes_node", "kubernetes_api"] {
                 self.reject(id, "it needs --kubernetes or --kubeconfig FILE");
             }
         } else if let Err(why) = Subdomain::check(config.node_object()) {

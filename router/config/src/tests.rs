@@ -112,6 +112,7 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
         ("kubernetes_node", "\"n1.example\"", "n1.example"),
         ("kubernetes_pod", "\"kube-system/weft-1\"", "kube-system/weft-1"),
         ("kubernetes_api", "\"https://[fd00::1]:6443/\"", "https://[fd00::1]:6443/"),
+        ("node_traffic", "\"all\"", "all"),
         ("feature_level", "1", "1"),
         ("stand_by", "true", "on"),
         ("log_level", "\"debug\"", "debug"),
@@ -119,7 +120,9 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
     let covered: Vec<_> = values.iter().map(|(setting, ..)| *setting).collect();
     for setting in declared().get_arguments() {
         let id = setting.get_id().as_str();
-        assert!(covered.contains(&id) || ["secret_file", "join"].contains(&id), "{id}");
+        // These exclude other settings, and have tests of their own.
+        let apart = ["secret_file", "join", "old_range"];
+        assert!(covered.contains(&id) || apart.contains(&id), "{id}");
     }
     let (mut by_flag, mut by_env, mut text) = (Launch::new(), Launch::new(), String::new());
     for (setting, toml, plain) in values {
@@ -163,8 +166,30 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
     assert_eq!(config.kubeconfig.as_deref(), Some(Path::new("/k")));
     assert_eq!(config.node_object(), "n1.example");
     assert_eq!(config.kubernetes_api.as_deref(), Some("https://[fd00::1]:6443"));
+    assert_eq!(config.node_traffic, NodeTraffic::All);
     assert!(config.stand_by);
     assert_eq!(config.log_level, tracing::Level::DEBUG);
+}
+
+#[test]
+fn old_range_excludes_other_settings_unless_it_is_empty() {
+    const OLD: &str = "10.244.0.0/16";
+    let cluster = || Launch::new().flag("kubernetes", "1");
+    let moving = || cluster().flag("old_range", OLD);
+    let in_file = cluster().file(&format!("old-range = [\"{OLD}\"]"));
+    for launch in [moving(), cluster().env("WEFT_OLD_RANGE", OLD), in_file] {
+        assert_eq!(shown(&launch.config().old_range), [OLD]);
+    }
+    for (launch, cause) in [
+        (Launch::new().flag("old_range", OLD), "it needs --kubernetes"),
+        (moving().flag("ipalloc_range", "10.244.8.0/24"), "it overlaps ipalloc-range"),
+        (moving().flag("trusted_subnets", "192.168.0.0/16"), "do not carry old Pods"),
+    ] {
+        let problems = launch.problems();
+        assert!(problems.len() == 1 && problems[0].contains(cause), "{problems:?}");
+    }
+    let moved = cluster().file("old-range = []\ntrusted-subnets = [\"192.168.0.0/16\"]");
+    assert!(moved.config().old_range.is_empty());
 }
 
 #[test]
