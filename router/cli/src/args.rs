@@ -295,8 +295,8 @@ impl Args for LaunchArgs {
         // All commands have the flag --socket.
         let settings = settings.get_arguments().filter(|setting| *setting.get_id() != "socket");
         let as_text = |setting: Arg| setting.value_parser(NonEmptyStringValueParser::new());
-        // The manifest names the directory with the keys of its ConfigMap.
         let config_map = Arg::new("config_map").long("config-map").value_name("DIR").hide(true);
+        let config_map = config_map.help("Directory with the keys of the manifest's ConfigMap");
         command.args([file, config_map]).args(settings.cloned().map(|setting| {
             match setting.get_action() {
                 ArgAction::SetTrue => setting,
