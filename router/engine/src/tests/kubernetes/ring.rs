@@ -207,6 +207,22 @@ fn nodes_are_targets_in_addition_to_configured_ones() {
 }
 
 #[test]
+fn second_address_of_a_connected_node_is_neither_dialled_nor_blamed() {
+    let mut mesh = ApiMesh::new(2);
+    mesh.nodes = vec![node(1, Some(1)), node(2, Some(2))];
+    mesh.nodes[1].addresses.push("fd00::2".parse().unwrap());
+    mesh.connect();
+    (0..2).for_each(|at| mesh.list(at));
+    mesh.run(120);
+    let targets = mesh.engines[0].mesh.target_list(mesh.now);
+    let second = targets.iter().find(|it| it.target == "[fd00::2]:6783").unwrap();
+    assert_eq!(second.peer, Some(identity(2).name().to_string()));
+    assert_eq!(second.state, weft_api::status::ConnectionState::Established);
+    let warnings = warnings(&mesh.engines[0], mesh.now);
+    assert!(warnings.iter().all(|text| !text.contains("fd00::2")), "{warnings:?}");
+}
+
+#[test]
 fn node_publishes_its_status_once_it_knows_a_ring() {
     let mut engine = in_api_mode(1, Init::Auto, Restored::default());
     let mut disk = BTreeMap::new();
