@@ -37,6 +37,8 @@ pub(super) struct Mirror {
     compared: Option<Time>,
     /// The time since which the copies are outdated, and the warning about that.
     outdated: Option<(Time, Diagnosis)>,
+    /// One of the members that need the copies. No event tells of its removal, so that is checked.
+    outsider: Option<PeerName>,
 }
 
 impl Mirror {
@@ -65,6 +67,9 @@ impl ApiMode {
         has_pods: impl Fn(PeerName) -> bool,
         now: Time,
     ) -> bool {
+        if self.mirror.outsider.take_if(|it| gossip.ipam().is_gone(*it)).is_some() {
+            self.invalidate_mirror(now);
+        }
         if self.mirror.due.take_if(|due| *due <= now).is_none() {
             return false;
         }
@@ -79,6 +84,7 @@ impl ApiMode {
             .map(|it| (it.key, it.body))
             .partition(|(_, body)| is_mirrored(body));
         let outsiders = self.outsiders(gossip, |it| !copies.is_empty() || has_pods(it));
+        self.mirror.outsider = outsiders.first().copied();
         let wanted = if outsiders.is_empty() { BTreeMap::new() } else { self.copies() };
         let gone =
             copies.keys().filter(|key| !wanted.contains_key(key)).map(|key| (key.clone(), None));

@@ -1,7 +1,9 @@
 //! Tests of API mode without an API server.
 
+mod api_mesh;
 mod attach_queue;
 mod deleted_nodes;
+mod mirror;
 mod origin;
 mod policies;
 mod ring;
@@ -12,6 +14,7 @@ use weft_desired::kubernetes::{Event, NodeInfo, Object, ObjectId, Resource, Stat
 use weft_desired::policy::PolicyState;
 use weft_policy::Pod;
 
+use self::api_mesh::ApiMesh;
 use super::*;
 
 /// The name of this node's Node in all tests.
