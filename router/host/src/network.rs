@@ -30,6 +30,10 @@ use crate::{HostError, connect, dump, link, link_at};
 const DEBOUNCE: Duration = Duration::from_millis(10);
 const PAUSE: Duration = Duration::from_millis(250);
 
+/// The longest time between two reports of changes. A survey is also slow if the host is busy, which must not hide a new
+/// address for minutes.
+const MAX_PAUSE: Duration = Duration::from_secs(10);
+
 /// The maximum number of routed networks that are kept, of private and of public ones each.
 const MAX_ROUTED: usize = 2048;
 
@@ -89,7 +93,7 @@ pub async fn watch_network(
                         recount_at = Instant::now() + RECOUNT.max(100 * started.elapsed());
                     }
                     // A router with a million routes needs seconds to list them.
-                    (due, paused_until) = (None, Instant::now() + PAUSE.max(10 * started.elapsed()));
+                    (due, paused_until) = (None, Instant::now() + (10 * started.elapsed()).clamp(PAUSE, MAX_PAUSE));
                     if reports.send(known.clone()).await.is_err() {
                         return;
                     }
