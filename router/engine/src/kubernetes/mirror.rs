@@ -37,7 +37,8 @@ pub(super) struct Mirror {
     compared: Option<Time>,
     /// The time since which the copies are outdated, and the warning about that.
     outdated: Option<(Time, Diagnosis)>,
-    /// One of the members that need the copies. No event tells of its removal, so that is checked.
+    /// A member outside the cluster, from the last comparison. Removing a member without addresses causes no gossip event, so
+    /// each update checks whether this one is gone, and then compares again.
     outsider: Option<PeerName>,
 }
 
