@@ -30,8 +30,8 @@ use crate::{HostError, connect, dump, link, link_at};
 const DEBOUNCE: Duration = Duration::from_millis(10);
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// The longest time between two reports of changes. A survey is also slow if the host is busy, which must not hide a new
-/// address for minutes.
+/// The longest pause after a survey. The pause grows with the survey's duration, so without a limit a busy host would notice a
+/// new address only after minutes.
 const MAX_PAUSE: Duration = Duration::from_secs(10);
 
 /// The maximum number of routed networks that are kept, of private and of public ones each.
