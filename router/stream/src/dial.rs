@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use hyper::body::Incoming;
 use hyper::header::{
     AUTHORIZATION, CONNECTION, HOST, LOCATION, PROXY_AUTHORIZATION, SEC_WEBSOCKET_ACCEPT,
-    SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, UPGRADE,
+    SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, UPGRADE, USER_AGENT,
 };
 use hyper::{Request, Response, Uri};
 use hyper_util::client::proxy::matcher::Matcher;
@@ -19,7 +21,7 @@ use rustls::pki_types::ServerName;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use weft_config::{PeerAddr, Proxy};
 use weft_diagnosis::Diagnosis;
 
@@ -29,6 +31,12 @@ use crate::{COUNTERS, Connection, accept_value, tls};
 /// The time for one address to accept the connection, and for all of a dial.
 const CONNECT_TIME: Duration = Duration::from_secs(4);
 const DEADLINE: Duration = Duration::from_secs(12);
+
+/// The time after which the next address is tried as well (RFC 8305, section 5).
+const HEAD_START: Duration = Duration::from_millis(250);
+
+/// The `User-Agent`. The firewalls of some providers refuse requests without one.
+const AGENT: &str = concat!("weft/", env!("CARGO_PKG_VERSION"));
 
 /// A request to open a stream.
 pub struct Dial {
@@ -202,7 +210,8 @@ async fn exchange(
     socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: hyper::http::request::Builder,
 ) -> Result<Response<Incoming>, String> {
-    let request = request.body(String::new()).map_err(|it| it.to_string())?;
+    let request =
+        request.header(USER_AGENT, AGENT).body(String::new()).map_err(|it| it.to_string())?;
     let mut client = hyper::client::conn::http1::Builder::new();
     // Some proxies know only this spelling.
     let started =
@@ -221,22 +230,54 @@ async fn connect(
     let addresses = crate::lookup(&to.authority())
         .await
         .map_err(|error| format!("cannot resolve {}: {error}", to.host))?;
-    let mut last = forbidden(to);
-    for address in addresses.into_iter().filter(|it| is_allowed(it.ip().to_canonical())) {
-        let port = address.port();
-        last = match timeout(CONNECT_TIME, connect_to(address)).await {
-            Ok(Ok(socket)) => return Ok((socket, address)),
-            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                Diagnosis::new(format!("{address} refuses TCP connections"))
-                    .advise("check that it listens there, and the firewalls")
-            }
-            Ok(Err(error)) => format!("cannot connect to {address}: {error}").into(),
-            Err(_) => Diagnosis::new(format!("{address} does not answer on TCP"))
-                .advise(format!("allow port {port}"))
-                .advise("set proxy if this network has one"),
-        };
+    let allowed = addresses.into_iter().filter(|it| is_allowed(it.ip().to_canonical()));
+    first_connected(alternating(allowed.collect()), forbidden(to)).await
+}
+
+/// Returns the addresses with alternating families, beginning with the first one's (RFC 8305, section 4).
+fn alternating(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    let mut counts = [0_usize; 2];
+    let with_turn = |address: SocketAddr| {
+        let count = &mut counts[usize::from(address.is_ipv6())];
+        *count += 1;
+        (*count, address)
+    };
+    let mut turns: Vec<_> = addresses.into_iter().map(with_turn).collect();
+    turns.sort_by_key(|(turn, _)| *turn);
+    turns.into_iter().map(|(_, address)| address).collect()
+}
+
+/// Returns the first connection that is accepted, or else the last error. `last` is the error if there is no address.
+async fn first_connected(
+    addresses: Vec<SocketAddr>,
+    mut last: Diagnosis,
+) -> Result<(TcpStream, SocketAddr), Diagnosis> {
+    let (mut waiting, mut attempts) = (addresses.into_iter(), FuturesUnordered::new());
+    loop {
+        attempts.extend(waiting.next().map(attempt));
+        tokio::select! {
+            result = attempts.next() => match result {
+                Some(Ok(connected)) => return Ok(connected),
+                Some(Err(error)) => last = error,
+                None => return Err(last),
+            },
+            () = sleep(HEAD_START), if waiting.len() > 0 => {}
+        }
     }
-    Err(last)
+}
+
+async fn attempt(address: SocketAddr) -> Result<(TcpStream, SocketAddr), Diagnosis> {
+    Err(match timeout(CONNECT_TIME, connect_to(address)).await {
+        Ok(Ok(socket)) => return Ok((socket, address)),
+        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+            Diagnosis::new(format!("{address} refuses TCP connections"))
+                .advise("check that it listens there, and the firewalls")
+        }
+        Ok(Err(error)) => format!("cannot connect to {address}: {error}").into(),
+        Err(_) => Diagnosis::new(format!("{address} does not answer on TCP"))
+            .advise(format!("allow port {}", address.port()))
+            .advise("set proxy if this network has one"),
+    })
 }
 
 async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
@@ -244,4 +285,46 @@ async fn connect_to(address: SocketAddr) -> io::Result<TcpStream> {
     // Only root may set the mark, and only a daemon needs it.
     let _ = SockRef::from(&socket).set_mark(weft_layout::rules::DIVERTED_MARK);
     socket.connect(address).await.inspect(tune)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use tokio::io::{AsyncReadExt, duplex};
+
+    use super::*;
+
+    #[test]
+    fn address_families_take_turns() {
+        let all = |text: &str| text.split(' ').map(|it| it.parse().unwrap()).collect::<Vec<_>>();
+        let sorted = alternating(all("[::1]:1 [::2]:1 [::3]:1 127.0.0.1:1 127.0.0.2:1"));
+        assert_eq!(sorted, all("[::1]:1 127.0.0.1:1 [::2]:1 127.0.0.2:1 [::3]:1"));
+    }
+
+    #[tokio::test]
+    async fn silent_addresses_do_not_use_up_the_deadline() {
+        let listen = |backlog| {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+            let listener = socket.listen(backlog).unwrap();
+            (listener.local_addr().unwrap(), listener)
+        };
+        let ((silent, _full), (open, _listener)) = (listen(0), listen(8));
+        // The kernel ignores further attempts while the queue is full.
+        let _queued = TcpStream::connect(silent).await.unwrap();
+        let addresses = vec![silent, silent, silent, silent, open];
+        let connected = timeout(DEADLINE, first_connected(addresses, "no address".into())).await;
+        assert_eq!(connected.unwrap().unwrap().1, open);
+    }
+
+    #[tokio::test]
+    async fn requests_name_the_program() {
+        let (near, mut far) = duplex(4096);
+        let mut head = [0; 4096];
+        let len = tokio::select! {
+            read = far.read(&mut head) => read.unwrap(),
+            () = exchange(near, Request::get("/")).map(drop) => 0,
+        };
+        assert!(String::from_utf8_lossy(&head[..len]).contains("\r\nUser-Agent: weft/"));
+    }
 }
