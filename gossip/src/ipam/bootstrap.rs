@@ -36,6 +36,20 @@ impl Ipam {
         self.found(Founding { founders, nonce: self.new_nonce() }, tentative);
     }
 
+    /// Keeps a tentative ring unused until this time. This node may replace a lost one that others are dialling.
+    pub fn expect_callers(&mut self, until: Time) {
+        self.callers_until = Some(until);
+    }
+
+    /// Returns whether a request with this deadline waits because of [`Self::expect_callers`].
+    pub fn awaits_callers(&self, deadline: Time) -> bool {
+        self.callers_end().is_some_and(|end| end < deadline)
+    }
+
+    pub(super) fn callers_end(&self) -> Option<Time> {
+        self.callers_until.filter(|_| self.own_ring.is_tentative())
+    }
+
     /// See [`Ipam::set_targets`].
     pub(super) fn update_targets(&mut self, targets: Option<usize>) {
         let Some(consensus) = &mut self.consensus else { return };

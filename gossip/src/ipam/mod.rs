@@ -93,6 +93,8 @@ pub struct Ipam {
     address_space: AddressSpace,
     seed: [u8; 32],
     own_ring: OwnRing,
+    /// See [`Self::expect_callers`].
+    callers_until: Option<Time>,
     departure: Option<Departure>,
     /// The ledgers of all nodes, this one included.
     ledgers: Ledgers,
@@ -378,6 +380,7 @@ impl Ipam {
             return;
         }
         self.orders.evaluate();
+        self.callers_until.take_if(|end| *end <= now);
         self.local.finish_cooling(now);
         if self.is_confirmed() {
             self.own_ring.keep();
@@ -390,6 +393,11 @@ impl Ipam {
         self.serve_pending_requests(now);
         self.grant_carried(now);
         self.grant_requests(now);
+        if self.hastened_cooling().is_some_and(|due| due <= now) {
+            self.local.finish_cooling(now + self.spare_cooling());
+            self.serve_pending_requests(now);
+            self.grant_requests(now);
+        }
         self.publish_refusals();
         self.update_departure(now);
         self.request_ranges(now);

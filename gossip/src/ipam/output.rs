@@ -169,11 +169,12 @@ impl Ipam {
         let timers = [
             deadline,
             successor,
+            self.callers_end(),
             self.outgoing.poll_timeout(),
             self.specific.next(),
             consensus.and_then(Consensus::next),
             self.counts.poll_timeout(),
-            self.local.allocations().next_cooled(),
+            self.hastened_cooling().or(self.local.allocations().next_cooled()),
         ];
         timers.into_iter().flatten().min()
     }

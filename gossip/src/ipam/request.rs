@@ -1,13 +1,14 @@
 //! Requests of Pods for addresses. They are served from this node's own ranges, at once or when addresses become
 //! available.
 
-use std::{collections::BTreeMap, iter::successors, net::IpAddr};
+use std::{collections::BTreeMap, iter::successors, net::IpAddr, time::Duration};
 
 use ipnet::IpNet;
 
 use super::{
     AllocateError, AllocatorStatus, Ipam,
     address_space::{AddressSpace, Pool, address},
+    limits::HANDOVER,
     local::LocalAddresses,
     queue::{Outcome, PendingRequest, SubnetConstraint},
 };
@@ -19,9 +20,12 @@ impl Ipam {
         if self.departure.is_some() {
             return self.queue.complete(|_| Some(Err(AllocateError::Leaving)));
         }
-        let space = &self.address_space;
+        let (space, callers_end) = (&self.address_space, self.callers_end());
         self.queue.end_delays(now);
         self.queue.complete(|pending| {
+            if callers_end.is_some_and(|end| end < pending.deadline) {
+                return None;
+            }
             if let Some(held) = self.local.allocations().held_by(&pending.key) {
                 return Some(repeat(pending, held, space));
             }
@@ -78,6 +82,19 @@ impl Ipam {
                 && pending.needs(pool_index)
         };
         self.free(pool_index) == 0 && self.queue.pending().iter().any(any)
+    }
+
+    /// Returns the part of the cool-down that follows [`HANDOVER`]. It only spares late clients a wrong server.
+    pub(super) fn spare_cooling(&self) -> Duration {
+        self.config.cool_down.saturating_sub(HANDOVER)
+    }
+
+    /// Returns the time at which the next released address becomes free, if that is early because a pool has no other.
+    pub(super) fn hastened_cooling(&self) -> Option<Time> {
+        let end = self.local.allocations().next_cooled()?;
+        let is_exhausted = (0..self.address_space.len()).any(|pool| self.free(pool) == 0);
+        is_exhausted
+            .then(|| Time::from_start(end.since_start().saturating_sub(self.spare_cooling())))
     }
 
     /// Releases and returns the addresses of a key. Its waiting requests fail.

@@ -55,6 +55,7 @@ impl Ipam {
         let in_ring = saved.ring.is_some() || saved.leaving;
         let mut ipam = Self {
             own_ring: OwnRing::restore(&saved),
+            callers_until: None,
             departure: saved.leaving.then(Departure::default),
             ledgers,
             orders,

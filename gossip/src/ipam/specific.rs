@@ -187,7 +187,7 @@ impl Ipam {
         let Some(pool) = self.address_space.get(pool_index).cloned() else { return false };
         let AddressRange { start: low, end: high } = within;
         if let Some(free_at) = self.local.allocations().free_at(low).filter(|_| low == high) {
-            let rest = self.config.cool_down.saturating_sub(HANDOVER);
+            let rest = self.spare_cooling();
             if now + rest >= free_at {
                 return self.grant_move(requester, low, now);
             }

@@ -54,7 +54,7 @@ fn released_addresses_cool_down() {
 }
 
 #[test]
-fn waiting_request_gets_the_next_cooled_address() {
+fn full_pool_reuses_a_released_address_after_the_handover() {
     let mut world = alone(&["10.32.0.0/29"]);
     (0..6).for_each(|n| {
         world.request_any(0, &format!("{n}"));
@@ -62,13 +62,12 @@ fn waiting_request_gets_the_next_cooled_address() {
     assert_eq!(world.hosts[0].ipam.state(&|name| name.short()), AllocatorStatus::Full.to_string());
     let late = world.request_any(0, "late");
     world.hosts[0].ipam.release("3", world.now);
-    let hopeless = {
-        world.run(Duration::from_secs(10));
-        world.request_any(0, "hopeless")
-    };
-    world.run(Duration::from_secs(20));
+    let hopeless = world.request_any(0, "hopeless");
+    world.run(Duration::from_millis(1900));
+    assert_eq!(world.hosts[0].ipam.local.allocations().held_by("late"), None);
+    world.run(Duration::from_millis(200));
     assert_eq!(got(&world, late), ["10.32.0.4/29"]);
-    world.run(Duration::from_secs(11));
+    world.run(Duration::from_secs(39));
     let waiting = AllocatorStatus::Full;
     assert_eq!(refused(&world, hopeless), AllocateError::Deadline { waiting });
     world.check();

@@ -158,10 +158,10 @@ fn used_and_cooling_addresses_are_not_granted() {
     assert_eq!(owned(&world, 1), 0);
     world.hosts[0].ipam.release("7", world.now);
     world.drain(0);
-    world.run(Duration::from_secs(20));
     world.hosts[1].ipam.release("early", world.now);
     let id = world.request_any(1, "x");
-    world.run(Duration::from_secs(9));
+    // An exhausted pool has the shortest cool-down.
+    world.run(HANDOVER - Duration::from_millis(100));
     assert_eq!(owned(&world, 1), 0);
     world.run(Duration::from_secs(1));
     let expected = vec![net("10.32.0.8/28")];
