@@ -57,7 +57,9 @@ pub use crate::{
     feature::{Feature, Level, LevelMismatch, Levels},
     groups::Groups,
     membership::{LinkState, LinkView, Member},
+    node::ephemeral::MIN_ABSENCE,
     node::networks::{Announcement, Behind, Networks},
+    node::reach::{Evidence, Health, Reach},
     node::{Concern, MembershipChange, MergePlan, Node, Plan, host_of},
     objects::types::{
         ObjectError, ObjectKey, ObjectView, ObjectWrite, PodChange, PodInfo, PodPort, Stamp,

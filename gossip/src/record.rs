@@ -65,6 +65,10 @@ impl Kind {
     pub const NETWORKS: Self = Self(17);
     /// The URLs at which the origin accepts streams.
     pub const LISTENER: Self = Self(18);
+    /// The origin's reports about the networks to which it is a gateway or an exit.
+    pub const REACH: Self = Self(19);
+    /// The absence after which the origin should be removed from the ring.
+    pub const EPHEMERAL: Self = Self(20);
 
     /// The lowest number of the permanent kinds that releases after the first one add.
     const FIRST_ADDED_PERMANENT: Self = Self(0x8000);
@@ -113,6 +117,8 @@ impl fmt::Debug for Kind {
             Self::UPLINK => f.write_str("uplink"),
             Self::LISTENER => f.write_str("listener"),
             Self::NETWORKS => f.write_str("networks"),
+            Self::REACH => f.write_str("health of networks"),
+            Self::EPHEMERAL => f.write_str("ephemeral"),
             Self(other) => write!(f, "kind {other}"),
         }
     }

@@ -380,6 +380,15 @@ impl Connector {
             if error.retry == Retry::Silence { entry.silences.wrapping_add(1) } else { 0 };
     }
 
+    /// Lets the next pause of a target be the shortest one, if it has last led to one of these nodes.
+    pub fn hurry(&mut self, endpoint: &Endpoint, is_missed: impl Fn(PeerName) -> bool) {
+        let entry =
+            self.entries.get_mut(endpoint).filter(|_| matches!(endpoint, Endpoint::Target(_)));
+        if let Some(entry) = entry.filter(|it| it.peer.is_some_and(is_missed)) {
+            entry.backoff.reset();
+        }
+    }
+
     /// Returns the number of dials in a row to which an endpoint has not answered.
     pub fn silences(&self, endpoint: &Endpoint) -> u32 {
         self.entries.get(endpoint).map_or(0, |entry| entry.silences)

@@ -98,7 +98,7 @@ impl PeerCache {
 /// Returns whether a restarted node needs this record of another node.
 pub(super) fn is_cached(record: &Record) -> bool {
     match record.key().kind {
-        Kind::NODE | Kind::LEVELS | Kind::NETWORKS | Kind::LISTENER => true,
+        Kind::NODE | Kind::LEVELS | Kind::NETWORKS | Kind::LISTENER | Kind::EPHEMERAL => true,
         // A node that leaves without being in a ring writes no transfer, so only this record shows that it has left.
         Kind::ALLOCATOR => {
             record.value_as::<AllocatorRecord>().ok().flatten().is_some_and(|it| it.has_resigned())

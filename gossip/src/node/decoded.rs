@@ -23,6 +23,8 @@ pub(super) struct DecodedRecords {
     pub(super) uplinks: BTreeMap<PeerName, Uplink>,
     pub(super) listeners: BTreeMap<PeerName, Vec<String>>,
     pub(super) networks: BTreeMap<PeerName, crate::Networks>,
+    pub(super) reach: BTreeMap<PeerName, BTreeMap<ipnet::IpNet, crate::Reach>>,
+    pub(super) ephemeral: BTreeMap<PeerName, std::time::Duration>,
     /// Records with a valid signature but invalid content, with the reason.
     pub(super) quarantined: BTreeMap<(PeerName, Key), String>,
 }
@@ -129,6 +131,8 @@ impl Node {
             Kind::UPLINK => self.apply_uplink(record)?,
             Kind::LISTENER => self.apply_listener(record, now)?,
             Kind::NETWORKS => self.apply_networks(record, now)?,
+            Kind::REACH => self.apply_reach(record)?,
+            Kind::EPHEMERAL => self.apply_ephemeral(record, now)?,
             Kind::DISPUTES => self.handle_votes(record, now)?,
             Kind::LEVELS => self.apply_levels(record, now)?,
             // This node's own records come from `ipam`, so there is nothing to apply.

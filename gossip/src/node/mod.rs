@@ -9,6 +9,7 @@ mod copies;
 mod custody;
 mod decoded;
 mod disputes;
+pub(crate) mod ephemeral;
 mod exchange;
 mod fetch;
 mod forgotten;
@@ -26,6 +27,7 @@ mod own_records;
 mod permanent;
 mod plan;
 mod query;
+pub(crate) mod reach;
 pub mod rehearsal;
 mod rights;
 mod room;
@@ -493,6 +495,11 @@ impl Node {
     pub fn set_targets(&mut self, targets: Option<usize>, now: Time) {
         self.ipam.set_targets(targets, now);
         self.settle(now);
+    }
+
+    /// See [`Ipam::expect_callers`].
+    pub fn expect_callers(&mut self, until: Time) {
+        self.ipam.expect_callers(until);
     }
 
     /// Returns whether this node is in a ring or knows a node that is.
