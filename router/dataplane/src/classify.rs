@@ -7,7 +7,7 @@ use weft_layout::{CHECK_MAC, Mac, ROUTER, ROUTER_MAC, ring_address};
 
 use crate::arp::ArpRequest;
 use crate::frame::{Arp, Content, Frame, Malformed, Operation};
-use crate::groups::{is_igmp, is_mld, is_tracked};
+use crate::groups::{is_announced, is_igmp, is_mld};
 use crate::nd::{Discovery, Solicitation, discovery};
 use crate::networks::Flow;
 use crate::{DropReason, Hop, PeerSlot, Tables, kernel_probe};
@@ -21,7 +21,7 @@ pub enum Action {
     Hold(usize),
     /// Send a copy to every peer that has Pods.
     Flood,
-    /// Send a copy to every peer with a Pod that joined this group.
+    /// Send a copy to every peer with a Pod that may have joined this group, and connect to further ones.
     Multicast(IpAddr),
     /// Record the groups that an IGMP or MLD message reports, and drop the message.
     Membership,
@@ -230,7 +230,7 @@ fn route_outside(
 fn forward(mac: Mac, ip: Option<IpAddr>, tables: &Tables) -> Result<Action, DropReason> {
     if mac.is_group() {
         return Ok(match ip {
-            Some(group) if is_tracked(group) => Action::Multicast(group),
+            Some(group) if is_announced(group) => Action::Multicast(group),
             Some(_) | None => Action::Flood,
         });
     }

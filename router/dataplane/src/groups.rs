@@ -3,7 +3,7 @@
 //! The bridge's own snooping is off. It would drop neighbour discovery for a Pod until the Pod has answered a query,
 //! and a single Pod that joins many groups disables it for all.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Mutex, PoisonError};
 
 use weft_forwarding::{ETHERNET_LEN, GroupReports};
@@ -28,13 +28,14 @@ mod kind {
 /// The maximum number of groups that are kept until the engine takes them. The engine cannot use more anyway.
 const MAX_REPORTED: usize = 512;
 
-/// The multicast group of all nodes on the link.
+/// The multicast groups of all nodes on the link.
+const ALL_HOSTS: IpAddr = IpAddr::V4(Ipv4Addr::new(224, 0, 0, 1));
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 /// The first solicited-node group. These groups end with the last three bytes of an address (RFC 4291, section 2.7.1).
 const SOLICITED_NODE: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00, 0);
 
 /// Returns whether packets to a group go only to nodes with a Pod that joined it. Packets to other groups go to all
-/// nodes with Pods. Hosts need not report 224.0.0.0/24 (RFC 4541, section 2.1.2), and never report the group of all
+/// connected nodes with Pods. Hosts need not report 224.0.0.0/24 (RFC 4541, section 2.1.2), and never report the group of all
 /// nodes. Solicited-node groups are not tracked either, because there would be one for each Pod.
 pub(crate) fn is_tracked(group: IpAddr) -> bool {
     match group {
@@ -44,6 +45,11 @@ pub(crate) fn is_tracked(group: IpAddr) -> bool {
             v6.is_multicast() && v6 != ALL_NODES && !solicited_node
         }
     }
+}
+
+/// Returns whether other nodes learn that a Pod has joined a group. They then connect to its node when they send to the group.
+pub(crate) fn is_announced(group: IpAddr) -> bool {
+    is_tracked(group) || group.is_ipv4() && group.is_multicast() && group != ALL_HOSTS
 }
 
 /// Returns whether an IPv4 frame contains IGMP.
@@ -112,7 +118,7 @@ where
 }
 
 fn join(reports: &mut GroupReports, group: IpAddr) {
-    if !is_tracked(group) {
+    if !is_announced(group) {
         return;
     }
     if reports.joined.len() < MAX_REPORTED {

@@ -21,6 +21,9 @@ const FLOWS: usize = 1 << 16;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 
+/// The protocol and the ports under which packets without ports are remembered.
+const ANY_STREAM: Option<(u8, [[u8; 2]; 2])> = Some((UDP, [[0; 2]; 2]));
+
 /// The offset of the flags in a TCP header, and two of them.
 const TCP_FLAGS: usize = 13;
 const SYN: u8 = 0x02;
@@ -35,11 +38,11 @@ pub struct Gateways {
     pub senders: Vec<PeerSlot>,
     /// Whether this node announces the addresses too.
     pub is_shared: bool,
-    /// The nodes that keep their flows, although no path to them works now.
+    /// The nodes that keep their flows, although they get no new ones.
     pub expected: Vec<Expected>,
 }
 
-/// A gateway that may be restarting. Its connections would break at another one.
+/// A gateway that may be restarting, or may be wrong about its failure. Its connections would break at another one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Expected {
     /// The node.
@@ -160,10 +163,16 @@ impl Flow {
         Self { outside: destination, inside: source, ports, is_opening }
     }
 
-    /// Returns the keys for this connection, and for any packets between its addresses.
-    fn keys(self) -> impl Iterator<Item = impl Hash> {
-        let ports = self.ports.map(Some).into_iter().chain([None]);
-        ports.map(move |ports| (self.outside, self.inside, ports))
+    /// Returns the keys for this connection, and for any packets between its addresses. Fragments have no ports, and count for
+    /// every UDP stream.
+    fn keys(self) -> [impl Hash; 2] {
+        [self.ports.or(ANY_STREAM), None].map(|ports| (self.outside, self.inside, ports))
+    }
+
+    /// Returns the keys under which the way back is looked up, in order. A new UDP stream finds none, and takes the best gateway.
+    fn wanted_keys(self) -> [impl Hash; 2] {
+        let fallback = ANY_STREAM.filter(|_| matches!(self.ports, Some((UDP, _))));
+        [self.ports, fallback].map(|ports| (self.outside, self.inside, ports))
     }
 }
 
@@ -247,7 +256,7 @@ impl Networks {
     /// Remembers that a packet of a flow came from a peer.
     pub(crate) fn note(&self, flow: Flow, from: PeerSlot) {
         let Some(peer) = self.hashes.get(from.0) else { return };
-        for (entry, tag) in flow.keys().filter_map(|key| self.arrivals.entry(key)) {
+        for (entry, tag) in flow.keys().into_iter().filter_map(|key| self.arrivals.entry(key)) {
             // A write would take the cache line from the workers that read it.
             if entry.load(Ordering::Relaxed) != tag | peer {
                 entry.store(tag | peer, Ordering::Relaxed);
@@ -255,16 +264,20 @@ impl Networks {
         }
     }
 
-    /// Returns the peer from which the last packet of a flow came.
+    /// Returns the peer from which the last packet of a flow came, or else the last one between its addresses.
     pub(crate) fn origin(&self, flow: Flow) -> Option<PeerSlot> {
-        let mut peers = flow.keys().filter_map(|key| self.arrivals.peer_of(key));
+        self.peer_by(flow.wanted_keys()).or_else(|| self.peer_by(flow.keys()))
+    }
+
+    fn peer_by(&self, keys: [impl Hash; 2]) -> Option<PeerSlot> {
+        let mut peers = keys.into_iter().filter_map(|key| self.arrivals.peer_of(key));
         peers.find_map(|peer| self.hashes.iter().position(|hash| *hash == peer).map(PeerSlot))
     }
 
     /// Returns the next hop of a flow that waits for its gateway. A new flow never does.
     pub(crate) fn expected(&self, gateways: &Gateways, flow: Flow) -> Option<Hop> {
         let (protocol, _) = flow.ports.filter(|_| !gateways.expected.is_empty())?;
-        let peer = self.arrivals.peer_of(flow.keys().next()?)?;
+        let peer = self.arrivals.peer_of(flow.keys().first()?)?;
         let found =
             gateways.expected.iter().find(|it| self.arrivals.hash_of_peer(&it.node) == peer)?;
         (protocol == TCP || found.keeps_udp).then_some(found.hop)
@@ -280,7 +293,7 @@ impl Networks {
             [only] => only,
             [best, ..] if flow.is_opening => best,
             [best, ..] => {
-                let known = self.origin(flow).map(Hop::Peer);
+                let known = self.peer_by(flow.wanted_keys()).map(Hop::Peer);
                 known.filter(|hop| gateways.hops.contains(hop)).unwrap_or(best)
             }
         }

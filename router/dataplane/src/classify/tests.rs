@@ -72,7 +72,8 @@ fn multicast_goes_to_group_members_and_broadcast_to_all_peers() {
         (ipv6(LINK_LOCAL, "ff02::fb", [0x33; 6], &[17, 0], &[0; 8]), to_group("ff02::fb")),
         // The IP address decides, whatever the MAC address is.
         (ipv4(LOCAL, [239, 1, 2, 3], BROADCAST), to_group("239.1.2.3")),
-        (ipv4(LOCAL, [224, 0, 0, 251], [0x01, 0x00, 0x5e, 0, 0, 0xfb]), Action::Flood),
+        (ipv4(LOCAL, [224, 0, 0, 251], [0x01, 0x00, 0x5e, 0, 0, 0xfb]), to_group("224.0.0.251")),
+        (ipv4(LOCAL, [224, 0, 0, 1], [0x01, 0x00, 0x5e, 0, 0, 1]), Action::Flood),
         (ipv6(LINK_LOCAL, "ff02::1", [0x33; 6], &[17, 0], &[0; 8]), Action::Flood),
         (ipv4(LOCAL, [255; 4], BROADCAST), Action::Flood),
         (ipv4(ZERO, [255; 4], BROADCAST), Action::Flood),

@@ -153,7 +153,11 @@ impl Outbox {
                 for peer in tables.awaited_listeners(group) {
                     self.request_session(*peer, self.shared.started.elapsed());
                 }
-                self.send_copies(tables, tables.listeners(group), header, frame)?;
+                if crate::groups::is_tracked(group) {
+                    self.send_copies(tables, tables.listeners(group), header, frame)?;
+                } else {
+                    self.send_copies(tables, tables.peers_with_pods(), header, frame)?;
+                }
             }
             Action::Membership => {
                 if self.shared.reports.push(frame) {
