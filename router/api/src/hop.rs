@@ -28,6 +28,9 @@ pub struct HopReply {
     pub source: Option<IpAddr>,
     /// The next hop.
     pub next: Hop,
+    /// The health of this node as the gateway or the exit for the packet, if it is one.
+    #[serde(default)]
+    pub health: Option<crate::networks::Health>,
 }
 
 /// The next hop of a packet.

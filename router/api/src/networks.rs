@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
 use ipnet::IpNet;
@@ -15,6 +15,9 @@ pub const ADDRESSES_ANNOTATION: &str = "weft.internal/allowed-addresses";
 
 /// The maximum number of prefixes that one Pod may use besides its addresses.
 pub const MAX_POD_PREFIXES: usize = 16;
+
+/// The priority of a gateway for which the operator has named none. The lowest number is preferred.
+pub const DEFAULT_PRIORITY: u8 = 100;
 
 /// The shortest prefix that can be announced. Shorter ones stand in for a default route.
 const SHORTEST: u8 = 8;
@@ -83,7 +86,7 @@ pub fn overlap(one: IpNet, other: IpNet) -> bool {
     one.contains(&other) || other.contains(&one)
 }
 
-/// A network to which a node is the gateway. As text: `192.168.1.0/24+as=10.201.1.0/24+keep-addresses`.
+/// A network to which a node is the gateway. As text: `192.168.1.0/24+as=10.201.1.0/24+keep-addresses+priority=10`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LanRoute {
     /// The network's own addresses.
@@ -94,9 +97,17 @@ pub struct LanRoute {
     /// Whether the network sees the addresses of Pods, instead of that of the gateway.
     #[serde(default)]
     pub keep_addresses: bool,
+    /// The rank among the healthy gateways to the network, if it is not [`DEFAULT_PRIORITY`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub priority: Option<u8>,
 }
 
 impl LanRoute {
+    /// Returns the route to a network without any option.
+    pub fn to(network: IpNet) -> Self {
+        Self { network, alias: None, keep_addresses: false, priority: None }
+    }
+
     /// Returns the addresses under which the mesh knows the network.
     pub fn prefix(&self) -> IpNet {
         self.alias.unwrap_or(self.network)
@@ -141,15 +152,22 @@ impl FromStr for LanRoute {
     fn from_str(text: &str) -> Result<Self, String> {
         let mut parts = text.trim().split('+');
         let network = parts.next().unwrap_or_default();
-        let syntax = || "must be NETWORK[+as=PREFIX][+keep-addresses], without spaces".to_owned();
+        let syntax = || {
+            "must be NETWORK[+as=PREFIX][+keep-addresses][+priority=N], without spaces".to_owned()
+        };
         if !network.contains(['.', ':']) {
             return Err(syntax());
         }
-        let mut route =
-            Self { network: parse_prefix(network)?, alias: None, keep_addresses: false };
+        let mut route = Self::to(parse_prefix(network)?);
         for option in parts {
-            match option.strip_prefix("as=") {
-                Some(alias) if route.alias.is_none() => route.alias = Some(parse_prefix(alias)?),
+            match option.split_once('=') {
+                Some(("as", alias)) if route.alias.is_none() => {
+                    route.alias = Some(parse_prefix(alias)?)
+                }
+                Some(("priority", number)) if route.priority.is_none() => {
+                    let why = "the priority must be a number from 0 to 255";
+                    route.priority = Some(number.parse().map_err(|_| why)?);
+                }
                 None if option == "keep-addresses" => route.keep_addresses = true,
                 _ => return Err(syntax()),
             }
@@ -162,8 +180,58 @@ impl fmt::Display for LanRoute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.network)?;
         self.alias.map_or(Ok(()), |alias| write!(f, "+as={alias}"))?;
-        f.write_str(if self.keep_addresses { "+keep-addresses" } else { "" })
+        f.write_str(if self.keep_addresses { "+keep-addresses" } else { "" })?;
+        self.priority.map_or(Ok(()), |priority| write!(f, "+priority={priority}"))
     }
+}
+
+/// A machine whose answers show that a node reaches a network. As text: `192.168.1.1` or `192.0.2.7:443`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HealthTarget {
+    /// Its address.
+    pub address: IpAddr,
+    /// The TCP port at which it accepts connections. Without one, it answers pings.
+    pub port: Option<u16>,
+}
+
+impl FromStr for HealthTarget {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let target = match (text.parse::<IpAddr>(), text.parse::<SocketAddr>()) {
+            (Ok(address), _) => Self { address, port: None },
+            (_, Ok(both)) if both.port() > 0 => {
+                Self { address: both.ip(), port: Some(both.port()) }
+            }
+            _ => {
+                return Err(
+                    "must be an IP address, or one with a TCP port, such as 192.0.2.7:443 or \
+                            [2001:db8::7]:443; a name would depend on DNS"
+                        .to_owned(),
+                );
+            }
+        };
+        check_prefix(target.address.into(), &[]).map(|()| target)
+    }
+}
+
+impl fmt::Display for HealthTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.port {
+            Some(port) => SocketAddr::new(self.address, port).fmt(f),
+            None => self.address.fmt(f),
+        }
+    }
+}
+
+/// The health of a gateway, or of the node of an exit in one address family.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Health {
+    /// Whether it has failed, so that healthy nodes are preferred.
+    pub failing: bool,
+    /// The observation from which that follows; null if there is none.
+    pub evidence: Option<String>,
 }
 
 /// A change of the networks to which this node is the gateway. It happens as a whole, or not at all.
@@ -219,6 +287,15 @@ pub struct NetworkRow {
     pub state: GatewayState,
     /// The reason why the announcement is ignored.
     pub detail: Option<String>,
+    /// The gateway's health.
+    #[serde(default)]
+    pub health: Health,
+    /// The operator's priority, if there is one. The lowest number is preferred.
+    #[serde(default)]
+    pub priority: Option<u8>,
+    /// Whether the gateway's uplink is metered.
+    #[serde(default)]
+    pub metered: bool,
 }
 
 /// The Pods whose traffic to the Internet leaves through certain nodes.
@@ -231,6 +308,15 @@ pub struct Exit {
     pub labels: BTreeMap<String, String>,
     /// The nodes, the preferred one first.
     pub via: Vec<String>,
+    /// The private networks that the Pods also reach through the exit.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub also_to: Vec<IpNet>,
+    /// Whether the Pods' own hosts resolve names for them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub local_dns: bool,
+    /// The nickname of each of the nodes, by its full name. The daemon sets it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub nicknames: BTreeMap<String, String>,
 }
 
 /// An exit that the settings of a cluster declare.
@@ -271,6 +357,12 @@ pub struct ExitRow {
     pub pods: usize,
     /// The addresses of the Pods on this node that take this exit.
     pub local_addresses: Vec<IpAddr>,
+    /// The private networks that the Pods also reach through the exit.
+    #[serde(default)]
+    pub also_to: Vec<IpNet>,
+    /// Whether the Pods' own hosts resolve names for them.
+    #[serde(default)]
+    pub local_dns: bool,
 }
 
 /// A node of an exit.
@@ -279,8 +371,11 @@ pub struct ExitNode {
     /// The node.
     #[serde(flatten)]
     pub node: NamedNode,
-    /// The node's role.
+    /// The node's role, in the first address family of the mesh.
     pub state: GatewayState,
+    /// Its health, by the address family: `IPv4` or `IPv6`.
+    #[serde(default)]
+    pub health: BTreeMap<String, Health>,
 }
 
 /// The networks and exits in `weft status`.
@@ -292,6 +387,9 @@ pub struct Summary {
     pub others: usize,
     /// The names of the exits.
     pub exits: Vec<String>,
+    /// The number of announcements whose gateway is reachable, but has failed.
+    #[serde(default)]
+    pub failing: usize,
 }
 
 #[cfg(test)]
@@ -304,11 +402,23 @@ mod tests {
             "192.168.1.0/24",
             "192.168.1.0/24+keep-addresses",
             "fd01::/64+as=fd02:0:0:7::/64",
-            "192.168.1.0/24+as=10.201.1.0/24+keep-addresses",
+            "192.168.1.0/24+as=10.201.1.0/24+keep-addresses+priority=0",
         ] {
             assert_eq!(text.parse::<LanRoute>().unwrap().to_string(), text);
         }
         assert_eq!(" 192.0.2.7 ".parse::<LanRoute>().unwrap().to_string(), "192.0.2.7/32");
+    }
+
+    #[test]
+    fn health_targets_are_addresses_of_other_machines() {
+        for text in ["192.0.2.7", "192.0.2.7:443", "fd01::7", "[fd01::7]:22"] {
+            assert_eq!(text.parse::<HealthTarget>().unwrap().to_string(), text);
+        }
+        for text in
+            ["example.com", "192.0.2.7:0", "192.0.2.0/24", "127.0.0.1", "169.254.169.254:80"]
+        {
+            assert!(text.parse::<HealthTarget>().is_err(), "{text}");
+        }
     }
 
     #[test]
@@ -318,6 +428,7 @@ mod tests {
             ("", "must be NETWORK"),
             ("keep-addresses", "must be NETWORK"),
             ("192.168.1.0/24+via=10.0.0.1", "must be NETWORK"),
+            ("192.168.1.0/24+priority=256", "from 0 to 255"),
             ("192.168.1.7/24", "write 192.168.1.0/24"),
             ("0.0.0.0/0", "weft exit add"),
             ("128.0.0.0/1", "weft exit add"),

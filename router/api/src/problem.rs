@@ -138,6 +138,8 @@ codes! {
     RouteConflict = "route-conflict",
     /// An announced network, or an exit, cannot be reached.
     NetworkDown = "network-down",
+    /// A target of the setting `health-targets` is ignored.
+    HealthTarget = "health-target",
     /// The announcement of a network is not allowed, or collides with another network.
     NetworkIgnored = "network-ignored",
     /// Connection tracking is nearly full.

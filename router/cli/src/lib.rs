@@ -12,7 +12,6 @@ mod bugreport;
 mod check;
 mod compose;
 mod dns;
-mod echo;
 mod enforcement;
 mod invitation;
 mod ipam;

@@ -41,6 +41,7 @@ fn add_routes(client: &Client, args: &AddRouteArgs) -> Result<(), Failure> {
         network: *network,
         alias: args.alias,
         keep_addresses: args.keep_addresses,
+        priority: args.priority,
     };
     let add = args.networks.iter().map(route).collect();
     let request = RoutesRequest { add, remove: Vec::new() };
@@ -70,6 +71,9 @@ pub(super) fn exit(client: &Client, command: &ExitCommand) -> Result<(), Failure
                 namespace: args.namespace.clone().map(String::from),
                 labels: parse::distinct(args.labels.iter().cloned())?,
                 via: args.via.iter().map(|name| name.trim().to_owned()).collect(),
+                also_to: args.also_to.clone(),
+                local_dns: args.local_dns,
+                ..Exit::default()
             };
             change_exit(client, &args.exit, Some(exit))?;
             let mut rows: Vec<ExitRow> = get(client, path::EXITS)?;

@@ -5,9 +5,9 @@ use std::time::Duration;
 use weft_api::path;
 use weft_api::ping::{PingReply, PingRequest};
 use weft_client::Client;
+use weft_netio::echo::echo;
 
 use super::args::PingArgs;
-use super::echo::echo;
 use super::render::{Round, is_connected};
 use super::{Failure, output, post, render};
 

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use weft_api::diagnosis::Diagnosis;
-use weft_api::networks::{DeclaredExit, Exit};
+use weft_api::networks::{DeclaredExit, Exit, parse_prefix};
 use weft_crypto::Secrets;
 use weft_input::{LabelKey, LabelValue, NamespaceName, Subdomain};
 
@@ -57,6 +57,8 @@ struct ExitEntry {
     namespace: Option<String>,
     #[serde(default)]
     pod_selector: Loose,
+    #[serde(default)]
+    also_to: Vec<String>,
 }
 
 impl Declared {
@@ -222,7 +224,7 @@ fn node_settings(entry: NodesEntry) -> Result<(Pairs, Pairs), String> {
 }
 
 fn exit(entry: ExitEntry) -> Result<DeclaredExit, String> {
-    let ExitEntry { name, node_selector, namespace, pod_selector } = entry;
+    let ExitEntry { name, node_selector, namespace, pod_selector, also_to } = entry;
     name.parse::<Subdomain>().map_err(|why| format!("the name \"{name}\" {why}"))?;
     for namespace in namespace.iter() {
         namespace
@@ -233,7 +235,9 @@ fn exit(entry: ExitEntry) -> Result<DeclaredExit, String> {
     if nodes.is_empty() || namespace.is_none() && labels.is_empty() {
         return Err("an exit needs a nodeSelector, and a namespace or a podSelector".to_owned());
     }
-    Ok(DeclaredExit { name, nodes, exit: Exit { namespace, labels, via: Vec::new() } })
+    let parse = |text: &String| parse_prefix(text).map_err(|why| format!("alsoTo: {text}: {why}"));
+    let also_to = also_to.iter().map(parse).collect::<Result<_, _>>()?;
+    Ok(DeclaredExit { name, nodes, exit: Exit { namespace, labels, also_to, ..Exit::default() } })
 }
 
 fn plugin(entry: Value) -> Result<Value, String> {

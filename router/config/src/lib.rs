@@ -82,6 +82,12 @@ pub struct Config {
     #[arg(long, value_name = "URL", default_value = "auto")]
     pub proxy: ProxySetting,
 
+    /// Hosts, domains and networks that are dialled without the proxy
+    ///
+    /// They count in addition to those in NO_PROXY, which applies only with the proxy auto.
+    #[arg(long, value_name = "HOST,..")]
+    pub proxy_exceptions: Vec<String>,
+
     /// File with the secret of the mesh, or with two, one per line
     ///
     /// All nodes need the same secret. `weft secret new` creates one. Only root should be able to
@@ -131,6 +137,12 @@ pub struct Config {
     #[arg(long, value_name = "METHOD", default_value = "auto", value_parser = value::ipalloc_init)]
     pub ipalloc_init: Init,
 
+    /// Absence after which other nodes remove this one: off, or a time of at least 1m
+    ///
+    /// It suits hosts that end without notice, as in an autoscaling group. A host that returns later has lost its Pods.
+    #[arg(long, value_name = "TIME", default_value = "off", value_parser = value::ephemeral)]
+    pub ephemeral: OffOr<Duration>,
+
     /// Name of the bridge that connects the Pods
     #[arg(long, value_name = "NAME", default_value = "weft")]
     pub bridge: Interface,
@@ -161,11 +173,17 @@ pub struct Config {
     #[arg(long, value_name = "CIDR,..", value_parser = value::network)]
     pub expose_to: Vec<IpNet>,
 
-    /// Networks that all Pods reach through this node, each as NETWORK[+as=PREFIX][+keep-addresses]
+    /// Networks that all Pods reach through this node, each as NETWORK[+as=PREFIX][+keep-addresses][+priority=N]
     ///
-    /// It has the effect of `weft route add`, with its options --as and --keep-addresses.
+    /// It has the effect of `weft route add`, with its options of the same names.
     #[arg(long, value_name = "NETWORK,..")]
     pub gateway_to: Vec<weft_api::networks::LanRoute>,
+
+    /// Machines whose answers show that this gateway or exit works, each as ADDRESS for ping or ADDRESS:PORT for TCP
+    ///
+    /// Each counts for the announced network that contains it, or else for the Internet.
+    #[arg(long, value_name = "ADDRESS[:PORT],..")]
+    pub health_targets: Vec<weft_api::networks::HealthTarget>,
 
     /// Networks from which Pods of Kubernetes may take further addresses by an annotation
     ///
@@ -203,7 +221,7 @@ pub struct Config {
 
     /// Save bytes: on, off, or the interfaces on which they cost money, such as wwan0
     ///
-    /// A metered node keeps only two neighbours, connects to others when Pods talk, and is not used as a relay.
+    /// A metered node keeps only two neighbours outside its LAN, connects to others when Pods talk, and is not used as a relay.
     #[arg(long, value_name = "on|off|NAME,..", default_value = "off", value_parser = value::metered)]
     pub metered: weft_forwarding::Metered,
 

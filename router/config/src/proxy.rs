@@ -36,6 +36,14 @@ impl ProxySetting {
         };
     }
 
+    /// Adds hosts that are dialled directly.
+    pub(super) fn add_exceptions(&mut self, more: &[String]) {
+        if let Self::Via(proxy) = self {
+            let all = proxy.exceptions().chain(more.iter().map(String::as_str));
+            proxy.exceptions = all.collect::<Vec<_>>().join(",");
+        }
+    }
+
     /// Returns the proxy, if there is one.
     pub fn get(&self) -> Option<&Proxy> {
         let Self::Via(proxy) = self else { return None };
@@ -70,6 +78,11 @@ pub struct Proxy {
 }
 
 impl Proxy {
+    /// Returns the hosts that are dialled directly, one by one.
+    pub fn exceptions(&self) -> impl Iterator<Item = &str> {
+        self.exceptions.split(',').map(str::trim).filter(|it| !it.is_empty())
+    }
+
     /// Returns `USER:PASSWORD`, without the escapes of URLs.
     pub fn credentials(&self) -> Option<Zeroizing<Vec<u8>>> {
         let user = self.user.as_ref()?;

@@ -338,6 +338,7 @@ impl<'a> Resolver<'a> {
         config.proxy.apply_environment(|name| {
             (self.sources.environment)(name)?.into_string().ok().filter(|it| !it.is_empty())
         });
+        config.proxy.add_exceptions(&config.proxy_exceptions);
         match config.tcp_listen {
             None => self.reject("tcp_announce", "it needs --tcp-listen"),
             Some(address) if address.ip().is_loopback() && config.tcp_announce.is_none() => {

@@ -80,6 +80,9 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
         ("tcp_listen", "443", "443"),
         ("tcp_announce", "\"https://hub/weft\"", "hub/weft"),
         ("proxy", "\"http://me:pw@proxy:3128\"", "me:pw@proxy:3128"),
+        ("proxy_exceptions", "[\".corp\", \"10.0.0.0/8\"]", ".corp,10.0.0.0/8"),
+        ("health_targets", "[\"192.0.2.1\", \"[fd00::1]:443\"]", "192.0.2.1,[fd00::1]:443"),
+        ("ephemeral", "\"30m\"", "30m"),
         ("data_dir", "\"/d\"", "/d"),
         ("socket", "\"/s\"", "/s"),
         ("status_addr", "\"[::1]:1\"", "[::1]:1"),
@@ -156,6 +159,9 @@ fn every_setting_has_a_flag_a_variable_and_a_key() {
     assert_eq!(config.metered, weft_forwarding::Metered::On(vec!["wwan0".into(), "ppp0".into()]));
     assert_eq!((config.uplink_rate.map(u64::from), config.copy_dscp), (Some(312_500), true));
     assert!(!config.plain_routes && !config.vxlan_offload);
+    assert_eq!(config.proxy.get().unwrap().exceptions, ".corp,10.0.0.0/8");
+    assert_eq!(config.health_targets[1].to_string(), "[fd00::1]:443");
+    assert_eq!(config.ephemeral.map(|it| it.as_secs()), Some(1800));
     assert_eq!(config.cipher, SuitePolicy::Force(Suite::ChaCha20Poly1305));
     assert_eq!(config.tunnel, Transport::Quic);
     assert_eq!(config.rekey_interval.as_secs(), 60);

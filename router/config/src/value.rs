@@ -149,6 +149,15 @@ pub(super) fn rekey_interval(text: &str) -> Result<Duration, &'static str> {
     interval.ok_or("must be a number from 2 to 120, or such a time as 30s or 2m")
 }
 
+/// Parses the absence after which a node is removed.
+pub(super) fn ephemeral(text: &str) -> Result<OffOr<Duration>, &'static str> {
+    if weft_input::switch(text) == Ok(false) {
+        return Ok(None);
+    }
+    let absence = weft_input::duration(text).ok().filter(|it| *it >= weft_gossip::MIN_ABSENCE);
+    absence.map(Some).ok_or("must be off, or a time of at least 1m, such as 30m or 2h")
+}
+
 /// Parses the method for creating the address ring.
 pub(super) fn ipalloc_init(text: &str) -> Result<Init, &'static str> {
     const NAMES: &str = "seed=A,B,.. needs the full names of the nodes, 64 hexadecimal digits each";

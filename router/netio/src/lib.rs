@@ -11,6 +11,7 @@
 
 pub mod batch;
 pub mod checksum;
+pub mod echo;
 pub mod kernel;
 pub mod names;
 pub mod netns;

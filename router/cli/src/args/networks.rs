@@ -15,7 +15,7 @@ pub(crate) enum RouteCommand {
     /// Make this node a gateway to networks, which all Pods then reach
     ///
     /// Packets are encrypted up to this node. Run it on a second node at the site, and the two back each other up. The
-    /// networks cannot open connections to Pods until you also run `weft expose`.
+    /// networks cannot open connections to Pods or other sites until you also run `weft expose`.
     Add(AddRouteArgs),
     /// Stop being a gateway to networks
     Remove(RemoveRouteArgs),
@@ -34,6 +34,9 @@ pub(crate) struct AddRouteArgs {
     /// Let the network see the addresses of Pods instead of this host's. It then needs a route to the mesh
     #[arg(long)]
     pub(crate) keep_addresses: bool,
+    /// Rank among the healthy gateways to the network, 0 to 255. The lowest is preferred; the default is 100
+    #[arg(long, value_name = "N")]
+    pub(crate) priority: Option<u8>,
 }
 
 #[derive(Debug, Args)]
@@ -70,6 +73,12 @@ pub(crate) struct AddExitArgs {
     /// Labels that the Pods must have, separated by commas; repeatable
     #[arg(long = "label", value_name = "K=V", value_delimiter = ',', value_parser = parse::label, group = "pods")]
     pub(crate) labels: Vec<(String, String)>,
+    /// Private networks that the Pods also reach through the exit
+    #[arg(long, value_name = "NETWORK,..", value_delimiter = ',', value_parser = parse_prefix)]
+    pub(crate) also_to: Vec<IpNet>,
+    /// Let the Pods' own hosts resolve names, instead of the exit's nodes
+    #[arg(long)]
+    pub(crate) local_dns: bool,
 }
 
 #[derive(Debug, Args)]

@@ -36,15 +36,9 @@ impl NewSettings {
             let present = fs::metadata(&path).ok();
             let text = if present.is_some() { fs::read_to_string(&path)? } else { String::new() };
             let (mut text, has_new_peers) = changed(&text, peers).map_err(io::Error::other)?;
-            let lacks_proxy =
-                |_: &&Proxy| text.parse().is_ok_and(|it: toml::Table| !it.contains_key("proxy"));
-            let proxy = proxy.filter(lacks_proxy);
+            let proxy = proxy.filter(|_| lacks(&text, "proxy"));
             if let Some(proxy) = proxy {
-                text = format!(
-                    "{}\nproxy = {}\n",
-                    text.trim_end(),
-                    toml::Value::from(proxy.reveal().as_str())
-                );
+                text = with_proxy(&text, proxy);
             }
             let dir = path.parent().unwrap_or(&path);
             fs::create_dir_all(dir)?;
@@ -70,6 +64,21 @@ impl NewSettings {
         self.file.persist(&self.path)?;
         fs::File::open(self.path.parent().unwrap_or(&self.path))?.sync_all()
     }
+}
+
+fn lacks(text: &str, key: &str) -> bool {
+    text.parse().is_ok_and(|it: toml::Table| !it.contains_key(key))
+}
+
+/// Returns the text with a proxy and its exceptions. The service has neither in its environment.
+fn with_proxy(text: &str, proxy: &Proxy) -> String {
+    let url = toml::Value::from(proxy.reveal().as_str());
+    let mut text = format!("{}\nproxy = {url}\n", text.trim_end());
+    let exceptions: Vec<_> = proxy.exceptions().collect();
+    if !exceptions.is_empty() && lacks(&text, "proxy-exceptions") {
+        text.push_str(&format!("proxy-exceptions = {}\n", toml::Value::from(exceptions)));
+    }
+    text
 }
 
 /// Returns the text with the [`DISABLED`] keys as comments and with peers, and whether these were added.
@@ -99,6 +108,16 @@ fn changed(text: &str, peers: &[String]) -> Result<(String, bool), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn proxy_is_saved_with_its_exceptions() {
+        let mut proxy: Proxy = "proxy:3128".parse().unwrap();
+        let saved = "mtu = 1300\nproxy = \"http://proxy:3128\"\n";
+        assert_eq!(with_proxy("mtu = 1300", &proxy), saved);
+        proxy.exceptions = ".corp, 10.0.0.0/8,".to_owned();
+        let exceptions = "proxy-exceptions = [\".corp\", \"10.0.0.0/8\"]\n";
+        assert_eq!(with_proxy("mtu = 1300", &proxy), format!("{saved}{exceptions}"));
+    }
 
     #[test]
     fn other_settings_and_comments_are_kept() {

@@ -2,7 +2,7 @@
 
 use itertools::Itertools;
 use weft_api::diagnosis::few;
-use weft_api::networks::{ExitRow, GatewayState, NetworkRow, Summary};
+use weft_api::networks::{ExitRow, GatewayState, Health, NetworkRow, Summary};
 
 use super::table::table;
 use super::{clean, named};
@@ -19,6 +19,11 @@ pub(crate) fn state_word(state: GatewayState) -> &'static str {
     }
 }
 
+fn evidence(health: &Health) -> Option<String> {
+    let prefix = if health.failing { "failing: " } else { "" };
+    health.evidence.as_deref().map(|text| format!("{prefix}{}", clean(text)))
+}
+
 /// Renders `weft route list`.
 pub(crate) fn networks(rows: &[NetworkRow]) -> String {
     if rows.is_empty() {
@@ -27,7 +32,10 @@ pub(crate) fn networks(rows: &[NetworkRow]) -> String {
     let rows = rows.iter().map(|row| {
         let own = (row.network != row.prefix).then(|| format!("is {} at its site", row.network));
         let pod = row.pod.map(|pod| format!("at the Pod {pod}"));
-        let details = [own, pod, row.detail.as_deref().map(clean)];
+        let priority = row.priority.map(|priority| format!("priority {priority}"));
+        let metered = row.metered.then(|| "metered".to_owned());
+        let details =
+            [evidence(&row.health), priority, metered, own, pod, row.detail.as_deref().map(clean)];
         [
             row.prefix.to_string(),
             named(&row.gateway.nickname, &row.gateway.peer),
@@ -44,6 +52,7 @@ pub(crate) fn exits(rows: &[ExitRow]) -> String {
     if rows.is_empty() {
         return "there is no exit: see `weft exit add --help`\n".to_owned();
     }
+    let details: String = rows.iter().flat_map(exit_details).collect();
     let rows = rows.iter().map(|row| {
         let mut labels = row.labels.iter().map(|(key, value)| clean(&format!("{key}={value}")));
         let mut nodes = row.nodes.iter().map(|it| {
@@ -57,16 +66,35 @@ pub(crate) fn exits(rows: &[ExitRow]) -> String {
             nodes.join(", "),
         ]
     });
-    table(["EXIT", "NAMESPACE", "LABELS", ">PODS", "NODES"], rows)
+    table(["EXIT", "NAMESPACE", "LABELS", ">PODS", "NODES"], rows) + &details
+}
+
+/// Returns the lines with the options of an exit, and with the evidence of its nodes.
+fn exit_details(row: &ExitRow) -> impl Iterator<Item = String> {
+    let also_to =
+        (!row.also_to.is_empty()).then(|| format!("also to {}", row.also_to.iter().join(", ")));
+    let dns = row.local_dns.then(|| "the Pods' own hosts resolve names".to_owned());
+    let nodes = row.nodes.iter().flat_map(|it| {
+        let node = named(&it.node.nickname, &it.node.peer);
+        it.health.iter().filter_map(move |(family, health)| {
+            Some(format!("{node}, {}: {}", clean(family), evidence(health)?))
+        })
+    });
+    also_to
+        .into_iter()
+        .chain(dns)
+        .chain(nodes)
+        .map(|line| format!("{}: {line}\n", clean(&row.name)))
 }
 
 /// Returns the lines for `weft status`.
 pub(super) fn facts(
-    Summary { own, others, exits }: &Summary,
+    Summary { own, others, exits, failing }: &Summary,
 ) -> impl Iterator<Item = (&'static str, String)> {
     let here = (!own.is_empty()).then(|| format!("{} through this node", few(own)));
     let elsewhere = (*others > 0).then(|| format!("{others} through other nodes"));
-    let routes = [here, elsewhere].into_iter().flatten().join("; ");
+    let failing = (*failing > 0).then(|| format!("{failing} failing"));
+    let routes = [here, elsewhere, failing].into_iter().flatten().join("; ");
     let exits = clean(&few(exits));
     let lines = [("Routes", routes, "route"), ("Exits", exits, "exit")].into_iter();
     lines

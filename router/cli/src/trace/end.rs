@@ -124,8 +124,7 @@ impl End {
             if let Some(pod) = row.pod {
                 return Ok((Verdict::Ok, format!("at the Pod {pod}, whose policies apply too")));
             }
-            let route =
-                LanRoute { network: row.network, alias: Some(prefix), keep_addresses: false };
+            let route = LanRoute { alias: Some(prefix), ..LanRoute::to(row.network) };
             real = route.real_address(address).unwrap_or(address);
         }
         if !self.client.status().await?.policy.exposed_to.iter().any(|it| it.contains(&real)) {

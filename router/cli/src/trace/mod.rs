@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use weft_api::enforcement::ExplainQuery;
 use weft_api::error::ErrorCode;
 use weft_api::hop::{Hop, HopQuery, HopReply, HostRoute};
-use weft_api::networks::NetworkRow;
+use weft_api::networks::{Health, NetworkRow};
 use weft_api::nodes::NamedNode;
 use weft_api::path;
 use weft_api::ping::{PingReply, PingRequest, PingedPod};
@@ -119,7 +119,7 @@ impl Walk<'_> {
             HopQuery { from: at.address, to, port: self.query.port.clone(), from_peer: false };
         let mut what = "route".to_owned();
         for _ in 0..MAX_NODES {
-            let HopReply { source, next } = match at.hop(&packet).await {
+            let HopReply { source, next, health } = match at.hop(&packet).await {
                 Ok(reply) => reply,
                 Err(error) => {
                     self.steps.push(at.step(&what, Verdict::Unknown, error.to_string()));
@@ -141,7 +141,7 @@ impl Walk<'_> {
                     continue;
                 }
                 Hop::Interface(route) => {
-                    let (verdict, reason) = describe(&route, source, to);
+                    let (verdict, reason) = with_health(describe(&route, source, to), health);
                     self.steps.push(at.step(&what, verdict, reason));
                     self.nodes
                         .iter_mut()
@@ -215,6 +215,16 @@ fn describe(route: &HostRoute, source: Option<IpAddr>, to: IpAddr) -> (Verdict, 
         return (Verdict::Ok, format!("{leaves}, and is not in the mesh from there on"));
     };
     (Verdict::Unknown, leaves + &objection)
+}
+
+/// Adds the evidence of a gateway or an exit to the description of its route.
+fn with_health((verdict, reason): (Verdict, String), health: Option<Health>) -> (Verdict, String) {
+    match health {
+        Some(Health { failing, evidence: Some(evidence) }) => {
+            (if failing { Verdict::Unknown } else { verdict }, format!("{reason}; {evidence}"))
+        }
+        _ => (verdict, reason),
+    }
 }
 
 /// Finds the node at which a packet enters the mesh, and whether its source is outside.

@@ -1,14 +1,11 @@
 //! One ICMP echo from this host.
 
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use etherparse::checksum::Sum16BitWords;
 use socket2::{Domain, Protocol, Socket, Type};
-
-/// The length of the random text that a reply must repeat, in bytes.
-const PAYLOAD: usize = 16;
 
 /// The length of the header: type, code, checksum, identifier and sequence number.
 const HEADER: usize = 8;
@@ -17,7 +14,7 @@ const HEADER: usize = 8;
 ///
 /// # Errors
 /// The kernel cannot send the request, for example because it has no route.
-pub(super) fn echo(address: IpAddr, timeout: Duration) -> io::Result<Option<Duration>> {
+pub fn echo(address: IpAddr, timeout: Duration) -> io::Result<Option<Duration>> {
     let (domain, protocol, request, reply) = match address {
         IpAddr::V4(_) => (Domain::IPV4, Protocol::ICMPV4, 8, 0),
         IpAddr::V6(_) => (Domain::IPV6, Protocol::ICMPV6, 128, 129),
@@ -31,12 +28,10 @@ pub(super) fn echo(address: IpAddr, timeout: Duration) -> io::Result<Option<Dura
         }
         socket => socket?,
     };
-    let mut payload = [0; PAYLOAD];
-    getrandom::fill(&mut payload).map_err(io::Error::other)?;
+    let payload = RandomState::new().hash_one(address).to_ne_bytes();
     let mut packet = [&[request, 0, 0, 0, 0, 0, 0, 1][..], &payload].concat();
     // For IPv6, the kernel replaces it.
-    let checksum = Sum16BitWords::new().add_slice(&packet).ones_complement().to_ne_bytes();
-    packet.splice(2..4, checksum);
+    packet.splice(2..4, checksum(&packet));
     let start = Instant::now();
     socket.send_to(&packet, &SocketAddr::new(address, 0).into())?;
     let mut buffer = [0; 512];
@@ -56,6 +51,15 @@ pub(super) fn echo(address: IpAddr, timeout: Duration) -> io::Result<Option<Dura
         }
     }
     Ok(None)
+}
+
+/// Returns the checksum (RFC 1071) of a message with an even length.
+fn checksum(message: &[u8]) -> [u8; 2] {
+    let add = |sum: u16, word: &[u8; 2]| {
+        let (sum, carries) = sum.overflowing_add(u16::from_be_bytes(*word));
+        sum + u16::from(carries)
+    };
+    (!message.as_chunks().0.iter().fold(0, add)).to_be_bytes()
 }
 
 /// Returns the ICMP message in what a socket received.
