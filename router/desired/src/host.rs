@@ -105,6 +105,10 @@ pub enum HostEvent {
     },
     /// Ports of Pods have appeared or disappeared, each given by its name.
     Ports(Vec<(String, PortNews)>),
+    /// The flows to the [watched](crate::networks::NetworkState::watched) networks have changed.
+    Flows(BTreeMap<IpNet, crate::evidence::Flows>),
+    /// The results of checks that were requested together.
+    Checked(Vec<crate::evidence::Checked>),
     /// The current problems.
     Problems(HostProblems),
     /// The warning about a route of the host that overlaps the mesh's ranges. `None` means that the conflict has ended.

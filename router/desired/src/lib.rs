@@ -3,6 +3,7 @@
 //! The engine decides and `weft-host` and `weft-kubernetes` act. Neither side depends on the other: they share only these
 //! types. The crate is pure.
 
+pub mod evidence;
 pub mod host;
 pub mod kernel_paths;
 pub mod kubernetes;

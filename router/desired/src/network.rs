@@ -13,6 +13,8 @@ pub struct HostNetwork {
     /// The addresses at which other hosts may reach this one, with their prefixes. Those of uplinks come first. Those of the mesh
     /// and of container bridges are left out.
     pub dialable: Vec<IpNet>,
+    /// The networks of those addresses that are on a shared link, such as Ethernet. Tunnels and mobile links are none.
+    pub lans: Vec<IpNet>,
     /// The networks of all its addresses outside the mesh, also those of container bridges.
     pub networks: BTreeSet<IpNet>,
     /// The subset of [`Self::networks`] that is on an interface with a default route.
@@ -56,6 +58,12 @@ impl HostNetwork {
     /// Returns whether an address is in one of the host's own networks.
     pub fn is_on_link(&self, ip: IpAddr) -> bool {
         self.dialable.iter().any(|net| net.contains(&ip))
+    }
+
+    /// Returns whether an address is that of another machine in one of the host's LANs.
+    pub fn is_in_lan(&self, ip: IpAddr) -> bool {
+        let ip = ip.to_canonical();
+        !self.has_address(ip) && self.lans.iter().any(|lan| lan.contains(&ip))
     }
 
     /// Returns whether an interface with a default route has the family of an address.

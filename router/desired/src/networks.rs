@@ -33,8 +33,23 @@ pub struct NetworkState {
     pub local_exit_users: BTreeSet<IpAddr>,
     /// The addresses of other nodes' Pods that may use this node as their exit.
     pub remote_exit_users: BTreeSet<IpAddr>,
-    /// The destinations that are not the Internet, if any Pod takes an exit here. The prefixes do not overlap.
+    /// The destinations that are not the Internet, if this host is an exit or any Pod takes one here. The prefixes do not overlap.
     pub exit_bypass: Vec<IpNet>,
+    /// The parts of them that some Pods reach through their exit nevertheless, with the addresses of these Pods.
+    pub exit_extras: Vec<(BTreeSet<IpAddr>, Vec<IpNet>)>,
+    /// The parts of them that any Pod in [`Self::exit_elsewhere`] reaches without its exit.
+    pub exit_unguarded: Vec<IpNet>,
+    /// The networks whose flows are observed. See [`crate::evidence`].
+    pub watched: Vec<Watched>,
+    /// The ways of this node's Pods through other nodes, if another one stands in for this gateway or exit.
+    pub detours: Option<Detours>,
+    /// Whether packets from this host's networks and exits must pass the data plane, although there may be kernel paths. Only it
+    /// lets the receiver know the gateway of a flow.
+    pub avoids_kernel_paths: bool,
+    /// The addresses of this node's Pods and of the host, if one of the last two fields needs them.
+    pub local: BTreeSet<IpAddr>,
+    /// The traffic between this host's networks and those of other gateways, if it has any.
+    pub sites: Option<Sites>,
     /// The MAC address of the host, if it has an address in the mesh.
     pub host: Option<Mac>,
     /// The traffic to the addresses of the other Nodes of Kubernetes, if any takes the mesh.
@@ -43,6 +58,35 @@ pub struct NetworkState {
     pub services: Option<ServiceGateway>,
     /// The network from which the cluster moves.
     pub old: Option<OldNetwork>,
+}
+
+/// A network whose flows are observed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Watched {
+    /// The network.
+    pub network: IpNet,
+    /// The destination of test packets. They never leave the host.
+    pub sample: IpAddr,
+}
+
+/// The packets of this node's Pods that take another node, because this one has failed. TCP connections keep their way.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Detours {
+    /// The prefixes that this node announces, as far as it has failed there.
+    pub prefixes: Vec<IpNet>,
+    /// The addresses among [`NetworkState::local_exit_users`] for whose family it has failed as an exit.
+    pub exit_users: BTreeSet<IpAddr>,
+}
+
+/// The networks at both ends of the traffic between LANs.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Sites {
+    /// The networks to which this host is the gateway, whether or not it reaches them.
+    pub own: Vec<IpNet>,
+    /// The prefixes of the other gateways.
+    pub others: Vec<IpNet>,
+    /// The sources outside the mesh's ranges that may open connections to this host's networks.
+    pub admitted: Vec<IpNet>,
 }
 
 /// A gateway to the Services. The replies to other nodes' Pods must return through it.
@@ -92,7 +136,33 @@ impl NetworkState {
 
     /// Returns whether rules may divert packets to the data plane, whatever their destination is.
     pub fn diverts(&self) -> bool {
-        self.has_exits || !self.returns.is_empty()
+        self.has_exits
+            || !self.returns.is_empty()
+            || self.detours.is_some()
+            || self.avoids_kernel_paths
+    }
+
+    /// Returns whether a packet takes the exit of its Pod, if that has one.
+    pub fn is_for_exit(&self, source: IpAddr, destination: IpAddr) -> bool {
+        let is_in = |prefixes: &[IpNet]| prefixes.iter().any(|it| it.contains(&destination));
+        !is_in(&self.exit_bypass)
+            || self
+                .exit_extras
+                .iter()
+                .any(|(pods, prefixes)| pods.contains(&source) && is_in(prefixes))
+    }
+
+    /// Returns whether a new flow of a Pod takes one of the [`Detours`]. `destination` may be an alias.
+    pub fn takes_detour(&self, source: IpAddr, destination: IpAddr) -> bool {
+        self.detours.as_ref().is_some_and(|Detours { prefixes, exit_users }| {
+            self.local.contains(&source) && prefixes.iter().any(|it| it.contains(&destination))
+                || exit_users.contains(&source) && self.is_for_exit(source, destination)
+        })
+    }
+
+    /// Returns whether an address is in a network of another gateway, as far as this host is a gateway itself.
+    pub fn is_at_other_site(&self, address: IpAddr) -> bool {
+        self.sites.iter().flat_map(|it| &it.others).any(|it| it.contains(&address))
     }
 }
 
@@ -104,11 +174,11 @@ pub enum Departure {
         /// Whether the packet gets the host's address.
         masquerades: bool,
     },
-    /// The packet is diverted to an exit on another node.
+    /// The packet is diverted to an exit on another node, or takes a detour.
     ExitElsewhere,
     /// This host is the exit, and masquerades the packet.
     ExitHere,
-    /// The packet is dropped, because it has come to this exit for one of the host's private networks.
+    /// The packet is dropped, because it has come to this exit for a private network.
     Refused,
     /// No announcement or exit applies.
     Usual,
@@ -117,12 +187,15 @@ pub enum Departure {
 impl NetworkState {
     /// Returns what the rules that are built from this state do with a packet. `destination` is no alias.
     pub fn departure(&self, source: IpAddr, destination: IpAddr) -> Departure {
+        if self.takes_detour(source, destination) {
+            return Departure::ExitElsewhere;
+        }
         let lans = self.gateway_to.iter().filter(|it| it.network.contains(&destination));
         if let Some(route) = lans.max_by_key(|it| it.network.prefix_len()) {
             return Departure::Lan { masquerades: !route.keep_addresses };
         }
         let is_remote = self.remote_exit_users.contains(&source);
-        if self.exit_bypass.iter().any(|it| it.contains(&destination)) {
+        if !self.is_for_exit(source, destination) {
             let is_served = self.served.iter().any(|(prefix, _)| prefix.contains(&destination));
             if is_remote && !is_served { Departure::Refused } else { Departure::Usual }
         } else if self.exit_elsewhere.contains(&source) {

@@ -17,6 +17,7 @@
 //! | `dump` | reads long listings and notifications in bounded memory |
 //! | `network`, `routing` | the addresses, uplinks and routed networks of the host; its route to a single address |
 //! | `networks` | the routes to announced networks and to exits |
+//! | `evidence` | finds out whether this gateway or exit reaches its networks |
 //! | [`policy`] | puts all nftables tables into the kernel, and keeps them there |
 //! | `netfilter` | the messages of nftables and of connection tracking |
 //! | `firewall` | the host's own firewall; tests with real packets whether those of Pods pass it |
@@ -32,6 +33,7 @@ mod changes;
 mod desired;
 mod disconnect;
 mod dump;
+mod evidence;
 pub mod examine;
 mod firewall;
 mod foreign_rules;

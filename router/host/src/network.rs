@@ -8,7 +8,7 @@ use futures_util::TryStreamExt;
 use ipnet::IpNet;
 use netlink_packet_route::RouteNetlinkMessage as Message;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, AddressScope};
-use netlink_packet_route::link::{InfoKind, LinkInfo, LinkMessage};
+use netlink_packet_route::link::{InfoKind, LinkFlags, LinkInfo, LinkMessage};
 use netlink_packet_route::route::{
     RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteType,
 };
@@ -206,6 +206,9 @@ async fn survey(
             && (network.uplinks.contains(&index) || !is_for_guests(link))
         {
             network.dialable.push(net);
+            let is_shared =
+                !link.header.flags.intersects(LinkFlags::Noarp | LinkFlags::Pointopoint);
+            network.lans.extend((is_shared && is_up(link)).then(|| net.trunc()));
         }
     }
     Ok((network, Basis { rules, interfaces }))

@@ -7,6 +7,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 use tracing::error;
+use weft_desired::evidence::Check;
 use weft_desired::host::HostEvent;
 
 use crate::changes::{Change, Notifications};
@@ -30,6 +31,7 @@ const SWEEP: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct Reconciler {
     requests: mpsc::UnboundedSender<HostRequest>,
+    events: mpsc::Sender<HostEvent>,
     task: JoinHandle<()>,
     bridge: Bridge,
     tables: OptionalTables,
@@ -59,9 +61,23 @@ impl Reconciler {
         desired.kernel_paths = kernel.clone().map(KernelPaths::new);
         // Something may have changed before the subscription.
         desired.invalidate_all();
-        let task =
-            tokio::spawn(run(desired, tables.clone(), queue, notifications, sysctls, events));
-        Ok(Self { requests, task, bridge, tables, kernel, keeps_rules: AtomicBool::new(true) })
+        let task = tokio::spawn(run(
+            desired,
+            tables.clone(),
+            queue,
+            notifications,
+            sysctls,
+            events.clone(),
+        ));
+        Ok(Self {
+            requests,
+            events,
+            task,
+            bridge,
+            tables,
+            kernel,
+            keeps_rules: AtomicBool::new(true),
+        })
     }
 
     /// Changes the desired state.
@@ -76,6 +92,11 @@ impl Reconciler {
         if self.requests.send(request).is_err() {
             error!("the task that configures the host has ended: restart weft");
         }
+    }
+
+    /// Finds out whether networks answer. [`HostEvent::Checked`] has the results.
+    pub fn check_networks(&self, checks: Vec<Check>) {
+        crate::evidence::start_checks(checks, self.events.clone());
     }
 
     /// Returns the name of the bridge.

@@ -125,7 +125,7 @@ fn ask(socket: &Socket, to: IpAddr, port: u16, flags: RouteFlags) -> Option<Rout
     get_route(socket, to, flags, &attributes)
 }
 
-fn get_route(
+pub(crate) fn get_route(
     socket: &Socket,
     to: IpAddr,
     flags: RouteFlags,
@@ -145,6 +145,22 @@ fn get_route(
 
 /// Returns whether the kernel is still trying to resolve a neighbour, or has given up.
 fn is_silent(socket: &Socket, address: IpAddr, interface: u32) -> bool {
+    let state = neighbour(socket, address, interface).map(|it| it.header.state);
+    matches!(state, Some(NeighbourState::Incomplete | NeighbourState::Failed))
+}
+
+/// Returns the kernel's entry for a neighbour.
+pub(crate) fn neighbour(
+    socket: &Socket,
+    address: IpAddr,
+    interface: u32,
+) -> Option<NeighbourMessage> {
+    let reply = exchange(socket, Message::GetNeighbour(neighbour_request(address, interface)))?;
+    let Message::NewNeighbour(entry) = reply else { return None };
+    Some(entry)
+}
+
+pub(crate) fn neighbour_request(address: IpAddr, interface: u32) -> NeighbourMessage {
     let (family, address) = match address {
         IpAddr::V4(ip) => (AddressFamily::Inet, NeighbourAddress::Inet(ip)),
         IpAddr::V6(ip) => (AddressFamily::Inet6, NeighbourAddress::Inet6(ip)),
@@ -152,10 +168,7 @@ fn is_silent(socket: &Socket, address: IpAddr, interface: u32) -> bool {
     let mut request = NeighbourMessage::default();
     (request.header.family, request.header.ifindex) = (family, interface);
     request.attributes.push(NeighbourAttribute::Destination(address));
-    matches!(
-        exchange(socket, Message::GetNeighbour(request)),
-        Some(Message::NewNeighbour(it)) if matches!(it.header.state, NeighbourState::Incomplete | NeighbourState::Failed)
-    )
+    request
 }
 
 /// Sends a request, and returns the reply unless it is an error.

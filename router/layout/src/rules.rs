@@ -22,8 +22,10 @@
 //!   |  inet forward          -5 weft_policy          policies    |                1000 weft_policy
 //!   |                        -4 weft_networks        guards      |                1001 weft_nat
 //!   |                        -3 weft_nat             transit     v
+//!   |                        -2 weft_networks        observes the flows of gateways and exits
 //!   |  bridge postrouting     0 weft_ports           picks the kernel path of a bridged packet
-//!   |  inet postrouting      97 weft_networks        guards the packets to Nodes
+//!   |  inet postrouting      96 weft_networks        observes their replies
+//!   |                        97 weft_networks        guards the packets to Nodes
 //!   |                        98 weft_nat             drops transit from other bridges
 //!   |                        99 weft_networks        masquerades for gateways and exits
 //!   |                       100 weft_nat             masquerades for Pods
@@ -108,6 +110,9 @@ pub const NETWORKS: TableId = TableId {
         // After DNAT. A new mark leads to another route.
         ("own_divert", "route hook output priority -90"),
         ("to_nodes", "filter hook postrouting priority 97"),
+        // Before and after the firewall of other software, so that a flow which it drops counts as unanswered.
+        ("requests", "filter hook forward priority -2"),
+        ("replies", "filter hook postrouting priority 96"),
         // Before all other masquerading.
         ("sources", "nat hook postrouting priority 99"),
     ],
@@ -182,14 +187,18 @@ pub const REPLY_MARK: u32 = 0x40;
 /// Tailscale use higher ones. On the daemon's own streams, it means that announced networks do not apply.
 pub const DIVERTED_MARK: u32 = 0x80;
 
+/// The lowest byte in the marks of packets from a gateway's other interfaces that must pass the data plane.
+pub const INBOUND_MARK: u32 = DIVERTED_MARK | REPLY_MARK;
+
 /// The usual priority of the first routing rule. If the rules of a VPN would take Weft's packets, all but the last two move
 /// before them, in steps of [`RULE_SPAN`].
 ///
 /// | priority | packets | table |
 /// |---|---|---|
 /// | 6780 | with [`DIVERTED_MARK`], from the bridge | [`DIVERTED_TABLE`] |
+/// | 6780 | with [`INBOUND_MARK`] | [`DIVERTED_TABLE`] |
 /// | 6780 | with [`NODE_MARK`] | [`NODES_TABLE`] |
-/// | 6781 to 6784 | from the mesh, or without a source yet, except the daemon's own | [`NETWORKS_TABLE`] |
+/// | 6781 to 6784 | from the mesh, from a gateway's networks, or without a source yet, except the daemon's own | [`NETWORKS_TABLE`] |
 /// | 6785 to 6789 | the same | [`GUARD_TABLE`] |
 /// | 6790 | of Pods with an exit, without [`REPLY_MARK`] | [`EXIT_TABLE`] |
 /// | 6790 | to a part of the mesh | a VPN's, if it has a longer route |

@@ -50,7 +50,9 @@ impl Firewall {
                 let cause = format!("the host's firewall drops DNS queries of Pods{place}");
                 Some(Diagnosis::new(cause).fix(owner.allow_dns(bridge)))
             }
-            PodTraffic::Outside => chains().find_map(|chain| chain.against_outside(bridge)),
+            PodTraffic::Outside | PodTraffic::Forwarded(_) => {
+                chains().find_map(|chain| chain.against_outside(bridge))
+            }
         }
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use weft_api::problem::Code;
+use weft_desired::networks::Watched;
 
 /// A kind of traffic from Pods, by its path through the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -13,6 +14,8 @@ pub(super) enum PodTraffic {
     Dns,
     /// To another network. A rule counts and drops the packet before it leaves the host.
     Outside,
+    /// To a network to which this host is the gateway, or to the Internet if it is an exit. It ends in the same way.
+    Forwarded(Watched),
 }
 
 impl PodTraffic {
@@ -25,7 +28,7 @@ impl PodTraffic {
         match self {
             Self::Pods => Code::PodsBlocked,
             Self::Dns => Code::DnsBlocked,
-            Self::Outside => Code::OutsideBlocked,
+            Self::Outside | Self::Forwarded(_) => Code::OutsideBlocked,
         }
     }
 }

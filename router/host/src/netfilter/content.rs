@@ -7,10 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
+use std::net::IpAddr;
 
 use weft_policy::nft::{Set, Table, TableId};
 
-use super::netlink::{DUMP, Netfilter, Request, attributes, find, name};
+use super::netlink::{DUMP, Netfilter, Request, attributes, find, ip_from, name};
 use super::objects::{chains, expressions, rules};
 use super::transaction::{
     DATA_VALUE, DATA_VERDICT, ELEMENT_DATA, ELEMENT_KEY, GET_ELEMENTS, LIST_ELEMENTS, LIST_SET,
@@ -99,6 +100,15 @@ fn elements(netlink: &mut Netfilter, table: &TableId, set: &str) -> io::Result<B
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(found),
     }
+}
+
+/// Returns the elements of a set of addresses.
+pub(crate) fn addresses(
+    netlink: &mut Netfilter,
+    table: &TableId,
+    set: &str,
+) -> io::Result<Vec<IpAddr>> {
+    Ok(elements(netlink, table, set)?.iter().filter_map(|it| ip_from(&it.key)).collect())
 }
 
 /// Returns whether the kernel itself adds the elements of a set.

@@ -1,7 +1,7 @@
 //! The routes and routing rules that take packets for announced networks and for exits to the data plane, and that keep them
 //! off the uplink when that fails.
 //!
-//! The routes are in tables of their own. The rules apply them to Pods, and to the host's connections that have no source
+//! The routes are in tables of their own. The rules apply them to Pods, to a gateway's networks, and to the host's connections that have no source
 //! address yet. They never apply to the daemon's own port and streams, or to replies from the host's other addresses. So no announcement
 //! can cut the mesh, or a login on the host.
 //!
@@ -54,9 +54,10 @@ impl NetworkRoutes {
     pub(crate) fn set(&mut self, port: u16, state: Arc<NetworkState>) -> bool {
         let differs = |(_, old): (_, Arc<NetworkState>)| {
             let [old, new] = [&old, &state].map(|it| {
-                let (exits, nodes) = ((&it.exit_elsewhere, &it.exit_bypass), it.nodes.as_ref());
+                let (exits, nodes) = ((&it.exit_elsewhere, &it.exit_unguarded), it.nodes.as_ref());
                 let cluster = (nodes.map(|it| &it.others), it.old.as_ref().map(|it| &it.here));
-                (&it.routes, &it.lans, exits, it.diverts(), it.host, cluster)
+                let sites = (it.sites.as_ref().map(|it| &it.own), it.avoids_kernel_paths);
+                (&it.routes, &it.lans, exits, it.diverts(), it.host, cluster, sites)
             });
             old != new
         };
@@ -142,6 +143,9 @@ impl RoutesAndRules {
             let guard = if range.addr().is_ipv4() { Next::Unreachable } else { Next::Discard };
             self.add(range, GUARD_TABLE, state.routes.keys().map(|to| (*to, guard)));
             self.rules.extend(rules::for_networks(range, first, port));
+            let sites = state.sites.iter().flat_map(|it| &it.own);
+            let sites = sites.filter(|it| it.addr().is_ipv4() == range.addr().is_ipv4());
+            self.rules.extend(sites.flat_map(|site| rules::for_site(*site, first)));
         }
         let nodes = state.nodes.iter().flat_map(|it| &it.others).map(|it| IpNet::from(*it));
         let old = state.old.iter().flat_map(|it| &it.ranges).copied();
@@ -168,6 +172,7 @@ impl RoutesAndRules {
         if state.diverts() {
             self.add(range, DIVERTED_TABLE, [to_data_plane]);
             self.rules.push(rules::for_diverted(range, first, bridge));
+            self.rules.extend(state.avoids_kernel_paths.then(|| rules::for_inbound(range, first)));
         }
         let pods = state.exit_elsewhere.iter().filter(|it| range.contains(*it));
         let pods = IpNet::aggregate(&pods.copied().map(IpNet::from).collect());
@@ -177,7 +182,7 @@ impl RoutesAndRules {
             return;
         }
         self.add(range, EXIT_TABLE, [to_data_plane, (everywhere, Next::Unreachable)]);
-        self.add(range, EXIT_TABLE, state.exit_bypass.iter().map(|to| (*to, Next::Throw)));
+        self.add(range, EXIT_TABLE, state.exit_unguarded.iter().map(|to| (*to, Next::Throw)));
         self.rules.extend(pods.into_iter().map(|pods| rules::for_exit(pods, first, bridge)));
     }
 }

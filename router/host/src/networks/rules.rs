@@ -10,8 +10,8 @@ use netlink_packet_route::rule::{
 };
 use rtnetlink::Handle;
 use weft_layout::rules::{
-    DIVERTED_MARK, DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, LAN_TABLE, MAIN_RULE, NETWORKS_TABLE,
-    NODE_MARK, NODES_TABLE, REPLY_MARK,
+    DIVERTED_MARK, DIVERTED_TABLE, EXIT_TABLE, GUARD_TABLE, INBOUND_MARK, LAN_TABLE, MAIN_RULE,
+    NETWORKS_TABLE, NODE_MARK, NODES_TABLE, REPLY_MARK,
 };
 use weft_wiring::messages::family_of;
 
@@ -36,6 +36,12 @@ pub(super) fn for_diverted(range: IpNet, first: u32, bridge: &str) -> RuleMessag
         RuleAttribute::FwMask(DIVERTED_MARK),
         RuleAttribute::Iifname(bridge.to_owned()),
     ];
+    rule(range.addr(), first, Some(DIVERTED_TABLE), conditions)
+}
+
+/// Returns the rule for such packets from other interfaces.
+pub(super) fn for_inbound(range: IpNet, first: u32) -> RuleMessage {
+    let conditions = [RuleAttribute::FwMark(INBOUND_MARK), RuleAttribute::FwMask(0xff)];
     rule(range.addr(), first, Some(DIVERTED_TABLE), conditions)
 }
 
@@ -89,6 +95,21 @@ pub(super) fn for_networks(range: IpNet, first: u32, port: u16) -> Vec<RuleMessa
         rules.push(rule(family, first + GUARDS + 3, Some(GUARD_TABLE), []));
     }
     rules
+}
+
+/// Returns the rules that apply those of [`for_networks`] to the machines in a network of this gateway, but not to the host.
+pub(super) fn for_site(site: IpNet, first: u32) -> [RuleMessage; 4] {
+    let own = |priority, end| {
+        let mut rule = skip(from(site, priority, None), end);
+        rule.attributes.push(RuleAttribute::Iifname("lo".to_owned()));
+        rule
+    };
+    [
+        own(first + 1, first + AFTER_NETWORKS),
+        own(first + GUARDS, first + AFTER_GUARDS),
+        from(site, first + 2, Some(NETWORKS_TABLE)),
+        from(site, first + GUARDS + 1, Some(GUARD_TABLE)),
+    ]
 }
 
 /// Returns the rule for Pods that take an exit. It spares the packets that nftables has marked as replies.

@@ -7,13 +7,15 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use ipnet::IpNet;
 use tokio::sync::{mpsc as events, oneshot};
 use tracing::{error, warn};
 use weft_api::attach::{Attachment, EXPOSED};
 use weft_api::diagnosis::Diagnosis;
 use weft_api::enforcement::{DroppedPacket, PolicyStatus};
 use weft_api::problem::{Code, Problem};
-use weft_desired::host::HostState;
+use weft_desired::evidence::{Flows, READING_INTERVAL};
+use weft_desired::host::{HostEvent, HostState};
 use weft_desired::policy::{Basis, PolicyEvent, PolicyState, Warnings};
 use weft_layout::host_ifname;
 use weft_policy::nft::{Key, Table, TableId};
@@ -27,9 +29,10 @@ use crate::forwarding::Routers;
 use crate::netfilter::conntrack::Usage;
 use crate::netfilter::listener::Listener;
 use crate::netfilter::monitor::{self, Seen};
+use crate::netfilter::netlink::Netfilter;
 
 /// The interval between checks of the rules, and between retries.
-const INTERVAL: Duration = Duration::from_millis(500);
+const INTERVAL: Duration = READING_INTERVAL;
 /// The least time between a check and the next one that a notification causes. It bounds the cost of software that changes
 /// the tables all the time.
 const EARLIEST: Duration = Duration::from_millis(200);
@@ -67,7 +70,7 @@ type Reply<T> = oneshot::Sender<Result<T, Diagnosis>>;
 
 impl Enforcer {
     /// Starts the thread. It reports each completed request on `events`. If a newer request replaces one, only the
-    /// newer one is reported.
+    /// newer one is reported. The flows through a gateway or an exit are reported on `observations`.
     ///
     /// # Errors
     /// The thread cannot be created.
@@ -75,6 +78,7 @@ impl Enforcer {
         options: Options,
         port: TestPort,
         events: events::Sender<PolicyEvent>,
+        observations: events::Sender<HostEvent>,
     ) -> std::io::Result<Self> {
         let log = Arc::default();
         let named = Arc::new(ArcSwap::default());
@@ -95,6 +99,7 @@ impl Enforcer {
             passage: Passage::new(&options.bridge, &options.ranges, port),
             kernel: Kernel::new(options, reader.is_ok()),
             events,
+            observations,
             named,
             wanted: None,
             failure: None,
@@ -104,6 +109,8 @@ impl Enforcer {
             warning: None,
             conntrack_backoff: 0,
             reported: Warnings::default(),
+            netlink: Netfilter::default(),
+            flows: BTreeMap::new(),
         };
         let thread = std::thread::Builder::new()
             .name("weft-policy".to_owned())
@@ -210,6 +217,7 @@ struct Worker {
     kernel: Kernel,
     passage: Passage,
     events: events::Sender<PolicyEvent>,
+    observations: events::Sender<HostEvent>,
     /// The state that the log of drops takes the names of Pods from.
     named: Arc<ArcSwap<PolicyState>>,
     /// The newest state to enforce, with the token of its request.
@@ -228,6 +236,9 @@ struct Worker {
     conntrack_backoff: u32,
     /// The last warnings that were reported.
     reported: Warnings,
+    netlink: Netfilter,
+    /// The last flows that were reported.
+    flows: BTreeMap<IpNet, Flows>,
 }
 
 impl Worker {
@@ -375,6 +386,24 @@ impl Worker {
         if warnings != self.reported {
             self.reported.clone_from(&warnings);
             self.report(PolicyEvent::Watched(warnings));
+        }
+        self.observe_flows();
+    }
+
+    /// Reports whether the flows through this gateway or exit get replies.
+    fn observe_flows(&mut self) {
+        let Some(state) = self.kernel.state() else { return };
+        let tested = |network| self.passage.tested_flows(network);
+        let flows = crate::evidence::flows(&mut self.netlink, &state.networks, tested);
+        for (network, _) in
+            flows.iter().filter(|(_, it)| it.is_blocked || it.is_asked && !it.is_answered)
+        {
+            self.passage.suspect(*network);
+        }
+        if flows != self.flows {
+            self.flows.clone_from(&flows);
+            // The event loop is gone only when the daemon stops.
+            let _ = self.observations.blocking_send(HostEvent::Flows(flows));
         }
     }
 

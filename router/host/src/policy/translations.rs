@@ -76,10 +76,17 @@ impl Translations<'_> {
         let routes = || self.networks.gateway_to.iter();
         let (is_redirected, has_other_source) =
             (flow.asked != flow.destination, flow.source != flow.answered);
-        match [flow.source, flow.asked].map(|it| is_in(self.ranges, it)) {
+        let mut is_inside = [flow.source, flow.asked].map(|it| is_in(self.ranges, it));
+        if is_inside == [false; 2] {
+            let is_here = |address| routes().any(|it| is_in(&[it.network, it.prefix()], address));
+            let is_between = |one, other| self.networks.is_at_other_site(one) && is_here(other);
+            is_inside = [is_between(flow.source, flow.asked), is_between(flow.asked, flow.source)];
+        }
+        match is_inside {
             [true, false] => {
                 let is_alias =
-                    routes().filter_map(|it| it.alias).any(|alias| alias.contains(&flow.asked));
+                    routes().filter_map(|it| it.alias).any(|alias| alias.contains(&flow.asked))
+                        && !self.networks.takes_detour(flow.source, flow.asked);
                 if is_alias != is_redirected {
                     return is_alias || is_in(&self.former.aliases, flow.asked);
                 }

@@ -4,9 +4,10 @@
 //! another of its addresses arrive on another interface, where the filter drops them. Otherwise the address stays, because
 //! policies may name it.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
+use weft_desired::evidence::far_address;
 use weft_layout::rules::{FamilyWords, NAT};
 use weft_policy::nft::{ARRIVED, Key, Table};
 
@@ -17,12 +18,10 @@ pub(super) const POSTROUTING: &str = "postrouting";
 /// The chain that keeps Pods from the host's loopback addresses. Published ports need `route_localnet`, which lets them in.
 pub(super) const LOOPBACK: &str = "loopback";
 
-/// The destinations of the test packets to other networks, which this table counts and drops: addresses for
-/// documentation (RFC 5737, RFC 3849), and the port of the service "discard".
-pub(crate) const OUTSIDE: [SocketAddr; 2] = [
-    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 254)), 9),
-    SocketAddr::new(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 0xfe)), 9),
-];
+/// The destinations of the test packets to other networks, which this table counts and drops. The port is that of the
+/// service "discard".
+pub(crate) const OUTSIDE: [SocketAddr; 2] =
+    [SocketAddr::new(far_address(false), 9), SocketAddr::new(far_address(true), 9)];
 
 /// Returns the content of the table for the mesh's address ranges. `exempt` has the Pods that keep their addresses; `None`
 /// means all. `is_strict` tells whether `rp_filter` is strict.

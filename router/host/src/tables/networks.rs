@@ -15,6 +15,9 @@ use weft_layout::rules::{DIVERTED_MARK, FamilyWords, LOCAL_NETWORKS, NETWORKS, R
 use weft_policy::nft::{Key, Set, Table, TableId, Value};
 
 mod cluster;
+pub(crate) mod evidence;
+mod exits;
+mod sites;
 
 const ALIASES: &str = "aliases";
 const OWN_ALIASES: &str = "own_aliases";
@@ -71,6 +74,11 @@ impl Builder {
     }
 }
 
+/// Returns the statement that sends a packet to the data plane.
+fn divert() -> String {
+    format!("meta mark set meta mark | {DIVERTED_MARK:#x}")
+}
+
 /// Returns the content of [`NETWORKS`], if the host needs it.
 pub(crate) fn networks(
     bridge: &str,
@@ -82,13 +90,15 @@ pub(crate) fn networks(
     let mut table = Builder::new(&NETWORKS);
     let (from, to) = (format!("iifname \"{bridge}\""), format!("oifname \"{bridge}\""));
     let elsewhere = format!("oifname != \"{bridge}\"");
-    let mark = format!("meta mark set meta mark | {DIVERTED_MARK:#x}");
     cluster::add(&mut table, bridge, ranges, state);
+    for range in ranges.iter().filter(|_| state.avoids_kernel_paths) {
+        sites::avoid_kernel_paths(&mut table, bridge, range, state);
+    }
     if state.diverts() {
         table.rule(DIVERT, format!("iifname != \"{bridge}\" return"));
         if !state.returns.is_empty() {
             let is_marked = format!("ct mark & {DIVERTED_MARK:#x} != 0");
-            table.rule(DIVERT, format!("ct direction reply {is_marked} {mark}"));
+            table.rule(DIVERT, format!("ct direction reply {is_marked} {}", divert()));
         }
         for range in ranges.iter().filter(|_| state.has_exits) {
             let (ip, exit_elsewhere) =
@@ -101,7 +111,7 @@ pub(crate) fn networks(
         let unmark = format!("meta mark set meta mark & {:#x}", !marks);
         table.rule(GUARD, format!("{from} meta mark & {marks:#x} != 0 {unmark}"));
     }
-    if state.diverts() || !state.routes.is_empty() {
+    if state.diverts() || !state.routes.is_empty() || state.sites.is_some() {
         table.rule(GUARD, format!("{to} return"));
         table.rule(GUARD, format!("iifname != \"{bridge}\" return"));
     }
@@ -123,27 +133,15 @@ pub(crate) fn networks(
             let mark_flow = format!("ct mark set ct mark | {DIVERTED_MARK:#x}");
             table.rule(DIVERT, format!("{ip} saddr {returns} {mark_flow}"));
         }
+        state.detours.iter().for_each(|it| sites::add_detours(&mut table, range, state, it));
         add_gateway(&mut table, bridge, range.trunc(), &state.gateway_to);
-        if !state.has_exits {
-            continue;
-        }
-        let bypass = table.prefixes("exit_bypass", state.exit_bypass.iter().copied());
-        let to_internet = |pods: &str| format!("{ip} saddr {pods} {ip} daddr != {bypass}");
-        let for_exit = to_internet(&table.addresses("exit_elsewhere", &state.exit_elsewhere));
-        table.rule(DIVERT, format!("{for_exit} {mark}"));
-        table.rule(GUARD, format!("{for_exit} jump unless_reply"));
-        let remote = table.addresses("remote_exit_users", &state.remote_exit_users);
-        let lans = state.gateway_to.iter().map(|it| it.network);
-        let lans = table.prefixes("lans", lans.chain(state.served.iter().map(|it| it.0)));
-        let to_private = format!("{ip} daddr {bypass} {ip} daddr != {lans}");
-        table.rule(GUARD, format!("{ip} saddr {remote} {to_private} counter drop"));
-        if !state.remote_exit_users.is_empty() || !state.local_exit_users.is_empty() {
-            for pods in [remote, table.addresses("local_exit_users", &state.local_exit_users)] {
-                table.rule(SOURCES, format!("{elsewhere} {} masquerade", to_internet(&pods)));
-            }
+        state.sites.iter().for_each(|it| sites::add_sites(&mut table, bridge, range, it));
+        if state.has_exits {
+            exits::add(&mut table, bridge, range, state);
         }
     }
-    if state.has_exits {
+    evidence::add(&mut table, bridge, ranges, state);
+    if state.has_exits || state.sites.is_some() {
         // Replies from a published port leave by the interface on which the request arrived.
         table.rule("unless_reply", "ct direction reply return");
         table.rule("unless_reply", "counter drop");
@@ -157,7 +155,7 @@ fn add_gateway(table: &mut Builder, bridge: &str, range: IpNet, routes: &[LanRou
         routes.iter().filter(|it| table.is_selected(it.network.addr())).collect();
     routes.sort_by_key(|it| std::cmp::Reverse(it.network.prefix_len()));
     let ip = table.family.ip;
-    for LanRoute { network, alias, keep_addresses } in routes {
+    for LanRoute { network, alias, keep_addresses, .. } in routes {
         if let Some(alias) = alias {
             // Unlike a map of prefixes, this works with every kernel.
             let (mask, [outside, inside]) = (network.hostmask(), [network, alias].map(IpNet::addr));
@@ -199,9 +197,10 @@ pub(crate) fn local_networks(ranges: &[IpNet], state: &NetworkState) -> Option<T
         table.rule("local", format!("ether daddr set {ip} daddr map {served}"));
         if let Some(host) = state.host {
             let pods = table.addresses("local_exit_users", &state.local_exit_users);
-            let bypass = table.prefixes("exit_bypass", state.exit_bypass.iter().copied());
-            let to_internet = format!("{ip} saddr {pods} {ip} daddr != {bypass}");
-            table.rule("local", format!("{to_internet} ether daddr set {host}"));
+            for condition in exits::conditions(&mut table, state) {
+                table
+                    .rule("local", format!("{ip} saddr {pods} {condition} ether daddr set {host}"));
+            }
         }
     }
     if let Some(host) = state.host {

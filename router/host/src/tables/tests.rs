@@ -79,6 +79,7 @@ fn host_that_translates_for_containers() {
 
 #[test]
 fn gateway_and_exit_node() {
+    use weft_desired::networks::{Detours, Sites, Watched};
     let state = NetworkState {
         routes: all::<IpNet, Vec<_>>("172.16.0.0/16 fd01::/64")
             .into_iter()
@@ -92,6 +93,22 @@ fn gateway_and_exit_node() {
         local_exit_users: all("10.32.0.3"),
         remote_exit_users: all("10.40.0.2"),
         exit_bypass: all("10.32.0.0/12 172.16.0.0/16 192.168.0.0/22 fd00:77::/48"),
+        exit_extras: vec![(all("10.32.0.2 10.40.0.2"), all("172.16.9.0/24"))],
+        exit_unguarded: all("10.32.0.0/12 192.168.0.0/22 fd00:77::/48"),
+        watched: [("192.168.1.0/24", "192.168.1.7"), ("0.0.0.0/0", "203.0.113.254")]
+            .map(|(network, sample)| Watched {
+                network: network.parse().unwrap(),
+                sample: sample.parse().unwrap(),
+            })
+            .into(),
+        detours: Some(Detours { prefixes: all("10.201.1.0/24"), exit_users: all("10.32.0.3") }),
+        avoids_kernel_paths: true,
+        local: all("10.32.0.1 10.32.0.2 10.32.0.3"),
+        sites: Some(Sites {
+            own: all("192.168.1.0/24 192.168.2.0/24"),
+            others: all("172.16.0.0/16"),
+            admitted: all("172.16.0.0/24"),
+        }),
         host: Some(HOST),
         ..NetworkState::default()
     };

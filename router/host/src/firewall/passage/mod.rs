@@ -11,13 +11,15 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
 use tracing::{info, warn};
 use weft_api::problem::Problem;
+use weft_desired::evidence::Flows;
+use weft_desired::networks::Watched;
 use weft_desired::policy::PolicyState;
-use weft_layout::rules::NAT;
+use weft_layout::rules::{NAT, NETWORKS};
 use weft_layout::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::tap::{Tap, VNET_HEADER_LEN};
 use weft_policy::nft::{ARRIVED, POLICIES};
@@ -27,10 +29,13 @@ use super::traffic::PodTraffic;
 use crate::netfilter::compare;
 use crate::netfilter::netlink::Netfilter;
 use crate::tables::OUTSIDE;
+use crate::tables::evidence::{TEST_TOKEN, TESTS, tested};
 use packet::{Packet, spare_addresses};
 
 /// The number of packets in a row that must be lost before a kind of traffic counts as blocked.
 const MISSES: u32 = 3;
+/// The interval between the tests of a network whose flows get no replies.
+const SUSPECT_INTERVAL: Duration = Duration::from_secs(1);
 /// The source ports. Each packet takes the next one, so that it opens a connection. Linux assigns only lower ones.
 const PORTS: Range<u16> = 61_000..65_000;
 /// The port of the service "discard".
@@ -113,9 +118,13 @@ impl Passage {
                     (has_gateway && self.port.has_dns).then_some(PodTraffic::Dns),
                     (has_gateway && masquerades).then_some(PodTraffic::Outside),
                 ];
-                for kind in kinds.into_iter().flatten() {
+                let is_testable =
+                    |it: &&Watched| has_gateway && it.sample.is_ipv4() == range.addr().is_ipv4();
+                let forwarded = tested(&state.networks).filter(is_testable).copied();
+                for kind in kinds.into_iter().flatten().chain(forwarded.map(PodTraffic::Forwarded))
+                {
                     let mut test = before.remove(&(kind, range)).unwrap_or_default();
-                    self.judge(&mut test, kind, range);
+                    self.judge(&mut test, kind, range, state);
                     if has_changed || test.due.is_none_or(|due| due <= Instant::now()) {
                         self.send(&mut test, kind, range, state);
                     }
@@ -123,10 +132,32 @@ impl Passage {
                 }
             }
         }
-        let mut problems: Vec<_> =
-            self.tests.values().filter_map(|test| test.problem.clone()).collect();
-        problems.dedup();
+        let mut problems = Vec::new();
+        for problem in self.tests.values().filter_map(|test| test.problem.as_ref()) {
+            problems.extend((!problems.contains(problem)).then(|| problem.clone()));
+        }
         problems
+    }
+
+    /// Returns the part of the flows to a watched network that test packets show.
+    pub(crate) fn tested_flows(&self, network: IpNet) -> Flows {
+        let is_about =
+            |kind: &PodTraffic| matches!(kind, PodTraffic::Forwarded(it) if it.network == network);
+        let test = self.tests.iter().find(|((kind, _), _)| is_about(kind)).map(|(_, test)| test);
+        Flows {
+            is_filtered: test.is_some_and(|it| it.misses >= MISSES),
+            is_blocked: test.is_some_and(|it| it.problem.is_some()),
+            ..Flows::default()
+        }
+    }
+
+    /// Tests the way to a watched network again soon.
+    pub(crate) fn suspect(&mut self, network: IpNet) {
+        for ((kind, _), test) in &mut self.tests {
+            if matches!(kind, PodTraffic::Forwarded(it) if it.network == network) {
+                test.due = test.due.min(Some(Instant::now() + SUSPECT_INTERVAL));
+            }
+        }
     }
 
     /// Also lets packets between Pods and other networks pass the host's firewall from now on.
@@ -140,9 +171,9 @@ impl Passage {
     }
 
     /// Checks whether the last packet has arrived, and updates the test's problem.
-    fn judge(&mut self, test: &mut Test, kind: PodTraffic, range: IpNet) {
+    fn judge(&mut self, test: &mut Test, kind: PodTraffic, range: IpNet, state: &PolicyState) {
         let Some(before) = test.pending.take() else { return };
-        let arrivals = self.arrivals(kind, range);
+        let arrivals = self.arrivals(kind, range, state);
         if arrivals.is_some_and(|arrivals| arrivals > before) {
             test.misses = 0;
             if let Some(problem) = test.problem.take() {
@@ -173,7 +204,7 @@ impl Passage {
             (test.misses, test.problem) = (0, None);
             return;
         };
-        test.pending = self.arrivals(kind, range);
+        test.pending = self.arrivals(kind, range, state);
         // It fails while the port is down. The packet is lost then, as that of a Pod might be.
         let _ = test.pending.and(packet.encode()).map(|frame| self.port.tap.send(&frame));
     }
@@ -192,13 +223,17 @@ impl Passage {
                 let outside = OUTSIDE.into_iter().find(|it| it.is_ipv6() == source.is_ipv6());
                 (self.port.bridge, outside.filter(|it| has_route(*it))?, 2)
             }
+            PodTraffic::Forwarded(Watched { sample, .. }) => {
+                (self.port.bridge, Some((sample, DISCARD).into()).filter(|it| has_route(*it))?, 2)
+            }
         };
+        let token = if matches!(kind, PodTraffic::Forwarded(_)) { TEST_TOKEN } else { self.token };
         let source = (source, self.source_ports.next()?).into();
-        Some(Packet { next_hop, source, destination, hop_limit, token: self.token })
+        Some(Packet { next_hop, source, destination, hop_limit, token })
     }
 
     /// Returns the number of test packets of this kind that have arrived.
-    fn arrivals(&mut self, kind: PodTraffic, range: IpNet) -> Option<u64> {
+    fn arrivals(&mut self, kind: PodTraffic, range: IpNet, state: &PolicyState) -> Option<u64> {
         let family = usize::from(range.addr().is_ipv6());
         let table = match kind {
             PodTraffic::Pods => {
@@ -207,6 +242,13 @@ impl Passage {
             }
             PodTraffic::Dns => &POLICIES,
             PodTraffic::Outside => &NAT,
+            PodTraffic::Forwarded(watched) => {
+                let place = tested(&state.networks).position(|it| *it == watched)?;
+                return compare::counters(&mut self.netlink, &NETWORKS, TESTS)
+                    .ok()?
+                    .get(place)
+                    .copied();
+            }
         };
         compare::counters(&mut self.netlink, table, ARRIVED).ok()?.get(family).copied()
     }

@@ -1,0 +1,70 @@
+//! The rules that a gateway needs because there are others: to the same network, or to those of other sites.
+
+use ipnet::IpNet;
+use weft_desired::networks::{Detours, NetworkState, Sites};
+use weft_layout::rules::{DIVERTED_MARK, INBOUND_MARK};
+
+use super::{ALIASES, Builder, DIVERT, GUARD, SOURCES, divert, exits};
+
+const DETOUR: &str = "detour";
+
+/// Sends the packets for other nodes' Pods from this host's networks, and the replies to the users of its exit, to the data plane.
+pub(super) fn avoid_kernel_paths(
+    table: &mut Builder,
+    bridge: &str,
+    range: &IpNet,
+    state: &NetworkState,
+) {
+    let ip = table.select(range);
+    let local = table.addresses("local", &state.local);
+    let networks = table.prefixes("own_networks", state.gateway_to.iter().map(|it| it.network));
+    let from_network =
+        format!("{ip} saddr {networks} {ip} daddr {} {ip} daddr != {local}", range.trunc());
+    let users = table.addresses("remote_exit_users", &state.remote_exit_users);
+    let mark = format!("meta mark set meta mark & 0xffffff00 | {INBOUND_MARK:#x}");
+    for condition in [from_network, format!("{ip} daddr {users} ct direction reply")] {
+        table.rule(DIVERT, format!("iifname != \"{bridge}\" {condition} {mark}"));
+    }
+}
+
+/// Leads the packets of local Pods to another gateway or exit. A TCP connection keeps the way of its first packet.
+pub(super) fn add_detours(
+    table: &mut Builder,
+    range: &IpNet,
+    state: &NetworkState,
+    detours: &Detours,
+) {
+    let ip = table.select(range);
+    let local = format!("{ip} saddr {}", table.addresses("local", &state.local));
+    let prefixes = table.prefixes("detours", detours.prefixes.iter().copied());
+    // The other gateway translates the alias.
+    table.rule(ALIASES, format!("{local} {ip} daddr {prefixes} return"));
+    table.rule(DIVERT, format!("{local} {ip} daddr {prefixes} jump {DETOUR}"));
+    if state.has_exits {
+        let users = table.addresses("detour_users", &detours.exit_users);
+        for condition in exits::conditions(table, state) {
+            table.rule(DIVERT, format!("{ip} saddr {users} {condition} jump {DETOUR}"));
+        }
+    }
+    table.rule(DIVERT, format!("{local} ct mark & {DIVERTED_MARK:#x} != 0 {}", divert()));
+    if !table.table.chains.contains_key(DETOUR) {
+        table.rule(DETOUR, format!("meta l4proto != tcp {} return", divert()));
+        table.rule(DETOUR, format!("ct state new ct mark set ct mark | {DIVERTED_MARK:#x}"));
+    }
+}
+
+/// Admits and translates the connections from the networks of other gateways. This follows [`super::add_gateway`].
+pub(super) fn add_sites(table: &mut Builder, bridge: &str, range: &IpNet, sites: &Sites) {
+    let ip = table.select(range);
+    let own = table.prefixes("own_sites", sites.own.iter().copied());
+    let admitted =
+        table.prefixes("admitted", sites.admitted.iter().copied().chain([range.trunc()]));
+    let is_foreign = format!("{ip} saddr != {admitted} {ip} daddr {own}");
+    table.rule(GUARD, format!("{is_foreign} jump unless_reply"));
+    let to_lans = format!("to_lans_{ip}");
+    if table.table.chains.contains_key(&to_lans) {
+        let others = table.prefixes("other_sites", sites.others.iter().copied());
+        let is_forwarded = format!("iifname \"{bridge}\" oifname != \"{bridge}\"");
+        table.rule(SOURCES, format!("{is_forwarded} {ip} saddr {others} jump {to_lans}"));
+    }
+}
