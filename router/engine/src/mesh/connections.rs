@@ -9,7 +9,7 @@ use weft_api::status::{Connection, ConnectionState, Direction, Peer, PeerConnect
 use weft_crypto::PeerName;
 use weft_gossip::{Attempt, AttemptState, Endpoint, Groups, LinkView, Member, Time};
 
-use super::paths::{MonitoredPath, PeerPaths, Quality, fallback_reason, properties};
+use super::paths::{MonitoredPath, PeerPaths, Quality, Stage, fallback_reason, properties};
 use super::{Mesh, PeerLink};
 use crate::link::LinkId;
 use weft_desired::kernel_paths::KernelFailures;
@@ -233,6 +233,10 @@ fn detail(paths: &PeerPaths, transport: Transport, now: Time) -> Option<String> 
     let (direct, selected) = (paths.direct(), paths.selected());
     let is_chosen =
         transport == Transport::Quic && selected.is_some_and(|it| it.path == Path::Tunnel);
+    if let Some(loss) = paths.heavy_loss().filter(|_| !is_chosen) {
+        let choice = if paths.bypass() == Stage::Relayed { ": using a relay" } else { "" };
+        return Some(format!("the direct path loses {loss} % of its probes{choice}"));
+    }
     if is_chosen || direct.is_some_and(MonitoredPath::is_alive) {
         return None;
     }

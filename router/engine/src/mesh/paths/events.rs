@@ -130,7 +130,15 @@ impl Mesh {
                 let (transport, path) = words(path);
                 warn!(peer = label(), transport, path, "data path failed, no reply to probes");
             }
-            PathEvent::TablesChanged | PathEvent::StreamChanged => {}
+            PathEvent::TablesChanged
+            | PathEvent::StreamChanged
+            | PathEvent::Bypass { is_used: None } => {}
+            PathEvent::Bypass { is_used: Some(true) } => {
+                warn!(peer = label(), "the direct path loses many packets, using relays");
+            }
+            PathEvent::Bypass { is_used: Some(false) } => {
+                info!(peer = label(), "no longer preferring relays to the direct path");
+            }
             PathEvent::Loop(address) => {
                 warn!(peer = label(), %address, "not using an address that this host routes through the mesh");
             }
@@ -146,6 +154,7 @@ impl Mesh {
             PathEvent::Moved { before, pair: Pair { remote: address, local } } => {
                 let before = before.map(display);
                 info!(peer = label(), before, %address, ?local, "data path established at a new address");
+                self.reconsider_neighbours();
                 // Other nodes may reach the peer at the new address too.
                 self.node.handle_address(peer, address, now);
             }

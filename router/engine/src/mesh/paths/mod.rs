@@ -43,6 +43,7 @@ use cadence::Witnesses;
 pub(super) use kinds::{fallback_reason, properties};
 pub(super) use path::MonitoredPath;
 pub use peer_paths::PeerPaths;
+pub(super) use peer_paths::bypass::Stage;
 pub(super) use quality::Quality;
 use relays::Relays;
 use weft_forwarding::{
@@ -94,6 +95,8 @@ pub(super) enum PathEvent {
     NeedsFreshPort,
     /// The relays on this route forward probes, but not most other packets.
     Lossy(Arc<RelayRoute>),
+    /// The use of relays beside a lossy direct path has changed. `is_used` is `None` if only a trial begins or ends.
+    Bypass { is_used: Option<bool> },
     /// The direct path has other ends, and works.
     Moved { before: Option<SocketAddr>, pair: Pair },
     /// The path MTU has changed or was found. `mtu` is that for packets of Pods.
@@ -208,6 +211,21 @@ impl Paths {
         self.get(peer).is_some_and(PeerPaths::is_established)
     }
 
+    /// Returns whether a peer replies at an address in one of this host's LANs.
+    pub(super) fn is_in_lan(&self, peer: PeerName) -> bool {
+        self.get(peer)
+            .and_then(PeerPaths::live_address)
+            .is_some_and(|it| self.underlay.host.is_in_lan(it.ip()))
+    }
+
+    /// Moves the direct path to an address of the peer whenever that works.
+    pub(super) fn prefer(&mut self, peer: PeerName, address: SocketAddr, now: Time) {
+        if let Some(paths) = self.peers.get_mut(&peer) {
+            paths.prefer(address, now);
+            self.timers.update(peer, paths);
+        }
+    }
+
     /// Returns the path for packets to a peer, and the limit for datagrams on it.
     pub fn selected(&self, peer: PeerName) -> Option<(&Path, DatagramLimit)> {
         let selected = self.get(peer)?.selected()?;
@@ -233,7 +251,9 @@ impl Paths {
 
     /// Returns the routes to each node that has no direct path. Control connections use all of them.
     pub fn relays(&self) -> impl Iterator<Item = (PeerName, Arc<RelayRoute>)> {
-        self.relays.control_routes()
+        let is_direct =
+            |peer: &PeerName| self.get(*peer).is_some_and(|it| it.bypass() == Stage::Trial);
+        self.relays.control_routes().filter(move |(peer, _)| !is_direct(peer))
     }
 
     /// Returns the nodes that are reachable only through relays and have no link yet.
@@ -401,6 +421,8 @@ impl Paths {
             self.timers.update(*peer, paths);
             if let Some(address) = paths.live_address() {
                 self.underlay.learn_nat64(node, *peer, address);
+                let is_metered = node.is_metered(self.config.name) || node.is_metered(*peer);
+                paths.set_costly_relays(is_metered && self.underlay.host.is_in_lan(address.ip()));
             }
         }
     }
@@ -490,13 +512,16 @@ impl Paths {
             Some((*peer, paths.unrelayed()?.monitor.quality().rtt().unwrap_or_default()))
         });
         self.callers.retain(|_, until| *until > now);
-        let linked = self.peers.iter().map(|(peer, paths)| (*peer, paths.needs_discovery(now)));
-        let others = linked.chain(self.callers.keys().map(|peer| (*peer, true)));
+        let own: BTreeMap<PeerName, Duration> = own.collect();
+        let linked = self.peers.iter().map(|(peer, paths)| (*peer, paths.needs_relay(now)));
+        let linked = linked.filter(|(peer, is_due)| *is_due || !own.contains_key(peer));
+        let callers = self.callers.keys().filter(|peer| !own.contains_key(peer));
+        let others: Vec<_> = linked.chain(callers.map(|peer| (*peer, true))).collect();
         self.tables_changed |= self.relays.update(
             us,
             (node.topology(), &|it| !node.is_metered(it)),
-            own.collect(),
-            others,
+            own,
+            others.into_iter(),
             now,
         );
         for (peer, paths) in &mut self.peers {

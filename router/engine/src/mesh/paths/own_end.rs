@@ -5,6 +5,7 @@
 //! | gets no reply | from a fresh port | a router may hold a wrong state for the flow, which each retry keeps alive |
 //! | leaves by the fresh port | from the usual one | that is faster, and other nodes know it |
 //! | leaves by a former uplink | as routing prefers | the operator has changed the default route |
+//! | has a former source address | from the new one, for a while | the old one may end, but the peer's firewall may not know the new one |
 
 use std::time::Duration;
 
@@ -76,9 +77,14 @@ impl OwnEnd {
         else {
             return Rerouting::Unchanged;
         };
-        let is_usable =
-            |it: &Egress| host.has_address(it.source) && host.uplinks.contains(&it.interface);
+        let is_same = |it: &Egress| egress.is_some_and(|new| new.interface == it.interface);
+        let is_usable = |it: &Egress| {
+            host.has_address(it.source) && (is_same(it) || host.uplinks.contains(&it.interface))
+        };
         let local = match (pair.local, before.filter(is_usable)) {
+            (Local::Routed, Some(old)) if is_same(&old) => {
+                Local::Fixed { address: old.source, interface: 0 }
+            }
             (Local::Routed, Some(Egress { source, interface, .. })) => {
                 Local::Fixed { address: source, interface }
             }
@@ -93,8 +99,9 @@ impl OwnEnd {
     }
 
     /// Returns whether a former uplink must be given up now.
-    pub(super) fn must_leave(&mut self, now: Time) -> bool {
+    pub(super) fn must_leave(&mut self, pair: Option<Pair>, now: Time) -> bool {
         self.leave_at.take_if(|at| *at <= now).is_some()
+            && !pair.is_some_and(|it| matches!(it.local, Local::Fixed { interface: 0, .. }))
     }
 
     /// Returns whether the path still takes a former uplink.

@@ -6,7 +6,7 @@
 //! | path | exists |
 //! |---|---|
 //! | direct | always, except to a peer whose address is not known yet |
-//! | relayed | while no other path works, if [`super::relays`] knows a route |
+//! | relayed | while no other path works or the direct one loses much ([`bypass`]), if [`super::relays`] knows a route |
 //! | tunnelled | if the operator has configured it, or while the direct path is unreliable |
 //! | stream | while a TCP connection to the peer exists; see [`streamed`] |
 //! | kernel: VXLAN and plain routes | if the operator trusts the network of the peer's address |
@@ -20,6 +20,7 @@
 //!
 //! [`moves`] changes the addresses of the direct path.
 
+pub(super) mod bypass;
 mod moves;
 mod streamed;
 
@@ -40,6 +41,7 @@ use super::punch::Punch;
 use super::{PathConfig, PathEvent, properties, rtt_class};
 use crate::link::{LinkId, is_virtual};
 use crate::mesh::LinkInfo;
+use bypass::{Bypass, Stage};
 use weft_forwarding::{Arrival, KernelPath, Pair, Path, ProbeKind, RelayRoute, Transport};
 
 /// The time to wait for the first reply on a direct path before the tunnelled path is probed.
@@ -101,6 +103,7 @@ pub struct PeerPaths {
     /// The time of this peer's entry in [`super::Timers`].
     pub(super) timer: Option<Time>,
     delivery: Delivery,
+    bypass: Bypass,
     events: Vec<PathEvent>,
 }
 
@@ -135,6 +138,7 @@ impl PeerPaths {
             arrivals: (0, now),
             timer: None,
             delivery: Delivery::default(),
+            bypass: Bypass::default(),
             events: Vec::new(),
         };
         let first = direct.or(link.stream.map(Path::Stream));
@@ -150,12 +154,13 @@ impl PeerPaths {
 
     /// Returns the path for sealed packets. It may not work. Returns `None` if there is none.
     pub(crate) fn selected(&self) -> Option<&MonitoredPath> {
-        select(&self.paths, self.config.transport)
+        select(self.paths.iter().filter(|path| !self.is_passed_over(path)), self.config.transport)
     }
 
     /// Returns the best path that works and needs no relay.
     pub(super) fn unrelayed(&self) -> Option<&MonitoredPath> {
-        let working = self.paths.iter().filter(|path| path.is_alive());
+        let working =
+            self.paths.iter().filter(|path| path.is_alive() && !self.is_passed_over(path));
         select(working.filter(|path| !path.path.is_relayed()), self.config.transport)
     }
 
@@ -239,6 +244,16 @@ impl PeerPaths {
             && self.stream().is_none_or(|(_, monitor)| monitor.is_unreliable(DIRECT_TIMEOUT, now))
     }
 
+    /// Returns whether a route through relays is needed.
+    pub(super) fn needs_relay(&self, now: Time) -> bool {
+        self.needs_discovery(now) || self.bypass.stage != Stage::Direct
+    }
+
+    /// Sets whether relays would cost money although the direct path is free.
+    pub(super) fn set_costly_relays(&mut self, is_costly: bool) {
+        self.bypass.is_costly = is_costly;
+    }
+
     /// Returns whether the tunnelled path must be probed.
     fn needs_tunnel(&self, now: Time) -> bool {
         self.can_tunnel
@@ -257,6 +272,7 @@ impl PeerPaths {
     pub(crate) fn is_relayed(&self) -> bool {
         self.direct().is_none() && self.stream().is_none()
             || self.relay().is_some_and(MonitoredPath::is_alive)
+                && self.bypass.stage != Stage::Trial
     }
 
     /// Returns the number of paths that are probed quickly.
@@ -432,11 +448,15 @@ impl PeerPaths {
         let new = sent.saturating_sub(self.sent);
         self.sent = sent;
         let was_idle = std::mem::replace(&mut self.is_idle, new == 0 && kernel == 0 && !long);
-        if was_idle && self.is_idle {
-            return false;
-        }
         if !self.is_idle {
             self.used = now;
+        }
+        let must_measure = self.must_measure(now);
+        if std::mem::replace(&mut self.bypass.is_measuring, must_measure) == must_measure
+            && was_idle
+            && self.is_idle
+        {
+            return false;
         }
         let is_routed = self.kernel_path.is_some_and(KernelPath::is_route);
         for path in self.paths.iter_mut().chain(&mut self.candidate) {
@@ -446,6 +466,7 @@ impl PeerPaths {
                 _ => (new, long),
             };
             let load = match new {
+                _ if must_measure => Load::Busy,
                 0 => Load::Idle,
                 new if new <= properties(&path.path).max_light_packets => Load::Light,
                 _ => Load::Busy,
@@ -458,10 +479,10 @@ impl PeerPaths {
         true
     }
 
-    /// Sets the route for a relayed path. It is used only while no other path works. Returns whether the relayed path
+    /// Sets the route for a relayed path. It is used only while it is needed. Returns whether the relayed path
     /// has changed.
     pub(super) fn set_relay(&mut self, route: Option<&Arc<RelayRoute>>, now: Time) -> bool {
-        let route = route.filter(|_| self.needs_discovery(now));
+        let route = route.filter(|_| self.needs_relay(now));
         let path = route.map(|route| Path::Relay(Arc::clone(route)));
         if self.relay().map(|relay| &relay.path) == path.as_ref() {
             return false;
@@ -479,7 +500,8 @@ impl PeerPaths {
         self.update_second_address(now);
         self.try_own_end(now);
         self.try_better_address(now);
-        let needs_relay = self.unrelayed().is_none();
+        self.update_bypass(now);
+        let needs_relay = self.unrelayed().is_none() || self.bypass.stage == Stage::Trial;
         self.paths.retain(|path| {
             !path.path.is_relayed() || needs_relay && path.monitor.dead_since().is_none()
         });

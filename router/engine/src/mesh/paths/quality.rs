@@ -59,6 +59,21 @@ impl Quality {
         u8::try_from(percent).ok()
     }
 
+    /// Returns the number of recent probes whose fate is known.
+    pub(super) fn probes(&self) -> u32 {
+        self.known
+    }
+
+    /// Returns the number of those since the last loss.
+    pub(super) fn streak(&self) -> u32 {
+        self.losses.trailing_zeros()
+    }
+
+    /// Returns the number of those without a reply.
+    pub(super) fn lost(&self) -> u32 {
+        self.losses.count_ones()
+    }
+
     /// Returns the time that the last reply has spent in queues.
     pub(super) fn queue_time(&self) -> Duration {
         self.latest.saturating_sub(self.shortest_rtt().unwrap_or_default())

@@ -183,7 +183,7 @@ impl Relays {
     }
 
     /// Computes the routes again. `own` contains the peers with a path that needs no relay, and their round-trip times.
-    /// `others` contains the other peers, each with whether it needs a route now. Returns whether any route has changed.
+    /// `others` contains the peers that may need a route, each with whether it needs one now. Returns whether any route has changed.
     pub(super) fn update(
         &mut self,
         us: PeerName,
@@ -196,7 +196,7 @@ impl Relays {
         // Most dials succeed before a route is needed.
         let unlinked = self.unlinked.iter().map(|(peer, (first, _))| (*peer, *first <= now));
         let others: Vec<_> =
-            others.chain(unlinked).filter(|(peer, _)| !own.contains_key(peer)).collect();
+            others.chain(unlinked.filter(|(peer, _)| !own.contains_key(peer))).collect();
         let dials = self.unlinked.values().map(|(_, at)| *at).filter(|at| *at > now);
         self.update_at = dials.chain((!others.is_empty()).then(|| now + UPDATE_INTERVAL)).min();
         let wanted =

@@ -153,7 +153,7 @@ impl PeerPaths {
 
     /// Tries another end of this node if that is due.
     pub(super) fn try_own_end(&mut self, now: Time) {
-        if self.own_end.must_leave(now) {
+        if self.own_end.must_leave(self.pair(), now) {
             self.set_own_end(Local::Routed, now);
         }
         let (pair, is_silent) =
@@ -190,7 +190,17 @@ impl PeerPaths {
         (self.config.trusted.iter().any(|subnet| subnet.contains(&ip)), is_private)
     }
 
-    /// Tries the better address that the direct path has left, if that is due.
+    /// Moves the direct path to this address of the peer whenever that works, unless it has a better one.
+    pub(in crate::mesh::paths) fn prefer(&mut self, address: SocketAddr, now: Time) {
+        if self
+            .direct_address()
+            .is_none_or(|it| it != address && self.rank(it) <= self.rank(address))
+        {
+            self.better.get_or_insert(BetterAddress { address, due: now, pause: RETURN_PAUSES[0] });
+        }
+    }
+
+    /// Tries the better address if that is due.
     pub(super) fn try_better_address(&mut self, now: Time) {
         let Some(better) = self.better.as_mut().filter(|better| better.due <= now) else { return };
         better.pause = (2 * better.pause).min(RETURN_PAUSES[1]);
