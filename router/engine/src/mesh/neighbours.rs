@@ -6,8 +6,9 @@
 //!
 //! A link carries gossip if one of its ends wants it. Each end tells the other when that changes. Besides its chosen
 //! neighbours, a node keeps the links that hold the mesh together, such as those between the gateways of two sites. A
-//! [`metered`] node has fewer neighbours, and is not chosen.
+//! [`metered`] node has fewer neighbours, and is not chosen. Nodes in the same [`lan`] are neighbours in any case.
 
+pub(super) mod lan;
 mod metered;
 mod sessions;
 
@@ -68,6 +69,7 @@ pub(super) struct Neighbourhood {
     chosen: Neighbours,
     /// The reachable nodes that are metered.
     metered: BTreeSet<PeerName>,
+    pub(super) lan: lan::Lan,
     growth: Growth,
     /// The chosen neighbours to which a direct path is sought, and since when.
     missing: BTreeMap<PeerName, Time>,
@@ -97,6 +99,7 @@ impl Neighbourhood {
             limit,
             chosen: Neighbours::All,
             metered: BTreeSet::new(),
+            lan: lan::Lan::default(),
             growth: Growth::default(),
             missing: BTreeMap::new(),
             avoided: BTreeMap::new(),
@@ -125,6 +128,7 @@ impl Neighbourhood {
             .chain(callers)
             .chain(self.due)
             .chain(self.growth.until())
+            .chain(self.lan.due)
             .min()
     }
 
@@ -242,7 +246,7 @@ impl Mesh {
         let idle = now.since(link.purpose.used);
         let uses_kernel = || self.paths.get(peer).is_some_and(PeerPaths::uses_kernel);
         match link.purpose.is_neighbour() {
-            true if is_chosen || is_bridge || self.streams.leads_to(peer) => Need::Required,
+            true if is_chosen || is_bridge || self.is_kept(peer) => Need::Required,
             true if self.node.link_count(peer) > ENOUGH => Need::Replaceable,
             true => Need::Required,
             false if idle < BUSY_TIME => Need::Busy,
@@ -256,6 +260,9 @@ impl Mesh {
         let hood = &mut self.neighbourhood;
         if hood.growth.handle_timeout(now) {
             hood.handle_reachable_changed();
+        }
+        if hood.lan.due.take_if(|due| *due <= now).is_some() {
+            hood.reconsider();
         }
         let late = hood.missing.extract_if(.., |_, since| {
             hood.chosen != Neighbours::All && *since + CONNECT_TIME <= now
@@ -301,6 +308,14 @@ impl Mesh {
             hood.wanted.extract_if(.., |peer, _| self.paths.is_established(*peer)).count() > 0;
         // A node that has just found a large mesh must not dial everybody.
         if std::mem::take(&mut hood.must_choose) || hood.chosen == Neighbours::All || is_metered {
+            self.find_lan_candidates();
+            let near = self
+                .node
+                .topology()
+                .reachable()
+                .filter(|it| is_metered && self.may_be_in_lan(*it))
+                .collect();
+            let (hood, topology) = (&mut self.neighbourhood, self.node.topology());
             hood.growth.handle_size(topology.reachable().count(), self.paths.slack(), now);
             let before = hood.chosen.clone();
             hood.metered =
@@ -312,7 +327,7 @@ impl Mesh {
                     &self.node,
                     self.settings.name,
                     &before,
-                    &hood.avoided,
+                    (&hood.avoided, &near),
                     hood.seed,
                 );
             } else {
@@ -321,6 +336,7 @@ impl Mesh {
             hood.must_dial |= hood.chosen != before;
         }
         self.update_missing(now);
+        self.update_lan(now);
         if has_news && self.neighbourhood.growth.until().is_none() {
             self.update_roles(now);
         }
@@ -413,11 +429,16 @@ impl Mesh {
         self.neighbourhood.reconsider();
     }
 
+    /// Returns whether a peer is a neighbour, whatever the choice is.
+    fn is_kept(&self, peer: PeerName) -> bool {
+        self.streams.leads_to(peer) || self.neighbourhood.lan.kept.contains(&peer)
+    }
+
     /// Decides whether this node wants to exchange gossip with a connected peer.
     pub(super) fn choose_use(&mut self, peer: PeerName, now: Time) {
         let Some(link) = self.peers.link_to(peer) else { return };
         let is_wanted = match &self.neighbourhood.chosen {
-            _ if self.streams.leads_to(peer) => true,
+            _ if self.is_kept(peer) => true,
             Neighbours::All if self.neighbourhood.is_chosen(peer) => true,
             Neighbours::All if self.paths.get(peer).is_some_and(PeerPaths::is_relayed) => false,
             Neighbours::All => link.purpose.role != Role::Redundant,

@@ -437,6 +437,10 @@ impl Mesh {
             warn!(target_peer = target, error = error.text, "cannot connect");
             self.peers.dial_errors.insert(target.clone(), error.text.clone());
         }
+        self.end_lan_trial(endpoint, now);
+        if error.retry == Retry::Silence {
+            self.hurry_to_replacement(endpoint, now);
+        }
         self.connector.handle_dial_failed(endpoint, error, now);
     }
 

@@ -15,9 +15,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use weft_crypto::PeerName;
-use weft_gossip::{Candidates, FULL_MESH, Time};
+use weft_gossip::{Candidates, Endpoint, FULL_MESH, Time};
 
-use super::Mesh;
+use super::neighbours::lan::SMALL_LAN;
+use super::{Mesh, PeerPaths};
 use crate::output::Output;
 use crate::saved::{Kind, SavedPeers};
 
@@ -31,6 +32,9 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of unreachable nodes that are tried together, and the time for them. It is longer than a dial.
 const SOUGHT: usize = 8;
 const SEARCH_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The time after the loss of a target's node for which the target is dialled without long pauses.
+const REPLACEMENT_TIME: Duration = Duration::from_secs(24 * 3600);
 
 type Addresses = BTreeMap<PeerName, BTreeSet<SocketAddr>>;
 
@@ -111,9 +115,10 @@ impl Mesh {
             .collect();
         let is_unneeded = |peer: &PeerName| !needed.contains(peer) && topology.is_reachable(*peer);
         // Unreachable nodes are dialled: perhaps they are in another part of a mesh that has fallen apart. A metered node leaves
-        // that to others while it has any.
-        let is_thrifty =
-            self.node.is_metered(self.settings.name) && topology.reachable().next().is_some();
+        // that to others while it reaches any beyond its LANs.
+        let is_thrifty = self.node.is_metered(self.settings.name)
+            && topology.reachable().any(|peer| !self.may_be_in_lan(peer));
+        let is_free = |address: &SocketAddr| self.paths.underlay.host.is_in_lan(address.ip());
         let Rejoin { restored, lost, sought, .. } = &mut self.rejoin;
         let may_return = |name: &PeerName| !ipam.is_removed(*name) && !ipam.is_gone(*name);
         restored.retain(|name, _| may_return(name));
@@ -123,10 +128,15 @@ impl Mesh {
         let restored = restored.iter().flat_map(|(name, all)| all.iter().map(move |at| (name, at)));
         let lost = lost.iter().map(|(name, (_, address))| (name, address));
         let sought = sought.iter().map(|(name, address)| (name, address));
-        for (name, address) in
-            restored.chain(lost).chain(sought).filter(|(name, _)| !is_unneeded(name) && !is_thrifty)
+        for (name, address) in restored
+            .chain(lost)
+            .chain(sought)
+            .filter(|(name, at)| !is_unneeded(name) && (!is_thrifty || is_free(at)))
         {
             wanted.entry(*name).or_default().insert(*address);
+        }
+        for (name, address) in hood.lan.trials() {
+            wanted.entry(name).or_default().insert(address);
         }
         let (mut others, mut unknown) = (Addresses::new(), BTreeSet::new());
         for (peer, address) in self.connector.target_ends() {
@@ -146,6 +156,19 @@ impl Mesh {
         self.paths.set_unlinked(&unlinked.collect(), now);
         self.rejoin.is_unsaved = true;
         self.save_peers(now);
+    }
+
+    /// Dials a target again soon if its node is lost. A machine that replaces that node must be found before it uses a ring of
+    /// its own. In a large mesh, the dials of all nodes together are frequent enough.
+    pub(super) fn hurry_to_replacement(&mut self, endpoint: &Endpoint, now: Time) {
+        let (topology, lost) = (self.node.topology(), &self.rejoin.lost);
+        let is_missed = |peer| {
+            !topology.is_reachable(peer)
+                && lost.get(&peer).is_some_and(|(at, _)| now.since(*at) < REPLACEMENT_TIME)
+        };
+        if !self.node.is_metered(self.settings.name) && topology.nodes().len() <= FULL_MESH {
+            self.connector.hurry(endpoint, is_missed);
+        }
     }
 
     /// Continues the search for the mesh and saves the peers, if that is due.
@@ -191,12 +214,37 @@ impl Mesh {
         let linked = topology.links_of(self.settings.name).iter().map(|link| link.peer);
         let mut peers = self.neighbourhood.chosen(topology);
         peers.extend(linked);
-        let peers = peers
-            .into_iter()
-            .map(|peer| (peer, self.paths.underlay.likely_addresses_of(&self.node, peer)));
-        let peers: Addresses = peers.filter(|(_, at)| !at.is_empty()).take(MAX_SAVED).collect();
+        let addresses = |peer| {
+            // The addresses of a peer are dialled one after the other, and none is better than this one.
+            let near = self.paths.get(peer).and_then(PeerPaths::live_address);
+            if let Some(address) = near.filter(|_| self.is_lan_neighbour(peer)) {
+                return Some((peer, [address].into()));
+            }
+            let mut all = BTreeSet::from_iter(self.neighbourhood.lan.address_of(peer));
+            if self.rejoin.saved.get(&peer) != Some(&all) {
+                all.extend(self.paths.underlay.likely_addresses_of(&self.node, peer));
+            }
+            (!all.is_empty()).then_some((peer, all))
+        };
+        let mut peers: Addresses =
+            peers.into_iter().filter_map(addresses).take(MAX_SAVED - SMALL_LAN).collect();
         // Right after a restart no peers are known. The saved addresses must not be overwritten then.
-        if !peers.is_empty() && peers != self.rejoin.saved {
+        if peers.is_empty() {
+            return;
+        }
+        // The nodes in a LAN may all return while no other one can introduce them.
+        let is_near =
+            |at: &BTreeSet<SocketAddr>| at.iter().any(|it| self.network().is_in_lan(it.ip()));
+        let ipam = self.node.ipam();
+        let is_missing = |peer: PeerName| {
+            !peers.contains_key(&peer) && !ipam.is_removed(peer) && !ipam.is_gone(peer)
+        };
+        let missing =
+            self.rejoin.saved.iter().filter(|(peer, at)| is_missing(**peer) && is_near(at));
+        let missing: Addresses =
+            missing.take(SMALL_LAN).map(|(peer, at)| (*peer, at.clone())).collect();
+        peers.extend(missing);
+        if peers != self.rejoin.saved {
             self.rejoin.save_at = now + SAVE_INTERVAL;
             let named: SavedPeers =
                 peers.iter().map(|(name, at)| (name.to_string(), at.clone())).collect();

@@ -17,6 +17,8 @@ pub struct SharedSettings {
     /// Whether it does without regular probes and keep-alives of QUIC, follows [`weft_forwarding::ProbeKind::Chosen`], and passes marks of
     /// congestion on to its Pods.
     pub knows_uplinks: bool,
+    /// Whether its DNS server resolves names for the Pods whose exit it is.
+    pub resolves_for_exits: bool,
 }
 
 impl Mesh {

@@ -90,6 +90,9 @@ impl Underlay {
 impl Mesh {
     /// Handles the host's addresses and uplinks. Call [`Mesh::follow_routes`] afterwards.
     pub fn handle_network(&mut self, host: HostNetwork) {
+        if host.lans != self.network().lans {
+            self.neighbourhood.handle_reachable_changed();
+        }
         self.paths.underlay.host = host;
         self.tables_changed = true;
         self.invalidate_streams();
@@ -138,6 +141,13 @@ impl Mesh {
         let address =
             paths.and_then(|it| it.direct_address().or(it.stream().map(|(it, _)| it.remote)));
         address.is_none_or(|address| !self.network().is_on_link(address.ip()))
+    }
+
+    /// Returns whether this node or another one pays for the bytes that the two exchange.
+    pub(crate) fn is_metered_to(&self, peer: PeerName) -> bool {
+        peer != self.settings.name
+            && (self.is_metered() || self.node.is_metered(peer))
+            && !self.is_lan_neighbour(peer)
     }
 
     /// Returns whether this node's uplink is metered.

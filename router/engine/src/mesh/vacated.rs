@@ -27,11 +27,13 @@ impl Mesh {
         std::mem::replace(&mut self.vacated, vacated) != self.vacated
     }
 
-    /// Returns the attempts to connect, except those to nodes that are gone.
+    /// Returns the attempts to connect, except those to nodes that are gone, and those to nodes that only may be in a LAN.
     pub(super) fn attempts(&self) -> Vec<Attempt> {
         let mut attempts: Vec<_> =
             self.streams.attempts().chain(self.connector.attempts()).collect();
-        attempts.retain(|attempt| !self.is_vacated(attempt));
+        let trials: Vec<_> =
+            self.neighbourhood.lan.trials().map(|(peer, at)| Endpoint::Address(at, peer)).collect();
+        attempts.retain(|attempt| !self.is_vacated(attempt) && !trials.contains(&attempt.endpoint));
         attempts
     }
 
