@@ -22,6 +22,8 @@ impl Hosts {
             model.is_running(model.entry(*it))
                 && model.fate(*it) != Fate::Unspecified
                 && !is_unpublished(*it)
+                && !model.is_lost_unseen(*it)
+                && !matches!(it.to, Target::Group(_))
         });
         let stride = flows.len().div_ceil(SAMPLE).max(1);
         // The questions would open sessions, which evict others at a low limit.

@@ -1,16 +1,19 @@
 //! The sockets of the clients and servers. None of them blocks.
 
 use std::io::{ErrorKind, Write};
-use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use nix::sys::socket::{MsgFlags, recv};
-use socket2::{Domain, Socket, Type};
+use socket2::{Domain, InterfaceIndexOrAddress, Socket, Type};
 
 /// The port of all servers, and the one under which a host publishes it.
 pub(super) const PORT: u16 = 7000;
 pub(super) const PUBLISHED: u16 = 8000;
+
+/// The port of multicast groups.
+pub(super) const GROUP_PORT: u16 = 7001;
 
 const MARK: &[u8; 8] = b"READABLE";
 
@@ -78,12 +81,16 @@ fn read_whole(socket: &impl AsRawFd, buffer: &mut [u8]) -> std::io::Result<usize
 /// An echo server for UDP and TCP at one address.
 pub(super) struct Server {
     datagrams: UdpSocket,
-    listener: TcpListener,
+    /// A member of a group has none, and answers nothing.
+    listener: Option<TcpListener>,
     connections: Vec<(TcpStream, SocketAddr)>,
 }
 
 impl Server {
     pub(super) fn bind(address: IpAddr) -> Self {
+        if address.is_multicast() {
+            return Self::join(address);
+        }
         let address = SocketAddr::new(address, PORT);
         let [datagrams, listener] = [Type::DGRAM, Type::STREAM].map(|kind| socket(address, kind));
         datagrams.bind(&address.into()).expect("the port is free");
@@ -91,7 +98,28 @@ impl Server {
             .bind(&address.into())
             .and_then(|()| listener.listen(128))
             .expect("the port is free");
-        Self { datagrams: datagrams.into(), listener: listener.into(), connections: Vec::new() }
+        Self {
+            datagrams: datagrams.into(),
+            listener: Some(listener.into()),
+            connections: Vec::new(),
+        }
+    }
+
+    fn join(group: IpAddr) -> Self {
+        let interface = nix::net::if_::if_nametoindex("eth0").expect("the Pod has an interface");
+        let member = socket((group, 0).into(), Type::DGRAM);
+        let joined = match group {
+            IpAddr::V4(group) => {
+                member.bind(&SocketAddr::from((group, GROUP_PORT)).into()).and_then(|()| {
+                    member.join_multicast_v4_n(&group, &InterfaceIndexOrAddress::Index(interface))
+                })
+            }
+            IpAddr::V6(group) => member
+                .bind(&SocketAddrV6::new(group, GROUP_PORT, 0, interface).into())
+                .and_then(|()| member.join_multicast_v6(&group, interface)),
+        };
+        joined.expect("the group can be joined");
+        Self { datagrams: member.into(), listener: None, connections: Vec::new() }
     }
 
     /// Answers the waiting requests, and adds them to `arrived`.
@@ -104,11 +132,13 @@ impl Server {
         };
         while let Ok((len, client)) = self.datagrams.recv_from(&mut buffer) {
             let echo = echo(&buffer[..len], client);
-            if Message::decode(&echo).is_some_and(|it| !is_muted(it.flow)) {
+            if self.listener.is_some()
+                && Message::decode(&echo).is_some_and(|it| !is_muted(it.flow))
+            {
                 let _ = self.datagrams.send_to(&echo, client);
             }
         }
-        while let Ok((stream, client)) = self.listener.accept() {
+        while let Some(Ok((stream, client))) = self.listener.as_ref().map(TcpListener::accept) {
             stream.set_nonblocking(true).expect("a socket option");
             self.connections.push((stream, client));
         }

@@ -27,6 +27,18 @@ fn configure(namespace: &str, commands: &str) {
     ip(Some(namespace), commands).expect("the lab can be configured");
 }
 
+/// Replaces a table with one that has these rules at these hooks.
+fn set_drops(namespace: &str, table: &str, drops: &[(&str, String)]) {
+    let chains = drops.iter().map(|(hook, rules)| {
+        format!("chain at_{hook} {{ type filter hook {hook} priority 0; {rules}; }}\n")
+    });
+    let script = format!(
+        "table {table}\ndelete table {table}\ntable {table} {{\n{}}}",
+        chains.collect::<String>()
+    );
+    nft(namespace, &script).expect("the lab can be configured");
+}
+
 /// Returns the commands that give an interface both addresses of a machine in a network.
 pub(super) fn add_addresses(network: Network, machine: usize, interface: &str) -> String {
     let [four, six] = [false, true].map(|is_ipv6| network.cidr(machine, is_ipv6));
@@ -56,9 +68,11 @@ impl Hosts {
             serve(Machine::Device(lan), Network::Lan(lan), &hosts.lan(lan), "lan");
         }
         for (range, is_ipv6) in RANGES.into_iter().zip([false, true]) {
+            let (other, edge) =
+                (Network::Lan(0).cidr(0, is_ipv6), Network::Lan(1).address(EDGE, is_ipv6));
             configure(
                 &hosts.lan(1),
-                &format!("route add {range} via {}", Network::Lan(1).address(EDGE, is_ipv6)),
+                &format!("route add {range} via {edge}\nroute add {other} via {edge}"),
             );
         }
         hosts.lab.nat(EDGE, hosts.nat(EDGE)).expect("the NAT is set up");
@@ -112,6 +126,33 @@ impl Hosts {
         let lan = Network::Lan(lan_of(host).expect("the host has a LAN"));
         let up = format!("link set lan up\n{}", add_addresses(lan, host, "lan"));
         configure(&self.lab.namespace(host), if is_up { &up } else { "link set lan down" });
+    }
+
+    /// Lets the switch of a LAN pass the packets of a host, or drop them.
+    pub(super) fn set_switch(&self, host: Host, works: bool) {
+        let lan = self.lan(lan_of(host).expect("the host has a LAN"));
+        let drops = [
+            ("prerouting", format!("iifname h{host} drop")),
+            ("postrouting", format!("oifname h{host} drop")),
+        ];
+        set_drops(&lan, &format!("bridge dead_h{host}"), if works { &[] } else { &drops });
+    }
+
+    /// Lets the server on the Internet talk with a host, or not.
+    pub(super) fn set_internet(&self, host: Host, works: bool) {
+        let [four, six] = [false, true].map(|it| Network::Internet.address(MACHINE, it));
+        let own = weft_lab::address(host);
+        let rules = |own_end, far_end| {
+            format!(
+                "ip {own_end} {own} ip {far_end} {four} drop; ip6 {own_end} fd99::{host} ip6 {far_end} {six} drop"
+            )
+        };
+        let drops = [("input", rules("saddr", "daddr")), ("output", rules("daddr", "saddr"))];
+        set_drops(
+            &self.lab.switch(),
+            &format!("inet dead_h{host}"),
+            if works { &[] } else { &drops },
+        );
     }
 
     /// Replaces everything that a host had in its kernel and in `/run`.
@@ -186,7 +227,12 @@ impl Hosts {
         let (mesh, limit) = (self.mesh, LOW_LIMIT.0.to_string());
         let token =
             std::fs::read_to_string(self.lab.host_dir(host).join("token")).unwrap_or_default();
-        let options: [(bool, &[&str]); 9] = [
+        let targets = Vec::from_iter(
+            mesh.families().map(|it| Network::Internet.address(MACHINE, it).to_string()),
+        )
+        .join(",");
+        let options: [(bool, &[&str]); 10] = [
+            (mesh.targets, &["--health-targets", &targets]),
             (host == 1, &["--ipalloc-init", "founder"]),
             (host != 1, &["h1"]),
             (!token.is_empty(), &["--join", &token]),

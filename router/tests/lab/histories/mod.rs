@@ -117,7 +117,7 @@ fn search(search: Search) {
 
 #[test]
 fn fixed_histories_hold() {
-    search(Search { seeds: FIXED_SEEDS.into(), steps: FIXED_STEPS, jobs: 4, shortening: 120 });
+    search(Search { seeds: FIXED_SEEDS.into(), steps: FIXED_STEPS, jobs: 5, shortening: 120 });
 }
 
 #[test]

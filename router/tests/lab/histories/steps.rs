@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
-use weft_histories::world::{Host, MACHINE, Network, lan_of};
+use weft_histories::world::{Host, MACHINE, Network, group_of, lan_of};
 use weft_histories::{Change, End, Fault, Mode, Model, Pod, PodId, Step};
 use weft_lab::namespace::{ip, run};
 
@@ -82,6 +82,14 @@ impl Hosts {
                     ),
                 )
             }
+            Step::Switch(host, works) => {
+                self.set_switch(host, works);
+                Ok(())
+            }
+            Step::Internet(host, works) => {
+                self.set_internet(host, works);
+                Ok(())
+            }
             Step::Remove(host) => {
                 if self.mesh.bystanders == Some(host) {
                     self.uninstall(host, before)?;
@@ -154,6 +162,7 @@ impl Hosts {
             further
                 .extend(self.mesh.families().map(|it| Network::Further(id).address(MACHINE, it)));
         }
+        further.extend(self.mesh.families().map(|it| group_of(id, it)));
         self.traffic().add_machine(Machine::Pod(id), &namespace, addresses, &further);
         Ok(())
     }

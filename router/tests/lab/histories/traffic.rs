@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use nix::sys::socket::{LinkAddr, recvfrom, setsockopt, sockopt};
 use socket2::{Domain, Socket, Type};
-use weft_histories::world::{HOSTS, Host, MACHINE, Network, lan_of};
+use weft_histories::world::{HOSTS, Host, MACHINE, Network, group_of, lan_of};
 use weft_histories::{
     Change, Fate, Fault, Flow, Limits, Model, Name, PodId, Sender, Source, Target,
 };
 use weft_netio::netns::Netns;
 
-use super::flows::{Client, Message, PORT, PUBLISHED, Server};
+use super::flows::{Client, GROUP_PORT, Message, PORT, PUBLISHED, Server};
 use super::queries::Query;
 use crate::probe::open;
 
@@ -208,7 +208,8 @@ impl Traffic {
     }
 
     pub(super) fn remove_machine(&mut self, machine: Machine) {
-        let is_server = |to| matches!(to, Target::Pod(id) if machine == Machine::Pod(id));
+        let is_server =
+            |to| matches!(to, Target::Pod(id) | Target::Group(id) if machine == Machine::Pod(id));
         self.flows.retain(|_, it| machine != it.flow.from.into() && !is_server(it.flow.to));
         self.queries.retain(|(host, _), _| machine != Machine::Host(*host));
         self.machines.remove(&machine);
@@ -269,7 +270,7 @@ impl Traffic {
             let mut new = self.client(watched.flow, Type::DGRAM, watched.ends);
             // A slow line has no room for large datagrams.
             new.is_large = !after.mesh.slow_line && (number + self.tick).is_multiple_of(3);
-            watched.new = Some(new);
+            watched.new = (!matches!(watched.flow.to, Target::Group(_))).then_some(new);
             // A denied connection goes on sending, because none of that may arrive.
             watched.connection.take_if(|_| watched.kept.is_none() && watched.denied.is_empty());
             self.flows.insert(number, watched);
@@ -322,6 +323,11 @@ impl Traffic {
     fn compare_flow(&self, watched: &mut Watched, fate: &Fate) -> Result<(), String> {
         let is_silent = self.tick > watched.arrived.max(self.settled) + 2 * PERIOD;
         let sources = match fate {
+            Fate::Arrives(_) if matches!(watched.flow.to, Target::Group(_)) => {
+                return (watched.arrived > self.settled)
+                    .then_some(())
+                    .ok_or("nothing arrives".to_owned());
+            }
             Fate::Arrives(sources) => sources,
             Fate::Lost if !is_silent => return Err("it arrives".to_owned()),
             Fate::Lost | Fate::Unspecified => return Ok(()),
@@ -336,6 +342,10 @@ impl Traffic {
             let source = sources.iter().find(|it| self.source(flow, **it) == echo.seen);
             source.copied().ok_or(format!("{what} comes from {}", echo.seen))
         };
+        if flow.to == Target::Internet {
+            // A stream that has never had a reply tells an exit nothing.
+            watched.connection.get_or_insert_with(|| self.client(flow, Type::STREAM, ends));
+        }
         source_of("the old stream", &mut watched.old)?;
         if let Some(new) = &mut watched.new {
             let what =
@@ -373,6 +383,7 @@ impl Traffic {
             Target::Port(host) => {
                 return (self.source(flow, Source::Uplink(host)), PUBLISHED).into();
             }
+            Target::Group(id) => return (group_of(id, flow.is_ipv6), GROUP_PORT).into(),
             Target::Further(id) => Network::Further(id),
             Target::Device(lan) => Network::Lan(lan),
             Target::Alias => Network::Alias,

@@ -38,7 +38,8 @@ impl Change {
     /// Returns the limits that hold from the beginning of the step for a flow of [`Self::after`].
     pub fn limits(&self, flow: Flow) -> Limits {
         let Limits { mut denied_at, mut secret_at } = self.after.limits(flow);
-        let (entry, is_from_host) = (self.after.entry(flow), matches!(flow.from, Sender::Host(_)));
+        let (entry, is_from_host) =
+            (self.after.entry(flow), matches!(flow.from, Sender::Host(_) | Sender::Device));
         if self.old_flows.contains(&flow) {
             let old = self.before.limits(flow);
             let is_new_server =
@@ -73,7 +74,17 @@ impl Change {
         let hosts = [Some(entry), translator, self.after.receiver(flow).map(|(_, pod)| pod.host)];
         let has_reason = match self.step {
             // Without its translation, a packet meets a closed port.
-            Step::Damage(..) => translator.is_some_and(|host| self.lifts_rules(host)),
+            Step::Damage(..) => translator
+                .into_iter()
+                .chain(self.before.has_alias(flow).then_some(EDGE))
+                .any(|host| self.lifts_rules(host)),
+            // The other gateway then sees another source.
+            Step::Route(EDGE, _)
+                if flow.from == Sender::Device
+                    && self.before.has_alias(flow) != self.after.has_alias(flow) =>
+            {
+                true
+            }
             // A daemon saves the gateways of new flows only once a second.
             Step::Restart(host, End::Crash) => host == entry && sources.len() > 1,
             _ => hosts

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use crate::generate::PODS;
+use crate::orders::Orders;
 use crate::world::{EDGE, HOSTS, Host, lan_of};
 use crate::{Mode, Model, Namespace, Peer, Pod, PodId};
 
@@ -25,6 +26,8 @@ pub enum Sender {
 pub enum Target {
     /// That of a Pod.
     Pod(PodId),
+    /// The link-local multicast group that a Pod has joined. Its flows have no replies.
+    Group(PodId),
     /// A further address of a Pod.
     Further(PodId),
     /// The port of a host that Pods may publish.
@@ -123,8 +126,9 @@ impl Model {
             self.lingers(*id) || self.orders.pods.get(id).is_some_and(|it| it.is_router)
         };
         let outside = [Target::Device(0), Target::Device(1), Target::Alias, Target::Internet];
-        let targets =
-            pods().map(Target::Pod).chain((0..PODS).filter(is_router).map(Target::Further));
+        let targets = pods()
+            .flat_map(|id| [Target::Pod(id), Target::Group(id)])
+            .chain((0..PODS).filter(is_router).map(Target::Further));
         let targets: Vec<_> = targets.chain(outside).chain(HOSTS.map(Target::Port)).collect();
         let hosts = HOSTS.into_iter().filter(|host| self.has_address(*host)).map(Sender::Host);
         let senders =
@@ -132,12 +136,14 @@ impl Model {
         let pairs = senders.flat_map(|from| targets.iter().map(move |to| (from, *to)));
         let sampled = pairs.filter_map(|(from, to)| {
             let percent = match (from, to) {
-                (Sender::Pod(one), Target::Pod(other) | Target::Further(other)) if one == other => {
-                    0
-                }
+                (
+                    Sender::Pod(one),
+                    Target::Pod(other) | Target::Group(other) | Target::Further(other),
+                ) if one == other => 0,
                 (Sender::Internet, Target::Port(host)) if host != EDGE || !self.mesh.nat => 100,
                 (Sender::Internet, _) | (_, Target::Port(_)) => 0,
-                (Sender::Pod(_), Target::Internet) => 100,
+                (Sender::Pod(_), Target::Internet) | (Sender::Device, Target::Device(0)) => 100,
+                (Sender::Pod(_), Target::Group(_)) => 20,
                 (Sender::Pod(_), Target::Device(_)) => 70,
                 (Sender::Pod(_), _) | (Sender::Device, Target::Pod(_)) => 40,
                 (Sender::Host(host), Target::Device(lan)) if lan_of(host) != Some(lan) => 70,
@@ -164,7 +170,7 @@ impl Model {
     /// Returns the Pod at which a flow ends.
     pub fn receiver(&self, flow: Flow) -> Option<(PodId, Pod)> {
         self.pods().find(|(id, pod)| match flow.to {
-            Target::Pod(to) => to == *id,
+            Target::Pod(to) | Target::Group(to) => to == *id,
             Target::Further(to) => to == *id && pod.is_router,
             Target::Port(host) => host == pod.host && pod.publishes,
             _ => false,
@@ -240,6 +246,10 @@ impl Model {
         let is_member =
             |pod: Pod, peer| pod.networks == 0 || pod.networks & self.networks_of(peer, pod) != 0;
         let may_send = |pod: Pod| {
+            if matches!(flow.to, Target::Group(_)) {
+                // No rule names a group, and none a host other than the Pod's own.
+                return self.admits(pod, true, Sender::Host(0));
+            }
             let leaves = server == Sender::Internet && !pod.is_internal();
             (leaves || is_member(pod, server)) && self.admits(pod, true, server)
         };
@@ -263,12 +273,18 @@ impl Model {
         denied_at.retain(|host| !self.lacks_rules(*host));
         let is_secret = |uplink: &Host| match flow.to {
             _ if self.mesh.trusted && *uplink != EDGE => false,
-            Target::Pod(_) => flow.from != Sender::Device,
+            Target::Pod(_) | Target::Group(_) => flow.from != Sender::Device,
             Target::Further(id) => {
                 self.is_present(host)
                     || self.view(host).pods.get(&id).is_some_and(|it| it.is_router)
             }
             Target::Port(_) => false,
+            Target::Device(_)
+                if flow.from == Sender::Device
+                    && !(self.is_on(EDGE) && self.orders.routes.contains_key(&EDGE)) =>
+            {
+                false
+            }
             Target::Device(_) | Target::Alias => !self.gateways(host, flow.to).is_empty(),
             Target::Internet => self.exit_nodes(flow).is_some_and(|via| !via.contains(uplink)),
         };
@@ -288,13 +304,17 @@ impl Model {
             }
             _ if self.denials(flow) != [None; 2] => Fate::Lost,
             Target::Pod(_) if flow.from == Sender::Device => match self.orders.routes.get(&EDGE) {
-                _ if !is_linked || !self.is_plugged(EDGE) => Fate::Lost,
+                _ if !is_linked || !self.reaches_lan(EDGE) => Fate::Lost,
                 _ if !self.is_running(EDGE) => Fate::Unspecified,
                 None if self.mesh.trusted => Fate::Unspecified,
                 Some(Mode::Alias) => Fate::with([Source::Alias]),
                 _ => Fate::with([Source::Own]),
             },
-            Target::Pod(_) | Target::Port(_) => Fate::with(is_linked.then_some(Source::Own)),
+            Target::Device(_) if flow.from == Sender::Device => self.fate_between_lans(flow),
+            Target::Port(_) if !self.reaches_internet(host) => Fate::Lost,
+            Target::Pod(_) | Target::Group(_) | Target::Port(_) => {
+                Fate::with(is_linked.then_some(Source::Own))
+            }
             // The daemon answers for the next hop of such a Pod.
             _ if !has_gateway && !self.is_running(host) => Fate::Unspecified,
             Target::Further(_) => Fate::with(is_linked.then_some(Source::Own)),
@@ -303,12 +323,44 @@ impl Model {
                 let via = self
                     .exit_nodes(flow)
                     .unwrap_or_else(|| Vec::from_iter(has_uplink.then_some(host)));
-                let via = if via.contains(&host) { vec![host] } else { via };
-                Fate::with(
-                    via.into_iter().filter(|it| self.are_linked(host, *it)).map(Source::Uplink),
-                )
+                let via = if via.contains(&host) && !self.shaken.contains(&host) {
+                    vec![host]
+                } else {
+                    via
+                };
+                let works = |it: &Host| self.are_linked(host, *it) && self.reaches_internet(*it);
+                Fate::with(via.into_iter().filter(works).map(Source::Uplink))
             }
             Target::Device(_) | Target::Alias => self.fate_in_lan(flow, host, has_gateway),
+        }
+    }
+
+    /// Returns whether a flow is lost outside the mesh, at a host that is no gateway or exit for it. Weft does not watch that.
+    pub fn is_lost_unseen(&self, flow: Flow) -> bool {
+        let host = self.entry(flow);
+        match (flow.from, flow.to) {
+            (Sender::Device, _) => !self.reaches_lan(EDGE),
+            (Sender::Internet, _) | (_, Target::Internet) => {
+                !self.reaches_internet(host) && self.exit_nodes(flow).is_none()
+            }
+            (_, Target::Device(lan)) => {
+                lan_of(host) == Some(lan)
+                    && !self.reaches_lan(host)
+                    && self.gateways(host, flow.to).iter().all(|(it, _)| *it != host)
+            }
+            _ => false,
+        }
+    }
+
+    fn fate_between_lans(&self, flow: Flow) -> Fate {
+        let Orders { routes, exposed, .. } = &self.orders;
+        let gateways = self.gateways(EDGE, flow.to).into_iter().map(|(it, _)| it);
+        let working = gateways.filter(|it| self.are_linked(EDGE, *it) && self.reaches_lan(*it));
+        let (open, closed): (Vec<_>, Vec<_>) = working.partition(|it| exposed.contains(it));
+        match open.is_empty() || !self.reaches_lan(EDGE) {
+            true => Fate::Lost,
+            false if !closed.is_empty() || !routes.contains_key(&EDGE) => Fate::Unspecified,
+            false => Fate::with(open.into_iter().map(Source::Lan)),
         }
     }
 
@@ -319,12 +371,14 @@ impl Model {
             |it: Host| lan_of(it).map(Target::Device) == Some(flow.to) && self.is_plugged(it);
         let mut gateways = self.gateways(host, flow.to);
         let is_announced = !gateways.is_empty();
-        gateways.retain(|(it, _)| self.are_linked(host, *it) && self.is_plugged(*it));
-        if let Some(own) = gateways.iter().find(|(it, _)| *it == host) {
-            return Fate::with([source(*own)]);
+        let is_gateway = self.is_plugged(host) && gateways.iter().any(|(it, _)| *it == host);
+        gateways.retain(|(it, _)| self.are_linked(host, *it) && self.reaches_lan(*it));
+        if is_gateway {
+            gateways.retain(|(it, _)| *it == host || self.shaken.contains(&host));
+            return Fate::with(gateways.into_iter().map(source));
         }
         if is_in_lan(host) && has_gateway {
-            return Fate::with([Source::Lan(host)]);
+            return Fate::with(self.reaches_lan(host).then_some(Source::Lan(host)));
         }
         // A host forwards to a LAN to which it is exposed, or which it announces under an alias, if packets get to it.
         let is_open = |it: Host| {

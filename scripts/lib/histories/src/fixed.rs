@@ -1,7 +1,7 @@
 //! The histories that every run of the tests plays on real hosts.
 
 /// The seeds. Together they have each property of a mesh, and each kind of step.
-pub const FIXED_SEEDS: [u64; 4] = [166, 579, 615, 835];
+pub const FIXED_SEEDS: [u64; 5] = [9, 138, 615, 779, 845];
 
 /// The number of steps of each.
 pub const FIXED_STEPS: usize = 40;
@@ -11,10 +11,12 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::{Change, Damage, History, Step};
+    use crate::{Change, Damage, Fate, Flow, History, Sender, Step, Target};
 
     /// Returns the kind of a step: its name, and what sets it apart from others of that name.
-    fn kind(Change { before, step, .. }: &Change) -> String {
+    fn kind(Change { before, step, after, .. }: &Change) -> String {
+        let works = |flow: Flow| matches!(after.fate(flow), Fate::Arrives(_));
+        let has_moved = |flow: &Flow| works(*flow) && before.fate(*flow) != after.fate(*flow);
         let name = |it: &dyn std::fmt::Debug| {
             format!("{it:?}").split('(').next().unwrap_or_default().to_owned()
         };
@@ -28,6 +30,18 @@ mod tests {
             Step::Exit(_, exit) => format!("{:?}", exit.as_ref().map(|it| it.via.len())),
             Step::Attach(_, pod) if !before.is_present(pod.host) => "cut off".into(),
             Step::Move(..) if before.refuses(step) => "refused".into(),
+            Step::Switch(_, false) | Step::Internet(_, false)
+                if after.flows().iter().any(has_moved) =>
+            {
+                "with a spare".into()
+            }
+            Step::Expose(_, true)
+                if [false, true].iter().any(|&is_ipv6| {
+                    has_moved(&Flow { from: Sender::Device, to: Target::Device(0), is_ipv6 })
+                }) =>
+            {
+                "between LANs".into()
+            }
             _ => String::new(),
         };
         format!("{} {detail}", name(step))

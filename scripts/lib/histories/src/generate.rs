@@ -52,6 +52,7 @@ impl Dice {
             locked: self.percent(35),
             low_limit: self.percent(12),
             networks: false,
+            targets: false,
             bystanders: None,
             salt: self.0.next_u32(),
         }
@@ -88,6 +89,17 @@ impl Dice {
             Software::NameServer,
         ];
         self.pick(&all)
+    }
+
+    /// Returns a step that lets the ranking of gateways and exits matter, or opens a gateway for other LANs.
+    fn site_step(&mut self) -> Step {
+        let (host, works) = (self.pick(&HOSTS), self.percent(75));
+        match self.below(14) {
+            0..4 => Step::Switch(host, works),
+            4..7 => Step::Internet(host, works),
+            7..10 => Step::Route(host, Some(Mode::Masquerade)),
+            _ => Step::Expose(host, true),
+        }
     }
 
     /// Returns any step. The model rejects most of those that need a particular state, so these have more weight.
@@ -161,10 +173,18 @@ impl History {
         let host = others.pick(&HOSTS[1..]);
         let mut members = Dice::new(seed.rotate_left(32));
         let networks = members.percent(40);
-        let mut model = Model::new(Mesh { bystanders: Some(host), networks, ..dice.mesh() });
+        let mut sites = Dice::new(seed.rotate_left(16));
+        let targets = sites.percent(50);
+        let mut model =
+            Model::new(Mesh { bystanders: Some(host), networks, targets, ..dice.mesh() });
         let (mut steps, mut count) = (Vec::new(), 0);
         while count < length {
-            let mut step = dice.step(count < OPENING, &model);
+            let is_opening = count < OPENING;
+            let mut step = if !is_opening && sites.percent(16) {
+                sites.site_step()
+            } else {
+                dice.step(is_opening, &model)
+            };
             if let Step::Attach(_, pod) | Step::Join(_, pod) | Step::Move(_, pod) = &mut step
                 && networks
             {

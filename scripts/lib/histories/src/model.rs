@@ -38,6 +38,11 @@ pub struct Model {
     /// The hosts that have an address in the mesh.
     pub(crate) addressed: BTreeSet<Host>,
     unplugged: BTreeSet<Host>,
+    /// The hosts whose packets get lost on the way to their LAN, and to the Internet.
+    without_lan: BTreeSet<Host>,
+    without_internet: BTreeSet<Host>,
+    /// The hosts that have ever lost one of the two. They may prefer others to themselves for a long time.
+    pub(crate) shaken: BTreeSet<Host>,
     away: Option<Away>,
     /// The Pods that have ended, each with the number of steps since.
     ended: BTreeMap<PodId, (Pod, u8)>,
@@ -52,6 +57,9 @@ impl Model {
             members: (1..EDGE).collect(),
             addressed: BTreeSet::new(),
             unplugged: BTreeSet::new(),
+            without_lan: BTreeSet::new(),
+            without_internet: BTreeSet::new(),
+            shaken: BTreeSet::new(),
             away: None,
             ended: BTreeMap::new(),
         }
@@ -107,6 +115,16 @@ impl Model {
         !self.unplugged.contains(&host)
     }
 
+    /// Returns whether packets pass between a host and its LAN.
+    pub fn reaches_lan(&self, host: Host) -> bool {
+        self.is_plugged(host) && !self.without_lan.contains(&host)
+    }
+
+    /// Returns whether packets pass between a host and the Internet.
+    pub fn reaches_internet(&self, host: Host) -> bool {
+        !self.without_internet.contains(&host)
+    }
+
     pub(crate) fn are_linked(&self, one: Host, other: Host) -> bool {
         one == other || self.is_present(one) && self.is_present(other)
     }
@@ -145,8 +163,6 @@ impl Model {
                 && (!pod.publishes || pod.has_gateway && is_port_free)
                 && (pod.namespace == Namespace::Shop || !self.is_limited(pod.host))
         };
-        // Kernel paths do not remember the gateway of a flow, so a trusted mesh gets no second gateway or exit node.
-        let most_gateways = if self.mesh.trusted { 1 } else { 2 };
         match step {
             Step::Attach(id, pod) => self.is_running(pod.host) && may_change(pod) && fits(id, pod),
             Step::Move(id, pod) => {
@@ -164,21 +180,17 @@ impl Model {
             }
             Step::Route(host, None) => self.is_present(*host) && routes.contains_key(host),
             Step::Route(host, Some(mode)) => {
-                let others =
-                    routes.keys().filter(|it| *it != host && lan_of(**it) == lan_of(*host));
                 self.is_present(*host)
                     && lan_of(*host).is_some()
                     && self.is_plugged(*host)
                     && routes.get(host) != Some(mode)
                     && (*mode == Mode::Masquerade || *host == EDGE)
-                    && others.count() < most_gateways
             }
             Step::Exit(on, new) => {
                 let via = new.as_ref().map_or(&[][..], |exit| &exit.via);
                 may_write(on)
                     && self.is_present(*on)
                     && new != exit
-                    && via.len() <= most_gateways
                     && via.iter().all(|host| self.is_present(*host) && *host != EDGE)
             }
             Step::Expose(host, is_on) => self.is_present(*host) && exposed.contains(host) != *is_on,
@@ -186,6 +198,12 @@ impl Model {
                 self.is_present(*host)
                     && lan_of(*host).is_some()
                     && self.is_plugged(*host) != *is_up
+            }
+            Step::Switch(host, works) => {
+                lan_of(*host).is_some() && self.without_lan.contains(host) == *works
+            }
+            Step::Internet(host, works) => {
+                *host != EDGE && self.without_internet.contains(host) == *works
             }
             Step::Remove(host) => is_whole && self.is_present(*host) && !HUBS.contains(host),
             // After a crash, the disk may lack the last changes, and a node that is alone cannot learn them.
@@ -228,6 +246,9 @@ impl Model {
                 self.members.insert(pod.host);
                 self.addressed.extend(pod.has_gateway.then_some(pod.host));
                 self.ended.remove(&id);
+                // An exit follows the name of its node.
+                let via = self.orders.exit.iter().flat_map(|it| &it.via);
+                self.addressed.extend(via.filter(|it| **it == pod.host));
             }
             Step::Detach(id) | Step::Vanish(id) => {
                 self.ended.extend(self.orders.pods.get(&id).map(|pod| (id, (*pod, 0))))
@@ -238,6 +259,10 @@ impl Model {
             Step::Exit(_, Some(ref exit)) => self.addressed.extend(&exit.via),
             Step::Cable(host, true) => _ = self.unplugged.remove(&host),
             Step::Cable(host, false) => _ = self.unplugged.insert(host),
+            Step::Switch(host, true) => _ = self.without_lan.remove(&host),
+            Step::Switch(host, false) => _ = self.without_lan.insert(host),
+            Step::Internet(host, true) => _ = self.without_internet.remove(&host),
+            Step::Internet(host, false) => _ = self.without_internet.insert(host),
             Step::Remove(host) => {
                 self.members.remove(&host);
                 self.addressed.remove(&host);
@@ -248,6 +273,8 @@ impl Model {
             Step::Start(_) | Step::Heal(_) => self.away = None,
             _ => {}
         }
+        self.shaken
+            .extend(self.unplugged.iter().chain(&self.without_lan).chain(&self.without_internet));
         if let Some(away) = &mut self.away {
             let is_there = self.orders.place_of(step) == Some(away.host);
             away.lacks_rules |= is_there && away.end.is_some();

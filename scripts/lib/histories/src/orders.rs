@@ -51,7 +51,6 @@ impl Orders {
                 self.exposed.remove(&host);
                 self.routes.remove(&host);
                 self.pods.retain(|_, pod| pod.host != host);
-                self.exit.iter_mut().for_each(|exit| exit.via.retain(|it| *it != host));
             }
             _ => {}
         }

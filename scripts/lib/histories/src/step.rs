@@ -27,6 +27,8 @@ pub struct Mesh {
     pub low_limit: bool,
     /// Whether some Pods are on isolated networks.
     pub networks: bool,
+    /// Whether the hosts have the server on the Internet as their health target.
+    pub targets: bool,
     /// The host that has other software, and machines around it that have nothing to do with the mesh.
     pub bystanders: Option<Host>,
     /// The number that decides which flows are watched, and in which address family.
@@ -297,6 +299,10 @@ pub enum Step {
     Expose(Host, bool),
     /// The interface of a host in its LAN goes up or down.
     Cable(Host, bool),
+    /// The switch of a LAN passes the packets of a host again, or ceases to. The host's interface stays up.
+    Switch(Host, bool),
+    /// A host reaches the server on the Internet again, or ceases to. It still reaches the other hosts.
+    Internet(Host, bool),
     /// The host of a Pod joins the mesh, and starts the Pod at once.
     Join(PodId, Pod),
     /// A host is switched off for good, and an operator removes its node.

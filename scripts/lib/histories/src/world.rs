@@ -7,7 +7,7 @@
 //!            +- LAN 0 -+         h4 --- LAN 1
 //! ```
 //!
-//! Each LAN has one device. That of LAN 1 has a route to the mesh. Hosts do not reach each other through a LAN.
+//! Each LAN has one device. That of LAN 1 has routes to the mesh and to LAN 0. Hosts do not reach each other through a LAN.
 
 use std::net::IpAddr;
 
@@ -36,6 +36,12 @@ pub fn lan_of(host: Host) -> Option<u8> {
         EDGE => Some(1),
         _ => None,
     }
+}
+
+/// Returns the link-local multicast group that only this Pod joins.
+pub fn group_of(pod: u8, is_ipv6: bool) -> IpAddr {
+    let last = pod.saturating_add(200);
+    if is_ipv6 { [0xff02, 0, 0, 0, 0, 0, 0, last.into()].into() } else { [224, 0, 0, last].into() }
 }
 
 /// A network outside the mesh.

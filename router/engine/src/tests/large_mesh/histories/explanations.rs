@@ -13,8 +13,9 @@ impl Simulation {
         let is_whole = HOSTS.into_iter().all(|host| model.is_present(host));
         for (number, flow) in model.flows().into_iter().enumerate() {
             // The simulated hosts do not know their own addresses on the underlay.
-            let Some(query) =
-                self.question(flow, model).filter(|_| !matches!(flow.to, Target::Port(_)))
+            let Some(query) = self
+                .question(flow, model)
+                .filter(|_| !matches!(flow.to, Target::Port(_) | Target::Group(_)))
             else {
                 continue;
             };

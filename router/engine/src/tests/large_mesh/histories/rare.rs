@@ -55,7 +55,10 @@ fn gateway_without_its_cable_keeps_its_lan_away_from_exits() {
     ];
     let simulation = holds(Mesh::default(), &steps);
     let exit_bypass = &simulation.shell(EDGE).published.kernel.routes.exit_bypass;
-    assert!(exit_bypass.contains(&prefix(Network::Lan(1), false)), "{exit_bypass:?}");
+    assert!(
+        exit_bypass.iter().any(|it| it.contains(&prefix(Network::Lan(1), false))),
+        "{exit_bypass:?}"
+    );
 }
 
 /// The edge has waited longer and longer for the first listener, which returns just before the second one is lost.

@@ -6,7 +6,7 @@ use weft_api::policy::ObjectName;
 use weft_crypto::Rights;
 use weft_desired::network::HostNetwork;
 use weft_gossip::{DiskWrite, ObjectKey};
-use weft_histories::world::{HUBS, Network, RANGES, lan_of};
+use weft_histories::world::{HUBS, MACHINE, Network, RANGES, group_of, lan_of};
 use weft_histories::{End, Mode, Pod, Step};
 
 use super::super::underlay::{IPV6_UPLINK, Line, address_on};
@@ -102,6 +102,7 @@ impl Simulation {
                     network: prefix(Network::Lan(lan_of(host).unwrap()), is_ipv6),
                     alias: (mode == Some(Mode::Alias)).then(|| prefix(Network::Alias, is_ipv6)),
                     keep_addresses: mode == Some(Mode::Keep),
+                    priority: None,
                 });
                 let request = match mode {
                     Some(_) => RoutesRequest { add: routes.collect(), remove: Vec::new() },
@@ -119,6 +120,7 @@ impl Simulation {
                     via: exit.via.iter().map(|host| format!("h{host}")).collect(),
                     labels: [("app".to_owned(), exit.app.to_string())].into(),
                     namespace: exit.namespace.map(|it| it.as_str().to_owned()),
+                    ..Exit::default()
                 });
                 let request = ExitRequest { name: "out".into(), exit, can_sign: false };
                 self.call(on, |engine, caller, now| engine.change_exit(caller, &request, now))?;
@@ -129,7 +131,9 @@ impl Simulation {
             Step::Expose(host, false) => {
                 drop(self.call(host, |engine, caller, _| engine.pods.unexpose(caller))?)
             }
-            Step::Cable(host, _) => self.report_network(host, after),
+            Step::Cable(host, _) | Step::Switch(host, _) | Step::Internet(host, _) => {
+                self.report_network(host, after)
+            }
             Step::Remove(host) => {
                 self.stop(host, End::PowerCut);
                 self.node(host).disk.clear();
@@ -222,6 +226,10 @@ impl Simulation {
         };
         let reply =
             self.call(pod.host, |engine, caller, now| engine.attach(caller, request, now))?;
+        let now = self.mesh.command(pod.host - 1, |_, now| now);
+        let SimulatedNode { engine, outside, .. } = self.node(pod.host);
+        outside.groups.extend([false, true].map(|is_ipv6| group_of(id, is_ipv6)));
+        outside.report_groups(engine, now);
         self.addresses.insert(id, reply.attachment.ips.iter().map(IpNet::addr).collect());
         Ok(())
     }
@@ -289,6 +297,10 @@ impl Simulation {
                     (host != 1).then(|| hub.to_string()).into_iter().chain(url).collect();
                 settings.listening =
                     (mesh.tcp_only && HUBS.contains(&host)).then_some(Listening::Port(443));
+                let targets = mesh.families().filter(|_| mesh.targets);
+                settings.health_targets = targets
+                    .map(|it| Network::Internet.address(MACHINE, it).to_string().parse().unwrap())
+                    .collect();
                 if is_edge && mesh.metered {
                     settings.metered = weft_forwarding::Metered::Always;
                 }
@@ -306,6 +318,9 @@ impl Simulation {
         }
         let mut node = self.mesh.node(engine, disk);
         node.shell = Some(Shell::on(kernel));
+        let pods = model.pods().filter(|(_, pod)| pod.host == host);
+        node.outside.groups =
+            pods.flat_map(|(id, _)| [false, true].map(|it| group_of(id, it))).collect();
         let nat = (is_edge && mesh.nat).then_some(Nat::Restricted);
         let place = Place {
             nat,
@@ -332,5 +347,11 @@ impl Simulation {
             ..HostNetwork::default()
         };
         self.mesh.command(host - 1, |engine, _| engine.mesh.handle_network(network));
+        let lans = lan_of(host)
+            .filter(|_| !model.reaches_lan(host))
+            .into_iter()
+            .flat_map(|lan| [false, true].map(|it| prefix(Network::Lan(lan), it)));
+        let far = ["0.0.0.0/0", "::/0"].into_iter().filter(|_| !model.reaches_internet(host));
+        self.node(host).outside.dead = lans.chain(far.map(|it| it.parse().unwrap())).collect();
     }
 }

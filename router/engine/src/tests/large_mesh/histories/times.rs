@@ -64,7 +64,7 @@ fn status_names_an_ended_pod_that_hides_a_network_until_its_route_is_removed() {
         host.networks.insert(network);
         engine.mesh.handle_network(host);
     });
-    let add = vec![LanRoute { network, alias: None, keep_addresses: false }];
+    let add = vec![LanRoute::to(network)];
     simulation.change_routes(2, &RoutesRequest { add, remove: Vec::new() });
     let found = warnings(&simulation);
     assert!(found.concat().contains("run `weft route remove 172.20.100.0/24` on"), "{found:?}");

@@ -1,10 +1,13 @@
 //! Reads from the published state of the hosts what flows and queries would meet, and compares that with the model.
 
+use weft_desired::evidence::internet;
 use weft_desired::policy::PolicyState;
-use weft_histories::world::{MACHINE, Network, lan_of};
+use weft_forwarding::PeerGroups;
+use weft_histories::world::{MACHINE, Network, group_of, lan_of};
 use weft_histories::{Fate, Flow, Name, Sender, Source, Target};
 use weft_policy::{Connection, Endpoint, Family, FlowState, Protocol, Traffic};
 
+use super::steps::prefix;
 use super::*;
 
 /// Returns whether a host's rules let a connection pass, as far as an end is a Pod there.
@@ -29,7 +32,9 @@ fn admits(rules: &PolicyState, flow: Flow, [source, destination]: [IpAddr; 2]) -
         })
     };
     let is_local = |address| rules.ports.values().any(|port| port.addresses.contains(address));
-    let egress = is_local(&source).then(|| verdict(destination).egress.allowed);
+    let named =
+        if let Target::Group(id) = flow.to { group_of(id, flow.is_ipv6) } else { destination };
+    let egress = is_local(&source).then(|| verdict(named).egress.allowed);
     let ingress = is_local(receiver)
         .then(|| rules.gateway.addresses.contains(&source) || verdict(*receiver).ingress.allowed);
     egress.into_iter().chain(ingress).reduce(|one, other| one && other)
@@ -41,7 +46,11 @@ fn gateways(published: &Published, [source, destination]: [IpAddr; 2]) -> Option
         &published.tables.forwarding;
     let mut prefixes = routed.iter().chain(adjacent.iter().map(|(prefix, place)| (prefix, place)));
     let place = prefixes.find(|(prefix, _)| prefix.contains(&destination)).map(|(_, place)| place);
-    place.or(exit_elsewhere.get(&source)).map(|place| &gateways[*place])
+    place
+        .or(exit_elsewhere.get(&source).filter(|_| {
+            !published.kernel.routes.exit_bypass.iter().any(|it| it.contains(&destination))
+        }))
+        .map(|place| &gateways[*place])
 }
 
 /// Returns whether routes or rules keep a packet from the default route.
@@ -84,7 +93,9 @@ impl Simulation {
             Sender::Internet => outside(Network::Internet),
         };
         let destination = match flow.to {
-            Target::Pod(_) | Target::Port(_) => self.addresses[&model.receiver(flow)?.0][family],
+            Target::Pod(_) | Target::Group(_) | Target::Port(_) => {
+                self.addresses[&model.receiver(flow)?.0][family]
+            }
             Target::Further(id) => outside(Network::Further(id)),
             Target::Device(lan) => outside(Network::Lan(lan)),
             Target::Alias => outside(Network::Alias),
@@ -93,8 +104,22 @@ impl Simulation {
         Some([source, destination])
     }
 
-    /// Follows a packet. Returns the source with which it arrives.
+    /// Follows a packet and its reply outside the mesh. Returns the source with which it arrives.
     fn send(&mut self, flow: Flow, model: &Model) -> Option<Source> {
+        let (source, last) = self.send_inside(flow, model)?;
+        let network = match flow.to {
+            Target::Device(lan) => prefix(Network::Lan(lan), flow.is_ipv6),
+            Target::Alias => prefix(Network::Lan(1), flow.is_ipv6),
+            Target::Internet => internet(Network::Internet.address(MACHINE, flow.is_ipv6)),
+            Target::Port(host) => return model.reaches_internet(host).then_some(source),
+            Target::Pod(_) | Target::Group(_) | Target::Further(_) => return Some(source),
+        };
+        let now = self.mesh.now;
+        self.node(last).outside.forward(network, now).then_some(source)
+    }
+
+    /// Follows a packet. Returns the source with which it leaves the mesh or arrives, and the host at which it does.
+    fn send_inside(&mut self, flow: Flow, model: &Model) -> Option<(Source, Host)> {
         let (entry, ends @ [source, destination]) = (model.entry(flow), self.ends(flow, model)?);
         let here = &self.shell(entry).published;
         let (rules, networks) = here.kernel.rules.as_ref().map(|it| (it, &it.networks))?;
@@ -102,7 +127,7 @@ impl Simulation {
         let bypasses_exit =
             lan_of(entry).map(Target::Device) == Some(flow.to) && model.is_plugged(entry);
         let is_shut_out = match flow.from {
-            Sender::Device => rules.gateway.exposed_to.is_empty() || !model.is_plugged(entry),
+            Sender::Device => rules.gateway.exposed_to.is_empty() || !model.reaches_lan(entry),
             Sender::Internet => {
                 !here.kernel.host.published.iter().flatten().any(|(_, pod)| *pod == destination)
             }
@@ -114,8 +139,19 @@ impl Simulation {
         let is_aliased =
             flow.from == Sender::Device && networks.gateway_to.iter().any(|it| it.alias.is_some());
         let owner = here.tables.routes.iter().find(|it| (it.start..=it.end).contains(&destination));
+        let is_detour =
+            networks.detours.as_ref().filter(|_| matches!(flow.from, Sender::Pod(_))).is_some_and(
+                |it| {
+                    it.prefixes.iter().any(|it| it.contains(&destination))
+                        || flow.to == Target::Internet && it.exit_users.contains(&source)
+                },
+            );
         let next = match (owner, gateways(here, ends)) {
             (Some(route), _) => route.owner,
+            (_, Some(group)) if is_detour => *group.chosen.first()?,
+            _ if flow.to == Target::Internet && networks.local_exit_users.contains(&source) => {
+                self.mesh.name(entry - 1)
+            }
             _ if bypasses_exit && has_gateway
                 || networks.served.iter().any(|(it, _)| it.contains(&destination)) =>
             {
@@ -125,6 +161,18 @@ impl Simulation {
             _ => self.mesh.name(entry - 1),
         };
         let last = self.mesh.names[&next] + 1;
+        if let Target::Group(id) = flow.to
+            && last != entry
+        {
+            let groups = here
+                .tables
+                .links
+                .get(&next)
+                .map(|it| &it.groups)
+                .or(here.tables.awaited.get(&next))?;
+            let is_member = matches!(groups, PeerGroups::Joined(all) if all.contains(&group_of(id, flow.is_ipv6)));
+            (is_member || *groups == PeerGroups::All).then_some(())?;
+        }
         if last != entry {
             for (from, to) in [(entry, last), (last, entry)] {
                 let name = self.mesh.name(to - 1);
@@ -137,8 +185,13 @@ impl Simulation {
         let (rules, forwarding) = (there.kernel.rules.as_ref()?, &there.tables.forwarding);
         let is_served =
             last == entry || forwarding.served.iter().any(|(it, _)| it.contains(&destination));
-        match flow.to {
-            Target::Pod(_) | Target::Port(_) => admits(rules, flow, ends)?
+        let seen = if is_aliased { Network::Alias.address(MACHINE, flow.is_ipv6) } else { source };
+        let is_open = rules.networks.sites.as_ref().is_some_and(|it| {
+            [&it.admitted, &it.others].iter().all(|all| all.iter().any(|it| it.contains(&seen)))
+        });
+        let source = match flow.to {
+            Target::Device(_) if flow.from == Sender::Device && !is_open => None,
+            Target::Pod(_) | Target::Group(_) | Target::Port(_) => admits(rules, flow, ends)?
                 .then_some(if is_aliased { Source::Alias } else { Source::Own }),
             Target::Further(_) => {
                 (is_served && model.receiver(flow)?.1.host == last && admits(rules, flow, ends)?)
@@ -164,7 +217,8 @@ impl Simulation {
                 (is_exit || has_uplink && there.kernel.host.masquerade)
                     .then_some(Source::Uplink(last))
             }
-        }
+        };
+        Some((source?, last))
     }
 
     /// Returns a difference between the settled model and what flows and names do.
@@ -272,7 +326,9 @@ impl Simulation {
                     && host == entry
                     && rules.gateway.exposed_to.is_empty();
                 let verdict = admits(rules, flow, ends).filter(|_| has_ports);
-                let is_outside = host == entry && has_ports && !matches!(flow.to, Target::Pod(_));
+                let is_outside = host == entry
+                    && has_ports
+                    && !matches!(flow.to, Target::Pod(_) | Target::Group(_));
                 let is_moved = |gateway: Host| {
                     let name = self.mesh.name(gateway - 1);
                     let lacks_it = |it: &Gateways| {
