@@ -107,6 +107,9 @@ fn engine_of(
         expose_to: Vec::new(),
         metered: weft_forwarding::Metered::Never,
         copy_dscp: false,
+        health_targets: Vec::new(),
+        ephemeral: None,
+        callers_time: None,
         isolate_networks: false,
         trusted_subnets: Vec::new(),
         plain_routes: true,
@@ -129,7 +132,7 @@ fn engine_of(
         port: 6783,
         ranges: settings.ranges.clone(),
         init,
-        targets: 1,
+        targets: usize::from(!settings.launch_peers.is_empty()),
         cool_down: Duration::from_secs(30),
         trust: Trust::from_secrets(&MeshSecret::from_entropy([0; 32]).into(), identity.name()),
     };

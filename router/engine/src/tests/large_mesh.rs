@@ -4,9 +4,14 @@
 //! `WEFT_MESH_NODES` changes the number of nodes, and `WEFT_MESH_SEED` the history.
 
 mod agreement;
+mod ephemeral;
 mod failover;
 mod figures;
+mod health;
 mod histories;
+mod lans;
+mod loss;
+mod outside;
 mod scenarios;
 mod shell;
 mod simulator;

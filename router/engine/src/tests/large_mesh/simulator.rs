@@ -6,6 +6,7 @@ use std::collections::{BinaryHeap, HashMap};
 use weft_forwarding::{Arrival, Path, StreamId};
 use weft_gossip::{Credentials, RecordPool};
 
+use super::outside::Outside;
 use super::shell::Shell;
 use super::streams::OpenStream;
 use super::transport::{Connection, Dial, Frame, Probe};
@@ -46,6 +47,7 @@ pub(super) struct SimulatedNode {
     pub(super) disk: BTreeMap<Kind, Saved>,
     /// The published state, if the test looks at it. Otherwise the kernel follows at once.
     pub(super) shell: Option<Shell>,
+    pub(super) outside: Outside,
     pub(super) is_alive: bool,
     /// The longest time for which an overloaded host does nothing.
     pub(super) stall: Duration,
@@ -87,8 +89,9 @@ pub(super) struct LargeMesh {
     /// The dials that need no further attempt.
     pub(super) answered: BTreeSet<LinkId>,
     pub(super) streams: BTreeMap<StreamId, OpenStream>,
-    /// The setting of the nodes that start from now on.
+    /// The settings of the nodes that start from now on.
     pub(super) metered: weft_forwarding::Metered,
+    pub(super) configure: fn(&mut Settings),
     conn_limit: usize,
     seed: u16,
     pool: RecordPool,
@@ -119,6 +122,7 @@ impl LargeMesh {
             streams: BTreeMap::new(),
             answered: BTreeSet::new(),
             metered: weft_forwarding::Metered::Never,
+            configure: |_| {},
             conn_limit,
             seed,
             pool: RecordPool::default(),
@@ -178,6 +182,7 @@ impl LargeMesh {
             settings.conn_limit = self.conn_limit;
             settings.launch_peers = targets;
             settings.metered = self.metered.clone();
+            (self.configure)(settings);
         });
         self.node(engine, disk)
     }
@@ -191,6 +196,7 @@ impl LargeMesh {
         SimulatedNode {
             credentials: Credentials::check(engine.name(), &engine.mesh.node.trust().certificates),
             shell: None,
+            outside: Outside::default(),
             engine,
             boot_id: boot_id(self.now),
             disk,
@@ -392,6 +398,7 @@ impl LargeMesh {
     fn check_traffic(&mut self, at: usize) {
         let (now, host) = (self.now, &mut self.hosts[at]);
         host.check_at = now + TRAFFIC_INTERVAL;
+        host.outside.report(&mut host.engine, now);
         let packets = |peer| u64::from(host.talks_to.contains(&peer)) * now.since_start().as_secs();
         let traffic: Vec<_> =
             host.engine.mesh.links().map(|(peer, _)| (peer, packets(peer))).collect();

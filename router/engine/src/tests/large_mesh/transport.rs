@@ -5,7 +5,7 @@ use weft_forwarding::{Arrival, Local, Path, Stream, StreamId};
 use weft_gossip::{DialError, Retry};
 
 use super::simulator::{Arriving, Report};
-use super::underlay::host_at;
+use super::underlay::{LAN, address_on, host_at, is_in_lan};
 use super::*;
 use crate::link::{is_virtual, virtual_address};
 
@@ -109,7 +109,12 @@ impl LargeMesh {
 
     /// Returns the hosts on a path, in order.
     fn way(&self, from: usize, to: usize, path: &Path) -> Vec<usize> {
-        let Path::Relay(route) = path else { return vec![from, to] };
+        let route = match path {
+            Path::Relay(route) => route,
+            // Nothing is counted there.
+            Path::Direct(pair) if is_in_lan(pair.remote.ip()) => return vec![from],
+            _ => return vec![from, to],
+        };
         let relays = [&route.first].into_iter().chain(&route.then).map(|it| self.names[it]);
         [from].into_iter().chain(relays).chain([to]).collect()
     }
@@ -162,6 +167,13 @@ impl LargeMesh {
             }
             Output::Dial(endpoint) | Output::DialFromFreshPort(endpoint) => self.dial(at, endpoint),
             Output::DialStream { url, .. } => self.dial_stream(at, url),
+            Output::CheckNetworks(checks) => {
+                checks.into_iter().for_each(|it| self.hosts[at].outside.check(it, self.now))
+            }
+            Output::QueryGroups => {
+                let SimulatedNode { engine, outside, .. } = &mut self.hosts[at];
+                outside.report_groups(engine, self.now);
+            }
             Output::Probe { peer, path, token, kind } => {
                 let to = self.names[&peer];
                 self.hosts[at].probes += 1;
@@ -170,6 +182,9 @@ impl LargeMesh {
                 let long = if let ProbeKind::Mtu(long) = kind { long } else { len };
                 let Some(waited) = self.underlay.carry(&way, long, self.now) else { return };
                 let Some(hops) = hops.filter(|hops| !self.underlay.loses(*hops)) else { return };
+                if self.underlay.loses_on(&way) {
+                    return;
+                }
                 way.reverse();
                 let via = match path {
                     Path::Direct(pair) => Arrival::Direct(self.underlay.reversed(at, pair)),
@@ -200,6 +215,7 @@ impl LargeMesh {
         if let Some(waited) = self.underlay.carry(way, len, self.now)
             && passes
             && !self.underlay.loses(hops)
+            && !self.underlay.loses_on(way)
         {
             let reply = Arriving::Report(Report::Reply(self.name(at), token));
             self.push(from, delay + waited + self.underlay.latency * hops, reply);
@@ -344,14 +360,15 @@ impl LargeMesh {
         }
         let waited = self.now.since(dial.since);
         if to == from || waited >= TIMEOUT {
-            let retry = if to == from { Retry::Never } else { Retry::Backoff };
+            let retry = if to == from { Retry::Never } else { Retry::Silence };
             return self.handle(
                 from,
                 Arriving::Frame(link, Frame::DialFailed(dial.endpoint.into(), retry)),
             );
         }
         let hops = self.travel_control(from, to, remote, None);
-        if let Some(queued) = self.underlay.carry(&[from, to], HELLO, self.now)
+        let way = if is_in_lan(remote.ip()) { &[from][..] } else { &[from, to] };
+        if let Some(queued) = self.underlay.carry(way, HELLO, self.now)
             && let Some(hops) = hops.filter(|hops| !self.underlay.loses(*hops))
         {
             self.push(to, queued + self.underlay.latency * hops, Arriving::Call(dial.clone()));
@@ -370,6 +387,9 @@ impl LargeMesh {
             return;
         }
         let mut source = self.underlay.seen(from, at, Local::Routed);
+        if is_in_lan(dial.remote.ip()) {
+            source = address_on(from, LAN);
+        }
         if is_virtual(&dial.remote) {
             source = virtual_address(&caller);
             self.command(at, |engine, now| engine.mesh.handle_caller(caller, now));
@@ -420,7 +440,11 @@ impl LargeMesh {
                 dial_number: link,
                 suite: weft_crypto::Suite::ChaCha20Poly1305,
                 levels: self.hosts[far].engine.mesh.node.levels(),
-                settings: SharedSettings { knows_uplinks: true, ..SharedSettings::default() },
+                settings: SharedSettings {
+                    knows_uplinks: true,
+                    resolves_for_exits: true,
+                    ..SharedSettings::default()
+                },
                 credentials: self.hosts[far].credentials.clone(),
                 carries_packets: true,
             };

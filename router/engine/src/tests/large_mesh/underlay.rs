@@ -13,6 +13,9 @@ const MAPPING_TIME: Duration = Duration::from_secs(30);
 /// The number of the uplink with IPv6 addresses.
 pub(super) const IPV6_UPLINK: u8 = 6;
 
+/// The number that takes the place of an uplink's in the addresses of LANs. All LANs have the same prefix.
+pub(super) const LAN: u8 = 7;
+
 /// A kind of NAT. Both let packets in only from addresses to which the host has sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Nat {
@@ -29,6 +32,8 @@ pub(super) struct Place {
     pub(super) site: usize,
     pub(super) is_gateway: bool,
     pub(super) nat: Option<Nat>,
+    /// The number of its LAN.
+    pub(super) lan: Option<usize>,
     /// Whether a firewall lets only TCP out.
     pub(super) lacks_udp: bool,
     /// The numbers of the uplinks that work, the preferred one first. If there are none, the host has only uplink 0.
@@ -83,6 +88,8 @@ pub(super) struct Underlay {
     pub(super) latency: Duration,
     /// The probability that a packet is lost.
     pub(super) loss: f64,
+    /// The additional probability for probes from one host to another.
+    pub(super) losses: BTreeMap<[usize; 2], f64>,
     pub(super) places: Vec<Place>,
     pub(super) lines: BTreeMap<usize, Line>,
     /// The bytes that each host has sent and received, with the headers from IP on.
@@ -114,6 +121,10 @@ fn uplink_of(ip: IpAddr) -> u8 {
     ip.octets()[1]
 }
 
+pub(super) fn is_in_lan(ip: IpAddr) -> bool {
+    uplink_of(ip) == LAN && ip.is_ipv4()
+}
+
 /// Returns the host with an address.
 pub(super) fn host_at(address: SocketAddr) -> usize {
     match address.ip() {
@@ -129,6 +140,7 @@ impl Underlay {
         Self {
             latency,
             loss: 0.01,
+            losses: BTreeMap::new(),
             places: Vec::new(),
             lines: BTreeMap::new(),
             bytes: Vec::new(),
@@ -148,6 +160,13 @@ impl Underlay {
     /// Returns whether a packet is lost on one of its hops.
     pub(super) fn loses(&mut self, hops: u32) -> bool {
         (0..hops).any(|_| self.chance() < self.loss)
+    }
+
+    /// Returns whether a probe falls victim to [`Self::losses`] on its way along these hosts.
+    pub(super) fn loses_on(&mut self, hosts: &[usize]) -> bool {
+        hosts
+            .windows(2)
+            .any(|hop| self.losses.get(hop).copied().is_some_and(|loss| self.chance() < loss))
     }
 
     /// Sets the bytes per second that the Pods of a host send into its line. They begin with a burst that fills half of the queue.
@@ -195,6 +214,9 @@ impl Underlay {
     /// Returns a pair as the host at its remote end sees it.
     pub(super) fn reversed(&self, from: usize, pair: Pair) -> Pair {
         let (to, address) = (host_at(pair.remote), pair.remote.ip());
+        if is_in_lan(address) {
+            return address_on(from, LAN).into();
+        }
         let is_routed = uplink_of(address) == self.places[to].routed_to(&self.places[from]);
         let local = if is_routed {
             Local::Routed
@@ -208,6 +230,9 @@ impl Underlay {
     pub(super) fn passes(&mut self, from: usize, pair: Pair, now: Time) -> bool {
         let (to, back) = (host_at(pair.remote), self.reversed(from, pair));
         let (here, there) = (self.places[from], self.places[to]);
+        if is_in_lan(pair.remote.ip()) {
+            return pair.local == Local::Routed && here.lan.is_some() && here.lan == there.lan;
+        }
         if here.lacks_udp
             || there.lacks_udp
             || pair.local == Local::FreshPort

@@ -20,7 +20,7 @@ impl LargeMesh {
     }
 
     /// Runs for a time, and returns the bytes that a host has sent and received in it, in MB a day.
-    fn daily(&mut self, host: usize, seconds: u32) -> f64 {
+    pub(super) fn daily(&mut self, host: usize, seconds: u32) -> f64 {
         let before = self.underlay.bytes[host];
         self.run(seconds.into());
         let rate =

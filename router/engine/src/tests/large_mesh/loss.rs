@@ -1,0 +1,52 @@
+//! The promised time in which traffic leaves a direct path that loses packets.
+
+use weft_forwarding::Path;
+
+use super::*;
+
+/// The promise, in seconds.
+const LEAVE_TIME: u64 = 30;
+
+fn is_relayed(mesh: &LargeMesh) -> bool {
+    matches!(mesh.selected(1, 2), Some(Path::Relay(_)))
+}
+
+/// Runs for a time, and returns the number of seconds in which packets took a relay.
+fn relayed_seconds(mesh: &mut LargeMesh, seconds: usize) -> usize {
+    let second = |_: &usize| {
+        mesh.run(1);
+        assert!(mesh.passes(1, 2));
+        is_relayed(mesh)
+    };
+    (0..seconds).filter(second).count()
+}
+
+#[test]
+fn traffic_leaves_a_lossy_path_within_thirty_seconds_and_returns_when_it_is_sound() {
+    let mut mesh = LargeMesh::calm(3, Place::default());
+    mesh.start_talking(1, 2);
+    for hop in [[1, 2], [2, 1]].repeat(5) {
+        mesh.underlay.losses.insert(hop, 0.3);
+        println!("{:?}", mesh.await_that(LEAVE_TIME, is_relayed));
+        assert_eq!(relayed_seconds(&mut mesh, 120), 120);
+        let rows = mesh.hosts[1].engine.mesh.connections(&|_| None, mesh.now);
+        assert!(
+            rows.iter().flat_map(|it| &it.detail).any(|it| it.ends_with("using a relay")),
+            "{rows:?}"
+        );
+        mesh.underlay.losses.clear();
+        mesh.await_that(60, |mesh| !is_relayed(mesh));
+        assert_eq!(relayed_seconds(&mut mesh, 700), 0);
+    }
+}
+
+#[test]
+fn relay_that_is_no_better_is_not_used() {
+    for (hops, loss) in [(&[[1, 2], [1, 0]][..], 0.3), (&[[1, 2]], 0.02)] {
+        let mut mesh = LargeMesh::calm(3, Place::default());
+        mesh.start_talking(1, 2);
+        mesh.underlay.losses.extend(hops.iter().map(|hop| (*hop, loss)));
+        let seconds = relayed_seconds(&mut mesh, 1800);
+        assert!(seconds <= 60, "{seconds} s with {loss} on {hops:?}");
+    }
+}
