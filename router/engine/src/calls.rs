@@ -65,7 +65,12 @@ impl Engine {
             Some(failure) if is_new => {
                 self.outputs.push_back(call.refuse(not_ready(failure.to_string())))
             }
-            _ if is_new && self.catch_up.why_waiting().is_some() => self.catch_up.hold(call),
+            _ if is_new
+                && (self.catch_up.why_waiting().is_some()
+                    || self.mesh.node.ipam().awaits_callers(call.deadline)) =>
+            {
+                self.catch_up.hold(call)
+            }
             _ => {
                 let siblings = self.pods.of_container(&call.request.container);
                 match self.policy.check_networks(&call.request, siblings, &self.mesh.node) {

@@ -3,6 +3,7 @@
 //! | the node | new Pods | the rules in the kernel |
 //! |---|---|---|
 //! | is joining | wait | follow the records |
+//! | has just founded a tentative ring, and may be dialled by a mesh | wait | follow the records |
 //! | has restarted, and expects or reads a neighbour | wait | stay as they are |
 //! | has restarted, and is alone | start | follow its disk |
 
@@ -147,7 +148,12 @@ impl CatchUp {
 
     /// Returns the requests that may go on, and refuses those that have waited for too long.
     pub(super) fn release_attaches(&mut self, node: &Node, now: Time) -> Vec<AttachCall> {
-        let Some(why) = self.why_waiting() else { return std::mem::take(&mut self.waiting) };
+        let Some(why) = self.why_waiting() else {
+            return self
+                .waiting
+                .extract_if(.., |call| !node.ipam().awaits_callers(call.deadline))
+                .collect();
+        };
         for call in self.waiting.extract_if(.., |call| call.deadline <= now) {
             let why = if node.knows_ring() {
                 why.to_owned()

@@ -88,13 +88,14 @@ pub use mesh::{
 };
 pub use names::{Directory, distant_names, pod_names};
 pub use naming::resolve;
-pub use networks::{Forwarding, Gateways, Networks, SavedNetworks};
+pub use networks::{ExitQueries, Forwarding, Gateways, Networks, SavedNetworks};
 pub use output::{Caller, Output, Reset, ResetCause};
 pub use pods::{HostAtStart, Pods, list_connected_pods, read_attachments, released_reason};
 pub use policy::Policy;
 use policy::{local_pod, with_siblings};
 pub use saved::{Kind, Machine, Place, SavedPeers, SavedStart, SavedTargets};
 use saving::Saving;
+pub use settings::CALLERS_TIME;
 pub use settings::{KubernetesSettings, NodeTraffic, Settings};
 pub use tables::{PlannedLink, TablePlan};
 use traffic::Traffic;
@@ -181,6 +182,10 @@ impl Engine {
         if settings.kubernetes.is_some() {
             // The node must not vote on a new ring before the first list of Nodes shows how many nodes there are.
             node.set_targets(None, now);
+        }
+        node.set_ephemeral(settings.ephemeral, now);
+        if let Some(time) = settings.callers_time.filter(|_| settings.kubernetes.is_none()) {
+            node.expect_callers(now + time);
         }
         let is_new =
             restored.gossip.is_none() || restored.targets.as_ref().is_some_and(|it| it.is_new);
@@ -305,6 +310,11 @@ impl Engine {
             }
             again |= self.mesh.settle_members(now);
             self.membership.drive_reset(&self.mesh, &self.pods, now);
+            again |= self.membership.remove_absent(
+                &mut self.mesh.node,
+                self.settings.ephemeral.is_some(),
+                now,
+            );
             self.mesh.dial(now);
             let has_rules = self.inherits_policies || self.policy.has_result();
             self.outputs.extend(self.held_host_state.take_if(|_| has_rules));
@@ -367,7 +377,7 @@ impl Engine {
         let (mut any, mut nodes_changed) = (false, false);
         while let Some(event) = self.mesh.node.poll_event() {
             any = true;
-            if !matches!(event, Event::GroupsChanged | Event::UplinksChanged | Event::Warning(_)) {
+            if !matches!(event, Event::GroupsChanged | Event::Warning(_)) {
                 self.networks.invalidate();
             }
             nodes_changed |= matches!(event, Event::LinksChanged | Event::RoutesChanged);
@@ -381,6 +391,7 @@ impl Engine {
                 }
                 Event::MemberChanged(member) => {
                     self.mesh.handle_member_changed(member, now);
+                    self.membership.handle_members_changed(&self.mesh.node, now);
                     self.copies.handle_member_changed(member, &mut self.pods, &self.mesh.node, now);
                 }
                 Event::LinksChanged => self.mesh.handle_links_changed(),
@@ -576,6 +587,8 @@ impl Engine {
                 self.pods.handle_disconnected(token, result)
             }
             HostEvent::Ports(news) => self.tables_changed |= self.pods.handle_ports(news, now),
+            HostEvent::Flows(flows) => self.networks.handle_flows(flows, now),
+            HostEvent::Checked(results) => self.networks.handle_checked(results, now),
             HostEvent::Problems(problems) => {
                 if let Some(why) = &problems.failure
                     && problems.failure != self.host_problems.failure

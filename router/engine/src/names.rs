@@ -19,6 +19,8 @@ pub struct Directory {
     pub nodes: BTreeMap<PeerName, Named>,
     /// The ranges whose owners are not alive: the last address and the owner's state, by the first address.
     absent: BTreeMap<IpAddr, (IpAddr, Presence)>,
+    /// The queries that take an exit.
+    pub exits: crate::ExitQueries,
 }
 
 impl Directory {
@@ -91,6 +93,7 @@ impl Engine {
         let range = |RingRoute { start, end, owner }| (start, (end, mesh.presence(owner)));
         let ranges = self.routes().into_iter().map(range);
         Directory {
+            exits: self.networks.forwarding().queries.clone(),
             nodes: nodes.map(|(node, addresses)| (node, host(self, node, addresses))).collect(),
             absent: ranges.filter(|(_, (_, presence))| *presence != Presence::Alive).collect(),
         }

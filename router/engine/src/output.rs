@@ -106,6 +106,8 @@ pub enum Output {
     Probe { peer: PeerName, path: Path, token: u32, kind: ProbeKind },
     /// Ask the kernel to which peers it has sent packets, then call [`crate::Engine::handle_host`].
     CheckKernelUse,
+    /// Find out whether these networks answer, then call [`crate::Engine::handle_host`].
+    CheckNetworks(Vec<weft_desired::evidence::Check>),
     /// Ask the Pods for their multicast groups, then call [`crate::Pods::handle_groups`] with the reports.
     QueryGroups,
     /// Configure the host, then call [`crate::Engine::handle_host`] with the token. A newer state replaces an older

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use ipnet::IpNet;
 use weft_crypto::PeerName;
@@ -10,6 +11,9 @@ use weft_api::nodes::NamedNode;
 use weft_api::problem::Problem;
 use weft_forwarding::{Metered, Transport};
 use weft_layout::Mac;
+
+/// The daemon's [`Settings::callers_time`]. A node that misses its target sends to it at least every 4.3 s.
+pub const CALLERS_TIME: Duration = Duration::from_secs(5);
 
 /// The settings of an [`super::Engine`]. They do not change while it runs.
 #[derive(Debug, Clone)]
@@ -36,6 +40,12 @@ pub struct Settings {
     pub expose_to: Vec<IpNet>,
     /// The networks that all Pods reach through this node, besides those of `weft route add`.
     pub gateway_to: Vec<weft_api::networks::LanRoute>,
+    /// The machines whose answers show that this node reaches a network or the Internet.
+    pub health_targets: Vec<weft_api::networks::HealthTarget>,
+    /// The absence after which other nodes remove this one.
+    pub ephemeral: Option<Duration>,
+    /// The time after the start for which a node without targets waits to be dialled, before it uses a ring of its own.
+    pub callers_time: Option<Duration>,
     /// The networks from which Pods of Kubernetes may take further addresses.
     pub annotated_addresses: Vec<IpNet>,
     /// The networks on which packets need no encryption.

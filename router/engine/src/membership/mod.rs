@@ -4,8 +4,10 @@
 //! |---|---|
 //! | `statements`, `plans` | the statements of the mesh's authority: those that it has signed, and those that it should |
 //! | `removal`, `merge` | `weft rmpeer` and `weft merge` |
+//! | `ephemeral` | removes nodes after the absence that they have stated |
 //! | `reset` | `weft reset`: this node leaves |
 
+mod ephemeral;
 mod merge;
 mod plans;
 mod removal;
@@ -30,6 +32,7 @@ pub(super) use statements::{describe_membership, publish_statements};
 #[derive(Default)]
 pub(super) struct Membership {
     resetting: Option<PendingReset>,
+    absent: ephemeral::Absent,
     /// Whether a reset has created this node, and nothing depends on its identity yet.
     pub(super) is_provisional: bool,
     /// The time of day in seconds since the Unix epoch; 0 until it is first set.
@@ -45,9 +48,14 @@ impl Membership {
         self.outputs.pop_front()
     }
 
-    /// Returns the time at which [`Membership::drive_reset`] is due.
+    /// Returns the time at which [`Membership::drive_reset`] or [`Membership::remove_absent`] is due.
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.resetting.as_ref().map(PendingReset::poll_timeout)
+        self.resetting
+            .as_ref()
+            .map(PendingReset::poll_timeout)
+            .into_iter()
+            .chain(self.absent.due)
+            .min()
     }
 
     /// Sets the time of day, in seconds since the Unix epoch.
@@ -73,6 +81,7 @@ impl Membership {
         let mut all: Vec<_> = Code::TwoSecrets.each(secrets_warning(node)).collect();
         all.extend(Code::NodeRemoved.each(own));
         all.extend(Code::RemovalPending.each(removal::removal_warnings(node)));
+        all.extend(Code::RemovalPending.each(self.absent.warnings(node)));
         all
     }
 }

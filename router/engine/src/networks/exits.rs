@@ -3,53 +3,29 @@
 //! An exit is a shared object, like a policy. So it stays in force when its nodes are gone, and its Pods never fall back to
 //! the uplink of their own node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use weft_api::error::ErrorBody;
-use weft_api::networks::{Exit, ExitRequest};
-use weft_api::policy::ChangeReply;
+use weft_api::networks::{Exit, check_prefix};
 use weft_crypto::PeerName;
+use weft_desired::evidence::internet;
 use weft_desired::network::is_public;
 use weft_desired::networks::NetworkState;
-use weft_gossip::{Node, ObjectKey, Time};
-use weft_input::{LabelKey, LabelValue, NamespaceName, Subdomain};
 use weft_policy::Pod;
 
-use super::view::{Forwarding, Gateways, expected, peer_addresses};
-use super::{Networks, prefixes, require_level};
-use crate::errors::{conflict, invalid, not_found};
-use crate::output::{Caller, Output};
-use crate::{Engine, Mesh, Policy, resolve};
-
-/// The kind of the shared objects.
-pub(crate) const EXIT_KIND: &str = "Exit";
-
-/// The maximum number of exits, and of the nodes of one. Each Pod is compared with all exits.
-const MAX_EXITS: usize = 64;
-const MAX_NODES: usize = 8;
+use super::exit_objects::MAX_EXTRAS;
+use super::ranking::{Candidate, Rank, group_of_others};
+use super::view::{Forwarding, peer_addresses};
+use super::{Networks, prefixes};
+use crate::{Mesh, Policy};
 
 /// The destinations that never leave a link: link-local, multicast and broadcast addresses.
 const ON_LINK: [&str; 4] = ["169.254.0.0/16", "224.0.0.0/3", "fe80::/10", "ff00::/8"];
 
-/// Returns the exits among the shared objects. One that cannot be read takes no Pod.
-pub(super) fn read(node: &Node, now: Time) -> BTreeMap<String, Exit> {
-    let objects = node.objects(now).filter(|it| it.key.kind == EXIT_KIND);
-    objects.filter_map(|it| Some((it.key.name, serde_json::from_slice(&it.body).ok()?))).collect()
-}
-
-/// Returns the nodes of an exit, the preferred one first.
-pub(super) fn nodes(exit: &Exit) -> impl Iterator<Item = PeerName> {
-    exit.via.iter().take(MAX_NODES).filter_map(|name| name.parse().ok())
-}
-
-/// Returns the nodes to which packets go from here: this one if it is among them, or else all that can be reached.
-pub(super) fn chosen(exit: &Exit, mesh: &Mesh) -> Vec<PeerName> {
-    let us = mesh.node.name();
-    let is_own = nodes(exit).any(|node| node == us);
-    nodes(exit).filter(|node| if is_own { *node == us } else { mesh.is_alive(*node) }).collect()
-}
+/// The other destinations that are not public (RFC 1918, RFC 6598, RFC 4193).
+const PRIVATE: [&str; 5] =
+    ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"];
 
 impl Networks {
     /// Returns the name of the exit that a Pod takes: the first one that selects it.
@@ -58,6 +34,40 @@ impl Networks {
             exit.namespace.as_ref().is_none_or(|it| *it == pod.namespace)
                 && exit.labels.iter().all(|(key, value)| pod.labels.get(key) == Some(value))
         })
+    }
+
+    /// Returns the nodes of an exit, in the operator's order.
+    pub(super) fn nodes_of(&self, exit: &str) -> &[PeerName] {
+        self.exit_nodes.get(exit).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns whether this node is one of any exit.
+    pub(super) fn is_exit(&self) -> bool {
+        self.exit_nodes.values().flatten().any(|node| *node == self.settings.name)
+    }
+
+    /// Returns the nodes of an exit for the family of an address, the best one first.
+    pub(super) fn ranked_nodes(&self, exit: &str, family: IpAddr, mesh: &Mesh) -> Vec<Candidate> {
+        let candidate = |(priority, &node)| {
+            let evidence = self.reach(mesh, node, internet(family)).evidence;
+            Candidate {
+                node,
+                rank: Rank::new(mesh, node, evidence, priority, 0).through_uplink(),
+                translates: true,
+            }
+        };
+        let mut all: Vec<_> = (0..).zip(self.nodes_of(exit)).map(candidate).collect();
+        all.sort_by_key(|it| it.rank);
+        all
+    }
+
+    /// Returns the Pods of each exit that has any among these.
+    fn users<'a>(&self, pods: impl Iterator<Item = &'a Pod>) -> BTreeMap<&str, BTreeSet<IpAddr>> {
+        let mut users = BTreeMap::<_, BTreeSet<_>>::new();
+        for (name, pod) in pods.filter_map(|pod| Some((self.exit_of(pod)?.0, pod))) {
+            users.entry(name.as_str()).or_default().extend(&pod.addresses);
+        }
+        users
     }
 
     /// Adds the next hops of the Pods that take an exit.
@@ -69,49 +79,124 @@ impl Networks {
         state: &mut NetworkState,
     ) {
         state.has_exits = !self.exits.is_empty();
-        if !state.has_exits {
+        let local = self.users(policy.own_pods().filter(|_| state.has_exits));
+        if local.is_empty() && !self.is_exit() {
             return;
         }
-        let is_here = |exit: &Exit| nodes(exit).any(|node| node == self.settings.name);
-        let mut places = BTreeMap::new();
-        for (name, exit) in self.exits.iter().filter(|(_, exit)| !is_here(exit)) {
-            let group = Gateways {
-                chosen: chosen(exit, mesh),
-                all: nodes(exit).collect(),
-                expected: expected(mesh, nodes(exit)),
-            };
-            places.insert(name, forwarding.place_of(group));
-        }
-        for pod in policy.own_pods() {
-            match self.exit_of(pod).map(|(name, _)| places.get(name)) {
-                Some(Some(place)) => {
-                    forwarding.exit_elsewhere.extend(pod.addresses.iter().map(|it| (*it, *place)))
-                }
-                Some(None) => state.local_exit_users.extend(&pod.addresses),
-                None => {}
+        let direct = self.direct_destinations(mesh, state);
+        let private = PRIVATE.iter().filter_map(|it| it.parse().ok());
+        state.exit_bypass = prefixes::merged(direct.iter().copied().chain(private));
+        let mut common: Option<BTreeSet<IpNet>> = None;
+        for (name, pods) in local {
+            self.add_users(name, &pods, mesh, forwarding, state);
+            let extras = prefixes::without(&self.extras(name).collect::<Vec<_>>(), &direct);
+            if !self.nodes_of(name).contains(&self.settings.name) {
+                let own = extras.iter().copied().collect();
+                common = Some(common.map_or_else(|| BTreeSet::clone(&own), |it| &it & &own));
             }
+            state.exit_extras.extend((!extras.is_empty()).then_some((pods, extras)));
         }
-        state.exit_elsewhere = forwarding.exit_elsewhere.keys().copied().collect();
-        if places.len() < self.exits.len() {
-            let exits_here = |pod: &&Pod| self.exit_of(pod).is_some_and(|(_, exit)| is_here(exit));
-            state.remote_exit_users.extend(addresses(policy.remote_pods().filter(exits_here)));
+        state.exit_unguarded = prefixes::without(&state.exit_bypass, &common.unwrap_or_default());
+        if self.is_exit() {
+            self.add_remote_users(mesh, policy, forwarding, state);
+        }
+    }
+
+    /// Returns the private networks to which an exit leads.
+    fn extras(&self, exit: &str) -> impl Iterator<Item = IpNet> {
+        let all = self.exits.get(exit).into_iter().flat_map(|it| &it.also_to).take(MAX_EXTRAS);
+        all.copied().filter(|it| check_prefix(*it, &self.settings.ranges).is_ok())
+    }
+
+    /// Adds the ways of this node's Pods that take one exit.
+    fn add_users(
+        &self,
+        name: &str,
+        pods: &BTreeSet<IpAddr>,
+        mesh: &Mesh,
+        forwarding: &mut Forwarding,
+        state: &mut NetworkState,
+    ) {
+        let (us, nodes) = (self.settings.name, self.nodes_of(name));
+        let mut everywhere = Vec::new();
+        for range in &self.settings.ranges {
+            let addresses =
+                || pods.iter().copied().filter(|it| it.is_ipv4() == range.addr().is_ipv4());
+            let ranked = self.ranked_nodes(name, range.addr(), mesh);
+            if nodes != [us] {
+                let place = forwarding.place_of(group_of_others(mesh, &ranked, nodes.to_vec()));
+                forwarding.exit_elsewhere.extend(addresses().map(|it| (it, place)));
+            }
+            if !nodes.contains(&us) {
+                state.exit_elsewhere.extend(addresses());
+            } else if nodes != [us] {
+                let is_replaced = ranked.first().is_some_and(|it| it.node != us);
+                state
+                    .detours
+                    .get_or_insert_default()
+                    .exit_users
+                    .extend(addresses().filter(|_| is_replaced));
+            }
+            state.local_exit_users.extend(addresses().filter(|_| nodes.contains(&us)));
+            everywhere.extend(ranked);
+        }
+        everywhere.sort_by_key(|it| it.rank);
+        let is_wanted = self.exits.get(name).is_some_and(|it| !it.local_dns);
+        if let Some(servers) = self.name_servers(&everywhere, mesh).filter(|_| is_wanted) {
+            forwarding.queries.servers.extend(pods.iter().map(|pod| (*pod, servers.clone())));
+        }
+    }
+
+    /// Returns the DNS servers of these nodes, or `None` if this host must resolve names itself: it is the best of the nodes, or
+    /// those that it reaches have no server for that.
+    pub(super) fn name_servers(&self, ranked: &[Candidate], mesh: &Mesh) -> Option<Vec<IpAddr>> {
+        let alive = || ranked.iter().map(|it| it.node).filter(|node| mesh.is_alive(*node));
+        let resolves =
+            |node: &PeerName| mesh.link_to(*node).is_none_or(|it| it.settings.resolves_for_exits);
+        let is_own =
+            alive().find(resolves).map_or(alive().next().is_some(), |it| it == self.settings.name);
+        let mut servers = Vec::new();
+        for node in alive().filter(resolves).filter(|node| *node != self.settings.name) {
+            servers
+                .extend(mesh.node.host_addresses(node).first().filter(|it| !servers.contains(*it)));
+        }
+        (!is_own).then_some(servers)
+    }
+
+    /// Adds the Pods of other nodes for which this node is an exit.
+    fn add_remote_users(
+        &self,
+        mesh: &Mesh,
+        policy: &Policy,
+        forwarding: &mut Forwarding,
+        state: &mut NetworkState,
+    ) {
+        let us = self.settings.name;
+        for (name, pods) in self.users(policy.remote_pods()) {
+            if !self.nodes_of(name).contains(&us) {
+                continue;
+            }
+            state.remote_exit_users.extend(&pods);
+            let owners: BTreeSet<_> =
+                pods.iter().filter_map(|it| mesh.node.owner_of(*it)).collect();
+            forwarding
+                .queries
+                .clients
+                .extend(owners.into_iter().flat_map(|it| mesh.node.host_addresses(it)));
+            let extras =
+                prefixes::merged(self.extras(name).filter(|it| mesh.node.may_announce(us, *it)));
+            state.exit_extras.extend((!extras.is_empty()).then_some((pods, extras)));
         }
         forwarding.remote_exit_users = match &self.in_force {
             Some(in_force) => &state.remote_exit_users & &in_force.remote_exit_users,
             None if self.inherits_translations => state.remote_exit_users.clone(),
             None => Default::default(),
         };
-        if [&state.exit_elsewhere, &state.local_exit_users, &state.remote_exit_users]
-            .iter()
-            .any(|pods| !pods.is_empty())
-        {
-            state.exit_bypass = self.exit_bypass(mesh, state);
-        }
     }
 
-    /// Returns the destinations that are not the Internet.
-    fn exit_bypass(&self, mesh: &Mesh, state: &NetworkState) -> Vec<IpNet> {
-        let mut all: Vec<IpNet> = ON_LINK.iter().filter_map(|it| it.parse().ok()).collect();
+    /// Returns the destinations that the Pods of this node reach without an exit, even if that names them.
+    fn direct_destinations(&self, mesh: &Mesh, state: &NetworkState) -> BTreeSet<IpNet> {
+        let mut all: BTreeSet<IpNet> = ON_LINK.iter().filter_map(|it| it.parse().ok()).collect();
         all.extend(self.settings.ranges.iter().chain(state.routes.keys()).chain(&state.lans));
         all.extend(state.gateway_to.iter().flat_map(|it| [it.network, it.prefix()]));
         let host = mesh.network();
@@ -119,83 +204,6 @@ impl Networks {
         // Pods reach the API server and the kubelets at the addresses of their nodes.
         all.extend(peer_addresses(mesh).filter(|_| self.settings.kubernetes.is_some()));
         all.extend(state.nodes.iter().flat_map(|it| &it.others).copied().map(IpNet::from));
-        prefixes::merged(all)
+        all
     }
-
-    /// Returns the object for a request, with the full names of its nodes.
-    fn exit_object(&self, request: &ExitRequest, node: &Node) -> Result<Option<Exit>, ErrorBody> {
-        let ExitRequest { name, exit, .. } = request;
-        let check = |what: &str, text: &str, outcome: Result<(), String>| {
-            outcome.map_err(|why| {
-                invalid(format!("{what} \"{:.300}\" {why}", text.escape_debug().to_string()))
-            })
-        };
-        check("the name", name, name.parse::<Subdomain>().map(drop))?;
-        if self.cluster.exits.contains_key(name) {
-            return Err(conflict(format!(
-                "the exit {name} comes from the key `exits` of the ConfigMap: change it there"
-            )));
-        }
-        let Some(exit) = exit else {
-            let message = format!("there is no exit {name}: see `weft exit list`");
-            let is_known = self.exits.contains_key(name);
-            return is_known.then_some(None).ok_or(not_found(message));
-        };
-        for namespace in exit.namespace.iter() {
-            check("the namespace", namespace, namespace.parse::<NamespaceName>().map(drop))?;
-        }
-        for (key, value) in &exit.labels {
-            check("the key", key, key.parse::<LabelKey>().map(drop))?;
-            check("the value", value, value.parse::<LabelValue>().map(drop))?;
-        }
-        if exit.namespace.is_none() && exit.labels.is_empty() {
-            return Err(invalid("an exit needs a namespace or a label, which selects its Pods"));
-        }
-        if !(1..=MAX_NODES).contains(&exit.via.len()) {
-            return Err(invalid(format!("an exit has 1 to {MAX_NODES} nodes")));
-        }
-        if self.exits.len() >= MAX_EXITS && !self.exits.contains_key(name) {
-            return Err(invalid(format!("a mesh can have {MAX_EXITS} exits: remove one first")));
-        }
-        let mut via = Vec::new();
-        for text in &exit.via {
-            let peer = resolve(node, text)?;
-            if !node.is_member(peer) || node.ipam().is_gone(peer) {
-                return Err(invalid(format!(
-                    "{} has left the mesh: see `weft status nodes`",
-                    node.label(peer)
-                )));
-            }
-            via.extend(Some(peer.to_string()).filter(|it| !via.contains(it)));
-        }
-        Ok(Some(Exit { via, ..exit.clone() }))
-    }
-}
-
-impl Engine {
-    /// Adds, replaces or removes an exit. The reply follows when the change is on disk.
-    pub fn change_exit(&mut self, caller: Caller<ChangeReply>, request: &ExitRequest, now: Time) {
-        let node = &mut self.mesh.node;
-        match self
-            .networks
-            .exit_object(request, node)
-            .and_then(|exit| require_level(node, now).map(|()| exit))
-        {
-            Ok(exit) => {
-                let key = ObjectKey {
-                    kind: EXIT_KIND.to_owned(),
-                    namespace: String::new(),
-                    name: request.name.clone(),
-                };
-                let body = exit.and_then(|exit| serde_json::to_vec(&exit).ok());
-                self.policy.write_other(caller, key, body, request.can_sign, node, now);
-            }
-            Err(body) => self.outputs.push_back(Output::reply(caller, Err(body))),
-        }
-    }
-}
-
-/// Returns the addresses of Pods.
-pub(super) fn addresses<'a>(pods: impl Iterator<Item = &'a Pod>) -> Vec<IpAddr> {
-    pods.flat_map(|pod| &pod.addresses).copied().collect()
 }

@@ -14,7 +14,7 @@ use super::{Networks, Offer};
 const LINGERING_TIME: Duration = Duration::from_secs(600);
 
 impl Networks {
-    pub(crate) fn poll_timeout(&self) -> Option<Time> {
+    pub(super) fn lingering_end(&self) -> Option<Time> {
         self.lingering.values().min().copied()
     }
 

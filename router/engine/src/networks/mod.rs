@@ -5,22 +5,29 @@
 //! | `own` | the announcements of this node, and `weft route add` |
 //! | `lingering` | the further addresses of Pods that have ended |
 //! | `view` | the next hop for each announced prefix |
-//! | `exits` | the Pods that take an exit, and `weft exit add` |
+//! | `health`, `ranking` | whether this node reaches its networks; the order of gateways and of the nodes of an exit |
+//! | `sites` | the traffic between the networks of two gateways |
+//! | `exits`, `exit_objects` | the Pods that take an exit; `weft exit add` |
 //! | `nodes` | the addresses of the Nodes of Kubernetes |
 //! | `cluster` | its Services, and the Pods of the network from which it moves |
-//! | `describe` | what operators see of all this |
+//! | `describe`, `warnings` | what operators see of all this |
 //! | `prefixes` | subtracts prefixes |
 //!
 //! Everything is computed again from the records, the shared objects and the paths, whenever one of them may have changed.
 
 mod cluster;
 mod describe;
+mod exit_objects;
 mod exits;
+mod health;
 mod lingering;
 mod nodes;
 mod own;
 mod prefixes;
+mod ranking;
+mod sites;
 mod view;
+mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -32,17 +39,17 @@ use weft_api::error::ErrorBody;
 use weft_api::networks::Exit;
 use weft_crypto::PeerName;
 use weft_desired::networks::NetworkState;
-use weft_gossip::{Feature, Node, Time};
+use weft_gossip::{Feature, Node, Reach, Time};
 
 use crate::errors::not_ready;
 use crate::orders::Orders;
 use crate::output::{HeldReply, Output};
 use crate::{HostAtStart, Mesh, Pods, Policy, Settings};
-pub(crate) use exits::EXIT_KIND;
+pub(crate) use exit_objects::EXIT_KIND;
 pub(crate) use nodes::ClusterView;
 pub use own::SavedNetworks;
 use view::Offer;
-pub use view::{Forwarding, Gateways};
+pub use view::{ExitQueries, Forwarding, Gateways};
 
 /// The state machine of the networks outside the mesh.
 pub struct Networks {
@@ -58,6 +65,14 @@ pub struct Networks {
     offers: BTreeMap<IpNet, Vec<Offer>>,
     /// The exits by their names.
     exits: BTreeMap<String, Exit>,
+    /// The present nodes of each exit, the preferred one first.
+    exit_nodes: BTreeMap<String, Vec<PeerName>>,
+    watches: health::Watches,
+    /// Whether the watches have got news since they were last judged.
+    has_evidence: bool,
+    /// This node's reports about its networks, and whether the record may still be that of an earlier daemon.
+    reports: BTreeMap<IpNet, Reach>,
+    must_report: bool,
     cluster: ClusterView,
     /// The peers that the host reaches at the addresses of their Nodes.
     reached: BTreeSet<PeerName>,
@@ -92,7 +107,12 @@ impl Networks {
             reachable: BTreeSet::new(),
             own: weft_gossip::Networks::default(),
             offers: BTreeMap::new(),
-            exits: exits::read(node, now),
+            exits: exit_objects::read(node, now),
+            exit_nodes: BTreeMap::new(),
+            watches: health::Watches::default(),
+            has_evidence: false,
+            reports: BTreeMap::new(),
+            must_report: true,
             cluster: ClusterView::default(),
             reached: BTreeSet::new(),
             forwarding: Forwarding::default(),
@@ -118,15 +138,26 @@ impl Networks {
 
     /// Returns whether [`Self::update`] has work to do, which may also give the gossip node some.
     pub(crate) fn is_due(&self, policy: &Policy, now: Time) -> bool {
+        self.is_stale(policy, now)
+            || self.has_evidence
+            || self.poll_timeout().is_some_and(|at| at <= now)
+    }
+
+    /// Returns the time at which [`Self::update`] is due.
+    pub(crate) fn poll_timeout(&self) -> Option<Time> {
+        self.lingering_end().into_iter().chain(self.watches.poll_timeout()).min()
+    }
+
+    fn is_stale(&self, policy: &Policy, now: Time) -> bool {
         self.is_due
             || self.in_force.as_ref().map(Arc::as_ptr)
                 != policy.networks_in_force().map(Arc::as_ptr)
-            || self.poll_timeout().is_some_and(|end| end <= now)
+            || self.lingering_end().is_some_and(|end| end <= now)
     }
 
     /// Handles a change of the shared objects.
     pub(crate) fn handle_objects_changed(&mut self, node: &Node, now: Time) {
-        self.exits = exits::read(node, now);
+        self.exits = exit_objects::read(node, now);
         self.exits.extend(self.cluster.exits.clone());
         self.invalidate();
     }
@@ -142,14 +173,21 @@ impl Networks {
         if !self.is_due(policy, now) {
             return false;
         }
+        let is_stale = self.is_stale(policy, now);
+        if is_stale {
+            self.exit_nodes = self.find_exit_nodes(&mesh.node);
+        }
+        self.has_evidence = false;
+        if !self.judge_health(mesh, now) && !is_stale {
+            return false;
+        }
         (self.is_due, self.in_force) = (false, policy.networks_in_force().cloned());
         self.announce(mesh, pods, policy, now);
         let isolates = policy.own_pods().any(|pod| pod.isolated_networks().next().is_some());
         if std::mem::replace(&mut self.saved.isolates, isolates) != isolates {
             self.save();
         }
-        let is_exit = self.exits.values().flat_map(exits::nodes).any(|it| it == self.settings.name);
-        pods.set_forwarding(is_exit || self.routes().next().is_some(), &mut mesh.node, now);
+        pods.set_forwarding(self.is_exit() || self.routes().next().is_some(), &mut mesh.node, now);
         self.offers = self.collect_offers(mesh);
         let host = pods.host_attachment().map(|_| self.settings.bridge_mac);
         let (mut forwarding, mut state) =
@@ -159,6 +197,8 @@ impl Networks {
         self.add_services(policy, &mut state);
         self.add_old_pods(&mut forwarding, &mut state);
         self.add_exits(mesh, policy, &mut forwarding, &mut state);
+        self.add_sites(pods, policy, &mut state);
+        state.watched = self.watched(mesh);
         if !state.lans.is_empty() {
             let bridged = pods.connected().filter(|it| it.gateways.is_empty());
             state.without_gateway.extend(bridged.flat_map(|it| &it.ips).map(IpNet::addr));

@@ -329,12 +329,22 @@ impl Networks {
 
 /// Returns whether the host reaches a network, or its own part of it.
 fn reaches(network: IpNet, host: &HostNetwork, has_route: &mut impl FnMut(IpAddr) -> bool) -> bool {
-    let parts = host.networks.iter().copied().filter(|own| network.contains(own));
+    samples(network, host).any(has_route)
+}
+
+/// Returns an address of another machine in each part of a network in which the host is, and then one in the whole network.
+fn samples(network: IpNet, host: &HostNetwork) -> impl Iterator<Item = IpAddr> {
+    let parts = host.networks.iter().copied().filter(move |own| network.contains(own));
     // The routes to the host's own address, and to the anycast address of IPv6 routers, work without a cable.
     let neighbour = |part: IpNet| {
         part.hosts().find(|it| *it != part.addr() && !host.has_address(*it)).unwrap_or(part.addr())
     };
-    parts.chain([network]).map(neighbour).any(has_route)
+    parts.chain([network]).map(neighbour)
+}
+
+/// Returns an address whose route stands for that to a network.
+pub(super) fn sample_address(network: IpNet, host: &HostNetwork) -> IpAddr {
+    samples(network, host).next().unwrap_or(network.addr())
 }
 
 /// Returns a network of the host that is a part of this one, if the host lacks a route to some of the rest. The kernel is

@@ -27,6 +27,12 @@ pub(super) fn without_longer(prefix: IpNet, holes: &BTreeSet<IpNet>) -> Vec<IpNe
         .collect()
 }
 
+/// Returns the fewest prefixes with the addresses of `prefixes` that are in none of the `holes`.
+pub(super) fn without(prefixes: &[IpNet], holes: &BTreeSet<IpNet>) -> Vec<IpNet> {
+    let left = prefixes.iter().filter(|it| !covers(holes, **it));
+    merged(left.flat_map(|prefix| without_longer(*prefix, holes)))
+}
+
 /// Returns the fewest prefixes with the same addresses.
 pub(super) fn merged(prefixes: impl IntoIterator<Item = IpNet>) -> Vec<IpNet> {
     IpNet::aggregate(&prefixes.into_iter().collect())

@@ -1,18 +1,18 @@
 //! Decides for each announced prefix where this node sends its packets, and from whom it accepts them.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use weft_api::networks::check_prefix;
+use weft_api::networks::{DEFAULT_PRIORITY, check_prefix};
 use weft_crypto::PeerName;
 use weft_desired::networks::NetworkState;
-use weft_gossip::{Announcement, Behind, Feature};
+use weft_gossip::{Announcement, Behind, Feature, Reach};
 use weft_layout::Mac;
 
 use super::Networks;
 use super::prefixes::{covers, merged, without_longer};
+use super::ranking::{self, Candidate, Rank};
 use crate::{Mesh, Policy, Presence};
 
 /// The maximum number of prefixes in a mesh. Each is a route on every host.
@@ -27,12 +27,23 @@ pub struct Forwarding {
     pub routed: BTreeMap<IpNet, usize>,
     /// The announced prefixes in which this host is itself. Pods without a gateway use them, and replies to other gateways.
     pub adjacent: Vec<(IpNet, usize)>,
-    /// The addresses of local Pods whose other packets go to an exit.
+    /// The addresses of local Pods whose other packets go to an exit on another node, or may.
     pub exit_elsewhere: BTreeMap<IpAddr, usize>,
     /// The prefixes to which this node leads, with the MAC address of the host or of a Pod.
     pub served: Vec<(IpNet, Mac)>,
     /// The addresses of other nodes' Pods that this host masquerades as their exit.
     pub remote_exit_users: BTreeSet<IpAddr>,
+    /// The DNS queries that take an exit. The data plane does not need them.
+    pub queries: ExitQueries,
+}
+
+/// The DNS queries of Pods that take an exit. Their host passes them to the DNS server of the exit's node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ExitQueries {
+    /// The servers for each address of such a Pod on this node, the best one first. Without any, queries fail.
+    pub servers: BTreeMap<IpAddr, Vec<IpAddr>>,
+    /// The addresses of the hosts that may pass queries to this one.
+    pub clients: BTreeSet<IpAddr>,
 }
 
 /// The nodes that lead to some addresses.
@@ -42,7 +53,7 @@ pub struct Gateways {
     pub chosen: Vec<PeerName>,
     /// The nodes that may send packets from these addresses.
     pub all: Vec<PeerName>,
-    /// The nodes without a working path that keep their TCP connections, each with whether it keeps its UDP streams too.
+    /// The nodes that get no new flows but keep their TCP connections, each with whether it keeps its UDP streams too.
     pub expected: Vec<(PeerName, bool)>,
 }
 
@@ -78,6 +89,8 @@ pub(super) struct Offer {
     /// Whether packets can get to the node.
     pub(super) is_alive: bool,
     pub(super) refusal: Option<Refusal>,
+    pub(super) reach: Reach,
+    pub(super) rank: Rank,
 }
 
 /// The reason why an announcement is ignored.
@@ -105,15 +118,18 @@ impl Offer {
         self.announcement.is_down && matches!(self.announcement.behind, Behind::Pod(_))
     }
 
-    /// Returns the node if it masquerades flows.
-    fn translator(&self) -> Option<PeerName> {
-        let masquerades =
-            matches!(self.announcement.behind, Behind::Host { masquerades: true, .. });
-        (masquerades && !self.announcement.is_down).then_some(self.node)
+    /// Returns whether the node may announce the prefix, even if this host does not follow it.
+    pub(super) fn is_allowed(&self) -> bool {
+        matches!(self.refusal, None | Some(Refusal::OwnNetwork))
     }
 
-    fn rank(&self) -> (bool, bool, Reverse<u32>) {
-        (!self.is_usable(), !self.is_alive, Reverse(self.announcement.claim))
+    pub(super) fn candidate(&self) -> Option<Candidate> {
+        let translates = matches!(self.announcement.behind, Behind::Host { masquerades: true, .. });
+        (!self.announcement.is_down).then_some(Candidate {
+            node: self.node,
+            rank: self.rank,
+            translates,
+        })
     }
 }
 
@@ -127,6 +143,14 @@ impl Networks {
     /// Returns the announcements of a prefix, the best one first.
     pub(super) fn offers_for(&self, prefix: IpNet) -> impl Iterator<Item = &Offer> {
         self.offers.get(&prefix).into_iter().flatten()
+    }
+
+    /// Returns a node's report about a prefix.
+    pub(super) fn reach(&self, mesh: &Mesh, node: PeerName, prefix: IpNet) -> Reach {
+        match node == self.settings.name {
+            true => self.reports.get(&prefix).copied().unwrap_or_default(),
+            false => mesh.node.reach(node, prefix),
+        }
     }
 
     /// Returns the networks that this host reaches without the mesh, whoever announces them.
@@ -161,7 +185,11 @@ impl Networks {
                     Ok(()) => (count >= MAX_ROUTED).then_some(Refusal::TooMany),
                 };
                 count += usize::from(refusal.is_none());
+                let reach = self.reach(mesh, node, prefix);
+                let priority = reach.priority.unwrap_or(DEFAULT_PRIORITY);
                 offers.entry(prefix).or_default().push(Offer {
+                    reach,
+                    rank: Rank::new(mesh, node, reach.evidence, priority, announcement.claim),
                     node,
                     announcement,
                     is_alive,
@@ -170,9 +198,12 @@ impl Networks {
             }
         }
         for offers in offers.values_mut() {
-            let is_own_route =
-                |it: &Offer| it.node == us && matches!(it.announcement.behind, Behind::Host { .. });
-            offers.sort_by_key(|it| (it.rank(), !is_own_route(it), it.node));
+            // All nodes must agree on the holder of an address that Pods share.
+            let rank = |it: &Offer| match it.announcement.behind {
+                Behind::Host { .. } => it.rank,
+                Behind::Pod(_) => it.rank.everywhere(),
+            };
+            offers.sort_by_key(|it| (!it.is_usable(), rank(it), it.node));
         }
         offers
     }
@@ -221,18 +252,9 @@ impl Networks {
                 (Some((_, mac)), None) => forwarding.served.push((*prefix, mac)),
                 (None, None) => {}
             }
-            let is_chosen = |it: &&Offer| {
-                best.is_some_and(|best| {
-                    it.rank() == best.rank() && (it.node != us || best.node == us)
-                })
-            };
-            let nodes =
-                |offers: &mut dyn Iterator<Item = &Offer>| offers.map(|it| it.node).collect();
-            let place = forwarding.place_of(Gateways {
-                chosen: nodes(&mut allowed().filter(is_chosen)),
-                all: nodes(&mut allowed()),
-                expected: expected(mesh, allowed().filter_map(Offer::translator)),
-            });
+            let candidates: Vec<_> = allowed().filter_map(Offer::candidate).collect();
+            let all = allowed().map(|it| it.node).collect();
+            let place = forwarding.place_of(ranking::group(mesh, &candidates, all));
             for piece in without_longer(*prefix, &cuts) {
                 forwarding.routed.insert(piece, place);
                 state.routes.insert(piece, local.map(|(pod, _)| pod));
@@ -247,16 +269,19 @@ impl Networks {
             .iter()
             .filter(|(it, _)| own_prefixes.contains(it) || covers(&own_networks, **it))
         {
-            let allowed = || {
-                offers.iter().filter(|it| matches!(it.refusal, None | Some(Refusal::OwnNetwork)))
-            };
-            let chosen =
-                allowed().filter(|it| it.node != us && it.is_alive && !it.announcement.is_down);
-            let group = Gateways {
-                chosen: chosen.map(|it| it.node).collect(),
-                all: allowed().map(|it| it.node).collect(),
-                expected: expected(mesh, allowed().filter_map(Offer::translator)),
-            };
+            let allowed = || offers.iter().filter(|it| it.is_allowed());
+            let mut candidates: Vec<_> = allowed().filter_map(Offer::candidate).collect();
+            candidates.sort_by_key(|it| (it.rank, it.node));
+            let group =
+                ranking::group_of_others(mesh, &candidates, allowed().map(|it| it.node).collect());
+            if own_prefixes.contains(prefix) && group.all.len() > 1 {
+                let is_replaced = candidates.first().is_some_and(|it| it.node != us);
+                state
+                    .detours
+                    .get_or_insert_default()
+                    .prefixes
+                    .extend(is_replaced.then_some(*prefix));
+            }
             if !group.all.is_empty() {
                 let place = forwarding.place_of(group);
                 forwarding.adjacent.push((*prefix, place));

@@ -46,8 +46,12 @@ impl Engine {
                 Behind::Host { network, masquerades } => {
                     all.prefixes.push((prefix, None));
                     let network = IpNet::new(network, prefix.prefix_len()).unwrap_or(prefix);
-                    let route =
-                        LanRoute { network, alias: Some(prefix), keep_addresses: !masquerades };
+                    let route = LanRoute {
+                        network,
+                        alias: Some(prefix),
+                        keep_addresses: !masquerades,
+                        priority: None,
+                    };
                     all.aliases.extend((network != prefix).then(|| (gateway.to_string(), route)));
                 }
             }

@@ -49,7 +49,7 @@ impl Engine {
     ) -> Result<HopReply, ErrorBody> {
         let (to, port, addresses) = (query.to, parse_port(&query.port)?, self.addresses());
         let (entry, source) = self.entry(query);
-        let reply = |next| Ok(HopReply { source, next });
+        let reply = |next| Ok(HopReply { source, next, health: None });
         if source.is_some_and(|source| source.is_ipv4() != to.is_ipv4()) {
             return reply(dropped(format!("the source has no address in the family of {to}")));
         }
@@ -63,18 +63,31 @@ impl Engine {
             return reply(Hop::Host);
         }
         if entry == Entry::Outside {
-            return reply(dropped(format!(
-                "the mesh carries packets to {to} only from Pods and nodes"
-            )));
+            return Ok(self.hop_from_outside(source, to));
         }
         if let Some(reply) = self.hop_to_node(entry, source, to, &port) {
             return Ok(reply);
         }
         let (state, real) = (self.networks.state(), addresses.seen_on(&addresses.own, to));
+        if let Some(source) = source {
+            if entry != Entry::Host && state.takes_detour(source, to) {
+                return reply(self.hop_in_data_plane(Some(source), to));
+            }
+            let sites = state
+                .sites
+                .as_ref()
+                .filter(|it| is_in(&it.own, real) && state.is_at_other_site(source));
+            if sites.is_some_and(|it| !is_in(&it.admitted, source)) {
+                return reply(dropped(format!(
+                    "this gateway is not exposed to {source}: run `weft expose` there, or see expose-to"
+                )));
+            }
+        }
         let departure = source.map_or(Departure::Usual, |source| state.departure(source, real));
+        let is_gateway = matches!(departure, Departure::Lan { .. } | Departure::ExitHere);
         if departure == Departure::Refused {
             return reply(dropped(format!(
-                "an exit does not lead to the private networks of its node, such as that of {to}"
+                "an exit does not lead to private networks such as that of {to}, unless --also-to names them"
             )));
         }
         let (is_forwarded, is_diverted) =
@@ -95,8 +108,9 @@ impl Engine {
                     Departure::Lan { masquerades } => masquerades,
                     other => other == Departure::ExitHere || source.is_none_or(is_asked),
                 };
-                let is_guess = is_default && !is_public(real);
+                let is_guess = is_default && !is_public(real) && departure != Departure::ExitHere;
                 Ok(HopReply {
+                    health: self.networks.own_health(real).filter(|_| is_gateway),
                     source: if is_masqueraded { own_address } else { source },
                     next: Hop::Interface(HostRoute {
                         interface: name,
@@ -108,6 +122,22 @@ impl Engine {
                 })
             }
         }
+    }
+
+    /// Returns the way of a packet that arrives at another interface of the host. Its source may be an alias.
+    fn hop_from_outside(&self, source: Option<IpAddr>, to: IpAddr) -> HopReply {
+        let state = self.networks.state();
+        let route = source
+            .and_then(|it| state.gateway_to.iter().find(|route| route.prefix().contains(&it)));
+        let next = match longest(state.routes.iter(), to).filter(|_| route.is_some()) {
+            Some((_, &Some(address))) => Hop::Pod { address },
+            Some(_) => self.hop_in_data_plane(source, to),
+            None if route.is_some() => dropped(format!("no other gateway announces {to}")),
+            None => dropped(format!(
+                "the mesh carries packets to {to} only from Pods, nodes and announced networks"
+            )),
+        };
+        HopReply { source, next, health: None }
     }
 
     /// Returns the way of a packet to the address of another Node of Kubernetes, if it takes the mesh.
@@ -131,7 +161,7 @@ impl Engine {
             true => Hop::Gateway { node: named(&self.mesh.node, peer), network: to.into() },
             false => dropped(format!("{}, which has {to}, is unreachable", self.mesh.label(peer))),
         };
-        Some(HopReply { source: if is_translated { own } else { source }, next })
+        Some(HopReply { source: if is_translated { own } else { source }, next, health: None })
     }
 
     /// Returns the place at which a packet enters, and its source in the family of its destination.
@@ -164,7 +194,7 @@ impl Engine {
             Entry::Host | Entry::RoutedPod | Entry::Outside => return None,
             Entry::BridgedPod => (
                 &state.served,
-                state.local_exit_users.contains(&source?) && !is_in(&state.exit_bypass, to),
+                state.local_exit_users.contains(&source?) && state.is_for_exit(source?, to),
             ),
             Entry::Peer => (&forwarding.served, forwarding.remote_exit_users.contains(&source?)),
         };
@@ -198,6 +228,7 @@ impl Engine {
         let pod =
             self.policy.own_pods().find(|pod| source.is_some_and(|it| pod.addresses.contains(&it)));
         let exit = pod.and_then(|pod| self.networks.exit_of(pod));
+        let source = source.filter(|it| self.networks.state().is_for_exit(*it, to));
         match (exit, source.and_then(|it| forwarding.exit_elsewhere.get(&it))) {
             (Some((name, _)), Some(place)) => chosen(place).map_or_else(
                 || dropped(format!("no node of the exit {name} is reachable")),
