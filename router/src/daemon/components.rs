@@ -73,6 +73,9 @@ impl Components {
             engine.mesh.follow_routes(|to, network| routing.egress(to, network), clock.now());
             let network = engine.mesh.network();
             engine.networks.follow_routes(network, |to| routing.has_particular_route(to, network));
+            engine
+                .networks
+                .follow_uplinks(|to| routing.egress(to, network).is_some_and(|it| !it.is_inside));
             engine.settle(clock.now());
         }
         if let Some(trust) = engine.take_trust() {
@@ -157,6 +160,7 @@ impl Components {
                     let _ = dataplane.probe(peer, &path, token, kind);
                 }
                 Output::CheckKernelUse => host.request(HostRequest::CheckKernelUse),
+                Output::CheckNetworks(checks) => host.check_networks(checks),
                 Output::QueryGroups => dataplane.query_groups(),
                 Output::Host { token, state } => host.request(HostRequest::Host(token, state)),
                 Output::DisconnectPods { token, ports } => {

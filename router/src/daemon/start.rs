@@ -176,6 +176,7 @@ async fn start_parts(
             mtu: Some(mtu),
             dns_domain: config.served_domain().cloned(),
             knows_uplinks: true,
+            resolves_for_exits: config.served_domain().is_some(),
         },
         rekey: RekeyTimes::with_max_age(config.rekey_interval),
     };
@@ -296,8 +297,8 @@ async fn start_host(
         bridge: bridge.mac(),
         has_dns: config.served_domain().is_some(),
     };
-    let enforcer =
-        Enforcer::start(options, test_port, policy_events).map_err(LaunchError::Runtime)?;
+    let enforcer = Enforcer::start(options, test_port, policy_events, host_events.clone())
+        .map_err(LaunchError::Runtime)?;
     let kernel = kernel_settings(config, identity, mtu);
     let host = Reconciler::start(desired, kernel, enforcer.optional_tables(), host_events).await?;
     Ok((taps, enforcer, host))

@@ -9,10 +9,12 @@
 //! | `server` | the sockets, and the treatment of each query |
 //! | `clients` | who may ask, and how much |
 //! | `forward`, `upstream`, `watched` | names outside the mesh; the host's name servers; its files |
+//! | `exits` | the queries of Pods that take an exit |
 //! | `sandboxes` | the queries that containers of Docker send to their resolver |
 //! | `resolved` | systemd-resolved, which sends the host's own queries here |
 
 mod clients;
+mod exits;
 mod forward;
 mod resolved;
 mod sandboxes;
@@ -76,6 +78,7 @@ struct Shared {
     /// The reason why the server does not listen, if it should.
     failure: Mutex<Option<Diagnosis>>,
     sandboxes: Sandboxes,
+    exits: exits::Exits,
     queries: QueryCounts,
     /// The addresses on which the server has last tried to listen.
     applied: watch::Sender<Vec<IpAddr>>,
@@ -144,6 +147,7 @@ impl Dns {
             denied: Mutex::default(),
             local: Mutex::default(),
             sandboxes: Sandboxes::new(opener, runtime.handle().clone()),
+            exits: exits::Exits::new("/etc".as_ref()),
             tables,
             directory: ArcSwap::default(),
             is_behind: watch::Sender::new(true),

@@ -312,7 +312,7 @@ impl Sandbox {
 
     /// Returns the container's networks other than the mesh. It may have any number of addresses, so they are read rarely, and on
     /// another thread.
-    async fn other_networks(&self) -> Vec<IpNet> {
+    pub(super) async fn other_networks(&self) -> Vec<IpNet> {
         let mut known = self.networks.lock().await;
         if known.as_ref().is_none_or(|(at, _)| at.elapsed() > NETWORKS_AGE) {
             let route = self.route.clone();

@@ -280,6 +280,10 @@ impl Server {
                 }
             }
             (Decision::Ignore, _) => Reply::Never,
+            (Decision::Forward, Place::Host(..)) if self.is_exit_for(from, message) => {
+                count(&self.shared.queries.forwarded);
+                Reply::Forward
+            }
             // The host has name servers of its own. One of them may be what asks here, and would be asked again.
             (Decision::Forward, Place::Host(own, _))
                 if !matches!(client, Client::Local(_)) || own.contains(&from) =>
@@ -297,6 +301,29 @@ impl Server {
                 Reply::Forward
             }
         }
+    }
+
+    /// Returns whether a query comes from another host, which has passed it on for a Pod whose exit this node is.
+    fn is_exit_for(&self, from: IpAddr, query: &[u8]) -> bool {
+        self.shared.directory.load().exits.clients.contains(&from)
+            && !self.shared.exits.is_local(query)
+    }
+
+    /// Returns the servers for a query that takes an exit.
+    async fn exit_servers(&self, client: Client, query: &[u8]) -> Option<Vec<IpAddr>> {
+        let Client::Local(pod) = client else { return None };
+        let servers = self.shared.directory.load().exits.servers.get(&pod)?.clone();
+        let stays = match &self.place {
+            Place::Host(..) => false,
+            // Docker knows the names in its other networks, and its own queries meet the container's policies.
+            Place::Container(sandbox) => {
+                let is_internal =
+                    lock(&self.shared.local).get(&pod).is_none_or(|it| it.is_internal());
+                let is_denied = lock(&self.shared.denied).contains(&pod);
+                is_internal || is_denied || !sandbox.other_networks().await.is_empty()
+            }
+        };
+        (!stays && !self.shared.exits.is_local(query)).then_some(servers)
     }
 
     /// Looks a name up for the client with an address. With `prefers_local`, Pods of this node come alone if there are any, as
@@ -348,7 +375,7 @@ impl Server {
         }
     }
 
-    /// Asks the host's name servers, or Docker. Returns `None` if the message is no query, or if the client must send it again later.
+    /// Asks the host's name servers, Docker, or the client's exit. Returns `None` if the message is no query, or if the client must send it again later.
     async fn forward(&self, client: Client, query: &[u8], udp: bool) -> Option<Vec<u8>> {
         let Some(turns) = lock(&self.clients).turns(client, Instant::now()) else {
             count(&self.shared.queries.too_many);
@@ -356,9 +383,10 @@ impl Server {
         };
         // Clients give up after some seconds.
         let _turn = timeout(MAX_WAIT, turns.acquire()).await.ok()?;
-        let answer = match &self.place {
-            Place::Host(_, forwarder) => forwarder.ask(query, udp).await,
-            Place::Container(sandbox) => sandbox.ask(query, udp).await,
+        let answer = match (self.exit_servers(client, query).await, &self.place) {
+            (Some(servers), _) => self.shared.exits.ask(&servers, query, udp).await,
+            (None, Place::Host(_, forwarder)) => forwarder.ask(query, udp).await,
+            (None, Place::Container(sandbox)) => sandbox.ask(query, udp).await,
         };
         answer.or_else(|| failure(query, false))
     }

@@ -162,7 +162,11 @@ fn socket_address(address: IpAddr, interface: Option<&str>) -> SocketAddr {
     }
 }
 
-async fn ask_udp(server: SocketAddr, query: &[u8], interval: Duration) -> io::Result<Vec<u8>> {
+pub(super) async fn ask_udp(
+    server: SocketAddr,
+    query: &[u8],
+    interval: Duration,
+) -> io::Result<Vec<u8>> {
     let any: IpAddr =
         if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     exchange_udp(UdpSocket::bind((any, 0)).await?, server, query, interval).await

@@ -42,12 +42,12 @@ impl Hello {
         bytes[20..22].copy_from_slice(&self.offer.encode());
         bytes[22..24].copy_from_slice(&self.levels.supported.0.to_le_bytes());
         bytes[24..].copy_from_slice(&self.levels.used.0.to_le_bytes());
-        let SharedSettings { mtu, dns_domain, knows_uplinks } = &self.settings;
+        let SharedSettings { mtu, dns_domain, knows_uplinks, resolves_for_exits } = &self.settings;
         let mtu = mtu.and_then(|mtu| u16::try_from(mtu).ok()).unwrap_or(0);
         let domain = dns_domain.as_ref().map(ToString::to_string).unwrap_or_default();
         let len = u8::try_from(domain.len()).unwrap_or(0);
-        [&bytes[..], &mtu.to_le_bytes(), &[len], domain.as_bytes(), &[u8::from(*knows_uplinks)]]
-            .concat()
+        let flags = u8::from(*knows_uplinks) | u8::from(*resolves_for_exits) << 1;
+        [&bytes[..], &mtu.to_le_bytes(), &[len], domain.as_bytes(), &[flags]].concat()
     }
 
     /// Decodes a hello. Returns `None` if it is too short. Everything from the offer on may be missing.
@@ -75,8 +75,9 @@ fn settings(bytes: &[u8]) -> Option<SharedSettings> {
     let (&[low, high, len], rest) = bytes.split_first_chunk()?;
     let mtu = Some(u16::from_le_bytes([low, high]).into()).filter(|mtu| *mtu > 0);
     let domain = str::from_utf8(rest.get(..len.into())?).ok()?;
-    let knows_uplinks = rest.get(usize::from(len)).is_some_and(|flags| flags & 1 != 0);
-    Some(SharedSettings { mtu, dns_domain: domain.parse().ok(), knows_uplinks })
+    let flags = rest.get(usize::from(len)).copied().unwrap_or(0);
+    let [knows_uplinks, resolves_for_exits] = [1, 2].map(|bit| flags & bit != 0);
+    Some(SharedSettings { mtu, dns_domain: domain.parse().ok(), knows_uplinks, resolves_for_exits })
 }
 
 #[cfg(test)]
@@ -97,6 +98,7 @@ mod tests {
                 mtu: Some(1395),
                 dns_domain: "weft.internal".parse().ok(),
                 knows_uplinks: true,
+                resolves_for_exits: true,
             },
         };
         let mut bytes = hello.encode();
