@@ -192,3 +192,24 @@ fn restarted_daemon_learns_the_groups_of_its_pods_again() {
     await_groups(&lab, 1, &[("h2", &[ROS])]);
     await_delivery(&sender, &member, ROS);
 }
+
+#[test]
+fn link_local_group_reaches_a_member_on_a_node_without_a_connection() {
+    const VRRP: &str = "224.0.0.18";
+    let lab = Lab::up("vrrp", 4);
+    lab.launch(1, &["--ipalloc-init", "founder"]);
+    lab.launch(2, &["h1"]);
+    for host in [3, 4] {
+        lab.nat(host, weft_lab::Nat::Restricted).expect("the NAT is set up");
+        lab.launch(host, &["h1", "--metered", "on"]);
+        lab.pod(host, "a");
+    }
+    let (sender, member) = (Endpoint::new(&lab, 3, "a", &[]), Endpoint::new(&lab, 4, "a", &[VRRP]));
+    await_groups(&lab, 3, &[("h4", &[VRRP])]);
+    let connections = lab.json(3, &["status", "connections", "--json"]).expect("the daemon runs");
+    assert!(
+        connections.as_array().is_some_and(|all| all.iter().all(|it| it["nickname"] != "h4")),
+        "{connections}"
+    );
+    await_delivery(&sender, &member, VRRP);
+}

@@ -13,14 +13,16 @@ use crate::harness::Outcome;
 const OBSTACLE: &str = "not-a-setting = 1";
 
 /// Values in TOML, in addition to the defaults and choices that the help lists.
-const EXAMPLES: [(&str, &[&str]); 31] = [
+const EXAMPLES: [(&str, &[&str]); 34] = [
     ("annotated-addresses", &[r#"["192.0.2.0/24"]"#]),
     ("cipher", &[r#""aes-256-gcm""#, r#""chacha20-poly1305""#]),
     ("conn-limit", &["6", "65535"]),
     ("dns-domain", &[r#""mesh.example""#]),
+    ("ephemeral", &[r#""15m""#]),
     ("expose-to", &[r#"["192.168.1.0/24"]"#]),
     ("feature-level", &["1", "4"]),
     ("gateway-to", &[r#"["192.168.1.0/24","192.168.2.0/24+as=10.201.2.0/24+keep-addresses"]"#]),
+    ("health-targets", &[r#"["192.0.2.7","[2001:db8::7]:443"]"#]),
     ("ipalloc-init", &[r#""founder""#, r#""observer""#, r#""consensus""#, r#""consensus=3""#]),
     ("ipalloc-init", &[r#""seed=<name1>,<name2>""#]),
     ("ipalloc-range", &[r#""fd00:77::/48""#, r#"["10.64.0.0/16","fd00:77::/48"]"#]),
@@ -35,6 +37,7 @@ const EXAMPLES: [(&str, &[&str]); 31] = [
     ("nickname", &[r#""edge-1""#]),
     ("peers", &[r#"["a.example","b.example:7000","192.0.2.7","[2001:db8::7]:7000"]"#]),
     ("proxy", &[r#""http://proxy.example:3128""#]),
+    ("proxy-exceptions", &[r#"[".corp.example","10.0.0.0/8"]"#]),
     ("rekey-interval", &["2"]),
     ("secret-file", &[r#""<dir>/secret""#]),
     ("stand-by", &[r#""on""#, r#""off""#]),

@@ -1,10 +1,14 @@
 //! Pods that reach the Internet through certain nodes.
 
+use std::net::UdpSocket;
+
+use nix::sched::{CloneFlags, unshare};
 use weft_lab::Nat;
 
 use super::{Capture, MASQUERADED, ask, assert_blocked, await_answer, serve, shell};
-use crate::harness::{Lab, Promise};
+use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::policies::policy;
+use crate::probe::open;
 
 /// The configuration of a Pod with the label that the exits select.
 const CHOSEN: &str =
@@ -34,9 +38,11 @@ fn chosen_pods_leave_through_an_exit_and_never_directly() {
     lab.command(3, "exit add fixed --via h2,h1 --label exit=fixed");
     await_answer(&early, SERVER, "internet", "10.99.0.2");
     await_answer(&other, SERVER, "internet", "10.99.0.3");
-    // The Pod's own LAN is not the Internet, and that of the exit is closed to it.
+    // Private networks are not the Internet, unless the operator names them.
     await_answer(&early, "192.168.3.1", "router", "192.168.3.2");
-    Promise::Isolation.check(|| assert!(ask(&early, "10.99.0.4").is_err()));
+    await_answer(&early, "10.99.0.4", "internet", "10.99.0.3");
+    lab.command(3, "exit add fixed --via h2,h1 --label exit=fixed --also-to 10.99.0.4");
+    await_answer(&early, "10.99.0.4", "internet", "10.99.0.2");
     lab.await_saying(1, &format!("trace {address} {SERVER} 80"), 0, "by the exit fixed at h2");
     assert!(!lab.command(1, "policy get").contains("fixed"));
 
@@ -74,4 +80,64 @@ fn chosen_pods_leave_through_an_exit_and_never_directly() {
     await_answer(&early, SERVER, "internet", "10.99.0.3");
     lab.command(2, "exit remove fixed");
     await_answer(&late, SERVER, "internet", "10.99.0.3");
+}
+
+/// Runs a function that starts programs. They see this `/etc/resolv.conf`.
+fn with_resolv_conf(lab: &Lab, text: &str, start: impl FnOnce() + Send) {
+    let file = lab.dir().join("resolv.conf");
+    std::fs::write(&file, text).expect("the lab's directory can be written");
+    let script = format!("mount --make-rslave /; mount --bind {} /etc/resolv.conf", file.display());
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            unshare(CloneFlags::CLONE_NEWNS).expect("a mount namespace for this thread");
+            shell(&lab.switch(), &script);
+            start();
+        });
+    });
+}
+
+/// h1 is the exit of a Pod on h2, and h3 is the name server of both.
+#[test]
+fn queries_for_public_names_take_the_exit() {
+    let lab = Lab::up("exitdns", 3);
+    let bind = |namespace: &str, port| {
+        let socket = open(namespace)
+            .run(|| UdpSocket::bind(("0.0.0.0", port)))
+            .expect("it exists")
+            .expect("a port");
+        socket.set_nonblocking(true).map(|()| socket).expect("a socket option")
+    };
+    let server = bind(&lab.namespace(3), 53);
+    with_resolv_conf(&lab, "nameserver 10.99.0.3\n", || {
+        lab.launch(1, &["--ipalloc-init", "founder"]);
+        lab.launch(2, &["h1"]);
+    });
+    let client = bind(&lab.pod_with(2, "client", CHOSEN).0, 0);
+    let host = lab.json(2, &["ps", "--json"]).expect("it runs")[0]["ips"][0]
+        .as_str()
+        .expect("an address")
+        .to_owned();
+    let host = host.split('/').next().expect("an address");
+    // Returns the host that asks the server. Its answer must get to the Pod.
+    let asker = |name: &str| {
+        let (query, mut buffer, mut from) =
+            (weft_dns::address_query(name, false, [0, 1]).expect("a name"), [0; 512], None);
+        let is_about = |message: &[u8]| weft_dns::question(message) == weft_dns::question(&query);
+        eventually("an answer", PATIENCE, || {
+            client.send_to(&query, (host, 53)).expect("a route");
+            while let Ok((len, source)) = server.recv_from(&mut buffer) {
+                from = is_about(&buffer[..len]).then(|| source.ip().to_string()).or(from.take());
+                buffer[2] |= 0x80;
+                server.send_to(&buffer[..len], source).expect("a route");
+            }
+            let len = client.recv(&mut buffer).map_err(|error| error.to_string())?;
+            from.clone().filter(|_| is_about(&buffer[..len])).ok_or(String::new())
+        })
+    };
+    assert_eq!(asker("before.example"), "10.99.0.2");
+    lab.command(2, "exit add fixed --via h1 --label exit=fixed");
+    lab.settle(2);
+    assert_eq!([asker("www.example"), asker("nas.home.arpa")], ["10.99.0.1", "10.99.0.2"]);
+    lab.command(2, "exit add fixed --via h1 --label exit=fixed --local-dns");
+    assert_eq!(asker("after.example"), "10.99.0.2");
 }

@@ -2,6 +2,7 @@
 
 mod exits;
 mod guards;
+mod health;
 mod nodes;
 mod old_pods;
 mod own_routes;

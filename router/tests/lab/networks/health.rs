@@ -1,0 +1,90 @@
+//! Gateways that reach less than they seem to, and the traffic between LANs.
+
+use super::{Capture, MASQUERADED, ask, await_answer, serve, shell};
+use crate::harness::{Lab, Promise};
+
+const DEVICE: &str = "192.168.1.50";
+
+/// Connects h2 and h3 to a switch, which is also the device. Returns its namespace.
+fn shared_lan(lab: &Lab) -> String {
+    let switch = lab.machine("switch");
+    let bridge = "ip link add lan up address 02:00:00:00:00:fe type bridge";
+    shell(&switch, &format!("{bridge}; ip address add {DEVICE}/24 dev lan"));
+    for host in [2, 3] {
+        let cable = format!("type veth peer name lan netns {}", lab.namespace(host));
+        shell(&switch, &format!("ip link add h{host} up master lan {cable}"));
+        lab.shell(host, &format!("ip link set lan up; ip address add 192.168.1.{host}/24 dev lan"));
+    }
+    switch
+}
+
+#[test]
+fn gateway_with_a_dead_port_or_a_closed_firewall_gives_way_to_a_lower_priority() {
+    let lab = Lab::up("health", 3);
+    let switch = shared_lan(&lab);
+    let _server = serve(&switch, "device");
+    lab.launch(1, &["--ipalloc-init", "founder"]);
+    lab.launch(2, &["h1", "--gateway-to", "192.168.1.0/24", "--health-targets", "192.168.1.99:80"]);
+    lab.launch(3, &["h1", "--gateway-to", "192.168.1.0/24+priority=10"]);
+    let pods = [1, 3].map(|host| lab.pod_with(host, "client", MASQUERADED));
+    let await_gateway = |host: usize| {
+        for (pod, _) in &pods {
+            await_answer(pod, DEVICE, "device", &format!("192.168.1.{host}"));
+        }
+    };
+    await_gateway(3);
+    lab.await_saying(1, "route list", 0, "priority 10");
+    lab.await_warning(2, "the health target 192.168.1.99:80 does not answer, so it is ignored");
+
+    shell(&switch, "ip link set h3 nomaster");
+    await_gateway(2);
+    lab.await_saying(1, "route list", 0, "failing: no neighbour answers");
+    lab.await_warning(3, "another gateway stands in");
+    lab.await_saying(1, &format!("trace {} {DEVICE} 80", pods[0].1), 0, "answers");
+    shell(&switch, "ip link set h3 master lan");
+    await_gateway(3);
+
+    lab.shell(3, "nft 'table ip wall { chain c { type filter hook forward priority 0; oifname lan drop; }; }'");
+    await_gateway(2);
+    lab.await_saying(1, "route list", 0, "failing: flows get no replies");
+}
+
+/// h1 is the gateway to a LAN with the same prefix as that of h2 and h3.
+#[test]
+fn lans_reach_each_other_only_between_exposed_gateways() {
+    let lab = Lab::up("lans", 3);
+    let far = shared_lan(&lab);
+    let near = lab.lan(1, "near", &[["192.168.1.1/24", "192.168.1.50/24"]]);
+    let _servers = [serve(&far, "far"), serve(&near, "near")];
+    shell(&near, "ip route add default via 192.168.1.1");
+    shell(&far, "ip route add default via 192.168.1.3");
+    lab.shell(1, "ip route replace default via 10.99.0.2; sysctl -qw net.ipv4.ip_forward=1");
+    lab.launch(
+        1,
+        &["--ipalloc-init", "founder", "--gateway-to", "192.168.1.0/24+as=10.201.0.0/24"],
+    );
+    lab.launch(2, &["h1", "--gateway-to", "192.168.1.0/24+as=10.202.0.0/24+priority=10"]);
+    lab.launch(3, &["h1", "--gateway-to", "192.168.1.0/24+as=10.202.0.0/24"]);
+    lab.await_routes(1, &["active", "active", "standby"]);
+    let capture = Capture::start(&lab, &lab.namespace(1));
+    let assert_closed = || {
+        lab.settle(1);
+        Promise::Isolation.check(|| {
+            assert!(ask(&near, "10.202.0.50").is_err() && ask(&far, "10.201.0.50").is_err())
+        });
+    };
+    assert_closed();
+    lab.command(1, "expose");
+    assert_closed();
+    [2, 3].into_iter().for_each(|host| _ = lab.command(host, "expose"));
+    await_answer(&near, "10.202.0.50", "far", "192.168.1.2");
+    // This LAN sends through the gateway that the other one does not prefer.
+    await_answer(&far, "10.201.0.50", "near", "192.168.1.1");
+    lab.await_saying(1, "trace 10.201.0.50 10.202.0.50 80", 0, "h2");
+    lab.ok(["kill", "2", "-9"]);
+    await_answer(&near, "10.202.0.50", "far", "192.168.1.3");
+    lab.launch(2, &["h1", "--gateway-to", "192.168.1.0/24+as=10.202.0.0/24+priority=10"]);
+    lab.command(1, "hide --keep-address");
+    assert_closed();
+    capture.assert_encrypted();
+}
