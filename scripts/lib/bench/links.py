@@ -97,6 +97,18 @@ def launch(lab: Lab, hosts: range) -> None:
     lab.pod(hosts[-1])
 
 
+def metered_sites(lab: Lab) -> None:
+    """Starts three metered nodes behind NATs. The second is the gateway to a LAN that it shares with the third."""
+    alone, gateway, neighbour = range(NODES + 1, NODES + 4)
+    for host in (alone, gateway, neighbour):
+        lab("nat", host, "restricted")
+    shell(lab.namespace(gateway), f"ip link add lan0 up type veth peer name lan0 netns {lab.namespace(neighbour)}; ip address add 172.20.0.2/24 dev lan0")
+    shell(lab.namespace(neighbour), "ip link set lan0 up; ip address add 172.20.0.3/24 dev lan0")
+    for host in (alone, gateway, neighbour):
+        lab("launch", host, "h1", "--metered", "on", "--workers", 1, *(["--gateway-to", "172.20.0.0/24"] if host == gateway else []))
+    wait_until(90, "the nodes of the LAN do not connect", lambda: any(it["address"].startswith("172.20.0.3:") for it in lab.status(gateway, "connections")))
+
+
 def rivals(stack: contextlib.ExitStack, folder: Path) -> dict[tuple[str, str], str]:
     """Starts other networks with their settings for a host behind NAT, and returns the namespaces of these hosts."""
     nebula, wireguard = (stack.enter_context(systems.Hosts(name, folder)) for name in ("nebula", "wg"))
@@ -113,17 +125,18 @@ def rivals(stack: contextlib.ExitStack, folder: Path) -> dict[tuple[str, str], s
 
 def idle_bytes(report: Report, folder: Path, seconds: int) -> None:
     with contextlib.ExitStack() as stack:
-        two, far, full, star = (stack.enter_context(Lab(*it)) for it in (("two", 2), ("far", 2), ("full", NODES + 1), ("star", NODES, "star")))
+        two, far, full, star = (stack.enter_context(Lab(*it)) for it in (("two", 2), ("far", 2), ("full", NODES + 3), ("star", NODES, "star")))
         stack.enter_context(delayed(far, 2, 0.5))
         stack.enter_context(delayed(full, 2, 0.5))
         for lab in (two, far, full, star):
             launch(lab, range(1, min(lab.hosts, NODES) + 1))
-        full("launch", NODES + 1, "h1", "--metered", "on", "--workers", 1)
+        metered_sites(full)
         weft = {
             "2 nodes": (two.namespace(2), 10), "2 nodes, round trip of 1 s": (far.namespace(2), 10),
             "20 nodes": (full.namespace(NODES), 30), "20 nodes, round trip of 1 s": (full.namespace(2), 30),
             "20 nodes, all relayed": (star.namespace(NODES), 30), "the relay of those": (star.namespace(1), 30),
             "metered, among 20 others": (full.namespace(NODES + 1), 2),
+            "metered, a gateway with a neighbour in its LAN": (full.namespace(NODES + 2), 2),
         }
         hosts = {("Weft", name): namespace for name, (namespace, _) in weft.items()} | rivals(stack, folder)
         say(f"Counting the bytes of idle nodes, after {SETTLING} s for {seconds} s")
