@@ -49,7 +49,7 @@ impl Networks {
             let mut found = Vec::new();
             for named in exit.via.iter().take(MAX_NODES).filter_map(|it| it.parse().ok()) {
                 let is_vacant = has_left(node, named) && !self.cluster.exits.contains_key(name);
-                let heirs = is_vacant.then(|| namesakes(node, exit, named)).unwrap_or_default();
+                let heirs = if is_vacant { namesakes(node, exit, named) } else { Vec::new() };
                 let mut heirs =
                     heirs.into_iter().filter(|(_, may)| *may).map(|(heir, _)| heir).peekable();
                 let former = heirs.peek().is_none().then_some(named);
