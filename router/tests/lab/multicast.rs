@@ -211,5 +211,9 @@ fn link_local_group_reaches_a_member_on_a_node_without_a_connection() {
         connections.as_array().is_some_and(|all| all.iter().all(|it| it["nickname"] != "h4")),
         "{connections}"
     );
-    await_delivery(&sender, &member, VRRP);
+    // A query is often sent only once.
+    sender.send(VRRP);
+    eventually("the first datagram", PATIENCE, || {
+        member.received().contains(VRRP).then_some(()).ok_or(String::new())
+    });
 }

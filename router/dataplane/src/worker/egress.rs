@@ -109,9 +109,23 @@ impl Outbox {
     }
 
     /// Forwards frames that were held back.
-    pub(super) fn send_all(mut self, frames: Vec<Vec<u8>>, tables: &Tables) {
-        for mut with_header in frames {
-            self.handle(&mut with_header, tables);
+    pub(super) fn send_all(mut self, frames: Vec<(PeerName, Vec<u8>)>, tables: &Tables) {
+        for (peer, mut with_header) in frames {
+            match with_header.split_first_chunk_mut() {
+                // The other members of the group have had their copies.
+                Some((header, frame))
+                    if matches!(classify(frame, tables), Action::Multicast(_)) =>
+                {
+                    let sent = self.send_copies(
+                        tables,
+                        tables.peer_named(&peer).into_iter(),
+                        *header,
+                        frame,
+                    );
+                    sent.unwrap_or_else(|reason| self.tally.drops.count(reason));
+                }
+                _ => self.handle(&mut with_header, tables),
+            }
         }
         self.flush();
         self.shared.counters.absorb(&mut self.tally);
@@ -149,16 +163,7 @@ impl Outbox {
                 self.shared.held.push(peer, (&header, frame), now)?;
             }
             Action::Flood => self.send_copies(tables, tables.peers_with_pods(), header, frame)?,
-            Action::Multicast(group) => {
-                for peer in tables.awaited_listeners(group) {
-                    self.request_session(*peer, self.shared.started.elapsed());
-                }
-                if crate::groups::is_tracked(group) {
-                    self.send_copies(tables, tables.listeners(group), header, frame)?;
-                } else {
-                    self.send_copies(tables, tables.peers_with_pods(), header, frame)?;
-                }
-            }
+            Action::Multicast(group) => self.send_to_group(tables, group, header, frame)?,
             Action::Membership => {
                 if self.shared.reports.push(frame) {
                     (self.shared.events)(DataEvent::GroupsReported);
@@ -204,6 +209,36 @@ impl Outbox {
         if self.shared.held.must_request(peer, now) {
             (self.shared.events)(DataEvent::SessionWanted { peer });
         }
+    }
+
+    /// Sends a frame to the members of a group, and holds it for those without a session.
+    fn send_to_group(
+        &mut self,
+        tables: &Tables,
+        group: std::net::IpAddr,
+        header: VnetHeader,
+        frame: &mut [u8],
+    ) -> Result<(), DropReason> {
+        let mut is_awaited = false;
+        for peer in tables.awaited_listeners(group) {
+            let now = self.shared.started.elapsed();
+            self.request_session(*peer, now);
+            let held = self.shared.held.push_copy(*peer, (&header, frame), now);
+            held.unwrap_or_else(|reason| self.tally.drops.count(reason));
+            is_awaited = true;
+        }
+        let is_ready = |peer: &&PeerPath| {
+            !is_awaited || tables.awaited_listeners(group).all(|it| *it != peer.name)
+        };
+        let sent = match crate::groups::is_tracked(group) {
+            true => {
+                self.send_copies(tables, tables.listeners(group).filter(is_ready), header, frame)
+            }
+            false => {
+                self.send_copies(tables, tables.peers_with_pods().filter(is_ready), header, frame)
+            }
+        };
+        if is_awaited && sent == Err(DropReason::NoListener) { Ok(()) } else { sent }
     }
 
     /// Sends a copy of a frame to each of `peers`.

@@ -27,6 +27,9 @@ const MAX_BYTES: usize = 1 << 20;
 /// not take the room of others.
 const MAX_FOR_PEER: usize = 32;
 
+/// The limits for one peer and for all that apply to copies of multicast frames. A stream to many nodes must not take the room of connections.
+const COPY_LIMITS: [usize; 2] = [4, MAX_FRAMES / 2];
+
 /// The waiting frames of all workers. Its lock is taken only for frames without a session.
 #[derive(Default, Debug)]
 pub(super) struct HeldFrames {
@@ -59,18 +62,38 @@ impl HeldFrames {
     pub(super) fn push(
         &self,
         peer: PeerName,
+        parts: (&[u8], &[u8]),
+        now: Duration,
+    ) -> Result<(), DropReason> {
+        self.push_within([MAX_FOR_PEER, MAX_FRAMES], peer, parts, now)
+    }
+
+    /// Keeps a copy of a multicast frame, if there is room.
+    pub(super) fn push_copy(
+        &self,
+        peer: PeerName,
+        parts: (&[u8], &[u8]),
+        now: Duration,
+    ) -> Result<(), DropReason> {
+        self.push_within(COPY_LIMITS, peer, parts, now)
+    }
+
+    fn push_within(
+        &self,
+        [max_for_peer, max_frames]: [usize; 2],
+        peer: PeerName,
         (header, frame): (&[u8], &[u8]),
         now: Duration,
     ) -> Result<(), DropReason> {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        let bytes = [header, frame].concat();
         let for_peer = waiting.frames.iter().filter(|frame| frame.peer == peer).count();
-        if for_peer >= MAX_FOR_PEER
-            || waiting.frames.len() >= MAX_FRAMES
-            || waiting.bytes + bytes.len() > MAX_BYTES
+        if for_peer >= max_for_peer
+            || waiting.frames.len() >= max_frames
+            || waiting.bytes + header.len() + frame.len() > MAX_BYTES
         {
             return Err(DropReason::NoSession);
         }
+        let bytes = [header, frame].concat();
         waiting.bytes += bytes.len();
         waiting.frames.push_back(HeldFrame { peer, since: now, bytes });
         self.any.store(true, Ordering::Release);
@@ -89,7 +112,12 @@ impl HeldFrames {
     }
 
     /// Removes and returns the frames that can be sent now, in their order. Drops those that have waited too long.
-    pub(super) fn take(&self, tables: &Tables, now: Duration, drops: &mut Drops) -> Vec<Vec<u8>> {
+    pub(super) fn take(
+        &self,
+        tables: &Tables,
+        now: Duration,
+        drops: &mut Drops,
+    ) -> Vec<(PeerName, Vec<u8>)> {
         if !self.any.load(Ordering::Acquire) {
             return Vec::new();
         }
@@ -98,7 +126,7 @@ impl HeldFrames {
         for frame in std::mem::take(&mut waiting.frames) {
             if tables.is_connected(&frame.peer) {
                 waiting.bytes -= frame.bytes.len();
-                ready.push(frame.bytes);
+                ready.push((frame.peer, frame.bytes));
             } else if now.saturating_sub(frame.since) >= HOLD_TIME {
                 waiting.bytes -= frame.bytes.len();
                 drops.count(DropReason::NoSession);
@@ -132,7 +160,10 @@ mod tests {
         }
         let mut drops = Drops::default();
         assert!(held.take(&tables(true), start, &mut drops).is_empty());
-        assert_eq!(held.take(&tables(false), start, &mut drops), [b"header a", b"header c"]);
+        assert_eq!(
+            held.take(&tables(false), start, &mut drops),
+            [b"header a", b"header c"].map(|it| (name(1), it.to_vec()))
+        );
         assert_eq!(drops.get(DropReason::NoSession), 0);
         assert!(held.take(&tables(false), HOLD_TIME, &mut drops).is_empty());
         assert_eq!(drops.get(DropReason::NoSession), 1);
