@@ -113,6 +113,8 @@ pub const NETWORKS: TableId = TableId {
         // Before and after the firewall of other software, so that a flow which it drops counts as unanswered.
         ("requests", "filter hook forward priority -2"),
         ("replies", "filter hook postrouting priority 96"),
+        // NAT passes over packets that connection tracking cannot place.
+        ("untracked", "filter hook postrouting priority 98"),
         // Before all other masquerading.
         ("sources", "nat hook postrouting priority 99"),
     ],

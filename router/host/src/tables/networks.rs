@@ -165,6 +165,15 @@ fn add_gateway(table: &mut Builder, bridge: &str, range: IpNet, routes: &[LanRou
             // The host's longer routes are cut out of this set.
             table.rule(OWN_ALIASES, format!("{ip} daddr @routed_{ip} {translate}"));
             table.rule(SOURCES, format!("oifname \"{bridge}\" {ip} saddr {network} snat {ip} to {ip} saddr & {mask} | {inside}"));
+            if *keep_addresses {
+                // The LAN may send the first reply of a TCP connection to another gateway than the request came from.
+                let is_stray =
+                    format!("oifname \"{bridge}\" {ip} saddr {network} ct state invalid");
+                table.rule(
+                    "untracked",
+                    format!("{is_stray} {ip} saddr set {ip} saddr & {mask} | {inside}"),
+                );
+            }
         }
         // A translation to the same address keeps later chains from masquerading.
         let action = if *keep_addresses {

@@ -88,3 +88,21 @@ fn lans_reach_each_other_only_between_exposed_gateways() {
     assert_closed();
     capture.assert_encrypted();
 }
+
+#[test]
+fn translated_lan_may_reply_through_the_standby_gateway() {
+    let lab = Lab::up("standby", 3);
+    let switch = shared_lan(&lab);
+    let _server = serve(&switch, "device");
+    shell(&switch, "ip route add default via 192.168.1.3");
+    lab.launch(1, &["--ipalloc-init", "founder"]);
+    for host in [2, 3] {
+        let route = format!("192.168.1.0/24+as=10.201.0.0/24+keep-addresses+priority={host}");
+        lab.launch(host, &["h1", "--gateway-to", &route]);
+        lab.command(host, "expose");
+    }
+    let (pod, address) = lab.pod_with(1, "client", MASQUERADED);
+    lab.settle(1);
+    lab.await_routes(1, &["active", "standby"]);
+    await_answer(&pod, "10.201.0.50", "device", &address);
+}
