@@ -93,6 +93,12 @@ impl Mesh {
             Some(it) => (it.path, it.via, it.rtt_us, it.loss_percent, it.detail),
             None => (None, None, None, None, attempt.and_then(|attempt| attempt.error.clone())),
         };
+        let absence =
+            self.node.ephemeral_peers().find(|(peer, _)| *peer == name && !member.reachable);
+        let notice = absence.map(|(_, time)| {
+            format!("it is ephemeral, and counts as gone after {} s", time.as_secs())
+        });
+        let detail = notice.or(detail);
         let state = match member.reachable {
             _ if name == self.settings.name => NodeState::Own,
             true => NodeState::Reachable,

@@ -102,7 +102,12 @@ impl Networks {
         if exit.also_to.len() > MAX_EXTRAS {
             return Err(invalid(format!("an exit leads to at most {MAX_EXTRAS} private networks")));
         }
-        let check = |prefix: &_| check_prefix(*prefix, &self.settings.ranges).map_err(invalid);
+        let check = |prefix: &ipnet::IpNet| match prefix.prefix_len() {
+            0 => Err(invalid(format!(
+                "the exit leads to the Internet anyway: instead of {prefix}, name each private network"
+            ))),
+            _ => check_prefix(*prefix, &self.settings.ranges).map_err(invalid),
+        };
         exit.also_to.iter().try_for_each(check)?;
         let (mut via, mut nicknames) = (Vec::new(), BTreeMap::new());
         for text in &exit.via {

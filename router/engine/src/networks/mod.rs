@@ -258,7 +258,8 @@ fn level_problem(node: &Node) -> Diagnosis {
     let Feature { level, release, .. } = Feature::NETWORKS;
     let names = few(node.held_back_by(level).into_iter().map(|it| node.label(it)));
     if names.is_empty() {
-        return Diagnosis::new("this node has not reached the others since its start");
+        return Diagnosis::new("this node has not reached the others since its start")
+            .advise("if it is the first one, start a Pod on it or connect a second node");
     }
     Diagnosis::new(format!("{names} would send these packets out unencrypted"))
         .advise(format!("run Weft {release} or later there, without a lower --feature-level"))

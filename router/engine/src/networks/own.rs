@@ -261,7 +261,10 @@ impl Networks {
         let others =
             others.flat_map(|(other, offers)| offers.iter().map(move |offer| (*other, offer.node)));
         if let Some((other, node)) = others
-            .filter(|(_, node)| *node != self.settings.name)
+            .filter(|(_, node)| {
+                *node != self.settings.name
+                    && self.offers_for(prefix).all(|it| it.node != self.settings.name)
+            })
             .max_by_key(|(other, _)| *other == prefix)
         {
             let node = mesh.label(node);

@@ -174,7 +174,7 @@ impl Networks {
         let unused =
             self.settings.health_targets.iter().filter(|it| self.network_of(**it).is_none());
         mute.chain(unused.map(|target| {
-            Diagnosis::new(format!("the health target {target} is ignored, because this node is no gateway or exit to it"))
+            Diagnosis::new(format!("the health target {target} is ignored, because it is no other machine in this node's networks, nor a public one of its exit"))
                 .advise("correct health-targets")
         }))
     }
@@ -207,6 +207,7 @@ fn advised(cause: String, evidence: Evidence) -> Diagnosis {
         Evidence::NoRoute => "give that host a default route",
         Evidence::Blocked => "see `weft status` there, which names the rule",
         Evidence::Unanswered => "check that host's firewall and the routers behind it; if only the servers are down, set health-targets there",
+        Evidence::TargetSilent(_) => "check the way from that host to the target, and whether that is on",
         _ => "check the cables and switches of that host, and whether the machines are on",
     })
 }

@@ -27,6 +27,8 @@ pub(super) struct Watches {
     flows: BTreeMap<IpNet, Flows>,
     /// The address families, as names of the Internet, in which the host has no route to it.
     unrouted: BTreeSet<IpNet>,
+    /// The targets that are the host itself, and so prove nothing.
+    own_targets: BTreeSet<HealthTarget>,
 }
 
 impl Watches {
@@ -96,7 +98,9 @@ impl Networks {
 
     /// Returns the network for which a target counts.
     pub(super) fn network_of(&self, target: HealthTarget) -> Option<IpNet> {
-        let around = self.watches.all.keys().filter(|it| it.contains(&target.address));
+        let around = self.watches.all.keys().filter(|it| {
+            it.contains(&target.address) && !self.watches.own_targets.contains(&target)
+        });
         let is_far = |network: &&IpNet| {
             network.prefix_len() > 0 || weft_desired::network::is_public(target.address)
         };
@@ -118,6 +122,9 @@ impl Networks {
 
     /// Judges the evidence, requests checks, and publishes the result. Returns whether that has changed.
     pub(super) fn judge_health(&mut self, mesh: &mut Mesh, now: Time) -> bool {
+        let targets = self.settings.health_targets.iter().copied();
+        self.watches.own_targets =
+            targets.filter(|it| mesh.network().has_address(it.address)).collect();
         let (wanted, mut before) = (self.to_watch(), std::mem::take(&mut self.watches.all));
         for network in wanted.keys() {
             let new = || {
