@@ -132,7 +132,7 @@ fn engine_of(
         port: 6783,
         ranges: settings.ranges.clone(),
         init,
-        targets: usize::from(!settings.launch_peers.is_empty()),
+        targets: usize::from(!settings.launch_peers.is_empty() || settings.kubernetes.is_some()),
         cool_down: Duration::from_secs(30),
         trust: Trust::from_secrets(&MeshSecret::from_entropy([0; 32]).into(), identity.name()),
     };

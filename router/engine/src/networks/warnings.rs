@@ -171,8 +171,13 @@ impl Networks {
             Diagnosis::new(format!("the health target {target} does not answer, so it is ignored"))
                 .advise(fix)
         });
-        let unused =
-            self.settings.health_targets.iter().filter(|it| self.network_of(**it).is_none());
+        // All nodes may have the same settings.
+        let is_used = self.is_exit() || self.routes().next().is_some();
+        let unused = self
+            .settings
+            .health_targets
+            .iter()
+            .filter(move |it| is_used && self.network_of(**it).is_none());
         mute.chain(unused.map(|target| {
             Diagnosis::new(format!("the health target {target} is ignored, because it is no other machine in this node's networks, nor a public one of its exit"))
                 .advise("correct health-targets")

@@ -54,6 +54,8 @@ struct Watched {
     old: Client,
     new: Option<Client>,
     connection: Option<Client>,
+    /// An attempt to connect after the last step. A stream that has never had a reply tells an exit nothing.
+    scout: Option<Client>,
     /// The source address of the connection while it must survive.
     kept: Option<Source>,
     /// Whether requests get no echo. The echo of one that slips through a stated gap would open a flow in the other direction.
@@ -224,7 +226,7 @@ impl Traffic {
             watched.is_muted = !watched.denied.is_empty() || ends_gap;
             watched.limit(change.limits(watched.flow), self.tick);
             watched.kept.take_if(|source| !change.keeps(watched.flow, *source));
-            watched.new = None;
+            (watched.new, watched.scout) = (None, None);
         }
         for ((host, name), query) in &mut self.queries {
             query.is_alive = change.keeps_name(*host, *name);
@@ -247,6 +249,7 @@ impl Traffic {
                 old,
                 new: None,
                 connection: None,
+                scout: None,
                 kept: None,
                 is_muted: false,
                 arrived: 0,
@@ -343,8 +346,7 @@ impl Traffic {
             source.copied().ok_or(format!("{what} comes from {}", echo.seen))
         };
         if flow.to == Target::Internet {
-            // A stream that has never had a reply tells an exit nothing.
-            watched.connection.get_or_insert_with(|| self.client(flow, Type::STREAM, ends));
+            watched.scout.get_or_insert_with(|| self.client(flow, Type::STREAM, ends));
         }
         source_of("the old stream", &mut watched.old)?;
         if let Some(new) = &mut watched.new {

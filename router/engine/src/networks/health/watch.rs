@@ -55,6 +55,8 @@ pub(super) struct Watch {
     last_reply: Option<Time>,
     /// The last time at which flows counted as unanswered, until something has answered.
     last_unanswered: Option<Time>,
+    /// The same without an end. All packets then need a reply: streams that return from another node look like one-way ones.
+    is_on_trial: bool,
     /// The results of the last check, as far as no reply has refuted them.
     neighbours: Neighbours,
     target: Option<HealthTarget>,
@@ -100,10 +102,11 @@ impl Watch {
             (is_on && !flows.is_answered).then(|| since.unwrap_or(now))
         };
         self.asked_since = since(flows.is_asked, self.asked_since);
-        self.awaited_since = since(flows.is_awaited, self.awaited_since);
+        self.awaited_since =
+            since(flows.is_awaited || flows.is_asked && self.is_on_trial, self.awaited_since);
         self.last_asked = (before.is_asked || flows.is_asked).then_some(now).or(self.last_asked);
         if before.is_answered || flows.is_answered {
-            (self.last_reply, self.last_unanswered) = (Some(now), None);
+            (self.last_reply, self.last_unanswered, self.is_on_trial) = (Some(now), None, false);
             if let Some(target) = self.silent_target.take() {
                 self.proven.remove(&target);
                 self.mute.insert(target);
@@ -138,7 +141,7 @@ impl Watch {
             other => other,
         };
         if self.explains_silence() {
-            self.last_unanswered = None;
+            (self.last_unanswered, self.is_on_trial) = (None, false);
             self.awaited_since = self.awaited_since.map(|_| now);
         }
     }
@@ -156,7 +159,7 @@ impl Watch {
     fn note_unanswered(&mut self, now: Time) {
         let is_late = self.awaited_since.is_some_and(|since| since + UNANSWERED_TIME <= now);
         if is_late && !self.explains_silence() {
-            self.last_unanswered = Some(now);
+            (self.last_unanswered, self.is_on_trial) = (Some(now), true);
         }
     }
 

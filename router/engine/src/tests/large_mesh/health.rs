@@ -135,6 +135,9 @@ fn failed_node_gets_no_flows_while_its_checks_fail_and_returns_when_they_pass() 
 fn dead_exit_without_a_target_is_tried_ever_more_rarely() {
     let mut site = Site::new(INTERNET, |_| {});
     site.set_dead(1, true);
+    assert!(site.outage(30) <= FAILOVER);
+    // Streams that return to a node have had no reply there.
+    site.mesh.hosts[1].outside.is_one_way = true;
     let outages = [site.outage(1800), site.outage(1800)];
     assert!(outages[0] <= 6 * FAILOVER && outages[1] <= 2 * FAILOVER, "{outages:?}");
     site.set_dead(1, false);

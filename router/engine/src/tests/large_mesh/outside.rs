@@ -21,6 +21,8 @@ pub(super) struct Outside {
     /// Whether no machine in a LAN is awake, and whether targets never answer.
     pub(super) is_asleep: bool,
     pub(super) has_mute_targets: bool,
+    /// Whether all flows look like streams without replies.
+    pub(super) is_one_way: bool,
     /// The groups that Pods have joined.
     pub(super) groups: BTreeSet<IpAddr>,
     /// The number of checks so far.
@@ -80,7 +82,7 @@ impl Outside {
                 it.network,
                 Flows {
                     is_asked,
-                    is_awaited: is_asked,
+                    is_awaited: is_asked && !self.is_one_way,
                     is_answered,
                     is_filtered: self.blocked.contains(&it.network),
                     is_blocked: self.blocked.contains(&it.network) && !self.is_deliberate,
