@@ -33,6 +33,12 @@ fn dropped(reason: String) -> Hop {
     Hop::Dropped { reason }
 }
 
+fn unexposed(source: IpAddr) -> Hop {
+    dropped(format!(
+        "this gateway is not exposed to {source}: run `weft expose` there, or see expose-to"
+    ))
+}
+
 fn is_in(prefixes: &[IpNet], address: IpAddr) -> bool {
     prefixes.iter().any(|prefix| prefix.contains(&address))
 }
@@ -78,9 +84,7 @@ impl Engine {
                 .as_ref()
                 .filter(|it| is_in(&it.own, real) && state.is_at_other_site(source));
             if sites.is_some_and(|it| !is_in(&it.admitted, source)) {
-                return reply(dropped(format!(
-                    "this gateway is not exposed to {source}: run `weft expose` there, or see expose-to"
-                )));
+                return reply(unexposed(source));
             }
         }
         let departure = source.map_or(Departure::Usual, |source| state.departure(source, real));
@@ -129,12 +133,16 @@ impl Engine {
         let state = self.networks.state();
         let route = source
             .and_then(|it| state.gateway_to.iter().find(|route| route.prefix().contains(&it)));
+        let real = route.and_then(|route| route.real_address(source?).or(source));
+        if let Some(real) = real.filter(|it| !is_in(&self.pods.gateway().exposed_to, *it)) {
+            return HopReply { source, next: unexposed(real), health: None };
+        }
         let next = match longest(state.routes.iter(), to).filter(|_| route.is_some()) {
             Some((_, &Some(address))) => Hop::Pod { address },
             Some(_) => self.hop_in_data_plane(source, to),
             None if route.is_some() => dropped(format!("no other gateway announces {to}")),
             None => dropped(format!(
-                "the mesh carries packets to {to} only from Pods, nodes and announced networks"
+                "the mesh carries packets to {to} only from Pods, nodes and announced networks; name a machine behind --as by its address in the mesh"
             )),
         };
         HopReply { source, next, health: None }

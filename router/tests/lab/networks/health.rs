@@ -10,6 +10,8 @@ fn shared_lan(lab: &Lab) -> String {
     let switch = lab.machine("switch");
     let bridge = "ip link add lan up address 02:00:00:00:00:fe type bridge";
     shell(&switch, &format!("{bridge}; ip address add {DEVICE}/24 dev lan"));
+    // A port outside the bridge would answer for the device.
+    shell(&switch, "sysctl -qw net.ipv4.conf.all.arp_ignore=1");
     for host in [2, 3] {
         let cable = format!("type veth peer name lan netns {}", lab.namespace(host));
         shell(&switch, &format!("ip link add h{host} up master lan {cable}"));
@@ -74,6 +76,7 @@ fn lans_reach_each_other_only_between_exposed_gateways() {
         });
     };
     assert_closed();
+    lab.await_saying(1, "trace 10.201.0.50 10.202.0.50 80", 1, "not exposed to 192.168.1.50");
     lab.command(1, "expose");
     assert_closed();
     [2, 3].into_iter().for_each(|host| _ = lab.command(host, "expose"));
