@@ -14,7 +14,11 @@ impl Mesh {
     /// connector does not know to which node a target led.
     pub(crate) fn update_vacated(&mut self) -> bool {
         let targets = self.connector.targets();
-        if targets.is_empty() && self.vacated.is_empty() {
+        // A new node may end before it is known, and then cannot say that it leaves.
+        let has_stranger = || self.peers.iter().any(|(peer, _)| self.node.nickname(peer).is_none());
+        if self.vacated.is_empty() && targets.is_empty()
+            || !self.vacated.is_empty() && has_stranger()
+        {
             return false;
         }
         let attempts = self.connector.attempts().into_iter().filter(|it| self.is_vacated(it));
@@ -49,6 +53,11 @@ impl Mesh {
             (Endpoint::Target(target), _) if !self.connector.targets().contains(target) => false,
             // The last attempts to reach a removed node end by themselves.
             (Endpoint::Address(..), Some(peer)) if self.node.ipam().is_removed(peer) => false,
+            (Endpoint::Target(target), Some(peer))
+                if self.vacated.contains(target) && self.node.nickname(peer).is_none() =>
+            {
+                true
+            }
             (_, Some(peer)) => self.node.ipam().is_gone(peer),
             (Endpoint::Target(target), None) => self.vacated.contains(target),
             (Endpoint::Address(..), None) => false,
