@@ -237,7 +237,8 @@ fn forgetting_an_ipv6_address_keeps_the_flows_of_others() {
         conntrack.forget(&[addresses[0]].into()).unwrap();
         let left = std::cell::RefCell::new(Vec::new());
         let note = |flow: &Flow| {
-            left.borrow_mut().push(flow.source);
+            // The flow that tests the kernel's filters stays for some seconds if it was not found.
+            left.borrow_mut().extend(addresses.contains(&flow.source).then_some(flow.source));
             false
         };
         conntrack.delete(None, note).unwrap();
