@@ -73,7 +73,7 @@ pub struct Checked {
 /// The answers to ARP or neighbour discovery.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Neighbours {
-    /// There is nobody to ask.
+    /// The host knows no machine or router in the network.
     #[default]
     Unknown,
     /// This machine in the network has answered.

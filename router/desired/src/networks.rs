@@ -41,7 +41,7 @@ pub struct NetworkState {
     pub exit_unguarded: Vec<IpNet>,
     /// The networks whose flows are observed. See [`crate::evidence`].
     pub watched: Vec<Watched>,
-    /// The ways of this node's Pods through other nodes, if another one stands in for this gateway or exit.
+    /// The traffic of local Pods that takes another gateway or exit when this one fails; `None` if there is no other.
     pub detours: Option<Detours>,
     /// Whether packets from this host's networks and exits must pass the data plane, although there may be kernel paths. Only it
     /// lets the receiver know the gateway of a flow.

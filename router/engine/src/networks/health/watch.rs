@@ -55,7 +55,8 @@ pub(super) struct Watch {
     last_reply: Option<Time>,
     /// The last time at which flows counted as unanswered, until something has answered.
     last_unanswered: Option<Time>,
-    /// The same without an end. All packets then need a reply: streams that return from another node look like one-way ones.
+    /// Whether flows have counted as unanswered, and nothing has answered since. All packets then need a reply, because streams
+    /// that return from another node look like one-way ones.
     is_on_trial: bool,
     /// The results of the last check, as far as no reply has refuted them.
     neighbours: Neighbours,
@@ -146,7 +147,7 @@ impl Watch {
         }
     }
 
-    /// Returns whether the last check tells more than unanswered flows do: the network itself has answered, or nobody has.
+    /// Returns whether the last check decides the health, so that unanswered flows do not count.
     fn explains_silence(&self) -> bool {
         let has_answered =
             self.target.is_some() || matches!(self.neighbours, Neighbours::Machine(_));

@@ -1,7 +1,7 @@
 //! Sends packets through relays while the direct path loses many of them.
 //!
-//! The loss may be on this host's own uplink, or be caused by its own traffic. So a relayed path is only probed at first, and
-//! is used if it loses much less at the same time.
+//! The loss may be on this host's own uplink, or be caused by its own traffic. So both paths are probed together, and the
+//! relayed one is used only if it loses much less.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ const TRIAL_PROBES: u32 = 24;
 const TRIAL_TIME: Duration = Duration::from_secs(15);
 const GAIN: u32 = 4;
 
-/// The least time for which a choice stands, at first and after many repetitions.
+/// The shortest and the longest time for which the result of a trial applies. Each further trial doubles it.
 const HOLDS: [Duration; 2] = [Duration::from_secs(20), Duration::from_secs(640)];
 
 /// The time without traffic after which relays are given up. An idle relayed path is hardly probed.
