@@ -325,6 +325,10 @@ impl Traffic {
 
     fn compare_flow(&self, watched: &mut Watched, fate: &Fate) -> Result<(), String> {
         let is_silent = self.tick > watched.arrived.max(self.settled) + 2 * PERIOD;
+        let (flow, ends) = (watched.flow, watched.ends);
+        if flow.to == Target::Internet && *fate != Fate::Unspecified {
+            watched.scout.get_or_insert_with(|| self.client(flow, Type::STREAM, ends));
+        }
         let sources = match fate {
             Fate::Arrives(_) if matches!(watched.flow.to, Target::Group(_)) => {
                 return (watched.arrived > self.settled)
@@ -335,7 +339,6 @@ impl Traffic {
             Fate::Lost if !is_silent => return Err("it arrives".to_owned()),
             Fate::Lost | Fate::Unspecified => return Ok(()),
         };
-        let (flow, ends) = (watched.flow, watched.ends);
         let source_of = |what: &str, client: &mut Client| {
             client.receive();
             let echo = client
@@ -345,9 +348,6 @@ impl Traffic {
             let source = sources.iter().find(|it| self.source(flow, **it) == echo.seen);
             source.copied().ok_or(format!("{what} comes from {}", echo.seen))
         };
-        if flow.to == Target::Internet {
-            watched.scout.get_or_insert_with(|| self.client(flow, Type::STREAM, ends));
-        }
         source_of("the old stream", &mut watched.old)?;
         if let Some(new) = &mut watched.new {
             let what =
