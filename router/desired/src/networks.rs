@@ -136,10 +136,17 @@ impl NetworkState {
 
     /// Returns whether rules may divert packets to the data plane, whatever their destination is.
     pub fn diverts(&self) -> bool {
-        self.has_exits
-            || !self.returns.is_empty()
-            || self.detours.is_some()
-            || self.avoids_kernel_paths
+        self.has_exits || self.detours.is_some() || self.marks_inbound()
+    }
+
+    /// Returns whether that also applies to packets that do not come from the bridge.
+    pub fn marks_inbound(&self) -> bool {
+        self.avoids_kernel_paths || self.answers_outside()
+    }
+
+    /// Returns whether the host's own replies to machines outside the mesh could miss their way back through it.
+    pub fn answers_outside(&self) -> bool {
+        !self.returns.is_empty() || self.sites.as_ref().is_some_and(|it| !it.others.is_empty())
     }
 
     /// Returns whether a packet takes the exit of its Pod, if that has one.

@@ -189,7 +189,7 @@ pub const REPLY_MARK: u32 = 0x40;
 /// Tailscale use higher ones. On the daemon's own streams, it means that announced networks do not apply.
 pub const DIVERTED_MARK: u32 = 0x80;
 
-/// The lowest byte in the marks of packets from a gateway's other interfaces that must pass the data plane.
+/// The lowest byte in the marks of packets that must pass the data plane, and come from the host or its other interfaces.
 pub const INBOUND_MARK: u32 = DIVERTED_MARK | REPLY_MARK;
 
 /// The usual priority of the first routing rule. If the rules of a VPN would take Weft's packets, all but the last two move

@@ -56,7 +56,7 @@ impl NetworkRoutes {
             let [old, new] = [&old, &state].map(|it| {
                 let (exits, nodes) = ((&it.exit_elsewhere, &it.exit_unguarded), it.nodes.as_ref());
                 let cluster = (nodes.map(|it| &it.others), it.old.as_ref().map(|it| &it.here));
-                let sites = (it.sites.as_ref().map(|it| &it.own), it.avoids_kernel_paths);
+                let sites = (it.sites.as_ref().map(|it| &it.own), it.marks_inbound());
                 (&it.routes, &it.lans, exits, it.diverts(), it.host, cluster, sites)
             });
             old != new
@@ -172,7 +172,7 @@ impl RoutesAndRules {
         if state.diverts() {
             self.add(range, DIVERTED_TABLE, [to_data_plane]);
             self.rules.push(rules::for_diverted(range, first, bridge));
-            self.rules.extend(state.avoids_kernel_paths.then(|| rules::for_inbound(range, first)));
+            self.rules.extend(state.marks_inbound().then(|| rules::for_inbound(range, first)));
         }
         let pods = state.exit_elsewhere.iter().filter(|it| range.contains(*it));
         let pods = IpNet::aggregate(&pods.copied().map(IpNet::from).collect());

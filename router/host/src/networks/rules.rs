@@ -39,7 +39,7 @@ pub(super) fn for_diverted(range: IpNet, first: u32, bridge: &str) -> RuleMessag
     rule(range.addr(), first, Some(DIVERTED_TABLE), conditions)
 }
 
-/// Returns the rule for such packets from other interfaces.
+/// Returns the rule for such packets from other interfaces, and from the host itself.
 pub(super) fn for_inbound(range: IpNet, first: u32) -> RuleMessage {
     let conditions = [RuleAttribute::FwMark(INBOUND_MARK), RuleAttribute::FwMask(0xff)];
     rule(range.addr(), first, Some(DIVERTED_TABLE), conditions)

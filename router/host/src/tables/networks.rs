@@ -22,6 +22,7 @@ mod sites;
 const ALIASES: &str = "aliases";
 const OWN_ALIASES: &str = "own_aliases";
 const DIVERT: &str = "divert";
+const OWN_DIVERT: &str = "own_divert";
 const GUARD: &str = "guard";
 const FROM_HOST: &str = "from_host";
 const SOURCES: &str = "sources";
@@ -128,10 +129,8 @@ pub(crate) fn networks(
             let from_mesh = format!("{elsewhere} {ip} saddr {}", range.trunc());
             table.rule(FROM_HOST, format!("{from_mesh} {ip} daddr {routed} counter drop"));
         }
-        if !state.returns.is_empty() {
-            let returns = table.prefixes("returns", state.returns.iter().copied());
-            let mark_flow = format!("ct mark set ct mark | {DIVERTED_MARK:#x}");
-            table.rule(DIVERT, format!("{ip} saddr {returns} {mark_flow}"));
+        if state.answers_outside() {
+            sites::add_returns(&mut table, range, state);
         }
         state.detours.iter().for_each(|it| sites::add_detours(&mut table, range, state, it));
         add_gateway(&mut table, bridge, range.trunc(), &state.gateway_to);

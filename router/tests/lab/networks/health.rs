@@ -1,9 +1,30 @@
 //! Gateways that reach less than they seem to, and the traffic between LANs.
 
+use weft_lab::namespace::inside;
+
 use super::{Capture, MASQUERADED, ask, await_answer, serve, shell};
-use crate::harness::{Lab, Promise};
+use crate::harness::{Background, DUAL_STACK, Lab, Promise};
+use crate::waits::await_text;
 
 const DEVICE: &str = "192.168.1.50";
+
+/// The length of an answer that needs packets of the full size.
+const BULK: usize = 100_000;
+
+/// Starts a server that sends such an answer.
+fn serve_bulk(namespace: &str) -> Background {
+    let answer = format!("SYSTEM:head -c {BULK} /dev/zero");
+    let listen = "TCP6-LISTEN:81,ipv6only=0,reuseaddr,fork";
+    let server = Background::start(inside(namespace, "socat").args([listen, &answer]));
+    await_text(":81", || shell(namespace, "ss -Hltn"));
+    server
+}
+
+/// Returns the number of bytes that arrive from such a server.
+fn fetch_bulk(namespace: &str, to: &str) -> usize {
+    let to = if to.contains(':') { format!("[{to}]") } else { to.to_owned() };
+    shell(namespace, &format!("socat -u -T30 TCP:{to}:81 -")).len()
+}
 
 /// Connects h2 and h3 to a switch, which is also the device. Returns its namespace.
 fn shared_lan(lab: &Lab) -> String {
@@ -90,6 +111,38 @@ fn lans_reach_each_other_only_between_exposed_gateways() {
     lab.command(1, "hide --keep-address");
     assert_closed();
     capture.assert_encrypted();
+}
+
+/// The host of a gateway has the uplink as its route to the other LAN.
+#[test]
+fn gateway_sends_its_own_replies_and_errors_to_another_lan_through_the_mesh() {
+    let lab = Lab::pair("ownreply", &DUAL_STACK);
+    let near =
+        lab.lan(1, "near", &[["192.168.1.1/24", "192.168.1.50/24"], ["fd01::1/64", "fd01::50/64"]]);
+    lab.lan(2, "far", &[["192.168.2.1/24", "192.168.2.50/24"], ["fd02::1/64", "fd02::50/64"]]);
+    shell(&near, "ip route add default via 192.168.1.1; ip route add default via fd01::1");
+    lab.shell(2, "ip route replace default via 10.99.0.1; ip route replace default via fd99::1");
+    let (host, capture) = (lab.namespace(2), Capture::start(&lab, &lab.namespace(2)));
+    let _servers = [serve(&host, "gateway"), serve_bulk(&host)];
+    for host in [1, 2] {
+        lab.command(host, &format!("route add 192.168.{host}.0/24"));
+        lab.command(host, &format!("route add fd0{host}::/64"));
+        lab.command(host, "expose");
+    }
+    for host in [1, 2] {
+        lab.await_routes(host, &["active"; 4]);
+        lab.settle(host);
+    }
+    for [gateway, device, absent] in
+        [["192.168.2.1", "192.168.1.50", "192.168.2.77"], ["fd02::1", "fd01::50", "fd02::77"]]
+    {
+        await_answer(&near, gateway, "gateway", device);
+        assert_eq!(fetch_bulk(&near, gateway), BULK, "{gateway}");
+        await_text("nreachable", || shell(&near, &format!("ping -c 1 -W 5 {absent} || true")));
+    }
+    capture.assert_encrypted();
+    Promise::Encryption
+        .check(|| assert_eq!(capture.packets("net 192.168.1.0/24 or net fd01::/64"), ""));
 }
 
 #[test]

@@ -193,6 +193,9 @@ fn replies_return_through_an_exposed_host_without_any_route() {
     let gateway = lab.command(1, "expose").split('/').next().expect("an address").to_owned();
     await_text("lookup 70", || lab.shell(2, "ip rule"));
     await_answer(&laptop, &address, "far", "192.168.1.60");
+    let _on_host = serve(&lab.namespace(2), "host");
+    let host = lab.shell(2, "ip -4 -o address show dev weft | awk -F '[ /]+' '{ print $4 }'");
+    await_answer(&laptop, host.trim(), "host", "192.168.1.60");
     // A Pod that chooses the host as its next hop reaches the LAN too.
     shell(&pod, &format!("ip route add 192.168.1.0/24 via {gateway}"));
     await_answer(&pod, "192.168.1.60", "laptop", &address);

@@ -8,9 +8,8 @@ use ipnet::IpNet;
 use weft_desired::networks::{NetworkState, NodeRoutes, OldNetwork, ServiceGateway};
 use weft_layout::rules::{DIVERTED_MARK, NODE_MARK};
 
-use super::{Builder, DIVERT, SOURCES};
+use super::{Builder, DIVERT, OWN_DIVERT, SOURCES};
 
-const OWN_DIVERT: &str = "own_divert";
 const TO_NODES: &str = "to_nodes";
 
 /// The chains for the first packet of a forwarded connection and of the host's own, and the chain that marks a connection.

@@ -4,9 +4,24 @@ use ipnet::IpNet;
 use weft_desired::networks::{Detours, NetworkState, Sites};
 use weft_layout::rules::{DIVERTED_MARK, INBOUND_MARK};
 
-use super::{ALIASES, Builder, DIVERT, GUARD, SOURCES, divert, exits};
+use super::{ALIASES, Builder, DIVERT, GUARD, OWN_DIVERT, SOURCES, divert, exits};
 
 const DETOUR: &str = "detour";
+
+fn mark_inbound() -> String {
+    format!("meta mark set meta mark & 0xffffff00 | {INBOUND_MARK:#x}")
+}
+
+/// Marks the flows that come through the mesh from machines outside it. The host's own replies and ICMP errors to them take the
+/// mesh as well, whatever their source address is.
+pub(super) fn add_returns(table: &mut Builder, range: &IpNet, state: &NetworkState) {
+    let ip = table.select(range);
+    let other_sites = state.sites.iter().flat_map(|it| &it.others);
+    let returns = table.prefixes("returns", state.returns.iter().chain(other_sites).copied());
+    table.rule(DIVERT, format!("{ip} saddr {returns} ct mark set ct mark | {DIVERTED_MARK:#x}"));
+    let is_reply = format!("ct direction reply ct mark & {DIVERTED_MARK:#x} != 0");
+    table.rule(OWN_DIVERT, format!("{ip} daddr {returns} {is_reply} {}", mark_inbound()));
+}
 
 /// Sends the packets for other nodes' Pods from this host's networks, and the replies to the users of its exit, to the data plane.
 pub(super) fn avoid_kernel_paths(
@@ -21,7 +36,7 @@ pub(super) fn avoid_kernel_paths(
     let from_network =
         format!("{ip} saddr {networks} {ip} daddr {} {ip} daddr != {local}", range.trunc());
     let users = table.addresses("remote_exit_users", &state.remote_exit_users);
-    let mark = format!("meta mark set meta mark & 0xffffff00 | {INBOUND_MARK:#x}");
+    let mark = mark_inbound();
     for condition in [from_network, format!("{ip} daddr {users} ct direction reply")] {
         table.rule(DIVERT, format!("iifname != \"{bridge}\" {condition} {mark}"));
     }
