@@ -237,6 +237,44 @@ def networks(hosts: Hosts) -> None:
         hosts("weft", 1, *remove.split())
 
 
+def sites(hosts: Hosts) -> None:
+    """Connects a LAN at each host, both with the same prefixes. Then one device falls silent, and its gateway must notice."""
+    routes = {host: [("192.168.8.0/24", f"10.21{host}.0.0/24"), ("fd08::/64", f"fd21:{host}::/64")] for host in (1, 2)}
+    for host in (1, 2):
+        device = hosts.namespace(host, "camera")
+        run("ip", "netns", "add", device)
+        for command in (f"link add site up type veth peer name eth0 netns {device}", "address add 192.168.8.1/24 dev site",
+                        "address add fd08::1/64 dev site nodad", "route replace ::/0 dev eth0"):
+            hosts.ip(host, command)
+        for command in ("link set eth0 up", "address add 192.168.8.50/24 dev eth0", "address add fd08::50/64 dev eth0 nodad",
+                        "route add default via 192.168.8.1", "route add default via fd08::1"):
+            run("ip", "-n", device, *command.split())
+        for network, alias in routes[host]:
+            hosts("weft", host, "route", "add", network, "--as", alias, *["--keep-addresses"] * (host == 2))
+        hosts("weft", host, "expose")
+    # With two nodes, each needs the rules that lead its Pods to the other one.
+    hosts("weft", 1, *"exit add both --via h1,h2 --namespace other".split())
+    for host, other in ((1, 2), (2, 1)):
+        for address in (f"10.21{other}.0.50", f"10.21{other}.0.1", f"fd21:{other}::50", f"fd21:{other}::1"):
+            wait_until(PATIENCE, f"the LAN of h{host} does not reach {address}", hosts.pings, (host, "camera"), address)
+
+    def is_failing() -> bool:
+        hosts.pings((2, "a"), "10.211.0.50")
+        rows = json.loads(hosts("weft", 2, "route", "list", "--json"))
+        return any(row["prefix"] == "10.211.0.0/24" and row["health"]["failing"] for row in rows)
+
+    wait_until(PATIENCE, "a gateway that works counts as failing", lambda: not is_failing())
+    run("ip", "-n", hosts.namespace(1, "camera"), "address", "flush", "dev", "eth0")
+    wait_until(PATIENCE, "a gateway to a silent LAN does not count as failing", is_failing)
+    hosts("weft", 1, "exit", "remove", "both")
+    for host in (1, 2):
+        for _, alias in routes[host]:
+            hosts("weft", host, "route", "remove", alias)
+        hosts("weft", host, "hide", "--keep-address")
+        hosts.ip(host, "link delete site")
+    hosts.await_no_warnings()
+
+
 def isolation(hosts: Hosts) -> None:
     """Attaches a Pod on each host to an isolated network. They reach each other, but no other Pod."""
     for host in (1, 2):
@@ -323,6 +361,7 @@ CHECKS = {
     "Streams and policies work over VXLAN": functools.partial(kernel_path, "vxlan", "weft-vxlan4"),
     "Streams and policies work over plain routes": functools.partial(kernel_path, "route", "weft-route"),
     "Pods reach a LAN, an exit and a Pod's further address": networks,
+    "Two LANs reach each other, and a silent one is noticed": sites,
     "Only the members of an isolated network reach each other": isolation,
     "Other networks and port 53 stay as they are": guest,
     "Weft removes everything when it stops": stop,
