@@ -50,3 +50,18 @@ fn relay_that_is_no_better_is_not_used() {
         assert!(seconds <= 60, "{seconds} s with {loss} on {hops:?}");
     }
 }
+
+#[test]
+fn traffic_returns_to_a_relay_that_was_away() {
+    let mut mesh = LargeMesh::calm(3, Place::default());
+    mesh.start_talking(1, 2);
+    mesh.underlay.losses.insert([1, 2], 0.3);
+    for absence in [5, 5, 5, 5, 900] {
+        mesh.await_that(2 * LEAVE_TIME, is_relayed);
+        mesh.hosts[0].is_alive = false;
+        mesh.run(absence);
+        assert!(!is_relayed(&mesh));
+        mesh.restart(0);
+    }
+    mesh.await_that(2 * LEAVE_TIME, is_relayed);
+}

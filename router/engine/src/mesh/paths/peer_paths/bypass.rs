@@ -84,13 +84,24 @@ impl PeerPaths {
         if next == stage {
             return;
         }
+        // The lack of a relay says nothing about the next one.
+        let is_undecided = match stage {
+            Stage::Direct => false,
+            Stage::Trial => self.relay().is_none(),
+            Stage::Relayed => !self.relay().is_some_and(MonitoredPath::is_alive),
+        };
         let hold = match next {
+            _ if is_undecided => Duration::ZERO,
             Stage::Trial if now.since(since) > hold + HOLDS[1] => Duration::ZERO,
             Stage::Trial => hold,
             Stage::Direct if stage == Stage::Relayed => hold,
             Stage::Direct | Stage::Relayed => (2 * hold).clamp(HOLDS[0], HOLDS[1]),
         };
-        let retry_at = if stage == Stage::Trial { now + hold } else { self.bypass.retry_at };
+        let retry_at = match stage {
+            Stage::Trial => now + hold.max(HOLDS[0]),
+            Stage::Relayed if is_undecided => now,
+            Stage::Direct | Stage::Relayed => self.bypass.retry_at,
+        };
         self.bypass = Bypass { stage: next, since: now, hold, retry_at, ..self.bypass };
         let is_used = [stage, next].contains(&Stage::Relayed).then_some(next == Stage::Relayed);
         self.events.push(PathEvent::Bypass { is_used });
@@ -106,7 +117,7 @@ impl PeerPaths {
                         .replaceable_path(now)
                         .is_some_and(|it| it.monitor.quality().lost() > SOUND)
             }
-            Stage::Trial => true,
+            Stage::Trial => self.relay().is_some(),
             Stage::Relayed => {
                 let is_promising = |it: &MonitoredPath| {
                     it.monitor.quality().streak() >= PROMISING
