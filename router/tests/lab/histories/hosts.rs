@@ -239,7 +239,7 @@ impl Hosts {
             (mesh.dual_stack, &DUAL_STACK),
             (mesh.low_limit, &["--conn-limit", &limit]),
             (mesh.trusted && host != EDGE, &["--trusted-subnets", "10.99.0.0/30"]),
-            (mesh.metered && host == EDGE, &["--metered", "on"]),
+            (mesh.is_metered(host), &["--metered", "on"]),
             (mesh.tcp_only && HUBS.contains(&host), &["--tcp-listen", "443"]),
             (mesh.tcp_only && host == EDGE, &["https://10.99.0.1"]),
         ];

@@ -61,7 +61,11 @@ impl Hosts {
                         format!("route add {lan} --as {}", Network::Alias.cidr(0, is_ipv6))
                     }
                 };
-                weft(host, line)
+                let priority = mode.and(self.mesh.priority_of(host));
+                weft(
+                    host,
+                    line + &priority.map(|it| format!(" --priority {it}")).unwrap_or_default(),
+                )
             }),
             Step::Exit(on, Some(ref exit)) => {
                 let via: Vec<_> = exit.via.iter().map(|host| format!("h{host}")).collect();

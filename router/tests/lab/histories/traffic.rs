@@ -296,7 +296,7 @@ impl Traffic {
         let mut differences = Vec::new();
         for (number, mut watched) in std::mem::take(&mut self.flows) {
             let fate = model.fate(watched.flow);
-            if let Err(why) = self.compare_flow(&mut watched, &fate) {
+            if let Err(why) = self.compare_flow(&mut watched, model) {
                 differences.push(format!(
                     "{:?} {:?} should be {fate:?}, but {why}",
                     watched.flow, watched.ends
@@ -323,7 +323,8 @@ impl Traffic {
             .map_or(Ok(()), |first| Err(format!("{first} (1 of {})", differences.len())))
     }
 
-    fn compare_flow(&self, watched: &mut Watched, fate: &Fate) -> Result<(), String> {
+    fn compare_flow(&self, watched: &mut Watched, model: &Model) -> Result<(), String> {
+        let fate = &model.fate(watched.flow);
         let is_silent = self.tick > watched.arrived.max(self.settled) + 2 * PERIOD;
         let (flow, ends) = (watched.flow, watched.ends);
         if flow.to == Target::Internet && *fate != Fate::Unspecified {
@@ -352,7 +353,12 @@ impl Traffic {
         if let Some(new) = &mut watched.new {
             let what =
                 if new.is_large { "a new stream of large datagrams" } else { "a new stream" };
-            source_of(what, new).inspect_err(|_| new.echo = None)?;
+            let source = source_of(what, new).inspect_err(|_| new.echo = None)?;
+            if model.first_choice(flow).is_some_and(|it| it != source) {
+                // It stays with the node that was the best when it began.
+                *new = self.client(flow, Type::DGRAM, ends);
+                return Err(format!("{what} has {source:?}, which is not the first choice"));
+            }
         }
         watched.connection.take_if(|it| it.error.is_some() && watched.kept.is_none());
         let connection =

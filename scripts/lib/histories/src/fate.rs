@@ -216,7 +216,7 @@ impl Model {
     }
 
     /// Returns the nodes of the exit that the sender of a flow takes.
-    fn exit_nodes(&self, flow: Flow) -> Option<Vec<Host>> {
+    pub(crate) fn exit_nodes(&self, flow: Flow) -> Option<Vec<Host>> {
         let pod = self.sending_pod(flow)?;
         let exit = self.view(pod.host).exit.as_ref()?;
         let is_selected =

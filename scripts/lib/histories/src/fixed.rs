@@ -1,7 +1,7 @@
 //! The histories that every run of the tests plays on real hosts.
 
 /// The seeds. Together they have each property of a mesh, and each kind of step.
-pub const FIXED_SEEDS: [u64; 5] = [9, 138, 615, 779, 845];
+pub const FIXED_SEEDS: [u64; 5] = [110, 138, 145, 615, 689];
 
 /// The number of steps of each.
 pub const FIXED_STEPS: usize = 40;
@@ -11,7 +11,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::{Change, Damage, Fate, Flow, History, Sender, Step, Target};
+    use crate::world::SPARE;
+    use crate::{Change, Damage, Fate, Flow, History, Model, Sender, Source, Step, Target};
 
     /// Returns the kind of a step: its name, and what sets it apart from others of that name.
     fn kind(Change { before, step, after, .. }: &Change) -> String {
@@ -47,13 +48,27 @@ mod tests {
         format!("{} {detail}", name(step))
     }
 
+    /// Returns the reasons for which flows must take one of two nodes.
+    fn choices(model: &Model) -> Vec<String> {
+        let chosen = model.flows().into_iter().filter_map(|it| Some((it, model.first_choice(it)?)));
+        let reason = |(flow, source)| match source {
+            Source::Lan(host) | Source::Uplink(host) if host == model.entry(flow) => None,
+            Source::Lan(SPARE) => Some("priority"),
+            Source::Lan(_) => Some("cost"),
+            _ => Some("order"),
+        };
+        chosen.filter_map(reason).map(|it| format!("choice by {it}")).collect()
+    }
+
     fn coverage(seed: u64) -> BTreeSet<String> {
         let history = History::generate(seed, FIXED_STEPS);
         let mesh = serde_json::json!(history.mesh);
         let properties = mesh.as_object().into_iter().flatten().filter(|(_, it)| **it == true);
         properties
+            .filter(|(name, _)| !["lossy", "ephemeral"].contains(&name.as_str()))
             .map(|(name, _)| name.clone())
             .chain(history.changes().map(|it| kind(&it)))
+            .chain(history.changes().flat_map(|it| choices(&it.after)))
             .collect()
     }
 

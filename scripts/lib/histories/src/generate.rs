@@ -51,11 +51,16 @@ impl Dice {
             dual_stack: self.percent(50),
             locked: self.percent(35),
             low_limit: self.percent(12),
-            networks: false,
-            targets: false,
-            bystanders: None,
             salt: self.0.next_u32(),
+            ..Mesh::default()
         }
+    }
+
+    /// Adds the properties that decide between gateways and between paths, and the way in which nodes go.
+    fn with_ranks(&mut self, mesh: Mesh) -> Mesh {
+        let [priority, metered_spare, lossy, ephemeral] =
+            [40, 30, 25, 25].map(|it| self.percent(it));
+        Mesh { priority, metered_spare, lossy, ephemeral: ephemeral && !mesh.locked, ..mesh }
     }
 
     fn damage(&mut self) -> Damage {
@@ -175,8 +180,8 @@ impl History {
         let networks = members.percent(40);
         let mut sites = Dice::new(seed.rotate_left(16));
         let targets = sites.percent(50);
-        let mut model =
-            Model::new(Mesh { bystanders: Some(host), networks, targets, ..dice.mesh() });
+        let mesh = Mesh { bystanders: Some(host), networks, targets, ..dice.mesh() };
+        let mut model = Model::new(Dice::new(seed.rotate_left(48)).with_ranks(mesh));
         let (mut steps, mut count) = (Vec::new(), 0);
         while count < length {
             let is_opening = count < OPENING;

@@ -9,12 +9,14 @@
 //! | `step` | the actions of operators and hosts |
 //! | `orders`, `model` | the orders of operators, and the whole state after some steps |
 //! | `fate` | the fate of each flow in such a state, and the meaning of each name |
+//! | `choice` | the choice among gateways, exits and paths that all work |
 //! | `change` | the promises that hold during a step |
 //! | `generate` | turns a seed into a history |
 //! | `fixed` | the seeds that every run plays |
 //! | `search` | plays seeds, and shortens a history that fails |
 
 mod change;
+mod choice;
 mod fate;
 mod fixed;
 mod generate;

@@ -43,6 +43,8 @@ pub struct Model {
     without_internet: BTreeSet<Host>,
     /// The hosts that have ever lost one of the two. They may prefer others to themselves for a long time.
     pub(crate) shaken: BTreeSet<Host>,
+    /// The hosts that have lost one of the two, or met other software, since their daemon has started. They may doubt their health.
+    pub(crate) doubting: BTreeSet<Host>,
     away: Option<Away>,
     /// The Pods that have ended, each with the number of steps since.
     ended: BTreeMap<PodId, (Pod, u8)>,
@@ -60,6 +62,7 @@ impl Model {
             without_lan: BTreeSet::new(),
             without_internet: BTreeSet::new(),
             shaken: BTreeSet::new(),
+            doubting: BTreeSet::new(),
             away: None,
             ended: BTreeMap::new(),
         }
@@ -237,6 +240,11 @@ impl Model {
 
     /// Takes a step that the model [allows](Self::allows).
     pub fn apply(&mut self, step: &Step) {
+        match *step {
+            Step::Damage(host, _) | Step::Software(host, _) => _ = self.doubting.insert(host),
+            Step::Restart(host, _) | Step::Start(host) => _ = self.doubting.remove(&host),
+            _ => {}
+        }
         if self.refuses(step) || matches!(step, Step::Software(..)) {
             return;
         }
@@ -267,14 +275,21 @@ impl Model {
                 self.members.remove(&host);
                 self.addressed.remove(&host);
                 self.ended.retain(|_, (pod, _)| pod.host != host);
+                if self.mesh.ephemeral {
+                    // The absence is longer than the protection.
+                    self.ended.values_mut().for_each(|(_, age)| *age = LINGERING_STEPS);
+                }
             }
             Step::Stop(host, end) => self.away = Some(Away::new(host, Some(end), &self.orders)),
             Step::Partition(host) => self.away = Some(Away::new(host, None, &self.orders)),
             Step::Start(_) | Step::Heal(_) => self.away = None,
             _ => {}
         }
-        self.shaken
-            .extend(self.unplugged.iter().chain(&self.without_lan).chain(&self.without_internet));
+        for hosts in [&mut self.shaken, &mut self.doubting] {
+            hosts.extend(
+                self.unplugged.iter().chain(&self.without_lan).chain(&self.without_internet),
+            );
+        }
         if let Some(away) = &mut self.away {
             let is_there = self.orders.place_of(step) == Some(away.host);
             away.lacks_rules |= is_there && away.end.is_some();

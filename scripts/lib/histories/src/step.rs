@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::world::{Host, OUTSIDE};
+use crate::world::{EDGE, Host, OUTSIDE, SPARE};
 
 /// The properties of a mesh that no step changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +29,14 @@ pub struct Mesh {
     pub networks: bool,
     /// Whether the hosts have the server on the Internet as their health target.
     pub targets: bool,
+    /// Whether the spare announces its LAN with a better priority than others.
+    pub priority: bool,
+    /// Whether the spare is metered.
+    pub metered_spare: bool,
+    /// Whether the direct path between h1 and the spare loses packets. Only the simulator plays this.
+    pub lossy: bool,
+    /// Whether the hosts that can be removed are ephemeral, so that no operator removes them. Only the simulator plays this.
+    pub ephemeral: bool,
     /// The host that has other software, and machines around it that have nothing to do with the mesh.
     pub bystanders: Option<Host>,
     /// The number that decides which flows are watched, and in which address family.
@@ -39,6 +47,16 @@ impl Mesh {
     /// Returns for each address family whether it is IPv6.
     pub fn families(self) -> impl Iterator<Item = bool> {
         [false].into_iter().chain(self.dual_stack.then_some(true))
+    }
+
+    /// Returns whether a host is metered.
+    pub fn is_metered(self, host: Host) -> bool {
+        self.metered && host == EDGE || self.metered_spare && host == SPARE
+    }
+
+    /// Returns the priority with which a host announces its LAN, if it states one.
+    pub fn priority_of(self, host: Host) -> Option<u8> {
+        (self.priority && host == SPARE).then_some(10)
     }
 
     /// Returns the manifests of the policies that only take time to arrive.
@@ -305,7 +323,7 @@ pub enum Step {
     Internet(Host, bool),
     /// The host of a Pod joins the mesh, and starts the Pod at once.
     Join(PodId, Pod),
-    /// A host is switched off for good, and an operator removes its node.
+    /// A host is switched off for good, and its node is removed.
     Remove(Host),
     /// A daemon ends, and starts again at once.
     Restart(Host, End),

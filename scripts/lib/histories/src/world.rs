@@ -18,6 +18,8 @@ pub type Host = usize;
 pub const HOSTS: [Host; 4] = [1, 2, 3, 4];
 /// The host that may have a NAT, a poor line and limited rights.
 pub const EDGE: Host = 4;
+/// The gateway to LAN 0 that may have a priority, a metered uplink, or a lossy path to h1.
+pub const SPARE: Host = 3;
 /// The hosts that listen on TCP if the edge has no UDP. They are never removed.
 pub const HUBS: [Host; 2] = [1, 2];
 /// The lowest limit of connections that Weft accepts, and a number of nodes that exceeds it.

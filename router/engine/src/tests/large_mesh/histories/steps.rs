@@ -6,11 +6,14 @@ use weft_api::policy::ObjectName;
 use weft_crypto::Rights;
 use weft_desired::network::HostNetwork;
 use weft_gossip::{DiskWrite, ObjectKey};
-use weft_histories::world::{HUBS, MACHINE, Network, RANGES, group_of, lan_of};
+use weft_histories::world::{HUBS, MACHINE, Network, RANGES, SPARE, group_of, lan_of};
 use weft_histories::{End, Mode, Pod, Step};
 
 use super::super::underlay::{IPV6_UPLINK, Line, address_on};
 use super::*;
+
+/// The absence after which an ephemeral node is removed. No host is away that long.
+const ABSENCE: Duration = Duration::from_secs(1200);
 
 pub(super) fn prefix(network: Network, is_ipv6: bool) -> IpNet {
     network.cidr(0, is_ipv6).parse().unwrap()
@@ -46,6 +49,12 @@ impl Simulation {
             &confirmation,
         );
         self.call(1, |engine, caller, now| engine.publish_statements(caller, &[signed], now))?;
+        if model.mesh.lossy {
+            self.mesh
+                .underlay
+                .losses
+                .extend([[0, SPARE - 1], [SPARE - 1, 0]].map(|hop| (hop, 0.3)));
+        }
         if model.mesh.slow_line {
             self.mesh
                 .underlay
@@ -102,7 +111,7 @@ impl Simulation {
                     network: prefix(Network::Lan(lan_of(host).unwrap()), is_ipv6),
                     alias: (mode == Some(Mode::Alias)).then(|| prefix(Network::Alias, is_ipv6)),
                     keep_addresses: mode == Some(Mode::Keep),
-                    priority: None,
+                    priority: after.mesh.priority_of(host),
                 });
                 let request = match mode {
                     Some(_) => RoutesRequest { add: routes.collect(), remove: Vec::new() },
@@ -138,6 +147,14 @@ impl Simulation {
                 self.stop(host, End::PowerCut);
                 self.node(host).disk.clear();
                 self.identities.entry(host).and_modify(|number| *number = number.wrapping_add(100));
+                if after.mesh.ephemeral {
+                    let name = self.mesh.name(host - 1);
+                    self.mesh.run_until(self.mesh.now + ABSENCE);
+                    return self.await_that(|it| {
+                        let is_removed = it.node(1).engine.mesh.node.ipam().is_removed(name);
+                        is_removed.then_some(()).ok_or(format!("h{host} is still a member"))
+                    });
+                }
                 let request = RemoveRequest { peers: vec![format!("h{host}")], force: false };
                 // The command refuses a node that still seems to be alive.
                 self.await_that(|it| {
@@ -301,7 +318,9 @@ impl Simulation {
                 settings.health_targets = targets
                     .map(|it| Network::Internet.address(MACHINE, it).to_string().parse().unwrap())
                     .collect();
-                if is_edge && mesh.metered {
+                settings.ephemeral =
+                    (mesh.ephemeral && (SPARE..=EDGE).contains(&host)).then_some(ABSENCE);
+                if mesh.is_metered(host) {
                     settings.metered = weft_forwarding::Metered::Always;
                 }
             },

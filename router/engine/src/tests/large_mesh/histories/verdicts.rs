@@ -2,7 +2,7 @@
 
 use weft_desired::evidence::internet;
 use weft_desired::policy::PolicyState;
-use weft_forwarding::PeerGroups;
+use weft_forwarding::{Path, PeerGroups};
 use weft_histories::world::{MACHINE, Network, group_of, lan_of};
 use weft_histories::{Fate, Flow, Name, Sender, Source, Target};
 use weft_policy::{Connection, Endpoint, Family, FlowState, Protocol, Traffic};
@@ -221,11 +221,21 @@ impl Simulation {
         Some((source?, last))
     }
 
+    fn is_relayed(&self, [from, to]: [Host; 2]) -> bool {
+        matches!(self.mesh.selected(from - 1, to - 1), Some(Path::Relay(_)))
+    }
+
     /// Returns a difference between the settled model and what flows and names do.
     pub(super) fn compare(&mut self, model: &Model) -> Result<(), String> {
         let mut result = Ok(());
         for flow in model.flows() {
             match (model.fate(flow), self.send(flow, model)) {
+                (_, Some(source)) if model.first_choice(flow).is_some_and(|it| it != source) => {
+                    result = Err(format!("{flow:?} has {source:?}, which is not the first choice"))
+                }
+                (_, Some(_)) if model.needs_relay(flow).is_some_and(|it| !self.is_relayed(it)) => {
+                    result = Err(format!("{flow:?} takes the lossy path"))
+                }
                 (Fate::Arrives(sources), Some(source)) if sources.contains(&source) => {}
                 (Fate::Lost, None) | (Fate::Unspecified, _) => {}
                 (fate, source) => {
