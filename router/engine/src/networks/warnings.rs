@@ -103,7 +103,8 @@ impl Networks {
         let failed =
             usable().filter(counts).find(|it| is_alone || it.node == self.settings.name)?;
         let (node, why) = (mesh.label(failed.node), describe(failed.reach.evidence)?);
-        let effect = if is_alone { "no gateway is better" } else { "another gateway stands in" };
+        let effect =
+            if is_alone { "no gateway is better" } else { "another gateway has taken over" };
         let cause = format!("the gateway {node} does not reach {prefix} ({why}), and {effect}");
         Some(advised(cause, failed.reach.evidence))
     }
@@ -149,7 +150,7 @@ impl Networks {
                 continue;
             };
             let effect =
-                if is_alone { "no other node is better" } else { "another node stands in" };
+                if is_alone { "no other node is better" } else { "another node has taken over" };
             let cause = format!(
                 "{}, a node of the exit {name}, does not reach the Internet by {} ({}), and {effect}",
                 mesh.label(node),
