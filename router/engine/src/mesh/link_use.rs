@@ -14,7 +14,7 @@ const WISH_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) enum Need {
     /// It connects one of its ends to the mesh.
     Required,
-    /// Pods use it.
+    /// Pods use it, or it leads to a neighbour in a LAN that has others too.
     Busy,
     /// Pods may still use it on a kernel path. They were last seen to do so this long ago.
     Recent(Duration),

@@ -246,9 +246,10 @@ impl Mesh {
         let idle = now.since(link.purpose.used);
         let uses_kernel = || self.paths.get(peer).is_some_and(PeerPaths::uses_kernel);
         match link.purpose.is_neighbour() {
-            true if is_chosen || is_bridge || self.is_kept(peer) => Need::Required,
-            true if self.node.link_count(peer) > ENOUGH => Need::Replaceable,
-            true => Need::Required,
+            true if is_chosen || is_bridge || self.streams.leads_to(peer) => Need::Required,
+            true if self.node.link_count(peer) <= ENOUGH => Need::Required,
+            true if self.neighbourhood.lan.kept.contains(&peer) => Need::Busy,
+            true => Need::Replaceable,
             false if idle < BUSY_TIME => Need::Busy,
             false if idle < KERNEL_USE_INTERVAL + BUSY_TIME && uses_kernel() => Need::Recent(idle),
             false => Need::Idle(idle),

@@ -104,3 +104,29 @@ fn metered_nodes_in_a_large_lan_keep_few_neighbours() {
     );
     assert_eq!(mesh.dials, dials);
 }
+
+#[test]
+fn neighbours_in_a_lan_give_way_to_nodes_that_reach_only_this_hub() {
+    let mut mesh = LargeMesh::empty(6);
+    mesh.configure = |it| it.listening = Some(Listening::Port(443));
+    let hub = mesh.add(Place { lan: Some(1), ..Place::default() }, &[]);
+    mesh.report_lan(hub);
+    mesh.configure = |_| {};
+    for _ in 0..12 {
+        mesh.add(Place::default(), &[hub]);
+    }
+    mesh.await_that(120, LargeMesh::is_complete);
+    mesh.run(120);
+    for _ in 0..2 {
+        mesh.add_to_lan(1);
+        mesh.run(60);
+    }
+    mesh.configure = |it| {
+        it.launch_peers =
+            [format!("https://{}", SocketAddr::new(address_on(0, 0).ip(), 443))].into();
+    };
+    for _ in 0..3 {
+        let edge = mesh.add(Place { lacks_udp: true, ..Place::default() }, &[]);
+        mesh.await_that(30, |mesh| mesh.hosts[hub].engine.mesh.is_neighbour(mesh.name(edge)));
+    }
+}
