@@ -72,7 +72,7 @@ pub struct Watched {
 /// The packets of this node's Pods that take another node, because this one has failed. TCP connections keep their way.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Detours {
-    /// The prefixes that this node announces, as far as it has failed there.
+    /// The prefixes that this node announces, as far as it has failed there or lost its route.
     pub prefixes: Vec<IpNet>,
     /// The addresses among [`NetworkState::local_exit_users`] for whose family it has failed as an exit.
     pub exit_users: BTreeSet<IpAddr>,
@@ -146,7 +146,7 @@ impl NetworkState {
 
     /// Returns whether the host's own replies to machines outside the mesh could miss their way back through it.
     pub fn answers_outside(&self) -> bool {
-        !self.returns.is_empty() || self.sites.as_ref().is_some_and(|it| !it.others.is_empty())
+        !self.returns.is_empty() || self.sites.is_some()
     }
 
     /// Returns whether a packet takes the exit of its Pod, if that has one.

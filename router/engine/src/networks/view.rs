@@ -288,6 +288,13 @@ impl Networks {
                 state.lans.extend(covers(&mesh.network().networks, *prefix).then_some(*prefix));
             }
         }
+        // Connections that begin while the network is down must stay with the other gateway afterwards.
+        let is_shared =
+            |it: &IpNet| self.offers_for(*it).any(|it| it.node != us && it.is_allowed());
+        let down = self.routes().map(|it| it.prefix()).filter(|it| !own_prefixes.contains(it));
+        for prefix in down.filter(is_shared) {
+            state.detours.get_or_insert_default().prefixes.push(prefix);
+        }
         let prefixes = served.keys().copied().collect();
         for (prefix, mac) in served.into_iter().filter_map(|(prefix, mac)| Some((prefix, mac?))) {
             state

@@ -80,6 +80,11 @@ fn divert() -> String {
     format!("meta mark set meta mark | {DIVERTED_MARK:#x}")
 }
 
+/// Returns the statement that lets later packets of a flow find the data plane.
+fn mark_flow() -> String {
+    format!("ct mark set ct mark | {DIVERTED_MARK:#x}")
+}
+
 /// Returns the content of [`NETWORKS`], if the host needs it.
 pub(crate) fn networks(
     bridge: &str,

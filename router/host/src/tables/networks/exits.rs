@@ -3,7 +3,7 @@
 use ipnet::IpNet;
 use weft_desired::networks::NetworkState;
 
-use super::{Builder, DIVERT, GUARD, SOURCES, divert};
+use super::{Builder, DIVERT, GUARD, SOURCES, divert, mark_flow};
 
 /// Adds the sets of the selected family, and returns the conditions of which one holds for each packet that takes an exit.
 pub(super) fn conditions(table: &mut Builder, state: &NetworkState) -> Vec<String> {
@@ -24,7 +24,9 @@ pub(super) fn add(table: &mut Builder, bridge: &str, range: &IpNet, state: &Netw
     let each =
         |pods: &str| Vec::from_iter(conditions.iter().map(|it| format!("{ip} saddr {pods} {it}")));
     for for_exit in each(&table.addresses("exit_elsewhere", &state.exit_elsewhere)) {
-        table.rule(DIVERT, format!("{for_exit} {}", divert()));
+        // The connection stays with its node if this one becomes a node of the exit.
+        let mark = format!("ct state new meta l4proto tcp {}", mark_flow());
+        table.rule(DIVERT, format!("{for_exit} {} {mark}", divert()));
         table.rule(GUARD, format!("{for_exit} jump unless_reply"));
     }
     let remote = table.addresses("remote_exit_users", &state.remote_exit_users);

@@ -4,7 +4,7 @@ use ipnet::IpNet;
 use weft_desired::networks::{Detours, NetworkState, Sites};
 use weft_layout::rules::{DIVERTED_MARK, INBOUND_MARK};
 
-use super::{ALIASES, Builder, DIVERT, GUARD, OWN_DIVERT, SOURCES, divert, exits};
+use super::{ALIASES, Builder, DIVERT, GUARD, OWN_DIVERT, SOURCES, divert, exits, mark_flow};
 
 const DETOUR: &str = "detour";
 
@@ -13,14 +13,17 @@ fn mark_inbound() -> String {
 }
 
 /// Marks the flows that come through the mesh from machines outside it. The host's own replies and ICMP errors to them take the
-/// mesh as well, whatever their source address is.
+/// mesh as well, whatever their source address is. An error can come seconds after the network was withdrawn, so only the mark counts.
 pub(super) fn add_returns(table: &mut Builder, range: &IpNet, state: &NetworkState) {
     let ip = table.select(range);
     let other_sites = state.sites.iter().flat_map(|it| &it.others);
     let returns = table.prefixes("returns", state.returns.iter().chain(other_sites).copied());
-    table.rule(DIVERT, format!("{ip} saddr {returns} ct mark set ct mark | {DIVERTED_MARK:#x}"));
-    let is_reply = format!("ct direction reply ct mark & {DIVERTED_MARK:#x} != 0");
-    table.rule(OWN_DIVERT, format!("{ip} daddr {returns} {is_reply} {}", mark_inbound()));
+    table.rule(DIVERT, format!("{ip} saddr {returns} {}", mark_flow()));
+    // Other software may save the mark of the daemon's own streams in their connections.
+    let is_marked =
+        format!("ct mark & 0xff == {DIVERTED_MARK:#x} meta mark & 0xff != {DIVERTED_MARK:#x}");
+    let to_outside = format!("ct direction reply {ip} daddr != {}", range.trunc());
+    table.rule(OWN_DIVERT, format!("{is_marked} {to_outside} {}", mark_inbound()));
 }
 
 /// Sends the packets for other nodes' Pods from this host's networks, and the replies to the users of its exit, to the data plane.
@@ -64,7 +67,7 @@ pub(super) fn add_detours(
     table.rule(DIVERT, format!("{local} ct mark & {DIVERTED_MARK:#x} != 0 {}", divert()));
     if !table.table.chains.contains_key(DETOUR) {
         table.rule(DETOUR, format!("meta l4proto != tcp {} return", divert()));
-        table.rule(DETOUR, format!("ct state new ct mark set ct mark | {DIVERTED_MARK:#x}"));
+        table.rule(DETOUR, format!("ct state new {}", mark_flow()));
     }
 }
 
