@@ -16,8 +16,11 @@ mod traffic;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use weft_histories::world::HOSTS;
-use weft_histories::{Change, FIXED_SEEDS, FIXED_STEPS, Failure, Fault, History, Search};
+use weft_histories::world::{HOSTS, Host};
+use weft_histories::{
+    Change, Exit, FIXED_SEEDS, FIXED_STEPS, Failure, Fault, History, Mesh, Mode, Namespace, Pod,
+    Search, Step,
+};
 
 use crate::harness::{PATIENCE, Promise};
 use hosts::Hosts;
@@ -118,6 +121,26 @@ fn search(search: Search) {
 #[test]
 fn fixed_histories_hold() {
     search(Search { seeds: FIXED_SEEDS.into(), steps: FIXED_STEPS, jobs: 5, shortening: 120 });
+}
+
+#[test]
+fn connections_stay_with_another_node_when_their_own_can_serve_them_again() {
+    let pod = Pod {
+        host: 2,
+        namespace: Namespace::Shop,
+        app: 0,
+        is_web: false,
+        has_gateway: true,
+        publishes: false,
+        is_router: false,
+        networks: 0,
+    };
+    let exit =
+        |via: &[Host]| Step::Exit(1, Some(Exit { app: 0, namespace: None, via: via.into() }));
+    let gateways = [2, 3].map(|host| Step::Route(host, Some(Mode::Masquerade)));
+    let changes = [Step::Cable(2, false), Step::Cable(2, true), exit(&[1]), exit(&[2, 1])];
+    let steps = (0..3).map(|id| Step::Attach(id, pod)).chain(gateways).chain(changes).collect();
+    play(&History { mesh: Mesh::default(), steps }).expect("the history holds");
 }
 
 #[test]

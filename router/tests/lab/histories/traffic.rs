@@ -54,7 +54,7 @@ struct Watched {
     old: Client,
     new: Option<Client>,
     connection: Option<Client>,
-    /// An attempt to connect after the last step. A stream that has never had a reply tells an exit nothing.
+    /// A connection that begins after the last step, and so shows the best node. A stream that has never had a reply tells an exit nothing.
     scout: Option<Client>,
     /// The source address of the connection while it must survive.
     kept: Option<Source>,
@@ -136,7 +136,8 @@ impl Traffic {
         }
         let is_due = |number: u32| (self.tick + number).is_multiple_of(PERIOD);
         for (number, watched) in self.flows.iter_mut().filter(|(number, _)| is_due(**number)) {
-            let new = watched.new.iter_mut().filter(|it| it.echo.is_none());
+            let new =
+                watched.new.iter_mut().chain(&mut watched.scout).filter(|it| it.echo.is_none());
             for client in new.chain([&mut watched.old]).chain(&mut watched.connection) {
                 client.send(Message::request(*number, self.tick));
             }
@@ -353,11 +354,17 @@ impl Traffic {
         if let Some(new) = &mut watched.new {
             let what =
                 if new.is_large { "a new stream of large datagrams" } else { "a new stream" };
-            let source = source_of(what, new).inspect_err(|_| new.echo = None)?;
-            if model.first_choice(flow).is_some_and(|it| it != source) {
-                // It stays with the node that was the best when it began.
-                *new = self.client(flow, Type::DGRAM, ends);
-                return Err(format!("{what} has {source:?}, which is not the first choice"));
+            source_of(what, new).inspect_err(|_| new.echo = None)?;
+        }
+        if let Some(best) = model.first_choice(flow) {
+            let scout = watched.scout.get_or_insert_with(|| self.client(flow, Type::STREAM, ends));
+            let source = source_of("a further connection", scout);
+            // It stays with the node that was the best when it began.
+            if source != Ok(best) {
+                watched.scout.take_if(|it| it.echo.is_some() || it.error.is_some());
+                return Err(
+                    source.map_or_else(|why| why, |it| format!("{it:?} is not the first choice"))
+                );
             }
         }
         watched.connection.take_if(|it| it.error.is_some() && watched.kept.is_none());

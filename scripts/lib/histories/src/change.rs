@@ -1,6 +1,6 @@
 //! The promises that hold during a step.
 
-use crate::world::{EDGE, Host};
+use crate::world::{EDGE, Host, lan_of};
 use crate::{Damage, End, Fate, Flow, Limits, Model, Name, Sender, Source, Step, Target};
 
 /// A step with the states around it.
@@ -84,6 +84,11 @@ impl Change {
                     && self.before.has_alias(flow) != self.after.has_alias(flow) =>
             {
                 true
+            }
+            // Only a gateway marks the connections that its Pods open through another one.
+            Step::Route(host, Some(_)) if host == entry && translator != Some(entry) => {
+                matches!((flow.from, flow.to), (Sender::Pod(_), Target::Device(0)))
+                    && lan_of(host) == Some(0)
             }
             // A daemon saves the gateways of new flows only once a second.
             Step::Restart(host, End::Crash) => host == entry && sources.len() > 1,
