@@ -11,6 +11,7 @@ import os
 import random
 import re
 import select
+import statistics
 import struct
 import threading
 import time
@@ -131,25 +132,30 @@ def idle_bytes(report: Report, folder: Path, seconds: int) -> None:
         for lab in (two, far, full, star):
             launch(lab, range(1, min(lab.hosts, NODES) + 1))
         metered_sites(full)
+        equal, relayed = ([lab.namespace(host) for host in range(first, NODES + 1)] for lab, first in ((full, 3), (star, 2)))
         weft = {
-            "2 nodes": (two.namespace(2), 10), "2 nodes, round trip of 1 s": (far.namespace(2), 10),
-            "20 nodes": (full.namespace(NODES), 30), "20 nodes, round trip of 1 s": (full.namespace(2), 30),
-            "20 nodes, all relayed": (star.namespace(NODES), 30), "the relay of those": (star.namespace(1), 30),
-            "metered, among 20 others": (full.namespace(NODES + 1), 2),
-            "metered, a gateway with a neighbour in its LAN": (full.namespace(NODES + 2), 2),
+            "2 nodes": ([two.namespace(2)], 10), "2 nodes, round trip of 1 s": ([far.namespace(2)], 10),
+            "20 nodes": (equal, 30), "20 nodes, round trip of 1 s": ([full.namespace(2)], 30),
+            "20 nodes, all relayed": (relayed, 30), "the relay of those": ([star.namespace(1)], 30),
+            "metered, among 20 others": ([full.namespace(NODES + 1)], 2),
+            "metered, a gateway with a neighbour in its LAN": ([full.namespace(NODES + 2)], 2),
         }
-        hosts = {("Weft", name): namespace for name, (namespace, _) in weft.items()} | rivals(stack, folder)
+        rows = {("Weft", name): namespaces for name, (namespaces, _) in weft.items()} | {name: [it] for name, it in rivals(stack, folder).items()}
+        hosts = [namespace for namespaces in rows.values() for namespace in namespaces]
         say(f"Counting the bytes of idle nodes, after {SETTLING} s for {seconds} s")
         time.sleep(SETTLING)
-        for namespace in hosts.values():
+        for namespace in hosts:
             chains = (f"chain {hook} {{ type filter hook {hook} priority 0; {way} eth0 meta l4proto udp counter; }};" for hook, way in (("input", "iifname"), ("output", "oifname")))
             shell(namespace, f"nft 'table inet bytes {{ {' '.join(chains)} }}'")
         time.sleep(seconds)
-        daily = {name: sum(map(int, re.findall(r"bytes (\d+)", shell(namespace, "nft list table inet bytes")))) * 0.0864 / seconds for name, namespace in hosts.items()}
-    report.table("An idle node", ["network", "mesh"], [Measure("in both directions", "MB a day", 1)], [(name, [value]) for name, value in daily.items()],
-                 f"Counted for {seconds} s. Nebula has a lighthouse and `punchy`, and wireguard-go a keep-alive every 25 s.")
+        daily = {it: sum(map(int, re.findall(r"bytes (\d+)", shell(it, "nft list table inet bytes")))) * 0.0864 / seconds for it in hosts}
+    figures = {name: [daily[it] for it in namespaces] for name, namespaces in rows.items()}
+    report.table("An idle node", ["network", "mesh"], [Measure("median", "MB a day", 1), Measure("highest", "MB a day", 1)],
+                 [(name, [statistics.median(values), max(values)]) for name, values in figures.items()],
+                 f"Counted in both directions for {seconds} s, on all nodes that a row describes. Nodes differ by the number of others that they watch. "
+                 "Nebula has a lighthouse and `punchy`, and wireguard-go a keep-alive every 25 s.")
     for name, (_, limit) in weft.items():
-        report.check(f"idle, {name}", daily["Weft", name], limit, unit="MB a day", digits=1)
+        report.check(f"idle, {name}", max(figures["Weft", name]), limit, unit="MB a day", digits=1)
 
 
 def upload(ends: Ends, pinging: Ends, log: Path) -> list[float]:
