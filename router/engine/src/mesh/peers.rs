@@ -70,6 +70,8 @@ pub struct PeerLink {
     pub id: LinkId,
     /// The peer's address, as this node sees it.
     pub address: SocketAddr,
+    /// The host to which the link counts at the limit.
+    host: IpAddr,
     /// Whether this node dialled.
     pub outbound: bool,
     /// The cipher suite for data packets.
@@ -85,6 +87,13 @@ pub struct PeerLink {
     pub(crate) purpose: LinkUse,
     boot_id: u64,
     dial_number: u64,
+}
+
+impl LinkInfo {
+    /// Returns the host from which the connection comes. One over TCP has a virtual address, but its stream has a real one.
+    fn host(&self) -> IpAddr {
+        host_at(&self.stream.map_or(self.address, |it| it.remote))
+    }
 }
 
 impl PeerLink {
@@ -198,15 +207,15 @@ impl Peers {
     ) -> Option<LinkId> {
         let mut counts: BTreeMap<IpAddr, usize> = BTreeMap::new();
         for link in self.links.values() {
-            *counts.entry(host_at(&link.address)).or_default() += 1;
+            *counts.entry(link.host).or_default() += 1;
         }
-        let count = |address: &SocketAddr| counts.get(&host_at(address)).copied().unwrap_or(0);
+        let count = |host: IpAddr| counts.get(&host).copied().unwrap_or(0);
         let has_none = |peer: &PeerName| !owners.contains(peer);
         let ranked = self.links.iter().filter_map(|(peer, link)| {
-            let rank = (count(&link.address), need(*peer, link), has_none(peer));
+            let rank = (count(link.host), need(*peer, link), has_none(peer));
             // All nodes in one IPv6 subnet count as one host, and must be able to take turns.
-            let gain = usize::from(host_at(&link.address) != host_at(&new.address));
-            (rank > (count(&new.address) + gain, new_need, has_none(&new.peer)))
+            let gain = usize::from(link.host != new.host());
+            (rank > (count(new.host()) + gain, new_need, has_none(&new.peer)))
                 .then_some((rank, link.id))
         });
         ranked.max().map(|(_, link)| link)
@@ -395,6 +404,7 @@ impl Mesh {
         let link = PeerLink {
             id: new.id,
             address: new.address,
+            host: new.host(),
             outbound: new.dialled.is_some(),
             suite: new.suite,
             levels: new.levels,

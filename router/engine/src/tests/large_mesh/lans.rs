@@ -106,7 +106,7 @@ fn metered_nodes_in_a_large_lan_keep_few_neighbours() {
 }
 
 #[test]
-fn neighbours_in_a_lan_give_way_to_nodes_that_reach_only_this_hub() {
+fn full_hub_makes_room_for_nodes_that_reach_only_its_listener() {
     let mut mesh = LargeMesh::empty(6);
     mesh.configure = |it| it.listening = Some(Listening::Port(443));
     let hub = mesh.add(Place { lan: Some(1), ..Place::default() }, &[]);
@@ -125,8 +125,16 @@ fn neighbours_in_a_lan_give_way_to_nodes_that_reach_only_this_hub() {
         it.launch_peers =
             [format!("https://{}", SocketAddr::new(address_on(0, 0).ip(), 443))].into();
     };
-    for _ in 0..3 {
+    // The hub has chosen two neighbours, so all its other links must give way.
+    for _ in 0..4 {
         let edge = mesh.add(Place { lacks_udp: true, ..Place::default() }, &[]);
         mesh.await_that(30, |mesh| mesh.hosts[hub].engine.mesh.is_neighbour(mesh.name(edge)));
     }
+    mesh.run(60);
+    let mut edges = mesh.hosts.iter().rev().take(4);
+    assert!(
+        edges.all(|it| mesh.hosts[hub].engine.mesh.is_neighbour(it.engine.name())),
+        "{}",
+        mesh.describe()
+    );
 }

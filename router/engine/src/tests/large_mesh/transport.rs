@@ -430,7 +430,7 @@ impl LargeMesh {
             };
             self.hosts[end].connections.insert(link, connection);
             let info = LinkInfo {
-                stream,
+                stream: stream.map(|it| Stream { remote: address(far), ..it }),
                 id: link,
                 peer: self.name(far),
                 address: remote,
