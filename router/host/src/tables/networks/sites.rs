@@ -13,12 +13,20 @@ fn mark_inbound() -> String {
 }
 
 /// Marks the flows that come through the mesh from machines outside it. The host's own replies and ICMP errors to them take the
-/// mesh as well, whatever their source address is. An error can come seconds after the network was withdrawn, so only the mark counts.
+/// mesh as well, whatever their source address is. The sender's network may be unannounced by then, so only the mark counts.
 pub(super) fn add_returns(table: &mut Builder, range: &IpNet, state: &NetworkState) {
     let ip = table.select(range);
-    let other_sites = state.sites.iter().flat_map(|it| &it.others);
-    let returns = table.prefixes("returns", state.returns.iter().chain(other_sites).copied());
-    table.rule(DIVERT, format!("{ip} saddr {returns} {}", mark_flow()));
+    if !state.returns.is_empty() {
+        let returns = table.prefixes("returns", state.returns.iter().copied());
+        table.rule(DIVERT, format!("{ip} saddr {returns} {}", mark_flow()));
+    }
+    if let Some(sites) = &state.sites {
+        let own = table.prefixes("own_sites", sites.own.iter().copied());
+        table.rule(
+            DIVERT,
+            format!("{ip} saddr != {} {ip} daddr {own} {}", range.trunc(), mark_flow()),
+        );
+    }
     // Other software may save the mark of the daemon's own streams in their connections.
     let is_marked =
         format!("ct mark & 0xff == {DIVERTED_MARK:#x} meta mark & 0xff != {DIVERTED_MARK:#x}");
