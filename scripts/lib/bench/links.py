@@ -153,7 +153,7 @@ def idle_bytes(report: Report, folder: Path, seconds: int) -> None:
     report.table("An idle node", ["network", "mesh"], [Measure("median", "MB a day", 1), Measure("highest", "MB a day", 1)],
                  [(name, [statistics.median(values), max(values)]) for name, values in figures.items()],
                  f"Counted in both directions for {seconds} s, on all nodes that a row describes. Nodes differ by the number of others that they watch. "
-                 "Nebula has a lighthouse and `punchy`, and wireguard-go a keep-alive every 25 s.")
+                 "wireguard-go has a keep-alive every 25 s." + " Nebula has a lighthouse and `punchy`." * any("Nebula" in name for name, _ in rows))
     for name, (_, limit) in weft.items():
         report.check(f"idle, {name}", max(figures["Weft", name]), limit, unit="MB a day", digits=1)
 
@@ -168,7 +168,9 @@ def upload(ends: Ends, pinging: Ends, log: Path) -> list[float]:
         ping = start(pinging.a, "ping", "-n", "-i", 0.5, "-w", UPLOAD_SECONDS, pinging.address, log=file)
         rate = iperf(ends, UPLOAD_SECONDS, "--congestion", "cubic", "--length", 4096, "--window", "32K")["sum_received"]["bits_per_second"] / 1000
         ping.wait()
-    return [rate, percentile(times(log.read_text(encoding="ascii")), 0.95) - idle]
+    loaded = times(log.read_text(encoding="ascii"))
+    # The line may still have been busy before the upload.
+    return [rate, percentile(loaded, 0.95) - min(idle, *loaded)]
 
 
 def slow_line(report: Report, folder: Path) -> None:
@@ -193,7 +195,7 @@ def slow_line(report: Report, folder: Path) -> None:
         rows[f"Weft, uplink-rate {UPLINK_RATE}"] = upload(uploading, pinging, folder / "pings")
     report.table("An upload on a slow line", ["network"], [Measure("upload", "kbit/s", 0, "more"), Measure("delay of another Pod's pings", "ms")],
                  [([name], values) for name, values in rows.items()],
-                 f"One of {NODES} nodes is behind `{LINE}`. TCP sends for {UPLOAD_SECONDS} s. The delay is the 95th percentile, less the idle round trip.")
+                 f"One of {NODES} nodes is behind `{LINE}`. TCP sends for {UPLOAD_SECONDS} s. The delay is the 95th percentile, less the shortest round trip.")
     report.check("upload, divided by that without Weft", rows["Weft"][0] / rows["without Weft"][0], 0.85, better="more")
     report.check("delay of pings with uplink-rate", rows[f"Weft, uplink-rate {UPLINK_RATE}"][1], 150, unit="ms", digits=0)
 
