@@ -62,7 +62,7 @@ fn gateway_with_a_dead_port_or_a_closed_firewall_gives_way_to_a_lower_priority()
     shell(&switch, "ip link set h3 nomaster");
     await_gateway(2);
     lab.await_saying(1, "route list", 0, "failing: no neighbour answers");
-    lab.await_warning(3, "another gateway stands in");
+    lab.await_warning(3, "another gateway has taken over");
     lab.await_saying(1, &format!("trace {} {DEVICE} 80", pods[0].1), 0, "answers");
     shell(&switch, "ip link set h3 master lan");
     await_gateway(3);

@@ -71,12 +71,13 @@ fn three_sites_reach_each_others_lans_and_survive_a_gateway() {
     // A Pod without a gateway also reaches the LAN that its own node is in.
     lab.command(2, "route add 192.168.2.0/24");
     await_answer(&lab.pod_namespace(3, "plain3"), "192.168.2.50", "a", "192.168.2.2");
-    lab.command(2, "route add 192.168.2.0/24 --as 10.201.0.0/24");
+    // Without a priority, each node would choose by the delays that it measures.
+    lab.command(2, "route add 192.168.2.0/24 --as 10.201.0.0/24 --priority 10");
     lab.command(4, "route add 192.168.2.0/24 --as 10.202.0.0/24");
     lab.await_routes(3, &["active"; 3]);
     lab.says(3, "route add 192.168.2.0/24 --as 10.201.0.0/24", 0, "the two back each other up");
-    let rows = lab.await_routes(1, &["active", "standby", "active", "active"]);
-    let [active, standby] = if rows[0]["gateway"]["nickname"] == "h2" { [2, 3] } else { [3, 2] };
+    lab.await_routes(1, &["active", "standby", "active", "active"]);
+    let [active, standby] = [2, 3];
     for (pod, address) in &pods {
         let at_site = [2, 3]
             .into_iter()

@@ -122,7 +122,7 @@ fn failed_node_gets_no_flows_while_its_checks_fail_and_returns_when_they_pass() 
         let mut site = Site::new(network, configure);
         site.set_dead(1, true);
         assert!(site.outage(600) <= FAILOVER, "{network}");
-        assert!(site.problems(1).contains("stands in"), "{}", site.problems(1));
+        assert!(site.problems(1).contains("has taken over"), "{}", site.problems(1));
         site.set_dead(1, false);
         assert_eq!(
             (site.outage(15), site.best(), site.problems(1)),
