@@ -138,7 +138,8 @@ fn gateway_sends_its_own_replies_and_errors_to_another_lan_through_the_mesh() {
     {
         await_answer(&near, gateway, "gateway", device);
         assert_eq!(fetch_bulk(&near, gateway), BULK, "{gateway}");
-        await_text("nreachable", || shell(&near, &format!("ping -c 1 -W 5 {absent} || true")));
+        let ping = format!("ping -c 1 -W 5 {absent} | tr A-Z a-z");
+        await_text("unreachable", || shell(&near, &ping));
     }
     capture.assert_encrypted();
     Promise::Encryption
