@@ -54,9 +54,12 @@ impl Feature {
     pub const MOVES: Self = Self { level: Level(3), name: "moves", release: "0.3.0" };
     /// Nodes follow announcements of networks, and exits. Certificates have networks.
     pub const NETWORKS: Self = Self { level: Level(4), name: "networks", release: "0.3.0" };
+    /// Nodes enforce the ClusterNetworkPolicies among the shared objects.
+    pub const TIERS: Self = Self { level: Level(5), name: "tiers", release: "0.4.0" };
 
     /// All features, by level.
-    pub const ALL: [Self; 4] = [Self::BASE, Self::EXTENSIONS, Self::MOVES, Self::NETWORKS];
+    pub const ALL: [Self; 5] =
+        [Self::BASE, Self::EXTENSIONS, Self::MOVES, Self::NETWORKS, Self::TIERS];
 }
 
 /// The feature levels of a node.

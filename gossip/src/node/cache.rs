@@ -99,6 +99,8 @@ impl PeerCache {
 pub(super) fn is_cached(record: &Record) -> bool {
     match record.key().kind {
         Kind::NODE | Kind::LEVELS | Kind::NETWORKS | Kind::LISTENER | Kind::EPHEMERAL => true,
+        // Policies name hosts by these addresses.
+        Kind::HOST | Kind::UPLINK => true,
         // A node that leaves without being in a ring writes no transfer, so only this record shows that it has left.
         Kind::ALLOCATOR => {
             record.value_as::<AllocatorRecord>().ok().flatten().is_some_and(|it| it.has_resigned())

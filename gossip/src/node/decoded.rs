@@ -127,8 +127,8 @@ impl Node {
                     self.decoded.groups.insert(origin, groups);
                 }
             }
-            Kind::HOST => self.apply_host(record)?,
-            Kind::UPLINK => self.apply_uplink(record)?,
+            Kind::HOST => self.apply_host(record, now)?,
+            Kind::UPLINK => self.apply_uplink(record, now)?,
             Kind::LISTENER => self.apply_listener(record, now)?,
             Kind::NETWORKS => self.apply_networks(record, now)?,
             Kind::REACH => self.apply_reach(record)?,

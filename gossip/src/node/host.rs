@@ -34,9 +34,12 @@ impl Node {
     }
 
     /// Applies a record of [`Kind::HOST`].
-    pub(super) fn apply_host(&mut self, record: &Record) -> Result<(), String> {
+    pub(super) fn apply_host(&mut self, record: &Record, now: Time) -> Result<(), String> {
         self.decoded.hosts.remove(&record.origin());
         self.events.push_back(Event::HostsChanged);
+        if record.origin() != self.name {
+            self.cache.schedule(Kind::HOST, now);
+        }
         if let Some(addresses) = record.value_as::<Vec<IpAddr>>()? {
             if addresses.len() > MAX_ADDRESSES {
                 return Err("too many addresses".into());

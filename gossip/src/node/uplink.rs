@@ -41,9 +41,12 @@ impl Node {
     }
 
     /// Applies a record of [`Kind::UPLINK`].
-    pub(super) fn apply_uplink(&mut self, record: &Record) -> Result<(), String> {
+    pub(super) fn apply_uplink(&mut self, record: &Record, now: Time) -> Result<(), String> {
         self.decoded.uplinks.remove(&record.origin());
         self.events.push_back(Event::UplinksChanged);
+        if record.origin() != self.name {
+            self.cache.schedule(Kind::UPLINK, now);
+        }
         if let Some(mut uplink) = record.value_as::<Uplink>()? {
             if uplink.addresses.len() > MAX_CANDIDATES {
                 return Err("too many addresses".into());

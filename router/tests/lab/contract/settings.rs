@@ -20,7 +20,7 @@ const EXAMPLES: [(&str, &[&str]); 34] = [
     ("dns-domain", &[r#""mesh.example""#]),
     ("ephemeral", &[r#""15m""#]),
     ("expose-to", &[r#"["192.168.1.0/24"]"#]),
-    ("feature-level", &["1", "4"]),
+    ("feature-level", &["1", "4", "5"]),
     ("gateway-to", &[r#"["192.168.1.0/24","192.168.2.0/24+as=10.201.2.0/24+keep-addresses"]"#]),
     ("health-targets", &[r#"["192.0.2.7","[2001:db8::7]:443"]"#]),
     ("ipalloc-init", &[r#""founder""#, r#""observer""#, r#""consensus""#, r#""consensus=3""#]),
