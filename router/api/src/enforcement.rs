@@ -7,11 +7,17 @@ use crate::states::PolicyVerdict;
 /// A line of `weft status policy`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolicyStatus {
-    /// Its namespace.
+    /// Its namespace; empty for a ClusterNetworkPolicy.
     pub namespace: String,
     /// Its name.
     pub name: String,
-    /// The isolated directions: `ingress`, `egress` or both.
+    /// The tier of a ClusterNetworkPolicy: `Admin` or `Baseline`.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub tier: Option<String>,
+    /// Its priority within that tier.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub priority: Option<u32>,
+    /// The directions that it isolates, or has rules for: `ingress`, `egress` or both.
     pub directions: Vec<String>,
     /// The number of this node's Pods that it selects.
     pub local_pods: usize,
@@ -98,6 +104,23 @@ pub struct Matrix {
     /// A text for each source, with a character for each destination: `.` if the connection is allowed, `I` if it is
     /// denied at ingress, `E` at egress, `X` at both, `?` if the destination has no port of this name.
     pub matrix: Vec<String>,
+    /// The policies that decide, if there are ClusterNetworkPolicies.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub decisions: Vec<MatrixDecision>,
+}
+
+/// The decision of one end for all connections from some Pods to some others.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MatrixDecision {
+    /// The sources, as indices of [`Matrix::pods`].
+    pub from: Vec<usize>,
+    /// The destinations, likewise.
+    pub to: Vec<usize>,
+    /// `ingress` or `egress`.
+    pub direction: String,
+    /// The decision.
+    #[serde(flatten)]
+    pub decision: DirectionVerdict,
 }
 
 /// The verdict on a connection, as `weft policy explain --json` prints it.
@@ -121,7 +144,10 @@ pub struct DirectionVerdict {
     pub verdict: PolicyVerdict,
     /// The reason, as a sentence.
     pub reason: String,
-    /// The policy whose rule decided, as `namespace/name`.
+    /// The tier of the ClusterNetworkPolicy whose rule decided: `Admin` or `Baseline`.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub tier: Option<String>,
+    /// The policy whose rule decided, as `namespace/name`, or the name of a ClusterNetworkPolicy.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub policy: Option<String>,
     /// The index of that rule in the policy's list, from 0.

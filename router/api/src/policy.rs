@@ -1,4 +1,4 @@
-//! Policies without a Kubernetes API: NetworkPolicies and Namespaces that the nodes share by
+//! Policies without a Kubernetes API: policies and Namespaces that the nodes share by
 //! gossip.
 
 use serde::{Deserialize, Serialize};
@@ -7,9 +7,9 @@ use serde_json::Value;
 /// The identifying fields of an object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ObjectName {
-    /// `NetworkPolicy` or `Namespace`.
+    /// `NetworkPolicy`, `ClusterNetworkPolicy` or `Namespace`.
     pub kind: String,
-    /// The object's namespace; absent for a Namespace.
+    /// The object's namespace; only a NetworkPolicy has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
     /// Its name.
@@ -102,12 +102,15 @@ pub struct Preview {
 pub struct ConnectionChange {
     /// The sources.
     pub from: PodSample,
-    /// The destinations.
+    /// The destinations. Those of a ClusterNetworkPolicy can also be `own node`, `node NAME`, or a network.
     pub to: PodSample,
     /// Whether the traffic would be allowed. At present, the opposite holds.
     pub allowed: bool,
     /// The traffic, for people: `TCP/80, UDP`, or `everything but TCP/80 over IPv6`.
     pub traffic: String,
+    /// The policies that would decide so, for people. They are named only where there are ClusterNetworkPolicies.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub reason: String,
 }
 
 /// Pods that no policy can tell apart.

@@ -184,6 +184,8 @@ codes! {
     PublishedPort = "published-port",
     /// A policy cannot be read, or is not in force here.
     InvalidPolicy = "invalid-policy",
+    /// A node has a release that ignores ClusterNetworkPolicies.
+    PolicyIgnored = "policy-ignored",
     /// Other nodes may enforce other policies.
     PoliciesDiffer = "policies-differ",
     /// The Kubernetes API is unreachable, or returns errors.

@@ -36,7 +36,7 @@
 //! ```
 //!
 //! The host's own packets enter at `inet output`: `weft_vxlan` at -300, `weft_networks` at -102, -101 and -90, `weft_nat` at -450, -103
-//! and -100.
+//! and -100, `weft_policy` at -5.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -66,6 +66,7 @@ pub const POLICIES: TableId = TableId {
         // After DNAT, and before the filter rules of other software.
         ("forward", "filter hook forward priority -5"),
         ("input", "filter hook input priority -5"),
+        ("output", "filter hook output priority -5"),
         // After the rules of other software.
         ("arrived", "filter hook input priority 1000"),
     ],

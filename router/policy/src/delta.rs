@@ -27,8 +27,8 @@ impl<'a> Delta<'a> {
         let start = old.iter().zip(new).take_while(|(old, new)| old == new).count();
         let from_end = old.iter().skip(start).rev().zip(new.iter().skip(start).rev());
         let end = from_end.take_while(|(old, new)| old == new).count();
-        let is_rest_equal = (&before.namespaces, &before.admin, &before.baseline, &before.mesh)
-            == (&after.namespaces, &after.admin, &after.baseline, &after.mesh);
+        let is_rest_equal = (&before.namespaces, &before.tiers, &before.mesh)
+            == (&after.namespaces, &after.tiers, &after.mesh);
         let policies = is_rest_equal
             .then(|| changed_policies(before, after))
             .filter(|all| all.len() < MANY_POLICIES);

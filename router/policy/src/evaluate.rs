@@ -1,16 +1,15 @@
 //! Decides whether a connection may be opened, and names the policy that decided.
 //!
 //! Both ends must allow it: the source for egress and the destination for ingress. Some traffic always passes:
-//! established flows, neighbour discovery, and traffic with the Pod's own node. Everything else needs a
+//! established flows, neighbour discovery, and traffic from the Pod's own node. Everything else needs a
 //! common network, and then goes through the tiers in their order. A connection that no tier decides is allowed.
+//! Neither networks nor NetworkPolicy keep a Pod from its own node.
 
 use std::net::IpAddr;
 
-use serde::Serialize;
-
 use crate::{
-    Cluster, Direction, NetworkPolicy, Peer, Pod, PortMatch, Protocol, Rule, RulePort, Tier,
-    TierAction, TierPolicy, TierRule,
+    Cluster, Decision, Direction, Peer, Pod, PortMatch, Protocol, Reason, Rule, RulePort, RuleRef,
+    Tier, TierAction, Verdict,
 };
 
 /// One end of a connection.
@@ -22,8 +21,8 @@ pub enum Endpoint<'a> {
     PodAt(&'a Pod, IpAddr),
     /// An address that no Pod has: outside of the mesh, of another node, or of a multicast group.
     Address(IpAddr),
-    /// The node on which the Pod at the other end runs.
-    OwnNode,
+    /// The node on which the Pod at the other end runs, by one of its addresses.
+    OwnNode(IpAddr),
 }
 
 impl<'a> Endpoint<'a> {
@@ -31,7 +30,7 @@ impl<'a> Endpoint<'a> {
     pub const fn pod(self) -> Option<&'a Pod> {
         match self {
             Self::Pod(pod) | Self::PodAt(pod, _) => Some(pod),
-            Self::Address(_) | Self::OwnNode => None,
+            Self::Address(_) | Self::OwnNode(_) => None,
         }
     }
 
@@ -39,8 +38,9 @@ impl<'a> Endpoint<'a> {
     pub fn address(self, family: Family) -> Option<IpAddr> {
         match self {
             Self::Pod(pod) => pod.all_addresses().find(|address| Family::of(*address) == family),
-            Self::PodAt(_, address) | Self::Address(address) => Some(address),
-            Self::OwnNode => None,
+            Self::PodAt(_, address) | Self::Address(address) | Self::OwnNode(address) => {
+                Some(address)
+            }
         }
     }
 }
@@ -114,99 +114,6 @@ impl<'a> Connection<'a> {
     }
 }
 
-/// The decisions of both ends. A connection needs both.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Verdict {
-    /// The decision at the source.
-    pub egress: Decision,
-    /// The decision at the destination.
-    pub ingress: Decision,
-}
-
-impl Verdict {
-    /// Returns whether both ends allow the connection.
-    pub const fn is_allowed(&self) -> bool {
-        self.egress.allowed && self.ingress.allowed
-    }
-}
-
-/// The decision of one end.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Decision {
-    /// Whether the connection is allowed.
-    pub allowed: bool,
-    /// The reason.
-    #[serde(flatten)]
-    pub reason: Reason,
-}
-
-/// The reason for a decision.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(tag = "reason", rename_all = "kebab-case")]
-pub enum Reason {
-    /// Policies do not apply to this end: an address, a node, or a Pod on its node's network.
-    NotAPod,
-    /// The packet belongs to an allowed connection.
-    Established,
-    /// Neighbour discovery, ARP, IGMP and MLD always pass.
-    Neighbour,
-    /// The other end is the Pod's own node.
-    OwnNode,
-    /// The other end is outside the Pod's networks.
-    NoNetwork {
-        /// The Pod's isolated networks.
-        networks: Vec<String>,
-    },
-    /// No policy isolates the Pod in this direction.
-    NotIsolated,
-    /// A rule matched.
-    Rule {
-        /// The tier of the policy.
-        tier: Tier,
-        /// The policy.
-        policy: PolicyRef,
-        /// The index of the rule among the policy's rules for this direction, from 0.
-        rule: usize,
-    },
-    /// Policies isolate the Pod, and none of their rules matches.
-    NoRule {
-        /// These policies, ordered by name.
-        policies: Vec<PolicyRef>,
-    },
-}
-
-/// The name of a policy.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
-pub struct PolicyRef {
-    /// Its namespace; `None` for a policy for the whole cluster.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub namespace: Option<String>,
-    /// Its name.
-    pub name: String,
-}
-
-impl From<&NetworkPolicy> for PolicyRef {
-    fn from(policy: &NetworkPolicy) -> Self {
-        Self { namespace: Some(policy.namespace.clone()), name: policy.name.clone() }
-    }
-}
-
-impl From<&TierPolicy> for PolicyRef {
-    fn from(policy: &TierPolicy) -> Self {
-        Self { namespace: None, name: policy.name.clone() }
-    }
-}
-
-impl Decision {
-    const fn allow(reason: Reason) -> Self {
-        Self { allowed: true, reason }
-    }
-
-    const fn deny(reason: Reason) -> Self {
-        Self { allowed: false, reason }
-    }
-}
-
 impl Cluster {
     /// Decides on a connection. Connections of a Pod to itself are no exception here, although the kernel
     /// never checks them.
@@ -231,19 +138,24 @@ impl Cluster {
         if connection.traffic == Traffic::Neighbour {
             return Decision::allow(Reason::Neighbour);
         }
-        if is_node_of(subject, other) {
+        let is_own_node = is_node_of(subject, other);
+        if is_own_node && direction == Direction::Ingress {
             return Decision::allow(Reason::OwnNode);
         }
-        let mesh = self.mesh.as_ref();
+        let mesh = self.mesh.as_ref().filter(|_| !is_own_node);
         if let Some(why) = mesh.and_then(|it| it.denial(direction, subject, other, connection)) {
             return Decision::deny(why);
         }
-        let evaluation = Evaluation { cluster: self, direction, subject, other, connection };
-        evaluation
-            .tier(Tier::Admin)
+        let evaluation =
+            Evaluation { cluster: self, direction, subject, other, is_own_node, connection };
+        let mut passed = Vec::new();
+        let open = if is_own_node { Reason::OwnNode } else { Reason::NotIsolated };
+        let decision = evaluation
+            .tier(Tier::Admin, &mut passed)
             .or_else(|| evaluation.namespace())
-            .or_else(|| evaluation.tier(Tier::Baseline))
-            .unwrap_or(Decision::allow(Reason::NotIsolated))
+            .or_else(|| evaluation.tier(Tier::Baseline, &mut passed))
+            .unwrap_or(Decision::allow(open));
+        Decision { passed, ..decision }
     }
 }
 
@@ -251,7 +163,7 @@ impl Cluster {
 fn is_node_of(pod: &Pod, other: Endpoint<'_>) -> bool {
     let on_its_node =
         |other: &Pod| other.host_network && other.node.is_some() && other.node == pod.node;
-    other == Endpoint::OwnNode || other.pod().is_some_and(on_its_node)
+    matches!(other, Endpoint::OwnNode(_)) || other.pod().is_some_and(on_its_node)
 }
 
 /// A connection to decide on in one direction.
@@ -260,6 +172,7 @@ struct Evaluation<'a> {
     direction: Direction,
     subject: &'a Pod,
     other: Endpoint<'a>,
+    is_own_node: bool,
     connection: &'a Connection<'a>,
 }
 
@@ -268,41 +181,63 @@ impl Evaluation<'_> {
     fn namespace(&self) -> Option<Decision> {
         let mut isolating = Vec::new();
         for policy in self.cluster.isolating(self.subject, self.direction) {
+            if self.is_own_node {
+                return Some(Decision::allow(Reason::OwnNode));
+            }
             let rules = policy.rules(self.direction).unwrap_or_default();
             let own = Some(policy.namespace.as_str());
             let matching = |rule: &Rule| rule.usable && self.rule_matches(rule, own);
             if let Some(rule) = rules.iter().position(matching) {
-                let policy = policy.into();
-                return Some(Decision::allow(Reason::Rule { tier: Tier::Namespace, policy, rule }));
+                let (tier, policy, name) = (Tier::Namespace, policy.into(), String::new());
+                return Some(Decision::allow(Reason::Rule(RuleRef { tier, policy, rule, name })));
             }
             isolating.push(policy.into());
         }
         (!isolating.is_empty()).then(|| Decision::deny(Reason::NoRule { policies: isolating }))
     }
 
-    /// Returns the decision of a tier; `None` if no rule matches, or if the first that matches passes.
-    fn tier(&self, tier: Tier) -> Option<Decision> {
+    /// Returns the decision of a tier; `None` if no rule matches, or if the first that matches passes. That one is added to
+    /// `passed`.
+    fn tier(&self, tier: Tier, passed: &mut Vec<RuleRef>) -> Option<Decision> {
         for policy in self.cluster.selecting(tier, self.subject) {
-            let rules = policy.rules(self.direction);
-            let Some(index) = rules.iter().position(|rule| self.tier_rule_matches(rule)) else {
-                continue;
-            };
-            let reason = Reason::Rule { tier, policy: policy.into(), rule: index };
-            match rules.get(index)?.action {
-                TierAction::Accept => return Some(Decision::allow(reason)),
-                TierAction::Deny => return Some(Decision::deny(reason)),
-                TierAction::Pass => return None,
+            for (index, rule) in policy.rules(self.direction).iter().enumerate() {
+                let place = || RuleRef {
+                    tier,
+                    policy: policy.into(),
+                    rule: index,
+                    name: rule.name.clone(),
+                };
+                if rule.fails_closed() {
+                    return Some(Decision::deny(Reason::NotUnderstood(place())));
+                }
+                if rule.needs_known_peers() && self.is_other_unknown() {
+                    return Some(Decision::deny(Reason::UnknownPeer(place())));
+                }
+                if !rule.matching.usable || !self.rule_matches(&rule.matching, None) {
+                    continue;
+                }
+                return match rule.action {
+                    TierAction::Accept => Some(Decision::allow(Reason::Rule(place()))),
+                    TierAction::Deny => Some(Decision::deny(Reason::Rule(place()))),
+                    TierAction::Pass => {
+                        passed.push(place());
+                        None
+                    }
+                };
             }
         }
         None
     }
 
-    fn tier_rule_matches(&self, rule: &TierRule) -> bool {
-        if rule.matching.usable {
-            self.rule_matches(&rule.matching, None)
-        } else {
-            rule.action == TierAction::Deny
+    /// Returns whether the other end may be a Pod or a host whose record has not arrived.
+    fn is_other_unknown(&self) -> bool {
+        if self.is_own_node || self.other.pod().is_some_and(Pod::is_selectable) {
+            return false;
         }
+        let address = self.other.address(self.connection.family);
+        address
+            .zip(self.cluster.tiers.mesh.as_ref())
+            .is_some_and(|(it, mesh)| mesh.may_be_unknown(it))
     }
 
     /// Returns whether a rule of a policy in the namespace `own` matches.
@@ -331,6 +266,13 @@ impl Evaluation<'_> {
                 let address = self.other.address(self.connection.family);
                 address.is_some_and(|address| block.contains(address))
             }
+            Peer::Nodes(nodes) if self.is_own_node => {
+                self.cluster.tiers.selects_host(nodes, self.subject.node.as_deref())
+            }
+            Peer::Nodes(nodes) => {
+                let address = self.other.address(self.connection.family);
+                self.cluster.tiers.addresses_of(nodes).any(|it| Some(it) == address)
+            }
         }
     }
 
@@ -343,7 +285,7 @@ impl Evaluation<'_> {
     /// ports.
     fn named_through(&self, peer: &Peer) -> Option<&Pod> {
         match (self.direction, peer) {
-            (Direction::Egress, Peer::Block(_)) => None,
+            (Direction::Egress, Peer::Block(_) | Peer::Nodes(_)) => None,
             _ => self.destination_pod(),
         }
     }

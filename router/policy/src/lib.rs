@@ -1,6 +1,6 @@
-//! Kubernetes NetworkPolicy: reads manifests and decides which connections are allowed.
+//! NetworkPolicy and ClusterNetworkPolicy: reads manifests and decides which connections are allowed.
 //!
-//! [`parse()`] reads `NetworkPolicy`, `Namespace` and `Pod` from YAML or JSON, with the validation of the Kubernetes
+//! [`parse()`] reads these policies, `Namespace` and `Pod` from YAML or JSON, with the validation of the Kubernetes
 //! API. A [`Cluster`] holds these objects. [`Cluster::evaluate`] decides whether one [`Connection`] may be opened, and
 //! names the policy and rule that decided. [`Matrix`] does that for every pair of Pods, and [`differences`]
 //! compares two sets of policies. [`nft::Ruleset`] makes the
@@ -29,6 +29,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+mod decision;
 mod delta;
 mod difference;
 mod evaluate;
@@ -39,25 +40,27 @@ pub mod nft;
 mod object;
 mod parse;
 mod port;
+mod port_set;
+mod report;
 mod selector;
+mod tier;
 
+pub use decision::{Decision, PolicyRef, Reason, RuleRef, Verdict};
 pub use delta::Delta;
-pub use difference::{Difference, Ports, differences};
-pub use evaluate::{
-    Connection, Decision, Endpoint, Family, FlowState, PolicyRef, Reason, Traffic, Verdict,
-};
-pub use matrix::{Cell, Matrix};
+pub use difference::{Destination, Difference, differences};
+pub use evaluate::{Connection, Endpoint, Family, FlowState, Traffic};
+pub use matrix::{Cell, Decided, Matrix};
 pub use membership::{Isolation, Membership, MeshAddresses};
-pub use model::{
-    Cluster, Duplicate, Namespaces, PodGroup, Policies, Tier, TierAction, TierPolicy, TierRule,
-};
+pub use model::{Cluster, Duplicate, Namespaces, PodGroup, Policies};
 pub use object::{
     Direction, IpBlock, NamedPort, Namespace, NetworkPolicy, Object, Peer, Pod, PortMatch,
     Protocol, Rule, RulePort, link_local,
 };
 pub use parse::{
-    Fault, MAX_OBJECTS, Manifest, Parsed, Severity, SyntaxError, is_workload, manifests, normalize,
-    parse, parse_value,
+    CLUSTER_POLICY, Fault, MAX_LIST, MAX_OBJECTS, Manifest, Parsed, Severity, SyntaxError,
+    is_workload, manifests, normalize, parse, parse_value,
 };
 pub use port::{InvalidPort, PortSpec};
+pub use port_set::Ports;
 pub use selector::{Expression, Labels, Operator, Selector};
+pub use tier::{Host, Tier, TierAction, TierPolicy, TierRule, Tiers};

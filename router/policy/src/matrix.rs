@@ -1,11 +1,29 @@
 //! The verdicts for all pairs of Pods on one port.
 
-use crate::{Cluster, Connection, Direction, Endpoint, Family, Pod, PortSpec, Traffic, Verdict};
+use std::collections::BTreeMap;
+
+use crate::{
+    Cluster, Connection, Decision, Direction, Endpoint, Family, Pod, PortSpec, Traffic, Verdict,
+};
 
 /// The verdicts for all pairs of Pods, in the order of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Matrix {
     cells: Vec<Vec<Cell>>,
+    decided: Vec<Decided>,
+}
+
+/// Pairs of Pods for which the same policies decide in one direction.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Decided {
+    /// The direction.
+    pub direction: Direction,
+    /// The decision.
+    pub decision: Decision,
+    /// The indices of the sources.
+    pub from: Vec<usize>,
+    /// The indices of the destinations.
+    pub to: Vec<usize>,
 }
 
 /// The verdict for two Pods.
@@ -51,8 +69,36 @@ impl Matrix {
     /// Evaluates all pairs. A connection uses IPv4, unless one end has only IPv6 addresses.
     pub fn new(cluster: &Cluster, port: &PortSpec) -> Self {
         let ends: Vec<_> = cluster.all_pods().map(|pod| End::new(cluster, pod)).collect();
-        let row = |source| ends.iter().map(|to| cell(source, to, port)).collect();
-        Self { cells: ends.iter().map(row).collect() }
+        let mut sources = BTreeMap::<_, Vec<usize>>::new();
+        let row = |(from, source)| {
+            let mut destinations = BTreeMap::<_, Vec<usize>>::new();
+            let cell = |(to, destination)| {
+                let Some(verdict) = verdict(source, destination, port) else {
+                    return Cell::NoSuchPort;
+                };
+                let cell = Cell::from(&verdict);
+                for it in
+                    [(Direction::Egress, verdict.egress), (Direction::Ingress, verdict.ingress)]
+                {
+                    if !cluster.tiers.is_empty() && it.1.is_by_policy() {
+                        destinations.entry(it).or_default().push(to);
+                    }
+                }
+                cell
+            };
+            let cells = ends.iter().enumerate().map(cell).collect();
+            destinations.into_iter().for_each(|key| sources.entry(key).or_default().push(from));
+            cells
+        };
+        let cells = ends.iter().enumerate().map(row).collect();
+        let decided =
+            |(((direction, decision), to), from)| Decided { direction, decision, from, to };
+        Self { cells, decided: sources.into_iter().map(decided).collect() }
+    }
+
+    /// Returns the policies that decide. They are named only where there are ClusterNetworkPolicies.
+    pub fn decided(&self) -> &[Decided] {
+        &self.decided
     }
 
     /// Returns the cells: one row for each source, with one cell for each destination.
@@ -78,7 +124,7 @@ impl<'a> End<'a> {
     }
 
     /// Decides on a connection from this Pod to another.
-    pub(crate) fn to(&self, other: &Self, family: Family, traffic: Traffic) -> Verdict {
+    fn to(&self, other: &Self, family: Family, traffic: Traffic) -> Verdict {
         let connection =
             Connection::new(Endpoint::Pod(self.pod), Endpoint::Pod(other.pod), family, traffic);
         Verdict {
@@ -88,20 +134,20 @@ impl<'a> End<'a> {
     }
 }
 
-fn cell(from: &End<'_>, to: &End<'_>, port: &PortSpec) -> Cell {
+/// Returns the verdict for two Pods; `None` if the destination has no port of that name.
+fn verdict(from: &End<'_>, to: &End<'_>, port: &PortSpec) -> Option<Verdict> {
     let (source, destination) = (from.pod, to.pod);
     let traffic = match port {
         PortSpec::Number(number, protocol) => Traffic::Port(*protocol, *number),
-        PortSpec::Name(name, protocol) => match destination.numbers(name, *protocol).next() {
-            Some(number) => Traffic::Port(*protocol, number),
-            None => return Cell::NoSuchPort,
-        },
+        PortSpec::Name(name, protocol) => {
+            Traffic::Port(*protocol, destination.numbers(name, *protocol).next()?)
+        }
     };
     let only_v6 = |pod: &Pod| {
         !pod.addresses.is_empty() && pod.addresses.iter().all(|address| address.is_ipv6())
     };
     let family = if only_v6(source) || only_v6(destination) { Family::V6 } else { Family::V4 };
-    Cell::from(&from.to(to, family, traffic))
+    Some(from.to(to, family, traffic))
 }
 
 #[cfg(test)]

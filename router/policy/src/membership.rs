@@ -50,7 +50,7 @@ pub struct Membership {
     pub is_own: bool,
 }
 
-/// The addresses that the rules for networks need besides those of Pods.
+/// The addresses that the rules for networks and tiers need besides those of Pods.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MeshAddresses {
     /// The address ranges of the mesh.
@@ -69,6 +69,13 @@ impl MeshAddresses {
     /// Returns the prefixes in which an address may be that of a Pod which this node does not know yet.
     pub(crate) fn inside(&self) -> impl Iterator<Item = IpNet> {
         self.ranges.iter().map(IpNet::trunc).chain([LINK_LOCAL])
+    }
+
+    /// Returns whether an address that no known Pod has may be that of another one, or of an unknown host.
+    pub(crate) fn may_be_unknown(&self, address: IpAddr) -> bool {
+        self.inside().any(|it| it.contains(&address))
+            && !self.hosts.contains(&address)
+            && !self.groups().any(|it| it.contains(&address))
     }
 
     /// Returns the reason why the networks of `subject` deny a connection, if they do.

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::{
-    Direction, Labels, MeshAddresses, Namespace, NetworkPolicy, Object, Pod, Rule, Selector,
+    Direction, Labels, MeshAddresses, Namespace, NetworkPolicy, Object, Peer, Pod, Rule, Selector,
+    Tier, TierPolicy, Tiers,
 };
 
 /// Namespaces by name.
@@ -19,8 +20,6 @@ pub type PodGroup = Arc<[Arc<Pod>]>;
 /// Namespaces, Pods and policies. The policies have three tiers: the administrator's decide first, then
 /// NetworkPolicy, then the baseline.
 ///
-/// Only NetworkPolicy has an API so far. The other two tiers are for AdminNetworkPolicy.
-///
 /// Clones share their content, so that copying and comparing clusters costs only what differs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Cluster {
@@ -32,10 +31,8 @@ pub struct Cluster {
     pub others: Vec<PodGroup>,
     /// NetworkPolicies, by namespace and name.
     pub policies: Arc<Policies>,
-    /// The administrator's policies, which are evaluated before NetworkPolicy.
-    pub admin: Vec<TierPolicy>,
-    /// The baseline, which is evaluated if no NetworkPolicy isolates the Pod.
-    pub baseline: Vec<TierPolicy>,
+    /// The ClusterNetworkPolicies.
+    pub tiers: Tiers,
     /// The addresses of the mesh, if any Pod is [confined](Pod::is_confined). Without them, networks decide nothing.
     pub mesh: Option<Arc<MeshAddresses>>,
 }
@@ -80,6 +77,12 @@ impl Cluster {
                     }
                     Arc::make_mut(&mut self.policies).insert(key, Arc::new(policy));
                 }
+                Object::ClusterNetworkPolicy(policy) => {
+                    if self.tiers.policies().iter().any(|it| it.name == policy.name) {
+                        return Err(Duplicate { kind: "ClusterNetworkPolicy", name: policy.name });
+                    }
+                    self.tiers.insert(policy);
+                }
             }
         }
         Ok(())
@@ -111,23 +114,16 @@ impl Cluster {
             .filter(move |it| it.rules(direction).is_some() && it.subjects.matches(&pod.labels))
     }
 
-    /// Returns the policies of a tier. NetworkPolicies have another type, so their tier has none here.
-    pub(crate) fn tier(&self, tier: Tier) -> &[TierPolicy] {
-        match tier {
-            Tier::Admin => &self.admin,
-            Tier::Baseline => &self.baseline,
-            Tier::Namespace => &[],
-        }
+    /// Returns whether a ClusterNetworkPolicy selects a Pod.
+    pub fn is_subject(&self, policy: &TierPolicy, pod: &Pod) -> bool {
+        policy.pods.matches(&pod.labels)
+            && self.selects_namespace(&policy.namespaces, &pod.namespace)
     }
 
     /// Returns the policies of a tier that select a Pod, in the order of evaluation.
-    pub(crate) fn selecting(&self, tier: Tier, pod: &Pod) -> Vec<&TierPolicy> {
-        let mut policies = Vec::from_iter(self.tier(tier));
-        policies.retain(|it| {
-            self.selects_namespace(&it.namespaces, &pod.namespace) && it.pods.matches(&pod.labels)
-        });
-        policies.sort_by_key(|policy| (policy.priority, &policy.name));
-        policies
+    pub(crate) fn selecting(&self, tier: Tier, pod: &Pod) -> impl Iterator<Item = &TierPolicy> {
+        let policies = self.tiers.policies().iter().map(Arc::as_ref);
+        policies.filter(move |it| it.tier == tier && self.is_subject(it, pod))
     }
 
     /// Returns the cluster without Pods, and with only the policies that select this Pod. It decides about the Pod in the
@@ -140,8 +136,7 @@ impl Cluster {
         Self {
             namespaces: self.namespaces.clone(),
             policies: Arc::new(policies.collect()),
-            admin: self.admin.clone(),
-            baseline: self.baseline.clone(),
+            tiers: self.tiers.filtered(|policy| self.is_subject(policy, pod)),
             mesh: self.mesh.clone(),
             ..Self::default()
         }
@@ -162,6 +157,32 @@ impl Cluster {
             .then(|| format!("NetworkPolicy {namespace}/{name} selects no Pod: {why}"))
     }
 
+    /// Like [`Self::why_unused`], for a ClusterNetworkPolicy.
+    pub fn why_tier_unused(&self, policy: &TierPolicy) -> Option<String> {
+        let is_used = self.all_pods().any(|it| it.is_selectable() && self.is_subject(policy, it));
+        let name = &policy.name;
+        (!is_used).then(|| {
+            format!("ClusterNetworkPolicy {name} selects no Pod: none matches its subject")
+        })
+    }
+
+    /// Returns the rules of all policies for a direction.
+    pub(crate) fn rules(&self, direction: Direction) -> impl Iterator<Item = &Rule> {
+        let tiers = self.tiers.policies().iter().flat_map(move |it| it.rules(direction));
+        let own = self.policies.values().filter_map(move |it| it.rules(direction)).flatten();
+        own.chain(tiers.map(|rule| &rule.matching))
+    }
+
+    /// Returns the peers of all rules.
+    pub fn peers(&self) -> impl Iterator<Item = &Peer> {
+        self.rules(Direction::Ingress).chain(self.rules(Direction::Egress)).flat_map(|it| &it.peers)
+    }
+
+    /// Returns the number of policies of both kinds.
+    pub fn policy_count(&self) -> usize {
+        self.policies.len() + self.tiers.policies().len()
+    }
+
     /// Returns whether a selector matches a namespace's labels.
     pub(crate) fn selects_namespace(&self, selector: &Selector, name: &str) -> bool {
         match self.namespaces.get(name) {
@@ -169,63 +190,4 @@ impl Cluster {
             None => selector.matches(&Namespace::new(name, Labels::new()).labels),
         }
     }
-}
-
-/// One of the three tiers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Tier {
-    /// The administrator's policies, evaluated first.
-    Admin,
-    /// NetworkPolicy.
-    Namespace,
-    /// The baseline, evaluated last.
-    Baseline,
-}
-
-/// A policy for the whole cluster, in the admin or the baseline tier. The first rule that matches decides.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TierPolicy {
-    /// Its name.
-    pub name: String,
-    /// Its priority: lower numbers are evaluated first, equal ones in the order of their names.
-    pub priority: u32,
-    /// The namespaces of the Pods that it selects.
-    pub namespaces: Selector,
-    /// The labels of the Pods that it selects.
-    pub pods: Selector,
-    /// The rules for connections to the Pods.
-    pub ingress: Vec<TierRule>,
-    /// The rules for connections from the Pods.
-    pub egress: Vec<TierRule>,
-}
-
-impl TierPolicy {
-    /// Returns the rules of a direction.
-    pub(crate) fn rules(&self, direction: Direction) -> &[TierRule] {
-        match direction {
-            Direction::Ingress => &self.ingress,
-            Direction::Egress => &self.egress,
-        }
-    }
-}
-
-/// A rule with an action.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TierRule {
-    /// The action for connections that match.
-    pub action: TierAction,
-    /// The condition. An unusable rule matches everything if it denies, and nothing otherwise.
-    pub matching: Rule,
-}
-
-/// The action of a rule of a tier.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum TierAction {
-    /// Allow the connection. Later tiers are not evaluated.
-    Accept,
-    /// Deny the connection. Later tiers are not evaluated.
-    Deny,
-    /// Leave the decision to the next tier.
-    Pass,
 }

@@ -7,13 +7,15 @@ use ipnet::IpNet;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-use crate::{Labels, Membership, Selector};
+use crate::{Labels, Membership, Selector, TierPolicy};
 
 /// An object of a manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Object {
     /// A `NetworkPolicy` of `networking.k8s.io/v1`.
     NetworkPolicy(NetworkPolicy),
+    /// A `ClusterNetworkPolicy` of `policy.networking.k8s.io`.
+    ClusterNetworkPolicy(TierPolicy),
     /// A `Namespace`.
     Namespace(Namespace),
     /// A `Pod`.
@@ -167,6 +169,8 @@ pub enum Peer {
     },
     /// Addresses.
     Block(IpBlock),
+    /// The hosts with these labels.
+    Nodes(Selector),
 }
 
 /// A range of addresses with exceptions.

@@ -44,6 +44,11 @@ impl Selector {
         self.labels.iter().all(|(key, value)| labels.get(key) == Some(value))
             && self.expressions.iter().all(|expression| expression.matches(labels))
     }
+
+    /// Returns the keys of the labels that it looks at.
+    pub fn keys(&self) -> impl Iterator<Item = &String> {
+        self.labels.keys().chain(self.expressions.iter().map(|it| &it.key))
+    }
 }
 
 impl Expression {

@@ -13,7 +13,7 @@ use nix::net::if_::if_indextoname;
 use weft_api::enforcement::DroppedPacket;
 use weft_desired::policy::PolicyState;
 use weft_policy::nft::{LOG_GROUP, drop_reason};
-use weft_policy::{Cluster, Direction, Protocol};
+use weft_policy::{Cluster, Connection, Direction, Endpoint, Family, Pod, Protocol, Traffic};
 
 use crate::netfilter::listener::Listener;
 use crate::netfilter::netlink::{ACK, Netfilter, Request, Subsystem, array, find, number};
@@ -30,6 +30,8 @@ const CONFIG_MODE: u16 = 2;
 const BIND: u8 = 1;
 const COPY_PACKET: u8 = 2;
 const PACKET_HEADER: u16 = 1;
+/// The number of the input hook in that header.
+const LOCAL_IN: u8 = 1;
 /// The port of the bridge that the packet would have left by.
 const PORT_OUT: u16 = 7;
 const PAYLOAD: u16 = 9;
@@ -90,7 +92,8 @@ fn now_ms() -> u64 {
 
 /// Creates an entry from a message of the log.
 fn describe(message: &[u8], state: &PolicyState, time_ms: u64) -> Option<DroppedPacket> {
-    let ether_type = u16::from_be_bytes(array(message, PACKET_HEADER)?);
+    let [high, low, hook] = array(message, PACKET_HEADER)?;
+    let ether_type = u16::from_be_bytes([high, low]);
     let packet = find(message, PAYLOAD)?;
     let prefix = find(message, PREFIX).unwrap_or_default();
     let prefix = String::from_utf8_lossy(prefix).trim_end_matches('\0').to_owned();
@@ -113,28 +116,61 @@ fn describe(message: &[u8], state: &PolicyState, time_ms: u64) -> Option<Dropped
         named(*state.ports.get(port.to_str().ok()?)?.addresses.first()?)
     };
     let (from, to) = (named(source), named(destination).or_else(receiver));
+    // The policies of a Pod apply to its further addresses too.
+    let owner = |address| {
+        let mut ports = state.ports.values();
+        named(
+            *ports
+                .find(|it| it.prefixes.iter().any(|it| it.contains(&address)))?
+                .addresses
+                .first()?,
+        )
+    };
+    let end = |pod: Option<_>, address| {
+        pod.map_or(Endpoint::Address(address), |pod| Endpoint::PodAt(pod, address))
+    };
+    let known = Protocol::ALL.into_iter().find(|it| it.as_str() == protocol);
+    let traffic = known.zip(port).map_or(Traffic::Portless, |(it, port)| Traffic::Port(it, port));
+    let asked = |from, to| Connection::new(from, to, Family::of(source), traffic);
     let reason = match prefix.as_str() {
-        "ingress" => policies(&state.cluster, to, Direction::Ingress),
-        "egress" => policies(&state.cluster, from, Direction::Egress),
+        "ingress" => {
+            let to = end(to.or_else(|| owner(destination)), destination);
+            denial(&state.cluster, &asked(end(from, source), to), Direction::Ingress)
+        }
+        "egress" => {
+            let to = match hook {
+                LOCAL_IN => Endpoint::OwnNode(destination),
+                _ => end(named(destination), destination),
+            };
+            let from = end(from.or_else(|| owner(source)), source);
+            denial(&state.cluster, &asked(from, to), Direction::Egress)
+        }
         other => drop_reason(other).unwrap_or(other).to_owned(),
     };
     Some(DroppedPacket {
         sequence: 0,
         time_ms,
         source: source.to_string(),
-        source_pod: from.map(weft_policy::Pod::full_name),
+        source_pod: from.map(Pod::full_name),
         destination: destination.to_string(),
-        destination_pod: to.map(weft_policy::Pod::full_name),
+        destination_pod: to.map(Pod::full_name),
         protocol,
         port,
         reason,
     })
 }
 
-/// Returns a text with the policies that isolate a Pod.
-fn policies(cluster: &Cluster, pod: Option<&weft_policy::Pod>, direction: Direction) -> String {
-    let word = direction.as_str();
-    let isolating = pod.into_iter().flat_map(|pod| cluster.isolating(pod, direction));
+/// Returns a text with the rule that denies a connection, or else with the policies that isolate its Pod.
+fn denial(cluster: &Cluster, connection: &Connection<'_>, direction: Direction) -> String {
+    let (word, verdict) = (direction.as_str(), cluster.evaluate(connection));
+    let (decision, subject) = match direction {
+        Direction::Ingress => (verdict.ingress, connection.destination),
+        Direction::Egress => (verdict.egress, connection.source),
+    };
+    if !decision.allowed && decision.is_by_tier() {
+        return format!("denied for {word}: {decision}");
+    }
+    let isolating = subject.pod().into_iter().flat_map(|pod| cluster.isolating(pod, direction));
     let names: Vec<_> = isolating.map(|it| format!("{}/{}", it.namespace, it.name)).collect();
     if names.is_empty() {
         return format!("isolated for {word}");

@@ -150,7 +150,7 @@ impl Kernel {
         // The old rules allowed all established flows, so only the flows of addresses for which the new rules may
         // deny more are checked. If the old rules are unknown, all flows are checked.
         match &before {
-            None => info!(policies = state.cluster.policies.len(), "enforcing policies"),
+            None => info!(policies = state.cluster.policy_count(), "enforcing policies"),
             Some(before) => {
                 self.conntrack.forget(&moved).map_err(PolicyError::Conntrack)?;
                 if !self.options.cut {
@@ -508,12 +508,14 @@ impl Kernel {
                 payload: flow.payload,
                 receiver: None,
             };
-            // Policies do not apply to the traffic of the node itself.
-            let is_foreign = |own: &BTreeSet<IpAddr>| {
-                !own.contains(&flow.source) && !own.contains(&flow.destination)
+            let [forwarded, to_host] = [ruleset.run(&packet), ruleset.run_to_host(&packet)]
+                .map(|it| it == PacketVerdict::Dropped);
+            // Policies do not apply to the connections that the node itself opens.
+            let is_dropped = |own: &BTreeSet<IpAddr>| {
+                !own.contains(&flow.source)
+                    && if own.contains(&flow.destination) { to_host } else { forwarded }
             };
-            ruleset.run(&packet) == PacketVerdict::Dropped
-                && own.get_or_init(own_addresses).as_ref().is_ok_and(is_foreign)
+            (forwarded || to_host) && own.get_or_init(own_addresses).as_ref().is_ok_and(is_dropped)
         };
         let deleted = self.conntrack.end(at, |flow| forbidden(flow).then_some(Ending::Block))?;
         debug!(deleted, "deleted connections that policies no longer allow");

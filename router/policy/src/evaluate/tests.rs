@@ -70,6 +70,8 @@ fn outside(address: &str) -> Endpoint<'static> {
     Endpoint::Address(address.parse().unwrap())
 }
 
+const OWN_NODE: Endpoint<'_> = Endpoint::OwnNode(IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1)));
+
 const HTTP: Traffic = Traffic::Port(Protocol::Tcp, 80);
 
 /// Returns whether an HTTP connection over IPv4 is allowed.

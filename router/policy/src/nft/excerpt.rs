@@ -73,8 +73,7 @@ impl Ruleset {
             others: Vec::new(),
             namespaces: cluster.namespaces.clone(),
             policies: cluster.policies.clone(),
-            admin: cluster.admin.clone(),
-            baseline: cluster.baseline.clone(),
+            tiers: cluster.tiers.clone(),
             mesh: cluster.mesh.clone(),
         }))
     }

@@ -8,7 +8,8 @@ use ipnet::IpNet;
 use weft_layout::rules::FamilyWords;
 
 use super::policies::{UNTRACKED, map_name};
-use super::{Action, BASE, End, Key, Line, Match, Port, Ruleset, Table, Value, networks};
+use super::tiers::{TO_HOST, host_map};
+use super::{Action, BASE, End, Key, Line, Match, OUTPUT, Port, Ruleset, Table, Value, networks};
 use crate::{Direction, Family};
 
 fn prefixes(ports: &BTreeMap<String, Port>) -> impl Iterator<Item = (&String, &Port, IpNet)> {
@@ -61,6 +62,10 @@ impl Ruleset {
     /// Applies the networks and policies of this node's Pods to their further prefixes.
     #[must_use]
     pub fn with_prefixes(mut self, ports: &BTreeMap<String, Port>) -> Self {
+        // A connection that was cut must not be resumed from its other end.
+        let untracked = |end, prefix| {
+            Line::new(vec![Match::Untracked, Match::Prefix(end, prefix)], Action::Drop(UNTRACKED))
+        };
         let mut lines = Vec::new();
         for (direction, end) in
             [(Direction::Egress, End::Source), (Direction::Ingress, End::Destination)]
@@ -69,23 +74,32 @@ impl Ruleset {
             for ((_, port, prefix), map_name) in
                 prefixes(ports).flat_map(|it| maps.map(|map| (it, map)))
             {
-                let class = port.addresses.first().and_then(|address| {
-                    let map = self.sets.get(&map_name(direction, Family::of(*address)))?;
-                    map.elements.get(&Key::Address(*address))
-                });
-                if let Some(Some(Value::Jump(chain))) = class {
-                    let jump = Action::Jump(chain.clone());
+                if let Some(jump) = self.jump_of(port, |family| map_name(direction, family)) {
                     lines.push(Line::new(vec![Match::Prefix(end, prefix)], jump));
-                    // A connection that was cut must not be resumed from its other end.
-                    let untracked = |end| {
-                        let matches = vec![Match::Untracked, Match::Prefix(end, prefix)];
-                        Line::new(matches, Action::Drop(UNTRACKED))
-                    };
-                    lines.splice(..0, [End::Source, End::Destination].map(untracked));
+                    lines.splice(
+                        ..0,
+                        [End::Source, End::Destination].map(|it| untracked(it, prefix)),
+                    );
                 }
             }
         }
         self.append(BASE, lines);
+        for (_, port, prefix) in prefixes(ports) {
+            if let Some(jump) = self.jump_of(port, host_map) {
+                let jump = Line::new(vec![Match::Prefix(End::Source, prefix)], jump);
+                self.append(TO_HOST, [untracked(End::Source, prefix), jump]);
+                self.append(OUTPUT, [untracked(End::Destination, prefix)]);
+            }
+        }
         self
+    }
+
+    /// Returns the jump that a map has for the Pod at a port.
+    fn jump_of(&self, port: &Port, map: impl Fn(Family) -> String) -> Option<Action> {
+        let address = *port.addresses.first()?;
+        match self.sets.get(&map(Family::of(address)))?.elements.get(&Key::Address(address))? {
+            Some(Value::Jump(chain)) => Some(Action::Jump(chain.clone())),
+            _ => None,
+        }
     }
 }

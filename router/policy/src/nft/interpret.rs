@@ -3,10 +3,11 @@
 use std::net::IpAddr;
 
 use super::policies::isolated_name;
+use super::tiers::TO_HOST;
 use super::{Action, BASE, End, Key, Keys, Line, Match, Ruleset, Set, Value};
 use crate::{Family, Pod, Protocol};
 
-/// A packet in the forward hook.
+/// A packet in the forward hook, or in the input hook.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Packet {
     /// The interface that it came in by. For a port of a bridge, this is the bridge.
@@ -71,6 +72,12 @@ impl Ruleset {
         self.run_chain(BASE, packet, 0).unwrap_or(PacketVerdict::Passed)
     }
 
+    /// Like [`Self::run`], for a packet from the bridge to the host itself.
+    pub fn run_to_host(&self, packet: &Packet) -> PacketVerdict {
+        let verdict = self.chains.get(TO_HOST).and_then(|_| self.run_chain(TO_HOST, packet, 0));
+        verdict.unwrap_or(PacketVerdict::Passed)
+    }
+
     /// Returns a function that tells whether policies apply to a Pod of the node in either direction.
     pub fn isolates(&self) -> impl Fn(&Pod) -> bool {
         let [v4, v6] = [Family::V4, Family::V6].map(|family| self.sets.get(&isolated_name(family)));
@@ -130,6 +137,7 @@ impl Ruleset {
             Match::Igmp => packet.payload == Payload::Igmp,
             // In this model, a packet that is new to connection tracking opens a connection.
             Match::Untracked => false,
+            Match::Family(family) => Family::of(packet.source) == *family,
             Match::Address(end, _, set) => {
                 self.sets.get(set).is_some_and(|set| set.has_address(packet.end(*end)))
             }

@@ -4,6 +4,9 @@
 //! | module | content |
 //! |---|---|
 //! | `policies` | the table of policies: [`Ruleset::compile`] makes it from a [`crate::Cluster`] |
+//! | `conditions` | the matches and sets for the peers and ports of a rule |
+//! | `tiers` | its rules for ClusterNetworkPolicies |
+//! | `shortcuts` | saves look-ups in their long chains |
 //! | `networks` | its rules that keep the networks of containers apart |
 //! | `outside` | its rules for packets from the host's other interfaces |
 //! | `ports` | the table at the Pods' ports |
@@ -14,6 +17,7 @@
 //! | `interpret` | evaluates a packet by these rules, as the kernel would |
 //! | `tighten` | finds the addresses where a change may deny connections that were allowed |
 
+mod conditions;
 mod excerpt;
 mod further;
 mod interpret;
@@ -24,13 +28,16 @@ mod ports;
 mod prefixes;
 mod rule;
 mod selections;
+mod shortcuts;
 mod table;
+mod tiers;
 mod tighten;
 
 pub use excerpt::changed_ports;
 pub use interpret::{Packet, PacketState, PacketVerdict, Payload};
 pub use outside::{ENDING, Gateway};
 pub use ports::{PROBED, Port, ports};
+pub(crate) use prefixes::of as prefixes_of;
 pub use rule::{Action, End, Keys, Line, Match};
 pub use selections::Selections;
 pub use table::{Command, Elements, Key, Set, Table, Transaction, Value};
@@ -39,8 +46,10 @@ pub use weft_layout::rules::{FORMER, POLICIES, PORTS, TableFamily, TableId};
 
 /// The base chain.
 const BASE: &str = "forward";
-/// The base chain for packets to the host. It exists while the host has an address in the mesh.
+/// The base chain for packets to the host. It exists while the host has an address in the mesh, or together with [`OUTPUT`].
 const INPUT: &str = "input";
+/// The base chain for packets from the host. It exists while a policy can keep a Pod from its own node.
+const OUTPUT: &str = "output";
 /// The chain that counts and drops the daemon's test packets. Its first rule is for IPv4, and its second for IPv6.
 pub const ARRIVED: &str = "arrived";
 

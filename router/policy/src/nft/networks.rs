@@ -105,11 +105,7 @@ impl Compiler<'_> {
             }
             Direction::Egress if !class.is_internal => {
                 for family in FAMILIES {
-                    let name = format!("hosts{}", digit(family));
-                    let hosts = mesh.hosts.iter().copied().filter(|it| Family::of(*it) == family);
-                    let kind = type_of(Keys::Addresses(family));
-                    self.ruleset.add_set(&name, kind, hosts.map(Key::Address));
-                    lines.push(allow(Match::Address(other, family, name)));
+                    lines.push(allow(Match::Address(other, family, self.hosts_set(mesh, family))));
                 }
                 lines.extend(mesh.inside().map(|prefix| deny(vec![Match::Prefix(other, prefix)])));
             }

@@ -11,7 +11,8 @@ use weft_layout::CHECK_MAC;
 use weft_layout::rules::FamilyWords;
 
 use super::policies::isolated_name;
-use super::{ARRIVED, BASE, INPUT, Key, Line, Match, Ruleset};
+use super::tiers::TO_HOST;
+use super::{ARRIVED, BASE, INPUT, Key, Line, Match, OUTPUT, Ruleset};
 use crate::Family;
 
 /// The reasons for drops: the suffix of the chain that drops the packet, and the text for `weft policy drops`.
@@ -83,11 +84,14 @@ impl Ruleset {
         admit.push("goto drop_unexposed".to_owned());
 
         // This comes before established flows, which connection tracking recognises by their addresses alone.
-        let first = [
-            format!("{foreign} jump from_outside"),
-            format!("ct status & {ENDING:#x} != 0 jump ending"),
-        ];
-        self.chain(BASE).splice(..0, first.map(Line::from));
+        for name in [BASE, TO_HOST, OUTPUT] {
+            let ending = format!("ct status & {ENDING:#x} != 0 jump ending");
+            self.chains
+                .get_mut(name)
+                .into_iter()
+                .for_each(|it| it.insert(0, ending.clone().into()));
+        }
+        self.chain(BASE).insert(0, format!("{foreign} jump from_outside").into());
         self.append("from_outside", forwarded);
         self.append("admit", admit);
         let ending = |side| format!("{side} \"{bridge}\" meta l4proto 17 counter drop");

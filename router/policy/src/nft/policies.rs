@@ -1,18 +1,15 @@
 //! The table of policies, `inet weft_policy`. docs/dev/policy.md describes its chains, sets and maps.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use sha2::{Digest, Sha256};
 
-use super::selections::{Scope, Selections, Update};
+use super::conditions::Place;
+use super::selections::{Selections, Update};
 use super::{
     Action, BASE, End, Key, Keys, Line, Match, POLICIES, Ruleset, Value, networks, pod_number,
-    prefixes,
 };
-use crate::{
-    Cluster, Direction, Family, IpBlock, Peer, Pod, PolicyRef, PortMatch, Protocol, Rule, Selector,
-    Tier, TierAction,
-};
+use crate::{Cluster, Direction, Family, NetworkPolicy, Pod, PolicyRef, Tier, TierPolicy};
 
 /// Both address families.
 pub(super) const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
@@ -48,6 +45,7 @@ impl Ruleset {
         for direction in [Direction::Egress, Direction::Ingress] {
             compiler.members(direction);
         }
+        compiler.own_node();
         cluster.mesh.iter().for_each(|mesh| compiler.networks(mesh));
         *selections = compiler.pods.next;
         compiler.ruleset
@@ -63,23 +61,34 @@ impl Ruleset {
 }
 
 pub(super) struct Compiler<'a> {
-    cluster: &'a Cluster,
+    pub(super) cluster: &'a Cluster,
     pub(super) pods: Update<'a>,
     pub(super) ruleset: Ruleset,
 }
 
 /// The policies that apply to a Pod in one direction. Pods with equal classes share a chain.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Class(Vec<(Tier, PolicyRef)>);
+pub(super) struct Class<'a> {
+    pub(super) admin: Vec<&'a TierPolicy>,
+    isolating: Vec<&'a NetworkPolicy>,
+    pub(super) baseline: Vec<&'a TierPolicy>,
+}
 
-/// The Pods whose named ports a set contains.
-enum Named<'a> {
-    /// The Pods of this node.
-    Local,
-    /// All Pods.
-    Everywhere,
-    /// The Pods that a peer selects.
-    Selected(Scope<'a>),
+impl<'a> Class<'a> {
+    pub(super) fn of(cluster: &'a Cluster, direction: Direction, pod: &'a Pod) -> Self {
+        let tier = |tier| {
+            cluster.selecting(tier, pod).filter(|it| !it.rules(direction).is_empty()).collect()
+        };
+        let isolating: Vec<_> = cluster.isolating(pod, direction).collect();
+        // The baseline applies only if no NetworkPolicy isolates the Pod.
+        let baseline = if isolating.is_empty() { tier(Tier::Baseline) } else { Vec::new() };
+        Self { admin: tier(Tier::Admin), isolating, baseline }
+    }
+
+    /// Returns the policies, which identify it.
+    pub(super) fn names(&self) -> Vec<(Tier, PolicyRef)> {
+        let tiers = self.admin.iter().chain(&self.baseline).map(|it| (it.tier, (*it).into()));
+        tiers.chain(self.isolating.iter().map(|it| (Tier::Namespace, (*it).into()))).collect()
+    }
 }
 
 impl<'a> Compiler<'a> {
@@ -135,12 +144,13 @@ impl<'a> Compiler<'a> {
     fn members(&mut self, direction: Direction) {
         let mut chains = BTreeMap::new();
         for pod in self.pods.local.clone() {
-            let class = self.class(direction, pod);
-            if class.0.is_empty() {
+            let class = Class::of(self.cluster, direction, pod);
+            let names = class.names();
+            if names.is_empty() {
                 continue;
             }
-            let chain =
-                chains.entry(class).or_insert_with_key(|it| self.chain(direction, it)).clone();
+            let place = Place::Forward(direction);
+            let chain = chains.entry(names).or_insert_with(|| self.chain(place, &class)).clone();
             let (ruleset, jump) = (&mut self.ruleset, Some(Value::Jump(chain)));
             if let Some(mac) = pod.mac.filter(|_| direction == Direction::Ingress) {
                 ruleset.insert(RECEIVERS, Key::Pod(pod_number(mac)), jump.clone());
@@ -153,77 +163,51 @@ impl<'a> Compiler<'a> {
         }
     }
 
-    fn class(&self, direction: Direction, pod: &Pod) -> Class {
-        let mut class = self.tier_class(Tier::Admin, direction, pod);
-        let isolating = self.cluster.isolating(pod, direction);
-        let isolating: Vec<_> = isolating.map(|policy| (Tier::Namespace, policy.into())).collect();
-        // The baseline applies only if no NetworkPolicy isolates the Pod.
-        if isolating.is_empty() {
-            class.extend(self.tier_class(Tier::Baseline, direction, pod));
-        }
-        class.extend(isolating);
-        Class(class)
-    }
-
-    /// Returns the policies of a tier that have rules for the Pod, in the order of evaluation.
-    fn tier_class(&self, tier: Tier, direction: Direction, pod: &Pod) -> Vec<(Tier, PolicyRef)> {
-        let mut policies = self.cluster.selecting(tier, pod);
-        policies.retain(|policy| !policy.rules(direction).is_empty());
-        policies.into_iter().map(|policy| (tier, policy.into())).collect()
-    }
-
     /// Creates the chain of a class and returns its name.
-    fn chain(&mut self, direction: Direction, class: &Class) -> String {
-        let prefix = match direction {
-            Direction::Ingress => "in",
-            Direction::Egress => "out",
+    pub(super) fn chain(&mut self, place: Place<'a>, class: &Class<'a>) -> String {
+        let prefix = match place {
+            Place::Forward(Direction::Ingress) => "in",
+            Place::Forward(Direction::Egress) => "out",
+            Place::OwnNode(_) => "host",
         };
-        let name = format!("{prefix}_{}", hash(class));
-        let after_pass = format!("{name}_pass");
-        let mut admin = Vec::new();
-        let mut rest = Vec::new();
-        let mut isolating = Vec::new();
-        for (tier, policy) in &class.0 {
-            match tier {
-                Tier::Admin => self.tier_lines(*tier, policy, direction, &after_pass, &mut admin),
-                Tier::Baseline => self.tier_lines(*tier, policy, direction, "", &mut rest),
-                Tier::Namespace => {
-                    let namespace = policy.namespace.as_deref().unwrap_or_default();
-                    isolating.push(format!("{namespace}/{}", policy.name));
-                    self.policy_lines(policy, direction, &mut rest);
-                }
-            }
-        }
-        if !isolating.is_empty() {
+        let name = format!("{prefix}_{}", hash(&class.names()));
+        let pass = Action::Goto(format!("{name}_pass"));
+        let admin = self.tier_lines(&class.admin, place, &pass);
+        let mut rest = self.tier_lines(&class.baseline, place, &Action::Return);
+        let has_tiers = !admin.is_empty() || !rest.is_empty();
+        // NetworkPolicy never keeps a Pod from its own node.
+        if let (Place::Forward(direction), [_, ..]) = (place, &class.isolating[..]) {
+            class.isolating.iter().for_each(|it| self.policy_lines(it, direction, &mut rest));
+            let names = class.isolating.iter().map(|it| PolicyRef::from(*it).to_string());
             rest.push(Line {
                 counted: true,
                 comment: comment("isolated", direction, None),
-                policies: isolating,
+                policies: names.collect(),
                 ..Line::new(Vec::new(), Action::Drop(direction.as_str()))
             });
         }
-        let passes = |line: &Line| line.action == Action::Goto(after_pass.clone());
-        if admin.iter().any(passes) {
-            admin.push(Line::new(Vec::new(), Action::Goto(after_pass.clone())));
-            self.ruleset.chains.insert(after_pass, rest);
+        if has_tiers {
+            self.chains_by_family(&name, &admin, &pass, &rest);
         } else {
-            admin.append(&mut rest);
+            self.ruleset.chains.insert(name.clone(), rest);
         }
-        self.ruleset.chains.insert(name.clone(), admin);
         name
     }
 
-    fn policy_lines(&mut self, policy: &PolicyRef, direction: Direction, lines: &mut Vec<Line>) {
-        let cluster = self.cluster;
-        let key = (policy.namespace.clone().unwrap_or_default(), policy.name.clone());
-        let Some(policy) = cluster.policies.get(&key) else { return };
+    fn policy_lines(
+        &mut self,
+        policy: &'a NetworkPolicy,
+        direction: Direction,
+        lines: &mut Vec<Line>,
+    ) {
         let name = format!("{}/{}", policy.namespace, policy.name);
         for (index, rule) in policy.rules(direction).unwrap_or_default().iter().enumerate() {
             if !rule.usable {
                 continue;
             }
             let comment = comment(&name, direction, Some(index));
-            for matches in self.conditions(rule, Some(&policy.namespace), direction) {
+            for matches in self.conditions(rule, Some(&policy.namespace), Place::Forward(direction))
+            {
                 // The same line of an earlier policy makes this one unreachable.
                 if lines.iter().all(|line| line.matches != matches) {
                     lines.push(Line {
@@ -236,227 +220,10 @@ impl<'a> Compiler<'a> {
             }
         }
     }
-
-    fn tier_lines(
-        &mut self,
-        tier: Tier,
-        policy: &PolicyRef,
-        direction: Direction,
-        after_pass: &str,
-        lines: &mut Vec<Line>,
-    ) {
-        let known = self.cluster.tier(tier).iter().find(|known| known.name == policy.name);
-        let Some(policy) = known else { return };
-        for (index, rule) in policy.rules(direction).iter().enumerate() {
-            let action = match rule.action {
-                TierAction::Accept => Action::Return,
-                TierAction::Deny => Action::Drop(direction.as_str()),
-                TierAction::Pass if tier == Tier::Baseline => Action::Return,
-                TierAction::Pass => Action::Goto(after_pass.to_owned()),
-            };
-            let conditions = if rule.matching.usable {
-                self.conditions(&rule.matching, None, direction)
-            } else if rule.action == TierAction::Deny {
-                vec![Vec::new()]
-            } else {
-                continue;
-            };
-            let comment = comment(&policy.name, direction, Some(index));
-            lines.extend(conditions.into_iter().map(|matches| Line {
-                counted: true,
-                comment: comment.clone(),
-                ..Line::new(matches, action.clone())
-            }));
-        }
-    }
-
-    /// Returns the conditions of a rule as alternatives. Each is a list of matches that must all hold.
-    fn conditions(
-        &mut self,
-        rule: &'a Rule,
-        own: Option<&'a str>,
-        direction: Direction,
-    ) -> Vec<Vec<Match>> {
-        let (fixed, named) = ports(rule);
-        let mut conditions = Vec::new();
-        if rule.peers.is_empty() {
-            conditions.extend(fixed.iter().map(|port| port.iter().cloned().collect()));
-            for &(name, protocol) in &named {
-                let whose = match direction {
-                    Direction::Ingress => Named::Local,
-                    Direction::Egress => Named::Everywhere,
-                };
-                for &keys in destinations(direction) {
-                    conditions.push(vec![self.named(&whose, name, protocol, keys)]);
-                }
-            }
-        }
-        let other = other_end(direction);
-        for peer in &rule.peers {
-            let scope = match peer {
-                Peer::Pods { namespaces, pods } => {
-                    // With a selector of namespaces, the namespace of the policy does not matter, so
-                    // that policies of all namespaces share the set.
-                    let own = own.filter(|_| namespaces.is_none());
-                    Some(Scope { own, namespaces: namespaces.as_ref(), pods })
-                }
-                Peer::Block(_) => None,
-            };
-            // In egress, the set of a named port contains the addresses already.
-            let by_address = !fixed.is_empty() || direction == Direction::Ingress;
-            for family in FAMILIES {
-                let address = match peer {
-                    Peer::Block(block) if Family::of(block.cidr.addr()) != family => continue,
-                    Peer::Block(block) if by_address => Some(self.block(block, family)),
-                    Peer::Pods { .. } if by_address => scope.map(|scope| self.pods(scope, family)),
-                    Peer::Block(_) | Peer::Pods { .. } => None,
-                };
-                let address = address.map(|set| Match::Address(other, family, set));
-                for port in &fixed {
-                    conditions.push(address.iter().chain(port).cloned().collect());
-                }
-                for &(name, protocol) in &named {
-                    match (direction, scope) {
-                        (Direction::Ingress, _) => {
-                            for keys in [Keys::Addresses(family), Keys::Receivers] {
-                                let port = self.named(&Named::Local, name, protocol, keys);
-                                conditions.push(address.iter().cloned().chain([port]).collect());
-                            }
-                        }
-                        (Direction::Egress, Some(scope)) => {
-                            let whose = Named::Selected(scope);
-                            let keys = Keys::Addresses(family);
-                            conditions.push(vec![self.named(&whose, name, protocol, keys)]);
-                        }
-                        // A block of addresses has no named ports.
-                        (Direction::Egress, None) => {}
-                    }
-                }
-            }
-        }
-        conditions
-    }
-
-    /// Returns the name of the set with the addresses of the Pods in a scope.
-    fn pods(&mut self, scope: Scope<'_>, family: Family) -> String {
-        let name = format!("pods{}_{}", digit(family), hash(&scope));
-        if !self.ruleset.sets.contains_key(&name) {
-            let keys_of = |pod: &Pod| addresses(pod, family).map(Key::Address).collect();
-            let keys = self.pods.keys(&name, scope, keys_of);
-            self.ruleset.add_set(&name, type_of(Keys::Addresses(family)), keys);
-        }
-        name
-    }
-
-    /// Returns the name of the set with the addresses of a block.
-    fn block(&mut self, block: &IpBlock, family: Family) -> String {
-        let name = format!("block{}_{}", digit(family), hash(block));
-        if !self.ruleset.sets.contains_key(&name) {
-            let kind = format!("{}; flags interval", type_of(Keys::Addresses(family)));
-            self.ruleset.add_set(&name, &kind, prefixes::of(block).into_iter().map(Key::Prefix));
-        }
-        name
-    }
-
-    /// Returns a match for the ports that have this name at some Pods.
-    fn named(&mut self, whose: &Named<'_>, name: &str, protocol: Protocol, keys: Keys) -> Match {
-        let key = match whose {
-            Named::Local => hash(&("local", name, protocol)),
-            Named::Everywhere => hash(&("everywhere", name, protocol)),
-            Named::Selected(scope) => hash(&(scope, name, protocol)),
-        };
-        let kind = match keys {
-            Keys::Addresses(family) => digit(family),
-            Keys::Receivers => 'r',
-        };
-        let set = format!("ports{kind}_{key}");
-        if !self.ruleset.sets.contains_key(&set) {
-            let ports_of = |pod: &Pod| {
-                let ports = keys_of(pod, keys).flat_map(|key| {
-                    let port = move |number| {
-                        Key::All([key.clone(), Key::Protocol(protocol), Key::Port(number)].into())
-                    };
-                    pod.numbers(name, protocol).map(port)
-                });
-                ports.collect::<Vec<_>>()
-            };
-            let everywhere = Scope { own: None, namespaces: None, pods: &Selector::default() };
-            let ports = match whose {
-                Named::Local => self.pods.local.iter().copied().flat_map(ports_of).collect(),
-                Named::Everywhere => self.pods.keys(&set, everywhere, ports_of),
-                Named::Selected(scope) => self.pods.keys(&set, *scope, ports_of),
-            };
-            let kind = format!("{} . inet_proto . inet_service", type_of(keys));
-            self.ruleset.add_set(&set, &kind, ports);
-        }
-        Match::NamedPort(keys, set)
-    }
-}
-
-/// Returns the ports of a rule: the numbered ones as one match for each protocol (`None` means any port of any
-/// protocol), and the named ones.
-fn ports(rule: &Rule) -> (Vec<Option<Match>>, Vec<(&str, Protocol)>) {
-    if rule.ports.is_empty() {
-        return (vec![None], Vec::new());
-    }
-    let mut fixed = Vec::new();
-    let mut named = BTreeSet::new();
-    for protocol in Protocol::ALL {
-        let mut all = false;
-        let mut ranges = Vec::new();
-        for port in rule.ports.iter().filter(|port| port.protocol == protocol) {
-            match &port.port {
-                PortMatch::Any => all = true,
-                PortMatch::Range(first, last) => ranges.push((*first, *last)),
-                PortMatch::Named(name) => {
-                    named.insert((name.as_str(), protocol));
-                }
-            }
-        }
-        if all {
-            fixed.push(Some(Match::Protocol(protocol)));
-        } else if !ranges.is_empty() {
-            fixed.push(Some(Match::Ports(protocol, merged(ranges))));
-        }
-    }
-    (fixed, named.into_iter().collect())
-}
-
-/// Sorts the ranges and merges those that touch or overlap.
-fn merged(mut ranges: Vec<(u16, u16)>) -> Vec<(u16, u16)> {
-    ranges.sort_unstable();
-    let mut merged: Vec<(u16, u16)> = Vec::new();
-    for (first, last) in ranges {
-        match merged.last_mut() {
-            Some((_, end)) if u32::from(first) <= u32::from(*end) + 1 => *end = last.max(*end),
-            _ => merged.push((first, last)),
-        }
-    }
-    merged
 }
 
 pub(super) fn addresses(pod: &Pod, family: Family) -> impl Iterator<Item = std::net::IpAddr> + '_ {
     pod.all_addresses().filter(move |&address| Family::of(address) == family)
-}
-
-/// Returns the keys of a Pod in a set with this kind of keys.
-fn keys_of(pod: &Pod, keys: Keys) -> impl Iterator<Item = Key> + '_ {
-    let (family, mac) = match keys {
-        Keys::Addresses(family) => (Some(family), None),
-        Keys::Receivers => (None, pod.mac),
-    };
-    let addresses = family.into_iter().flat_map(|family| addresses(pod, family));
-    addresses.map(Key::Address).chain(mac.map(|mac| Key::Pod(pod_number(mac))))
-}
-
-/// Returns the keys by which a packet shows its destination. In egress, only the address is known.
-const fn destinations(direction: Direction) -> &'static [Keys] {
-    match direction {
-        Direction::Ingress => {
-            &[Keys::Addresses(Family::V4), Keys::Addresses(Family::V6), Keys::Receivers]
-        }
-        Direction::Egress => &[Keys::Addresses(Family::V4), Keys::Addresses(Family::V6)],
-    }
 }
 
 /// Returns the end of the Pod that the policies of a direction select.
@@ -499,7 +266,7 @@ pub(super) const fn digit(family: Family) -> char {
 
 /// Returns a comment like `default/web ingress[0]`, truncated to the maximum length. Only characters of Kubernetes names
 /// are kept, so that no name can end the comment in a script for `nft`.
-fn comment(name: &str, direction: Direction, index: Option<usize>) -> String {
+pub(super) fn comment(name: &str, direction: Direction, index: Option<usize>) -> String {
     let index = index.map(|index| format!("[{index}]")).unwrap_or_default();
     let end = format!(" {}{index}", direction.as_str());
     let room = COMMENT_MAX.saturating_sub(end.len());
@@ -514,17 +281,4 @@ pub(super) fn hash(value: &impl std::fmt::Debug) -> String {
     let mut text = data_encoding::HEXLOWER.encode(&Sha256::digest(format!("{value:?}")));
     text.truncate(HASH_DIGITS);
     text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ranges_that_touch_or_overlap_are_merged() {
-        assert_eq!(merged(vec![(80, 80), (1, 9), (10, 20)]), [(1, 20), (80, 80)]);
-        assert_eq!(merged(vec![(1, 100), (5, 6), (101, 101)]), [(1, 101)]);
-        assert_eq!(merged(vec![(1, 1), (3, 3)]), [(1, 1), (3, 3)]);
-        assert_eq!(merged(vec![(65535, 65535), (1, 65535)]), [(1, 65535)]);
-    }
 }

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use crate::IpBlock;
 
 /// Returns the smallest set of prefixes that covers the block without its exceptions.
-pub(super) fn of(block: &IpBlock) -> BTreeSet<IpNet> {
+pub(crate) fn of(block: &IpBlock) -> BTreeSet<IpNet> {
     let mut prefixes = block.aliases.iter().copied().map(IpNet::from).collect();
     subtract(block.cidr, &block.except, &mut prefixes);
     prefixes

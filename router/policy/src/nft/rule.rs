@@ -16,7 +16,7 @@ pub struct Line {
     pub action: Action,
     /// The policy and rule that it comes from: `default/web ingress[0]`.
     pub comment: String,
-    /// The NetworkPolicies that the counter belongs to, as `namespace/name`.
+    /// The policies that the counter belongs to, as `namespace/name`. The namespace of a ClusterNetworkPolicy is empty.
     pub policies: Vec<String>,
 }
 
@@ -40,6 +40,8 @@ pub enum Match {
     /// It is a TCP segment that neither opens a connection nor belongs to a tracked one. The kernel would
     /// track it as if it had opened one, whichever end sent it.
     Untracked,
+    /// It is of this family.
+    Family(Family),
     /// The address of an end is in a set.
     Address(End, Family, String),
     /// The address of an end is in a prefix.
@@ -91,6 +93,18 @@ pub enum Action {
     Statement(String),
 }
 
+impl Match {
+    /// Returns the only family whose packets can match, if there is one.
+    pub(super) fn family(&self) -> Option<Family> {
+        match self {
+            Self::Family(family)
+            | Self::Address(_, family, _)
+            | Self::NamedPort(Keys::Addresses(family), _) => Some(*family),
+            _ => None,
+        }
+    }
+}
+
 impl Line {
     /// Creates a line without counter and comment.
     pub fn new(matches: Vec<Match>, action: Action) -> Self {
@@ -130,6 +144,8 @@ impl fmt::Display for Match {
             Self::Untracked => {
                 f.write_str("ct state new tcp flags & (fin | syn | rst | ack) != syn")
             }
+            Self::Family(Family::V4) => f.write_str("meta nfproto ipv4"),
+            Self::Family(Family::V6) => f.write_str("meta nfproto ipv6"),
             Self::Address(end, family, set) => write!(f, "{} @{set}", address(*end, *family)),
             Self::Prefix(end, prefix) => {
                 write!(f, "{} {prefix}", address(*end, Family::of(prefix.addr())))

@@ -237,18 +237,19 @@ fn reused_address_gets_the_class_of_its_new_pod() {
 
 #[test]
 fn pass_rule_skips_the_rest_of_its_tier() {
-    use crate::{Rule, Selector, TierAction, TierPolicy, TierRule};
+    use crate::{Rule, Selector, Tier, TierAction, TierPolicy, TierRule};
     let mut cluster = example();
     let matching = Rule { peers: Vec::new(), ports: Vec::new(), usable: true };
-    let rule = |action| TierRule { action, matching: matching.clone() };
-    cluster.admin = vec![TierPolicy {
+    let rule = |action| TierRule { name: String::new(), action, matching: matching.clone() };
+    cluster.tiers.insert(TierPolicy {
+        tier: Tier::Admin,
         name: "t".into(),
         priority: 0,
         namespaces: Selector::default(),
         pods: Selector::default(),
         ingress: vec![rule(TierAction::Pass), rule(TierAction::Deny)],
         egress: Vec::new(),
-    }];
+    });
     let ruleset = compile(&cluster);
     let packet = |source: &str, destination: &str, port| Packet {
         from: "weft".into(),

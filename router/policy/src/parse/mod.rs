@@ -4,6 +4,7 @@
 //! so that the fault cannot allow more. The caller decides what to do with faults: refuse the object if it comes
 //! from an operator, or enforce the restricted object and report the fault if others accepted it before.
 
+mod cluster_policy;
 mod documents;
 mod field;
 mod objects;
@@ -15,6 +16,7 @@ use serde_json::Value;
 use weft_input::nearest;
 
 use crate::{Object, Pod};
+pub use cluster_policy::{CLUSTER_POLICY, MAX_LIST};
 use documents::Document;
 pub use documents::MAX_OBJECTS;
 use field::{Fields, Reader};
@@ -33,7 +35,8 @@ const WORKLOADS: [(&str, &[&str]); 7] = [
 const TEMPLATE: &[&str] = &["spec", "template"];
 
 /// The groups of the API that have the kinds which Weft reads. That of Pods has no name.
-const GROUPS: [&str; 5] = ["", "networking.k8s.io", "extensions", "apps", "batch"];
+const GROUPS: [&str; 6] =
+    ["", "networking.k8s.io", "policy.networking.k8s.io", "extensions", "apps", "batch"];
 
 /// The result of reading one source.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -53,6 +56,9 @@ pub struct Parsed {
 /// The object is still used where possible, in a restricted form. A rule with a fault allows nothing. A policy with
 /// a fault in its selector or types isolates all Pods of its namespace and allows nothing. An object without a
 /// valid name or kind is left out.
+///
+/// In a ClusterNetworkPolicy, a Deny or Pass rule with a fault denies everything. With a fault in its subject, tier or
+/// priority, it accepts nothing and denies what it would pass: for all Pods, in the Admin tier, or with priority 0.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
     /// Its severity.
@@ -221,6 +227,14 @@ fn read(
             objects::check_version(&mut reader, version, "networking.k8s.io/v1");
             parsed.objects.extend(policy::read(&mut reader, top).map(Object::NetworkPolicy));
         }
+        Some(CLUSTER_POLICY) => {
+            let [newest, _] = cluster_policy::VERSIONS;
+            let known = cluster_policy::VERSIONS.into_iter().find(|it| Some(*it) == version);
+            objects::check_version(&mut reader, version, known.unwrap_or(newest));
+            let policy = cluster_policy::read(&mut reader, top);
+            parsed.objects.extend(policy.map(Object::ClusterNetworkPolicy));
+        }
+        Some(kind) if kind.ends_with("AdminNetworkPolicy") => parsed.ignore(kind, version),
         Some("Namespace") => {
             objects::check_version(&mut reader, version, "v1");
             parsed.objects.extend(objects::namespace(&mut reader, top).map(Object::Namespace));
@@ -255,7 +269,9 @@ pub fn is_workload(kind: &str) -> bool {
 }
 
 fn known_kinds() -> impl Iterator<Item = &'static str> {
-    ["NetworkPolicy", "Namespace", "Pod", "List"].into_iter().chain(WORKLOADS.map(|(kind, _)| kind))
+    ["NetworkPolicy", CLUSTER_POLICY, "Namespace", "Pod", "List"]
+        .into_iter()
+        .chain(WORKLOADS.map(|(kind, _)| kind))
 }
 
 /// Returns whether an object belongs to another API, such as Calico's NetworkPolicy. A group with one slip does not count.

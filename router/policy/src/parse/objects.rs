@@ -65,7 +65,7 @@ pub(super) fn metadata(
         };
         reader.name(shown.escape_debug().to_string());
     }
-    let syntax = if namespaced { Subdomain::check } else { NamespaceName::check };
+    let syntax = if kind == "Namespace" { NamespaceName::check } else { Subdomain::check };
     match name.map(syntax) {
         Some(Ok(())) => {}
         Some(Err(rule)) => reader.invalid("metadata.name", rule),

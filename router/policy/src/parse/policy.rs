@@ -140,7 +140,7 @@ fn ip_block(reader: &mut Reader, mut fields: Fields<'_>) -> Option<IpBlock> {
 }
 
 /// Reads a network. Host bits are cleared.
-fn network(reader: &mut Reader, value: &Value, path: &str) -> Option<IpNet> {
+pub(super) fn network(reader: &mut Reader, value: &Value, path: &str) -> Option<IpNet> {
     let text = value.as_str().unwrap_or_default();
     let rule = |_| {
         let hint = text.parse::<IpAddr>().map(|it| format!("; did you mean {}?", IpNet::from(it)));
@@ -185,7 +185,7 @@ fn port(reader: &mut Reader, value: &Value, path: &str) -> Option<RulePort> {
     Some(RulePort { protocol: protocol?, port })
 }
 
-fn selector(reader: &mut Reader, mut fields: Fields<'_>) -> Selector {
+pub(super) fn selector(reader: &mut Reader, mut fields: Fields<'_>) -> Selector {
     let labels = objects::labels(reader, &mut fields, "matchLabels");
     let expressions = fields.each(reader, "matchExpressions", expression);
     fields.finish(reader);

@@ -78,6 +78,42 @@ proptest! {
         }
     }
 
+    /// A change may deny a connection to the own node only where [`Tightening`] says so.
+    #[test]
+    fn rules_for_the_own_node_agree_with_the_evaluator(
+        before in arbitrary_cluster(),
+        edit in arbitrary_edit(),
+        traffics in prop::collection::vec(arbitrary_traffic(), 1..6),
+    ) {
+        let mut after = before.clone();
+        edit.apply(&mut after);
+        let [old, new] = [&before, &after].map(|it| Ruleset::compile(it, BRIDGE, is_local));
+        let tightening = new.tightening(&old, &new.transaction_from(Some(&old)));
+        for family in [Family::V4, Family::V6] {
+            let ends = ends(&after, family);
+            let own = ends.iter().filter(|(end, _)| end.pod().is_some_and(is_local));
+            let hosts = || ends.iter().filter(|(end, _)| end.pod().is_none());
+            for (&(source, from), &(_, to)) in own.flat_map(|pod| hosts().map(move |host| (pod, host))) {
+                for &traffic in &traffics {
+                    let asked = Connection::new(source, Endpoint::OwnNode(to), family, traffic);
+                    let packet = Packet {
+                        from: BRIDGE.into(),
+                        to: String::new(),
+                        state: PacketState::New,
+                        source: from,
+                        destination: to,
+                        payload: payload(traffic, family),
+                        receiver: None,
+                    };
+                    let [was, is] = [&old, &new].map(|it| it.run_to_host(&packet));
+                    prop_assert_eq!(is, expected(&after, &asked), "{:?}\n{:#?}", packet, new);
+                    let is_missed = matches!(&tightening, Tightening::At(at) if !at.contains(&from));
+                    prop_assert!(!is_missed || was == is || is == PacketVerdict::Passed, "{:?}", packet);
+                }
+            }
+        }
+    }
+
     /// A broadcast or multicast packet needs the egress of its source, and for each copy the ingress of the Pod
     /// that receives it.
     #[test]

@@ -25,7 +25,7 @@ fn c1_replies_and_icmp_errors_of_allowed_connections_pass() {
 fn c2_only_the_pods_own_node_is_always_allowed() {
     let cluster = with(&[CLOSED]);
     let a = Endpoint::Pod(pod(&cluster, "x/a"));
-    assert!(http(&cluster, Endpoint::OwnNode, a) && http(&cluster, a, Endpoint::OwnNode));
+    assert!(http(&cluster, OWN_NODE, a) && http(&cluster, a, OWN_NODE));
     assert!(!http(&cluster, outside("192.0.2.1"), a) && !http(&cluster, a, outside("192.0.2.1")));
 }
 
@@ -173,6 +173,6 @@ fn decision_names_policy_and_rule() {
             "policies": [{"namespace": "x", "name": "p0"}, {"namespace": "x", "name": "p1"}],
         })
     );
-    assert_eq!(json(Endpoint::OwnNode, a)["ingress"]["reason"], "own-node");
-    assert_eq!(json(Endpoint::OwnNode, a)["egress"]["reason"], "not-a-pod");
+    assert_eq!(json(OWN_NODE, a)["ingress"]["reason"], "own-node");
+    assert_eq!(json(OWN_NODE, a)["egress"]["reason"], "not-a-pod");
 }

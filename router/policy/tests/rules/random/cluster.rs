@@ -5,9 +5,9 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
 use weft_policy::{
-    Cluster, Expression, IpBlock, Isolation, Labels, Membership, MeshAddresses, NamedPort,
+    Cluster, Expression, Host, IpBlock, Isolation, Labels, Membership, MeshAddresses, NamedPort,
     Namespace, NetworkPolicy, Object, Operator, Peer, Pod, PortMatch, Protocol, Rule, RulePort,
-    Selector, TierAction, TierPolicy, TierRule, Traffic,
+    Selector, Tier, TierAction, TierPolicy, TierRule, Traffic,
 };
 
 pub(crate) const NAMESPACES: [&str; 3] = ["x", "y", "z"];
@@ -19,15 +19,16 @@ const PORT_NAMES: [&str; 2] = ["web", "dns"];
 pub(crate) fn arbitrary_cluster() -> impl Strategy<Value = Cluster> {
     let namespaces = vec(labels(), NAMESPACES.len());
     let policies = vec(policy(), 0..6);
-    let (admin, baseline) = (vec(tier_policy(), 0..3), vec(tier_policy(), 0..3));
-    (namespaces, vec(pod(), 1..8), policies, admin, baseline, any::<bool>()).prop_map(
-        |(namespaces, pods, policies, admin, baseline, has_networks)| {
+    let tiers = vec(tier_policy(), 0..5);
+    (namespaces, vec(pod(), 1..8), policies, tiers, hosts(), any::<bool>()).prop_map(
+        |(namespaces, pods, policies, tiers, hosts, has_networks)| {
             let mesh = MeshAddresses {
                 ranges: ["10.0.0.0/24", "fd00::/64"].map(|it| it.parse().unwrap()).into(),
                 hosts: ["fd00::77".parse().unwrap()].into(),
             };
             let mut cluster =
-                Cluster { mesh: has_networks.then(|| mesh.into()), ..Cluster::default() };
+                Cluster { mesh: has_networks.then(|| mesh.clone().into()), ..Cluster::default() };
+            (cluster.tiers.mesh, cluster.tiers.hosts) = (Some(mesh.into()), hosts.into());
             for (name, labels) in NAMESPACES.into_iter().zip(namespaces) {
                 cluster.add([Object::Namespace(Namespace::new(name, labels))]).unwrap();
             }
@@ -46,15 +47,28 @@ pub(crate) fn arbitrary_cluster() -> impl Strategy<Value = Cluster> {
                 policy.name = format!("p{index}");
                 cluster.add([Object::NetworkPolicy(policy)]).unwrap();
             }
-            let named = |(index, mut policy): (usize, TierPolicy)| {
-                policy.name = format!("t{index}");
-                policy
-            };
-            cluster.admin = admin.into_iter().enumerate().map(named).collect();
-            cluster.baseline = baseline.into_iter().enumerate().map(named).collect();
+            for (index, policy) in tiers.into_iter().enumerate() {
+                cluster.tiers.insert(TierPolicy { name: format!("t{index}"), ..policy });
+            }
             cluster
         },
     )
+}
+
+/// Returns some of the hosts of the two nodes.
+pub(crate) fn hosts() -> impl Strategy<Value = Vec<Host>> {
+    let host = |(node, address): (&'static str, &'static str)| {
+        option::weighted(
+            0.8,
+            labels().prop_map(move |labels| Host {
+                labels,
+                ..Host::new(node.into(), node, vec![address.parse().unwrap()])
+            }),
+        )
+    };
+    [("n0", "fd00::77"), ("n1", "192.0.2.1")]
+        .map(host)
+        .prop_map(|all| all.into_iter().flatten().collect())
 }
 
 /// Returns random traffic, mostly to ports in the rules.
@@ -194,19 +208,31 @@ pub(crate) fn policy() -> impl Strategy<Value = NetworkPolicy> {
 
 pub(crate) fn tier_rule() -> impl Strategy<Value = TierRule> {
     let actions = vec![TierAction::Accept, TierAction::Deny, TierAction::Pass];
-    (select(actions), rule()).prop_map(|(action, matching)| TierRule { action, matching })
+    (select(actions), rule(), option::weighted(0.3, selector())).prop_map(
+        |(action, mut matching, nodes)| {
+            matching.peers.extend(nodes.map(Peer::Nodes));
+            TierRule { name: String::new(), action, matching }
+        },
+    )
 }
 
 pub(crate) fn tier_policy() -> impl Strategy<Value = TierPolicy> {
-    let rules = || vec(tier_rule(), 0..2);
-    (0u32..3, selector(), selector(), rules(), rules()).prop_map(
-        |(priority, namespaces, pods, ingress, egress)| TierPolicy {
+    // Long lists of rules without ports get shortcuts.
+    let plain = |(mut rule, has_ports): (TierRule, bool)| {
+        rule.matching.ports.retain(|_| has_ports);
+        rule.matching.usable = true;
+        (!rule.matching.peers.is_empty()).then_some(rule)
+    };
+    let long = || vec((tier_rule(), prop::bool::weighted(0.3)).prop_map(plain), 5..30);
+    let rules = || prop_oneof![9 => vec(tier_rule(), 0..3), 1 => long().prop_map(|all| all.into_iter().flatten().collect())];
+    (select(vec![Tier::Admin, Tier::Baseline]), 0u32..3, selector(), selector(), rules(), rules())
+        .prop_map(|(tier, priority, namespaces, pods, ingress, egress)| TierPolicy {
+            tier,
             name: String::new(),
             priority,
             namespaces,
             pods,
             ingress,
             egress,
-        },
-    )
+        })
 }

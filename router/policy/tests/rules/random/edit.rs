@@ -5,10 +5,12 @@ use std::sync::Arc;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use weft_policy::{
-    Cluster, Labels, Membership, Namespace, NetworkPolicy, Pod, Rule, TierPolicy, TierRule,
+    Cluster, Host, Labels, Membership, Namespace, NetworkPolicy, Pod, Rule, TierPolicy, TierRule,
 };
 
-use super::cluster::{NAMESPACES, labels, networks, pod, policy, rule, tier_policy, tier_rule};
+use super::cluster::{
+    NAMESPACES, hosts, labels, networks, pod, policy, rule, tier_policy, tier_rule,
+};
 
 /// A change. An index selects an existing object; without objects, nothing changes.
 #[derive(Debug, Clone)]
@@ -23,13 +25,12 @@ pub(crate) enum Edit {
     AddIngressRule(Index, Rule),
     AddEgressRule(Index, Rule),
     RemoveIngressRule(Index),
-    AddAdminPolicy(TierPolicy),
-    RemoveAdminPolicy,
-    /// Adds the rule to all policies of the administrator's tier, as their first rule if `true`,
-    /// otherwise as their last.
-    AddAdminRule(bool, TierRule),
-    RemoveAdminRule(bool),
-    AddBaselinePolicy(TierPolicy),
+    AddTierPolicy(TierPolicy),
+    RemoveTierPolicy(Index),
+    /// Adds the rule to all ClusterNetworkPolicies, as their first rule if `true`, otherwise as their last.
+    AddTierRule(bool, TierRule),
+    RemoveTierRule(bool),
+    SetHosts(Vec<Host>),
 }
 
 pub(crate) fn arbitrary_edit() -> impl Strategy<Value = Edit> {
@@ -46,12 +47,11 @@ pub(crate) fn arbitrary_edit() -> impl Strategy<Value = Edit> {
         3 => (index(), rule()).prop_map(|(index, rule)| Edit::AddIngressRule(index, rule)),
         3 => (index(), rule()).prop_map(|(index, rule)| Edit::AddEgressRule(index, rule)),
         3 => index().prop_map(Edit::RemoveIngressRule),
-        1 => tier_policy().prop_map(Edit::AddAdminPolicy),
-        1 => Just(Edit::RemoveAdminPolicy),
-        2 => (any::<bool>(), tier_rule())
-            .prop_map(|(first, rule)| Edit::AddAdminRule(first, rule)),
-        2 => any::<bool>().prop_map(Edit::RemoveAdminRule),
-        1 => tier_policy().prop_map(Edit::AddBaselinePolicy),
+        2 => tier_policy().prop_map(Edit::AddTierPolicy),
+        2 => index().prop_map(Edit::RemoveTierPolicy),
+        2 => (any::<bool>(), tier_rule()).prop_map(|(first, rule)| Edit::AddTierRule(first, rule)),
+        2 => any::<bool>().prop_map(Edit::RemoveTierRule),
+        2 => hosts().prop_map(Edit::SetHosts),
     ]
 }
 
@@ -116,35 +116,34 @@ impl Edit {
                     policy.ingress.iter_mut().for_each(|rules| drop(rules.pop()))
                 });
             }
-            Self::AddAdminPolicy(mut policy) => {
-                policy.name = "new".to_owned();
-                cluster.admin.retain(|policy| policy.name != "new");
-                cluster.admin.push(policy);
+            Self::AddTierPolicy(policy) => {
+                cluster.tiers.insert(TierPolicy { name: "new".to_owned(), ..policy });
             }
-            Self::RemoveAdminPolicy => drop(cluster.admin.pop()),
-            Self::AddAdminRule(first, rule) => {
-                for rules in cluster.admin.iter_mut().flat_map(rules_of) {
-                    rules.insert(if first { 0 } else { rules.len() }, rule.clone());
+            Self::RemoveTierPolicy(index) => {
+                let all = cluster.tiers.policies().to_vec();
+                if let Some(policy) = all.get(index.index(all.len().max(1))) {
+                    cluster.tiers.remove(&policy.name);
                 }
             }
-            Self::RemoveAdminRule(first) => {
-                for rules in cluster.admin.iter_mut().flat_map(rules_of) {
-                    if !rules.is_empty() {
-                        rules.remove(if first { 0 } else { rules.len() - 1 });
-                    }
+            Self::AddTierRule(first, rule) => change_tier_rules(cluster, |rules| {
+                rules.insert(if first { 0 } else { rules.len() }, rule.clone());
+            }),
+            Self::RemoveTierRule(first) => change_tier_rules(cluster, |rules| {
+                if !rules.is_empty() {
+                    rules.remove(if first { 0 } else { rules.len() - 1 });
                 }
-            }
-            Self::AddBaselinePolicy(mut policy) => {
-                policy.name = "new".to_owned();
-                cluster.baseline.retain(|policy| policy.name != "new");
-                cluster.baseline.push(policy);
-            }
+            }),
+            Self::SetHosts(hosts) => cluster.tiers.hosts = hosts.into(),
         }
     }
 }
 
-fn rules_of(policy: &mut TierPolicy) -> [&mut Vec<TierRule>; 2] {
-    [&mut policy.ingress, &mut policy.egress]
+fn change_tier_rules(cluster: &mut Cluster, change: impl Fn(&mut Vec<TierRule>)) {
+    for mut policy in cluster.tiers.clone().policies().iter().map(|it| TierPolicy::clone(it)) {
+        change(&mut policy.ingress);
+        change(&mut policy.egress);
+        cluster.tiers.insert(policy);
+    }
 }
 
 fn policy_at(cluster: &mut Cluster, index: Index, change: impl Fn(&mut NetworkPolicy)) {
