@@ -18,13 +18,21 @@ pub enum Resource {
     Namespaces,
     /// All NetworkPolicies.
     NetworkPolicies,
+    /// All ClusterNetworkPolicies. There are none while the cluster lacks their definition.
+    ClusterNetworkPolicies,
     /// The Pods on this node.
     Pods,
 }
 
 impl Resource {
     /// All watched resources.
-    pub const ALL: [Self; 4] = [Self::Nodes, Self::Namespaces, Self::NetworkPolicies, Self::Pods];
+    pub const ALL: [Self; 5] = [
+        Self::Nodes,
+        Self::Namespaces,
+        Self::NetworkPolicies,
+        Self::ClusterNetworkPolicies,
+        Self::Pods,
+    ];
 
     /// Returns the name in the API server's access rules, for example `networkpolicies`.
     pub const fn as_str(self) -> &'static str {
@@ -32,6 +40,7 @@ impl Resource {
             Self::Nodes => "nodes",
             Self::Namespaces => "namespaces",
             Self::NetworkPolicies => "networkpolicies",
+            Self::ClusterNetworkPolicies => "clusternetworkpolicies",
             Self::Pods => "pods",
         }
     }
@@ -40,13 +49,13 @@ impl Resource {
 /// The identity of an object within its kind.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectId {
-    /// The object's namespace; empty for a Namespace.
+    /// The object's namespace; empty if its kind has none.
     pub namespace: String,
     /// The object's name.
     pub name: String,
 }
 
-/// A Namespace, a NetworkPolicy or a Pod, as the API server sent it.
+/// A Namespace, a policy or a Pod, as the API server sent it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Object {
     /// The namespace and name.
@@ -67,6 +76,8 @@ pub struct NodeInfo {
     pub uid: String,
     /// The Node's addresses of type `InternalIP`, or if there are none, those of type `ExternalIP`.
     pub addresses: Vec<IpAddr>,
+    /// Its addresses of type `ExternalIP`.
+    pub external: Vec<IpAddr>,
     /// The full mesh name of the node's daemon, if it has published one ([`StatusUpdate::Node`]).
     pub peer: Option<String>,
     /// Whether its condition `Ready` is true.
@@ -145,8 +156,7 @@ pub enum StatusUpdate {
     Problems(Vec<Problem>),
     /// An Event of type `Warning` on an object. It is published once, until its text changes.
     Warning {
-        /// The kind of the object: [`Resource::NetworkPolicies`], [`Resource::Nodes`] or
-        /// [`Resource::Pods`].
+        /// The kind of the object.
         resource: Resource,
         /// The object.
         id: ObjectId,

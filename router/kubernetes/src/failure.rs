@@ -56,6 +56,17 @@ pub(crate) fn from_watch(error: &watcher::Error, resource: &str) -> Failure {
     }
 }
 
+/// Returns the status code of a failed watch.
+pub(crate) fn code_of(error: &watcher::Error) -> Option<u16> {
+    match error {
+        watcher::Error::InitialListFailed(e)
+        | watcher::Error::WatchStartFailed(e)
+        | watcher::Error::WatchFailed(e) => crate::definition::code(e),
+        watcher::Error::WatchError(status) => Some(status.code),
+        watcher::Error::NoResourceVersion => None,
+    }
+}
+
 /// Converts the error of a request.
 pub(crate) fn from_request(error: &kube::Error, verb: &str, resource: &str) -> Failure {
     match error {

@@ -1,5 +1,5 @@
 //! The Kubernetes API, as far as a node of Weft needs it. The crate watches Nodes, Namespaces,
-//! NetworkPolicies and this node's own Pods, and publishes the node's status.
+//! policies and this node's own Pods, and publishes the node's status.
 //!
 //! The crate knows nothing about address rings or policy rules. Changes are delivered as
 //! [`Event`]s; for each [`Resource`] they keep the API server's order. The daemon publishes with
@@ -15,6 +15,8 @@
 //! |---|---|---|---|
 //! | core | `nodes`, `namespaces`, `pods` | `list`, `watch` | [`Event`] |
 //! | `networking.k8s.io` | `networkpolicies` | `list`, `watch` | [`Event`] |
+//! | `policy.networking.k8s.io` | `clusternetworkpolicies` | `list`, `watch` | [`Event`] |
+//! | `apiextensions.k8s.io` | the one of the `customresourcedefinitions` for these | `list`, `watch` | noticing it at once |
 //! | core | `configmaps` named `kubeadm-config` and `kube-proxy` | `get` | [`ClusterRanges`] |
 //! | `networking.k8s.io` | `servicecidrs` | `list` | [`ClusterRanges`] |
 //! | `discovery.k8s.io` | `endpointslices` named `kubernetes` | `get` | [`ClusterRanges`] |
@@ -37,6 +39,7 @@
 
 mod access;
 mod backoff;
+mod definition;
 mod failure;
 #[cfg(test)]
 mod fake;

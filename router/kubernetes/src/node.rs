@@ -83,14 +83,12 @@ impl Nodes {
 
 fn info(object: &Object) -> NodeInfo {
     let value = &object.value;
-    let mut addresses = addresses(value, "InternalIP");
-    if addresses.is_empty() {
-        addresses = self::addresses(value, "ExternalIP");
-    }
+    let [internal, external] = ["InternalIP", "ExternalIP"].map(|kind| addresses(value, kind));
     NodeInfo {
         name: object.id.name.clone(),
         uid: object.uid.clone(),
-        addresses,
+        addresses: if internal.is_empty() { external.clone() } else { internal },
+        external,
         peer: annotation(value, PEER_ANNOTATION),
         is_ready: condition(value, "Ready").is_some_and(|it| it.status == "True"),
         labels: labels(value),

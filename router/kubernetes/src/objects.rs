@@ -11,7 +11,7 @@ use kube::core::{ObjectMeta, PartialObjectMeta};
 use kube::runtime::watcher;
 use serde_json::{Value, json};
 
-use crate::{Object, ObjectId, Resource};
+use crate::{Object, ObjectId, Resource, definition};
 
 /// The items of a [`watcher()`], for any resource.
 pub(crate) type Objects = BoxStream<'static, watcher::Result<watcher::Event<Object>>>;
@@ -33,22 +33,38 @@ const NODES_PAGE: u32 = 100;
 /// Returns all objects of a resource and then their changes. Lists come in pages and from a quorum
 /// of the API server's store. Otherwise an API server that lags behind could restore a deleted
 /// policy. With `node`, there are only the Pods of that Node.
-pub(crate) fn objects(resource: Resource, client: Client, node: Option<&str>) -> Objects {
-    let spread = getrandom::u32().unwrap_or(0) % (WATCH_SPREAD + 1);
-    let config = watcher::Config::default().timeout(WATCH_SECONDS + spread);
-    let kind = api_resource(resource);
+pub(crate) fn objects(
+    resource: Resource,
+    kind: ApiResource,
+    client: Client,
+    node: Option<&str>,
+) -> Objects {
+    let config = config();
     match resource {
         Resource::Nodes => full(kind, client, config.page_size(NODES_PAGE)),
-        Resource::NetworkPolicies => full(kind, client, config),
+        Resource::NetworkPolicies | Resource::ClusterNetworkPolicies => full(kind, client, config),
         Resource::Pods => match node {
             Some(node) => full(kind, client, config.fields(&format!("spec.nodeName={node}"))),
             None => full(kind, client, config),
         },
-        Resource::Namespaces => {
-            let api: Api<PartialObjectMeta<DynamicObject>> = Api::all_with(client, &kind);
-            convert(watcher(api, config), move |partial| from_metadata(&kind, partial.metadata))
-        }
+        Resource::Namespaces => only_metadata(kind, client, config),
     }
+}
+
+/// Returns the definition of ClusterNetworkPolicy, if there is one, and then its changes.
+pub(crate) fn definition(client: Client) -> Objects {
+    let config = config().fields(&format!("metadata.name={}", definition::NAME));
+    only_metadata(definition::definitions(), client, config)
+}
+
+fn config() -> watcher::Config {
+    let spread = getrandom::u32().unwrap_or(0) % (WATCH_SPREAD + 1);
+    watcher::Config::default().timeout(WATCH_SECONDS + spread)
+}
+
+fn only_metadata(kind: ApiResource, client: Client, config: watcher::Config) -> Objects {
+    let api: Api<PartialObjectMeta<DynamicObject>> = Api::all_with(client, &kind);
+    convert(watcher(api, config), move |partial| from_metadata(&kind, partial.metadata))
 }
 
 fn full(kind: ApiResource, client: Client, config: watcher::Config) -> Objects {
@@ -62,6 +78,7 @@ pub(crate) fn api_resource(resource: Resource) -> ApiResource {
         Resource::Nodes => ApiResource::erase::<core::Node>(&()),
         Resource::Namespaces => ApiResource::erase::<core::Namespace>(&()),
         Resource::NetworkPolicies => ApiResource::erase::<networking::NetworkPolicy>(&()),
+        Resource::ClusterNetworkPolicies => definition::policies(definition::VERSIONS[0]),
         Resource::Pods => ApiResource::erase::<core::Pod>(&()),
     }
 }

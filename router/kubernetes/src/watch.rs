@@ -4,22 +4,31 @@
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use kube::Client;
 use kube::runtime::watcher;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tracing::instrument::WithSubscriber as _;
+use weft_api::diagnosis::Diagnosis;
 use weft_rate::Backoff;
 
 use crate::access::Dial;
 use crate::backoff::next_delay;
+use crate::definition::{self, FORBIDDEN, NOT_FOUND};
 use crate::failure::{self, Failure, Recovery};
 use crate::node::{self, Nodes, OwnNode};
-use crate::objects::objects;
+use crate::objects::{self, api_resource, objects};
 use crate::watch_counter::count_watches;
 use crate::{Event, Object, Resource};
 
 /// The time that a watch must work before the next failure counts as the first one.
 const SETTLED: Duration = Duration::from_secs(10);
+
+/// The interval between requests for ClusterNetworkPolicies, if their definition is missing and may not be watched.
+const DEFINITION_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The number of attempts, about 10 s, within which the API server must serve a new definition.
+const ESTABLISHING: u32 = 6;
 
 /// The receiver of the events was dropped.
 struct Closed;
@@ -45,11 +54,16 @@ pub(crate) async fn run(
         listed_own: None,
         nodes: Nodes::default(),
         health: Health::New,
+        is_undefined: false,
         failures: 0,
         working_since: None,
         backoff: Backoff::default(),
     };
-    while let Ok(()) = watch.session(&dial).await {}
+    let events = watch.events.clone();
+    tokio::select! {
+        () = events.closed() => {}
+        () = async { while let Ok(()) = watch.session(&dial).await {} } => {}
+    }
 }
 
 struct Watch {
@@ -65,6 +79,8 @@ struct Watch {
     listed_own: Option<OwnNode>,
     nodes: Nodes,
     health: Health,
+    /// Whether the cluster was last found to lack the definition of the resource.
+    is_undefined: bool,
     /// The number of failures in a row.
     failures: u32,
     working_since: Option<Instant>,
@@ -90,13 +106,28 @@ impl Watch {
             Ok(client) => count_watches(client),
             Err(error) => return self.handle_failure(Failure::lasting(error)).await,
         };
-        let mut stream = objects(self.resource, client, (!self.all_pods).then_some(&self.node));
+        let is_custom = self.resource == Resource::ClusterNetworkPolicies;
+        let kind = match is_custom {
+            false => api_resource(self.resource),
+            true => {
+                match definition::served(&client).with_subscriber(tracing::Dispatch::none()).await {
+                    Ok(Some(kind)) => kind,
+                    Ok(None) => return self.await_definition(client).await,
+                    Err(error) => {
+                        let failure = failure::from_request(&error, "list", self.resource.as_str());
+                        return self.handle_failure(failure).await;
+                    }
+                }
+            }
+        };
+        self.is_undefined = false;
+        let mut stream =
+            objects(self.resource, kind, client, (!self.all_pods).then_some(&self.node));
         loop {
             // Kube logs every attempt at WARN or ERROR. This module logs only changes.
             let next = stream.next().with_subscriber(tracing::Dispatch::none());
             let item = tokio::select! {
                 biased;
-                () = self.events.closed() => return Err(Closed),
                 Ok(()) = opened.changed() => {
                     self.handle_accepted().await?;
                     continue;
@@ -111,7 +142,11 @@ impl Watch {
             match item {
                 Some(Ok(event)) => self.handle_event(event).await?,
                 Some(Err(error)) => {
-                    let failure = failure::from_watch(&error, self.resource.as_str());
+                    let mut failure = failure::from_watch(&error, self.resource.as_str());
+                    // The definition was deleted, or has lost this version.
+                    if is_custom && failure::code_of(&error) == Some(NOT_FOUND) {
+                        failure.recovery = Recovery::Expired;
+                    }
                     let recovery = failure.recovery;
                     self.handle_failure(failure).await?;
                     if recovery != Recovery::Resume {
@@ -121,6 +156,45 @@ impl Watch {
                 None => return Ok(()),
             }
         }
+    }
+
+    /// Reports that there are no ClusterNetworkPolicies, unless their definition exists. Returns when it may have been created.
+    async fn await_definition(&mut self, client: Client) -> Result<(), Closed> {
+        let mut stream = objects::definition(client);
+        while let Some(item) = stream.next().with_subscriber(tracing::Dispatch::none()).await {
+            match item {
+                Ok(watcher::Event::Init | watcher::Event::Delete(_)) => {}
+                Ok(watcher::Event::InitDone) => self.handle_undefined().await?,
+                Ok(watcher::Event::Apply(_)) => break,
+                Ok(watcher::Event::InitApply(_)) => {
+                    let versions = definition::VERSIONS.join(" nor ");
+                    let cause =
+                        format!("the definition of ClusterNetworkPolicy serves neither {versions}");
+                    let failure =
+                        Failure::lasting(Diagnosis::new(cause).advise("install one that does"));
+                    let is_new = self.failures < ESTABLISHING;
+                    let recovery = if is_new { Recovery::Expired } else { Recovery::Relist };
+                    return self.handle_failure(Failure { recovery, ..failure }).await;
+                }
+                Err(error) if failure::code_of(&error) == Some(FORBIDDEN) => {
+                    self.handle_undefined().await?;
+                    tokio::time::sleep(DEFINITION_INTERVAL).await;
+                    break;
+                }
+                Err(error) => {
+                    let failure = failure::from_watch(&error, self.resource.as_str());
+                    return self.handle_failure(failure).await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn handle_undefined(&mut self) -> Result<(), Closed> {
+        if !std::mem::replace(&mut self.is_undefined, true) {
+            self.send(Event::Listed(self.resource, Vec::new())).await?;
+        }
+        self.handle_accepted().await
     }
 
     async fn handle_event(&mut self, event: watcher::Event<Object>) -> Result<(), Closed> {
@@ -229,11 +303,8 @@ impl Watch {
                 self.send(Event::Failing { resource: self.resource, why, answered }).await?;
             }
         }
-        let wait = next_delay(&mut self.backoff);
-        tokio::select! {
-            () = self.events.closed() => Err(Closed),
-            () = tokio::time::sleep(wait) => Ok(()),
-        }
+        tokio::time::sleep(next_delay(&mut self.backoff)).await;
+        Ok(())
     }
 
     async fn send(&self, event: Event) -> Result<(), Closed> {

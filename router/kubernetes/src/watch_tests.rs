@@ -262,3 +262,63 @@ async fn nodes_are_reported_only_if_a_relevant_field_changes() {
         ]
     );
 }
+
+const TIERS: Resource = Resource::ClusterNetworkPolicies;
+const DEFINITIONS: &str = "customresourcedefinitions";
+
+fn not_found() -> Response {
+    Response::Whole(404, "404 page not found".to_owned())
+}
+
+fn definition() -> serde_json::Value {
+    json!({"metadata": {"name": crate::definition::NAME, "resourceVersion": "2"}})
+}
+
+#[tokio::test(start_paused = true)]
+async fn definition_that_comes_and_goes_is_no_failure() {
+    let fake = Fake::default();
+    let missing = || [not_found(), not_found()];
+    fake.script(TIERS.as_str(), missing());
+    fake.script(
+        DEFINITIONS,
+        [list("1", &[]), Response::LinesThenSilence(vec![line("ADDED", definition())])],
+    );
+    // It is not served at once, and then only in the older version.
+    fake.script(TIERS.as_str(), missing());
+    fake.script(DEFINITIONS, [list("2", &[definition()])]);
+    fake.script(TIERS.as_str(), [not_found(), list("3", &[]), list("3", &[policy("a", "3")])]);
+    fake.script(TIERS.as_str(), [Response::Lines(Vec::new()), not_found()]);
+    fake.script(TIERS.as_str(), missing());
+    fake.script(DEFINITIONS, [list("4", &[]), silence()]);
+    let texts = next_events(&mut watch(&fake, TIERS), 4).await;
+    assert_eq!(texts, ["listed ", "watching", "listed a", "listed "]);
+    assert!(watches(&fake).iter().any(|it| it.contains("/v1alpha2/clusternetworkpolicies")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn policies_stay_while_their_definition_exists() {
+    let fake = Fake::default();
+    fake.script(TIERS.as_str(), vec![not_found(); 40]);
+    fake.script(DEFINITIONS, vec![list("2", &[definition()]); 20]);
+    let texts = next_events(&mut watch(&fake, TIERS), 1).await;
+    assert!(
+        texts[0].starts_with("failing true the definition of ClusterNetworkPolicy serves neither"),
+        "{texts:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn role_without_the_permissions_fails_only_once_the_definition_exists() {
+    let fake = Fake::default();
+    let forbidden = || refusal(403, "Forbidden", "forbidden");
+    let found = json!({"groupVersion": "g/v", "resources": [
+        {"name": TIERS.as_str(), "singularName": "", "namespaced": false, "kind": "k", "verbs": []},
+    ]});
+    fake.script(TIERS.as_str(), vec![forbidden(); 3]);
+    fake.script(DEFINITIONS, [forbidden()]);
+    fake.script("v1alpha2", [not_found()]);
+    fake.script("v1beta1", [not_found(), Response::Whole(200, found.to_string())]);
+    let texts = next_events(&mut watch(&fake, TIERS), 3).await;
+    assert_eq!(texts[..2], ["listed ", "watching"]);
+    assert!(texts[2].contains("is not allowed to list clusternetworkpolicies"), "{texts:?}");
+}

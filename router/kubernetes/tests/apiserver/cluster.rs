@@ -184,6 +184,11 @@ pub(crate) fn rules() -> Value {
     json!([
         { "apiGroups": [""], "resources": ["nodes", "namespaces", "pods"], "verbs": ["list", "watch"] },
         { "apiGroups": ["networking.k8s.io"], "resources": ["networkpolicies"], "verbs": ["list", "watch"] },
+        { "apiGroups": ["policy.networking.k8s.io"], "resources": ["clusternetworkpolicies"], "verbs": ["list", "watch"] },
+        {
+            "apiGroups": ["apiextensions.k8s.io"], "resources": ["customresourcedefinitions"],
+            "resourceNames": ["clusternetworkpolicies.policy.networking.k8s.io"], "verbs": ["list", "watch"],
+        },
         { "apiGroups": [""], "resources": ["nodes/status"], "verbs": ["patch"] },
         { "apiGroups": [""], "resources": ["events"], "verbs": ["create"] },
     ])
