@@ -11,10 +11,11 @@ use weft_api::error::ErrorBody;
 use weft_api::members::Accepted;
 use weft_api::peers::{MergeReply, MergeRequest, RemoveReply, RemoveRequest, TargetsReply};
 use weft_api::ping::{PingReply, PingedPod};
-use weft_api::policy::{ChangeReply, ObjectName, StoredObject};
+use weft_api::policy::{ChangeReply, Changed, ObjectName, StoredObject};
 use weft_api::reset::ResetReply;
 use weft_crypto::PeerName;
 use weft_gossip::{Level, Node, ObjectKey, Time, Trust};
+use weft_policy::Cluster;
 
 use super::membership::publish_statements;
 use super::mesh::RttLookup;
@@ -192,6 +193,19 @@ impl Engine {
         now: Time,
     ) {
         self.policy.apply(caller, objects, can_sign, &mut self.mesh.node, now);
+    }
+
+    /// Returns what [`Self::apply_objects`] would do with each object, and the cluster to which it would add them.
+    ///
+    /// # Errors
+    /// It would refuse them.
+    pub fn preview_objects(
+        &self,
+        objects: &[(ObjectKey, Vec<u8>)],
+        now: Time,
+    ) -> Result<(Vec<Changed>, Cluster), ErrorBody> {
+        let outcomes = self.policy.outcomes(objects, &self.mesh.node, now)?;
+        Ok((outcomes, self.policy.cluster_for_preview(&self.mesh.node)))
     }
 
     /// Deletes policies and namespaces.

@@ -79,6 +79,9 @@ impl Engine {
             {
                 self.kubernetes.iter_mut().for_each(|it| it.invalidate_mirror(now));
             }
+            if matches!(event, Event::MemberChanged(_) | Event::UplinksChanged) {
+                self.policy.handle_members_changed();
+            }
             match event {
                 Event::Allocated { id, result } => {
                     self.pods.handle_allocated(id, result, &mut self.mesh.node, now);
@@ -103,7 +106,7 @@ impl Engine {
                 }
                 Event::LevelChanged => self.mesh.handle_level_changed(now),
                 Event::ObjectsChanged => {
-                    self.policy.handle_objects_changed(&self.mesh.node, now);
+                    self.policy.handle_objects_changed(&mut self.mesh.node, now);
                     self.networks.handle_objects_changed(&self.mesh.node, now);
                 }
                 Event::PodsChanged => self.policy.handle_pods_changed(&mut self.mesh.node),
@@ -206,7 +209,7 @@ impl Engine {
         let is_connected = self.mesh.is_connected();
         kubernetes.check_origin(&self.mesh.node, is_connected, &mut self.pods, now);
         kubernetes.check_isolation(is_connected, now);
-        kubernetes.update_hosts(&self.mesh.node);
+        kubernetes.update_hosts(&self.mesh.node, now);
         if let Some(cluster) = kubernetes.take_cluster() {
             self.networks.set_cluster(cluster, &self.mesh.node, now);
         }

@@ -102,8 +102,11 @@ impl weft_docker::Host for DockerHost {
         // A flood from outside must not cause a search among all Pods.
         let may_be_pod = self.ranges.iter().any(|range| range.contains(&client))
             || matches!(client, IpAddr::V6(address) if address.is_unicast_link_local());
-        let other =
-            if client.is_loopback() { Endpoint::OwnNode } else { Endpoint::Address(client) };
+        let other = if client.is_loopback() {
+            Endpoint::OwnNode(client)
+        } else {
+            Endpoint::Address(client)
+        };
         let source =
             may_be_pod.then(|| pod_at(cluster.all_pods(), client)).flatten().unwrap_or(other);
         let protocol = if protocol == PortProtocol::Tcp { Protocol::Tcp } else { Protocol::Udp };

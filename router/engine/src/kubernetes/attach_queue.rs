@@ -19,7 +19,12 @@ use crate::errors::not_ready;
 use crate::pods::AttachCall;
 
 /// The resources that must have been listed before a Pod can be attached.
-const NEEDED: [Resource; 3] = [Resource::Namespaces, Resource::NetworkPolicies, Resource::Pods];
+const NEEDED: [Resource; 4] = [
+    Resource::Namespaces,
+    Resource::NetworkPolicies,
+    Resource::ClusterNetworkPolicies,
+    Resource::Pods,
+];
 
 /// The waiting requests.
 #[derive(Debug, Default)]
@@ -69,6 +74,12 @@ impl ApiMode {
             return AttachDecision::Proceed;
         };
         match self.pod(namespace, name, request.uid.as_deref()) {
+            // Each resource has its own watch, so a Pod can arrive before its Namespace.
+            Some(_) if !unreachable && self.cache.needs_labels_of(namespace) => {
+                AttachDecision::Wait(
+                    self.not_known(&format!("the labels of the namespace {namespace}")),
+                )
+            }
             Some(_) => AttachDecision::Proceed,
             None if unreachable => AttachDecision::ProceedWithoutPod,
             None => AttachDecision::Wait(format!(

@@ -11,7 +11,9 @@ use serde_json::{Map, Value, json};
 use tracing::warn;
 use weft_desired::kubernetes::{Object, ObjectId, Resource};
 use weft_gossip::ObjectKey;
+use weft_policy::{CLUSTER_POLICY, Host};
 
+use super::hosts::SelectableNode;
 use super::origin::VerifiedOrigin;
 use super::pods::{KnownPod, PodKey};
 use crate::policy::hosts::HostAddresses;
@@ -20,13 +22,22 @@ use crate::policy::parse::{NAMESPACE, POLICY, Parsed, PolicySet, read_value};
 /// The namespace whose UID identifies a cluster.
 const SYSTEM: &str = "kube-system";
 
+/// The resources that policies are made of.
+pub(super) const POLICY_RESOURCES: [Resource; 3] =
+    [Resource::Namespaces, Resource::NetworkPolicies, Resource::ClusterNetworkPolicies];
+
 /// The saved state of the Kubernetes API.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct SavedKubernetes {
-    /// Whether `namespaces` and `policies` contain all objects of the cluster.
+    /// Whether the namespaces and policies are all objects of the cluster.
     complete: bool,
     namespaces: Vec<SavedObject>,
     policies: Vec<SavedObject>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    cluster_policies: Vec<SavedObject>,
+    /// The Nodes, while a ClusterNetworkPolicy names any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) nodes: Option<Vec<SelectableNode>>,
     pods: Vec<(PodKey, KnownPod)>,
     /// The peers that Nodes have named, by full name, each with the name of its Node.
     pub(super) peers: BTreeMap<String, String>,
@@ -81,7 +92,11 @@ fn parse_object(resource: Resource, id: &ObjectId, uid: String, value: Value) ->
 }
 
 pub(super) fn key_of(resource: Resource, id: &ObjectId) -> ObjectKey {
-    let kind = if resource == Resource::Namespaces { NAMESPACE } else { POLICY };
+    let kind = match resource {
+        Resource::Namespaces => NAMESPACE,
+        Resource::ClusterNetworkPolicies => CLUSTER_POLICY,
+        _ => POLICY,
+    };
     ObjectKey { kind: kind.to_owned(), namespace: id.namespace.clone(), name: id.name.clone() }
 }
 
@@ -92,8 +107,11 @@ pub(super) struct Cache {
     listed: BTreeSet<Resource>,
     pub(super) namespaces: BTreeMap<ObjectId, ApiObject>,
     pub(super) policies: BTreeMap<ObjectId, ApiObject>,
+    pub(super) cluster_policies: BTreeMap<ObjectId, ApiObject>,
     pub(super) pods: BTreeMap<PodKey, KnownPod>,
     pub(super) hosts: Arc<[HostAddresses]>,
+    /// The hosts of the Nodes, while a ClusterNetworkPolicy names any.
+    pub(super) node_hosts: Arc<[Host]>,
     /// The valid namespaces and policies, as of the last [`Cache::update_policy_set`].
     pub(super) policy_set: PolicySet,
 }
@@ -105,18 +123,33 @@ impl Cache {
         self.namespaces.get(&id).map(|namespace| &namespace.uid)
     }
 
+    /// Returns whether a namespace is unknown, although ClusterNetworkPolicies may select its Pods by its labels.
+    pub(super) fn needs_labels_of(&self, namespace: &str) -> bool {
+        let id = ObjectId { namespace: String::new(), name: namespace.to_owned() };
+        !self.cluster_policies.is_empty() && !self.namespaces.contains_key(&id)
+    }
+
     /// Updates `policy_set`. Call this after changes of namespaces, policies or hosts.
     pub(super) fn update_policy_set(&mut self) {
-        let all = self.namespaces.values().chain(self.policies.values());
-        self.policy_set = PolicySet::new(all.filter_map(|object| object.parsed.object.as_ref()))
-            .with_hosts(self.hosts.clone());
+        let all = self.all_objects().filter_map(|(.., object)| object.parsed.object.as_ref());
+        self.policy_set = PolicySet::new(all).with_hosts(self.hosts.clone());
+        self.policy_set.tiers.hosts = self.node_hosts.clone();
+    }
+
+    /// Returns the namespaces, then the policies of both kinds, each sorted by name.
+    pub(super) fn all_objects(&self) -> impl Iterator<Item = (Resource, &ObjectId, &ApiObject)> {
+        let kinds = POLICY_RESOURCES.into_iter().zip([
+            &self.namespaces,
+            &self.policies,
+            &self.cluster_policies,
+        ]);
+        kinds.flat_map(|(resource, all)| all.iter().map(move |(id, object)| (resource, id, object)))
     }
 
     pub(super) fn restored(saved: SavedKubernetes) -> Self {
         let mut cache = Self { pods: saved.pods.into_iter().collect(), ..Self::default() };
-        let kinds =
-            [(Resource::Namespaces, saved.namespaces), (Resource::NetworkPolicies, saved.policies)];
-        for (resource, objects) in kinds {
+        let kinds = [saved.namespaces, saved.policies, saved.cluster_policies];
+        for (resource, objects) in POLICY_RESOURCES.into_iter().zip(kinds) {
             for SavedObject { uid, value } in objects {
                 let text = |name: &str| value["metadata"][name].as_str().unwrap_or_default();
                 let id =
@@ -141,6 +174,7 @@ impl Cache {
             complete: self.is_complete(),
             namespaces: all(&self.namespaces),
             policies: all(&self.policies),
+            cluster_policies: all(&self.cluster_policies),
             pods: self.pods.clone().into_iter().collect(),
             ..SavedKubernetes::default()
         }
@@ -148,7 +182,7 @@ impl Cache {
 
     /// Returns whether all namespaces and policies are known, as of the last contact with the API.
     pub(super) fn is_complete(&self) -> bool {
-        [Resource::Namespaces, Resource::NetworkPolicies].iter().all(|r| self.listed.contains(r))
+        POLICY_RESOURCES.iter().all(|r| self.listed.contains(r))
     }
 
     /// Replaces all objects of a resource.
@@ -201,6 +235,7 @@ impl Cache {
         match resource {
             Resource::Namespaces => Some(&mut self.namespaces),
             Resource::NetworkPolicies => Some(&mut self.policies),
+            Resource::ClusterNetworkPolicies => Some(&mut self.cluster_policies),
             Resource::Nodes | Resource::Pods => None,
         }
     }
@@ -218,7 +253,7 @@ fn relevant_fields(value: &Value) -> Value {
         "apiVersion": value["apiVersion"], "kind": value["kind"], "metadata": metadata,
     });
     // The `spec` of a Namespace does not matter for policies.
-    if value["kind"] == "NetworkPolicy"
+    if value["kind"] != NAMESPACE
         && let Some(spec) = value.get("spec")
     {
         relevant["spec"] = spec.clone();

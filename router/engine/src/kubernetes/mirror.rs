@@ -1,11 +1,12 @@
 //! Copies the cluster's policies and namespaces into shared objects, as long as the mesh has members outside the cluster.
 //!
-//! The copies are ordinary objects, so such members enforce them in any release. An annotation tells them from the objects of
+//! The copies are ordinary objects, so such members enforce them in any release that knows their kind. An annotation tells them from the objects of
 //! `weft policy apply`, which are never changed. The reachable node with the lowest name writes them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ipnet::IpNet;
 use serde_json::{Value, json};
 use tracing::info;
 use weft_api::diagnosis::{Diagnosis, few};
@@ -13,9 +14,11 @@ use weft_crypto::PeerName;
 use weft_desired::kubernetes::Resource;
 use weft_gossip::limits::MAX_OBJECT;
 use weft_gossip::{Node, ObjectKey, Time};
+use weft_policy::{MAX_LIST, Peer, TierPolicy, Tiers};
 
 use super::ApiMode;
-use super::cache::key_of;
+use super::cache::{POLICY_RESOURCES, key_of};
+use crate::policy::parse::PolicyObject;
 
 /// The annotation of the copies.
 const ANNOTATION: &str = "weft.network/copy-of";
@@ -76,8 +79,8 @@ impl ApiMode {
         }
         self.mirror.compared = Some(now);
         let since = self.mirror.outdated.take().map_or(now, |(since, _)| since);
-        let needed = [Resource::Nodes, Resource::Namespaces, Resource::NetworkPolicies];
-        if self.own_node().is_none() || !needed.into_iter().all(|it| self.watches.works(it)) {
+        let mut needed = POLICY_RESOURCES.into_iter().chain([Resource::Nodes]);
+        if self.own_node().is_none() || !needed.all(|it| self.watches.works(it)) {
             return false;
         }
         let (copies, others): (BTreeMap<_, _>, BTreeMap<_, _>) = gossip
@@ -149,10 +152,13 @@ impl ApiMode {
 
     /// Returns the copies of all objects.
     fn copies(&self) -> BTreeMap<ObjectKey, Vec<u8>> {
-        let copies = self.all_objects().map(|(resource, id, object)| {
+        let copies = self.cache.all_objects().map(|(resource, id, object)| {
             let (mut key, mut value) = (key_of(resource, id), object.value.clone());
-            if resource == Resource::NetworkPolicies {
+            if resource != Resource::Namespaces {
                 key.name.insert_str(0, PREFIX);
+            }
+            if let Some(PolicyObject::ClusterPolicy(policy)) = &object.parsed.object {
+                spell_out_nodes(&mut value, policy, &self.cache.policy_set.tiers);
             }
             if let Some(metadata) = value.get_mut("metadata").and_then(Value::as_object_mut) {
                 metadata.remove("creationTimestamp");
@@ -162,5 +168,32 @@ impl ApiMode {
             (key, value.to_string().into_bytes())
         });
         copies.collect()
+    }
+}
+
+/// Replaces the selectors of Nodes in a policy by their addresses, because members outside the cluster do not know their labels.
+/// A selector of all Nodes stays, and then includes the hosts of these members.
+fn spell_out_nodes(value: &mut Value, policy: &TierPolicy, tiers: &Tiers) {
+    let written = value.pointer_mut("/spec/egress").and_then(Value::as_array_mut);
+    for (written, rule) in written.into_iter().flatten().zip(&policy.egress) {
+        let selectors = rule.matching.peers.iter().filter_map(|peer| match peer {
+            Peer::Nodes(nodes) if rule.matching.usable => Some(nodes),
+            _ => None,
+        });
+        let selectors: Vec<_> = selectors.collect();
+        let peers = written.get_mut("to").and_then(Value::as_array_mut);
+        let Some(peers) = peers.filter(|_| !selectors.is_empty()) else { continue };
+        peers.retain(|peer| peer.get("nodes").is_none());
+        if selectors.iter().any(|it| it.keys().next().is_none()) {
+            peers.push(json!({"nodes": {}}));
+        }
+        let addresses: BTreeSet<_> =
+            selectors.iter().flat_map(|it| tiers.addresses_of(it)).collect();
+        let networks = IpNet::aggregate(&addresses.into_iter().map(IpNet::from).collect());
+        peers.extend(networks.chunks(MAX_LIST).map(|it| json!({"networks": it})));
+        if peers.is_empty() {
+            // A rule needs a peer, and no host has this label.
+            peers.push(json!({"nodes": {"matchLabels": {ANNOTATION: "none"}}}));
+        }
     }
 }

@@ -5,6 +5,7 @@
 //! | `cache` | the last known namespaces, policies and Pods of this node, and their form on disk |
 //! | `watches` | the state of the watches of the API |
 //! | `nodes` | the cluster's Nodes: as targets, and as voters on a new ring |
+//! | `hosts` | their hosts, as policies know them |
 //! | `policies` | policies and namespaces for the policy engine |
 //! | `mirror` | their copies for members outside the cluster |
 //! | `pods` | labels and ports of attached Pods |
@@ -22,6 +23,7 @@
 mod attach_queue;
 mod cache;
 mod deleted_nodes;
+mod hosts;
 mod isolation;
 mod mirror;
 mod node_status;
@@ -47,8 +49,8 @@ use super::policy::parse::PolicySet;
 use super::settings::{KubernetesSettings, Settings};
 use crate::saved::{Kind, to_json};
 use attach_queue::AttachQueue;
-use cache::Cache;
 pub use cache::SavedKubernetes;
+use cache::{Cache, POLICY_RESOURCES};
 use deleted_nodes::NodePeers;
 use isolation::Isolation;
 use mirror::Mirror;
@@ -129,7 +131,7 @@ impl ApiMode {
     /// Returns whether the policies of the cluster are known, from the API or from the disk. Until they are, the rules
     /// in the kernel stay as they are.
     pub(super) fn knows_policies(&self) -> bool {
-        self.cache.is_complete()
+        self.cache.is_complete() && !self.lacks_nodes()
     }
 
     /// Returns whether the API has listed all objects since the start.
@@ -197,8 +199,9 @@ impl ApiMode {
         }
         // The consequences are handled once for all events.
         self.invalidate_mirror(now);
-        if changed.contains(&Resource::Namespaces) || changed.contains(&Resource::NetworkPolicies) {
+        if POLICY_RESOURCES.iter().any(|it| changed.contains(it)) {
             self.cache.update_policy_set();
+            self.update_selectable(now);
             self.policy_warnings.update(&self.cache, now);
         }
         if changed.contains(&Resource::Pods) {

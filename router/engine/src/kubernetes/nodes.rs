@@ -14,9 +14,9 @@ use weft_crypto::PeerName;
 use weft_desired::kubernetes::{ClusterRanges, NodeInfo, selects};
 use weft_gossip::{Connector, Node, Time};
 
+use super::hosts::SelectableNode;
 use super::{ApiMode, SavedKubernetes};
 use crate::networks::ClusterView;
-use crate::policy::hosts::HostAddresses;
 
 /// The last known Nodes.
 #[derive(Debug, Default)]
@@ -29,6 +29,8 @@ pub(super) struct Nodes {
     pub(super) unreachable_peers: Vec<(PeerName, String)>,
     /// The addresses of the Nodes, by the full names of their peers. Before the first list, they are those on disk.
     pub(super) addresses: BTreeMap<String, Vec<IpAddr>>,
+    /// The Nodes, while a ClusterNetworkPolicy names any. They are saved like the addresses.
+    pub(super) selectable: Option<Vec<SelectableNode>>,
     /// Whether the hosts of the policies are up to date.
     pub(super) are_hosts_known: bool,
     /// The full names of the nodes of each declared exit, and the ports of the API servers. They are saved like the addresses.
@@ -42,6 +44,7 @@ impl Nodes {
     pub(super) fn restored(saved: &mut SavedKubernetes) -> Self {
         Self {
             addresses: std::mem::take(&mut saved.addresses),
+            selectable: saved.nodes.take(),
             exits: std::mem::take(&mut saved.exits),
             api_ports: std::mem::take(&mut saved.api_ports),
             ..Self::default()
@@ -50,6 +53,7 @@ impl Nodes {
 
     pub(super) fn save(&self, saved: &mut SavedKubernetes) {
         saved.addresses.clone_from(&self.addresses);
+        saved.nodes.clone_from(&self.selectable);
         saved.exits.clone_from(&self.exits);
         saved.api_ports.clone_from(&self.api_ports);
     }
@@ -105,28 +109,6 @@ impl ApiMode {
         self.nodes
             .others(&self.settings.node)
             .filter_map(|node| Some((node.peer.as_ref()?.parse().ok()?, node.name.as_str())))
-    }
-
-    /// Notes that the addresses of hosts in the mesh may have changed.
-    pub(crate) fn invalidate_hosts(&mut self) {
-        self.nodes.are_hosts_known = false;
-    }
-
-    /// Passes the addresses of all hosts to the policies, if they have changed.
-    pub(crate) fn update_hosts(&mut self, gossip: &Node) {
-        if std::mem::replace(&mut self.nodes.are_hosts_known, true) {
-            return;
-        }
-        let hosts = self.nodes.addresses.iter().filter_map(|(node, outside)| {
-            let inside = gossip.host_addresses(node.parse().ok()?);
-            Some(HostAddresses { node: node.clone(), outside: outside.clone(), inside })
-        });
-        let hosts = hosts.collect();
-        if self.cache.hosts != hosts {
-            self.cache.hosts = hosts;
-            self.cache.update_policy_set();
-            self.changed = true;
-        }
     }
 
     /// Returns a warning for each range that overlaps the Nodes or the Services, or that kube-proxy does not know.
@@ -194,6 +176,7 @@ impl ApiMode {
         self.nodes.is_view_known &= !self.is_moving();
         let nodes = nodes.into_iter().map(|node| (node.name.clone(), node)).collect();
         self.nodes.listed = Some(nodes);
+        self.update_selectable(now);
         let port = self.node_settings.port;
         let target = |ip: &IpAddr| SocketAddr::new(*ip, port).to_string();
         let others = self.nodes.others(&self.settings.node);

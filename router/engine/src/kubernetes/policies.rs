@@ -29,7 +29,7 @@ const WRITER: &str = "kubernetes";
 
 /// The invalid policies, for which Events are created.
 #[derive(Debug, Default)]
-pub(super) struct PolicyWarnings(BTreeMap<ObjectId, PolicyWarning>);
+pub(super) struct PolicyWarnings(BTreeMap<(Resource, ObjectId), PolicyWarning>);
 
 #[derive(Debug)]
 struct PolicyWarning {
@@ -42,18 +42,14 @@ struct PolicyWarning {
 impl PolicyWarnings {
     /// Updates the invalid policies after a change of the cache.
     pub(super) fn update(&mut self, cache: &Cache, now: Time) {
-        self.0.retain(|id, _| cache.policies.contains_key(id));
-        for (id, object) in &cache.policies {
-            let Some(fault) = &object.parsed.fault else {
-                self.0.remove(id);
-                continue;
-            };
-            let known = self.0.get(id);
-            if known.is_none_or(|warning| warning.uid != object.uid || warning.fault != *fault) {
-                let (uid, fault) = (object.uid.clone(), fault.clone());
-                self.0
-                    .insert(id.clone(), PolicyWarning { uid, fault, due: Some(now + EVENT_DELAY) });
-            }
+        let mut before = std::mem::take(&mut self.0);
+        for (resource, id, object) in cache.all_objects().filter(|it| it.0 != Resource::Namespaces)
+        {
+            let Some(fault) = object.parsed.fault.clone() else { continue };
+            let (key, uid) = ((resource, id.clone()), object.uid.clone());
+            let known = before.remove(&key).filter(|it| it.uid == uid && it.fault == fault);
+            let new = PolicyWarning { uid, fault, due: Some(now + EVENT_DELAY) };
+            self.0.insert(key, known.unwrap_or(new));
         }
     }
 
@@ -64,10 +60,10 @@ impl PolicyWarnings {
     fn take_due(&mut self, now: Time) -> Vec<StatusUpdate> {
         let due =
             self.0.iter_mut().filter(|(_, warning)| warning.due.is_some_and(|due| due <= now));
-        let updates = due.map(|(id, warning)| {
+        let updates = due.map(|((resource, id), warning)| {
             warning.due = None;
             StatusUpdate::Warning {
-                resource: Resource::NetworkPolicies,
+                resource: *resource,
                 id: id.clone(),
                 uid: Some(warning.uid.clone()),
                 reason: NOT_UNDERSTOOD,
@@ -81,16 +77,9 @@ impl PolicyWarnings {
 impl ApiMode {
     /// Returns a warning for each invalid object.
     pub(super) fn faults(&self) -> impl Iterator<Item = Diagnosis> {
-        self.all_objects().filter_map(|(resource, id, object)| {
+        self.cache.all_objects().filter_map(|(resource, id, object)| {
             object.parsed.warning(format!("{} from the Kubernetes API", key_of(resource, id)))
         })
-    }
-
-    /// Returns the namespaces, then the policies, each sorted by name.
-    pub(super) fn all_objects(&self) -> impl Iterator<Item = (Resource, &ObjectId, &ApiObject)> {
-        let tag = |resource| move |(id, object)| (resource, id, object);
-        let namespaces = self.cache.namespaces.iter().map(tag(Resource::Namespaces));
-        namespaces.chain(self.cache.policies.iter().map(tag(Resource::NetworkPolicies)))
     }
 
     /// Returns the rows of `weft policy get`.
@@ -105,7 +94,7 @@ impl ApiMode {
                 object: object.value.clone(),
             }
         };
-        self.all_objects().map(row).collect()
+        self.cache.all_objects().map(row).collect()
     }
 
     /// Creates the Events that are due, if this node is the one that must do it.

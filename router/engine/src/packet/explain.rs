@@ -5,13 +5,10 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
-use weft_api::enforcement::{DirectionVerdict, ExplainQuery, Explanation};
+use weft_api::enforcement::{ExplainQuery, Explanation};
 use weft_api::error::ErrorBody;
 use weft_api::states::PolicyVerdict;
-use weft_policy::{
-    Cluster, Connection, Decision, Endpoint, Family, FlowState, Pod, PolicyRef, PortSpec, Reason,
-    Traffic,
-};
+use weft_policy::{Cluster, Connection, Endpoint, Family, FlowState, Pod, PortSpec, Traffic};
 
 use super::addresses::Addresses;
 use crate::Engine;
@@ -92,9 +89,12 @@ impl<'a> Explainer<'a> {
             (self.cluster.evaluate(&leaving).egress, self.cluster.evaluate(&arriving).ingress);
         let host = address.and_then(|it| self.addresses.host_at(it)).map(|host| &host.node);
         let mut explanation = Explanation {
-            verdict: verdict_of(egress.allowed && ingress.allowed),
-            egress: direction_verdict(&egress),
-            ingress: direction_verdict(&ingress),
+            verdict: match egress.allowed && ingress.allowed {
+                true => PolicyVerdict::Allowed,
+                false => PolicyVerdict::Denied,
+            },
+            egress: (&egress).into(),
+            ingress: (&ingress).into(),
             ask: host.filter(|it| **it != self.addresses.own).cloned(),
         };
         if address.is_some_and(|it| has_several_receivers(it, self.ranges)) {
@@ -115,7 +115,7 @@ impl<'a> Explainer<'a> {
     fn seen_by<'b>(&self, pod: Option<&Pod>, other: Endpoint<'b>) -> Endpoint<'b> {
         match (pod, other) {
             (Some(pod), Endpoint::Address(address)) if self.addresses.is_host_of(pod, address) => {
-                Endpoint::OwnNode
+                Endpoint::OwnNode(address)
             }
             (Some(Pod { node: Some(node), .. }), Endpoint::Address(address)) => {
                 Endpoint::Address(self.addresses.seen_on(node, address))
@@ -173,7 +173,7 @@ fn as_sent<'a>(
         return source;
     };
     match hosts.iter().find_map(|host| Some((host, host.source_for(address)?))) {
-        Some((host, _)) if pod.node.as_ref() == Some(&host.node) => Endpoint::OwnNode,
+        Some((host, _)) if pod.node.as_ref() == Some(&host.node) => Endpoint::OwnNode(address),
         Some((_, inside)) => Endpoint::Address(inside),
         None => source,
     }
@@ -218,49 +218,7 @@ fn endpoint_at(cluster: &Cluster, address: IpAddr) -> Endpoint<'_> {
 }
 
 fn has_family(end: Endpoint<'_>, family: Family) -> bool {
-    let address = end.address(family);
-    end == Endpoint::OwnNode || address.is_some_and(|address| Family::of(address) == family)
-}
-
-fn verdict_of(allowed: bool) -> PolicyVerdict {
-    if allowed { PolicyVerdict::Allowed } else { PolicyVerdict::Denied }
-}
-
-fn direction_verdict(decision: &Decision) -> DirectionVerdict {
-    let name = |policy: &PolicyRef| match &policy.namespace {
-        Some(namespace) => format!("{namespace}/{}", policy.name),
-        None => policy.name.clone(),
-    };
-    let mut verdict = DirectionVerdict {
-        verdict: verdict_of(decision.allowed),
-        reason: String::new(),
-        policy: None,
-        rule: None,
-        isolated_by: Vec::new(),
-    };
-    verdict.reason = match &decision.reason {
-        Reason::NotAPod => "not a Pod, so no policy applies".to_owned(),
-        Reason::Established => "part of an allowed connection".to_owned(),
-        Reason::Neighbour => "neighbour discovery is always allowed".to_owned(),
-        Reason::OwnNode => "the other end is the Pod's own node".to_owned(),
-        Reason::NoNetwork { networks } if networks.is_empty() => {
-            "the other end is on isolated networks, and the Pod is on none".to_owned()
-        }
-        Reason::NoNetwork { networks } => {
-            format!("the other end is not on the network {}", networks.join(" or "))
-        }
-        Reason::NotIsolated => "no policy isolates the Pod".to_owned(),
-        Reason::Rule { policy, rule, .. } => {
-            verdict.policy = Some(name(policy));
-            verdict.rule = Some(*rule);
-            format!("rule {rule} of {}", name(policy))
-        }
-        Reason::NoRule { policies } => {
-            verdict.isolated_by = policies.iter().map(name).collect();
-            format!("no rule of {} allows it", verdict.isolated_by.join(", "))
-        }
-    };
-    verdict
+    end.address(family).is_some_and(|address| Family::of(address) == family)
 }
 
 #[cfg(test)]

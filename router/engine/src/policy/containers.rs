@@ -8,7 +8,7 @@ use weft_api::diagnosis::{Diagnosis, few};
 use weft_api::error::ErrorBody;
 use weft_api::problem::{Code, Problem};
 use weft_gossip::Node;
-use weft_policy::{Cluster, Isolation, NetworkPolicy, Peer, Pod};
+use weft_policy::{Cluster, Isolation, NetworkPolicy, Peer, Pod, PolicyRef, Selector, TierPolicy};
 
 use super::{Policy, names};
 use crate::errors::conflict;
@@ -160,12 +160,17 @@ fn lost_label(cluster: &Cluster, pod: &Attachment) -> Option<Diagnosis> {
     let is_lost = |key: &&String| {
         lost.contains(key) || is_container && is_bookkeeping(key) && !pod.labels.contains_key(*key)
     };
-    let mut policies = cluster.policies.values().filter(|_| is_container || !lost.is_empty());
-    let (policy, key) =
-        policies.find_map(|it| Some((it, keys(it, pod.namespace()).find(is_lost)?)))?;
+    if !is_container && lost.is_empty() {
+        return None;
+    }
+    let own = cluster.policies.values().filter_map(|it| {
+        Some((keys(it, pod.namespace()).find(is_lost)?, PolicyRef::from(it.as_ref())))
+    });
+    let tiers = cluster.tiers.policies().iter();
+    let tiers = tiers.filter_map(|it| Some((tier_keys(it).find(is_lost)?, it.as_ref().into())));
+    let (key, policy) = own.chain(tiers).next()?;
     let cause = format!(
-        "the policy {}/{} may miss {name}, because it selects by the label {key}, which Weft cannot carry",
-        policy.namespace, policy.name
+        "the policy {policy} may miss {name}, because it selects by the label {key}, which Weft cannot carry"
     );
     Some(
         Diagnosis::new(cause)
@@ -179,10 +184,18 @@ fn keys<'a>(policy: &'a NetworkPolicy, namespace: &str) -> impl Iterator<Item = 
     let rules = policy.ingress.iter().chain(&policy.egress).flatten();
     let peers = rules.flat_map(|rule| &rule.peers).filter_map(move |peer| match peer {
         Peer::Pods { namespaces, pods } => (is_own || namespaces.is_some()).then_some(pods),
-        Peer::Block(_) => None,
+        Peer::Block(_) | Peer::Nodes(_) => None,
     });
-    let selectors = peers.chain(is_own.then_some(&policy.subjects));
-    selectors.flat_map(|it| it.labels.keys().chain(it.expressions.iter().map(|it| &it.key)))
+    peers.chain(is_own.then_some(&policy.subjects)).flat_map(Selector::keys)
+}
+
+/// Returns the keys of the labels by which a ClusterNetworkPolicy may select Pods.
+fn tier_keys(policy: &TierPolicy) -> impl Iterator<Item = &String> {
+    let peers = policy.peers().filter_map(|peer| match peer {
+        Peer::Pods { pods, .. } => Some(pods),
+        Peer::Block(_) | Peer::Nodes(_) => None,
+    });
+    peers.chain([&policy.pods]).flat_map(Selector::keys)
 }
 
 /// Converts the isolation of an attachment's network.

@@ -7,6 +7,8 @@
 //! | `pods` | the Pods of all nodes, as policies see them |
 //! | `own_pods` | those of this node, and their publication |
 //! | `hosts` | the addresses by which policies know hosts |
+//! | `tiers` | what ClusterNetworkPolicies need of the mesh |
+//! | `list` | the rows of `weft status policy` |
 //! | `names` | the names and networks that nodes with limited namespaces may give to Pods |
 //! | `record` | the networks and aliases of a Pod in its record |
 //! | `containers` | refusals and warnings about the networks and labels of containers |
@@ -16,12 +18,14 @@
 
 mod containers;
 pub(super) mod hosts;
+mod list;
 mod names;
 mod objects;
 mod own_pods;
 pub(super) mod parse;
 mod pods;
 pub(crate) mod record;
+mod tiers;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -31,15 +35,14 @@ use ipnet::IpNet;
 use tracing::warn;
 use weft_api::attach::AttachReply;
 use weft_api::diagnosis::Diagnosis;
-use weft_api::enforcement::PolicyStatus;
 use weft_api::problem::{Code, Problem};
 use weft_crypto::PeerName;
 use weft_desired::networks::NetworkState;
 use weft_desired::policy::{Basis, InForce, PolicyEvent, PolicyState, Warnings};
-use weft_gossip::{DiskWrite, Node, Saved, Time};
+use weft_gossip::{DiskWrite, Feature, Node, Saved, Time};
 use weft_layout::Mac;
 use weft_policy::nft::{Gateway, Port};
-use weft_policy::{Cluster, Direction, MeshAddresses, Pod, PodGroup};
+use weft_policy::{Cluster, MeshAddresses, Pod, PodGroup};
 
 use super::confirm::Unfinished;
 use super::orders::Orders;
@@ -70,7 +73,7 @@ pub struct Policy {
     /// The hosts that the ordered policies know.
     hosts: Arc<[HostAddresses]>,
     own_pods: OwnPods,
-    /// The addresses that the rules for isolated networks need; `None` after a change.
+    /// The addresses that the rules for isolated networks and for tiers need; `None` after a change.
     mesh: Option<Arc<MeshAddresses>>,
     ranges: Vec<IpNet>,
     /// The newest state that was ordered to be enforced.
@@ -114,8 +117,11 @@ impl Policy {
     }
 
     /// Handles a change of shared objects.
-    pub(super) fn handle_objects_changed(&mut self, node: &Node, now: Time) {
+    pub(super) fn handle_objects_changed(&mut self, node: &mut Node, now: Time) {
         self.objects.update(node, now);
+        if self.objects.has_own_tiers() {
+            node.require(Feature::TIERS.level, now);
+        }
         self.changed = true;
     }
 
@@ -133,6 +139,11 @@ impl Policy {
     /// Handles a change of the hosts' addresses.
     pub(super) fn handle_hosts_changed(&mut self) {
         self.changed |= self.mesh.take().is_some();
+    }
+
+    /// Handles a change of the members, or of their addresses outside the mesh.
+    pub(super) fn handle_members_changed(&mut self) {
+        self.changed |= !self.is_api_mode && !self.ordered.cluster.tiers.hosts.is_empty();
     }
 
     /// Returns whether shared objects or Pods have changed since the last call.
@@ -168,19 +179,19 @@ impl Policy {
         let (pods, ports) = (self.own_pods.pods(), self.own_pods.ports.clone());
         let mut others = self.remote_pods.groups();
         others.extend(self.old_pods.clone());
-        let PolicySet { namespaces, policies, hosts } =
+        let PolicySet { namespaces, policies, mut tiers, hosts } =
             policy_set.unwrap_or(&self.objects.policy_set).clone();
         let has_confined =
             self.remote_pods.has_confined() || pods.iter().any(|it| it.is_confined());
         let known = self.mesh.take().filter(|_| self.has_gateway(&gateway));
-        self.mesh = has_confined.then(|| {
-            known.unwrap_or_else(|| {
-                let hosts = node.all_host_addresses().chain(gateway.addresses.iter().copied());
-                Arc::new(MeshAddresses { ranges: self.ranges.clone(), hosts: hosts.collect() })
-            })
-        });
-        let mesh = self.mesh.clone();
-        let cluster = Cluster { pods, others, namespaces, policies, mesh, ..Cluster::default() };
+        self.mesh = (has_confined || !tiers.is_empty())
+            .then(|| known.unwrap_or_else(|| self.mesh_addresses(node, &gateway.addresses)));
+        tiers.mesh = self.mesh.clone().filter(|_| !tiers.is_empty());
+        if !self.is_api_mode && tiers.names_nodes() {
+            tiers.hosts = tiers::member_hosts(node, &gateway.addresses);
+        }
+        let mesh = self.mesh.clone().filter(|_| has_confined);
+        let cluster = Cluster { pods, others, namespaces, policies, tiers, mesh };
         self.hosts = hosts;
         let state =
             PolicyState { cluster, node: self.node.clone(), ports, gateway, networks, basis };
@@ -322,38 +333,10 @@ impl Policy {
         &self.hosts
     }
 
-    /// Returns the rows of `weft status policy`, sorted by namespace and name. The packet counters are added later.
-    pub fn list(&self) -> Vec<PolicyStatus> {
-        let state = &self.ordered;
-        let own = Some(state.node.as_str());
-        let rows = state.cluster.policies.values().map(|policy| {
-            let selected = state.cluster.all_pods().filter(|pod| {
-                pod.is_selectable()
-                    && pod.namespace == policy.namespace
-                    && policy.subjects.matches(&pod.labels)
-            });
-            let (pods, local_pods) = selected.fold((0, 0), |(all, local), pod| {
-                (all + 1, local + usize::from(pod.node.as_deref() == own))
-            });
-            let directions = [("ingress", Direction::Ingress), ("egress", Direction::Egress)];
-            let isolated = directions.into_iter().filter(|(_, it)| policy.rules(*it).is_some());
-            PolicyStatus {
-                namespace: policy.namespace.clone(),
-                name: policy.name.clone(),
-                directions: isolated.map(|(name, _)| name.to_owned()).collect(),
-                local_pods,
-                pods,
-                allowed_packets: 0,
-                denied_packets: 0,
-            }
-        });
-        rows.collect()
-    }
-
     /// Returns the part of `weft status` about policies.
     pub(super) fn status(&self) -> weft_api::status::Policy {
         weft_api::status::Policy {
-            policies: self.ordered.cluster.policies.len(),
+            policies: self.ordered.cluster.policy_count(),
             isolated_pods: self.in_force.map_or(0, |in_force| in_force.isolated_pods),
             enforcing: self.is_enforcing(),
             dropped_by_host: self.interference.firewall.iter().map(Problem::to_string).collect(),
@@ -377,6 +360,7 @@ impl Policy {
         let mut all: Vec<_> = Code::NotEnforced.each(self.failure().cloned()).collect();
         all.extend(others.iter().chain(firewall).cloned());
         all.extend(Code::InvalidPolicy.each(self.objects.faults()));
+        all.extend(Code::PolicyIgnored.each(self.ignored_tiers(node)));
         let rights = node.rights_of(node.name());
         let forbidden = rights.and_then(|it| names::warning(it, &self.ordered.cluster.pods));
         all.extend(Code::ForbiddenNamespace.each(forbidden));

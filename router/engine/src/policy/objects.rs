@@ -9,9 +9,10 @@ use weft_api::error::ErrorBody;
 use weft_api::policy::{ChangeReply, Changed, ObjectName, Outcome, StoredObject};
 use weft_crypto::PeerName;
 use weft_gossip::{Node, ObjectError, ObjectKey, Stamp, Statement, Time, WriteId};
+use weft_policy::CLUSTER_POLICY;
 
-use super::parse::{PolicyObject, PolicySet, key_of, name_of, read_object};
-use super::{Caller, HeldReply, Output, Policy};
+use super::parse::{NAMESPACE, PolicyObject, PolicySet, key_of, name_of, read_object};
+use super::{Caller, HeldReply, Output, Policy, tiers};
 use crate::errors::{conflict, not_found};
 use crate::kubernetes::is_mirrored;
 use crate::naming::join;
@@ -43,6 +44,11 @@ impl Objects {
     /// Returns the number of the objects of `weft policy apply`.
     pub(super) fn count(&self) -> usize {
         self.parsed.values().filter(|it| !it.is_copy).count()
+    }
+
+    /// Returns whether a ClusterNetworkPolicy comes from `weft policy apply`.
+    pub(super) fn has_own_tiers(&self) -> bool {
+        self.parsed.iter().any(|(key, it)| key.kind == CLUSTER_POLICY && !it.is_copy)
     }
 
     /// Returns the descriptions of what is invalid.
@@ -109,14 +115,17 @@ impl Policy {
     /// Returns what [`crate::Engine::apply_objects`] would do with each object.
     ///
     /// # Errors
-    /// This node takes its policies from the Kubernetes API.
-    pub fn outcomes(
+    /// This node takes its policies from the Kubernetes API, or another one would ignore a policy.
+    pub(crate) fn outcomes(
         &self,
         objects: &[(ObjectKey, Vec<u8>)],
         node: &Node,
         now: Time,
     ) -> Result<Vec<Changed>, ErrorBody> {
         self.check_writable(objects.iter().map(|(key, _)| key), "apply")?;
+        if objects.iter().any(|(key, _)| key.kind == CLUSTER_POLICY) {
+            tiers::check_members(node)?;
+        }
         let outcome = |(key, body): &(ObjectKey, Vec<u8>)| {
             let outcome = match node.object(key, now) {
                 Some(held) if *held.body == **body && !node.is_retained(key) => Outcome::Unchanged,
@@ -155,8 +164,14 @@ impl Policy {
         if missing.is_empty() {
             return Ok(());
         }
+        let as_policy =
+            |key: &ObjectKey| ObjectKey { kind: CLUSTER_POLICY.to_owned(), ..key.clone() };
+        let mut namespaces = keys.iter().filter(is_missing).filter(|key| key.kind == NAMESPACE);
+        let meant = namespaces.find(|key| node.object(&as_policy(key), now).is_some());
+        let hint = meant.map(|it| format!("; did you mean {CLUSTER_POLICY}/{}?", it.name));
         Err(not_found(format!(
-            "not found: {missing}: nothing was deleted, `weft policy get` lists all objects"
+            "not found: {missing}: nothing was deleted, `weft policy get` lists all objects{}",
+            hint.unwrap_or_default()
         )))
     }
 
@@ -224,7 +239,6 @@ impl Policy {
                 object: serde_json::from_slice(&view.body)
                     .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(&view.body).into())),
             });
-        // Objects are sorted by kind first, and "Namespace" sorts before "NetworkPolicy".
         objects.collect()
     }
 

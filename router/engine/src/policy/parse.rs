@@ -1,7 +1,7 @@
 //! Parses policies and namespaces, from other nodes or from the Kubernetes API.
 //!
 //! They may be invalid, even though `weft policy apply` and the API server check them. An invalid policy isolates all
-//! Pods of its namespace and allows nothing.
+//! Pods of its namespace and allows nothing. A ClusterNetworkPolicy of which nothing can be read denies everything.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -11,7 +11,8 @@ use weft_api::diagnosis::Diagnosis;
 use weft_api::policy::ObjectName;
 use weft_gossip::{ObjectKey, ObjectView};
 use weft_policy::{
-    Labels, Namespace, Namespaces, NetworkPolicy, Object, Policies, Selector, parse_value,
+    CLUSTER_POLICY, Labels, Namespace, Namespaces, NetworkPolicy, Object, Policies, Selector,
+    TierPolicy, Tiers, parse_value,
 };
 
 use super::hosts::{HostAddresses, add_aliases};
@@ -25,6 +26,7 @@ pub(crate) const NAMESPACE: &str = "Namespace";
 pub(crate) enum PolicyObject {
     Namespace(Namespace),
     Policy(Arc<NetworkPolicy>),
+    ClusterPolicy(Arc<TierPolicy>),
 }
 
 /// The result of parsing a shared object.
@@ -49,12 +51,14 @@ impl Parsed {
 pub(crate) struct PolicySet {
     pub(super) namespaces: Arc<Namespaces>,
     pub(super) policies: Arc<Policies>,
+    pub(crate) tiers: Tiers,
     pub(super) hosts: Arc<[HostAddresses]>,
 }
 
 impl PolicySet {
     pub(crate) fn new<'a>(objects: impl Iterator<Item = &'a PolicyObject>) -> Self {
         let (mut namespaces, mut policies) = (Namespaces::new(), Policies::new());
+        let mut tiers = Tiers::default();
         for object in objects {
             match object {
                 PolicyObject::Namespace(namespace) => {
@@ -64,9 +68,15 @@ impl PolicySet {
                     let key = (policy.namespace.clone(), policy.name.clone());
                     policies.insert(key, Arc::clone(policy));
                 }
+                PolicyObject::ClusterPolicy(policy) => drop(tiers.insert(Arc::clone(policy))),
             }
         }
-        Self { namespaces: namespaces.into(), policies: policies.into(), hosts: Arc::default() }
+        Self {
+            namespaces: namespaces.into(),
+            policies: policies.into(),
+            tiers,
+            hosts: Arc::default(),
+        }
     }
 
     /// Lets the policies recognise these hosts by all their addresses.
@@ -96,7 +106,7 @@ pub(crate) fn read_value(key: &ObjectKey, value: &Value) -> Parsed {
 /// by one without labels, and a policy by one that isolates the namespace.
 fn check_parsed(key: &ObjectKey, object: Option<Object>, fault: Option<String>) -> Parsed {
     let ObjectKey { kind, namespace, name } = key;
-    if kind != POLICY && kind != NAMESPACE {
+    if ![POLICY, CLUSTER_POLICY, NAMESPACE].contains(&kind.as_str()) {
         return Parsed::default();
     }
     let reason = fault.as_deref().unwrap_or("contains another object");
@@ -109,6 +119,19 @@ fn check_parsed(key: &ObjectKey, object: Option<Object>, fault: Option<String>) 
         }
         Some(Object::Namespace(found)) if kind == NAMESPACE && found.name == *name => {
             (PolicyObject::Namespace(found), fault.map(Diagnosis::new))
+        }
+        Some(Object::ClusterNetworkPolicy(policy))
+            if kind == CLUSTER_POLICY && namespace.is_empty() && policy.name == *name =>
+        {
+            let effect =
+                "affected rules accept nothing, and those that deny or pass may deny everything";
+            let fault = fault.map(|fault| Diagnosis::new(format!("{fault}; {effect}")));
+            (PolicyObject::ClusterPolicy(policy.into()), fault)
+        }
+        _ if kind == CLUSTER_POLICY => {
+            let cause = Diagnosis::new(format!("{reason}; it denies everything"));
+            let fault = cause.advise("apply it again").advise("delete it");
+            (PolicyObject::ClusterPolicy(TierPolicy::closed(name).into()), Some(fault))
         }
         _ if kind == NAMESPACE => {
             let fault = Diagnosis::new(format!("{reason}; it counts as having no labels"));

@@ -7,6 +7,7 @@ mod mirror;
 mod origin;
 mod policies;
 mod ring;
+mod tiers;
 mod watches;
 
 use serde_json::{Value, json};
@@ -45,6 +46,7 @@ fn node(n: u8, peer: Option<u8>) -> NodeInfo {
         uid: format!("uid-{n}"),
         addresses: vec![format!("10.0.0.{n}").parse().unwrap()],
         peer: peer.map(|peer| identity(peer).name().to_string()),
+        external: Vec::new(),
         is_ready: false,
         labels: BTreeMap::new(),
     }
@@ -73,6 +75,15 @@ fn policy(name: &str, spec: Value) -> Object {
     Object { id: id("prod", name), uid: name.into(), value }
 }
 
+/// Creates a ClusterNetworkPolicy that keeps all Pods from these peers.
+fn cluster_policy(name: &str, to: Value) -> Object {
+    let value = json!({
+        "apiVersion": "policy.networking.k8s.io/v1beta1", "kind": "ClusterNetworkPolicy", "metadata": { "name": name },
+        "spec": { "tier": "Admin", "priority": 1, "subject": { "namespaces": {} }, "egress": [{ "action": "Deny", "to": to }] },
+    });
+    Object { id: id("", name), uid: name.into(), value }
+}
+
 /// Creates a Pod in the namespace `prod`. Its UID consists of its name and a number.
 fn pod(name: &str, uid: u8, labels: Value, phase: &str) -> Object {
     let uid = format!("{name}-{uid}");
@@ -99,6 +110,7 @@ fn handle_lists(engine: &mut Engine, policies: Vec<Object>, pods: Vec<Object>) {
     for (resource, objects) in [
         (Resource::Namespaces, namespaces),
         (Resource::NetworkPolicies, policies),
+        (Resource::ClusterNetworkPolicies, Vec::new()),
         (Resource::Pods, pods),
     ] {
         handle(engine, Event::Listed(resource, objects), at(1));

@@ -109,17 +109,18 @@ async fn matrix(
     let port: PortSpec =
         port.parse().map_err(|e| invalid(format!("invalid port {port:?}: {e}")))?;
     let Json(state) = commands.read(|node| node.engine.policy.state()).await?;
-    let pods: Vec<String> = state.cluster.all_pods().map(weft_policy::Pod::full_name).collect();
-    if pods.len() > MAX_MATRIX {
+    let pods = state.cluster.all_pods().count();
+    if pods > MAX_MATRIX {
         return Err(invalid(format!(
-            "the mesh has {} Pods, more than the {MAX_MATRIX} of which all pairs can be shown: use `weft policy explain`",
-            pods.len()
+            "the mesh has {pods} Pods, more than the {MAX_MATRIX} of which all pairs can be shown: use `weft policy explain`"
         )));
     }
-    let (name, evaluate) =
-        (port.to_string(), move || weft_policy::Matrix::new(&state.cluster, &port).rows());
-    let matrix = tokio::task::spawn_blocking(evaluate).await.unwrap_or_default();
-    Ok(Json(Matrix { port: name, pods, matrix }))
+    let evaluate =
+        move || weft_policy::Matrix::new(&state.cluster, &port).report(&state.cluster, &port);
+    tokio::task::spawn_blocking(evaluate)
+        .await
+        .map(Json)
+        .map_err(|error| invalid(error.to_string()))
 }
 
 async fn attach(

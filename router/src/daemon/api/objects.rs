@@ -11,13 +11,11 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 use serde_json::value::RawValue;
-use weft_api::policy::{ChangeReply, ConnectionChange, DeleteRequest, PodSample, Preview};
+use weft_api::policy::{ChangeReply, ConnectionChange, DeleteRequest, Preview};
 use weft_engine::Caller;
 use weft_gossip::ObjectKey;
 use weft_gossip::limits::{MAX_OBJECT, MAX_OBJECT_BYTES, MAX_OBJECTS};
-use weft_policy::{
-    Cluster, Difference, Family, Object, Parsed, Pod, differences, normalize, parse_value,
-};
+use weft_policy::{Cluster, Object, Parsed, differences, normalize, parse_value};
 
 use super::{ApiError, ApiResult, CommandSender, invalid, unreadable};
 use crate::daemon::components::Components;
@@ -113,16 +111,12 @@ pub(super) async fn preview(
     body: Result<Bytes, BytesRejection>,
 ) -> ApiResult<Preview> {
     let Request { bodies, objects, .. } = Request::parse(body)?;
-    let read = move |node: &Components| {
-        let policy = &node.engine.policy;
-        (policy.outcomes(&bodies, node.engine.gossip(), node.clock.now()), policy.state())
-    };
-    let Json((outcomes, state)) = commands.read(read).await?;
-    let outcomes = outcomes.map_err(ApiError)?;
+    let read = move |node: &Components| node.engine.preview_objects(&bodies, node.clock.now());
+    let Json(found) = commands.read(read).await?;
+    let (outcomes, before) = found.map_err(ApiError)?;
     let compare = move || {
-        let warnings = unused(&state.cluster, &objects);
-        let mut after = state.cluster.clone();
-        for object in objects {
+        let mut after = before.clone();
+        for object in objects.iter().cloned() {
             match object {
                 Object::Namespace(it) => {
                     drop(Arc::make_mut(&mut after.namespaces).insert(it.name.clone(), it))
@@ -131,11 +125,13 @@ pub(super) async fn preview(
                     Arc::make_mut(&mut after.policies)
                         .insert((it.namespace.clone(), it.name.clone()), it.into()),
                 ),
+                Object::ClusterNetworkPolicy(it) => drop(after.tiers.insert(it)),
                 Object::Pod(_) => {}
             }
         }
-        let found = differences(&state.cluster, &after, MAX_PREVIEW + 1);
-        let connections = found.iter().take(MAX_PREVIEW).flat_map(changes).collect();
+        let warnings = unused(&after, &objects);
+        let found = differences(&before, &after, MAX_PREVIEW + 1);
+        let connections = found.iter().take(MAX_PREVIEW).map(ConnectionChange::from).collect();
         Preview {
             objects: outcomes,
             warnings,
@@ -150,30 +146,10 @@ pub(super) async fn preview(
 fn unused(cluster: &Cluster, objects: &[Object]) -> Vec<String> {
     let warning = |object: &Object| match object {
         Object::NetworkPolicy(policy) => cluster.why_unused(policy),
+        Object::ClusterNetworkPolicy(policy) => cluster.why_tier_unused(policy),
         Object::Namespace(_) | Object::Pod(_) => None,
     };
     objects.iter().filter_map(warning).collect()
-}
-
-fn changes(difference: &Difference<'_>) -> impl Iterator<Item = ConnectionChange> {
-    let sample = |pods: &[&Pod]| PodSample {
-        first: pods.first().map(|pod| pod.full_name()).unwrap_or_default(),
-        count: pods.len(),
-    };
-    let family = match difference.family {
-        Some(Family::V4) => " over IPv4",
-        Some(Family::V6) => " over IPv6",
-        None => "",
-    };
-    let parts = [(true, &difference.opened), (false, &difference.closed)]
-        .into_iter()
-        .filter(|(_, ports)| !ports.is_empty());
-    parts.map(move |(allowed, ports)| ConnectionChange {
-        from: sample(&difference.from),
-        to: sample(&difference.to),
-        allowed,
-        traffic: format!("{ports}{family}"),
-    })
 }
 
 pub(super) fn delete(
@@ -198,6 +174,7 @@ fn validate(value: &Value) -> Result<(ObjectKey, Object), String> {
             return Err("each element of the list must be one object".to_owned());
         }
         [Object::NetworkPolicy(policy)] => (policy.namespace.clone(), policy.name.clone()),
+        [Object::ClusterNetworkPolicy(policy)] => (String::new(), policy.name.clone()),
         [Object::Namespace(namespace)] => (String::new(), namespace.name.clone()),
         [Object::Pod(pod)] => {
             return Err(format!(
@@ -207,7 +184,7 @@ fn validate(value: &Value) -> Result<(ObjectKey, Object), String> {
         }
         _ => {
             return Err(format!(
-                "{kind} cannot be applied: only NetworkPolicy (networking.k8s.io/v1) and Namespace are supported"
+                "{kind} cannot be applied: only NetworkPolicy (networking.k8s.io/v1), ClusterNetworkPolicy and Namespace are supported"
             ));
         }
     };

@@ -184,7 +184,7 @@ impl Dns {
         async move { drop(applied.wait_for(|it| *it == *wanted.borrow()).await) }
     }
 
-    /// Finds out which Pods may not ask. The kernel never drops traffic between a Pod and its own node, so the server
+    /// Finds out which Pods may not ask. NetworkPolicy never keeps a Pod from its own node, so the server
     /// itself decides, as if it were elsewhere. Only the Pods that are `gone`, and those that `is_changed` names, are looked at.
     fn apply_policies(&self, gone: &[Arc<Pod>], is_changed: impl Fn((usize, &Pod)) -> bool) {
         let servers = self.addresses.borrow().clone();
@@ -193,8 +193,7 @@ impl Dns {
         let policies = Cluster {
             namespaces: cluster.namespaces.clone(),
             policies: cluster.policies.clone(),
-            admin: cluster.admin.clone(),
-            baseline: cluster.baseline.clone(),
+            tiers: cluster.tiers.clone(),
             ..Cluster::default()
         };
         let is_denied = |pod: &Pod| {

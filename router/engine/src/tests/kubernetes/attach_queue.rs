@@ -47,7 +47,7 @@ fn attach_of_an_unknown_pod_fails_after_the_deadline() {
     pass(&mut engine, &mut disk, at(30));
     assert_eq!(
         refused.reply().unwrap_err().message,
-        "the NetworkPolicies of this cluster are not known yet: nodes, namespaces, networkpolicies, pods: \
+        "the NetworkPolicies of this cluster are not known yet: nodes, namespaces, networkpolicies, clusternetworkpolicies, pods: \
          no answer yet (gave up after 30 s)"
     );
     handle_lists(&mut engine, Vec::new(), Vec::new());
@@ -113,7 +113,7 @@ fn attach_fails_at_once_without_policies_or_api() {
         attach(&mut engine, request("c2"), at(1)),
     ];
     let outputs = collect(&mut engine, &mut disk, at(1));
-    let why = "the NetworkPolicies of this cluster are not known yet: nodes, namespaces, networkpolicies, \
+    let why = "the NetworkPolicies of this cluster are not known yet: nodes, namespaces, networkpolicies, clusternetworkpolicies, \
                pods: no route to 10.0.0.9";
     assert_eq!(refused.map(|refused| refused.reply().unwrap_err().message), [why, why]);
     assert!(outputs.state.is_none(), "the rules in the kernel stay");

@@ -2,6 +2,7 @@
 
 use weft_api::peers::RemoveRequest;
 use weft_gossip::ObjectKey;
+use weft_policy::{Connection, Endpoint, Family, Traffic};
 
 use super::*;
 
@@ -103,4 +104,30 @@ fn object_of_an_operator_is_kept_and_named() {
     assert_eq!(shared(&mesh, OUTSIDER)[1], "kubernetes.b 22");
     let text = warning(&mesh.engines[0], "lack some of its policies", mesh.now);
     assert!(text.contains("kubernetes.b comes from `weft policy apply`"), "{text}");
+}
+
+#[test]
+fn copy_of_a_cluster_policy_has_the_addresses_of_the_nodes_that_it_selects() {
+    let mut mesh = start();
+    mesh.nodes[1].labels.insert("role".into(), "edge".into());
+    (0..OUTSIDER).for_each(|at| mesh.list(at));
+    for (role, is_denied) in [("edge", [false, true]), ("none", [false, false])] {
+        let policy =
+            || cluster_policy("c", json!([{ "nodes": { "matchLabels": { "role": role } } }]));
+        announce(&mut mesh, || Event::Applied(Resource::ClusterNetworkPolicies, policy()));
+        let (outsider, pod) = (&mesh.engines[OUTSIDER], Pod::default());
+        let cluster = &outsider.policy.state().cluster;
+        assert_eq!(cluster.tiers.policies()[0].name, "kubernetes.c");
+        let verdicts = [1, 2].map(|last| {
+            let (from, to) = (Endpoint::Pod(&pod), Endpoint::Address([10, 0, 0, last].into()));
+            !cluster
+                .evaluate(&Connection::new(from, to, Family::V4, Traffic::Portless))
+                .is_allowed()
+        });
+        assert_eq!(verdicts, is_denied, "{role}");
+        assert!(
+            !outsider.mesh.node.uses(weft_gossip::Feature::TIERS.level),
+            "a rollback stays possible"
+        );
+    }
 }

@@ -5,7 +5,7 @@ use weft_api::policy::ObjectName;
 
 use super::*;
 
-fn start(policies: Vec<Object>) -> (Engine, BTreeMap<Kind, Saved>, Outputs) {
+pub(super) fn start(policies: Vec<Object>) -> (Engine, BTreeMap<Kind, Saved>, Outputs) {
     let mut engine = founder_in_api_mode(Restored::default());
     let mut disk = BTreeMap::new();
     collect(&mut engine, &mut disk, at(0));
@@ -84,6 +84,8 @@ fn rules_stay_until_policies_are_known() {
     assert!(collect(&mut engine, &mut disk, at(1)).state.is_none());
     let a = policy("a", json!({ "podSelector": {} }));
     handle(&mut engine, Event::Listed(Resource::NetworkPolicies, vec![a]), at(1));
+    assert!(collect(&mut engine, &mut disk, at(1)).state.is_none());
+    handle(&mut engine, Event::Listed(Resource::ClusterNetworkPolicies, Vec::new()), at(1));
     assert_eq!(collect(&mut engine, &mut disk, at(1)).policies(), ["a"]);
 }
 

@@ -89,6 +89,7 @@ fn metrics_contain_each_watch() {
             ("nodes", true, 0),
             ("namespaces", true, 0),
             ("networkpolicies", true, 0),
+            ("clusternetworkpolicies", true, 0),
             ("pods", false, 2)
         ]
     );

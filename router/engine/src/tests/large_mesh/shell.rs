@@ -114,7 +114,7 @@ impl Shell {
         }
         let Published { kernel, tables, directory, .. } = &self.published;
         engine.pods.touch_all();
-        engine.policy.handle_objects_changed(&engine.mesh.node, now);
+        engine.policy.handle_objects_changed(&mut engine.mesh.node, now);
         engine.networks.handle_objects_changed(&engine.mesh.node, now);
         engine.settle(now);
         let (host, ports) =
