@@ -7,6 +7,7 @@ use ipnet::IpNet;
 use weft_api::attach::NamedPort;
 use weft_api::policy::ObjectName;
 use weft_input::PortName;
+use weft_policy::CLUSTER_POLICY;
 use weft_policy::PortSpec;
 
 use crate::Failure;
@@ -73,14 +74,15 @@ pub(super) fn cidr(text: &str) -> Result<IpNet, &'static str> {
 pub(crate) const POLICY: &str = "NetworkPolicy";
 pub(crate) const NAMESPACE: &str = "Namespace";
 
-/// Parses `NS/NAME` for a policy or `NAME` for a Namespace.
+/// Parses `NS/NAME` for a NetworkPolicy, `ClusterNetworkPolicy/NAME`, or `NAME` for a Namespace. No namespace has capitals.
 pub(crate) fn object_name(text: &str) -> Result<ObjectName, String> {
     let (kind, namespace, name) = match text.split_once('/') {
+        Some((CLUSTER_POLICY, name)) => (CLUSTER_POLICY, None, name),
         Some((namespace, name)) => (POLICY, Some(namespace), name),
         None => (NAMESPACE, None, text),
     };
     if name.is_empty() || name.contains('/') || namespace == Some("") {
-        return Err("must be NAMESPACE/NAME for a policy, or NAME for a Namespace".to_owned());
+        return Err("must be NAMESPACE/NAME or ClusterNetworkPolicy/NAME for a policy, or NAME for a Namespace".to_owned());
     }
     Ok(ObjectName {
         kind: kind.to_owned(),

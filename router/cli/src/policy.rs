@@ -6,7 +6,7 @@ pub(super) mod objects;
 
 use std::collections::BTreeMap;
 
-use weft_policy::{Cluster, Manifest, Matrix, Object, Peer, Pod, PortSpec, Severity};
+use weft_policy::{Cluster, Host, Manifest, Matrix, Object, Peer, Pod, PortSpec, Severity};
 
 use super::args::MatrixArgs;
 use super::{Failure, output, render};
@@ -25,15 +25,18 @@ pub(super) fn matrix(args: &MatrixArgs) -> Result<(), Failure> {
     if !args.json {
         return output::print(&render::matrix(&args.port, &pods, &matrix, output::has_colour()));
     }
-    let port = args.port.to_string();
-    output::print_json(&weft_api::enforcement::Matrix { port, pods, matrix: matrix.rows() })
+    output::print_json(&matrix.report(&cluster, &args.port))
 }
 
 /// Reads the files. Returns their running Pods, namespaces and policies.
 fn read(files: &[String]) -> Result<(Cluster, Remarks), Failure> {
     let (mut objects, mut workloads) = (Vec::new(), Vec::new());
-    let mut seen = BTreeMap::new();
+    let (mut seen, mut hosts) = (BTreeMap::new(), Vec::new());
     let mut remarks = files::read(files, |source, Manifest { value, parsed }, remarks| {
+        if let Some(host) = node(&value) {
+            hosts.push(host);
+            return Ok(());
+        }
         for fault in parsed.faults {
             match fault.severity {
                 Severity::Invalid => remarks.problems.push(fault.to_string()),
@@ -60,6 +63,7 @@ fn read(files: &[String]) -> Result<(Cluster, Remarks), Failure> {
         Ok(())
     })?;
     let mut cluster = Cluster::default();
+    cluster.tiers.hosts = hosts.into();
     remarks.problems.extend(cluster.add(objects).err().map(|error| error.to_string()));
     remove_finished(&mut cluster, &mut remarks.notes);
     remarks.problems.extend(no_table(&cluster).filter(|_| !cluster.pods.is_empty()));
@@ -73,8 +77,36 @@ fn read(files: &[String]) -> Result<(Cluster, Remarks), Failure> {
         remarks.notes.extend(unknown_addresses(&cluster));
         let unused = cluster.policies.values().filter_map(|policy| cluster.why_unused(policy));
         remarks.notes.extend(unused);
+        let tiers = cluster.tiers.policies().iter();
+        remarks.notes.extend(tiers.filter_map(|policy| cluster.why_tier_unused(policy)));
+        remarks.notes.extend(unknown_nodes(&cluster));
     }
     Ok((cluster, remarks))
+}
+
+/// Returns the host of a Node. Pods on its network have its addresses.
+fn node(value: &serde_json::Value) -> Option<Host> {
+    let name = value["metadata"]["name"].as_str().filter(|_| value["kind"] == "Node")?;
+    let addresses = value["status"]["addresses"].as_array().into_iter().flatten();
+    Some(Host {
+        node: name.to_owned(),
+        name: name.to_owned(),
+        labels: serde_json::from_value(value["metadata"]["labels"].clone()).unwrap_or_default(),
+        addresses: addresses.filter_map(|it| it["address"].as_str()?.parse().ok()).collect(),
+    })
+}
+
+/// Warns about Pods on the network of hosts that the files lack, because the peer `nodes` does not match them.
+fn unknown_nodes(cluster: &Cluster) -> Option<String> {
+    let is_known =
+        |pod: &Pod| cluster.tiers.hosts.iter().any(|it| pod.node.as_ref() == Some(&it.node));
+    let pod = cluster.all_pods().find(|pod| pod.host_network && !is_known(pod))?;
+    cluster.tiers.names_nodes().then(|| {
+        format!(
+            "Pod {} uses the network of an unknown Node: add the Nodes, since a policy names them",
+            pod.full_name()
+        )
+    })
 }
 
 fn title(object: &Object) -> String {
@@ -82,6 +114,7 @@ fn title(object: &Object) -> String {
         Object::NetworkPolicy(policy) => {
             format!("NetworkPolicy {}/{}", policy.namespace, policy.name)
         }
+        Object::ClusterNetworkPolicy(policy) => format!("ClusterNetworkPolicy {}", policy.name),
         Object::Namespace(namespace) => format!("Namespace {}", namespace.name),
         Object::Pod(pod) => format!("Pod {}", pod.full_name()),
     }
@@ -121,9 +154,7 @@ fn no_table(cluster: &Cluster) -> Option<String> {
 
 /// Warns about Pods without an address, because no `ipBlock` matches them.
 fn unknown_addresses(cluster: &Cluster) -> Option<String> {
-    let rules = cluster.policies.values().flat_map(|policy| [&policy.ingress, &policy.egress]);
-    let mut peers = rules.flatten().flatten().flat_map(|rule| &rule.peers);
-    if !peers.any(|peer| matches!(peer, Peer::Block(_))) {
+    if !cluster.peers().any(|peer| matches!(peer, Peer::Block(_))) {
         return None;
     }
     let without = cluster.pods.iter().filter(|pod| pod.addresses.is_empty()).count();

@@ -10,15 +10,15 @@ use crate::parse::object_name;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PolicyCommand {
-    /// Create or update NetworkPolicies and Namespaces on all nodes
+    /// Create or update policies and Namespaces on all nodes
     ///
-    /// Applies all objects in the files, or none if one of them is invalid. Objects of the same
+    /// Policies are NetworkPolicies and ClusterNetworkPolicies. Applies all objects in the files, or none if one of them is invalid. Objects of the same
     /// name are replaced. The command returns when the objects are in force on this node;
     /// `weft wait` waits for the others. Other kinds of objects are skipped with a note.
     Apply(FilesArgs),
-    /// Show the applied NetworkPolicies and Namespaces
+    /// Show the applied policies and Namespaces
     Get(GetPolicyArgs),
-    /// Delete NetworkPolicies and Namespaces on all nodes
+    /// Delete policies and Namespaces on all nodes
     ///
     /// Deletes all named objects, or none if one of them does not exist.
     Delete(DeletePolicyArgs),
@@ -32,7 +32,7 @@ pub(crate) enum PolicyCommand {
     Drops(DropsArgs),
     /// Show which Pods in a set of manifests may connect to each other
     ///
-    /// Reads manifests of Pods, Namespaces and NetworkPolicies. Deployments and other workloads stand
+    /// Reads manifests of Pods, Namespaces and policies. Deployments and other workloads stand
     /// for their Pods. No daemon is needed.
     Matrix(MatrixArgs),
 }
@@ -81,7 +81,7 @@ pub(crate) struct FilesArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct GetPolicyArgs {
-    /// NAMESPACE/NAME of a policy, or NAME of a Namespace [default: all]
+    /// NAMESPACE/NAME or ClusterNetworkPolicy/NAME of a policy, or NAME of a Namespace [default: all]
     #[arg(value_name = "NS/NAME", value_parser = object_name)]
     pub(crate) names: Vec<ObjectName>,
     /// Output format; `weft policy apply` accepts yaml and json
@@ -102,7 +102,7 @@ pub(crate) enum ObjectFormat {
 
 #[derive(Debug, Args)]
 pub(crate) struct DeletePolicyArgs {
-    /// NAMESPACE/NAME of a policy, or NAME of a Namespace
+    /// NAMESPACE/NAME or ClusterNetworkPolicy/NAME of a policy, or NAME of a Namespace
     #[arg(value_name = "NS/NAME", required_unless_present = "files", value_parser = object_name)]
     pub(crate) names: Vec<ObjectName>,
     /// Manifests of the objects to delete, or directories with them; repeatable; - is standard input

@@ -133,8 +133,10 @@ fn looks_like_policy(text: &str) -> bool {
         let all = lines().flat_map(|line| line.split(|it: char| !it.is_alphanumeric()));
         all.filter(|word| !word.is_empty())
     };
-    let is_kind =
-        |word: &str| ["NetworkPolicy", "Namespace"].contains(&word.trim_end_matches("List"));
+    let is_kind = |word: &str| {
+        ["NetworkPolicy", "ClusterNetworkPolicy", "Namespace"]
+            .contains(&word.trim_end_matches("List"))
+    };
     words().zip(words().skip(1)).any(|(key, value)| key == "kind" && is_kind(value))
         || ["networking.k8s.io/v1", "podSelector"]
             .iter()

@@ -171,7 +171,7 @@ fn read(files: &[String]) -> Result<Vec<(ObjectName, Value)>, Failure> {
             only.insert_str(0, ", only what cannot be applied: ");
         }
         remarks.problems.push(format!(
-            "the files contain no NetworkPolicy (networking.k8s.io/v1) and no Namespace{only}"
+            "the files contain no NetworkPolicy (networking.k8s.io/v1), no ClusterNetworkPolicy and no Namespace{only}"
         ));
     }
     remarks.finish().map(|()| objects)
@@ -187,7 +187,7 @@ fn validate(
     let kind = value.get("kind").and_then(Value::as_str).unwrap_or_default().to_owned();
     if let Some(other) = parsed.ignored.first().filter(|_| kind.ends_with(POLICY)) {
         remarks.problems.push(format!(
-            "{source}: {other}: cannot be applied, so its Pods would stay open: rewrite it as a NetworkPolicy (networking.k8s.io/v1), or leave it out"
+            "{source}: {other}: cannot be applied, so its Pods would stay open: rewrite it as a NetworkPolicy (networking.k8s.io/v1) or a ClusterNetworkPolicy (policy.networking.k8s.io/v1beta1), or leave it out"
         ));
         return None;
     }
@@ -199,6 +199,7 @@ fn validate(
     let (namespace, name) =
         match parsed.objects.into_iter().next().filter(|_| parsed.faults.is_empty())? {
             Object::NetworkPolicy(policy) => (Some(policy.namespace), policy.name),
+            Object::ClusterNetworkPolicy(policy) => (None, policy.name),
             Object::Namespace(namespace) => (None, namespace.name),
             Object::Pod(_) => return None,
         };

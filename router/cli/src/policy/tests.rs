@@ -193,6 +193,7 @@ fn json_output_has_the_documented_format() {
         port: "TCP/80".into(),
         pods: vec!["default/a".into()],
         matrix: vec![".".into()],
+        decisions: Vec::new(),
     };
     assert_eq!(
         serde_json::to_string(&document).unwrap(),

@@ -1,7 +1,9 @@
 //! The table of allowed connections.
 
+use itertools::Itertools;
 use weft_policy::{Cell, Matrix, PortSpec};
 
+use super::table::table;
 use super::{clean, width};
 
 /// The cells with their meanings and colours (SGR parameters).
@@ -42,7 +44,24 @@ pub(crate) fn matrix(port: &PortSpec, pods: &[String], matrix: &Matrix, colour: 
     }
     text.push('\n');
     text.push_str(&legend(matrix, colour));
+    if !matrix.decided().is_empty() {
+        let rows = matrix.decided().iter().map(|it| {
+            let verdict = if it.decision.allowed { "allowed" } else { "denied" };
+            let by = clean(&it.decision.to_string());
+            [numbers(&it.from), numbers(&it.to), it.direction.as_str().into(), verdict.into(), by]
+        });
+        text += &format!("\n{}", table(["FROM", "TO", "DIRECTION", "VERDICT", "BY"], rows));
+    }
     text
+}
+
+/// Returns the numbers of the Pods with these indices, as in `1-3,7`.
+fn numbers(indices: &[usize]) -> String {
+    let text = |run: &[usize]| match run {
+        [first, .., last] => format!("{}-{}", first + 1, last + 1),
+        one => one.iter().map(|it| it + 1).join(""),
+    };
+    indices.chunk_by(|one, next| one + 1 == *next).map(text).join(",")
 }
 
 /// Explains the symbols that occur, and counts the allowed pairs.

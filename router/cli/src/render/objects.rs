@@ -3,7 +3,7 @@
 use itertools::Itertools;
 use weft_api::policy::{PodSample, Preview, StoredObject};
 use weft_api::utc::utc;
-use weft_policy::{Expression, Labels, NetworkPolicy, Object, Operator, Selector, parse_value};
+use weft_policy::{Expression, Labels, Object, Operator, Selector, TierPolicy, parse_value};
 
 use super::table::table;
 use super::{clean, name};
@@ -33,9 +33,10 @@ pub(crate) fn preview(preview: &Preview) -> String {
             pods(&it.to),
             if it.allowed { "allowed" } else { "denied" }.to_owned(),
             clean(&it.traffic),
+            clean(&it.reason),
         ]
     });
-    let table = table(["FROM", "TO", "WOULD BE", "TRAFFIC"], rows);
+    let table = table(["FROM", "TO", "WOULD BE", "TRAFFIC", "BY"], rows);
     let end = if preview.is_truncated { "and more: apply fewer objects to see all\n" } else { "" };
     format!("\n{table}{end}")
 }
@@ -43,7 +44,18 @@ pub(crate) fn preview(preview: &Preview) -> String {
 fn summary(row: &StoredObject) -> String {
     let text = match parse_value("object", &row.object).objects.first() {
         Some(Object::NetworkPolicy(policy)) => {
-            format!("{} of {}", directions(policy), selected(&policy.subjects))
+            let directions = directions(policy.ingress.is_some(), policy.egress.is_some());
+            format!("{directions} of {}", selected(&policy.subjects))
+        }
+        Some(Object::ClusterNetworkPolicy(policy)) => {
+            let TierPolicy { tier, priority, namespaces, pods, ingress, egress, .. } = policy;
+            let directions = directions(!ingress.is_empty(), !egress.is_empty());
+            let of = namespaces
+                .keys()
+                .next()
+                .map(|_| format!(" in namespaces {}", selected(namespaces)));
+            let (tier, of) = (tier.as_str(), of.unwrap_or_default());
+            format!("{tier} {priority}: {directions} of {}{of}", selected(pods))
         }
         Some(Object::Namespace(namespace)) => labels(&namespace.labels).join(","),
         Some(Object::Pod(_)) | None => "?".to_owned(),
@@ -51,12 +63,12 @@ fn summary(row: &StoredObject) -> String {
     clean(&text)
 }
 
-fn directions(policy: &NetworkPolicy) -> &'static str {
-    match (&policy.ingress, &policy.egress) {
-        (Some(_), Some(_)) => "ingress and egress",
-        (Some(_), None) => "ingress",
-        (None, Some(_)) => "egress",
-        (None, None) => "nothing",
+fn directions(has_ingress: bool, has_egress: bool) -> &'static str {
+    match (has_ingress, has_egress) {
+        (true, true) => "ingress and egress",
+        (true, false) => "ingress",
+        (false, true) => "egress",
+        (false, false) => "nothing",
     }
 }
 

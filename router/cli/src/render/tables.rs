@@ -109,12 +109,23 @@ pub(crate) fn ipam(own: &str, owners: &[IpamOwner], removed: &[Removal]) -> Stri
     text
 }
 
-/// Renders `weft status policy`, sorted by namespace and name.
+/// Renders `weft status policy`, in the order of evaluation, and NetworkPolicies by namespace and name.
 pub(crate) fn policies(policies: &[PolicyStatus]) -> String {
-    let sorted = policies.iter().sorted_by_key(|policy| (&policy.namespace, &policy.name));
+    let sorted = policies.iter().sorted_by_key(|it| {
+        (
+            it.tier.as_deref() != Some("Admin"),
+            it.tier.is_some(),
+            it.priority,
+            &it.namespace,
+            &it.name,
+        )
+    });
     let cells = |policy: &PolicyStatus| {
         [
-            clean(&format!("{}/{}", policy.namespace, policy.name)),
+            clean(&match policy.tier.as_ref().zip(policy.priority) {
+                Some((tier, priority)) => format!("{} ({tier} {priority})", policy.name),
+                None => format!("{}/{}", policy.namespace, policy.name),
+            }),
             policy.directions.join("+"),
             grouped(policy.pods as u64),
             grouped(policy.local_pods as u64),
@@ -188,6 +199,8 @@ h9:7000    connecting
     #[test]
     fn policies_are_sorted_and_show_their_counters() {
         let row = |name: &str, allowed_packets| PolicyStatus {
+            tier: None,
+            priority: None,
             namespace: "x".into(),
             name: name.into(),
             directions: vec!["ingress".into(), "egress".into()],
