@@ -51,6 +51,12 @@ impl Hosts {
             Step::Policy(on, namespace, number, None) => {
                 weft(on, format!("policy delete {}/n{number}", namespace.as_str()))
             }
+            Step::Tier(on, number, Some(policy)) => {
+                self.weft(on, "policy apply -f -", &policy.manifest(number)).map(drop)
+            }
+            Step::Tier(on, number, None) => {
+                weft(on, format!("policy delete ClusterNetworkPolicy/c{number}"))
+            }
             Step::Route(host, mode) => self.mesh.families().try_for_each(|is_ipv6| {
                 let lan = Network::Lan(lan_of(host).expect("the host has a LAN")).cidr(0, is_ipv6);
                 let line = match mode {

@@ -211,8 +211,11 @@ impl Traffic {
     }
 
     pub(super) fn remove_machine(&mut self, machine: Machine) {
-        let is_server =
-            |to| matches!(to, Target::Pod(id) | Target::Group(id) if machine == Machine::Pod(id));
+        let is_server = |to| match to {
+            Target::Pod(id) | Target::Group(id) => machine == Machine::Pod(id),
+            Target::Host(host) => machine == Machine::Host(host),
+            _ => false,
+        };
         self.flows.retain(|_, it| machine != it.flow.from.into() && !is_server(it.flow.to));
         self.queries.retain(|(host, _), _| machine != Machine::Host(*host));
         self.machines.remove(&machine);
@@ -237,7 +240,11 @@ impl Traffic {
     /// Begins the flows whose machines have appeared.
     pub(super) fn open_flows(&mut self, change: &Change) {
         for flow in change.after.flows() {
-            if !self.has(flow.from.into()) || self.flows.values().any(|it| it.flow == flow) {
+            let lacks_server = matches!(flow.to, Target::Host(it) if !self.has(Machine::Host(it)));
+            if !self.has(flow.from.into())
+                || lacks_server
+                || self.flows.values().any(|it| it.flow == flow)
+            {
                 continue;
             }
             let from =
@@ -394,6 +401,10 @@ impl Traffic {
         let network = match flow.to {
             Target::Pod(id) => {
                 return (self.addresses[&Machine::Pod(id)][usize::from(flow.is_ipv6)], PORT).into();
+            }
+            Target::Host(host) => {
+                return (self.addresses[&Machine::Host(host)][usize::from(flow.is_ipv6)], PORT)
+                    .into();
             }
             Target::Port(host) => {
                 return (self.source(flow, Source::Uplink(host)), PUBLISHED).into();

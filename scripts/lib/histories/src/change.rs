@@ -71,7 +71,7 @@ impl Change {
             (Source::Alias, _) | (_, Target::Device(_)) => Some(EDGE),
             (Source::Own, _) => None,
         };
-        let hosts = [Some(entry), translator, self.after.receiver(flow).map(|(_, pod)| pod.host)];
+        let hosts = [Some(entry), translator, self.after.last_host(flow)];
         let has_reason = match self.step {
             // Without its translation, a packet meets a closed port.
             Step::Damage(..) => translator

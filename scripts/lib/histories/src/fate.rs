@@ -30,6 +30,8 @@ pub enum Target {
     Group(PodId),
     /// A further address of a Pod.
     Further(PodId),
+    /// That of a host in the mesh.
+    Host(Host),
     /// The port of a host that Pods may publish.
     Port(Host),
     /// That of the device in a LAN.
@@ -129,10 +131,13 @@ impl Model {
         let targets = pods()
             .flat_map(|id| [Target::Pod(id), Target::Group(id)])
             .chain((0..PODS).filter(is_router).map(Target::Further));
-        let targets: Vec<_> = targets.chain(outside).chain(HOSTS.map(Target::Port)).collect();
-        let hosts = HOSTS.into_iter().filter(|host| self.has_address(*host)).map(Sender::Host);
-        let senders =
-            pods().map(Sender::Pod).chain(hosts).chain([Sender::Device, Sender::Internet]);
+        let hosts = || HOSTS.into_iter().filter(|host| self.has_address(*host));
+        let targets = targets.chain(outside).chain(HOSTS.map(Target::Port));
+        let targets: Vec<_> = targets.chain(hosts().map(Target::Host)).collect();
+        let senders = pods()
+            .map(Sender::Pod)
+            .chain(hosts().map(Sender::Host))
+            .chain([Sender::Device, Sender::Internet]);
         let pairs = senders.flat_map(|from| targets.iter().map(move |to| (from, *to)));
         let sampled = pairs.filter_map(|(from, to)| {
             let percent = match (from, to) {
@@ -143,7 +148,9 @@ impl Model {
                 (Sender::Internet, Target::Port(host)) if host != EDGE || !self.mesh.nat => 100,
                 (Sender::Internet, _) | (_, Target::Port(_)) => 0,
                 (Sender::Pod(_), Target::Internet) | (Sender::Device, Target::Device(0)) => 100,
-                (Sender::Pod(_), Target::Group(_)) => 20,
+                (Sender::Pod(_), Target::Host(_)) if !self.mesh.tiers => 0,
+                (Sender::Pod(id), Target::Host(host)) if self.orders.pods[&id].host == host => 80,
+                (Sender::Pod(_), Target::Group(_) | Target::Host(_)) => 20,
                 (Sender::Pod(_), Target::Device(_)) => 70,
                 (Sender::Pod(_), _) | (Sender::Device, Target::Pod(_)) => 40,
                 (Sender::Host(host), Target::Device(lan)) if lan_of(host) != Some(lan) => 70,
@@ -177,6 +184,14 @@ impl Model {
         })
     }
 
+    /// Returns the host at which a flow ends, if that is in the mesh.
+    pub fn last_host(&self, flow: Flow) -> Option<Host> {
+        match flow.to {
+            Target::Host(host) => Some(host),
+            _ => self.receiver(flow).map(|(_, pod)| pod.host),
+        }
+    }
+
     /// Returns whether the mesh knows the sender of a flow by an alias.
     pub fn has_alias(&self, flow: Flow) -> bool {
         flow.from == Sender::Device && self.orders.routes.get(&EDGE) == Some(&Mode::Alias)
@@ -202,7 +217,10 @@ impl Model {
             Peer::Pods => known.is_some(),
             Peer::Outside => matches!(peer, Sender::Device | Sender::Internet),
         });
-        peer == Sender::Host(pod.host) || verdicts.reduce(|one, other| one || other).unwrap_or(true)
+        let tier = |is_baseline| self.tier_verdict(is_baseline, pod, is_egress, peer);
+        let own = verdicts.reduce(|one, other| one || other);
+        let own = own.map(|it| it || peer == Sender::Host(pod.host));
+        tier(false).or(own).or_else(|| tier(true)).unwrap_or(true)
     }
 
     /// Returns the hosts that announce a target, as far as a host knows.
@@ -242,15 +260,20 @@ impl Model {
 
     /// Returns the denials that hold whether or not a host has learned of the other end.
     fn own_denials(&self, flow: Flow) -> [Option<Host>; 2] {
-        let server = if let Target::Pod(id) = flow.to { Sender::Pod(id) } else { Sender::Internet };
+        let server = match flow.to {
+            Target::Pod(id) => Sender::Pod(id),
+            Target::Host(host) => Sender::Host(host),
+            _ => Sender::Internet,
+        };
         let is_member =
             |pod: Pod, peer| pod.networks == 0 || pod.networks & self.networks_of(peer, pod) != 0;
         let may_send = |pod: Pod| {
             if matches!(flow.to, Target::Group(_)) {
-                // No rule names a group, and none a host other than the Pod's own.
+                // To rules, a group is like a host that is no node.
                 return self.admits(pod, true, Sender::Host(0));
             }
-            let leaves = server == Sender::Internet && !pod.is_internal();
+            let leaves = server == Sender::Host(pod.host)
+                || !matches!(server, Sender::Pod(_)) && !pod.is_internal();
             (leaves || is_member(pod, server)) && self.admits(pod, true, server)
         };
         let may_receive = |pod: Pod| {
@@ -273,7 +296,7 @@ impl Model {
         denied_at.retain(|host| !self.lacks_rules(*host));
         let is_secret = |uplink: &Host| match flow.to {
             _ if self.mesh.trusted && *uplink != EDGE => false,
-            Target::Pod(_) | Target::Group(_) => flow.from != Sender::Device,
+            Target::Pod(_) | Target::Group(_) | Target::Host(_) => flow.from != Sender::Device,
             Target::Further(id) => {
                 self.is_present(host)
                     || self.view(host).pods.get(&id).is_some_and(|it| it.is_router)
@@ -315,6 +338,7 @@ impl Model {
             Target::Pod(_) | Target::Group(_) | Target::Port(_) => {
                 Fate::with(is_linked.then_some(Source::Own))
             }
+            Target::Host(other) => Fate::with(self.are_linked(host, other).then_some(Source::Own)),
             // The daemon answers for the next hop of such a Pod.
             _ if !has_gateway && !self.is_running(host) => Fate::Unspecified,
             Target::Further(_) => Fate::with(is_linked.then_some(Source::Own)),

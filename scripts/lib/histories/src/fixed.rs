@@ -1,7 +1,7 @@
 //! The histories that every run of the tests plays on real hosts.
 
 /// The seeds. Together they have each property of a mesh, and each kind of step.
-pub const FIXED_SEEDS: [u64; 5] = [110, 138, 145, 615, 689];
+pub const FIXED_SEEDS: [u64; 5] = [142, 415, 463, 615, 682];
 
 /// The number of steps of each.
 pub const FIXED_STEPS: usize = 40;
@@ -28,6 +28,17 @@ mod tests {
             Step::Remove(host) if before.mesh.bystanders == Some(*host) => "with bystanders".into(),
             Step::Restart(_, end) => name(end),
             Step::Route(_, mode) => format!("{mode:?}"),
+            Step::Tier(..) => {
+                let is_cut =
+                    |it: &&Flow| !works(**it) && matches!(before.fate(**it), Fate::Arrives(_));
+                let flows = after.flows();
+                let last = flows.iter().filter(is_cut).map(|it| match it.to {
+                    Target::Host(host) if host == after.entry(*it) => "cuts from the own node",
+                    Target::Pod(_) => "cuts from a Pod",
+                    _ => "",
+                });
+                last.max().unwrap_or_default().into()
+            }
             Step::Exit(_, exit) => format!("{:?}", exit.as_ref().map(|it| it.via.len())),
             Step::Attach(_, pod) if !before.is_present(pod.host) => "cut off".into(),
             Step::Move(..) if before.refuses(step) => "refused".into(),

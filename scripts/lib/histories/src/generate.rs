@@ -180,13 +180,17 @@ impl History {
         let networks = members.percent(40);
         let mut sites = Dice::new(seed.rotate_left(16));
         let targets = sites.percent(50);
-        let mesh = Mesh { bystanders: Some(host), networks, targets, ..dice.mesh() };
+        let mut administrator = Dice::new(seed.rotate_left(8));
+        let tiers = administrator.percent(50);
+        let mesh = Mesh { bystanders: Some(host), networks, tiers, targets, ..dice.mesh() };
         let mut model = Model::new(Dice::new(seed.rotate_left(48)).with_ranks(mesh));
         let (mut steps, mut count) = (Vec::new(), 0);
         while count < length {
             let is_opening = count < OPENING;
             let mut step = if !is_opening && sites.percent(16) {
                 sites.site_step()
+            } else if tiers && administrator.percent(if is_opening { 5 } else { 7 }) {
+                administrator.tier_step()
             } else {
                 dice.step(is_opening, &model)
             };

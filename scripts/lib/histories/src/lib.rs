@@ -9,6 +9,7 @@
 //! | `step` | the actions of operators and hosts |
 //! | `orders`, `model` | the orders of operators, and the whole state after some steps |
 //! | `fate` | the fate of each flow in such a state, and the meaning of each name |
+//! | `tiers` | ClusterNetworkPolicies and their verdicts |
 //! | `choice` | the choice among gateways, exits and paths that all work |
 //! | `change` | the promises that hold during a step |
 //! | `generate` | turns a seed into a history |
@@ -24,6 +25,7 @@ mod model;
 mod orders;
 mod search;
 mod step;
+mod tiers;
 pub mod world;
 
 pub use change::Change;
@@ -35,3 +37,4 @@ pub use search::{Failure, Fault, History, Search};
 pub use step::{
     Damage, End, Exit, Harm, Mesh, Mode, Namespace, Peer, Pod, PodId, Policy, Software, Step, Vpn,
 };
+pub use tiers::{Action, Pods, TierPeer, TierPolicy};

@@ -181,6 +181,9 @@ impl Model {
                 may_write(on)
                     && self.view(*on).policies.get(&(*namespace, *number)) != policy.as_ref()
             }
+            Step::Tier(on, number, policy) => {
+                may_write(on) && self.view(*on).tiers.get(number) != policy.as_ref()
+            }
             Step::Route(host, None) => self.is_present(*host) && routes.contains_key(host),
             Step::Route(host, Some(mode)) => {
                 self.is_present(*host)

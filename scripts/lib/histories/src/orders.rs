@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::world::Host;
-use crate::{Exit, Mode, Namespace, Pod, PodId, Policy, Step};
+use crate::{Exit, Mode, Namespace, Pod, PodId, Policy, Step, TierPolicy};
 
 /// Everything that operators have ordered.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Orders {
     pub(crate) pods: BTreeMap<PodId, Pod>,
     pub(crate) policies: BTreeMap<(Namespace, u8), Policy>,
+    pub(crate) tiers: BTreeMap<u8, TierPolicy>,
     pub(crate) routes: BTreeMap<Host, Mode>,
     pub(crate) exit: Option<Exit>,
     pub(crate) exposed: BTreeSet<Host>,
@@ -23,7 +24,7 @@ impl Orders {
             Step::Detach(id) | Step::Label(id, _) | Step::Name(id, _) => {
                 self.pods.get(id).map(|pod| pod.host)
             }
-            Step::Policy(host, ..) | Step::Damage(host, _) => Some(*host),
+            Step::Policy(host, ..) | Step::Tier(host, ..) | Step::Damage(host, _) => Some(*host),
             _ => None,
         }
     }
@@ -42,6 +43,8 @@ impl Orders {
             Step::Policy(_, namespace, number, None) => {
                 self.policies.remove(&(namespace, number));
             }
+            Step::Tier(_, number, Some(policy)) => _ = self.tiers.insert(number, policy),
+            Step::Tier(_, number, None) => _ = self.tiers.remove(&number),
             Step::Route(host, Some(mode)) => _ = self.routes.insert(host, mode),
             Step::Route(host, None) => _ = self.routes.remove(&host),
             Step::Exit(_, exit) => self.exit = exit,

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::TierPolicy;
 use crate::world::{EDGE, Host, OUTSIDE, SPARE};
 
 /// The properties of a mesh that no step changes.
@@ -27,6 +28,8 @@ pub struct Mesh {
     pub low_limit: bool,
     /// Whether some Pods are on isolated networks.
     pub networks: bool,
+    /// Whether operators write ClusterNetworkPolicies, and Pods connect to hosts.
+    pub tiers: bool,
     /// Whether the hosts have the server on the Internet as their health target.
     pub targets: bool,
     /// Whether the spare announces its LAN with a better priority than others.
@@ -173,7 +176,7 @@ impl Policy {
     }
 }
 
-fn selector(app: Option<u8>) -> Value {
+pub(crate) fn selector(app: Option<u8>) -> Value {
     app.map_or(json!({}), |app| json!({"matchLabels": {"app": app.to_string()}}))
 }
 
@@ -309,6 +312,8 @@ pub enum Step {
     Name(PodId, bool),
     /// An operator on a host applies or deletes the policy with a namespace and a number.
     Policy(Host, Namespace, u8, Option<Policy>),
+    /// An operator on a host applies or deletes the ClusterNetworkPolicy with a number.
+    Tier(Host, u8, Option<TierPolicy>),
     /// A host announces its LAN, or ceases to.
     Route(Host, Option<Mode>),
     /// An operator on a host sets or removes the exit.

@@ -19,7 +19,7 @@ impl Simulation {
             else {
                 continue;
             };
-            let ends = [Some(model.entry(flow)), model.receiver(flow).map(|(_, pod)| pod.host)];
+            let ends = [Some(model.entry(flow)), model.last_host(flow)];
             // Across a partition, the model takes a new Pod for the ended one with the same number.
             if ends.into_iter().flatten().any(|host| !model.is_present(host))
                 && ends[1].is_some_and(|it| Some(it) != ends[0])

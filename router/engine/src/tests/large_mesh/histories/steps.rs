@@ -106,6 +106,16 @@ impl Simulation {
                     engine.policy.delete(caller, &[name], false, &mut engine.mesh.node, now)
                 })?;
             }
+            Step::Tier(on, number, Some(policy)) => {
+                self.apply(on, vec![policy.manifest(number)])?
+            }
+            Step::Tier(on, number, None) => {
+                let kind = weft_policy::CLUSTER_POLICY.into();
+                let name = ObjectName { kind, namespace: None, name: format!("c{number}") };
+                self.call(on, |engine, caller, now| {
+                    engine.delete_objects(caller, &[name], false, now)
+                })?;
+            }
             Step::Route(host, mode) => {
                 let routes = after.mesh.families().map(|is_ipv6| LanRoute {
                     network: prefix(Network::Lan(lan_of(host).unwrap()), is_ipv6),
@@ -196,9 +206,10 @@ impl Simulation {
     fn apply(&mut self, on: Host, manifests: Vec<String>) -> Outcome {
         let object = |manifest: String| {
             let value: serde_json::Value = serde_json::from_str(&manifest).unwrap();
-            let [namespace, name] = ["namespace", "name"]
-                .map(|key| value["metadata"][key].as_str().unwrap().to_owned());
-            (ObjectKey { kind: "NetworkPolicy".into(), namespace, name }, manifest.into_bytes())
+            let [kind, namespace, name] =
+                [&value["kind"], &value["metadata"]["namespace"], &value["metadata"]["name"]]
+                    .map(|it| it.as_str().unwrap_or_default().to_owned());
+            (ObjectKey { kind, namespace, name }, manifest.into_bytes())
         };
         let objects = manifests.into_iter().map(object).collect();
         self.call(on, |engine, caller, now| {

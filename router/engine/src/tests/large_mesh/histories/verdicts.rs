@@ -16,6 +16,9 @@ fn admits(rules: &PolicyState, flow: Flow, [source, destination]: [IpAddr; 2]) -
         rules.ports.values().find(|port| port.prefixes.iter().any(|it| it.contains(&destination)));
     let receiver = owner.and_then(|port| port.addresses.first()).unwrap_or(&destination);
     let end = |address| {
+        if rules.gateway.addresses.contains(&address) {
+            return Endpoint::OwnNode(address);
+        }
         rules
             .cluster
             .all_pods()
@@ -35,8 +38,7 @@ fn admits(rules: &PolicyState, flow: Flow, [source, destination]: [IpAddr; 2]) -
     let named =
         if let Target::Group(id) = flow.to { group_of(id, flow.is_ipv6) } else { destination };
     let egress = is_local(&source).then(|| verdict(named).egress.allowed);
-    let ingress = is_local(receiver)
-        .then(|| rules.gateway.addresses.contains(&source) || verdict(*receiver).ingress.allowed);
+    let ingress = is_local(receiver).then(|| verdict(*receiver).ingress.allowed);
     egress.into_iter().chain(ingress).reduce(|one, other| one && other)
 }
 
@@ -96,6 +98,9 @@ impl Simulation {
             Target::Pod(_) | Target::Group(_) | Target::Port(_) => {
                 self.addresses[&model.receiver(flow)?.0][family]
             }
+            Target::Host(host) => {
+                self.shell(host).published.kernel.host.addresses.get(family)?.addr()
+            }
             Target::Further(id) => outside(Network::Further(id)),
             Target::Device(lan) => outside(Network::Lan(lan)),
             Target::Alias => outside(Network::Alias),
@@ -112,7 +117,9 @@ impl Simulation {
             Target::Alias => prefix(Network::Lan(1), flow.is_ipv6),
             Target::Internet => internet(Network::Internet.address(MACHINE, flow.is_ipv6)),
             Target::Port(host) => return model.reaches_internet(host).then_some(source),
-            Target::Pod(_) | Target::Group(_) | Target::Further(_) => return Some(source),
+            Target::Pod(_) | Target::Group(_) | Target::Further(_) | Target::Host(_) => {
+                return Some(source);
+            }
         };
         let now = self.mesh.now;
         self.node(last).outside.forward(network, now).then_some(source)
@@ -193,6 +200,7 @@ impl Simulation {
             Target::Device(_) if flow.from == Sender::Device && !is_open => None,
             Target::Pod(_) | Target::Group(_) | Target::Port(_) => admits(rules, flow, ends)?
                 .then_some(if is_aliased { Source::Alias } else { Source::Own }),
+            Target::Host(host) => (host == last).then_some(Source::Own),
             Target::Further(_) => {
                 (is_served && model.receiver(flow)?.1.host == last && admits(rules, flow, ends)?)
                     .then_some(Source::Own)
@@ -338,7 +346,7 @@ impl Simulation {
                 let verdict = admits(rules, flow, ends).filter(|_| has_ports);
                 let is_outside = host == entry
                     && has_ports
-                    && !matches!(flow.to, Target::Pod(_) | Target::Group(_));
+                    && !matches!(flow.to, Target::Pod(_) | Target::Group(_) | Target::Host(_));
                 let is_moved = |gateway: Host| {
                     let name = self.mesh.name(gateway - 1);
                     let lacks_it = |it: &Gateways| {
