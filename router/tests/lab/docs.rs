@@ -6,7 +6,7 @@
 //! - `<!-- on host2 -->`: the commands run on the second host instead of the first one;
 //! - `<!-- on host2, fails -->`: in addition, they must fail;
 //! - `<!-- on host2, with containers -->`: they need Docker or Podman, and run only before the pages in [`WITH_CONTAINERS`];
-//! - `<!-- in kube-lab -->`: `scripts/kube-lab docs` runs them;
+//! - `<!-- in kube-lab -->`: `scripts/kube-lab docs` or `tiers page` runs them;
 //! - `<!-- not run: REASON -->`: they cannot run here. [`NOT_RUN`] lists the valid reasons.
 //!
 //! A comment of several lines that begins with `<!-- on host2:` contains further commands. They create or check a state
@@ -25,7 +25,8 @@ use super::machines::Machines;
 pub(crate) const QUICK_START: &str = "README.md";
 
 /// The pages whose machines have Docker and Podman.
-const WITH_CONTAINERS: [&str; 3] = ["docs/docker.md", "docs/podman.md", NOMAD];
+const WITH_CONTAINERS: [&str; 4] =
+    ["docs/docker.md", "docs/podman.md", "docs/howto/rules-for-the-whole-mesh.md", NOMAD];
 
 /// The page that needs a program from outside of Debian.
 const NOMAD: &str = "docs/nomad.md";
@@ -64,6 +65,7 @@ pages! {
     multicast: "docs/howto/multicast.md",
     nat: "docs/howto/nat.md",
     remove_a_node: "docs/howto/remove-a-node.md",
+    rules_for_the_whole_mesh: "docs/howto/rules-for-the-whole-mesh.md",
     scripts: "docs/howto/scripts.md",
     slow_or_metered_uplinks: "docs/howto/slow-or-metered-uplinks.md",
     trust_a_network: "docs/howto/trust-a-network.md",
