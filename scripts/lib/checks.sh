@@ -120,6 +120,7 @@ run_kubernetes() {
     "${run[@]}" '--three-nodes --network weave' 'migrate helm' || result=1
     "${run[@]}" '--three-nodes --network flannel --pod-range 10.244.0.0/16' 'migrate manifest' || result=1
     "${run[@]}" --three-nodes 'e2e netpol conformance webhooks' || result=1
+    "${run[@]}" --three-nodes 'tiers page' 'tiers conformance' || result=1
     return "$result"
 }
 

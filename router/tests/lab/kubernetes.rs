@@ -15,9 +15,13 @@ use crate::mesh::address_of;
 type Step = fn(&mut Cluster);
 
 /// The steps of the test. They run in this order on the same cluster.
-const STEPS: [(&str, Step); 5] = [
+const STEPS: [(&str, Step); 6] = [
     ("two daemons without targets form one ring and update their Node objects", one_ring),
     ("a NetworkPolicy is enforced and follows changes of labels", policies),
+    (
+        "a ClusterNetworkPolicy is enforced once its definition exists, and follows the labels of Nodes",
+        tiers,
+    ),
     ("an annotation gives a Pod the further addresses that its node allows", annotation),
     ("policies stay in force without the API server, even after a restart", outage),
     ("both daemons warn about a Node that was deleted while its daemon runs", deleted_node),
@@ -97,6 +101,46 @@ fn policies(cluster: &mut Cluster) {
     assert!(cluster.lab.weft(1, &["policy", "get"]).stdout.contains("default/friends"));
 }
 
+fn tiers(cluster: &mut Cluster) {
+    let name = "clusternetworkpolicies.policy.networking.k8s.io";
+    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+    cluster.apply(&json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": name, "annotations": {"api-approved.kubernetes.io": "unapproved"}},
+        "spec": {
+            "group": "policy.networking.k8s.io", "scope": "Cluster",
+            "names": {"kind": "ClusterNetworkPolicy", "plural": "clusternetworkpolicies"},
+            "versions": [{"name": "v1alpha2", "served": true, "storage": true, "schema": schema}],
+        },
+    }));
+    cluster.kubectl(&["wait", "--for", "condition=Established", &format!("crd/{name}")]);
+    cluster.lab.ok(["kill", "1"]);
+    cluster.launch_with(1, &["--feature-level", "4"]);
+    let rules = "egress: [{action: Deny, to: [{nodes: {matchLabels: {role: vault}}}]}]";
+    let file = cluster.lab.dir().join("tier.yaml");
+    std::fs::write(&file, crate::tiers::admin("vault", rules))
+        .expect("the lab's directory can be written");
+    cluster.kubectl(&["apply", "-f", &file.display().to_string()]);
+    cluster.lab.await_warning(2, "ClusterNetworkPolicies may not be in force for the Pods of");
+    for host in 1..=2 {
+        let (node, to) = (format!("n{host}"), address(host));
+        cluster.lab.await_ping(2, "client", &to);
+        cluster.kubectl(&["label", "node", &node, "role=vault"]);
+        eventually("the new label", PATIENCE, || {
+            let explain =
+                ["policy", "explain", "--from", "client", "--to", &to, "--port", "22", "--json"];
+            let answer = cluster.lab.json(2, &explain)?;
+            if answer["verdict"] == "denied" { Ok(()) } else { Err(answer.to_string()) }
+        });
+        cluster.lab.assert_ping_denied(2, (2, "client"), &to);
+    }
+    cluster.kubectl(&["delete", "crd", name]);
+    cluster.lab.await_ping(2, "client", &address(2));
+    cluster.lab.ok(["kill", "1"]);
+    cluster.launch(1);
+    cluster.lab.await_status(2, "no warning", |status| status["warnings"] == json!([]));
+}
+
 fn annotation(cluster: &mut Cluster) {
     let annotate = |value: &str| {
         let pair = format!("weft.internal/allowed-addresses={value}");
@@ -114,7 +158,7 @@ fn annotation(cluster: &mut Cluster) {
 fn outage(cluster: &mut Cluster) {
     cluster.kube_pod("later", 2, "stranger");
     let web = address_of(&cluster.lab, 1, "web");
-    cluster.lab.await_metric(2, "weft_kubernetes_watching", 4.0);
+    cluster.lab.await_metric(2, "weft_kubernetes_watching", 5.0);
     cluster.server.stop();
     for host in 1..=2 {
         cluster.lab.await_status(host, "the loss of the API server", |status| {

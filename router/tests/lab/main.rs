@@ -116,6 +116,7 @@ mod starvation;
 mod statements;
 mod stored_data;
 mod tcp;
+mod tiers;
 mod trusted_interfaces;
 mod tunnel;
 mod unequal_mtu;

@@ -165,7 +165,7 @@ fn size(path: &std::path::Path) -> u64 {
 }
 
 /// Returns an error unless the file grows within three seconds.
-fn grows(path: &std::path::Path) -> Result<(), String> {
+pub(crate) fn grows(path: &std::path::Path) -> Result<(), String> {
     let before = size(path);
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(3);
     while std::time::Instant::now() < deadline {

@@ -198,7 +198,7 @@ impl Probe {
             Kind::Tcp => {}
             Kind::Udp => drop(self.socket.send(b"probe")),
             Kind::Sctp => {
-                let packet = init(self.flow.1, self.target.port());
+                let packet = weft_lab::sctp::init(self.flow.1, self.target.port());
                 let to = SocketAddr::new(self.target.ip(), 0);
                 drop(self.socket.send_to(&packet, &to.into()));
             }
@@ -361,28 +361,6 @@ fn raw_sctp() -> std::io::Result<Socket> {
     let socket = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::from(132)))?;
     socket.set_nonblocking(true)?;
     Ok(socket)
-}
-
-/// Returns an SCTP packet that opens an association (RFC 9260, 3.1 and 3.3.2).
-fn init(source: u16, destination: u16) -> Vec<u8> {
-    let mut packet = Vec::with_capacity(32);
-    packet.extend(source.to_be_bytes());
-    packet.extend(destination.to_be_bytes());
-    packet.extend([0; 8]); // verification tag, checksum
-    packet.extend([1, 0, 0, 20]); // INIT, no flags, 20 bytes
-    packet.extend(7_u32.to_be_bytes()); // tag
-    packet.extend(65_536_u32.to_be_bytes()); // window
-    packet.extend([0, 1, 0, 1]); // streams out and in
-    packet.extend(7_u32.to_be_bytes()); // first sequence number
-    let checksum = crc32c(&packet).to_le_bytes();
-    packet[8..12].copy_from_slice(&checksum);
-    packet
-}
-
-/// Returns the SCTP checksum (RFC 9260, appendix A).
-fn crc32c(bytes: &[u8]) -> u32 {
-    let step = |crc: u32| if crc & 1 == 1 { (crc >> 1) ^ 0x82f6_3b78 } else { crc >> 1 };
-    !bytes.iter().fold(!0, |crc, &byte| (0..8).fold(crc ^ u32::from(byte), |crc, _| step(crc)))
 }
 
 /// Opens a network namespace of the lab.

@@ -7,6 +7,8 @@ readonly KUBE_VERSION=v${API_SERVER_PACKAGES[0]#*=}
 # The JSON package of Go 1.27 breaks the schemas of Kubernetes. If the machine has another series, Go downloads this version.
 readonly KUBE_GO_SERIES=go1.26
 readonly KUBE_GO_VERSION=go1.26.8
+# The module with the definition of ClusterNetworkPolicy and its conformance tests.
+readonly KUBE_POLICY_MODULE=sigs.k8s.io/network-policy-api@v0.3.1
 
 # The modules that are part of Kubernetes' own repository. Its go.mod has no versions for them.
 readonly KUBE_STAGING='api apiextensions-apiserver apimachinery apiserver cli-runtime client-go cloud-provider
@@ -50,11 +52,17 @@ kube_module() {
     mv -- "$dir/go.mod.new" "$dir/go.mod"
 }
 
-# kube_build: builds the upstream tests and the program of their Pods, unless they exist.
+# kube_policy_module: prints the directory of KUBE_POLICY_MODULE, and downloads it if necessary.
+kube_policy_module() {
+    local go
+    go=$(kube_go)
+    (cd / && GOTOOLCHAIN=$(kube_toolchain "$go") "$go" mod download -json "$KUBE_POLICY_MODULE") | jq -er .Dir
+}
+
+# kube_build PROGRAM...: builds upstream tests (e2e.test, tiers.test) or the program of their Pods (agnhost), unless they exist.
 kube_build() {
     local program go log minor bin
     bin=$(kube_cache)/bin
-    [[ ! -x $bin/e2e.test ]] || return 0
     go=$(kube_go)
     mkdir -p "$bin"
     log=$(kube_cache)/build.log
@@ -64,9 +72,9 @@ kube_build() {
     kube_module
     minor=${KUBE_VERSION#v1.}
     minor=${minor%%.*}
-    for program in agnhost e2e.test; do
+    for program in "$@"; do
         [[ ! -x $bin/$program ]] || continue
-        say "Building $program $KUBE_VERSION (once; $log)"
+        say "Building $program (once; $log)"
         (
             cd "$(kube_cache)/module"
             export CGO_ENABLED=0 GOFLAGS="-mod=mod -p=${WEFT_KUBE_JOBS:-2}" GOTOOLCHAIN
@@ -75,6 +83,7 @@ kube_build() {
             flags="-s -w -X k8s.io/component-base/version.gitVersion=$KUBE_VERSION -X k8s.io/component-base/version.gitMajor=1 -X k8s.io/component-base/version.gitMinor=$minor"
             case $program in
             e2e.test) "$go" test -c -ldflags "$flags" -o "$bin/$program.new" k8s.io/kubernetes/test/e2e ;;
+            tiers.test) cd "$(kube_policy_module)" && GOFLAGS=${GOFLAGS#-mod=mod } "$go" test -c -o "$bin/$program.new" ./conformance ;;
             agnhost) "$go" build -ldflags "$flags" -o "$bin/$program.new" k8s.io/kubernetes/test/images/agnhost ;;
             esac
         ) >>"$log" 2>&1 || { tail -n 20 "$log" >&2 && die "$program could not be built: $log"; }

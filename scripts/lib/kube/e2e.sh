@@ -32,7 +32,7 @@ kube_e2e() {
         [[ -n $focus ]] || usage_error "unknown group '$group'; the groups are $(awk 'NF { print $1 }' <<<"$KUBE_E2E" | xargs)"
     done
     ((${#KUBE_NODES[@]} > 2)) || die "the upstream tests need two workers beside the control plane: use up --three-nodes"
-    kube_build
+    kube_build agnhost e2e.test
     kube_e2e_images
     for group in "$@"; do
         heading "$group"

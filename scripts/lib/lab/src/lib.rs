@@ -19,6 +19,7 @@ mod nat;
 mod pods;
 mod process;
 pub mod project;
+pub mod sctp;
 pub mod testing;
 mod underlay;
 
