@@ -33,6 +33,25 @@ def policies(count):
     return [allowing, *(typical(n, f"other{n % 10}", f"a{n % 50}", f"a{(n + 1) % 50}") for n in range(count - 1))][:count]
 
 
+def cluster_policies(count: int) -> list[dict]:
+    """Returns ClusterNetworkPolicies of both tiers. Each selects all Pods, and has a rule for each direction that matches no measured traffic."""
+    def one(number: int) -> dict:
+        team = {"namespaces": {"matchLabels": {"team": f"t{number}"}}}
+        app = {"pods": {"podSelector": {"matchLabels": {"app": f"a{number}"}}}}
+        others = [team, app, {"networks": [f"172.16.{number}.0/24", f"172.17.{number}.0/24"]}, {"nodes": {}}][number % 4]
+        ports = {"protocols": [{"tcp": {"destinationPort": {"number": 1000 + number}}}]} if number % 2 else {}
+        action = ["Deny", "Accept", "Pass"][number % 3]
+        return {
+            "apiVersion": "policy.networking.k8s.io/v1beta1", "kind": "ClusterNetworkPolicy", "metadata": {"name": f"c{number}"},
+            "spec": {
+                "tier": "Admin" if number < count / 2 else "Baseline", "priority": number, "subject": {"namespaces": {}},
+                "ingress": [{"action": action, "from": [team], **ports}], "egress": [{"action": action, "to": [others], **ports}],
+            },
+        }
+
+    return [one(number) for number in range(count)]
+
+
 def apply(lab, folder, items, count, hosts):
     """Applies objects on the first of `hosts`, and waits until all of them enforce `count` policies."""
     path = folder / "policies.json"

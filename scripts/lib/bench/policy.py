@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 
 from lab import Ends, Failed, Lab, answers, build, cargo, gbps, inside, iperf, percent_busy, run, say, wait_until
-from policies import apply, policies, typical
+from policies import apply, cluster_policies, policies, typical
 from report import Measure, Report
 
 RANGES = ["--ipalloc-range", "10.32.0.0/12,fd00:77::/48"]
@@ -24,6 +24,9 @@ OWN_PODS, OTHER_NODES, OTHER_PODS, KNOWN_POLICIES, NAMESPACES = 100, 10, 980, 10
 KNOWN_PODS = 2 * OWN_PODS + OTHER_NODES * OTHER_PODS
 # The numbers of policies for each pair of hosts. With None, the hosts enforce no policies at all.
 TRAFFIC_POLICIES = {"no enforcement": None, "0 policies": 0, "10": 10, "1,000": 1000}
+CLUSTER_POLICIES = 100
+# The turns of each round with them, and the seconds of a turn. The speed of a shared machine changes within a second.
+TURNS, TURN = 40, 0.02
 # linux/netfilter/nfnetlink.h, linux/netfilter/nf_tables.h, linux/netlink.h
 NETLINK_NETFILTER, GROUP_TABLES, SUBSYSTEM_TABLES, NEW_GENERATION = 12, 7, 10, 15
 TIMEOUT = 10
@@ -279,6 +282,53 @@ def traffic(folder, rounds, seconds):
     return rows
 
 
+def exchanges(ends: Ends, seconds: float) -> float:
+    """Returns the number of one-byte round trips per second on one connection, both ends of which have one thread."""
+    with inside(ends.b):
+        listener = socket.create_server((ends.address, 0))
+    with listener, inside(ends.a), socket.create_connection(listener.getsockname()) as client, listener.accept()[0] as server:
+        for end in (client, server):
+            end.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", TIMEOUT, 0))
+        count, begun = 0, time.monotonic()
+        while (took := time.monotonic() - begun) < seconds:
+            client.send(b"x")
+            server.send(server.recv(1))
+            client.recv(1)
+            count += 1
+    return count / took
+
+
+def tiers(folder: Path, rounds: int) -> list[tuple[list[str], list[float]]]:
+    """Measures a mesh without ClusterNetworkPolicies and one with many, in short turns. Returns the rows of the table."""
+    with Lab("tiers", 4) as lab:
+        meshes = []
+        for host, count in [(1, 0), (3, CLUSTER_POLICIES)]:
+            lab("launch", host, "--ipalloc-init", "founder")
+            lab("launch", host + 1, f"h{host}")
+            lab("ready", host, host + 1)
+            lab.pod(host, "a")
+            near, far = (Ends(lab.namespace(host, "a"), lab.namespace(at, name), lab.pod(at, name)) for at, name in [(host, "b"), (host + 1, "c")])
+            apply(lab, folder, cluster_policies(count), count, (host, host + 1))
+            wait_until(30, "the Pods do not reach each other", answers, far)
+            meshes.append({"same node": near, "two nodes": far, "own host": Ends(near.a, lab.namespace(host), f"10.99.0.{host}")})
+        kinds = [
+            ("one TCP stream, {}, Gbit/s", lambda ends: gbps(iperf(ends, 1)), ["same node", "two nodes"], 3 * rounds),
+            ("round trips of one connection, {}, 1/s", lambda ends: exchanges(ends, TURN), ["same node", "own host"], TURNS * rounds),
+            ("new connections, {}, 1/s", lambda ends: connections(ends, TURN), ["same node", "two nodes", "own host"], TURNS * rounds),
+        ]
+        rows = []
+        for title, measure, places, turns in kinds:
+            for place in places:
+                found: tuple[list[float], list[float]] = ([], [])
+                # Neither mesh always comes first.
+                for turn in range(2 * turns):
+                    mesh = (turn + 1) // 2 % 2
+                    found[mesh].append(measure(meshes[mesh][place]))
+                low, middle, high = statistics.quantiles([many / none for none, many in zip(*found)], method="inclusive")
+                rows.append(([title.format(place)], [*map(statistics.median, found), middle, low, high]))
+    return rows
+
+
 def bench(given, folder):
     times, seconds = (10, 1) if given.quick else (50, 2)
     rounds = given.rounds or (1 if given.quick else 5)
@@ -297,6 +347,8 @@ def bench(given, folder):
         memory = run("ps", "-o", "rss=", "-p", lab.pid(1))
     say("Traffic")
     rows = traffic(folder, rounds, seconds)
+    say("ClusterNetworkPolicies")
+    tier_rows = tiers(folder, rounds)
     report = Report("policy", "Performance of policies", "All hosts and their Pods share the processors.", busy, nft=run("nft", "--version").split()[1])
     report.table(
         "Rulesets", ["Pods", "policies"],
@@ -322,6 +374,13 @@ def bench(given, folder):
         f"Medians of {rounds} rounds of {seconds} s. The last columns are ratios; *none* stands for nodes without enforcement, which have no nftables rules "
         "and do not filter bridged packets. One of the policies selects and allows the measured Pods. The others are for other namespaces. "
         "For new connections, one thread of Python connects, accepts and resets, one connection at a time. Its own work is part of each figure.",
+    )
+    report.table(
+        "ClusterNetworkPolicies", [""],
+        [Measure(name, digits=2, better="more") for name in ("none", str(CLUSTER_POLICIES), "ratio", "lower quartile", "upper quartile")],
+        tier_rows,
+        f"A mesh without and one with {CLUSTER_POLICIES} policies, in {TURNS * rounds} pairs of turns of {TURN} s (streams: {3 * rounds} pairs of 1 s); medians, and "
+        "the ratios within the pairs. Every policy selects the Pods, and has a rule for each direction that does not match. So each new connection passes all rules, which is the worst case.",
     )
     slowest = max(max(durations) for found in changed.values() for durations in found[1:])
     report.note(f"The slowest change took {slowest:.0f} ms. The daemon on this node used {int(memory) / 1024:.1f} MiB of memory.")
