@@ -158,9 +158,11 @@ fn unknown_addresses(cluster: &Cluster) -> Option<String> {
         return None;
     }
     let without = cluster.pods.iter().filter(|pod| pod.addresses.is_empty()).count();
+    let networks =
+        if cluster.tiers.is_empty() { "" } else { ", nor do networks other than 0.0.0.0/0" };
     (without > 0).then(|| {
         format!(
-            "{without} of {} Pods have no status.podIP: ipBlock rules do not match them",
+            "{without} of {} Pods have no status.podIP: ipBlock rules do not match them{networks}",
             cluster.pods.len()
         )
     })

@@ -162,7 +162,10 @@ impl fmt::Display for Reason {
                 write!(f, "{rule} is not understood, so it denies everything")
             }
             Self::UnknownPeer(rule) => {
-                write!(f, "no known Pod or host has the other address, and {rule} might deny it")
+                write!(
+                    f,
+                    "{rule} cannot decide, because no known Pod or host has the other address"
+                )
             }
             Self::NoRule { policies } => {
                 let names: Vec<_> = policies.iter().map(ToString::to_string).collect();

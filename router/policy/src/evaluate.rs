@@ -264,7 +264,11 @@ impl Evaluation<'_> {
             }),
             Peer::Block(block) => {
                 let address = self.other.address(self.connection.family);
-                address.is_some_and(|address| block.contains(address))
+                // The Pods of manifests have no address yet, and a denial must not seem to miss them.
+                let has_all = own.is_none()
+                    && block.cidr.prefix_len() == 0
+                    && Family::of(block.cidr.addr()) == self.connection.family;
+                address.map_or(has_all, |address| block.contains(address))
             }
             Peer::Nodes(nodes) if self.is_own_node => {
                 self.cluster.tiers.selects_host(nodes, self.subject.node.as_deref())

@@ -157,13 +157,19 @@ impl Cluster {
             .then(|| format!("NetworkPolicy {namespace}/{name} selects no Pod: {why}"))
     }
 
-    /// Like [`Self::why_unused`], for a ClusterNetworkPolicy.
+    /// Returns the reason why a ClusterNetworkPolicy, or one of its rules, has no effect.
     pub fn why_tier_unused(&self, policy: &TierPolicy) -> Option<String> {
-        let is_used = self.all_pods().any(|it| it.is_selectable() && self.is_subject(policy, it));
-        let name = &policy.name;
-        (!is_used).then(|| {
-            format!("ClusterNetworkPolicy {name} selects no Pod: none matches its subject")
-        })
+        let name = format!("ClusterNetworkPolicy {}", policy.name);
+        if policy.peers().next().is_none() {
+            return Some(format!("{name} has no rules"));
+        }
+        if !self.all_pods().any(|it| it.is_selectable() && self.is_subject(policy, it)) {
+            return Some(format!("{name} selects no Pod: none matches its subject"));
+        }
+        let hosts = &self.tiers.hosts;
+        let names_none = |peer: &Peer| matches!(peer, Peer::Nodes(nodes) if !hosts.is_empty() && !hosts.iter().any(|it| nodes.matches(&it.labels)));
+        let rule = policy.egress.iter().position(|it| it.matching.peers.iter().any(names_none))?;
+        Some(format!("egress rule {rule} of {name} names nodes, but none has these labels"))
     }
 
     /// Returns the rules of all policies for a direction.

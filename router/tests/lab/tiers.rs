@@ -45,6 +45,10 @@ fn pods_stay_away_from_all_addresses_of_hosts_also_after_a_restart_alone() {
         let expected = json!({"verdict": "denied", "reason": RULE, "tier": "Admin", "policy": "hosts", "rule": 0});
         assert_eq!(lab.json(1, &explain).expect("it explains")["egress"], expected, "{to}");
     }
+    let bridge = lab.shell(1, "ip -o -6 address show dev weft scope link | grep -o 'fe80[^/]*'");
+    let explain =
+        ["policy", "explain", "--from", "web", "--to", bridge.trim(), "--port", "22", "--json"];
+    assert_eq!(lab.json(1, &explain).expect("it explains")["egress"]["reason"], RULE);
     let trace = lab.weft(2, &["trace", "web", &hosts[1], "22"]);
     assert!(trace.code == 1 && trace.stderr.contains(RULE), "{}", trace.stderr);
     let row = &lab.json(1, &["status", "policy", "--json"]).expect("it counts")[0];

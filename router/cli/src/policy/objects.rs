@@ -11,7 +11,7 @@ use weft_api::policy::{
 };
 use weft_client::{CHANGE_TIMEOUT, Client};
 use weft_gossip::limits::{MAX_OBJECT, MAX_OBJECT_BYTES, MAX_OBJECTS};
-use weft_policy::{Manifest, Object, normalize};
+use weft_policy::{CLUSTER_POLICY, Manifest, Object, normalize};
 
 use super::files::{self, Remarks};
 use crate::args::{DeletePolicyArgs, FilesArgs, GetPolicyArgs, ObjectFormat};
@@ -97,9 +97,18 @@ pub(crate) fn get(client: &Client, args: &GetPolicyArgs) -> Result<(), Failure> 
         let known = |name: &&ObjectName| !objects.iter().any(|object| object.id == **name);
         let missing: Vec<_> = args.names.iter().filter(known).map(title).collect();
         if !missing.is_empty() {
+            let is_meant = |it: &&StoredObject| {
+                it.id.kind == CLUSTER_POLICY
+                    && args.names.iter().any(|name| name.name == it.id.name && *name != it.id)
+            };
+            let hint = objects
+                .iter()
+                .find(is_meant)
+                .map(|it| format!("; did you mean {CLUSTER_POLICY}/{}?", it.id.name));
             return Err(Failure::Failed(format!(
-                "not found: {}: `weft policy get` lists all objects",
-                missing.join(", ")
+                "not found: {}: `weft policy get` lists all objects{}",
+                missing.join(", "),
+                hint.unwrap_or_default()
             )));
         }
         objects.retain(|object| args.names.contains(&object.id));
@@ -196,13 +205,25 @@ fn validate(
         return None;
     }
     remarks.problems.extend(parsed.faults.iter().map(ToString::to_string));
-    let (namespace, name) =
-        match parsed.objects.into_iter().next().filter(|_| parsed.faults.is_empty())? {
-            Object::NetworkPolicy(policy) => (Some(policy.namespace), policy.name),
-            Object::ClusterNetworkPolicy(policy) => (None, policy.name),
-            Object::Namespace(namespace) => (None, namespace.name),
-            Object::Pod(_) => return None,
-        };
+    let (namespace, name) = match parsed
+        .objects
+        .into_iter()
+        .next()
+        .filter(|_| parsed.faults.is_empty())?
+    {
+        Object::NetworkPolicy(policy) => (Some(policy.namespace), policy.name),
+        Object::ClusterNetworkPolicy(policy) => {
+            if value.pointer("/metadata/namespace").is_some() {
+                remarks.notes.push(format!(
+                        "{source}: {kind} {}: metadata.namespace is ignored: only its subject selects Pods",
+                        policy.name
+                    ));
+            }
+            (None, policy.name)
+        }
+        Object::Namespace(namespace) => (None, namespace.name),
+        Object::Pod(_) => return None,
+    };
     normalize(&mut value, namespace.as_deref());
     Some((ObjectName { kind, namespace, name }, value))
 }

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use weft_api::networks::LanRoute;
 use weft_api::publish::PublishedPort;
 use weft_gossip::Behind;
-use weft_policy::{Pod, PortSpec};
+use weft_policy::{Pod, PortSpec, link_local};
 
 use crate::Engine;
 use crate::policy::hosts::HostAddresses;
@@ -30,7 +30,8 @@ impl Engine {
     pub(super) fn addresses(&self) -> Addresses {
         let (node, us) = (&self.mesh.node, self.name());
         let mut all = Addresses { own: us.to_string(), ..Addresses::default() };
-        let outside = self.mesh.network().addresses.iter().copied().collect();
+        let bridge = link_local(self.settings.bridge_mac.octets()).into();
+        let outside = self.mesh.network().addresses.iter().copied().chain([bridge]).collect();
         all.hosts.push(HostAddresses { node: us.to_string(), outside, inside: self.gateways() });
         for name in node.members().into_iter().map(|it| it.name).filter(|it| *it != us) {
             all.hosts.push(HostAddresses {

@@ -132,7 +132,7 @@ impl<'a> Explainer<'a> {
         let source = match self.ranges.iter().chain(announced).find(|prefix| prefix.contains(&to)) {
             // A host reaches its own networks directly, even if they are announced.
             Some(prefix) => own.iter().find(|it| prefix.contains(*it)),
-            None => own.iter().find(|it| it.is_ipv4() == to.is_ipv4()),
+            None => own.iter().find(|it| it.is_ipv4() == to.is_ipv4() && !is_link_local(it)),
         };
         source.copied().map(Endpoint::Address)
     }
@@ -190,8 +190,6 @@ fn has_several_receivers(address: IpAddr, ranges: &[IpNet]) -> bool {
 /// Returns the endpoint with the address that it uses towards `other`. A Pod uses its link-local address to reach a
 /// link-local address.
 fn towards<'a>(end: Endpoint<'a>, other: Endpoint<'_>) -> Endpoint<'a> {
-    let is_link_local =
-        |address: &IpAddr| matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
     match (end, other) {
         (Endpoint::Pod(pod), Endpoint::PodAt(_, address)) if is_link_local(&address) => {
             let own = pod.all_addresses().find(is_link_local);
@@ -199,6 +197,10 @@ fn towards<'a>(end: Endpoint<'a>, other: Endpoint<'_>) -> Endpoint<'a> {
         }
         _ => end,
     }
+}
+
+fn is_link_local(address: &IpAddr) -> bool {
+    matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local())
 }
 
 /// Finds the Pod with that name or address. An address without a Pod is an endpoint of its own.

@@ -11,7 +11,7 @@ use weft_crypto::PeerName;
 use weft_gossip::{Node, ObjectError, ObjectKey, Stamp, Statement, Time, WriteId};
 use weft_policy::CLUSTER_POLICY;
 
-use super::parse::{NAMESPACE, PolicyObject, PolicySet, key_of, name_of, read_object};
+use super::parse::{PolicyObject, PolicySet, key_of, name_of, read_object};
 use super::{Caller, HeldReply, Output, Policy, tiers};
 use crate::errors::{conflict, not_found};
 use crate::kubernetes::is_mirrored;
@@ -164,10 +164,13 @@ impl Policy {
         if missing.is_empty() {
             return Ok(());
         }
-        let as_policy =
-            |key: &ObjectKey| ObjectKey { kind: CLUSTER_POLICY.to_owned(), ..key.clone() };
-        let mut namespaces = keys.iter().filter(is_missing).filter(|key| key.kind == NAMESPACE);
-        let meant = namespaces.find(|key| node.object(&as_policy(key), now).is_some());
+        let as_policy = |key: &ObjectKey| ObjectKey {
+            kind: CLUSTER_POLICY.to_owned(),
+            namespace: String::new(),
+            name: key.name.clone(),
+        };
+        let meant =
+            keys.iter().filter(is_missing).find(|key| node.object(&as_policy(key), now).is_some());
         let hint = meant.map(|it| format!("; did you mean {CLUSTER_POLICY}/{}?", it.name));
         Err(not_found(format!(
             "not found: {missing}: nothing was deleted, `weft policy get` lists all objects{}",

@@ -140,9 +140,13 @@ fn read_rule(reader: &mut Reader, value: &Value, path: &str, direction: Directio
 fn peer(reader: &mut Reader, value: &Value, path: &str, direction: Direction) -> Option<Vec<Peer>> {
     let mut fields = Fields::new(reader, value, path);
     let refused: &[(&'static str, &str)] = match direction {
-        Direction::Ingress => &["nodes", "networks"]
-            .map(|it| (it, "exists only for egress: admit outside addresses with a NetworkPolicy")),
-        Direction::Egress => &[("domainNames", "is not supported: name the addresses in networks")],
+        Direction::Ingress => &["nodes", "networks", "ipBlock"].map(|it| {
+            (it, "cannot be a source: only a NetworkPolicy decides about clients that are no Pods")
+        }),
+        Direction::Egress => &[
+            ("domainNames", "is not supported: name the addresses in networks"),
+            ("ipBlock", "belongs to NetworkPolicy: write networks: [10.0.0.0/8]"),
+        ],
     };
     if let Some((key, why)) = refused.iter().find(|(key, _)| fields.value(key).is_some()) {
         reader.invalid(&fields.at(key), *why);
@@ -191,7 +195,13 @@ fn protocol(reader: &mut Reader, value: &Value, path: &str) -> Option<Vec<RulePo
             return Some(Protocol::ALL.map(named).into());
         };
         let mut inner = fields.object(reader, key)?;
-        let port = required(reader, &mut inner, "destinationPort").and_then(|it| port(reader, it));
+        if !inner.value("destinationPort").is_some_and(Value::is_object) {
+            let rule = "must be {number: 80} or {range: {start: 80, end: 90}}; \
+                        for a name, write destinationNamedPort instead of the protocol";
+            reader.invalid(&inner.at("destinationPort"), rule);
+            return None;
+        }
+        let port = inner.object(reader, "destinationPort").and_then(|it| port(reader, it));
         inner.finish(reader);
         Some(vec![RulePort { protocol, port: port? }])
     });

@@ -13,8 +13,8 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use weft_api::policy::{ChangeReply, ConnectionChange, DeleteRequest, Preview};
 use weft_engine::Caller;
-use weft_gossip::ObjectKey;
 use weft_gossip::limits::{MAX_OBJECT, MAX_OBJECT_BYTES, MAX_OBJECTS};
+use weft_gossip::{Feature, ObjectKey};
 use weft_policy::{Cluster, Object, Parsed, differences, normalize, parse_value};
 
 use super::{ApiError, ApiResult, CommandSender, invalid, unreadable};
@@ -111,8 +111,12 @@ pub(super) async fn preview(
     body: Result<Bytes, BytesRejection>,
 ) -> ApiResult<Preview> {
     let Request { bodies, objects, .. } = Request::parse(body)?;
-    let read = move |node: &Components| node.engine.preview_objects(&bodies, node.clock.now());
-    let Json(found) = commands.read(read).await?;
+    let has_tiers = objects.iter().any(|it| matches!(it, Object::ClusterNetworkPolicy(_)));
+    let read = move |node: &Components| {
+        let ends_rollback = has_tiers && !node.engine.gossip().uses(Feature::TIERS.level);
+        (node.engine.preview_objects(&bodies, node.clock.now()), ends_rollback)
+    };
+    let Json((found, ends_rollback)) = commands.read(read).await?;
     let (outcomes, before) = found.map_err(ApiError)?;
     let compare = move || {
         let mut after = before.clone();
@@ -129,7 +133,11 @@ pub(super) async fn preview(
                 Object::Pod(_) => {}
             }
         }
-        let warnings = unused(&after, &objects);
+        let mut warnings = unused(&after, &objects);
+        warnings.extend(ends_rollback.then(|| {
+            let release = Feature::TIERS.release;
+            format!("after the first ClusterNetworkPolicy, no node can go back to a release before {release}")
+        }));
         let found = differences(&before, &after, MAX_PREVIEW + 1);
         let connections = found.iter().take(MAX_PREVIEW).map(ConnectionChange::from).collect();
         Preview {

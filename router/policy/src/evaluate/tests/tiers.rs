@@ -135,7 +135,7 @@ fn nodes_and_networks_cover_the_own_node_unless_a_network_policy_comes_first() {
 
 #[test]
 fn unknown_address_of_the_mesh_does_not_get_past_a_rule_that_might_deny_it() {
-    let unknown = "false: no known Pod or host has the other address, and rule 0 of Admin policy t might deny it";
+    let unknown = "false: rule 0 of Admin policy t cannot decide, because no known Pod or host has the other address";
     let open = "true: no policy isolates the Pod";
     for (action, expected) in [("Deny", unknown), ("Pass", unknown), ("Accept", open)] {
         let mut cluster = base();
@@ -161,4 +161,37 @@ fn decision_names_the_rules_that_passed_it_on() {
         egress(&cluster, outside("192.0.2.9")),
         "false: rule 0 of Baseline policy b; passed on by rule 0 of Admin policy a"
     );
+}
+
+#[test]
+fn network_of_all_addresses_has_pods_whose_address_is_unknown() {
+    for (network, expected) in [("0.0.0.0/0", "EEEE"), ("'::/0'", "...."), ("10.0.0.0/8", "....")] {
+        let mut cluster = base();
+        cluster.pods.iter_mut().for_each(|pod| Arc::make_mut(pod).addresses.clear());
+        tier(
+            &mut cluster,
+            "t",
+            ADMIN,
+            &format!("egress: [{{action: Deny, to: [{{networks: [{network}]}}]}}]"),
+        );
+        assert_eq!(table(&cluster, "80/tcp")[0], expected, "{network}");
+    }
+}
+
+#[test]
+fn policy_without_effect_has_warnings() {
+    let mut cluster = base();
+    cluster.tiers.hosts = [Host::new("1".into(), "one", Vec::new())].into();
+    tier(&mut cluster, "a", ADMIN, "egress: [{action: Deny, to: [{nodes: {}}, {namespaces: {}}]}]");
+    tier(
+        &mut cluster,
+        "b",
+        ADMIN,
+        "egress: [{action: Deny, to: [{nodes: {matchLabels: {name: one}}}]}]",
+    );
+    tier(&mut cluster, "c", ADMIN, "egress: []");
+    let why: Vec<_> =
+        cluster.tiers.policies().iter().map(|it| cluster.why_tier_unused(it)).collect();
+    let rule = "egress rule 0 of ClusterNetworkPolicy b names nodes, but none has these labels";
+    assert_eq!(why, [None, Some(rule.into()), Some("ClusterNetworkPolicy c has no rules".into())]);
 }

@@ -53,6 +53,7 @@ fn rule_with_a_fault_is_unusable() {
         ("to: [{networks: []}]", "to[0].networks: must have 1 to 25"),
         ("to: [{networks: [10.0.0.1/8]}]", "did you mean 10.0.0.0/8?"),
         ("to: [{networks: [10.0.0.1]}]", "did you mean 10.0.0.1/32?"),
+        ("to: [{ipBlock: {cidr: 10.0.0.0/8}}]", "write networks"),
         ("to: []", "to: must have a peer"),
         ("from: [{namespaces: {}}]", "to: must have a peer"),
         (
@@ -60,14 +61,17 @@ fn rule_with_a_fault_is_unusable() {
             "must not have destinationNamedPort",
         ),
         (&format!("{all}, protocols: []"), "protocols: must not be empty"),
-        (&format!("{all}, protocols: [{{tcp: {{}}}}]"), "tcp.destinationPort: is missing"),
+        (
+            &format!("{all}, protocols: [{{tcp: {{}}}}]"),
+            "tcp.destinationPort: must be {number: 80}",
+        ),
         (
             &format!("{all}, protocols: [{{icmp: {{}}}}]"),
             "protocols[0]: must have exactly one of tcp",
         ),
         (
             &format!("{all}, protocols: [{{tcp: {{destinationPort: 80}}}}]"),
-            "destinationPort: must be an object",
+            "destinationPort: must be {number: 80}",
         ),
         (
             &format!("{all}, protocols: [{{tcp: {{destinationPort: {{number: 0}}}}}}]"),
@@ -91,7 +95,7 @@ fn rule_with_a_fault_is_unusable() {
         &format!("{HEAD}, ingress: [{{action: Allow, from: [{{networks: []}}]}}]"),
     );
     assert!(
-        faults[0].ends_with("did you mean Accept?") && faults[1].contains("only for egress"),
+        faults[0].ends_with("did you mean Accept?") && faults[1].contains("cannot be a source"),
         "{faults:?}"
     );
 }
