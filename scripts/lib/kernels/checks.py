@@ -16,7 +16,7 @@ sys.dont_write_bytecode = True
 
 from hosts import FLAGS, PATIENCE, PORT, Hosts  # noqa: E402
 from lab import Ends, Failed, gbps, inside, iperf, run, wait_until  # noqa: E402
-from policies import apply, policy  # noqa: E402
+from policies import apply, cluster_policies, policy  # noqa: E402
 from systems import configure_wireguard  # noqa: E402
 
 GROUP = "239.1.2.3"
@@ -112,6 +112,22 @@ def policies(hosts):
             raise Failed("a connection from an address that the policy does not allow")
     hosts.await_drop(2, "isolated for ingress by default/only")
     hosts("weft", 1, "policy", "delete", "default/only")
+
+
+def tiers(hosts: Hosts) -> None:
+    """Keeps Pods from their hosts, with a rule behind so many others that their look-ups are joined."""
+    pod = (1, "a")
+    gateway = json.loads(hosts("weft", 1, "ps", "--json"))[0]["ips"][0].split("/")[0]
+    *others, last = cluster_policies(21)
+    last["spec"]["egress"] = [{"name": "away", "action": "Deny", "to": [{"nodes": {}}]}]
+    wait_until(PATIENCE, "no reply from the host without a policy", hosts.pings, pod, gateway)
+    apply(hosts, hosts.folder, [*others, last], len(others) + 1, (1, 2))
+    if hosts.pings(pod, gateway):
+        raise Failed("a reply from the host although a policy denies it")
+    hosts.await_drop(1, "(away) of Baseline policy")
+    hosts.await_pings(pod, (2, "a"))
+    hosts("weft", 1, "policy", "delete", "-f", hosts.folder / "policies.json")
+    apply(hosts, hosts.folder, [], 0, (1, 2))
 
 
 def spoofing(hosts):
@@ -353,6 +369,7 @@ CHECKS = {
     "TCP streams arrive unchanged": stream,
     "UDP datagrams arrive, also multicast": datagrams,
     "A NetworkPolicy denies and allows connections": policies,
+    "A ClusterNetworkPolicy keeps a Pod from its host": tiers,
     "A Pod cannot use the address of another one": spoofing,
     "A node continues after `kill -9`": restart,
     "Changes of policies reach the other host during a transfer": control,

@@ -20,6 +20,7 @@ kube_tiers_page() {
     awk -v dir="$dir" '/^```sh/ && marked { file = dir "/block-" NR } /^```$/ { file = "" } file && !/^```/ { print >file }
         { marked = /<!-- in kube-lab -->/ || /^$/ && shared } /^## / { shared = /The three rules/ }' "$WEFT_REPO/$KUBE_TIERS_PAGE"
     sed -i "s|https://raw.githubusercontent.com/kubernetes-sigs/network-policy-api/${KUBE_POLICY_MODULE#*@}|$(kube_policy_module)|" "$dir"/block-*
+    in_system rollout status deployment/coredns --timeout=120s >/dev/null
     typed 'cat > closed.yaml'
     typed 'cat > networks.yaml'
     typed 'cat > hosts.yaml'
