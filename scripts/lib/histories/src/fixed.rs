@@ -1,7 +1,7 @@
 //! The histories that every run of the tests plays on real hosts.
 
 /// The seeds. Together they have each property of a mesh, and each kind of step.
-pub const FIXED_SEEDS: [u64; 5] = [142, 415, 463, 615, 682];
+pub const FIXED_SEEDS: [u64; 5] = [134, 415, 615, 791, 865];
 
 /// The number of steps of each.
 pub const FIXED_STEPS: usize = 40;

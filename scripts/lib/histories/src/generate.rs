@@ -190,7 +190,7 @@ impl History {
             let mut step = if !is_opening && sites.percent(16) {
                 sites.site_step()
             } else if tiers && administrator.percent(if is_opening { 5 } else { 7 }) {
-                administrator.tier_step()
+                administrator.tier_step(&model)
             } else {
                 dice.step(is_opening, &model)
             };

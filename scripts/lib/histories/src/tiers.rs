@@ -134,7 +134,7 @@ impl Model {
 
 impl Dice {
     /// Returns a step that applies or deletes a ClusterNetworkPolicy.
-    pub(crate) fn tier_step(&mut self) -> Step {
+    pub(crate) fn tier_step(&mut self, model: &Model) -> Step {
         let is_egress = self.percent(60);
         let rules = [(); 2].map(|()| {
             let (pods, host) = (TierPeer::Pods(self.pods()), self.pick(&HOSTS));
@@ -145,7 +145,19 @@ impl Dice {
             (action, if is_egress { any } else { pods })
         });
         let (is_baseline, priority, subject) = (self.percent(35), self.below(2), self.pods());
-        let policy = TierPolicy { is_baseline, priority, subject, is_egress, rules };
+        let mut policy = TierPolicy { is_baseline, priority, subject, is_egress, rules };
+        // The order of policies matters only where they contradict each other.
+        let rival = model.orders.tiers.values().nth(self.below(NAMES).into());
+        if let Some(rival) =
+            rival.or(model.orders.tiers.values().next()).filter(|_| self.percent(40))
+        {
+            let rules = rival.rules.map(|(action, peer)| match action {
+                Action::Deny => (self.pick(&[Action::Accept, Action::Pass]), peer),
+                Action::Accept | Action::Pass => (Action::Deny, peer),
+            });
+            let is_baseline = rival.is_baseline != self.percent(20);
+            policy = TierPolicy { is_baseline, priority, rules, ..*rival };
+        }
         Step::Tier(self.pick(&HOSTS), self.below(NAMES), self.percent(80).then_some(policy))
     }
 
