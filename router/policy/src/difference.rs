@@ -49,6 +49,13 @@ struct Class<'a> {
     is_changed: bool,
 }
 
+impl Class<'_> {
+    /// Returns whether these hosts are only the one on which all its Pods run.
+    fn is_all_on(&self, hosts: &[&Host]) -> bool {
+        matches!(hosts, [only] if self.pods.iter().all(|pod| pod.node.as_ref() == Some(&only.node)))
+    }
+}
+
 /// The traffic whose verdict changes, by the new verdict and its reasons.
 type Changes = BTreeMap<(bool, Vec<(Direction, Decision)>), Ports>;
 
@@ -76,6 +83,7 @@ pub fn differences<'a>(before: &'a Cluster, after: &Cluster, limit: usize) -> Ve
                         let host = before.tiers.host_of(from.ends[0].pod.node.as_deref())?;
                         first(&host.addresses, family).map(Endpoint::OwnNode)
                     }
+                    Destination::Hosts(all) if from.is_all_on(all) => None,
                     _ => first(addresses, family).map(Endpoint::Address),
                 };
                 compare(from, to, None, end, names_rules)

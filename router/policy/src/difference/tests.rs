@@ -81,7 +81,7 @@ fn tiers_show_their_rules_and_the_networks_and_nodes_that_they_name() {
         tier: Admin, priority: 1, subject: {pods: {podSelector: {matchLabels: {app: db}}}}, egress: [
           {action: Accept, to: [{networks: [172.16.0.0/24]}]},
           {action: Deny, name: lan, to: [{networks: [172.16.0.0/12]}]},
-          {action: Deny, to: [{nodes: {matchLabels: {name: h1}}}], protocols: [{tcp: {destinationPort: {number: 22}}}]},
+          {action: Deny, to: [{nodes: {matchLabels: {name: h1}}}, {networks: [192.0.2.2/32]}], protocols: [{tcp: {destinationPort: {number: 22}}}]},
           {action: Deny, to: [{namespaces: {}}]}]}}";
     let mut after = before.clone();
     after.add(parse("test", policy).unwrap().objects).unwrap();
@@ -90,7 +90,7 @@ fn tiers_show_their_rules_and_the_networks_and_nodes_that_they_name() {
         [
             "db*1 > web-1*2 None -everything by rule 3 of Admin policy c",
             "db*1 > own node None -TCP/22 by rule 2 of Admin policy c",
-            "db*1 > h1*1 None -TCP/22 by rule 2 of Admin policy c",
+            "db*1 > h2*1 None -TCP/22 by rule 2 of Admin policy c",
             "db*1 > 172.16.0.0/12 None -everything by rule 1 (lan) of Admin policy c",
         ]
     );
