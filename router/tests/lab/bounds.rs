@@ -68,6 +68,11 @@ fn nodes_can_join_and_return(lab: &Lab, arguments: &[&str]) {
     lab.ok(["kill", "2", "-9"]);
     lab.launch(2, &[arguments, &["h1"]].concat());
     lab.launch(5, &[arguments, &["h1"]].concat());
+    // On a busy machine, the records take longer than a Pod would wait.
+    eventually("nodes that have caught up", 4 * PATIENCE, || {
+        let outcome = lab.lab(["ready", "2", "5"]);
+        if outcome.code == 0 { Ok(()) } else { Err(outcome.stderr) }
+    });
     let new = lab.pod(5, "a");
     let two = lab.pod(2, "b");
     for host in [1, 2, 3] {
