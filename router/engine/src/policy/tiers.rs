@@ -1,4 +1,4 @@
-//! What ClusterNetworkPolicies need of the mesh: its hosts, and nodes that all enforce them.
+//! The hosts that ClusterNetworkPolicies can name, and the check that all nodes enforce these policies.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
