@@ -380,7 +380,7 @@ def bench(given, folder):
         [Measure(name, digits=2, better="more") for name in ("none", str(CLUSTER_POLICIES), "ratio", "lower quartile", "upper quartile")],
         tier_rows,
         f"A mesh without and one with {CLUSTER_POLICIES} policies, in {TURNS * rounds} pairs of turns of {TURN} s (streams: {3 * rounds} pairs of 1 s); medians, and "
-        "the ratios within the pairs. Every policy selects the Pods, and has a rule for each direction that does not match. So each new connection passes all rules, which is the worst case.",
+        "the ratios within the pairs. Every policy selects the Pods, and has a rule for each direction that does not match. A connection that matches a rule can need more look-ups, and is not measured.",
     )
     slowest = max(max(durations) for found in changed.values() for durations in found[1:])
     report.note(f"The slowest change took {slowest:.0f} ms. The daemon on this node used {int(memory) / 1024:.1f} MiB of memory.")
