@@ -78,7 +78,22 @@ fn pods_stay_away_from_all_addresses_of_hosts_also_after_a_restart_alone() {
 
 #[test]
 fn own_node_cannot_resume_a_connection_that_was_cut() {
-    let lab = Lab::single("tiercut", &[]);
+    assert_cut(&Lab::single("tiercut", &[]), |_| {});
+}
+
+#[test]
+fn connection_is_cut_although_tracking_takes_its_server_for_the_client() {
+    assert_cut(&Lab::single("tierturn", &[]), |lab| {
+        eventually("a flow from the server's port", PATIENCE, || {
+            lab.exec(1, &["conntrack", "-D", "-p", "tcp", "--dport", "9000"]);
+            let flows = lab.shell(1, "conntrack -L -p tcp --sport 9000");
+            if flows.contains("ASSURED") { Ok(()) } else { Err(flows) }
+        });
+    });
+}
+
+/// Checks that a Deny ends a Pod's connection to its own node. `before` runs while it is open.
+fn assert_cut(lab: &Lab, before: impl Fn(&Lab)) {
     lab.pod(1, "web");
     let lines = "SYSTEM:while sleep 0.05; do echo line; done";
     let _server = lab.spawn(1, &["socat", "TCP-LISTEN:9000,reuseaddr", lines]);
@@ -89,6 +104,7 @@ fn own_node_cannot_resume_a_connection_that_was_cut() {
     );
     let _client = lab.podspawn(1, "web", &["socat", "-u", &from, &to]);
     eventually("a stream", PATIENCE, || grows(&got));
+    before(lab);
     let rule = format!("egress: [{{action: Deny, to: [{{networks: [{}/32]}}]}}]", address(1));
     lab.weft_ok(1, &["policy", "apply", "-f", "-"], &admin("lan", &rule));
     // The host's own segments are refused, so its server gives up.
@@ -142,4 +158,25 @@ fn first_node_accepts_a_policy_before_its_first_pod() {
     lab.weft_ok(1, &["policy", "apply", "-f", "-"], &admin("hosts", NO_HOSTS));
     lab.pod(1, "web");
     lab.assert_ping_denied(1, (1, "web"), &address(1));
+}
+
+#[test]
+fn matrix_names_the_rule_that_keeps_a_pod_from_a_node() {
+    let lab = Lab::up("tiermatrix", 1);
+    let objects = "
+{apiVersion: v1, kind: Node, metadata: {name: n}, status: {addresses: [{type: InternalIP, address: 192.0.2.1}]}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: web}, spec: {nodeName: n}, status: {podIP: 10.32.0.2}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: agent}, spec: {nodeName: n, hostNetwork: true}, status: {podIP: 192.0.2.1}}
+";
+    let input = objects.to_owned() + &admin("hosts", NO_HOSTS);
+    let command = ["policy", "matrix", "-f", "-", "--port", "22/tcp"];
+    let table = lab.weft_ok(1, &command, &input);
+    assert!(table.ends_with(&format!("\n1     2   egress     denied   {RULE}\n")), "{table}");
+    let json = lab.weft_ok(1, &[&command[..], &["--json"]].concat(), &input);
+    let json: serde_json::Value = serde_json::from_str(&json).expect("it is JSON");
+    let row = &json["decisions"][0];
+    assert_eq!([&row["from"], &row["to"]], [&json!([0]), &json!([1])], "{json}");
+    assert!(row.to_string().contains(r#""tier":"Admin""#), "{json}");
 }

@@ -49,6 +49,8 @@ const PROTO_SOURCE_PORT: u16 = 2;
 const PROTO_DESTINATION_PORT: u16 = 3;
 const PROTOINFO_TCP: u16 = 1;
 const TCP_FLAGS: [u16; 2] = [4, 5];
+const WINDOW_SCALE: u8 = 0x01;
+const SACK_PERMITTED: u8 = 0x02;
 const BE_LIBERAL: u8 = 0x08;
 const SEEN_REPLY: u32 = 2;
 const ASSURED: u32 = 4;
@@ -113,6 +115,10 @@ pub(crate) struct Flow {
     pub(crate) payload: Payload,
     /// The port at [`Self::asked`], if it has one.
     pub(crate) asked_port: Option<u16>,
+    /// The port at [`Self::source`], if it has one.
+    pub(crate) source_port: Option<u16>,
+    /// Whether it is a TCP connection whose handshake the kernel has not seen.
+    pub(crate) lacks_start: bool,
     status: u32,
     /// The kernel's number for it, which no other flow has at the same time.
     id: u32,
@@ -134,6 +140,8 @@ impl Flow {
             answered: source,
             payload: Payload::Port(Protocol::Udp, port),
             asked_port: Some(port),
+            source_port: None,
+            lacks_start: false,
             status: 0,
             id: 0,
             expires: 30,
@@ -410,7 +418,13 @@ fn read(message: &[u8]) -> Option<Flow> {
             None => Payload::Other,
         },
     };
+    let tcp = find(message, PROTOINFO).and_then(|it| find(it, PROTOINFO_TCP));
+    let flags = tcp.and_then(|it| find(it, TCP_FLAGS[0])?.first().copied()).unwrap_or_default();
     Some(Flow {
+        // The kernel assumes these options for a connection that it picks up (`tcp_new`).
+        lacks_start: flags & (WINDOW_SCALE | SACK_PERMITTED | BE_LIBERAL)
+            == SACK_PERMITTED | BE_LIBERAL,
+        source_port: port(original, PROTO_SOURCE_PORT),
         source: address(original, IP_SOURCE)?,
         asked: address(original, IP_DESTINATION)?,
         destination: address(reply, IP_SOURCE)?,

@@ -1,31 +1,28 @@
 //! The tables in the kernel: how they follow the desired state, and whether they are still in force.
 
-use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::IpAddr;
 use std::sync::Arc;
 
-use nix::ifaddrs::getifaddrs;
 use tracing::{debug, info, warn};
 use weft_api::publish::PortProtocol;
 use weft_desired::host::HostState;
 use weft_desired::networks::NetworkState;
 use weft_desired::policy::{Basis, InForce, PolicyState};
 use weft_layout::rules::{FORMER, LOCAL_NETWORKS, NAT, NETWORKS, PLAIN_ROUTES, VXLAN};
-use weft_policy::PodGroup;
 use weft_policy::nft::{
-    self, Key, POLICIES, PORTS, Packet, PacketState, PacketVerdict, Port, Ruleset, Selections,
-    Table, TableId, Tightening, Transaction, pod_number,
+    self, Key, POLICIES, PORTS, Port, Selections, Table, TableId, Tightening, Transaction,
+    pod_number,
 };
 
+use super::cuts::{cut_flows, own_addresses, vacated};
 use super::step::{Installed, Rules, Step};
 use super::translations::{Former, Translations};
 use super::{Options, PolicyError};
 use crate::bridge_filter;
 use crate::forwarding::Routers;
 use crate::netfilter::compare::{self, Counts};
-use crate::netfilter::conntrack::{Conntrack, Ending, Flow};
+use crate::netfilter::conntrack::Conntrack;
 use crate::netfilter::content::Fingerprint;
 use crate::netfilter::netlink::Netfilter;
 use crate::netfilter::transaction::{self, NftError};
@@ -174,7 +171,8 @@ impl Kernel {
             tightening = Tightening::Anywhere;
         }
         if self.options.cut || before.is_some() {
-            self.cut_flows(&tightening, ruleset).map_err(PolicyError::Conntrack)?;
+            cut_flows(&mut self.conntrack, &self.options.bridge, &installed, &tightening)
+                .map_err(PolicyError::Conntrack)?;
         }
         let isolated = state.cluster.pods.iter().map(Arc::as_ref).map(ruleset.isolates());
         let isolated_pods = isolated.filter(|it| *it).count();
@@ -486,64 +484,6 @@ impl Kernel {
         let Some(Installed { state, .. }) = &self.installed else { return Ok(None) };
         self.conntrack.relieve(&state.ports, max)
     }
-
-    /// Deletes the established flows that the rules no longer allow.
-    fn cut_flows(&mut self, tightening: &Tightening, ruleset: &Ruleset) -> io::Result<()> {
-        let at = match tightening {
-            Tightening::At(addresses) if addresses.is_empty() => return Ok(()),
-            Tightening::At(addresses) => Some(addresses),
-            Tightening::Anywhere => None,
-        };
-        // Listing the host's addresses takes long on a host with many Pods.
-        let own = OnceCell::new();
-        let bridge = &self.options.bridge;
-        let forbidden = |flow: &Flow| {
-            let is_translated = flow.asked != flow.destination;
-            let packet = Packet {
-                from: bridge.clone(),
-                to: bridge.clone(),
-                state: if is_translated { PacketState::Translated } else { PacketState::New },
-                source: flow.source,
-                destination: flow.destination,
-                payload: flow.payload,
-                receiver: None,
-            };
-            let [forwarded, to_host] = [ruleset.run(&packet), ruleset.run_to_host(&packet)]
-                .map(|it| it == PacketVerdict::Dropped);
-            // Policies do not apply to the connections that the node itself opens.
-            let is_dropped = |own: &BTreeSet<IpAddr>| {
-                !own.contains(&flow.source)
-                    && if own.contains(&flow.destination) { to_host } else { forwarded }
-            };
-            (forwarded || to_host) && own.get_or_init(own_addresses).as_ref().is_ok_and(is_dropped)
-        };
-        let deleted = self.conntrack.end(at, |flow| forbidden(flow).then_some(Ending::Block))?;
-        debug!(deleted, "deleted connections that policies no longer allow");
-        own.into_inner().transpose().map(drop)
-    }
-}
-
-/// Returns the addresses of other nodes' Pods that have ended.
-fn vacated(before: &[PodGroup], after: &[PodGroup]) -> BTreeSet<IpAddr> {
-    let [before, after] = [(before, after), (after, before)].map(|(groups, others)| {
-        let others: BTreeSet<_> = others.iter().map(|group| Arc::as_ptr(group).addr()).collect();
-        let changed = groups.iter().filter(|group| !others.contains(&Arc::as_ptr(group).addr()));
-        let pods = changed.flat_map(|group| group.iter());
-        pods.flat_map(|pod| {
-            pod.addresses.iter().map(move |address| (*address, &pod.namespace, &pod.name))
-        })
-        .collect::<BTreeSet<_>>()
-    });
-    before.difference(&after).map(|(address, ..)| *address).collect()
-}
-
-fn own_addresses() -> io::Result<BTreeSet<IpAddr>> {
-    Ok(getifaddrs()?.filter_map(|interface| ip_of(interface.address?)).collect())
-}
-
-fn ip_of(address: nix::sys::socket::SockaddrStorage) -> Option<IpAddr> {
-    let four = address.as_sockaddr_in().map(|address| IpAddr::from(address.ip()));
-    four.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::from(address.ip())))
 }
 
 /// Deletes all of Weft's tables without a daemon.

@@ -13,6 +13,7 @@
 //! | `translations` | finds the tracked flows with an outdated translation |
 //! | `drops` | the log of dropped packets |
 
+mod cuts;
 mod drops;
 mod enforcer;
 mod kernel;

@@ -1,4 +1,4 @@
-//! Tests with the kernel, each in its own network namespace. They need root, `nft`, `ip` and `socat`.
+//! Tests with the kernel, each in its own network namespace. They need root, `nft`, `conntrack`, `ip` and `socat`.
 
 mod ports;
 mod transaction;
@@ -8,8 +8,9 @@ use std::net::{IpAddr, UdpSocket};
 use std::sync::Arc;
 
 use weft_desired::host::HostState;
+use weft_desired::policy::PolicyState;
 use weft_netio::netns::Netns;
-use weft_policy::nft::{Port, Ruleset};
+use weft_policy::nft::{Gateway, Port, Ruleset};
 use weft_policy::{Cluster, parse};
 
 use super::Options;
@@ -211,6 +212,27 @@ fn idle_connections_of_the_pod_with_the_most_are_deleted() {
         // These were all used at the same time. Half of them must remain.
         assert_eq!(conntrack.relieve(&ports, 50).unwrap(), Some((&ports["wv2"], 15)));
         assert_eq!(left("127.0.0.2", 16..31), 7);
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn connection_to_the_own_host_survives_while_other_software_has_removed_its_address() {
+    let manifests = "
+{apiVersion: v1, kind: Pod, metadata: {name: a, namespace: x}, spec: {nodeName: here}, status: {podIP: 10.32.0.2}}
+---
+{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: p, namespace: x}, spec: {podSelector: {}, policyTypes: [Egress]}}
+";
+    let gateway = Gateway { addresses: vec![[10, 32, 0, 1].into()], exposed_to: Vec::new() };
+    let mut state = PolicyState { node: "here".to_owned(), gateway, ..PolicyState::default() };
+    state.cluster.add(parse("test", manifests).unwrap().objects).unwrap();
+    alone(|| {
+        let flow = "-p tcp -s 10.32.0.2 --sport 40000 --dport 80 --state ESTABLISHED -t 100";
+        shell(&format!("for to in 1 3; do conntrack -I {flow} -d 10.32.0.$to; done"));
+        let options = Options { bridge: "weft".to_owned(), ranges: Vec::new(), cut: true };
+        Kernel::new(options, false).enforce(Arc::new(state)).unwrap();
+        let left = shell("conntrack -L");
+        assert!(left.contains("dst=10.32.0.1 ") && !left.contains("dst=10.32.0.3 "), "{left}");
     });
 }
 
