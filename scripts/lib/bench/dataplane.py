@@ -14,6 +14,7 @@ import statistics
 import time
 from pathlib import Path
 
+import databases
 import services
 import systems
 from lab import TICKS, Ends, Failed, Lab, answers, build, gbps, inside, iperf, machine_busy, percent_busy, percentile, run, say, wait_until
@@ -40,6 +41,13 @@ SERVICES = {
     "requests": Measure("requests on one connection", "1,000/s", 1, "more"),
     "connections": Measure("short connections", "1,000/s", 1, "more"),
 }
+# The measurements of databases, by the name of their figures.
+QUERIES = {
+    **{f"redis{count}": f"Redis, {count}" for count in databases.REDIS_CLIENTS},
+    **{f"postgres{count}": f"PostgreSQL, {count}" for count in databases.POSTGRES_CLIENTS},
+}
+QUERY_RATES = {key: Measure(name, "1,000/s", 1, "more") for key, name in QUERIES.items()}
+QUERY_TIMES = {f"{key}_p99": Measure(f"{name}, p99", "µs") for key, name in QUERIES.items()}
 # The measurements that are repeated while other programs use all processors.
 BUSY = {f"busy_{key}": measure._replace(name=f"busy: {measure.name}") for key, measure in {
     "tcp": THROUGHPUT["tcp"], "udp64": THROUGHPUT["udp64"], "ping": Measure("ping, median", "µs"), **SERVICES}.items()}
@@ -51,7 +59,7 @@ COST = {
     "daemon_cpu": Measure("CPU, daemons", "s/GB", 2),
     "memory": Measure("memory of a daemon", "MiB", 1),
 }
-MEASURES = ("tcp", "tcp4", "reverse", "both", "udp64", "paced", "udp1200", "ping", "loaded", *SERVICES, "busy", "idle", "relay")
+MEASURES = ("tcp", "tcp4", "reverse", "both", "udp64", "paced", "udp1200", "ping", "loaded", *SERVICES, "redis", "postgres", "busy", "idle", "relay")
 # These vary most from round to round, and most ratios depend on them.
 MAIN_MEASURES = ("tcp", "udp64", "ping")
 
@@ -78,9 +86,10 @@ def flags(parser, number):
 class Bench:
     """Measures the running systems, and collects the results of all rounds."""
 
-    def __init__(self, quick, folder):
+    def __init__(self, quick, folder, stack):
         self.tcp_seconds, self.seconds, self.pings, self.idle_seconds = (1, 1, 250, 10) if quick else (5, 3, 1000, 20)
         self.folder = folder
+        self.database = functools.cache(lambda: databases.Postgres(stack))
         self.results = collections.defaultdict(list)
         self.errors = collections.Counter()
 
@@ -163,6 +172,12 @@ class Bench:
     def connections(self, running):
         return {"connections": services.requests(running.ends, self.seconds, self.folder, is_kept=False) / 1000}
 
+    def redis(self, running):
+        return query_figures("redis", databases.redis(running.ends, self.seconds))
+
+    def postgres(self, running):
+        return query_figures("postgres", self.database().measure(running.ends, self.seconds))
+
     def busy(self, running):
         with services.busy_machine():
             figures = {key: getattr(self, key.removeprefix("busy_"))(running) for key in BUSY}
@@ -181,6 +196,12 @@ class Bench:
     def relay(self, paths):
         """Measures TCP through a relay, and for comparison TCP without one."""
         return {name: gbps(iperf(ends, self.tcp_seconds)) for name, ends in paths.items()}
+
+
+def query_figures(name: str, results: dict[int, databases.Result]) -> dict[str, float]:
+    """Returns the figures of a database, from its results for each number of connections."""
+    rates = {f"{name}{count}": result.rate / 1000 for count, result in results.items()}
+    return rates | {f"{name}{count}_p99": result.p99 for count, result in results.items()}
 
 
 def start_idle(lab):
@@ -207,9 +228,12 @@ def start_systems(stack, names, baseline, folder):
     """Starts systems, and the build of Weft in `baseline` if there is one. Returns those that run, and why the others do not."""
     if baseline:
         systems.SYSTEMS["baseline"] = (functools.partial(systems.weft, programs=baseline.resolve()), "weft, baseline", "weft")
+        if "weftvxlan" in names:
+            start = functools.partial(systems.weft_trusted, transport="vxlan", programs=baseline.resolve())
+            systems.SYSTEMS["baselinevxlan"] = (start, "weft, VXLAN, baseline", "weft")
     running, absent = {}, {}
     say("Starting")
-    for name in filter([*names, "baseline"].__contains__, systems.SYSTEMS):
+    for name in filter([*names, "baseline", "baselinevxlan"].__contains__, systems.SYSTEMS):
         with contextlib.ExitStack() as attempt:
             try:
                 found = systems.SYSTEMS[name][0](attempt.enter_context(systems.Hosts(name, folder)))
@@ -232,8 +256,8 @@ def bench(given, folder):
         systems.install()
     build(folder)
     busy = percent_busy()
-    measured = Bench(given.quick, folder)
     with contextlib.ExitStack() as stack:
+        measured = Bench(given.quick, folder, stack)
         running, absent = start_systems(stack, given.only, given.baseline, folder)
         extra = {}
         if "weft" in running and "idle" in given.measures:
@@ -274,6 +298,8 @@ def page(measured, running, absent, busy, rounds, built):
     table("Results", THROUGHPUT, "Medians, with the minimum and maximum of all rounds in parentheses.", ("tcp", "tcp4", "udp64", "udp1200"))
     table("", COST, "", ("cpu", "ping", "ping_p99", "loaded_p99"))
     table("Services", SERVICES, f"wrk fetches two bytes from nginx, on one connection, or on a new one each time with {services.PARALLEL} at once.", tuple(SERVICES))
+    table("Databases", QUERY_RATES, "`redis-benchmark` sends GET, and `pgbench` a prepared SELECT of one row. The number is that of the connections.", ("redis8", "postgres8"))
+    table("", QUERY_TIMES, "", ())
     table("On a busy machine", BUSY, f"{services.SPINNERS} other processes for each processor compute all the time.", ())
 
     def median(system, figure):
@@ -285,9 +311,9 @@ def page(measured, running, absent, busy, rounds, built):
         value, other = median(system, figure), median(base, figure)
         return value / other if value is not None and other else None
 
-    every = {**THROUGHPUT, **SERVICES, **COST, **BUSY}
-    compared = [key for key in ("tcp", "udp64", "ping", *SERVICES, *BUSY) if median("weft", key) is not None]
-    pairs = [*(("weft", other) for other in ("nebulapods", "nebula", "wggopods", "wggo", "baseline")), ("weftvxlan", "flannel"), ("weftroutes", "flannel"),
+    every = {**THROUGHPUT, **SERVICES, **QUERY_RATES, **COST, **BUSY}
+    compared = [key for key in ("tcp", "udp64", "ping", *SERVICES, *QUERY_RATES, *BUSY) if median("weft", key) is not None]
+    pairs = [*(("weft", other) for other in ("nebulapods", "nebula", "wggopods", "wggo", "baseline")), ("weftvxlan", "flannel"), ("weftroutes", "flannel"), ("weftvxlan", "baselinevxlan"),
              *((other, "weft") for other in ("weftordinary", "weftone", "weftboth"))]
     report.table(
         "Ratios", ["system", "divided by"], [Measure(every[key].name, digits=2) for key in compared],

@@ -15,7 +15,7 @@ from policies import TABLE_POLICIES, apply, policies
 
 CACHE = Path(os.environ.get("WEFT_BENCH_CACHE") or Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "weft-bench")
 # The programs, and the Debian packages that contain them.
-PACKAGES = {"wg": "wireguard-tools", "tincd": "tinc", "wrk": "wrk", "nginx": "nginx-light"}
+PACKAGES = {"wg": "wireguard-tools", "tincd": "tinc", "wrk": "wrk", "nginx": "nginx-light", "redis-server": "redis-server", "pg_createcluster": "postgresql"}
 # The directory with the programs nebula and nebula-cert.
 NEBULA = Path(os.environ.get("WEFT_BENCH_NEBULA") or CACHE / "bin")
 # The programs that are built from source. Debian has no package for vpncloud. It is only measured, and is no dependency
@@ -285,13 +285,13 @@ def weft_chacha(hosts):
     return weft(hosts, "--cipher", "chacha20-poly1305")
 
 
-def weft_trusted(hosts, transport):
+def weft_trusted(hosts, transport, programs=None):
     """Starts Weft on a trusted network, and waits until it uses this kernel path."""
     def is_used():
         if any(connection["transport"] != transport for host in (1, 2) for connection in hosts.status(host, "connections")):
             raise Failed("not yet")
 
-    running = weft(hosts, "--trusted-subnets", "10.99.0.0/24", "--plain-routes", "on" if transport == "route" else "off")
+    running = weft(hosts, "--trusted-subnets", "10.99.0.0/24", "--plain-routes", "on" if transport == "route" else "off", programs=programs)
     wait_until(10, f"weft does not use the transport {transport}", is_used)
     return running._replace(version=running.version.replace("none, ", ""))
 
