@@ -186,6 +186,8 @@ pub struct QueuePair {
 /// The result of one batch.
 struct Batch {
     moved: Traffic,
+    /// A bit for each flow of which frames were sent. Several flows may have the same one.
+    flows: u64,
     /// Whether the queue may have more.
     is_full: bool,
 }

@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
+use nix::time::ClockId;
+
 /// The lowest real-time priority. It precedes all ordinary threads, but no real-time thread of
 /// other software.
 const LOWEST: libc::c_int = 1;
@@ -22,6 +24,11 @@ pub fn set_realtime(on: bool) -> io::Result<()> {
     // SAFETY: the kernel reads one `sched_param`, which outlives the call; 0 is the calling thread.
     let result = unsafe { libc::sched_setscheduler(0, policy, &raw const parameters) };
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
+/// Returns the time for which the calling thread has had a processor.
+pub fn processor_time() -> Option<Duration> {
+    ClockId::CLOCK_THREAD_CPUTIME_ID.now().ok().map(Duration::from)
 }
 
 /// The time for which one thread has waited for a processor.

@@ -24,6 +24,8 @@ pub enum Steering {
     /// Packets go to a socket according to the processor that receives them. The socket's index is
     /// the processor's number modulo the number of sockets.
     ByProcessor,
+    /// All packets go to the first socket.
+    First,
 }
 
 /// Attaches a classic BPF program to the `SO_REUSEPORT` group of `socket`, and replaces the
@@ -53,6 +55,7 @@ pub fn steer(socket: &impl AsFd, data: NonZeroU8, steering: Steering) -> io::Res
             instruction(libc::BPF_ALU | libc::BPF_ADD | libc::BPF_X, 0, 0, 0)?,
         ],
         Steering::ByProcessor => vec![load(libc::BPF_W, libc::SKF_AD_OFF + libc::SKF_AD_CPU)?],
+        Steering::First => vec![instruction(libc::BPF_LD | libc::BPF_IMM, 0, 0, 0)?],
     };
     let checks = [
         // A = payload[0]. The UDP header has already been removed.

@@ -96,10 +96,12 @@ def workers(report: Report) -> None:
             report.check(f"segments out of order at {rate}bit/s", reordered(ends) - before, 19, digits=0)
         with running(ends.b, "iperf3 -s"), running(ends.a, f"iperf3 -c {ends.address} -t 30 -P 16 -b 25M"):
             before, shares = reordered(ends), [it.ran for it in work(lab)]
-            report.check("segments out of order in 16 streams", reordered(ends) - before, 99, digits=0)
-            report.check("smallest share of a worker in 16 streams", min(shares) / sum(shares), 0.05, better="more")
-        with running(ends.b, "iperf3 -s"), running(ends.a, f"iperf3 -c {ends.address} -t 30 -P 4"):
-            report.check("CPUs of a worker under heavy load", min(it.allowed for it in work(lab) if it.slices > 100), processors, digits=0, better="more")
+            report.check("segments out of order in 16 slow streams", reordered(ends) - before, 99, digits=0)
+            report.check("largest share of a worker in 16 slow streams", max(shares) / sum(shares), 0.9, better="more")
+        with running(ends.b, "iperf3 -s"), running(ends.a, f"iperf3 -c {ends.address} -t 30 -P 16"):
+            heavy = work(lab)
+            report.check("smallest share of a worker in 16 fast streams", min(it.ran for it in heavy) / sum(it.ran for it in heavy), 0.05, better="more")
+            report.check("CPUs of a worker under heavy load", min(it.allowed for it in heavy if it.slices > 100), processors, digits=0, better="more")
         check_light("after heavy load")
 
 

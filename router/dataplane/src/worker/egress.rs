@@ -48,6 +48,8 @@ pub(super) struct Outbox {
     buckets: u8,
     /// The outer headers of the current frame.
     marks: Marks,
+    /// See [`Batch::flows`].
+    flows: u64,
     /// A buffer for packets that are sealed a second time, for a relay.
     inner: Vec<u8>,
     notices: Notices,
@@ -65,7 +67,7 @@ impl Egress {
         self.out.flush();
         let moved = self.out.tally.sent;
         self.out.shared.counters.absorb(&mut self.out.tally);
-        Ok(Batch { moved, is_full: filled? })
+        Ok(Batch { moved, flows: std::mem::take(&mut self.out.flows), is_full: filled? })
     }
 
     /// Reads frames from the TAP until it is empty or the batch is full. Returns whether there may be more.
@@ -102,6 +104,7 @@ impl Outbox {
             batch,
             buckets: buckets.count(),
             marks: Marks::default(),
+            flows: 0,
             inner: Vec::new(),
             notices,
             tally,
@@ -317,6 +320,7 @@ impl Outbox {
     fn send_now(&mut self, tables: &Tables, peer: &PeerPath, gso: GsoState, frame: &[u8]) {
         let before = self.tally.sent.bytes;
         self.marks.bucket = bucket(frame, self.buckets);
+        self.flows |= 1 << bucket(frame, 64);
         self.marks.tos = ecn::tos(frame) & peer.outer.copied_bits;
         match gso {
             GsoState::Single(header) => self.seal(tables, peer, frame.len(), |place| {

@@ -90,13 +90,13 @@ impl Ingress {
         let received = match self.batch.recv(&self.queue_pair.socket) {
             Ok(received) => received,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                return Ok(Batch { moved, is_full: false });
+                return Ok(Batch { moved, flows: 0, is_full: false });
             }
             Err(error)
                 if error.kind() == io::ErrorKind::Interrupted || self.errors < MAX_ERRORS =>
             {
                 self.errors += usize::from(error.kind() != io::ErrorKind::Interrupted);
-                return Ok(Batch { moved, is_full: true });
+                return Ok(Batch { moved, flows: 0, is_full: true });
             }
             Err(error) => return Err(error),
         };
@@ -105,7 +105,7 @@ impl Ingress {
         moved.packets += arrived.packets;
         moved.bytes += arrived.bytes;
         self.shared.counters.absorb(&mut self.tally);
-        Ok(Batch { moved, is_full: received == self.batch_len })
+        Ok(Batch { moved, flows: 0, is_full: received == self.batch_len })
     }
 
     /// Opens, checks and forwards the received packets. Returns their number and length, including those that were

@@ -25,6 +25,9 @@ const BUSY_PERCENT: u32 = 15;
 /// Packets queue up if a hundred batches have more than this number.
 const QUEUED_PERCENT: u64 = 125;
 
+/// From this number of flows on, packets could queue up even if each flow waits for its replies.
+const MANY_FLOWS: u32 = 3;
+
 /// The share of the throughput without pauses that must remain with them, in per cent. The rest is noise.
 const KEPT_PERCENT: u128 = 90;
 
@@ -37,9 +40,9 @@ const BULK_LEN: u64 = 800;
 /// The load of a worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Load {
-    /// There is little work, or packets come one by one.
+    /// There is little work, or the packets of a few flows come one by one.
     Light,
-    /// Small packets queue up.
+    /// Small packets queue up, or belong to many flows.
     Packets,
     /// Long packets do.
     Bytes,
@@ -51,6 +54,8 @@ struct Work {
     moved: Traffic,
     /// The number of batches that had any packets.
     batches: u64,
+    /// See [`super::Batch::flows`].
+    flows: u64,
     awake: Duration,
     asleep: Duration,
 }
@@ -84,7 +89,8 @@ impl Pacer {
     }
 
     /// Counts a batch in one direction.
-    pub(super) fn add_batch(&mut self, traffic: Traffic) {
+    pub(super) fn add_batch(&mut self, traffic: Traffic, flows: u64) {
+        self.work.flows |= flows;
         self.work.moved.packets += traffic.packets;
         self.work.moved.bytes += traffic.bytes;
         self.work.batches += u64::from(traffic.packets > 0);
@@ -116,15 +122,16 @@ impl Pacer {
         }
         self.work.asleep += slept.min(GAP);
         let time = Some(self.work.awake + self.work.asleep).filter(|it| *it >= PERIOD)?;
-        let Work { moved: Traffic { packets, bytes }, batches, awake, .. } =
+        let Work { moved: Traffic { packets, bytes }, batches, flows, awake, .. } =
             std::mem::take(&mut self.work);
         self.is_dense = packets * 100 > batches * QUEUED_PERCENT;
         let is_busy = awake * 100 >= time * BUSY_PERCENT;
+        let could_gather = self.is_dense || flows.count_ones() >= MANY_FLOWS;
         // A pause that gathers fewer packets saves no wake-up.
         let is_frequent = u128::from(packets) * PAUSE.as_nanos() >= 2 * time.as_nanos();
         let was_pausing = self.is_pausing;
         self.decide(u128::from(bytes) * 1_000_000 / time.as_micros(), is_frequent, is_busy);
-        Some(match was_pausing && self.is_pausing || is_busy && self.is_dense && !was_pausing {
+        Some(match was_pausing && self.is_pausing || is_busy && could_gather && !was_pausing {
             false => Load::Light,
             true if bytes >= packets * BULK_LEN => Load::Bytes,
             true => Load::Packets,
@@ -159,12 +166,23 @@ mod tests {
 
     /// Runs 1,000 periods of a flow, with and without pauses. Returns the number of those with pauses, and the last load.
     fn run(pacer: &mut Pacer, len: u64, without: Flow, with: Flow) -> (usize, Load) {
+        run_flows(pacer, 1, len, without, with)
+    }
+
+    /// Does the same for the flows with these bits.
+    fn run_flows(
+        pacer: &mut Pacer,
+        flows: u64,
+        len: u64,
+        without: Flow,
+        with: Flow,
+    ) -> (usize, Load) {
         let (mut paused, mut load) = (0, Load::Light);
         for _ in 0..1000 {
             paused += usize::from(pacer.is_pausing());
             let (packets, each, percent) = if pacer.is_pausing() { with } else { without };
             (0..packets / each)
-                .for_each(|_| pacer.add_batch(Traffic { packets: each, bytes: each * len }));
+                .for_each(|_| pacer.add_batch(Traffic { packets: each, bytes: each * len }, flows));
             let step = PERIOD / 10;
             for turn in 0..10 {
                 let woken = pacer.changed_at;
@@ -199,10 +217,20 @@ mod tests {
     }
 
     #[test]
+    fn requests_on_many_connections_are_a_heavy_load_unless_they_are_rare() {
+        let load = |flows, percent| {
+            let mut pacer = Pacer::new(Instant::now());
+            run_flows(&mut pacer, flows, 64, (40, 1, percent), (20, 1, percent)).1
+        };
+        assert_eq!([load(0b11, 30), load(0b111, 10)], [Load::Light; 2]);
+        assert_eq!(load(0b111, 30), Load::Packets);
+    }
+
+    #[test]
     fn gap_between_bursts_does_not_end_the_pauses_but_idleness_does() {
         let mut pacer = Pacer::new(Instant::now());
         run(&mut pacer, 64, (400, 1, 30), (800, 20, 10));
-        pacer.add_batch(Traffic { packets: 20, bytes: 1280 });
+        pacer.add_batch(Traffic { packets: 20, bytes: 1280 }, 1);
         assert_eq!(pacer.handle_wake_up(pacer.changed_at + IDLE / 2), None);
         assert!(pacer.is_pausing());
         assert_eq!(pacer.handle_wake_up(pacer.changed_at + IDLE), Some(Load::Light));

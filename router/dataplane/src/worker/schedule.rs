@@ -85,7 +85,7 @@ impl Worker {
             let mut is_full = false;
             if from_peers {
                 let batch = self.ingress.step(self.priority.is_overloaded())?;
-                self.pacer.add_batch(batch.moved);
+                self.pacer.add_batch(batch.moved, batch.flows);
                 // The kernel answers many packets while they are written.
                 from_pods |= batch.moved.packets > 0;
                 is_full = batch.is_full;
@@ -93,7 +93,7 @@ impl Worker {
             if from_pods && self.retry_at.is_none() {
                 match self.egress.step() {
                     Ok(batch) => {
-                        self.pacer.add_batch(batch.moved);
+                        self.pacer.add_batch(batch.moved, batch.flows);
                         is_full |= batch.is_full;
                     }
                     Err(_) => {
@@ -103,6 +103,10 @@ impl Worker {
                 }
             }
             self.priority.batch_done();
+            // Such a worker may never wake up, and so never measure its load.
+            if self.priority.is_overloaded() {
+                self.place(Some(false));
+            }
             // One direction must not keep the other one waiting.
             (from_pods, from_peers) = (is_full, is_full);
         }
@@ -122,6 +126,10 @@ impl Worker {
             // Under heavy load, the kernel assigns each flow to one worker.
             load == Load::Light && !(is_scattered && self.pacer.is_dense())
         });
+        self.place(is_light);
+    }
+
+    fn place(&mut self, is_light: Option<bool>) {
         if let Some(placement) = &mut self.placement {
             placement.follow(is_light, &self.shared, &self.queue_pair);
         }

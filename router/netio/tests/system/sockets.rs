@@ -141,7 +141,9 @@ fn steering_by_processor_selects_the_socket_of_the_receiving_processor() {
         all.every(2, rest).unwrap().confine().unwrap();
         received(1)
     });
-    assert_eq!(places[0], places[1]);
+    assert_eq!(places, [2; 2]);
+    steer(&group.control, two, Steering::First).unwrap();
+    assert_eq!((received(1), received(0x41)), (1, 0));
     all.confine().unwrap();
 }
 
