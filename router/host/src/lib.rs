@@ -68,7 +68,7 @@ pub use bridge::{Bridge, Kept, mtu_in_use};
 pub use desired::{DesiredHost, HostRequest};
 pub use firewall::input::closed_chains;
 pub use firewall::passage::TestPort;
-pub use kernel_paths::{KernelSettings, is_kernel_port};
+pub use kernel_paths::{KernelSettings, has_kernel_ports, is_kernel_port};
 pub use network::watch_network;
 pub use reconciler::Reconciler;
 pub use routes::{overlapping_route, underlay_mtu};

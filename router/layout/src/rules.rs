@@ -17,19 +17,18 @@
 //!   | to a Pod, bridged        | to another network, routed      | to the host
 //!   |                          |  routing rules 6780 to 6791,    |  bridge input  -200 weft_ports
 //!   |  bridge forward          |  the main table, table 73       |  inet input    -150 weft_vxlan
-//!   |    -200 weft_ports       |                                 |                 -10 weft_nat
-//!   +--------------------------+                                 |                  -5 weft_policy
-//!   |  inet forward          -5 weft_policy          policies    |                1000 weft_policy
-//!   |                        -4 weft_networks        guards      |                1001 weft_nat
+//!   |    -200 weft_ports       |                                 |                  -5 weft_policy
+//!   +--------------------------+                                 |                1000 weft_policy
+//!   |  inet forward          -5 weft_policy          policies    |                1001 weft_nat
+//!   |                        -4 weft_networks        guards      |
 //!   |                        -3 weft_nat             transit     v
 //!   |                        -2 weft_networks        observes the flows of gateways and exits
-//!   |  bridge postrouting     0 weft_ports           picks the kernel path of a bridged packet
+//!   |  bridge postrouting     0 weft_ports           checks the kernel path of a bridged packet, if there can be any
 //!   |  inet postrouting      96 weft_networks        observes their replies
 //!   |                        97 weft_networks        guards the packets to Nodes
-//!   |                        98 weft_nat             drops transit from other bridges
 //!   |                        99 weft_networks        masquerades for gateways and exits
 //!   |                       100 weft_nat             masquerades for Pods
-//!   |                       101 weft_nat             drops packets that escaped translation
+//!   |                       101 weft_nat             drops packets that escaped translation, and transit from other bridges
 //!   |                       300 weft_vxlan           drops forged VXLAN
 //!   v
 //!  Pod, TAP, VXLAN device, plain route (netdev weft_routes), or another interface
@@ -80,18 +79,16 @@ pub const NAT: TableId = TableId {
         ("prerouting", "nat hook prerouting priority -100"),
         ("output", "nat hook output priority -100"),
         ("postrouting", "nat hook postrouting priority srcnat"),
-        ("loopback", "filter hook input priority -10"),
         // After NAT, which leaves packets alone that belong to no connection, such as a late FIN.
         ("untranslated", "filter hook postrouting priority 101"),
         // Before the translations of other software.
         ("to_server", "nat hook prerouting priority -103"),
         ("own_to_server", "nat hook output priority -103"),
         // After and before everything else.
-        ("queries", "filter hook input priority 1001"),
+        ("input", "filter hook input priority 1001"),
         ("answers", "filter hook output priority -450"),
         // After the policies, which count forged packets.
         ("forward", "filter hook forward priority -3"),
-        ("from_bridges", "filter hook postrouting priority 98"),
     ],
 };
 

@@ -289,6 +289,7 @@ async fn start_host(
         bridge: config.bridge.to_string(),
         ranges: config.ipalloc_range.clone(),
         cut: config.policy_established == PolicyEstablished::Cut,
+        is_all_encrypted: config.trusted_subnets.is_empty() && !weft_host::has_kernel_ports(),
     };
     let test_port = TestPort {
         tap,

@@ -55,6 +55,12 @@ pub fn is_kernel_port(name: &str) -> bool {
     name == ROUTE_PORT || vxlan::is_vxlan(name)
 }
 
+/// Returns whether the host may have such a port, for example from an earlier daemon.
+pub fn has_kernel_ports() -> bool {
+    let is_port = |it: nix::ifaddrs::InterfaceAddress| is_kernel_port(&it.interface_name);
+    nix::ifaddrs::getifaddrs().map_or(true, |mut all| all.any(is_port))
+}
+
 /// The settings of the kernel paths.
 #[derive(Debug, Clone)]
 pub struct KernelSettings {

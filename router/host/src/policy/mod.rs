@@ -39,6 +39,8 @@ pub struct Options {
     pub ranges: Vec<IpNet>,
     /// Whether established connections are cut when policies no longer allow them.
     pub cut: bool,
+    /// Whether the bridge has no port of a kernel path, and will get none.
+    pub is_all_encrypted: bool,
 }
 
 /// The reason why policies are not enforced.

@@ -104,6 +104,8 @@ impl Rules<'_> {
 
     fn ports(&self, ports: &BTreeMap<String, Port>) -> Table<String> {
         let table = nft::ports(ports);
+        let table =
+            if self.options.is_all_encrypted { nft::without_kernel_paths(table) } else { table };
         if self.log { table.with_drop_log() } else { table }
     }
 }

@@ -14,6 +14,9 @@ use weft_policy::nft::{ARRIVED, Key, Table};
 pub(super) const PREROUTING: &str = "prerouting";
 pub(super) const OUTPUT: &str = "output";
 pub(super) const POSTROUTING: &str = "postrouting";
+/// The filters for packets to the host, and for those that leave it. Each hook costs time, so several jobs share them.
+pub(super) const INPUT: &str = "input";
+const UNTRANSLATED: &str = "untranslated";
 
 /// The chain that keeps Pods from the host's loopback addresses. Published ports need `route_localnet`, which lets them in.
 pub(super) const LOOPBACK: &str = "loopback";
@@ -41,11 +44,8 @@ pub(crate) fn masquerade(
         format!("{inside} return"),
     ];
     let mut own = Vec::new();
-    let mut leaks = vec![
-        format!("{inside} return"),
-        format!("udp dport 9 jump {ARRIVED}"),
-        "ct state != invalid return".to_owned(),
-    ];
+    let mut leaks =
+        vec![format!("udp dport 9 jump {ARRIVED}"), "ct state != invalid return".to_owned()];
     for words in [FamilyWords::V4, FamilyWords::V6] {
         let (family, is_ipv4) = (words.ip, words == FamilyWords::V4);
         let mesh = ranges.iter().filter(|range| range.addr().is_ipv4() == is_ipv4);
@@ -71,9 +71,15 @@ pub(crate) fn masquerade(
     if exempt.is_some() {
         let test = |to: IpAddr| format!("{} daddr {to} counter drop", FamilyWords::of(to).ip);
         table.append(ARRIVED, OUTSIDE.map(|to| test(to.ip())));
-        table.append("untranslated", leaks);
+        leaving(&mut table, bridge).extend(leaks);
     }
     table
+}
+
+/// Returns the chain [`UNTRANSLATED`], whose first rule ends the way of packets to Pods.
+pub(super) fn leaving<'a>(table: &'a mut Table<String>, bridge: &str) -> &'a mut Vec<String> {
+    let first = || vec![format!("oifname \"{bridge}\" return")];
+    table.chains.entry(UNTRANSLATED.to_owned()).or_insert_with(first)
 }
 
 #[cfg(test)]

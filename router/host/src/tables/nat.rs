@@ -5,7 +5,7 @@ use weft_desired::host::HostState;
 use weft_layout::rules::NAT;
 use weft_policy::nft::Table;
 
-use super::masquerade::{LOOPBACK, masquerade};
+use super::masquerade::{INPUT, LOOPBACK, masquerade};
 use crate::forwarding::Routers;
 
 /// Returns the content of the table for a host that has addresses in the mesh.
@@ -20,12 +20,8 @@ pub(crate) fn host_nat(
         masquerade(bridge, ranges, host.masquerade.then_some(&host.exempt[..]), is_strict);
     let addresses: Vec<_> = host.addresses.iter().map(IpNet::addr).collect();
     // This guard exists even without published ports, because `route_localnet` outlasts them and the daemon.
-    let guard = [
-        format!("iifname != \"{bridge}\" return"),
-        "ct direction reply return".into(),
-        "ct status dnat return".into(),
-        "ip daddr 127.0.0.0/8 counter drop".into(),
-    ];
+    let guard = ["ct direction reply return", "ct status dnat return", "counter drop"];
+    table.append(INPUT, [format!("ip daddr 127.0.0.0/8 iifname \"{bridge}\" jump {LOOPBACK}")]);
     table.append(LOOPBACK, guard);
     if host.serves_dns {
         super::queries::add_translations(&mut table, bridge, &addresses);

@@ -9,19 +9,23 @@ use weft_layout::rules::FamilyWords;
 use weft_layout::{DNS_PORT, RESOLVER};
 use weft_policy::nft::Table;
 
+use super::masquerade::INPUT;
+
 const PROTOCOLS: [&str; 2] = ["udp", "tcp"];
 
 /// Adds the rules that change the port. `addresses` are those of the host in the mesh.
 pub(super) fn add_port(table: &mut Table<String>, addresses: &[IpAddr]) {
+    table.append(INPUT, ["th dport != 53 accept"]);
+    table.append("answers", [format!("th sport != {DNS_PORT} accept")]);
     for address in addresses {
         let ip = FamilyWords::of(*address).ip;
         // A datagram without a checksum must not get one.
         let raw =
             format!("{ip} daddr {address} udp dport 53 udp checksum 0 @th,16,16 set {DNS_PORT}");
-        table.append("queries", address.is_ipv4().then_some(raw));
+        table.append(INPUT, address.is_ipv4().then_some(raw));
         for it in PROTOCOLS {
             table.append(
-                "queries",
+                INPUT,
                 [format!("{ip} daddr {address} {it} dport 53 {it} dport set {DNS_PORT}")],
             );
             table.append(

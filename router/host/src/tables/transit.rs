@@ -3,6 +3,7 @@
 use weft_layout::rules::FamilyWords;
 use weft_policy::nft::{Key, Table};
 
+use super::masquerade::leaving;
 use crate::forwarding::Routers;
 
 const TRANSIT: &str = "transit";
@@ -16,7 +17,7 @@ pub(super) fn add(table: &mut Table<String>, bridge: &str, routers: &Routers, ha
     // have no input interface, but the packets of tunnels do.
     let from_bridge = "meta iifkind \"bridge\"";
     table.append("forward", [format!("{from_bridge} return"), format!("jump {TRANSIT}")]);
-    table.append("from_bridges", [format!("{from_bridge} jump {TRANSIT}")]);
+    leaving(table, bridge).insert(1, format!("{from_bridge} jump {TRANSIT}"));
     table.append(TRANSIT, ["iifname", "oifname"].map(|key| format!("{key} \"{bridge}\" return")));
     // Multicast routing has its own switch. The host's own neighbour discovery has an input interface too, but no forwarded
     // packet has its hop limit.

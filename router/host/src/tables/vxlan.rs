@@ -174,6 +174,9 @@ const CHAINS: [(&str, &[&str]); 7] = [
     (
         "check_card",
         &[
+            // All checks at once, for IPv4 in IPv4.
+            "@th,224,16 0x0800 @th,128,8 & 0x01 == 0 iifname @cards4 meta priority set @th,336,32 map @owners4 \
+             ip saddr . meta priority @senders4 meta priority set none accept",
             "meta nfproto ipv4 iifname @cards4 goto check",
             "meta nfproto ipv6 iifname @cards6 goto check",
             "counter drop",

@@ -36,7 +36,7 @@ mod tighten;
 pub use excerpt::changed_ports;
 pub use interpret::{Packet, PacketState, PacketVerdict, Payload};
 pub use outside::{ENDING, Gateway};
-pub use ports::{PROBED, Port, ports};
+pub use ports::{PROBED, Port, ports, without_kernel_paths};
 pub(crate) use prefixes::of as prefixes_of;
 pub use rule::{Action, End, Keys, Line, Match};
 pub use selections::Selections;

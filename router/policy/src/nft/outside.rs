@@ -92,6 +92,9 @@ impl Ruleset {
                 .for_each(|it| it.insert(0, ending.clone().into()));
         }
         self.chain(BASE).insert(0, format!("{foreign} jump from_outside").into());
+        // Nearly all packets end here. Those for a receiver have a priority.
+        let usual = format!("ct state established ct status & {ENDING:#x} == 0 meta priority none");
+        self.chain(BASE).insert(0, format!("{usual} iifname \"{bridge}\" accept").into());
         self.append("from_outside", forwarded);
         self.append("admit", admit);
         let ending = |side| format!("{side} \"{bridge}\" meta l4proto 17 counter drop");

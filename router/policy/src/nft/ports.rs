@@ -83,6 +83,13 @@ pub fn ports(ports: &BTreeMap<String, Port>) -> Table<String> {
     table
 }
 
+/// Removes the hook that only kernel paths need from that table.
+#[must_use]
+pub fn without_kernel_paths(mut table: Table<String>) -> Table<String> {
+    table.chains.remove("to_nodes");
+    table
+}
+
 /// The reasons for drops: the suffix of the chain that drops the frame, and the text for `weft policy drops`.
 pub(super) const REASONS: [(&str, &str); 16] = [
     ("unknown", "the port belongs to no known Pod"),
@@ -155,7 +162,11 @@ const CHAINS: [(&str, &[&str]); 24] = [
             // The fast path for nearly all packets. The lowest bit of a MAC address's first byte marks a group.
             "iifname \"wv*\" ether type ip ip hdrlength 5 ip protocol != icmp th sport != 67 @ll,0,8 & 0x01 == 0 \
              iifname . ether saddr . ip saddr @ipv4 accept",
-            // The same for pings, by which operators judge the network.
+            // The data plane has checked these.
+            r#"iifname "weft-tap" accept"#,
+            // IPv4 packets from kernel paths.
+            "iifname @probed ether daddr set ip daddr map @actual4 accept",
+            // As the first rule, for pings, by which operators judge the network.
             "iifname \"wv*\" ether type ip ip hdrlength 5 ip protocol icmp icmp type { echo-request, echo-reply } @ll,0,8 & 0x01 == 0 \
              iifname . ether saddr . ip saddr @ipv4 accept",
             r#"iifname "wv*" goto check"#,
@@ -167,7 +178,6 @@ const CHAINS: [(&str, &[&str]); 24] = [
         "from_vxlan",
         &[
             "iifname != @probed goto from_unprobed",
-            "ether daddr set ip daddr map @actual4 accept",
             "ether daddr set ip6 daddr map @actual6",
             "ip6 nexthdr != { tcp, udp, ipv6-icmp } goto check_extended",
         ],
@@ -176,7 +186,6 @@ const CHAINS: [(&str, &[&str]); 24] = [
         "from_route",
         &[
             "iifname != @probed goto from_unprobed",
-            "ether daddr set ip daddr map @actual4 accept",
             "ether daddr set ip6 daddr map @actual6",
             "ip6 nexthdr != { tcp, udp } goto check_extended",
         ],

@@ -34,7 +34,7 @@ fn shell(line: &str) -> String {
 
 fn kernel() -> Kernel {
     let ranges = vec!["10.32.0.0/12".parse().unwrap()];
-    Kernel::new(Options { bridge: "weft".to_owned(), ranges, cut: false }, false)
+    Kernel::new(Options { bridge: "weft".to_owned(), ranges, ..Options::default() }, false)
 }
 
 /// Returns a host that masquerades all Pods except these.
@@ -229,7 +229,7 @@ fn connection_to_the_own_host_survives_while_other_software_has_removed_its_addr
     alone(|| {
         let flow = "-p tcp -s 10.32.0.2 --sport 40000 --dport 80 --state ESTABLISHED -t 100";
         shell(&format!("for to in 1 3; do conntrack -I {flow} -d 10.32.0.$to; done"));
-        let options = Options { bridge: "weft".to_owned(), ranges: Vec::new(), cut: true };
+        let options = Options { bridge: "weft".to_owned(), cut: true, ..Options::default() };
         Kernel::new(options, false).enforce(Arc::new(state)).unwrap();
         let left = shell("conntrack -L");
         assert!(left.contains("dst=10.32.0.1 ") && !left.contains("dst=10.32.0.3 "), "{left}");
