@@ -15,7 +15,7 @@ from lab import Ends, Failed, inside, listens, percentile, run, start, wait_unti
 REDIS_PORT = 6379
 POSTGRES_PORT = 5432
 # The numbers of connections. redis-benchmark has no time limit, so each has its number of requests for about a second.
-REDIS_CLIENTS = {1: 10_000, 8: 30_000, 50: 50_000}
+REDIS_CLIENTS = {1: 3_000, 8: 15_000, 50: 25_000}
 POSTGRES_CLIENTS = (8, 50)
 # PostgreSQL refuses to run as root.
 AS_NOBODY = ("setpriv", "--reuid", "nobody", "--regid", "nogroup", "--clear-groups")

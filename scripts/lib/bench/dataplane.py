@@ -60,8 +60,9 @@ COST = {
     "memory": Measure("memory of a daemon", "MiB", 1),
 }
 MEASURES = ("tcp", "tcp4", "reverse", "both", "udp64", "paced", "udp1200", "ping", "loaded", *SERVICES, "redis", "postgres", "busy", "idle", "relay")
-# These vary most from round to round, and most ratios depend on them.
-MAIN_MEASURES = ("tcp", "udp64", "ping")
+# The measurements and systems on which the main ratios depend. They get more rounds.
+MAIN_MEASURES = ("tcp", "udp64", "ping", "loaded", "redis", "postgres")
+MAIN_SYSTEMS = ("flannel", "wggopods", "nebulapods", "weft", "weftvxlan", "baseline", "baselinevxlan")
 
 
 def flags(parser, number):
@@ -75,7 +76,7 @@ def flags(parser, number):
 
     parser.add_argument("--quick", action="store_true", help="runs one short round, which takes a few minutes instead of most of an hour. The results are less accurate")
     parser.add_argument("--rounds", type=number(1, 99), help="number of rounds (default: 3, or 1 with --quick). The results are medians over all rounds")
-    parser.add_argument("--main-rounds", type=number(1, 99), metavar="N", help="number of rounds for one TCP stream, 64-byte datagrams and ping, if it is greater (default: 10, or that of --rounds)")
+    parser.add_argument("--main-rounds", type=number(1, 99), metavar="N", help="number of rounds for the main ratios, if it is greater (default: 10, or that of --rounds)")
     parser.add_argument("--only", type=names(systems.SYSTEMS), metavar="NAME,..", default=list(systems.SYSTEMS), help="measures only these systems: " + " ".join(systems.SYSTEMS))
     parser.add_argument("--baseline", type=Path, metavar="DIR", help="also measures another build of Weft, whose programs are in DIR, and compares the two")
     parser.add_argument("--measures", type=names(MEASURES), metavar="M,..", default=MEASURES, help="runs only these measurements: " + " ".join(MEASURES))
@@ -271,8 +272,9 @@ def bench(given, folder):
             for measure in MEASURES[:-2]:
                 if measure in given.measures and (turn <= rounds or measure in MAIN_MEASURES):
                     for name, system in running.items():
-                        measured.measure(measure, name, system)
-            for measure, target in extra.items() if turn <= rounds else ():
+                        if turn <= rounds or name in MAIN_SYSTEMS:
+                            measured.measure(measure, name, system)
+            for measure, target in extra.items():
                 measured.measure(measure, "weft", target)
             say(f"  round {turn} of {main_rounds} took {time.monotonic() - begun:.0f} s")
     return page(measured, running, absent, busy, (rounds, main_rounds), (folder / "bin/weft").stat().st_mtime)
@@ -285,7 +287,8 @@ def page(measured, running, absent, busy, rounds, built):
     report = Report(
         "dataplane", "Performance of the data plane",
         f"TCP with one stream ran {measured.tcp_seconds} s, other throughput {measured.seconds} s, and there were {measured.pings} pings at 2 ms, in "
-        f"{rounds[1]} interleaved rounds for one stream, 64-byte datagrams and ping, and {rounds[0]} for all else. Daemons, load generator and both ends share the processors. Differences under 20 % are not significant.",
+        f"{rounds[0]} interleaved rounds. Weft, encrypted and with VXLAN, its baseline, Flannel's layout and the peers between Pods had {rounds[1]} rounds "
+        "for one stream, 64-byte datagrams, pings and databases, as had the relay and the idle daemon. Daemons, load generator and both ends share the processors. Differences under 20 % are not significant.",
         busy, built=time.strftime("%Y-%m-%dT%H:%MZ", time.gmtime(built)), iperf3=run("iperf3", "--version").split()[1], congestion_control=own,
     )
 
@@ -307,9 +310,10 @@ def page(measured, running, absent, busy, rounds, built):
         return statistics.median(values) if values else None
 
     def ratio(system, figure, base):
-        """Returns the ratio of a system's median to that of another one."""
-        value, other = median(system, figure), median(base, figure)
-        return value / other if value is not None and other else None
+        """Returns the ratio of a system's median to that of another one, over the rounds that both had."""
+        both = list(zip(results.get((system, figure), ()), results.get((base, figure), ())))
+        value, other = map(statistics.median, zip(*both)) if both else (None, None)
+        return value / other if other else None
 
     every = {**THROUGHPUT, **SERVICES, **QUERY_RATES, **COST, **BUSY}
     compared = [key for key in ("tcp", "udp64", "ping", *SERVICES, *QUERY_RATES, *BUSY) if median("weft", key) is not None]
