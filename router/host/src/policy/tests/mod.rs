@@ -237,6 +237,17 @@ fn connection_to_the_own_host_survives_while_other_software_has_removed_its_addr
 }
 
 #[test]
+#[ignore = "needs root"]
+fn port_of_a_kernel_path_from_an_earlier_daemon_is_noticed() {
+    alone(|| {
+        shell("ip link add other type veth peer name other-end");
+        assert!(!crate::has_kernel_ports());
+        shell("ip link add weft-vxlan4 type vxlan id 6783 dstport 6784");
+        assert!(crate::has_kernel_ports());
+    });
+}
+
+#[test]
 fn table_is_nearly_full_at_nine_tenths() {
     let nearly_full = |count| Usage { count, max: 1000 }.is_nearly_full();
     assert_eq!([0, 899, 900, 1000].map(nearly_full), [false, false, true, true]);
