@@ -46,7 +46,11 @@ impl Lab {
 
     /// Returns a new token of host 1, as a user gets it.
     fn new_token(&self) -> String {
-        let line = self.ok(["weft", "1", "token", "new"]);
+        // The host refuses while it lacks the feature level of a member that has just connected.
+        let line = eventually("a token", PATIENCE, || match self.weft(1, &["token", "new"]) {
+            it if it.code == 0 => Ok(it.stdout),
+            it => Err(it.stderr),
+        });
         line.split_whitespace().last().expect("the output is a command").to_owned()
     }
 
