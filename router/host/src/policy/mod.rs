@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `enforcer` | the thread that carries out requests |
 //! | `kernel`, `step` | the tables in the kernel, and their changes |
+//! | `cuts` | ends the tracked flows that new rules deny |
 //! | `translations` | finds the tracked flows with an outdated translation |
 //! | `drops` | the log of dropped packets |
 
