@@ -3,19 +3,18 @@
 
 mod host;
 mod join;
+mod launch;
 mod members;
+mod mesh;
 mod networks;
 mod pods;
 mod policy;
+mod status;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
-use clap::builder::{NonEmptyStringValueParser, Resettable};
-use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
+use clap::{Parser, Subcommand};
 use clap_complete::Shell;
-use weft_config::{Config, PeerAddr};
 
 use host::{AFTER_CHECK_HELP, AFTER_PING_HELP, AFTER_ROUTES_HELP, AFTER_TRACE_HELP};
 pub(super) use host::{
@@ -23,25 +22,26 @@ pub(super) use host::{
     UiArgs, UninstallArgs,
 };
 pub(super) use join::{JoinArgs, ResetArgs};
+use launch::AFTER_LAUNCH_HELP;
+pub(super) use launch::LaunchArgs;
 pub(super) use members::{
-    LockArgs, MemberCommand, RevokeArgs, SecretFileArgs, SetMemberArgs, TokenCommand, TokenNewArgs,
+    LockArgs, MemberCommand, RevokeArgs, RmpeerArgs, SecretFileArgs, SetMemberArgs, TokenCommand,
+    TokenNewArgs,
 };
+pub(super) use mesh::{ConnectArgs, ForgetArgs, MergeArgs, SecretCommand};
 pub(super) use networks::{AddRouteArgs, ExitCommand, NamedExitArgs, RouteCommand};
-pub(super) use pods::{AttachArgs, ComposeArgs, DnsCommand, InterfaceArgs, LabelArgs, NameArgs};
+pub(super) use pods::{
+    AttachArgs, ComposeArgs, DnsCommand, InterfaceArgs, IpamCommand, LabelArgs, NameArgs,
+};
 pub(super) use policy::{
     DeletePolicyArgs, DropsArgs, ExplainArgs, FilesArgs, GetPolicyArgs, MatrixArgs, ObjectFormat,
     PolicyCommand,
 };
+pub(super) use status::{JsonArgs, PsArgs, StatusArgs, Table, WaitArgs};
 
 const AFTER_HELP: &str = "\
 Exit codes: 0 done, 1 failed, 2 usage, 3 daemon not reachable.
 Run `weft COMMAND --help` for the details of a command.";
-
-const AFTER_LAUNCH_HELP: &str = "\
-Every flag can also be set by an environment variable, WEFT_<FLAG> (for example
-WEFT_IPALLOC_RANGE or WEFT_PEERS), and by a key of the configuration file (ipalloc-range =
-\"10.32.0.0/12\"). Flags take precedence over environment variables, and these over the file. The
-secret comes from --secret-file or WEFT_SECRET, never from an argument.";
 
 /// Encrypted mesh network for containers.
 #[derive(Debug, Parser)]
@@ -246,235 +246,4 @@ pub(super) enum Command {
         /// The directory, which must exist
         dir: PathBuf,
     },
-}
-
-/// The arguments of `weft launch`: the settings that [`Config`] declares. Their values are still text
-/// here, because [`Config::resolve`] checks them together with those from the other sources.
-#[derive(Debug)]
-pub(super) struct LaunchArgs(ArgMatches);
-
-impl LaunchArgs {
-    /// Returns the text of a flag that was given. Several values are separated by commas.
-    pub(super) fn flag(&self, id: &str) -> Option<String> {
-        if self.0.value_source(id) != Some(ValueSource::CommandLine) {
-            return None;
-        }
-        let words = self.switch_words();
-        if let Some((_, _, word)) = words.iter().find(|(switch, ..)| *switch == id) {
-            return Some(word.clone());
-        }
-        let values = self.0.indices_of(id)?.zip(self.0.get_raw(id)?);
-        let values = values.filter(|(index, _)| words.iter().all(|(_, at, _)| at != index));
-        let texts: Vec<_> = values.map(|(_, text)| text.to_string_lossy()).collect();
-        (!texts.is_empty()).then(|| texts.join(","))
-    }
-
-    /// Returns the switches that are followed by a word such as `false`, each with the word's index and text. The parser has taken
-    /// the word for a peer.
-    fn switch_words(&self) -> Vec<(&str, usize, String)> {
-        let matches = &self.0;
-        let is_given = |id: &&str| matches.value_source(id) == Some(ValueSource::CommandLine);
-        let switches = matches.ids().map(clap::Id::as_str).filter(is_given);
-        let switches = switches.filter(|id| matches.try_get_one::<bool>(id).is_ok());
-        let word_after = |switch| {
-            let index = matches.index_of(switch)? + 1;
-            let at = matches.indices_of("peers")?.position(|it| it == index)?;
-            let word = matches.get_many::<String>("peers")?.nth(at)?;
-            weft_input::switch(word).is_ok().then(|| (switch, index, word.clone()))
-        };
-        switches.filter_map(word_after).collect()
-    }
-}
-
-impl Args for LaunchArgs {
-    fn augment_args(command: clap::Command) -> clap::Command {
-        let settings = Config::augment_args_for_update(clap::Command::new("settings"));
-        let file = Arg::new("config").long("config").value_name("FILE").help(
-            "Configuration file [env: WEFT_CONFIG] [default: /etc/weft/weft.toml, if it exists]",
-        );
-        // All commands have the flag --socket.
-        let settings = settings.get_arguments().filter(|setting| *setting.get_id() != "socket");
-        let as_text = |setting: Arg| setting.value_parser(NonEmptyStringValueParser::new());
-        let config_map = Arg::new("config_map").long("config-map").value_name("DIR").hide(true);
-        let config_map = config_map.help("Directory with the keys of the manifest's ConfigMap");
-        command.args([file, config_map]).args(settings.cloned().map(|setting| {
-            match setting.get_action() {
-                ArgAction::SetTrue => setting,
-                _ if setting.get_id() == "peers" => {
-                    as_text(setting).long(Resettable::Reset).num_args(1..)
-                }
-                _ => as_text(setting),
-            }
-        }))
-    }
-
-    fn augment_args_for_update(command: clap::Command) -> clap::Command {
-        Self::augment_args(command)
-    }
-}
-
-impl FromArgMatches for LaunchArgs {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        Ok(Self(matches.clone()))
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        self.0 = matches.clone();
-        Ok(())
-    }
-}
-
-#[derive(Debug, Args)]
-pub(super) struct StatusArgs {
-    /// Table to show [default: an overview]
-    #[arg(value_enum)]
-    pub(super) table: Option<Table>,
-    /// Print JSON
-    #[arg(long)]
-    pub(super) json: bool,
-    /// Print the layout of Weave Net's command, for scripts that read it
-    #[arg(long, conflicts_with = "json")]
-    pub(super) weave: bool,
-    /// Wait until this node can give addresses to Pods, at most this time
-    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "60", value_parser = weft_input::duration)]
-    pub(super) wait: Option<Duration>,
-    /// Ask another node instead: full name, its first ten digits, or a unique nickname
-    #[arg(long, value_name = "NODE")]
-    pub(super) node: Option<String>,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct WaitArgs {
-    /// Fail after this time, for example 30s or 5m. With 0, ask once
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = weft_input::duration)]
-    pub(super) timeout: Duration,
-    /// Also wait until this number of nodes is reachable, including this one
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = crate::parse::node_count)]
-    pub(super) nodes: usize,
-    /// Print JSON
-    #[arg(long)]
-    pub(super) json: bool,
-}
-
-/// A table of `weft status`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(super) enum Table {
-    /// All nodes: whether they can be reached, how, and since when
-    Nodes,
-    /// This node's connections
-    Connections,
-    /// All known nodes with their connections
-    Peers,
-    /// The addresses that this node dials
-    Targets,
-    /// The owners of the address ring, and how many addresses they have
-    Ipam,
-    /// The policies, with the traffic that they allowed and denied on this node
-    Policy,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct JsonArgs {
-    /// Print JSON
-    #[arg(long)]
-    pub(super) json: bool,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct PsArgs {
-    /// Print JSON
-    #[arg(long)]
-    pub(super) json: bool,
-    /// Print the layout of Weave Net's command, for scripts that read it
-    #[arg(long, conflicts_with = "json")]
-    pub(super) weave: bool,
-    /// Ask another node instead: full name, its first ten digits, or a unique nickname
-    #[arg(long, value_name = "NODE")]
-    pub(super) node: Option<String>,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct ConnectArgs {
-    /// Dial only these peers; without PEER, none
-    #[arg(long)]
-    pub(super) replace: bool,
-    /// Peers as host[:port], or [address]:port for IPv6
-    #[allow(rustdoc::broken_intra_doc_links, reason = "this is the text of --help")]
-    #[arg(value_name = "PEER", required_unless_present = "replace")]
-    pub(super) peers: Vec<PeerAddr>,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct ForgetArgs {
-    /// Peers as given to launch or connect; `weft status targets` lists them
-    #[arg(value_name = "PEER", required = true)]
-    pub(super) peers: Vec<PeerAddr>,
-}
-
-#[derive(Debug, Subcommand)]
-pub(super) enum IpamCommand {
-    /// List the addresses whose interface no longer exists, and fail if there are any
-    ///
-    /// A container runtime that was killed may forget to release the addresses of a container. Pods
-    /// whose interface another CNI plugin created are not checked.
-    Check {
-        /// Release these addresses
-        #[arg(long)]
-        release: bool,
-    },
-}
-
-#[derive(Debug, Args)]
-pub(super) struct RmpeerArgs {
-    /// Also remove the nodes whose acknowledgements are missing, even if they are alive
-    ///
-    /// Nodes that are alive lose their addresses and their Pods when they reconnect. On an isolated
-    /// node, this affects all nodes that it cannot reach.
-    #[arg(long)]
-    pub(super) force: bool,
-    /// File with the secret, which a locked mesh requires
-    #[arg(long, value_name = "FILE")]
-    pub(super) secret_file: Option<PathBuf>,
-    /// Full name, its first ten digits, or a nickname; if several nodes have it, the unreachable one
-    #[arg(value_name = "NAME", required = true)]
-    pub(super) names: Vec<String>,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct MergeArgs {
-    /// Only show which nodes would move, and which Pods would lose their addresses
-    #[arg(long)]
-    pub(super) dry_run: bool,
-    /// Move this mesh's ring, even if it is the larger one
-    #[arg(long)]
-    pub(super) join: bool,
-    /// File with the secret, which a locked mesh requires
-    #[arg(long, value_name = "FILE")]
-    pub(super) secret_file: Option<PathBuf>,
-    /// A node of the other mesh: full name, its first ten digits, or a unique nickname
-    #[arg(value_name = "PEER")]
-    pub(super) peer: String,
-}
-
-#[derive(Debug, Subcommand)]
-pub(super) enum SecretCommand {
-    /// Print a new secret
-    ///
-    /// Save it in a file that only root can read, and copy that file to every node: `umask 077;
-    /// weft secret new > /etc/weft/secret`.
-    New,
-    /// Make the daemon read its secret file again
-    ///
-    /// To replace the secret of a mesh, first add the new one as a second line to the secret file
-    /// of every node, and run this command on each node. The daemons then accept both. After that,
-    /// remove the old secret from every file and run the command on each node again. No connection
-    /// is interrupted.
-    #[command(visible_alias = "rotate")]
-    Reload,
-    /// Keep the secret away from the nodes, so that a captured node cannot admit others
-    ///
-    /// Create a secret with `weft secret new` in a file that only operators have, and name this file
-    /// here. All present nodes stay members. From then on, new hosts join with `weft token new`, and
-    /// `weft revoke` expels a node.
-    Lock(LockArgs),
 }

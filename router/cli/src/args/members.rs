@@ -63,6 +63,22 @@ pub(crate) struct RevokeArgs {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct RmpeerArgs {
+    /// Also remove the nodes whose acknowledgements are missing, even if they are alive
+    ///
+    /// Nodes that are alive lose their addresses and their Pods when they reconnect. On an isolated
+    /// node, this affects all nodes that it cannot reach.
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// File with the secret, which a locked mesh requires
+    #[arg(long, value_name = "FILE")]
+    pub(crate) secret_file: Option<PathBuf>,
+    /// Full name, its first ten digits, or a nickname; if several nodes have it, the unreachable one
+    #[arg(value_name = "NAME", required = true)]
+    pub(crate) names: Vec<String>,
+}
+
+#[derive(Debug, Args)]
 pub(crate) struct LockArgs {
     /// File with a new secret, which no node may have
     #[arg(value_name = "NEW_SECRET_FILE")]

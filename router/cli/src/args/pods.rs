@@ -124,3 +124,16 @@ pub(crate) struct NameArgs {
     #[arg(value_name = "ADDRESS")]
     pub(crate) pod: String,
 }
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum IpamCommand {
+    /// List the addresses whose interface no longer exists, and fail if there are any
+    ///
+    /// A container runtime that was killed may forget to release the addresses of a container. Pods
+    /// whose interface another CNI plugin created are not checked.
+    Check {
+        /// Release these addresses
+        #[arg(long)]
+        release: bool,
+    },
+}
