@@ -144,6 +144,34 @@ pub struct PermitRequest {
     pub permit: String,
 }
 
+/// A join token that was created on this node. It contains nothing with which a host could join.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Token {
+    /// The public part of its one-time key, in hex.
+    pub id: String,
+    /// The end of its validity, in seconds since the Unix epoch.
+    pub expires: u64,
+    /// The full name of the node that has joined with it.
+    pub used_by: Option<String>,
+    /// The nickname that it prescribes.
+    pub nickname: Option<String>,
+    /// Whether the new node may write policies.
+    pub policies: bool,
+    /// The namespaces of the new node's Pods; null allows all.
+    pub namespaces: Option<Vec<String>>,
+    /// Whether the new node may send packets from addresses outside the mesh.
+    pub outside_sources: bool,
+    /// The prefixes within which the new node may announce networks in a locked mesh.
+    pub networks: Vec<ipnet::IpNet>,
+}
+
+/// Cancels unused tokens: all of them, or none if one is unknown or used.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CancelTokensRequest {
+    /// The IDs, or at least the first ten digits of each.
+    pub ids: Vec<String>,
+}
+
 /// Publishes statements of the authority, in this order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatementsRequest {

@@ -70,6 +70,10 @@ pub const DROP_COUNTS: &str = "/v1/dataplane/drops";
 /// them. Returns [`crate::attach::DetachReply`].
 pub const EXPOSE: &str = "/v1/expose";
 
+/// `POST` with an empty object: gives the host its own addresses, and leaves its exposure as it is. Returns
+/// [`crate::attach::AttachReply`].
+pub const EXPOSE_ADDRESS: &str = "/v1/expose/address";
+
 /// `DELETE`: ends the exposure to other networks, and keeps the host's addresses. Returns
 /// [`crate::attach::AttachReply`].
 pub const EXPOSE_OUTSIDE: &str = "/v1/expose/outside";
@@ -108,6 +112,10 @@ pub const PREVIEW_OBJECTS: &str = "/v1/objects/preview";
 pub const MEMBERS: &str = "/v1/members";
 /// `POST` [`crate::members::PermitRequest`]. Returns [`crate::members::Accepted`].
 pub const PERMITS: &str = "/v1/members/permits";
+/// `GET`: a list of [`crate::members::Token`], oldest first.
+pub const TOKENS: &str = "/v1/tokens";
+/// `POST` [`crate::members::CancelTokensRequest`]. Returns a list of the cancelled [`crate::members::Token`].
+pub const CANCEL_TOKENS: &str = "/v1/tokens/cancel";
 /// `POST` [`crate::members::OrdersRequest`]. Returns [`crate::members::OrdersReply`] and changes nothing.
 pub const ORDERS: &str = "/v1/members/orders";
 /// `GET`: a list of [`crate::members::LogEntry`], oldest first. `POST`

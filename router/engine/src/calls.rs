@@ -179,6 +179,11 @@ impl Engine {
         self.pods.expose(caller, &mut self.mesh.node, now);
     }
 
+    /// Gives the host addresses in the mesh, and leaves its exposure as it is (`weft expose --address-only`).
+    pub fn take_address(&mut self, caller: Caller<AttachReply>, now: Time) {
+        self.pods.take_address(caller, &mut self.mesh.node, now);
+    }
+
     /// Removes the host's addresses (`weft hide`).
     pub fn hide(&mut self, caller: Caller<DetachReply>, now: Time) {
         self.pods.hide(caller, &mut self.mesh.node, now);

@@ -8,7 +8,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tracing::{info, warn};
-use weft_crypto::{Certificate, Identity, PeerName, Permit};
+use weft_api::error::{ErrorBody, ErrorCode};
+use weft_api::members::Token;
+use weft_crypto::{Certificate, Identity, PeerName, Permit, Terms};
 use weft_gossip::{Feature, Node};
 
 use super::links::{Answer, Redemption};
@@ -16,6 +18,9 @@ use super::store::{self, PERMITS, StoreError};
 
 /// The maximum number of permits that are kept. Expired ones go first.
 const MAX_PERMITS: usize = 1000;
+
+/// The minimum number of digits by which a token is named.
+const SHORT_ID: usize = 10;
 
 /// A permit, and the certificate of the node that used it.
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
@@ -84,6 +89,34 @@ impl Permits {
         })
     }
 
+    /// Returns the tokens that have not expired, oldest first. Blocks while another call writes to disk.
+    pub(super) fn list(&self, unix_time: u64) -> Vec<Token> {
+        let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.iter().filter_map(Entry::token).filter(|it| it.expires >= unix_time).collect()
+    }
+
+    /// Deletes the permits of unused tokens, and returns these tokens. The change is on disk when this returns. After an
+    /// error, nothing has changed.
+    pub(super) fn cancel(&self, ids: &[String]) -> Result<Vec<Token>, ErrorBody> {
+        let cancelled = self.change(|entries| {
+            let tokens: Vec<Token> = entries.iter().filter_map(Entry::token).collect();
+            let keys: Result<Vec<&str>, _> = ids.iter().map(|id| unused(&tokens, id)).collect();
+            let keys = match keys {
+                Ok(keys) => keys,
+                Err(refusal) => return Ok(Err(refusal)),
+            };
+            let is_named = |token: &Token| keys.contains(&token.id.as_str());
+            entries.retain(|entry| !entry.token().as_ref().is_some_and(is_named));
+            Ok(Ok(tokens.iter().filter(|it| is_named(it)).cloned().collect::<Vec<_>>()))
+        });
+        let cancelled =
+            cancelled.map_err(|message| ErrorBody { code: ErrorCode::Internal, message })??;
+        cancelled
+            .iter()
+            .for_each(|token| info!(id = token.id.get(..SHORT_ID), "join token cancelled"));
+        Ok(cancelled)
+    }
+
     /// Admits a new node, and sends it its certificate. Blocks while it writes to disk.
     pub(super) fn redeem(
         &self,
@@ -107,8 +140,8 @@ impl Permits {
         let certificate = self.change(|entries| {
             let entry = entries.iter_mut().find(|entry| entry.key() == Some(redemption.key));
             let entry = entry.ok_or(
-                "this member does not know the token: it has expired, or was created on another \
-                 member; create a new one",
+                "this member does not know the token: it has expired, was cancelled, or was created \
+                 on another member; create a new one",
             )?;
             if let Some((user, certificate)) = &entry.used {
                 if *user == node {
@@ -156,12 +189,89 @@ impl Entry {
         Permit::decode(&self.permit).map(|permit| permit.terms().key)
     }
 
+    fn token(&self) -> Option<Token> {
+        let permit = Permit::decode(&self.permit)?;
+        let Terms { key, rights, sponsor, .. } = permit.terms().clone();
+        Some(Token {
+            id: key.to_string(),
+            expires: sponsor?.1,
+            used_by: self.used.as_ref().map(|(node, _)| node.clone()),
+            nickname: Some(rights.nickname).filter(|it| !it.is_empty()),
+            policies: rights.policies,
+            namespaces: rights.namespaces.map(Vec::from_iter),
+            outside_sources: rights.outside_sources,
+            networks: Vec::from_iter(rights.networks),
+        })
+    }
+
     fn is_expired(&self, unix_time: u64) -> bool {
         let permit = Permit::decode(&self.permit);
         permit.and_then(|permit| permit.terms().sponsor).is_none_or(|(_, until)| until < unix_time)
     }
 }
 
+/// Returns the full ID of the token whose ID begins with `id`, unless a node has used it.
+fn unused<'a>(tokens: &'a [Token], id: &str) -> Result<&'a str, ErrorBody> {
+    let short = |text: &str| text.chars().take(SHORT_ID).collect::<String>();
+    let found = tokens.iter().find(|it| id.len() >= SHORT_ID && it.id.starts_with(id));
+    let (code, message) = match found {
+        Some(Token { id, used_by: None, .. }) => return Ok(id),
+        Some(Token { used_by: Some(node), .. }) => (
+            ErrorCode::Conflict,
+            format!(
+                "token {} was used by a node: expel that with `weft member revoke {}`",
+                short(id),
+                short(node)
+            ),
+        ),
+        None => (
+            ErrorCode::NotFound,
+            format!(
+                "this node has no token {:?}: see `weft token list` on the node on which it was created",
+                short(id)
+            ),
+        ),
+    };
+    Err(ErrorBody { code, message: format!("{message}; nothing was cancelled") })
+}
+
 fn damaged() -> String {
     "the member's list of tokens is damaged: create a new token".to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_crypto::{MeshSecret, OneTimeKey, Rights};
+
+    use super::*;
+
+    /// Adds the token with the key `seed`, and returns its ID.
+    fn add(permits: &Permits, seed: u8, expires: u64) -> String {
+        let key = OneTimeKey::from_seed([seed; 32]).public();
+        let sponsor = Some((permits.identity.name(), expires));
+        let terms = Terms { key, rights: Rights::ALL, sponsor, needs_proof: true };
+        let permit = MeshSecret::from_entropy([1; 32]).authority().permit(terms);
+        permits.add(&permit.encode(), 0).unwrap();
+        key.to_string()
+    }
+
+    #[test]
+    fn tokens_are_cancelled_together_or_not_at_all_and_stay_so_after_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let load =
+            || Permits::load(dir.path().into(), Arc::new(Identity::from_seed([9; 32]))).unwrap();
+        let listed = |time| load().list(time).into_iter().map(|it| it.id).collect::<Vec<_>>();
+        let permits = load();
+        let ids =
+            [(1, 100), (2, 200), (3, 200)].map(|(seed, expires)| add(&permits, seed, expires));
+        assert_eq!((listed(100), listed(101)), (ids.to_vec(), ids[1..].to_vec()));
+
+        for unknown in ["", &ids[2][..9], "0123456789", "äääääääääää"] {
+            let refusal = permits.cancel(&[ids[1].clone(), unknown.to_owned()]).unwrap_err();
+            assert_eq!((refusal.code, listed(0)), (ErrorCode::NotFound, ids.to_vec()));
+        }
+        let cancelled = permits.cancel(&[ids[1][..10].to_owned(), ids[1].clone()]).unwrap();
+        assert_eq!(cancelled.len(), 1);
+        assert_eq!(listed(0), [ids[0].clone(), ids[2].clone()]);
+    }
 }

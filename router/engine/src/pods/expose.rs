@@ -51,6 +51,7 @@ enum Stage {
 #[derive(Debug)]
 pub(super) enum Waiter {
     Expose(Caller<AttachReply>),
+    Address(Caller<AttachReply>),
     Attach(Box<AttachCall>),
 }
 
@@ -90,7 +91,7 @@ impl Exposure {
         let cancelled =
             self.waiting.extract_if(.., is_selected).filter_map(|waiter| match waiter {
                 Waiter::Attach(call) => Some(call.cancel()),
-                Waiter::Expose(_) => None,
+                Waiter::Expose(_) | Waiter::Address(_) => None,
             });
         cancelled.collect()
     }
@@ -103,23 +104,28 @@ impl Pods {
         self.when_exposed(Waiter::Expose(caller), now + ATTACH_DEADLINE, node, now);
     }
 
+    /// Gives the host addresses on the overlay, and leaves its exposure as it is.
+    pub(crate) fn take_address(&mut self, caller: Caller<AttachReply>, node: &mut Node, now: Time) {
+        self.when_exposed(Waiter::Address(caller), now + ATTACH_DEADLINE, node, now);
+    }
+
     /// Ends the exposure to other networks, and keeps the addresses (`weft hide --keep-address`).
     pub fn unexpose(&mut self, caller: Caller<AttachReply>) {
         if self.settings.expose_to.is_empty() {
-            return self.set_exposed(caller, false);
+            return self.set_exposed(caller, Some(false));
         }
         let error =
             conflict("the setting expose-to exposes this host: remove it, and restart weft");
         self.outputs.push_back(Output::reply(caller, Err(error)));
     }
 
-    /// Records the operator's decision. The reply follows when it is on disk and in force.
-    fn set_exposed(&mut self, caller: Caller<AttachReply>, exposed: bool) {
+    /// Records the operator's decision, if there is one. The reply follows when it is on disk and in force.
+    fn set_exposed(&mut self, caller: Caller<AttachReply>, exposed: Option<bool>) {
         let Some(own) = self.attachments.get_mut(&self.own_key()) else {
             let error = conflict("this host has no address in the mesh: run `weft expose`");
             return self.outputs.push_back(Output::reply(caller, Err(error)));
         };
-        own.exposed = Some(exposed);
+        own.exposed = exposed.or(own.exposed);
         let own = own.clone();
         self.update_host();
         self.reply_when_written(WaitingReply::Update(caller, Box::new(self.reply_for(own))));
@@ -312,14 +318,15 @@ impl Pods {
     fn serve(&mut self, waiter: Waiter, node: &mut Node, now: Time) {
         match waiter {
             Waiter::Attach(call) => self.attach(*call, node, now),
-            Waiter::Expose(caller) => self.set_exposed(caller, true),
+            Waiter::Expose(caller) => self.set_exposed(caller, Some(true)),
+            Waiter::Address(caller) => self.set_exposed(caller, None),
         }
     }
 
     pub(super) fn fail_waiters(&mut self, body: &ErrorBody) {
         for waiter in std::mem::take(&mut self.exposure.waiting) {
             let caller = match waiter {
-                Waiter::Expose(caller) => caller,
+                Waiter::Expose(caller) | Waiter::Address(caller) => caller,
                 Waiter::Attach(call) => call.caller,
             };
             self.outputs.push_back(Output::reply(caller, Err(body.clone())));

@@ -125,6 +125,20 @@ fn changes_of_the_host_are_in_force_when_their_calls_return() {
 }
 
 #[test]
+fn host_that_only_takes_an_address_is_never_exposed() {
+    let mut engine = founder(1, Restored::default());
+    drain(&mut engine, &mut BTreeMap::new(), at(0));
+    let taken = call(|caller| engine.take_address(caller, at(1)));
+    while taken.is_waiting() {
+        let [(token, state)] = &without_host(&mut engine, at(1))[..] else { break };
+        assert!(!state.is_exposed);
+        engine.pods.handle_host(*token, Ok(()));
+    }
+    assert_eq!(taken.reply().unwrap().attachment.ips, ["10.32.0.1/12".parse().unwrap()]);
+    assert_eq!(engine.status(at(1)).policy.exposed_to, []);
+}
+
+#[test]
 fn detach_cancels_a_request_that_waits_for_the_host_address() {
     let mut engine = founder(1, Restored::default());
     drain(&mut engine, &mut BTreeMap::new(), at(0));

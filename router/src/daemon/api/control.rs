@@ -42,6 +42,8 @@ pub(super) fn router(commands: CommandSender) -> axum::Router {
         .route(path::MATRIX, post(matrix))
         .route(path::RESET, call(reset))
         .route(path::MEMBERS, read(members::membership))
+        .route(path::TOKENS, get(members::tokens))
+        .route(path::CANCEL_TOKENS, call(members::cancel_tokens))
         .route(path::ORDERS, call(members::orders))
         .route(path::KEPT_ADDRESSES, read(|node| node.engine.pods.kept_addresses()))
         .route(path::PREVIEW_OBJECTS, post(objects::preview).layer(long_requests()))
@@ -84,6 +86,7 @@ fn changes() -> axum::Router<CommandSender> {
             call(|node, exit, caller| node.engine.change_exit(caller, &exit, node.clock.now())),
         )
         .route(path::EXPOSE, post(expose).delete(hide))
+        .route(path::EXPOSE_ADDRESS, post(take_address))
         .route(path::EXPOSE_OUTSIDE, delete(unexpose))
 }
 
@@ -187,6 +190,10 @@ fn change_routes(node: &mut Components, request: RoutesRequest, caller: Caller<R
 
 async fn expose(State(commands): State<CommandSender>) -> ApiResult<AttachReply> {
     commands.call(|node, caller| node.engine.expose(caller, node.clock.now())).await
+}
+
+async fn take_address(State(commands): State<CommandSender>) -> ApiResult<AttachReply> {
+    commands.call(|node, caller| node.engine.take_address(caller, node.clock.now())).await
 }
 
 async fn unexpose(State(commands): State<CommandSender>) -> ApiResult<AttachReply> {

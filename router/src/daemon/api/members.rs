@@ -1,14 +1,16 @@
 //! The calls about membership.
 
+use axum::extract::State;
 use weft_api::error::{ErrorBody, ErrorCode};
 use weft_api::members::{
-    Accepted, Membership, OrdersReply, OrdersRequest, PermitRequest, StatementsRequest,
+    Accepted, CancelTokensRequest, Membership, OrdersReply, OrdersRequest, PermitRequest,
+    StatementsRequest, Token,
 };
 use weft_crypto::Permit;
 use weft_engine::{Caller, plan_orders};
 use weft_gossip::{Feature, MessageError};
 
-use super::invalid;
+use super::{ApiResult, CommandSender, invalid};
 use crate::daemon::clock::Clock;
 use crate::daemon::components::Components;
 
@@ -45,6 +47,25 @@ pub(super) fn add_permit(node: &mut Components, request: PermitRequest, caller: 
         // Sending fails if the client has disconnected.
         caller.send(added.map(|()| Accepted {}));
     });
+}
+
+/// Returns the tokens that were created on this node.
+pub(super) async fn tokens(State(commands): State<CommandSender>) -> ApiResult<Vec<Token>> {
+    let list = |node: &mut Components, caller: Caller<_>| {
+        let permits = node.permits.clone();
+        tokio::task::spawn_blocking(move || caller.send(Ok(permits.list(Clock::unix_seconds()))));
+    };
+    commands.call(list).await
+}
+
+/// Cancels unused tokens.
+pub(super) fn cancel_tokens(
+    node: &mut Components,
+    request: CancelTokensRequest,
+    caller: Caller<Vec<Token>>,
+) {
+    let permits = node.permits.clone();
+    tokio::task::spawn_blocking(move || caller.send(permits.cancel(&request.ids)));
 }
 
 /// Returns orders about the address ring, for an operator who signs them.

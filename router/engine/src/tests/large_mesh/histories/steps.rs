@@ -144,11 +144,13 @@ impl Simulation {
                 let request = ExitRequest { name: "out".into(), exit, can_sign: false };
                 self.call(on, |engine, caller, now| engine.change_exit(caller, &request, now))?;
             }
-            Step::Expose(host, true) => drop(self.call(host, |engine, caller, now| {
-                engine.pods.expose(caller, &mut engine.mesh.node, now)
-            })?),
-            Step::Expose(host, false) => {
-                drop(self.call(host, |engine, caller, _| engine.pods.unexpose(caller))?)
+            Step::Expose(host, is_on) => {
+                self.call(host, |engine, caller, now| match is_on {
+                    true => engine.expose(caller, now),
+                    false => engine.pods.unexpose(caller),
+                })?;
+                // This must neither begin nor end the exposure.
+                self.call(host, Engine::take_address)?;
             }
             Step::Cable(host, _) | Step::Switch(host, _) | Step::Internet(host, _) => {
                 self.report_network(host, after)
