@@ -16,20 +16,20 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 
-use host::{AFTER_CHECK_HELP, AFTER_PING_HELP, AFTER_ROUTES_HELP, AFTER_TRACE_HELP};
+use host::{AFTER_BGP_HELP, AFTER_CHECK_HELP, AFTER_PING_HELP, AFTER_TRACE_HELP};
 pub(super) use host::{
-    CheckArgs, CniDirs, PingArgs, RoutesArgs, RoutingDaemon, SetupCniArgs, Switch, TraceArgs,
-    UiArgs, UninstallArgs,
+    BgpArgs, CheckArgs, CniDirs, PingArgs, RoutingDaemon, SetupCniArgs, Switch, TraceArgs, UiArgs,
+    UninstallArgs,
 };
 pub(super) use join::{JoinArgs, ResetArgs};
 use launch::AFTER_LAUNCH_HELP;
 pub(super) use launch::LaunchArgs;
 pub(super) use members::{
-    LockArgs, MemberCommand, RevokeArgs, RmpeerArgs, SecretFileArgs, SetMemberArgs, TokenCommand,
-    TokenNewArgs,
+    LockArgs, MemberCommand, RevokeArgs, RightsArgs, RmpeerArgs, SecretFileArgs, SetMemberArgs,
+    TokenCommand, TokenNewArgs,
 };
 pub(super) use mesh::{ConnectArgs, ForgetArgs, MergeArgs, SecretCommand};
-pub(super) use networks::{AddRouteArgs, ExitCommand, NamedExitArgs, RouteCommand};
+pub(super) use networks::{AddRouteArgs, ExitCommand, ExposeArgs, NamedExitArgs, RouteCommand};
 pub(super) use pods::{
     AttachArgs, ComposeArgs, DnsCommand, InterfaceArgs, IpamCommand, LabelArgs, NameArgs,
 };
@@ -39,22 +39,19 @@ pub(super) use policy::{
 };
 pub(super) use status::{JsonArgs, PsArgs, StatusArgs, Table, WaitArgs};
 
-const AFTER_HELP: &str = "\
-Exit codes: 0 done, 1 failed, 2 usage, 3 daemon not reachable.
-Run `weft COMMAND --help` for the details of a command.";
-
 /// Encrypted mesh network for containers.
 #[derive(Debug, Parser)]
-#[command(name = "weft", version, after_help = AFTER_HELP, disable_help_subcommand = true)]
+#[command(name = "weft", version, disable_help_subcommand = true)]
 pub(super) struct Cli {
     /// Path of the daemon's control socket [env: WEFT_SOCKET] [default: /run/weft/weft.sock]
-    #[arg(long, global = true, value_name = "PATH")]
+    #[arg(long, global = true, value_name = "PATH", display_order = 900)]
     pub(super) socket: Option<PathBuf>,
 
     #[command(subcommand)]
     pub(super) command: Command,
 }
 
+/// The commands. [`crate::help`] has their headings and their order.
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
     /// Run the daemon in the foreground
@@ -70,9 +67,10 @@ pub(super) enum Command {
     /// were changed. It names unreachable nodes, and does not wait for them. If the time runs out, it
     /// fails, and gives the reason for each node.
     Wait(WaitArgs),
-    /// Show the output of all status commands at once
+    /// The same as `weft status all`
+    #[command(hide = true)]
     Report(JsonArgs),
-    /// Print everything that helps to find a fault: status, metrics, network, rules and log
+    /// Print status, metrics, network, rules and log, for a bug report
     ///
     /// Contains no secret, but addresses and names. Read it before you publish it.
     Bugreport {
@@ -86,15 +84,15 @@ pub(super) enum Command {
     /// command fails if one of them says FAIL.
     #[command(after_help = AFTER_CHECK_HELP)]
     Check(CheckArgs),
-    /// Measure the round-trip times to a node, a Pod or a host in an announced network, and show the path that packets take
+    /// Measure the round-trip time to a node or a Pod, and show the path
     ///
-    /// Prints the round-trip times of the control connection (averaged), of a packet through the
+    /// The target can also be a host in an announced network. Prints the round-trip times of the control connection (averaged), of a packet through the
     /// tunnel, and for a Pod that of a ping from this host. Fails if there is no answer.
     #[command(after_help = AFTER_PING_HELP)]
     Ping(PingArgs),
-    /// Show each step of a packet between Pods or announced networks, and where it is stopped
+    /// Show each step of a packet between Pods, and where it is stopped
     ///
-    /// Asks the nodes on its way about interfaces, policies, routes and dropped packets. Fails if
+    /// Each end can also be an address outside the mesh. Asks the nodes on its way about interfaces, policies, routes and dropped packets. Fails if
     /// the packet does not arrive, or if a step cannot be verified.
     #[command(after_help = AFTER_TRACE_HELP)]
     Trace(TraceArgs),
@@ -111,12 +109,8 @@ pub(super) enum Command {
     ///
     /// Their connections are closed. Peer discovery may connect to the same nodes again.
     Forget(ForgetArgs),
-    /// Remove dead nodes permanently, so that other nodes can use their addresses
-    ///
-    /// Use this for nodes that will not come back. The command waits a few seconds for the
-    /// acknowledgements of the other nodes. If some are missing, the removal continues in the
-    /// background, and `weft status` shows which nodes it waits for. A removed node that is still
-    /// alive loses its addresses when it reconnects. Repeating the command changes nothing.
+    /// The same as `weft member remove`
+    #[command(hide = true)]
     Rmpeer(RmpeerArgs),
     /// Merge two meshes that were started separately
     ///
@@ -125,7 +119,7 @@ pub(super) enum Command {
     /// nodes of one ring join the other ring and keep their Pods. If a Pod's address is already in
     /// use there, the Pod is disconnected, and `weft status` reports it. A merge cannot be undone.
     /// Repeating the command changes nothing.
-    #[command(visible_alias = "heal")]
+    #[command(alias = "heal")]
     Merge(MergeArgs),
     /// Give this node a new identity and an empty state
     ///
@@ -133,12 +127,12 @@ pub(super) enum Command {
     /// daemon restarts and keeps only its targets; if it is stopped before it gets a Pod, the new
     /// node leaves too. A node that needs a join token ends instead. The command fails while Pods
     /// are attached, unless --force is given. If no daemon is running, the command resets the data
-    /// directory; then run `weft rmpeer` on another node to release the addresses.
+    /// directory; then run `weft member remove` on another node to release the addresses.
     Reset(ResetArgs),
     /// Remove Weft's interfaces, rules, CNI plugins and state from this host
     ///
     /// Stop the daemon first. Its settings and the secret stay. If the rest of the mesh stays too, run
-    /// `weft rmpeer` there to release the node's addresses.
+    /// `weft member remove` there to release the node's addresses.
     Uninstall(UninstallArgs),
     /// Connect a network namespace to the mesh
     ///
@@ -156,8 +150,8 @@ pub(super) enum Command {
     /// Run it on the Pod's node. Policies follow the new labels before the command ends. A container gets
     /// its own labels back when it starts again.
     Label(LabelArgs),
-    /// Check the addresses of this node
-    #[command(subcommand)]
+    /// Check the addresses of this node; the warning leaked-addresses says when that is needed
+    #[command(subcommand, hide = true)]
     Ipam(IpamCommand),
     /// Show and change the names of Pods
     #[command(subcommand)]
@@ -170,17 +164,17 @@ pub(super) enum Command {
     /// Manage and test NetworkPolicies
     #[command(subcommand)]
     Policy(PolicyCommand),
-    /// Give this host an address in the mesh, and let other machines reach Pods through it
+    /// Let this host, and other machines through it, reach Pods
     ///
-    /// Prints the addresses, one per line. The host can then reach all Pods, and serve as their
-    /// default gateway. It keeps the addresses until `weft hide`. Repeating the command prints the
-    /// same addresses.
+    /// Gives the host an address in the mesh from each range, and prints them, one per line. The host
+    /// can then reach all Pods, and serve as their default gateway. It keeps the addresses until
+    /// `weft hide`. Repeating the command prints the same addresses.
     ///
-    /// Every machine that routes packets to this host can then open connections to all Pods, as
-    /// far as NetworkPolicies allow. The setting expose-to limits this to some networks, and
-    /// `weft hide --keep-address` ends it.
-    Expose(JsonArgs),
-    /// Remove this host's address from the mesh
+    /// Without --address-only, every machine that routes packets to this host can then open
+    /// connections to all Pods, as far as NetworkPolicies allow. The setting expose-to limits this to
+    /// some networks, and `weft hide --keep-address` ends it.
+    Expose(ExposeArgs),
+    /// Undo `weft expose`, and remove this host's address from the mesh
     ///
     /// Fails while Pods use this host as their default gateway, and on Kubernetes. Succeeds if the
     /// host has no address.
@@ -195,36 +189,36 @@ pub(super) enum Command {
     /// Let some Pods reach the Internet through certain nodes
     #[command(subcommand)]
     Exit(ExitCommand),
-    /// Print a configuration with which a routing daemon announces the Pods' addresses by BGP
+    /// Print a configuration for BIRD or FRR that announces the Pods' addresses
     ///
     /// Hosts outside the mesh can then reach Pods through this host, which needs an address in the mesh
     /// (`weft expose`). Several hosts can announce the addresses; if one fails, the others take over.
     /// For the other direction, from Pods to a network, see `weft route`.
-    #[command(after_help = AFTER_ROUTES_HELP, visible_alias = "bgp")]
-    Routes(RoutesArgs),
+    #[command(after_help = AFTER_BGP_HELP, alias = "routes")]
+    Bgp(BgpArgs),
     /// Install the CNI plugins and their configuration for container runtimes
     ///
     /// Copies weft-net and weft-ipam from the directory of weft, and installs the plugin loopback if
     /// there is none. Waits up to 30 s until the daemon is ready, and then writes 10-weft.conflist.
     /// What you have added to that file stays. Run it again after an upgrade.
     SetupCni(SetupCniArgs),
-    /// Create a secret, or reload the daemon's secret file
+    /// Create or reload the secret, or lock the mesh
     #[command(subcommand)]
     Secret(SecretCommand),
-    /// Create a join token, with which a new host becomes a member without the secret
+    /// Create, list and cancel tokens, with which hosts join without the secret
     #[command(subcommand)]
     Token(TokenCommand),
-    /// End the membership of nodes at once, for example after they were captured
-    ///
-    /// The policies that they wrote stay in force, and the nodes that joined with their tokens stay
-    /// members. The command lists both, so that you can review them.
+    /// The same as `weft member revoke`
+    #[command(hide = true)]
     Revoke(RevokeArgs),
-    /// Show and change the rights of members
+    /// List, limit, remove and revoke the members of the mesh
     #[command(subcommand)]
     Member(MemberCommand),
-    /// Show who joined, was revoked, or locked the mesh
+    /// The same as `weft member log`
+    #[command(hide = true)]
     Log(JsonArgs),
-    /// Print the version
+    /// The same as `weft --version`
+    #[command(hide = true)]
     Version,
     /// Print a completion script for a shell
     Completions {

@@ -11,7 +11,7 @@ use weft_client::{ATTACH_TIMEOUT, Client};
 use weft_input::for_shell;
 use weft_wiring::{InterfacePlan, WireError};
 
-use super::args::{AttachArgs, InterfaceArgs};
+use super::args::{AttachArgs, ExposeArgs, InterfaceArgs};
 use super::{Failure, block_on, call, output, parse, render};
 
 /// The directory in which `ip netns` keeps its namespaces.
@@ -71,10 +71,10 @@ fn write_resolv_conf(path: &Path, dns: Option<&DnsSettings>) -> Result<(), Failu
 }
 
 /// Gives the host its own addresses.
-pub(super) fn expose(client: &Client, json: bool) -> Result<(), Failure> {
-    let reply: AttachReply =
-        call(client.post(path::EXPOSE, &serde_json::json!({}), ATTACH_TIMEOUT))?;
-    output::show(json, &reply.attachment, render::addresses)
+pub(super) fn expose(client: &Client, args: &ExposeArgs) -> Result<(), Failure> {
+    let path = if args.address_only { path::EXPOSE_ADDRESS } else { path::EXPOSE };
+    let reply: AttachReply = call(client.post(path, &serde_json::json!({}), ATTACH_TIMEOUT))?;
+    output::show(args.json, &reply.attachment, render::addresses)
 }
 
 /// Removes the host's addresses, or only ends its exposure to other networks.

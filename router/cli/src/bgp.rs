@@ -10,11 +10,11 @@ use weft_api::status::Status;
 use weft_client::Client;
 use weft_layout::rules::{OWN_ROUTES_TABLE, ROUTES_TABLE};
 
-use super::args::{RoutesArgs, RoutingDaemon};
+use super::args::{BgpArgs, RoutingDaemon};
 use super::{Failure, call, get, output};
 
 /// Prints the configuration.
-pub(super) fn bgp(client: &Client, args: &RoutesArgs) -> Result<(), Failure> {
+pub(super) fn bgp(client: &Client, args: &BgpArgs) -> Result<(), Failure> {
     let status: Status = get(client, path::STATUS)?;
     let host = AttachmentQuery { container: Some(EXPOSED.to_owned()), ..Default::default() };
     let exposed: Vec<Attachment> = call(client.attachments(&host))?;
@@ -59,9 +59,9 @@ pub(super) fn bgp(client: &Client, args: &RoutesArgs) -> Result<(), Failure> {
     })
 }
 
-fn bird(args: &RoutesArgs, id: Option<&str>) -> String {
+fn bird(args: &BgpArgs, id: Option<&str>) -> String {
     let id = id.map(|id| format!("  router id {id};\n")).unwrap_or_default();
-    let RoutesArgs { local_as, neighbor_as, .. } = args;
+    let BgpArgs { local_as, neighbor_as, .. } = args;
     let table = if args.own { OWN_ROUTES_TABLE } else { ROUTES_TABLE };
     let mut text = "\
 # BIRD 2: announces the Pods' addresses, as long as the daemon of Weft runs here.
@@ -101,9 +101,9 @@ protocol bgp weft_neighbor{number} {{
 
 /// Returns the configuration for FRR. It cannot announce routes of another table if the host's own table has the same
 /// ones, so it uses those of the bridge. The neighbours get only these routes, and the host takes none of theirs (RFC 8212).
-fn frr(args: &RoutesArgs, id: Option<&str>, bridge: &str) -> String {
+fn frr(args: &BgpArgs, id: Option<&str>, bridge: &str) -> String {
     let id = id.map(|id| format!(" bgp router-id {id}\n")).unwrap_or_default();
-    let RoutesArgs { local_as, neighbor_as, .. } = args;
+    let BgpArgs { local_as, neighbor_as, .. } = args;
     let mut text = format!(
         "\
 ! FRR: announces the Pods' addresses, as long as this host has an address in the mesh.

@@ -41,7 +41,10 @@ pub(super) fn bugreport(client: &Client, hide_names: bool) -> Result<(), Failure
     match &report {
         Ok(report) => {
             add("weft status", &render::overview(&report.status, &report.nodes));
-            add("weft report --json", &serde_json::to_string_pretty(report).unwrap_or_default());
+            add(
+                "weft status all --json",
+                &serde_json::to_string_pretty(report).unwrap_or_default(),
+            );
         }
         // The rest of the report may show why.
         Err(error) => add("weft status", &error.to_string()),

@@ -25,8 +25,9 @@ pub(super) fn port_text(port: &PortSpec) -> String {
 
 /// Runs `weft policy explain`.
 pub(super) fn explain(client: &Client, args: &ExplainArgs) -> Result<(), Failure> {
-    let port = port_text(&args.port);
-    let query = ExplainQuery { from: args.from.clone(), to: args.to.clone(), port };
+    let missing = || Failure::Usage("give FROM, TO and PORT".to_owned());
+    let (from, to, port) = args.connection().ok_or_else(missing)?;
+    let query = ExplainQuery { from: from.to_owned(), to: to.to_owned(), port: port_text(port) };
     let mut answer: Explanation = post(client, path::EXPLAIN, &query)?;
     if let Some(node) = answer.ask.take() {
         match post::<Explanation>(&client.at(&node), path::EXPLAIN, &query) {

@@ -13,6 +13,7 @@ mod check;
 mod compose;
 mod dns;
 mod enforcement;
+mod help;
 mod invitation;
 mod ipam;
 mod join;
@@ -49,8 +50,8 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use clap::FromArgMatches;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{CommandFactory, Parser};
 use itertools::Itertools;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -60,7 +61,7 @@ use weft_api::status::Status;
 use weft_client::{Client, ClientError, DEFAULT_TIMEOUT};
 use weft_crypto::MeshSecret;
 
-use args::{Cli, Command, DnsCommand, IpamCommand, PolicyCommand, SecretCommand, TokenCommand};
+use args::{Cli, Command, DnsCommand, IpamCommand, PolicyCommand, SecretCommand};
 pub use local::{LaunchFailure, Local};
 
 /// The time between two queries of a command that waits for the daemon.
@@ -121,7 +122,7 @@ impl Failure {
 /// Runs the command in `arguments`, which begin with the program's name.
 pub fn run(arguments: impl IntoIterator<Item = OsString>, local: &dyn Local) -> Exit {
     let arguments: Vec<_> = arguments.into_iter().collect();
-    let result = match Cli::try_parse_from(&arguments) {
+    let result = match parse_arguments(&arguments) {
         Ok(cli) => dispatch(cli, local),
         Err(error) => confused_route(&arguments)
             .and_then(|()| usage_error(&error, &command_named(&arguments))),
@@ -133,6 +134,10 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, local: &dyn Local) -> 
             failure.exit()
         }
     }
+}
+
+fn parse_arguments(arguments: &[OsString]) -> Result<Cli, clap::Error> {
+    Cli::from_arg_matches(&help::command().try_get_matches_from(arguments)?)
 }
 
 fn dispatch(cli: Cli, local: &dyn Local) -> Result<(), Failure> {
@@ -176,25 +181,25 @@ fn dispatch(cli: Cli, local: &dyn Local) -> Result<(), Failure> {
             PolicyCommand::Get(args) => policy::objects::get(client, &args),
             PolicyCommand::Delete(args) => policy::objects::delete(client, &args),
         },
-        Command::Expose(args) => attach::expose(client, args.json),
+        Command::Expose(args) => attach::expose(client, &args),
         Command::Hide { keep_address } => attach::hide(client, keep_address),
         Command::Route(command) => networks::route(client, &command),
         Command::Exit(command) => networks::exit(client, &command),
-        Command::Routes(args) => bgp::bgp(client, &args),
+        Command::Bgp(args) => bgp::bgp(client, &args),
         Command::SetupCni(args) => setup_cni::setup_cni(client, &args),
         Command::Secret(command) => match command {
             SecretCommand::New => secret_new(),
             SecretCommand::Reload => secret_reload(client),
             SecretCommand::Lock(args) => block_on(members::lock(client, &args)),
         },
-        Command::Token(TokenCommand::New(args)) => block_on(members::token_new(client, &args)),
+        Command::Token(command) => members::token(client, &command),
         Command::Revoke(args) => block_on(members::revoke(client, &args)),
         Command::Member(command) => members::member(client, &command),
         Command::Log(args) => members::log(client, args.json),
         Command::Version => output::print(&format!("weft {}\n", env!("CARGO_PKG_VERSION"))),
         Command::Completions { shell } => {
             let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "weft", &mut script);
+            clap_complete::generate(shell, &mut help::for_completion(), "weft", &mut script);
             output::print_bytes(&script)
         }
         Command::LoadModules => {
@@ -207,7 +212,7 @@ fn dispatch(cli: Cli, local: &dyn Local) -> Result<(), Failure> {
             Failure::Failed(format!("only the daemon can use this command: {error}"))
         }),
         Command::ManPages { dir } => {
-            clap_mangen::generate_to(Cli::command(), &dir).map_err(|error| {
+            clap_mangen::generate_to(help::command(), &dir).map_err(|error| {
                 Failure::Failed(format!("cannot write to {}: {error}", dir.display()))
             })
         }
@@ -286,7 +291,7 @@ fn secret_reload(client: &Client) -> Result<(), Failure> {
     output::print(&text)
 }
 
-/// Refuses a subcommand of `weft route` after `weft routes`, which is also called `weft bgp`, and the reverse.
+/// Explains a confusion of `weft route` with `weft routes`, the former name of `weft bgp`.
 fn confused_route(arguments: &[OsString]) -> Result<(), Failure> {
     let words: Vec<_> = arguments.iter().filter_map(|word| word.to_str()).collect();
     let meant = words.windows(2).find_map(|pair| match pair {
@@ -294,6 +299,8 @@ fn confused_route(arguments: &[OsString]) -> Result<(), Failure> {
         ["route", word @ ("bird" | "frr")] => Some(format!("bgp {word}")),
         _ => None,
     });
+    let meant =
+        meant.or_else(|| (words.get(1..) == Some(&["routes"])).then(|| "route list".to_owned()));
     meant.map_or(Ok(()), |meant| {
         Err(Failure::Usage(format!("unknown command: did you mean `weft {meant}`?")))
     })
@@ -330,7 +337,7 @@ fn usage_error(error: &clap::Error, command: &str) -> Result<(), Failure> {
 
 /// Returns the command in the arguments, as far as it is valid: `weft secret new`.
 fn command_named(arguments: &[OsString]) -> String {
-    let mut command = &Cli::command();
+    let mut command = &help::command();
     let mut name = command.get_name().to_owned();
     for argument in arguments.iter().skip(1) {
         if let Some(inner) = command.find_subcommand(argument) {

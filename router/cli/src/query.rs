@@ -29,6 +29,7 @@ pub(super) fn status(client: &Client, args: &StatusArgs) -> Result<(), Failure> 
             let nodes: Vec<NodeStatus> = get(client, path::NODES)?;
             output::print(&painted(render::overview(&status, &nodes)))
         }
+        Some(Table::All) => report(client, json),
         Some(Table::Nodes) => {
             show(json, &get::<Vec<_>>(client, path::NODES)?, |rows| render::nodes(rows))
         }
@@ -37,7 +38,7 @@ pub(super) fn status(client: &Client, args: &StatusArgs) -> Result<(), Failure> 
                 if weave { render::weave::connections(rows) } else { render::connections(rows) }
             })
         }
-        Some(Table::Peers) => show(json, &get(client, path::PEERS)?, |rows: &Vec<_>| {
+        Some(Table::Topology) => show(json, &get(client, path::PEERS)?, |rows: &Vec<_>| {
             if weave { render::weave::peers(own, rows) } else { render::peers(own, rows) }
         }),
         Some(Table::Targets) => show(json, &get(client, path::TARGETS)?, |rows: &Vec<_>| {
@@ -68,7 +69,7 @@ fn await_ready(client: &Client, timeout: Duration) -> Result<Status, Failure> {
     )))
 }
 
-/// Runs `weft report`.
+/// Runs `weft status all`.
 pub(super) fn report(client: &Client, json: bool) -> Result<(), Failure> {
     show(json, &collect(client)?, render::weave::report)
 }

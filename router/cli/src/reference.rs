@@ -2,10 +2,11 @@
 
 use std::fmt::Write;
 
-use clap::{Arg, ArgAction, Args, Command, CommandFactory};
+use clap::{Arg, ArgAction, Args, Command};
+use itertools::Itertools;
 use weft_config::Config;
 
-use super::args::Cli;
+use super::help;
 
 /// The line of `cli.md` below which the test writes the page.
 const MARKER: &str = "<!-- Generated from `--help`: WEFT_WRITE_DOCS=1 cargo test --workspace --lib reference_page -->";
@@ -24,7 +25,16 @@ fn reference_page_shows_the_help_of_every_command() {
     compare("cli.md", |page| {
         let (introduction, _) = page.split_once(MARKER).expect("the page has its marker");
         let mut expected = format!("{introduction}{MARKER}\n");
-        describe(&Cli::command(), "weft", &mut expected);
+        let weft = help::command();
+        let find = |name| weft.find_subcommand(name).unwrap();
+        expected.push_str("\n| task | commands |\n|---|---|\n");
+        for (heading, names) in help::TASKS {
+            let links = names.iter().map(|name| format!("[`{name}`](#weft-{name})")).join(", ");
+            writeln!(expected, "| {heading} | {links} |").unwrap();
+        }
+        for name in help::TASKS.iter().flat_map(|(_, names)| *names) {
+            describe(find(name), "weft", &mut expected);
+        }
         expected
     });
 }
@@ -33,7 +43,17 @@ fn reference_page_shows_the_help_of_every_command() {
 fn reference_page_lists_every_setting() {
     compare("weft.toml", |_| {
         let mut page = INTRODUCTION.to_owned();
-        for setting in Config::augment_args(Command::new("weft")).get_arguments() {
+        let settings = Config::augment_args(Command::new("weft"));
+        let heading =
+            |setting: &Arg| setting.get_help_heading().expect("settings have headings").to_owned();
+        let headings: Vec<_> = settings.get_arguments().map(heading).unique().collect();
+        let place = |setting: &&Arg| headings.iter().position(|it| *it == heading(setting));
+        let mut current = String::new();
+        for setting in settings.get_arguments().sorted_by_key(place) {
+            if current != heading(setting) {
+                current = heading(setting);
+                write!(page, "\n# ---- {current} ----\n").unwrap();
+            }
             let help = setting.get_long_help().or(setting.get_help()).expect("settings have help");
             page.push_str("\n#");
             let mut width = 1;
@@ -78,14 +98,14 @@ fn compare(name: &str, expected: impl Fn(&str) -> String) {
     }
 }
 
-/// Appends the help of all commands below `command`. What all of them have in common is left out.
-fn describe(command: &Command, name: &str, page: &mut String) {
+/// Appends the help of a command and of those below it. What all of them have in common is left out.
+fn describe(command: &Command, parent: &str, page: &mut String) {
+    let name = format!("{parent} {}", command.get_name());
+    let alone = command.clone().bin_name(&name).disable_help_flag(true).term_width(100);
+    let help = alone.disable_help_subcommand(true).render_long_help().to_string();
+    let help: Vec<_> = help.trim().lines().map(str::trim_end).collect();
+    write!(page, "\n## {name}\n\n```text\n{}\n```\n", help.join("\n")).unwrap();
     for inner in command.get_subcommands().filter(|inner| !inner.is_hide_set()) {
-        let name = format!("{name} {}", inner.get_name());
-        let alone = inner.clone().bin_name(&name).disable_help_flag(true).term_width(100);
-        let help = alone.disable_help_subcommand(true).render_long_help().to_string();
-        let help: Vec<_> = help.trim().lines().map(str::trim_end).collect();
-        write!(page, "\n## {name}\n\n```text\n{}\n```\n", help.join("\n")).unwrap();
         describe(inner, &name, page);
     }
 }

@@ -46,7 +46,7 @@ fn describe(reply: &ResetReply) -> String {
     }
     if reply.left_behind > 0 {
         text.push_str(&format!(
-            "{was} still owns {} addresses: run `weft rmpeer {}` on another node to release them\n",
+            "{was} still owns {} addresses: run `weft member remove {}` on another node to release them\n",
             reply.left_behind,
             render::name(former, "")
         ));
@@ -75,7 +75,7 @@ fn offline(client: &Client, args: &ResetArgs, local: &dyn Local) -> Result<(), F
     output::print(&match former.map(|former| former.short()) {
         Some(former) => format!(
             "no daemon is running; the node in {dir} was {former} and is now {now}\n\
-             run `weft rmpeer {former}` on another node to release the addresses that it owned\n"
+             run `weft member remove {former}` on another node to release the addresses that it owned\n"
         ),
         None => format!("no daemon is running; the node in {dir} is now {now}\n"),
     })

@@ -1,4 +1,4 @@
-//! `weft rmpeer`: removes nodes permanently and shows the progress.
+//! `weft member remove`: removes nodes permanently and shows the progress.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Tests of the command line: parsing, exit codes, one-line errors.
 
-use clap::{Arg, ArgAction, Args, CommandFactory};
+use clap::{Arg, ArgAction, Args, Parser};
 use weft_config::Config;
 
 use super::*;
@@ -9,7 +9,7 @@ use super::*;
 fn error_line(arguments: &[&str]) -> String {
     let arguments = std::iter::once(&"weft").chain(arguments).map(OsString::from);
     let arguments: Vec<_> = arguments.collect();
-    let error = Cli::try_parse_from(&arguments).unwrap_err();
+    let error = parse_arguments(&arguments).unwrap_err();
     let failure = usage_error(&error, &command_named(&arguments)).unwrap_err();
     assert_eq!(failure.exit(), Exit::Usage);
     failure.to_string()
@@ -17,7 +17,7 @@ fn error_line(arguments: &[&str]) -> String {
 
 #[test]
 fn command_definition_is_valid() {
-    Cli::command().debug_assert();
+    help::command().debug_assert();
 }
 
 #[test]
@@ -26,9 +26,9 @@ fn invalid_arguments_give_a_one_line_error_with_a_hint() {
         (&[], "no command given: see `weft --help`"),
         (&["stat"], "unrecognized subcommand 'stat', did you mean 'status'?: see `weft --help`"),
         (
-            &["status", "peer"],
-            "invalid value 'peer' for '[TABLE]' [possible values: nodes, connections, peers, targets, \
-             ipam, policy], did you mean 'peers'?: see `weft status --help`",
+            &["status", "node"],
+            "invalid value 'node' for '[TABLE]' [possible values: nodes, connections, topology, targets, \
+             ipam, policy, all], did you mean 'nodes'?: see `weft status --help`",
         ),
         (
             &["launch", "--prot", "1"],
@@ -91,9 +91,9 @@ fn invalid_arguments_give_a_one_line_error_with_a_hint() {
         (&["secret"], "no command given: see `weft secret --help`"),
         (&["secret", "new", "x"], "unexpected argument 'x' found: see `weft secret new --help`"),
         (
-            &["rmpeer"],
-            "the following required arguments were not provided: <NAME>...: see \
-             `weft rmpeer --help`",
+            &["member", "remove"],
+            "the following required arguments were not provided: <NODE>...: see \
+             `weft member remove --help`",
         ),
     ];
     for (arguments, expected) in cases {
@@ -186,5 +186,74 @@ fn every_command_and_flag_has_help() {
             check(inner, &format!("{path} {}", inner.get_name()));
         }
     }
-    check(&Cli::command(), "weft");
+    check(&help::command(), "weft");
+}
+
+#[test]
+fn help_shows_each_visible_command_under_one_heading() {
+    let mut weft = help::command();
+    let visible = weft.get_subcommands().filter(|it| !it.is_hide_set());
+    let visible: Vec<_> = visible.map(|it| it.get_name().to_owned()).sorted().collect();
+    let text = weft.render_help().to_string();
+    let (commands, _) = text.split_once("Options:").unwrap();
+    let lines: Vec<_> = commands.lines().filter_map(|line| line.strip_prefix("  ")).collect();
+    let listed: Vec<_> = lines.iter().map(|line| line.split(' ').next().unwrap()).collect();
+    assert_eq!(listed[..5], ["status", "ps", "check", "ping", "trace"]);
+    assert_eq!(listed.into_iter().sorted().collect_vec(), visible);
+    assert_eq!(lines.iter().find(|line| line.len() > 88), None, "summaries fit into one line");
+    let offered = help::for_completion();
+    assert_eq!(
+        offered.get_subcommands().map(clap::Command::get_name).sorted().collect_vec(),
+        visible
+    );
+}
+
+#[test]
+fn former_spellings_give_the_same_arguments_and_are_hidden() {
+    let parsed = |line: &str| {
+        let arguments = format!("weft {line}").split(' ').map(OsString::from).collect_vec();
+        match parse_arguments(&arguments).unwrap_or_else(|error| panic!("{line}: {error}")).command
+        {
+            Command::Policy(PolicyCommand::Explain(args)) => {
+                format!("{:?}", args.connection().unwrap())
+            }
+            Command::Rmpeer(args) => {
+                format!("{:?}", Command::Member(args::MemberCommand::Remove(args)))
+            }
+            Command::Revoke(args) => {
+                format!("{:?}", Command::Member(args::MemberCommand::Revoke(args)))
+            }
+            command => format!("{command:?}"),
+        }
+    };
+    let routers = "--neighbor 192.0.2.1 --neighbor-as 2";
+    for (former, present) in [
+        (&*format!("routes bird --as 1 {routers}"), &*format!("bgp bird --local-as 1 {routers}")),
+        ("rmpeer --force h2 h3", "member remove --force h2 h3"),
+        ("revoke h2 --secret-file f", "member revoke h2 --secret-file f"),
+        ("status peers", "status topology"),
+        ("policy explain --port 80 --to b --from a", "policy explain a b 80"),
+        ("attach --netns a --name web", "attach --netns a --dns-name web"),
+        (
+            "token new --policies --outside-sources --name n",
+            "token new --policies on --outside-sources on --nickname n",
+        ),
+        ("member set --policies on h2 --name n", "member set h2 --nickname n --policies"),
+    ] {
+        assert_eq!(parsed(former), parsed(present));
+    }
+    let text = help::command().render_long_help().to_string();
+    assert_eq!(["routes", "rmpeer", "heal", "ipam"].iter().find(|it| text.contains(**it)), None);
+}
+
+#[test]
+fn incomplete_arguments_are_refused() {
+    for line in [
+        "policy explain a b",
+        "policy explain --from a --to b",
+        "policy explain a b --port 80",
+        "member set h2",
+    ] {
+        assert!(error_line(&line.split(' ').collect_vec()).ends_with(" --help`"), "{line}");
+    }
 }

@@ -105,6 +105,48 @@ fn host_joins_a_locked_mesh_by_one_token() {
 }
 
 #[test]
+fn cancelled_token_admits_no_host_and_a_used_one_names_its_node() {
+    let mesh = Locked::new("tokens", 3);
+    let lab = &mesh.lab;
+    let list = || -> Vec<Value> {
+        serde_json::from_str(&lab.weft_ok(1, &["token", "list", "--json"], "")).unwrap()
+    };
+    let tokens = ["by-id", "by-text", "kept"].map(|name| mesh.token_on(1, &["--nickname", name]));
+    let ids: Vec<_> = list().iter().map(|it| it["id"].as_str().unwrap()[..10].to_owned()).collect();
+    let table = lab.weft_ok(1, &["token", "list"], "");
+    assert!(
+        table.lines().any(|it| it.starts_with(&ids[2]) && it.contains("unused  kept")),
+        "{table}"
+    );
+
+    let elsewhere = lab.weft(2, &["token", "cancel", &tokens[1]]);
+    assert!(
+        elsewhere.code == 1 && elsewhere.stderr.contains("on which it was created"),
+        "{}",
+        elsewhere.stderr
+    );
+    lab.weft_ok(1, &["token", "cancel", &ids[0], &tokens[1]], "");
+    lab.ok(["kill", "1", "-9"]);
+    lab.launch(1, &[]);
+    await_peers(lab, 1, 2);
+    for token in &tokens[..2] {
+        let refused = lab.run(3, &["--join", token]);
+        Promise::Isolation.check(|| assert_eq!(refused.code, 1, "{}", refused.stdout));
+        assert!(refused.stderr.contains("was cancelled"), "{}", refused.stderr);
+    }
+
+    lab.launch(3, &["--join", &tokens[2]]);
+    await_peers(lab, 3, 3);
+    let joined = lab.status(3).unwrap();
+    assert_eq!(
+        list().iter().map(|it| &it["used_by"]).collect::<Vec<_>>(),
+        [&joined["router"]["name"]]
+    );
+    let late = lab.weft(1, &["token", "cancel", &ids[2]]);
+    assert!(late.code == 1 && late.stderr.contains("`weft member revoke "), "{}", late.stderr);
+}
+
+#[test]
 fn revoked_node_is_expelled_and_cannot_return() {
     let mesh = Locked::new("revoke", 3);
     let lab = &mesh.lab;

@@ -10,7 +10,8 @@ use weft_policy::PortSpec;
 pub(super) const AFTER_CHECK_HELP: &str = "\
 Examples:
   weft check
-  weft check --peer host2";
+  weft check --peer host2
+  weft check --peer https://hub.example.com";
 
 pub(super) const AFTER_PING_HELP: &str = "\
 Examples:
@@ -23,9 +24,9 @@ Examples:
   weft trace shop/web-0 shop/db-0 5432
   weft trace 10.32.0.5 192.0.2.9 443/tcp";
 
-pub(super) const AFTER_ROUTES_HELP: &str = "\
+pub(super) const AFTER_BGP_HELP: &str = "\
 Example:
-  weft bgp bird --as 64512 --neighbor 192.0.2.1 --neighbor-as 64513";
+  weft bgp bird --local-as 64512 --neighbor 192.0.2.1 --neighbor-as 64513";
 
 /// The directories in which container runtimes look for plugins and for configurations.
 const USUAL_DIRS: [&str; 2] = ["/opt/cni/bin", "/etc/cni/net.d"];
@@ -56,7 +57,7 @@ pub(crate) struct SetupCniArgs {
     #[arg(long)]
     pub(crate) remove: bool,
     /// Change nothing; fail if a plugin is missing, or if runtimes do not use this configuration
-    #[arg(long, conflicts_with = "remove")]
+    #[arg(long, conflicts_with = "remove", hide = true)]
     pub(crate) check: bool,
     #[command(flatten)]
     pub(crate) dirs: CniDirs,
@@ -122,7 +123,14 @@ pub(crate) enum Switch {
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
     /// Also check whether this peer answers, and accepts this node as a member
-    #[arg(long, value_name = "HOST[:PORT]")]
+    ///
+    /// Write host[:port], or https://host[:port][/path] to check a connection over TCP.
+    #[allow(
+        rustdoc::broken_intra_doc_links,
+        rustdoc::bare_urls,
+        reason = "this is the text of --help"
+    )]
+    #[arg(long, value_name = "PEER")]
     pub(crate) peer: Option<PeerAddr>,
     /// Print JSON
     #[arg(long)]
@@ -172,12 +180,12 @@ pub(crate) struct UiArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct RoutesArgs {
+pub(crate) struct BgpArgs {
     /// The routing daemon
     #[arg(value_enum)]
     pub(crate) daemon: RoutingDaemon,
     /// AS number of this host
-    #[arg(long = "as", value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, alias = "as", value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) local_as: u32,
     /// Address of a router; repeatable. It gets the mesh's ranges of its own address family
     #[arg(long, value_name = "ADDRESS", required = true)]

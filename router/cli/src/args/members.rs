@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{ArgGroup, Args, Subcommand};
+use clap::{Args, Subcommand};
 use ipnet::IpNet;
 use weft_api::networks::parse_network;
 use weft_config::PeerAddr;
@@ -20,7 +20,45 @@ pub(crate) enum TokenCommand {
     ///
     /// Paste the printed line on the new host. The token admits one node, and only this node can
     /// redeem it, so it must be running and reachable.
+    ///
+    /// Without flags, the new node may have Pods in the namespace default, and has none of the other
+    /// rights. With --policies, it may use all namespaces.
     New(TokenNewArgs),
+    /// List the tokens that were created on this node and have not expired
+    List(JsonArgs),
+    /// Make unused tokens invalid before they expire
+    ///
+    /// Run it on the node on which they were created. To expel a host that has joined with a token,
+    /// use `weft member revoke`.
+    Cancel {
+        /// ID from `weft token list`, or the token itself
+        #[arg(value_name = "ID", required = true)]
+        ids: Vec<String>,
+    },
+}
+
+/// The rights of a node, for a new token or for a member.
+#[derive(Debug, Args)]
+#[group(id = "rights", multiple = true)]
+#[command(next_help_heading = "Rights of the node")]
+pub(crate) struct RightsArgs {
+    /// Let it write policies and exits for the whole mesh
+    #[arg(long, ignore_case = true, value_name = "on|off", hide_possible_values = true)]
+    #[arg(num_args = 0..=1, default_missing_value = "on")]
+    pub(crate) policies: Option<Switch>,
+    /// Let it have Pods only in these namespaces, such as shop,edge, or in all with '*'
+    #[arg(long, value_name = "LIST")]
+    pub(crate) namespaces: Option<Namespaces>,
+    /// Let it send packets from addresses outside the mesh, as an exposed host does
+    #[arg(long, ignore_case = true, value_name = "on|off", hide_possible_values = true)]
+    #[arg(num_args = 0..=1, default_missing_value = "on")]
+    pub(crate) outside_sources: Option<Switch>,
+    /// Let it be a gateway to networks within these prefixes, or to none
+    #[arg(long, value_name = "CIDR,..")]
+    pub(crate) networks: Option<Prefixes>,
+    /// Fix its nickname, so that it cannot choose another one
+    #[arg(long, alias = "name", value_name = "NAME")]
+    pub(crate) nickname: Option<Nickname>,
 }
 
 #[derive(Debug, Args)]
@@ -28,34 +66,20 @@ pub(crate) struct TokenNewArgs {
     /// Time until the token expires, such as 30m or 1d
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse::lifetime)]
     pub(crate) ttl: Duration,
-    /// Nickname of the new node
-    #[arg(long, value_name = "NICKNAME")]
-    pub(crate) name: Option<Nickname>,
-    /// Let the new node write NetworkPolicies for the whole mesh
-    #[arg(long)]
-    pub(crate) policies: bool,
-    /// Namespaces in which the new node may have Pods, such as shop,edge, or '*' for all [default: default; with
-    /// --policies, all]
-    #[arg(long, value_name = "LIST")]
-    pub(crate) namespaces: Option<Namespaces>,
-    /// Let the new node send packets from addresses outside the mesh, as an exposed host does
-    #[arg(long)]
-    pub(crate) outside_sources: bool,
-    /// Prefixes within which the new node may announce networks in a locked mesh
-    #[arg(long, value_name = "CIDR,..")]
-    pub(crate) networks: Option<Prefixes>,
-    /// Address at which the new host reaches this one (default: that of the default route, or the only one)
+    /// Address at which the new host reaches this one [default: that of the default route, or the only one]
     #[arg(long, value_name = "HOST[:PORT]")]
     pub(crate) address: Option<PeerAddr>,
-    /// File with the secret of the mesh (default: the daemon's)
+    /// File with the secret of the mesh [default: the daemon's]
     #[arg(long, value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) rights: RightsArgs,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RevokeArgs {
-    /// Nodes: short name, unique nickname, or full name, which need not be known here
-    #[arg(required = true, value_name = "NAME")]
+    /// Full name, its first ten digits, or a unique nickname. A full name need not be known here
+    #[arg(required = true, value_name = "NODE")]
     pub(crate) names: Vec<String>,
     /// File with the secret of the mesh
     #[arg(long, value_name = "FILE")]
@@ -74,7 +98,7 @@ pub(crate) struct RmpeerArgs {
     #[arg(long, value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
     /// Full name, its first ten digits, or a nickname; if several nodes have it, the unreachable one
-    #[arg(value_name = "NAME", required = true)]
+    #[arg(value_name = "NODE", required = true)]
     pub(crate) names: Vec<String>,
 }
 
@@ -83,51 +107,59 @@ pub(crate) struct LockArgs {
     /// File with a new secret, which no node may have
     #[arg(value_name = "NEW_SECRET_FILE")]
     pub(crate) new_secret_file: PathBuf,
-    /// File with the present secret of the mesh (default: the daemon's)
+    /// File with the present secret of the mesh [default: the daemon's]
     #[arg(long, value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
-    /// Show the members, their rights, and on which node their tokens were created
+    /// List the members with their rights
+    ///
+    /// `weft status nodes` shows whether they are reachable.
     List(JsonArgs),
     /// Change the rights of a member of a locked mesh
     ///
-    /// Rights that are not given stay as they are. A full name that is no member becomes one, with
-    /// the rights of a token without options.
+    /// Rights that are not given stay as they are. If you give the full name of a node that is no
+    /// member yet, it becomes one. It starts with the rights of `weft token new` without flags.
     Set(SetMemberArgs),
-    /// Keep sponsors from using the tokens of Weft 0.1.0 again
+    /// Remove dead nodes permanently, so that other nodes can use their addresses
     ///
-    /// Needed once, after the upgrade of a locked mesh. The present members stay. `weft token new`,
-    /// `weft revoke` and `weft member set` have the same effect.
+    /// Use this for nodes that will not come back. It does not keep a node out: one that is still
+    /// alive loses its addresses when it reconnects, and can join again. For that, see `weft member
+    /// revoke`.
+    ///
+    /// The command waits a few seconds for the acknowledgements of the other nodes. If some are
+    /// missing, the removal continues in the background, and `weft status` shows which nodes it waits
+    /// for. Repeating the command changes nothing.
+    Remove(RmpeerArgs),
+    /// Expel nodes from a locked mesh at once, for example after they were compromised
+    ///
+    /// The policies that they wrote stay in force, and the nodes that joined with their tokens stay
+    /// members. The command lists both, so that you can review them.
+    Revoke(RevokeArgs),
+    /// Show who joined, was revoked, or locked the mesh
+    Log(JsonArgs),
+    /// Finish the upgrade of a mesh that was locked under Weft 0.1.0
+    ///
+    /// In 0.1.0, a compromised node could admit further nodes with a token that was created on it. Run
+    /// this command once to prevent that. The present members stay. `weft token new`, `weft member
+    /// revoke` and `weft member set` have the same effect.
     Confirm(SecretFileArgs),
 }
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("rights").required(true).multiple(true))]
+#[command(mut_group("rights", |group| group.required(true)))]
+#[command(override_usage = "weft member set [OPTIONS] <NODE> <RIGHT>...")]
 pub(crate) struct SetMemberArgs {
-    /// The node: full name, short name, or unique nickname
-    #[arg(value_name = "NAME")]
+    /// Full name, its first ten digits, or a unique nickname
+    #[arg(value_name = "NODE")]
     pub(crate) node: String,
-    /// Whether it may write NetworkPolicies for the whole mesh
-    #[arg(long, value_enum, ignore_case = true, value_name = "on|off", group = "rights")]
-    pub(crate) policies: Option<Switch>,
-    /// Namespaces in which it may have Pods, such as shop,edge, or '*' for all
-    #[arg(long, value_name = "LIST", group = "rights")]
-    pub(crate) namespaces: Option<Namespaces>,
-    /// Whether it may send packets from addresses outside the mesh, as an exposed host does
-    #[arg(long, value_enum, ignore_case = true, value_name = "on|off", group = "rights")]
-    pub(crate) outside_sources: Option<Switch>,
-    /// Prefixes within which it may announce networks, or none
-    #[arg(long, value_name = "CIDR,..", group = "rights")]
-    pub(crate) networks: Option<Prefixes>,
-    /// Its only nickname
-    #[arg(long, value_name = "NICKNAME", group = "rights")]
-    pub(crate) name: Option<Nickname>,
     /// File with the secret of the mesh
     #[arg(long, value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) rights: RightsArgs,
 }
 
 #[derive(Debug, Args)]
@@ -141,9 +173,16 @@ pub(crate) struct SecretFileArgs {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Namespaces(pub(crate) Option<BTreeSet<String>>);
 
+impl RightsArgs {
+    /// Returns the warning about `--namespaces`, or an empty text.
+    pub(crate) fn warning(&self) -> String {
+        self.namespaces.as_ref().and_then(Namespaces::warning).unwrap_or_default()
+    }
+}
+
 impl Namespaces {
     /// Returns a warning if a name is a word such as `all`. That is no error, because a namespace may have this name.
-    pub(crate) fn warning(&self) -> Option<String> {
+    fn warning(&self) -> Option<String> {
         let name = self.0.iter().flatten().find(|name| ["all", "any"].contains(&name.as_str()))?;
         Some(format!("warning: {name} is read as the name of one namespace: write '*' for all"))
     }

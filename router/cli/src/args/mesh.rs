@@ -12,8 +12,12 @@ pub(crate) struct ConnectArgs {
     /// Dial only these peers; without PEER, none
     #[arg(long)]
     pub(crate) replace: bool,
-    /// Peers as host[:port], or [address]:port for IPv6
-    #[allow(rustdoc::broken_intra_doc_links, reason = "this is the text of --help")]
+    /// Peers as host[:port], as [address]:port for IPv6, or as https://host[:port][/path]
+    #[allow(
+        rustdoc::broken_intra_doc_links,
+        rustdoc::bare_urls,
+        reason = "this is the text of --help"
+    )]
     #[arg(value_name = "PEER", required_unless_present = "replace")]
     pub(crate) peers: Vec<PeerAddr>,
 }
@@ -37,7 +41,7 @@ pub(crate) struct MergeArgs {
     #[arg(long, value_name = "FILE")]
     pub(crate) secret_file: Option<PathBuf>,
     /// A node of the other mesh: full name, its first ten digits, or a unique nickname
-    #[arg(value_name = "PEER")]
+    #[arg(value_name = "NODE")]
     pub(crate) peer: String,
 }
 
@@ -54,12 +58,14 @@ pub(crate) enum SecretCommand {
     /// of every node, and run this command on each node. The daemons then accept both. After that,
     /// remove the old secret from every file and run the command on each node again. No connection
     /// is interrupted.
-    #[command(visible_alias = "rotate")]
+    #[command(alias = "rotate")]
     Reload,
-    /// Keep the secret away from the nodes, so that a captured node cannot admit others
+    /// Lock the mesh: replace the secret by one that no node has
+    ///
+    /// A compromised node then cannot admit others, or give itself more rights.
     ///
     /// Create a secret with `weft secret new` in a file that only operators have, and name this file
     /// here. All present nodes stay members. From then on, new hosts join with `weft token new`, and
-    /// `weft revoke` expels a node.
+    /// `weft member revoke` expels a node.
     Lock(LockArgs),
 }

@@ -10,6 +10,16 @@ use weft_input::{NamespaceName, Subdomain};
 use super::JsonArgs;
 use crate::parse;
 
+#[derive(Debug, Args)]
+pub(crate) struct ExposeArgs {
+    /// Only give the host its addresses, and admit no further machines
+    #[arg(long)]
+    pub(crate) address_only: bool,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum RouteCommand {
     /// Make this node a gateway to networks, which all Pods then reach
@@ -68,7 +78,7 @@ pub(crate) struct AddExitArgs {
     #[arg(long, required = true, value_name = "NODE,..", value_delimiter = ',')]
     pub(crate) via: Vec<String>,
     /// Namespace of the Pods
-    #[arg(long, value_name = "N", group = "pods")]
+    #[arg(long, value_name = "NAME", group = "pods")]
     pub(crate) namespace: Option<NamespaceName>,
     /// Labels that the Pods must have, separated by commas; repeatable
     #[arg(long = "label", value_name = "K=V", value_delimiter = ',', value_parser = parse::label, group = "pods")]

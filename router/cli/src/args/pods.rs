@@ -27,10 +27,10 @@ pub(crate) struct AttachArgs {
     #[command(flatten)]
     pub(crate) interface: InterfaceArgs,
     /// Kubernetes namespace of the Pod, for policies
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "NAME")]
     pub(crate) namespace: Option<NamespaceName>,
     /// Name of the Pod
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "NAME")]
     pub(crate) pod: Option<PodName>,
     /// Labels of the Pod, separated by commas; repeatable
     #[arg(long = "label", value_name = "K=V", value_delimiter = ',', value_parser = parse::label)]
@@ -38,7 +38,7 @@ pub(crate) struct AttachArgs {
     /// Name under which other Pods find this one, such as web; repeatable
     ///
     /// Several Pods may have the same name. It is below the mesh's domain: web.weft.internal.
-    #[arg(long = "name", value_name = "NAME", value_parser = weft_dns::given_name)]
+    #[arg(long = "dns-name", alias = "name", value_name = "NAME", value_parser = weft_dns::given_name)]
     pub(crate) names: Vec<String>,
     /// Write the settings for DNS to this file, which becomes /etc/resolv.conf of the Pod
     ///
@@ -67,7 +67,7 @@ pub(crate) struct AttachArgs {
     /// The Pod then reaches only the Pods with which it shares one.
     #[arg(long = "network", value_name = "NAME", value_delimiter = ',')]
     pub(crate) networks: Vec<String>,
-    /// The same for a network that leads nowhere else; repeatable
+    /// Isolated network without a route to the outside, like `docker network create --internal`; repeatable
     #[arg(long = "internal-network", value_name = "NAME", value_delimiter = ',')]
     pub(crate) internal_networks: Vec<String>,
     /// Print the same JSON object as `weft ps --json`
@@ -120,8 +120,8 @@ pub(crate) struct NameArgs {
     /// Name below the mesh's domain, such as web
     #[arg(value_name = "NAME", value_parser = weft_dns::given_name)]
     pub(crate) name: String,
-    /// The Pod: its address, its name, or NAMESPACE/NAME
-    #[arg(value_name = "ADDRESS")]
+    /// Pod or container on this node: its name, NAMESPACE/NAME, or its address
+    #[arg(value_name = "POD")]
     pub(crate) pod: String,
 }
 

@@ -12,8 +12,8 @@ use crate::parse::object_name;
 pub(crate) enum PolicyCommand {
     /// Create or update policies and Namespaces on all nodes
     ///
-    /// Policies are NetworkPolicies and ClusterNetworkPolicies. Applies all objects in the files, or none if one of them is invalid. Objects of the same
-    /// name are replaced. The command returns when the objects are in force on this node;
+    /// Policies are NetworkPolicies and ClusterNetworkPolicies. Applies all objects in the files, or none if
+    /// one of them is invalid. Objects of the same name are replaced. The command returns when the objects are in force on this node;
     /// `weft wait` waits for the others. Other kinds of objects are skipped with a note.
     Apply(FilesArgs),
     /// Show the applied policies and Namespaces
@@ -25,6 +25,7 @@ pub(crate) enum PolicyCommand {
     /// Explain why a connection between two Pods is allowed or denied
     ///
     /// Asks this node's daemon, which uses the policies and Pods that it knows.
+    #[command(after_help = "Example:\n  weft policy explain shop/web-0 shop/db-0 5432")]
     Explain(ExplainArgs),
     /// List the packets that policies dropped most recently
     ///
@@ -40,17 +41,38 @@ pub(crate) enum PolicyCommand {
 #[derive(Debug, Args)]
 pub(crate) struct ExplainArgs {
     /// Source: name or NAMESPACE/NAME of a Pod, or an IP address
-    #[arg(long, value_name = "NS/POD")]
-    pub(crate) from: String,
+    #[arg(value_name = "FROM", required = true, conflicts_with_all = EXPLAIN_FLAGS)]
+    from: Option<String>,
     /// Destination: name or NAMESPACE/NAME of a Pod, or an IP address
-    #[arg(long, value_name = "NS/POD")]
-    pub(crate) to: String,
+    #[arg(value_name = "TO", required = true, conflicts_with_all = EXPLAIN_FLAGS)]
+    to: Option<String>,
     /// Port of the destination: a number or a name, with tcp, udp or sctp
-    #[arg(long, value_name = "80/tcp")]
-    pub(crate) port: PortSpec,
+    #[arg(value_name = "PORT", required = true, conflicts_with_all = EXPLAIN_FLAGS)]
+    port: Option<PortSpec>,
+    /// The same as FROM
+    #[arg(long = "from", value_name = "FROM", hide = true, requires_all = ["to_flag", "port_flag"])]
+    from_flag: Option<String>,
+    /// The same as TO
+    #[arg(long = "to", value_name = "TO", hide = true, requires_all = ["from_flag", "port_flag"])]
+    to_flag: Option<String>,
+    /// The same as PORT
+    #[arg(long = "port", value_name = "PORT", hide = true, requires_all = ["from_flag", "to_flag"])]
+    port_flag: Option<PortSpec>,
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+/// The flags with which programs for 0.3.0 name the connection.
+const EXPLAIN_FLAGS: [&str; 3] = ["from_flag", "to_flag", "port_flag"];
+
+impl ExplainArgs {
+    /// Returns the source, the destination and the port. The parser ensures that all are given.
+    pub(crate) fn connection(&self) -> Option<(&str, &str, &PortSpec)> {
+        let from = self.from.as_ref().or(self.from_flag.as_ref())?;
+        let to = self.to.as_ref().or(self.to_flag.as_ref())?;
+        Some((from, to, self.port.as_ref().or(self.port_flag.as_ref())?))
+    }
 }
 
 #[derive(Debug, Args)]
@@ -87,6 +109,9 @@ pub(crate) struct GetPolicyArgs {
     /// Output format; `weft policy apply` accepts yaml and json
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "table")]
     pub(crate) output: ObjectFormat,
+    /// Print JSON, as --output json does
+    #[arg(long, conflicts_with = "output")]
+    pub(crate) json: bool,
 }
 
 /// An output format for objects.

@@ -15,8 +15,8 @@ pub(crate) struct StatusArgs {
     /// Print the layout of Weave Net's command, for scripts that read it
     #[arg(long, conflicts_with = "json")]
     pub(crate) weave: bool,
-    /// Wait until this node can give addresses to Pods, at most this time
-    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "60", value_parser = weft_input::duration)]
+    /// Wait until this node can give addresses to Pods, at most this time [default: 60s]
+    #[arg(long, value_name = "TIME", num_args = 0..=1, default_missing_value = "60", value_parser = weft_input::duration)]
     pub(crate) wait: Option<Duration>,
     /// Ask another node instead: full name, its first ten digits, or a unique nickname
     #[arg(long, value_name = "NODE")]
@@ -43,14 +43,17 @@ pub(crate) enum Table {
     Nodes,
     /// This node's connections
     Connections,
-    /// All known nodes with their connections
-    Peers,
+    /// Which nodes are connected to which
+    #[value(alias = "peers")]
+    Topology,
     /// The addresses that this node dials
     Targets,
     /// The owners of the address ring, and how many addresses they have
     Ipam,
     /// The policies, with the traffic that they allowed and denied on this node
     Policy,
+    /// The overview, the tables about nodes and addresses, and this node's Pods
+    All,
 }
 
 #[derive(Debug, Args)]

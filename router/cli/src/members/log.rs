@@ -1,4 +1,4 @@
-//! `weft log`.
+//! `weft member log`.
 
 use weft_api::members::LogEntry;
 use weft_api::path;

@@ -1,4 +1,4 @@
-//! `weft token new`, `weft secret lock`, `weft revoke`, `weft member` and `weft log`: commands about membership.
+//! `weft token`, `weft secret lock` and `weft member`: commands about membership.
 //!
 //! Statements of the mesh's authority are signed here, with the secret. The daemon receives only the
 //! statements, so operators can keep the secret of a locked mesh away from its nodes.
@@ -7,75 +7,30 @@ mod log;
 mod operator;
 mod revoke;
 mod rights;
+mod tokens;
 
 use std::path::Path;
 
 use ipnet::IpNet;
 use weft_api::error::ErrorCode;
-use weft_api::members::{
-    Accepted, Member, Membership, MembershipChange, OrdersRequest, PermitRequest, Plan,
-};
+use weft_api::members::{Member, Membership, MembershipChange, OrdersRequest, Plan};
 use weft_api::networks::NetworkRow;
 use weft_api::{hex, path};
 use weft_client::{Client, ClientError};
-use weft_crypto::{OneTimeKey, PeerName, Rights, Terms};
+use weft_crypto::{PeerName, Rights};
 use weft_gossip::{Statement, sign_order_again};
 
-use super::args::{LockArgs, TokenNewArgs};
-use super::invitation::Invitation;
-use super::{Failure, output, random_bytes};
+use super::args::LockArgs;
+use super::{Failure, output};
 pub(super) use log::log;
 pub(super) use operator::{Operator, proposed};
-use operator::{TIMEOUT, now, read_authorities, why_unsupported};
+use operator::{read_authorities, why_unsupported};
 pub(super) use revoke::revoke;
 pub(super) use rights::member;
+pub(super) use tokens::token;
 
 /// The length of a short name.
 const SHORT_NAME: usize = 10;
-
-/// Prints the command with which a new host joins the mesh.
-pub(super) async fn token_new(client: &Client, args: &TokenNewArgs) -> Result<(), Failure> {
-    let mut operator = Operator::new(client, args.secret_file.as_deref()).await?;
-    output::eprint_lines(&args.namespaces.as_ref().and_then(|it| it.warning()).unwrap_or_default());
-    let invitation = Invitation::new(client, args.address.as_ref()).await?;
-    let confirmation = operator.confirmation()?;
-    let plan = operator.plan(MembershipChange::default()).await?;
-    let rights = token_rights(args, &plan).and_then(check_capacity)?;
-    operator.publish(&[confirmation, proposed(&plan.statements)?].concat()).await?;
-    let key = OneTimeKey::from_seed(random_bytes()?);
-    let expires = now().saturating_add(args.ttl.as_secs());
-    let permit = operator.authority.permit(Terms {
-        key: key.public(),
-        rights,
-        sponsor: Some((peer(&operator.mesh.name)?, expires)),
-        needs_proof: plan.supported,
-    });
-    let request = PermitRequest { permit: hex::encode(&permit.encode()) };
-    let _: Accepted = client.post(path::PERMITS, &request, TIMEOUT).await?;
-    invitation.print(key, operator.authority.key())
-}
-
-/// Returns the rights of the node that a token admits.
-fn token_rights(args: &TokenNewArgs, plan: &Plan) -> Result<Rights, Failure> {
-    let nickname = args.name.clone().map(String::from).unwrap_or_default();
-    let networks = args.networks.clone().unwrap_or_default().0;
-    let unlimited = Rights { policies: args.policies, networks, nickname, ..Rights::ALL };
-    if plan.supported {
-        // Limits would have no effect on a node that writes the policies.
-        let default = (!args.policies).then(|| ["default".to_owned()].into());
-        let namespaces = args.namespaces.clone().map_or(default, |it| it.0);
-        return Ok(Rights { namespaces, outside_sources: args.outside_sources, ..unlimited });
-    }
-    if args.namespaces.as_ref().is_some_and(|it| it.0.is_some()) {
-        let why = why_unsupported(plan);
-        return Err(Failure::Failed(format!("namespaces cannot be limited yet, because {why}")));
-    }
-    output::eprint_lines(&format!(
-        "warning: the new node may use any namespace and source address, because {}",
-        why_unsupported(plan)
-    ));
-    Ok(unlimited)
-}
 
 /// Signs orders about the address ring and publishes them.
 pub(super) async fn order(

@@ -1,4 +1,4 @@
-//! `weft revoke`.
+//! `weft member revoke`.
 
 use weft_api::members::{MembershipChange, OrdersRequest, Plan};
 use weft_api::peers::RemoveRequest;

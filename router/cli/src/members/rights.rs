@@ -18,6 +18,9 @@ pub(crate) fn member(client: &Client, command: &MemberCommand) -> Result<(), Fai
             output::show(args.json, &mesh.members, |all| render::members(all, all))
         }
         MemberCommand::Set(args) => block_on(set(client, args)),
+        MemberCommand::Remove(args) => block_on(crate::rmpeer::rmpeer(client, args)),
+        MemberCommand::Revoke(args) => block_on(super::revoke(client, args)),
+        MemberCommand::Log(args) => super::log(client, args.json),
         MemberCommand::Confirm(args) => block_on(confirm(client, args)),
     }
 }
@@ -33,13 +36,14 @@ async fn set(client: &Client, args: &SetMemberArgs) -> Result<(), Failure> {
             node.short()
         )));
     }
-    output::eprint_lines(&args.namespaces.as_ref().and_then(|it| it.warning()).unwrap_or_default());
+    let args = &args.rights;
+    output::eprint_lines(&args.warning());
     let mut rights = rights_of(&before);
     rights.policies = args.policies.map_or(rights.policies, |it| it == Switch::On);
     rights.outside_sources =
         args.outside_sources.map_or(rights.outside_sources, |it| it == Switch::On);
     rights.namespaces = args.namespaces.clone().map_or(rights.namespaces, |it| it.0);
-    rights.nickname = args.name.clone().map_or(rights.nickname, String::from);
+    rights.nickname = args.nickname.clone().map_or(rights.nickname, String::from);
     rights.networks = args.networks.clone().map_or(rights.networks, |it| it.0);
     let rights = check_capacity(rights)?;
 

@@ -113,7 +113,7 @@ pub(crate) fn get(client: &Client, args: &GetPolicyArgs) -> Result<(), Failure> 
         }
         objects.retain(|object| args.names.contains(&object.id));
     }
-    match args.output {
+    match if args.json { ObjectFormat::Json } else { args.output } {
         ObjectFormat::Table => output::print(&render::objects(&objects)),
         ObjectFormat::Yaml => output::print(&yaml(&objects)?),
         ObjectFormat::Json => output::print_json(&document(objects, args.names.len())),

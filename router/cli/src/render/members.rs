@@ -1,7 +1,7 @@
 //! The members with their rights, and the objects that stay in force after a change of the membership.
 
 use itertools::Itertools;
-use weft_api::members::{KeptObject, Member};
+use weft_api::members::{KeptObject, Member, Token};
 use weft_api::nodes::NamedNode;
 use weft_api::utc::utc;
 
@@ -10,7 +10,6 @@ use super::{clean, name};
 
 /// Renders `weft member list`. `all` has the nicknames of the sponsors.
 pub(crate) fn members(members: &[Member], all: &[Member]) -> String {
-    let switch = |is_on: bool| if is_on { "on" } else { "off" }.to_owned();
     let sponsor = |peer: &String| {
         name(peer, all.iter().find(|it| it.peer == *peer).map_or("", |it| &it.nickname))
     };
@@ -18,7 +17,7 @@ pub(crate) fn members(members: &[Member], all: &[Member]) -> String {
         [
             name(&member.peer, &member.nickname),
             switch(member.policies),
-            member.namespaces.as_ref().map_or("*".to_owned(), |names| clean(&names.join(","))),
+            namespaces(member.namespaces.as_deref()),
             switch(member.outside_sources),
             if member.fixed_nickname { "fixed" } else { "any" }.to_owned(),
             member.sponsor.as_ref().map(sponsor).unwrap_or_default(),
@@ -28,6 +27,47 @@ pub(crate) fn members(members: &[Member], all: &[Member]) -> String {
     let headings =
         ["NODE", "POLICIES", "NAMESPACES", "OUTSIDE SOURCES", "NICKNAME", "TOKEN OF", "NETWORKS"];
     table(headings, rows)
+}
+
+/// Renders `weft token list`.
+pub(crate) fn tokens(tokens: &[Token]) -> String {
+    if tokens.is_empty() {
+        return "this node has no valid tokens\n".to_owned();
+    }
+    let rows = tokens.iter().map(|token| {
+        [
+            name(&token.id, ""),
+            utc(token.expires),
+            token
+                .used_by
+                .as_ref()
+                .map_or("unused".to_owned(), |it| format!("used by {}", name(it, ""))),
+            token.nickname.as_deref().map(clean).unwrap_or_default(),
+            switch(token.policies),
+            namespaces(token.namespaces.as_deref()),
+            switch(token.outside_sources),
+            token.networks.iter().join(","),
+        ]
+    });
+    let headings = [
+        "ID",
+        "EXPIRES",
+        "STATE",
+        "NICKNAME",
+        "POLICIES",
+        "NAMESPACES",
+        "OUTSIDE SOURCES",
+        "NETWORKS",
+    ];
+    table(headings, rows)
+}
+
+fn switch(is_on: bool) -> String {
+    if is_on { "on" } else { "off" }.to_owned()
+}
+
+fn namespaces(names: Option<&[String]>) -> String {
+    names.map_or("*".to_owned(), |names| clean(&names.join(",")))
 }
 
 /// Renders the versions of objects that a node wrote last, the latest first. Returns nothing if there are none.

@@ -24,7 +24,7 @@ use std::net::SocketAddr;
 pub(super) use checks::checks;
 pub(super) use enforcement::{drop_counts, dropped, explanation};
 pub(super) use matrix::matrix;
-pub(super) use members::{kept_objects, members, names};
+pub(super) use members::{kept_objects, members, names, tokens};
 pub(super) use networks::{exits, networks, state_word};
 pub(super) use objects::{objects, preview};
 pub(super) use overview::{label as node_label, nodes, overview, row as node_row};

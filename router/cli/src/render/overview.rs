@@ -129,8 +129,11 @@ fn problems(status: &Status, others: &[&NodeStatus]) -> Vec<String> {
                 clean(&status.version)
             ),
             _ => {
-                let cure =
-                    if status.kubernetes.is_some() { "kubectl delete node" } else { "weft rmpeer" };
+                let cure = if status.kubernetes.is_some() {
+                    "kubectl delete node"
+                } else {
+                    "weft member remove"
+                };
                 let is_namesake =
                     |other: &&&NodeStatus| other.state == node.state && label(other) == title;
                 let is_unique = others.iter().filter(is_namesake).count() == 1;
@@ -304,7 +307,7 @@ h1 (a1b2c3d4e5)   weft 0.1.0   up 2 h   NOT READY   3 problems
 
 ! no connection to 10.99.0.4:6783 for 90 s: h4 has a different secret\\n
 ! h3 is unreachable for 2 h: no answer within 5 s
-  Gone for good? weft rmpeer h3
+  Gone for good? weft member remove h3
 ! the clock is wrong [clock]
 
 Nodes       3: 2 reachable, 1 unreachable

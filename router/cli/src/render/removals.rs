@@ -6,7 +6,7 @@ use weft_api::utc::utc;
 
 use super::{name, names};
 
-/// Renders the output of `weft rmpeer` and the end of `weft status ipam`: one line per removal,
+/// Renders the output of `weft member remove` and the end of `weft status ipam`: one line per removal,
 /// sorted by nickname.
 pub(crate) fn removals(removals: &[Removal]) -> String {
     let sorted =

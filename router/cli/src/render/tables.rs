@@ -42,7 +42,7 @@ pub(crate) fn connections(connections: &[Connection]) -> String {
     table(headings, sorted.map(cells))
 }
 
-/// Renders `weft status peers`: a line for each node, this one first.
+/// Renders `weft status topology`: a line for each node, this one first.
 pub(crate) fn peers(own: &str, peers: &[Peer]) -> String {
     let sorted = peers.iter().sorted_by_key(|peer| (peer.peer != own, &peer.nickname, &peer.peer));
     let cells = |peer: &Peer| {

@@ -107,6 +107,7 @@ fn lock(survey: &mut Survey<'_>) {
     ]));
     survey.change(probe("weft revoke h3 --secret-file <dir>/lock"));
     survey.read(probe("weft log --json").pin(&[".action"]));
+    survey.read(probe("weft member log --json").pin(&[".action"]));
     survey.read(probe("GET /v1/members").when("locked").pin(&[".knows_secret"]));
 }
 

@@ -22,10 +22,15 @@ pub(super) fn options(lab: &Lab) -> Vec<Entry> {
     while let Some(command) = pending.pop() {
         let arguments: Vec<_> = command.split(' ').skip(1).chain(["--help"]).collect();
         let help = lab.weft_ok(1, &arguments, "");
-        let names = section(&help, "Commands:").iter().flat_map(|it| names(it)).collect::<Vec<_>>();
-        pending.extend(names.iter().map(|name| format!("{command} {name}")));
-        for text in [section(&help, "Arguments:"), section(&help, "Options:")].concat() {
-            entries.push(argument(&command, &text));
+        let after_usage = help.lines().skip_while(|line| !line.starts_with("Usage:"));
+        let headings = after_usage.filter(|it| it.ends_with(':') && !it.starts_with(' '));
+        let headings = headings.filter(|heading| !heading.starts_with("Example"));
+        for item in headings.flat_map(|heading| section(&help, heading)) {
+            if item.starts_with(['-', '<', '[']) {
+                entries.push(argument(&command, &item));
+            } else {
+                pending.extend(names(&item).iter().map(|name| format!("{command} {name}")));
+            }
         }
         entries.push(Entry { command, ..Entry::default() });
     }
@@ -48,7 +53,7 @@ fn section(help: &str, heading: &str) -> Vec<String> {
     items
 }
 
-/// Returns the name and the aliases in an item of the section "Commands".
+/// Returns the name and the aliases in an item that describes a command.
 fn names(item: &str) -> Vec<String> {
     let name = item.split(' ').take(1).map(str::to_owned);
     name.chain(note(item, "[alias:")).chain(note(item, "[aliases:")).collect()

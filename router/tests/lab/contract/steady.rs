@@ -105,11 +105,15 @@ fn outputs(survey: &mut Survey<'_>) {
         "weft policy explain --from shop/app --to shop/db --port 23/tcp --json",
         "weft policy drops --json",
         "weft policy drops --all --json",
+        "weft status all --json",
+        "weft policy get --json",
+        "weft policy explain shop/app shop/db 5432 --json",
     ] {
         survey.read(probe(call).pin(&WORDS));
     }
     // Either host may have dialled. This table has both ends of the connection.
     survey.read(probe("weft status peers --json").pin(&[".direction"]));
+    survey.read(probe("weft status topology --json").pin(&[".direction"]));
     survey.read(probe("weft policy matrix -f - --port 53/udp --json").input(POD).pin(&WORDS));
     // The missing file fails one check on every machine. The results of the others vary.
     survey.read(probe("weft check --json --config <dir>/none --bin-dir <dir> --conf-dir <dir>"));
@@ -176,6 +180,7 @@ fn requests(survey: &mut Survey<'_>) {
         ("POST /v1/objects", apply),
         ("POST /v1/objects/delete", r#"{"objects": [{"kind": "Namespace", "name": "attic"}]}"#),
         ("DELETE /v1/expose", ""),
+        ("POST /v1/expose/address", "{}"),
         ("POST /v1/expose", "{}"),
         ("POST /v1/connect", r#"{"peers": ["<host2>", "<host3>:7000"], "replace": true}"#),
         ("POST /v1/forget", r#"{"peers": ["<host3>:7000"]}"#),
@@ -210,15 +215,27 @@ fn commands(survey: &mut Survey<'_>) {
         "weft status --wait",
         "weft token new --ttl 30m --name edge --policies --address <host1>",
         "weft version",
+        "weft expose --address-only --json",
+        "weft token new --nickname shop --namespaces shop --outside-sources on --address <host1>",
     ] {
         survey.change(probe(call));
     }
+    survey.read(probe("weft token list --json").pin(&[".nickname", ".policies", ".namespaces[]"]));
+    survey.read(probe("GET /v1/tokens").pin(&[".outside_sources"]));
+    let tokens = survey.lab.json(1, &["token", "list", "--json"]).expect("there are tokens");
+    for (index, name) in ["token1", "token2"].into_iter().enumerate() {
+        survey.define(name, tokens[index]["id"].as_str().expect("a token has an ID"));
+    }
+    survey.change(probe("weft token cancel <token1>"));
+    survey.change(probe("POST /v1/tokens/cancel").input(r#"{"ids": ["<token2>"]}"#));
 }
 
 /// Provokes each exit code, and the errors of the socket that need no special state.
 fn failures(survey: &mut Survey<'_>) {
     for call in [
         "weft rmpeer nobody",
+        "weft member remove nobody",
+        "weft token cancel 0123456789",
         "weft status --no-such-flag",
         "weft launch --config <dir>/none",
         "weft status --socket <dir>/none",

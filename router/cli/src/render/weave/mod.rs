@@ -1,5 +1,5 @@
 //! The layouts of Weave Net's commands, for scripts that read them: `weft status --weave`, `weft ps --weave`
-//! and `weft report`.
+//! and `weft status all`.
 
 mod connections;
 mod ipam;

@@ -7,7 +7,7 @@ use super::super::{address_key, clean, name, width};
 use super::connections::arrow;
 use super::{ADDRESS_WIDTH, NAME_WIDTH};
 
-/// Renders `weft status peers`: this node first, then the others by nickname. Each node has its
+/// Renders `weft status topology`: this node first, then the others by nickname. Each node has its
 /// connections as it reports them.
 pub(crate) fn peers(own: &str, peers: &[Peer]) -> String {
     let sorted = peers.iter().sorted_by_key(|peer| (peer.peer != own, &peer.nickname, &peer.peer));

@@ -7,7 +7,7 @@ use weft_api::status::{Connection, IpamOwner, Peer, Status, Target};
 
 use super::{connections, ipam, peers, ps, status, targets};
 
-/// The output of `weft report --json`: all data of the API under the names of the commands.
+/// The output of `weft status all --json`: all data of the API under the names of the commands.
 #[derive(Serialize)]
 pub(crate) struct Report {
     /// The version of this program, which may differ from the daemon's.
@@ -21,7 +21,7 @@ pub(crate) struct Report {
     pub(crate) attachments: Vec<Attachment>,
 }
 
-/// Renders `weft report`: each table under its name. Empty tables are omitted.
+/// Renders `weft status all`: each table under its name. Empty tables are omitted.
 pub(crate) fn report(report: &Report) -> String {
     let own = &report.status.router.name;
     let mut text = status(&report.status);
