@@ -29,7 +29,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot reach {{ $value }} nodes"
-          description: "`weft status` names them. If a node is gone for good, remove it: `weft rmpeer NODE`."
+          description: "`weft status` names them. If a node is gone for good, remove it: `weft member remove NODE`."
       - alert: WeftNeedsAttention
         expr: weft_warnings > 0
         for: 15m

@@ -75,8 +75,9 @@ impl IpamRestoreError {
             }
             Self::BadRange { pool, why } => Diagnosis::new(format!("invalid range {pool}: {why}")),
             Self::Damaged(why) => {
-                let fix =
-                    format!("{reset}, then `weft rmpeer` with the former name on another node");
+                let fix = format!(
+                    "{reset}, then `weft member remove` with the former name on another node"
+                );
                 Diagnosis::new(format!("the saved addresses are damaged ({why})")).advise(fix)
             }
         }

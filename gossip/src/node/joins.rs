@@ -55,7 +55,7 @@ impl Node {
             let strangers = self.ipam.participants().filter(|node| !self.was_member(*node));
             for node in strangers.take(MAX_WARNINGS) {
                 let cause = format!("{} owns addresses, but is no member", node.short());
-                let revoke = format!("on this node, run `weft revoke {node}`");
+                let revoke = format!("on this node, run `weft member revoke {node}`");
                 let admit = "admit it with `weft member set`";
                 warnings.push(Diagnosis::new(cause).advise(revoke).advise(admit));
             }

@@ -279,7 +279,7 @@ pub struct Connection {
     pub quarantine_s: Option<u64>,
 }
 
-/// A line of `weft status peers`, also for this node.
+/// A line of `weft status topology`, also for this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     /// The full name.

@@ -174,7 +174,7 @@ impl Copies {
             node.label(member)
         ));
         if node.trust().is_locked() {
-            cause.advise(format!("run `weft revoke {}`", member.short()))
+            cause.advise(format!("run `weft member revoke {}`", member.short()))
         } else {
             cause.advise("run `weft reset` on that node, and change the secret")
         }

@@ -27,7 +27,7 @@ pub fn resolve(node: &Node, text: &str) -> Result<PeerName, ErrorBody> {
     }
     match found.as_slice() {
         [] => Err(not_found(format!(
-            "unknown node \"{}\": `weft status peers` and `weft status ipam` list all nodes",
+            "unknown node \"{}\": `weft status nodes` and `weft status ipam` list all nodes",
             text.escape_debug()
         ))),
         [name] => Ok(*name),

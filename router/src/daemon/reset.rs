@@ -10,7 +10,7 @@ use weft_engine::{Kind, list_connected_pods, read_attachments, released_reason};
 use super::store::{Store, StoreError, format0};
 
 /// Replaces the node of a data directory by a new one. The targets are kept. The Pods of the former node are kept as
-/// disconnected, so that they can be detached. Its address ranges must be released with `weft rmpeer` on another node.
+/// disconnected, so that they can be detached. Its address ranges must be released with `weft member remove` on another node.
 /// Returns the name of the former node, if it could be read, and the name of the new one.
 ///
 /// # Errors

@@ -420,7 +420,7 @@ fn reset(
             if left_behind > 0 {
                 let name = &former.peer;
                 warn!(
-                    "no node took over this node's addresses: run `weft rmpeer {name}` on another node"
+                    "no node took over this node's addresses: run `weft member remove {name}` on another node"
                 );
             }
             Ok(ExitReason::Stopped)

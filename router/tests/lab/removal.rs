@@ -1,4 +1,4 @@
-//! Removing dead nodes with `weft rmpeer`, and starting over with `weft reset`.
+//! Removing dead nodes with `weft member remove`, and starting over with `weft reset`.
 
 use std::process::Stdio;
 
@@ -300,7 +300,7 @@ fn changed_address_space_is_rejected_until_reset() {
     assert_eq!(attached.code, 1, "{}", attached.stderr);
     assert!(attached.stderr.contains("Pod default/a ("), "{}", attached.stderr);
     let done = lab.ok(["weft", "1", "reset", "--data-dir", dir, "--force"]);
-    assert!(done.contains("no daemon is running") && done.contains("weft rmpeer"), "{done}");
+    assert!(done.contains("no daemon is running") && done.contains("weft member remove"), "{done}");
 
     lab.launch(1, &new);
     let ps = lab.ps(1).expect("the daemon answers");

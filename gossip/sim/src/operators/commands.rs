@@ -163,7 +163,7 @@ impl Mesh {
         Ok(())
     }
 
-    /// `weft revoke`. The revoked daemon continues to run.
+    /// `weft member revoke`. The revoked daemon continues to run.
     pub(super) fn revoke(&mut self, on: usize, other: usize) -> Result<(), String> {
         let name = self.hosts[other].name();
         let Some(node) = self.operable(on).filter(|_| on != other) else { return Ok(()) };
@@ -203,7 +203,7 @@ impl Mesh {
         Ok(())
     }
 
-    /// A host dies and is removed with `weft rmpeer`, or it leaves with `weft reset`.
+    /// A host dies and is removed with `weft member remove`, or it leaves with `weft reset`.
     pub(super) fn remove(&mut self, on: usize, other: usize) -> Result<(), String> {
         let alive = self.hosts.iter().filter(|host| host.node.is_some()).count();
         if on == other || alive <= 2 || self.operable(on).is_none() {

@@ -1,7 +1,7 @@
 //! Removes peers from the ring after their Kubernetes Node was deleted.
 //!
 //! Each daemon publishes its mesh name on its Node. If no Node has the name of a peer any more, the Node was deleted,
-//! or it now belongs to another host. Such a peer is removed from the ring in the same way as by `weft rmpeer`, under
+//! or it now belongs to another host. Such a peer is removed from the ring in the same way as by `weft member remove`, under
 //! these conditions:
 //!
 //! - The watch of Nodes works, and the list contains this node's own Node. Otherwise the API server may have lost its
@@ -230,7 +230,7 @@ impl ApiMode {
                 None if *reachable => {
                     Diagnosis::new(format!("{deleted}, but {label} is still running"))
                         .advise("restart its kubelet to register the Node again")
-                        .run(format!("weft rmpeer {short}"))
+                        .run(format!("weft member remove {short}"))
                 }
                 None => {
                     unreachable_since.as_ref()?;

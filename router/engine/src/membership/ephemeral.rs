@@ -1,6 +1,6 @@
 //! Removes the nodes that have declared themselves ephemeral, after the absence that they have stated.
 //!
-//! The removal is that of `weft rmpeer` without `--force`, so it waits for the acknowledgements of all others. An absence counts
+//! The removal is that of `weft member remove` without `--force`, so it waits for the acknowledgements of all others. An absence counts
 //! only while this node is in the larger part of the mesh, because it may otherwise be the absent one itself. Members take turns,
 //! so that usually only one of them acts.
 
@@ -99,7 +99,7 @@ impl Absent {
                 node.label(*peer)
             );
             let secret = if node.trust().is_locked() { " --secret-file FILE" } else { "" };
-            Diagnosis::new(cause).run(format!("weft rmpeer {}{secret}", peer.short()))
+            Diagnosis::new(cause).run(format!("weft member remove {}{secret}", peer.short()))
         })
     }
 }

@@ -3,7 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | `statements`, `plans` | the statements of the mesh's authority: those that it has signed, and those that it should |
-//! | `removal`, `merge` | `weft rmpeer` and `weft merge` |
+//! | `removal`, `merge` | `weft member remove` and `weft merge` |
 //! | `ephemeral` | removes nodes after the absence that they have stated |
 //! | `reset` | `weft reset`: this node leaves |
 

@@ -1,4 +1,4 @@
-//! Removes other nodes from the ring (`weft rmpeer`), and reports the status of removals.
+//! Removes other nodes from the ring (`weft member remove`), and reports the status of removals.
 
 use std::collections::BTreeSet;
 
@@ -60,7 +60,7 @@ fn resolve_all(node: &Node, texts: &[String]) -> Result<BTreeSet<PeerName>, Erro
         let name = resolve_for_removal(node, text)?;
         if name == node.name() {
             return Err(invalid(format!(
-                "{} is this node itself: run `weft rmpeer` on another node, or `weft reset` here",
+                "{} is this node itself: run `weft member remove` on another node, or `weft reset` here",
                 node.label(name)
             )));
         }

@@ -151,7 +151,7 @@ impl Membership {
         }
         let message = format!(
             "this node could not give its addresses to others within {} s ({}): run `weft reset` \
-             again later, or with --force, which abandons {} addresses until you run `weft rmpeer` \
+             again later, or with --force, which abandons {} addresses until you run `weft member remove` \
              on another node",
             RESET_TIMEOUT.as_secs(),
             leaving.describe(&|name| node.label(name)),

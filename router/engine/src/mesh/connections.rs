@@ -1,4 +1,4 @@
-//! The rows of `weft status connections`, `weft status peers` and `weft status targets`.
+//! The rows of `weft status connections`, `weft status topology` and `weft status targets`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -172,7 +172,7 @@ impl Mesh {
         members
     }
 
-    /// Returns the rows of `weft status peers`, including this node.
+    /// Returns the rows of `weft status topology`, including this node.
     pub fn peer_list(&self) -> Vec<Peer> {
         let peers = self.members().into_iter().map(|member| Peer {
             peer: member.name.to_string(),

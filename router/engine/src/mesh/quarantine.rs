@@ -267,7 +267,7 @@ impl Mesh {
                 faults.last,
             );
             Some(Diagnosis::new(cause).advise(
-                "check that node, and if it was compromised, run `weft rmpeer` for it and replace the secret"))
+                "check that node, and if it was compromised, run `weft member remove` for it and replace the secret"))
         })
     }
 

@@ -123,7 +123,7 @@ impl Networks {
                     "give a Node the labels of its nodeSelector".to_owned()
                 }
                 Some((old, (new, true))) => {
-                    format!("if {} replaces it, run `weft rmpeer {}`", mesh.label(new), old.short())
+                    format!("if {} replaces it, run `weft member remove {}`", mesh.label(new), old.short())
                 }
                 Some((_, (new, false))) => format!(
                     "{} has the name of one, but not the right to write policies: name it with `weft exit add`",

@@ -171,7 +171,7 @@ impl Pods {
         );
         Diagnosis::new(cause)
             .advise("make these nodes reachable")
-            .advise("run `weft rmpeer` for those that are gone for good")
+            .advise("run `weft member remove` for those that are gone for good")
     }
 }
 

@@ -1,4 +1,4 @@
-//! Tests of `weft rmpeer`.
+//! Tests of `weft member remove`.
 
 use weft_api::error::ErrorCode;
 use weft_api::peers::{RemoveReply, RemoveRequest};

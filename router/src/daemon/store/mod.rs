@@ -145,7 +145,7 @@ impl StoreError {
                 Diagnosis::new(format!("{} is damaged ({problem})", path.display())).advise(
                     format!(
                         "run `weft reset --force --data-dir {}` to start as a new node, then \
-                         `weft rmpeer` with the old name on another node",
+                         `weft member remove` with the old name on another node",
                         weft_input::for_shell(dir.display())
                     ),
                 )

@@ -89,7 +89,7 @@ fn reachable_peer_of_a_deleted_node_stays_with_a_warning() {
     let label = identity(3).name().short();
     let text = warning(&engine, "Node n3 was deleted from Kubernetes, but", at(LONG));
     assert!(text.contains("restart its kubelet"), "{text}");
-    assert!(text.ends_with(&format!("`weft rmpeer {label}`")), "{text}");
+    assert!(text.ends_with(&format!("`weft member remove {label}`")), "{text}");
     // The Node is registered again.
     handle(&mut engine, Event::Nodes(all()), at(LONG));
     pass_with_probes(&mut engine, &mut disk, LONG + 5);
