@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# shellcheck disable=SC2154 # scripts/package sets $from, $arch, $out and $work.
+# shellcheck disable=SC2154 # scripts/package sets $from, $arch, $out, and the temporary directories $all and $work.
 # The formats of scripts/package. `scripts/install` decides which files belong to Weft and where they are.
 
 readonly SUMMARY='encrypted mesh network for containers'
@@ -41,11 +41,11 @@ copyright() {
 # stage: installs Weft into $work/root, as both packages contain it.
 stage() {
     [[ ! -d $work/root ]] || return 0
+    local -x WEFT_RUNNER=
     if [[ $arch != "$(dpkg --print-architecture)" ]]; then
         require "qemu-$(machine "$arch")-static" qemu-user-static
         # The program itself prints its man pages and completions.
         WEFT_RUNNER=qemu-$(machine "$arch")-static
-        export WEFT_RUNNER
     fi
     "$WEFT_REPO/scripts/install" --from "$from" --prefix /usr --destdir "$work/root" >/dev/null
     copyright >"$work/root/usr/share/doc/weft/copyright"
@@ -56,6 +56,13 @@ stage() {
 finish() {
     touch --date="@$SOURCE_DATE_EPOCH" -- "$1"
     say "$(du -h --apparent-size -- "$1")"
+    made+=("${1##*/}")
+}
+
+# write_checksums: lists the files of this run, for `sha256sum --check`.
+write_checksums() {
+    (cd "$out" && sha256sum -- "${made[@]}") >"$out/SHA256SUMS"
+    finish "$out/SHA256SUMS"
 }
 
 make_deb() {
@@ -131,8 +138,6 @@ make_tar() {
 
 # make_image: builds deploy/Dockerfile. Its only layer contains the programs, two versions of nft, and a shell.
 make_image() {
-    local file image podman
-    file=$out/weft-$(version)-$arch.oci.tar image=weft:$(version)
     mkdir "$work/image"
     copyright >"$work/LICENSE"
     "$WEFT_REPO/scripts/lib/newer-nft" "$work/usr" "$arch"
@@ -145,10 +150,26 @@ make_image() {
         --extract-hook='for applet in sh cat ls sleep; do ln -s busybox "$1/bin/$applet"; done' \
         bookworm "$work/image/root.tar"
     tar -tf "$work/image/root.tar" ./usr/local/bin/weft ./usr/sbin/nft-newer ./bin/sh >/dev/null
-    podman=(podman --root "$work/podman" --runroot "$work/podman-run" --storage-driver vfs)
-    "${podman[@]}" build --quiet --timestamp "$SOURCE_DATE_EPOCH" --arch "$arch" --tag "$image" \
+    private_podman build --quiet --timestamp "$SOURCE_DATE_EPOCH" --arch "$arch" --tag "weft-$arch" \
         --file "$WEFT_REPO/deploy/Dockerfile" "$work/image" >/dev/null
-    "${podman[@]}" push --quiet "$image" "oci:$work/oci:$image"
-    tar --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -C "$work/oci" -cf "$file" .
+}
+
+# private_podman ARGUMENT...: runs Podman with a storage that ends with this script.
+private_podman() { podman --root "$all/podman" --runroot "$all/podman-run" --storage-driver vfs "$@"; }
+
+# save_image ARCH...: writes the images of these architectures to one archive. Several get an index, from which each
+# node takes its own.
+save_image() {
+    local file image one
+    file=$out/weft-$(version).oci.tar image=weft:$(version)
+    if (($# == 1)); then
+        file=$out/weft-$(version)-$1.oci.tar
+        private_podman push --quiet "weft-$1" "oci:$all/oci:$image"
+    else
+        private_podman manifest create "$image" >/dev/null
+        for one; do private_podman manifest add "$image" "containers-storage:localhost/weft-$one" >/dev/null; done
+        private_podman manifest push --quiet --all --format oci "$image" "oci:$all/oci:$image"
+    fi
+    tar --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -C "$all/oci" -cf "$file" .
     finish "$file"
 }
