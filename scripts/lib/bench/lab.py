@@ -109,6 +109,24 @@ def target():
     return Path(json.loads(cargo("metadata", "--format-version", "1", "--no-deps"))["target_directory"])
 
 
+def is_tree_clean() -> bool:
+    """Returns whether everything is committed, except the pages that measurements write."""
+    return not run("git", "-C", REPOSITORY, "status", "--porcelain", "--", ".", ":!docs/dev/bench", ":!docs/dev/kernels.md")
+
+
+def require_clean_tree() -> None:
+    """Fails unless a commit describes the sources."""
+    if not is_tree_clean():
+        raise Failed("the docs take only results that a commit describes: commit your changes, or leave out --update-docs")
+
+
+def source() -> str:
+    """Returns the version and the commit of the checkout."""
+    version = next(line for line in (REPOSITORY / "Cargo.toml").read_text(encoding="utf-8").splitlines() if line.startswith("version"))
+    commit = run("git", "-C", REPOSITORY, "rev-parse", "--short", "HEAD").strip()
+    return "{} at commit {}{}".format(version.split('"')[1], commit, "" if is_tree_clean() else "-dirty")
+
+
 def machine_busy():
     """Returns the number of ticks that all processors were busy, without the time that the hypervisor took."""
     fields = [int(field) for field in Path("/proc/stat").read_text(encoding="ascii").split("\n", 1)[0].split()[1:]]

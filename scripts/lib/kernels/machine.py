@@ -6,11 +6,12 @@ import shutil
 import subprocess
 import threading
 from pathlib import Path
+from typing import NamedTuple
 
 from lab import REPOSITORY, run, say
 
 PACKAGES = (
-    "linux-image-cloud-amd64", "kmod", "iproute2", "nftables", "iptables", "ufw", "python3", "curl", "ethtool", "iperf3", "iputils-ping",
+    "kmod", "iproute2", "nftables", "iptables", "ufw", "python3", "curl", "ethtool", "iperf3", "iputils-ping",
     "wireguard-tools",
 )
 MIRROR = "http://deb.debian.org/debian"
@@ -20,6 +21,31 @@ CONTAINED = ("unshare", "--mount", "--pid", "--mount-proc", "--fork", "--kill-ch
 LIMIT = 3600
 # The shell unpacks the second disk, which is an archive.
 INIT = 'init=/bin/sh -- -c "tar -xf /dev/vdb -C /srv; exec /srv/scripts/lib/kernels/start"'
+
+
+class Architecture(NamedTuple):
+    """The properties of a machine that depend on its processor."""
+
+    machine: str
+    # The Debian package with its QEMU, and the options for the processor and the second serial port.
+    emulator: str
+    options: tuple[str, ...]
+    console: str
+    # The device of the second serial port.
+    results: str
+
+
+ARCHITECTURES = {
+    "amd64": Architecture("x86_64", "qemu-system-x86", ("-cpu", "max", "-serial", "stdio"), "ttyS0", "ttyS1"),
+    # The Raspberry Pi 4 has this core.
+    "arm64": Architecture("aarch64", "qemu-system-arm", ("-machine", "virt", "-cpu", "cortex-a72", "-chardev", "stdio,id=results",
+                                                         "-device", "pci-serial,chardev=results"), "ttyAMA0", "ttyS0"),
+}
+
+
+def architecture(release: str) -> str:
+    """Returns the architecture in a name such as trixie-arm64. The default is amd64."""
+    return release.partition("-")[2] or "amd64"
 
 
 def image(release):
@@ -32,8 +58,10 @@ def image(release):
     root = new / "root"
     root.mkdir(parents=True)
     try:
-        run(*CONTAINED, "mmdebstrap", "--quiet", "--variant=minbase", "--dpkgopt=force-unsafe-io", f"--include={','.join(PACKAGES)}",
-            release, root, f"deb {MIRROR} {release} main")
+        suite, arch = release.partition("-")[0], architecture(release)
+        emulation = [Path(__file__).with_name("with-arm64")] if arch == "arm64" else []
+        run(*CONTAINED, *emulation, "mmdebstrap", "--quiet", "--variant=minbase", "--dpkgopt=force-unsafe-io", f"--architectures={arch}",
+            "--skip=check/qemu", f"--include=linux-image-cloud-{arch},{','.join(PACKAGES)}", suite, root, f"deb {MIRROR} {suite} main")
         for name in ("vmlinuz", "initrd.img"):
             shutil.copy(root / "boot" / (root / name).readlink().name, new / name)
         run("mke2fs", "-q", "-t", "ext4", "-d", root, new / "disk", "3G")
@@ -44,30 +72,31 @@ def image(release):
     return folder
 
 
-def accelerator():
+def accelerator(arch="amd64"):
     """Returns the way in which QEMU runs the processors."""
-    if Path("/dev/kvm").exists() and re.search(r"\b(vmx|svm)\b", Path("/proc/cpuinfo").read_text(encoding="utf-8")):
+    if arch == "amd64" and Path("/dev/kvm").exists() and re.search(r"\b(vmx|svm)\b", Path("/proc/cpuinfo").read_text(encoding="utf-8")):
         return "kvm"
     # This is emulation. With several threads, QEMU 7.2 sometimes crashes the kernel.
     return "tcg,thread=single"
 
 
 def test(release, archive):
-    """Boots a machine that runs the checks. Returns the results by name. `archive` contains the programs and scripts.
+    """Boots a machine that runs the checks. Returns the results by name. `archive` contains the package and scripts.
 
     If the machine ends too early, results are missing.
     """
     folder = image(release)
+    arch = ARCHITECTURES[architecture(release)]
     console = folder.with_suffix(".log")
     cards = [word for card in (1, 2) for word in
              ("-netdev", f"hubport,id=n{card},hubid=0", "-device", f"virtio-net-pci,netdev=n{card},mac=52:54:00:00:00:0{card}")]
     machine = subprocess.Popen(
         # If this program is killed, the machine ends with it.
-        ["setpriv", "--pdeathsig", "KILL", "qemu-system-x86_64", "-accel", accelerator(), "-cpu", "max", "-smp", "2", "-m", "2G",
+        ["setpriv", "--pdeathsig", "KILL", f"qemu-system-{arch.machine}", "-accel", accelerator(architecture(release)), "-smp", "2", "-m", "2G",
          "-kernel", folder / "vmlinuz", "-initrd", folder / "initrd.img",
-         "-append", f"root=/dev/vda rw console=ttyS0 loglevel=4 panic=-1 net.ifnames=0 mitigations=off {INIT}",
+         "-append", f"root=/dev/vda rw console={arch.console} WEFT_RESULTS=/dev/{arch.results} loglevel=4 panic=-1 net.ifnames=0 mitigations=off {INIT}",
          "-drive", f"file={folder}/disk,if=virtio,format=raw,snapshot=on", "-drive", f"file={archive},if=virtio,format=raw,readonly=on",
-         *cards, "-display", "none", "-monitor", "none", "-no-reboot", "-serial", f"file:{console}", "-serial", "stdio"],
+         *cards, "-display", "none", "-monitor", "none", "-no-reboot", "-serial", f"file:{console}", *arch.options],
         stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, errors="replace")
     timer = threading.Timer(LIMIT, machine.kill)
     timer.start()
