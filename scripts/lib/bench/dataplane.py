@@ -24,9 +24,6 @@ from report import Measure, Report
 # The rate of the measurement `paced`, in thousands of 64-byte datagrams per second. All systems can reach it.
 PACED_KPPS = 40
 PING_INTERVAL = 0.002
-# The ratio of the TCP throughput of Weave Net 2.8 (encrypted, sleeve) to that of wireguard-go 0.0.20250522. It was
-# measured in November 2026. Weave Net is archived and not measured again.
-SLEEVE_TO_WIREGUARD = 0.09
 
 THROUGHPUT = {
     "tcp": Measure("TCP, 1 stream", "Gbit/s", 2, "more"),
@@ -330,9 +327,6 @@ def page(measured, running, absent, busy, rounds, built):
         ratios = [other / one for one, other in zip(results.get(("weft", base), ()), results.get(("weft", figure), ())) if one]
         return statistics.median(ratios) if ratios else None
 
-    to_wireguard = ratio("weft", "tcp", "wggo")
-    report.figure("TCP, 1 stream / Weave sleeve", to_wireguard and to_wireguard / SLEEVE_TO_WIREGUARD, digits=1,
-                  note=f"computed from a separate run, in which Weave Net reached {SLEEVE_TO_WIREGUARD} of wireguard-go")
     report.figure("TCP, 4 streams / 1 stream", to_itself("tcp4"))
     report.figure("TCP, reverse / forward", to_itself("reverse"))
     report.figure("TCP through one relay / direct", to_itself("relayed", "direct"))
@@ -341,9 +335,6 @@ def page(measured, running, absent, busy, rounds, built):
     sent = median("weft", "sent")
     if sent is not None and sent < 0.97 * PACED_KPPS:
         report.note(f"Through Weft, the sender of {PACED_KPPS} kpps reached only {sent:.1f} kpps.")
-    if results.get(("weft", "relayed")):
-        report.note(f"One TCP stream reaches {median('weft', 'relayed'):.2f} Gbit/s through a relay, and {median('weft', 'direct'):.2f} Gbit/s in the same lab "
-                    "without a relay.")
     report.note("## Systems")
     report.note("\n".join([
         *(f"- {systems.SYSTEMS[name][1]}: {system.version}" for name, system in running.items()),

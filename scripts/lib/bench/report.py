@@ -21,7 +21,7 @@ import time
 from typing import NamedTuple
 from xml.sax.saxutils import escape
 
-from lab import REPOSITORY, run
+from lab import source
 
 
 class Measure(NamedTuple):
@@ -38,14 +38,13 @@ class Report:
 
     def __init__(self, name, title, about, busy, **conditions):
         cpu = [line.split(": ")[1] for line in open("/proc/cpuinfo", encoding="utf-8") if line.startswith("model name")]
-        commit = run("git", "-C", REPOSITORY, "describe", "--always", "--dirty").strip()
         self.name = name
         self.document = {
             "title": title,
             "about": about,
             "run": {
                 "date": time.strftime("%Y-%m-%dT%H:%MZ", time.gmtime()), "cpu": (cpu or ["unknown processor"])[0].strip(),
-                "processors": os.cpu_count(), "Linux": os.uname().release, "commit": commit, "busy_percent": round(busy, 1), **conditions,
+                "processors": os.cpu_count(), "Linux": os.uname().release, "Weft": source(), "busy_percent": round(busy, 1), **conditions,
             },
             "tables": [], "figures": [], "checks": [], "notes": [],
         }
@@ -138,7 +137,7 @@ def page(name, document):
         lines += [table["about"], ""] if table["about"] else []
         head = table["heads"] + [m["name"] + (f", {m['unit']}" if m["unit"] not in ("", "B") else "") for m in measures]
         lines += markdown(len(table["heads"]), head, [row["name"] + list(map(cell, row["values"], measures)) for row in table["rows"]])
-    if figures := document["figures"]:
+    if figures := [figure for figure in document["figures"] if figure["value"] is not None]:
         lines += ["## Further figures", "", *markdown(1, ["measure", "result"], [[figure["name"], result(figure)] for figure in figures])]
         notes = [f"- {figure['name']}: {figure['note']}." for figure in figures if figure["note"]]
         lines += notes + [""] * bool(notes)

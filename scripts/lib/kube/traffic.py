@@ -9,11 +9,8 @@ send FILE PROBE...
         stream=ADDRESS:PORT    a single TCP connection, with 4 bytes every 20 ms
         connect=ADDRESS:PORT   a new TCP connection every 50 ms; it fails after half a second
         denied=ADDRESS:PORT    a new TCP connection every 10 ms, which a policy must deny
-collect PORT FILE
-    Serves HTTP. Writes the time of the first request for each path to FILE, as JSON, in seconds since the Unix epoch.
 """
 
-import http.server
 import json
 import os
 import pathlib
@@ -243,39 +240,8 @@ def serve(port):
             threading.Thread(target=echo, args=(connection,), daemon=True).start()
 
 
-def collect(port, file):
-    seen, lock = {}, threading.Lock()
-
-    class Handler(http.server.BaseHTTPRequestHandler):
-        def do_GET(self):
-            with lock:
-                if self.path[1:] not in seen:
-                    seen[self.path[1:]] = time.time()
-                    keep()
-            self.send_response(204)
-            self.end_headers()
-
-        def log_message(self, *_):
-            pass
-
-    class Server(http.server.ThreadingHTTPServer):
-        request_queue_size = 1000
-
-    def keep():
-        new = pathlib.Path(file + ".new")
-        new.write_text(json.dumps(seen), encoding="utf-8")
-        new.replace(file)
-
-    keep()
-    server = Server(("", port), Handler)
-    pathlib.Path(file + ".ready").touch()
-    server.serve_forever()
-
-
 if __name__ == "__main__":
     if sys.argv[1] == "serve":
         serve(int(sys.argv[2]))
-    elif sys.argv[1] == "collect":
-        collect(int(sys.argv[2]), sys.argv[3])
     else:
         send(sys.argv[2], sys.argv[3:])

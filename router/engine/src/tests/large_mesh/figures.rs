@@ -1,4 +1,4 @@
-//! Measures a mesh for `scripts/bench gossip` and `scripts/bench idle`: what it costs, and how fast it is.
+//! Measures a mesh for `scripts/bench gossip`: what it costs, and how fast it is.
 
 use nix::time::{ClockId, clock_gettime};
 use weft_gossip::{LinkState, ObjectKey};
@@ -158,37 +158,4 @@ fn figures_of_a_mesh() {
     println!("{figures}");
     // The benchmark judges the figures itself.
     assert!(false_alarms == 0 || std::env::var_os("WEFT_MESH_NODES").is_some());
-}
-
-/// Returns the share of a core that an average node needs while these meshes run side by side.
-fn load_side_by_side(meshes: &mut [LargeMesh], seconds: u64) -> f64 {
-    let (before, end) = (processor_time(), meshes[0].now + Duration::from_secs(seconds));
-    while meshes[0].now < end {
-        meshes.iter_mut().for_each(|mesh| mesh.run_until(mesh.now + mesh.underlay.latency));
-    }
-    let nodes: usize = meshes.iter().map(|mesh| mesh.hosts.len()).sum();
-    (processor_time() - before) / seconds as f64 / nodes as f64
-}
-
-/// Compares idle nodes in one large mesh with as many in small meshes, and prints the figures as one line of JSON. The two
-/// groups take turns, so they have the same share of the processor's caches and of the machine's noise.
-#[test]
-fn figures_of_idle_meshes() {
-    let (small, large) = (setting("WEFT_MESH_SMALL", 6), setting("WEFT_MESH_NODES", 12));
-    let meshes = |nodes| (0..large / nodes).map(|_| LargeMesh::started(nodes).0).collect();
-    let mut groups: [Vec<LargeMesh>; 2] = [large, small].map(meshes);
-    let mut rounds = Vec::new();
-    for _ in 0..setting("WEFT_MESH_ROUNDS", 1) {
-        rounds.push(groups.each_mut().map(|meshes| {
-            let shared = load_side_by_side(meshes, 10);
-            let cold = meshes[0].load_with_cold_caches(setting("WEFT_MESH_COLD_SECONDS", 1));
-            serde_json::json!({ "shared": shared, "cold": cold })
-        }));
-    }
-    let sizes = groups.each_mut().map(|meshes| {
-        let links = meshes[0].sum(|host| host.engine.mesh.links().count());
-        let idle = meshes[0].measure(60, |_| {});
-        serde_json::json!({ "nodes": meshes[0].hosts.len(), "links": links, "idle": idle })
-    });
-    println!("{}", serde_json::json!({ "sizes": sizes, "rounds": rounds }));
 }
