@@ -6,6 +6,7 @@ mod footprint;
 mod networks;
 mod oracle;
 mod podman;
+mod upgrade;
 
 use weft_lab::Nat;
 
