@@ -52,7 +52,7 @@ impl Node {
             let name = self.label(name);
             let cause =
                 format!("refused {count} records of {name}, which writes more than its share");
-            let fix = "check that node, and revoke it if it was captured";
+            let fix = "check that node, and revoke it if it was compromised";
             add(Concern::FaultyNode, Diagnosis::new(cause).advise(fix));
         }
         self.level_warning().into_iter().for_each(|it| add(Concern::Level, it));

@@ -148,7 +148,7 @@ impl Node {
     /// Returns the warning about a node that signed contradictory transfers.
     pub(super) fn diagnose_dispute(&self, name: PeerName) -> Diagnosis {
         let cause = format!(
-            "{} granted the same addresses twice: it was captured, or runs on two machines",
+            "{} granted the same addresses twice: it was compromised, or runs on two machines",
             self.label(name)
         );
         Diagnosis::new(cause).advise("stop it").advise("expel it with `weft member revoke`")

@@ -45,7 +45,7 @@ impl Node {
         for (sponsor, users) in self.reused_tokens().into_values().take(MAX_WARNINGS) {
             let (count, users, sponsor) = (users.len(), self.labels(&users), self.label(sponsor));
             let cause = format!(
-                "one join token admitted {count} nodes ({users}), so {sponsor} was probably captured"
+                "one join token admitted {count} nodes ({users}), so {sponsor} was probably compromised"
             );
             let fix = "revoke it, and those that you do not know";
             warnings.push(Diagnosis::new(cause).advise(fix));
