@@ -1,4 +1,4 @@
-# An application for two hosts. It also runs on one without Weft; docs/docker.md shows how to move it.
+# An application for two hosts. It also runs on one without Weft; docs/compose.md shows how to move it.
 name: shop
 
 services:

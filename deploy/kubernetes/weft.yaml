@@ -7,7 +7,7 @@ metadata:
   namespace: kube-system
 automountServiceAccountToken: false
 ---
-# docs/kubernetes.md explains each permission.
+# docs/reference/kubernetes.md explains each permission.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

@@ -7,7 +7,7 @@ secretName: weft
 # Argo CD: they would make a new secret each time.
 createSecret: false
 # Settings that differ from the defaults, such as ipalloc-range. The ConfigMap in weft.yaml has all keys and their
-# defaults, and docs/kubernetes.md explains them.
+# defaults, and docs/reference/kubernetes.md explains them.
 config: {}
 # Settings for the nodes with some labels, such as [{nodeSelector: {site: shop}, config: {metered: wwan0}}]. Later ones win.
 nodes: []

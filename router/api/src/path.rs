@@ -126,3 +126,20 @@ pub const LOG: &str = "/v1/members/log";
 pub const SOCKET_ENV: &str = "WEFT_SOCKET";
 /// The path of the socket if `WEFT_SOCKET` is not set.
 pub const DEFAULT_SOCKET: &str = "/run/weft/weft.sock";
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn reference_lists_each_path_and_no_other() {
+        let defined = include_str!("path.rs").lines().filter(|line| line.starts_with("pub const"));
+        let defined = defined.filter_map(|line| line.split('"').nth(1));
+        let defined: BTreeSet<_> =
+            defined.filter(|it| it.starts_with("/v1/") && *it != super::AT).collect();
+        let code = include_str!("../../../docs/reference/socket.md").split('`');
+        let routes = code.filter_map(|code| code.split_once(' '));
+        let routes = routes.filter(|(method, _)| ["GET", "POST", "DELETE"].contains(method));
+        assert_eq!(routes.map(|(_, path)| path).collect::<BTreeSet<_>>(), defined);
+    }
+}

@@ -1,4 +1,4 @@
-//! The warnings of `weft status`, each with a code. `docs/troubleshooting.md` explains the codes.
+//! The warnings of `weft status`, each with a code. `docs/reference/warnings.md` explains the codes.
 
 use serde::{Deserialize, Serialize};
 
@@ -267,11 +267,10 @@ mod tests {
     }
 
     #[test]
-    fn troubleshooting_page_has_a_row_for_each_code_and_no_other() {
-        let page = include_str!("../../../docs/troubleshooting.md");
-        let table = page.lines().skip_while(|line| !line.starts_with("| code |")).skip(2);
-        let rows = table.map_while(|row| row.strip_prefix("| `")?.split('`').next());
+    fn reference_has_a_section_for_each_code_and_no_other() {
+        let page = include_str!("../../../docs/reference/warnings.md");
+        let headings = page.lines().filter_map(|line| line.strip_prefix("## `")?.strip_suffix('`'));
         let codes = Code::ALL.iter().map(|code| code.as_str());
-        assert_eq!(rows.collect::<Vec<_>>(), codes.collect::<Vec<_>>());
+        assert_eq!(headings.collect::<Vec<_>>(), codes.collect::<Vec<_>>());
     }
 }

@@ -20,13 +20,18 @@ use weft_lab::project::{files, read};
 use super::harness::Lab;
 use super::machines::Machines;
 
-/// The page that creates a mesh of two hosts with a Pod on each. All other pages, except the installation, continue
-/// from there.
-pub(crate) const QUICK_START: &str = "README.md";
+/// The page that creates a mesh of two hosts, and then starts the example for Compose.
+const README: &str = "README.md";
+
+/// The page that connects a Pod on each of these hosts. All other pages, except those for the installation and for Compose,
+/// continue from there.
+const FIRST_STEPS: &str = "docs/first-steps.md";
 
 /// The pages whose machines have Docker and Podman.
-const WITH_CONTAINERS: [&str; 4] =
-    ["docs/docker.md", "docs/podman.md", "docs/howto/rules-for-the-whole-mesh.md", NOMAD];
+const WITH_CONTAINERS: [&str; 5] =
+    [COMPOSE, "docs/docker.md", "docs/podman.md", "docs/howto/rules-for-the-whole-mesh.md", NOMAD];
+
+const COMPOSE: &str = "docs/compose.md";
 
 /// The page that needs a program from outside of Debian.
 const NOMAD: &str = "docs/nomad.md";
@@ -34,23 +39,24 @@ const NOMAD: &str = "docs/nomad.md";
 /// The valid reasons why commands cannot run in a lab.
 const NOT_RUN: [&str; 3] = ["needs a cluster", "needs a new host", "needs Rust"];
 
-/// Defines a test for each page, and the list of these pages.
+/// Defines tests that each follow some pages on the same machines, and the list of these pages.
 macro_rules! pages {
-    ($($test:ident: $page:literal,)*) => {
-        const PAGES: &[&str] = &[$($page),*];
+    ($($test:ident: $($page:literal)+,)*) => {
+        const PAGES: &[&str] = &[$($($page),+),*];
 
         mod commands_run_as_typed {
             $(#[test]
             fn $test() {
-                super::follow($page).unwrap_or_else(|error| panic!("{error}"));
+                super::follow(&[$($page),+]).unwrap_or_else(|error| panic!("{error}"));
             })*
         }
     };
 }
 
 pages! {
+    compose: "docs/compose.md",
     dns: "docs/dns.md",
-    docker: "docs/docker.md",
+    docker: "docs/docker.md" "docs/reference/socket.md",
     install: "docs/install.md",
     podman: "docs/podman.md",
     policy: "docs/policy.md",
@@ -58,7 +64,9 @@ pages! {
     upgrade: "docs/upgrade.md",
     change_the_address_range: "docs/howto/change-the-address-range.md",
     change_the_secret: "docs/howto/change-the-secret.md",
-    connect_a_site: "docs/howto/connect-a-site.md",
+    connect_a_site: "docs/howto/connect-a-site.md" "docs/howto/add-a-second-gateway.md"
+        "docs/howto/reach-pods-from-outside.md" "docs/howto/announce-by-bgp.md" "docs/howto/use-an-exit.md"
+        "docs/howto/allow-further-addresses.md",
     lock_the_mesh: "docs/howto/lock-the-mesh.md",
     merge_two_meshes: "docs/howto/merge-two-meshes.md",
     monitor: "docs/howto/monitor.md",
@@ -75,13 +83,16 @@ pages! {
 fn each_page_with_commands_has_a_test() {
     let mut pages: BTreeSet<_> = files("docs/*.md").into_iter().collect();
     pages.retain(|page| !page.starts_with("docs/dev/") && !blocks(page).is_empty());
-    assert_eq!(pages, PAGES.iter().chain([&NOMAD]).map(ToString::to_string).collect());
+    assert_eq!(
+        pages,
+        PAGES.iter().chain([&NOMAD, &FIRST_STEPS]).map(ToString::to_string).collect()
+    );
 }
 
 #[test]
 #[ignore = "needs Nomad"]
 fn commands_of_the_page_for_nomad_run_as_typed() {
-    follow(NOMAD).unwrap_or_else(|error| panic!("{error}"));
+    follow(&[NOMAD]).unwrap_or_else(|error| panic!("{error}"));
 }
 
 #[test]
@@ -103,9 +114,9 @@ fn reference_lists_every_metric_and_drop_reason() {
     assert!(missing.is_empty(), "docs/reference/metrics.md lacks {missing:?}");
 }
 
-/// Runs the commands of a page, one block after the other.
-fn follow(page: &str) -> Result<(), String> {
-    let own = blocks(page);
+/// Runs the commands of some pages, one block after the other. The first page decides what precedes them.
+fn follow(pages: &[&str]) -> Result<(), String> {
+    let page = pages[0];
     let has_containers = WITH_CONTAINERS.contains(&page);
     let machines =
         if has_containers { Machines::with_containers(&[Nat::None; 2]) } else { Machines::up() };
@@ -114,27 +125,35 @@ fn follow(page: &str) -> Result<(), String> {
             machines.run(host, "ln -s $PWD/target/apiserver/nomad /usr/local/bin")
         })?;
     }
-    if page != "docs/install.md" {
-        let before = if has_containers { all_blocks(QUICK_START) } else { blocks(QUICK_START) };
-        before.iter().try_for_each(|block| machines.type_in(QUICK_START, block))?;
-    }
-    own.iter().try_for_each(|block| machines.type_in(page, block))
+    let before = match page {
+        "docs/install.md" => Vec::new(),
+        COMPOSE => all_blocks(README),
+        _ if has_containers => blocks(README).into_iter().chain(all_blocks(FIRST_STEPS)).collect(),
+        _ => quick_start(),
+    };
+    let own = pages.iter().flat_map(|page| blocks(page));
+    before.into_iter().chain(own).try_for_each(|block| machines.type_in(&block))
+}
+
+/// Returns the commands that create a mesh of two hosts, with a Pod on each.
+pub(crate) fn quick_start() -> Vec<Block> {
+    [README, FIRST_STEPS].into_iter().flat_map(blocks).collect()
 }
 
 impl Machines {
     /// Runs the commands of a block, as if somebody typed them.
-    pub(crate) fn type_in(&self, page: &str, block: &Block) -> Result<(), String> {
+    pub(crate) fn type_in(&self, block: &Block) -> Result<(), String> {
         match (self.attempt(block.host, &block.text), block.fails) {
             (Ok(_), false) | (Err(_), true) => Ok(()),
-            (Ok(said) | Err(said), _) => Err(format!("{page}:{}: {said}", block.line)),
+            (Ok(said) | Err(said), _) => Err(format!("{}: {said}", block.place)),
         }
     }
 }
 
 /// Commands that run together.
 pub(crate) struct Block {
-    /// The line where they begin.
-    line: usize,
+    /// The page and the line where they begin.
+    place: String,
     host: usize,
     fails: bool,
     needs_containers: bool,
@@ -142,7 +161,7 @@ pub(crate) struct Block {
 }
 
 /// Returns the commands to run from a page on machines without container runtimes.
-pub(crate) fn blocks(page: &str) -> Vec<Block> {
+fn blocks(page: &str) -> Vec<Block> {
     all_blocks(page).into_iter().filter(|block| !block.needs_containers).collect()
 }
 
@@ -166,12 +185,12 @@ fn all_blocks(page: &str) -> Vec<Block> {
                     !text.contains("sleep"),
                     "{place}: readers must wait too: show `weft wait`"
                 );
-                blocks.extend(block(&place, number, Some(host), text));
+                blocks.extend(block(&place, Some(host), text));
             }
         } else if line.starts_with("```") {
             let text = until("```");
             if line == "```sh" {
-                blocks.extend(block(&place, number, mark, text));
+                blocks.extend(block(&place, mark, text));
             }
             mark = None;
         } else if !line.is_empty() {
@@ -182,7 +201,7 @@ fn all_blocks(page: &str) -> Vec<Block> {
 }
 
 /// Returns the commands with the settings from the comment `mark`, or `None` if they cannot run.
-fn block(place: &str, number: usize, mark: Option<&str>, text: String) -> Option<Block> {
+fn block(place: &str, mark: Option<&str>, text: String) -> Option<Block> {
     let plain = mark.and_then(|mark| mark.strip_suffix(", with containers"));
     let (host, fails) = match plain.or(mark).unwrap_or("on host1") {
         "on host1" => (1, false),
@@ -195,5 +214,5 @@ fn block(place: &str, number: usize, mark: Option<&str>, text: String) -> Option
             return None;
         }
     };
-    Some(Block { line: number + 1, host, fails, needs_containers: plain.is_some(), text })
+    Some(Block { place: place.to_owned(), host, fails, needs_containers: plain.is_some(), text })
 }

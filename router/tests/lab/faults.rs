@@ -1,4 +1,4 @@
-//! Faults as operators see them. Each test provokes one that `docs/troubleshooting.md` lists. `weft status` must name its
+//! Faults as operators see them. Each test provokes one that the manual lists. `weft status` must name its
 //! cause, and show no problem after the cure.
 
 use std::fs;

@@ -1,7 +1,7 @@
 //! The quick start on hosts that are not as empty as a fresh machine. Each obstacle here stops users of other networks in
 //! the first hour.
 
-use crate::docs::{QUICK_START, blocks};
+use crate::docs::quick_start;
 use crate::firewall::docker;
 use crate::harness::repository;
 use crate::machines::Machines;
@@ -11,9 +11,8 @@ use crate::machines::Machines;
 fn follow_after(script: &str) -> Machines {
     let machines = Machines::up();
     let prepared = (1..=2).try_for_each(|host| machines.run(host, script));
-    let blocks = blocks(QUICK_START);
-    let done = prepared
-        .and_then(|()| blocks.iter().try_for_each(|block| machines.type_in(QUICK_START, block)));
+    let blocks = quick_start();
+    let done = prepared.and_then(|()| blocks.iter().try_for_each(|block| machines.type_in(block)));
     done.unwrap_or_else(|failure| panic!("{failure}"));
     machines
 }
@@ -39,11 +38,11 @@ fn debian_13_with_firewalld_and_networkd_needs_only_the_command_in_the_status() 
         "until weft status | grep -F '[pods-blocked]' >/tmp/advice; do sleep 0.2; done
         grep -o '`firewall-cmd[^`]*`' /tmp/advice | tr -d '`' | sh -e
         weft status --wait";
-    for block in blocks(QUICK_START) {
+    for block in quick_start() {
         if block.text.contains(" ping ") {
             on_both(follow_advice);
         }
-        machines.type_in(QUICK_START, &block).unwrap();
+        machines.type_in(&block).unwrap();
     }
     let check = "systemctl restart systemd-networkd
         firewall-cmd --reload

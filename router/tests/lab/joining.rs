@@ -1,6 +1,6 @@
 //! The line that `weft token new` prints, on hosts with and without systemd.
 
-use crate::docs::{QUICK_START, blocks};
+use crate::docs::quick_start;
 use crate::harness::{Lab, Promise, binaries};
 use crate::machines::Machines;
 use crate::members::await_peers;
@@ -78,8 +78,8 @@ fn join_sets_up_the_service_or_changes_nothing() {
     let machines = Machines::up();
     let run =
         |host, script: &str| machines.run(host, script).unwrap_or_else(|said| panic!("{said}"));
-    for block in blocks(QUICK_START) {
-        machines.type_in(QUICK_START, &block).unwrap_or_else(|said| panic!("{said}"));
+    for block in quick_start() {
+        machines.type_in(&block).unwrap_or_else(|said| panic!("{said}"));
     }
     run(1, "weft token new --ttl 1s > /root/expired; weft token new > /root/line");
     // refused TEXT COMMAND...: the command fails with this text, and changes nothing.

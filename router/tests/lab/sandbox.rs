@@ -1,6 +1,6 @@
 //! The sandbox of the systemd unit, on machines that followed the quick start.
 
-use crate::docs::{QUICK_START, blocks};
+use crate::docs::quick_start;
 use crate::machines::Machines;
 
 /// Shell functions. `inside` runs a command with the daemon's view of the file system. `await` repeats a command until it
@@ -23,8 +23,8 @@ allow() {
 #[track_caller]
 fn check(scripts: &[&str]) {
     let machines = Machines::up();
-    for block in blocks(QUICK_START) {
-        machines.type_in(QUICK_START, &block).unwrap_or_else(|failure| panic!("{failure}"));
+    for block in quick_start() {
+        machines.type_in(&block).unwrap_or_else(|failure| panic!("{failure}"));
     }
     let run = |script: &&str| machines.run(1, &format!("{FUNCTIONS}{script}")).err();
     let failures: Vec<_> = scripts.iter().filter_map(run).collect();

@@ -78,7 +78,7 @@ impl Hosts {
         let (Some(number), Some(twins)) = (self.mesh.bystanders, &*self.twins.borrow()) else {
             return Ok(());
         };
-        // This is the gap that docs/install.md states for a reload of the firewall.
+        // This is the gap that docs/howto/reload-a-firewall.md states for a reload of the firewall.
         if change.after.lacks_rules(number) {
             return Ok(());
         }

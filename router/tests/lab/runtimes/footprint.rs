@@ -9,7 +9,7 @@ use super::install;
 use crate::harness::{PATIENCE, eventually};
 use crate::machines::Machines;
 
-const PAGE: &str = "docs/reference/host.md";
+const PAGES: [&str; 2] = ["docs/reference/host.md", "docs/reference/ports.md"];
 
 /// The script that prints the state of a machine. Each line begins with the heading under which the page would list it.
 const STATE: &str = r#"
@@ -42,10 +42,10 @@ fn state(machines: &Machines) -> BTreeSet<String> {
     machines.sh(1, STATE).lines().map(str::to_owned).collect()
 }
 
-/// Returns the items in the first column of the page's tables, each with its heading.
+/// Returns the items in the first column of the pages' tables, each with its heading.
 fn listed() -> Vec<(String, String)> {
     let (mut items, mut heading) = (Vec::new(), String::new());
-    for line in read(PAGE).lines() {
+    for line in PAGES.map(read).concat().lines() {
         line.strip_prefix("## ").into_iter().for_each(|it| it.clone_into(&mut heading));
         let cell =
             line.strip_prefix("| ").and_then(|row| row.split(" | ").next()).unwrap_or_default();
@@ -85,7 +85,7 @@ fn manual_lists_all_changes_and_a_purge_undoes_them() {
         docker network create -d weft --ipam-driver weft weft; docker network connect weft both
         docker run -d --network weft --label app=out -p 8080:80 --stop-signal KILL busybox sleep 1000",
     );
-    // The page names published ports outside its table.
+    // The page has no number for published ports.
     let listed = [listed(), vec![("Ports".into(), "TCP 8080".into())]].concat();
     eventually("a host as in the manual", 2 * PATIENCE, || {
         let changes = &state(&machines) - &before;
@@ -98,7 +98,7 @@ fn manual_lists_all_changes_and_a_purge_undoes_them() {
         let is_equal = unlisted.is_empty() && unseen.is_empty();
         is_equal
             .then_some(())
-            .ok_or(format!("{PAGE} lacks {unlisted:#?}, and the host {unseen:#?}"))
+            .ok_or(format!("{PAGES:?} lack {unlisted:#?}, and the host {unseen:#?}"))
     });
 
     // A daemon that is killed cleans up nothing.

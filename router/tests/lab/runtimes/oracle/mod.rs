@@ -46,7 +46,7 @@ impl Site<'_> {
         if self.has_podman && host == 2 { "podman" } else { "docker" }
     }
 
-    /// Starts a scene as docs/docker.md tells.
+    /// Starts a scene as docs/compose.md tells.
     fn start(&self, scene: &Scene) {
         for &host in self.hosts {
             let runtime = self.runtime(host);
