@@ -167,11 +167,11 @@ pub(super) enum Command {
     /// Let this host, and other machines through it, reach Pods
     ///
     /// Gives the host an address in the mesh from each range, and prints them, one per line. The host
-    /// can then reach all Pods, and serve as their default gateway. It keeps the addresses until
+    /// can then reach Pods, except those on isolated networks of other hosts, and serve as their default gateway. It keeps the addresses until
     /// `weft hide`. Repeating the command prints the same addresses.
     ///
     /// Without --address-only, every machine that routes packets to this host can then open
-    /// connections to all Pods, as far as NetworkPolicies allow. The setting expose-to limits this to
+    /// connections to Pods, as far as policies and isolated networks allow. The setting expose-to limits this to
     /// some networks, and `weft hide --keep-address` ends it.
     Expose(ExposeArgs),
     /// Undo `weft expose`, and remove this host's address from the mesh

@@ -74,6 +74,11 @@ fn write_resolv_conf(path: &Path, dns: Option<&DnsSettings>) -> Result<(), Failu
 pub(super) fn expose(client: &Client, args: &ExposeArgs) -> Result<(), Failure> {
     let path = if args.address_only { path::EXPOSE_ADDRESS } else { path::EXPOSE };
     let reply: AttachReply = call(client.post(path, &serde_json::json!({}), ATTACH_TIMEOUT))?;
+    if args.address_only && reply.attachment.exposed != Some(false) {
+        output::eprint_lines(
+            "this host stays exposed to other machines: `weft hide --keep-address` ends that",
+        );
+    }
     output::show(args.json, &reply.attachment, render::addresses)
 }
 

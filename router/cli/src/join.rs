@@ -5,6 +5,7 @@
 
 mod settings;
 
+use std::cell::Cell;
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
@@ -13,6 +14,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use clap::Args;
+use weft_api::problem::Code;
 use weft_api::status::Status;
 use weft_client::Client;
 use weft_config::{Config, join_token};
@@ -141,7 +143,19 @@ fn systemctl(arguments: &[&str]) -> Result<String, String> {
 /// Waits until the node is connected and can give addresses to Pods.
 fn await_ready(client: &Client) -> Result<(), Failure> {
     let is_ready = |status: &Status| status.ready && status.router.connections.established > 0;
-    let why = match await_status(client, READY_TIMEOUT, is_ready) {
+    // The token does not contain the mesh's range, so this is the usual reason to wait in vain.
+    let is_reported = Cell::new(false);
+    let is_done = |status: &Status| {
+        let problem = status.problems.iter().find(|it| it.code == Code::OtherRanges.as_str());
+        if let Some(problem) = problem.filter(|_| !status.ready && !is_reported.replace(true)) {
+            output::eprint_lines(&format!(
+                "{}. Set ipalloc-range in {DEFAULT_FILE}, and run `systemctl restart weft`; this host needs no new token",
+                problem.diagnosis
+            ));
+        }
+        is_ready(status)
+    };
+    let why = match await_status(client, READY_TIMEOUT, is_done) {
         Ok(status) if is_ready(&status) => {
             let name = render::name(&status.router.name, &status.router.nickname);
             return output::print(&format!("{name} has joined the mesh, and is ready\n"));

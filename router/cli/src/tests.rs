@@ -232,6 +232,7 @@ fn former_spellings_give_the_same_arguments_and_are_hidden() {
         ("rmpeer --force h2 h3", "member remove --force h2 h3"),
         ("revoke h2 --secret-file f", "member revoke h2 --secret-file f"),
         ("status peers", "status topology"),
+        ("token delete 0123456789", "token cancel 0123456789"),
         ("policy explain --port 80 --to b --from a", "policy explain a b 80"),
         ("attach --netns a --name web", "attach --netns a --dns-name web"),
         (

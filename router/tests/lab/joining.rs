@@ -107,9 +107,14 @@ fn join_sets_up_the_service_or_changes_nothing() {
     refusing(
         "ip route add 10.40.0.0/16 dev eth0; refused overlaps bash /root/line; ip route del 10.40.0.0/16",
     );
+    // With another range than the mesh's, the command says so, and ends once that is corrected.
     run(
         2,
-        "bash /root/line | grep '(mine) has joined'
+        "echo 'ipalloc-range = \"10.64.0.0/12\"' >> /etc/weft/weft.toml
+         bash /root/line > /root/said 2>&1 &
+         until grep 'Set ipalloc-range' /root/said; do kill -0 $!; sleep 0.1; done
+         sed -i /^ipalloc-range/d /etc/weft/weft.toml; systemctl restart weft
+         wait $!; grep '(mine) has joined' /root/said
          systemctl is-enabled weft; grep '# kept' /etc/weft/weft.toml",
     );
     let no_token = "if grep -r weft1- /etc/weft /proc/$(systemctl show -p MainPID --value weft)/{cmdline,environ}; then exit 1; fi";

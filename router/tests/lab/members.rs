@@ -179,6 +179,9 @@ fn revoked_node_is_expelled_and_cannot_return() {
     let removed = mesh.signed(&["rmpeer", "h2"]);
     assert_eq!(removed.code, 0, "{}", removed.stderr);
     assert!(removed.stdout.contains("was removed"), "{}", removed.stdout);
+    let members = lab.weft_ok(1, &["member", "list"], "");
+    let is_marked = |name| members.lines().any(|it| it.contains(name) && it.contains("removed"));
+    assert!(is_marked("(h2)") && !is_marked("(h1)"), "{members}");
 
     // The revoked node stays out after a restart of all nodes.
     for host in [1, 3] {

@@ -23,6 +23,7 @@ pub(crate) enum TokenCommand {
     ///
     /// Without flags, the new node may have Pods in the namespace default, and has none of the other
     /// rights. With --policies, it may use all namespaces.
+    #[command(alias = "create")]
     New(TokenNewArgs),
     /// List the tokens that were created on this node and have not expired
     List(JsonArgs),
@@ -30,6 +31,7 @@ pub(crate) enum TokenCommand {
     ///
     /// Run it on the node on which they were created. To expel a host that has joined with a token,
     /// use `weft member revoke`.
+    #[command(aliases = ["delete", "remove", "revoke"])]
     Cancel {
         /// ID from `weft token list`, or the token itself
         #[arg(value_name = "ID", required = true)]

@@ -16,6 +16,7 @@ pub(crate) fn members(members: &[Member], all: &[Member]) -> String {
     let rows = members.iter().map(|member| {
         [
             name(&member.peer, &member.nickname),
+            if member.gone { "left or removed" } else { "" }.to_owned(),
             switch(member.policies),
             namespaces(member.namespaces.as_deref()),
             switch(member.outside_sources),
@@ -24,8 +25,16 @@ pub(crate) fn members(members: &[Member], all: &[Member]) -> String {
             member.networks.iter().join(","),
         ]
     });
-    let headings =
-        ["NODE", "POLICIES", "NAMESPACES", "OUTSIDE SOURCES", "NICKNAME", "TOKEN OF", "NETWORKS"];
+    let headings = [
+        "NODE",
+        "STATE",
+        "POLICIES",
+        "NAMESPACES",
+        "OUTSIDE SOURCES",
+        "NICKNAME",
+        "TOKEN OF",
+        "NETWORKS",
+    ];
     table(headings, rows)
 }
 

@@ -189,7 +189,7 @@ fn facts(status: &Status, nodes: &[NodeStatus]) -> Vec<(&'static str, String)> {
     facts.extend(removals.map(|removal| ("Removal", sentence(removal))));
     let Policy { policies, isolated_pods, exposed_to, .. } = &status.policy;
     if *policies > 0 {
-        let text = format!("{policies}, which isolate {isolated_pods} Pods on this node");
+        let text = format!("{policies}; isolated Pods on this node: {isolated_pods}");
         facts.push(("Policies", text));
     }
     facts.extend(status.networks.iter().flat_map(super::networks::facts));
