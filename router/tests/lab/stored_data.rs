@@ -26,7 +26,7 @@ const FORMAT_0: &str = "c26744c";
 type List = (&'static str, &'static str, &'static [&'static str]);
 
 /// The lists that must survive.
-const LISTS: [List; 12] = [
+const LISTS: [List; 14] = [
     (
         "ps --json",
         "",
@@ -59,6 +59,8 @@ const LISTS: [List; 12] = [
         "/members",
         &["peer", "policies", "namespaces", "outside_sources", "networks", "sponsor"],
     ),
+    ("/v1/attachments?ifname=eth0", "", &["pod", "networks"]),
+    ("/v1/exits", "", &["name", "also_to", "local_dns"]),
 ];
 
 /// Returns those of the lists that the archives of a release have.
@@ -66,6 +68,7 @@ fn lists(release: &str) -> &'static [List] {
     match release {
         FORMAT_0 => &LISTS[..3],
         "0.1.0" => &LISTS[..7],
+        "0.3.0" => &LISTS[..12],
         _ => &LISTS,
     }
 }
@@ -225,6 +228,12 @@ fn check(archive: &Path) {
         let address = returned.as_str().unwrap().split('/').next().unwrap();
         let kept = &stored.stored_facts(1)["/v1/attachments/kept"];
         assert!(kept.as_array().unwrap().iter().any(|row| row[0] == address), "{address}: {kept}");
+    }
+    if numbers(&stored.release) >= numbers("0.4.0") {
+        // Other nodes know a gateway's priority only while it runs.
+        lab.await_json(1, &["route", "list", "--json"], "the priority", |it| {
+            it[0]["priority"] == 10
+        });
     }
 }
 

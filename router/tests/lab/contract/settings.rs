@@ -13,7 +13,7 @@ use crate::harness::Outcome;
 const OBSTACLE: &str = "not-a-setting = 1";
 
 /// Values in TOML, in addition to the defaults and choices that the help lists.
-const EXAMPLES: [(&str, &[&str]); 34] = [
+const EXAMPLES: [(&str, &[&str]); 36] = [
     ("annotated-addresses", &[r#"["192.0.2.0/24"]"#]),
     ("cipher", &[r#""aes-256-gcm""#, r#""chacha20-poly1305""#]),
     ("conn-limit", &["6", "65535"]),
@@ -22,6 +22,7 @@ const EXAMPLES: [(&str, &[&str]); 34] = [
     ("expose-to", &[r#"["192.168.1.0/24"]"#]),
     ("feature-level", &["1", "4", "5"]),
     ("gateway-to", &[r#"["192.168.1.0/24","192.168.2.0/24+as=10.201.2.0/24+keep-addresses"]"#]),
+    ("gateway-to", &[r#"["192.168.1.0/24+priority=10"]"#]),
     ("health-targets", &[r#"["192.0.2.7","[2001:db8::7]:443"]"#]),
     ("ipalloc-init", &[r#""founder""#, r#""observer""#, r#""consensus""#, r#""consensus=3""#]),
     ("ipalloc-init", &[r#""seed=<name1>,<name2>""#]),
@@ -35,6 +36,7 @@ const EXAMPLES: [(&str, &[&str]); 34] = [
     ("metered", &[r#"["wwan0","eth1"]"#]),
     ("mtu", &["576", "65535"]),
     ("nickname", &[r#""edge-1""#]),
+    ("old-range", &[r#"["10.244.0.0/16"]"#]),
     ("peers", &[r#"["a.example","b.example:7000","192.0.2.7","[2001:db8::7]:7000"]"#]),
     ("proxy", &[r#""http://proxy.example:3128""#]),
     ("proxy-exceptions", &[r#"[".corp.example","10.0.0.0/8"]"#]),

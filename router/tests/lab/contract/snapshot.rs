@@ -45,7 +45,8 @@ fn unprobed(facts: &BTreeSet<String>) -> Vec<String> {
     let source = source.expect("the paths of the API can be read");
     let requested: BTreeSet<_> =
         subjects("route ").filter_map(|route| route.split([' ', '?']).nth(1)).collect();
-    let paths = source.split('"').filter(|text| text.starts_with("/v1/"));
+    let constants = source.lines().filter(|line| line.starts_with("pub const"));
+    let paths = constants.flat_map(|line| line.split('"')).filter(|text| text.starts_with("/v1/"));
     // This one is only the beginning of other paths.
     let paths = paths.filter(|path| *path != weft_api::path::AT && !requested.contains(path));
     let commands = subjects("flag ").filter_map(|flag| flag.strip_suffix("--json"));

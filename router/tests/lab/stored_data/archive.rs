@@ -19,6 +19,7 @@ pub(super) fn write(release: &str, kind: &str) {
     let secret = start(&lab, kind == "locked");
     fill(&lab);
     add_networks(&lab, secret.as_deref());
+    add_isolation(&lab);
     lab.ok(["kill", "4"]);
     match &secret {
         Some(secret) => lab.weft_ok(1, &["revoke", "h4", "--secret-file", secret], ""),
@@ -119,7 +120,7 @@ fn fill(lab: &Lab) {
     lab.await_json(1, &get, "the second version", |all| !all.to_string().contains("other"));
 }
 
-/// Adds what 0.3.0 has brought: rights, a gateway, an exit, and two containers of Docker, of which one has stopped.
+/// Adds rights, a gateway, an exit, and two containers of Docker, of which one has stopped.
 fn add_networks(lab: &Lab, secret: Option<&str>) {
     let weft = |host, line: &str| lab.weft_ok(host, &line.split(' ').collect::<Vec<_>>(), "");
     if let Some(secret) = secret {
@@ -127,15 +128,49 @@ fn add_networks(lab: &Lab, secret: Option<&str>) {
         weft(2, &format!("member set h2 {rights} --secret-file {secret}"));
     }
     lab.add_lan(2);
-    weft(2, "route add 192.168.7.0/24 --as 10.201.7.0/24 --keep-addresses");
+    weft(2, "route add 192.168.7.0/24 --as 10.201.7.0/24 --keep-addresses --priority 10");
     lab.await_routes(1, &["active"]);
-    weft(1, "exit add out --via h2 --namespace shop --label app=cache");
+    weft(
+        1,
+        "exit add out --via h2 --namespace shop --label app=cache --local-dns --also-to 10.201.9.0/24",
+    );
     lab.attach(1, "front", &["--namespace", "shop", "--pod", "front", "--publish", "8080:80"]);
     start_container(lab, "running");
     start_container(lab, "stopped");
     let socket = lab.host_dir(1).join("weft.sock");
     let url = "http://localhost/v1/attachments?container=stopped";
     lab.shell(1, &format!("curl -fsS -X DELETE --unix-socket {} {url}", socket.display()));
+}
+
+/// Adds a Pod on isolated networks, and a ClusterNetworkPolicy that keeps it from a network.
+fn add_isolation(lab: &Lab) {
+    lab.attach(
+        1,
+        "vault",
+        &[
+            "--namespace",
+            "edge",
+            "--pod",
+            "vault",
+            "--network",
+            "edge_front",
+            "--internal-network",
+            "edge_back",
+        ],
+    );
+    let policy = json!({
+        "apiVersion": "policy.networking.k8s.io/v1alpha2",
+        "kind": "ClusterNetworkPolicy",
+        "metadata": {"name": "no-printers"},
+        "spec": {
+            "tier": "Admin",
+            "priority": 10,
+            "subject": {"namespaces": {"matchLabels": {"kubernetes.io/metadata.name": "edge"}}},
+            "egress": [{"action": "Deny", "to": [{"networks": ["192.0.2.0/24"]}]}],
+        },
+    });
+    lab.weft_ok(1, &["policy", "apply", "-f", "-"], &policy.to_string());
+    lab.settle(1);
 }
 
 /// Attaches a container on host 1 with the request that the driver for Docker sends. Returns the reply.
