@@ -239,7 +239,7 @@ fn former_spellings_give_the_same_arguments_and_are_hidden() {
             "token new --policies --outside-sources --name n",
             "token new --policies on --outside-sources on --nickname n",
         ),
-        ("member set --policies on h2 --name n", "member set h2 --nickname n --policies"),
+        ("member set --policies on h2 --name n", "member set h2 --nickname n --policies on"),
     ] {
         assert_eq!(parsed(former), parsed(present));
     }
@@ -254,6 +254,8 @@ fn incomplete_arguments_are_refused() {
         "policy explain --from a --to b",
         "policy explain a b --port 80",
         "member set h2",
+        "member set h2 --policies",
+        "member set h2 --outside-sources --secret-file f",
     ] {
         assert!(error_line(&line.split(' ').collect_vec()).ends_with(" --help`"), "{line}");
     }

@@ -152,6 +152,9 @@ pub(crate) enum MemberCommand {
 
 #[derive(Debug, Args)]
 #[command(mut_group("rights", |group| group.required(true)))]
+// A value that is missing by mistake must not grant a right.
+#[command(mut_arg("policies", |flag| flag.num_args(1)))]
+#[command(mut_arg("outside_sources", |flag| flag.num_args(1)))]
 #[command(override_usage = "weft member set [OPTIONS] <NODE> <RIGHT>...")]
 pub(crate) struct SetMemberArgs {
     /// Full name, its first ten digits, or a unique nickname
