@@ -86,14 +86,16 @@ pub(super) enum Command {
     Check(CheckArgs),
     /// Measure the round-trip time to a node or a Pod, and show the path
     ///
-    /// The target can also be a host in an announced network. Prints the round-trip times of the control connection (averaged), of a packet through the
-    /// tunnel, and for a Pod that of a ping from this host. Fails if there is no answer.
+    /// The target can also be a host in an announced network. Prints the round-trip times of the
+    /// control connection (averaged), of a packet through the tunnel, and for a Pod that of a ping
+    /// from this host. Fails if there is no answer.
     #[command(after_help = AFTER_PING_HELP)]
     Ping(PingArgs),
     /// Show each step of a packet between Pods, and where it is stopped
     ///
-    /// Each end can also be an address outside the mesh. Asks the nodes on its way about interfaces, policies, routes and dropped packets. Fails if
-    /// the packet does not arrive, or if a step cannot be verified.
+    /// Each end can also be an address outside the mesh. Asks the nodes on its way about
+    /// interfaces, policies, routes and dropped packets. Fails if the packet does not arrive, or if
+    /// a step cannot be verified.
     #[command(after_help = AFTER_TRACE_HELP)]
     Trace(TraceArgs),
     /// Watch nodes, Pods and dropped packets of the whole mesh in a terminal
@@ -166,13 +168,14 @@ pub(super) enum Command {
     Policy(PolicyCommand),
     /// Let this host, and other machines through it, reach Pods
     ///
-    /// Gives the host an address in the mesh from each range, and prints them, one per line. The host
-    /// can then reach Pods, except those on isolated networks of other hosts, and serve as their default gateway. It keeps the addresses until
-    /// `weft hide`. Repeating the command prints the same addresses.
+    /// Gives the host an address in the mesh from each range, and prints them, one per line. The
+    /// host can then reach Pods, except those on isolated networks of other hosts, and serve as
+    /// their default gateway. It keeps the addresses until `weft hide`. Repeating the command
+    /// prints the same addresses.
     ///
     /// Without --address-only, every machine that routes packets to this host can then open
-    /// connections to Pods, as far as policies and isolated networks allow. The setting expose-to limits this to
-    /// some networks, and `weft hide --keep-address` ends it.
+    /// connections to Pods, as far as policies and isolated networks allow. The setting expose-to
+    /// limits this to some networks, and `weft hide --keep-address` ends it.
     Expose(ExposeArgs),
     /// Undo `weft expose`, and remove this host's address from the mesh
     ///

@@ -149,7 +149,7 @@ fn await_ready(client: &Client) -> Result<(), Failure> {
         let problem = status.problems.iter().find(|it| it.code == Code::OtherRanges.as_str());
         if let Some(problem) = problem.filter(|_| !status.ready && !is_reported.replace(true)) {
             output::eprint_lines(&format!(
-                "{}. Set ipalloc-range in {DEFAULT_FILE}, and run `systemctl restart weft`; this host needs no new token",
+                "{}. Set ipalloc-range in {DEFAULT_FILE} to the range that `weft status` shows where the token was created, and run `systemctl restart weft`; this host needs no new token",
                 problem.diagnosis
             ));
         }

@@ -12,7 +12,7 @@ use crate::parse;
 
 #[derive(Debug, Args)]
 pub(crate) struct ExposeArgs {
-    /// Only give the host its addresses, and admit no further machines
+    /// Only give the host its addresses. Other machines gain no access, except those in the setting expose-to
     #[arg(long)]
     pub(crate) address_only: bool,
     /// Print JSON
