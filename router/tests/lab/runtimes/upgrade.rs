@@ -124,10 +124,8 @@ fn containers_keep_their_connections_through_an_upgrade_with_apt_and_a_rollback(
 
     for (host, package) in [(2, "new"), (1, "new"), (2, "old"), (1, "old")] {
         if package == "old" {
-            machines.sh(
-                host,
-                &format!("weft status | grep 'rollback possible down to {}'", previous()),
-            );
+            // Gateways and exits need this release, and nothing in the mesh needs a later one.
+            machines.sh(host, "weft status | grep 'rollback possible down to 0.3.0'");
         }
         let script = format!(
             "pid() {{ systemctl show --property MainPID --value weft; }}; before=$(pid)
