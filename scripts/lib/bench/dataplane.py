@@ -284,7 +284,7 @@ def page(measured, running, absent, busy, rounds, built):
     report = Report(
         "dataplane", "Performance of the data plane",
         f"TCP with one stream ran {measured.tcp_seconds} s, other throughput {measured.seconds} s, and there were {measured.pings} pings at 2 ms, in "
-        f"{rounds[0]} interleaved rounds. Weft, encrypted and with VXLAN, its baseline, Flannel's layout and the peers between Pods had {rounds[1]} rounds "
+        f"{rounds[0]} interleaved rounds. Weft, encrypted and with VXLAN, any baseline, Flannel's layout and the peers between Pods had {rounds[1]} rounds "
         "for one stream, 64-byte datagrams, pings and databases, as had the relay and the idle daemon. Daemons, load generator and both ends share the processors. Differences under 20 % are not significant.",
         busy, built=time.strftime("%Y-%m-%dT%H:%MZ", time.gmtime(built)), iperf3=run("iperf3", "--version").split()[1], congestion_control=own,
     )

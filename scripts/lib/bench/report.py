@@ -9,7 +9,7 @@ All benchmarks have the same schema. `Report.document` is saved as JSON:
                  measure  name, unit, digits, and whether "more" or "less" is better
                  row      name (one cell for each of the heads), kind (its colour in the plot), and values: for each
                           measure the results of all rounds
-  figures        name, value, unit, digits, note: single results that are in no table
+  figures        name, value, unit, digits: single results that are in no table
   checks         name, value, unit, digits, better, limit. A benchmark fails if a value is beyond its limit
   notes          texts for the end of the page
 """
@@ -59,9 +59,9 @@ class Report:
             ],
         })
 
-    def figure(self, name, value, unit="", digits=2, note=None):
+    def figure(self, name, value, unit="", digits=2):
         """Adds a single result that is in no table. `value` is None if it was not measured."""
-        self.document["figures"].append({"name": name, "value": value, "unit": unit, "digits": digits, "note": note})
+        self.document["figures"].append({"name": name, "value": value, "unit": unit, "digits": digits})
 
     def check(self, name, value, limit, unit="", digits=2, better="less"):
         """Adds a result that makes the benchmark fail if it is beyond `limit`."""
@@ -139,8 +139,6 @@ def page(name, document):
         lines += markdown(len(table["heads"]), head, [row["name"] + list(map(cell, row["values"], measures)) for row in table["rows"]])
     if figures := [figure for figure in document["figures"] if figure["value"] is not None]:
         lines += ["## Further figures", "", *markdown(1, ["measure", "result"], [[figure["name"], result(figure)] for figure in figures])]
-        notes = [f"- {figure['name']}: {figure['note']}." for figure in figures if figure["note"]]
-        lines += notes + [""] * bool(notes)
     if checks := document["checks"]:
         rows = [[check["name"], result(check), f"{'≥' if check['better'] == 'more' else '≤'} {check['limit']:g} {check['unit']}".strip()] for check in checks]
         lines += ["## Checks", "", "The benchmark fails if a result is beyond its limit.", "", *markdown(1, ["measure", "result", "limit"], rows)]
