@@ -328,6 +328,7 @@ impl LargeMesh {
             self.check_traffic(at);
             self.check_connections(at);
             self.close_streams(at, false);
+            self.report_ended_streams(at);
         }
         self.read_arrivals(at);
         let outputs = self.execute_outputs(at);

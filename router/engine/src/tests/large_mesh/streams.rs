@@ -54,6 +54,15 @@ impl LargeMesh {
         self.push(from, delay, Arriving::Frame(link, Frame::StreamDialled((url, result).into())));
     }
 
+    /// Tells a host's engine which of the streams that it uses have ended, as the daemon does. A late probe can bring one back.
+    pub(super) fn report_ended_streams(&mut self, at: usize) {
+        let mesh = &mut self.hosts[at].engine.mesh;
+        let used = mesh.paths().streams().map(|(_, id)| id);
+        for id in used.filter(|id| !self.streams.contains_key(id)).collect::<Vec<_>>() {
+            mesh.handle_stream_closed(id, "it has ended", self.now);
+        }
+    }
+
     /// Closes the streams that a host has dialled and does not use, or with `all` every one that it has.
     pub(super) fn close_streams(&mut self, at: usize, all: bool) {
         let (paths, now) = (self.hosts[at].engine.mesh.paths(), self.now);
