@@ -35,6 +35,10 @@ impl Ipam {
         } else {
             (theirs, own)
         };
+        // If the nodes of the other ring are dead, this one may be the last that can remove them.
+        if from == own && self.orders.removal_of(into, self.config.name).is_some() {
+            return Err(MergeError::RemovedThere(with));
+        }
         Ok(self.content(OrderKind::Merge { from, into }))
     }
 

@@ -118,6 +118,9 @@ pub enum MergeError {
     /// One of the rings was never used, and will be given up automatically.
     #[error("the ring of this node or of {} is unused: they merge automatically within seconds", .0.short())]
     Tentative(PeerName),
+    /// This node would move to a ring that has removed it.
+    #[error("the ring of {} has removed this node, which would lose its addresses there: run the command on a node of that ring", .0.short())]
+    RemovedThere(PeerName),
 }
 
 /// The reason why a node cannot be removed. Nothing was changed.

@@ -272,6 +272,15 @@ fn impossible_merges_are_refused() {
     check_one_ring(&world, 256);
 }
 
+#[test]
+fn node_does_not_order_its_move_to_a_ring_that_has_removed_it() {
+    let (mut world, [a, b]) = two_rings([1, 3], &["10.32.0.0/24"]);
+    world.remove(b[0], a[0]);
+    world.sync_all();
+    assert_eq!(merge(&mut world, a[0], b[0]), Err(MergeError::RemovedThere(name(1))));
+    assert_eq!(merge(&mut world, b[0], a[0]), Ok(false));
+}
+
 #[derive(Clone, Debug)]
 enum MergeOp {
     /// `to` receives older records of `from`.

@@ -54,7 +54,9 @@ fn refused(error: MergeError) -> ErrorBody {
     let code = match error {
         MergeError::NoRing | MergeError::Tentative(_) => ErrorCode::NotReady,
         MergeError::Unknown(_) => ErrorCode::NotFound,
-        MergeError::Gone | MergeError::SameRing(_) => ErrorCode::Conflict,
+        MergeError::Gone | MergeError::SameRing(_) | MergeError::RemovedThere(_) => {
+            ErrorCode::Conflict
+        }
         MergeError::Locked => ErrorCode::Invalid,
     };
     ErrorBody { code, message: error.to_string() }
