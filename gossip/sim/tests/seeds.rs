@@ -28,6 +28,15 @@ fn two_hundred_histories_keep_all_invariants() {
     assert!(failures.is_empty(), "{} failed\n{}", failures.len(), failures.join("\n"));
 }
 
+/// In the first, all nodes lose the certificate of a node that never owned addresses in their ring, but not its permanent record. In the
+/// second, the last owner is told to move to a dead ring that has removed it.
+#[test]
+fn rare_histories_with_two_rings_keep_all_invariants() {
+    for seed in [3_100_460, 3_100_710] {
+        assert_eq!(play(1, &Options { seed, ..Options::default() }), [""; 0]);
+    }
+}
+
 #[test]
 fn operators_change_no_verdict_and_revoked_nodes_stay_out() {
     let options = Options { operators: true, ..Options::default() };

@@ -153,7 +153,7 @@ impl Node {
         if kind == Kind::NODE {
             return self.rights_in(record).map(Some).or_else(refused);
         }
-        if kind.is_added_permanent() && self.ipam.takes_part(origin) {
+        if kind.is_added_permanent() && self.outlives(origin) {
             // As with transfers, the origin's certificate may be gone.
             return Ok(None);
         }
@@ -165,6 +165,12 @@ impl Node {
             Some(_) => refused(NotMember::NoRight),
             None => refused(NotMember::OtherAuthority),
         }
+    }
+
+    /// Returns whether a node's records of the added permanent kinds count without its certificate. Those of other nodes must not be
+    /// kept without it: new nodes would refuse them, and the mesh would never agree.
+    pub(super) fn outlives(&self, origin: PeerName) -> bool {
+        origin == self.name || self.ipam.takes_part(origin)
     }
 
     /// Returns the nodes that may once have owned addresses, and are no members any more.
@@ -373,11 +379,12 @@ impl Node {
         is_kept: impl Fn(Kind) -> bool,
         now: Time,
     ) {
-        let is_revoked = self.trust().revoked.contains(&origin);
-        if is_revoked && self.own.forget(origin, Kind::is_added_permanent) {
+        let is_void = self.trust().revoked.contains(&origin)
+            || !is_kept(Kind::NODE) && !self.outlives(origin);
+        if is_void && self.own.forget(origin, Kind::is_added_permanent) {
             self.own.replace_disk();
         }
-        let is_kept = |kind: Kind| is_kept(kind) && !(is_revoked && kind.is_added_permanent());
+        let is_kept = |kind: Kind| is_kept(kind) && !(is_void && kind.is_added_permanent());
         let held = self.store.records_of(origin);
         let (kept, dropped): (Vec<_>, Vec<_>) =
             held.cloned().partition(|record| is_kept(record.key().kind));

@@ -293,6 +293,7 @@ impl Node {
     /// Restores the own records of the previous run.
     pub(super) fn restore_own(&mut self, mut records: Vec<Record>, now: Time) {
         self.own.retained = records.extract_if(.., |it| it.key().kind == Kind::RETAINED).collect();
+        records.retain(|it| !it.key().kind.is_added_permanent() || self.outlives(it.origin()));
         records.sort_by_key(Record::version);
         for record in records {
             let version = record.version();
