@@ -38,7 +38,9 @@ impl Ipam {
         }
         let largest = rings.iter().max_by_key(|(id, (nodes, _))| (*nodes, Reverse(**id)))?;
         let remaining = self.orders.remaining_ring(*largest.0);
-        let (id, (_, founding)) = rings.get_key_value(&remaining).unwrap_or(largest);
+        // The nodes of a merged ring stay in it until they reach a node of the remaining one, which may have died.
+        let is_due = |(_, (nodes, _)): &(&RingId, &(usize, _))| *nodes > 0 || largest.1.0 == 0;
+        let (id, (_, founding)) = rings.get_key_value(&remaining).filter(is_due).unwrap_or(largest);
         Some(KnownRing { id: *id, founding: Founding::clone(founding) })
     }
 
