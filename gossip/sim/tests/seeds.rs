@@ -37,6 +37,15 @@ fn rare_histories_with_two_rings_keep_all_invariants() {
     }
 }
 
+/// In the first three, nodes keep late transfers, or permanent records from another ring, after the certificate of their origin is gone. In the last, a ring
+/// is merged into one whose nodes have just died, and new nodes arrive.
+#[test]
+fn rare_histories_of_three_nodes_end_in_agreement() {
+    for seed in [4_000_725, 4_001_017, 4_003_139, 4_002_186] {
+        assert_eq!(play(1, &Options { seed, nodes: Some(3), ..Options::default() }), [""; 0]);
+    }
+}
+
 #[test]
 fn operators_change_no_verdict_and_revoked_nodes_stay_out() {
     let options = Options { operators: true, ..Options::default() };

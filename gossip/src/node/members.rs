@@ -139,7 +139,7 @@ impl Node {
         if kind == Kind::TRANSFER {
             let (number, transfer) = read_transfer(record).ok_or_else(|| unreadable(record))?;
             // A captured member could otherwise invent any number of owners, whose ledgers all nodes would have to keep.
-            if self.is_to_stranger(&transfer) {
+            if transfer.receiver().is_some_and(|node| self.is_stranger(node)) {
                 return refused(NotMember::Receiver);
             }
             if self.ipam.accepts_transfer(origin, number) {
@@ -160,6 +160,10 @@ impl Node {
         if kind != Kind::OBJECT && self.forgotten.contains(origin) {
             return refused(NotMember::Forgotten);
         }
+        if kind.is_permanent() && !self.is_stranger(origin) {
+            // Nodes that got it with the origin's certificate keep it after that is gone.
+            return Ok(None);
+        }
         match self.rights.of(origin) {
             Some(rights) if kind != Kind::OBJECT || rights.policies => Ok(None),
             Some(_) => refused(NotMember::NoRight),
@@ -168,7 +172,7 @@ impl Node {
     }
 
     /// Returns whether a node's records of the added permanent kinds count without its certificate. Those of other nodes must not be
-    /// kept without it: new nodes would refuse them, and the mesh would never agree.
+    /// kept without it: new nodes of a locked mesh would refuse them, and it would never agree.
     pub(super) fn outlives(&self, origin: PeerName) -> bool {
         origin == self.name || self.ipam.takes_part(origin)
     }
@@ -178,11 +182,10 @@ impl Node {
         self.ipam.participants().filter(|node| !self.is_member(*node))
     }
 
-    /// Returns whether a transfer gives addresses to a node that never was a member, as far as this node knows. In a mesh
-    /// that is not locked, every member can admit others, so the question would be useless, and the answer is always
-    /// false.
-    fn is_to_stranger(&self, transfer: &Transfer) -> bool {
-        self.trust().is_locked() && transfer.receiver().is_some_and(|node| !self.was_member(node))
+    /// Returns whether a node never was a member, as far as this node knows. In a mesh that is not locked, every member
+    /// can admit others, so the question would be useless, and the answer is always false.
+    fn is_stranger(&self, node: PeerName) -> bool {
+        self.trust().is_locked() && !self.was_member(node)
     }
 
     pub(super) fn was_member(&self, node: PeerName) -> bool {
@@ -288,8 +291,8 @@ impl Node {
         if self.trust().is_locked() && !was_locked {
             // Some strangers were accepted before the mesh was locked.
             let is_strange = |node: &Self, record: &Record| {
-                !node.was_member(record.origin())
-                    || read_transfer(record).is_some_and(|(_, it)| node.is_to_stranger(&it))
+                let receiver = read_transfer(record).and_then(|(_, it)| it.receiver());
+                receiver.into_iter().chain([record.origin()]).any(|it| node.is_stranger(it))
             };
             self.forget_transfers(is_strange, now);
         }
