@@ -28,8 +28,8 @@ fn two_hundred_histories_keep_all_invariants() {
     assert!(failures.is_empty(), "{} failed\n{}", failures.len(), failures.join("\n"));
 }
 
-/// In the first, all nodes lose the certificate of a node that never owned addresses in their ring, but not its permanent record. In the
-/// second, the last owner is told to move to a dead ring that has removed it.
+/// - 3100460: all nodes lose the certificate of a node that never owned addresses in their ring, but keep its permanent record.
+/// - 3100710: an operator orders a merge on the last node with addresses. The other ring has removed that node, and has no living one.
 #[test]
 fn rare_histories_with_two_rings_keep_all_invariants() {
     for seed in [3_100_460, 3_100_710] {
@@ -37,8 +37,8 @@ fn rare_histories_with_two_rings_keep_all_invariants() {
     }
 }
 
-/// In the first three, nodes keep late transfers, or permanent records from another ring, after the certificate of their origin is gone. In the last, a ring
-/// is merged into one whose nodes have just died, and new nodes arrive.
+/// - 4000725, 4001017, 4003139: nodes keep late transfers, or records from another ring, after their origin's certificate is gone.
+/// - 4002186: a ring is merged into one whose nodes have just died, and new nodes arrive.
 #[test]
 fn rare_histories_of_three_nodes_end_in_agreement() {
     for seed in [4_000_725, 4_001_017, 4_003_139, 4_002_186] {
