@@ -327,11 +327,11 @@ impl LargeMesh {
         if self.hosts[at].check_at <= now {
             self.check_traffic(at);
             self.check_connections(at);
-            self.close_streams(at, false);
-            self.report_ended_streams(at);
         }
+        self.report_ended_streams(at);
         self.read_arrivals(at);
         let outputs = self.execute_outputs(at);
+        self.close_streams(at, false);
         outputs.into_iter().for_each(|output| self.carry_out(at, output));
         let busy = work(self) + self.hosts[at].stall.mul_f64(self.underlay.chance());
         let host = &mut self.hosts[at];

@@ -7,7 +7,7 @@ use super::transport::Frame;
 use super::underlay::host_at;
 use super::*;
 
-/// The time after which a dial without an answer fails, and after which a stream that no path uses is closed.
+/// The time after which a dial without an answer fails, and after which a stream that no path has used is closed.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An open stream.
@@ -15,6 +15,8 @@ pub(super) struct OpenStream {
     /// The host that has dialled, and the listener.
     ends: [usize; 2],
     since: Time,
+    /// Whether a path of each end has used it.
+    was_used: [bool; 2],
 }
 
 impl LargeMesh {
@@ -38,7 +40,8 @@ impl LargeMesh {
         if here == there && !self.hosts[to].is_alive {
             (delay, result) = (2 * self.underlay.latency, Err("refused".to_owned()));
         } else if from != to && self.has_tcp([from, to]) {
-            self.streams.insert(stream.id, OpenStream { ends: [from, to], since: self.now });
+            let open = OpenStream { ends: [from, to], since: self.now, was_used: [false; 2] };
+            self.streams.insert(stream.id, open);
             (delay, result) = (3 * self.underlay.latency, Ok((self.name(to), stream)));
             if self.hosts[from].engine.mesh.link_to(self.name(to)).is_none() {
                 let address = stream_address(stream.id);
@@ -63,14 +66,14 @@ impl LargeMesh {
         }
     }
 
-    /// Closes the streams that a host has dialled and does not use, or with `all` every one that it has.
+    /// Closes the streams that a host no longer uses, or has dialled in vain. With `all`, closes every one that it has.
     pub(super) fn close_streams(&mut self, at: usize, all: bool) {
         let (paths, now) = (self.hosts[at].engine.mesh.paths(), self.now);
-        let closed = self.streams.extract_if(.., |id, OpenStream { ends, since }| {
-            all && ends.contains(&at)
-                || ends[0] == at
-                    && now.since(*since) >= TIMEOUT
-                    && paths.streams().all(|(_, used)| used != *id)
+        let closed = self.streams.extract_if(.., |id, OpenStream { ends, since, was_used }| {
+            let Some(end) = ends.iter().position(|end| *end == at) else { return false };
+            let is_used = paths.streams().any(|(_, used)| used == *id);
+            was_used[end] |= is_used;
+            all || !is_used && (was_used[end] || end == 0 && now.since(*since) >= TIMEOUT)
         });
         for (id, OpenStream { ends: [one, other], .. }) in closed.collect::<Vec<_>>() {
             self.push(

@@ -158,7 +158,9 @@ fn fixed_histories_hold() {
             .init();
     }
     assert_eq!(
-        Search { seeds: (0..100).collect(), steps: 30, jobs: 1, shortening: 30 }.run(play).len(),
+        Search { seeds: (0..100).chain([6458]).collect(), steps: 30, jobs: 1, shortening: 30 }
+            .run(play)
+            .len(),
         0
     );
 }
