@@ -71,6 +71,10 @@ const IDLE_REPLY_TIME: Duration = Duration::from_millis(150);
 const LATENESS_MEMORY: Duration = Duration::from_secs(24 * 3600);
 const MAX_LATENESS: Duration = Duration::from_secs(5);
 
+/// If the first reply on a silent path takes longer, its probe may have waited for ARP or neighbour discovery, for up to three
+/// seconds. The round-trip time is then measured again.
+const HELD_AFTER: Duration = Duration::from_millis(100);
+
 /// The interval between probes on a dead path: at first, and after a longer time with and without traffic.
 const DEAD_INTERVAL: Duration = Duration::from_secs(1);
 const LONG_DEAD_INTERVAL: Duration = Duration::from_secs(5);
@@ -166,6 +170,8 @@ pub(crate) struct Monitor {
     quality: Quality,
     /// The time that a very late reply took, and the time until which that matters.
     lateness: (Duration, Time),
+    /// The time of a first reply that took longer than [`HELD_AFTER`], until a later probe has its reply.
+    held_until: Option<Time>,
     doublings: u32,
     load: Load,
     patience: Patience,
@@ -188,6 +194,7 @@ impl Monitor {
             last_probe: now,
             quality: Quality::default(),
             lateness: (Duration::ZERO, now),
+            held_until: None,
             doublings: 0,
             load: Load::Idle,
             patience: Patience::default(),
@@ -322,7 +329,14 @@ impl Monitor {
         for _ in 0..index {
             self.quality.record_loss();
         }
+        if self.held_until.take_if(|until| sent >= *until).is_some() {
+            self.quality.forget_rtt();
+        }
         self.quality.record_reply(now.since(sent), now);
+        let was_held = self.is_silent() && sent >= self.changed && now.since(sent) > HELD_AFTER;
+        if was_held {
+            self.held_until = Some(now);
+        }
         if self.lateness.1 > now {
             self.lateness.0 = self.lateness.0.max(now.since(sent));
         }
@@ -349,6 +363,9 @@ impl Monitor {
         // An idle path would show them for a long time.
         self.quality.forget_losses();
         self.enter_alive(now);
+        if was_held {
+            self.next = now;
+        }
         Some(PathChange::Up)
     }
 

@@ -15,6 +15,8 @@ struct SimulatedPath<F: FnMut(usize, Time) -> bool> {
     ends: [Monitor; 2],
     delay: Duration,
     delivers: F,
+    /// Earlier packets wait until then, as they do for the answer to ARP.
+    held_until: Time,
     /// Packets in flight, by the time of arrival and the order in which they were sent. Each has the end that receives
     /// it.
     in_flight: BTreeMap<(Time, u32), (usize, Packet)>,
@@ -38,6 +40,7 @@ impl<F: FnMut(usize, Time) -> bool> SimulatedPath<F> {
             ends,
             delay,
             delivers,
+            held_until: Time::START,
             in_flight: BTreeMap::new(),
             sent: 0,
             changes: Vec::new(),
@@ -48,7 +51,8 @@ impl<F: FnMut(usize, Time) -> bool> SimulatedPath<F> {
     fn send(&mut self, from: usize, packet: Packet) {
         self.sent += 1;
         if (self.delivers)(from, self.now) {
-            self.in_flight.insert((self.now + self.delay, self.sent), (1 - from, packet));
+            let arrival = self.now.max(self.held_until) + self.delay;
+            self.in_flight.insert((arrival, self.sent), (1 - from, packet));
         }
     }
 
@@ -120,6 +124,31 @@ fn new_path_needs_no_timeout_if_one_end_had_no_keys_for_the_first_probe() {
     let mut path = SimulatedPath::new(MS, V4, |from, now| from == 1 || now > Time::START);
     path.run(3 * MS);
     assert!(path.ends.iter().all(Monitor::is_alive));
+}
+
+#[test]
+fn probes_that_waited_for_arp_do_not_delay_noticing_the_next_failure() {
+    let at = |ms: u32| Time::from_start(ms * MS);
+    // A new path, and one that has worked for five seconds and was then dead.
+    for (works_until, held_from) in [(0, 0), (5_000, 20_000)] {
+        for held in [300, 1_000, 2_000, 2_900] {
+            let fails = held_from + held + 2_500;
+            let mut path = SimulatedPath::new(MS, V4, |_, now| {
+                now < at(works_until) || (at(held_from)..at(fails)).contains(&now)
+            });
+            if held_from > 0 {
+                path.run(held_from * MS);
+            }
+            path.held_until = at(held_from + held);
+            path.run(fails * MS);
+            for end in &path.ends {
+                assert!(end.is_alive());
+                assert_eq!(end.quality().rtt(), Some(2 * MS), "from {held_from} for {held} ms");
+            }
+            path.run((fails + 3_000) * MS);
+            assert!(!path.ends.iter().any(Monitor::is_alive), "from {held_from} for {held} ms");
+        }
+    }
 }
 
 #[test]

@@ -106,6 +106,11 @@ impl Quality {
         self.push(1);
     }
 
+    /// Lets the next reply start a new estimate.
+    pub(super) fn forget_rtt(&mut self) {
+        self.rtt = None;
+    }
+
     pub(super) fn forget_losses(&mut self) {
         (self.losses, self.known) = (0, 1);
     }
