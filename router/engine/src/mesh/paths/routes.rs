@@ -122,6 +122,26 @@ impl DirectLinks {
         avoid: &BTreeSet<(PeerName, RelayRoute)>,
     ) -> BTreeMap<PeerName, RelayRoute> {
         let Some(start) = self.number(us) else { return BTreeMap::new() };
+        let mut routes = self.search(start, None, wanted, avoid);
+        // The fastest paths to the relays of a linked peer may all lead through that peer, and hide the routes around its link.
+        for peer in wanted {
+            let linked =
+                self.number(*peer).filter(|it| time_to(self.links_of(start), *it).is_some());
+            if linked.is_some() && !routes.contains_key(peer) {
+                routes.extend(self.search(start, linked, &BTreeSet::from([*peer]), avoid));
+            }
+        }
+        routes
+    }
+
+    /// Returns the [`Self::routes`] that do not begin with the link to `skipped`.
+    fn search(
+        &self,
+        start: usize,
+        skipped: Option<usize>,
+        wanted: &BTreeSet<PeerName>,
+        avoid: &BTreeSet<(PeerName, RelayRoute)>,
+    ) -> BTreeMap<PeerName, RelayRoute> {
         let is_avoided = |to: usize, found: &Found| {
             let route = || self.names.get(to).copied().zip(self.route(found));
             !avoid.is_empty() && route().is_some_and(|route| avoid.contains(&route))
@@ -130,7 +150,7 @@ impl DirectLinks {
         // The fastest known paths with the current number of relays, by the node at their end.
         let mut frontier = best.clone();
         let mut next = best.clone();
-        for (to, time) in self.links_of(start) {
+        for (to, time) in self.links_of(start).iter().filter(|(to, _)| Some(*to) != skipped) {
             let found = Found { cost: *time + RELAY_COST, ..Found::default() };
             keep_faster(&mut frontier, *to, found);
         }
@@ -251,6 +271,13 @@ pub(super) mod tests {
             Some(vec![3]),
             "a relay can be faster than the direct link"
         );
+    }
+
+    #[test]
+    fn route_around_a_link_is_found_although_its_relays_are_nearer_through_that_link() {
+        let ring = links(&[(1, 2, 0), (1, 3, 3), (3, 4, 3), (4, 2, 0)]);
+        assert_eq!(relays(&ring, 4), Some(vec![2]));
+        assert_eq!(relays(&ring, 2), Some(vec![3, 4]));
     }
 
     #[test]
