@@ -347,6 +347,9 @@ impl Model {
                 let via = self
                     .exit_nodes(flow)
                     .unwrap_or_else(|| Vec::from_iter(has_uplink.then_some(host)));
+                if via.len() > 1 && via.contains(&host) && self.may_have_stepped_aside(host) {
+                    return Fate::Unspecified;
+                }
                 let via = if via.contains(&host) && !self.shaken.contains(&host) {
                     vec![host]
                 } else {
@@ -357,6 +360,11 @@ impl Model {
             }
             Target::Device(_) | Target::Alias => self.fate_in_lan(flow, host, has_gateway),
         }
+    }
+
+    /// Returns whether the daemon of a host may have stopped while it preferred another gateway or exit node. Its routes stay so.
+    fn may_have_stepped_aside(&self, host: Host) -> bool {
+        !self.is_running(host) && self.shaken.contains(&host) && self.doubting.contains(&host)
     }
 
     /// Returns whether a flow is lost outside the mesh, at a host that is no gateway or exit for it. Weft does not watch that.
@@ -396,6 +404,9 @@ impl Model {
         let mut gateways = self.gateways(host, flow.to);
         let is_announced = !gateways.is_empty();
         let is_gateway = self.is_plugged(host) && gateways.iter().any(|(it, _)| *it == host);
+        if is_gateway && gateways.len() > 1 && self.may_have_stepped_aside(host) {
+            return Fate::Unspecified;
+        }
         gateways.retain(|(it, _)| self.are_linked(host, *it) && self.reaches_lan(*it));
         if is_gateway {
             gateways.retain(|(it, _)| *it == host || self.shaken.contains(&host));

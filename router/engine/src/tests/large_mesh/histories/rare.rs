@@ -61,6 +61,14 @@ fn gateway_without_its_cable_keeps_its_lan_away_from_exits() {
     );
 }
 
+#[test]
+fn stopped_gateway_does_not_notice_that_its_lan_is_back() {
+    let mesh = Mesh { salt: 1_602_496_014, ..Mesh::default() };
+    let gateways = [2, 3].map(|host| Step::Route(host, Some(Mode::Masquerade)));
+    let outage = [Step::Switch(3, false), Step::Stop(3, End::Clean), Step::Switch(3, true)];
+    holds(mesh, &[&[Step::Attach(0, pod(3, true))], &gateways[..], &outage].concat());
+}
+
 /// The edge has waited longer and longer for the first listener, which returns just before the second one is lost.
 #[test]
 fn edge_without_udp_dials_a_returned_listener_when_it_loses_the_other() {
