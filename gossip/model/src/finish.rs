@@ -25,6 +25,9 @@ impl State {
                 state.settle()?;
             }
         }
+        if state.repeat_lost_removals() {
+            state.settle()?;
+        }
         state.check_end(false)?;
         let alive_hosts: Vec<usize> = state.alive_hosts().collect();
         for index in &alive_hosts {
@@ -76,6 +79,23 @@ impl State {
             self.host(liar).alive = false;
         }
         self.update_reachable();
+    }
+
+    /// Removes a host again if its ring has lost a merge, and it owns addresses in the remaining one. That takes merges in both
+    /// directions, and the manual tells operators to do so. Returns whether there was such a host.
+    fn repeat_lost_removals(&mut self) -> bool {
+        let now = self.now;
+        let (staying, others): (Vec<_>, Vec<_>) =
+            self.alive_hosts().partition(|at| self.hosts[*at].stays());
+        let Some(&on) = staying.first() else { return false };
+        let is_lost = |at: &usize| {
+            let (host, there) = (&self.hosts[*at], &self.hosts[on]);
+            host.ipam.removed_by().is_some()
+                && host.ring() != there.ring()
+                && there.ipam.routes().iter().any(|route| route.owner == host.name())
+        };
+        let lost: Vec<usize> = others.into_iter().filter(is_lost).collect();
+        lost.into_iter().filter(|at| self.host(on).remove(*at, false, now)).count() > 0
     }
 
     /// Lets all hosts exchange their records until nothing changes.
@@ -210,5 +230,34 @@ mod tests {
         state.settle().expect("the records converge");
         let stays: Vec<bool> = state.hosts.iter().map(|host| host.stays()).collect();
         assert_eq!(stays, [false, false, true], "{state:?}");
+    }
+
+    /// A host moves to the other ring, and removes one of its former ring there. Then a merge in the other direction wins.
+    #[test]
+    fn removal_in_a_ring_that_does_not_remain_can_be_repeated() {
+        let scenario = Scenario {
+            founders: 2,
+            hosts: 5,
+            first_group: &[0, 2],
+            second_group: &[1, 3, 4],
+            range: "10.32.0.0/28",
+            merge_count: 1,
+            removal_count: 1,
+            crashes: 1,
+            ..Scenario::default()
+        };
+        let mut state = scenario.init_states().remove(0);
+        for action in [
+            Action::Crash(1),
+            Action::Sync { from: 0, to: 1 },
+            Action::Sync { from: 1, to: 4 },
+            Action::Merge(1, 0),
+            Action::Remove(1, 3),
+        ] {
+            state = state.after(action).expect("each step changes something");
+        }
+        assert_eq!(state.ends_well(), Ok(()));
+        state.settle().expect("the records converge");
+        assert!(state.repeat_lost_removals(), "{state:?}");
     }
 }
