@@ -99,7 +99,16 @@ impl Translations<'_> {
                 Some(alias) => !alias.contains(&flow.answered),
                 None => has_other_source && is_in(&self.former.aliases, flow.answered),
             },
-            [true, true] | [false, false] => false,
+            // The other site may be announced again when the alias is forgotten.
+            [false, false] => {
+                let is_withdrawn = |address| {
+                    is_in(&self.former.aliases, address)
+                        && !routes().filter_map(|it| it.alias).any(|it| it.contains(&address))
+                };
+                has_other_source && is_withdrawn(flow.answered)
+                    || is_redirected && is_withdrawn(flow.asked)
+            }
+            [true, true] => false,
         }
     }
 

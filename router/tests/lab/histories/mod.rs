@@ -16,7 +16,7 @@ mod traffic;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use weft_histories::world::{HOSTS, Host};
+use weft_histories::world::{EDGE, HOSTS, Host};
 use weft_histories::{
     Change, Exit, FIXED_SEEDS, FIXED_STEPS, Failure, Fault, History, Mesh, Mode, Namespace, Pod,
     Search, Step,
@@ -123,10 +123,9 @@ fn fixed_histories_hold() {
     search(Search { seeds: FIXED_SEEDS.into(), steps: FIXED_STEPS, jobs: 5, shortening: 120 });
 }
 
-#[test]
-fn connections_stay_with_another_node_when_their_own_can_serve_them_again() {
-    let pod = Pod {
-        host: 2,
+fn pod(host: Host) -> Pod {
+    Pod {
+        host,
         namespace: Namespace::Shop,
         app: 0,
         is_web: false,
@@ -134,12 +133,32 @@ fn connections_stay_with_another_node_when_their_own_can_serve_them_again() {
         publishes: false,
         is_router: false,
         networks: 0,
-    };
+    }
+}
+
+#[test]
+fn stream_between_lans_loses_an_alias_that_ends_while_the_other_lan_is_away() {
+    let route = |host, mode| Step::Route(host, Some(mode));
+    let steps = vec![
+        Step::Join(0, pod(EDGE)),
+        Step::Expose(EDGE, true),
+        Step::Expose(3, true),
+        route(EDGE, Mode::Alias),
+        route(3, Mode::Masquerade),
+        Step::Route(3, None),
+        route(EDGE, Mode::Masquerade),
+        route(3, Mode::Masquerade),
+    ];
+    play(&History { mesh: Mesh::default(), steps }).expect("the history holds");
+}
+
+#[test]
+fn connections_stay_with_another_node_when_their_own_can_serve_them_again() {
     let exit =
         |via: &[Host]| Step::Exit(1, Some(Exit { app: 0, namespace: None, via: via.into() }));
     let gateways = [2, 3].map(|host| Step::Route(host, Some(Mode::Masquerade)));
     let changes = [Step::Cable(2, false), Step::Cable(2, true), exit(&[1]), exit(&[2, 1])];
-    let steps = (0..3).map(|id| Step::Attach(id, pod)).chain(gateways).chain(changes).collect();
+    let steps = (0..3).map(|id| Step::Attach(id, pod(2))).chain(gateways).chain(changes).collect();
     play(&History { mesh: Mesh::default(), steps }).expect("the history holds");
 }
 
