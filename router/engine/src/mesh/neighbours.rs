@@ -179,11 +179,16 @@ impl Neighbourhood {
         self.wanted.keys().copied().collect()
     }
 
+    /// Returns whether packets are waiting for a node.
+    pub(super) fn is_urgent(&self, peer: PeerName) -> bool {
+        self.wanted.contains_key(&peer)
+    }
+
     /// Returns whether a direct dial to a peer gets more time before relays are tried. In a full mesh, both nodes dial,
     /// and only the one with the lower name hurries.
     pub(super) fn is_patient(&self, us: PeerName, peer: PeerName) -> bool {
         let hurries = self.chosen == Neighbours::All && self.growth.until().is_none() && us < peer;
-        !hurries && !self.wanted.contains_key(&peer)
+        !hurries && !self.is_urgent(peer)
     }
 
     /// Returns the nodes of the mesh to which this one must connect.

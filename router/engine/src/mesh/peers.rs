@@ -340,7 +340,9 @@ impl Mesh {
                         && link.purpose.has_carried_packets()
                         && matches!(need(peer, link), Need::Busy | Need::Recent(_))
                 };
-                if self.peers.iter().any(is_shortage) {
+                // Neighbours alone may take all links.
+                let is_missed = giving_way.is_none() && self.neighbourhood.is_urgent(new.peer);
+                if is_missed || self.peers.iter().any(is_shortage) {
                     self.peers.last_shortage = Some(now);
                 }
                 if let Some(link) = giving_way {

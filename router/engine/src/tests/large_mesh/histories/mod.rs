@@ -23,6 +23,16 @@ use super::*;
 /// The time in which a step must have settled. A metered node notices a failure late.
 const SETTLING: Duration = Duration::from_secs(90);
 
+/// Seeds whose histories contain something rare.
+const RARE_SEEDS: [u64; 3] = [
+    // A late probe arrives in a stream that was given up.
+    6458,
+    // The route around a lossy link needs two relays.
+    640_790_375_083,
+    // Neighbours take all connections of a node, so it refuses one that its Pods need.
+    640_790_376_202,
+];
+
 type Outcome<T = ()> = Result<T, (Fault, String)>;
 
 struct Simulation {
@@ -157,12 +167,8 @@ fn fixed_histories_hold() {
             .without_time()
             .init();
     }
-    assert_eq!(
-        Search { seeds: (0..100).chain([6458]).collect(), steps: 30, jobs: 1, shortening: 30 }
-            .run(play)
-            .len(),
-        0
-    );
+    let seeds = (0..100).chain(RARE_SEEDS).collect();
+    assert_eq!(Search { seeds, steps: 30, jobs: 1, shortening: 30 }.run(play).len(), 0);
 }
 
 #[test]
