@@ -75,6 +75,8 @@ struct Listener {
     /// Whether the operator has named the URL.
     is_target: bool,
     state: State,
+    /// The last stream that was dialled here, even if it was not needed.
+    last: Option<StreamId>,
     /// The time since which a stream is needed.
     needed: Option<Time>,
     backoff: Backoff,
@@ -234,7 +236,7 @@ impl Mesh {
                 return listener.end(Some(error), spread, now);
             }
         };
-        listener.peer = Some(peer);
+        (listener.peer, listener.last) = (Some(peer), Some(stream.id));
         let paths = self.paths.get(peer);
         let is_attached = paths.and_then(PeerPaths::stream).is_some_and(|(it, _)| it == stream);
         if !is_attached && (is_surplus || paths.is_none_or(PeerPaths::has_udp)) {
@@ -271,6 +273,7 @@ impl Mesh {
         if self.streams.listeners.is_empty() {
             return;
         }
+        self.adopt_streams(now);
         self.close_streams(now);
         self.seek_udp(now);
         self.dial_streams(now);
@@ -332,6 +335,22 @@ impl Mesh {
             listener.is_target = is_target;
             if !listener.is_open() {
                 listener.peer = peer.or(listener.peer);
+            }
+        }
+    }
+
+    /// Takes charge of the dialled streams that paths use although they were not needed, or nobody would close them. If two URLs
+    /// of a listener answer at once, it may choose the other stream, and its probes bring that into use.
+    fn adopt_streams(&mut self, now: Time) {
+        for (url, listener) in &mut self.streams.listeners {
+            let paths = listener.peer.and_then(|peer| self.paths.get(peer));
+            let used = paths.and_then(PeerPaths::stream).map(|(it, _)| it.id);
+            if let (State::Idle, Some(id)) = (listener.state, listener.last)
+                && used == Some(id)
+            {
+                debug!(url, "a spare stream has come into use");
+                listener.state = State::Open { id, since: now, has_older_link: false };
+                listener.error = None;
             }
         }
     }

@@ -24,13 +24,15 @@ use super::*;
 const SETTLING: Duration = Duration::from_secs(90);
 
 /// Seeds whose histories contain something rare.
-const RARE_SEEDS: [u64; 3] = [
+const RARE_SEEDS: [u64; 4] = [
     // A late probe arrives in a stream that was given up.
     6458,
     // The route around a lossy link needs two relays.
     640_790_375_083,
     // Neighbours take all connections of a node, so it refuses one that its Pods need.
     640_790_376_202,
+    // Two URLs of a listener answer at once.
+    640_790_380_044,
 ];
 
 type Outcome<T = ()> = Result<T, (Fault, String)>;
