@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use crate::world::{HUBS, Host, SPARE};
+use crate::world::{EDGE, HUBS, Host, SPARE};
 use crate::{Fate, Flow, Model, Sender, Source, Target};
 
 /// The priority of a gateway that states none.
@@ -43,7 +43,10 @@ impl Model {
     pub fn needs_relay(&self, flow: Flow) -> Option<[Host; 2]> {
         let (Sender::Pod(_), Target::Pod(_)) = (flow.from, flow.to) else { return None };
         let hosts = [self.entry(flow), self.receiver(flow)?.1.host];
-        let has_relay = HUBS.into_iter().all(|it| self.is_present(it));
+        // A metered node that has chosen a second neighbour in vain seeks no other while the first one works.
+        let may_be_alone =
+            self.mesh.metered_spare && self.mesh.tcp_only && self.members.contains(&EDGE);
+        let has_relay = HUBS.into_iter().all(|it| self.is_present(it)) && !may_be_alone;
         let is_lossy = self.mesh.lossy && matches!(hosts, [1, SPARE] | [SPARE, 1]);
         (is_lossy && has_relay && matches!(self.fate(flow), Fate::Arrives(_))).then_some(hosts)
     }
