@@ -81,8 +81,8 @@ impl State {
         self.update_reachable();
     }
 
-    /// Removes a host again if its ring has lost a merge, and it owns addresses in the remaining one. That takes merges in both
-    /// directions, and the manual tells operators to do so. Returns whether there was such a host.
+    /// Removes a host again if it was removed from a ring that no longer exists, but owns addresses in the remaining one. This
+    /// happens after merges in both directions, and the manual tells operators to do the same. Returns whether there was such a host.
     fn repeat_lost_removals(&mut self) -> bool {
         let now = self.now;
         let (staying, others): (Vec<_>, Vec<_>) =

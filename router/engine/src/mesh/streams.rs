@@ -339,8 +339,10 @@ impl Mesh {
         }
     }
 
-    /// Takes charge of the dialled streams that paths use although they were not needed, or nobody would close them. If two URLs
-    /// of a listener answer at once, it may choose the other stream, and its probes bring that into use.
+    /// Marks a spare stream as open if a path uses it, so that it is closed when UDP works again.
+    ///
+    /// If two URLs of a listener answer at once, this node keeps one stream and the listener may keep the other. The listener's
+    /// probes then move the path to the spare one.
     fn adopt_streams(&mut self, now: Time) {
         for (url, listener) in &mut self.streams.listeners {
             let paths = listener.peer.and_then(|peer| self.paths.get(peer));

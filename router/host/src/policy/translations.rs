@@ -99,7 +99,7 @@ impl Translations<'_> {
                 Some(alias) => !alias.contains(&flow.answered),
                 None => has_other_source && is_in(&self.former.aliases, flow.answered),
             },
-            // The other site may be announced again when the alias is forgotten.
+            // The other site is not announced now. End the flow anyway, because the next check no longer knows the old alias.
             [false, false] => {
                 let is_withdrawn = |address| {
                     is_in(&self.former.aliases, address)

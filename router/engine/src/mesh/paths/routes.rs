@@ -123,7 +123,8 @@ impl DirectLinks {
     ) -> BTreeMap<PeerName, RelayRoute> {
         let Some(start) = self.number(us) else { return BTreeMap::new() };
         let mut routes = self.search(start, None, wanted, avoid);
-        // The fastest paths to the relays of a linked peer may all lead through that peer, and hide the routes around its link.
+        // The search keeps only the fastest path to each relay. If that leads through the peer itself, it misses the route around
+        // the peer's link. So search again without that link.
         for peer in wanted {
             let linked =
                 self.number(*peer).filter(|it| time_to(self.links_of(start), *it).is_some());

@@ -31,7 +31,7 @@ fn traffic_usually_leaves_a_lossy_path_within_thirty_seconds_and_returns_when_it
         let time = mesh.await_that(3 * LEAVE_TIME, is_relayed);
         println!("{time:?}");
         late += usize::from(time > Duration::from_secs(LEAVE_TIME));
-        // By chance, the direct path may lose at most one of 32 probes.
+        // By chance, the lossy path can look sound for 32 probes. Traffic then returns to it for a while.
         interrupted += usize::from(relayed_seconds(&mut mesh, 120) < 120);
         mesh.await_that(3 * LEAVE_TIME, is_relayed);
         let rows = mesh.hosts[1].engine.mesh.connections(&|_| None, mesh.now);
