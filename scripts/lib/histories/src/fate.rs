@@ -347,7 +347,8 @@ impl Model {
                 let via = self
                     .exit_nodes(flow)
                     .unwrap_or_else(|| Vec::from_iter(has_uplink.then_some(host)));
-                if via.len() > 1 && via.contains(&host) && self.may_have_stepped_aside(host) {
+                let could_serve = via.contains(&host) && self.reaches_internet(host);
+                if could_serve && via.len() > 1 && self.may_have_stepped_aside(host) {
                     return Fate::Unspecified;
                 }
                 let via = if via.contains(&host) && !self.shaken.contains(&host) {
@@ -404,7 +405,8 @@ impl Model {
         let mut gateways = self.gateways(host, flow.to);
         let is_announced = !gateways.is_empty();
         let is_gateway = self.is_plugged(host) && gateways.iter().any(|(it, _)| *it == host);
-        if is_gateway && gateways.len() > 1 && self.may_have_stepped_aside(host) {
+        let could_serve = is_gateway && self.reaches_lan(host);
+        if could_serve && gateways.len() > 1 && self.may_have_stepped_aside(host) {
             return Fate::Unspecified;
         }
         gateways.retain(|(it, _)| self.are_linked(host, *it) && self.reaches_lan(*it));

@@ -69,6 +69,14 @@ fn stopped_gateway_does_not_notice_that_its_lan_is_back() {
     holds(mesh, &[&[Step::Attach(0, pod(3, true))], &gateways[..], &outage].concat());
 }
 
+#[test]
+fn stopped_exit_node_does_not_notice_that_its_uplink_is_back() {
+    let exit = Step::Exit(1, Some(Exit { app: 0, namespace: None, via: vec![3, 2] }));
+    let outage = [Step::Internet(3, false), Step::Stop(3, End::Clean), Step::Internet(3, true)];
+    let mesh = Mesh { targets: true, ..Mesh::default() };
+    holds(mesh, &[&[Step::Attach(0, pod(3, true)), exit], &outage[..]].concat());
+}
+
 /// The edge has waited longer and longer for the first listener, which returns just before the second one is lost.
 #[test]
 fn edge_without_udp_dials_a_returned_listener_when_it_loses_the_other() {
