@@ -170,7 +170,7 @@ pub const GUARD_TABLE: u8 = 71;
 /// The number of the table for Pods that take an exit. It works without nftables.
 pub const EXIT_TABLE: u8 = 72;
 
-/// The number of the table that refuses packets of Pods to a LAN which the host has lost.
+/// The number of the table that refuses packets from the mesh to a LAN which the host has lost.
 pub const LAN_TABLE: u8 = 73;
 
 /// The number of the table with the addresses of the other Nodes of Kubernetes.
@@ -203,8 +203,8 @@ pub const INBOUND_MARK: u32 = DIVERTED_MARK | REPLY_MARK;
 /// | 6790 | of Pods with an exit, without [`REPLY_MARK`] | [`EXIT_TABLE`] |
 /// | 6790 | to a part of the mesh | a VPN's, if it has a longer route |
 /// | 6791 | to the mesh, if a rule of other software could take them | the main table |
-/// | 32764 | from the mesh | the main table, without its default routes |
-/// | 32765 | from the mesh | [`LAN_TABLE`] |
+/// | 32764 | from the mesh, or from the bridge | the main table, without its default routes |
+/// | 32765 | from the mesh, or from the bridge | [`LAN_TABLE`] |
 pub const FIRST_RULE: u32 = 6780;
 
 /// The number of priorities that move. [`FIRST_RULE`] is a multiple of it.

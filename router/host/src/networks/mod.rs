@@ -90,7 +90,7 @@ impl NetworkRoutes {
                 .extend(tables.into_iter().map(|it| rules::for_longer_routes(range, first, it)));
             wanted.rules.extend(is_contested.then(|| rules::for_range(range, first)));
             if state.host.is_some() {
-                wanted.add_networks(range, first, state, *port);
+                wanted.add_networks(range, first, state, bridge.name(), *port);
                 wanted.add_exits(range, first, state, bridge.name(), is_strict);
             }
         }
@@ -136,7 +136,14 @@ impl RoutesAndRules {
         self.routes.len() > before
     }
 
-    fn add_networks(&mut self, range: IpNet, first: u32, state: &NetworkState, port: u16) {
+    fn add_networks(
+        &mut self,
+        range: IpNet,
+        first: u32,
+        state: &NetworkState,
+        bridge: &str,
+        port: u16,
+    ) {
         let via = |pod: &Option<_>| Next::Via(pod.unwrap_or(router_for(range.addr())));
         let routes = state.routes.iter().map(|(to, pod)| (*to, via(pod)));
         if self.add(range, NETWORKS_TABLE, routes) {
@@ -155,7 +162,7 @@ impl RoutesAndRules {
         let here = state.old.iter().flat_map(|it| &it.here);
         self.add(range, NODES_TABLE, here.map(|to| (IpNet::from(*to), Next::Throw)));
         if self.add(range, LAN_TABLE, state.lans.iter().map(|to| (*to, Next::Unreachable))) {
-            self.rules.extend(rules::for_lans(range));
+            self.rules.extend(rules::for_lans(range, bridge));
         }
     }
 

@@ -148,10 +148,19 @@ pub(super) fn is_for_range(rule: &RuleMessage) -> bool {
 }
 
 /// Returns the rules that put the guards of LANs between the other routes of the main table and its default routes.
-pub(super) fn for_lans(range: IpNet) -> [RuleMessage; 2] {
-    let mut particular = from(range, MAIN_RULE - 2, Some(RouteHeader::RT_TABLE_MAIN));
-    particular.attributes.push(RuleAttribute::SuppressPrefixLen(u32::from(NETWORK_PREFIX) - 1));
-    [particular, from(range, MAIN_RULE - 1, Some(LAN_TABLE))]
+///
+/// The range does not cover all packets from the bridge: those of other LANs and of further addresses come from there too.
+pub(super) fn for_lans(range: IpNet, bridge: &str) -> [RuleMessage; 4] {
+    let from_mesh = |priority, table| {
+        let from_bridge = [RuleAttribute::Iifname(bridge.to_owned())];
+        [from(range, priority, Some(table)), rule(range.addr(), priority, Some(table), from_bridge)]
+    };
+    let [one, other] = from_mesh(MAIN_RULE - 2, RouteHeader::RT_TABLE_MAIN).map(|mut rule| {
+        rule.attributes.push(RuleAttribute::SuppressPrefixLen(u32::from(NETWORK_PREFIX) - 1));
+        rule
+    });
+    let [third, fourth] = from_mesh(MAIN_RULE - 1, LAN_TABLE);
+    [one, other, third, fourth]
 }
 
 fn from(source: IpNet, priority: u32, table: Option<u8>) -> RuleMessage {
