@@ -153,6 +153,21 @@ fn stream_between_lans_loses_an_alias_that_ends_while_the_other_lan_is_away() {
 }
 
 #[test]
+fn packets_between_lans_do_not_take_the_uplink_of_a_gateway_that_loses_its_cable() {
+    let gateways = [EDGE, 3]
+        .into_iter()
+        .flat_map(|host| [Step::Expose(host, true), Step::Route(host, Some(Mode::Masquerade))]);
+    let steps = [Step::Join(0, pod(EDGE))].into_iter().chain(gateways);
+    let steps = steps.chain([Step::Cable(3, false)]).collect();
+    let mesh = Mesh { dual_stack: true, ..Mesh::default() };
+    let result = play(&History { mesh, steps });
+    Promise::Encryption.check(|| {
+        assert!(result.as_ref().err().is_none_or(|it| it.fault != Fault::Readable), "{result:?}")
+    });
+    result.expect("the history holds");
+}
+
+#[test]
 fn connections_stay_with_another_node_when_their_own_can_serve_them_again() {
     let exit =
         |via: &[Host]| Step::Exit(1, Some(Exit { app: 0, namespace: None, via: via.into() }));

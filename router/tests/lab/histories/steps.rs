@@ -2,7 +2,8 @@
 
 use std::net::IpAddr;
 
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::{Value, json};
 use weft_histories::world::{Host, MACHINE, Network, group_of, lan_of};
 use weft_histories::{Change, End, Fault, Mode, Model, Pod, PodId, Step};
@@ -14,6 +15,19 @@ use super::hosts::{Hosts, add_addresses};
 use super::traffic::Machine;
 
 impl Hosts {
+    /// Changes a host while its daemon is paused. Each stream then has a packet there, which comes before the daemon's reaction.
+    fn with_packets_on_the_way(&self, host: Host, change: impl FnOnce()) -> Outcome {
+        let daemon = self.lab.daemon(host).running().map(|it| Pid::from_raw(it.cast_signed()));
+        let send = |signal| daemon.iter().for_each(|it| kill(*it, signal).expect("it runs"));
+        send(Signal::SIGSTOP);
+        let round = self.traffic().round();
+        let has_passed = || self.traffic().round() > round + 1;
+        let outcome = self.await_that(|| has_passed().then_some(()).ok_or("no traffic".into()));
+        change();
+        send(Signal::SIGCONT);
+        outcome
+    }
+
     pub(super) fn take_step(&self, Change { before, step, after, .. }: &Change) -> Outcome {
         let weft = |host, line: String| self.weft(host, &line, "").map(drop);
         let pod = |id| before.pod(id).expect("the Pod runs");
@@ -83,7 +97,7 @@ impl Hosts {
             Step::Expose(host, true) => weft(host, "expose".into()),
             Step::Expose(host, false) => weft(host, "hide --keep-address".into()),
             Step::Cable(host, is_up) => {
-                self.set_cable(host, is_up);
+                self.with_packets_on_the_way(host, || self.set_cable(host, is_up))?;
                 self.await_script(
                     host,
                     &format!(

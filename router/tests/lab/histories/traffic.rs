@@ -188,6 +188,11 @@ impl Traffic {
         }
     }
 
+    /// Returns the number of datagrams that a stream has sent if it is as old as the history.
+    pub(super) fn round(&self) -> u32 {
+        self.tick / PERIOD
+    }
+
     pub(super) fn has(&self, machine: Machine) -> bool {
         self.machines.contains_key(&machine)
     }
