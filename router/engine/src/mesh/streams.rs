@@ -79,7 +79,10 @@ struct Listener {
     last: Option<StreamId>,
     /// The time since which a stream is needed.
     needed: Option<Time>,
-    backoff: Backoff,
+    /// The pauses after dials that have failed in a row.
+    dial_backoff: Backoff,
+    /// The pauses after streams that have ended early. They are counted apart, so that a past outage does not prolong them.
+    stream_backoff: Backoff,
     retry_at: Time,
     error: Option<String>,
 }
@@ -109,10 +112,12 @@ impl Listener {
     /// Schedules the next dial. `spread` is from 0 to 1.
     fn end(&mut self, error: Option<String>, spread: f64, now: Time) {
         self.retry_at = if self.has_worked(now) {
-            self.backoff.reset();
+            self.stream_backoff.reset();
             now
+        } else if !self.is_open() && error.is_some() {
+            now + self.dial_backoff.after_failure(&PAUSES, spread)
         } else {
-            now + self.backoff.after_failure(&PAUSES, spread)
+            now + self.stream_backoff.after_failure(&PAUSES, spread)
         };
         (self.state, self.error) = (State::Idle, error);
     }
@@ -143,7 +148,8 @@ impl Streams {
     /// Dials all needed listeners at once, because an operator may have removed the obstacle.
     pub(super) fn retry_all(&mut self) {
         for listener in self.listeners.values_mut() {
-            listener.backoff.reset();
+            listener.dial_backoff.reset();
+            listener.stream_backoff.reset();
             listener.retry_at = Time::START;
         }
         self.invalidate();
@@ -237,6 +243,7 @@ impl Mesh {
             }
         };
         (listener.peer, listener.last) = (Some(peer), Some(stream.id));
+        listener.dial_backoff.reset();
         let paths = self.paths.get(peer);
         let is_attached = paths.and_then(PeerPaths::stream).is_some_and(|(it, _)| it == stream);
         if !is_attached && (is_surplus || paths.is_none_or(PeerPaths::has_udp)) {

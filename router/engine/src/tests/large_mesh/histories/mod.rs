@@ -24,7 +24,7 @@ use super::*;
 const SETTLING: Duration = Duration::from_secs(90);
 
 /// Seeds whose histories contain something rare.
-const RARE_SEEDS: [u64; 4] = [
+const RARE_SEEDS: [u64; 5] = [
     // A late probe arrives in a stream that was given up.
     6458,
     // The route around a lossy link needs two relays.
@@ -33,6 +33,8 @@ const RARE_SEEDS: [u64; 4] = [
     640_790_376_202,
     // Two URLs of a listener answer at once.
     640_790_380_044,
+    // After a partition, the only listener restarts twice.
+    640_790_384_448,
 ];
 
 type Outcome<T = ()> = Result<T, (Fault, String)>;
