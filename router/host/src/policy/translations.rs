@@ -7,15 +7,20 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use tracing::warn;
 use weft_desired::host::HostState;
 use weft_desired::networks::{Departure, NetworkState};
+use weft_layout::rules::NETWORKS;
 use weft_policy::Protocol;
 use weft_policy::nft::Payload;
 
 use crate::netfilter::conntrack::{Ending, Flow};
-use crate::tables::protocol;
+use crate::netfilter::netlink::Netfilter;
+use crate::netfilter::objects::chains;
+use crate::netfilter::transaction::nft;
+use crate::tables::{ALIASES, aliases_in, protocol};
 
-/// The translations that were in force at the last check. A flow with any other translation may have got it from other
+/// The translations that were in force since the last check. A flow with any other translation may have got it from other
 /// software.
 #[derive(Debug, Default)]
 pub(super) struct Former {
@@ -27,6 +32,20 @@ impl Former {
     pub(super) fn new(host: &HostState, networks: &NetworkState) -> Self {
         let aliases = networks.gateway_to.iter().filter_map(|it| it.alias).collect();
         Self { aliases, host: host.clone() }
+    }
+
+    /// Adds the aliases that the kernel translates now. A firewall may have restored an old copy of the rules.
+    pub(super) fn add_found_aliases(&mut self, netlink: &mut Netfilter) {
+        let mut has_aliases = false;
+        // This fails if the table is missing.
+        let _ = chains(netlink, &NETWORKS, |chain, _| has_aliases |= chain == ALIASES);
+        if !has_aliases {
+            return;
+        }
+        match nft(&["-f", "-"], &format!("list chain {NETWORKS} {ALIASES}\n")) {
+            Ok(listing) => self.aliases.extend(aliases_in(&String::from_utf8_lossy(&listing))),
+            Err(error) => warn!(%error, "cannot read the aliases in table {NETWORKS}"),
+        }
     }
 }
 

@@ -23,7 +23,7 @@ mod vxlan;
 
 pub(crate) use masquerade::{OUTSIDE, masquerade};
 pub(crate) use nat::{host_nat, host_without_nat};
-pub(crate) use networks::{evidence, local_networks, networks};
+pub(crate) use networks::{ALIASES, aliases_in, evidence, local_networks, networks};
 pub(crate) use plain_routes::{
     Card, NextHop, ROUTE_END, ROUTE_USE_SECONDS, RouteEnds, USED_ROUTES, plain_routes,
 };

@@ -19,7 +19,7 @@ pub(crate) mod evidence;
 mod exits;
 mod sites;
 
-const ALIASES: &str = "aliases";
+pub(crate) const ALIASES: &str = "aliases";
 const OWN_ALIASES: &str = "own_aliases";
 const DIVERT: &str = "divert";
 const OWN_DIVERT: &str = "own_divert";
@@ -191,6 +191,15 @@ fn add_gateway(table: &mut Builder, bridge: &str, range: IpNet, routes: &[LanRou
         table
             .rule(SOURCES, format!("oifname != \"{bridge}\" {ip} saddr {range} jump to_lans_{ip}"));
     }
+}
+
+/// Returns the aliases in a listing of the chain [`ALIASES`].
+pub(crate) fn aliases_in(listing: &str) -> impl Iterator<Item = IpNet> {
+    listing.lines().filter_map(|rule| {
+        let alias = rule.split_once(" dnat ")?.0.rsplit(' ').next()?;
+        // `nft` prints a prefix of one address without its length.
+        alias.parse().ok().or_else(|| alias.parse::<IpAddr>().ok().map(IpNet::from))
+    })
 }
 
 /// Returns the content of [`LOCAL_NETWORKS`], if the host needs it.

@@ -230,6 +230,48 @@ fn hosts_own_ipv6_socket_leaves_the_guard_when_its_route_returns() {
     arrives(3);
 }
 
+/// The alias has become the prefix of another LAN. The streams begin before the daemon repairs the rules.
+#[test]
+fn streams_lose_an_old_alias_that_a_firewall_has_restored() {
+    let lab = Lab::pair("oldalias", &DUAL_STACK);
+    let old = lab.lan(1, "old", &[LAN[0], ["fd01::1/64", "fd01::50/64"]]);
+    let new = [["192.168.9.1/24", "192.168.9.50/24"], ["fd09::1/64", "fd09::50/64"]];
+    let new = lab.lan(2, "new", &new);
+    let (pod, _) = lab.pod_with(1, "a", MASQUERADED);
+    let [client, old, new] =
+        [pod, old, new].map(|it| open(&it).run(|| UdpSocket::bind("[::]:9")).unwrap().unwrap());
+    let arrive_at = |server: &UdpSocket| {
+        server.set_nonblocking(true).unwrap();
+        for to in ["[::ffff:192.168.9.50]:9", "[fd09::50]:9"] {
+            eventually(&format!("a datagram to {to}"), PATIENCE, || {
+                client.send_to(to.as_bytes(), to).map_err(|error| error.to_string())?;
+                let mut buffer = [0; 64];
+                let mut received = std::iter::from_fn(|| {
+                    server.recv(&mut buffer).ok().map(|len| buffer[..len].to_vec())
+                });
+                received.any(|it| it == to.as_bytes()).then_some(()).ok_or("none".to_owned())
+            });
+        }
+    };
+    lab.command(1, "route add 192.168.7.0/24 --as 192.168.9.0/24");
+    lab.command(1, "route add fd01::/64 --as fd09::/64");
+    lab.await_routes(1, &["active"; 2]);
+    lab.settle(1);
+    let saved = lab.dir().join("nftables.conf").display().to_string();
+    lab.shell(1, &format!("(echo flush ruleset; nft list ruleset) > {saved}"));
+    lab.command(1, "route remove 192.168.7.0/24 fd01::/64");
+    lab.await_routes(2, &[]);
+    lab.command(2, "route add 192.168.9.0/24 fd09::/64");
+    lab.await_routes(1, &["active"; 2]);
+    lab.settle(1);
+    let daemon = Pid::from_raw(lab.daemon(1).running().expect("it runs").cast_signed());
+    kill(daemon, Signal::SIGSTOP).unwrap();
+    lab.shell(1, &format!("nft -f {saved}"));
+    arrive_at(&old);
+    kill(daemon, Signal::SIGCONT).unwrap();
+    arrive_at(&new);
+}
+
 /// h3 joins with a token. Its setting makes it announce the prefix whatever its rights are.
 #[test]
 fn member_without_the_right_attracts_no_packet_and_passes_no_block() {
