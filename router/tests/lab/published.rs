@@ -1,6 +1,12 @@
 //! Ports of the host that lead to Pods.
 
-use crate::harness::{ANSWER, DUAL_STACK, Lab, Promise};
+use std::net::UdpSocket;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::harness::{ANSWER, DUAL_STACK, Lab, PATIENCE, Promise, eventually};
+use crate::probe::open;
 use crate::waits::await_text;
 
 #[test]
@@ -60,4 +66,42 @@ fn published_ports_answer_from_everywhere_and_open_nothing_else() {
         assert!(said.contains(error), "{said}");
     }
     assert_eq!(lab.status(1).unwrap()["warnings"], serde_json::json!([]));
+}
+
+/// The streams begin before the daemon repairs the rules.
+#[test]
+fn streams_leave_an_ended_pod_whose_ports_a_firewall_has_restored() {
+    let lab = Lab::up("oldports", 2);
+    lab.launch(1, &[&["--ipalloc-init", "founder"], &DUAL_STACK[..]].concat());
+    lab.attach(1, "stays", &["--publish", "1:1"]);
+    lab.attach(1, "ends", &["--publish", "5353:53/udp", "--publish", "10.99.0.1:5354:53/udp"]);
+    let saved = lab.dir().join("nftables.conf").display().to_string();
+    lab.shell(1, &format!("(echo flush ruleset; nft list ruleset) > {saved}"));
+    lab.weft_ok(
+        1,
+        &["detach", "--netns", &format!("/run/netns/{}", lab.pod_namespace(1, "ends"))],
+        "",
+    );
+    lab.settle(1);
+    let bind = |host, port| {
+        let socket = open(&lab.namespace(host)).run(|| UdpSocket::bind(("::", port)));
+        socket.unwrap().inspect(|it| it.set_nonblocking(true).unwrap()).unwrap()
+    };
+    let streams = [("::ffff:10.99.0.1", 5353), ("fd99::1", 5353), ("::ffff:10.99.0.1", 5354)];
+    let client = bind(2, 4000);
+    let daemon = Pid::from_raw(lab.daemon(1).running().expect("it runs").cast_signed());
+    kill(daemon, Signal::SIGSTOP).unwrap();
+    lab.shell(1, &format!("nft -f {saved}"));
+    await_text("3", || {
+        streams.iter().for_each(|to| _ = client.send_to(b"old", to).unwrap());
+        lab.shell(1, "grep -c 'sport=4000 .* sport=53 ' /proc/net/nf_conntrack || true")
+    });
+    kill(daemon, Signal::SIGCONT).unwrap();
+    for to in streams {
+        let server = bind(1, to.1);
+        eventually(&format!("a datagram to {to:?}"), PATIENCE, || {
+            client.send_to(b"new", to).unwrap();
+            server.recv(&mut [0; 3]).map_err(|error| error.to_string())
+        });
+    }
 }

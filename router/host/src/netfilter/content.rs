@@ -111,6 +111,15 @@ pub(crate) fn addresses(
     Ok(elements(netlink, table, set)?.iter().filter_map(|it| ip_from(&it.key)).collect())
 }
 
+/// Returns the keys and values of a map.
+pub(crate) fn entries(
+    netlink: &mut Netfilter,
+    table: &TableId,
+    map: &str,
+) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    Ok(elements(netlink, table, map)?.into_iter().map(|it| (it.key, it.value)).collect())
+}
+
 /// Returns whether the kernel itself adds the elements of a set.
 fn is_dynamic(set: &Set) -> bool {
     set.kind.contains("flags dynamic")

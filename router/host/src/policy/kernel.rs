@@ -308,8 +308,8 @@ impl Kernel {
         wanted: Option<Table<String>>,
     ) -> Result<(), NftError> {
         let known = self.optional.remove(id.name);
-        if known.is_none() && *id == NETWORKS {
-            self.former.add_found_aliases(&mut self.netlink);
+        if known.is_none() {
+            self.former.add_found(&mut self.netlink, id);
         }
         if wanted.is_none() {
             self.kept.remove(id.name);

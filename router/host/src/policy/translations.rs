@@ -8,17 +8,19 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use tracing::warn;
+use weft_api::publish::{PortProtocol, PublishedPort};
 use weft_desired::host::HostState;
 use weft_desired::networks::{Departure, NetworkState};
-use weft_layout::rules::NETWORKS;
+use weft_layout::rules::{NAT, NETWORKS};
 use weft_policy::Protocol;
-use weft_policy::nft::Payload;
+use weft_policy::nft::{Payload, TableId};
 
 use crate::netfilter::conntrack::{Ending, Flow};
-use crate::netfilter::netlink::Netfilter;
+use crate::netfilter::content::entries;
+use crate::netfilter::netlink::{Netfilter, ip_from};
 use crate::netfilter::objects::chains;
 use crate::netfilter::transaction::nft;
-use crate::tables::{ALIASES, aliases_in, protocol};
+use crate::tables::{ALIASES, aliases_in, port_maps, protocol};
 
 /// The translations that were in force since the last check. A flow with any other translation may have got it from other
 /// software.
@@ -34,8 +36,29 @@ impl Former {
         Self { aliases, host: host.clone() }
     }
 
-    /// Adds the aliases that the kernel translates now. A firewall may have restored an old copy of the rules.
-    pub(super) fn add_found_aliases(&mut self, netlink: &mut Netfilter) {
+    /// Adds the translations of a table in the kernel. A firewall may have restored an old copy of it.
+    pub(super) fn add_found(&mut self, netlink: &mut Netfilter, table: &TableId) {
+        if *table == NETWORKS {
+            self.add_found_aliases(netlink);
+        } else if *table == NAT {
+            self.add_found_ports(netlink);
+        }
+    }
+
+    /// Leaves out TCP, whose connections keep their translation.
+    fn add_found_ports(&mut self, netlink: &mut Netfilter) {
+        for protocol in [PortProtocol::Udp, PortProtocol::Sctp] {
+            // A kernel without NAT has no such maps.
+            let found = port_maps(protocol).flat_map(|map| entries(netlink, &NAT, &map)).flatten();
+            let ports = found.filter_map(|(key, value)| {
+                let ((host_ip, host_port), (pod, port)) = (socket(&key)?, socket(&value)?);
+                Some((PublishedPort { host_ip, host_port, port, protocol }, pod?))
+            });
+            self.host.published.get_or_insert_default().extend(ports);
+        }
+    }
+
+    fn add_found_aliases(&mut self, netlink: &mut Netfilter) {
         let mut has_aliases = false;
         // This fails if the table is missing.
         let _ = chains(netlink, &NETWORKS, |chain, _| has_aliases |= chain == ALIASES);
@@ -57,6 +80,12 @@ pub(super) struct Translations<'a> {
     pub(super) former: &'a Former,
     /// All addresses of the host.
     pub(super) own: &'a BTreeSet<IpAddr>,
+}
+
+/// Decodes a port, and the address before it if there is one. After an address, the kernel pads the port to four bytes.
+fn socket(bytes: &[u8]) -> Option<(Option<IpAddr>, u16)> {
+    let (address, port) = bytes.split_at_checked(bytes.len().saturating_sub(4))?;
+    Some((ip_from(address), u16::from_be_bytes(*port.first_chunk()?)))
 }
 
 fn is_in(prefixes: &[IpNet], address: IpAddr) -> bool {

@@ -27,5 +27,5 @@ pub(crate) use networks::{ALIASES, aliases_in, evidence, local_networks, network
 pub(crate) use plain_routes::{
     Card, NextHop, ROUTE_END, ROUTE_USE_SECONDS, RouteEnds, USED_ROUTES, plain_routes,
 };
-pub(crate) use published::protocol;
+pub(crate) use published::{port_maps, protocol};
 pub(crate) use vxlan::{NOBODY, NumberedRange, Sender, VXLAN_ID, vxlan};

@@ -12,6 +12,10 @@ use weft_policy::nft::{Key, Set, Table, Value};
 
 use super::masquerade::{OUTPUT, POSTROUTING, PREROUTING};
 
+/// The maps with the ports at one address of the host, and with those at all of them.
+const AT_ONE: &str = "at_one";
+const AT_ALL: &str = "at_all";
+
 /// Returns the protocol of a published port.
 pub(crate) fn protocol(transport: PortProtocol) -> Protocol {
     match transport {
@@ -19,6 +23,17 @@ pub(crate) fn protocol(transport: PortProtocol) -> Protocol {
         PortProtocol::Udp => Protocol::Udp,
         PortProtocol::Sctp => Protocol::Sctp,
     }
+}
+
+/// Returns the names of the maps with the ports of a protocol, for both address families.
+pub(crate) fn port_maps(transport: PortProtocol) -> impl Iterator<Item = String> {
+    let carrier = protocol(transport);
+    let of_family = move |words| [AT_ONE, AT_ALL].map(|name| map_name(name, carrier, words));
+    [FamilyWords::V4, FamilyWords::V6].into_iter().flat_map(of_family)
+}
+
+fn map_name(name: &str, carrier: Protocol, words: FamilyWords) -> String {
+    format!("{name}_{}_{}", carrier.as_str().to_ascii_lowercase(), words.ip)
 }
 
 /// Adds the ports, each with an address of its Pod. `addresses` are those of the host in the mesh.
@@ -47,13 +62,13 @@ pub(super) fn add(
                 };
                 entry.or_insert(Some(Value::Target(*pod, port.port)));
             }
-            let carrier = carrier.as_str().to_ascii_lowercase();
             let maps = [
-                ("at_one", format!("{address} . "), format!("{ip} daddr . "), at_one),
-                ("at_all", String::new(), String::new(), at_all),
+                (AT_ONE, format!("{address} . "), format!("{ip} daddr . "), at_one),
+                (AT_ALL, String::new(), String::new(), at_all),
             ];
             for (name, kind, key, elements) in maps {
-                let name = format!("{name}_{carrier}_{ip}");
+                let name = map_name(name, carrier, words);
+                let carrier = carrier.as_str().to_ascii_lowercase();
                 targets.push(format!(
                     "meta l4proto {carrier} meta nfproto {family} dnat {ip} addr . port to {key}th dport map @{name}"
                 ));
