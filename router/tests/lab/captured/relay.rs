@@ -55,12 +55,12 @@ fn drop_packets(lab: &Lab, host: usize, condition: &str) {
     lab.ok(["exec", &host.to_string(), "nft", &rules]);
 }
 
-/// Ends [`drop_packets`], which must have had an effect.
-fn drop_nothing(lab: &Lab, host: usize) {
+/// Ends [`drop_packets`], and returns whether it has had an effect.
+fn drop_nothing(lab: &Lab, host: usize) -> bool {
     let host = host.to_string();
     let rules = lab.ok(["exec", &host, "nft", "list", "table", "inet", "attacker"]);
-    assert!(rules.contains("counter packets") && !rules.contains("packets 0 "), "{rules}");
     lab.ok(["exec", &host, "nft", "delete", "table", "inet", "attacker"]);
+    rules.contains("counter packets") && !rules.contains("packets 0 ")
 }
 
 /// Starts to send `count` pings, ten in a second.
@@ -87,16 +87,21 @@ fn relay_that_answers_probes_cannot_stop_traffic() {
         ("everything but probes", format!("udp length != {{ {PROBES} }}"), 80),
         ("pings to host 2", format!("ip daddr 10.99.0.2 udp length {{ {PINGS} }}"), 80),
     ] {
-        let captured = relay(lab);
-        let pings = [start_pings(lab, 1, &pods[1], count), start_pings(lab, 2, &pods[0], count)];
-        drop_packets(lab, captured, &condition);
-        for pings in pings {
-            let printed = printed(pings);
-            let lost = lost_in_a_row(&printed, count);
-            println!("h{captured} dropped {what}: {lost} pings in a row were lost");
-            assert!(lost <= MAX_LOST, "{what}: {printed}");
-        }
-        drop_nothing(lab, captured);
+        let attack = || {
+            let captured = relay(lab);
+            let pings =
+                [start_pings(lab, 1, &pods[1], count), start_pings(lab, 2, &pods[0], count)];
+            drop_packets(lab, captured, &condition);
+            for pings in pings {
+                let printed = printed(pings);
+                let lost = lost_in_a_row(&printed, count);
+                println!("h{captured} dropped {what}: {lost} pings in a row were lost");
+                assert!(lost <= MAX_LOST, "{what}: {printed}");
+            }
+            drop_nothing(lab, captured)
+        };
+        // The route can return to the relay of the last attack, ten seconds after that, before this attack has begun.
+        assert!(attack() || attack(), "no relay has dropped {what}");
     }
     lab.assert_stayed_connected([1, 2]);
 }
