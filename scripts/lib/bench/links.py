@@ -43,6 +43,8 @@ SETTLING = 150
 UPLOAD_SECONDS = 30
 LINE = "tbf rate 256kbit burst 3000 limit 32k"
 UPLINK_RATE = "250kbit"
+# A twentieth of what the line can carry in five seconds, in both directions.
+QUIET_BYTES = 16_000
 # linux/if_tun.h: TUNSETIFF, and IFF_TAP with IFF_NO_PI.
 SET_INTERFACE, TAP = 0x400454CA, 0x1002
 
@@ -173,6 +175,20 @@ def upload(ends: Ends, pinging: Ends, log: Path) -> list[float]:
     return [rate, percentile(loaded, 0.95) - min(idle, *loaded)]
 
 
+def await_quiet(lab: Lab) -> int:
+    """Waits until the slow line has been nearly idle for five seconds. Returns the bytes that it has carried so far, in both directions."""
+    def carried() -> int:
+        return sum(map(int, re.findall(r"qdisc tbf .*\n Sent (\d+)", shell(router(lab, NODES), "tc -s qdisc"))))
+
+    def is_quiet() -> bool:
+        before = carried()
+        time.sleep(5)
+        return carried() - before < QUIET_BYTES
+
+    wait_until(120, "the nodes keep the line busy", is_quiet)
+    return carried()
+
+
 def slow_line(report: Report, folder: Path) -> None:
     say("Uploading on a slow line")
     with Lab("slow", NODES) as lab:
@@ -183,19 +199,23 @@ def slow_line(report: Report, folder: Path) -> None:
         for interface in ("eth0", "lan"):
             shell(router(lab, NODES), f"tc qdisc add dev {interface} root {LINE}")
         uploading, pinging = (Ends(lab.namespace(NODES, pod), lab.namespace(1, "a"), hub) for pod in "ab")
-        time.sleep(20)
+        await_quiet(lab)
         rows = {"Weft": upload(uploading, pinging, folder / "pings")}
         lab("kill", NODES)
         time.sleep(5)
         hosts = Ends(lab.namespace(NODES), lab.namespace(1), "10.99.0.1")
         rows["without Weft"] = upload(hosts, hosts, folder / "pings")
+        before, begun = await_quiet(lab), time.monotonic()
         lab("launch", NODES, "h1", "--uplink-rate", UPLINK_RATE)
         wait_until(90, "the node does not return", lab.is_meshed)
-        time.sleep(20)
+        # Until then, pings wait behind the node's own traffic, which bypasses the queue.
+        restart = [(await_quiet(lab) - before) / 1e6, time.monotonic() - begun - 5]
         rows[f"Weft, uplink-rate {UPLINK_RATE}"] = upload(uploading, pinging, folder / "pings")
     report.table("An upload on a slow line", ["network"], [Measure("upload", "kbit/s", 0, "more"), Measure("delay of another Pod's pings", "ms")],
                  [([name], values) for name, values in rows.items()],
                  f"One of {NODES} nodes is behind `{LINE}`. TCP sends for {UPLOAD_SECONDS} s. The delay is the 95th percentile, less the shortest round trip.")
+    report.table("A restart on that line", ["network"], [Measure("traffic", "MB", 1), Measure("until the line is quiet", "s")], [(["Weft"], restart)],
+                 "The node connects to all others again, and fetches their records. Each upload begins on a quiet line.")
     report.check("upload, divided by that without Weft", rows["Weft"][0] / rows["without Weft"][0], 0.85, better="more")
     report.check("delay of pings with uplink-rate", rows[f"Weft, uplink-rate {UPLINK_RATE}"][1], 150, unit="ms", digits=0)
 
