@@ -85,7 +85,8 @@ fn relay_that_answers_probes_cannot_stop_traffic() {
         // Without its control connection, a session ends after ten seconds.
         ("the control connection", format!("udp length != {{ {PROBES}, {PINGS} }}"), 150),
         ("everything but probes", format!("udp length != {{ {PROBES} }}"), 80),
-        ("pings to host 2", format!("ip daddr 10.99.0.2 udp length {{ {PINGS} }}"), 80),
+        // On a busy machine, a route through two relays can be the fastest. Then the first one does not send to host 2 itself.
+        ("pings to host 2", format!("ip daddr != 10.99.0.1 udp length {{ {PINGS} }}"), 80),
     ] {
         let attack = || {
             let captured = relay(lab);
