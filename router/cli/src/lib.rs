@@ -221,7 +221,7 @@ fn dispatch(cli: Cli, local: &dyn Local) -> Result<(), Failure> {
 
 /// Returns the client of the daemon at `--socket`, at `WEFT_SOCKET`, or at the default path.
 fn client(socket: Option<&PathBuf>) -> Client {
-    socket.map_or_else(Client::from_env, |socket| Client::new(socket.clone()))
+    socket.map_or_else(Client::from_env, |socket| Client::new(socket.clone())).patient()
 }
 
 /// Runs calls to the daemon. One thread is enough, because the calls are sequential.

@@ -35,7 +35,7 @@ pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// before it reports why there is none, and that reason must reach the caller.
 pub const ATTACH_TIMEOUT: Duration = Duration::from_secs(35);
 
-/// The time limit of a change of policies, routes or exits. The daemon waits for the disk and for the kernel.
+/// The time limit of a change that an operator makes. The daemon waits for the disk and for the kernel.
 pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time for which plugins wait for a daemon that does not answer. A restart takes a second or two, and runtimes wait for
@@ -144,12 +144,21 @@ pub struct Client {
     socket: PathBuf,
     /// The path below which another node answers; empty for the daemon itself.
     prefix: String,
+    /// The time limit of a deletion, and of a change to a Pod.
+    change_timeout: Duration,
 }
 
 impl Client {
     /// Returns a client of the daemon that listens on `socket`.
     pub fn new(socket: PathBuf) -> Self {
-        Self { socket, prefix: String::new() }
+        Self { socket, prefix: String::new(), change_timeout: DEFAULT_TIMEOUT }
+    }
+
+    /// Returns a client that waits up to [`CHANGE_TIMEOUT`] for deletions and for changes to Pods. Plugins do not use
+    /// this, because a runtime waits for them.
+    #[must_use]
+    pub fn patient(self) -> Self {
+        Self { change_timeout: CHANGE_TIMEOUT, ..self }
     }
 
     /// Returns a client of the daemon that `WEFT_SOCKET` names, or of the one at the default path.
@@ -166,7 +175,7 @@ impl Client {
     pub fn at(&self, node: &str) -> Self {
         let mut prefix = format!("{}/", path::AT);
         percent_encode(node, &mut prefix);
-        Self { socket: self.socket.clone(), prefix }
+        Self { prefix, ..self.clone() }
     }
 
     /// Returns the path of the daemon's socket.
@@ -195,7 +204,7 @@ impl Client {
 
     /// Sends a `DELETE` request for `path`, which may contain a query.
     pub async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        self.call(Method::DELETE, path, Bytes::new(), DEFAULT_TIMEOUT).await
+        self.call(Method::DELETE, path, Bytes::new(), self.change_timeout).await
     }
 
     /// Returns the node's status.
@@ -231,7 +240,7 @@ impl Client {
 
     /// Changes a connected Pod.
     pub async fn change(&self, request: &ChangeRequest) -> Result<AttachReply, ClientError> {
-        self.post(path::CHANGE_ATTACHMENT, request, DEFAULT_TIMEOUT).await
+        self.post(path::CHANGE_ATTACHMENT, request, self.change_timeout).await
     }
 
     async fn call<T: DeserializeOwned>(

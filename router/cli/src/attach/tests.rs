@@ -1,11 +1,12 @@
-//! Tests of the key that a namespace gets, and of the cleanup after a failure.
+//! Tests of the key that a namespace gets, of the cleanup after a failure, and of a slow daemon.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use axum::extract::{Query, State};
-use axum::routing::get;
+use axum::routing::{delete, get, post};
 use axum::{Json, Router};
-use weft_api::attach::{Attachment, DetachReply};
+use weft_api::attach::{Attachment, ChangeRequest, DetachReply};
 use weft_api::path;
 
 use super::*;
@@ -64,6 +65,26 @@ fn failed_repetition_keeps_existing_addresses() {
     let error = stub.attach();
     assert!(error.starts_with("cannot enter the network namespace"), "{error}");
     assert_eq!(stub.reserved(), [attachment()]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_wait_for_a_change_that_takes_the_kernel_half_a_minute() {
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("weft.sock");
+    let slow = |reserved: Reserved| async {
+        tokio::time::sleep(Duration::from_secs(30)).await;
+        reserve(reserved).await
+    };
+    let routes = Router::new()
+        .route(path::EXPOSE_OUTSIDE, delete(slow))
+        .route(path::CHANGE_ATTACHMENT, post(slow))
+        .with_state(Arc::default());
+    let listener = tokio::net::UnixListener::bind(&socket).unwrap();
+    tokio::spawn(axum::serve(listener, routes).into_future());
+    let client = crate::client(Some(&socket));
+    let hidden: AttachReply = client.delete(path::EXPOSE_OUTSIDE).await.unwrap();
+    let changed = client.change(&ChangeRequest::default()).await.unwrap();
+    assert_eq!([hidden.attachment, changed.attachment], [attachment(), attachment()]);
 }
 
 /// A stub of the daemon with at most one attachment. Creating the interface always fails, because
