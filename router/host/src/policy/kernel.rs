@@ -275,8 +275,12 @@ impl Kernel {
     /// Installs those of the optional tables again whose content is unknown. Returns an error message if one fails.
     pub(super) fn restore_optional(&mut self) -> Option<String> {
         let unknown = self.kept.values().filter(|table| !self.optional.contains_key(table.id.name));
+        let mut unknown: Vec<_> = unknown.cloned().collect();
+        // With any chain for NAT, the kernel translates known flows again. An ICMP error about one from another LAN then gets
+        // that LAN's address, and only the table for networks keeps it off the uplink.
+        unknown.sort_by_key(|table| table.id != &NETWORKS);
         let mut failure = None;
-        for table in unknown.cloned().collect::<Vec<_>>() {
+        for table in unknown {
             let id = table.id;
             if let Err(error) = self.replace(id, Some(table)) {
                 failure = Some(format!("cannot restore table {}: {error}", id.name));

@@ -8,6 +8,7 @@ use std::net::{IpAddr, UdpSocket};
 use std::sync::Arc;
 
 use weft_desired::host::HostState;
+use weft_desired::networks::NetworkState;
 use weft_desired::policy::PolicyState;
 use weft_netio::netns::Netns;
 use weft_policy::nft::{Gateway, Port, Ruleset};
@@ -115,6 +116,27 @@ fn table_for_masquerading_of_an_earlier_daemon_is_removed() {
         kernel().configure_host(&masquerading(&[]), &Default::default()).unwrap();
         kernel().remove().unwrap();
         assert_eq!(tables(), "");
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn replies_are_led_to_the_mesh_again_before_anything_is_translated() {
+    alone(|| {
+        let returns = vec!["192.168.2.0/24".parse().unwrap()];
+        let host = Some("02:00:00:00:00:01".parse().unwrap());
+        let networks = Arc::new(NetworkState { returns, host, ..NetworkState::default() });
+        let mut kernel = kernel();
+        kernel.enforce(Arc::new(PolicyState { networks, ..PolicyState::default() })).unwrap();
+        kernel.configure_host(&masquerading(&[]), &Default::default()).unwrap();
+        nft("flush ruleset").unwrap();
+        kernel.invalidate();
+        assert_eq!(kernel.restore_optional(), None);
+        // The kernel lists the tables in the order of their creation.
+        assert_eq!(
+            shell("nft list tables inet"),
+            "table inet weft_networks\ntable inet weft_nat\n"
+        );
     });
 }
 
