@@ -57,6 +57,12 @@ fn operators_change_no_verdict_and_revoked_nodes_stay_out() {
     assert!(counts.iter().all(|count| *count > 50), "{sum}");
 }
 
+#[test]
+fn member_stays_if_one_of_two_revocations_of_its_sponsor_lists_it() {
+    let options = Options { operators: true, seed: 3_117_214_268, ..Options::default() };
+    run(&options).map_err(|failure| failure.to_string()).unwrap();
+}
+
 /// Crashes a host before, at and after each write in turn, in histories with and without removals.
 #[test]
 fn crash_at_every_write_is_survived() {

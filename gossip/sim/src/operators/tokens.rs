@@ -100,9 +100,11 @@ impl Mesh {
             // The revocation of another user of the same token may have happened elsewhere.
             let is_user =
                 |token: &&Token| token.users.iter().any(|it| self.hosts[*it].name() == *name);
+            let is_revoked = self.hosts.iter().any(|host| host.revoked.contains(name));
             if self.tokens.iter().find(is_user).is_some_and(|token| token.users.len() == 1) {
-                self.expected.entry(*name).or_insert(true);
-            } else if !self.hosts.iter().any(|host| host.revoked.contains(name)) {
+                // It stays even if an earlier revocation of its sponsor, elsewhere, did not list it.
+                *self.expected.entry(*name).or_insert(true) |= !is_revoked;
+            } else if !is_revoked {
                 self.expected.remove(name);
             }
         }
