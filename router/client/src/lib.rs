@@ -35,7 +35,7 @@ pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// before it reports why there is none, and that reason must reach the caller.
 pub const ATTACH_TIMEOUT: Duration = Duration::from_secs(35);
 
-/// The time limit of a change that an operator makes. The daemon waits for the disk and for the kernel.
+/// The time limit of a change for which the daemon waits for the disk and for the kernel.
 pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time for which plugins wait for a daemon that does not answer. A restart takes a second or two, and runtimes wait for

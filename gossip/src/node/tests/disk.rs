@@ -1,4 +1,4 @@
-//! What a node writes to its disk, and what it does with that after a restart.
+//! Tests of a node's writes to its disk, and of restarts from the saved state.
 
 use super::*;
 

@@ -71,6 +71,7 @@ fn failed_repetition_keeps_existing_addresses() {
 async fn commands_wait_for_a_change_that_takes_the_kernel_half_a_minute() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("weft.sock");
+    // The time is virtual, so the test does not wait.
     let slow = |reserved: Reserved| async {
         tokio::time::sleep(Duration::from_secs(30)).await;
         reserve(reserved).await

@@ -276,8 +276,8 @@ impl Kernel {
     pub(super) fn restore_optional(&mut self) -> Option<String> {
         let unknown = self.kept.values().filter(|table| !self.optional.contains_key(table.id.name));
         let mut unknown: Vec<_> = unknown.cloned().collect();
-        // With any chain for NAT, the kernel translates known flows again. An ICMP error about one from another LAN then gets
-        // that LAN's address, and only the table for networks keeps it off the uplink.
+        // The table for networks comes first. As soon as any NAT chain exists, the kernel sends ICMP errors about masqueraded
+        // flows to the LAN that opened them. Without the marks of this table, they would take the uplink.
         unknown.sort_by_key(|table| table.id != &NETWORKS);
         let mut failure = None;
         for table in unknown {
