@@ -89,11 +89,19 @@ impl Rounds {
 }
 
 impl Node {
+    /// Returns whether the records of a reachable node have a gap below the newest one.
+    fn lacks_a_version(&self) -> bool {
+        let mut entries = self.topology().reachable().map(|origin| self.store.entry(origin));
+        entries.any(|entry| entry.watermark < entry.newest)
+    }
+
     /// Returns the neighbour for the round that is due, unless it is left out.
     pub(super) fn next_turn(&mut self, now: Time) -> Option<PeerName> {
         let hash = self.store.summary().into_iter().fold(0, u64::wrapping_add);
         let is_metered = self.is_metered(self.name);
-        if std::mem::replace(&mut self.rounds.hash, hash) != hash && !is_metered {
+        let has_changed = std::mem::replace(&mut self.rounds.hash, hash) != hash;
+        // Only a round closes a gap, if the offer of the missing record was overtaken by later ones.
+        if has_changed && (!is_metered || self.lacks_a_version()) {
             self.rounds.wake();
         }
         self.rounds.current = None;

@@ -24,7 +24,7 @@ use super::*;
 const SETTLING: Duration = Duration::from_secs(90);
 
 /// Seeds whose histories contain something rare.
-const RARE_SEEDS: [u64; 5] = [
+const RARE_SEEDS: [u64; 6] = [
     // A late probe arrives in a stream that was given up.
     6458,
     // The route around a lossy link needs two relays.
@@ -35,6 +35,8 @@ const RARE_SEEDS: [u64; 5] = [
     640_790_380_044,
     // After a partition, the only listener restarts twice.
     640_790_384_448,
+    // A metered node gets later records of an origin before one that it was offered.
+    640_790_391_276,
 ];
 
 type Outcome<T = ()> = Result<T, (Fault, String)>;
