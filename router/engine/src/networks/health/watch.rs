@@ -53,6 +53,8 @@ pub(super) struct Watch {
     awaited_since: Option<Time>,
     last_asked: Option<Time>,
     last_reply: Option<Time>,
+    /// Whether a reply came after the start of the last completed check. The kernel then knows a neighbour.
+    has_new_reply: bool,
     /// The last time at which flows counted as unanswered, until something has answered.
     last_unanswered: Option<Time>,
     /// Whether flows have counted as unanswered, and nothing has answered since. All packets then need a reply, because streams
@@ -108,6 +110,7 @@ impl Watch {
         self.last_asked = (before.is_asked || flows.is_asked).then_some(now).or(self.last_asked);
         if before.is_answered || flows.is_answered {
             (self.last_reply, self.last_unanswered, self.is_on_trial) = (Some(now), None, false);
+            self.has_new_reply = true;
             if let Some(target) = self.silent_target.take() {
                 self.proven.remove(&target);
                 self.mute.insert(target);
@@ -122,7 +125,7 @@ impl Watch {
     pub(super) fn handle_checked(&mut self, checked: Checked, targets: &[HealthTarget], now: Time) {
         let Some(start) = self.checking.take() else { return };
         let has_replies = self.flows.is_answered || self.last_reply.is_some_and(|at| at > start);
-        self.checked = Some(now);
+        (self.checked, self.has_new_reply) = (Some(now), has_replies);
         self.target = checked.answered.first().copied();
         if self.target.is_some() || has_replies {
             self.proven = checked.answered.into_iter().collect();
@@ -251,9 +254,8 @@ impl Watch {
         let has_failed =
             self.silent_target.is_some() || matches!(self.neighbours, Neighbours::Silent(_));
         // Other gateways need a machine that they can ask.
-        let lacks_witness = self.flows.is_answered
-            && self.target.is_none()
-            && self.neighbours == Neighbours::Unknown;
+        let lacks_witness =
+            self.has_new_reply && self.target.is_none() && self.neighbours == Neighbours::Unknown;
         let is_urgent = has_failed || lacks_witness || self.evidence == Evidence::Flapping;
         let regular = after(factor * if is_urgent { FAILED_PAUSE } else { IDLE_PAUSE });
         // A one-way stream never gets replies.

@@ -2,6 +2,7 @@
 
 use weft_api::networks::{Exit, ExitRequest, LanRoute, RoutesRequest};
 use weft_forwarding::Metered;
+use weft_gossip::Evidence;
 
 use super::*;
 
@@ -229,4 +230,23 @@ fn standby_that_knows_no_living_machine_still_stands_in() {
     assert_eq!(site.outage(120), Duration::ZERO);
     site.set_dead(1, true);
     assert!(site.outage(60) <= FAILOVER);
+}
+
+#[test]
+fn gateway_finds_a_neighbour_after_one_short_flow_at_any_time() {
+    for pause in 0..8 {
+        let mut site = Site::new(LAN, |_| {});
+        site.mesh.restart(1);
+        site.mesh.hosts[1].outside.lacks_neighbours = true;
+        site.announce([Some(1), Some(2)]);
+        site.mesh.run(55 + pause);
+        let evidence = |site: &Site| {
+            let node = &site.mesh.hosts[1].engine.mesh.node;
+            node.reach(node.name(), site.network).evidence
+        };
+        assert_eq!(evidence(&site), Evidence::None);
+        assert!(site.mesh.hosts[1].outside.forward(site.network, site.mesh.now));
+        site.mesh.run(10);
+        assert!(matches!(evidence(&site), Evidence::Neighbour(_)), "after {pause} s");
+    }
 }

@@ -21,6 +21,8 @@ pub(super) struct Outside {
     /// Whether no machine in a LAN is awake, and whether targets never answer.
     pub(super) is_asleep: bool,
     pub(super) has_mute_targets: bool,
+    /// Whether the kernel knows no machine in a LAN until a flow has gone there.
+    pub(super) lacks_neighbours: bool,
     /// Whether all flows look like streams without replies.
     pub(super) is_one_way: bool,
     /// The groups that Pods have joined.
@@ -47,6 +49,7 @@ impl Outside {
         let is_dead = self.dead.contains(&network);
         let neighbours = match network.prefix_len() {
             0 => Neighbours::Router(address(0).ip()),
+            _ if self.lacks_neighbours && !self.asked.contains_key(&network) => Neighbours::Unknown,
             _ if is_dead || self.is_asleep => Neighbours::Silent(vec![sample]),
             _ => Neighbours::Machine(sample),
         };
