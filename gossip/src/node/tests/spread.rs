@@ -192,7 +192,7 @@ fn metered_node_ends_its_pause_for_a_gap_but_not_for_other_records() {
     mesh.settle();
     let (until, step) = (mesh.now + 5 * REPAIR, Duration::from_millis(100));
     while mesh.now < until {
-        mesh.now = mesh.now + step;
+        mesh.now += step;
         mesh.nodes[1].handle_timeout(mesh.now);
         while mesh.nodes[1].poll_transmit().is_some() {}
     }
