@@ -32,9 +32,12 @@ pub(crate) fn recorded() -> Vec<String> {
     names
 }
 
-/// Returns the newest release whose commit is recorded.
-pub(crate) fn previous() -> String {
-    recorded().into_iter().rfind(|name| releases().join(name).join("commit").exists()).unwrap()
+/// Returns a release and all later ones whose commit is recorded, the oldest first.
+pub(crate) fn since(first: &str) -> Vec<String> {
+    let later = recorded().into_iter().skip_while(|name| name != first);
+    let found: Vec<_> = later.filter(|it| releases().join(it).join("commit").exists()).collect();
+    assert!(found.iter().any(|name| name == first), "the commit of {first} is not recorded");
+    found
 }
 
 /// Builds a release from git. Returns the directory with its programs.
@@ -59,7 +62,7 @@ fn each_version_in_the_changelog_is_recorded() {
     let headings = changelog.lines().filter_map(|line| line.strip_prefix("## ")?.split(' ').next());
     let versions: Vec<_> =
         headings.filter(|it| !["Unreleased", PART_OF_NEXT].contains(it)).collect();
-    assert!(versions.contains(&&*previous()), "{versions:?}");
+    assert!(since("0.1.0").iter().all(|it| versions.contains(&it.as_str())), "{versions:?}");
     for version in &versions {
         // The commit of a release cannot contain its own name.
         let commit = (*version != versions[0]).then_some("commit");

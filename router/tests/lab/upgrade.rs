@@ -18,7 +18,7 @@ use weft_router::daemon::SyncJournal;
 use crate::harness::{Lab, PATIENCE, Promise, eventually};
 use crate::members::{Locked, await_peers};
 use crate::policies::policy;
-use crate::releases::{build_release, numbers, previous};
+use crate::releases::{build_release, numbers, since};
 use crate::waits::{CONNECTIONS, await_text};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -119,14 +119,11 @@ fn data_directory_of_a_newer_release_is_explained_and_left_alone() {
 
 #[test]
 #[ignore = "run by scripts/test --long"]
-fn live_mesh_is_upgraded_from_the_previous_release_and_rolled_back() {
-    upgrade_and_roll_back(&previous());
-}
-
-#[test]
-#[ignore = "run by scripts/test --long"]
-fn live_mesh_is_upgraded_from_the_first_release_and_rolled_back() {
-    upgrade_and_roll_back("0.1.0");
+fn live_mesh_is_upgraded_from_each_release_and_rolled_back() {
+    for version in since("0.1.0") {
+        println!("from {version}");
+        upgrade_and_roll_back(&version);
+    }
 }
 
 fn upgrade_and_roll_back(version: &str) {

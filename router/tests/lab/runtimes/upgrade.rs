@@ -1,4 +1,4 @@
-//! Tests the upgrade of whole machines from the package of the previous release, and the rollback, under traffic.
+//! Tests the upgrade of whole machines from the packages of earlier releases, and the rollback, under traffic.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use weft_lab::namespace::{inside, run};
 
 use crate::harness::{Background, Promise, repository};
 use crate::machines::Machines;
-use crate::releases::{build_release, previous};
+use crate::releases::{build_release, since};
 
 /// A server on the Internet.
 const SERVER: &str = "198.51.100.7";
@@ -23,9 +23,9 @@ const STREAMS: [(&str, &str, &str); 3] = [
     ("to-exit", SERVER, "10.99.0.2"),
 ];
 
-/// Boots two machines, and installs the previous release. Its package is in /opt/old, and the present one in /opt/new.
-fn old_mesh() -> Machines {
-    let programs = build_release(&previous());
+/// Boots two machines, and installs a release. Its package is in /opt/old, and the present one in /opt/new.
+fn old_mesh(version: &str) -> Machines {
+    let programs = build_release(version);
     // The machines keep their files in memory.
     let strip =
         "mkdir -p stripped; for it in weft weft-net weft-ipam; do strip -o stripped/$it $it; done";
@@ -80,7 +80,15 @@ fn check_traffic(machines: &Machines) {
 #[test]
 #[ignore = "run by scripts/test --long"]
 fn containers_keep_their_connections_through_an_upgrade_with_apt_and_a_rollback() {
-    let machines = old_mesh();
+    // Gateways and exits begin with this release.
+    for version in since("0.3.0") {
+        println!("from {version}");
+        upgrade_and_roll_back(&version);
+    }
+}
+
+fn upgrade_and_roll_back(version: &str) {
+    let machines = old_mesh(version);
     let internet = machines.lab.switch();
     run(inside(&internet, "ip").args(["address", "add", SERVER, "dev", "underlay"]), "")
         .expect("ip works");
