@@ -68,7 +68,9 @@ fn simulate(history: &History) -> Result<Simulation, Failure> {
 }
 
 fn play(history: &History) -> Result<(), Failure> {
-    simulate(history).map(drop)
+    let steps = history.changes().count();
+    let witnesses = simulate(history)?.check_witnesses();
+    witnesses.map_err(|detail| Failure { steps, fault: Fault::Unsettled, detail })
 }
 
 impl Simulation {
@@ -121,6 +123,22 @@ impl Simulation {
             problems.iter().any(|it| it.is(Code::ConnectionLimit))
         };
         model.mesh.low_limit && HOSTS.into_iter().filter(|it| model.is_running(*it)).any(warns)
+    }
+
+    /// Checks that each gateway which has seen replies from a LAN soon names a machine there, which the other gateways can ask.
+    fn check_witnesses(&mut self) -> Result<(), String> {
+        self.run(10_000);
+        let running = (1..).zip(&self.mesh.hosts).filter(|(_, it)| it.is_alive);
+        for (host, SimulatedNode { engine, .. }) in running {
+            let node = &engine.mesh.node;
+            let watched = engine.networks.state().watched.iter().map(|it| it.network);
+            for network in watched.filter(|it| it.prefix_len() > 0) {
+                if node.reach(node.name(), network).evidence == weft_gossip::Evidence::Replies {
+                    return Err(format!("h{host} knows no machine in {network}"));
+                }
+            }
+        }
+        Ok(())
     }
 
     fn run(&mut self, millis: u64) {

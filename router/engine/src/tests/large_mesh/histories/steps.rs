@@ -350,6 +350,7 @@ impl Simulation {
         }
         let mut node = self.mesh.node(engine, disk);
         node.shell = Some(Shell::on(kernel));
+        node.outside.lacks_neighbours = mesh.salt >> 16 & 1 == 1;
         let pods = model.pods().filter(|(_, pod)| pod.host == host);
         node.outside.groups =
             pods.flat_map(|(id, _)| [false, true].map(|it| group_of(id, it))).collect();
