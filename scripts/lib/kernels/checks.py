@@ -356,7 +356,10 @@ def stop(hosts):
 
 def kernel_log(_):
     signs = ("WARNING:", "BUG:", "Oops", "Call Trace", "segfault")
-    if found := [line for line in run("dmesg").splitlines() if any(sign in line for sign in signs)]:
+    log = run("dmesg")
+    if found := [line for line in log.splitlines() if any(sign in line for sign in signs)]:
+        # The console shows only the most urgent messages, and no call traces.
+        print(log, file=sys.stderr)
         raise Failed("; ".join(found[:3]))
 
 
