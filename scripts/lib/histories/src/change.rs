@@ -26,7 +26,7 @@ impl Change {
 
     /// Returns whether a host learns of several changes one by one, so that it briefly enforces a mix of old and new orders.
     fn learns_gradually(&self, host: Host) -> bool {
-        matches!(self.step, Step::Heal(_)) && self.before.view(host) != self.after.view(host)
+        matches!(self.step, Step::Heal(_)) && self.before.has_missed_changes(host)
     }
 
     /// Returns whether a host is without some of its nftables rules for a part of the step.

@@ -18,13 +18,24 @@ struct Away {
     /// The orders as this host knows them, and as all others do.
     knows: Orders,
     others_know: Orders,
+    /// Whether this host has missed a change, and whether the others have. A later change may have undone it.
+    has_missed: bool,
+    others_have_missed: bool,
     /// Whether its nftables rules were flushed while no daemon ran.
     lacks_rules: bool,
 }
 
 impl Away {
     fn new(host: Host, end: Option<End>, orders: &Orders) -> Self {
-        Self { host, end, knows: orders.clone(), others_know: orders.clone(), lacks_rules: false }
+        Self {
+            host,
+            end,
+            knows: orders.clone(),
+            others_know: orders.clone(),
+            has_missed: false,
+            others_have_missed: false,
+            lacks_rules: false,
+        }
     }
 }
 
@@ -79,6 +90,13 @@ impl Model {
             Some(away) => &away.others_know,
             None => &self.orders,
         }
+    }
+
+    /// Returns whether changes wait to reach a host, even if they cancel each other.
+    pub(crate) fn has_missed_changes(&self, host: Host) -> bool {
+        let has_missed =
+            |it: &Away| if it.host == host { it.has_missed } else { it.others_have_missed };
+        self.away.as_ref().is_some_and(has_missed)
     }
 
     /// Returns whether a host has lost its nftables rules, and has no daemon that could restore them.
@@ -299,5 +317,9 @@ impl Model {
             if is_there { &mut away.knows } else { &mut away.others_know }.apply(step);
         }
         self.orders.apply(step);
+        if let Some(away) = &mut self.away {
+            away.has_missed |= away.knows != self.orders;
+            away.others_have_missed |= away.others_know != self.orders;
+        }
     }
 }

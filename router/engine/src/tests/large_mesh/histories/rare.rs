@@ -77,6 +77,37 @@ fn stopped_exit_node_does_not_notice_that_its_uplink_is_back() {
     holds(mesh, &[&[Step::Attach(0, pod(3, true)), exit], &outage[..]].concat());
 }
 
+#[test]
+fn returning_host_may_learn_of_a_removal_that_is_already_undone() {
+    let mesh = Mesh {
+        dual_stack: true,
+        ephemeral: true,
+        nat: true,
+        priority: true,
+        slow_line: true,
+        tcp_only: true,
+        salt: 3_234_997_716,
+        ..Mesh::default()
+    };
+    let (add, remove) = (Step::Route(EDGE, Some(Mode::Masquerade)), Step::Route(EDGE, None));
+    let start = [
+        Step::Join(0, Pod { app: 1, ..pod(EDGE, false) }),
+        Step::Attach(6, Pod { app: 1, ..pod(2, true) }),
+        add.clone(),
+    ];
+    let simulation =
+        holds(mesh, &[&start[..], &[Step::Partition(2), remove, add, Step::Heal(2)]].concat());
+    let lan = prefix(Network::Lan(1), false);
+    let mut has_route: Vec<_> = simulation
+        .shell(2)
+        .log
+        .iter()
+        .map(|it| it.kernel.routes.routes.contains_key(&lan))
+        .collect();
+    has_route.dedup();
+    assert!(has_route.ends_with(&[false, true]), "{has_route:?}");
+}
+
 /// The edge has waited longer and longer for the first listener, which returns just before the second one is lost.
 #[test]
 fn edge_without_udp_dials_a_returned_listener_when_it_loses_the_other() {
