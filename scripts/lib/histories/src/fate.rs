@@ -388,8 +388,10 @@ impl Model {
     fn fate_between_lans(&self, flow: Flow) -> Fate {
         let Orders { routes, exposed, .. } = &self.orders;
         let gateways = self.gateways(EDGE, flow.to).into_iter().map(|(it, _)| it);
-        let working = gateways.filter(|it| self.are_linked(EDGE, *it) && self.reaches_lan(*it));
-        let (open, closed): (Vec<_>, Vec<_>) = working.partition(|it| exposed.contains(it));
+        let offered = gateways.filter(|it| self.are_linked(EDGE, *it) && self.is_plugged(*it));
+        let (mut open, closed): (Vec<_>, Vec<_>) = offered.partition(|it| exposed.contains(it));
+        // A closed gateway drops these flows, so they never show it that it has lost its LAN.
+        open.retain(|it| self.reaches_lan(*it));
         match open.is_empty() || !self.reaches_lan(EDGE) {
             true => Fate::Lost,
             false if !closed.is_empty() || !routes.contains_key(&EDGE) => Fate::Unspecified,

@@ -24,7 +24,7 @@ use super::*;
 const SETTLING: Duration = Duration::from_secs(90);
 
 /// Seeds whose histories contain something rare.
-const RARE_SEEDS: [u64; 6] = [
+const RARE_SEEDS: [u64; 7] = [
     // A late probe arrives in a stream that was given up.
     6458,
     // The route around a lossy link needs two relays.
@@ -37,6 +37,8 @@ const RARE_SEEDS: [u64; 6] = [
     640_790_384_448,
     // A metered node gets later records of an origin before one that it was offered.
     640_790_391_276,
+    // The preferred gateway is not exposed, has lost its LAN, and knows no machine to ask.
+    931_231_186_725,
 ];
 
 type Outcome<T = ()> = Result<T, (Fault, String)>;
