@@ -127,14 +127,14 @@ impl Simulation {
         model.mesh.low_limit && HOSTS.into_iter().filter(|it| model.is_running(*it)).any(warns)
     }
 
-    /// Checks that each gateway which has seen replies from a LAN soon names a machine there, which the other gateways can ask.
+    /// Checks that each gateway which has seen replies from a working LAN soon names a machine there, which the other gateways can ask.
     fn check_witnesses(&mut self) -> Result<(), String> {
         self.run(10_000);
         let running = (1..).zip(&self.mesh.hosts).filter(|(_, it)| it.is_alive);
-        for (host, SimulatedNode { engine, .. }) in running {
+        for (host, SimulatedNode { engine, outside, .. }) in running {
             let node = &engine.mesh.node;
             let watched = engine.networks.state().watched.iter().map(|it| it.network);
-            for network in watched.filter(|it| it.prefix_len() > 0) {
+            for network in watched.filter(|it| it.prefix_len() > 0 && !outside.dead.contains(it)) {
                 if node.reach(node.name(), network).evidence == weft_gossip::Evidence::Replies {
                     return Err(format!("h{host} knows no machine in {network}"));
                 }
