@@ -175,7 +175,7 @@ def upload(ends: Ends, pinging: Ends, log: Path) -> list[float]:
     return [rate, percentile(loaded, 0.95) - min(idle, *loaded)]
 
 
-def await_quiet(lab: Lab) -> int:
+def await_quiet(lab: Lab, event: str) -> int:
     """Waits until the slow line has been nearly idle for five seconds. Returns the bytes that it has carried so far, in both directions."""
     def carried() -> int:
         return sum(map(int, re.findall(r"qdisc tbf .*\n Sent (\d+)", shell(router(lab, NODES), "tc -s qdisc"))))
@@ -185,7 +185,7 @@ def await_quiet(lab: Lab) -> int:
         time.sleep(5)
         return carried() - before < QUIET_BYTES
 
-    wait_until(120, "the nodes keep the line busy", is_quiet)
+    wait_until(120, f"the nodes keep the line busy after {event}", is_quiet)
     return carried()
 
 
@@ -199,17 +199,17 @@ def slow_line(report: Report, folder: Path) -> None:
         for interface in ("eth0", "lan"):
             shell(router(lab, NODES), f"tc qdisc add dev {interface} root {LINE}")
         uploading, pinging = (Ends(lab.namespace(NODES, pod), lab.namespace(1, "a"), hub) for pod in "ab")
-        await_quiet(lab)
+        await_quiet(lab, "their start")
         rows = {"Weft": upload(uploading, pinging, folder / "pings")}
         lab("kill", NODES)
         time.sleep(5)
         hosts = Ends(lab.namespace(NODES), lab.namespace(1), "10.99.0.1")
         rows["without Weft"] = upload(hosts, hosts, folder / "pings")
-        before, begun = await_quiet(lab), time.monotonic()
+        before, begun = await_quiet(lab, "the end of one"), time.monotonic()
         lab("launch", NODES, "h1", "--uplink-rate", UPLINK_RATE)
         wait_until(90, "the node does not return", lab.is_meshed)
         # Until then, pings wait behind the node's own traffic, which bypasses the queue.
-        restart = [(await_quiet(lab) - before) / 1e6, time.monotonic() - begun - 5]
+        restart = [(await_quiet(lab, "a restart") - before) / 1e6, time.monotonic() - begun - 5]
         rows[f"Weft, uplink-rate {UPLINK_RATE}"] = upload(uploading, pinging, folder / "pings")
     report.table("An upload on a slow line", ["network"], [Measure("upload", "kbit/s", 0, "more"), Measure("delay of another Pod's pings", "ms")],
                  [([name], values) for name, values in rows.items()],
