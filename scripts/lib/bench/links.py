@@ -175,18 +175,20 @@ def upload(ends: Ends, pinging: Ends, log: Path) -> list[float]:
     return [rate, percentile(loaded, 0.95) - min(idle, *loaded)]
 
 
-def await_quiet(lab: Lab, event: str) -> int:
-    """Waits until the slow line has been nearly idle for five seconds. Returns the bytes that it has carried so far, in both directions."""
-    def carried() -> int:
-        return sum(map(int, re.findall(r"qdisc tbf .*\n Sent (\d+)", shell(router(lab, NODES), "tc -s qdisc"))))
+def carried(lab: Lab) -> int:
+    """Returns the bytes that the slow line has carried so far, in both directions."""
+    return sum(map(int, re.findall(r"qdisc tbf .*\n Sent (\d+)", shell(router(lab, NODES), "tc -s qdisc"))))
 
+
+def await_quiet(lab: Lab, event: str) -> int:
+    """Waits until the slow line has been nearly idle for five seconds. Returns the bytes that it has carried so far."""
     def is_quiet() -> bool:
-        before = carried()
+        before = carried(lab)
         time.sleep(5)
-        return carried() - before < QUIET_BYTES
+        return carried(lab) - before < QUIET_BYTES
 
     wait_until(120, f"the nodes keep the line busy after {event}", is_quiet)
-    return carried()
+    return carried(lab)
 
 
 def slow_line(report: Report, folder: Path) -> None:
@@ -205,7 +207,8 @@ def slow_line(report: Report, folder: Path) -> None:
         time.sleep(5)
         hosts = Ends(lab.namespace(NODES), lab.namespace(1), "10.99.0.1")
         rows["without Weft"] = upload(hosts, hosts, folder / "pings")
-        before, begun = await_quiet(lab, "the end of one"), time.monotonic()
+        # The line does not fall quiet here, because the other nodes dial the missing one.
+        before, begun = carried(lab), time.monotonic()
         lab("launch", NODES, "h1", "--uplink-rate", UPLINK_RATE)
         wait_until(90, "the node does not return", lab.is_meshed)
         # Until then, pings wait behind the node's own traffic, which bypasses the queue.
@@ -215,7 +218,7 @@ def slow_line(report: Report, folder: Path) -> None:
                  [([name], values) for name, values in rows.items()],
                  f"One of {NODES} nodes is behind `{LINE}`. TCP sends for {UPLOAD_SECONDS} s. The delay is the 95th percentile, less the shortest round trip.")
     report.table("A restart on that line", ["network"], [Measure("traffic", "MB", 1), Measure("until the line is quiet", "s")], [(["Weft"], restart)],
-                 "The node connects to all others again, and fetches their records. Each upload begins on a quiet line.")
+                 "The node connects to all others again, and fetches their records. Each upload with Weft begins on a quiet line. During that without Weft, the other nodes dial the missing one.")
     report.check("upload, divided by that without Weft", rows["Weft"][0] / rows["without Weft"][0], 0.85, better="more")
     report.check("delay of pings with uplink-rate", rows[f"Weft, uplink-rate {UPLINK_RATE}"][1], 150, unit="ms", digits=0)
 
