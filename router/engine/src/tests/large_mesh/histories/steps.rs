@@ -350,6 +350,7 @@ impl Simulation {
         }
         let mut node = self.mesh.node(engine, disk);
         node.shell = Some(Shell::on(kernel));
+        // In half of the meshes. The lower bits of the salt seed the underlay.
         node.outside.lacks_neighbours = mesh.salt >> 16 & 1 == 1;
         let pods = model.pods().filter(|(_, pod)| pod.host == host);
         node.outside.groups =
