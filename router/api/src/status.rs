@@ -36,6 +36,9 @@ pub struct Status {
     /// The same problems with their codes; empty up to 0.2.0.
     #[serde(default)]
     pub problems: Vec<Problem>,
+    /// Recent drops that the operator may have intended. They do not count as problems; empty up to 0.4.0.
+    #[serde(default)]
+    pub notes: Vec<Problem>,
 }
 
 /// The mesh, as this node sees it.

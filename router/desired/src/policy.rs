@@ -66,6 +66,8 @@ pub struct Warnings {
     pub firewall: Vec<Problem>,
     /// The other warnings: repairs after other software changed Weft's tables, and nearly full connection tracking.
     pub others: Vec<Problem>,
+    /// The connections that the policies have allowed and the host has dropped.
+    pub notes: Vec<Problem>,
 }
 
 /// The rules in force.

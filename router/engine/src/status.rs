@@ -95,7 +95,13 @@ impl Engine {
             upgrade: Some(upgrade::describe(&self.mesh.node, &members)),
             warnings: problems.iter().map(Problem::to_string).collect(),
             problems,
+            notes: self.notes(),
         }
+    }
+
+    /// Returns the recent drops that the operator may have intended.
+    fn notes(&self) -> Vec<Problem> {
+        shorten(self.policy.notes().to_vec())
     }
 
     /// Returns what an operator needs to sign statements. The caller adds what only it knows.

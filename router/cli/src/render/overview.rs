@@ -43,6 +43,9 @@ pub(crate) fn overview(status: &Status, nodes: &[NodeStatus]) -> String {
     for (key, value) in facts(status, nodes) {
         text.push_str(&format!("{key:<11} {value}\n"));
     }
+    for note in &status.notes {
+        text.push_str(&format!("{:<11} {}\n", "Dropped", clean(&note.to_string())));
+    }
     if !others.is_empty() {
         text.push_str(&format!("\n{}", shortened(&others)));
     }

@@ -385,4 +385,9 @@ impl Policy {
     pub(super) fn blockage(&self) -> Option<&Problem> {
         self.interference.firewall.iter().find(|it| it.is(Code::PodsBlocked))
     }
+
+    /// Returns the notes about connections that the host has dropped.
+    pub(crate) fn notes(&self) -> &[Problem] {
+        &self.interference.notes
+    }
 }

@@ -376,7 +376,7 @@ impl Worker {
         let failure =
             self.unrepaired.clone().or_else(|| self.kernel.unverified.as_ref().map(Diagnosis::new));
         let firewall = self.passage.check(self.kernel.state(), self.kernel.masquerades());
-        let mut warnings = Warnings { failure, firewall, others: Vec::new() };
+        let mut warnings = Warnings { failure, firewall, ..Warnings::default() };
         if let Some((problem, left)) = &mut self.warning
             && *left > 0
         {

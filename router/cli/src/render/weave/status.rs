@@ -164,6 +164,7 @@ pub(super) mod tests {
             upgrade: None,
             warnings: Vec::new(),
             problems: Vec::new(),
+            notes: Vec::new(),
         }
     }
 
