@@ -10,7 +10,7 @@
 //! Reading order: [`status`], [`nodes`], [`states`] and [`upgrade`] (the output of `weft status --json`), [`attach`]
 //! (connecting Pods), [`peers`] (targets, removals, merges), [`reset`], [`secret`], [`policy`]
 //! (objects shared by gossip), [`enforcement`] (policies in force and dropped packets), [`error`]
-//! (the body of a failed call), [`members`] (membership), [`dns`] (names of Pods), [`ping`], [`hop`],
+//! (the body of a failed call), [`members`] (membership), [`dns`] (names of Pods), [`ping`], [`hop`], [`trace`],
 //! [`traffic`], [`settings`] and [`check`] (inspection), [`diagnosis`] and [`problem`] (causes and fixes), [`path`], [`cni`] (keys of the plugins), [`redact`] (hides secrets in
 //! output), [`hex`] and [`utc`] (bytes and times as text).
 
@@ -40,6 +40,7 @@ pub mod secret;
 pub mod settings;
 pub mod states;
 pub mod status;
+pub mod trace;
 pub mod traffic;
 pub mod upgrade;
 pub mod utc;

@@ -57,6 +57,8 @@ pub const POLICY_STATUS: &str = "/v1/status/policy";
 pub const EXPLAIN: &str = "/v1/policy/explain";
 /// `POST` [`crate::hop::HopQuery`]. Returns [`crate::hop::HopReply`], and sends nothing.
 pub const HOP: &str = "/v1/hop";
+/// `POST` [`crate::trace::TraceRequest`]. Returns [`crate::trace::Journey`], or `null` while the trace runs.
+pub const TRACE: &str = "/v1/trace";
 /// `POST` [`crate::enforcement::MatrixQuery`]. Returns [`crate::enforcement::Matrix`].
 pub const MATRIX: &str = "/v1/policy/matrix";
 /// `POST` [`crate::enforcement::DropsQuery`]. Returns a list of

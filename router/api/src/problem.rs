@@ -134,6 +134,8 @@ codes! {
     DnsBlocked = "dns-blocked",
     /// The host's firewall drops packets from Pods to other networks.
     OutsideBlocked = "outside-blocked",
+    /// The host has dropped new connections that the policies allow. This is only ever a note.
+    ConnectionsDropped = "connections-dropped",
     /// A route of the host overlaps the mesh's ranges.
     RouteConflict = "route-conflict",
     /// An announced network, or an exit, cannot be reached.
@@ -144,6 +146,8 @@ codes! {
     NetworkIgnored = "network-ignored",
     /// Connection tracking is nearly full.
     ConntrackFull = "conntrack-full",
+    /// The kernel's table of neighbours has overflowed.
+    NeighboursFull = "neighbours-full",
     /// The DNS server cannot listen.
     DnsServer = "dns-server",
     /// Docker has asked for a name that several of its projects have.
