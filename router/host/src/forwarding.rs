@@ -16,6 +16,7 @@ use weft_wiring::interface_sysctl;
 
 use crate::repairs::Repairs;
 use crate::sysctl::{read, watch, write};
+use crate::trace::is_injector;
 use crate::{HostError, is_own_port};
 
 /// The value of the sysctls that only Weft needs.
@@ -61,7 +62,9 @@ fn interfaces(family: &str) -> impl Iterator<Item = String> {
     let entries =
         fs::read_dir(format!("/proc/sys/net/{family}/conf")).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-    names.filter(|name| name != "all" && !is_host_ifname(name) && !is_own_port(name))
+    names.filter(|name| {
+        name != "all" && !is_host_ifname(name) && !is_own_port(name) && !is_injector(name)
+    })
 }
 
 /// Returns a setting of each such interface. An interface may be deleted in the meantime.

@@ -21,6 +21,8 @@
 //! | [`policy`] | puts all nftables tables into the kernel, and keeps them there |
 //! | `netfilter` | the messages of nftables and of connection tracking |
 //! | `firewall` | the host's own firewall; tests with real packets whether those of Pods pass it |
+//! | [`trace`] | follows a real packet through the kernel |
+//! | `neighbour_table` | notices that the kernel's table of neighbours overflows |
 //! | [`examine`] | finds out for `weft check` what would go wrong, without a change |
 //! | [`sandbox`] | leads the DNS queries in a container of Docker to Weft |
 //! | `tables` | the content of the tables for VXLAN, plain routes and masquerading |
@@ -40,6 +42,7 @@ mod foreign_rules;
 mod forwarding;
 mod interface;
 mod kernel_paths;
+mod neighbour_table;
 mod netfilter;
 mod network;
 mod networks;
@@ -53,6 +56,7 @@ mod routing;
 pub mod sandbox;
 mod sysctl;
 mod tables;
+pub mod trace;
 mod uninstall;
 
 use futures_util::{TryStream, TryStreamExt};

@@ -172,7 +172,7 @@ pub(crate) fn neighbour_request(address: IpAddr, interface: u32) -> NeighbourMes
 }
 
 /// Sends a request, and returns the reply unless it is an error.
-fn exchange(socket: &Socket, request: Message) -> Option<Message> {
+pub(crate) fn exchange(socket: &Socket, request: Message) -> Option<Message> {
     socket.send(&crate::dump::encode(request, NLM_F_REQUEST), 0).ok()?;
     let reply = NetlinkMessage::deserialize(&socket.recv_from_full().ok()?.0).ok()?;
     let NetlinkPayload::InnerMessage(reply) = reply.payload else { return None };

@@ -115,7 +115,7 @@ fn rule_that_drops_the_packets_of_pods_stays_and_is_shown() {
     let lab = Lab::up("denied", 1);
     lab.launch(1, &["--ipalloc-init", "founder"]);
     lab.shell(1, "iptables -P FORWARD DROP; iptables -A FORWARD -i weft -o weft -j DROP");
-    await_warnings(&lab, &["a rule that drops packets of weft (table ip filter, chain FORWARD)"]);
+    await_warnings(&lab, &["between Pods (table ip filter, chain FORWARD, handle"]);
     lab.shell(1, "iptables -D FORWARD -i weft -o weft -j DROP");
     await_warnings(&lab, &[]);
 }

@@ -1,185 +1,161 @@
-//! Explains why packets of Pods were lost, with a fix in the syntax of the software that owns the rules.
+//! Turns the place at which a packet was dropped into a fix, in the syntax of the software that owns the rules.
 
-use std::io;
+use std::fmt;
 
 use ipnet::IpNet;
-use weft_api::diagnosis::{Diagnosis, Fix};
+use weft_api::diagnosis::Fix;
+use weft_api::trace::{LegEnd, Rule};
+use weft_layout::rules::FamilyWords;
 
-use super::traffic::PodTraffic;
-use super::{Chain, Firewall, Place, Reading, Rule, Verdict, legacy, nft};
-use crate::netfilter::netlink::Netfilter;
+use super::{Chain, Place, legacy_program};
+use crate::netfilter::netlink::{DUMP, Netfilter, Request, text};
+use crate::netfilter::objects::{CHAIN_NAME, GET_CHAIN};
+use crate::trace::Sighting;
 
-/// The software that owns a chain.
-enum Owner<'a> {
-    Firewalld,
-    Ufw,
-    Iptables(&'static str),
-    /// The family, the table and the chain, as `nft` takes them.
-    Nft(&'a str, &'a str, &'a str),
+/// The place at which other software has ended a test packet.
+#[derive(Debug)]
+pub(super) struct Culprit {
+    /// The rule, if nftables has dropped the packet.
+    pub(super) rule: Option<Rule>,
+    /// The software that has to let the packet pass, if that is known.
+    pub(super) owner: Option<Owner>,
+    place: String,
 }
 
-impl Firewall {
-    /// Explains why a kind of traffic is lost. Returns `None` if the operator's rules drop it on purpose.
-    pub(super) fn explain(
-        &self,
-        netlink: &mut Netfilter,
-        traffic: PodTraffic,
-        is_ipv6: bool,
-    ) -> Option<Diagnosis> {
-        let (bridge, readings) = (&self.bridge, [&self.nft, &self.legacy]);
-        let is_concerned = |chain: &&Chain| if is_ipv6 { chain.is_ipv6 } else { chain.is_ipv4 };
-        let chains = || readings.into_iter().flat_map(|it| &it.chains).filter(is_concerned);
-        match traffic {
-            PodTraffic::Pods => {
-                let failure = readings.into_iter().flat_map(|it| &it.failures).next().cloned();
-                let found = || chains().find_map(|chain| chain.against_pods(bridge));
-                Some(failure.or_else(found).unwrap_or_else(|| unexplained(chains(), is_ipv6)))
+/// The software that owns a base chain.
+#[derive(Debug)]
+pub(super) enum Owner {
+    Firewalld,
+    Ufw,
+    /// The beginning of the command that inserts a rule into the chain.
+    Iptables(String),
+    /// The same for `nft`.
+    Nft(String),
+}
+
+impl Culprit {
+    /// Returns the culprit, unless the packet has passed, or a rule of Weft has ended it.
+    pub(super) fn of(Sighting { leg, base_chain, .. }: Sighting) -> Option<Self> {
+        match leg.end {
+            LegEnd::Dropped { rule } if !rule.is_own() => {
+                let owner = Some(Owner::of(&rule.family, &rule.table, &base_chain));
+                Some(Self { place: rule.to_string(), rule: Some(rule), owner })
             }
-            PodTraffic::Dns => {
-                let input = nft::chains(netlink, bridge, nft::INPUT).unwrap_or_default();
-                let closed = input.iter().filter(is_concerned).filter(|chain| chain.drops);
-                let admits = |rule: &Rule| rule.from_bridge && rule.verdict == Verdict::Accept;
-                let found = closed.min_by_key(|chain| chain.rules.iter().any(admits));
-                // The chains of iptables-legacy are known only for forwarded packets.
-                let owner = found.or(chains().next()).map_or(iptables(is_ipv6), Chain::owner);
-                let owner = match owner {
-                    Owner::Nft(..) if found.is_none() => iptables(is_ipv6),
-                    owner => owner,
-                };
-                let place = found.map(|chain| format!(" ({})", chain.place)).unwrap_or_default();
-                let cause = format!("the host's firewall drops DNS queries of Pods{place}");
-                Some(Diagnosis::new(cause).fix(owner.allow_dns(bridge)))
-            }
-            PodTraffic::Outside | PodTraffic::Forwarded(_) => {
-                chains().find_map(|chain| chain.against_outside(bridge))
-            }
+            LegEnd::Lost { place, .. } => Some(Self { rule: None, owner: None, place }),
+            _ => None,
         }
     }
 
-    /// Returns the warnings that a daemon would probably have, if its Pods may reach other networks. Changes nothing.
-    ///
-    /// # Errors
-    /// The kernel could not list the rules.
-    pub(crate) fn examine(
-        &self,
-        netlink: &mut Netfilter,
-        ranges: &[IpNet],
-    ) -> io::Result<Vec<Diagnosis>> {
-        let bridge = &self.bridge;
-        let Reading { chains, failures } = legacy::read(bridge);
-        let chains = nft::chains(netlink, bridge, nft::FORWARD)?.into_iter().chain(chains);
-        let is_concerned = |chain: &Chain| {
-            ranges.iter().any(|it| if it.addr().is_ipv6() { chain.is_ipv6 } else { chain.is_ipv4 })
-        };
-        // firewalld has rules that drop whatever its zones have not accepted before.
-        let warning = |chain: Chain| match chain.owner() {
-            Owner::Firewalld => chain.against_outside(bridge),
-            _ => chain.against_pods(bridge).or_else(|| chain.against_outside(bridge)),
-        };
-        Ok(chains.filter(is_concerned).filter_map(warning).chain(failures).collect())
+    /// Returns the owner. For a packet that nftables has not dropped, that is a chain of `iptables-legacy`, if in use.
+    pub(super) fn owner_or_legacy(self, chain: &str, is_ipv6: bool) -> Option<Owner> {
+        self.owner
+            .or_else(|| Some(Owner::Iptables(format!("{} -I {chain}", legacy_program(is_ipv6)?))))
     }
 }
 
-/// Returns the warning about packets between Pods that no rule for the bridge explains.
-fn unexplained<'a>(chains: impl Iterator<Item = &'a Chain>, is_ipv6: bool) -> Diagnosis {
-    let may_drop =
-        |chain: &&Chain| chain.drops || chain.rules.iter().any(|it| it.verdict == Verdict::Drop);
-    let places: Vec<_> = chains.filter(may_drop).map(|chain| chain.place.to_string()).collect();
-    let places =
-        if places.is_empty() { String::new() } else { format!(" ({})", places.join("; ")) };
-    let family = if is_ipv6 { "IPv6" } else { "IPv4" };
-    Diagnosis::new(format!("this host drops {family} packets between Pods{places}"))
-        .advise("find the rule that drops them, in nftables, iptables, ebtables or tc")
-}
-
-fn iptables(is_ipv6: bool) -> Owner<'static> {
-    Owner::Iptables(if is_ipv6 { "ip6tables" } else { "iptables" })
+impl fmt::Display for Culprit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.place)
+    }
 }
 
 impl Chain {
-    fn owner(&self) -> Owner<'_> {
-        match &self.place {
-            Place::Nft { table, .. } if table == "firewalld" => Owner::Firewalld,
-            _ if self.rules.iter().any(|rule| rule.chain.starts_with("ufw")) => Owner::Ufw,
-            Place::Nft { family, table, chain } if *family == "inet" || table != "filter" => {
-                Owner::Nft(family, table, chain)
-            }
-            _ => iptables(self.is_ipv6),
-        }
-    }
-
-    /// Returns a warning if a rule drops all packets of the bridge.
-    fn against_pods(&self, bridge: &str) -> Option<Diagnosis> {
-        let Rule { chain, handle, .. } = self.rule_against_pods()?;
-        let fix = match (self.owner(), &self.place) {
-            (Owner::Firewalld | Owner::Ufw, _) => self.advice(bridge),
-            (_, Place::Nft { family, table, .. }) => {
-                Fix::run([&format!("nft delete rule {family} {table} {chain} handle {handle}")])
-            }
-            (_, Place::Legacy { .. }) => Fix::manual("delete the rule"),
-        };
-        let place = &self.place;
-        let cause =
-            format!("the host's firewall has a rule that drops packets of {bridge} ({place})");
-        Some(Diagnosis::new(cause).fix(fix.only_if("Pods should reach each other")))
-    }
-
-    /// Returns a warning if the chain drops packets to other networks by default, and the operator has no rule for the
-    /// packets of Pods.
-    fn against_outside(&self, bridge: &str) -> Option<Diagnosis> {
-        let decides = |rule: &Rule| {
-            let is_exception = rule.verdict == Verdict::Drop && rule.is_conditional;
-            rule.from_bridge && !rule.to_bridge && !is_exception
-        };
-        (self.drops && !self.rules.iter().any(decides)).then(|| {
-            let cause = "the host's firewall drops packets from Pods to other networks";
-            Diagnosis::new(format!("{cause} ({})", self.place)).fix(self.advice(bridge))
-        })
-    }
-
     /// Returns the commands that forward all packets from Pods.
     pub(super) fn advice(&self, bridge: &str) -> Fix {
-        match self.owner() {
+        let owner = match &self.place {
+            Place::Nft { family, table, chain } => Owner::of(family, table, chain),
+            _ if self.rules.iter().any(|rule| rule.chain.starts_with("ufw")) => Owner::Ufw,
+            Place::Legacy { program } => Owner::Iptables(format!("{program} -I FORWARD")),
+        };
+        match owner {
             Owner::Firewalld => trust(bridge),
             Owner::Ufw => Fix::run([&format!("ufw route allow in on {bridge}")]),
-            Owner::Iptables(program) => Fix::run([
-                &format!("{program} -I FORWARD -i {bridge} -j ACCEPT"),
+            Owner::Iptables(insert) => Fix::run([
+                &format!("{insert} -i {bridge} -j ACCEPT"),
                 &format!(
-                    "{program} -I FORWARD -o {bridge} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"
+                    "{insert} -o {bridge} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"
                 ),
             ]),
-            Owner::Nft(family, table, chain) => {
-                let insert = format!("nft insert rule {family} {table} {chain}");
-                Fix::run([
-                    &format!("{insert} iifname {bridge} accept"),
-                    &format!("{insert} oifname {bridge} ct state established,related accept"),
-                ])
-            }
+            Owner::Nft(insert) => Fix::run([
+                &format!("{insert} iifname {bridge} accept"),
+                &format!("{insert} oifname {bridge} ct state established,related accept"),
+            ]),
         }
     }
 }
 
-impl Owner<'_> {
+impl Owner {
+    fn of(family: &str, table: &str, chain: &str) -> Self {
+        let is_iptables = ["ip", "ip6"].contains(&family) && chain == chain.to_uppercase();
+        match table {
+            "firewalld" => Self::Firewalld,
+            "filter" if is_iptables && has_ufw() => Self::Ufw,
+            "filter" if is_iptables => Self::Iptables(format!("{family}tables -I {chain}")),
+            "raw" | "mangle" if is_iptables => {
+                Self::Iptables(format!("{family}tables -t {table} -I {chain}"))
+            }
+            _ => Self::Nft(format!("nft insert rule {family} {table} {chain}")),
+        }
+    }
+
+    /// Returns the commands that accept packets between Pods.
+    pub(super) fn allow_pods(&self, bridge: &str, range: IpNet) -> Fix {
+        let ip = FamilyWords::of(range.addr()).ip;
+        match self {
+            Self::Firewalld => trust(bridge),
+            Self::Ufw => {
+                Fix::run([&format!("ufw route prepend allow in on {bridge} out on {bridge}")])
+            }
+            Self::Iptables(insert) => {
+                Fix::run([&format!("{insert} -s {range} -d {range} -j ACCEPT")])
+            }
+            Self::Nft(insert) => {
+                Fix::run([&format!("{insert} {ip} saddr {range} {ip} daddr {range} accept")])
+            }
+        }
+    }
+
     /// Returns the commands that accept DNS queries of Pods.
-    fn allow_dns(&self, bridge: &str) -> Fix {
+    pub(super) fn allow_dns(&self, bridge: &str) -> Fix {
         match self {
             Self::Firewalld => trust(bridge),
             Self::Ufw => Fix::run([&format!("ufw allow in on {bridge} to any port 53")]),
-            Self::Iptables(program) => {
-                let rule =
-                    |kind| format!("{program} -I INPUT -i {bridge} -p {kind} --dport 53 -j ACCEPT");
+            Self::Iptables(insert) => {
+                let rule = |kind| format!("{insert} -i {bridge} -p {kind} --dport 53 -j ACCEPT");
                 Fix::run([&rule("udp"), &rule("tcp")])
             }
-            Self::Nft(family, table, chain) => Fix::run([&format!(
-                "nft insert rule {family} {table} {chain} iifname {bridge} th dport 53 accept"
-            )]),
+            Self::Nft(insert) => {
+                Fix::run([&format!("{insert} iifname {bridge} th dport 53 accept")])
+            }
+        }
+    }
+
+    /// Returns the commands that accept packets to a UDP port.
+    pub(super) fn allow_port(&self, port: u16, is_outgoing: bool) -> Fix {
+        match self {
+            Self::Firewalld => {
+                Fix::run([&format!("firewall-cmd --permanent --add-port={port}/udp"), RELOAD])
+            }
+            Self::Ufw if is_outgoing => Fix::run([&format!("ufw allow out {port}/udp")]),
+            Self::Ufw => Fix::run([&format!("ufw allow {port}/udp")]),
+            Self::Iptables(insert) => {
+                Fix::run([&format!("{insert} -p udp --dport {port} -j ACCEPT")])
+            }
+            Self::Nft(insert) => Fix::run([&format!("{insert} udp dport {port} accept")]),
         }
     }
 }
 
+const RELOAD: &str = "firewall-cmd --reload";
+
 fn trust(bridge: &str) -> Fix {
-    Fix::run([
-        &format!("firewall-cmd --permanent --zone=trusted --add-interface={bridge}"),
-        "firewall-cmd --reload",
-    ])
+    Fix::run([&format!("firewall-cmd --permanent --zone=trusted --add-interface={bridge}"), RELOAD])
+}
+
+fn has_ufw() -> bool {
+    let mut found = false;
+    let listed = Netfilter::default().ask(&Request::tables(GET_CHAIN, DUMP, 0), |chain| {
+        found |= text(chain, CHAIN_NAME).starts_with("ufw");
+    });
+    listed.is_ok() && found
 }

@@ -1,23 +1,26 @@
-//! Whether the host's firewall lets other nodes dial this one, and this one dial them.
-//!
-//! Rules can have many conditions. A chain counts as closed only if certainly none of its rules accepts the packets of a
-//! new peer. So a rule that is not understood causes no warning.
+//! Tests with real packets whether the host's firewall lets other nodes dial this one, and this one dial them. No packet
+//! leaves the host.
 
-use std::collections::BTreeSet;
+use std::net::IpAddr;
 
-use serde_json::Value;
-use weft_api::diagnosis::{Diagnosis, Fix};
+use ipnet::IpNet;
+use nix::ifaddrs::getifaddrs;
+use nix::sys::socket::SockaddrStorage;
+use weft_api::diagnosis::Diagnosis;
+use weft_api::publish::PortProtocol;
+use weft_api::trace::{Rule, Tuple};
 
+use super::advice::Culprit;
+use crate::netfilter::netlink::Netfilter;
 use crate::netfilter::transaction::nft;
+use crate::tables::OUTSIDE;
+use crate::trace::{Entry, Watch, is_plain, own_address};
 
-/// The protocol number of UDP.
-const UDP: u64 = 17;
+/// The beginnings of the names of interfaces that lead to no peer, but to the host, containers and virtual machines.
+const LOCAL_INTERFACES: [&str; 6] = ["lo", "br-", "cni", "docker", "podman", "virbr"];
 
-/// Protocols whose header fields and iptables matches cannot belong to a UDP packet.
-const OTHER_PROTOCOLS: [&str; 7] = ["tcp", "icmp", "icmp6", "icmpv6", "igmp", "sctp", "dccp"];
-
-/// The beginnings of the names of interfaces that lead to no peer, but to containers and virtual machines.
-const LOCAL_INTERFACES: [&str; 6] = ["br-", "cni", "docker", "podman", "virbr", "weft"];
+/// The maximum number of peers that are tried of each kind.
+const MAX_PEERS: usize = 16;
 
 /// A chain that drops the packets of new peers.
 #[derive(Debug)]
@@ -28,189 +31,95 @@ pub struct ClosedChain {
     pub warning: Diagnosis,
 }
 
-/// Returns the chains of nftables that drop new flows to this UDP port, of this host or of its peers. Chains of `iptables-legacy` are not
-/// considered.
-pub fn closed_chains(port: u16) -> Vec<ClosedChain> {
-    let listing = nft(&["--json", "--terse", "list", "ruleset"], "").unwrap_or_default();
-    let ruleset: Value = serde_json::from_slice(&listing).unwrap_or_default();
-    find_closed(&ruleset, port)
-}
-
-/// The first packet of a flow between two nodes.
+/// The first packets of flows between two nodes.
 #[derive(Clone, Copy)]
-struct Flow {
+struct Dial<'a> {
+    bridge: &'a str,
     port: u16,
+    is_ipv6: bool,
     is_outgoing: bool,
 }
 
-fn find_closed(ruleset: &Value, port: u16) -> Vec<ClosedChain> {
-    let objects = || ruleset["nftables"].as_array().into_iter().flatten();
-    let chains = objects().filter_map(|object| object.get("chain"));
-    let filters = chains.filter(|chain| {
-        let is_own = chain["table"].as_str().is_some_and(|table| table.starts_with("weft_"));
-        (chain["hook"] == "input" || chain["hook"] == "output")
-            && chain["type"] == "filter"
-            && !is_own
-    });
-    let closed = filters.filter(|chain| {
-        let rules = objects().filter_map(|object| object.get("rule"));
-        let table = rules
-            .filter(|rule| rule["family"] == chain["family"] && rule["table"] == chain["table"])
-            .collect::<Vec<_>>();
-        let Some(name) = chain["name"].as_str() else { return false };
-        let last = table.iter().rfind(|rule| rule["chain"] == name);
-        let drops = chain["policy"] == "drop" || last.is_some_and(|rule| drops_all(rule));
-        let flow = Flow { port, is_outgoing: chain["hook"] == "output" };
-        drops && !may_accept(&table, name, flow, &mut BTreeSet::new())
-    });
+/// Returns the chains that drop new flows to this UDP port, of this host or of its peers.
+pub fn closed_chains(bridge: &str, port: u16) -> Vec<ClosedChain> {
+    if !super::exists(&mut Netfilter::default()) {
+        return Vec::new();
+    }
+    let kinds = [(false, false), (false, true), (true, false), (true, true)].into_iter();
+    let mut closed: Vec<_> = kinds
+        .filter_map(|(is_outgoing, is_ipv6)| Dial { bridge, port, is_ipv6, is_outgoing }.closed())
+        .collect();
+    closed.dedup_by(|a, b| a.warning.fixes == b.warning.fixes);
     closed
-        .map(|chain| ClosedChain {
-            is_fatal: chain["family"] != "ip6" && chain["hook"] == "input",
-            warning: warning(chain, objects(), port),
+}
+
+impl Dial<'_> {
+    /// Returns the chain that drops the packets, unless those of any peer pass.
+    fn closed(self) -> Option<ClosedChain> {
+        let Self { port, is_ipv6, is_outgoing, .. } = self;
+        let culprit = self.try_all(neighbours())?.into_iter().next()?;
+        // The firewall may admit only the machines that it lists.
+        self.try_all(culprit.rule.iter().flat_map(named_addresses))?;
+        let (chain, effect) = match is_outgoing {
+            true => ("OUTPUT", "this node cannot dial others"),
+            false => ("INPUT", "other nodes cannot dial this one"),
+        };
+        let over = if is_ipv6 { " over IPv6" } else { "" };
+        let cause = format!(
+            "the host's firewall drops packets to UDP port {port} ({culprit}), so {effect}{over}"
+        );
+        let is_fatal = !is_ipv6 && !is_outgoing && culprit.rule.is_some();
+        let fix = culprit.owner_or_legacy(chain, is_ipv6)?.allow_port(port, is_outgoing);
+        Some(ClosedChain { is_fatal, warning: Diagnosis::new(cause).fix(fix) })
+    }
+
+    /// Returns the culprit for each peer, or `None` if a packet passes or cannot be followed.
+    fn try_all(self, peers: impl Iterator<Item = IpAddr>) -> Option<Vec<Culprit>> {
+        let mut packets = peers.filter_map(|peer| self.packet(peer));
+        let follow = |(tuple, entry)| Culprit::of(Watch::once(self.bridge, tuple, &entry).ok()??);
+        let culprits = packets.by_ref().take(MAX_PEERS).map(follow).collect::<Option<_>>();
+        culprits.filter(|_| packets.next().is_none())
+    }
+
+    /// Returns the packet from or to a peer, if a node could have that address.
+    fn packet(self, peer: IpAddr) -> Option<(Tuple, Entry)> {
+        let is_local = |name: &str| {
+            name == self.bridge || LOCAL_INTERFACES.iter().any(|local| name.starts_with(local))
+        };
+        let entry = Entry::from_outside(peer)
+            .filter(|_| peer.is_ipv6() == self.is_ipv6 && !peer.is_multicast())
+            .filter(|entry| matches!(entry, Entry::Interface { name, .. } if !is_local(name)))?;
+        let source = (peer, self.port).into();
+        let destination = (own_address(source).ok()?, self.port).into();
+        let tuple = Tuple { protocol: PortProtocol::Udp, source, destination };
+        Some(if self.is_outgoing { (tuple.reversed(), Entry::Host) } else { (tuple, entry) })
+    }
+}
+
+/// Returns an address in each subnet of the host, and one of each family behind its default routes.
+fn neighbours() -> impl Iterator<Item = IpAddr> {
+    let ip = |address: SockaddrStorage| {
+        let four = address.as_sockaddr_in().map(|four| IpAddr::V4(four.ip()));
+        four.or(address.as_sockaddr_in6().map(|six| six.ip().into()))
+    };
+    let near = getifaddrs().into_iter().flatten().filter_map(move |entry| {
+        let own = ip(entry.address?)?;
+        IpNet::with_netmask(own, ip(entry.netmask?)?).ok()?.hosts().rfind(|other| *other != own)
+    });
+    near.chain(OUTSIDE.map(|outside| outside.ip()))
+}
+
+/// Returns an address for each address, prefix and range that occurs in the table of a rule.
+fn named_addresses(Rule { family, table, .. }: &Rule) -> std::collections::BTreeSet<IpAddr> {
+    let listing =
+        is_plain(table).then(|| nft(&["list", "table", family, table], "").ok()).flatten();
+    let listing = String::from_utf8(listing.unwrap_or_default()).unwrap_or_default();
+    let words = listing.split(|letter: char| letter.is_whitespace() || ",-".contains(letter));
+    words
+        .filter_map(|word| {
+            word.parse().ok().or_else(|| word.parse::<IpNet>().ok()?.hosts().next_back())
         })
         .collect()
-}
-
-fn warning<'a>(chain: &Value, all: impl Iterator<Item = &'a Value>, port: u16) -> Diagnosis {
-    let text = |key: &str| chain[key].as_str().unwrap_or_default();
-    let (family, table, name) = (text("family"), text("table"), text("name"));
-    let is_ufw = all
-        .filter_map(|object| object["chain"]["name"].as_str())
-        .any(|name| name.starts_with("ufw"));
-    let is_output = chain["hook"] == "output";
-    let insert = |program| format!("{program} -I {name} -p udp --dport {port} -j ACCEPT");
-    let command = match (family, table) {
-        _ if is_ufw && is_output => format!("ufw allow out {port}/udp"),
-        (_, "firewalld") => format!("firewall-cmd --permanent --add-port={port}/udp"),
-        _ if is_ufw => format!("ufw allow {port}/udp"),
-        ("ip", "filter") => insert("iptables"),
-        ("ip6", "filter") => insert("ip6tables"),
-        _ => format!("nft insert rule {family} {table} {name} udp dport {port} accept"),
-    };
-    let fix = match table {
-        "firewalld" => Fix::run([&command, "firewall-cmd --reload"]),
-        _ => Fix::run([&command]),
-    };
-    let over = if family == "ip6" { " over IPv6" } else { "" };
-    let effect =
-        if is_output { "this node cannot dial others" } else { "other nodes cannot dial this one" };
-    let cause = format!(
-        "the host's firewall drops packets to UDP port {port} (table {family} {table}, chain {name}), so {effect}{over}"
-    );
-    Diagnosis::new(cause).fix(fix)
-}
-
-fn expressions(rule: &Value) -> impl Iterator<Item = &Value> {
-    rule["expr"].as_array().into_iter().flatten()
-}
-
-/// Returns whether a rule drops every packet that gets to it.
-fn drops_all(rule: &Value) -> bool {
-    // The parts that iptables has added are listed as `xt`, with the name of the extension.
-    let is_one_of = |part: &Value, names: [&str; 4]| {
-        names.into_iter().any(|name| part.get(name).is_some() || part["xt"]["name"] == name)
-    };
-    let ends = |part: &Value| is_one_of(part, ["drop", "reject", "DROP", "REJECT"]);
-    let is_neutral = |part: &Value| is_one_of(part, ["counter", "log", "LOG", "comment"]);
-    expressions(rule).any(ends) && expressions(rule).all(|part| ends(part) || is_neutral(part))
-}
-
-/// Returns whether a rule of a chain, or of one that it jumps to, may accept packets of new peers.
-fn may_accept(table: &[&Value], chain: &str, flow: Flow, seen: &mut BTreeSet<String>) -> bool {
-    if !seen.insert(chain.to_owned()) {
-        return false;
-    }
-    let mut rules = table.iter().filter(|rule| rule["chain"] == chain);
-    rules.any(|rule| {
-        let mut verdict = |part: &Value| accepts(part, table, flow, seen);
-        !excludes(rule, flow) && expressions(rule).any(&mut verdict)
-    })
-}
-
-/// Returns whether a verdict accepts packets, or a map that may contain such a verdict for them.
-fn accepts(part: &Value, table: &[&Value], flow: Flow, seen: &mut BTreeSet<String>) -> bool {
-    let target = part.get("jump").or(part.get("goto")).and_then(|jump| jump["target"].as_str());
-    if let Some(target) = target {
-        return may_accept(table, target, flow, seen);
-    }
-    let Some(map) = part.get("vmap") else { return part.get("accept").is_some() };
-    match map["data"]["set"].as_array() {
-        Some(pairs) => pairs.iter().any(|pair| {
-            covers(&map["key"], &pair[0], flow.port) != Some(false)
-                && accepts(&pair[1], table, flow, seen)
-        }),
-        None => true,
-    }
-}
-
-/// Returns whether the conditions of a rule exclude the packets of new peers.
-fn excludes(rule: &Value, flow: Flow) -> bool {
-    let matches = expressions(rule).filter_map(|part| part.get("match"));
-    let verdicts: Vec<_> = matches
-        .map(|part| {
-            let covered = covers(&part["left"], &part["right"], flow.port);
-            if part["op"] == "!=" { covered.map(|covered| !covered) } else { covered }
-        })
-        .collect();
-    let names_port = expressions(rule).filter_map(|part| part.get("match")).any(|part| {
-        part["left"]["payload"]["field"] == "dport"
-            && covers(&part["left"], &part["right"], flow.port) == Some(true)
-    });
-    // The options of iptables matches are not listed. Most rules for incoming packets use these for established
-    // connections, but those for outgoing ones often accept new flows too.
-    let is_other = |part: &Value| {
-        let name = part["xt"]["name"].as_str().unwrap_or_default();
-        OTHER_PROTOCOLS.contains(&name) || !names_port && !flow.is_outgoing && is_state_match(part)
-    };
-    verdicts.contains(&Some(false)) || expressions(rule).any(is_other)
-}
-
-fn is_state_match(part: &Value) -> bool {
-    part["xt"]["name"] == "conntrack" || part["xt"]["name"] == "state"
-}
-
-/// Returns whether a packet of a new peer has one of these values. `None` means that it depends on the packet.
-fn covers(left: &Value, values: &Value, port: u16) -> Option<bool> {
-    let (meta, payload) = (&left["meta"]["key"], &left["payload"]);
-    if meta == "l4proto" || payload["field"] == "protocol" || payload["field"] == "nexthdr" {
-        return contains(values, "udp", UDP);
-    }
-    if ["iifname", "iif", "oifname", "oif"].iter().any(|key| meta == key) {
-        let is_local = |name: &str| {
-            name == "lo" || LOCAL_INTERFACES.iter().any(|local| name.starts_with(local))
-        };
-        return if values.as_str().is_some_and(is_local) { Some(false) } else { None };
-    }
-    if left["ct"]["key"] == "status" {
-        // That of packets to published ports of containers.
-        return Some(false);
-    }
-    if left["ct"]["key"] == "state" {
-        return contains(values, "new", 8);
-    }
-    match (payload["protocol"].as_str(), payload["field"].as_str()) {
-        (Some(protocol), _) if OTHER_PROTOCOLS.contains(&protocol) => Some(false),
-        (Some("udp" | "th"), Some("dport")) => contains(values, "", port.into()),
-        _ => None,
-    }
-}
-
-/// Returns whether a list, range or single value contains a value, which has a name or a number.
-fn contains(values: &Value, name: &str, number: u64) -> Option<bool> {
-    if let Some(list) = values.as_array().or(values["set"].as_array()) {
-        let found: Vec<_> = list.iter().map(|value| contains(value, name, number)).collect();
-        if found.contains(&Some(true)) {
-            return Some(true);
-        }
-        // An element that cannot be read may contain the value.
-        return if found.contains(&None) { None } else { Some(false) };
-    }
-    match (values, values["range"].as_array().map(Vec::as_slice)) {
-        (_, Some([low, high])) => Some((low.as_u64()?..=high.as_u64()?).contains(&number)),
-        (Value::Number(value), _) => Some(value.as_u64() == Some(number)),
-        (Value::String(value), _) if !value.starts_with('@') => Some(value == name),
-        _ => None,
-    }
 }
 
 #[cfg(test)]
@@ -233,7 +142,12 @@ mod tests {
         scratch
             .run(|| {
                 run(&script).unwrap();
-                closed_chains(6783)
+                let network = "ip link add eth0 up type veth peer eth1; ip link set eth1 up
+                    ip addr add 192.0.2.1/24 dev eth0; ip addr add 198.51.100.1/24 dev eth1
+                    ip route add default via 192.0.2.9";
+                let shell = std::process::Command::new("sh").args(["-ec", network]).status();
+                assert!(shell.unwrap().success());
+                closed_chains("weft", 6783)
             })
             .unwrap()
     }
@@ -245,6 +159,7 @@ mod tests {
                              invalid : drop }; meta l4proto { icmp, icmpv6 } accept; icmp type echo-request accept";
         for rules in [
             format!("policy drop; {USUAL}"),
+            "udp dport 6000-7000 drop; udp dport 6783 accept".to_owned(),
             format!("{USUAL}; iifname docker0 accept; ct status dnat accept; counter drop"),
             format!("{USUAL}; jump ssh; reject with icmpx admin-prohibited"),
             format!(

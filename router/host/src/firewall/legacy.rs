@@ -17,6 +17,12 @@ const PROGRAMS: [(&str, &str, bool); 2] = [
 /// The cause of the warnings about chains that cannot be read.
 const MAY_DROP: &str = "the host's firewall may drop packets between Pods";
 
+/// Returns the program for an address family, if the kernel has any of its tables.
+pub(crate) fn program(is_ipv6: bool) -> Option<&'static str> {
+    let (program, tables, _) = PROGRAMS[usize::from(is_ipv6)];
+    fs::read(tables).is_ok_and(|names| !names.is_empty()).then_some(program)
+}
+
 /// Returns the chain FORWARD of each family that has one. Without a table, the programs would create it.
 pub(super) fn read(bridge: &str) -> Reading {
     let (mut chains, mut failures) = (Vec::new(), Vec::new());

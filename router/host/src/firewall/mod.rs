@@ -11,13 +11,16 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `advice` | explains why packets were lost, with the command that helps |
+//! | `explain`, `advice` | the warnings about lost packets, and the commands that help |
+//! | `dropped` | notices real connections that the host drops |
 //! | `nft` | chains of nftables, which includes `iptables` in its present form |
 //! | `legacy` | chains of `iptables-legacy` |
-//! | `input` | finds chains that drop the packets of other nodes, for `weft check` |
+//! | `input` | tests whether the packets of other nodes pass, for `weft check` |
 //! | `passage`, `traffic` | tests with real packets whether those of Pods pass the host |
 
 mod advice;
+pub(crate) mod dropped;
+mod explain;
 pub(crate) mod input;
 mod legacy;
 mod nft;
@@ -32,6 +35,7 @@ use weft_api::diagnosis::Diagnosis;
 use crate::netfilter::compare;
 use crate::netfilter::netlink::Netfilter;
 use crate::netfilter::transaction::run;
+pub(crate) use legacy::program as legacy_program;
 
 /// The comment of the rules that Weft inserts.
 const COMMENT: &str = "weft";
@@ -61,7 +65,7 @@ struct Reading {
     failures: Vec<Diagnosis>,
 }
 
-/// A base chain of the host's firewall, at the hook for forwarded packets or at that for input.
+/// A base chain of the host's firewall for forwarded packets.
 #[derive(Debug, PartialEq, Eq)]
 struct Chain {
     place: Place,
@@ -111,6 +115,12 @@ const BETWEEN_PODS: Crossing = (true, true);
 const OUTBOUND: Crossing = (true, false);
 const INBOUND: Crossing = (false, true);
 
+/// Returns whether other software has any table of nftables or iptables.
+fn exists(netlink: &mut Netfilter) -> bool {
+    crate::trace::table_names(netlink, 0).iter().any(|table| !table.starts_with("weft_"))
+        || legacy_program(false).or(legacy_program(true)).is_some()
+}
+
 impl Firewall {
     /// Returns the view of a node with this bridge.
     pub(super) fn new(bridge: String) -> Self {
@@ -127,7 +137,7 @@ impl Firewall {
         let mut has_changed = std::mem::replace(&mut self.generation, generation) != generation;
         // A change that failed may work now.
         if has_changed || is_due && (is_blocked || generation.is_none()) {
-            match nft::chains(netlink, &self.bridge, nft::FORWARD) {
+            match nft::chains(netlink, &self.bridge) {
                 Ok(chains) => self.nft = self.insert(Reading { chains, failures: Vec::new() }),
                 Err(error) => warn!(%error, "cannot read the host's firewall"),
             }
@@ -138,6 +148,13 @@ impl Firewall {
             self.legacy = legacy;
         }
         has_changed
+    }
+
+    /// Notes that the transaction with this generation was that of a trace, which changes the fate of no other packet.
+    pub(super) fn skip(&mut self, generation: u32) {
+        if self.generation == Some(generation.wrapping_sub(1)) {
+            self.generation = Some(generation);
+        }
     }
 
     /// Lets packets to and from other networks pass as well, from now on.
@@ -183,7 +200,7 @@ impl Firewall {
 
     /// Deletes the rules that Weft inserted, including those of an earlier daemon.
     pub(super) fn restore(&self, netlink: &mut Netfilter) {
-        let chains = nft::chains(netlink, &self.bridge, nft::FORWARD).unwrap_or_default();
+        let chains = nft::chains(netlink, &self.bridge).unwrap_or_default();
         for chain in chains.into_iter().chain(legacy::read(&self.bridge).chains) {
             for rule in chain.rules.iter().filter(|rule| rule.is_own && rule.chain == chain.name())
             {

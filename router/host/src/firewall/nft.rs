@@ -17,8 +17,7 @@ const CHAIN_HOOK: u16 = 4;
 const CHAIN_POLICY: u16 = 5;
 const CHAIN_TYPE: u16 = 7;
 const HOOK_NUMBER: u16 = 1;
-pub(super) const INPUT: u32 = 1;
-pub(super) const FORWARD: u32 = 2;
+const FORWARD: u32 = 2;
 const RULE_HANDLE: u16 = 3;
 const RULE_COMMENT: u16 = 7;
 const EXTENSION_NAME: u16 = 1;
@@ -35,8 +34,8 @@ const VERDICT_CODE: u16 = 1;
 const DROP: u32 = 0;
 const ACCEPT: u32 = 1;
 
-/// Returns the base chains of other software at a hook.
-pub(super) fn chains(netlink: &mut Netfilter, bridge: &str, wanted: u32) -> io::Result<Vec<Chain>> {
+/// Returns the base chains of other software for forwarded packets.
+pub(super) fn chains(netlink: &mut Netfilter, bridge: &str) -> io::Result<Vec<Chain>> {
     let mut chains = Vec::new();
     for (family, code, is_ipv4, is_ipv6) in FAMILIES {
         let ask = |message| Request::tables(message, DUMP, code);
@@ -45,7 +44,7 @@ pub(super) fn chains(netlink: &mut Netfilter, bridge: &str, wanted: u32) -> io::
             let hook = find(chain, CHAIN_HOOK).and_then(|hook| number(hook, HOOK_NUMBER));
             let table = text(chain, TABLE);
             let is_filter = find(chain, CHAIN_TYPE) == Some(b"filter\0");
-            if hook == Some(wanted) && is_filter && !table.starts_with("weft_") {
+            if hook == Some(FORWARD) && is_filter && !table.starts_with("weft_") {
                 let drops = number(chain, CHAIN_POLICY) == Some(DROP);
                 found.push((table, text(chain, CHAIN_NAME), drops));
             }

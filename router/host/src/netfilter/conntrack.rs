@@ -26,27 +26,27 @@ use crate::sysctl;
 
 /// Messages and attributes of `linux/netfilter/nfnetlink_conntrack.h`.
 const NEW: u8 = 0;
-const GET: u8 = 1;
-const DELETE: u8 = 2;
-const TUPLE_ORIG: u16 = 1;
+pub(super) const GET: u8 = 1;
+pub(super) const DELETE: u8 = 2;
+pub(super) const TUPLE_ORIG: u16 = 1;
 const TUPLE_REPLY: u16 = 2;
 const STATUS: u16 = 3;
 const PROTOINFO: u16 = 4;
 const TIMEOUT: u16 = 7;
 const ID: u16 = 12;
 const ZONE: u16 = 18;
-const TUPLE_IP: u16 = 1;
-const TUPLE_PROTO: u16 = 2;
-const IP_SOURCE: [u16; 2] = [1, 3];
-const IP_DESTINATION: [u16; 2] = [2, 4];
+pub(super) const TUPLE_IP: u16 = 1;
+pub(super) const TUPLE_PROTO: u16 = 2;
+pub(super) const IP_SOURCE: [u16; 2] = [1, 3];
+pub(super) const IP_DESTINATION: [u16; 2] = [2, 4];
 const FILTER: u16 = 25;
 const FILTER_ORIG: u16 = 1;
 const FILTER_REPLY: u16 = 2;
 const FILTER_SOURCE: u32 = 1;
 const FILTER_DESTINATION: u32 = 2;
-const PROTO_NUMBER: u16 = 1;
-const PROTO_SOURCE_PORT: u16 = 2;
-const PROTO_DESTINATION_PORT: u16 = 3;
+pub(super) const PROTO_NUMBER: u16 = 1;
+pub(super) const PROTO_SOURCE_PORT: u16 = 2;
+pub(super) const PROTO_DESTINATION_PORT: u16 = 3;
 const PROTOINFO_TCP: u16 = 1;
 const TCP_FLAGS: [u16; 2] = [4, 5];
 const WINDOW_SCALE: u8 = 0x01;
@@ -66,8 +66,8 @@ const DRAINING_TIME: u32 = 2;
 /// The same if a policy denies it. On a congested line, a reply can be under way for several seconds.
 const BLOCKING_TIME: u32 = 10;
 
-const AF_INET: u8 = 2;
-const AF_INET6: u8 = 10;
+pub(super) const AF_INET: u8 = 2;
+pub(super) const AF_INET6: u8 = 10;
 
 /// The number of tracked connections in this network namespace, and their maximum.
 const COUNT: &str = "/proc/sys/net/netfilter/nf_conntrack_count";

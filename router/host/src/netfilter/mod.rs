@@ -6,12 +6,13 @@
 //! | `transaction` | executes a transaction, with netlink or the program `nft` |
 //! | `monitor` | learns of the transactions of other software |
 //! | `compare`, `content` | finds their changes of chains, and of rules and elements; reads the counters of the rules |
-//! | `conntrack` | lists and deletes tracked flows |
+//! | `conntrack`, `flow` | lists and deletes tracked flows; finds a single one |
 
 pub(crate) mod compare;
 pub(crate) mod conntrack;
 pub(crate) mod content;
 pub(crate) mod expressions;
+pub(crate) mod flow;
 pub(crate) mod listener;
 pub(crate) mod monitor;
 pub(crate) mod netlink;

@@ -6,10 +6,13 @@
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::time::Instant;
 
 use netlink_sys::constants::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
+use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::socket::{setsockopt, sockopt};
 
 /// A subsystem of netfilter (`linux/netfilter/nfnetlink.h`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -153,6 +156,37 @@ impl Netfilter {
         for (kind, body) in messages(&datagram) {
             if kind != ERROR && kind != DONE {
                 each(kind.to_le_bytes()[0], body.get(GENERIC..).unwrap_or_default());
+            }
+        }
+        Ok(true)
+    }
+
+    /// Makes room for thousands of unsolicited messages, if the kernel allows it.
+    pub(crate) fn enlarge(&self) {
+        if let Some(socket) = &self.0 {
+            let _ = setsockopt(socket, sockopt::RcvBufForce, &(8 << 20));
+        }
+    }
+
+    /// Waits for unsolicited messages, and passes the family and the attributes of each to `each`. Returns `false` if
+    /// there are none at the deadline.
+    pub(crate) fn receive_until(
+        &self,
+        deadline: Instant,
+        mut each: impl FnMut(u8, &[u8]),
+    ) -> io::Result<bool> {
+        let socket = self.0.as_ref().ok_or(io::ErrorKind::NotConnected)?;
+        let left = PollTimeout::try_from(deadline.saturating_duration_since(Instant::now()));
+        let mut files = [PollFd::new(socket.as_fd(), PollFlags::POLLIN)];
+        match poll(&mut files, left.unwrap_or(PollTimeout::MAX)) {
+            Ok(0) => return Ok(false),
+            Err(Errno::EINTR) => return Ok(true),
+            outcome => outcome?,
+        };
+        let (datagram, _) = socket.recv_from_full()?;
+        for (_, body) in messages(&datagram) {
+            if let Some(([family, ..], attributes)) = body.split_first_chunk::<GENERIC>() {
+                each(*family, attributes);
             }
         }
         Ok(true)

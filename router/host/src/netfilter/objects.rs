@@ -6,6 +6,7 @@ use weft_policy::nft::TableId;
 
 use super::netlink::{DUMP, Netfilter, Request, attributes, find, name, text};
 
+pub(crate) const GET_TABLE: u8 = 1;
 pub(crate) const GET_CHAIN: u8 = 4;
 pub(crate) const GET_RULE: u8 = 7;
 /// The attribute with the name of the table, in every message about a table or its content.

@@ -5,8 +5,8 @@
 
 use std::io::{self, Write};
 use std::net::IpAddr;
-use std::os::unix::process::ExitStatusExt;
-use std::process::{Command, Stdio};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::libc::SIGSEGV;
@@ -19,6 +19,8 @@ use super::netlink::{ACK, CREATE, Netfilter, Request, Subsystem, attribute, name
 /// The name of `nft` 1.1.2 or later in Weft's image. It is not the first choice, because older versions crash on the sets
 /// that it writes, and the host may have one (decision 38).
 const NEWER: &str = "nft-newer";
+/// Whether `nft` has crashed, so that [`NEWER`] has taken its place.
+static HAS_CRASHED: AtomicBool = AtomicBool::new(false);
 
 /// The maximum number of elements in a batch, which fits easily into the socket's buffer. With more, the start of a
 /// process no longer matters.
@@ -117,9 +119,35 @@ pub(crate) fn run(script: &str) -> Result<(), NftError> {
     nft(&["-f", "-"], script).map(drop)
 }
 
+/// A script that runs when the value is dropped, or when this process dies: `nft` waits for the end of its input.
+#[derive(Debug)]
+pub(crate) struct Deferred(Child, String);
+
+impl Deferred {
+    pub(crate) fn new(script: &str) -> io::Result<Self> {
+        let mut command =
+            Command::new(if HAS_CRASHED.load(Ordering::Relaxed) { NEWER } else { "nft" });
+        command.args(["-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        // Ctrl-C must not reach it.
+        let deferred = Self(command.process_group(0).spawn()?, script.to_owned());
+        deferred.0.stdin.as_ref().ok_or(io::ErrorKind::BrokenPipe)?.write_all(script.as_bytes())?;
+        Ok(deferred)
+    }
+}
+
+impl Drop for Deferred {
+    fn drop(&mut self) {
+        // Waiting closes the input. A service manager may have ended the child.
+        if !self.0.wait().is_ok_and(|status| status.success())
+            && let Err(error) = run(&self.1)
+        {
+            debug!(%error, "cannot run a deferred script");
+        }
+    }
+}
+
 /// Runs `nft`, and returns its output. If it crashes, [`NEWER`] takes its place from then on, where there is one.
 pub(crate) fn nft(arguments: &[&str], input: &str) -> Result<Vec<u8>, NftError> {
-    static HAS_CRASHED: AtomicBool = AtomicBool::new(false);
     if HAS_CRASHED.load(Ordering::Relaxed) {
         return call(NEWER, arguments, input);
     }

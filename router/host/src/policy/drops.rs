@@ -12,11 +12,14 @@ use arc_swap::ArcSwap;
 use nix::net::if_::if_indextoname;
 use weft_api::enforcement::DroppedPacket;
 use weft_desired::policy::PolicyState;
+use weft_layout::Mac;
 use weft_policy::nft::{LOG_GROUP, drop_reason};
 use weft_policy::{Cluster, Connection, Direction, Endpoint, Family, Pod, Protocol, Traffic};
 
+use crate::firewall::dropped::{SAMPLE, Sample};
 use crate::netfilter::listener::Listener;
-use crate::netfilter::netlink::{ACK, Netfilter, Request, Subsystem, array, find, number};
+use crate::netfilter::netlink::{ACK, Netfilter, Request, Subsystem, array, find, number, text};
+use crate::trace::probe::tuple_of;
 
 /// The number of entries that are kept.
 const KEPT: usize = 1000;
@@ -30,12 +33,17 @@ const CONFIG_MODE: u16 = 2;
 const BIND: u8 = 1;
 const COPY_PACKET: u8 = 2;
 const PACKET_HEADER: u16 = 1;
-/// The number of the input hook in that header.
+/// The numbers of two hooks in that header.
+const PRE_ROUTING: u8 = 0;
 const LOCAL_IN: u8 = 1;
+/// The interface, and the port of the bridge, on which the packet has arrived.
+const INTERFACE_IN: u16 = 4;
+const PORT_IN: u16 = 6;
 /// The port of the bridge that the packet would have left by.
 const PORT_OUT: u16 = 7;
 const PAYLOAD: u16 = 9;
 const PREFIX: u16 = 10;
+const LINK_HEADER: u16 = 16;
 
 /// The last dropped packets.
 #[derive(Debug, Default)]
@@ -60,13 +68,15 @@ impl Log {
     }
 }
 
-/// Starts the thread that reads the log. `state` is for the names of Pods. Only one socket can read the log group.
+/// Starts the thread that reads the log. `state` is for the names of Pods. Only one socket can read the log group,
+/// so the thread also passes the samples of new connections to `sampled`.
 ///
 /// # Errors
 /// The kernel does not support NFLOG, or another program reads the group.
 pub(super) fn start(
     state: Arc<ArcSwap<PolicyState>>,
     log: Arc<Mutex<Log>>,
+    sampled: impl Fn(Sample) + Send + 'static,
 ) -> io::Result<Listener> {
     let mut socket = Netfilter::default();
     let mut configure = |kind, value: &[u8]| {
@@ -78,11 +88,33 @@ pub(super) fn start(
     mode.extend([COPY_PACKET, 0]);
     configure(CONFIG_MODE, &mode)?;
     Listener::start("weft-drops", socket, move |message| {
-        let packet = message.and_then(|(_, message)| describe(message, &state.load(), now_ms()));
-        if let Some(packet) = packet {
+        let Some((_, message)) = message else { return };
+        if text(message, PREFIX) == SAMPLE {
+            sample(message, &state.load()).into_iter().for_each(&sampled);
+        } else if let Some(packet) = describe(message, &state.load(), now_ms()) {
             log.lock().unwrap_or_else(PoisonError::into_inner).push(packet);
         }
     })
+}
+
+/// Reads the sample of a new connection.
+fn sample(message: &[u8], state: &PolicyState) -> Option<Sample> {
+    let (packet, [.., hook]) = (find(message, PAYLOAD)?, array::<3>(message, PACKET_HEADER)?);
+    let length = if packet.first()? >> 4 == 4 { usize::from(packet.first()? & 15) * 4 } else { 40 };
+    let tuple = tuple_of(packet, packet.get(length..)?)?;
+    let name = |attribute| if_indextoname(number(message, attribute)?).ok()?.into_string().ok();
+    let port =
+        name(PORT_IN).filter(|port| state.ports.contains_key(port) || crate::is_own_port(port));
+    let is_from_outside_to_host = port.is_none() && hook == PRE_ROUTING;
+    let (interface, macs) = match port {
+        Some(name) => {
+            let (to, rest) = find(message, LINK_HEADER)?.split_first_chunk()?;
+            let to = Some(Mac::new(*to)).filter(|mac| !mac.is_group())?;
+            (name, Some([Mac::new(*rest.first_chunk()?), to]))
+        }
+        None => (name(INTERFACE_IN)?, None),
+    };
+    Some(Sample { tuple, interface, macs, is_from_outside_to_host })
 }
 
 fn now_ms() -> u64 {

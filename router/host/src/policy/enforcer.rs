@@ -24,8 +24,10 @@ use super::Options;
 use super::drops::{self, Log};
 use super::kernel::{Damage, Kernel};
 use crate::Kept;
+use crate::firewall::dropped::{Dropped, Sample};
 use crate::firewall::passage::{Passage, TestPort};
 use crate::forwarding::Routers;
+use crate::neighbour_table::NeighbourTable;
 use crate::netfilter::conntrack::Usage;
 use crate::netfilter::listener::Listener;
 use crate::netfilter::monitor::{self, Seen};
@@ -62,6 +64,7 @@ pub(super) enum Request {
     Check(Vec<Attachment>, oneshot::Sender<Vec<Attachment>>),
     Rerouted(Reply<()>),
     Note(Seen),
+    Sample(Sample),
     Stop(Kept),
 }
 
@@ -82,14 +85,16 @@ impl Enforcer {
     ) -> std::io::Result<Self> {
         let log = Arc::default();
         let named = Arc::new(ArcSwap::default());
-        let reader = drops::start(named.clone(), Arc::clone(&log)).inspect_err(|error| {
+        let (requests, queue) = mpsc::channel();
+        let samples = requests.clone();
+        let sampled = move |sample| drop(samples.send(Request::Sample(sample)));
+        let reader = drops::start(named.clone(), Arc::clone(&log), sampled).inspect_err(|error| {
             warn!(
                 %error,
                 "the kernel has no NFLOG, or another program reads weft's group: dropped packets are counted, but not \
                  logged"
             );
         });
-        let (requests, queue) = mpsc::channel();
         let notes = requests.clone();
         // Sending fails only when the daemon stops.
         let monitor = monitor::start(move |seen| drop(notes.send(Request::Note(seen)))).inspect_err(|error| {
@@ -97,6 +102,8 @@ impl Enforcer {
         });
         let worker = Worker {
             passage: Passage::new(&options.bridge, &options.ranges, port),
+            dropped: Dropped::default(),
+            neighbours: NeighbourTable::default(),
             kernel: Kernel::new(options, reader.is_ok()),
             events,
             observations,
@@ -216,6 +223,8 @@ impl OptionalTables {
 struct Worker {
     kernel: Kernel,
     passage: Passage,
+    dropped: Dropped,
+    neighbours: NeighbourTable,
     events: events::Sender<PolicyEvent>,
     observations: events::Sender<HostEvent>,
     /// The state that the log of drops takes the names of Pods from.
@@ -243,6 +252,7 @@ struct Worker {
 
 impl Worker {
     fn run(mut self, queue: &mpsc::Receiver<Request>) {
+        crate::trace::remove_leftovers(&mut self.netlink);
         // Pods of an earlier daemon may be waiting for the first check.
         let (mut check_at, mut early_at) = (Instant::now(), Instant::now());
         loop {
@@ -269,7 +279,20 @@ impl Worker {
                         self.wanted = Some((token, state));
                         changed = true;
                     }
-                    Request::Note(Seen::Elsewhere(generation)) => self.kernel.skip(generation),
+                    Request::Note(Seen::Elsewhere(generation)) => {
+                        self.kernel.skip(generation);
+                        self.dropped.invalidate();
+                    }
+                    Request::Note(Seen::InTrace(generation)) => {
+                        self.kernel.skip(generation);
+                        self.passage.skip(generation);
+                    }
+                    Request::Sample(sample) => {
+                        let port = sample.tuple.destination.port();
+                        if !sample.is_from_outside_to_host || self.kernel.publishes(port) {
+                            self.dropped.handle(&mut self.netlink, sample);
+                        }
+                    }
                     Request::Note(Seen::InOwnTables { generation, author }) => {
                         if !self.kernel.has_checked(generation) {
                             (self.author, check_at) = (Some(author), check_at.min(early_at));
@@ -376,7 +399,8 @@ impl Worker {
         let failure =
             self.unrepaired.clone().or_else(|| self.kernel.unverified.as_ref().map(Diagnosis::new));
         let firewall = self.passage.check(self.kernel.state(), self.kernel.masquerades());
-        let mut warnings = Warnings { failure, firewall, ..Warnings::default() };
+        let notes = self.dropped.check(&mut self.netlink, self.kernel.bridge());
+        let mut warnings = Warnings { failure, firewall, others: self.neighbours.check(), notes };
         if let Some((problem, left)) = &mut self.warning
             && *left > 0
         {

@@ -20,6 +20,7 @@ use super::step::{Installed, Rules, Step};
 use super::translations::{Former, Translations};
 use super::{Options, PolicyError};
 use crate::bridge_filter;
+use crate::firewall::dropped::sample_routed;
 use crate::forwarding::Routers;
 use crate::netfilter::compare::{self, Counts};
 use crate::netfilter::conntrack::Conntrack;
@@ -206,7 +207,12 @@ impl Kernel {
     ) -> Result<(), NftError> {
         let Options { bridge, ranges, .. } = &self.options;
         let wanted = (!host.addresses.is_empty())
-            .then(|| host_nat(bridge, ranges, host, routers, is_rp_filter_strict()));
+            .then(|| host_nat(bridge, ranges, host, routers, is_rp_filter_strict()))
+            .map(
+                |table| {
+                    if self.log { sample_routed(table, bridge, &host.addresses) } else { table }
+                },
+            );
         match self.replace(&NAT, wanted) {
             // A kernel without NAT is no problem if no Pod needs a translation.
             Err(error) if !host.masquerade && host.published.is_none() => {
@@ -343,6 +349,16 @@ impl Kernel {
     /// Returns the state that is in force.
     pub(super) fn state(&self) -> Option<&PolicyState> {
         self.installed.as_ref().map(|installed| &*installed.state)
+    }
+
+    pub(super) fn bridge(&self) -> &str {
+        &self.options.bridge
+    }
+
+    /// Returns whether a Pod has published a port of the host.
+    pub(super) fn publishes(&self, number: u16) -> bool {
+        let mut ports = self.host.iter().flat_map(|host| host.published.iter().flatten());
+        ports.any(|(port, _)| port.host_port == number)
     }
 
     /// Returns whether traffic that leaves the mesh is masqueraded.
@@ -495,6 +511,7 @@ impl Kernel {
 
 /// Deletes all of Weft's tables without a daemon.
 pub(crate) fn remove_tables() -> Result<(), NftError> {
+    crate::trace::remove_leftovers(&mut Netfilter::default());
     // This fails if the kernel has no tables of this family.
     let _ = transaction::run(&Transaction::deletion(&PLAIN_ROUTES).to_string());
     let all = TABLES.into_iter().chain(FORMER);

@@ -9,6 +9,7 @@ use weft_policy::nft::{self, Port, Ruleset, Selections, Table, Tightening, Trans
 use weft_policy::{Cluster, Pod};
 
 use super::Options;
+use crate::firewall::dropped::sample_forwarded;
 
 /// The tables of policies and ports, and the state that they enforce.
 #[derive(Debug)]
@@ -99,7 +100,7 @@ impl Rules<'_> {
             .with_prefixes(&state.ports)
             .with_old_network(state.networks.old.as_ref().map_or(&[], |it| &it.ranges));
         let ruleset = if self.resets { ruleset.with_resets() } else { ruleset };
-        if self.log { ruleset.with_drop_log() } else { ruleset }
+        if self.log { sample_forwarded(ruleset.with_drop_log(), bridge) } else { ruleset }
     }
 
     fn ports(&self, ports: &BTreeMap<String, Port>) -> Table<String> {

@@ -44,7 +44,7 @@ pub(super) async fn check(host: &HostSettings) -> Vec<Check> {
 
 fn firewall(host: &HostSettings) -> Vec<Check> {
     const NAME: &str = "firewall";
-    let closed = weft_host::closed_chains(host.port);
+    let closed = weft_host::closed_chains(&host.bridge, host.port);
     let closed = closed.iter().map(|chain| {
         let severity = if chain.is_fatal { Severity::Fail } else { Severity::Warn };
         Check::of(NAME, severity, chain.warning.clone())

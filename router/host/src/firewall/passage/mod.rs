@@ -1,13 +1,12 @@
 //! Finds out with test packets whether the traffic of Pods passes this host. Decision 37 has the reasons.
 //!
 //! The packets enter the bridge through a port of their own. One check sends them, and the next one looks for their
-//! arrival, so the thread never waits.
+//! arrival. The thread waits only for a packet that it follows after others were lost.
 
 mod packet;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher, RandomState};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,19 +24,21 @@ use weft_netio::tap::{Tap, VNET_HEADER_LEN};
 use weft_policy::nft::{ARRIVED, POLICIES};
 
 use super::Firewall;
+use super::advice::Culprit;
 use super::traffic::PodTraffic;
 use crate::netfilter::compare;
 use crate::netfilter::netlink::Netfilter;
 use crate::tables::OUTSIDE;
 use crate::tables::evidence::{TEST_TOKEN, TESTS, tested};
+use crate::trace::{self, LOCAL_TIME, PORTS, Watch};
 use packet::{Packet, spare_addresses};
 
 /// The number of packets in a row that must be lost before a kind of traffic counts as blocked.
 const MISSES: u32 = 3;
 /// The interval between the tests of a network whose flows get no replies.
 const SUSPECT_INTERVAL: Duration = Duration::from_secs(1);
-/// The source ports. Each packet takes the next one, so that it opens a connection. Linux assigns only lower ones.
-const PORTS: Range<u16> = 61_000..65_000;
+/// The time after which a lost packet is followed again, although no rule of nftables has changed.
+const EXPLANATION_TIME: Duration = Duration::from_secs(50);
 /// The port of the service "discard".
 const DISCARD: u16 = 9;
 /// The length of the test port's queue, in frames.
@@ -68,6 +69,8 @@ struct Test {
     /// The number of lost packets since the last one that arrived.
     misses: u32,
     problem: Option<Problem>,
+    /// The time at which a lost packet was last followed, unless rules have changed since.
+    explained: Option<Instant>,
 }
 
 /// The results of the test packets, and the host's firewall, which may explain their loss.
@@ -83,6 +86,7 @@ pub(crate) struct Passage {
     /// The number of frames for which the two TAPs had no room, when it was last read.
     overflows: u64,
     token: [u8; 8],
+    /// Each packet takes the next port, so that it opens a connection.
     source_ports: std::iter::Cycle<Range<u16>>,
 }
 
@@ -96,7 +100,7 @@ impl Passage {
             tests: BTreeMap::new(),
             reflected: [0; 2],
             overflows: 0,
-            token: RandomState::new().hash_one(()).to_ne_bytes(),
+            token: trace::probe::datagram(trace::new_token()),
             source_ports: PORTS.cycle(),
         }
     }
@@ -125,6 +129,7 @@ impl Passage {
                 {
                     let mut test = before.remove(&(kind, range)).unwrap_or_default();
                     self.judge(&mut test, kind, range, state);
+                    test.explained.take_if(|_| has_changed);
                     if has_changed || test.due.is_none_or(|due| due <= Instant::now()) {
                         self.send(&mut test, kind, range, state);
                     }
@@ -175,7 +180,7 @@ impl Passage {
         let Some(before) = test.pending.take() else { return };
         let arrivals = self.arrivals(kind, range, state);
         if arrivals.is_some_and(|arrivals| arrivals > before) {
-            test.misses = 0;
+            (test.misses, test.explained) = (0, None);
             if let Some(problem) = test.problem.take() {
                 info!(code = problem.code, "test packets pass the host again");
             }
@@ -188,14 +193,36 @@ impl Passage {
         if test.misses < MISSES || kind == PodTraffic::Pods {
             test.due = None;
         }
-        if test.misses >= MISSES {
-            let why = self.firewall.explain(&mut self.netlink, kind, range.addr().is_ipv6());
+        if test.misses >= MISSES
+            && test.explained.is_none_or(|time| time.elapsed() > EXPLANATION_TIME)
+        {
+            test.explained = Some(Instant::now());
+            let culprit = self.follow(kind, range, state);
+            if self.arrivals(kind, range, state) > arrivals {
+                (test.due, test.explained) = (None, None);
+                return;
+            }
+            let why = self.firewall.explain(kind, range, culprit);
             let problem = why.map(|why| kind.code().with(why));
             if let Some(new) = problem.as_ref().filter(|_| problem != test.problem) {
                 warn!("{new}");
             }
             test.problem = problem;
         }
+    }
+
+    /// Sends a test packet with the kernel's tracing, and returns the place at which it ends.
+    fn follow(&mut self, kind: PodTraffic, range: IpNet, state: &PolicyState) -> Option<Culprit> {
+        let packet = self.packet(kind, range, state)?;
+        let token = u32::from_be_bytes(*packet.token.first_chunk()?);
+        let mut watch = Watch::passive(&self.firewall.bridge, token).ok()?;
+        self.port.tap.send(&packet.encode()?).ok()?;
+        Culprit::of(watch.read(LOCAL_TIME).ok()??)
+    }
+
+    /// See [`Firewall::skip`].
+    pub(crate) fn skip(&mut self, generation: u32) {
+        self.firewall.skip(generation);
     }
 
     fn send(&mut self, test: &mut Test, kind: PodTraffic, range: IpNet, state: &PolicyState) {
@@ -286,7 +313,5 @@ fn gateway(state: &PolicyState, range: IpNet) -> Option<IpAddr> {
 
 /// Returns whether the host has a route to an address. This sends nothing.
 fn has_route(to: SocketAddr) -> bool {
-    let any: IpAddr =
-        if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    UdpSocket::bind((any, 0)).and_then(|socket| socket.connect(to)).is_ok()
+    trace::own_address(to).is_ok()
 }

@@ -43,8 +43,10 @@ pub(super) fn add(table: &mut Builder, bridge: &str, ranges: &[IpNet], state: &N
         return;
     }
     let is_test = format!("udp dport 9 @th,64,64 {:#x}", u64::from_be_bytes(TEST_TOKEN));
+    // The packets of a trace never leave the host, and their replies come from the daemon.
+    let is_probe = format!("@th,112,16 {:#x}", crate::trace::probe::SIGNATURE);
     let is_other = [format!("oifname \"{bridge}\""), format!("iifname != \"{bridge}\"")];
-    for condition in is_other.into_iter().chain(["ct direction reply".to_owned(), is_test.clone()])
+    for condition in is_other.into_iter().chain(["ct direction reply".to_owned(), is_probe.clone()])
     {
         table.rule(REQUESTS, format!("{condition} return"));
     }
@@ -55,6 +57,7 @@ pub(super) fn add(table: &mut Builder, bridge: &str, ranges: &[IpNet], state: &N
     table.rule(REPLIES, "meta iif 0 return");
     // An ICMP error is no reply.
     table.rule(REPLIES, "ct state != established return");
+    table.rule(REPLIES, format!("{is_probe} return"));
     for Watched { sample, .. } in tested(state) {
         let ip = table.select(&IpNet::from(*sample));
         table.rule(TESTS, format!("{ip} daddr {sample} counter drop"));
