@@ -384,7 +384,8 @@ impl Tables {
         joined.chain(&self.all_groups).filter_map(|slot| self.peer(*slot))
     }
 
-    pub(crate) fn peer(&self, slot: PeerSlot) -> Option<&PeerPath> {
+    /// Returns the peer in a slot.
+    pub fn peer(&self, slot: PeerSlot) -> Option<&PeerPath> {
         self.peers.get(slot.0)
     }
 

@@ -90,6 +90,7 @@ pub use names::{Directory, distant_names, pod_names};
 pub use naming::resolve;
 pub use networks::{ExitQueries, Forwarding, Gateways, Networks, SavedNetworks};
 pub use output::{Caller, Output, Reset, ResetCause};
+pub use packet::{FirstPacket, Sender};
 pub use pods::{HostAtStart, Pods, list_connected_pods, read_attachments, released_reason};
 pub use policy::Policy;
 pub use saved::{Kind, Machine, Place, SavedPeers, SavedStart, SavedTargets};

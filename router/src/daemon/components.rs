@@ -50,6 +50,7 @@ pub(super) struct Components {
     pub(super) knows_secret: bool,
     pub(super) permits: Arc<Permits>,
     pub(super) history: History,
+    pub(super) traces: super::api::Traces,
     pub(super) docker_backlog: weft_docker::Backlog,
     pub(super) docker_host: Arc<super::docker::DockerHost>,
     /// The reset that the engine requested. It is executed when the node has stopped.

@@ -247,6 +247,7 @@ async fn start_parts(
         knows_secret: secrets.is_some(),
         permits,
         history: History::default(),
+        traces: api::Traces::default(),
         arrivals: super::arrivals::SavedArrivals::load(&config.socket),
         docker_backlog,
         docker_host,

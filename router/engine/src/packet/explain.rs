@@ -147,7 +147,7 @@ fn as_subject<'a>(end: Endpoint<'a>, pod: Option<&'a Pod>) -> Endpoint<'a> {
 }
 
 /// Resolves the name of a port at the destination.
-fn traffic(port: &PortSpec, destination: Endpoint<'_>) -> Result<Traffic, ErrorBody> {
+pub(super) fn traffic(port: &PortSpec, destination: Endpoint<'_>) -> Result<Traffic, ErrorBody> {
     let (name, protocol) = match port {
         PortSpec::Number(number, protocol) => return Ok(Traffic::Port(*protocol, *number)),
         PortSpec::Name(name, protocol) => (name, *protocol),
@@ -180,7 +180,7 @@ fn as_sent<'a>(
 }
 
 /// Returns whether packets to the address can have several receivers.
-fn has_several_receivers(address: IpAddr, ranges: &[IpNet]) -> bool {
+pub(super) fn has_several_receivers(address: IpAddr, ranges: &[IpNet]) -> bool {
     let broadcast = |range: &IpNet| range.addr().is_ipv4() && range.broadcast() == address;
     address.is_multicast()
         || address == IpAddr::from(Ipv4Addr::BROADCAST)
@@ -189,7 +189,7 @@ fn has_several_receivers(address: IpAddr, ranges: &[IpNet]) -> bool {
 
 /// Returns the endpoint with the address that it uses towards `other`. A Pod uses its link-local address to reach a
 /// link-local address.
-fn towards<'a>(end: Endpoint<'a>, other: Endpoint<'_>) -> Endpoint<'a> {
+pub(super) fn towards<'a>(end: Endpoint<'a>, other: Endpoint<'_>) -> Endpoint<'a> {
     match (end, other) {
         (Endpoint::Pod(pod), Endpoint::PodAt(_, address)) if is_link_local(&address) => {
             let own = pod.all_addresses().find(is_link_local);
@@ -204,7 +204,10 @@ fn is_link_local(address: &IpAddr) -> bool {
 }
 
 /// Finds the Pod with that name or address. An address without a Pod is an endpoint of its own.
-fn find_endpoint<'a>(cluster: &'a Cluster, text: &str) -> Result<Endpoint<'a>, ErrorBody> {
+pub(super) fn find_endpoint<'a>(
+    cluster: &'a Cluster,
+    text: &str,
+) -> Result<Endpoint<'a>, ErrorBody> {
     if let Ok(address) = text.parse::<IpAddr>() {
         return Ok(endpoint_at(cluster, address));
     }

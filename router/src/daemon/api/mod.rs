@@ -10,6 +10,7 @@ mod objects;
 mod remote;
 mod socket;
 mod status;
+mod trace;
 mod views;
 
 use axum::Json;
@@ -29,6 +30,7 @@ use super::components::Components;
 
 pub(super) use remote::answerer;
 pub(super) use socket::ControlSocket;
+pub(super) use trace::Traces;
 
 pub(super) use status::serve as serve_status;
 

@@ -11,7 +11,7 @@ use weft_api::error::{ErrorBody, ErrorCode};
 use weft_engine::resolve;
 
 use super::views::views;
-use super::{ApiError, CommandSender, invalid, not_ready};
+use super::{ApiError, CommandSender, invalid, not_ready, trace};
 use crate::daemon::components::Components;
 use crate::daemon::links::{Answerer, MAX_ANSWER, Query, QueryAnswer, QuerySender};
 
@@ -25,7 +25,8 @@ struct Node {
 
 /// Returns the function that answers the queries of other nodes.
 pub(in crate::daemon) fn answerer(commands: CommandSender) -> Answerer {
-    let views = views().fallback(refuse).method_not_allowed_fallback(refuse);
+    let views = views().route(trace::WATCH, axum::routing::post(trace::watch));
+    let views = views.fallback(refuse).method_not_allowed_fallback(refuse);
     let views = views.with_state(commands);
     Arc::new(move |query| Box::pin(answer(views.clone(), query)))
 }
@@ -57,19 +58,27 @@ pub(super) async fn ask(
     RawQuery(query): RawQuery,
     body: Bytes,
 ) -> Result<Response, ApiError> {
+    let query = query.map(|query| format!("?{query}")).unwrap_or_default();
+    let query = Query { path: format!("/v1/{path}{query}"), body: body.to_vec() };
+    let QueryAnswer { status, body } = send(&commands, node, query).await?;
+    let status = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
+    Ok((status, [(header::CONTENT_TYPE, "application/json")], body).into_response())
+}
+
+/// Sends a query to a node, and returns its answer.
+pub(super) async fn send(
+    commands: &CommandSender,
+    node: String,
+    query: Query,
+) -> Result<QueryAnswer, ApiError> {
     let name = node.clone();
     commands.connect(move |parts| resolve(parts.engine.gossip(), &name)).await?;
     let Json(node) = commands.call(move |parts, caller| caller.send(find(parts, &node))).await?;
-    let query = query.map(|query| format!("?{query}")).unwrap_or_default();
-    let query = Query { path: format!("/v1/{path}{query}"), body: body.to_vec() };
     let answer = match &node.sender {
         Some(sender) => sender.ask(&query).await,
-        None => Ok(answerer(commands)(query).await),
+        None => Ok(answerer(commands.clone())(query).await),
     };
-    let QueryAnswer { status, body } =
-        answer.map_err(|error| not_ready(format!("{} does not answer: {error}", node.label)))?;
-    let status = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
-    Ok((status, [(header::CONTENT_TYPE, "application/json")], body).into_response())
+    answer.map_err(|error| not_ready(format!("{} does not answer: {error}", node.label)))
 }
 
 fn find(parts: &Components, node: &str) -> Result<Node, ErrorBody> {

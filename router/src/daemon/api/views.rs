@@ -67,6 +67,7 @@ pub(super) fn views() -> axum::Router<CommandSender> {
         .route(path::POLICY_STATUS, get(policies))
         .route(path::EXPLAIN, call(|node, query, caller| caller.send(node.engine.explain(&query))))
         .route(path::HOP, call(hop))
+        .route(path::TRACE, post(super::trace::trace))
         .route(
             path::DROPS,
             call(|node, query: DropsQuery, caller| {

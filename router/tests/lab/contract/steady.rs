@@ -146,6 +146,10 @@ fn views(survey: &mut Survey<'_>) {
         ("POST /v1/at/h2/policy/explain", question),
         ("POST /v1/policy/explain", question),
         ("POST /v1/hop", r#"{"from": null, "to": "127.0.0.1", "port": "80/tcp"}"#),
+        (
+            "POST /v1/trace",
+            r#"{"id": 1, "from": "shop/app", "to": "224.0.0.251", "port": "80/udp"}"#,
+        ),
         ("POST /v1/policy/matrix", r#"{"port": "23/TCP"}"#),
         ("POST /v1/policy/drops", r#"{"after": 0}"#),
         ("POST /v1/ping", r#"{"target": "shop/app"}"#),
