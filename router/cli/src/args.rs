@@ -93,9 +93,9 @@ pub(super) enum Command {
     Ping(PingArgs),
     /// Show each step of a packet between Pods, and where it is stopped
     ///
-    /// Each end can also be an address outside the mesh. Asks the nodes on its way about
-    /// interfaces, policies, routes and dropped packets. Fails if the packet does not arrive, or if
-    /// a step cannot be verified.
+    /// Follows a real packet and its reply through the kernels on their way, and names the rule that
+    /// drops one. The packet reaches no application. Each end can also be an address outside the
+    /// mesh. Fails if the packet does not arrive, or if a step cannot be verified.
     #[command(after_help = AFTER_TRACE_HELP)]
     Trace(TraceArgs),
     /// Watch nodes, Pods and dropped packets of the whole mesh in a terminal

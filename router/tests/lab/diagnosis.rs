@@ -32,6 +32,7 @@ fn trace_names_the_step_that_stops_a_packet() {
         "ingress policy": "ok",
         "interface of x/b": "ok",
         "firewall of the host": "ok",
+        "reply": "ok",
     });
     // Both nodes know the same, whichever is asked.
     for host in [1, 2] {

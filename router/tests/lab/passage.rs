@@ -40,21 +40,28 @@ fn rule_that_does_not_name_the_bridge_is_noticed_by_every_diagnosis() {
     };
     let legacy =
         |verb| format!("iptables-legacy -w -t mangle -{verb} FORWARD -d 10.32.0.0/12 -j DROP");
-    for ((block, unblock), named) in [
+    for ((block, unblock), family, named) in [
         (
             table("ip", "ip saddr 10.0.0.0/8 drop"),
-            "IPv4 packets between Pods (table ip theirs, chain theirs)",
+            0,
+            "table ip theirs, chain theirs, handle 2 [ip saddr",
         ),
-        (table("inet", "meta nfproto ipv6 drop"), "IPv6 packets between Pods (table inet theirs"),
-        (table("bridge", "iifname weft-tap ether type ip drop"), "IPv4 packets between Pods: find"),
-        ((legacy("A"), legacy("D")), "IPv4 packets between Pods: find"),
+        (table("inet", "meta nfproto ipv6 drop"), 1, "table inet theirs, chain theirs"),
+        (
+            table("bridge", "oifname != weft-tap ether type ip drop"),
+            0,
+            "table bridge theirs, chain theirs",
+        ),
+        ((legacy("A"), legacy("D")), 0, "last seen at the forward hook"),
     ] {
         lab.shell(1, &block);
         let messages = await_codes(&lab, 1, &["pods-blocked"]);
-        assert!(messages[0].contains(named), "{block}: {messages:?}");
+        let cause = format!("{} packets between Pods ({named}", ["IPv4", "IPv6"][family]);
+        assert!(messages[0].contains(&cause), "{block}: {messages:?}");
         assert_eq!([http_status(&lab, "readyz"), http_status(&lab, "healthz")], ["503", "200"]);
         assert_eq!(lab.metric(1, r#"weft_problems{code="pods-blocked"}"#), Some(1.0));
-        let (trace, check) = (lab.weft(1, &["trace", &a[0], &b[0], "80"]), lab.weft(1, &["check"]));
+        let (trace, check) =
+            (lab.weft(1, &["trace", &a[family], &b[family], "80"]), lab.weft(1, &["check"]));
         assert!(trace.code == 1 && trace.stderr.contains(named), "{trace:?}");
         assert!(check.stdout.contains("FAIL firewall"), "{check:?}");
         lab.shell(1, &unblock);
@@ -108,7 +115,7 @@ fn command_in_the_warning_lets_dns_queries_pass() {
         format!("{program} -w -P INPUT DROP; {program} -w -A INPUT -i lo -j ACCEPT")
     };
     let own = "nft 'table inet theirs { chain in { type filter hook input priority 0; iif lo accept; reject; }; }'";
-    for firewall in [closed("iptables-nft"), own.to_owned()] {
+    for firewall in [closed("iptables-nft"), closed("iptables-legacy"), own.to_owned()] {
         lab.shell(1, &firewall);
         let messages = await_codes(&lab, 1, &["dns-blocked"]);
         assert!(!connects());

@@ -192,6 +192,15 @@ fn upgrade_and_roll_back(version: &str) {
             );
         }
         lab.assert_ping_denied(1, (host, &name), &closed);
+        if step == 0 {
+            // Only this host has the new release.
+            for ends in [[&address, &addresses[0]], [&addresses[0], &address]] {
+                let trace = lab.weft(host, &["trace", ends[0], ends[1], "80"]);
+                let is_old = numbers(version) <= numbers("0.4.0");
+                assert_eq!(trace.stdout.contains("does not support it"), is_old, "{trace:?}");
+                assert!(!trace.stdout.contains("STOPPED"), "{trace:?}");
+            }
+        }
         used.push(address);
     }
 }

@@ -2,6 +2,8 @@
 
 use serde::Serialize;
 use weft_api::enforcement::DroppedPacket;
+use weft_api::trace::Rule;
+pub(crate) use weft_api::trace::Verdict;
 
 use super::table::table;
 use super::{clean, dropped};
@@ -26,15 +28,25 @@ pub(crate) struct Step {
     pub(crate) node: String,
     pub(crate) verdict: Verdict,
     pub(crate) reason: String,
+    /// Whether the verdict comes from a real packet.
+    pub(crate) observed: bool,
+    /// The rule that has dropped that packet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) rule: Option<Rule>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Verdict {
-    Ok,
-    Stopped,
-    /// The node did not answer, or cannot verify the step.
-    Unknown,
+impl Step {
+    /// Returns a step that follows from a node's state.
+    pub(crate) fn computed(step: &str, node: &str, verdict: Verdict, reason: String) -> Self {
+        Self {
+            step: step.to_owned(),
+            node: node.to_owned(),
+            verdict,
+            reason,
+            observed: false,
+            rule: None,
+        }
+    }
 }
 
 /// A warning of a node.
@@ -52,9 +64,16 @@ pub(crate) fn trace(trace: &Trace) -> String {
             Verdict::Stopped => "STOPPED",
             Verdict::Unknown => "unknown",
         };
-        [clean(&step.step), clean(&step.node), verdict.to_owned(), clean(&step.reason)]
+        let basis = if step.observed { "packet" } else { "computed" };
+        [
+            clean(&step.step),
+            clean(&step.node),
+            verdict.to_owned(),
+            basis.to_owned(),
+            clean(&step.reason),
+        ]
     });
-    let headings = ["STEP", "NODE", "VERDICT", "REASON"];
+    let headings = ["STEP", "NODE", "VERDICT", "BASIS", "REASON"];
     let mut text = table(headings, rows);
     if !trace.dropped.is_empty() {
         text.push_str("\nPackets that policies dropped recently:\n");
@@ -76,10 +95,8 @@ mod tests {
     #[test]
     fn steps_are_a_table() {
         let step = |step: &str, verdict, reason: &str| Step {
-            step: step.to_owned(),
-            node: "h1".to_owned(),
-            verdict,
-            reason: reason.to_owned(),
+            observed: step == "route",
+            ..Step::computed(step, "h1", verdict, reason.to_owned())
         };
         let steps = vec![
             step("egress policy", Verdict::Ok, "no policy isolates the Pod"),
@@ -87,9 +104,9 @@ mod tests {
         ];
         let warnings = vec![Note { node: "h1".to_owned(), text: "the disk is full".to_owned() }];
         let expected = "\
-STEP           NODE  VERDICT  REASON
-egress policy  h1    ok       no policy isolates the Pod
-route          h1    STOPPED  no path to h2: no reply
+STEP           NODE  VERDICT  BASIS     REASON
+egress policy  h1    ok       computed  no policy isolates the Pod
+route          h1    STOPPED  packet    no path to h2: no reply
 
 Other problems on these nodes:
 h1: the disk is full

@@ -11,9 +11,7 @@ use weft_api::hop::{Hop, HopQuery, HopReply};
 use weft_api::networks::{GatewayState, LanRoute, NetworkRow};
 use weft_api::path;
 use weft_api::ping::PingReply;
-use weft_api::problem::{Code, Problem};
 use weft_api::states::PolicyVerdict;
-use weft_api::status::Status;
 use weft_client::{Client, ClientError, DEFAULT_TIMEOUT};
 
 use crate::render::{self, Step, Verdict};
@@ -50,34 +48,12 @@ impl End {
     }
 
     pub(super) fn step(&self, step: &str, verdict: Verdict, reason: String) -> Step {
-        Step { step: step.to_owned(), node: self.node.clone(), verdict, reason }
+        Step::computed(step, &self.node, verdict, reason)
     }
 
-    /// Checks whether the packet passes the host. A problem with a code in `stops` stops the packet. Also returns the
-    /// node's other warnings.
-    pub(super) async fn firewall(&self, stops: &[Code]) -> (Step, Vec<String>) {
-        let what = "firewall of the host";
-        let status: Status = match self.client.get(path::STATUS).await {
-            Ok(status) => status,
-            Err(error) => {
-                return (self.step(what, Verdict::Unknown, error.to_string()), Vec::new());
-            }
-        };
-        // A ready node has no damage that concerns all Pods.
-        let stops = |it: &&Problem| {
-            stops.iter().any(|code| it.is(*code)) && !(status.ready && it.is(Code::HostDamaged))
-        };
-        let drops: Vec<_> = match &status.problems[..] {
-            // An older daemon has no codes.
-            [] => status.policy.dropped_by_host,
-            problems => problems.iter().filter(stops).map(Problem::to_string).collect(),
-        };
-        let warnings = status.warnings.into_iter().filter(|text| !drops.contains(text)).collect();
-        let step = match drops.first() {
-            None => self.step(what, Verdict::Ok, "lets packets between Pods pass".to_owned()),
-            Some(why) => self.step(what, Verdict::Stopped, why.clone()),
-        };
-        (step, warnings)
+    /// Returns the node's warnings, if it answers.
+    pub(super) async fn warnings(&self) -> Vec<String> {
+        self.client.status().await.map(|status| status.warnings).unwrap_or_default()
     }
 
     /// Checks the Pod's interface, and the rules at its port.

@@ -1,6 +1,8 @@
-//! `weft trace`: the steps of a packet. Each node on its path is asked about its own part, whichever node runs this.
+//! `weft trace`: the steps of a packet. This module computes what each node on its path intends, and `packet` adds
+//! what has happened to a real packet.
 
 mod end;
+mod packet;
 
 use std::net::IpAddr;
 
@@ -11,7 +13,6 @@ use weft_api::networks::{Health, NetworkRow};
 use weft_api::nodes::NamedNode;
 use weft_api::path;
 use weft_api::ping::{PingReply, PingRequest, PingedPod};
-use weft_api::problem::Code;
 use weft_client::{Client, ClientError, DEFAULT_TIMEOUT};
 
 use super::args::TraceArgs;
@@ -29,7 +30,8 @@ pub(super) fn trace(client: &Client, args: &TraceArgs) -> Result<(), Failure> {
         ExplainQuery { from: args.from.clone(), to: args.to.clone(), port: port_text(&args.port) };
     let trace = block_on(collect_steps(client, &query))?;
     output::show(args.json, &trace, render::trace)?;
-    let Some(step) = trace.steps.iter().find(|step| step.verdict != Verdict::Ok) else {
+    let first = |verdict| trace.steps.iter().find(|step| step.verdict == verdict);
+    let Some(step) = first(Verdict::Stopped).or(first(Verdict::Unknown)) else {
         return Ok(());
     };
     let result = match step.verdict {
@@ -42,6 +44,9 @@ pub(super) fn trace(client: &Client, args: &TraceArgs) -> Result<(), Failure> {
 async fn collect_steps(client: &Client, query: &ExplainQuery) -> Result<Trace, Failure> {
     let (found, is_outside) = find_source(client, query).await?;
     let source = End::new(client, &found, &query.from);
+    let journey = packet::follow(&source, query).await;
+    let (steps, query) = packet::resolve_service(&journey, &source, query);
+    let query = &query;
     let target = ping(&source.client, &query.to).await;
     let outside = query.to.parse::<IpAddr>().ok().filter(|_| match &target {
         Ok(reply) => reply.pod.as_ref().is_none_or(|pod| pod.network.is_some()),
@@ -50,8 +55,10 @@ async fn collect_steps(client: &Client, query: &ExplainQuery) -> Result<Trace, F
     let mut walk = Walk {
         client,
         query,
-        steps: Vec::new(),
-        nodes: vec![(source.clone(), false)],
+        steps,
+        nodes: vec![source.clone()],
+        takes_mesh: false,
+        has_reply: journey.observations.iter().any(|seen| seen.is_reply),
         to: query.to.clone(),
     };
     match source.address.filter(|_| is_outside) {
@@ -66,18 +73,17 @@ async fn collect_steps(client: &Client, query: &ExplainQuery) -> Result<Trace, F
         None => {
             let target = target?;
             walk.steps.push(route(&target, &source.node));
+            walk.takes_mesh = !target.local && target.pod.is_some();
             let target = walk.enter(&target);
             walk.deliver(&target, query).await;
         }
     }
-    let Walk { mut steps, nodes, to, .. } = walk;
+    let Walk { mut steps, nodes, to, takes_mesh, .. } = walk;
+    packet::add_steps(&mut steps, journey, &source, takes_mesh);
     let (mut warnings, mut dropped) = (Vec::new(), Vec::new());
     let titles = ExplainQuery { from: source.title, to, ..query.clone() };
-    for (end, forwards) in &nodes {
-        let mut stops = vec![Code::PodsBlocked, Code::HostDamaged, Code::DataPlaneStopped];
-        stops.extend(forwards.then_some(Code::OutsideBlocked));
-        let (step, texts) = end.firewall(&stops).await;
-        steps.push(step);
+    for end in &nodes {
+        let texts = end.warnings().await;
         warnings.extend(texts.into_iter().map(|text| Note { node: end.node.clone(), text }));
         dropped.extend(end.drops(&titles).await);
     }
@@ -90,8 +96,12 @@ struct Walk<'a> {
     client: &'a Client,
     query: &'a ExplainQuery,
     steps: Vec<Step>,
-    /// The nodes that the packet has passed, each with whether its host forwards the packet to another network.
-    nodes: Vec<(End, bool)>,
+    /// The nodes that the packet has passed.
+    nodes: Vec<End>,
+    /// Whether the first node should send the packet through the mesh.
+    takes_mesh: bool,
+    /// Whether a real reply was sent.
+    has_reply: bool,
     /// The destination, as lists of dropped packets name it.
     to: String,
 }
@@ -100,8 +110,8 @@ impl Walk<'_> {
     /// Records that the packet reaches a node, and returns that node.
     fn enter(&mut self, reply: &PingReply) -> End {
         let end = End::new(self.client, reply, &self.query.to);
-        if self.nodes.iter().all(|(known, _)| known.peer != end.peer) {
-            self.nodes.push((end.clone(), false));
+        if self.nodes.iter().all(|known| known.peer != end.peer) {
+            self.nodes.push(end.clone());
         }
         end
     }
@@ -140,12 +150,10 @@ impl Walk<'_> {
                     (what, packet.from_peer) = (format!("exit {name}"), true);
                     continue;
                 }
-                Hop::Interface(route) => {
+                Hop::Interface(mut route) => {
+                    route.lacks_return &= !self.has_reply;
                     let (verdict, reason) = with_health(describe(&route, source, to), health);
                     self.steps.push(at.step(&what, verdict, reason));
-                    self.nodes
-                        .iter_mut()
-                        .for_each(|(end, forwards)| *forwards |= end.peer == at.peer);
                     let Some(host) = self.host_at(&at, &packet).await else { break };
                     (at, what, packet.from_peer) = (host, "route".to_owned(), false);
                     continue;
@@ -183,6 +191,7 @@ impl Walk<'_> {
     ) -> Result<End, ClientError> {
         let reply = ping(&from.client, &to.peer).await?;
         let step = route(&reply, &from.node);
+        self.takes_mesh |= self.nodes.len() == 1 && !reply.local;
         self.steps.push(Step { reason: prefix + &step.reason, ..step });
         Ok(self.enter(&reply))
     }
@@ -264,8 +273,7 @@ async fn ping(client: &Client, target: &str) -> Result<PingReply, ClientError> {
 
 /// Describes the path from a node to that of the destination.
 fn route(reply: &PingReply, from: &str) -> Step {
-    let step =
-        |verdict, reason| Step { step: "route".to_owned(), node: from.to_owned(), verdict, reason };
+    let step = |verdict, reason| Step::computed("route", from, verdict, reason);
     if reply.local {
         return step(Verdict::Ok, "stays on this node".to_owned());
     }

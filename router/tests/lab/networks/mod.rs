@@ -1,11 +1,13 @@
 //! Networks outside the mesh: gateways at sites, exits to the Internet, and Pods with further addresses.
 
+mod dropped;
 mod exits;
 mod guards;
 mod health;
 mod nodes;
 mod old_pods;
 mod own_routes;
+mod packets;
 mod pods;
 mod sites;
 mod traces;

@@ -59,5 +59,5 @@ fn trace_doubts_a_gateway_whose_replies_do_not_return() {
     lab.await_saying(1, &trace("192.168.7.51"), 1, "192.168.7.51 has not answered");
     lab.shell(2, "sysctl -w net.ipv4.ip_forward=1 net.ipv4.conf.lan.forwarding=0");
     assert!(ask(&client, "192.168.7.50").is_err());
-    lab.await_saying(1, &trace("192.168.7.50"), 1, "replies");
+    lab.await_saying(1, &trace("192.168.7.50"), 1, "reply: last seen before routing");
 }
