@@ -340,6 +340,52 @@ def guest(hosts: Hosts) -> None:
     other.close()
 
 
+def traces(hosts):
+    """Older kernels send no reply, and say so."""
+
+    def trace(address, port):
+        try:
+            return hosts("weft", 1, "trace", own, address, port)
+        except Failed as error:
+            return str(error)
+
+    def is_noted():
+        hosts.can_dial((1, "b"), other)
+        return "chain office" in json.dumps(hosts.status(2)["notes"])
+
+    own, other = (hosts.addresses((host, "b"))[0] for host in (1, 2))
+    with inside(hosts.namespace(2)):
+        run("nft", f"table inet theirs {{ chain office {{ type filter hook forward priority 5; tcp dport {PORT} drop; }}; }}")
+    try:
+        for address, port, part in ((other, PORT, "chain office"), (other, "80/udp", "\nreply "), (other, 80, "\nreply ")):
+            if part not in (found := trace(address, port)):
+                raise Failed(found)
+        wait_until(PATIENCE, "the status does not name the rule", is_noted)
+    finally:
+        with inside(hosts.namespace(2)):
+            run("nft", "delete table inet theirs")
+    return "without the reply" if "no reply was sent" in found else None
+
+
+def neighbours(hosts):
+    """All namespaces share the limit, so only a virtual machine may lower it."""
+
+    def problems():
+        return [problem for problem in hosts.status(1)["problems"] if problem["code"] == "neighbours-full"]
+
+    def overflows():
+        with inside(hosts.namespace(1, "a")), socket.socket(type=socket.SOCK_DGRAM) as sender:
+            for number in range(1, 200):
+                with contextlib.suppress(OSError):
+                    sender.sendto(b"", socket.MSG_DONTWAIT, (f"10.33.0.{number}", PORT))
+        return problems()
+
+    run("ip", *"ntable change name arp_cache thresh2 32 thresh3 32".split())
+    wait_until(PATIENCE, "the status does not notice the full table", overflows)
+    run("sh", "-c", problems()[0]["fixes"][0]["command"])
+    wait_until(PATIENCE, "the advice does not end the problem", lambda: not problems())
+
+
 def stop(hosts):
     for host in (1, 2):
         for name in ("a", "b"):
@@ -371,6 +417,8 @@ CHECKS = {
     "`weft status` shows no warnings": Hosts.await_no_warnings,
     "TCP streams arrive unchanged": stream,
     "UDP datagrams arrive, also multicast": datagrams,
+    "`weft trace` and `weft status` name a rule of other software": traces,
+    "A full table of neighbours is noticed, and the advice helps": neighbours,
     "A NetworkPolicy denies and allows connections": policies,
     "A ClusterNetworkPolicy keeps a Pod from its host": tiers,
     "A Pod cannot use the address of another one": spoofing,
