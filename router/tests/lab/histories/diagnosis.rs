@@ -36,6 +36,25 @@ impl Hosts {
         Ok(())
     }
 
+    /// Checks that no host of a healthy mesh reports a problem.
+    pub(super) fn expect_no_problems(&self, model: &Model) -> Outcome {
+        let mut hosts =
+            HOSTS.into_iter().filter(|host| model.is_healthy() && model.is_present(*host));
+        hosts.try_for_each(|host| {
+            self.await_else(Fault::Alarm, || {
+                let status = self.lab.status(host)?;
+                let mut problems = status["problems"].as_array().into_iter().flatten();
+                match problems.find(|problem| {
+                    !model.has_cause_for(host, problem["code"].as_str().unwrap_or_default())
+                }) {
+                    None if status["ready"] == true => Ok(()),
+                    None => Err(format!("h{host} is not ready")),
+                    Some(problem) => Err(format!("h{host} reports {problem}")),
+                }
+            })
+        })
+    }
+
     fn compare_diagnosis(
         &self,
         flow: Flow,

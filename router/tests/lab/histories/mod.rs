@@ -1,11 +1,13 @@
 //! Random histories on real hosts, judged by the model of `weft-histories`.
 //!
 //! [`hosts`] builds the world, [`steps`] and [`damage`] act in it, and [`traffic`] keeps [`flows`] and [`queries`] going all the time.
-//! [`diagnosis`] asks Weft about some of the flows. [`bystanders`] compares the [`site`] of one host with a twin without Weft.
+//! [`diagnosis`] asks Weft about some of the flows, and [`filter`] about packets that other software drops.
+//! [`bystanders`] compares the [`site`] of one host with a twin without Weft.
 
 mod bystanders;
 mod damage;
 mod diagnosis;
+mod filter;
 mod flows;
 mod hosts;
 mod queries;
@@ -42,6 +44,7 @@ fn play(history: &History) -> Result<(), Failure> {
             .pass(&change)
             .and_then(|()| hosts.compare_bystanders(&change))
             .and_then(|()| hosts.compare_diagnoses(&change.after, steps))
+            .and_then(|()| hosts.expect_no_problems(&change.after))
         {
             let detail = format!("{detail}; see {}", hosts.keep_evidence().display());
             return Err(Failure { steps, fault, detail });

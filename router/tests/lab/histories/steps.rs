@@ -135,6 +135,7 @@ impl Hosts {
             Step::Partition(host) => self.lab.partition(&[vec![host]]).map_err(failed),
             Step::Heal(_) => self.lab.heal().map_err(failed),
             Step::Damage(host, damage) => self.damage(host, damage, before.is_running(host)),
+            Step::Filter(filter) => self.trace_through(filter, after),
             Step::Software(host, software) => self.start_software(host, software),
         }
     }

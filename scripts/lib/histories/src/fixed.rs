@@ -26,6 +26,8 @@ mod tests {
             Step::Damage(_, damage) => name(damage),
             Step::Software(_, software) => format!("{software:?}"),
             Step::Remove(host) if before.mesh.bystanders == Some(*host) => "with bystanders".into(),
+            Step::Filter(filter) if after.filtered(*filter).is_some() => name(&filter.hook),
+            Step::Filter(_) => return String::new(),
             Step::Restart(_, end) => name(end),
             Step::Route(_, mode) => format!("{mode:?}"),
             Step::Tier(..) => {
@@ -78,7 +80,7 @@ mod tests {
         properties
             .filter(|(name, _)| !["lossy", "ephemeral"].contains(&name.as_str()))
             .map(|(name, _)| name.clone())
-            .chain(history.changes().map(|it| kind(&it)))
+            .chain(history.changes().map(|it| kind(&it)).filter(|kind| !kind.is_empty()))
             .chain(history.changes().flat_map(|it| choices(&it.after)))
             .collect()
     }

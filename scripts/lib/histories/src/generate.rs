@@ -182,6 +182,7 @@ impl History {
         let targets = sites.percent(50);
         let mut administrator = Dice::new(seed.rotate_left(8));
         let tiers = administrator.percent(50);
+        let mut firewall = Dice::new(seed.rotate_left(24));
         let mesh = Mesh { bystanders: Some(host), networks, tiers, targets, ..dice.mesh() };
         let mut model = Model::new(Dice::new(seed.rotate_left(48)).with_ranks(mesh));
         let (mut steps, mut count) = (Vec::new(), 0);
@@ -205,6 +206,11 @@ impl History {
                 model.apply(&step);
                 steps.push(step);
                 count += 1;
+                let filter = Step::Filter(firewall.filter());
+                steps.extend(
+                    (!is_opening && firewall.percent(15) && model.allows(&filter))
+                        .then_some(filter),
+                );
             }
         }
         Self { mesh: model.mesh, steps }

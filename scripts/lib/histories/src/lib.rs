@@ -16,9 +16,11 @@
 //! | `fixed` | the seeds that every run plays |
 //! | `search` | plays seeds, and shortens a history that fails |
 
+mod alarms;
 mod change;
 mod choice;
 mod fate;
+mod filter;
 mod fixed;
 mod generate;
 mod model;
@@ -30,6 +32,7 @@ pub mod world;
 
 pub use change::Change;
 pub use fate::{Answer, Fate, Flow, Limits, Name, Sender, Source, Target};
+pub use filter::{Filter, Hook};
 pub use fixed::{FIXED_SEEDS, FIXED_STEPS};
 pub use generate::Dice;
 pub use model::Model;

@@ -250,6 +250,8 @@ impl Model {
                 Software::Docker | Software::Router | Software::OneInterface | Software::Vpn(_),
             ) => self.is_running(*host) || !self.is_on(*host),
             Step::Software(..) => true,
+            // The questions of a trace would open sessions, which evict others at a low limit.
+            Step::Filter(_) => !self.mesh.low_limit,
         }
     }
 
@@ -266,7 +268,7 @@ impl Model {
             Step::Restart(host, _) | Step::Start(host) => _ = self.doubting.remove(&host),
             _ => {}
         }
-        if self.refuses(step) || matches!(step, Step::Software(..)) {
+        if self.refuses(step) || matches!(step, Step::Software(..) | Step::Filter(_)) {
             return;
         }
         self.ended.values_mut().for_each(|(_, age)| *age = age.saturating_add(1));

@@ -33,6 +33,8 @@ pub enum Fault {
     Stale,
     /// `weft trace` or `weft policy explain` disagrees with a flow.
     Diagnosis,
+    /// A settled, healthy mesh reports a problem.
+    Alarm,
     /// A packet that has nothing to do with the mesh meets another fate than without Weft.
     Disturbed,
     /// A command has failed, or one that must fail has not.

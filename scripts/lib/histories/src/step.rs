@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::TierPolicy;
 use crate::world::{EDGE, Host, OUTSIDE, SPARE};
+use crate::{Filter, TierPolicy};
 
 /// The properties of a mesh that no step changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -344,4 +344,6 @@ pub enum Step {
     Damage(Host, Damage),
     /// Other software acts on the host with bystanders.
     Software(Host, Software),
+    /// Other software drops some packets until `weft trace` has named its rule. Only real hosts play this.
+    Filter(Filter),
 }

@@ -62,7 +62,8 @@ fn simulate(history: &History) -> Result<Simulation, Failure> {
         fault,
         detail,
     })?;
-    let is_simulated = |(_, change): &(_, Change)| !matches!(change.step, Step::Software(..));
+    let is_simulated =
+        |(_, change): &(_, Change)| !matches!(change.step, Step::Software(..) | Step::Filter(_));
     (1..).zip(history.changes()).filter(is_simulated).try_for_each(|(steps, change)| {
         simulation.pass(&change).map_err(|(fault, detail)| Failure { steps, fault, detail })
     })?;

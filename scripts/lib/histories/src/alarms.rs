@@ -1,0 +1,22 @@
+//! The problems that `weft status` may report in a settled mesh.
+
+use crate::Model;
+use crate::world::Host;
+
+impl Model {
+    /// Returns whether the history has given a host of a healthy mesh the cause of the problem with this code.
+    pub fn has_cause_for(&self, host: Host, code: &str) -> bool {
+        match code {
+            "host-repaired" => self.doubting.contains(&host),
+            "connection-limit" => self.mesh.low_limit,
+            _ => false,
+        }
+    }
+
+    /// Returns whether all members are present, and reach their LAN and the Internet.
+    pub fn is_healthy(&self) -> bool {
+        self.members.iter().all(|&host| {
+            self.is_present(host) && self.reaches_lan(host) && self.reaches_internet(host)
+        })
+    }
+}
