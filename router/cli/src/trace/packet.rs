@@ -18,7 +18,7 @@ const PACKET: &str = "firewall of the host";
 const REPLY: &str = "reply";
 
 /// The maximum time for a trace. The daemon gives up earlier.
-const DEADLINE: Duration = Duration::from_secs(45);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Lets the source's node send a packet, and returns its way.
 pub(super) async fn follow(source: &End, query: &ExplainQuery) -> Journey {

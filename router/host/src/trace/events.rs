@@ -166,10 +166,11 @@ fn loss(events: &[Event], tuple: Tuple) -> Option<LegEnd> {
         (_, "before", _) => {
             let suspects = match crate::firewall::legacy_program(to.is_ipv6()) {
                 Some(program) => format!("the rules of {program} cannot be traced"),
-                None => "connection tracking, IPVS or an eBPF program has taken it".to_owned(),
+                None => "NAT, connection tracking, IPVS or an eBPF program has taken it".to_owned(),
             };
-            let place = "no rule of nftables dropped it";
-            (format!("last seen at the {hook} hook, where {place}; {suspects}"), false)
+            let way = if output.is_empty() { output } else { format!(", routed to {output}") };
+            let place = format!("last seen at the {hook} hook{way}");
+            (format!("{place}; no rule of nftables dropped it, but {suspects}"), false)
         }
         ("bridge", ..) if hook != "input" => {
             (format!("last seen at the {hook} hook of the bridge, which did not pass it on"), true)

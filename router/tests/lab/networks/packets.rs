@@ -104,6 +104,7 @@ fn trace_follows_a_service_and_names_the_place_of_each_loss() {
             "tcp dport 80 drop",
             "host: dropped by table inet theirs, chain office, handle 2 [tcp dport 80 drop]",
         ),
+        (2, "forward", "tcp dport 80 ct state established drop", "after the reply: dropped by"),
         (1, "prerouting", "tcp sport 80 drop", "reply: dropped by table inet theirs"),
         (
             2,

@@ -22,7 +22,7 @@ use super::{WATCH, words};
 use crate::daemon::api::{ApiError, CommandSender, remote};
 use crate::daemon::links::Query;
 
-/// The maximum time for one direction. It is less than the time for which an idle node keeps its rules.
+/// The maximum time for one packet. It is less than the time for which an idle node keeps its rules.
 const DEADLINE: Duration = Duration::from_secs(15);
 /// The maximum number of packets in one direction, and of nodes on their way.
 const MAX_ROUNDS: usize = 16;
@@ -80,8 +80,11 @@ pub(super) async fn lead(
         journey.endpoint = leg.is_for_service.then_some(leg.last.destination);
         journey.leaves_by = words::outside_interface(leg).cloned();
     }
-    if journey.observations.last().is_some_and(|last| last.verdict == Verdict::Ok) {
+    if has_passed(&journey) {
         leader.observe(&request, &mut journey).await;
+    }
+    if has_passed(&journey) {
+        journey.observations.extend(leader.repeat(&request).await);
     }
     join_all(leader.watching.iter().map(|node| leader.order(node, Order::End))).await;
     let named = leader.commands.read(move |parts| {
@@ -95,7 +98,29 @@ pub(super) async fn lead(
     Ok(named.await?.0)
 }
 
+fn has_passed(journey: &Journey) -> bool {
+    journey.omitted.is_none()
+        && journey.observations.last().is_some_and(|last| last.verdict == Verdict::Ok)
+}
+
 impl Leader {
+    /// Sends the packet once more, because rules and marks treat an established flow differently. Returns its end,
+    /// unless that is the same as before.
+    async fn repeat(&mut self, request: &Way) -> Option<Observation> {
+        let mut again = Journey::default();
+        let way = self.observe(&Way::new(), &mut again).await;
+        let mut last = again.observations.pop()?;
+        if last.verdict == Verdict::Ok {
+            let [before, now] =
+                [request, &way].map(|way| way.last().map(|(node, leg)| (node, &leg.end)));
+            (before != now).then_some(())?;
+            last.verdict = Verdict::Unknown;
+            last.reason.push_str(", unlike the first");
+        }
+        last.reason.insert_str(0, "the next packet, after the reply: ");
+        Some(last)
+    }
+
     /// Follows the reply to `request`, or the first packet if that is empty, and adds the observations.
     async fn observe(&mut self, request: &Way, journey: &mut Journey) -> Way {
         let mut way = Way::new();

@@ -64,8 +64,15 @@ pub(super) async fn ask(
                 match Watch::begin(&bridge, token, protocol) {
                     Ok(watch) => {
                         drop(caller.send(Ok(WatchReply::Done)));
-                        Station { commands: &own, watch, drops, first: None, held: [None, None] }
-                            .run(calls);
+                        Station {
+                            commands: &own,
+                            watch,
+                            drops,
+                            first: None,
+                            held: None,
+                            request: None,
+                        }
+                        .run(calls);
                     }
                     Err(error) => drop(caller.send(Err(error))),
                 }
@@ -92,8 +99,10 @@ struct Station<'a> {
     drops: Drops,
     /// The first packet, if this node sends it.
     first: Option<(Probe, Entry)>,
-    /// The last request and the last reply that were held, with the interface by which each would have left.
-    held: [Option<(Probe, Option<String>)>; 2],
+    /// The last packet that was held, with the interface by which it would have left.
+    held: Option<(Probe, Option<String>)>,
+    /// The same for the last one that was no reply.
+    request: Option<(Probe, Option<String>)>,
 }
 
 fn declined(reason: &str) -> io::Result<WatchReply> {
@@ -182,14 +191,16 @@ impl Station<'_> {
             return Ok(WatchReply::Unseen { drops: drops.collect() });
         };
         if let LegEnd::Held { interface } = &sighting.leg.end {
-            self.held[usize::from(sighting.probe.is_reply())] =
-                Some((sighting.probe, interface.clone()));
+            self.held = Some((sighting.probe, interface.clone()));
+            if !sighting.probe.is_reply() {
+                self.request.clone_from(&self.held);
+            }
         }
         self.look(move |node| with_next_node(node, sighting))
     }
 
     fn release(&self) -> io::Result<WatchReply> {
-        match self.held.iter().flatten().last() {
+        match &self.held {
             Some((probe, Some(interface))) => {
                 self.watch.release(*probe, interface).map(|()| WatchReply::Done)
             }
@@ -198,7 +209,7 @@ impl Station<'_> {
     }
 
     fn reply(&mut self) -> io::Result<WatchReply> {
-        let [Some((request, interface)), _] = self.held.clone() else {
+        let Some((request, interface)) = self.request.clone() else {
             return declined("no packet was held");
         };
         let probe = Probe { tuple: request.tuple.reversed(), number: request.number | 1 };
