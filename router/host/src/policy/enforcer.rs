@@ -466,6 +466,7 @@ impl Worker {
         self.damage = Some(damage);
         self.kernel.invalidate();
         self.repair(true);
+        crate::trace::remove_leftovers(&mut self.netlink);
     }
 
     /// Installs the optional tables whose content is unknown, and with `enforce` the other ones. Damage counts as repaired

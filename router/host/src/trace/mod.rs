@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use weft_api::publish::PortProtocol;
@@ -45,6 +46,15 @@ const RESOLUTION_TIME: Duration = Duration::from_secs(4);
 pub(crate) const LOCAL_TIME: Duration = Duration::from_millis(200);
 /// The maximum number of events of one packet.
 const MAX_EVENTS: usize = 8192;
+
+/// The names of the tables that traces of this process use. Each counts while its [`Watch`] exists.
+static IN_USE: Mutex<Vec<Weak<str>>> = Mutex::new(Vec::new());
+
+fn in_use() -> MutexGuard<'static, Vec<Weak<str>>> {
+    let mut names = IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
+    names.retain(|name| name.strong_count() > 0);
+    names
+}
 
 /// Returns a random token for a trace.
 pub fn new_token() -> u32 {
@@ -77,6 +87,7 @@ pub struct Watch {
     /// The time until which a probe may be waiting for a neighbour.
     waiting_until: Option<Instant>,
     _deletion: Deferred,
+    name: Arc<str>,
 }
 
 impl Watch {
@@ -111,6 +122,8 @@ impl Watch {
         let names = all.iter().filter_map(|interface| interface.name().to_str().ok());
         let is_inner = |name| [bridge, "lo", ROUTE_END].contains(&name) || is_injector(name);
         let names = names.filter(|name| is_plain(name) && !is_inner(name));
+        let name = Arc::from(tables.name());
+        in_use().push(Arc::downgrade(&name));
         let deletion = Deferred::new(&tables.deletion())?;
         run(&tables.creation(bridge, &Vec::from_iter(names.map(str::to_owned))))?;
         Ok(Self {
@@ -123,6 +136,7 @@ impl Watch {
             flows: BTreeSet::new(),
             waiting_until: None,
             _deletion: deletion,
+            name,
         })
     }
 
@@ -164,7 +178,8 @@ impl Watch {
             btree_map::Entry::Vacant(new) => new.insert(Injector::open(probe.number, name, *to)?),
         };
         // Without its rules, nothing would hold the probe.
-        if !table_names(&mut self.netlink, TableFamily::Inet as u8).contains(&self.tables.name()) {
+        if !table_names(&mut self.netlink, TableFamily::Inet as u8).contains(&self.name.to_string())
+        {
             return Err(io::Error::other("other software has removed the rules of the trace"));
         }
         injector.send(&probe.frame(*from, *to).ok_or(io::ErrorKind::InvalidInput)?)
@@ -242,11 +257,15 @@ pub(crate) fn table_names(netlink: &mut Netfilter, family: u8) -> Vec<String> {
     names
 }
 
-/// Removes the tables of traces whose process was killed together with its children.
+/// Removes the tables of earlier traces: those from a saved ruleset, or of a process that was killed with its children.
 pub(crate) fn remove_leftovers(netlink: &mut Netfilter) {
     for (code, family) in FAMILIES {
         let names = table_names(netlink, code);
-        for name in names.iter().filter(|name| name.starts_with(PREFIX) && is_plain(name)) {
+        let is_used =
+            |name: &str| in_use().iter().any(|used| used.upgrade().as_deref() == Some(name));
+        for name in
+            names.iter().filter(|name| name.starts_with(PREFIX) && is_plain(name) && !is_used(name))
+        {
             if let Err(error) = run(&table::deletion(family, name)) {
                 tracing::warn!(%error, table = name, "cannot delete the table of an earlier trace");
             }

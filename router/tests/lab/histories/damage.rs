@@ -6,8 +6,8 @@ use weft_histories::{Damage, Harm};
 use super::Outcome;
 use super::hosts::Hosts;
 
-/// The command that lists Weft's tables. Those of kernel paths come and go with these paths.
-const TABLES: &str = "nft list tables | grep ' weft_' | grep -v 'vxlan\\|routes'";
+/// The command that lists Weft's tables. Those of kernel paths and traces come and go.
+const TABLES: &str = "nft list tables | grep ' weft_' | grep -v 'vxlan\\|routes\\|trace'";
 
 /// The command that lists the working interfaces and the addresses that Weft sets up.
 const INTERFACES: &str = "(ip -o address show weft scope global; ip -o link show weft up

@@ -143,11 +143,13 @@ fn traces_run_side_by_side_and_leave_nothing_when_they_are_killed() {
     });
     // A trace waits for a packet that has disappeared.
     lab.shell(2, "iptables-legacy -w -A FORWARD -p tcp --dport 5432 -j DROP");
+    let saved = lab.dir().join("nftables.conf").display().to_string();
     for kills_daemon in [false, true] {
         let trace = eventually("the rules of a trace", PATIENCE, || {
             let mut command = lab.weft_command(1, &["trace", &pods[0], &pods[1], "5432"]).unwrap();
             let trace = Background::start(&mut command);
-            let wait = "until nft list tables | grep weft_trace; do :; done";
+            let wait =
+                &format!("until nft list ruleset > {saved} && grep weft_trace {saved}; do :; done");
             let found = lab.exec(2, &["timeout", "5", "sh", "-c", wait]);
             (found.code == 0).then_some(trace).ok_or(found.stderr)
         });
@@ -158,4 +160,6 @@ fn traces_run_side_by_side_and_leave_nothing_when_they_are_killed() {
         }
         [1, 2].into_iter().for_each(|host| await_no_remains(&lab, host));
     }
+    lab.shell(2, &format!("(echo flush ruleset; cat {saved}) | nft -f -"));
+    await_no_remains(&lab, 2);
 }
