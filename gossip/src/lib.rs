@@ -57,6 +57,7 @@ pub use crate::{
     feature::{Feature, Level, LevelMismatch, Levels},
     groups::Groups,
     membership::{LinkState, LinkView, Member},
+    node::condition::Condition,
     node::ephemeral::MIN_ABSENCE,
     node::networks::{Announcement, Behind, Networks},
     node::reach::{Evidence, Health, Reach},

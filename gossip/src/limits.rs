@@ -97,6 +97,11 @@ pub(crate) const MAX_EXPOSED_NETWORKS: usize = 16;
 pub(crate) const MAX_LISTENER_URLS: usize = 3;
 pub(crate) const MAX_URL: usize = 300;
 
+/// The maximum number of codes of problems that a node reports, and the maximum length of each in bytes. A node seldom
+/// has more than three.
+pub(crate) const MAX_CODES: usize = 16;
+pub(crate) const MAX_CODE: usize = 32;
+
 /// The maximum difference, in milliseconds, by which a stamp may be ahead of this node's clock and still be accepted. A
 /// day covers a wrong time zone and most other errors.
 pub(crate) const MAX_SKEW: u64 = 24 * 60 * 60 * 1000;

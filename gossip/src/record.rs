@@ -69,6 +69,8 @@ impl Kind {
     pub const REACH: Self = Self(19);
     /// The absence after which the origin should be removed from the ring.
     pub const EPHEMERAL: Self = Self(20);
+    /// The origin's readiness, and the codes of its problems.
+    pub const CONDITION: Self = Self(21);
 
     /// The lowest number of the permanent kinds that releases after the first one add.
     const FIRST_ADDED_PERMANENT: Self = Self(0x8000);
@@ -119,6 +121,7 @@ impl fmt::Debug for Kind {
             Self::NETWORKS => f.write_str("networks"),
             Self::REACH => f.write_str("health of networks"),
             Self::EPHEMERAL => f.write_str("ephemeral"),
+            Self::CONDITION => f.write_str("condition"),
             Self(other) => write!(f, "kind {other}"),
         }
     }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use weft_crypto::PeerName;
 
-use super::{Node, own_records::read_transfer, uplink::Uplink};
+use super::{Node, condition::ConditionRecord, own_records::read_transfer, uplink::Uplink};
 use crate::{
     Event, Groups, Time, codec,
     ipam::{Ack, AllocatorRecord, InvalidRecord},
@@ -133,6 +133,7 @@ impl Node {
             Kind::NETWORKS => self.apply_networks(record, now)?,
             Kind::REACH => self.apply_reach(record)?,
             Kind::EPHEMERAL => self.apply_ephemeral(record, now)?,
+            Kind::CONDITION => drop(record.content::<ConditionRecord>()?),
             Kind::DISPUTES => self.handle_votes(record, now)?,
             Kind::LEVELS => self.apply_levels(record, now)?,
             // This node's own records come from `ipam`, so there is nothing to apply.

@@ -5,6 +5,7 @@ mod cache;
 mod catch_up;
 mod clocks;
 mod concerns;
+pub(crate) mod condition;
 mod copies;
 mod custody;
 mod decoded;

@@ -2,6 +2,7 @@
 
 mod bounds;
 mod clocks;
+mod condition;
 mod copies;
 mod disk;
 mod disputes;

@@ -33,6 +33,25 @@ pub struct NodeStatus {
     pub version: String,
     /// The reason why there is no connection, or no direct one, and what to do about it.
     pub detail: Option<String>,
+    /// Its health; null if it is unreachable, has just started, or has a release before 0.5.0.
+    #[serde(default)]
+    pub health: Option<NodeHealth>,
+}
+
+/// The health of a node, as it reports it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeHealth {
+    /// Whether it can serve Pods.
+    pub ready: bool,
+    /// The codes of its problems, sorted.
+    pub problems: Vec<String>,
+}
+
+impl NodeHealth {
+    /// Returns whether the node is ready, and has no problem.
+    pub fn is_good(&self) -> bool {
+        self.ready && self.problems.is_empty()
+    }
 }
 
 /// The state of a node.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::nodes::NamedNode;
+use crate::nodes::{NamedNode, NodeHealth};
 use crate::status::Connection;
 
 /// A request to measure the round trip to a node.
@@ -35,6 +35,9 @@ pub struct PingReply {
     pub tunnel_us: Option<u64>,
     /// Whether this host has an address in the mesh, so that it can reach Pods itself.
     pub exposed: bool,
+    /// The health that the node has reported, if any.
+    #[serde(default)]
+    pub health: Option<NodeHealth>,
 }
 
 /// A Pod that a ping names.

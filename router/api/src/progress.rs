@@ -22,6 +22,9 @@ pub struct Agreement {
     pub pending: Vec<PendingNode>,
     /// The members that cannot be reached. They follow when they return.
     pub unreachable: Vec<NamedNode>,
+    /// The reachable nodes that are not ready or have problems, whether or not they agree.
+    #[serde(default)]
+    pub unhealthy: Vec<NamedNode>,
 }
 
 /// A node that does not agree yet.

@@ -16,6 +16,9 @@ pub struct Status {
     pub version: String,
     /// Whether the daemon can serve Pods: it has a ring, a bridge and a data plane.
     pub ready: bool,
+    /// The reason why it is not ready; absent before 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub why_not_ready: Option<String>,
     /// The mesh, as this node sees it.
     pub router: Router,
     /// IP address management.

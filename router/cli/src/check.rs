@@ -53,7 +53,10 @@ pub(super) fn check(client: &Client, args: &CheckArgs, local: &dyn Local) -> Res
         let text = "only root can read the secret and the firewall: run `sudo weft check`";
         return Err(Failure::Failed(text.to_owned()));
     }
-    let checks = block_on(async { Ok(run(client, args, local).await) })?;
+    let mut checks = block_on(async { Ok(run(client, args, local).await) })?;
+    if args.all {
+        checks.extend(block_on(async { Ok(crate::check_all::run(client).await) })?);
+    }
     if args.json {
         output::print_json(&Report { checks: &checks })?;
     } else {

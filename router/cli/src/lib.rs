@@ -10,6 +10,7 @@ mod attach;
 mod bgp;
 mod bugreport;
 mod check;
+mod check_all;
 mod compose;
 mod dns;
 mod enforcement;

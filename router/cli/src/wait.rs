@@ -16,7 +16,7 @@ use weft_api::progress::{Agreement, PendingNode, Progress};
 use weft_client::{Client, ClientError, with_retry};
 
 use super::args::WaitArgs;
-use super::{Failure, block_on, output};
+use super::{Failure, block_on, output, render};
 
 /// The number of rounds in a mesh that keeps changing. The first brings each change to this node, the second to all
 /// others. The third spreads the records that the nodes have written in response.
@@ -60,6 +60,13 @@ pub(super) fn wait(client: &Client, args: &WaitArgs) -> Result<(), Failure> {
             named(row).map(|node| label(&node)).or_else(|| row.address.clone()).unwrap_or_default();
         let why = row.detail.as_deref().unwrap_or("it follows when it returns");
         output::eprint_lines(&format!("{name} is unreachable: {why}"));
+    }
+    let reports = barrier
+        .nodes
+        .iter()
+        .filter_map(|row| Some((row.health.as_ref()?, render::node_label(row))));
+    for (health, names) in render::grouped(reports) {
+        render::ill_health(&names, health).iter().for_each(|line| output::eprint_lines(line));
     }
     if is_done {
         return Ok(());
@@ -150,6 +157,7 @@ impl Barrier<'_> {
     fn result(&self) -> Agreement {
         let mut result = Agreement::default();
         for (row, node) in self.nodes.iter().filter_map(|row| Some((row, named(row)?))) {
+            result.unhealthy.extend(render::is_unhealthy(row).then(|| node.clone()));
             let answer = self.answers.get(&node.peer).cloned();
             match answer.unwrap_or_else(|| Err("no answer yet".to_owned())) {
                 _ if !is_reachable(row) => result.unreachable.push(node),

@@ -16,6 +16,7 @@
 //! | `copies` | data directories that were copied or moved |
 //! | `saving` | the journal, and replies that wait for it |
 //! | `traffic` | the regular check of the traffic with each peer |
+//! | `health` | the report of this node's readiness and problems to the mesh |
 //!
 //! `packet` only reads the parts. The [`Engine`] passes events between them in [`Engine::settle`]. After one or more
 //! events, the event loop must call `settle` first, then check [`Engine::take_tables_changed`], collect all outputs
@@ -30,6 +31,7 @@ mod catch_up;
 mod confirm;
 mod copies;
 mod errors;
+mod health;
 mod kernel_paths;
 mod kubernetes;
 mod link;
@@ -76,6 +78,7 @@ use catch_up::CatchUp;
 use confirm::Confirmation;
 pub use confirm::Scope;
 use copies::Copies;
+use health::Health;
 pub use kubernetes::{ApiMode, SavedKubernetes};
 pub use link::{
     CloseCode, LinkId, count_targets, host_at, is_virtual, stream_address, stream_at,
@@ -146,6 +149,7 @@ pub struct Engine {
     pub kubernetes: Option<ApiMode>,
     saving: Saving,
     traffic: Traffic,
+    health: Health,
     confirmations: Vec<Confirmation>,
     /// The error that stopped the data plane, if it has stopped.
     data_failure: Option<Diagnosis>,
@@ -212,6 +216,7 @@ impl Engine {
             ),
             saving: Saving::new(restored.journal_bytes),
             traffic: Traffic::default(),
+            health: Health::default(),
             confirmations: Vec::new(),
             data_failure: None,
             route_conflict: None,
@@ -276,10 +281,7 @@ impl Engine {
     /// Reads the counters of the traffic, and updates paths and links accordingly.
     pub fn check_traffic(&mut self, counters: &dyn TrafficCounters, now: Time) {
         self.traffic.check(&mut self.mesh, counters, now);
-        if self.kubernetes.as_ref().is_some_and(|it| it.wants_problems(now)) {
-            let problems = self.problems(now);
-            self.kubernetes.iter_mut().for_each(|it| it.publish_problems(&problems, now));
-        }
+        self.check_health(now);
     }
 
     /// Sets the time of day, in milliseconds since the Unix epoch.

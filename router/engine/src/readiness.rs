@@ -20,7 +20,7 @@ impl Engine {
             .or_else(|| is_unproven.then(|| "no other node is connected yet".to_owned()))
     }
 
-    fn why_not_ready(&self, now: Time) -> Option<String> {
+    pub(super) fn why_not_ready(&self, now: Time) -> Option<String> {
         self.why_not_serving().or_else(|| {
             let kubernetes = self.kubernetes.as_ref()?;
             let is_overdue = kubernetes.is_overdue(now);

@@ -44,6 +44,7 @@ impl Engine {
         Status {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             ready: self.ready(now),
+            why_not_ready: self.why_not_ready(now),
             router: Router {
                 name: self.settings.name.to_string(),
                 nickname: self.settings.nickname.clone(),

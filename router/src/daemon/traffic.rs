@@ -11,6 +11,7 @@ use weft_dataplane::{Dataplane, Upkeep};
 use weft_engine::{Engine, KernelTraffic, LinkId, LinkTraffic, TrafficCounters};
 use weft_gossip::Time;
 use weft_host::is_kernel_port;
+use weft_host::policy::{Denials, read_denials};
 use weft_layout::host_ifname;
 
 use super::clock::Clock;
@@ -139,6 +140,7 @@ pub(super) fn traffic(
     links: &ControlLinks,
     dataplane: &Dataplane,
     interfaces: &Interfaces,
+    denials: &[Denials],
     now: Time,
 ) -> Traffic {
     let peers = engine.mesh.links().filter_map(|(peer, link)| {
@@ -158,12 +160,23 @@ pub(super) fn traffic(
         let address = address.unwrap_or_default();
         Some(PodTraffic { pod: pod_name(attachment), address, sent, received })
     });
+    let denied = denials.iter().filter(|denied| denied.packets > 0).map(|denied| DropCount {
+        reason: format!("denied_{}", denied.reason),
+        packets: denied.packets,
+        meaning: denied.meaning.to_owned(),
+        normal: false,
+    });
     Traffic {
         time_ms: u64::try_from(now.since_start().as_millis()).unwrap_or(u64::MAX),
         peers: peers.collect(),
         pods: pods.collect(),
-        drops: drop_counts(dataplane),
+        drops: drop_counts(dataplane).into_iter().chain(denied).collect(),
     }
+}
+
+/// Returns the packets that policies have denied. The event loop must not wait for the kernel's answer.
+pub(super) async fn denials() -> Vec<Denials> {
+    tokio::task::spawn_blocking(read_denials).await.unwrap_or_default()
 }
 
 /// Returns the data plane's drops, one entry for each reason that occurred.

@@ -180,15 +180,20 @@ fn page_shows_the_mesh_in_a_browser() {
     let profile = format!("--user-data-dir={}", lab.dir().join("browser").display());
     let browser =
         ["timeout", "60", "chromium-headless-shell", "--no-sandbox", "--disable-gpu", &profile];
-    eventually("the nodes and Pods on the page", 3 * PATIENCE, || {
-        let dump = ["--virtual-time-budget=5000", "--dump-dom", &address];
-        let page = lab.exec(1, &[&browser[..], &dump].concat()).stdout;
-        let expected = ["No problems", "h1, own", "h2, reachable", "x/a", "x/b"];
-        match expected.iter().find(|text| !page.contains(**text)) {
-            None => Ok(()),
-            Some(missing) => Err(format!("{missing} is not in {page}")),
-        }
-    });
+    let await_page = |expected: &[&str]| {
+        eventually("the nodes and Pods on the page", 3 * PATIENCE, || {
+            let dump = ["--virtual-time-budget=5000", "--dump-dom", &address];
+            let page = lab.exec(1, &[&browser[..], &dump].concat()).stdout;
+            match expected.iter().find(|text| !page.contains(**text)) {
+                None => Ok(()),
+                Some(missing) => Err(format!("{missing} is not in {page}")),
+            }
+        })
+    };
+    await_page(&["No problems", "h1, own", "h2, reachable, ok", "x/a", "x/b"]);
+    crate::health::drop_forwarded(&lab, 2, "");
+    crate::waits::await_text("NOT READY", || lab.weft(1, &["status"]).stdout);
+    await_page(&["h2 is NOT READY", "h2, reachable, NOT READY"]);
 
     let (url, token) = address.split_once("/#").expect("the address has a token");
     let curl = |token: &str, path: &str| {

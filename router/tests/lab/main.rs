@@ -61,6 +61,7 @@ mod firewall;
 mod flood;
 mod garbage;
 mod harness;
+mod health;
 mod histories;
 mod host;
 mod hostile;

@@ -10,6 +10,7 @@ use weft_policy::PortSpec;
 pub(super) const AFTER_CHECK_HELP: &str = "\
 Examples:
   weft check
+  weft check --all
   weft check --peer host2
   weft check --peer https://hub.example.com";
 
@@ -132,6 +133,9 @@ pub(crate) struct CheckArgs {
     )]
     #[arg(long, value_name = "PEER")]
     pub(crate) peer: Option<PeerAddr>,
+    /// Also check every reachable node, and the paths between their Pods
+    #[arg(long)]
+    pub(crate) all: bool,
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,

@@ -7,6 +7,7 @@ use weft_api::nodes::{NodeState, NodeStatus};
 use weft_api::states::Carrier;
 use weft_api::status::{KubernetesState, Policy, Router, Status};
 
+use super::problems::{is_unhealthy, problems};
 use super::removals::sentence;
 use super::table::{grouped, millis, rounded, table};
 use super::{clean, name, named, upgrade};
@@ -18,9 +19,10 @@ const MAX_ROWS: usize = 12;
 pub(crate) fn overview(status: &Status, nodes: &[NodeStatus]) -> String {
     let (own, others): (Vec<_>, Vec<_>) =
         sorted(nodes).partition(|node| node.state == NodeState::Own);
-    let problems = problems(status, &others);
+    let problems = problems(status, nodes);
     let up = own.first().and_then(|node| node.since_s).map(Duration::from_secs);
     let count = match problems.len() {
+        0 if nodes.iter().any(is_unreported) => "no problems known".to_owned(),
         0 => "no problems".to_owned(),
         1 => "1 problem".to_owned(),
         count => format!("{count} problems"),
@@ -63,13 +65,19 @@ const HEADINGS: [&str; 8] =
 
 /// Returns the cells of a node. Without `full`, the overview shows some of them elsewhere.
 pub(crate) fn row(node: &NodeStatus, all: &[NodeStatus], full: bool) -> [String; 8] {
-    let state = match node.state {
-        NodeState::Own => "this node",
-        NodeState::Reachable => "ok",
-        NodeState::Unreachable => "unreachable",
-        NodeState::Failing => "not connected",
-        NodeState::Unknown => "unknown",
+    let state = match (node.state, &node.health) {
+        (_, Some(health)) if !health.ready => "NOT READY",
+        (NodeState::Own, _) => "this node",
+        (NodeState::Reachable, Some(health)) if health.is_good() => "ok",
+        (NodeState::Reachable, Some(_)) => "problems",
+        (NodeState::Unreachable, _) => "unreachable",
+        (NodeState::Failing, _) => "not connected",
+        (NodeState::Reachable, None) | (NodeState::Unknown, _) => "unknown",
     };
+    let codes = node.health.iter().flat_map(|health| &health.problems).join(", ");
+    let health =
+        if is_unreported(node) { "reachable, but has not reported its health" } else { &codes };
+    let details = [health, node.detail.as_deref().unwrap_or_default()];
     let relay = |via: &String| {
         let relay = all.iter().find(|node| node.peer.as_ref() == Some(via));
         format!("via {}", named(relay.map_or("", |relay| &relay.nickname), via))
@@ -88,11 +96,15 @@ pub(crate) fn row(node: &NodeStatus, all: &[NodeStatus], full: bool) -> [String;
         if full { clean(&node.version) } else { String::new() },
         // The overview shows the details of problems above.
         if full || node.state == NodeState::Reachable {
-            node.detail.as_deref().map(clean).unwrap_or_default()
+            details.into_iter().filter(|text| !text.is_empty()).map(clean).join("; ")
         } else {
             String::new()
         },
     ]
+}
+
+fn is_unreported(node: &NodeStatus) -> bool {
+    node.state == NodeState::Reachable && node.health.is_none()
 }
 
 /// Returns the table of the other nodes, in which one line stands for those above [`MAX_ROWS`].
@@ -109,49 +121,17 @@ fn shortened(others: &[&NodeStatus]) -> String {
 }
 
 /// Returns the nodes in the order of their states, those with problems first.
-fn sorted(nodes: &[NodeStatus]) -> impl Iterator<Item = &NodeStatus> {
+pub(super) fn sorted(nodes: &[NodeStatus]) -> impl Iterator<Item = &NodeStatus> {
     nodes.iter().sorted_by_key(|node| {
-        (node.state, node.via.is_none(), &node.nickname, &node.peer, &node.address)
+        (
+            node.state,
+            !is_unhealthy(node),
+            node.via.is_none(),
+            &node.nickname,
+            &node.peer,
+            &node.address,
+        )
     })
-}
-
-/// Returns what needs attention, with the cause and the cure.
-fn problems(status: &Status, others: &[&NodeStatus]) -> Vec<String> {
-    let mut problems = Vec::new();
-    for node in others.iter().filter(|node| node.state != NodeState::Reachable) {
-        let since = node
-            .since_s
-            .map_or(String::new(), |since| format!(" for {}", rounded(Duration::from_secs(since))));
-        let title = label(node);
-        let detail = node.detail.as_deref().map(clean);
-        let detail = detail.unwrap_or_else(|| "no node is connected to it".to_owned());
-        problems.push(match node.state {
-            NodeState::Failing => format!("no connection to {title}{since}: {detail}"),
-            NodeState::Unknown => format!(
-                "{title} is in a state that this program does not know: use the weft of version {}",
-                clean(&status.version)
-            ),
-            _ => {
-                let cure = if status.kubernetes.is_some() {
-                    "kubectl delete node"
-                } else {
-                    "weft member remove"
-                };
-                let is_namesake =
-                    |other: &&&NodeStatus| other.state == node.state && label(other) == title;
-                let is_unique = others.iter().filter(is_namesake).count() == 1;
-                let key =
-                    node.peer.as_deref().filter(|_| !is_unique && status.kubernetes.is_none());
-                let name = key.map_or_else(|| title.clone(), short);
-                format!("{title} is unreachable{since}: {detail}\n  Gone for good? {cure} {name}")
-            }
-        });
-    }
-    // An older daemon has no codes.
-    let codes = status.problems.iter().map(|problem| format!(" [{}]", problem.code));
-    let warnings = status.warnings.iter().zip(codes.chain(std::iter::repeat(String::new())));
-    problems.extend(warnings.map(|(warning, code)| clean(&format!("{warning}{code}"))));
-    problems
 }
 
 /// Returns the lines about the mesh: a key and its value.
@@ -162,6 +142,8 @@ fn facts(status: &Status, nodes: &[NodeStatus]) -> Vec<(&'static str, String)> {
     let relayed = nodes.iter().filter(|node| node.via.is_some()).count();
     let mut parts = vec![format!("{reachable} reachable")];
     parts.extend((relayed > 0).then(|| format!("{relayed} of them through a relay")));
+    let unreported = nodes.iter().filter(|node| is_unreported(node)).count();
+    parts.extend((unreported > 0).then(|| format!("{unreported} of unknown health")));
     parts.extend((lost > 0).then(|| format!("{lost} unreachable")));
     let active: u64 = nodes.iter().map(|node| node.active).sum();
     let here = grouped(status.ipam.active);
@@ -224,7 +206,7 @@ pub(crate) fn label(node: &NodeStatus) -> String {
     }
 }
 
-fn short(peer: &str) -> String {
+pub(super) fn short(peer: &str) -> String {
     name(peer, "")
 }
 
@@ -232,6 +214,8 @@ fn short(peer: &str) -> String {
 mod tests {
     use super::super::example::{H1, H2, H3};
     use super::super::weave::examples;
+    use weft_api::nodes::NodeHealth;
+    use weft_api::problem::Code;
     use weft_api::states::PathKind;
 
     use super::*;
@@ -251,6 +235,8 @@ mod tests {
             active: 2,
             version: "0.1.0".into(),
             detail: None,
+            health: (state >= NodeState::Own)
+                .then(|| NodeHealth { ready: true, problems: Vec::new() }),
         }
     }
 
@@ -304,10 +290,11 @@ h2    ok     direct   0.41 ms          2    2 h
         status.ready = false;
         status.ipam.state = "awaiting consensus (quorum: 2, known: 1)".into();
         status.warnings = vec!["the clock is wrong".into()];
-        status.problems = vec![weft_api::problem::Code::Clock.with("the clock is wrong")];
+        status.problems = vec![Code::Clock.with("the clock is wrong")];
         let expected = "\
-h1 (a1b2c3d4e5)   weft 0.1.0   up 2 h   NOT READY   3 problems
+h1 (a1b2c3d4e5)   weft 0.1.0   up 2 h   NOT READY   4 problems
 
+! this node is not ready: awaiting consensus (quorum: 2, known: 1)
 ! no connection to 10.99.0.4:6783 for 90 s: h4 has a different secret\\n
 ! h3 is unreachable for 2 h: no answer within 5 s
   Gone for good? weft member remove h3
@@ -323,6 +310,54 @@ h3              unreachable                             2    2 h
 h2              ok             direct  0.41 ms          2    2 h
 ";
         assert_eq!(overview(&status, &nodes), expected);
+    }
+
+    #[test]
+    fn problems_with_one_cause_are_one_line() {
+        let reporting = |nickname, ready, code: &str| NodeStatus {
+            health: Some(NodeHealth { ready, problems: vec![code.to_owned()] }),
+            ..node(H2, nickname, NodeState::Reachable)
+        };
+        let mut nodes = Vec::from(["a", "b"].map(|name| reporting(name, false, "pods-blocked")));
+        nodes.extend(["c", "d"].map(|name| reporting(name, true, "clock")));
+        nodes.push(reporting("e", true, "pod-mtu"));
+        nodes.extend(["f", "g", "h", "i"].map(|name| node(H3, name, NodeState::Unreachable)));
+        let mut status = examples::status();
+        let small =
+            |pod| weft_api::diagnosis::Diagnosis::new(format!("Pod {pod}")).advise("restart it");
+        status.problems = Code::PodMtu.each((1..=9).map(small)).collect();
+        let expected = "\
+ready   4 problems
+
+! 4 nodes are unreachable (f, g, h, i): no node is connected to it
+  Gone for good? weft member remove NODE
+! Pod 1: restart it [pod-mtu]
+  8 more like this: weft check
+  Also reported by e
+! a, b are NOT READY: see `weft status --node a` [pods-blocked]
+! c, d have problems: see `weft status --node c` [clock]
+
+";
+        let text = overview(&status, &nodes);
+        assert!(text.contains(expected) && !text.contains(" ok "), "{text}");
+    }
+
+    #[test]
+    fn node_without_a_report_is_not_called_healthy() {
+        let old = NodeStatus { health: None, ..node(H2, "h2", NodeState::Reachable) };
+        let text = overview(&examples::status(), &[old]);
+        for part in ["no problems known\n", "1 of unknown health", "\nh2    unknown"] {
+            assert!(text.contains(part), "{text}");
+        }
+    }
+
+    #[test]
+    fn node_that_is_not_ready_has_one_line_with_the_reason() {
+        let why_not_ready = Some("blocked".to_owned());
+        let mut status = Status { ready: false, why_not_ready, ..examples::status() };
+        assert_eq!(problems(&status, &[]), ["this node is not ready: blocked"]);
+        status.problems = vec![Code::HostDamaged.with("blocked")];
+        assert_eq!(problems(&status, &[]), ["blocked [host-damaged]"]);
     }
 
     #[test]

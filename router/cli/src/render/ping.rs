@@ -8,7 +8,7 @@ use weft_api::states::{Carrier, PathKind};
 use weft_api::status::{Connection, ConnectionState};
 
 use super::table::millis;
-use super::{clean, name};
+use super::{clean, ill_health, name, named};
 
 /// The results of one round.
 #[derive(Serialize)]
@@ -25,7 +25,7 @@ pub(crate) fn is_connected(row: &Connection) -> bool {
     matches!(row.state, ConnectionState::Established | ConnectionState::Pending)
 }
 
-/// Returns the line about the path, and those with the round-trip times.
+/// Returns the lines about the path and the node's health, and those with the round-trip times.
 pub(crate) fn ping(round: &Round) -> (String, String) {
     let reply = &round.reply;
     let node = name(&reply.node.peer, &reply.node.nickname);
@@ -53,7 +53,10 @@ pub(crate) fn ping(round: &Round) -> (String, String) {
             );
         }
     }
-    (format!("{node}: {}\n", path(round)), times)
+    let names = [named(&reply.node.nickname, &reply.node.peer)];
+    let health = reply.health.as_ref().and_then(|health| ill_health(&names, health));
+    let health = health.map(|line| format!("! {line}\n")).unwrap_or_default();
+    (format!("{node}: {}\n{health}", path(round)), times)
 }
 
 fn line(text: &mut String, what: &str, rtt_us: Option<u64>, rest: &str) {

@@ -9,7 +9,7 @@ use weft_api::traffic::Traffic;
 use weft_client::Client;
 
 use super::super::render::table::{grouped, rate, table};
-use super::super::render::{clean, node_label, node_row};
+use super::super::render::{clean, is_unhealthy, node_label, node_row};
 use super::super::{Failure, block_on};
 
 /// The maximum number of nodes whose Pods and drops are shown.
@@ -27,7 +27,8 @@ pub(super) struct Reading {
 pub(super) fn read(client: &Client) -> Result<Reading, Failure> {
     block_on(async {
         let nodes: Vec<NodeStatus> = client.get(path::NODES).await?;
-        let names = nodes.iter().filter(|it| !has_problem(it)).filter_map(|node| node.peer.clone());
+        let names =
+            nodes.iter().filter(|node| is_reachable(node)).filter_map(|node| node.peer.clone());
         let ask = |name: String| async {
             let traffic: Option<Traffic> = client.at(&name).get(path::TRAFFIC).await.ok();
             Some((name, traffic?))
@@ -172,7 +173,11 @@ impl Reading {
 
 /// Returns whether a node needs the operator's attention.
 pub(super) fn has_problem(node: &NodeStatus) -> bool {
-    !matches!(node.state, NodeState::Own | NodeState::Reachable)
+    !is_reachable(node) || is_unhealthy(node)
+}
+
+fn is_reachable(node: &NodeStatus) -> bool {
+    matches!(node.state, NodeState::Own | NodeState::Reachable)
 }
 
 /// Returns how much counters grew in a second. A counter that starts again has a rate of 0.

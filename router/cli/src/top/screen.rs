@@ -142,7 +142,7 @@ impl Screen {
 mod tests {
     use ratatui::Terminal;
     use ratatui::backend::TestBackend;
-    use weft_api::nodes::{NodeState, NodeStatus};
+    use weft_api::nodes::{NodeHealth, NodeState, NodeStatus};
     use weft_api::traffic::{PeerTraffic, PodTraffic, Traffic};
 
     use weft_api::states::PathKind;
@@ -164,6 +164,8 @@ mod tests {
             active: 1,
             version: String::new(),
             detail: None,
+            health: (state >= NodeState::Own)
+                .then(|| NodeHealth { ready: true, problems: Vec::new() }),
         };
         let nodes = vec![
             node("1", NodeState::Own),
@@ -213,6 +215,16 @@ n1    this node
         let shown = text(&mut screen, (80, 10));
         assert!(shown.contains("\nPOD          NODE  ADDRESS"), "{shown}");
         assert!(shown.find("10.32.0.2") < shown.find("10.32.0.1"), "{shown}");
+    }
+
+    #[test]
+    fn node_that_is_not_ready_is_among_the_problems() {
+        let mut reading = reading(1000, 0);
+        reading.nodes[1].health =
+            Some(NodeHealth { ready: false, problems: vec!["pods-blocked".to_owned()] });
+        let shown = text(&mut Screen::new(reading), (80, 10));
+        let first = shown.lines().nth(3).unwrap();
+        assert!(first.starts_with("n2    NOT READY") && first.ends_with("pods-blocked"), "{shown}");
     }
 
     #[test]

@@ -41,7 +41,7 @@ pub(super) fn trace(client: &Client, args: &TraceArgs) -> Result<(), Failure> {
     Err(Failure::Failed(format!("{result}: {}: {}", step.step, step.reason)))
 }
 
-async fn collect_steps(client: &Client, query: &ExplainQuery) -> Result<Trace, Failure> {
+pub(crate) async fn collect_steps(client: &Client, query: &ExplainQuery) -> Result<Trace, Failure> {
     let (found, is_outside) = find_source(client, query).await?;
     let source = End::new(client, &found, &query.from);
     let journey = packet::follow(&source, query).await;

@@ -11,7 +11,7 @@ const [map, panel, summary, search] =
   ["map", "panel", "summary", "search"].map((id) => document.getElementById(id));
 
 const mesh = {
-  status: undefined, nodes: [], peers: [], history: [], networks: [], exits: [],
+  status: undefined, nodes: [], problems: [], peers: [], history: [], networks: [], exits: [],
   // By the name of the node: this node's traffic with it, its Pods, its dropped packets, and its last counters.
   rates: new Map(), pods: new Map(), drops: new Map(), counters: new Map(),
   selected: undefined, search: "", port: "80/tcp", verdicts: undefined, policyError: undefined,
@@ -67,7 +67,7 @@ async function readPolicies({ pod }) {
 }
 
 async function read() {
-  [mesh.status, mesh.nodes] = await Promise.all([ask("status"), ask("status/nodes")]);
+  [mesh.status, mesh.nodes, mesh.problems] = await Promise.all([ask("status"), ask("status/nodes"), ask("problems")]);
   [mesh.networks, mesh.exits] = mesh.status.networks ? await Promise.all([ask("networks"), ask("exits")]) : [[], []];
   const own = mesh.status.router.name;
   const isSmall = mesh.nodes.length <= ASK_ALL;

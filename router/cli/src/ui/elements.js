@@ -22,6 +22,14 @@ export const facts = (pairs) =>
   html("table", {}, pairs.filter(([, value]) => value !== undefined && value !== null && value !== "")
     .map(([name, value]) => html("tr", {}, html("th", {}, name), html("td", {}, value))));
 
+// Returns the class and the words for the health that a node reports.
+export function health(node) {
+  if (node.state !== "own" && node.state !== "reachable") return ["lost", ""];
+  if (!node.health) return ["unknown", "unknown"];
+  const faults = [...node.health.ready ? [] : ["NOT READY"], ...node.health.problems];
+  return faults.length ? ["unhealthy", faults.join(", ")] : ["", "ok"];
+}
+
 export function rate(bits) {
   const units = ["bit/s", "kbit/s", "Mbit/s", "Gbit/s"];
   let unit = 0;

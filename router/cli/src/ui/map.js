@@ -1,7 +1,7 @@
 // Draws the nodes, their connections and their Pods. A few nodes form a circle. In a larger mesh, this node is in the
 // centre, and the others are on rings around it.
 
-import { rate, svg } from "./elements.js";
+import { health, rate, svg } from "./elements.js";
 
 const NODE = 15;
 const POD = 4;
@@ -109,18 +109,18 @@ export function drawMap(map, mesh) {
     const found = !mesh.search || rows.some((row) => contains(row.prefix, mesh.search)) ||
       [name, ...list.map((pod) => `${pod.pod} ${pod.address}`), ...rows.map((row) => row.prefix)]
         .some((text) => text.toLowerCase().includes(mesh.search));
-    const kind = { own: "self", reachable: "" }[node.state] ?? "lost";
+    const [kind, words] = health(node);
     const isSelected = mesh.selected?.node === key && !mesh.selected.pod;
     const select = () => mesh.select({ node: key });
     const shape = svg("g", {
-      class: `node ${kind} ${isSelected ? "selected" : ""}`,
+      class: `node ${node.state === "own" ? "self" : ""} ${kind} ${isSelected ? "selected" : ""}`,
       tabindex: 0,
       role: "button",
-      "aria-label": `${name}, ${node.state}`,
+      "aria-label": [name, node.state, words].filter(Boolean).join(", "),
       onclick: select,
       onkeydown: (event) => event.key === "Enter" && select(),
     }, svg("circle", { r: NODE, cx: x, cy: y }), svg("title", {}, name),
-    isCrowded && node.state === "reachable" ? "" : svg("text", { x, y: y + NODE + 22 }, name));
+    isCrowded && node.state === "reachable" && kind !== "unhealthy" ? "" : svg("text", { x, y: y + NODE + 22 }, name));
     return svg("g", { class: found ? "" : "dimmed" }, shape, networks(rows, [x, y]), pods(mesh, node, [x, y]));
   });
   const reach = Math.max(150, ...[...places.values()].map(([x, y]) => Math.hypot(x, y))) + 50;

@@ -20,7 +20,7 @@ use weft_client::{Client, ClientError, DEFAULT_TIMEOUT};
 use weft_server_limits::{UI, http};
 
 use super::args::UiArgs;
-use super::{Failure, block_on, output, random_bytes};
+use super::{Failure, block_on, output, random_bytes, render};
 
 /// The files of the page, with their content types.
 const FILES: [(&str, &str, &str); 6] = [
@@ -35,6 +35,9 @@ const FILES: [(&str, &str, &str); 6] = [
 /// The page may load nothing from elsewhere, and no other page may show it in a frame.
 const SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
      frame-ancestors 'none'; base-uri 'none'; form-action 'none'";
+
+/// The path of the problems as `weft status` words them. This process answers it, not the daemon.
+const PROBLEMS: &str = "/v1/problems";
 
 /// The data that all requests share.
 struct Server {
@@ -109,6 +112,10 @@ async fn data(
 }
 
 async fn ask(client: &Client, target: &str, body: &[u8]) -> Result<Value, ClientError> {
+    if target == PROBLEMS {
+        let nodes: Vec<_> = client.get(path::NODES).await?;
+        return Ok(json!(render::problems(&client.status().await?, &nodes)));
+    }
     if body.is_empty() {
         return client.get(target).await;
     }

@@ -1,6 +1,6 @@
 // Draws the panel at the side: what needs attention, or the selected node or Pod.
 
-import { age, chart, facts, html, rate } from "./elements.js";
+import { age, chart, facts, health, html, rate } from "./elements.js";
 
 const back = (mesh) => html("button", { onclick: () => mesh.select(undefined) }, "Whole mesh");
 
@@ -9,14 +9,12 @@ const trafficTable = (rows) => html("table", {}, rows.map(([name, select, sent, 
   html("td", { class: "number sent" }, rate(sent)), html("td", { class: "number received" }, rate(received)))));
 
 export function overviewPanel(mesh) {
-  const lost = mesh.nodes.filter((node) => node.state === "unreachable" || node.state === "failing");
-  const problems = lost.map((node) => `${node.nickname || node.address} is ${node.state === "failing"
-    ? "not connected" : "unreachable"}: ${node.detail ?? "no node is connected to it"}`);
-  problems.push(...mesh.status.warnings);
+  const { problems } = mesh;
+  const none = mesh.nodes.every((node) => node.health) ? "No problems" : "No problems known";
   const busy = mesh.nodes.filter((node) => mesh.rates.has(node.peer)).map((node) => [node, mesh.rates.get(node.peer)])
     .sort(([, a], [, b]) => b.sent + b.received - a.sent - a.received).slice(0, 12);
   return [
-    html("h2", {}, problems.length ? `${problems.length} problem${problems.length > 1 ? "s" : ""}` : "No problems"),
+    html("h2", {}, problems.length ? `${problems.length} problem${problems.length > 1 ? "s" : ""}` : none),
     html("ul", {}, problems.map((text) => html("li", { class: "problem" }, text))),
     html("h3", {}, "This node's traffic"), chart(mesh.history),
     html("h3", {}, "With other nodes"),
@@ -35,6 +33,7 @@ export function nodePanel(mesh, node) {
     html("h2", {}, node.nickname || node.address),
     facts([
       ["State", states[node.state] + (node.since_s === null ? "" : ` for ${age(node.since_s)}`)],
+      ["Health", health(node)[1]],
       ["Path", relay ? `through ${relay.nickname}` : node.path],
       ["Transport", node.transport],
       ["Round trip", node.rtt_us === null ? "" : `${(node.rtt_us / 1000).toFixed(2)} ms`],

@@ -5,7 +5,6 @@
 //! ring may exist. There is one exception. If the Node still has the name of a peer that ran on this host before, the
 //! name is replaced at once. Otherwise other nodes would wait for that peer.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use weft_api::problem::{Code, Problem};
@@ -13,10 +12,8 @@ use weft_desired::kubernetes::{ObjectId, Resource, StatusUpdate};
 use weft_gossip::{Node, Time};
 
 use super::ApiMode;
+use crate::health::NOT_READY;
 use crate::output::Output;
-
-/// The interval at which the warnings are read. A warning that lasts for less than this is not published.
-const PROBLEMS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The time after which changed texts are published although the codes are the same. Many contain a time or a count.
 const TEXT_INTERVAL: Duration = Duration::from_secs(600);
@@ -25,8 +22,6 @@ const TEXT_INTERVAL: Duration = Duration::from_secs(600);
 #[derive(Debug, Default)]
 pub(super) struct NodeStatus {
     update: Option<StatusUpdate>,
-    /// The codes of the warnings that were last read, and the time of that reading.
-    read: Option<(BTreeSet<&'static str>, Time)>,
     /// The published codes, and the time.
     published: Option<(Vec<&'static str>, Time)>,
 }
@@ -58,18 +53,11 @@ impl ApiMode {
         }
     }
 
-    /// Returns whether [`Self::publish_problems`] is due.
-    pub(crate) fn wants_problems(&self, now: Time) -> bool {
-        self.node_status.read.as_ref().is_none_or(|(_, at)| now.since(*at) >= PROBLEMS_INTERVAL)
-    }
-
     /// Publishes the first warning of each code as a condition and an Event of the Node.
     pub(crate) fn publish_problems(&mut self, problems: &[Problem], now: Time) {
-        let first = |code: &Code| Some((code.as_str(), problems.iter().find(|it| it.is(*code))?));
-        let mut found: Vec<_> = Code::ALL.iter().filter_map(first).collect();
-        let read = found.iter().map(|(code, _)| *code).collect();
-        let Some((before, _)) = self.node_status.read.replace((read, now)) else { return };
-        found.retain(|(code, _)| before.contains(code));
+        let first = |code| Some((code, problems.iter().find(|problem| problem.code == code)?));
+        let known = Code::ALL.iter().map(|code| code.as_str()).chain([NOT_READY]);
+        let found: Vec<_> = known.filter_map(first).collect();
         let codes: Vec<_> = found.iter().map(|(code, _)| *code).collect();
         let is_fresh =
             |(known, at): &(Vec<_>, Time)| *known == codes && now.since(*at) < TEXT_INTERVAL;

@@ -10,6 +10,7 @@
 //! | `presence` | nodes that may be restarting |
 //! | `rejoin` | finds peers again |
 //! | `shared_settings` | compares the settings of peers |
+//! | `shut_out` | nodes that a limit of connections keeps out of the mesh |
 //! | `vacated` | targets whose node is gone |
 //! | `quarantine` | members that violate the protocol |
 //! | `connections`, `nodes`, `ping` | what operators see of all this |
@@ -26,6 +27,7 @@ mod presence;
 mod quarantine;
 mod rejoin;
 mod shared_settings;
+mod shut_out;
 mod streams;
 mod uplink;
 mod vacated;
@@ -60,6 +62,7 @@ pub use quarantine::Fault;
 use quarantine::Quarantine;
 use rejoin::Rejoin;
 pub use shared_settings::SharedSettings;
+use shut_out::Refusals;
 pub use streams::Listening;
 use streams::Streams;
 
@@ -81,6 +84,9 @@ pub struct Mesh {
     /// The targets whose node has left the mesh or was removed.
     pub(super) vacated: BTreeSet<String>,
     quarantine: Quarantine,
+    /// The nodes that this one has refused at its limit of connections, and those that have refused it at theirs.
+    refused: Refusals,
+    refused_by: Refusals,
     /// The reasons why kernel paths cannot be used, if a network is trusted.
     kernel_failures: KernelFailures,
     tables_changed: bool,
@@ -109,6 +115,8 @@ impl Mesh {
             streams: Streams::default(),
             vacated: BTreeSet::new(),
             quarantine: Quarantine::default(),
+            refused: Refusals::default(),
+            refused_by: Refusals::default(),
             kernel_failures: KernelFailures::default(),
             tables_changed: false,
             members_generation: 0,
@@ -319,6 +327,7 @@ impl Mesh {
     pub(super) fn warnings(&self, now: Time) -> Vec<Problem> {
         let mut all: Vec<_> = Code::Overloaded.each(self.paths.overload_warning()).collect();
         all.extend(Code::ConnectionLimit.each(self.limit_warning(now)));
+        all.extend(Code::ConnectionLimit.each(self.refusal_warnings()));
         all.extend(Code::KernelPath.each(self.kernel_failures.iter().cloned()));
         all.extend(Code::SettingsDiffer.each(self.setting_warnings()));
         all.extend(Code::WrongSecret.each(self.wrong_secret_warning(now)));

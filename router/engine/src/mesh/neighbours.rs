@@ -224,6 +224,9 @@ impl Mesh {
     /// Handles the refusal of a link by a peer that has too many.
     pub fn handle_full_peer(&mut self, link: LinkId, now: Time) {
         if let Some(peer) = self.peers.peer_of_link(link) {
+            if let Some(link) = self.peers.link_to(peer) {
+                self.refused_by.add(peer, link.host, now);
+            }
             self.neighbourhood.avoided.insert(peer, now + AVOID_FULL_TIME);
             self.neighbourhood.must_choose = true;
             self.neighbourhood.reconsider();

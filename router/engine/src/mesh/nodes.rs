@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use weft_api::nodes::{NodeState, NodeStatus};
+use weft_api::nodes::{NodeHealth, NodeState, NodeStatus};
 use weft_crypto::PeerName;
 use weft_gossip::{Attempt, AttemptState, Endpoint, Member, Node, Time};
 
@@ -35,7 +35,7 @@ impl Reachability {
 
 impl Mesh {
     /// Returns the rows of `weft status nodes`: the members, and the addresses that are dialled in vain.
-    pub fn node_list(&self, rtt: RttLookup<'_>, now: Time) -> Vec<NodeStatus> {
+    pub(crate) fn node_list(&self, rtt: RttLookup<'_>, now: Time) -> Vec<NodeStatus> {
         let active: BTreeMap<PeerName, u64> =
             self.node.owners().into_iter().map(|owner| (owner.name, owner.active)).collect();
         let attempts: Vec<Attempt> =
@@ -72,6 +72,13 @@ impl Mesh {
         untested.map(|(peer, _)| self.label(peer)).or_else(|| {
             self.attempts().into_iter().find(is_first).map(|it| dialled_address(&it.endpoint))
         })
+    }
+
+    /// Returns the health that a node has reported, unless the node is unreachable, and the report may be outdated.
+    pub(crate) fn health_of(&self, node: PeerName) -> Option<NodeHealth> {
+        let is_current = node == self.settings.name || self.is_in_mesh(node);
+        let condition = self.node.condition(node).filter(|_| is_current)?;
+        Some(NodeHealth { ready: condition.ready, problems: condition.codes })
     }
 
     fn member_row(
@@ -122,6 +129,7 @@ impl Mesh {
             active,
             version: member.version,
             detail,
+            health: self.health_of(name),
         }
     }
 }
@@ -154,5 +162,6 @@ fn failing_row(attempt: &Attempt, now: Time) -> NodeStatus {
         active: 0,
         version: String::new(),
         detail: attempt.error.clone(),
+        health: None,
     }
 }

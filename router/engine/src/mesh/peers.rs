@@ -18,10 +18,10 @@ use crate::output::Output;
 
 /// The maximum number of refused nodes that are remembered and logged. Anybody can create new keys, and must not be
 /// able to fill the log or the memory with them.
-const MAX_REFUSED: usize = 64;
+pub(super) const MAX_REFUSED: usize = 64;
 
 /// The time for which a refused node is shown after its last attempt. It tries at least every 45 seconds.
-const REFUSAL_SHOWN: Duration = Duration::from_secs(60);
+pub(super) const REFUSAL_SHOWN: Duration = Duration::from_secs(60);
 
 /// A connection that has passed admission.
 #[derive(Debug, Clone)]
@@ -71,7 +71,7 @@ pub struct PeerLink {
     /// The peer's address, as this node sees it.
     pub address: SocketAddr,
     /// The host to which the link counts at the limit.
-    host: IpAddr,
+    pub(super) host: IpAddr,
     /// Whether this node dialled.
     pub outbound: bool,
     /// The cipher suite for data packets.
@@ -352,6 +352,7 @@ impl Mesh {
                     return LinkDecision::Accept;
                 }
                 self.peers.over_limit.refused += 1;
+                self.refused.add(new.peer, new.host(), now);
                 if let Some(endpoint) = &new.dialled {
                     let error = DialError {
                         text: format!(

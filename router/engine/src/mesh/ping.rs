@@ -98,6 +98,7 @@ impl Mesh {
             control_us: control.map(micros),
             tunnel_us: tunnel.map(micros),
             exposed,
+            health: self.health_of(peer),
         };
         self.outputs.push_back(Output::reply(caller, Ok(reply)));
     }

@@ -4,6 +4,7 @@
 //! `WEFT_MESH_NODES` changes the number of nodes, and `WEFT_MESH_SEED` the history.
 
 mod agreement;
+mod conditions;
 mod ephemeral;
 mod failover;
 mod figures;

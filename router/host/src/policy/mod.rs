@@ -12,9 +12,11 @@
 //! | `kernel`, `step` | the tables in the kernel, and their changes |
 //! | `cuts` | ends the tracked flows that new rules deny |
 //! | `translations` | finds the tracked flows with an outdated translation |
+//! | `denials` | the numbers of packets that policies have denied |
 //! | `drops` | the log of dropped packets |
 
 mod cuts;
+mod denials;
 mod drops;
 mod enforcer;
 mod kernel;
@@ -26,6 +28,7 @@ mod translations;
 use ipnet::IpNet;
 use weft_api::diagnosis::Diagnosis;
 
+pub use denials::{Denials, read_denials};
 pub use enforcer::{Enforcer, OptionalTables};
 pub(crate) use kernel::remove_tables;
 

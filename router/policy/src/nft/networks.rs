@@ -42,7 +42,9 @@ impl Compiler<'_> {
     pub(super) fn networks(&mut self, mesh: &MeshAddresses) {
         let verdicts = |keys| format!("{} : verdict", type_of(keys));
         self.ruleset.add_set(RECEIVERS, &verdicts(Keys::Receivers), []);
-        self.ruleset.chains.insert(format!("drop_{}", REASON.0), vec!["drop".to_owned().into()]);
+        self.ruleset
+            .chains
+            .insert(format!("drop_{}", REASON.0), vec!["counter drop".to_owned().into()]);
         for direction in [Direction::Egress, Direction::Ingress] {
             for family in FAMILIES {
                 let kind = verdicts(Keys::Addresses(family));

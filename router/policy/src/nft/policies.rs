@@ -136,7 +136,9 @@ impl<'a> Compiler<'a> {
         }
         self.ruleset.chains.insert(BASE.to_owned(), lines);
         for reason in [Direction::Ingress.as_str(), Direction::Egress.as_str(), UNTRACKED] {
-            self.ruleset.chains.insert(format!("drop_{reason}"), vec!["drop".to_owned().into()]);
+            self.ruleset
+                .chains
+                .insert(format!("drop_{reason}"), vec!["counter drop".to_owned().into()]);
         }
     }
 

@@ -324,7 +324,7 @@ fn every_drop_is_logged_and_counted_for_its_policies() {
             let limit = "limit rate 20/second burst 100 packets";
             let log = format!("{limit} log prefix \"{reason}\" group 6783");
             let rules = &ruleset.chains[&format!("drop_{reason}")];
-            assert_eq!(rules[..], [log, "drop".to_owned()].map(Line::from));
+            assert_eq!(rules[..], [log, "counter drop".to_owned()].map(Line::from));
         }
     }
     drops.sort();

@@ -69,6 +69,7 @@ pub(super) async fn progress(State(commands): State<CommandSender>) -> ApiResult
         let is_naming = !node.docker_backlog.is_empty();
         let naming =
             is_naming.then(|| "it is asking Docker for the aliases of a container".to_owned());
+        node.engine.report_health(node.clock.now());
         let digest = hex::encode(&node.engine.state_hash());
         caller.send(Ok(Progress {
             digest,

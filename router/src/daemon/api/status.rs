@@ -9,6 +9,7 @@ use weft_server_limits::{STATUS, http};
 
 use super::{ApiError, ApiResult, CommandSender};
 use crate::daemon::metrics::collect;
+use crate::daemon::traffic;
 
 /// Serves the status port until the runtime ends.
 pub(in crate::daemon) fn serve(listener: TcpListener, commands: CommandSender) {
@@ -24,7 +25,8 @@ pub(in crate::daemon) fn serve(listener: TcpListener, commands: CommandSender) {
 
 async fn metrics(State(commands): State<CommandSender>) -> Response {
     const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    match commands.read(collect).await {
+    let denials = traffic::denials().await;
+    match commands.read(move |node| collect(node, &denials)).await {
         Ok(Json(snapshot)) => match snapshot.encode() {
             Ok(text) => ([(header::CONTENT_TYPE, OPEN_METRICS)], text).into_response(),
             Err(e) => (StatusCode::INTERNAL_SERVER_ERROR, e.to_string()).into_response(),

@@ -49,7 +49,7 @@ pub(super) fn views() -> axum::Router<CommandSender> {
         .route(path::STATUS, inspect(status))
         .route(
             path::NODES,
-            inspect(|node| node.engine.mesh.node_list(&|id| node.links.rtt(id), node.clock.now())),
+            inspect(|node| node.engine.node_list(&|id| node.links.rtt(id), node.clock.now())),
         )
         .route(
             path::CONNECTIONS,
@@ -57,7 +57,7 @@ pub(super) fn views() -> axum::Router<CommandSender> {
                 node.engine.mesh.connections(&|id| node.links.rtt(id), node.clock.now())
             }),
         )
-        .route(path::METRICS, read(|node| collect(node).encode().unwrap_or_else(|e| e.to_string())))
+        .route(path::METRICS, get(metrics))
         .route(path::PROGRESS, get(done::progress))
         .route(path::PEERS, read(|node| node.engine.mesh.peer_list()))
         .route(path::TARGETS, read(|node| node.engine.mesh.target_list(node.clock.now())))
@@ -92,11 +92,21 @@ fn hop(node: &mut Components, query: HopQuery, caller: Caller<HopReply>) {
     caller.send(engine.hop(&query, |lookup| routing.look_up(lookup, engine.bridge())));
 }
 
+async fn metrics(State(commands): State<CommandSender>) -> ApiResult<String> {
+    let denials = traffic::denials().await;
+    commands
+        .read(move |node| {
+            collect(node, &denials).encode().unwrap_or_else(|error| error.to_string())
+        })
+        .await
+}
+
 async fn traffic(State(commands): State<CommandSender>) -> ApiResult<Traffic> {
+    let denials = traffic::denials().await;
     let interfaces = read_interfaces();
     let read = move |node: &Components| {
         let Components { engine, links, dataplane, clock, .. } = node;
-        traffic::traffic(engine, links, dataplane, &interfaces, clock.now())
+        traffic::traffic(engine, links, dataplane, &interfaces, &denials, clock.now())
     };
     commands.read(read).await
 }

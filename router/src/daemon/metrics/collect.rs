@@ -9,6 +9,7 @@ use weft_api::status::ConnectionState;
 use weft_dataplane::Dataplane;
 use weft_engine::{ApiMode, Engine};
 use weft_gossip::Time;
+use weft_host::policy::Denials;
 use weft_server_limits::{CONTROL, DNS, Limits, STATUS};
 
 use super::Snapshot;
@@ -16,7 +17,7 @@ use crate::daemon::components::Components;
 use crate::daemon::links::Counters;
 
 /// Collects the current values of all metrics.
-pub(in crate::daemon) fn collect(node: &Components) -> Snapshot {
+pub(in crate::daemon) fn collect(node: &Components, denials: &[Denials]) -> Snapshot {
     let (engine, now) = (&node.engine, node.clock.now());
     let mut out = Snapshot::default();
     control(&mut out, engine, node.links.counters(), now);
@@ -24,6 +25,8 @@ pub(in crate::daemon) fn collect(node: &Components) -> Snapshot {
         .set(engine.pods.group_count());
     gossip(&mut out, engine);
     ipam(&mut out, engine, now);
+    out.counter("policy_denied_packets", "Packets that policies have denied on this node")
+        .by("reason", denials.iter().map(|denied| (denied.reason, denied.packets)));
     kubernetes(&mut out, engine);
     if let Some(dns) = &node.dns {
         out.counter("dns_queries", "DNS queries of Pods by result")
@@ -175,7 +178,7 @@ fn gossip(out: &mut Snapshot, engine: &Engine) {
 fn ipam(out: &mut Snapshot, engine: &Engine, now: Time) {
     let status = engine.status(now);
     out.gauge("peers", "Known nodes, including this one").set(status.router.peers);
-    let nodes = engine.mesh.node_list(&|_| None, now);
+    let nodes = engine.node_list(&|_| None, now);
     let count = |wanted: &[NodeState]| nodes.iter().filter(|it| wanted.contains(&it.state)).count();
     out.gauge("nodes", "Nodes by state").by(
         "state",

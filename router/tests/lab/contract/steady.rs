@@ -117,6 +117,7 @@ fn outputs(survey: &mut Survey<'_>) {
     survey.read(probe("weft policy matrix -f - --port 53/udp --json").input(POD).pin(&WORDS));
     // The missing file fails one check on every machine. The results of the others vary.
     survey.read(probe("weft check --json --config <dir>/none --bin-dir <dir> --conf-dir <dir>"));
+    survey.read(probe("weft check --all --json --config <dir>/none --conf-dir <dir>"));
 }
 
 /// Sends the requests that change nothing.

@@ -130,6 +130,7 @@ pub(super) mod tests {
             networks: None,
             version: "0.1.0".into(),
             ready: true,
+            why_not_ready: None,
             router: Router {
                 is_listener_named: Default::default(),
                 listeners: Default::default(),

@@ -91,6 +91,7 @@ impl Mesh {
         traffic: impl Iterator<Item = (PeerName, u64)>,
         now: Time,
     ) {
+        self.forget_refusals(now);
         let us = self.settings.name;
         let (mut idle, mut wishes) = (Vec::new(), Vec::new());
         for (peer, traffic) in traffic {

@@ -119,11 +119,12 @@ fn lasting_problems_are_published_once() {
     collect(&mut engine, &mut disk, at(1));
     let mut published = |text: Option<&str>, second| {
         let problems: Vec<_> = Code::Clock.each(text).collect();
-        engine.kubernetes.as_mut().unwrap().publish_problems(&problems, at(second));
+        engine.handle_service_problems(problems);
+        engine.report_health(at(second));
         collect(&mut engine, &mut disk, at(second)).updates
     };
-    assert_eq!(published(None, 1), []);
-    assert_eq!(published(Some("1 s"), 6), [StatusUpdate::Problems(Vec::new())]);
+    assert_eq!(published(None, 1), [StatusUpdate::Problems(Vec::new())]);
+    assert_eq!(published(Some("1 s"), 6), []);
     let updates = published(Some("2 s"), 11);
     assert!(
         matches!(&updates[..], [StatusUpdate::Warning { reason: "clock", .. }, StatusUpdate::Problems(all)] if all.len() == 1)

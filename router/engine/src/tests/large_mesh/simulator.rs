@@ -409,6 +409,7 @@ impl LargeMesh {
             now,
         );
         host.engine.mesh.handle_usage(traffic.into_iter(), now);
+        host.engine.check_health(now);
         for peer in &host.talks_to {
             host.engine.mesh.want_session(*peer, now);
         }

@@ -98,6 +98,9 @@ impl Simulation {
             self.compare_explanations(&change.after).map_err(|why| (Fault::Diagnosis, why))?;
         }
         self.check_promises(change, &promises)?;
+        if self.mesh.compare_health().is_err() {
+            self.await_that(|simulation| simulation.mesh.compare_health())?;
+        }
         for host in HOSTS.into_iter().filter(|host| change.after.is_running(*host)) {
             // A timer that is due would change the state by itself.
             while self.mesh.hosts[host - 1]
