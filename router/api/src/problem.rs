@@ -154,6 +154,10 @@ codes! {
     AmbiguousName = "ambiguous-name",
     /// A thread of the data plane has ended.
     DataPlaneStopped = "data-plane-stopped",
+    /// Packets to a peer get lost, although it answers probes.
+    PacketsLost = "packets-lost",
+    /// The data plane keeps dropping packets.
+    SteadyDrops = "steady-drops",
     /// The daemon has to wait for the CPU.
     Overloaded = "overloaded",
     /// A fault of the kernel makes connections slower.

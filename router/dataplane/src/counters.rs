@@ -165,6 +165,19 @@ drop_reasons! {
 }
 
 impl DropReason {
+    /// Returns whether such packets should have passed, so that this node is at fault.
+    pub const fn is_fault(self) -> bool {
+        matches!(self, Self::KeyExhausted | Self::TooBig | Self::TapFailed)
+    }
+
+    /// Returns whether such drops have another cause than an absent destination or congestion, and are not normal.
+    pub const fn is_notable(self) -> bool {
+        let is_absent = matches!(self, Self::Local | Self::Unreachable | Self::RelayNoRoute);
+        let is_congested =
+            matches!(self, Self::TunnelFull | Self::FragmentTimeout | Self::FragmentOverflow);
+        !(self.is_normal() || is_absent || is_congested)
+    }
+
     /// Returns whether every healthy Pod sends such frames.
     pub const fn is_normal(self) -> bool {
         matches!(

@@ -217,6 +217,8 @@ struct Shared {
     upkeep: Arc<Upkeep>,
     /// The number of probes and replies that were sent on kernel paths.
     kernel_probes: AtomicU64,
+    /// The number of probes that count as [`DropReason::SendFailed`].
+    refused_probes: AtomicU64,
     stopping: AtomicBool,
     /// The maximum length of a packet to a relay.
     max_datagram: usize,
@@ -365,6 +367,7 @@ impl Dataplane {
             streams: OnceLock::new(),
             upkeep: Arc::default(),
             kernel_probes: AtomicU64::new(0),
+            refused_probes: AtomicU64::new(0),
             stopping: AtomicBool::new(false),
             max_datagram: config.datagram,
             next_fragmented: AtomicU32::new(0),
@@ -406,6 +409,8 @@ impl Dataplane {
             Err(_) if matches!(kind, ProbeKind::Mtu(_)) => {}
             Err(reason) => tally.drops.count(reason),
         }
+        let refused = tally.drops.get(DropReason::SendFailed);
+        self.shared.refused_probes.fetch_add(refused, Ordering::Relaxed);
         self.shared.counters.absorb(&mut tally);
         sent.is_ok()
     }
@@ -462,6 +467,11 @@ impl Dataplane {
     /// Returns a receiver for packets from inside control connections.
     pub fn tunnel_receiver(&self) -> TunnelReceiver {
         TunnelReceiver(Arc::downgrade(&self.shared))
+    }
+
+    /// Returns the number of probes that count as [`DropReason::SendFailed`].
+    pub fn refused_probes(&self) -> u64 {
+        self.shared.refused_probes.load(Ordering::Relaxed)
     }
 
     /// Returns the number of probes and replies that were sent on kernel paths.

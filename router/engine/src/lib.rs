@@ -16,6 +16,7 @@
 //! | `copies` | data directories that were copied or moved |
 //! | `saving` | the journal, and replies that wait for it |
 //! | `traffic` | the regular check of the traffic with each peer |
+//! | `drops` | steady drops in the data plane |
 //! | `health` | the report of this node's readiness and problems to the mesh |
 //!
 //! `packet` only reads the parts. The [`Engine`] passes events between them in [`Engine::settle`]. After one or more
@@ -30,6 +31,7 @@ mod calls;
 mod catch_up;
 mod confirm;
 mod copies;
+mod drops;
 mod errors;
 mod health;
 mod kernel_paths;
@@ -78,6 +80,8 @@ use catch_up::CatchUp;
 use confirm::Confirmation;
 pub use confirm::Scope;
 use copies::Copies;
+pub use drops::DropCounter;
+use drops::SteadyDrops;
 use health::Health;
 pub use kubernetes::{ApiMode, SavedKubernetes};
 pub use link::{
@@ -149,6 +153,7 @@ pub struct Engine {
     pub kubernetes: Option<ApiMode>,
     saving: Saving,
     traffic: Traffic,
+    drops: SteadyDrops,
     health: Health,
     confirmations: Vec<Confirmation>,
     /// The error that stopped the data plane, if it has stopped.
@@ -216,6 +221,7 @@ impl Engine {
             ),
             saving: Saving::new(restored.journal_bytes),
             traffic: Traffic::default(),
+            drops: SteadyDrops::default(),
             health: Health::default(),
             confirmations: Vec::new(),
             data_failure: None,
@@ -281,6 +287,7 @@ impl Engine {
     /// Reads the counters of the traffic, and updates paths and links accordingly.
     pub fn check_traffic(&mut self, counters: &dyn TrafficCounters, now: Time) {
         self.traffic.check(&mut self.mesh, counters, now);
+        self.drops.check(|| counters.drops(), now);
         self.check_health(now);
     }
 

@@ -102,7 +102,7 @@ impl Engine {
 
     /// Returns the recent drops that the operator may have intended.
     fn notes(&self) -> Vec<Problem> {
-        shorten(self.policy.notes().to_vec())
+        shorten(self.policy.notes().iter().cloned().chain(self.drops.notes()).collect())
     }
 
     /// Returns what an operator needs to sign statements. The caller adds what only it knows.
@@ -126,6 +126,7 @@ impl Engine {
         let mut all = self.settings.warnings.clone();
         all.extend(node.concerns().into_iter().map(|(concern, text)| code_of(concern).with(text)));
         all.extend(Code::DataPlaneStopped.each(self.data_failure.clone()));
+        all.extend(self.drops.warnings());
         all.extend(Code::RouteConflict.each(self.route_conflict.clone()));
         all.extend(self.service_problems.iter().cloned());
         all.extend(Code::CannotSave.each(self.saving.failure()));

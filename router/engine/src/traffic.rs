@@ -7,6 +7,7 @@ use weft_crypto::PeerName;
 use weft_desired::kernel_paths::KERNEL_USE_INTERVAL;
 use weft_gossip::Time;
 
+use crate::drops::DropCounter;
 use crate::link::{CloseCode, LinkId};
 use crate::mesh::Mesh;
 use crate::mesh::paths::TRAFFIC_INTERVAL;
@@ -27,6 +28,9 @@ pub trait TrafficCounters {
 
     /// Returns the counters of the kernel paths, if the node has any.
     fn kernel(&self) -> Option<KernelTraffic>;
+
+    /// Returns the drops of the data plane that a healthy mesh does not have for long.
+    fn drops(&self) -> Vec<DropCounter>;
 }
 
 /// The traffic with the peer of a link.

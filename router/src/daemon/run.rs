@@ -297,7 +297,7 @@ impl Running {
                 engine.mesh.handle_probe_reply(peer, token, now);
                 let id = engine.mesh.link_to(peer).map(|link| link.id);
                 if let Some(link) = id.and_then(|id| self.parts.links.get(id)) {
-                    engine.mesh.handle_report(peer, link.epochs.used(), missing);
+                    engine.mesh.handle_report(peer, link.epochs.used(), missing, now);
                 }
             }
             DataEvent::ProbeRequest { peer, mut via, kind } => {

@@ -7,8 +7,8 @@ use std::time::Duration;
 use weft_api::attach::{Attachment, EXPOSED};
 use weft_api::enforcement::DropCount;
 use weft_api::traffic::{PeerTraffic, PodTraffic, Sample, Traffic};
-use weft_dataplane::{Dataplane, Upkeep};
-use weft_engine::{Engine, KernelTraffic, LinkId, LinkTraffic, TrafficCounters};
+use weft_dataplane::{Dataplane, DropReason, Upkeep};
+use weft_engine::{DropCounter, Engine, KernelTraffic, LinkId, LinkTraffic, TrafficCounters};
 use weft_gossip::Time;
 use weft_host::is_kernel_port;
 use weft_host::policy::{Denials, read_denials};
@@ -98,6 +98,26 @@ impl TrafficCounters for CounterSources<'_> {
 
     fn acks(&self, link: LinkId) -> Option<u64> {
         self.links.get(link).map(Link::acks)
+    }
+
+    fn drops(&self) -> Vec<DropCounter> {
+        let drops = self.dataplane.counters().drops;
+        let counter = |(reason, packets): (DropReason, u64)| {
+            // Probes also try the paths that do not work.
+            let probes =
+                if reason == DropReason::SendFailed { self.dataplane.refused_probes() } else { 0 };
+            DropCounter {
+                reason: reason.as_str(),
+                meaning: reason.meaning(),
+                is_fault: reason.is_fault(),
+                packets: packets.saturating_sub(probes),
+            }
+        };
+        drops
+            .iter()
+            .filter(|(reason, packets)| *packets > 0 && reason.is_notable())
+            .map(counter)
+            .collect()
     }
 
     fn kernel(&self) -> Option<KernelTraffic> {

@@ -65,3 +65,20 @@ fn denials_are_counted_and_fail_no_check() {
     let check = check_all(&lab);
     assert!(check.code == 0 && check.stdout.contains("policies denied 1"), "{check:?}");
 }
+
+#[test]
+fn lost_data_and_steady_drops_are_named_with_their_place() {
+    // Only sealed packets are counted.
+    let lab = Lab::pair("lost", &["--trusted-subnets", "192.0.2.0/24"]);
+    pod(&lab, 1, "a", &[]);
+    let address = pod(&lab, 2, "b", &[]);
+    lab.await_ping(1, "a", &address);
+    // Probes are shorter or longer than these packets, and QUIC has another first byte.
+    let rule = "udp dport 6783 udp length 700-800 @th,65,1 0 drop";
+    lab.shell(1, &format!("nft 'table inet theirs {{ chain theirs {{ type filter hook output priority 0; {rule}; }}; }}'"));
+    let _pings = lab.podspawn(1, "a", &["ping", "-q", "-i", "0.1", "-s", "650", &address]);
+    lab.await_warning(1, "(h2) (udp to ");
+    lab.await_status(1, "a note", |status| status["notes"].to_string().contains("as send_failed"));
+    await_text("`weft status --node h1` [packets-lost]", || lab.weft_ok(2, &["status"], ""));
+    assert!(!lab.status(2).expect("h2 answers")["problems"].to_string().contains("packets-lost"));
+}

@@ -328,6 +328,7 @@ impl Mesh {
         let mut all: Vec<_> = Code::Overloaded.each(self.paths.overload_warning()).collect();
         all.extend(Code::ConnectionLimit.each(self.limit_warning(now)));
         all.extend(Code::ConnectionLimit.each(self.refusal_warnings()));
+        all.extend(Code::PacketsLost.each(self.loss_warnings(now)));
         all.extend(Code::KernelPath.each(self.kernel_failures.iter().cloned()));
         all.extend(Code::SettingsDiffer.each(self.setting_warnings()));
         all.extend(Code::WrongSecret.each(self.wrong_secret_warning(now)));

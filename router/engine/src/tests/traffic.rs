@@ -17,6 +17,10 @@ impl TrafficCounters for Counters {
         Some(self.acks)
     }
 
+    fn drops(&self) -> Vec<DropCounter> {
+        Vec::new()
+    }
+
     fn kernel(&self) -> Option<KernelTraffic> {
         None
     }

@@ -71,8 +71,8 @@ impl Mesh {
 
     /// Handles a peer's report of missing packets. `sent` is the number of packets sent to the peer so far, without
     /// probes and replies.
-    pub fn handle_report(&mut self, peer: PeerName, sent: u64, missing: u32) {
-        self.paths.change(peer, |paths| paths.handle_report(sent, missing));
+    pub fn handle_report(&mut self, peer: PeerName, sent: u64, missing: u32, now: Time) {
+        self.paths.change(peer, |paths| paths.handle_report(sent, missing, now));
     }
 
     /// Handles the traffic since the last call. Call this every [`super::TRAFFIC_INTERVAL`]. For each peer, `sent` contains the

@@ -11,6 +11,7 @@ mod cadence;
 mod delivery;
 mod events;
 mod kinds;
+mod loss;
 mod monitor;
 mod mtu;
 mod own_end;

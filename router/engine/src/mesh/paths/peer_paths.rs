@@ -33,6 +33,7 @@ use weft_gossip::{LinkState, Time};
 use super::budget::Patience;
 use super::cadence::{Cadence, Witnesses};
 use super::delivery::Delivery;
+use super::loss::Loss;
 use super::monitor::{Load, PathEnd, Suspicion};
 use super::mtu::PathMtu;
 use super::own_end::OwnEnd;
@@ -103,6 +104,7 @@ pub struct PeerPaths {
     /// The time of this peer's entry in [`super::Timers`].
     pub(super) timer: Option<Time>,
     delivery: Delivery,
+    pub(super) loss: Loss,
     bypass: Bypass,
     events: Vec<PathEvent>,
 }
@@ -138,6 +140,7 @@ impl PeerPaths {
             arrivals: (0, now),
             timer: None,
             delivery: Delivery::default(),
+            loss: Loss::default(),
             bypass: Bypass::default(),
             events: Vec::new(),
         };
@@ -432,7 +435,9 @@ impl PeerPaths {
 
     /// Handles the peer's report of missing packets, which came with a reply to a probe. `sent` is the number of packets
     /// sent so far, without probes and replies.
-    pub(super) fn handle_report(&mut self, sent: u64, missing: u32) {
+    pub(super) fn handle_report(&mut self, sent: u64, missing: u32, now: Time) {
+        let waited = self.selected().map(|path| path.monitor.quality().queue_time());
+        self.loss.handle_report(sent, missing, waited.unwrap_or_default(), now);
         if self.delivery.handle_report(sent, missing)
             && let Some(MonitoredPath { path: Path::Relay(route), .. }) = self.selected()
         {
