@@ -71,6 +71,9 @@ const IDLE_REPLY_TIME: Duration = Duration::from_millis(150);
 const LATENESS_MEMORY: Duration = Duration::from_secs(24 * 3600);
 const MAX_LATENESS: Duration = Duration::from_secs(5);
 
+/// The queueing delay that outlasts the probes of a suspected path. A reply behind such a queue is remembered likewise.
+const LONG_QUEUE: Duration = Duration::from_millis(500);
+
 /// If the first reply on a silent path takes longer, its probe may have waited for ARP or neighbour discovery, for up to three
 /// seconds. The round-trip time is then measured again.
 const HELD_AFTER: Duration = Duration::from_millis(100);
@@ -336,6 +339,11 @@ impl Monitor {
         let was_held = self.is_silent() && sent >= self.changed && now.since(sent) > HELD_AFTER;
         if was_held {
             self.held_until = Some(now);
+        }
+        // Only the delay on other paths has kept this one alive. In the next overload, it may be the first to be probed.
+        let queue = self.patience.idle_slack.saturating_sub(self.patience.slack);
+        if self.is_alive() && self.load == Load::Idle && now.since(sent).min(queue) >= LONG_QUEUE {
+            self.lateness.1 = now + LATENESS_MEMORY;
         }
         if self.lateness.1 > now {
             self.lateness.0 = self.lateness.0.max(now.since(sent));
