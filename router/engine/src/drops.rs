@@ -67,7 +67,8 @@ impl SteadyDrops {
 
     /// Returns the other steady drops.
     pub(crate) fn notes(&self) -> impl Iterator<Item = Problem> {
-        Code::SteadyDrops.each(self.describe(false))
+        let fix = "unless that is intended, check the sender, and this host's routes and firewall";
+        Code::SteadyDrops.each(self.describe(false).map(move |cause| cause.advise(fix)))
     }
 
     fn describe(&self, faults: bool) -> impl Iterator<Item = Diagnosis> {
