@@ -153,7 +153,6 @@ async fn check_paths(client: &Client, ends: &[End]) -> Vec<Check> {
 }
 
 /// The fate of a traced packet.
-#[derive(Debug, PartialEq)]
 enum Outcome {
     Arrived,
     Denied,
@@ -161,13 +160,18 @@ enum Outcome {
 }
 
 fn outcome(steps: &[Step]) -> Outcome {
-    let first = |verdict| steps.iter().find(|step| step.verdict == verdict);
+    let is_policy = |step: &Step| POLICY_STEPS.contains(&step.step.as_str());
+    // A policy that would deny the packet does not excuse its loss elsewhere.
+    let first = |verdict| {
+        steps.iter().filter(|step| step.verdict == verdict).min_by_key(|step| is_policy(step))
+    };
     let place = |step: &Step| format!("{} on {}: {}", step.step, step.node, step.reason);
     match (first(Verdict::Stopped), first(Verdict::Unknown)) {
-        (Some(step), _) if POLICY_STEPS.contains(&step.step.as_str()) => Outcome::Denied,
+        (Some(step), _) if is_policy(step) => Outcome::Denied,
         (Some(step), _) => Outcome::Fault(Severity::Fail, place(step)),
         (None, Some(step)) => Outcome::Fault(Severity::Warn, format!("unknown: {}", place(step))),
-        (None, None) => Outcome::Arrived,
+        (None, None) if steps.iter().any(|step| step.observed) => Outcome::Arrived,
+        (None, None) => Outcome::Fault(Severity::Warn, "unknown: no packet was sent".to_owned()),
     }
 }
 

@@ -24,6 +24,11 @@ fn broken_node_is_named_by_the_commands_of_another() {
     lab.await_ping(1, "a", &pod(&lab, 2, "b", &[]));
     await_text("2 of 2 packets between the Pods of 2 nodes arrived", || check_all(&lab).stdout);
 
+    // Only a real packet finds this rule.
+    drop_forwarded(&lab, 2, "tcp dport 80");
+    let check = check_all(&lab);
+    assert!(check.code == 1 && check.stdout.contains("FAIL paths"), "{check:?}");
+
     drop_forwarded(&lab, 2, "");
     let line = "h2 is NOT READY: see `weft status --node h2`";
     await_text(line, || lab.weft_ok(1, &["status"], ""));
