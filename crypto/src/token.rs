@@ -72,7 +72,7 @@ impl fmt::Debug for JoinToken {
 pub enum TokenError {
     /// The text does not begin like a token.
     #[error(
-        "not a join token: tokens begin with \"{PREFIX}\"; create one with `weft token new` on a member"
+        "not a join token: tokens begin with \"{PREFIX}\"; create one with `weft token new --secret-file FILE` on a member"
     )]
     NotAToken,
     /// The text was altered or cut off.

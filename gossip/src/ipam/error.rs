@@ -76,7 +76,8 @@ impl IpamRestoreError {
             Self::BadRange { pool, why } => Diagnosis::new(format!("invalid range {pool}: {why}")),
             Self::Damaged(why) => {
                 let fix = format!(
-                    "{reset}, then `weft member remove` with the former name on another node"
+                    "{reset}, then `weft member remove NODE` with the former name on another node, in a locked mesh \
+                     with --secret-file FILE"
                 );
                 Diagnosis::new(format!("the saved addresses are damaged ({why})")).advise(fix)
             }
@@ -136,7 +137,7 @@ pub enum AllocateError {
         holder: String,
     },
     /// The requested address belongs to another node, which keeps it for a Pod in a namespace that this node may not use.
-    #[error("{ip} is kept for a Pod on node {}, in a namespace that this node may not use: request another address, or allow the namespace with `weft member set`", owner.short())]
+    #[error("{ip} is kept for a Pod on node {}, in a namespace that this node may not use: request another address, or add the namespace to its list with `weft member set NODE --namespaces LIST --secret-file FILE`", owner.short())]
     Kept {
         /// The address.
         ip: IpAddr,

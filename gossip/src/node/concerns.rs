@@ -39,9 +39,10 @@ impl Node {
                 .iter()
                 .any(|it| matches!(it, Conflict::OtherAddressSpace { node, .. } if *node == origin))
         };
-        let mut all: Vec<_> = conflicts.iter().map(diagnose_conflict).collect();
+        let mut all: Vec<_> =
+            conflicts.iter().map(|conflict| diagnose_conflict(self, conflict)).collect();
         let mut add = |concern, diagnosis| all.push((concern, diagnosis));
-        for name in self.disputes.writers() {
+        for name in self.disputes.writers().into_iter().filter(|name| !self.is_out(*name)) {
             add(Concern::FaultyNode, self.diagnose_dispute(name));
         }
         let invalid = self.decoded.quarantined.iter();
@@ -49,11 +50,11 @@ impl Node {
             add(Concern::FaultyNode, self.describe_invalid(*origin, key.kind, why).into());
         }
         for (name, count) in self.store.refusals() {
+            let fix = self.expulsion(name).only_if("it was compromised");
             let name = self.label(name);
             let cause =
                 format!("refused {count} records of {name}, which writes more than its share");
-            let fix = "check that node, and revoke it if it was compromised";
-            add(Concern::FaultyNode, Diagnosis::new(cause).advise(fix));
+            add(Concern::FaultyNode, Diagnosis::new(cause).advise("check that node").fix(fix));
         }
         self.level_warning().into_iter().for_each(|it| add(Concern::Level, it));
         for warning in self.retained_warning().into_iter().chain(self.disagreement_warning()) {
@@ -91,14 +92,15 @@ impl Node {
     }
 }
 
-fn diagnose_conflict(conflict: &Conflict) -> (Concern, Diagnosis) {
+fn diagnose_conflict(own: &Node, conflict: &Conflict) -> (Concern, Diagnosis) {
     match conflict {
         Conflict::OtherRing { node } => {
             let node = node.short();
             let cause = format!(
                 "{node} is part of another ring, because the two meshes were started separately"
             );
-            let fix = Fix::with("merge them on one node", &format!("weft merge {node}"));
+            let merge = own.signed_command(&format!("weft merge {node}"));
+            let fix = Fix::with("merge them on one node", &merge);
             (Concern::OtherRing, Diagnosis::new(cause).fix(fix.only_if("they should be one")))
         }
         Conflict::OtherAddressSpace { node, theirs } => {

@@ -151,7 +151,7 @@ impl Node {
             "{} granted the same addresses twice: it was compromised, or runs on two machines",
             self.label(name)
         );
-        Diagnosis::new(cause).advise("stop it").advise("expel it with `weft member revoke`")
+        Diagnosis::new(cause).fix(self.expulsion(name))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use weft_crypto::PeerName;
-use weft_diagnosis::Diagnosis;
+use weft_diagnosis::{Diagnosis, Fix};
 
 use super::Node;
 use crate::{Feature, Join, Scope};
@@ -43,21 +43,26 @@ impl Node {
     pub(super) fn join_warnings(&self) -> Vec<Diagnosis> {
         let mut warnings = Vec::new();
         for (sponsor, users) in self.reused_tokens().into_values().take(MAX_WARNINGS) {
+            let fix = self.expulsion(sponsor);
             let (count, users, sponsor) = (users.len(), self.labels(&users), self.label(sponsor));
             let cause = format!(
                 "one join token admitted {count} nodes ({users}), so {sponsor} was probably compromised"
             );
-            let fix = "revoke it, and those that you do not know";
-            warnings.push(Diagnosis::new(cause).advise(fix));
+            warnings.push(Diagnosis::new(cause).fix(fix));
         }
         // Nodes that never knew such an owner refuse the grants to it, and all later grants of the same granter.
         if self.trust().is_locked() && !self.neighbours.is_empty() {
             let strangers = self.ipam.participants().filter(|node| !self.was_member(*node));
             for node in strangers.take(MAX_WARNINGS) {
                 let cause = format!("{} owns addresses, but is no member", node.short());
-                let revoke = format!("on this node, run `weft member revoke {node}`");
-                let admit = "admit it with `weft member set`";
-                warnings.push(Diagnosis::new(cause).advise(revoke).advise(admit));
+                let revoke = self.signed_command(&format!("weft member revoke {node}"));
+                let admit =
+                    self.signed_command(&format!("weft member set {node} --namespaces default"));
+                let fixes = vec![
+                    Fix::with("on this node, expel it", &revoke),
+                    Fix::with("admit it", &admit),
+                ];
+                warnings.push(Diagnosis { cause, fixes });
             }
         }
         warnings
@@ -79,7 +84,7 @@ impl Node {
         }
         (self.joins().next().is_some() || !self.trust().revoked.is_empty()).then(|| {
             "nodes that have created tokens with Weft 0.1.0 can use them again, even revoked ones: check `weft member \
-             list`, then run `weft member confirm`"
+             list`, then run `weft member confirm --secret-file FILE`"
                 .to_owned()
         })
     }

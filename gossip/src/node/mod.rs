@@ -1,5 +1,6 @@
 //! The node: its knowledge of the mesh, and its messages to neighbours.
 
+mod advice;
 mod agreement;
 mod cache;
 mod catch_up;

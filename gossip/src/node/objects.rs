@@ -8,7 +8,7 @@ use std::{
 
 use ipnet::IpNet;
 use weft_crypto::{PeerName, Rights};
-use weft_diagnosis::{Diagnosis, few};
+use weft_diagnosis::{Diagnosis, Fix, few};
 
 use super::{Node, cache::is_cached, saved::decode_peer_records};
 use crate::{
@@ -219,11 +219,13 @@ impl Node {
         let refused =
             self.shared.pods.refused().into_iter().filter(move |(node, _)| is_known(node));
         refused.map(|(node, namespace)| {
-            let (label, node) = (self.label(node), node.short());
- let cause = format!("{label} has a Pod in the namespace \"{namespace}\", which it may not use, so the policies and names \
-                 of other nodes ignore that Pod");
- let fix = format!("if it belongs there, run `weft member set {node} --namespaces LIST`");
- Diagnosis::new(cause).advise(fix)
+            let label = self.label(node);
+            let cause = format!(
+                "{label} has a Pod in the namespace \"{namespace}\", which it may not use, so the policies and names \
+                 of other nodes ignore that Pod"
+            );
+            let allow = Fix::run([&self.namespace_command(node, namespace)]);
+            Diagnosis::new(cause).fix(allow.only_if("it belongs there"))
         })
     }
 

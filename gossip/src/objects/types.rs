@@ -164,13 +164,13 @@ pub enum ObjectError {
     /// This node has no right to write objects.
     #[error(
         "this node may not write policies: repeat the command with --secret-file FILE, or give the node the right with \
-         `weft member set NODE --policies on`"
+         `weft member set NODE --policies on --secret-file FILE`"
     )]
     NoRight,
     /// The statements of the authority would leave too little room for revocations.
     #[error(
         "the log of the mesh has no more room for policies: write them on a node that has the right (`weft member set \
-         NODE --policies on`)"
+         NODE --policies on --secret-file FILE`)"
     )]
     LogFull,
 }

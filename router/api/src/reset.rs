@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::nodes::NamedNode;
 
 /// The advice for a host whose new identity cannot join its mesh again without a token.
-pub const LEFT_MESH: &str = "this host has left the mesh: to join again, run `weft token new` on a member, and paste its output here";
+pub const LEFT_MESH: &str = "this host has left the mesh: to join again, run `weft token new --secret-file FILE` on a member, and paste its output here";
 
 /// The time that the daemon takes to give its ranges to other nodes before it reports what it waits
 /// for. This is longer than the 30 s for which a released address is not reused, because until then

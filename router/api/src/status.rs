@@ -59,6 +59,9 @@ pub struct Router {
     /// Whether the operator has named that URL, with `tcp-announce`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_listener_named: bool,
+    /// Whether only operators know the secret of the mesh.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub locked: bool,
     /// Whether the daemon also dials the peers of its peers.
     pub discovery: bool,
     /// The addresses that the daemon dials, sorted.

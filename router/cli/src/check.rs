@@ -154,7 +154,8 @@ fn add_problems(checks: &mut Vec<Check>, problems: Vec<Problem>) {
 
 /// Compares a finding with a problem of the daemon, which may send the fixes as a part of the cause.
 fn has_same_cause(known: &Problem, reported: &Problem) -> bool {
-    [&known.diagnosis.cause, &known.to_string()].contains(&&reported.diagnosis.cause)
+    let cause = &reported.diagnosis.cause;
+    *cause == known.diagnosis.cause || cause.starts_with(&known.to_string())
 }
 
 async fn ask(client: &Client) -> Result<Daemon, ClientError> {

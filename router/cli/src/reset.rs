@@ -16,6 +16,9 @@ use super::{Failure, Local, await_status, block_on, output, render};
 /// The time to wait for the daemon's restart.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The end of the advice to remove the former node.
+const IF_LOCKED: &str = ", in a locked mesh with --secret-file FILE";
+
 /// Asks the daemon to reset itself. If none is running, resets the data directory.
 pub(super) fn reset(client: &Client, args: &ResetArgs, local: &dyn Local) -> Result<(), Failure> {
     let request = ResetRequest { force: args.force };
@@ -46,7 +49,7 @@ fn describe(reply: &ResetReply) -> String {
     }
     if reply.left_behind > 0 {
         text.push_str(&format!(
-            "{was} still owns {} addresses: run `weft member remove {}` on another node to release them\n",
+            "{was} still owns {} addresses: run `weft member remove {}` on another node to release them{IF_LOCKED}\n",
             reply.left_behind,
             render::name(former, "")
         ));
@@ -75,7 +78,7 @@ fn offline(client: &Client, args: &ResetArgs, local: &dyn Local) -> Result<(), F
     output::print(&match former.map(|former| former.short()) {
         Some(former) => format!(
             "no daemon is running; the node in {dir} was {former} and is now {now}\n\
-             run `weft member remove {former}` on another node to release the addresses that it owned\n"
+             run `weft member remove {former}` on another node to release the addresses that it owned{IF_LOCKED}\n"
         ),
         None => format!("no daemon is running; the node in {dir} is now {now}\n"),
     })

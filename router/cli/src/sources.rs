@@ -53,7 +53,7 @@ pub(super) fn read_token(file: Option<&Path>) -> Result<Zeroizing<String>, Failu
     let token = text.split_whitespace().next_back().map(|word| Zeroizing::new(word.to_owned()));
     token.ok_or_else(|| {
         Failure::Usage(format!(
-            "{place} is empty: create a token with `weft token new` on a member"
+            "{place} is empty: create a token with `weft token new --secret-file FILE` on a member"
         ))
     })
 }

@@ -442,7 +442,7 @@ impl<'a> Resolver<'a> {
                 // The check of all settings reports an invalid path.
                 value::secret_path(&given.text).ok()?;
                 let secrets = read_secrets(Path::new(&given.text)).map(|(secrets, warning)| {
-                    self.warnings.extend(warning.map(|it| it.to_string()));
+                    self.warnings.extend(warning.map(|mode| format!("{mode}, and restart weft")));
                     secrets
                 });
                 (given.text.clone(), secrets)

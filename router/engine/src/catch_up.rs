@@ -138,7 +138,11 @@ impl CatchUp {
             self.stage == Stage::Joining && node.knows_ring() && now >= self.overdue_at;
         let why = self.why_waiting().filter(|_| is_overdue)?;
         let cause = Diagnosis::new(format!("new Pods wait, because {why}"));
-        Some(Code::CatchingUp.with(cause.advise("see `weft status connections`")))
+        Some(
+            Code::CatchingUp.with(
+                cause.advise("wait if the line is slow").advise("see `weft status connections`"),
+            ),
+        )
     }
 
     /// Keeps a request until [`Self::release_attaches`] returns it.

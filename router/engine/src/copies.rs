@@ -174,7 +174,7 @@ impl Copies {
             node.label(member)
         ));
         if node.trust().is_locked() {
-            cause.advise(format!("run `weft member revoke {}`", member.short()))
+            cause.fix(node.expulsion(member))
         } else {
             cause.advise("run `weft reset` on that node, and change the secret")
         }
@@ -190,7 +190,10 @@ impl Copies {
 
     /// Returns warnings about copied and moved data directories.
     pub(super) fn warnings(&self, node: &Node, now: Time) -> Vec<Diagnosis> {
-        let recent = self.found.iter().filter(|(_, (_, at))| now.since(*at) < WARNING_TIME);
+        let recent = self
+            .found
+            .iter()
+            .filter(|(member, (_, at))| now.since(*at) < WARNING_TIME && !node.is_out(**member));
         let mut warnings: Vec<_> =
             recent.map(|(member, _)| Self::describe(node, *member)).collect();
         if self.moved.is_some() {

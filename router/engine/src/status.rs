@@ -54,6 +54,7 @@ impl Engine {
                     self.settings.listening,
                     Some(crate::Listening::Url(_))
                 ),
+                locked: self.mesh.node.trust().is_locked(),
                 discovery: self.settings.discovery,
                 targets: self.mesh.targets().cloned().collect(),
                 peers: members.len(),

@@ -219,7 +219,7 @@ fn unused<'a>(tokens: &'a [Token], id: &str) -> Result<&'a str, ErrorBody> {
         Some(Token { used_by: Some(node), .. }) => (
             ErrorCode::Conflict,
             format!(
-                "token {} was used by a node: expel that with `weft member revoke {}`",
+                "token {} was used by a node: expel that with `weft member revoke {} --secret-file FILE`",
                 short(id),
                 short(node)
             ),

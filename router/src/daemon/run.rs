@@ -433,7 +433,7 @@ fn reset(
                     "the data directory was a copy of that of {former}, which runs on another \
                      host: this host is no longer a member of the mesh"
                 );
-                let fix = "start it with --join TOKEN, with a new token from `weft token new` \
+                let fix = "start it with --join TOKEN, with a new token from `weft token new --secret-file FILE` \
                            on a member";
                 return Err(Diagnosis::new(cause).advise(fix).into());
             }

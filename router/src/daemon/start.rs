@@ -408,7 +408,7 @@ async fn trust(
     }
     let token = config.join.as_ref().ok_or_else(|| {
         let fix = "set --secret-file FILE, or --join TOKEN with a token from \
-                   `weft token new` on a member";
+                   `weft token new --secret-file FILE` on a member";
         Diagnosis::new("this host is not a member of a mesh").advise(fix)
     })?;
     let certificate = links::redeem(identity, token, &config.proxy).await?;

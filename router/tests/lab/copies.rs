@@ -163,7 +163,7 @@ fn copy_in_a_locked_mesh_stops_and_asks_for_a_token() {
     assert!(stopped.stderr.contains(reason), "{}", stopped.stderr);
     assert!(stopped.stderr.contains("weft token new"), "{}", stopped.stderr);
     for host in 1..=3 {
-        lab.await_warning(host, "run `weft member revoke");
+        lab.await_warning(host, "expel it with `weft member revoke");
     }
     // It stays out after a restart.
     let again = lab.run(4, &["--join", &token]);

@@ -77,7 +77,7 @@ fn hosts_of_a_locked_mesh_end_after_a_reset() {
     // Host 3 has a used token, and host 2 the former secret.
     for host in [3, 2] {
         let said = lab.weft_ok(host, &["reset"], "");
-        assert!(said.contains("run `weft token new` on a member"), "{said}");
+        assert!(said.contains("run `weft token new --secret-file FILE` on a member"), "{said}");
         await_no_ghost(lab, 1, host - 1);
     }
 }

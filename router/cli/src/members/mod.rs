@@ -119,7 +119,7 @@ fn check_locked(is_locked: bool, consequence: &str) -> Result<(), Failure> {
     }
     Err(Failure::Failed(format!(
         "the nodes of this mesh know its secret, so {consequence}: first keep the secret away from the nodes, with \
-         `weft secret lock`"
+         `weft secret lock NEW_SECRET_FILE`"
     )))
 }
 
@@ -132,7 +132,7 @@ fn check_policies_stay(mesh: &Membership, plan: &Plan) -> Result<(), Failure> {
     }
     Err(Failure::Failed(format!(
         "nodes could lose policies, because {}. Nothing was changed: run the command on a node that may write policies, \
-         or first `weft member set {} --policies on`",
+         or first `weft member set {} --policies on --secret-file FILE`",
         why_unsupported(plan),
         peer(&mesh.name)?.short()
     )))

@@ -55,8 +55,8 @@ fn consequences(plan: &Plan) -> String {
         );
     }
     if !plan.void.is_empty() {
-        text += "\nThese nodes share a token that was created there, and are no members any more. `weft member set` \
-                 admits one again:\n";
+        text += "\nThese nodes share a token that was created there, and are no members any more. `weft member set NODE \
+                 --namespaces default --secret-file FILE` admits one again:\n";
         for node in &plan.void {
             text += &format!("  {} {}\n", render::clean(&node.peer), render::clean(&node.nickname));
         }

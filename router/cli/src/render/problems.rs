@@ -138,6 +138,7 @@ fn absence(status: &Status, group: &[&NodeStatus], absent: &[&NodeStatus]) -> Op
             ("weft member remove", unique_name(node, alike))
         }
     };
+    let secret = if status.router.locked { " --secret-file FILE" } else { "" };
     Some(match node.state {
         NodeState::Failing => format!("no connection to {title}{since}: {detail}"),
         NodeState::Unknown => format!(
@@ -145,10 +146,12 @@ fn absence(status: &Status, group: &[&NodeStatus], absent: &[&NodeStatus]) -> Op
             clean(&status.version)
         ),
         _ if more.is_empty() => {
-            format!("{title} is unreachable{since}: {detail}\n  Gone for good? {fix} {name}")
+            format!(
+                "{title} is unreachable{since}: {detail}\n  Gone for good? {fix} {name}{secret}"
+            )
         }
         _ => format!(
-            "{} nodes are unreachable ({title}): {detail}\n  Gone for good? {fix} NODE",
+            "{} nodes are unreachable ({title}): {detail}\n  Gone for good? {fix} NODE{secret}",
             group.len()
         ),
     })

@@ -99,7 +99,7 @@ fn secret_file_overrides_the_variable_only_as_a_flag() {
     assert_eq!(
         by_flag.config().warnings,
         [format!(
-            "other users can read the secret file {name} (mode 0644): run `chmod 600 {name}`"
+            "other users can read the secret file {name} (mode 0644): run `chmod 600 {name}`, and restart weft"
         )]
     );
 

@@ -135,7 +135,8 @@ impl ApiMode {
                      that use a Service"
                 );
                 warnings.push(Diagnosis::new(cause).advise(format!(
-                    "set clusterCIDR in the ConfigMap kube-proxy to {range}, and restart kube-proxy"
+                    "set clusterCIDR in the ConfigMap kube-proxy to {range}, and restart kube-proxy; weft notices that \
+                     within five minutes, or at its next start"
                 )));
             }
             let cause = format!("the range {range} overlaps the cluster's Services");

@@ -98,8 +98,7 @@ impl Absent {
                 "the ephemeral node {} is overdue, but this node cannot remove it ({why})",
                 node.label(*peer)
             );
-            let secret = if node.trust().is_locked() { " --secret-file FILE" } else { "" };
-            Diagnosis::new(cause).run(format!("weft member remove {}{secret}", peer.short()))
+            Diagnosis::new(cause).run(node.removal_command(*peer))
         })
     }
 }

@@ -60,8 +60,9 @@ fn resolve_all(node: &Node, texts: &[String]) -> Result<BTreeSet<PeerName>, Erro
         let name = resolve_for_removal(node, text)?;
         if name == node.name() {
             return Err(invalid(format!(
-                "{} is this node itself: run `weft member remove` on another node, or `weft reset` here",
-                node.label(name)
+                "{} is this node itself: run `{}` on another node, or `weft reset` here",
+                node.label(name),
+                node.removal_command(name)
             )));
         }
         Ok(name)

@@ -151,11 +151,12 @@ impl Membership {
         }
         let message = format!(
             "this node could not give its addresses to others within {} s ({}): run `weft reset` \
-             again later, or with --force, which abandons {} addresses until you run `weft member remove` \
+             again later, or with --force, which abandons {} addresses until you run `{}` \
              on another node",
             RESET_TIMEOUT.as_secs(),
             leaving.describe(&|name| node.label(name)),
-            leaving.owned
+            leaving.owned,
+            node.removal_command(node.name())
         );
         if let ResetCause::Request(caller) = cause {
             self.outputs.push_back(Output::reply(caller, Err(not_ready(message))));

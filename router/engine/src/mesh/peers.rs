@@ -492,7 +492,7 @@ impl Mesh {
         let hosts: BTreeSet<IpAddr> = recent.map(|(address, _)| address.ip()).collect();
         // No node can tell which of two secrets is the newer one.
         let fix = if self.node.trust().is_locked() {
-            "this mesh is locked, so they need a join token from `weft token new`"
+            "this mesh is locked, so they need a join token from `weft token new --secret-file FILE`"
         } else {
             "either they or this host lack the current secret of the mesh; if that was changed, give the new one to \
              the hosts that missed the change, and run `weft secret reload` there"

@@ -266,8 +266,8 @@ impl Mesh {
                 counts.join(", "),
                 faults.last,
             );
-            Some(Diagnosis::new(cause).advise(
-                "check that node, and if it was compromised, run `weft member remove` for it and replace the secret"))
+            let expel = self.node.expulsion(*peer).only_if("it was compromised");
+            Some(Diagnosis::new(cause).advise("check that node").fix(expel))
         })
     }
 

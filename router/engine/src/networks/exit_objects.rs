@@ -120,9 +120,9 @@ impl Networks {
             }
             if let Some(prefix) = exit.also_to.iter().find(|it| !node.may_announce(peer, **it)) {
                 return Err(conflict(format!(
-                    "the mesh is locked, and {} may not lead to {prefix}: allow it with `weft member set {} --networks {prefix}`",
+                    "the mesh is locked, and {} may not lead to {prefix}: allow it with `{}`",
                     node.label(peer),
-                    peer.short()
+                    node.network_command(peer, *prefix)
                 )));
             }
             nicknames.extend(node.nickname(peer).map(|it| (peer.to_string(), it.to_owned())));

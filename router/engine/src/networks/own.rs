@@ -207,8 +207,8 @@ impl Networks {
             }
             if !mesh.node.may_announce(self.settings.name, prefix) {
                 let why = format!(
-                    "the mesh is locked, and this node may not announce {prefix}: allow it with `weft member set {} --networks {prefix}`",
-                    self.settings.name.short()
+                    "the mesh is locked, and this node may not announce {prefix}: allow it with `{}`",
+                    mesh.node.network_command(self.settings.name, prefix)
                 );
                 return refuse(ErrorCode::Conflict, why);
             }

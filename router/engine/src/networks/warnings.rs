@@ -79,7 +79,9 @@ impl Networks {
                 };
                 all.push(Code::NetworkDown.with(match best.is_alive {
                     true => cause("does not reach it").advise("see `weft status` there"),
-                    false => cause("is unreachable"),
+                    false => {
+                        cause("is unreachable").advise("start weft there, or repair its connection")
+                    }
                 }));
             }
         }
@@ -123,7 +125,7 @@ impl Networks {
                     "give a Node the labels of its nodeSelector".to_owned()
                 }
                 Some((old, (new, true))) => {
-                    format!("if {} replaces it, run `weft member remove {}`", mesh.label(new), old.short())
+                    format!("if {} replaces it, run `{}`", mesh.label(new), mesh.node.removal_command(*old))
                 }
                 Some((_, (new, false))) => format!(
                     "{} has the name of one, but not the right to write policies: name it with `weft exit add`",
@@ -220,12 +222,11 @@ fn advised(cause: String, evidence: Evidence) -> Diagnosis {
 
 /// Returns the cause of a refusal, and the fix.
 pub(super) fn explain(refusal: &Refusal, offer: &Offer, mesh: &Mesh) -> Diagnosis {
-    let (node, prefix) = (offer.node.short(), offer.announcement.prefix);
+    let (node, prefix) = (offer.node, offer.announcement.prefix);
     match refusal {
         Refusal::Invalid(why) => why.into(),
-        Refusal::NoRight => Diagnosis::new("the node's certificate does not allow it").fix(
-            Fix::run([&format!("weft member set {node} --networks {prefix}")]).only_if("it should"),
-        ),
+        Refusal::NoRight => Diagnosis::new("the node's certificate does not allow it")
+            .fix(Fix::run([&mesh.node.network_command(node, prefix)]).only_if("it should")),
         Refusal::Level => level_problem(&mesh.node),
         Refusal::OwnNetwork => Diagnosis::new("this host is in that network itself")
             .advise("if it is another one with the same addresses, add it there with --as"),

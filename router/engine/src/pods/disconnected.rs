@@ -169,9 +169,10 @@ impl Pods {
             "{pod} keeps {} from the previous ring of this node, but needs the confirmation of {owners}",
             join(&carried.addresses)
         );
+        let remove = node.signed_command("weft member remove NODE");
         Diagnosis::new(cause)
             .advise("make these nodes reachable")
-            .advise("run `weft member remove` for those that are gone for good")
+            .advise(format!("run `{remove}` for those that are gone for good"))
     }
 }
 

@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use tracing::warn;
+use weft_api::diagnosis::Diagnosis;
 use weft_forwarding::GroupReports;
 use weft_gossip::limits::MAX_GROUPS;
 use weft_gossip::{Groups, Time};
@@ -70,12 +71,12 @@ impl JoinedGroups {
     }
 
     /// Returns a warning if there were too many groups or too many changes.
-    pub(super) fn warning(&self) -> Option<String> {
-        self.overflow.then(|| {
-            format!(
+    pub(super) fn warning(&self) -> Option<Diagnosis> {
+        self.overflow.then(|| { let cause = format!(
                 "this node receives all multicast of the mesh: its Pods joined more than {MAX_GROUPS} multicast groups, \
                  or changed them more than {MAX_ANNOUNCEMENTS} times within a minute"
-            )
+            );
+            Diagnosis::new(cause).advise("let them use fewer groups")
         })
     }
 

@@ -74,10 +74,8 @@ impl Policy {
             )));
         }
         for network in &request.networks {
-            let (name, rights) = (&network.name, node.rights_of(node.name()));
-            let forbidden = rights
-                .filter(|_| !network.is_open())
-                .and_then(|rights| names::refusal(rights, name));
+            let name = &network.name;
+            let forbidden = names::refusal(node, name).filter(|_| !network.is_open());
             let own = (name.as_str(), isolation_of(network.isolation));
             let refusal =
                 forbidden.or_else(|| difference(&self.ordered.cluster, node, own, Isolation::lt));

@@ -361,14 +361,13 @@ impl Policy {
         all.extend(others.iter().chain(firewall).cloned());
         all.extend(Code::InvalidPolicy.each(self.objects.faults()));
         all.extend(Code::PolicyIgnored.each(self.ignored_tiers(node)));
-        let rights = node.rights_of(node.name());
-        let forbidden = rights.and_then(|it| names::warning(it, &self.ordered.cluster.pods));
+        let forbidden = names::warning(node, &self.ordered.cluster.pods);
         all.extend(Code::ForbiddenNamespace.each(forbidden));
         all.extend(self.own_pods.unpublished.iter().map(|key| {
             let cause =
                 format!("other nodes do not receive {key}, so their policies do not match it");
-            let diagnosis = Diagnosis::new(cause).advise("shorten its names and labels");
-            Code::PodUnpublished.with(diagnosis.advise("run fewer Pods on this node"))
+            let diagnosis = Diagnosis::new(cause).advise("run fewer Pods on this node");
+            Code::PodUnpublished.with(diagnosis.advise("shorten its names and labels"))
         }));
         let shadowed = self.objects.count();
         if shadowed > 0 && self.is_api_mode {

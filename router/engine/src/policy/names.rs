@@ -5,30 +5,35 @@
 
 use std::sync::Arc;
 
-use weft_api::diagnosis::Diagnosis;
+use weft_api::diagnosis::{Diagnosis, Fix};
 use weft_api::dns::NAME_LABEL;
 use weft_crypto::Rights;
+use weft_gossip::Node;
 use weft_input::NamespaceName;
 use weft_policy::Pod;
 
 use super::record::{NETWORK, OPEN};
 
-/// Returns the reason why a node with these rights may not have Pods in a network, if there is one.
-pub(super) fn refusal(rights: &Rights, network: &str) -> Option<Diagnosis> {
+fn namespace_of(network: &str) -> String {
     let project = network.rsplit_once('_').map_or("default", |(project, _)| project);
-    let namespace = NamespaceName::derived_from(project).map(String::from).unwrap_or_default();
-    (!rights.allows_namespace(&namespace)).then(|| {
+    NamespaceName::derived_from(project).map(String::from).unwrap_or_default()
+}
+
+/// Returns the reason why this node may not have Pods in a network, if there is one.
+pub(super) fn refusal(node: &Node, network: &str) -> Option<Diagnosis> {
+    let namespace = namespace_of(network);
+    (!node.rights_of(node.name())?.allows_namespace(&namespace)).then(|| {
         Diagnosis::new(format!(
             "this node may not join the network {network}, which belongs to the namespace {namespace}"
         ))
-        .advise("add that namespace with `weft member set NODE --namespaces`")
+        .fix(Fix::with("add that namespace", &node.namespace_command(node.name(), &namespace)))
     })
 }
 
 /// Removes what a node with these rights may not say about a Pod from the labels of its record.
 pub(super) fn restrict(rights: &Rights, labels: &mut Vec<(String, String)>) {
     labels.retain_mut(|(key, value)| match key.strip_prefix(NETWORK) {
-        Some(network) if refusal(rights, network).is_some() => {
+        Some(network) if !rights.allows_namespace(&namespace_of(network)) => {
             // Any Pod may be open, but its aliases do not count in that network.
             key.truncate(NETWORK.len());
             value.starts_with(OPEN)
@@ -46,10 +51,11 @@ fn allows_label(rights: &Rights, label: &str) -> bool {
 }
 
 /// Returns a warning if other nodes ignore a name or a network of one of this node's Pods.
-pub(super) fn warning(rights: &Rights, pods: &[Arc<Pod>]) -> Option<Diagnosis> {
+pub(super) fn warning(node: &Node, pods: &[Arc<Pod>]) -> Option<Diagnosis> {
+    let rights = node.rights_of(node.name())?;
     let mut pods = pods.iter().filter(|pod| rights.allows_namespace(&pod.namespace));
     pods.find_map(|pod| {
-        if let Some(why) = pod.isolated_networks().find_map(|it| refusal(rights, it)) {
+        if let Some(why) = pod.isolated_networks().find_map(|network| refusal(node, network)) {
             return Some(why);
         }
         let refused = pod.labels.keys().find(|label| !allows_label(rights, label))?;

@@ -311,7 +311,7 @@ fn repaired_note(damage: StoreError) -> Diagnosis {
     let path = path.display();
     let cause =
         format!("{path} is damaged ({problem}): older files were used, and nothing is lost");
-    Diagnosis::new(cause).advise("check the disk")
+    Diagnosis::new(cause).advise(super::CHECK_DISK)
 }
 
 /// Deletes the checkpoints and journals of all generations before this one. Returns whether there were any.

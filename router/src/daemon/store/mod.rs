@@ -72,6 +72,9 @@ pub(super) const PERMITS: &str = "permits";
 /// The file with the last good settings of a node of Kubernetes.
 pub(super) const SETTINGS: &str = "settings";
 
+/// The advice about damage that the daemon found at its start, and could do without.
+const CHECK_DISK: &str = "check the disk, then restart weft to end this warning";
+
 /// The data directory cannot be used. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.diagnosis())]
@@ -145,7 +148,8 @@ impl StoreError {
                 Diagnosis::new(format!("{} is damaged ({problem})", path.display())).advise(
                     format!(
                         "run `weft reset --force --data-dir {}` to start as a new node, then \
-                         `weft member remove` with the old name on another node",
+                         `weft member remove NODE` with the old name on another node, in a locked mesh with \
+                         --secret-file FILE",
                         weft_input::for_shell(dir.display())
                     ),
                 )
@@ -250,7 +254,7 @@ impl Store {
         match self.load_json(kind) {
             Err(StoreError::Damaged { path, problem, .. }) => {
                 let cause = format!("{} was damaged ({problem}), so {consequence}", path.display());
-                notes.push(Diagnosis::new(cause).advise("check the disk"));
+                notes.push(Diagnosis::new(cause).advise(CHECK_DISK));
                 Ok(None)
             }
             loaded => loaded,

@@ -133,6 +133,7 @@ pub(super) mod tests {
             why_not_ready: None,
             router: Router {
                 is_listener_named: Default::default(),
+                locked: false,
                 listeners: Default::default(),
                 name: H1.into(),
                 nickname: "h1".into(),

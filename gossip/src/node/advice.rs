@@ -1,0 +1,77 @@
+//! The commands that warnings and errors advise, in the form in which they work in this mesh.
+
+use ipnet::IpNet;
+use weft_crypto::PeerName;
+use weft_diagnosis::Fix;
+
+use super::Node;
+
+impl Node {
+    /// Completes a command that needs the secret. The nodes of a locked mesh lack it, so the operator must name its file.
+    pub fn signed_command(&self, command: &str) -> String {
+        let secret = if self.trust().is_locked() { " --secret-file FILE" } else { "" };
+        format!("{command}{secret}")
+    }
+
+    /// Returns the command that removes a node from the ring.
+    pub fn removal_command(&self, node: PeerName) -> String {
+        self.signed_command(&format!("weft member remove {}", node.short()))
+    }
+
+    /// Returns the fix that keeps a compromised node out. Only a locked mesh can revoke a member.
+    pub fn expulsion(&self, node: PeerName) -> Fix {
+        if self.trust().is_locked() {
+            let revoke = self.signed_command(&format!("weft member revoke {}", node.short()));
+            return Fix::with("expel it", &revoke);
+        }
+        let remove = self.removal_command(node);
+        Fix::manual(format!("stop it, run `{remove}` on another node, and change the secret"))
+    }
+
+    /// Returns whether a node has been expelled, or has left. Advice to get rid of it is then out of date.
+    pub fn is_out(&self, node: PeerName) -> bool {
+        // In a locked mesh, a node that has only left the ring is still a member.
+        self.trust().revoked.contains(&node) || !self.trust().is_locked() && self.ipam.is_gone(node)
+    }
+
+    /// Returns the command that lets a node announce one more prefix. The option replaces the list, so it has the
+    /// present prefixes too.
+    pub fn network_command(&self, node: PeerName, prefix: IpNet) -> String {
+        let present = self.rights_of(node).into_iter().flat_map(|rights| &rights.networks);
+        let all: Vec<_> = present.chain([&prefix]).map(IpNet::to_string).collect();
+        self.rights_command(node, "networks", &all)
+    }
+
+    /// Returns the same for one more namespace.
+    pub fn namespace_command(&self, node: PeerName, namespace: &str) -> String {
+        let present = self.rights_of(node).and_then(|rights| rights.namespaces.as_ref());
+        let all = present.into_iter().flatten().map(String::as_str).chain([namespace]);
+        self.rights_command(node, "namespaces", &Vec::from_iter(all.map(plain_namespace)))
+    }
+
+    fn rights_command(&self, node: PeerName, option: &str, list: &[String]) -> String {
+        let (node, list) = (node.short(), list.join(","));
+        self.signed_command(&format!("weft member set {node} --{option} {list}"))
+    }
+}
+
+/// Returns the name of a namespace, or a placeholder if it could mean something else to a shell or in a list. Another
+/// node has chosen it.
+fn plain_namespace(name: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    let is_valid = !name.is_empty() && !name.starts_with('-') && name.bytes().all(is_plain);
+    if is_valid { name } else { "NAMESPACE" }.to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_plain_namespace_becomes_part_of_a_command() {
+        assert_eq!(plain_namespace("shop-2"), "shop-2");
+        for name in ["", "*", "a,b", "a b", "a;b", "$a", "--policies"] {
+            assert_eq!(plain_namespace(name), "NAMESPACE");
+        }
+    }
+}
