@@ -7,7 +7,7 @@ use weft_diagnosis::Fix;
 use super::Node;
 
 impl Node {
-    /// Completes a command that needs the secret. The nodes of a locked mesh lack it, so the operator must name its file.
+    /// Completes a command that needs the secret. In a locked mesh, the operator must name its file.
     pub fn signed_command(&self, command: &str) -> String {
         let secret = if self.trust().is_locked() { " --secret-file FILE" } else { "" };
         format!("{command}{secret}")

@@ -1,13 +1,12 @@
 //! Faults as operators see them. Each test provokes one that the manual lists. `weft status` must name its
-//! cause, and show no problem after the cure.
+//! cause, and show no problem after the cure. [`crate::advice`] has a row for each code.
 
 use std::fs;
 use std::time::Instant;
 
 use crate::copies::copy;
-use crate::disk::SmallDisk;
 use crate::harness::{Lab, PATIENCE, eventually};
-use crate::host::{launch_after, restore_without};
+use crate::host::launch_after;
 use crate::rotate::{launch, new_secret, write_secret};
 
 /// Returns the lines of `weft status` that need attention.
@@ -107,15 +106,6 @@ fn blocked_port_is_named() {
 }
 
 #[test]
-fn firewall_that_drops_the_packets_of_pods_is_named() {
-    let lab = Lab::single("dropped", &[]);
-    run(&lab, 1, "iptables -P FORWARD DROP; iptables -A FORWARD -i weft -o weft -j DROP");
-    await_cause(&lab, 1, "a rule that drops packets of weft (table ip filter, chain FORWARD)");
-    run(&lab, 1, "iptables -D FORWARD -i weft -o weft -j DROP");
-    await_health(&lab, 1);
-}
-
-#[test]
 fn dead_node_is_named() {
     let lab = Lab::mesh("dead");
     lab.ok(["kill", "3", "-9"]);
@@ -149,42 +139,6 @@ fn cut_link_and_black_hole_are_shown_with_the_path() {
     lab.ok(["cut", "1", "2", "--over", "1300"]);
     lab.await_sized_ping(1, "a", &address, "4000");
     row("the path takes only packets of ");
-}
-
-#[test]
-fn full_disk_is_named() {
-    let lab = Lab::up("diskfull", 1);
-    let disk = SmallDisk::mount(&lab.host_dir(1).join("data"));
-    lab.launch(1, &["--ipalloc-init", "founder"]);
-    let ballast = disk.0.join("ballast");
-    fs::write(&ballast, vec![1; 1 << 20]).expect_err("it is a small disk");
-    let refused = (0..60).map(|n| lab.lab(["pod", "1", &format!("p{n}")])).any(|pod| pod.code != 0);
-    assert!(refused);
-    await_cause(&lab, 1, "free disk space, or repair the disk");
-    fs::remove_file(&ballast).expect("it is there");
-    await_health(&lab, 1);
-}
-
-#[test]
-#[ignore = "needs faketime"]
-fn wrong_clock_is_named() {
-    let lab = Lab::up("clocks", 2);
-    lab.launch(1, &["--ipalloc-init", "founder"]);
-    let clock = lab.host_dir(2).join("clock");
-    fs::write(&clock, "+3h").expect("the lab's directory is writable");
-    lab.launch(2, &["h1"]);
-    await_cause(&lab, 1, "is 3 h ahead of this node's: set the wrong one");
-    fs::write(&clock, "+0").expect("the lab's directory is writable");
-    await_health(&lab, 1);
-}
-
-#[test]
-fn range_that_clashes_with_a_route_is_named() {
-    let lab = Lab::single("overlap", &[]);
-    run(&lab, 1, "ip route add 10.40.0.0/16 dev eth0");
-    await_cause(&lab, 1, "the range 10.32.0.0/12 overlaps the host's route 10.40.0.0/16 on eth0");
-    run(&lab, 1, "ip route del 10.40.0.0/16 dev eth0");
-    await_health(&lab, 1);
 }
 
 #[test]
@@ -222,26 +176,6 @@ fn deleted_rules_are_restored_and_named() {
     run(&lab, 1, "nft flush ruleset");
     await_cause(&lab, 1, "was removed; weft restored it: find the software that changes it");
     run(&lab, 1, "nft list table bridge weft_ports");
-}
-
-#[test]
-fn leaked_address_is_named() {
-    let lab = Lab::single("leaked", &[]);
-    lab.pod(1, "a");
-    restore_without(&lab, "a");
-    await_cause(&lab, 1, "addresses still belong to Pods that no longer exist");
-    lab.ok(["weft", "1", "ipam", "check", "--release"]);
-    await_health(&lab, 1);
-}
-
-#[test]
-fn second_mesh_is_named() {
-    let lab = Lab::up("twomeshes", 2);
-    (1..=2).for_each(|host| lab.launch(host, &["--ipalloc-init", "founder"]));
-    lab.ok(["weft", "2", "connect", "10.99.0.1"]);
-    await_cause(&lab, 1, "another ring");
-    lab.ok(["weft", "1", "merge", "h2"]);
-    (1..=2).for_each(|host| await_health(&lab, host));
 }
 
 #[test]

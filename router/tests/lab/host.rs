@@ -90,7 +90,7 @@ fn route_that_overlaps_the_range_is_refused_at_first_and_shown_later() {
 
 /// Restores the data directory of the first host from a backup, after this Pod has ended. Its address is not released by itself
 /// then.
-pub(crate) fn restore_without(lab: &Lab, pod: &str) {
+fn restore_without(lab: &Lab, pod: &str) {
     lab.ok(["kill", "1", "-9"]);
     let ports = || lab.links(1).iter().filter(|link| link.starts_with("wv")).count();
     let before = ports();

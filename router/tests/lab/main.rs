@@ -24,7 +24,7 @@
 //!   [`dns`].
 //! - Obstacles on the host: [`install`], [`firewall`], [`host`], [`sandbox`], [`damage`], [`reboot`].
 //! - The end of a command, and `weft wait`: [`done`].
-//! - Diagnosis: [`check`], [`diagnosis`], [`ping`].
+//! - Diagnosis: [`advice`], [`check`], [`diagnosis`], [`ping`].
 //! - Other networks: [`networks`], [`routes`], [`outside`], [`trusted_interfaces`].
 //! - NetworkPolicies and port checks: [`objects`], [`kubernetes`], [`cluster`], [`policies`], [`ports`], [`statements`],
 //!   [`netpol`].
@@ -33,6 +33,7 @@
 //! - Promises of earlier releases: [`contract`].
 
 mod advertisement;
+mod advice;
 mod bad_input;
 mod bounds;
 mod captured;

@@ -72,7 +72,8 @@ impl JoinedGroups {
 
     /// Returns a warning if there were too many groups or too many changes.
     pub(super) fn warning(&self) -> Option<Diagnosis> {
-        self.overflow.then(|| { let cause = format!(
+        self.overflow.then(|| {
+            let cause = format!(
                 "this node receives all multicast of the mesh: its Pods joined more than {MAX_GROUPS} multicast groups, \
                  or changed them more than {MAX_ANNOUNCEMENTS} times within a minute"
             );
