@@ -267,6 +267,7 @@ impl DesiredHost {
         let damaged = Code::HostDamaged.each(ports.err().map(|error| error.diagnosis()));
         let repaired = self.repairs.end_round().filter(|_| self.failure.is_none());
         let warnings = damaged
+            .chain(Code::PodDisconnected.each(self.ports.orphans.warning()))
             .chain(Code::NetworkDown.each(self.networks_failure.clone()))
             .chain(self.networks.conflicts().map(|it| Code::RouteConflict.with(it)))
             .chain(Code::HostRepaired.each(repaired))

@@ -46,6 +46,7 @@ mod neighbour_table;
 mod netfilter;
 mod network;
 mod networks;
+mod orphans;
 mod pod_ports;
 pub mod policy;
 mod reconciler;

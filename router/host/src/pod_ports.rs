@@ -10,6 +10,7 @@ use weft_layout::Mac;
 use weft_wiring::messages::{mtu_of, name_of, port_options_of};
 
 use crate::interface::{Interface, Role, subject};
+use crate::orphans::Orphans;
 use crate::repairs::Repairs;
 use crate::{Bridge, HostError, ports_of};
 
@@ -27,6 +28,7 @@ pub(crate) struct Ports {
     /// The stale ports whose entry in the bridge's forwarding table may be missing.
     without_entry: BTreeSet<String>,
     news: Vec<(String, PortNews)>,
+    pub(crate) orphans: Orphans,
 }
 
 #[derive(Debug)]
@@ -132,7 +134,8 @@ impl Ports {
             }
             outcome = outcome.and(is_settled.map(drop));
         }
-        outcome
+        let Some(known) = &self.ports else { return outcome };
+        outcome.and(self.orphans.update(bridge, |name| known.contains_key(name)).await)
     }
 
     /// Returns whether the port needs no further check until it changes.

@@ -51,3 +51,24 @@ fn node_that_restarts_without_an_underlay_serves_its_pods() {
     lab.await_ping(2, "c", &b);
     lab.ok(["unpod", "2", "old"]);
 }
+
+#[test]
+fn pods_that_outlive_the_data_directory_are_named_until_they_are_recreated() {
+    let lab = Lab::pair("orphans", &[]);
+    let (remote, lost) = (lab.pod(1, "a"), lab.pod(2, "b"));
+    for loses_data in [true, false] {
+        lab.ok(["kill", "2"]);
+        if loses_data {
+            std::fs::remove_dir_all(lab.host_dir(2).join("data"))
+                .expect("the lab's files are ours");
+        }
+        lab.launch(2, &["h1"]);
+        lab.await_warning(2, &format!("lost or replaced while they ran ({lost} at wv"));
+    }
+    lab.unpod(2, "b").expect("the plugin removes an unknown Pod");
+    lab.pod(2, "b");
+    lab.await_ping(2, "b", &remote);
+    lab.await_status(2, "no lost Pod", |status| {
+        !status["problems"].to_string().contains("pod-disconnected")
+    });
+}
