@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
+use std::thread::JoinHandle;
 
 use socket2::{Domain, Socket, Type};
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 use weft_api::attach::Attachment;
 use weft_api::diagnosis::Diagnosis;
@@ -30,12 +31,25 @@ pub(crate) struct Listeners {
     flows: Arc<Semaphore>,
     /// The runtime of these tasks. It has a thread of its own, so that transfers do not delay gossip.
     runtime: Option<Handle>,
+    /// That thread, which ends when the sender is dropped.
+    thread: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+}
+
+impl Drop for Listeners {
+    /// Closes all sockets, which the node needs again after a reload.
+    fn drop(&mut self) {
+        if let Some((running, thread)) = self.thread.take() {
+            drop(running);
+            // A panic has been logged.
+            let _ = thread.join();
+        }
+    }
 }
 
 impl Listeners {
     pub(crate) fn new(host: Arc<dyn Host>) -> Self {
         let flows = Arc::new(Semaphore::new(MAX_FLOWS));
-        Self { host, tasks: BTreeMap::new(), flows, runtime: None }
+        Self { host, tasks: BTreeMap::new(), flows, runtime: None, thread: None }
     }
 
     /// Closes the sockets of an interface.
@@ -94,8 +108,10 @@ impl Listeners {
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
-        let run = move || runtime.block_on(std::future::pending::<()>());
-        std::thread::Builder::new().name("weft-ports".into()).spawn(run)?;
+        let (running, ended) = oneshot::channel();
+        let run = move || runtime.block_on(ended).unwrap_or_default();
+        let thread = std::thread::Builder::new().name("weft-ports".into()).spawn(run)?;
+        self.thread = Some((running, thread));
         Ok(self.runtime.insert(handle).clone())
     }
 }
