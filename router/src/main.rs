@@ -2,11 +2,12 @@
 
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
 use weft_api::check::Check;
 use weft_cli::{LaunchFailure, Local};
-use weft_config::{Config, HostSettings, PeerAddr, Sources};
+use weft_config::{Config, HostSettings, PeerAddr, Reread, Sources};
 use weft_crypto::{JoinToken, PeerName, Secrets};
 use weft_router::daemon::{self, LaunchError};
 
@@ -20,8 +21,13 @@ fn failure(error: LaunchError) -> LaunchFailure {
 }
 
 impl Local for Daemon {
-    fn launch(&self, config: Config, secrets: Option<Secrets>) -> Result<(), LaunchFailure> {
-        daemon::run(config, secrets).map_err(failure)
+    fn launch(
+        &self,
+        config: Config,
+        secrets: Option<Secrets>,
+        sources: Arc<dyn Reread>,
+    ) -> Result<(), LaunchFailure> {
+        daemon::run(config, secrets, sources).map_err(failure)
     }
 
     fn launch_declared(
@@ -64,6 +70,15 @@ impl Local for Daemon {
 
     fn check_host<'a>(&self, host: &'a HostSettings) -> LocalBoxFuture<'a, Vec<Check>> {
         Box::pin(daemon::check_host(host))
+    }
+
+    fn check_start<'a>(
+        &self,
+        config: &'a Config,
+        secrets: Option<&'a Secrets>,
+        is_running: bool,
+    ) -> LocalBoxFuture<'a, Vec<Check>> {
+        Box::pin(daemon::check_start(config, secrets, is_running))
     }
 
     fn check_peer<'a>(

@@ -27,6 +27,13 @@ pub const PROGRESS: &str = "/v1/progress";
 pub const CONFIRM: &str = "/v1/confirm";
 /// `GET`: [`crate::settings::Settings`].
 pub const SETTINGS: &str = "/v1/settings";
+
+/// `POST` a [`crate::settings::CheckRequest`]: returns [`crate::settings::CheckReply`], and changes nothing.
+pub const CHECK_SETTINGS: &str = "/v1/settings/check";
+
+/// `POST` with an empty object: the daemon checks its settings, returns [`crate::settings::ReloadReply`], and
+/// restarts with them. The next reply from [`SETTINGS`] has the outcome.
+pub const RELOAD_SETTINGS: &str = "/v1/settings/reload";
 /// `POST` [`crate::ping::PingRequest`]: measures the round trip to a node. Returns
 /// [`crate::ping::PingReply`].
 pub const PING: &str = "/v1/ping";

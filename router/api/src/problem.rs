@@ -90,6 +90,8 @@ macro_rules! codes {
 codes! {
     /// A setting has no effect, or is unsafe.
     Setting = "setting",
+    /// The configuration file differs from the running settings.
+    SettingsChanged = "settings-changed",
     /// A peer has another value of a setting that must be equal.
     SettingsDiffer = "settings-differ",
     /// A node has other address ranges.

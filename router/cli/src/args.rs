@@ -58,6 +58,11 @@ pub(super) enum Command {
     #[command(after_help = AFTER_LAUNCH_HELP)]
     Launch(Box<LaunchArgs>),
     Join(JoinArgs),
+    /// Check the configuration file, and restart the daemon with it
+    ///
+    /// If the daemon cannot start with the file, the command fails, and the previous settings stay in
+    /// force. `systemctl reload weft` and the signal SIGHUP do the same.
+    Reload,
     /// Show the state of this node and of the mesh
     Status(StatusArgs),
     /// Wait until all changes so far are in force on every reachable node

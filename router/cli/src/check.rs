@@ -2,6 +2,8 @@
 //!
 //! The settings are those of the running daemon, or else those that it would have after a start.
 
+mod start;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -21,8 +23,9 @@ use weft_input::for_shell;
 
 use super::args::{CheckArgs, CniDirs};
 use super::setup_cni::{self, CONFLIST};
-use super::sources::{SYSTEMD, sources};
+use super::sources::SYSTEMD;
 use super::{Failure, Local, block_on, output, render, runtimes};
+use start::Candidate;
 
 const FIREWALL: &str = "firewall";
 /// The name of the checks that repeat the daemon's other warnings.
@@ -71,15 +74,12 @@ pub(super) fn check(client: &Client, args: &CheckArgs, local: &dyn Local) -> Res
 
 async fn run(client: &Client, args: &CheckArgs, local: &dyn Local) -> Vec<Check> {
     let daemon = ask(client).await;
-    let (config, mut checks) = configuration(args);
+    let file = Candidate::read(args.config.clone());
+    let config = file.settings().ok();
     let running = daemon.as_ref().ok();
     let on_kubernetes = running.is_some_and(|daemon| daemon.membership.on_kubernetes);
-    if on_kubernetes {
-        // There, the daemon also gets settings that this process does not see.
-        checks.clear();
-    }
     let (host, secret_file) = host(config.as_ref(), running);
-    checks.insert(0, running_daemon(&daemon, &host));
+    let mut checks = vec![running_daemon(&daemon, &host)];
     let member = member(config.as_ref(), running);
     // Settings that cannot be read may well name a secret, and a node with a token needs none.
     if running.is_some()
@@ -92,7 +92,24 @@ async fn run(client: &Client, args: &CheckArgs, local: &dyn Local) -> Vec<Check>
             "this node is a member by its join token, without the secret",
         ));
     }
-    checks.extend(local.check_host(&host).await);
+    let lacks_secret =
+        checks.iter().any(|check| check.name == "secret" && check.state() == State::Fail);
+    let answer = if running.is_some() { file.ask(client).await } else { None };
+    let of_start = match answer {
+        Some(answer) => answer,
+        // There, the daemon also gets settings that this process does not see.
+        None if on_kubernetes => Vec::new(),
+        None => file.check(local, running.is_some(), lacks_secret).await,
+    };
+    for check in of_start.into_iter().chain(local.check_host(&host).await) {
+        let is_same = |known: &Check| match (&known.outcome, &check.outcome) {
+            (Err(known), Err(new)) => has_same_cause(known, new),
+            (known, new) => known == new,
+        };
+        if !checks.iter().any(is_same) {
+            checks.push(check);
+        }
+    }
     let has_cni = args.dirs.conf_dir.join(CONFLIST).exists();
     let runtimes =
         if on_kubernetes { Vec::new() } else { runtimes::check(client.socket(), has_cni).await };
@@ -167,23 +184,13 @@ async fn ask(client: &Client) -> Result<Daemon, ClientError> {
     })
 }
 
-/// Returns the settings of the configuration file and the environment, and a check for each problem with them.
-fn configuration(args: &CheckArgs) -> (Option<Config>, Vec<Check>) {
-    let flags = |id: &str| args.config.clone().filter(|_| id == "config");
-    match Config::settings(&sources(&flags)) {
-        Ok(config) => (Some(config), Vec::new()),
-        Err(problems) => {
-            (None, problems.0.into_iter().map(|it| Check::fail("settings", it)).collect())
-        }
-    }
-}
-
 /// Returns the settings that matter for the host, and the file with the secret.
 fn host(config: Option<&Config>, running: Option<&Daemon>) -> (HostSettings, Option<PathBuf>) {
     let defaults = Sources {
         flags: &|_| None,
         environment: &|_| None,
         variables: Vec::new(),
+        draft: None,
         default_file: PathBuf::new(),
         hostname: "localhost".to_owned(),
     };
@@ -191,7 +198,6 @@ fn host(config: Option<&Config>, running: Option<&Daemon>) -> (HostSettings, Opt
     let config = config.cloned().unwrap_or_else(defaults);
     let mut host = HostSettings {
         port: config.port,
-        status_addr: Some(config.status_addr),
         bridge: config.bridge.into(),
         ranges: config.ipalloc_range.clone(),
         data_dir: config.data_dir,
@@ -202,7 +208,6 @@ fn host(config: Option<&Config>, running: Option<&Daemon>) -> (HostSettings, Opt
         return (host, config.secret_file);
     };
     host.port = status.router.port;
-    host.status_addr = None;
     host.ranges = status.ipam.ranges.iter().filter_map(|range| range.parse().ok()).collect();
     if let Some(settings) = settings {
         host.bridge.clone_from(&settings.bridge);
@@ -282,7 +287,8 @@ fn secret(
         return Check::ok(NAME, "this node is a member without the secret, by its certificate");
     }
     let Some(file) = file else {
-        if running.is_some() {
+        if running.is_some() || std::env::var_os("WEFT_SECRET").is_some_and(|text| !text.is_empty())
+        {
             return Check::ok(NAME, "the daemon has it from WEFT_SECRET");
         }
         let create = "mkdir -p /etc/weft; test -s /etc/weft/secret || (umask 077; weft secret new > /etc/weft/secret); \
@@ -310,14 +316,14 @@ fn secret(
     if let Some(Daemon { membership, status, .. }) = running {
         let ours: BTreeSet<_> = secrets.iter().map(|it| it.authority().key().to_string()).collect();
         let used: BTreeSet<_> = membership.authorities.iter().cloned().collect();
-        // A daemon without connections may have missed a change of the secret, and then the file is right.
-        let router = &status.router;
-        let is_cut_off = router.connections.established == 0 && router.peers > 1;
-        if ours.is_disjoint(&used) && !is_cut_off {
+        // Only a connection shows that the daemon's secret is that of the mesh. Without one, the file may be right.
+        if ours.is_disjoint(&used) && status.router.connections.established > 0 {
             let cause = format!(
                 "{name} has another secret than the daemon, so this node cannot connect after a restart"
             );
-            return Check::fail(NAME, Diagnosis { cause, fixes: Vec::from_iter(copy) });
+            let reload = Fix::run(["weft secret reload"])
+                .only_if("the connected nodes get the new secret too");
+            return Check::fail(NAME, Diagnosis { cause, fixes: Vec::from_iter(copy) }.fix(reload));
         }
         if ours != used {
             let text = format!("{name} has changed since the daemon read it");

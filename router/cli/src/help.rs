@@ -9,7 +9,10 @@ use crate::args::Cli;
 /// The headings, each with its commands. Every command that is not hidden has one.
 pub(super) const TASKS: [(&str, &[&str]); 7] = [
     ("Everyday commands", &["status", "ps", "check", "ping", "trace"]),
-    ("Set up this host", &["launch", "join", "setup-cni", "completions", "reset", "uninstall"]),
+    (
+        "Set up this host",
+        &["launch", "join", "reload", "setup-cni", "completions", "reset", "uninstall"],
+    ),
     ("Connect Pods and containers", &["attach", "detach", "compose", "label", "dns", "policy"]),
     ("Connect other networks", &["expose", "hide", "route", "exit", "bgp"]),
     ("Connect nodes", &["connect", "forget", "merge"]),

@@ -1,46 +1,108 @@
 //! `weft launch`: collects the configuration, starts logging, and runs the daemon.
 
 use std::io::{self, IsTerminal};
-use std::sync::Once;
+use std::sync::{Arc, OnceLock};
 
 use tracing::Level;
 use tracing_subscriber::EnvFilter;
 use weft_api::reset::LEFT_MESH;
-use weft_config::{Config, Problems};
+use weft_api::settings::Draft;
+use weft_client::last_error;
+use weft_config::{Config, Problems, Reread, Sources};
+use weft_crypto::Secrets;
+use zeroize::Zeroizing;
 
 use super::args::LaunchArgs;
 use super::sandbox::inaccessible_paths;
 use super::sources::{read_token, sources};
-use super::{Failure, LaunchFailure, Local};
+use super::{Failure, LaunchFailure, Local, unit};
 
-/// Runs the daemon until it is stopped.
-pub(super) fn launch(args: &LaunchArgs, local: &dyn Local) -> Result<(), Failure> {
+/// A function that changes the level of the log.
+type SetLevel = Box<dyn Fn(Level) + Send + Sync>;
+
+/// The command that has launched the daemon.
+struct Invocation {
+    args: LaunchArgs,
+    /// The token of `--join -`.
+    token: Option<Zeroizing<String>>,
+    logging: OnceLock<SetLevel>,
+}
+
+/// Runs the daemon until it is stopped. If it fails, other commands will show its error.
+pub(super) fn launch(args: LaunchArgs, local: &dyn Local) -> Result<(), Failure> {
     let is_piped = args.flag("join").is_some_and(|text| text == "-");
     let token = is_piped.then(|| read_token(None)).transpose()?;
-    let flags = |id: &str| match &token {
-        Some(token) if id == "join" => Some(token.to_string()),
-        _ => args.flag(id),
-    };
-    if let Some(dir) = args.flag("config_map") {
-        let logging = Once::new();
+    let invocation = Arc::new(Invocation { args, token, logging: OnceLock::new() });
+    invocation.run(local).inspect_err(|error| {
+        let socket = invocation.with_sources(None, Config::socket);
+        // The error may be that the unit cannot write to the directory of this socket.
+        for socket in socket.into_iter().chain(unit::default_socket()) {
+            let _ = last_error::record(&socket, &error.to_string());
+        }
+    })
+}
+
+impl Invocation {
+    fn run(self: &Arc<Self>, local: &dyn Local) -> Result<(), Failure> {
         let on_resolved = |config: &Config| {
-            logging.call_once(|| start_logging(config.log_level));
+            self.set_log_level(config.log_level);
             log_config(config);
         };
-        return local
-            .launch_declared(dir.as_ref(), &sources(&flags), &on_resolved)
-            .map_err(failure);
+        if let Some(dir) = self.args.flag("config_map") {
+            let run =
+                |sources: &Sources<'_>| local.launch_declared(dir.as_ref(), sources, &on_resolved);
+            return self.with_sources(None, run).map_err(failure);
+        }
+        let ((config, secrets), inaccessible) = self.with_sources(None, resolve)?;
+        // The daemon would start with a data directory that it can only read, but could attach no Pod.
+        if let Some(problems) = inaccessible {
+            return Err(Failure::Failed(problems.to_string()));
+        }
+        on_resolved(&config);
+        local.launch(config, secrets, self.clone()).map_err(failure)
     }
-    let inaccessible = inaccessible_paths(&sources(&flags));
-    let (config, secrets) = Config::resolve(&sources(&flags))
-        .map_err(|problems| Problems([problems.0, inaccessible.clone()].concat()))?;
-    // The daemon would start with a data directory that it can only read, but could attach no Pod.
-    if !inaccessible.is_empty() {
-        return Err(Failure::Failed(Problems(inaccessible).to_string()));
+
+    fn with_sources<T>(&self, draft: Option<&Draft>, read: impl FnOnce(&Sources<'_>) -> T) -> T {
+        let flags = |id: &str| match (id, &self.token, draft) {
+            ("join", Some(token), _) => Some(token.to_string()),
+            ("config", _, Some(draft)) => Some(draft.name.clone()),
+            _ => self.args.flag(id),
+        };
+        read(&Sources { draft: draft.map(|draft| draft.text.as_str()), ..sources(&flags) })
     }
-    start_logging(config.log_level);
-    log_config(&config);
-    local.launch(config, secrets).map_err(failure)
+
+    fn set_log_level(&self, level: Level) {
+        self.logging.get_or_init(|| start_logging(level))(level);
+    }
+}
+
+impl Reread for Invocation {
+    fn resolve(&self, draft: Option<&Draft>) -> Result<Resolved, Problems> {
+        let (resolved, inaccessible) = self.with_sources(draft, resolve)?;
+        inaccessible.map_or(Ok(resolved), Err)
+    }
+
+    fn settings(&self) -> Result<Config, Problems> {
+        self.with_sources(None, Config::settings)
+    }
+
+    fn adopt(&self, config: &Config) {
+        self.set_log_level(config.log_level);
+        unit::announce(&config.socket);
+    }
+}
+
+type Resolved = (Config, Option<Secrets>);
+
+/// Returns valid settings, and those of their paths that the sandbox denies. The two have different exit codes.
+fn resolve(sources: &Sources<'_>) -> Result<(Resolved, Option<Problems>), Problems> {
+    let inaccessible = inaccessible_paths(sources);
+    match Config::resolve(sources) {
+        Ok(resolved) => {
+            Ok((resolved, (!inaccessible.is_empty()).then_some(Problems(inaccessible))))
+        }
+        Err(problems) => Err(Problems([problems.0, inaccessible].concat())),
+    }
 }
 
 fn failure(error: LaunchFailure) -> Failure {
@@ -52,16 +114,19 @@ fn failure(error: LaunchFailure) -> Failure {
 }
 
 /// Logs to stderr. Panics are logged too, so that they are not lost in a service's output.
-fn start_logging(level: Level) {
+fn start_logging(level: Level) -> SetLevel {
     // The targets of this workspace begin with "weft". Other libraries log only warnings and
     // errors, because their other messages would hide Weft's. quinn's socket would also warn for
     // every packet to an unreachable network, which `weft status` already reports per connection.
-    let others = level.min(Level::WARN);
-    let subscriber = tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::new(format!("{others},quinn_udp=error,weft={level}")))
+    let filter = |level: Level| {
+        EnvFilter::new(format!("{},quinn_udp=error,weft={level}", level.min(Level::WARN)))
+    };
+    let builder = tracing_subscriber::fmt()
+        .with_env_filter(filter(level))
         .with_writer(|| super::output::Log)
         .with_ansi(io::stderr().is_terminal())
-        .finish();
+        .with_filter_reloading();
+    let (handle, subscriber) = (builder.reload_handle(), builder.finish());
     // A test that runs a node in its own process may already have set a subscriber.
     let _ = tracing::subscriber::set_global_default(subscriber);
     let previous = std::panic::take_hook();
@@ -72,6 +137,7 @@ fn start_logging(level: Level) {
         );
         previous(panic);
     }));
+    Box::new(move |level| handle.reload(filter(level)).unwrap_or_default())
 }
 
 /// Logs the configuration, without the secret, and then its warnings. Only the warnings are above

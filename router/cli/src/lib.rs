@@ -29,6 +29,7 @@ mod parse;
 mod ping;
 mod policy;
 mod query;
+mod reload;
 mod render;
 mod reset;
 mod rmpeer;
@@ -40,6 +41,7 @@ mod top;
 mod trace;
 mod ui;
 mod uninstall;
+mod unit;
 mod wait;
 
 #[cfg(test)]
@@ -147,7 +149,8 @@ fn dispatch(cli: Cli, local: &dyn Local) -> Result<(), Failure> {
     let client_at =
         |node: &Option<String>| node.as_ref().map_or(client.clone(), |it| client.at(it));
     match cli.command {
-        Command::Launch(args) => launch::launch(&args, local),
+        Command::Launch(args) => launch::launch(*args, local),
+        Command::Reload => reload::reload(client),
         Command::Join(args) => join::join(socket, args, local),
         Command::Status(args) => query::status(&client_at(&args.node), &args),
         Command::Wait(args) => wait::wait(client, &args),

@@ -1,16 +1,22 @@
 //! The work that some commands do in their own process, because no daemon runs or none is involved.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
 use weft_api::check::Check;
-use weft_config::{Config, HostSettings, PeerAddr, Sources};
+use weft_config::{Config, HostSettings, PeerAddr, Reread, Sources};
 use weft_crypto::{JoinToken, PeerName, Secrets};
 
 /// The code of the daemon, which the program links and this crate does not know. Errors are text for the operator.
 pub trait Local {
     /// Runs the daemon until it is stopped.
-    fn launch(&self, config: Config, secrets: Option<Secrets>) -> Result<(), LaunchFailure>;
+    fn launch(
+        &self,
+        config: Config,
+        secrets: Option<Secrets>,
+        sources: Arc<dyn Reread>,
+    ) -> Result<(), LaunchFailure>;
 
     /// Does the same with the settings of the ConfigMap in a directory. Calls `on_resolved` before each start.
     fn launch_declared(
@@ -47,6 +53,14 @@ pub trait Local {
 
     /// Checks whether this host can run Weft. Changes nothing.
     fn check_host<'a>(&self, host: &'a HostSettings) -> LocalBoxFuture<'a, Vec<Check>>;
+
+    /// Makes the checks with which a start begins. Changes nothing. If a daemon `is_running`, nothing counts as in use.
+    fn check_start<'a>(
+        &self,
+        config: &'a Config,
+        secrets: Option<&'a Secrets>,
+        is_running: bool,
+    ) -> LocalBoxFuture<'a, Vec<Check>>;
 
     /// Checks whether a peer answers this host. Also returns its full name if it does.
     fn check_peer<'a>(

@@ -17,7 +17,7 @@ const INTRODUCTION: &str = "\
 #
 # Each key is also a flag of `weft launch` and an environment variable: ipalloc-range, --ipalloc-range and
 # WEFT_IPALLOC_RANGE. Flags take precedence over variables, and variables over this file. Unknown keys are
-# errors. Restart the daemon after a change: systemctl restart weft
+# errors. To check and apply a change, run: systemctl reload weft
 ";
 
 #[test]

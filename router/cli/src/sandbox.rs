@@ -18,6 +18,9 @@ pub(super) fn inaccessible_paths(sources: &Sources<'_>) -> Vec<Diagnosis> {
         return Vec::new();
     };
     let Ok(config) = Config::settings(sources) else {
+        if sources.draft.is_some() {
+            return Vec::new();
+        }
         let file = (sources.flags)("config").map(PathBuf::from).or_else(|| variable("WEFT_CONFIG"));
         let file = file.unwrap_or_else(|| sources.default_file.clone());
         return unreadable("the configuration file", &file).into_iter().collect();

@@ -26,6 +26,7 @@ pub(super) fn sources(flags: &dyn Fn(&str) -> Option<String>) -> Sources<'_> {
         flags,
         environment: &|name| std::env::var_os(name),
         variables: std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).collect(),
+        draft: None,
         default_file: DEFAULT_FILE.into(),
         hostname: nix::unistd::gethostname()
             .map(|name| name.to_string_lossy().into_owned())

@@ -4,6 +4,8 @@
 //! A call is one short exchange with a process on the same machine, so there is no connection pool
 //! and no retry. [`with_retry`] waits for a daemon that restarts.
 
+pub mod last_error;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -106,6 +108,10 @@ fn unreachable(socket: &Path, source: &io::Error) -> Diagnosis {
     let cause = format!("the weft daemon is not reachable at {}", socket.display());
     match source.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
+            let cause = match last_error::read(socket) {
+                Some(error) => format!("{cause}, because it has failed ({error})"),
+                None => cause,
+            };
             Diagnosis::new(cause).advise("start it with `systemctl start weft` or `weft launch`")
         }
         io::ErrorKind::PermissionDenied => {

@@ -142,6 +142,7 @@ fn with_flags<T>(settings: &Pairs, sources: &Sources<'_>, read: fn(&Sources<'_>)
         flags: &flags,
         environment: sources.environment,
         variables: sources.variables.clone(),
+        draft: None,
         default_file: sources.default_file.clone(),
         hostname: sources.hostname.clone(),
     })
@@ -281,6 +282,7 @@ mod tests {
             flags: &|_| None,
             environment: &|_| None,
             variables: Default::default(),
+            draft: None,
             default_file: "/nonexistent".into(),
             hostname: "h1".into(),
         };

@@ -1,6 +1,5 @@
 //! The settings that `weft check` compares with the host.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use ipnet::IpNet;
@@ -10,8 +9,6 @@ use ipnet::IpNet;
 pub struct HostSettings {
     /// The UDP port.
     pub port: u16,
-    /// The address of the status port, unless the daemon runs.
-    pub status_addr: Option<SocketAddr>,
     /// The name of the bridge.
     pub bridge: String,
     /// The address ranges of the mesh.

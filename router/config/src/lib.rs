@@ -9,6 +9,7 @@ mod declared;
 mod host;
 mod peer;
 mod proxy;
+mod reread;
 mod resolve;
 mod value;
 
@@ -33,8 +34,9 @@ pub use declared::{Declared, Pairs};
 pub use host::HostSettings;
 pub use peer::{PeerAddr, PeerAddrError};
 pub use proxy::{Proxy, ProxySetting};
+pub use reread::{Reread, Values};
 pub use resolve::read_secrets;
-pub use resolve::{Problems, Sources};
+pub use resolve::{MAX_FILE, Problems, Sources};
 pub use value::{AutoOr, DnsMode, NodeTraffic, OffOr, PolicyEstablished, Ranges};
 pub use value::{join_token, ranges};
 
@@ -360,6 +362,10 @@ pub struct Config {
     /// Whether a source contains `ipalloc_range`.
     #[arg(skip)]
     pub is_range_given: bool,
+
+    /// The settings as their sources spell them.
+    #[arg(skip)]
+    pub values: Values,
 
     /// Remarks about this configuration, one line each, for the log and `weft status`.
     #[arg(skip)]

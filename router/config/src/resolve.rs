@@ -17,7 +17,7 @@ use weft_forwarding::Metered;
 use weft_input::{Nickname, ReadError, Subdomain, for_shell, is_keyword, read_text};
 use zeroize::Zeroizing;
 
-use super::{Config, value};
+use super::{Config, Values, value};
 
 /// The environment variable with the secret itself. It is no flag and no key of the file, because
 /// every user can read a process's arguments, and people copy configuration files.
@@ -28,7 +28,7 @@ const FILE_VARIABLE: &str = "WEFT_CONFIG";
 /// reading a large file by mistake.
 const MAX_SECRET_FILE: usize = 4096;
 /// The maximum length of the configuration file in bytes.
-const MAX_FILE: usize = 1 << 20;
+pub const MAX_FILE: usize = 1 << 20;
 
 /// The sources of the settings. Tests replace them.
 pub struct Sources<'a> {
@@ -41,6 +41,8 @@ pub struct Sources<'a> {
     pub variables: Vec<String>,
     /// The file that is read if it exists and no other is given.
     pub default_file: PathBuf,
+    /// The text that stands in for the content of the configuration file.
+    pub draft: Option<&'a str>,
     /// The host's name, which is the default nickname.
     pub hostname: String,
 }
@@ -76,6 +78,14 @@ impl Config {
         resolver.use_hostname();
         let config = resolver.config();
         resolver.finish(config)
+    }
+
+    /// Returns the path of the control socket, even if other settings are invalid.
+    pub fn socket(sources: &Sources<'_>) -> Option<PathBuf> {
+        let mut resolver = Resolver::new(sources);
+        resolver.given.retain(|id, _| id == "socket");
+        resolver.problems.clear();
+        resolver.parse()?.remove_one("socket")
     }
 
     /// Returns the data directory, and whether one of the sources contains it.
@@ -120,6 +130,7 @@ struct Resolver<'a> {
     command: Command,
     /// The settings that a source contains, by their fields.
     given: BTreeMap<String, Given>,
+    values: Values,
     problems: Vec<Diagnosis>,
     warnings: Vec<String>,
 }
@@ -138,8 +149,13 @@ impl<'a> Resolver<'a> {
             }
         });
         let (given, problems, warnings) = (BTreeMap::new(), Vec::new(), Vec::new());
-        let mut resolver = Self { sources, command, given, problems, warnings };
+        let mut resolver =
+            Self { sources, command, given, values: Values::default(), problems, warnings };
         resolver.collect();
+        for setting in resolver.command.get_arguments() {
+            let given = resolver.given.get(setting.get_id().as_str());
+            resolver.values.insert(setting, given.map(|given| given.text.as_str()));
+        }
         resolver
     }
 
@@ -175,6 +191,7 @@ impl<'a> Resolver<'a> {
             let hint = self.hint(key);
             self.report(format!("unknown key \"{key}\" in {}: {hint}", path.display()));
         }
+        self.values.file = path;
     }
 
     /// Warns about variables that resemble a setting. They are no error, because other software sets some that begin with `WEFT_`.
@@ -201,7 +218,11 @@ impl<'a> Resolver<'a> {
         let named = named.or_else(|| (self.sources.environment)(FILE_VARIABLE));
         let named = named.filter(|path| !path.is_empty()).map(PathBuf::from);
         let path = named.clone().unwrap_or_else(|| self.sources.default_file.clone());
-        let table = match read_text(std::fs::File::open(&path), MAX_FILE) {
+        let text = match self.sources.draft {
+            Some(draft) => read_text(Ok(draft.as_bytes()), MAX_FILE),
+            None => read_text(std::fs::File::open(&path), MAX_FILE),
+        };
+        let table = match text {
             Ok(text) => toml::from_str(&text).map_err(|error| syntax_error(&text, &error)),
             Err(ReadError::Io(error))
                 if named.is_none() && error.kind() == std::io::ErrorKind::NotFound =>
@@ -334,6 +355,7 @@ impl<'a> Resolver<'a> {
             }
         }
         config.peers = peers;
+        config.values = self.values.clone();
         config.is_range_given = self.given.contains_key("ipalloc_range");
         config.proxy.apply_environment(|name| {
             (self.sources.environment)(name)?.into_string().ok().filter(|it| !it.is_empty())

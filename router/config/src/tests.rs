@@ -547,6 +547,7 @@ impl Launch {
     fn resolve(&self) -> Result<(Config, Option<Secrets>), Problems> {
         Config::resolve(&Sources {
             flags: &|setting| self.flags.get(setting).cloned(),
+            draft: None,
             default_file: self.path().into(),
             environment: &|name| self.env.get(name).cloned(),
             variables: self.env.keys().cloned().collect(),

@@ -18,7 +18,7 @@ use super::{Engine, upgrade};
 const MAX_WARNINGS: usize = 50;
 
 impl Engine {
-    /// Handles the current problems of the DNS server and of Docker's drivers.
+    /// Handles the current problems of the DNS server, of Docker's drivers and of the configuration file.
     pub fn handle_service_problems(&mut self, problems: Vec<Problem>) {
         for problem in problems.iter().filter(|it| !self.service_problems.contains(it)) {
             tracing::warn!("{problem}");

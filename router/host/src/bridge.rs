@@ -4,12 +4,13 @@ use netlink_packet_route::link::{AfSpecInet, AfSpecUnspec, InetDevConf, LinkAttr
 use rtnetlink::LinkUnspec;
 use rtnetlink::{Handle, LinkBridge};
 use tracing::info;
+use weft_api::diagnosis::Diagnosis;
 use weft_layout::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::tap::Tap;
 use weft_wiring::interface_sysctl;
 use weft_wiring::messages::{controller_of, mac_of, mtu_of, name_of};
 
-use crate::interface::{Interface, Role, is_bridge, is_unfiltered, subject};
+use crate::interface::{Interface, Role, is_bridge, is_unfiltered, not_a_bridge, subject};
 use crate::repairs::Repairs;
 use crate::sysctl::watch;
 use crate::{HostError, is_own_port, link, ports_of};
@@ -35,6 +36,22 @@ pub struct Bridge {
 }
 
 impl Bridge {
+    /// Checks that the bridge can have this name. Changes nothing.
+    ///
+    /// # Errors
+    /// Another kind of interface has it, or the kernel cannot be asked.
+    pub async fn check_name(handle: &Handle, name: &str) -> Result<(), HostError> {
+        // The kernel refuses the last two, because its sysctls use them.
+        if [TAP_NAME, CHECK_PORT, "all", "default"].contains(&name) {
+            let cause = Diagnosis::new(format!("the interface name {name} is reserved"));
+            return Err(cause.advise("set another name with --bridge").into());
+        }
+        match link(handle, name).await? {
+            Some(found) if !is_bridge(&found) => Err(not_a_bridge(name)),
+            _ => Ok(()),
+        }
+    }
+
     /// Describes the bridge, and changes nothing. If an earlier node left one, it keeps that node's MAC address, which Pods
     /// know as their gateway's.
     ///

@@ -86,6 +86,13 @@ pub(crate) struct Ensured {
     pub(crate) was_changed: bool,
 }
 
+/// Returns the error for another kind of interface with the bridge's name.
+pub(crate) fn not_a_bridge(name: &str) -> HostError {
+    let cause = Diagnosis::new(format!("interface {name} exists and is not a bridge"));
+    let remove = Fix::manual("remove it").only_if("this host does not need it");
+    cause.advise("set another name with --bridge").fix(remove).into()
+}
+
 impl Interface<'_> {
     /// Makes the kernel's interface like this one. `create` creates it if it is missing. This is the same for the first
     /// set-up and for a repair: only [`Repairs`] knows the difference.
@@ -139,10 +146,7 @@ impl Interface<'_> {
         found: &LinkMessage,
     ) -> Result<Ensured, HostError> {
         if matches!(self.role, Role::Bridge(_)) && !is_bridge(found) {
-            let cause =
-                Diagnosis::new(format!("interface {} exists and is not a bridge", self.name));
-            let remove = Fix::manual("remove it").only_if("this host does not need it");
-            return Err(cause.advise("set another name with --bridge").fix(remove).into());
+            return Err(not_a_bridge(self.name));
         }
         let (subject, index) = (subject(self.name), found.header.index);
         let Some(what) = self.difference(found) else {

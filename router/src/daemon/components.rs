@@ -19,6 +19,7 @@ use super::clock::Clock;
 use super::dns::Dns;
 use super::links::ControlLinks;
 use super::permits::Permits;
+use super::reload::{Launch, Reloader};
 use super::store::{Store, WriteRequest, Writer};
 use super::tables;
 use super::traffic::History;
@@ -55,6 +56,10 @@ pub(super) struct Components {
     pub(super) docker_host: Arc<super::docker::DockerHost>,
     /// The reset that the engine requested. It is executed when the node has stopped.
     pub(super) reset: Option<Reset>,
+    /// Absent if the settings cannot be read again.
+    pub(super) reloader: Option<Reloader>,
+    /// The checked settings with which the node is about to restart.
+    pub(super) reload: Option<Box<Launch>>,
 }
 
 impl Components {

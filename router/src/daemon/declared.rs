@@ -58,6 +58,7 @@ pub fn run_declared(
     sources: &Sources<'_>,
     on_resolved: &dyn Fn(&Config),
 ) -> Result<(), LaunchError> {
+    super::signals::hold_hangups().map_err(LaunchError::Signal)?;
     let keys = read_keys(dir).map_err(|error| {
         Diagnosis::new(format!("cannot read the ConfigMap in {}: {error}", dir.display()))
     })?;
@@ -148,7 +149,7 @@ impl Launcher<'_> {
             }
         }
         let declared = Declared::parse(&wanted.keys).unwrap_or_default();
-        run_node(config, secrets, Some(Origin { wanted: wanted.clone(), declared, refusal }))
+        run_node(config, secrets, None, Some(Origin { wanted: wanted.clone(), declared, refusal }))
     }
 
     /// Runs the daemon with its last good settings, if those may avoid an error.

@@ -1,17 +1,14 @@
 //! Redeems a join token for a daemon that is started later, so that the daemon never needs the token.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv6Addr, TcpListener};
-use std::num::NonZeroU8;
 
 use weft_api::diagnosis::Diagnosis;
 use weft_config::Config;
 use weft_crypto::{Identity, JoinToken};
 use weft_engine::{Kind, SavedMembership, SavedPeers, SavedTargets};
 use weft_gossip::Trust;
-use weft_netio::udp;
 
-use super::error::{LaunchError, status_port};
+use super::error::LaunchError;
 use super::random::random;
 use super::store::{Store, StoreError, format0, read_identity};
 use super::{links, preflight};
@@ -50,7 +47,8 @@ pub async fn enrol(config: &Config, token: &JoinToken) -> Result<(), LaunchError
             return Err(Diagnosis::new(cause).advise(fix).into());
         }
     }
-    check_host(config).await?;
+    // The token is not spent on a host whose daemon would not start.
+    preflight::require(config, None, preflight::Holder::Caller).await?;
 
     let identity = identity.unwrap_or_else(|| Identity::from_seed(random()));
     let certificate = links::redeem(&identity, token, &config.proxy).await?;
@@ -71,15 +69,4 @@ pub async fn enrol(config: &Config, token: &JoinToken) -> Result<(), LaunchError
 /// Returns whether one of the node's certificates comes from this token.
 pub(super) fn was_admitted_by(trust: &Trust, token: &JoinToken) -> bool {
     trust.certificates.iter().any(|it| it.permit().terms().key == token.key.public())
-}
-
-/// Checks the requirements of the daemon's start before the token is spent.
-async fn check_host(config: &Config) -> Result<(), LaunchError> {
-    preflight::capabilities()?;
-    preflight::ranges(&weft_host::connect()?, &config.ipalloc_range, &config.bridge, true).await?;
-    udp::bind_group((Ipv6Addr::UNSPECIFIED, config.port).into(), NonZeroU8::MIN)?;
-    super::start::listen(config).await?;
-    let address = config.status_addr;
-    TcpListener::bind(address).map_err(|error| status_port(address, &error))?;
-    Ok(())
 }

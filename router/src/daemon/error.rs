@@ -1,7 +1,5 @@
 //! The errors of `weft launch` and `weft join`. Each text is one line with the cause and its fixes.
 
-use std::net::SocketAddr;
-
 use weft_api::diagnosis::Diagnosis;
 use weft_host::HostError;
 
@@ -26,9 +24,6 @@ pub enum LaunchError {
     /// The node was reset, and its new identity cannot become a member by itself.
     #[error("{}", weft_api::reset::LEFT_MESH)]
     Left,
-    /// The UDP port cannot be bound.
-    #[error(transparent)]
-    Bind(#[from] weft_netio::udp::BindError),
     /// The QUIC endpoint cannot be created.
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
@@ -47,10 +42,4 @@ pub enum LaunchError {
     /// The signal handlers cannot be installed.
     #[error("cannot wait for signals: {0}")]
     Signal(std::io::Error),
-}
-
-/// Returns the error for a status port that cannot be bound.
-pub(super) fn status_port(address: SocketAddr, error: &std::io::Error) -> Diagnosis {
-    Diagnosis::new(format!("cannot serve metrics on {address}: {error}"))
-        .advise("set another address with --status-addr")
 }

@@ -17,7 +17,8 @@
 //! | `traffic` | the traffic with each peer, that of each Pod, and the last hour |
 //! | `machine` | the number of this start, and the machine on which the data directory is used |
 //! | `clock`, `random` | the time and the seeds for the state machines |
-//! | `preflight` | the checks before anything on the host is changed |
+//! | `preflight` | the conditions of a start, also for `weft check` and a reload |
+//! | `reload`, `signals` | watches and checks the configuration file; SIGHUP and SIGTERM |
 //! | `privileges` | the child process that keeps `CAP_SYS_ADMIN` |
 //! | `enrol` | redeems a join token for a daemon that is started later |
 //! | `reset` | `weft reset` without a running daemon |
@@ -48,9 +49,11 @@ mod preflight;
 mod privileges;
 mod proof;
 mod random;
+mod reload;
 mod reset;
 mod run;
 mod settings;
+mod signals;
 mod start;
 mod store;
 mod tables;
@@ -63,31 +66,42 @@ pub use check::{check_host, check_peer};
 pub use declared::run_declared;
 pub use enrol::enrol;
 pub use error::LaunchError;
+pub use preflight::check_start;
 pub use reset::reset_data_dir;
 #[doc(hidden)]
 pub use store::SyncJournal;
 pub use uninstall::uninstall;
 
+use std::sync::Arc;
+
 use nix::sys::resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit};
+use reload::Reloader;
 use run::ExitReason;
-use weft_config::{Config, Pairs, read_secrets};
+use weft_config::{Config, Pairs, Reread, read_secrets};
 use weft_crypto::Secrets;
 use weft_gossip::Trust;
 use weft_gossip::ipam::Init;
 
-/// Runs the daemon until SIGTERM or SIGINT. After a reset, it starts a new node with the same configuration.
+/// Runs the daemon until SIGTERM or SIGINT. After a reset, it starts a new node with the same configuration. A
+/// reload reads the settings from `sources` again.
 ///
 /// # Errors
 ///
 /// [`LaunchError`] if the daemon cannot start. Then it leaves no bridge, TAP or socket behind.
-pub fn run(config: Config, secrets: Option<Secrets>) -> Result<(), LaunchError> {
-    run_node(config, secrets, None).map(drop)
+pub fn run(
+    config: Config,
+    secrets: Option<Secrets>,
+    sources: Arc<dyn Reread>,
+) -> Result<(), LaunchError> {
+    signals::hold_hangups().map_err(LaunchError::Signal)?;
+    run_node(config, secrets, Some(sources), None).map(drop)
 }
 
 /// Does the same with settings that may come from a ConfigMap. Returns the Node's labels if these have come to select others.
 fn run_node(
     mut config: Config,
     mut secrets: Option<Secrets>,
+    sources: Option<Arc<dyn Reread>>,
     origin: Option<declared::Origin>,
 ) -> Result<Option<Pairs>, LaunchError> {
     let raise = |(soft, hard): (u64, u64)| {
@@ -98,6 +112,9 @@ fn run_node(
     }
     let opener = privileges::separate(&config);
     let (mut is_provisional, mut was_copy) = (false, None);
+    // The settings before a reload, and the error that made it return to them.
+    let (mut previous, mut reload_error) = (None, None);
+    let mut stops = None;
     loop {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             // The runtime serves the control connections and the API. Workers of the data plane have their
@@ -117,15 +134,33 @@ fn run_node(
         let reason = started.and_then(|mut running| {
             running.parts.engine.set_provisional(is_provisional);
             running.proof.origin.clone_from(&origin);
-            running
-                .run_until_stopped(&runtime, |trust| may_rejoin(&config, secrets.as_ref(), trust))
+            previous = None;
+            if let Some(sources) = &sources {
+                sources.adopt(&config);
+                running.parts.reloader =
+                    Reloader::new(sources.clone(), config.clone(), reload_error.take());
+            }
+            running.run_until_stopped(&runtime, &mut stops, |trust| {
+                may_rejoin(&config, secrets.as_ref(), trust)
+            })
         });
         // This ends all tasks and closes their sockets.
         drop(runtime);
-        match reason? {
-            ExitReason::Stopped => return Ok(None),
-            ExitReason::Relabelled(labels) => return Ok(Some(labels)),
-            ExitReason::Reset { copy_warning, was_connected } => {
+        match reason {
+            Err(error) => {
+                let Some(launch) = previous.take() else { return Err(error) };
+                tracing::warn!(%error, "the reload has failed: returning to the previous settings");
+                (config, secrets) = launch;
+                reload_error = Some(error.to_string());
+            }
+            Ok(ExitReason::Stopped) => return Ok(None),
+            Ok(ExitReason::Relabelled(labels)) => return Ok(Some(labels)),
+            Ok(ExitReason::Reload(launch)) => {
+                previous = Some((config, secrets));
+                (config, secrets) = *launch;
+                is_provisional = false;
+            }
+            Ok(ExitReason::Reset { copy_warning, was_connected }) => {
                 tracing::info!("restarting with a new identity");
                 // On Kubernetes, the deletion of the Node removes it from the mesh.
                 is_provisional = copy_warning.is_none() && secrets.is_some() && !config.kubernetes;

@@ -4,7 +4,6 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use tokio::runtime::Runtime;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::{error, info, warn};
 use weft_api::diagnosis::Diagnosis;
@@ -26,6 +25,8 @@ use super::error::LaunchError;
 use super::links::{Ending, LinkEvent, NewLink};
 use super::permits::Standing;
 use super::proof::Proof;
+use super::reload::{Launch, Reloader};
+use super::signals::Stops;
 use super::store::{SavedUpTo, Store, WriteRequest, WriteResult};
 use super::traffic::{self, CounterSources};
 use super::underlay::simplified;
@@ -49,10 +50,11 @@ pub(super) struct Inputs {
 }
 
 /// The reason why a node ended.
-#[derive(Debug, PartialEq, Eq)]
 pub(super) enum ExitReason {
     /// A signal stopped the daemon.
     Stopped,
+    /// The node must start again with these settings.
+    Reload(Box<Launch>),
     /// Its Node has got these labels, which select other settings.
     Relabelled(weft_config::Pairs),
     /// The node was reset. The data directory now belongs to a new node, which must be started.
@@ -75,26 +77,32 @@ pub(super) struct Running {
 }
 
 impl Running {
-    /// Runs until SIGTERM, SIGINT or a reset. Then stops everything except what attached Pods need. `may_rejoin` returns
-    /// whether a new identity could join a mesh with this trust.
+    /// Runs until SIGTERM, SIGINT, a reload or a reset. Then stops everything except what attached Pods need.
+    /// `may_rejoin` returns whether a new identity could join a mesh with this trust.
     pub(super) fn run_until_stopped(
         mut self,
         runtime: &Runtime,
+        stops: &mut Option<Stops>,
         may_rejoin: impl Fn(&Trust) -> bool,
     ) -> Result<ExitReason, LaunchError> {
         let _context = runtime.enter();
-        let mut terminate = signal(SignalKind::terminate()).map_err(LaunchError::Signal)?;
-        let mut interrupt = signal(SignalKind::interrupt()).map_err(LaunchError::Signal)?;
+        let stops = match stops {
+            Some(stops) => stops,
+            None => stops.insert(Stops::new().map_err(LaunchError::Signal)?),
+        };
         self.parts.update_wall_clock();
         self.parts.execute_outputs();
         // This fails if the daemon was not started by systemd.
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
         let clock = self.parts.clock;
-        while self.parts.reset.is_none() && self.proof.new_labels.is_none() {
+        while self.parts.reset.is_none()
+            && self.parts.reload.is_none()
+            && self.proof.new_labels.is_none()
+        {
             let keys = self.parts.links.poll_timeout().map(Time::from_start);
             let timeouts = self.parts.engine.poll_timeout().into_iter().chain(keys);
             let due = timeouts.fold(self.parts.engine.traffic_due(), Time::min);
-            let event = self.handle_event(&mut terminate, &mut interrupt);
+            let event = self.handle_event(stops);
             if clock.wait_until(due, event) == Some(ControlFlow::Break(()))
                 && !self.parts.engine.leave_before_stop(clock.now())
             {
@@ -113,11 +121,7 @@ impl Running {
     }
 
     /// Waits for one event, and handles it. No event is lost if the future is dropped.
-    async fn handle_event(
-        &mut self,
-        terminate: &mut Signal,
-        interrupt: &mut Signal,
-    ) -> ControlFlow<()> {
+    async fn handle_event(&mut self, stops: &mut Stops) -> ControlFlow<()> {
         let inputs = &mut self.inputs;
         tokio::select! {
             Some(event) = inputs.links.recv() => self.on_link(event),
@@ -134,8 +138,7 @@ impl Running {
             }
             Some(event) = inputs.policy.recv() => self.parts.engine.policy.handle_event(event),
             Some(event) = inputs.kubernetes.recv() => self.on_kubernetes(event),
-            _ = terminate.recv() => return ControlFlow::Break(()),
-            _ = interrupt.recv() => return ControlFlow::Break(()),
+            () = stops.next() => return ControlFlow::Break(()),
         }
         ControlFlow::Continue(())
     }
@@ -270,6 +273,7 @@ impl Running {
         self.take_group_reports();
         let now = self.parts.clock.now();
         let of_docker = self.parts.docker_backlog.problems();
+        let of_settings = self.parts.reloader.as_mut().and_then(Reloader::problem);
         self.proof.check(&self.parts, now);
         let Components { engine, links, dns, dataplane, host, history, arrivals, .. } =
             &mut self.parts;
@@ -279,7 +283,7 @@ impl Running {
             history.add(sample, now);
         }
         let of_dns = dns.iter().flat_map(|dns| dns.problems());
-        engine.handle_service_problems(of_dns.chain(of_docker).collect());
+        engine.handle_service_problems(of_dns.chain(of_docker).chain(of_settings).collect());
         if let Some(dns) = dns {
             dns.refresh(engine, now);
         }
@@ -332,7 +336,7 @@ impl Running {
 
     async fn stop(self, may_rejoin: bool) -> Result<ExitReason, LaunchError> {
         info!("stopping");
-        if self.parts.reset.is_none() {
+        if self.parts.reset.is_none() && self.parts.reload.is_none() {
             // This fails if the daemon was not started by systemd.
             let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
         }
@@ -360,9 +364,12 @@ impl Running {
         };
         writer.save(unsaved.into_iter().filter_map(write).collect());
         writer.finish();
-        let reason = match parts.reset {
-            Some(request) => reset(&store, request, may_rejoin, was_connected),
-            None => Ok(self.proof.new_labels.map_or(ExitReason::Stopped, ExitReason::Relabelled)),
+        let reason = match (parts.reset, parts.reload) {
+            (Some(request), _) => reset(&store, request, may_rejoin, was_connected),
+            (None, Some(launch)) => Ok(ExitReason::Reload(launch)),
+            (None, None) => {
+                Ok(self.proof.new_labels.map_or(ExitReason::Stopped, ExitReason::Relabelled))
+            }
         };
         drop(store);
         parts.enforcer.stop(*kept.as_ref().unwrap_or(&Kept::ForPods));

@@ -9,7 +9,7 @@ use weft_config::{Config, NodeTraffic};
 use weft_crypto::{Identity, Suite, SuitePolicy};
 use weft_dataplane::Dataplane;
 use weft_engine::{KubernetesSettings, Listening, Settings};
-use weft_gossip::{Level, Trust};
+use weft_gossip::{Level, Saved, Trust};
 use weft_host::KernelSettings;
 use weft_layout::Mac;
 
@@ -98,6 +98,17 @@ pub(super) fn kernel_settings(
         offload: config.vxlan_offload,
         plain_routes: config.plain_routes,
     })
+}
+
+/// Raises `--feature-level` to the level that the node already uses, with a warning.
+pub(super) fn keep_used_level(config: &mut Config, saved: Option<&Saved>) -> Option<Diagnosis> {
+    let used = saved.map_or(Level::FIRST, |saved| saved.writer().level);
+    let limit = config.feature_level.filter(|limit| *limit < used.0)?;
+    config.feature_level = Some(used.0);
+    let cause = format!(
+        "--feature-level {limit} has no effect, because this node already uses level {used}"
+    );
+    Some(Diagnosis::new(cause).advise("remove the setting"))
 }
 
 /// Returns a warning if the connection limit is too low to keep a mesh together.

@@ -6,7 +6,6 @@ use std::num::NonZeroU8;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 use weft_api::diagnosis::Diagnosis;
@@ -18,21 +17,20 @@ use weft_desired::{host::HostEvent, policy::PolicyEvent};
 use weft_engine::{
     Engine, HostAtStart, Kind, Restored, SavedMembership, SharedSettings, read_attachments,
 };
-use weft_gossip::{Level, Trust};
+use weft_gossip::Trust;
 use weft_host::policy::{Enforcer, Options};
 use weft_host::{Bridge, DesiredHost, Reconciler, TestPort};
 use weft_kubernetes::Kubernetes;
 use weft_layout::{CHECK_PORT, Mac, TAP_NAME};
 use weft_netio::opener::Opener;
 use weft_netio::tap::{Tap, TapError};
-use weft_netio::udp::{self, BindError};
 
 use super::api::{self, CommandSender, ControlSocket};
 use super::clock::Clock;
 use super::components::Components;
 use super::dns::Dns;
 use super::docker::DockerHost;
-use super::error::{LaunchError, status_port};
+use super::error::LaunchError;
 use super::links::{self, ControlLinks, LocalNode};
 use super::machine::{Start, begin_start, last_start};
 use super::permits::Permits;
@@ -42,7 +40,7 @@ use super::preflight;
 use super::proof::Proof;
 use super::random::random;
 use super::run::{Inputs, Running};
-use super::settings::{gossip_config, kernel_settings, limit_warning, settings};
+use super::settings::{gossip_config, keep_used_level, kernel_settings, limit_warning, settings};
 use super::store::{Recovered, Store, Writer, format0};
 use super::takeover::open_store;
 use super::traffic::History;
@@ -79,18 +77,15 @@ async fn start_parts(
     preflight::capabilities()?;
     let netlink = weft_host::connect()?;
     if !Store::has_identity(&config.data_dir) {
-        check_first_start(&mut config, &netlink).await?;
+        pod::choose_ranges(&mut config, || None).await?;
     }
+    let store = open_store(&config, secrets.as_ref()).await?;
+    preflight::require(&config, secrets.as_ref(), preflight::Holder::Caller).await?;
 
-    let store = open_store(&config).await?;
     let workers = config.workers.unwrap_or_else(default_workers);
     let identity = Arc::new(store.identity()?);
-    let port = retry_briefly(
-        |error| matches!(error, BindError::InUse { .. }),
-        async || udp::bind_group((Ipv6Addr::UNSPECIFIED, config.port).into(), workers),
-    )
-    .await?;
-    let listener = listen(&config).await?;
+    let port = preflight::bind_udp(config.port, workers).await?;
+    let listener = preflight::bind_streams(config.tcp_listen).await?;
     let trust = trust(&config, secrets.as_ref(), &store, &identity).await?;
     let names =
         trust.certificates.iter().map(|certificate| &certificate.permit().terms().rights.nickname);
@@ -98,28 +93,21 @@ async fn start_parts(
         config.nickname = name;
     }
     let permits = Arc::new(Permits::load(config.data_dir.clone(), identity.clone())?);
-    let status =
-        retry_briefly(is_in_use, async || TcpListener::bind(config.status_addr).await).await;
-    let status = status.map_err(|error| status_port(config.status_addr, &error))?;
+    let status = preflight::bind_status(config.status_addr).await?;
     let mut socket = ControlSocket::bind(&config.socket)?;
 
     let secret = secrets.iter().flat_map(Secrets::iter).last();
     format0::migrate(&store, secret.map(MeshSecret::authority).as_ref())?;
-    let last = last_start(&store);
-    // Only daemons that open the journal before they record their start write the place.
-    if last.as_ref().is_some_and(|last| last.place.is_some()) {
-        store.check_journal()?;
-    }
     let (journal, mut recovered) = store.recover()?;
     let saved_ranges = || recovered.saved.get(&Kind::Gossip)?.ranges(identity.name());
     pod::choose_ranges(&mut config, saved_ranges).await?;
     // The first events wait in the channel until the event loop starts.
     let (kubernetes_events, kubernetes_in) = mpsc::channel(EVENTS);
     let kubernetes = start_kubernetes(&config, &identity, kubernetes_events)?;
-    let Start { boot_id, moved, is_new_boot } = begin_start(&store, last);
+    let Start { boot_id, moved, is_new_boot } = begin_start(&store, last_start(&store));
     let mut restored = Restored { moved, ..restore(&store, &mut recovered, config.kubernetes)? };
     let mut warnings: Vec<_> = Code::Setting.each(std::mem::take(&mut config.warnings)).collect();
-    warnings.extend(Code::Setting.each(keep_used_level(&mut config, &restored)));
+    warnings.extend(Code::Setting.each(keep_used_level(&mut config, restored.gossip.as_ref())));
     warnings.extend(Code::Setting.each(limit_warning(&config)));
     warnings.extend(Code::OldKernel.each(kernel_warning()));
     warnings.extend(Code::CopiedData.each(copy_warning));
@@ -205,7 +193,9 @@ async fn start_parts(
             warn!(%error, "Docker cannot use this node");
             None
         });
+    api::reload_on_hangup(commands.clone()).map_err(LaunchError::Signal)?;
     api::serve_status(status, commands);
+    weft_client::last_error::clear(&config.socket);
     info!(
         name = %identity.name(),
         nickname = &*config.nickname,
@@ -252,20 +242,10 @@ async fn start_parts(
         docker_backlog,
         docker_host,
         reset: None,
+        reloader: None,
+        reload: None,
     };
     Ok(Running { parts, inputs, socket, docker, proof })
-}
-
-/// Chooses the ranges of a node that has never started, and refuses ranges that the host uses otherwise.
-async fn check_first_start(
-    config: &mut Config,
-    netlink: &rtnetlink::Handle,
-) -> Result<(), LaunchError> {
-    pod::choose_ranges(config, || None).await?;
-    // A node that has started before rather starts with a warning, because Pods need it.
-    let joins = config.join.is_some() || !config.peers.is_empty();
-    preflight::ranges(netlink, &config.ipalloc_range, &config.bridge, joins).await?;
-    Ok(())
 }
 
 /// Creates the bridge and the TAPs, and starts the parts that maintain the host's rules and interfaces. Returns the
@@ -337,17 +317,6 @@ fn start_dataplane(
     Ok((dataplane, dns.transpose().map_err(LaunchError::Runtime)?))
 }
 
-/// Raises `--feature-level` to the level that the node already uses, with a warning.
-fn keep_used_level(config: &mut Config, restored: &Restored) -> Option<Diagnosis> {
-    let used = restored.gossip.as_ref().map_or(Level::FIRST, |saved| saved.writer().level);
-    let limit = config.feature_level.filter(|limit| *limit < used.0)?;
-    config.feature_level = Some(used.0);
-    let cause = format!(
-        "--feature-level {limit} has no effect, because this node already uses level {used}"
-    );
-    Some(Diagnosis::new(cause).advise("remove the setting"))
-}
-
 /// Returns a warning if the kernel cannot receive data packets in batches.
 fn kernel_warning() -> Option<Diagnosis> {
     let cause = "connections are slower than necessary, because this kernel mixes control and data \
@@ -376,22 +345,6 @@ fn start_kubernetes(
     Ok(Some(Kubernetes::start(settings, events)?))
 }
 
-/// Binds the port for streams, if there is one.
-pub(super) async fn listen(config: &Config) -> Result<Option<weft_stream::Listener>, Diagnosis> {
-    let Some(address) = config.tcp_listen else { return Ok(None) };
-    let bound = retry_briefly(is_in_use, async || weft_stream::bind(address)).await;
-    let fix = "change tcp-listen. A port below 1024 needs the capability NET_BIND_SERVICE. To \
-               share a port with a web server, let that forward a path to 127.0.0.1:8443, and set \
-               tcp-announce";
-    bound.map(Some).map_err(|error| {
-        Diagnosis::new(format!("cannot listen on TCP {address}: {error}")).advise(fix)
-    })
-}
-
-fn is_in_use(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::AddrInUse
-}
-
 /// Returns the trusted authorities and this node's certificates: from the secret of the mesh, from an earlier start, or
 /// from a join token.
 async fn trust(
@@ -400,11 +353,8 @@ async fn trust(
     store: &Store,
     identity: &Identity,
 ) -> Result<Trust, LaunchError> {
-    if let Some(secrets) = secrets {
-        return Ok(Trust::from_secrets(secrets, identity.name()));
-    }
-    if let Some(saved) = store.load_json::<SavedMembership>(Kind::Membership)? {
-        return saved.trust().ok_or_else(|| store.invalid_json(Kind::Membership).into());
+    if let Some(trust) = preflight::saved_trust(store.dir(), secrets, identity)? {
+        return Ok(trust);
     }
     let token = config.join.as_ref().ok_or_else(|| {
         let fix = "set --secret-file FILE, or --join TOKEN with a token from \

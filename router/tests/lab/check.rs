@@ -202,6 +202,21 @@ fn check_finds_what_would_keep_a_daemon_from_starting() {
     assert_eq!(names(&found(&host)), [USUAL[0], "settings fail", USUAL[1]]);
 }
 
+#[test]
+fn check_advises_a_reload_after_the_right_secret_was_copied() {
+    let host = CheckedHost::new(Lab::up("copied", 2));
+    let own = host.lab.host_dir(1).join("secret").display().to_string();
+    host.shell(&format!("umask 077; weft secret new > {own}"));
+    host.lab.launch(2, &["--ipalloc-init", "founder"]);
+    host.lab.launch(1, &["--secret-file", &own, "h2"]);
+    host.shell(&format!("cp {}/secret {own}", host.lab.dir().display()));
+    let problems = host.problems(&[]);
+    let secret = problems.iter().find(|problem| problem["name"] == "secret").expect("a finding");
+    assert_eq!(secret["cure"], "weft secret reload");
+    host.shell("weft secret reload");
+    host.lab.await_mesh(PATIENCE);
+}
+
 /// A stand-in for `nft` refuses what the kernel of WSL2 lacks.
 #[test]
 fn check_and_demo_name_the_option_that_the_kernel_lacks() {

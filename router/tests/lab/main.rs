@@ -110,6 +110,7 @@ mod routes;
 mod runtimes;
 mod sandbox;
 mod secret;
+mod settings;
 mod shapes;
 mod shutdown;
 mod sparse;

@@ -76,3 +76,44 @@ fn paths_outside_the_sandbox_are_refused_with_a_fix_that_works() {
         refused '`ReadOnlyPaths=` and `ReadWritePaths=/run`'
         allow ReadOnlyPaths= ReadWritePaths=/run"#]);
 }
+
+#[test]
+fn unit_reloads_good_settings_survives_bad_ones_and_keeps_the_error_of_a_start() {
+    check(&[r#"cp /etc/weft/weft.toml /root/good
+        with() { printf '%s\n' "$@" | cat /root/good - >/etc/weft/weft.toml; }
+        says() { local code=0; "${@:3}" >/root/said 2>&1 || code=$?; cat /root/said; [ $code = "$1" ] && grep -qF "$2" /root/said; }
+        processes() { local main=$(systemctl show --value -p MainPID weft); echo $main $(cut -d ' ' -f 1 /proc/$main/task/$main/children); }
+        rejected() { with "$1"; systemctl reload weft && exit 1; await logged "$2"; await says 0 "$2" weft status; }
+        before=$(processes)
+
+        rejected 'pears = 1' 'unknown key "pears"'
+        rejected 'data-dir = "/srv/weft"' 'ReadWritePaths=/srv/weft'
+        # The daemon cannot read these files itself.
+        cp /etc/weft/weft.toml /root/bad
+        says 1 'ReadWritePaths=/srv/weft' weft check --config /root/bad
+        says 0 'can restart' weft check --config /root/good
+        # Only a write finds this fault, so the node stops, and returns to its previous settings.
+        mkdir -p /var/lib/weft/other/lock
+        rejected 'data-dir = "/var/lib/weft/other"' 'cannot open /var/lib/weft/other/lock'
+
+        with 'nickname = "renamed"' 'socket = "/run/weft/other.sock"'
+        systemctl reload weft
+        says 0 renamed weft status --socket /run/weft/other.sock
+        with ''
+        systemctl reload weft
+        weft wait --nodes 2
+        test -S /run/weft/weft-docker.sock
+        [ "$(processes)" = "$before" ]
+
+        # systemd gives up after the first of these errors, and tries again after the second.
+        for fault in 'pears = 1:unknown key' 'bridge = "eth0":not a bridge'; do
+            with "${fault%:*}"
+            systemctl restart weft && exit 1
+            says 3 "${fault#*:}" weft status
+            says 1 "${fault#*:}" weft check --config /root/good
+        done
+        with ''
+        systemctl restart weft
+        systemctl stop weft
+        says 3 'weft.sock: start it' weft status"#]);
+}

@@ -209,7 +209,7 @@ life_bad_settings() {
     local before
     before=$(life_daemons)
     life_refused status-addr 192.0.2.1:6782 'cannot serve metrics' 127.0.0.1:6782
-    life_refused ipalloc-range 10.200.0.0/16 'this node uses the range' ''
+    life_refused ipalloc-range 10.200.0.0/16 'the saved state belongs to the range' ''
     life_refused ip-masq false 'ip-masq must be on or off' on
     # shellcheck disable=SC2086
     check 'no daemon was replaced' kill -0 $before

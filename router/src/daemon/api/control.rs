@@ -17,7 +17,6 @@ use weft_api::path;
 use weft_api::peers::{ConnectRequest, ForgetRequest, TargetsReply};
 use weft_api::reset::{ResetReply, ResetRequest};
 use weft_api::secret::SecretsReply;
-use weft_api::settings::Settings;
 use weft_config::{PeerAddr, read_secrets};
 use weft_engine::Caller;
 use weft_gossip::Trust;
@@ -26,7 +25,7 @@ use weft_policy::PortSpec;
 use super::views::views;
 use super::{
     ApiError, ApiResult, CommandSender, JsonBody, call, done, invalid, members, objects, read,
-    remote, unreadable,
+    remote, settings, unreadable,
 };
 use crate::daemon::components::Components;
 use crate::daemon::dns::host_search;
@@ -38,7 +37,9 @@ const MAX_MATRIX: usize = 500;
 pub(super) fn router(commands: CommandSender) -> axum::Router {
     views()
         .route(&format!("{}/{{node}}/{{*path}}", path::AT), get(remote::ask).post(remote::ask))
-        .route(path::SETTINGS, read(settings))
+        .route(path::SETTINGS, read(settings::running))
+        .route(path::CHECK_SETTINGS, post(settings::check))
+        .route(path::RELOAD_SETTINGS, post(settings::reload))
         .route(path::MATRIX, post(matrix))
         .route(path::RESET, call(reset))
         .route(path::MEMBERS, read(members::membership))
@@ -93,14 +94,6 @@ fn changes() -> axum::Router<CommandSender> {
 /// Returns the size limit for requests with objects. The default of axum is too small for many policies.
 fn long_requests() -> DefaultBodyLimit {
     DefaultBodyLimit::max(objects::MAX_REQUEST)
-}
-
-fn settings(node: &Components) -> Settings {
-    Settings {
-        bridge: node.host.bridge_name().to_owned(),
-        data_dir: node.store.dir().to_path_buf(),
-        plain_routes: node.host.kernel_settings().is_some_and(|it| it.plain_routes),
-    }
 }
 
 /// Evaluates the policies for all pairs of Pods. This can take a second, so the event loop does not do it.

@@ -8,6 +8,7 @@ mod done;
 mod members;
 mod objects;
 mod remote;
+mod settings;
 mod socket;
 mod status;
 mod trace;
@@ -29,6 +30,7 @@ use weft_engine::Caller;
 use super::components::Components;
 
 pub(super) use remote::answerer;
+pub(super) use settings::reload_on_hangup;
 pub(super) use socket::ControlSocket;
 pub(super) use trace::Traces;
 

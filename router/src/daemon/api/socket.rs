@@ -33,25 +33,29 @@ struct Server {
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ControlSocket {
+    /// Checks that the path is free, or has the socket of a daemon that was killed.
+    pub(in crate::daemon) fn check_vacant(path: &Path) -> Result<(), Diagnosis> {
+        let (state, fix) = match std::fs::symlink_metadata(path) {
+            Ok(found) if !found.file_type().is_socket() => {
+                ("exists and is not a socket", "remove it")
+            }
+            Ok(_) if std::os::unix::net::UnixStream::connect(path).is_ok() => {
+                ("is in use by another weft daemon", "stop it")
+            }
+            _ => return Ok(()),
+        };
+        let cause = Diagnosis::new(format!("{} {state}", path.display()));
+        Err(cause.advise(fix).advise("set another path with --socket"))
+    }
+
     /// Binds the socket with mode 0600. Replaces the socket of a daemon that was killed, but not that of a running one.
     pub(in crate::daemon) fn bind(path: &Path) -> Result<Self, Diagnosis> {
-        let name = path.display();
-        let fail = |action, error| format!("cannot {action} {name}: {error}");
-        let taken = |state, fix| {
-            Diagnosis::new(format!("{name} {state}"))
-                .advise(fix)
-                .advise("set another path with --socket")
-        };
+        let fail = |action, error| format!("cannot {action} {}: {error}", path.display());
         if let Some(dir) = path.parent() {
             std::fs::create_dir_all(dir).map_err(|e| fail("create the directory of", e))?;
         }
-        if let Ok(found) = std::fs::symlink_metadata(path) {
-            if !found.file_type().is_socket() {
-                return Err(taken("exists and is not a socket", "remove it"));
-            }
-            if std::os::unix::net::UnixStream::connect(path).is_ok() {
-                return Err(taken("is in use by another weft daemon", "stop it"));
-            }
+        Self::check_vacant(path)?;
+        if path.exists() {
             std::fs::remove_file(path).map_err(|e| fail("replace", e))?;
         }
         let listener = UnixListener::bind(path).map_err(|e| fail("bind", e))?;

@@ -11,13 +11,12 @@ use weft_api::diagnosis::Diagnosis;
 use weft_api::problem::Severity;
 use weft_config::{HostSettings, PeerAddr, read_secrets};
 use weft_crypto::Identity;
-use weft_engine::{Kind, SavedMembership};
 use weft_gossip::Trust;
 use weft_input::for_shell;
 
 use crate::daemon::links::{self, Channel, Reached};
 use crate::daemon::random::random;
-use crate::daemon::store;
+use crate::daemon::{preflight, store};
 
 const NAME: &str = "peer";
 
@@ -125,9 +124,9 @@ async fn over_udp(
 
 /// Returns the certificates of this node, in the same way as at its start. A host that has never been a member has none.
 fn trust(host: &HostSettings, secret_file: Option<&Path>, identity: &Identity) -> Trust {
-    if let Some(Ok((secrets, _))) = secret_file.map(read_secrets) {
-        return Trust::from_secrets(&secrets, identity.name());
-    }
-    let saved = store::read_json::<SavedMembership>(&host.data_dir, Kind::Membership.file_name());
-    saved.ok().flatten().and_then(|saved| saved.trust()).unwrap_or_default()
+    let secrets = secret_file.and_then(|file| Some(read_secrets(file).ok()?.0));
+    preflight::saved_trust(&host.data_dir, secrets.as_ref(), identity)
+        .ok()
+        .flatten()
+        .unwrap_or_default()
 }

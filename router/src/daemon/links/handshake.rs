@@ -133,7 +133,7 @@ pub(super) enum HandshakeError {
     Copy { boot_id: u64 },
     #[error(
         "{peer} has a different secret: one of the two hosts lacks the current secret of the mesh; if that was \
-         changed, give the new one to the host that missed the change"
+         changed, give the new one to the host that missed the change, and run `weft secret reload` there"
     )]
     WrongSecret { peer: String },
     #[error("the membership of {peer} was revoked")]

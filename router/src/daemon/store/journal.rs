@@ -97,16 +97,17 @@ impl Journal {
         Ok((journal, recovered))
     }
 
-    /// Checks that a directory in which a daemon has run still has a journal.
+    /// Reads the saved state, and changes nothing. `was_used` says that a daemon is known to have opened the journal.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`]. A node that took this for a first start would found a ring, or assign addresses twice.
-    pub(super) fn check_not_lost(dir: &Path) -> Result<(), StoreError> {
-        match Self::read(dir)?.0 {
-            Self { generation: 1, length: 0, .. } => {
+    /// [`StoreError::Damaged`], also if a used journal is gone. A node that took this for a first start would found a
+    /// ring, or assign addresses twice.
+    pub(super) fn inspect(dir: &Path, was_used: bool) -> Result<Recovered, StoreError> {
+        match Self::read(dir)? {
+            (Self { generation: 1, length: 0, .. }, _) if was_used => {
                 Err(StoreError::damaged(dir, &name(JOURNAL, 1), EMPTY))
             }
-            _ => Ok(()),
+            (_, recovered) => Ok(recovered),
         }
     }
 

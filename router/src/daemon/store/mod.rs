@@ -36,6 +36,7 @@ mod envelope;
 pub(super) mod format0;
 mod frame;
 mod future;
+mod inspect;
 mod journal;
 mod reset;
 mod sync_journal;
@@ -59,6 +60,7 @@ use weft_engine::Kind;
 
 use crate::daemon::random::random;
 pub(super) use future::check_versions;
+pub(super) use inspect::{check_owner, check_unlocked, inspect};
 pub(super) use journal::{Journal, Recovered};
 pub use sync_journal::SyncJournal;
 pub(super) use writer::{SavedUpTo, WriteRequest, WriteResult, Writer};
@@ -189,11 +191,7 @@ impl Store {
             let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
             created.map_err(StoreError::io("create", dir))?;
         }
-        let owner = fs::metadata(dir).map_err(StoreError::io("read", dir))?.uid();
-        let us = nix::unistd::geteuid().as_raw();
-        if owner != us {
-            return Err(StoreError::Owner { path: dir.to_path_buf(), owner, us });
-        }
+        check_owner(dir)?;
         let path = dir.join("lock");
         let file = match open_private(&path) {
             // A lock needs no write access.
@@ -239,11 +237,6 @@ impl Store {
         Journal::recover(&self.dir)
     }
 
-    /// Checks that the journal is still there. Call this if a daemon is known to have opened it.
-    pub(super) fn check_journal(&self) -> Result<(), StoreError> {
-        Journal::check_not_lost(&self.dir)
-    }
-
     /// Reads a file that the node can do without. If it is damaged, adds a warning with `consequence` to `notes`.
     pub(super) fn load_cache<T: DeserializeOwned>(
         &self,
@@ -276,13 +269,18 @@ impl Store {
 
     /// Returns the error for state that has a valid checksum, but cannot be decoded.
     pub(super) fn invalid_json(&self, kind: Kind) -> StoreError {
-        let file = if kind.in_journal() { "journal" } else { kind.file_name() };
-        StoreError::damaged(&self.dir, file, "invalid JSON")
+        invalid_json(&self.dir, kind)
     }
 
     pub(super) fn dir(&self) -> &Path {
         &self.dir
     }
+}
+
+/// Returns the error for state that cannot be decoded, without an open [`Store`].
+pub(super) fn invalid_json(dir: &Path, kind: Kind) -> StoreError {
+    let file = if kind.in_journal() { "journal" } else { kind.file_name() };
+    StoreError::damaged(dir, file, "invalid JSON")
 }
 
 /// Opens a file for writing, and keeps its content. Creates it with mode 0600 if it does not exist.

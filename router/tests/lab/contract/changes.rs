@@ -39,6 +39,8 @@ fn kubernetes(survey: &mut Survey<'_>) {
     survey.read(request.on(3).when("own name").pin(&[".code"]));
     monitor::survey(survey, 3, situation, "weft_kubernetes_");
     cni::unready(survey, 3);
+    survey.change(probe("weft reload").on(3));
+    survey.change(probe("POST /v1/settings/reload").on(3).input("{}"));
     lab.ok(["kill", "3"]);
 }
 

@@ -7,7 +7,7 @@ use weft_lab::namespace::feed;
 
 use super::commands::Entry;
 use super::survey::Survey;
-use crate::harness::Outcome;
+use crate::harness::{Outcome, binaries};
 
 /// A line of the file that makes `weft launch` refuse to start. It still reports all other problems.
 const OBSTACLE: &str = "not-a-setting = 1";
@@ -127,7 +127,12 @@ fn complaints(
     let file = survey.lab.dir().join("settings.toml");
     let text = format!("{OBSTACLE}\n{}\n", survey.expand(line));
     std::fs::write(&file, text).expect("the lab's directory is writable");
-    let mut launch = survey.lab.weft_command(1, &["launch"]).expect("the host exists");
+    // A failed start leaves its error next to the socket, whose default must not be the machine's own.
+    const PRIVATE_RUN: &str =
+        r#"cd "$0"; mount -nt tmpfs none /run; mkdir -p "$0"; mount -nc --bind . "$0"; exec "$@""#;
+    let launch = survey.lab.host_command(1, "unshare", &["--mount", "sh", "-ec", PRIVATE_RUN]);
+    let mut launch = launch.expect("the host exists");
+    launch.arg(survey.lab.dir()).arg(binaries().join("weft")).arg("launch");
     launch.args(survey.expand(flags).split_whitespace());
     // Another source of the same setting would hide the one that is tried.
     launch.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));

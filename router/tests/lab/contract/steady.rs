@@ -141,6 +141,7 @@ fn views(survey: &mut Survey<'_>) {
         ("GET /v1/progress", ""),
         ("POST /v1/confirm", "{}"),
         ("GET /v1/settings", ""),
+        ("POST /v1/settings/check", r#"{"draft": {"name": "new.toml", "text": "bridge = 'lo'"}}"#),
         ("GET /v1/traffic", ""),
         ("GET /v1/traffic/history", ""),
         ("GET /v1/at/h2/attachments?ifname=eth0", ""),

@@ -223,6 +223,11 @@ END
     await_reply("client far", "0 1");
     await_reply("client nothing", "3 0");
 
+    // The daemon has given up the capability to enter containers, but its child outlasts a reload.
+    machines.sh(1, "systemctl reload weft");
+    await_reply("client far", "0 1");
+    await_reply("client nothing", "3 0");
+
     machines.sh(1, "pkill -f 'weft open-socket[s]'");
     await_reply("client nothing", "2 0");
     await_reply("client local", "0 1");

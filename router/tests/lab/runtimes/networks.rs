@@ -148,14 +148,14 @@ fn ports(machines: &Machines) {
     machines.serve(1, "site", "--network front --label app=site -p 8080:80 -p 8080:7/udp");
     machines.sh(1, "systemd-run -u echo nsenter -n -t $(docker inspect -f {{.State.Pid}} site) socat UDP4-RECVFROM:7,fork PIPE");
     let fetch = "curl -fsSm 2 '[2001:db8::1]:8080/passwd'";
-    for _ in 0..2 {
+    for action in ["restart", "reload", "restart"] {
         machines.until(
             2,
             &format!("{fetch}; echo hello | socat -t 1 - 'UDP6:[2001:db8::1]:8080' | grep hello"),
         );
         machines.sh(1, "curl -fsSm 5 '[::1]:8080/passwd'");
         machines.refused(1, "docker run --rm -p 8080:80 busybox true", "address already in use");
-        machines.sh(1, "systemctl restart weft");
+        machines.sh(1, &format!("systemctl {action} weft"));
     }
     // The container sees the host as the source, but the policies see the client.
     let policy = |cidr| {

@@ -59,6 +59,11 @@ pub(in crate::daemon) fn migrate(
     plan(store, authority)?.iter().try_for_each(|step| step.execute(store.dir()))
 }
 
+/// Returns whether [`migrate`] has work to do.
+pub(super) fn is_pending(dir: &Path) -> Result<bool, StoreError> {
+    Ok(!journal::generations_of_format_0(dir)?.is_empty())
+}
+
 /// Returns the steps that remain. Changes nothing.
 fn plan(store: &Store, authority: Option<&Authority>) -> Result<Vec<Step>, StoreError> {
     let dir = store.dir();

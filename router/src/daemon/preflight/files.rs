@@ -1,0 +1,116 @@
+//! The control socket, the data directory, and the saved state that a start needs.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use nix::errno::Errno;
+use nix::unistd::{AccessFlags, eaccess};
+use tracing::subscriber::NoSubscriber;
+use weft_api::diagnosis::Diagnosis;
+use weft_config::Config;
+use weft_crypto::{Identity, Secrets};
+use weft_engine::{Kind, SavedMembership, read_attachments};
+use weft_gossip::ipam::IpamRestoreError;
+use weft_gossip::{Node, RestoreError, Time, Trust};
+
+use super::Holder;
+use crate::daemon::api::ControlSocket;
+use crate::daemon::permits::Permits;
+use crate::daemon::pod;
+use crate::daemon::random::random;
+use crate::daemon::settings::{gossip_config, keep_used_level};
+use crate::daemon::store::{self, Recovered, Store, StoreError};
+
+/// Checks that the control socket can be bound.
+pub(super) fn socket(config: &Config, holder: Holder<'_>) -> Result<(), Diagnosis> {
+    let path = &config.socket;
+    if !holder.holds(|running| is_same(&running.socket, path)) {
+        ControlSocket::check_vacant(path)?;
+    }
+    path.parent().map_or(Ok(()), |dir| writable(dir, "socket"))
+}
+
+/// Checks that the data directory can be opened or created, and that its state fits the settings.
+pub(super) fn data_dir(
+    config: &Config,
+    secrets: Option<&Secrets>,
+    holder: Holder<'_>,
+) -> Result<(), Diagnosis> {
+    let dir = &config.data_dir;
+    // An existing node also starts on a read-only disk, because its Pods need it.
+    if !Store::has_identity(dir) {
+        writable(dir, "data-dir")?;
+    }
+    if !dir.exists() {
+        return restore(config, secrets, Recovered::default());
+    }
+    // `Store::open` has made the same checks for the caller.
+    if !matches!(holder, Holder::Caller) {
+        store::check_owner(dir)?;
+        if !holder.holds(|running| is_same(&running.data_dir, dir)) {
+            store::check_unlocked(dir)?;
+        }
+        store::check_versions(dir)?;
+    }
+    store::inspect(dir)?.map_or(Ok(()), |recovered| restore(config, secrets, recovered))
+}
+
+/// Restores the node in memory.
+fn restore(
+    config: &Config,
+    secrets: Option<&Secrets>,
+    mut recovered: Recovered,
+) -> Result<(), Diagnosis> {
+    let dir = &config.data_dir;
+    let identity = store::read_identity(dir)?.unwrap_or_else(|| Identity::from_seed(random()));
+    let identity = Arc::new(identity);
+    let trust = saved_trust(dir, secrets, &identity)?.unwrap_or_default();
+    Permits::load(dir.clone(), identity.clone())?;
+    let attachments = recovered.saved.remove(&Kind::Attachments).unwrap_or_default();
+    read_attachments(&attachments).map_err(|_| store::invalid_json(dir, Kind::Attachments))?;
+    // Such a node will take the ranges of its saved state, or ask the cluster.
+    if pod::of(config).is_some() && !config.is_range_given {
+        return Ok(());
+    }
+    let (mut config, saved) = (config.clone(), recovered.saved.get(&Kind::Gossip));
+    keep_used_level(&mut config, saved);
+    // Nothing that this node would log really happens.
+    let _silent = tracing::subscriber::set_default(NoSubscriber::default());
+    let node = Node::new(gossip_config(&config, 0, trust), identity, random(), saved, Time::START);
+    node.map(drop).map_err(|error| match error {
+        RestoreError::Ipam(IpamRestoreError::RangeChanged { .. }) => error
+            .diagnosis()
+            .advise("change it on all nodes as docs/howto/change-the-address-range.md describes"),
+        _ => error.diagnosis(),
+    })
+}
+
+/// Returns the trusted authorities and this node's certificates: from the secret of the mesh, or from an earlier start.
+pub(in crate::daemon) fn saved_trust(
+    dir: &Path,
+    secrets: Option<&Secrets>,
+    identity: &Identity,
+) -> Result<Option<Trust>, StoreError> {
+    if let Some(secrets) = secrets {
+        return Ok(Some(Trust::from_secrets(secrets, identity.name())));
+    }
+    let saved = store::read_json::<SavedMembership>(dir, Kind::Membership.file_name())?;
+    saved
+        .map(|saved| saved.trust().ok_or_else(|| store::invalid_json(dir, Kind::Membership)))
+        .transpose()
+}
+
+/// Checks that files can be created in a directory, which need not exist yet.
+fn writable(dir: &Path, setting: &str) -> Result<(), Diagnosis> {
+    let existing = dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
+    let access =
+        if existing.is_dir() { eaccess(existing, AccessFlags::W_OK) } else { Err(Errno::ENOTDIR) };
+    access.map_err(|error| {
+        Diagnosis::new(format!("cannot create files in {}: {}", dir.display(), error.desc()))
+            .advise(format!("set another --{setting}"))
+    })
+}
+
+fn is_same(one: &Path, other: &Path) -> bool {
+    one.canonicalize().is_ok_and(|one| other.canonicalize().is_ok_and(|other| one == other))
+}
