@@ -86,3 +86,23 @@
   command: serve weft launch --config-map map
   follow: [{run: 1, shows: --conn-limit, do: mv map/xyzzy map/conn-limit}]
   tidy: restart
+
+- code: settings-changed
+  text: differs from the running settings
+  stage: shared
+  provoke: configure conn-limit=9
+  follow: [{run: 1}]
+
+- code: settings-changed
+  text: would not start with it
+  stage: shared
+  provoke: configure xyzzy=7
+  follow: [{says: 'remove the cause, and run `weft reload`', do: configure xyzzy= conn-limit=8}, {run: 1}]
+
+- text: 'has a different secret: one of the two hosts'
+  only: open
+  host: 3
+  provoke: weft secret new >secret; start peers=10.99.0.1
+  command: weft status
+  follow: [{says: give the new one, do: cp $SECRET secret}, {run: 1}]
+  then: healthy 3
