@@ -63,7 +63,7 @@ restart_with_clock() {
 systemctl() {
     case $* in
         'start weft' | 'stop weft' | 'restart weft') "$1" ;;
-        'reload weft') stop && start ;;
+        'reload weft') weft reload ;;
         *) echo "the lab cannot run: systemctl $*" >&2 && return 1 ;;
     esac
 }

@@ -140,3 +140,9 @@
   command: pod a
   follow: [{run: 1, add: --netns $(netns a)}]
   tidy: end user; unpod a
+
+- code: pod-disconnected
+  text: the data directory was lost
+  provoke: pod a; stop; rm -r data; enter 1
+  follow: [{says: recreate them, do: unpod a; pod a; on 1 pod b}]
+  then: reaches a $(address b)
