@@ -55,7 +55,7 @@ impl Values {
 
 impl fmt::Debug for Values {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Values").field("file", &self.file).finish_non_exhaustive()
+        f.debug_struct("Values").finish_non_exhaustive()
     }
 }
 
