@@ -55,7 +55,7 @@ fn host_with_many_members_gives_way_to_others() {
     }
     node.check_invariants();
     assert!(node.stats.origins_dropped > 0);
-    assert!(node.concerns().iter().any(|(concern, _)| *concern == crate::Concern::Full));
+    assert!(node.concerns().iter().any(|(concern, _)| *concern == Concern::Full));
     assert_eq!(records_of(&node, &honest), 37);
     // There is room for a new node, and for this node's own records.
     let newcomer = identity(8);
