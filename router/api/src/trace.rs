@@ -28,6 +28,8 @@ pub struct Journey {
     pub endpoint: Option<SocketAddr>,
     /// The interface outside the mesh by which the packet leaves the first node, if it does.
     pub leaves_by: Option<String>,
+    /// Whether the last observation is of a loss on the way to its node, and not in it.
+    pub is_lost_between: bool,
     /// The reason why the packet or its reply was not sent, although nothing has failed.
     pub omitted: Option<String>,
 }

@@ -116,7 +116,10 @@ fn merged(name: &'static str, findings: Vec<Finding>) -> Vec<Check> {
 /// Traces a packet of each address family between pairs of Pods, one at a time.
 async fn check_paths(client: &Client, ends: &[End]) -> Vec<Check> {
     if ends.len() < 2 {
-        return vec![Check::ok(PATHS, "none to test, because fewer than two nodes have Pods")];
+        return vec![Check::ok(
+            PATHS,
+            "none to test, because fewer than two reachable nodes have Pods",
+        )];
     }
     let pairs = pairs(ends.len());
     let (mut findings, mut arrived, mut denied) = (Vec::new(), 0, 0);

@@ -27,6 +27,6 @@ pub(super) fn reload(client: &Client) -> Result<(), Failure> {
         Some(error) => {
             Err(Failure::Failed(format!("{error}; the previous settings stay in force")))
         }
-        None => output::print("the daemon has restarted with the present settings\n"),
+        None => output::print("the daemon has restarted with the settings of the file\n"),
     }
 }

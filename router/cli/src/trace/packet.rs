@@ -66,9 +66,10 @@ pub(super) fn resolve_service(
 
 /// Adds the observations to the computed steps. `takes_mesh` is whether these lead from the source's node into the mesh.
 pub(super) fn add_steps(steps: &mut Vec<Step>, journey: Journey, source: &End, takes_mesh: bool) {
-    let Journey { mut observations, leaves_by, omitted, .. } = journey;
+    let Journey { mut observations, leaves_by, omitted, mut is_lost_between, .. } = journey;
     if let Some(interface) = leaves_by.filter(|_| takes_mesh) {
         observations.truncate(1);
+        is_lost_between = false;
         for first in &mut observations {
             first.verdict = Verdict::Stopped;
             first.reason = format!("leaves by {interface} instead of the mesh: see `ip rule`");
@@ -94,6 +95,9 @@ pub(super) fn add_steps(steps: &mut Vec<Step>, journey: Journey, source: &End, t
                 steps.push(Step { step, node, verdict, reason, observed: true, rule });
             }
         }
+    }
+    if let Some(last) = steps.last_mut().filter(|last| is_lost_between && last.step == PACKET) {
+        "way to the node".clone_into(&mut last.step);
     }
     let omitted = omitted.map(|why| format!("no {subject} was sent: {why}"));
     steps.extend(omitted.map(|reason| source.step(name, Verdict::Ok, reason)));

@@ -2,8 +2,8 @@
 
 use nix::net::if_::if_indextoname;
 use weft_api::trace::{Leg, LegEnd, Rule, Tuple};
-use weft_layout::Mac;
 use weft_layout::rules::{NAT, NETWORKS};
+use weft_layout::{Mac, is_host_ifname};
 
 use super::probe::Probe;
 use super::table::{HELD, PREFIX, RELEASED};
@@ -84,7 +84,11 @@ impl Event {
     /// Returns whether the way of a packet through the kernel can begin here.
     pub(super) fn is_entry(&self) -> bool {
         let entries = ["before_ingress", "before_prerouting", "before_output"];
-        self.landmark().is_some_and(|chain| entries.iter().any(|entry| chain.starts_with(entry)))
+        let is_routed_to_port = self.rule.family == "bridge" && self.output.is_some();
+        !is_routed_to_port
+            && self
+                .landmark()
+                .is_some_and(|chain| entries.iter().any(|entry| chain.starts_with(entry)))
     }
 
     /// Returns whether it ends here.
@@ -109,6 +113,14 @@ pub struct Sighting {
 
 fn interface(index: Option<u32>) -> Option<String> {
     Some(if_indextoname(index?).ok()?.to_string_lossy().into_owned())
+}
+
+/// Returns whether a bridge has last passed the probe to a port of other software. Such a port gets a copy of each frame
+/// for another node.
+pub(super) fn is_at_foreign_port(events: &[Event]) -> bool {
+    let mut bridged = events.iter().rev().filter(|event| event.rule.family == "bridge");
+    let port = interface(bridged.find_map(|event| event.output));
+    port.is_some_and(|name| !is_host_ifname(&name) && !crate::is_own_port(&name))
 }
 
 /// Sums up the events of one probe.

@@ -202,7 +202,7 @@ impl Watch {
     /// Events were lost.
     pub fn read(&mut self, patience: Duration) -> io::Result<Option<Sighting>> {
         let (deadline, mut seen) = (Instant::now() + patience, Vec::new());
-        while !seen.last().is_some_and(Event::is_end) {
+        while !seen.last().is_some_and(Event::is_end) || events::is_at_foreign_port(&seen) {
             match self.unread.pop_front() {
                 Some(event) if seen.is_empty() && !event.is_entry() => {}
                 Some(event) if seen.len() < MAX_EVENTS => seen.push(event),

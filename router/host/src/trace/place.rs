@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use netlink_packet_route::RouteNetlinkMessage as Message;
 use netlink_packet_route::neighbour::NeighbourAttribute;
-use netlink_packet_route::route::RouteFlags;
+use netlink_packet_route::route::{RouteFlags, RouteType};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::ifaddrs::getifaddrs;
@@ -14,6 +14,7 @@ use rtnetlink::LinkUnspec;
 use weft_layout::{CHECK_MAC, Mac, mac_for};
 use weft_wiring::messages::{controller_of, device};
 
+use crate::routes::NETWORK_PREFIX;
 use crate::routing::{exchange, get_route, neighbour};
 
 /// The place at which a probe enters the kernel.
@@ -40,6 +41,18 @@ impl Entry {
         let own = own.map(|(_, mac)| Mac::new(mac)).filter(|mac| !mac.is_group());
         let from = neighbour_mac(name, source).map_or(mac_for(source), Mac::new);
         Self::Interface { name: name.to_owned(), from, to: own.unwrap_or(CHECK_MAC) }
+    }
+
+    /// Returns that entry for a client of the host. Behind a default route, it arrives on the interface that has the
+    /// destination, although a VPN or a second uplink may take the replies.
+    pub fn from_client(source: IpAddr, destination: IpAddr) -> Option<Self> {
+        let socket = Socket::new(NETLINK_ROUTE).ok()?;
+        let route = |address| get_route(&socket, address, RouteFlags::FibMatch, &[]);
+        let is_near = route(source)
+            .is_some_and(|route| route.header.destination_prefix_length >= NETWORK_PREFIX);
+        let own =
+            route(destination).filter(|route| !is_near && route.header.kind == RouteType::Local)?;
+        Some(Self::from_link(if_indextoname(device(&own)?).ok()?.to_str().ok()?, source))
     }
 
     /// Returns that entry for the interface to which the host routes the machine's address, if it has a route.

@@ -93,6 +93,8 @@ fn trace_follows_a_service_and_names_the_place_of_each_loss() {
     let ((client, a), (server, b)) =
         (lab.pod_with(1, "a", MASQUERADED), lab.pod_with(2, "b", MASQUERADED));
     let _server = serve(&server, "b");
+    // This port gets a copy of each frame for the other node.
+    lab.shell(1, "ip link add foreign up master weft type veth peer end; ip link set end up");
     lab.shell(1, &format!("iptables-nft -t nat -A PREROUTING -d 10.96.0.9 -j DNAT --to {b}"));
     await_answer(&client, "10.96.0.9", "b", &a);
     let trace = format!("trace {a} 10.96.0.9 80");
@@ -118,6 +120,9 @@ fn trace_follows_a_service_and_names_the_place_of_each_loss() {
         lab.await_saying(2, &trace, 1, place);
         lab.shell(host, "nft delete table inet theirs");
     }
+    filter(&lab, 1, "postrouting", "tcp dport 80 ip saddr set 10.47.255.77");
+    lab.await_saying(1, &trace, 1, "whose tables refuse it: spoofed");
+    lab.shell(1, "nft delete table inet theirs");
     lab.shell(1, "ip rule add to 10.99.0.254 iif weft blackhole");
     lab.await_saying(2, &format!("trace {a} 10.99.0.254 80"), 1, "last seen before routing");
     lab.shell(2, "iptables-legacy -w -A FORWARD -p tcp --dport 80 -j DROP");
@@ -162,4 +167,16 @@ fn traces_run_side_by_side_and_leave_nothing_when_they_are_killed() {
     }
     lab.shell(2, &format!("(echo flush ruleset; cat {saved}) | nft -f -"));
     await_no_remains(&lab, 2);
+}
+
+#[test]
+fn trace_shows_that_a_vpn_takes_the_replies_of_a_published_port() {
+    let lab = Lab::single("tracevpn", &[]);
+    lab.attach(1, "web", &["--publish", "80:80"]);
+    lab.shell(1, "ip route replace default via 10.99.0.254");
+    let trace = "trace 203.0.113.9 10.99.0.1 80";
+    lab.await_saying(1, trace, 0, "from the Pod to eth0");
+    let _vpn = lab.lan(1, "vpn", &[["192.168.7.1/24", "192.168.7.2/24"]]);
+    lab.shell(1, "ip route add 128.0.0.0/1 via 192.168.7.2; sysctl net.ipv4.conf.eth0.rp_filter=2");
+    lab.await_saying(1, trace, 1, "which is not the way that the request came");
 }

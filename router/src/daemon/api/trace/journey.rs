@@ -84,7 +84,8 @@ pub(super) async fn lead(
         leader.observe(&request, &mut journey).await;
     }
     if has_passed(&journey) {
-        journey.observations.extend(leader.repeat(&request).await);
+        let end = leader.repeat(&request, &mut journey.is_lost_between).await;
+        journey.observations.extend(end);
     }
     join_all(leader.watching.iter().map(|node| leader.order(node, Order::End))).await;
     let named = leader.commands.read(move |parts| {
@@ -106,9 +107,10 @@ fn has_passed(journey: &Journey) -> bool {
 impl Leader {
     /// Sends the packet once more, because rules and marks treat an established flow differently. Returns its end,
     /// unless that is the same as before.
-    async fn repeat(&mut self, request: &Way) -> Option<Observation> {
+    async fn repeat(&mut self, request: &Way, is_lost_between: &mut bool) -> Option<Observation> {
         let mut again = Journey::default();
         let way = self.observe(&Way::new(), &mut again).await;
+        *is_lost_between = again.is_lost_between;
         let mut last = again.observations.pop()?;
         if last.verdict == Verdict::Ok {
             let [before, now] =
@@ -148,6 +150,7 @@ impl Leader {
             Ok(()) => {}
             Err(Halt::Omitted(why)) => journey.omitted = Some(why),
             Err(Halt::At(node, verdict, why)) => {
+                journey.is_lost_between = verdict == Verdict::Stopped;
                 journey.observations.push(observation(&node, (verdict, why), None));
             }
         }

@@ -167,7 +167,14 @@ impl Station<'_> {
                         let lack = || {
                             io::Error::other(format!("no route outside the mesh leads to {source}"))
                         };
-                        Entry::from_outside(source).filter(is_outside).ok_or_else(lack)?
+                        [
+                            Entry::from_client(source, tuple.destination.ip()),
+                            Entry::from_outside(source),
+                        ]
+                        .into_iter()
+                        .flatten()
+                        .find(is_outside)
+                        .ok_or_else(lack)?
                     }
                     Sender::Host => {
                         tuple.source.set_ip(trace::own_address(tuple.destination)?);

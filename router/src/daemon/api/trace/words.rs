@@ -8,10 +8,14 @@ pub(super) fn is_mesh_port(name: &str) -> bool {
     name == TAP_NAME || weft_host::is_kernel_port(name)
 }
 
+fn held_at(leg: &Leg) -> Option<&String> {
+    let LegEnd::Held { interface } = &leg.end else { return None };
+    interface.as_ref()
+}
+
 /// Returns the interface by which a packet leaves, unless that leads to a Pod or into the mesh.
 pub(super) fn outside_interface(leg: &Leg) -> Option<&String> {
-    let LegEnd::Held { interface } = &leg.end else { return None };
-    interface.as_ref().filter(|name| !is_mesh_port(name) && !is_host_ifname(name))
+    held_at(leg).filter(|name| !is_mesh_port(name) && !is_host_ifname(name))
 }
 
 fn place(interface: Option<&str>) -> &str {
@@ -75,7 +79,10 @@ pub(super) fn absence(before: Option<&Leg>, drops: &[String]) -> (Verdict, Strin
     };
     let place = match outside_interface(before) {
         Some(name) => format!("it is lost in the network behind {name} of the previous node"),
-        None if drops.is_empty() => "it is lost in the tunnel from the previous node".to_owned(),
+        None if drops.is_empty() => {
+            let port = held_at(before).map_or(TAP_NAME, String::as_str);
+            format!("it is lost in the tunnel behind {port} of the previous node")
+        }
         None => {
             format!("meanwhile, weft's data plane here dropped packets as {}", drops.join(", "))
         }
