@@ -18,6 +18,7 @@
     on 2 'stop; cp -a data ../h3; start; healthy'
     [[ $MODE == open ]] || on 3 configure secret-file=
     on 3 'configure peers=10.99.0.1; background daemon weft launch'
+    [[ $MODE == locked ]] || on 3 'await grep restarting.with.a.new.identity log; await status .version'
   follow:
     - {only: open, says: 'on that node, and change the secret', host: 2, run: 1, do: change_secret 1 2 3}
     - {only: locked, run: 1}
