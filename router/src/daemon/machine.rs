@@ -50,7 +50,7 @@ pub(super) fn last_start(store: &Store) -> Option<SavedStart> {
 
 /// Chooses the boot ID of this start, and saves it.
 pub(super) fn begin_start(store: &Store, last: Option<SavedStart>) -> Start {
-    let boot_id = next_boot_id(last.as_ref().map(|last| last.boot_id));
+    let boot_id = next_boot_id(last.as_ref().map(|last| last.boot_id), Clock::unix_millis());
     let place = store.identity_changed().map(|identity_changed| Place {
         identity_changed,
         kernel: fs::read_to_string("/proc/sys/kernel/random/boot_id").ok(),
@@ -74,13 +74,14 @@ pub(super) fn begin_start(store: &Store, last: Option<SavedStart>) -> Start {
     Start { boot_id, moved: moved.then_some(start), is_new_boot }
 }
 
-/// Returns a boot ID: the time in seconds, and 32 random bits. It is higher than the last one, even if the clock was set
+/// Returns a boot ID: the time in 1/1024 s, and 22 random bits. It is higher than the last one, even if the clock was set
 /// back. So a daemon that runs on a copy has a higher one than the daemon that ran when the copy was made.
-fn next_boot_id(last: Option<u64>) -> u64 {
-    let seconds = Clock::unix_seconds();
-    let seconds = seconds.max(last.map_or(0, |last| (last >> 32).saturating_add(1)));
-    let random = u32::from_le_bytes(random());
-    seconds.min(u32::MAX.into()) << 32 | u64::from(random)
+fn next_boot_id(last: Option<u64>, unix_millis: u64) -> u64 {
+    const RANDOM_BITS: u32 = 22;
+    let ticks = unix_millis.saturating_mul(1024) / 1000;
+    let ticks = ticks.max(last.map_or(0, |last| (last >> RANDOM_BITS) + 1));
+    let random = u64::from_le_bytes(random()) % (1 << RANDOM_BITS);
+    ticks.min(u64::MAX >> RANDOM_BITS) << RANDOM_BITS | random
 }
 
 #[cfg(test)]
@@ -131,11 +132,18 @@ mod tests {
 
     #[test]
     fn boot_ids_increase_even_if_the_clock_is_set_back() {
-        let next_year = next_boot_id(None) + ((365 * 86_400) << 32);
-        let next = next_boot_id(Some(next_year));
+        let next_year = next_boot_id(None, 365 * 86_400_000);
+        assert_eq!(next_year >> 32, 365 * 86_400, "earlier releases have the seconds there");
+        let next = next_boot_id(Some(next_year), 0);
         assert!(next > next_year);
-        assert!(next_boot_id(Some(next)) > next);
-        assert_eq!(next_boot_id(Some(u64::MAX)) >> 32, u64::from(u32::MAX));
+        assert!(next_boot_id(Some(next), 0) > next);
+        assert_eq!(next_boot_id(Some(u64::MAX), 0) >> 32, u64::from(u32::MAX));
+    }
+
+    #[test]
+    fn starts_from_one_directory_are_ordered_within_a_second() {
+        let last = Some(next_boot_id(None, 5000));
+        assert!((5001..6001).map(|millis| next_boot_id(last, millis)).is_sorted());
     }
 
     #[test]
