@@ -14,7 +14,7 @@ use netlink_packet_route::route::{
 };
 use rtnetlink::packet_core::{Nla, NlasIterator};
 use rtnetlink::{Handle, MulticastGroup};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 use weft_desired::network::{HostNetwork, is_public};
@@ -57,6 +57,20 @@ struct Basis {
     interfaces: BTreeSet<u32>,
 }
 
+/// A handle of the task that watches the host's network.
+#[derive(Debug, Clone)]
+pub struct NetworkWatch(mpsc::Sender<oneshot::Sender<()>>);
+
+impl NetworkWatch {
+    /// Waits until the receiver of the reports has taken one that is newer than this call.
+    pub async fn refresh(&self) {
+        let (caller, done) = oneshot::channel();
+        // The task drops the caller when it is done, or when it ends.
+        drop(self.0.send(caller).await);
+        let _ = done.await;
+    }
+}
+
 /// Returns the host's network. A task then reports it again whenever any route may have changed.
 ///
 /// # Errors
@@ -65,17 +79,23 @@ pub async fn watch_network(
     ranges: Vec<IpNet>,
     bridge: String,
     reports: mpsc::Sender<HostNetwork>,
-) -> Result<HostNetwork, HostError> {
+) -> Result<(HostNetwork, NetworkWatch), HostError> {
     let (handle, mut notifications) = (connect()?, Notifications::subscribe(GROUPS)?);
     let (first, mut basis) = survey(&handle, &ranges, &bridge).await?;
     let mut known = first.clone();
+    let (watch, mut calls) = mpsc::channel(1);
     tokio::spawn(async move {
+        let mut callers = Vec::new();
         let (mut due, mut must_survey, mut paused_until) = (None, false, Instant::now());
         let mut recount_at = Instant::now() + RECOUNT;
         loop {
             tokio::select! {
                 () = sleep_until(recount_at), if due.is_none() && (known.omits_private_routes || known.omits_public_routes) => {
                     (due, must_survey) = (Some(recount_at), true);
+                }
+                Some(caller) = calls.recv() => {
+                    callers.push(caller);
+                    (due, must_survey) = (Some(Instant::now()), true);
                 }
                 notification = notifications.next() => {
                     if let Some(is_needed) = notification.map_or(Some(true), |it| needs_survey(&it, &known, &basis)) {
@@ -97,11 +117,13 @@ pub async fn watch_network(
                     if reports.send(known.clone()).await.is_err() {
                         return;
                     }
+                    drop(reports.reserve_many(reports.max_capacity()).await);
+                    callers.clear();
                 }
             }
         }
     });
-    Ok(first)
+    Ok((first, NetworkWatch(watch)))
 }
 
 /// Returns whether a change needs a new survey, or `None` if it cannot affect any route, as with the interfaces of

@@ -38,6 +38,7 @@ pub(super) struct Components {
     pub(super) store: Store,
     pub(super) host: Reconciler,
     pub(super) routing: Routing,
+    pub(super) network_watch: weft_host::NetworkWatch,
     pub(super) enforcer: Enforcer,
     /// The DNS server, unless it is off.
     pub(super) dns: Option<Dns>,

@@ -151,7 +151,8 @@ async fn start_parts(
         Engine::new(settings, gossip, identity.clone(), random(), restored, clock.now())?;
     let (network_reports, network_in) = mpsc::channel(1);
     let (ranges, bridge_name) = (config.ipalloc_range.clone(), config.bridge.to_string());
-    let network = weft_host::watch_network(ranges, bridge_name, network_reports).await?;
+    let (network, network_watch) =
+        weft_host::watch_network(ranges, bridge_name, network_reports).await?;
     engine.mesh.handle_network(network);
     let routing = weft_host::Routing::new(config.port)?;
     let local = LocalNode {
@@ -237,6 +238,7 @@ async fn start_parts(
         knows_secret: secrets.is_some(),
         permits,
         history: History::default(),
+        network_watch,
         traces: api::Traces::default(),
         arrivals: super::arrivals::SavedArrivals::load(&config.socket),
         docker_backlog,

@@ -81,7 +81,7 @@ fn changes() -> axum::Router<CommandSender> {
             path::NAMES,
             call(|node, request: NameRequest, caller| node.engine.set_name(caller, &request)),
         )
-        .route(path::NETWORKS, call(change_routes))
+        .route(path::NETWORKS, post(change_routes))
         .route(
             path::EXITS,
             call(|node, exit, caller| node.engine.change_exit(caller, &exit, node.clock.now())),
@@ -172,13 +172,20 @@ fn reset(node: &mut Components, request: ResetRequest, caller: Caller<ResetReply
     node.engine.reset(caller, request.force, node.clock.now());
 }
 
-fn change_routes(node: &mut Components, request: RoutesRequest, caller: Caller<RoutesReply>) {
-    let Components { engine, routing, clock, .. } = node;
-    // The operator may have added a route just now.
-    routing.forget();
-    let host = engine.mesh.network().clone();
-    let has_route = |to| routing.has_particular_route(to, &host);
-    engine.networks.change_routes(caller, &request, &mut engine.mesh, has_route, clock.now());
+async fn change_routes(
+    State(commands): State<CommandSender>,
+    request: JsonBody<RoutesRequest>,
+) -> ApiResult<RoutesReply> {
+    let Json(request) = request.map_err(unreadable)?;
+    // The operator may have added an address or a route just now.
+    commands.read(|node| node.network_watch.clone()).await?.refresh().await;
+    let change = move |node: &mut Components, caller| {
+        let Components { engine, routing, clock, .. } = node;
+        let host = engine.mesh.network().clone();
+        let has_route = |to| routing.has_particular_route(to, &host);
+        engine.networks.change_routes(caller, &request, &mut engine.mesh, has_route, clock.now());
+    };
+    commands.call(change).await
 }
 
 async fn expose(State(commands): State<CommandSender>) -> ApiResult<AttachReply> {
