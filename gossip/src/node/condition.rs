@@ -50,13 +50,22 @@ impl Node {
         condition.codes.truncate(MAX_CODES);
         let record = ConditionRecord { boot_id: self.config.boot_id, condition };
         self.stage_if_new(Key::of(Kind::CONDITION), Some(codec::encode(&record)));
+        // The problem may be the disk for which other records wait.
+        if !record.condition.codes.is_empty() {
+            self.own.expedite(Kind::CONDITION);
+        }
         self.settle(now);
+    }
+
+    /// Returns the boot ID in a node's records. After a start, it is the former one until the node can write its disk.
+    pub fn recorded_boot_id(&self, node: PeerName) -> Option<u64> {
+        Some(self.decoded.info(node)?.boot_id)
     }
 
     /// Returns the health that a node has reported since its last start.
     pub fn condition(&self, node: PeerName) -> Option<Condition> {
         let record = self.store.get(node, &Key::of(Kind::CONDITION))?;
         let report = record.content::<ConditionRecord>().ok()??;
-        (report.boot_id == self.decoded.info(node)?.boot_id).then(|| report.condition.clone())
+        (report.boot_id == self.recorded_boot_id(node)?).then(|| report.condition.clone())
     }
 }

@@ -27,7 +27,7 @@ use crate::{
 ///
 /// No version is ever used twice. The disk holds a ceiling above all used versions, and each write raises it by a whole
 /// block. New records wait in one queue, so they enter the store in the order of their versions. Each waits for the
-/// write that it depends on.
+/// write that it depends on. Only [`Self::expedite`] changes the order.
 #[derive(Debug, Default)]
 pub(super) struct OwnRecords {
     next_version: u64,
@@ -106,6 +106,17 @@ impl OwnRecords {
         let (removed, kept) = staged.partition(|it| it.record.key().kind == kind);
         self.staged = kept;
         removed.into_iter().map(|staged| staged.record).collect()
+    }
+
+    /// Lets the latest record pass those that wait for the disk, if it has this kind and depends on no write itself.
+    pub(super) fn expedite(&mut self, kind: Kind) {
+        let is_free =
+            |last: &Staged| last.record.key().kind == kind && self.is_persisted(last.token);
+        if self.staged.back().is_some_and(is_free)
+            && let Some(record) = self.unstage(kind).pop()
+        {
+            self.staged.push_front(Staged { token: 0, record });
+        }
     }
 
     /// Replaces everything on disk with the next write, so that it no longer contains what this node has forgotten.
@@ -420,9 +431,10 @@ impl Node {
                 }
             }
         }
-        // Every version of this node is either here or was replaced.
-        let newest = self.store.origin(self.name).map_or(0, |origin| origin.newest());
-        self.store.raise_watermark(self.name, newest);
+        // Every version below those in the queue is either here or was replaced.
+        let waiting = self.own.staged.front().map(|staged| staged.record.version());
+        self.store
+            .raise_watermark(self.name, waiting.map_or(u64::MAX, |first| first.saturating_sub(1)));
     }
 
     /// Handles a record of this node that a neighbour has. Anti-entropy replaces older ones. A newer one comes from a

@@ -34,3 +34,32 @@ fn condition_counts_only_if_it_is_bounded_plain_and_of_the_present_run() {
     mesh.settle();
     assert_eq!(mesh.nodes[1].condition(name).unwrap().codes.len(), MAX_CODES);
 }
+
+#[test]
+fn problems_pass_the_records_that_wait_for_the_disk() {
+    let mut mesh = Mesh::new(3);
+    mesh.connect(0, 1);
+    mesh.pass(Duration::from_secs(5));
+    let (name, key) = (mesh.nodes[0].name, Key::of(Kind::GROUPS));
+    mesh.nodes[0].own.need_persist();
+    mesh.nodes[0].stage_when_durable(key.clone(), Some(codec::encode(&crate::Groups::All)));
+    let stuck = mesh.nodes[0].poll_persist().unwrap();
+    let full = Condition { ready: false, codes: vec!["cannot-save".to_owned()] };
+    mesh.nodes[0].set_condition(Condition { ready: true, codes: Vec::new() }, mesh.now);
+    mesh.nodes[0].set_condition(full.clone(), mesh.now);
+    mesh.pass(Duration::from_secs(5));
+    mesh.connect(1, 2);
+    mesh.pass(Duration::from_secs(60));
+    for node in &mesh.nodes {
+        assert_eq!(node.condition(name), Some(full.clone()));
+        let entry = node.store.entry(name);
+        assert!(node.store.get(name, &key).is_none() && entry.watermark < entry.newest);
+    }
+    // The last node must find the older version by comparison.
+    mesh.disconnect(1, 2);
+    mesh.nodes[0].persisted(stuck.token, mesh.now);
+    mesh.pass(Duration::from_secs(60));
+    mesh.connect(1, 2);
+    mesh.pass(Duration::from_secs(60));
+    assert!(mesh.agree() && mesh.nodes[2].store.get(name, &key).is_some());
+}

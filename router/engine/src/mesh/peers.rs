@@ -85,7 +85,7 @@ pub struct PeerLink {
     /// Whether the peer may send packets from addresses outside the mesh.
     pub outside_sources: bool,
     pub(crate) purpose: LinkUse,
-    boot_id: u64,
+    pub(super) boot_id: u64,
     dial_number: u64,
 }
 
