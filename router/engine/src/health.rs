@@ -111,8 +111,9 @@ impl Engine {
         let (unready, problems): (Vec<_>, Vec<_>) =
             reported.into_iter().partition(|problem| problem.code == NOT_READY);
         if let Some(kubernetes) = &mut self.kubernetes {
-            kubernetes
-                .publish_problems(if problems.is_empty() { &unready } else { &problems }, now);
+            let is_explained = problems.iter().any(|problem| problem.severity == Severity::Fail);
+            let all = problems.iter().chain(unready.iter().filter(|_| !is_explained));
+            kubernetes.publish_problems(&Vec::from_iter(all.cloned()), now);
         }
         let codes = problems.into_iter().map(|problem| problem.code).collect();
         let condition = Condition { ready: unready.is_empty(), codes };
