@@ -29,7 +29,8 @@ const MAX_PAIRS: usize = 56;
 const PORT: &str = "80/tcp";
 
 /// The steps of a trace that stop a packet because the operator wants it.
-const POLICY_STEPS: [&str; 2] = ["egress policy", "ingress policy"];
+const POLICY_STEPS: [&str; 2] = [EGRESS_STEP, "ingress policy"];
+const EGRESS_STEP: &str = "egress policy";
 
 /// A fault, with the node or the path that has it.
 type Finding = ((Severity, String), String);
@@ -170,6 +171,10 @@ fn outcome(steps: &[Step]) -> Outcome {
     };
     let place = |step: &Step| format!("{} on {}: {}", step.step, step.node, step.reason);
     match (first(Verdict::Stopped), first(Verdict::Unknown)) {
+        (Some(step), _) if step.step == EGRESS_STEP => Outcome::Fault(
+            Severity::Warn,
+            "not tested: a policy stops the packet on its first node".to_owned(),
+        ),
         (Some(step), _) if is_policy(step) => Outcome::Denied,
         (Some(step), _) => Outcome::Fault(Severity::Fail, place(step)),
         (None, Some(step)) => Outcome::Fault(Severity::Warn, format!("unknown: {}", place(step))),

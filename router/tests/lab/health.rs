@@ -69,6 +69,10 @@ fn denials_are_counted_and_fail_no_check() {
 
     let check = check_all(&lab);
     assert!(check.code == 0 && check.stdout.contains("policies denied 1"), "{check:?}");
+
+    apply(&lab, &policy("mute", "{podSelector: {}, policyTypes: [Egress]}"), 3);
+    let Outcome { code, stdout, .. } = check_all(&lab);
+    assert!(code == 0 && stdout.contains("not tested") && !stdout.contains("arrived"), "{stdout}");
 }
 
 #[test]
