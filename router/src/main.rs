@@ -76,9 +76,9 @@ impl Local for Daemon {
         &self,
         config: &'a Config,
         secrets: Option<&'a Secrets>,
-        is_running: bool,
+        running_port: Option<u16>,
     ) -> LocalBoxFuture<'a, Vec<Check>> {
-        Box::pin(daemon::check_start(config, secrets, is_running))
+        Box::pin(daemon::check_start(config, secrets, running_port))
     }
 
     fn check_peer<'a>(

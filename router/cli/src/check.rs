@@ -99,7 +99,7 @@ async fn run(client: &Client, args: &CheckArgs, local: &dyn Local) -> Vec<Check>
         Some(answer) => answer,
         // There, the daemon also gets settings that this process does not see.
         None if on_kubernetes => Vec::new(),
-        None => file.check(local, running.is_some(), lacks_secret).await,
+        None => file.check(local, running.map(|_| host.port), lacks_secret).await,
     };
     for check in of_start.into_iter().chain(local.check_host(&host).await) {
         let is_same = |known: &Check| match (&known.outcome, &check.outcome) {

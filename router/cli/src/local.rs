@@ -54,12 +54,12 @@ pub trait Local {
     /// Checks whether this host can run Weft. Changes nothing.
     fn check_host<'a>(&self, host: &'a HostSettings) -> LocalBoxFuture<'a, Vec<Check>>;
 
-    /// Makes the checks with which a start begins. Changes nothing. If a daemon `is_running`, nothing counts as in use.
+    /// Makes the checks with which a start begins. Changes nothing. `running_port` is that of a running daemon.
     fn check_start<'a>(
         &self,
         config: &'a Config,
         secrets: Option<&'a Secrets>,
-        is_running: bool,
+        running_port: Option<u16>,
     ) -> LocalBoxFuture<'a, Vec<Check>>;
 
     /// Checks whether a peer answers this host. Also returns its full name if it does.

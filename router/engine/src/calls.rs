@@ -295,6 +295,16 @@ impl Engine {
         self.membership.is_provisional = is_provisional;
     }
 
+    /// Returns whether this node leaves the mesh if it is stopped.
+    pub fn is_provisional(&self) -> bool {
+        self.membership.is_provisional
+    }
+
+    /// Returns whether a reset is in progress. It does not survive a restart.
+    pub fn is_resetting(&self) -> bool {
+        self.membership.is_resetting()
+    }
+
     /// Handles a signal to stop. Returns whether the node leaves the mesh first, which ends with [`Output::Reset`].
     pub fn leave_before_stop(&mut self, now: Time) -> bool {
         self.membership.leave_before_stop(&mut self.mesh, now)

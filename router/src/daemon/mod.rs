@@ -155,10 +155,10 @@ fn run_node(
             }
             Ok(ExitReason::Stopped) => return Ok(None),
             Ok(ExitReason::Relabelled(labels)) => return Ok(Some(labels)),
-            Ok(ExitReason::Reload(launch)) => {
+            Ok(ExitReason::Reload { launch, was_provisional }) => {
                 previous = Some((config, secrets));
                 (config, secrets) = *launch;
-                is_provisional = false;
+                is_provisional = was_provisional;
             }
             Ok(ExitReason::Reset { copy_warning, was_connected }) => {
                 tracing::info!("restarting with a new identity");

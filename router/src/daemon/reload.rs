@@ -50,24 +50,21 @@ impl Reloader {
 
     /// Returns a warning if the file is not in force. Reads it only after a change.
     pub(super) fn problem(&mut self) -> Option<Problem> {
-        self.difference().map(|diagnosis| Code::SettingsChanged.with(diagnosis.clone()))
+        self.difference().as_ref().map(|diagnosis| Code::SettingsChanged.with(diagnosis.clone()))
     }
 
-    /// Puts the error of a reload into that warning, until the file changes again.
+    /// Puts the error of a reload into that warning, until the file changes again or a reload succeeds.
     pub(super) fn note_refusal(&mut self, error: &str) {
-        let refusal = self.refusal(error);
-        if let Some(diagnosis) = self.difference() {
-            *diagnosis = refusal;
-        }
+        *self.difference() = Some(self.refusal(error));
     }
 
-    fn difference(&mut self) -> Option<&mut Diagnosis> {
+    fn difference(&mut self) -> &mut Option<Diagnosis> {
         let file = self.running.values.file.metadata().ok();
         let version = file.map(|file| (file.ino(), file.size(), file.ctime(), file.ctime_nsec()));
         if self.compared.as_ref().is_none_or(|(compared, _)| *compared != version) {
             self.compared = Some((version, self.compare()));
         }
-        self.compared.as_mut()?.1.as_mut()
+        &mut self.compared.get_or_insert_default().1
     }
 
     fn compare(&self) -> Option<Diagnosis> {

@@ -54,7 +54,7 @@ pub(super) enum ExitReason {
     /// A signal stopped the daemon.
     Stopped,
     /// The node must start again with these settings.
-    Reload(Box<Launch>),
+    Reload { launch: Box<Launch>, was_provisional: bool },
     /// Its Node has got these labels, which select other settings.
     Relabelled(weft_config::Pairs),
     /// The node was reset. The data directory now belongs to a new node, which must be started.
@@ -350,6 +350,7 @@ impl Running {
         let kubernetes = engine.kubernetes.as_mut().and_then(ApiMode::unsaved_state);
         let unsaved =
             [(Kind::PeerRecords, records), (Kind::Kubernetes, kubernetes.map(DiskWrite::Snapshot))];
+        let was_provisional = engine.is_provisional();
         let was_connected = engine.mesh.links().next().is_some();
         parts.arrivals.save(&engine.networks);
         let has_address = parts.reset.is_none() && !engine.gateways().is_empty();
@@ -366,7 +367,7 @@ impl Running {
         writer.finish();
         let reason = match (parts.reset, parts.reload) {
             (Some(request), _) => reset(&store, request, may_rejoin, was_connected),
-            (None, Some(launch)) => Ok(ExitReason::Reload(launch)),
+            (None, Some(launch)) => Ok(ExitReason::Reload { launch, was_provisional }),
             (None, None) => {
                 Ok(self.proof.new_labels.map_or(ExitReason::Stopped, ExitReason::Relabelled))
             }

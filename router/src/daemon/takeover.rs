@@ -30,7 +30,7 @@ pub(super) async fn open_store(
     };
     let stand_by = async {
         // An error must not leave the node without a daemon.
-        preflight::require(config, secrets, Holder::Unknown).await?;
+        preflight::require(config, secrets, Holder::Unknown(config.port)).await?;
         pod::stand_by(config).await
     };
     let store = tokio::select! {

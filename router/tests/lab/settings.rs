@@ -98,6 +98,8 @@ fn check_foresees_each_refused_start_and_status_repeats_its_error() {
     for line in ["tcp-listen = 8443", "status-addr = '0.0.0.0:8443'", "port = 7000"] {
         assert_says(&check(line), 0, "the daemon can restart with");
     }
+    file("own.toml", &format!("data-dir = {:?}", dir.join("typo")));
+    assert_says(&lab.weft(1, &["reload"]), 1, "would lose its identity");
     // The error of a second daemon is not that of the first one.
     assert_eq!(lab.run(1, &["--mtu", "1"]).code, 2);
     drop(running);
@@ -110,6 +112,15 @@ fn edit_is_shown_and_sighup_applies_it_unless_it_is_bad() {
     lab.pod(1, "a");
     let (remote, process) = (lab.pod(2, "b"), daemon(&lab));
     let children = || lab.shell(1, &format!("ps -o args= --ppid {process}"));
+    lab.await_ping(1, "a", &remote);
+    let (file, other) = (lab.dir().join("secret"), lab.weft_ok(1, &["secret", "new"], ""));
+    let secret = fs::read(&file).expect("the lab has a secret");
+    for (text, error) in [(&*other, "not that of the connected nodes"), ("", "stay in force")] {
+        fs::write(&file, text).expect("the lab's files are ours");
+        assert_says(&lab.weft(1, &["reload"]), 1, error);
+    }
+    lab.await_warning(1, "would not start");
+    fs::write(&file, secret).expect("the lab's files are ours");
     for (text, error) in [("port = [", "line 1"), ("bridge = 'eth0'", "is not a bridge")] {
         configure(&lab, text);
         killpg(process, Signal::SIGHUP).expect("the daemon leads its process group");

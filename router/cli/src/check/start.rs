@@ -67,12 +67,12 @@ impl Candidate {
     pub(super) async fn check(
         &self,
         local: &dyn Local,
-        is_running: bool,
+        running_port: Option<u16>,
         lacks_secret: bool,
     ) -> Vec<Check> {
         let config = match self.settings() {
             // The daemon may have flags instead of the default file.
-            Ok(_) if is_running && self.name.is_none() => return Vec::new(),
+            Ok(_) if running_port.is_some() && self.name.is_none() => return Vec::new(),
             Ok(config) => config,
             Err(problems) => return failures(problems.0),
         };
@@ -81,7 +81,7 @@ impl Candidate {
             Err(_) if lacks_secret => (None, Vec::new()),
             Err(problems) => (None, failures(problems.0)),
         };
-        checks.extend(local.check_start(&config, secrets.as_ref(), is_running).await);
+        checks.extend(local.check_start(&config, secrets.as_ref(), running_port).await);
         checks
     }
 }

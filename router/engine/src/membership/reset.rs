@@ -81,6 +81,10 @@ impl Membership {
         });
     }
 
+    pub(crate) fn is_resetting(&self) -> bool {
+        self.resetting.is_some()
+    }
+
     /// Starts to leave if the node is provisional. Returns whether the daemon must keep running for that.
     pub(crate) fn leave_before_stop(&mut self, mesh: &mut Mesh, now: Time) -> bool {
         if let Some(resetting) = &self.resetting {

@@ -24,7 +24,7 @@ use crate::daemon::store::{self, Recovered, Store, StoreError};
 /// Checks that the control socket can be bound.
 pub(super) fn socket(config: &Config, holder: Holder<'_>) -> Result<(), Diagnosis> {
     let path = &config.socket;
-    if !holder.holds(|running| is_same(&running.socket, path)) {
+    if !holder.holds(|running| is_same_file(&running.socket, path)) {
         ControlSocket::check_vacant(path)?;
     }
     path.parent().map_or(Ok(()), |dir| writable(dir, "socket"))
@@ -47,7 +47,7 @@ pub(super) fn data_dir(
     // `Store::open` has made the same checks for the caller.
     if !matches!(holder, Holder::Caller) {
         store::check_owner(dir)?;
-        if !holder.holds(|running| is_same(&running.data_dir, dir)) {
+        if !holder.holds(|running| is_same_file(&running.data_dir, dir)) {
             store::check_unlocked(dir)?;
         }
         store::check_versions(dir)?;
@@ -111,6 +111,7 @@ fn writable(dir: &Path, setting: &str) -> Result<(), Diagnosis> {
     })
 }
 
-fn is_same(one: &Path, other: &Path) -> bool {
+/// Returns whether two paths lead to one file or directory.
+pub(in crate::daemon) fn is_same_file(one: &Path, other: &Path) -> bool {
     one.canonicalize().is_ok_and(|one| other.canonicalize().is_ok_and(|other| one == other))
 }

@@ -20,7 +20,7 @@ use weft_crypto::Secrets;
 
 use super::pod;
 use super::store::Store;
-pub(super) use files::saved_trust;
+pub(super) use files::{is_same_file, saved_trust};
 pub(super) use host::{Role, capabilities, range};
 pub(super) use ports::{bind_status, bind_streams, bind_udp};
 
@@ -33,8 +33,8 @@ pub(super) enum Holder<'a> {
     Caller,
     /// A daemon runs with these settings.
     Daemon(&'a Config),
-    /// A daemon runs with unknown settings, so anything that is in use may be its own.
-    Unknown,
+    /// A daemon runs on this UDP port with unknown settings, so anything else that is in use may be its own.
+    Unknown(u16),
 }
 
 impl Holder<'_> {
@@ -43,18 +43,18 @@ impl Holder<'_> {
         match self {
             Self::Nobody | Self::Caller => false,
             Self::Daemon(running) => is_used(running),
-            Self::Unknown => true,
+            Self::Unknown(_) => true,
         }
     }
 }
 
-/// Checks the conditions of a start for `weft check`. A daemon that `is_running` is too old to do that itself.
+/// Checks the conditions of a start for `weft check`. A daemon on `running_port` is too old to do that itself.
 pub async fn check_start(
     config: &Config,
     secrets: Option<&Secrets>,
-    is_running: bool,
+    running_port: Option<u16>,
 ) -> Vec<Check> {
-    check(config, secrets, if is_running { Holder::Unknown } else { Holder::Nobody }).await
+    check(config, secrets, running_port.map_or(Holder::Nobody, Holder::Unknown)).await
 }
 
 /// Checks all conditions. The daemon starts unless one of the results is a failure.

@@ -59,10 +59,14 @@ pub(super) async fn check(config: &Config, holder: Holder<'_>) -> Vec<Check> {
         let cause = format!("tcp-listen and status-addr both use TCP port {}", status_addr.port());
         return vec![Check::fail(NAME, Diagnosis::new(cause).advise("change one of them"))];
     }
-    let is_held = holder.holds(|running| {
-        let vxlan = weft_forwarding::vxlan_port(running.port);
-        running.port == port || vxlan == Some(port) && weft_host::has_kernel_ports()
-    });
+    let is_own = |running| {
+        let vxlan = weft_forwarding::vxlan_port(running);
+        running == port || vxlan == Some(port) && weft_host::has_kernel_ports()
+    };
+    let is_held = match holder {
+        Holder::Unknown(running) => is_own(running),
+        _ => holder.holds(|running| is_own(running.port)),
+    };
     let udp = async { if is_held { None } else { Some(bind_udp(port, NonZeroU8::MIN).await) } };
     let streams = config.tcp_listen.filter(|address| !holds_tcp(holder, *address));
     let status = async {
