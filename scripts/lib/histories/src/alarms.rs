@@ -9,6 +9,11 @@ impl Model {
         match code {
             "host-repaired" => self.doubting.contains(&host),
             "connection-limit" => self.mesh.low_limit,
+            // The target is on the Internet, so a gateway that is no exit ignores it.
+            "health-target" => {
+                let is_exit = self.orders.exit.iter().any(|exit| exit.via.contains(&host));
+                self.mesh.targets && self.orders.routes.contains_key(&host) && !is_exit
+            }
             _ => false,
         }
     }
