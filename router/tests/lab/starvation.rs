@@ -252,3 +252,20 @@ fn drops_are_logged_after_a_reset() {
     let _ping = lab.podspawn(1, "other", &["ping", "-i", "0.2", &address]);
     lab.await_drop(1, "a dropped ping", |drop| drop["destination_pod"] == "x/db");
 }
+
+#[test]
+fn host_that_cannot_trace_says_unknown_and_keeps_no_rule() {
+    let lab = Lab::up("notrace", 1);
+    refuse(&lab, "nftrace");
+    let _daemon = launch_with_faulty_nft(&lab, &[]);
+    let (client, server) = (lab.pod(1, "a"), lab.pod(1, "b"));
+    lab.await_ping(1, "a", &server);
+    let trace = || lab.weft(1, &["trace", &client, &server, "80"]);
+    let refused = trace();
+    let is_unknown =
+        |row: &str| row.contains(" unknown ") && row.contains("cannot follow a packet");
+    assert!(refused.code == 1 && refused.stdout.lines().any(is_unknown), "{refused:?}");
+    assert!(!lab.shell(1, "nft list tables").contains("weft_trace"));
+    refuse(&lab, "");
+    await_success("a trace", trace);
+}
