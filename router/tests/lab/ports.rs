@@ -278,6 +278,28 @@ fn port_without_a_known_pod_is_blocked() {
 }
 
 #[test]
+fn port_of_another_program_cannot_claim_the_address_of_a_pod() {
+    let lab = single_node("zombie");
+    let (client, server) = (new_pod(&lab, "a"), new_pod(&lab, "b"));
+    lab.shell(1, "ip link add left up master weft type veth peer over; ip link set over up");
+    for (own, taken, length) in [(&client.0, &server.0, "12"), (&client.1, &server.1, "48 nodad")] {
+        await_success("the Pod's answer", || lab.podexec(1, "a", &["ping", "-c1", "-W1", taken]));
+        lab.shell(1, &format!("ip addr add {taken}/{length} dev over"));
+        assert_eq!(lab.exec(1, &["ping", "-c1", "-W2", "-I", "over", own]).code, 1);
+        let neighbour = lab.podexec(1, "a", &["ip", "neighbour", "show", taken]).stdout;
+        assert!(neighbour.contains(&mac(&lab, "b")), "{neighbour}");
+    }
+    await_drop(&lab, "claims a Pod's address");
+
+    // A program may ask for an address, and connect an interface of its own.
+    let request =
+        serde_json::json!({"container": "vm", "ifname": "eth0", "ips": ["10.32.0.77/12"]});
+    lab.request(1, "/v1/attachments", Some(&request)).expect("the address is free");
+    lab.shell(1, "ip addr flush dev over; ip addr add 10.32.0.77/12 dev over");
+    await_success("an answer", || lab.exec(1, &["ping", "-c1", "-W1", "-I", "over", &client.0]));
+}
+
+#[test]
 fn port_rules_survive_the_daemon_and_are_restored() {
     let lab = single_node("outlive");
     let (a4, _) = new_pod(&lab, "a");

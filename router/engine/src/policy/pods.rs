@@ -78,6 +78,7 @@ pub(crate) fn port(attachment: &Attachment, annotated: &[IpNet]) -> Option<(Stri
         addresses: assigned.chain([link_local(mac.octets()).into()]).collect(),
         prefixes: attachment.allowed_addresses.iter().chain(annotated).copied().collect(),
         external: attachment.external,
+        is_wired: !attachment.external && attachment.hairpin.is_some(),
     };
     Some((name, port))
 }

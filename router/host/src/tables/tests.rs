@@ -50,6 +50,7 @@ spec:
         addresses: all("10.32.0.2 fd00:77::2"),
         prefixes: all("192.168.9.0/24"),
         external: false,
+        is_wired: true,
     };
     let ports = BTreeMap::from([("wv0000000001".to_owned(), port)]);
     let gateway =

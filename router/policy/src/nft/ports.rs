@@ -1,8 +1,8 @@
 //! The table at the Pods' ports, `bridge weft_ports`. It checks what Pods send, whatever the policies allow, and blocks
 //! ports that belong to no known Pod. docs/dev/policy.md lists what it drops.
 //!
-//! It belongs to the family `bridge`, where rules see the port itself. Frames from other interfaces are checked only on
-//! their way to a Pod's port.
+//! It belongs to the family `bridge`, where rules see the port itself. Other software's interfaces must not claim a
+//! Pod's address. Their other frames are checked only on their way to a Pod's port.
 //!
 //! `nft` 0.9.8 and later can read the rules. For this reason, raw payload (`@th`) is never part of a concatenation, and
 //! EtherTypes that old versions cannot name are numbers.
@@ -31,6 +31,8 @@ pub struct Port {
     pub prefixes: BTreeSet<IpNet>,
     /// Whether other software creates the interface, under another name. These rules then do not apply to it.
     pub external: bool,
+    /// Whether the interface is known to be Weft's veth, so that no other port may claim the addresses.
+    pub is_wired: bool,
 }
 
 /// Returns the content of the table for these ports, by the names of their interfaces. Other interfaces with the name of a
@@ -59,13 +61,16 @@ pub fn ports(ports: &BTreeMap<String, Port>) -> Table<String> {
         table.insert("numbers", interface.clone(), Some(Value::Pod(number)));
         table.insert("members", with(&[Key::Pod(number)]), None);
         for &address in &port.addresses {
-            let (set, owners, actual) = match address {
-                IpAddr::V4(_) => ("ipv4", "owners4", "actual4"),
-                IpAddr::V6(_) => ("ipv6", "owners6", "actual6"),
+            let (set, owners, actual, wired) = match address {
+                IpAddr::V4(_) => ("ipv4", "owners4", "actual4", "wired4"),
+                IpAddr::V6(_) => ("ipv6", "owners6", "actual6", "wired6"),
             };
             table.insert(set, with(&[Key::Mac(port.mac), Key::Address(address)]), None);
             table.insert(actual, Key::Address(address), Some(Value::Mac(port.mac)));
             table.insert(owners, Key::Raw(address), Some(Value::Pod(number)));
+            if port.is_wired {
+                table.insert(wired, Key::Address(address), None);
+            }
         }
     }
     let expand = |rule: &&str| {
@@ -91,8 +96,9 @@ pub fn without_kernel_paths(mut table: Table<String>) -> Table<String> {
 }
 
 /// The reasons for drops: the suffix of the chain that drops the frame, and the text for `weft policy drops`.
-pub(super) const REASONS: [(&str, &str); 16] = [
+pub(super) const REASONS: [(&str, &str); 17] = [
     ("unknown", "the port belongs to no known Pod"),
+    ("claim", "another program's port at the bridge claims a Pod's address"),
     ("mac", "not the Pod's MAC address"),
     ("control", "a control frame between bridges, such as LLDP or 802.1X"),
     ("vlan", "a VLAN tag"),
@@ -118,7 +124,7 @@ pub(super) const REASONS: [(&str, &str); 16] = [
 /// Rules write a Pod's number into a packet's priority for two purposes: to check whether an address inside of an ICMP
 /// message belongs to the sender, and to show the table of policies the receiver of a broadcast or multicast packet.
 /// Nothing else uses the priority of such packets, since a veth resets it.
-const SETS: [(&str, &str); 10] = [
+const SETS: [(&str, &str); 12] = [
     ("ports", "type ifname"),
     ("macs", "type ifname . ether_addr"),
     ("ipv4", "type ifname . ether_addr . ipv4_addr"),
@@ -127,6 +133,9 @@ const SETS: [(&str, &str); 10] = [
     // software created.
     ("actual4", "type ipv4_addr : ether_addr"),
     ("actual6", "type ipv6_addr : ether_addr"),
+    // The addresses of the Pods whose ports Weft created.
+    ("wired4", "type ipv4_addr"),
+    ("wired6", "type ipv6_addr"),
     ("numbers", "type ifname : classid"),
     ("members", "type ifname . classid"),
     // The destination of a packet that an ICMP error quotes.
@@ -172,6 +181,8 @@ const CHAINS: [(&str, &[&str]); 24] = [
             r#"iifname "wv*" goto check"#,
             r#"iifname "weft-vxlan*" goto from_vxlan"#,
             r#"iifname "weft-route" goto from_route"#,
+            "arp saddr ip @wired4 goto drop_claim",
+            "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 saddr @wired6 goto drop_claim",
         ],
     ),
     (
@@ -400,6 +411,7 @@ mod tests {
                 mac,
                 addresses: addresses.into(),
                 external: false,
+                is_wired: true,
             },
         )]);
         let [none, one] = [BTreeMap::new(), one].map(|of| ports(&of));

@@ -214,6 +214,7 @@ fn idle_connections_of_the_pod_with_the_most_are_deleted() {
             mac: [0x0a, 0x58, 127, 0, 0, last],
             addresses: [address(last)].into(),
             external: false,
+            is_wired: true,
         };
         let ports = BTreeMap::from([("wv2".to_owned(), port(2)), ("wv3".to_owned(), port(3))]);
         let mut conntrack = Conntrack::default();

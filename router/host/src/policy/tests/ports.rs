@@ -21,7 +21,13 @@ fn port(last: u8) -> Port {
     let link_local = weft_policy::link_local(mac).into();
     let addresses =
         [[10, 32, 0, last].into(), format!("fd00::{last:x}").parse().unwrap(), link_local];
-    Port { prefixes: Default::default(), mac, addresses: addresses.into(), external: false }
+    Port {
+        prefixes: Default::default(),
+        mac,
+        addresses: addresses.into(),
+        external: false,
+        is_wired: true,
+    }
 }
 
 /// Elements that come with the table, by `nft` and by a batch are the same to the kernel.
