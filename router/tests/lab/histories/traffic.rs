@@ -232,7 +232,9 @@ impl Traffic {
         self.flows.retain(|_, it| flows.contains(&it.flow));
         let ends_gap = HOSTS.into_iter().any(|host| change.before.lacks_rules(host));
         for watched in self.flows.values_mut() {
-            watched.is_muted = !watched.denied.is_empty() || ends_gap;
+            let mut deniers = change.before.denials(watched.flow).into_iter().flatten();
+            let has_gap = ends_gap || deniers.any(|host| change.lifts_rules(host));
+            watched.is_muted = !watched.denied.is_empty() || has_gap;
             watched.limit(change.limits(watched.flow), self.tick);
             watched.kept.take_if(|source| !change.keeps(watched.flow, *source));
             (watched.new, watched.scout) = (None, None);
