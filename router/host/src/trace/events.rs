@@ -5,6 +5,7 @@ use weft_api::trace::{Leg, LegEnd, Rule, Tuple};
 use weft_layout::rules::{NAT, NETWORKS};
 use weft_layout::{Mac, is_host_ifname};
 
+use super::place::lacks_route;
 use super::probe::Probe;
 use super::table::{HELD, PREFIX, RELEASED};
 use crate::netfilter::netlink::{array, find, number, text};
@@ -174,6 +175,17 @@ fn loss(events: &[Event], tuple: Tuple) -> Option<LegEnd> {
         }
         ("netdev", ..) => {
             (format!("last seen as it arrived on {input}: the kernel did not process it"), false)
+        }
+        // A rule that changes the mark makes the kernel route the packet again.
+        ("inet", "before", "output") if lacks_route(tuple.destination, end.mark) => {
+            let cause = format!("after which no route leads to {to} with its mark {:#x}", end.mark);
+            (
+                format!(
+                    "last seen in the output hook, in table {}, {cause}: see `ip rule`",
+                    end.rule.table
+                ),
+                true,
+            )
         }
         (_, "before", _) => {
             let suspects = match crate::firewall::legacy_program(to.is_ipv6()) {

@@ -10,6 +10,7 @@ use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::{if_indextoname, if_nametoindex};
+use nix::sys::socket::{setsockopt, sockopt::Mark};
 use rtnetlink::LinkUnspec;
 use weft_layout::{CHECK_MAC, Mac, mac_for};
 use weft_wiring::messages::{controller_of, device};
@@ -83,9 +84,7 @@ pub fn neighbour_mac(interface: &str, address: IpAddr) -> Option<[u8; 6]> {
 /// # Errors
 /// The host has no route.
 pub fn own_address(to: SocketAddr) -> io::Result<IpAddr> {
-    let any: IpAddr =
-        if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0))?;
+    let socket = unconnected(to)?;
     socket.connect(to)?;
     Ok(socket.local_addr()?.ip())
 }
@@ -95,4 +94,17 @@ pub fn is_bridge_port(name: &str) -> bool {
     let request = Message::GetLink(LinkUnspec::new_with_name(name).build());
     let reply = Socket::new(NETLINK_ROUTE).ok().and_then(|socket| exchange(&socket, request));
     matches!(reply, Some(Message::NewLink(link)) if controller_of(&link).is_some())
+}
+
+/// Returns whether routing refuses the host's packets to an address if they have this mark. It sends nothing.
+pub(super) fn lacks_route(to: SocketAddr, mark: u32) -> bool {
+    let marked = unconnected(to).ok().filter(|socket| setsockopt(socket, Mark, &mark).is_ok());
+    marked.is_some_and(|socket| socket.connect(to).is_err())
+}
+
+/// Returns a socket of an address's family.
+fn unconnected(to: SocketAddr) -> io::Result<UdpSocket> {
+    let any: IpAddr =
+        if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    UdpSocket::bind((any, 0))
 }

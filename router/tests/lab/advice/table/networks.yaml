@@ -212,3 +212,10 @@
     ip route add default via 10.99.0.3 table 77; ip rule add priority 5 ipproto tcp dport 80 lookup 77
   command: weft trace $(address host) $(address b) 80
   follow: [{run: 1, shows: lookup 77, do: ip rule delete priority 5}]
+
+- text: last seen in the output hook
+  provoke: |
+    on 1 pod b; weft expose >$LAB/host.address
+    iptables-nft -t mangle -A OUTPUT -p tcp -j MARK --set-mark 0x80000; ip rule add priority 5 fwmark 0x80000 unreachable
+  command: weft trace $(address host) $(address b) 80
+  follow: [{says: mark 0x80000, run: 1, shows: unreachable, do: ip rule delete priority 5}]
