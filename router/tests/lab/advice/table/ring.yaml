@@ -106,7 +106,7 @@
     - {only: open, says: 'stop it, run', host: 2, do: stop}
     - {run: 1}
     - {only: open, says: change the secret, do: change_secret 1 3}
-  then: pod e; reaches e $(address b)
+  then: healthy; pod e; reaches e $(address b)
 
 - text: '` to continue'
   slow: true
