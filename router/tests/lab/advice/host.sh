@@ -187,6 +187,19 @@ containers() {
 uncontainer() { request -X DELETE "http://weft/v1/attachments?container=$1"; }
 request() { curl -sS --fail-with-body --noproxy '*' --unix-socket weft.sock -H 'content-type: application/json' "$@"; }
 
+# interpose PATTERN SCRIPT: passes requests from relay.sock to the daemon, and runs the script before each one whose first
+# line matches. So something can happen between two steps of a command.
+interpose() {
+    PATTERN=$1 SCRIPT=$2 background relay socat -t 60 UNIX-LISTEN:relay.sock,fork 'EXEC:bash -c relay,pipes'
+    await 'ss -Hlx | grep relay.sock'
+}
+relay() {
+    local line
+    read -r line
+    [[ ! $line =~ $PATTERN ]] || eval "$SCRIPT" </dev/null >&2
+    exec socat - UNIX-CONNECT:weft.sock < <(echo "$line" && cat)
+}
+
 # policy NAME, cluster_policy NAME, namespace NAME: print manifests.
 policy() { echo "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: $1}, spec: {podSelector: {}}}"; }
 namespace() { echo "{apiVersion: v1, kind: Namespace, metadata: {name: $1}}"; }
@@ -209,3 +222,36 @@ cluster() {
         on "$host" "start kubeconfig=$KUBECONFIG; healthy $host"
     done
 }
+
+# boot oldest|trixie|containers: turns host 1 into a Debian machine with a systemd of its own, and installs the package.
+# Host 2 founds the mesh, and puts a token into join.token.
+boot() {
+    local scripts=$REPOSITORY/scripts/lib/docs debian=$REPOSITORY/target/debian-machines/$1
+    [[ -d $debian ]] || { echo "$debian is missing: run scripts/test --only build" >&2 && return 1; }
+    (umask 022 && BASH_ENV='' background machine nsenter "--net=/run/netns/$SWITCH" unshare --mount --propagation slave \
+        "$scripts/machines" "$debian" "$LAB" "${NETNS%-h}" 1 "$(dirname "$(type -P weft)")")
+    on 2 'start ipalloc-init=founder; healthy 1; lock 2'
+    token 2 >join.token
+    await "cat $LAB/machines.log $LAB/h1.machine"
+    booted DPKG_DEB_COMPRESSOR_TYPE=none "$REPOSITORY/scripts/package" --from /built --out . deb
+    booted sh -c 'dpkg -i weft_*.deb'
+    use_machine
+}
+# boot_docker: does the same with Docker and the image busybox, and joins the mesh. Compose names its project root.
+boot_docker() {
+    boot containers
+    booted load-images docker
+    weft join "$(token 2 --namespaces default,root)"
+}
+# booted COMMAND...: runs a command on that machine, in /root.
+booted() (
+    umask 022
+    nsenter --target "$(<"$LAB/h1.machine")" --all env --ignore-environment --chdir=/root HOME=/root \
+        PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin "$@"
+)
+# use_machine: lets the programs that advice names run on that machine.
+use_machine() {
+    local program
+    for program in docker journalctl podman systemctl weft; do eval "$program() { booted $program \"\$@\"; }"; done
+}
+[[ ! -e $LAB/h$HOST.machine ]] || use_machine
